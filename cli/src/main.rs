@@ -14,6 +14,7 @@ mod supervisor;
 mod lock;
 mod manual;
 mod output;
+mod probes;
 mod queue;
 mod signals;
 mod status;

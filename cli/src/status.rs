@@ -4,10 +4,11 @@ use crate::Done;
 use crate::args::{Common, Status};
 use crate::cluster::table::{self, show_phi, state_name};
 use crate::output::{Failure, Output, exit};
+use crate::probes::probe_all;
 use client::admin::Change;
 use client::survey::{Group, View, messages_lost, statuses};
 use client::words::ranges;
-use client::{Node, Placement, Probe, Transport};
+use client::{Error, Node, Placement, Probe, Transport};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::io::{Read, Write};
@@ -38,7 +39,7 @@ pub fn status(common: &Common, status: &Status, output: &Output) -> Done {
         return watch(common, output);
     }
     let topology = common.transport.topology(&common.servers)?;
-    let probes = common.transport.probe_all(&topology.nodes);
+    let probes = probe_all(&common.transport, &topology.nodes)?;
     let view = View::new(&topology, &probes);
     let document = document(&topology.nodes, &view, &probes);
     output.result(&document, &table(&topology.nodes, &view, &probes, status, output))?;
@@ -127,30 +128,29 @@ fn told(change: &Change) -> String {
     }
 }
 
-fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, client::Error>]) -> Value {
+fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, Error>]) -> Value {
     let statuses = statuses(probes);
-    let node =
-        |((node, probe), status): ((&Node, &Result<Probe, client::Error>), &Option<Value>)| {
-            let seen = view.node(node.id);
-            let mut row = json!({
-                "id": node.id,
-                "address": node.address,
-                "engines": node.engines,
-                "up": probe.is_ok(),
-                "phi": seen.and_then(|seen| seen.phi),
-                "peer_round_trip_us": seen.and_then(|seen| seen.round_trip_us),
-                "leads": led_by(node.id, view),
-            });
-            match probe {
-                Ok(probe) => {
-                    row["round_trip_us"] = json!(probe.round_trip.as_secs_f64() * 1e6);
-                    row["security"] = json!(status.as_ref().map(security_mode));
-                    row["status"] = json!(status);
-                }
-                Err(error) => row["error"] = json!(error.to_string()),
+    let node = |((node, probe), status): ((&Node, &Result<Probe, Error>), &Option<Value>)| {
+        let seen = view.node(node.id);
+        let mut row = json!({
+            "id": node.id,
+            "address": node.address,
+            "engines": node.engines,
+            "up": probe.is_ok(),
+            "phi": seen.and_then(|seen| seen.phi),
+            "peer_round_trip_us": seen.and_then(|seen| seen.round_trip_us),
+            "leads": led_by(node.id, view),
+        });
+        match probe {
+            Ok(probe) => {
+                row["round_trip_us"] = json!(probe.round_trip.as_secs_f64() * 1e6);
+                row["security"] = json!(status.as_ref().map(security_mode));
+                row["status"] = json!(status);
             }
-            row
-        };
+            Err(error) => row["error"] = json!(error.to_string()),
+        }
+        row
+    };
     let lost = messages_lost(&statuses);
     let shard = |group: &Group| {
         let replicas: Vec<u32> = group.members.iter().map(|member| member.node).collect();
@@ -175,7 +175,7 @@ fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, client::Error>]
 fn table(
     nodes: &[Node],
     view: &View,
-    probes: &[Result<Probe, client::Error>],
+    probes: &[Result<Probe, Error>],
     status: &Status,
     output: &Output,
 ) -> String {
@@ -237,7 +237,7 @@ fn security_mode(status: &Value) -> &str {
 }
 
 /// A line for each shard that can't read a page of messages, and for each that has lost messages.
-fn page_troubles(view: &View, probes: &[Result<Probe, client::Error>], output: &Output) -> String {
+fn page_troubles(view: &View, probes: &[Result<Probe, Error>], output: &Output) -> String {
     let lacking = view.groups(Group::lacks_pages).into_iter().map(|group| {
         (group, String::from("its leader can't read a page of messages, and no other replica has sent it. Start every replica, and read the leader's log"))
     });

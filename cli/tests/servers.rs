@@ -1,10 +1,12 @@
 //! `--servers` and `TERCET_SERVERS`: files, and keeping tokens out of output and child processes.
 
-use crate::fake::Fake;
+use crate::fake::{Act, Fake, refuse};
 use crate::init::{said, tool};
 use crate::rotation::Dir;
-use crate::tool::code;
+use crate::tool::{code, run};
 use std::fs;
+use wire::Code;
+use wire::message::Status;
 
 const TOKEN: &str = "s3cr3t";
 
@@ -74,4 +76,16 @@ fn a_child_command_does_not_receive_the_content_of_the_file() {
     // The supervisor is this tool too, and must not read the variable's file.
     let text = said(&command.env("TERCET_SERVERS", "@gone").output().unwrap());
     assert!(text.contains("TERCET_SERVERS=@gone") && !text.contains(address), "{text}");
+}
+
+#[test]
+fn a_caller_that_may_not_read_the_status_is_told_so_instead_of_an_outage() {
+    let fake = Fake::new(3, 3);
+    fake.rule(|it| if it.kind == Status::KIND { refuse(Code::NotAllowed) } else { Act::Serve });
+    for command in
+        [&["status"][..], &["cluster", "status"], &["top", "--once"], &["cache", "stats"]]
+    {
+        let refused = run(&fake, command);
+        assert!(code(&refused) == 1 && said(&refused).contains("not-allowed"), "{refused:?}");
+    }
 }

@@ -11,11 +11,7 @@ use wire::text::items;
 impl Args {
     /// This process's arguments. An empty variable counts as unset. Exits on a usage error, as clap does.
     pub fn of_process() -> Args {
-        let is_empty =
-            |name: &OsStr| std::env::var(name).is_ok_and(|value| items(&value).next().is_none());
-        let command = Args::command()
-            .version(commit::version!())
-            .mut_args(|arg| if arg.get_env().is_some_and(is_empty) { arg.env(None) } else { arg });
+        let command = without_empty_variables(Args::command().version(commit::version!()));
         let matches = command.try_get_matches().unwrap_or_else(|error| with_variable(error).exit());
         let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         args.warnings.extend(cut_grace(&args.command, &matches));
@@ -27,6 +23,15 @@ impl Args {
         };
         args
     }
+}
+
+/// Detaches the options of a command and its subcommands from variables that are empty.
+fn without_empty_variables(command: clap::Command) -> clap::Command {
+    let is_empty =
+        |name: &OsStr| std::env::var(name).is_ok_and(|value| items(&value).next().is_none());
+    command
+        .mut_args(|arg| if arg.get_env().is_some_and(is_empty) { arg.env(None) } else { arg })
+        .mut_subcommands(without_empty_variables)
 }
 
 /// A warning if `--grace` is given and cannot be granted. Its default is cut without one.

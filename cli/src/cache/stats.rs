@@ -5,6 +5,7 @@
 use crate::Done;
 use crate::args::{Common, Rounds};
 use crate::output::{Failure, Output, exit, name};
+use crate::probes::probe_all;
 use client::namespaces::Namespace;
 use client::survey::statuses;
 use client::{Client, Node, Transport};
@@ -39,7 +40,7 @@ type Replicas = BTreeMap<(u64, u32), Value>;
 /// Shows the cache of each shard that is led.
 pub fn stats(common: &Common, output: &Output) -> Done {
     let topology = common.transport.topology(&common.servers)?;
-    let replicas = replicas(&common.transport, &topology.nodes);
+    let replicas = replicas(&common.transport, &topology.nodes)?;
     let row = |(shard, leader)| {
         let mut row = json!({ "shard": shard });
         for column in TABLES.concat() {
@@ -87,7 +88,7 @@ impl Sample {
     fn take(client: &Client) -> Result<Sample, Failure> {
         // The rest is shown also without a shard's leader, and below feature level 11.
         let namespaces = client.cache().namespaces().list().wait().unwrap_or_default();
-        let (at, replicas) = (Instant::now(), replicas(&client.transport(), &client.topology().0));
+        let (at, replicas) = (Instant::now(), replicas(&client.transport(), &client.topology().0)?);
         if replicas.is_empty() {
             return Err(Failure::Other(exit::UNAVAILABLE, String::from("no node answers")));
         }
@@ -121,14 +122,14 @@ impl Sample {
     }
 }
 
-fn replicas(transport: &Transport, nodes: &[Node]) -> Replicas {
+fn replicas(transport: &Transport, nodes: &[Node]) -> Result<Replicas, Failure> {
     let mut replicas = Replicas::new();
-    for (node, status) in nodes.iter().zip(statuses(&transport.probe_all(nodes))) {
+    for (node, status) in nodes.iter().zip(statuses(&probe_all(transport, nodes)?)) {
         for group in status.iter().filter_map(|status| status["groups"].as_array()).flatten() {
             replicas.extend(group["shard"].as_u64().map(|shard| ((shard, node.id), group.clone())));
         }
     }
-    replicas
+    Ok(replicas)
 }
 
 fn leaders(replicas: &Replicas) -> BTreeMap<u64, u32> {

@@ -15,6 +15,7 @@ pub mod table;
 use crate::Done;
 use crate::args::{Cluster, Common};
 use crate::output::{Failure, Output, exit, hex};
+use crate::probes::probe_all;
 use client::admin::{Joiner, Joins, Present, Topology};
 use client::survey::{self, Group, State, View, Vote};
 use client::words::ranges;
@@ -137,7 +138,7 @@ impl Tool<'_> {
 
     fn view(&mut self) -> Result<View, Error> {
         let topology = self.topology()?;
-        Ok(View::new(&topology, &self.transport.probe_all(&topology.nodes)))
+        Ok(View::new(&topology, &probe_all(self.transport, &topology.nodes)?))
     }
 
     fn status(&mut self) -> Done {

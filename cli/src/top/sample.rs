@@ -2,6 +2,7 @@
 
 use crate::args::Common;
 use crate::lock::history;
+use crate::probes::probe_all;
 use client::admin::Topology;
 use client::locks::Busy;
 use client::namespaces::Namespace;
@@ -46,6 +47,7 @@ pub struct Sampler {
 impl Sampler {
     pub fn connect(common: &Common) -> Result<Sampler, Error> {
         let topology = common.transport.topology(&common.servers)?;
+        probe_all(&common.transport, &topology.nodes)?;
         Ok(Sampler { topology, client: common.connect()? })
     }
 

@@ -1,0 +1,16 @@
+//! Probing the nodes, for the commands that show their status.
+
+use client::{Code, Error, Node, Probe, Transport};
+
+/// Probes every node. Fails if the caller may not read the status, because the cluster would otherwise appear to be down.
+pub fn probe_all(
+    transport: &Transport,
+    nodes: &[Node],
+) -> Result<Vec<Result<Probe, Error>>, Error> {
+    let probes = transport.probe_all(nodes);
+    let mut errors = probes.iter().filter_map(|probe| probe.as_ref().err());
+    match errors.find(|error| error.code() == Some(Code::NotAllowed)) {
+        Some(denial) => Err(denial.clone()),
+        None => Ok(probes),
+    }
+}
