@@ -112,6 +112,8 @@ fn the_gateway_acts_with_its_callers_rights_and_shares_no_cached_entry() {
     );
     expect(403, node.call(&b, "GET /v1/cache/a/key?freshness=near", ""));
     expect(403, node.call(&b, "GET /v1/cluster/backup", ""));
+    expect(200, node.call(&a, "GET /v1/cache/-/namespaces/a", ""));
+    expect(403, node.call(&b, "GET /v1/cache/-/namespaces/a", ""));
     assert!(node.call(&a, "POST /v1/queues/a-jobs/push", "job").0 < 300);
     assert!(expect(200, node.call(&a, "GET /v1/metrics/queues", "")).contains("a-jobs"));
     assert!(!expect(200, node.call(&b, "GET /v1/metrics/queues", "")).contains("a-jobs"));

@@ -9,6 +9,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::time::Duration;
+use wire::auth::rules::CACHE_VISIBLE;
+use wire::auth::{Need, Scope};
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -152,6 +154,10 @@ struct Which {
 }
 
 async fn policy_of(ask: &Ask, namespace: &Name) -> Result<(namespaces::Policy, OnFull), Problem> {
+    // A namespace that is hidden from the caller would otherwise seem to have the default policy.
+    let names = [&namespace.0[..], b"/"].concat();
+    let need = Need { verbs: CACHE_VISIBLE, scope: Scope::Listing(&names) };
+    ask.gateway.guard().require(ask.gateway.principal(), need)?;
     let all = ask.gateway.client().await?.cache().namespaces().list_with_on_full().await?;
     let found = all.into_iter().find(|(it, _)| it.name == namespace.0);
     Ok(found

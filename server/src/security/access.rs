@@ -4,7 +4,7 @@ use super::{Caller, Guard, Refusal, Standing};
 use hyper::Method;
 use std::sync::atomic::Ordering::Relaxed;
 use wire::Code;
-use wire::auth::{Denial, Need, Scope, Verb};
+use wire::auth::{Denial, Need, PrincipalId, Scope, Verb};
 
 /// The requirement that a path puts on its callers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,6 +48,18 @@ impl Access {
 }
 
 impl Guard {
+    /// Checks a principal's right to a name, for a route that derives its response from a list that engines only filter.
+    pub fn require(&self, principal: PrincipalId, need: Need<'_>) -> Result<(), Refusal> {
+        let policy = self.policy.load();
+        if principal == PrincipalId::ANONYMOUS
+            || policy.as_ref().is_some_and(|it| it.rights(principal).meets(need))
+        {
+            return Ok(());
+        }
+        self.counts.denials.fetch_add(1, Relaxed);
+        Err(Refusal::new(Code::NotAllowed, Denial::Lacks(need).to_string()))
+    }
+
     /// Applies a path's rule to a caller. A refusal is counted, and a sample is audited.
     ///
     /// `path` is the route's pattern, because a request's own path can contain a session id.
