@@ -133,15 +133,18 @@ class Opened:
         for copy, facts in self.each("principals"):
             self.assert_contains(self.build.rows(f"{stored.ADMIN} auth principal show {copy}-app"), facts["shown"])
             with self.assertRaises(raw.Refused) as refused:
-                Session(self.build, f"{copy} revoked", token=facts["revoked"])
+                Session(self.build, f"{copy} revoked", version=3, token=facts["revoked"])
             self.assertEqual(refused.exception.error["code"], CREDENTIAL_REVOKED)
-            owner, name = Session(self.build, f"{copy} app", LATER, token=facts["token"]), f"{copy}/app/lock"
+            owner, name = Session(self.build, f"{copy} app", LATER, 3, facts["token"]), f"{copy}/app/lock"
             self.assertEqual(owner.refusal("CacheGet", f"{copy}/absent"), KEY_UNKNOWN)
             self.assertEqual(owner.refusal("CacheGet", "elsewhere"), NOT_ALLOWED)
             if self.is_restored:
                 self.assertEqual(self.holders(name), [])
                 continue
-            self.assertEqual(self.again(f"{copy} app").refusal("LockRelease", name, fence=facts["fence"]), NOT_ALLOWED)
+            (other,) = (self.written[it]["principals"]["token"] for it in COPIES if it != copy)
+            with self.assertRaises(raw.Refused) as refused:
+                Session(self.build, f"{copy} app", LATER, 3, other).open()
+            self.assertEqual(refused.exception.error["code"], NOT_ALLOWED)
             self.assertIsNone(owner.refusal("LockRelease", name, fence=facts["fence"]))
 
     def test_queues_deliver_each_message_once_and_in_order(self):
