@@ -85,6 +85,10 @@ EXAMPLES:
   The same through the Rust library, from 64 threads, on a cluster that runs already:
       tercet-bench run --scenario locks --via library --servers 10.0.0.1,10.0.0.2,10.0.0.3
 
+  The same on a secure cluster, and what TLS and quotas cost:
+      tercet-bench run --scenario locks --servers @admin.tercet
+      tercet-bench tls
+
   How long a lock takes from a release to the next holder, when all want the same one:
       tercet-bench run --scenario locks-contended --names 1
 
