@@ -69,6 +69,8 @@ pub const DELAY_MS_MAX: u32 = 2_592_000_000;
 pub const PARTITIONS_MAX: u32 = 256;
 /// The maximum size of a schedule's payload, in bytes (4 KiB).
 pub const SCHEDULE_BYTES_MAX: usize = 4 << 10;
+/// The maximum size of the encoded policy of principals and roles, in bytes (256 KiB).
+pub const POLICY_BYTES_MAX: usize = 256 << 10;
 /// The maximum length of an error's text, in bytes.
 pub const ERROR_TEXT_BYTES_MAX: usize = 512;
 /// The maximum size of an error's detail, in bytes.

@@ -126,6 +126,7 @@ fn the_limits_are_the_documents() {
         ("DELAY_MS_MAX", limits::DELAY_MS_MAX.into()),
         ("PARTITIONS_MAX", limits::PARTITIONS_MAX.into()),
         ("SCHEDULE_BYTES_MAX", limits::SCHEDULE_BYTES_MAX as u64),
+        ("POLICY_BYTES_MAX", limits::POLICY_BYTES_MAX as u64),
         ("ERROR_TEXT_BYTES_MAX", limits::ERROR_TEXT_BYTES_MAX as u64),
         ("DETAIL_BYTES_MAX", limits::DETAIL_BYTES_MAX as u64),
     ];

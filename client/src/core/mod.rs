@@ -411,13 +411,13 @@ impl<A: ShardRequest> Core<A> {
 
 /// What whoever has no session says first, to any cluster. `name` is for people.
 pub(crate) fn hello(engine: u32, name: &str) -> Hello<'_> {
-    let version = wire::header::VERSION;
     Hello {
         cluster: [0; 16],
         client: [0; 16],
         engine,
-        version_min: version,
-        version_max: version,
+        version_min: wire::header::VERSION,
+        // With an older version, a node would report a refused credential as `bad-message`.
+        version_max: wire::header::PROTOCOL_MAX,
         name: name.as_bytes(),
         credentials: &[],
     }

@@ -14,9 +14,10 @@ pub mod rules;
 #[cfg(test)]
 mod tests;
 
+pub use crate::limits::POLICY_BYTES_MAX;
 pub use permission::{Permission, Verb, Verbs};
 pub use policy::{
-    ADMIN, ANONYMOUS, Credential, NAME_BYTES_MAX, PERMISSIONS_MAX, POLICY_BYTES_MAX, Policy,
-    Principal, PrincipalId, Quota, Role, Token, TokenHash,
+    ADMIN, ANONYMOUS, Credential, NAME_BYTES_MAX, PERMISSIONS_MAX, Policy, Principal, PrincipalId,
+    Quota, Role, Token, TokenHash,
 };
 pub use rights::{Denial, Need, Rights, Scope};

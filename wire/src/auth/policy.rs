@@ -2,6 +2,7 @@
 
 use super::{Permission, Rights, Verb};
 use crate::Code;
+use crate::limits::POLICY_BYTES_MAX;
 use crate::text::Readable;
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -9,8 +10,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-/// The maximum size of an encoded policy, in bytes.
-pub const POLICY_BYTES_MAX: usize = 256 << 10;
 /// The maximum length of a principal's or a role's name, in bytes.
 pub const NAME_BYTES_MAX: usize = 128;
 /// The maximum number of permissions in all roles of one principal. It bounds the work of checking a request.

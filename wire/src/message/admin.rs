@@ -83,7 +83,7 @@ macro_rules! requests_before { ([$($first:tt)*] [$($second:tt)*]) => { super::qu
         /// Replaces the policy if it still has the version in the document, and otherwise fails with `version-mismatch`. Send it
         /// like [`AuthRead`]. Answered with [`Done`], whose token is the new version.
         0x55 AuthWrite<'a> "change policy": level 16 -> Done {
-            /// The policy, in the format of [`crate::auth::Policy`].
+            /// The encoded policy.
             policy: bytes in (0..=POLICY_BYTES_MAX) = b"\x01\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0",
         }
 

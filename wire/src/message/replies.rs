@@ -293,7 +293,7 @@ messages! { REPLIES:
 
     /// The policy of principals and roles.
     0xd4 AuthPolicy<'a> {
-        /// The policy, in the format of [`crate::auth::Policy`].
+        /// The encoded policy.
         policy: bytes = b"\x01\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0",
     }
 

@@ -3,7 +3,6 @@
 #[cfg(doc)]
 use super::TopologyPush;
 use super::replies::*;
-use crate::auth::POLICY_BYTES_MAX;
 use crate::choices::{
     Eviction, Expect, HistoryReport, LockFilter, LockMode, NearCacheMode, OnFull, ReleaseScope,
     WriteBackAction,
@@ -14,8 +13,8 @@ use crate::header::Kind;
 use crate::limits::{
     CACHE_ROWS_MAX, CACHE_TTL_MS_MAX, DELAY_MS_MAX, HOLD_MS_MAX, INVALIDATION_WAIT_MS_MAX,
     LABEL_BYTES_MAX, LEASE_MS_MAX, LOCK_ROWS_MAX, LOCK_VALUE_BYTES_MAX, NAME_BYTES_MAX,
-    NOTE_BYTES_MAX, NOTIFICATIONS_UNREAD_MAX, PARTITIONS_MAX, RECEIVE_MESSAGES_MAX,
-    SCHEDULE_BYTES_MAX, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, WAIT_MS_MAX,
+    NOTE_BYTES_MAX, NOTIFICATIONS_UNREAD_MAX, PARTITIONS_MAX, POLICY_BYTES_MAX,
+    RECEIVE_MESSAGES_MAX, SCHEDULE_BYTES_MAX, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, WAIT_MS_MAX,
 };
 use crate::queues::{
     self as rows, Action, Fill, Missed, PolicyAction, QueueReport, Settlement, SubQueue,

@@ -210,13 +210,8 @@ impl<A: ShardRequest> Core<A> {
         let address = Arc::clone(&self.links[link.0].key.address);
         let Some(code) = Code::from_number(refusal.code) else {
             // A later version's reason: not one to try again by itself.
-            return self.on_final_refusal(
-                now,
-                id,
-                Code::UnknownKind,
-                address,
-                NodeError::of(&refusal),
-            );
+            let said = NodeError::of(&refusal);
+            return self.on_final_refusal(now, id, Code::UnknownKind, address, said);
         };
         let why = || Obstacle::refused(&address, &refusal);
         let asked_pause = Duration::from_millis(u64::from(refusal.retry_ms));
@@ -233,18 +228,13 @@ impl<A: ShardRequest> Core<A> {
             Code::WrongShard | Code::Unavailable | Code::NotReady | Code::Stopping => {
                 // A leader that is deposed says so of calls that it had already begun.
                 call.ambiguous |= code == Code::Unavailable;
-                let pause = self.pause(id).max(asked_pause);
-                self.retry(now, id, pause, why());
+                self.back_off(now, id, asked_pause, why());
                 self.want_map(now);
             }
-            Code::Busy => {
-                let pause = self.pause(id).max(asked_pause);
-                self.retry(now, id, pause, why());
-            }
+            Code::Busy => self.back_off(now, id, asked_pause, why()),
             // A cluster that was just born goes up in a moment, and so does one whose last node was just upgraded.
             Code::LevelTooLow if call.ask.awaits_level() && waited < LEVEL_RISES_WITHIN => {
-                let pause = self.pause(id);
-                self.retry(now, id, pause, why());
+                self.back_off(now, id, Duration::ZERO, why());
             }
             Code::SessionUnknown if call.seated.is_some() => match self.denied_opening(id) {
                 Some(said) => return self.on_call_denied(now, id, address, said),
@@ -255,8 +245,7 @@ impl<A: ShardRequest> Core<A> {
             }
             // Whatever it says of this try, what is owed is not given up.
             Code::DeadlineExceeded | Code::OutcomeUnknown if call.ask.is_owed() => {
-                let pause = self.pause(id);
-                self.retry(now, id, pause, why());
+                self.back_off(now, id, Duration::ZERO, why());
             }
             Code::DeadlineExceeded if !call.ambiguous => {
                 self.fail(now, id, Failure::Deadline { waited, last: why() });
@@ -264,8 +253,7 @@ impl<A: ShardRequest> Core<A> {
             Code::DeadlineExceeded => {
                 // This try was not begun; an earlier one may have been. The call's own deadline, which is
                 // as close, decides; one that has none left goes on.
-                let pause = self.pause(id);
-                self.retry(now, id, pause, why());
+                self.back_off(now, id, Duration::ZERO, why());
             }
             Code::MessageUnknown if call.is_pop() => self.pop_anew(now, id, why()),
             Code::LockTimeout | Code::QueueEmpty if call.waits_on() => self.wait_on(now, id, why()),
@@ -279,6 +267,12 @@ impl<A: ShardRequest> Core<A> {
             _ => return self.on_final_refusal(now, id, code, address, NodeError::of(&refusal)),
         }
         None
+    }
+
+    /// Retries a call after its backoff, but no sooner than `at_least`.
+    fn back_off(&mut self, now: Moment, id: CallId, at_least: Duration, why: Obstacle) {
+        let pause = self.pause(id).max(at_least);
+        self.retry(now, id, pause, why);
     }
 
     /// Ends a call whose last attempt was denied. Rights are checked before a shard looks for the

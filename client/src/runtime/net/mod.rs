@@ -8,15 +8,20 @@
 //! | `handshake` | name lookup, the hello and the welcome |
 //! | `blocking` | blocking connections for administrative calls |
 //! | `transport` | the choice of plain text or TLS, and the credential |
-//! | `secure` | TLS sessions, or their absence in a build without the feature `tls` |
+//! | `secure` | TLS sessions; `no_tls` replaces it in a build without the feature `tls` |
 //! | `tunnel` | the sending and receiving halves of a TLS session |
 
 pub(crate) mod blocking;
 pub(crate) mod connections;
 pub(crate) mod handshake;
 pub(crate) mod inbox;
+#[cfg(not(feature = "tls"))]
+pub(crate) mod no_tls;
 pub(crate) mod poller;
-#[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
+#[cfg(feature = "tls")]
 pub(crate) mod secure;
 pub(crate) mod transport;
 mod tunnel;
+
+#[cfg(not(feature = "tls"))]
+pub(crate) use no_tls as secure;
