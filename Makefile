@@ -101,6 +101,10 @@ pair-library: bench-programs ## Compare the Rust library with the load generator
 pair-http: bench-programs ## Compare HTTP with the load generator, in turns: ratios (needs wrk; ARGS=--soak sustains locks and keyed writes for 10 minutes)
 	$(BENCH) http $(ARGS)
 
+.PHONY: pair-tls
+pair-tls: bench-programs ## Compare TLS with plain TCP, and a tenant's latency beside a noisy one, in turns: ratios (ARGS="--rows noisy")
+	$(BENCH) tls $(ARGS)
+
 .PHONY: compare
 compare: $(if $(PROGRAMS),,bench-programs) ## Measure beside etcd, ZooKeeper, Valkey, NATS and RabbitMQ, 6 minutes (PEERS=etcd,nats; ROUNDS=3; SAMPLE=1.5 s; KEEP=1; needs protoc)
 	$(CARGO) run --release $(COMPARE_CRATE) -- --tercetd "$(PACKED)/tercetd" --data-dir "$(TARGET)" --out "$(REPORTS)" \
@@ -183,8 +187,8 @@ bench-programs:
 # ---- Prove ----
 
 # The tests that run outside programs, and those programs. The full disk also needs root or user namespaces.
-EXTERNAL_TESTS := full_disk:: monitoring:: proxies:: raw_client:: readme::
-EXTERNAL_TOOLS := curl haproxy jq mount nginx nsenter prometheus promtool python3 unshare
+EXTERNAL_TESTS := full_disk:: monitoring:: proxies:: raw_client:: readme:: security::external::
+EXTERNAL_TOOLS := curl haproxy jq mount nginx nsenter openssl prometheus promtool python3 unshare
 
 .PHONY: test
 test: pure ## Run the tests that need only Rust, make and a C compiler, and check that the core builds without std
@@ -193,7 +197,7 @@ test: pure ## Run the tests that need only Rust, make and a C compiler, and chec
 
 # These two choose the same packages and features as `make test`, so they use its build.
 .PHONY: test-external
-test-external: ## Run the other tests, and make compat (needs curl, haproxy, jq, nginx, prometheus, python3, and root or user namespaces)
+test-external: ## Run the other tests, and make compat (needs curl, haproxy, jq, nginx, openssl, prometheus, python3, and root or user namespaces)
 	$(call need,$(EXTERNAL_TOOLS))
 	$(CARGO) test --workspace --all-features --tests -- $(EXTERNAL_TESTS)
 	$(MAKE) compat
@@ -236,6 +240,10 @@ $(TOOLS)/python/bin/st:
 http-limits: ## Open 10,000 connections to a node's HTTP port, and see slow ones end (half a minute)
 	$(CARGO) test --workspace --all-features --test main -- --ignored http::ten_thousand
 
+.PHONY: tls-storm
+tls-storm: ## Have 10,000 clients begin a TLS handshake at once, and see no lease lost and no election (half a minute)
+	$(CARGO) test --workspace --all-features --test main -- --ignored --nocapture security::storm::
+
 .PHONY: pure
 pure: ## Check that wire, the engine and the client's core build without std: no clock, no I/O
 	$(CARGO) check -p wire
@@ -270,10 +278,10 @@ console-pictures: ## Take the pictures of docs/operate/console.md anew (needs ch
 		pngquant --force --strip --nofs --output "docs/$$picture" 64 "$(TARGET)/$$picture"; done
 
 .PHONY: chaos
-chaos: release ## Real nodes under faults and load, 3 then 5 of them, 14 minutes (SEED=1; KEEP=1; TERCET_IO=epoll; as root)
-	$(BENCH) chaos --nodes 3 --minutes 6 --seed $(SEED) --json "$(REPORTS)/chaos/3-nodes.json"
-	$(BENCH) chaos --nodes 5 --minutes 6 --seed $(SEED) --json "$(REPORTS)/chaos/5-nodes.json"
-	$(BENCH) chaos --nodes 3 --minutes 0 --kills 20 --seed $(SEED) --json "$(REPORTS)/chaos/kills.json"
+chaos: release ## Real nodes under faults and load, 3 then 5 of them, 14 minutes (SEED=1; KEEP=1; TLS=1; TERCET_IO=epoll; as root)
+	$(BENCH) chaos --nodes 3 --minutes 6 --seed $(SEED) $(if $(TLS),--tls) --json "$(REPORTS)/chaos/3-nodes.json"
+	$(BENCH) chaos --nodes 5 --minutes 6 --seed $(SEED) $(if $(TLS),--tls) --json "$(REPORTS)/chaos/5-nodes.json"
+	$(BENCH) chaos --nodes 3 --minutes 0 --kills 20 --seed $(SEED) $(if $(TLS),--tls) --json "$(REPORTS)/chaos/kills.json"
 
 .PHONY: networks
 networks: ## Real nodes in network namespaces: addresses, silence, distance, restarts, probes; 2 minutes (as root; needs ip, nft, vde)
@@ -285,12 +293,12 @@ upgrade: ## Roll a live cluster from an older version to this one under load (OL
 	.ci/upgrade "$(TARGET)" "$(OLDER)"
 
 .PHONY: sim
-sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways)
-	$(CARGO) run --release -p simulator --bin tercet-sim -- --seed $(SEED) $(if $(GATEWAYS),--gateways)
+sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways; AUTH=1: with principals)
+	$(CARGO) run --release -p simulator --bin tercet-sim -- --seed $(SEED) $(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth)
 
 .PHONY: sims
-sims: ## Run many seeds of the simulator (N=200; TOPICS=1: only those with topics; GATEWAYS=1: with gateways)
-	$(CARGO) run --release -p simulator --bin tercet-sim -- --count $(N) --cells $(if $(TOPICS),--topics) $(if $(GATEWAYS),--gateways)
+sims: ## Run many seeds of the simulator (N=200; TOPICS=1: only those with topics; GATEWAYS=1: with gateways; AUTH=1: with principals)
+	$(CARGO) run --release -p simulator --bin tercet-sim -- --count $(N) --cells $(if $(TOPICS),--topics) $(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth)
 
 .PHONY: sim-speed
 sim-speed: ## How much faster than real time three simulated nodes run, at about 100 calls a second
@@ -325,13 +333,13 @@ members-mutants: ## Plant known bugs in changes of membership, and see the simul
 		$(CARGO) test --release -p engine --lib planted_in_bootstrap -- --nocapture
 
 .PHONY: mutants
-mutants: ## Plant known bugs in the engine, one by one, and see the simulator catch each (SEEDS=10000)
+mutants: ## Plant known bugs in the engine, one by one, and see the simulator catch each (SEEDS=10000; AUTH=1: only those of access control)
 	RUSTFLAGS="--cfg tercet_mutants" CARGO_TARGET_DIR=$(TARGET)/mutants \
 		$(CARGO) build --release -p simulator --bin tercet-sim
-	$(TARGET)/mutants/release/tercet-sim --mutants --count $(SEEDS)
+	$(TARGET)/mutants/release/tercet-sim --mutants --count $(SEEDS) $(if $(AUTH),--auth)
 
 .PHONY: fuzz
-fuzz: ## Feed the readers of frames, messages and journals with bad bytes, T seconds each (T=60)
+fuzz: ## Feed each parser with bad bytes, T seconds each (T=60)
 	.ci/fuzz "$(TOOLS)" "$(T)"
 
 # ---- Keep in order ----
