@@ -284,16 +284,17 @@ mod mutants {
         Mutant::WaitInLongSession,
     ];
 
-    /// Whether only a run with principals reaches the bug of this name.
-    fn needs_auth(name: &str) -> bool {
-        name.starts_with("Auth") || name.starts_with("Quota")
+    /// Whether only a run with principals reaches a bug. The quotas of queue namespaces need none.
+    fn needs_auth(bug: Mutant, name: &str) -> bool {
+        let is_of_queues = [Mutant::QuotaPassed, Mutant::QuotaForgetsDead].contains(&bug);
+        name.starts_with("Auth") || (name.starts_with("Quota") && !is_of_queues)
     }
 
     /// Runs all of them, one on each core, and says which were not caught.
     pub fn all(from: u64, count: u64, only_auth: bool) -> ExitCode {
         println!("| planted bug | what it does | seeds | caught by |\n|---|---|---|---|");
         let bugs = Mutant::ALL.iter().filter(|(bug, ..)| !engine::cluster::MUTANTS.contains(bug));
-        let bugs = bugs.filter(|(_, name, _)| !only_auth || needs_auth(name));
+        let bugs = bugs.filter(|(bug, name, _)| !only_auth || needs_auth(*bug, name));
         let bugs = Mutex::new(bugs.filter(|(bug, ..)| !ELSEWHERE.contains(bug)));
         let next = || bugs.lock().expect("nobody fails with it").next();
         let (tell, told) = mpsc::channel();
@@ -322,7 +323,7 @@ mod mutants {
         let run = Command::new(program)
             .args(["--mutant", name, "--from", &from, "--count", &count, "--jobs", "1"])
             .args(OF_GATEWAYS.contains(&bug).then_some("--gateways"))
-            .args(needs_auth(name).then_some("--auth"))
+            .args(needs_auth(bug, name).then_some("--auth"))
             .output()
             .expect("this program starts again");
         let seeds = String::from_utf8_lossy(&run.stdout);

@@ -186,6 +186,7 @@ const AUTH: &[(&str, &[&str])] = &[
     ("another's session named as an owner", &["denied"]),
     ("another's session renewed", &["denied"]),
     ("another's delivery acknowledged", &["denied"]),
+    ("session that two principals claim", &["busy"]),
     ("shared idempotency key", &["own result"]),
     ("LockList", &["shows a permitted name"]),
     ("LockJournal", &["shows a permitted name"]),

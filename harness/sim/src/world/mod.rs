@@ -166,7 +166,7 @@ impl World {
         let count = if temper.members_change { NODES_MAX } else { FOUNDERS };
         let layout = Layout::of(options.seed, options.shape);
         let mut siblings = Random::new(options.seed ^ 0x656e_6769_6e65_7300);
-        let nodes = (0..count).map(|id| Node {
+        let nodes = Vec::from_iter((0..count).map(|id| Node {
             seats: EngineSlot::of_node(layout, (&mut seeds, &mut siblings), temper.segment_bytes),
             life: 0,
             sync_fails: false,
@@ -174,8 +174,7 @@ impl World {
             roster: Vec::new(),
             founder: id < FOUNDERS,
             build: Build::first(&options),
-        });
-        let nodes = nodes.collect();
+        }));
         let mut ticks = Random::new(options.seed ^ 0x636c_6f63_6b73_0000);
         let (off, lines_bytes_max) = (temper.clocks_off_millionths_max, temper.lines_bytes_max);
         let (clocks, slowest) = Clock::draw(&mut ticks, count, off);

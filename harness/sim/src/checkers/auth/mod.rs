@@ -32,7 +32,7 @@ use ledger::Ledger;
 use policies::{Policies, Window};
 use quotas::Rates;
 use requests::Asked;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use wire::auth::PrincipalId;
 use wire::limits::FRAME_BYTES_MAX;
 
@@ -235,7 +235,8 @@ impl Scope<'_> {
         let new = new.take_while(|index| raft.log().term_at(*index) == Some(term));
         let entries = new.filter_map(|index| raft.log().entry(index));
         for entry in entries.filter(|entry| entry.header.kind == kind::RENEW) {
-            for session in entry.payload.as_chunks::<16>().0 {
+            // A renewal that waited for space in the log may name a session twice.
+            for session in BTreeSet::from_iter(entry.payload.as_chunks::<16>().0) {
                 let previous = self.engine.renewals.insert((shard, *session), self.now);
                 let Some(owner) = self.ledger.owner(shard, *session) else { continue };
                 let sign = self.engine.signs.get(&(*session, owner));

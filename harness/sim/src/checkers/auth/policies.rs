@@ -86,9 +86,13 @@ impl Policies {
     ) -> Vec<Result<PrincipalId, Code>> {
         let mut outcomes = Vec::new();
         for version in window.versions.clone() {
-            let found = identify(&self.versions[version as usize], credential);
+            let policy = &self.versions[version as usize];
+            let found = identify(policy, credential);
+            let is_ahead = matches!(credential, Credential::Delegated(id) if *id > policy.last_id);
             outcomes.extend([window.unix_ms.start(), window.unix_ms.end()].map(
                 |now| match found {
+                    // The gateway has a newer policy than the engine.
+                    None if is_ahead => Err(Code::Unavailable),
                     None => Err(Code::CredentialRevoked),
                     Some((_, expires)) if expires <= *now => Err(Code::CredentialExpired),
                     Some((id, _)) => Ok(id),

@@ -196,6 +196,12 @@ impl Scope<'_> {
         let checked = match refusal {
             Some(Refusal { is_quota: true, .. }) => self.check_quota_refusal(&asked),
             Some(Refusal { code, .. }) if DENIALS.contains(&code) => self.check_denial(&asked),
+            Some(Refusal { code: Code::Busy, .. })
+                if asked.is_contested && asked.foreign.is_empty() && request.call().is_some() =>
+            {
+                self.cells.add("session that two principals claim", "busy");
+                Ok(())
+            }
             Some(Refusal { code, .. }) if NEUTRAL.contains(&code) => Ok(()),
             _ => self.check_served(&asked, frame, refusal.is_none()),
         };

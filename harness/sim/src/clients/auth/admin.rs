@@ -26,11 +26,13 @@ const AMPLE: Quota =
 pub(super) struct Admin {
     read_at: Time,
     change_at: Time,
+    /// A second write for the version that the last one replaced. It is repeated until the leader decides it.
+    rival: Option<Vec<u8>>,
 }
 
 impl Admin {
     pub(super) fn new() -> Admin {
-        Admin { read_at: Time(0), change_at: Time(0) }
+        Admin { read_at: Time(0), change_at: Time(0), rival: None }
     }
 
     pub(super) fn step(&mut self, shared: &mut Shared) {
@@ -43,6 +45,12 @@ impl Admin {
                 }
                 (AuthWrite::KIND, Err(Some(Code::VersionMismatch))) => {
                     shared.cells.add("policy write", "version-mismatch");
+                    self.rival = None;
+                }
+                (AuthWrite::KIND, Err(Some(Code::Busy))) => {
+                    if let Some(policy) = &self.rival {
+                        send(shared, AuthWrite { policy }.into());
+                    }
                 }
                 _ => {}
             }
@@ -58,9 +66,9 @@ impl Admin {
         let policy = policy.expect("the checker has read it");
         if shared.around.now >= self.change_at {
             self.change_at = shared.soon(if policy.version == 0 { 20..40 } else { 30..200 });
-            // Two different writes race for the same version.
-            for _ in 0..1 + u32::from(shared.one_in(4)) {
-                let policy = &changed(shared, policy.clone()).to_bytes();
+            let write = changed(shared, policy.clone()).to_bytes();
+            self.rival = shared.one_in(4).then(|| changed(shared, policy.clone()).to_bytes());
+            for policy in self.rival.iter().chain([&write]).rev() {
                 send(shared, AuthWrite { policy }.into());
             }
         }

@@ -160,8 +160,7 @@ impl Fuzzer {
                 let expected = match header.kind {
                     // A connection is greeted once.
                     Hello::KIND => Expected::Refusal(Code::UnknownKind),
-                    // Only a leader makes the first, and the others need a credential.
-                    SessionOpenFor::KIND => Expected::Refusal(Code::BadMessage),
+                    // The fuzzer has no credential.
                     AuthRead::KIND | AuthWrite::KIND => Expected::Refusal(Code::CredentialMissing),
                     _ if of_shard && is_wrong => Expected::Refusal(Code::WrongShard),
                     _ => Expected::Answer,
@@ -247,7 +246,9 @@ impl Asked {
             (_, Some(Code::UnknownKind)) if facts.kind() == CacheDelete::KIND => true,
             (_, Some(Code::BadMessage)) if self.is_cut => true,
             (Expected::Refusal(expected), code) => code == Some(expected),
-            (Expected::Answer, None) => kind == facts.answer,
+            (Expected::Answer, None) => {
+                kind == facts.answer && facts.kind() != SessionOpenFor::KIND
+            }
             (Expected::Answer, Some(Code::DeadlineExceeded)) => self.hurries,
             (Expected::Answer, Some(code)) => may_refuse(facts, code),
         }
@@ -266,6 +267,8 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
         }
         // It subscribed to nothing.
         Family::Connection => facts.kind() == PushesRead::KIND && code == BadMessage,
+        // Only a leader may make this request.
+        _ if facts.kind() == SessionOpenFor::KIND => led || code == BadMessage,
         Family::Session => led || matches!(code, SessionUnknown | StateFull),
         Family::Lock => {
             let own = matches!(code, LockHeld | LockTimeout | NotHolder | StaleFence | WaitersFull);
