@@ -32,7 +32,11 @@ impl Secure {
         let transport =
             client::Transport::tls(self.cluster.connector(), self.cluster.token.clone());
         let auth = transport.auth(&[self.listen.to_string()]);
-        auth.update(|policy| Ok::<_, client::Error>(change(policy))).unwrap();
+        let update = |policy: &mut Policy| {
+            change(policy);
+            Ok::<_, client::Error>(())
+        };
+        auth.update(update).unwrap();
         let version = auth.policy().unwrap().version;
         eventually(|| {
             let (_, status) = self.call(&self.cluster.token, "GET /status", "");

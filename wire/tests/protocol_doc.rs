@@ -93,7 +93,7 @@ fn the_codes_are_the_documents() {
 
 #[test]
 fn the_limits_are_the_documents() {
-    let expected: [(&str, u64); 34] = [
+    let expected: [(&str, u64); 35] = [
         ("NAME_BYTES_MAX", limits::NAME_BYTES_MAX as u64),
         ("VALUE_BYTES_MAX", limits::VALUE_BYTES_MAX as u64),
         ("FRAME_BYTES_MAX", limits::FRAME_BYTES_MAX as u64),

@@ -1,4 +1,5 @@
 //! Tests of sessions between connectors and nodes, in memory.
+#![allow(clippy::unwrap_used)] // Every function here is part of a test.
 
 mod credentials;
 mod files;

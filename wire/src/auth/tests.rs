@@ -67,7 +67,8 @@ fn a_credential_is_valid_expired_or_revoked() {
 
 #[test]
 fn an_inconsistent_policy_is_refused() {
-    let changes: [(fn(&mut Policy), &str); 5] = [
+    type Change = fn(&mut Policy);
+    let changes: [(Change, &str); 5] = [
         (|it| it.roles.clear(), "does not exist"),
         (|it| it.principals[0].id = PrincipalId::ADMIN, "of its own"),
         (|it| it.principals[0].name = "a\nb".into(), "not a valid principal name"),
