@@ -87,7 +87,11 @@ fn send(shared: &mut Shared, request: Request<'_>) {
 /// Makes one random change. Then it creates the missing principals, and replaces some tokens that are no longer valid.
 fn changed(shared: &mut Shared, mut policy: Policy) -> Policy {
     let tenant = [RED, RED, INTRUDER, GREEDY][shared.chance.usize(..4)];
-    match shared.chance.u32(..16) {
+    // A suspension of the intruder soon ends.
+    if policy.role(INTRUDER).is_some_and(|it| it.permissions.is_empty()) && shared.one_in(2) {
+        policy.set_role(INTRUDER, own_permissions(INTRUDER, None));
+    }
+    match shared.chance.u32(..17) {
         _ if policy.version == 0 => policy.set_role(GUEST, Vec::new()),
         0..=2 => policy.set_role(GUEST, guest_permissions(shared)),
         3..=5 => {
@@ -95,6 +99,7 @@ fn changed(shared: &mut Shared, mut policy: Policy) -> Policy {
             let lacks = shared.chance.choice(&FAMILIES).filter(|_| is_narrow);
             policy.set_role(tenant, own_permissions(tenant, lacks));
         }
+        16 => [INTRUDER, GUEST].into_iter().for_each(|role| policy.set_role(role, Vec::new())),
         6 if tenant == INTRUDER => policy.principals.retain(|it| it.name != INTRUDER),
         change => {
             if let Some(principal) = policy.named_mut(tenant) {
