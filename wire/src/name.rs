@@ -33,6 +33,7 @@ pub fn hash(name: &[u8]) -> u64 {
 /// ```
 /// assert_eq!(wire::name::shard(b"a/{x}", 12), wire::name::shard(b"b/{x}", 12));
 /// ```
+#[inline]
 pub fn shard(name: &[u8], shards: u32) -> u32 {
     assert!(shards > 0, "a cluster has at least one shard");
     u32::try_from(hash(name) % u64::from(shards)).expect("a remainder of a u32 is a u32")

@@ -43,6 +43,7 @@ impl Calls {
     }
 
     /// A caller's request was proposed at `index`.
+    #[inline]
     pub fn propose(&mut self, index: Index, caller: Caller, call: CallId) {
         assert!(index > Index::ZERO, "an entry has an index");
         if let Some(last) = self.proposed.back() {
