@@ -29,7 +29,7 @@ fn ten_thousand_reconnects_at_once_cost_no_lease_and_no_election() {
         let app = secure.tenant("app");
         let steady = Steady::begin(&secure.servers(&app), "steady");
         let holder = secure.servers(&app).config().session_ttl(TTL).connect().expect("it connects");
-        let guard = holder.lock("app/held").lease(TTL).acquire().wait().expect("the lock is free");
+        let guard = holder.lock("app/held").acquire().wait().expect("the lock is free");
         // Leadership moves to the preferred replicas in a cluster's first seconds.
         std::thread::sleep(Duration::from_secs(5));
         let leader =
@@ -39,12 +39,12 @@ fn ten_thousand_reconnects_at_once_cost_no_lease_and_no_election() {
 
         let ca = std::fs::read(secure.dir.join("ca.pem")).expect("init wrote it");
         let connector = Connector::new(Trust::CaPem(ca), None).expect("the CA is valid");
-        let (address, ready) =
-            (secure.cluster.addresses()[leader as usize - 1], Barrier::new(THREADS));
+        let (mut nodes, ready) = (secure.cluster.addresses(), Barrier::new(THREADS));
+        nodes.rotate_left(leader as usize - 1);
         let since = Instant::now();
         let connections: Vec<_> = std::thread::scope(|scope| {
             let threads =
-                [(); THREADS].map(|()| scope.spawn(|| storm(address, &connector, &app, &ready)));
+                [(); THREADS].map(|()| scope.spawn(|| storm(&nodes, &connector, &app, &ready)));
             threads.into_iter().flat_map(|thread| thread.join().expect("all connect")).collect()
         });
         println!("{} clients connected in {:?}", connections.len(), since.elapsed());
@@ -63,9 +63,10 @@ fn campaigns(secure: &Secure, node: u32) -> f64 {
     values.reduce(|sum, value| sum + value).expect("the metric exists")
 }
 
-/// Sends all ClientHellos of one thread before it finishes any handshake. A client that the node turns away tries again.
+/// Sends all ClientHellos of one thread to the first node before it finishes any handshake. A client that is turned away tries
+/// each node in turn, because the limit on open files may leave one node too few connections.
 fn storm(
-    address: SocketAddr,
+    nodes: &[SocketAddr],
     connector: &Connector,
     app: &Credentials,
     ready: &Barrier,
@@ -73,15 +74,15 @@ fn storm(
     let session = || connector.connect("127.0.0.1").expect("it is an address");
     let sessions: Vec<_> = (0..CLIENTS / THREADS).map(|_| session()).collect();
     ready.wait();
-    let begun: Vec<_> = sessions.into_iter().map(|session| begin(address, session)).collect();
+    let begun: Vec<_> = sessions.into_iter().map(|session| begin(nodes[0], session)).collect();
     let finish = |mut begun: io::Result<Stream<TcpStream>>| {
-        let since = Instant::now();
+        let (since, mut next) = (Instant::now(), nodes.iter().cycle());
         loop {
             match begun.and_then(|stream| greet(stream, app)) {
                 Ok(stream) => return stream,
                 Err(why) => assert!(since.elapsed() < PATIENCE, "a client cannot connect: {why}"),
             }
-            begun = begin(address, session());
+            begun = begin(*next.next().expect("there are nodes"), session());
         }
     };
     begun.into_iter().map(finish).collect()
