@@ -13,6 +13,9 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// A thread that did not look for so long stood still itself: it has yet to read what came meanwhile.
 const STOOD_STILL: Duration = Duration::from_millis(1500);
 
+/// The most newcomers that one iteration closes for being late. Each takes system calls, and thousands can be late together.
+const CLOSES_MAX: usize = 32;
+
 /// Why a connection's time is up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Overdue {
@@ -35,15 +38,18 @@ pub enum Overdue {
 }
 
 impl Net {
-    /// Names every connection whose time is up.
+    /// Names the connections whose time is up. If it leaves some for later, the next sweep is due at once.
     pub fn sweep(&mut self, now: Time, overdue: &mut Vec<(ConnId, Overdue)>) {
         if now >= self.sweep_at {
-            for (index, conn) in (0..).zip(&self.conns) {
-                if conn.is_passing() && conn.deadline <= now {
-                    overdue.push((conn.id(index), Overdue::Passing));
-                }
-            }
-            self.sweep_at = if self.passing > 0 { now + SWEEP } else { Time::MAX };
+            let all = (0..).zip(&self.conns);
+            let mut late = all.filter(|(_, conn)| conn.is_passing() && conn.deadline <= now);
+            let closed = late.by_ref().take(CLOSES_MAX);
+            overdue.extend(closed.map(|(index, conn)| (conn.id(index), Overdue::Passing)));
+            self.sweep_at = match late.next() {
+                Some(_) => now,
+                None if self.passing > 0 => now + SWEEP,
+                None => Time::MAX,
+            };
         }
         if now >= self.look_at {
             self.look(now, overdue);

@@ -41,8 +41,9 @@ use engine::engine::Input;
 use engine::ids::ConnId;
 use engine::time::{Duration, Time};
 use hosted::{Control, Hosted};
+use std::collections::VecDeque;
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -83,6 +84,8 @@ pub(super) struct Worker {
     links: Links,
     identity: Identity,
     completions: Vec<Completion>,
+    /// Sockets that the kernel has accepted, and that are not connections of `net` yet.
+    accepted: VecDeque<OwnedFd>,
     rung: bool,
     /// Whether engines were fed after their turn had ended: the next one is due at once.
     again: bool,
@@ -137,6 +140,7 @@ impl Worker {
             links,
             identity,
             completions: Vec::with_capacity(CORE_SIZES.completions as usize),
+            accepted: VecDeque::new(),
             rung: false,
             again: false,
             halted: false,
@@ -184,6 +188,7 @@ impl Worker {
         if self.rung {
             self.take_mail(now)?;
         }
+        self.take_accepted(now).map_err(|error| self.ring_failed(error))?;
         self.shake_hands(now)?;
         self.tick(now)?;
         self.sweep(now)?;

@@ -22,6 +22,10 @@ use wire::message::Hello;
 use wire::peer::{PeerHello, Pulse, Reach, RollCall};
 use wire::{Code, WireError};
 
+/// The accepted sockets that one iteration takes in. Each may close another, and a whole listen backlog can arrive at once.
+const TAKEN_IN_MAX: usize = 32;
+/// The most accepted sockets that wait for a later iteration.
+const ACCEPTED_MAX: usize = 4096;
 /// A want that was not felt for so long is over: the next one is logged again.
 const WANT_OVER_AFTER: Duration = Duration::from_secs(60);
 /// Why a client is refused that has no seat.
@@ -88,9 +92,21 @@ impl Worker {
             }
             return Ok(());
         };
-        if self.stop_by.is_none() {
+        self.accepted.push_back(fd);
+        Ok(())
+    }
+
+    /// Takes in some of the accepted sockets. If any remain, the next iteration starts at once.
+    pub(super) fn take_accepted(&mut self, now: Time) -> io::Result<()> {
+        if self.stop_by.is_some() {
+            self.accepted.clear();
+        }
+        let excess = self.accepted.len().saturating_sub(ACCEPTED_MAX);
+        for _ in 0..TAKEN_IN_MAX.max(excess) {
+            let Some(fd) = self.accepted.pop_front() else { return Ok(()) };
             self.take_in(now, fd)?;
         }
+        self.again = true;
         Ok(())
     }
 
