@@ -104,11 +104,12 @@ impl Rights {
     /// Whether one of the verbs is allowed on this name.
     #[inline]
     pub fn allows(&self, verbs: impl Into<Verbs>, name: &[u8]) -> bool {
-        self.any(verbs.into(), |prefix| name.starts_with(prefix))
+        // A prefix is never empty, and its first byte rules most of them out without a call.
+        self.any(verbs.into(), |prefix| prefix.first() == name.first() && name.starts_with(prefix))
     }
 
     /// Whether a requirement is met.
-    #[inline]
+    #[inline(always)]
     pub fn meets(&self, Need { verbs, scope }: Need<'_>) -> bool {
         match scope {
             Scope::Cluster | Scope::Namespace([]) => self.allows_all(verbs),

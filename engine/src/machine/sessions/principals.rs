@@ -48,7 +48,7 @@ impl Ledger {
     }
 
     /// The principal of a session or lease that has not ended.
-    #[inline]
+    #[inline(always)]
     pub(in crate::machine) fn principal_of(&self, id: SessionId) -> Option<PrincipalId> {
         let slot = self.sessions.find_recent(id).or_else(|| self.find_session(id))?;
         Some(self.principal(slot))

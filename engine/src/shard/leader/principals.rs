@@ -148,7 +148,7 @@ impl Principals {
         if machine.adds_nothing(request) { Ok(()) } else { Err(Refusal::Quota(limit)) }
     }
 
-    /// Notes an authenticated write that was proposed at `index`.
+    /// Notes an authenticated write that was proposed at `index`. A cache request claims and uses nothing, so it need not be noted.
     #[inline]
     pub fn on_proposed(&mut self, index: Index, sender: &Sender, request: &Request<'_>) {
         let claim = claim_of(request);

@@ -94,7 +94,7 @@ impl Leader {
         assert!(index > replica.applied, "what is proposed is still to be applied");
         step.take_room(proposal.body.len());
         self.services.on_proposed(request, index);
-        if proposal.sender.is_authenticated() {
+        if proposal.sender.is_authenticated() && !matches!(request, Request::Cache(_)) {
             self.principals.on_proposed(index, &proposal.sender, request);
         }
         let caller = step.shared.conns.timings.on_proposed(step.now, proposal.caller);

@@ -40,9 +40,12 @@ struct Args {
     /// Warms up, and then turns on the instrumentation of a callgrind that was started with `--instr-atstart=no`.
     #[arg(long)]
     late_start: bool,
-    /// Runs the operations as a principal with permissions on 5 prefixes, and with quotas that it does not reach.
+    /// Runs the operations as a principal with permissions on 5 prefixes.
     #[arg(long)]
     principal: bool,
+    /// Gives that principal every quota, too high to be reached.
+    #[arg(long, requires = "principal")]
+    quota: bool,
 }
 
 /// The size of the state that the operations run on.
@@ -113,7 +116,7 @@ const PERMISSIONS: [(Verb, &str); 7] = [
     (Verb::CacheRead, "cache/"),
     (Verb::CacheWrite, "cache/"),
 ];
-/// Its quota, which has every limit set.
+/// The quota of `--quota`.
 const QUOTA: Quota = Quota {
     connections: 1_000_000,
     requests_per_second: 100_000_000,
@@ -133,9 +136,10 @@ struct Node {
 }
 
 fn main() {
-    let Args { operation, batch, rounds, size, late_start, principal } = Args::parse();
+    let Args { operation, batch, rounds, size, late_start, principal, quota } = Args::parse();
     let mut node = Node::new(size);
-    let credential = principal.then(|| node.add_principal());
+    let credential =
+        principal.then(|| node.add_principal(if quota { QUOTA } else { Quota::default() }));
     node.connect(credential.as_ref());
     node.fill(size.keys, Node::put);
     node.fill(size.locks, |node, number| node.acquire(number, &name("held", number)));
@@ -247,14 +251,14 @@ impl Node {
     }
 
     /// Writes a policy with one restricted principal, and returns its credential.
-    fn add_principal(&mut self) -> Credential {
+    fn add_principal(&mut self, quota: Quota) -> Credential {
         let (mut policy, hash) = (Policy::default(), TokenHash([2; 32]));
         let permissions = PERMISSIONS.map(|(verb, prefix)| Permission::new(verb, prefix));
         policy.set_role("worker", permissions.into());
         let principal = policy.add_principal("worker").expect("the name is valid");
         principal.roles.push("worker".into());
         principal.tokens.push(Token { hash, expires_unix_ms: 0 });
-        principal.quota = QUOTA;
+        principal.quota = quota;
         let (conn, credential) = (self.conn(0), &Credential::Initial(TokenHash([1; 32])));
         self.on(Input::OpenedAs { conn, request: 0, version: PROTOCOL_MAX, credential });
         let write = AuthWrite { policy: &policy.to_bytes() };
