@@ -60,7 +60,8 @@ fn queries() -> Vec<String> {
     let rules = read("rules.yml");
     let named = rules
         .split(|c: char| !c.is_alphanumeric() && !"_:".contains(c))
-        .filter(|it| it.contains("tercet_"));
+        // These nodes are open, so they have no certificate.
+        .filter(|it| it.contains("tercet_") && !it.starts_with("tercet_tls_certificate_"));
     let known = [
         "sum(up) == 6",
         r#"sum(tercet_topic_messages{topic='"stays"',state='ready'}) == 1"#,
