@@ -11,7 +11,7 @@ use wire::Code;
 pub struct Event {
     /// The principal's name: `anonymous` without a credential, and empty if the credential was not accepted.
     pub principal: String,
-    /// What was asked for: `connect`, or the request's phrase, such as `revoke lock` or `drain node`.
+    /// The action: `connect`, or the request's phrase, such as `revoke lock` or `drain node`.
     pub action: &'static str,
     /// The object of the action, as text. For a policy change, the list of differences.
     pub target: String,

@@ -159,7 +159,7 @@ pub enum Input<'a> {
         request: u64,
         /// The version of the protocol that both speak.
         version: u8,
-        /// What the client has proved to the node.
+        /// The client's credential, which the node has verified.
         credential: &'a Credential,
     },
     /// A client's connection is gone. Nothing more may be sent to it.
@@ -351,7 +351,7 @@ pub struct Engine {
     leads_at: Time,
     /// The earliest time at which the meta shard's leader repeats its state to the peers.
     nodes_at: Time,
-    /// When the meta shard's leader was last known to be there.
+    /// The last time at which the meta shard was known to have a leader.
     meta_heard_at: Time,
     /// Who waits for the node's state.
     askers: Vec<Caller>,

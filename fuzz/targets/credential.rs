@@ -1,4 +1,4 @@
-//! What a client presents: arbitrary bytes, which never prove a name, and correctly signed JWTs with arbitrary claims.
+//! Credentials: arbitrary bytes, which never prove a name, and correctly signed JWTs with arbitrary claims.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -19,9 +19,6 @@ fn read(file: &[u8]) {
 
 fuzz_target!(|bytes: &[u8]| {
     read(bytes);
-    if let Ok(fingerprint) = String::from_utf8_lossy(bytes).parse::<Fingerprint>() {
-        assert_eq!(fingerprint.to_string().parse(), Ok(fingerprint));
-    }
     let mut edited = SECRET.as_bytes().to_vec();
     for &[high, low, byte] in bytes.as_chunks::<3>().0.iter().take(8) {
         let at = usize::from(u16::from_be_bytes([high, low])) % edited.len();

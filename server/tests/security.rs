@@ -123,6 +123,8 @@ fn the_gateway_acts_with_its_callers_rights_and_shares_no_cached_entry() {
     assert!(!expect(200, node.call(&b, "GET /v1/metrics/queues", "")).contains("a-jobs"));
     node.change(|policy| policy.set_role("a", vec!["cache:write=a/".parse().unwrap()]));
     expect(403, node.call(&a, "GET /v1/cache/a/key?freshness=near", ""));
+    let metrics = expect(200, node.call(&node.cluster.token, "GET /metrics", ""));
+    assert!(metrics.contains(r#"tercet_tls_certificate_expiry_timestamp_seconds{kind="node","#));
     for line in ["GET /v1/cluster", "GET /v1/cluster/backup", "GET /docs"] {
         expect(200, node.call(&node.cluster.token, line, ""));
         expect(401, node.send(line, "", ""));

@@ -1,11 +1,9 @@
 //! SHA-256, and the two values that are built on it: tokens and CA fingerprints.
 
-use crate::error::Error;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::fmt;
-use std::str::FromStr;
 
 /// The start of every token. It lets secret scanners recognise one.
 pub const TOKEN_PREFIX: &str = "tercet_";
@@ -30,7 +28,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The SHA-256 hash of a CA certificate in DER. It prints as lower-case hex, and parses with colons and upper case too.
+/// The SHA-256 hash of a CA certificate in DER. It prints as lower-case hex.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fingerprint(pub [u8; 32]);
 
@@ -49,22 +47,5 @@ impl fmt::Display for Fingerprint {
 impl fmt::Debug for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Fingerprint({self})")
-    }
-}
-
-impl FromStr for Fingerprint {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Fingerprint, Error> {
-        let digits = text.trim().chars().filter(|c| *c != ':').map(|c| c.to_digit(16));
-        match digits.collect::<Option<Vec<u32>>>() {
-            Some(digits) if digits.len() == 64 => Ok(Fingerprint(std::array::from_fn(|at| {
-                (digits[2 * at] << 4 | digits[2 * at + 1]) as u8
-            }))),
-            // The text is not quoted: it may be a token in the wrong place.
-            _ => Err(Error::config(
-                "a CA fingerprint is a SHA-256 hash of 64 hexadecimal digits, as `tercet init` prints it",
-            )),
-        }
     }
 }

@@ -47,7 +47,7 @@ impl Open {
     }
 }
 
-/// What came of one try.
+/// The result of one attempt.
 pub(super) enum Tried<T> {
     Done(T),
     /// The node at this address leads the group.

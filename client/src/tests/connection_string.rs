@@ -138,3 +138,12 @@ fn tls_needs_its_feature() {
         }
     }
 }
+
+#[cfg(feature = "tls")]
+#[test]
+fn a_token_that_does_not_fit_in_a_hello_is_refused_before_connecting() {
+    let servers = ConnectionString::parse(&secure("")).unwrap();
+    let transport = |bytes| servers.clone().with_token("x".repeat(bytes)).transport();
+    assert!(transport(8_000).is_ok());
+    assert!(transport(8_001).unwrap_err().to_string().contains("at most 8000 bytes"));
+}

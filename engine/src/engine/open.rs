@@ -22,7 +22,7 @@ use wire::Kind;
 use wire::bytes::u32_bytes;
 use wire::topology::engine_of_group;
 
-/// Why an engine can't start from what is on its disk.
+/// The reason why an engine cannot start from its files.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OpenError {
     /// The journal can't be read.
@@ -36,14 +36,14 @@ pub enum OpenError {
         /// The index that it stands for.
         index: Index,
     },
-    /// The journal is whole, but what it says can't be.
+    /// The WAL is undamaged, but its records contradict each other.
     #[error(
         "E104 the WAL has inconsistent records for group {group}: {error}. Start the newest version that has run on this node. If it reports the same error, replace the node"
     )]
     Contradiction {
         /// The group.
         group: GroupId,
-        /// What can't be.
+        /// The inconsistency.
         error: crate::raft::RestoreError,
     },
     /// The cluster, or the group, is at a feature level that this node does not know, or is told not to go to.

@@ -1,5 +1,5 @@
-//! What a leader asks of the state before it proposes an authenticated request: who owns a session or a delivery, and what a
-//! principal already has.
+//! The queries that a leader makes before it proposes an authenticated request: the owner of a session or a delivery, and a
+//! principal's usage.
 
 use super::sessions::{Owner, Recalled, Transaction};
 use super::{Machine, Usage};

@@ -2,7 +2,7 @@
 //!
 //! An open and a secure cluster run side by side, and the generator loads them in turns. On the secure one it is a tenant whose
 //! rights are limited to a prefix, so the figures include the permission checks. Two clusters of one build differ in speed for as
-//! long as they run, so both are started anew for each round.
+//! long as they run, so both are restarted for each round.
 //!
 //! The noisy rows use only the secure cluster. They compare a tenant's latency alone with its latency while another tenant
 //! sends far more than its quota to the same engine.

@@ -1,4 +1,4 @@
-//! What the audit log records, and what no output may contain.
+//! The records of the audit log, and the absence of secrets from all output.
 
 use super::secure::{Secure, said, tercet, until};
 use crate::common::program;

@@ -14,7 +14,7 @@ use wire::message::{CachePut, SessionOpen};
 use wire::queues::{Draft, Row};
 use wire::{Code, batch};
 
-/// Who may make a request.
+/// The callers that may make a request.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Expectation {
     /// Every principal.

@@ -9,7 +9,7 @@ use harness::cluster::http::Answer;
 use std::collections::BTreeSet;
 use wire::auth::{Permission, Quota, Verb};
 
-/// Who may use an operation.
+/// The callers that may use an operation.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Access {
     /// Everybody, without a credential.

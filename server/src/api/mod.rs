@@ -65,7 +65,7 @@ pub struct Apis {
     tenants: Rc<Tenants<Api>>,
 }
 
-/// What one thread's API keeps between the requests of one principal.
+/// The state that one thread's API keeps between the requests of one principal.
 pub struct Api {
     gateway: Rc<Gateway>,
     limits: Arc<Limits>,

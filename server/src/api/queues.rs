@@ -29,11 +29,11 @@ use wire::limits::{HEADERS_BYTES_MAX, RECEIVE_MESSAGES_MAX, SEND_MESSAGES_MAX, V
 use wire::queues::partition;
 
 pub fn routes() -> Vec<Route> {
-    let mut routes =
-        vec![
+    let mut routes = vec![
         Route::new(
             "POST /v1/queues/{topic}/push",
-            "push", Access::Engine,
+            "push",
+            Access::Engine,
             "Pushes one raw message, or up to 1,000 messages in JSON. The response is sent once \
              they are durable on a majority of replicas. Query parameters supply defaults for \
              the fields that a JSON message omits.",
@@ -42,7 +42,8 @@ pub fn routes() -> Vec<Route> {
         .leads_to(&["pop", "peek", "stats", "pause", "purge"], None),
         Route::new(
             "POST /v1/queues/{topic}/pop",
-            "pop", Access::Engine,
+            "pop",
+            Access::Engine,
             "Receives the most urgent messages of all partitions, up to 1 MiB. They are hidden \
              from other consumers until an ack, a nack, a reject or their visibility timeout. \
              With Accept: application/octet-stream, the response is one raw payload.",
@@ -54,34 +55,39 @@ pub fn routes() -> Vec<Route> {
         ),
         Route::new(
             "POST /v1/queues/{topic}/ack",
-            "ack", Access::Engine,
+            "ack",
+            Access::Engine,
             "Acknowledges a delivery. The message is removed from the queue.",
             ack,
         ),
         Route::new(
             "POST /v1/queues/{topic}/nack",
-            "nack", Access::Engine,
+            "nack",
+            Access::Engine,
             "Reports a failed delivery. The message is redelivered after the given delay, or \
              after the topic's backoff.",
             nack,
         ),
         Route::new(
             "POST /v1/queues/{topic}/give-back",
-            "give_back", Access::Engine,
+            "give_back",
+            Access::Engine,
             "Returns an unprocessed message to its queue. The message is ready at once, and no \
              failure is counted.",
             give_back,
         ),
         Route::new(
             "POST /v1/queues/{topic}/extend",
-            "extend", Access::Engine,
+            "extend",
+            Access::Engine,
             "Extends a message's visibility timeout. This also renews the session that received \
              the message.",
             extend,
         ),
         Route::new(
             "POST /v1/queues/{topic}/reject",
-            "reject", Access::Engine,
+            "reject",
+            Access::Engine,
             "Dead-letters a message immediately. Only topics have dead letters; plain queues do \
              not.",
             reject,

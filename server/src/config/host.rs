@@ -118,8 +118,9 @@ mod tests {
             };
             let seats = descriptors::seats(files, needs).unwrap();
             assert!(seats.clients >= 250, "{files} files: {seats:?}");
-            let seats = descriptors::seats(files, Needs { has_principals: true, ..needs }).unwrap();
-            assert!(seats.clients >= 150, "{files} files, with security: {seats:?}");
+            let limits =
+                descriptors::seats(files, Needs { has_principals: true, ..needs }).unwrap();
+            assert!(limits.clients >= 150, "{files} files, with security: {limits:?}");
         }
     }
 

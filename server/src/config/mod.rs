@@ -575,7 +575,7 @@ impl Config {
         let listen = s.listen.unwrap_or_else(|| SocketAddr::from((ip, PORT)));
         let port = if listen.port() == 0 { PORT } else { listen.port() };
         let advertise = s.advertise.map(|text| wire::text::address(&text, port)).transpose();
-        let mut warnings = Vec::new();
+        let mut warnings = Vec::from_iter(security.ignored());
         let log = filter::parse(s.log.as_deref().unwrap_or("info"), &mut warnings);
         let is_unknown = is_local && listen.ip().is_unspecified();
         let detected = is_unknown.then(|| interfaces::detect(listen.ip()));

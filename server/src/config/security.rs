@@ -65,6 +65,24 @@ impl SecurityConfig {
         Ok(config)
     }
 
+    /// The warning for TLS settings that open mode does not use.
+    pub(super) fn ignored(&self) -> Option<String> {
+        let settings = [
+            ("node-secret", self.node_secret.is_some()),
+            ("tls-names", !self.names.is_empty()),
+            ("tls-cert", self.certificate.is_some()),
+            ("client-ca", self.client_ca.is_some()),
+            ("jwt-keys", self.jwt.is_some()),
+        ];
+        let given: Vec<_> = settings.iter().filter(|it| it.1).map(|it| it.0).collect();
+        (self.mode == SecurityMode::Open && !given.is_empty()).then(|| {
+            format!(
+                "security is open, so the node uses no TLS and ignores {}. To use TLS, set --node-secret, and --security optional or required",
+                given.join(", ")
+            )
+        })
+    }
+
     /// Refuses private keys inside the data directory, where a copy of the disk would include them.
     pub(super) fn check_outside(&self, data_dir: &Path) -> Result<(), ConfigError> {
         let tls_key = self.certificate.as_ref().map(|(_, key)| key);
@@ -223,6 +241,15 @@ mod tests {
         ] {
             assert_eq!(resolve(flags).unwrap().security.mode, mode, "{flags}");
         }
+    }
+
+    #[test]
+    fn tls_settings_that_open_mode_ignores_are_warned_of() {
+        let warnings = |flags| resolve(flags).unwrap().warnings.concat();
+        assert!(warnings("--tls-names a.example").contains("ignores tls-names."));
+        let open = warnings("--security open --node-secret /s --client-ca /c");
+        assert!(open.contains("ignores node-secret, client-ca."), "{open}");
+        assert_eq!(warnings("--node-secret /s --tls-names a.example") + &warnings(""), "");
     }
 
     #[test]

@@ -263,7 +263,7 @@ fn doorbell(inbox: &Inbox<ToControl>) -> Result<Async<File>, Fatal> {
 
 /// Waits for the next message, unless the node is to end.
 async fn wait_for_mail(state: &State, bell: &mut Async<File>) {
-    // Whoever sets it rings after that: either it is seen here, or the doorbell is.
+    // A data thread records its failure before it rings, so either this check or the wait sees it.
     if let Some((_, reason)) = state.cores.broken() {
         state.fatal.borrow_mut().get_or_insert(reason);
     } else if state.leave.get() != Leave::Done

@@ -10,7 +10,7 @@ use crate::pem;
 use std::fmt;
 
 const ADMIN_HASHES: &str = "TERCET ADMIN TOKEN HASHES";
-const PREAMBLE: &str = "Tercet node secret. Whoever reads this file can act as a node of the cluster.\n\
+const PREAMBLE: &str = "Tercet node secret. Anyone who reads this file can act as a node of the cluster.\n\
     Keep it out of data directories and backups. The first CA issues certificates; all are trusted.\n";
 
 /// The cluster's CAs with their keys, and the hashes of its initial admin tokens. The first CA issues; all are trusted.

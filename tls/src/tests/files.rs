@@ -81,15 +81,8 @@ fn a_name_with_a_port_is_refused() {
 }
 
 #[test]
-fn a_fingerprint_parses_as_it_prints_and_as_openssl_prints_it() {
-    let fingerprint = Fingerprint([0xab; 32]);
-    assert_eq!("ab".repeat(32), fingerprint.to_string());
-    for text in ["ab".repeat(32), ["AB"; 32].join(":")] {
-        assert_eq!(text.parse(), Ok(fingerprint));
-    }
-    for text in ["ab".repeat(31), "xy".repeat(32), "é".repeat(32), String::new()] {
-        assert!(text.parse::<Fingerprint>().is_err());
-    }
+fn a_fingerprint_prints_as_lower_case_hex() {
+    assert_eq!(Fingerprint([0xab; 32]).to_string(), "ab".repeat(32));
 }
 
 #[test]

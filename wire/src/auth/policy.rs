@@ -94,7 +94,7 @@ pub struct Role {
     pub permissions: Vec<Permission>,
 }
 
-/// What a client has proved to a node. The node has already verified any signature.
+/// A client's proof of identity. The node has already verified any signature.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Credential {
     /// Nothing, on a node that does not require security.

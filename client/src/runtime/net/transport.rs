@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// The maximum size of a file with a connection string, a token or certificates, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// The maximum size of a token or a JWT, in bytes.
-const TOKEN_BYTES_MAX: usize = 16 << 10;
+/// The maximum size of a token or a JWT, in bytes. A node limits the whole hello to 8 KiB.
+const TOKEN_BYTES_MAX: usize = 8_000;
 
 /// The means to reach any node of a cluster: plain text, or TLS and a credential. It has no
 /// addresses, so it also serves for nodes that are discovered later.

@@ -70,7 +70,7 @@ pub(super) struct Ledger {
     sessions: Sessions,
     waiters: Waiters,
     records: Records,
-    /// What each principal has. Derived from the rows.
+    /// Each principal's locks and waits, derived from the rows.
     usage: BTreeMap<PrincipalId, Usage>,
     transactions: Transactions,
     lone_waits: LoneWaits,

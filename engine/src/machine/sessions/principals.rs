@@ -7,7 +7,7 @@ use super::{Ask, Ledger};
 use crate::ids::SessionId;
 use wire::auth::PrincipalId;
 
-/// What counts towards a principal's quota in one shard.
+/// The counts that a principal's quota limits in one shard.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Usage {
     /// Grants, and waits for a grant.
@@ -60,7 +60,7 @@ impl Ledger {
         owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
     }
 
-    /// What a principal's sessions and leases have.
+    /// The locks and waits of a principal's sessions and leases.
     pub(in crate::machine) fn usage(&self, principal: PrincipalId) -> Usage {
         self.usage.get(&principal).copied().unwrap_or_default()
     }

@@ -80,7 +80,7 @@ struct Login {
 pub struct Lapsed {
     /// The connection.
     pub conn: ConnId,
-    /// Why its credential is no longer valid. `None`: it is valid, but its rights have shrunk.
+    /// The reason why its credential is no longer valid. `None`: it is valid, but its rights have shrunk.
     pub code: Option<Code>,
 }
 
@@ -131,7 +131,7 @@ impl Tenant {
         has_shrunk
     }
 
-    /// What a shard needs to know of the principal.
+    /// The principal and the quotas that a shard enforces.
     #[inline]
     pub fn sender(&self) -> Sender {
         let Quota { locks, waiters, .. } = self.quota;

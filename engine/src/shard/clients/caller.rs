@@ -14,7 +14,7 @@ pub struct Caller {
     pub request: u64,
     /// The request's frame, in bytes: what its answer gives back of the connection's credit.
     pub bytes: u32,
-    /// What its answer has to do besides.
+    /// The flags that its reply depends on.
     pub marks: Marks,
     /// The request's kind.
     pub kind: Kind,

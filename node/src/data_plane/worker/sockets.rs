@@ -39,7 +39,7 @@ const UNFINISHED: &str =
 /// Why a client is disconnected whose unfinished frame takes too much.
 const CROWDING: &str =
     "incomplete frames from this node's clients use too much memory; the request was not executed";
-/// Why a client is disconnected after `tercet init --reset-admin`.
+/// The message for a client that is disconnected after `tercet init --reset-admin`.
 const TOKEN_RESET: &str =
     "the initial admin token has been replaced in the node secret. Use the new one";
 

@@ -49,7 +49,7 @@ function keepLive() {
     if (document.hidden || $('freeze').ariaPressed === 'true') return;
     events = new EventSource(`live/${location.pathname.split('/').pop()}${location.search}`);
     events.onerror = () => lost(true);
-    // The credential is no longer valid, or has fewer rights. The node then shows the login form, or the page anew.
+    // The credential is no longer valid, or has fewer rights. The node then shows the login form, or reloads the page.
     events.addEventListener('problem', () => location.reload());
     for (const part of ['health', 'sheet']) {
       events.addEventListener(part, ({ data }) => {

@@ -1,4 +1,4 @@
-//! What the audit log is told.
+//! The events that reach the audit log.
 
 use super::*;
 use crate::audit::{Event, Outcome};
