@@ -29,7 +29,16 @@ use wire::limits::{HEADERS_BYTES_MAX, RECEIVE_MESSAGES_MAX, SEND_MESSAGES_MAX, V
 use wire::queues::partition;
 
 pub fn routes() -> Vec<Route> {
-    let mut routes = vec![
+    let mut routes = delivery_routes();
+    routes.push(batch_ack::route());
+    routes.extend(steer::routes());
+    routes.extend(messages::routes());
+    routes.push(metrics::route());
+    routes
+}
+
+fn delivery_routes() -> Vec<Route> {
+    vec![
         Route::new(
             "POST /v1/queues/{topic}/push",
             "push",
@@ -92,12 +101,7 @@ pub fn routes() -> Vec<Route> {
              not.",
             reject,
         ),
-    ];
-    routes.push(batch_ack::route());
-    routes.extend(steer::routes());
-    routes.extend(messages::routes());
-    routes.push(metrics::route());
-    routes
+    ]
 }
 
 choice!(Stage = topic::Stage { Ready, InFlight, Delayed });
