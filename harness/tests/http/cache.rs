@@ -188,7 +188,13 @@ fn a_key_may_contain_a_plain_slash(any: &Balancer) {
     assert_eq!(any.is(200, "POST /v1/cache/path/to//it//increment", "").text("/value"), "2");
     assert_eq!(any.is(200, "GET /v1/cache/path%2Fto%2F%2Fit%2F", "").body, b"2");
     any.is(204, "DELETE /v1/cache/path/to//it/", "");
-    assert_eq!(any.is(200, "PUT /v1/cache/path/increment", "x").text("/key"), "path/increment");
+    for operation in ["increment", "append", "touch"] {
+        any.fails(405, "unknown-kind", &format!("PUT /v1/cache/path/{operation}"), "x");
+        let written = any.is(200, &format!("PUT /v1/cache/path%2F{operation}"), "x");
+        assert_eq!(written.text("/key"), format!("path/{operation}"));
+        any.is(200, &format!("PUT /v1/cache/{operation}"), "1");
+    }
+    assert_eq!(any.is(200, "POST /v1/cache/path/append/append", "y").text("/key"), "path/append");
     assert_eq!(any.is(200, "POST /v1/cache/-/increment", "").text("/value"), "1");
     assert_eq!(any.is(200, "PUT /v1/cache/-%2Fwatch", "x").text("/key"), "-/watch");
 }

@@ -151,7 +151,10 @@ pub fn other_method<'a>(head: &Parts, methods: impl IntoIterator<Item = &'a Meth
     let word =
         |method: &'a Method| if method == Method::GET { "GET, HEAD" } else { method.as_str() };
     let all = methods.into_iter().map(word).chain(["OPTIONS"]).collect::<Vec<_>>().join(", ");
-    let why = format!("{} does not support this method. Use one of {all}", head.uri.path());
+    let why = format!(
+        "{} does not support this method. Use one of {all}. If the last / is part of a name, write it as %2F",
+        head.uri.path()
+    );
     let mut answer = match head.method {
         Method::OPTIONS => nothing(StatusCode::NO_CONTENT),
         _ => Problem::new(StatusCode::METHOD_NOT_ALLOWED, Code::UnknownKind, why).answer(),

@@ -17,7 +17,8 @@ const ABOUT: &str = "Distributed locks, durable queues and a coherent cache. Any
     any request. Names are byte strings, percent-encoded in URLs. In JSON, only %, control \
     characters and invalid UTF-8 are percent-encoded. Fencing tokens, versions and ids are \
     decimal strings. Durations are written as 250ms, 10s, 5m or 2h. A cache key in a path may \
-    contain a plain /, unless it starts with -/. No operation ignores If-Match, If-None-Match, \
+    contain a plain /, unless it starts with -/ or ends with /increment, /append or /touch. \
+    No operation ignores If-Match, If-None-Match, \
     Tercet-Lock or Tercet-Fence: every GET evaluates them, and any other operation returns 422 \
     for one that is not among its parameters. A node that requires security takes only HTTPS, \
     with a token or a JWT in the header Authorization: Bearer, or with a client certificate.";

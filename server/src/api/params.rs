@@ -32,6 +32,9 @@ pub fn placeholder(part: &str) -> Option<&str> {
     part.strip_prefix('{')?.strip_suffix('}')
 }
 
+/// The ends of the paths that name an operation on a key. Programs may use any other end in a key, so this list cannot grow.
+const KEY_OPERATIONS: [&str; 3] = ["/increment", "/append", "/touch"];
+
 /// The parts of a route's path before and after `{key}`, the only placeholder that can span several segments.
 #[derive(Clone, Copy)]
 pub struct AroundKey(&'static str, &'static str);
@@ -41,9 +44,12 @@ impl AroundKey {
         path.split_once("{key}").map(|(before, after)| AroundKey(before, after))
     }
 
-    /// The key in a request's path, still percent-encoded. Paths under `-/` are reserved for other operations.
+    /// The key in a request's path, still percent-encoded. Paths under `-/`, and those that end with an operation on a key, belong
+    /// to other routes.
     pub fn key(self, path: &str) -> Option<&str> {
-        path.strip_prefix(self.0)?.strip_suffix(self.1).filter(|key| !key.starts_with("-/"))
+        let key = path.strip_prefix(self.0)?.strip_suffix(self.1)?;
+        let is_operation = self.1.is_empty() && KEY_OPERATIONS.iter().any(|it| key.ends_with(it));
+        (!is_operation && !key.starts_with("-/")).then_some(key)
     }
 }
 
