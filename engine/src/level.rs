@@ -28,6 +28,7 @@
 //! | 14 | outages count for TTLs and delays; servers coordinate topics; only leaders evict, and a namespace may forbid it; minimum holds can be broken; lost pages are given up; snapshots of version 12 |
 //! | 15 | calls on behalf of an owner, leases, idempotency records; snapshots of version 13 |
 //! | 16 | the access policy; sessions, leases and idempotency records belong to a principal; snapshots of version 14 |
+//! | 17 | shard splits, cluster settings, node profiles, state checks; snapshots of version 15 |
 //!
 //! There is no way back: a build that does not know the cluster's level is refused. Who wants to keep the way back
 //! open holds the level with `--level-max` until the new build has proved itself.
@@ -57,7 +58,7 @@ impl Level {
     /// Every build knows it, and whoever says nothing knows no other.
     pub const OLDEST: Level = Level(1);
     /// The newest that this build knows.
-    pub const NEWEST: Level = Level(16);
+    pub const NEWEST: Level = Level(17);
     /// Before it neither snapshots nor manifests say their level.
     pub const SAID: Level = Level(2);
     /// From it on an entry does bounded work (`machine/unfinished.rs`), and ended sessions are remembered by time.
@@ -110,6 +111,9 @@ impl Level {
 
     /// From this level on, the meta shard keeps an access policy, and sessions belong to a principal.
     pub const PRINCIPALS: Level = Level(16);
+
+    /// From this level on, shards split, settings change live, and nodes differ in their engines and zones.
+    pub const GROWTH: Level = Level(17);
 
     /// The payload of an entry that raises the level.
     pub fn encode(self) -> [u8; 4] {

@@ -41,6 +41,7 @@ pub mod detail;
 mod error;
 pub mod frames;
 pub mod header;
+pub mod layout;
 pub mod limits;
 pub mod locks;
 pub mod message;
