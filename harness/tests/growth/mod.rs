@@ -1,0 +1,3 @@
+//! Growth on real processes.
+
+mod wal;
