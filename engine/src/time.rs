@@ -8,7 +8,7 @@ use core::ops::Add;
 pub use core::time::Duration;
 
 /// A moment of this node's monotonic clock, in nanoseconds.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Time(pub u64);
 
 /// A moment of a group's replicated clock, in nanoseconds since the group's birth.

@@ -35,12 +35,12 @@ impl Engine {
 
     /// How many shards the cluster has.
     pub fn shard_count(&self) -> u32 {
-        self.config.shards
+        self.shared.layout.count()
     }
 
     /// Who leads a group, as far as this engine knows.
     pub fn leader_of(&self, group: GroupId) -> Option<NodeId> {
-        self.known[group.0 as usize].leader
+        self.known.get(group.0 as usize)?.leader
     }
 
     /// Whether a client's connection stands.

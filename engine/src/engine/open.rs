@@ -1,5 +1,7 @@
 //! Opens an engine: replays its WAL, loads the snapshots that the WAL names, and builds the shards.
 
+use crate::engine::groups::wanted_for;
+use crate::engine::splits::parent_of;
 use crate::engine::{Disk, EngineConfig, ReadSnapshot};
 use crate::entry::kind;
 use crate::ids::{ClusterId, GroupId, Incarnation, Index, Term};
@@ -11,7 +13,7 @@ use crate::secret::Secret;
 use crate::shard::Shard;
 use crate::shard::balance::Balance;
 use crate::shard::moves::Moves;
-use crate::shard::placement::Replicas;
+use crate::placement::Replicas;
 use crate::shard::snapshots;
 use crate::shard::state::State;
 use crate::time::Time;
@@ -96,11 +98,9 @@ pub(crate) fn open(
     now: Time,
     disk: Disk<'_>,
 ) -> Result<Opened, OpenError> {
-    // Any of the cluster's groups on this engine may have a replica here; the journal knows which have.
-    let groups: Vec<GroupId> = (0..=config.shards)
-        .filter(|group| engine_of_group(*group, config.engines) == config.engine)
-        .map(GroupId)
-        .collect();
+    let is_ours = |group: &GroupId| engine_of_group(group.0, config.engines) == config.engine;
+    // The WAL itself names the groups that splits have added.
+    let groups: Vec<GroupId> = (0..=config.shards).map(GroupId).filter(is_ours).collect();
     let journal = JournalConfig {
         segment_bytes: config.segment_bytes,
         segments_max: config.segments_max,
@@ -123,6 +123,10 @@ pub(crate) fn open(
         })?;
     if let Some((group, error)) = wrong {
         return Err(OpenError::Contradiction { group, error });
+    }
+    if !kept.keys().all(is_ours) {
+        let what = "the WAL holds a replica that belongs to another engine";
+        return Err(JournalError::Damaged { slot: 0, offset: 0, what }.into());
     }
     disk.sparse.iter().for_each(|slot| journal.on_segment_sparse(*slot));
     if journal.is_fresh()
@@ -208,11 +212,15 @@ fn shard(
         }
     }
     let at = group.0 as usize;
-    let founds = Some(&places.founding[at]).filter(|_| config.founding_life() == Some(incarnation));
+    let founds = places.founding.get(at).filter(|_| config.founding_life() == Some(incarnation));
     let raft = raft_config(config, founds, journal, group, incarnation);
     let raft = Raft::new(raft, restored, now);
-    let aim = aim(config, &places.wanted[at], group);
-    Ok(Shard::new(config.node, raft, aim, state, machine, (index, term)))
+    let aim = aim(config, wanted_for(places.wanted, config.shards, at), group);
+    let parent = parent_of(group, config.shards).filter(|_| !raft.is_member());
+    let mut shard = Shard::new(config.node, raft, aim, state, machine, (index, term));
+    // Any replica of a child may take the start of its log from the parent, even one that a leader has asked to join.
+    parent.into_iter().for_each(|parent| shard.replica.begin_forming(parent));
+    Ok(shard)
 }
 
 /// A replica whose journal names a snapshot does not begin without it.
@@ -239,7 +247,7 @@ pub(crate) fn joining(
 
 fn aim(config: &EngineConfig, wanted: &Replicas, group: GroupId) -> (Balance, Moves) {
     let balance = Balance::new(group.0, wanted.preferred, config.balance_after);
-    (balance, Moves::new(wanted.nodes.clone()))
+    (balance, Moves::new(wanted))
 }
 
 /// What a shard's machine is made with.

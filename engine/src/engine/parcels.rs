@@ -7,9 +7,10 @@
 //! 4. A parcel that comes from another node goes no further.
 //!
 //! All of it is best effort: what is not delivered is dropped. So a parcel takes three steps at most, and never goes in
-//! circles.
+//! circles. The frames of a split's feed take the same way to step 2, and end at this node's replica.
 
 use super::Engine;
+use super::splits::is_feed;
 use crate::effects::Effects;
 use crate::ids::GroupId;
 use crate::level::Level;
@@ -17,7 +18,7 @@ use crate::limits::PROBE_BYTES_MAX;
 use crate::shard::Step;
 use crate::time::Time;
 use wire::limits::PEER_FRAME_BYTES_MAX;
-use wire::peer::{Mail, MailTaken, Probe};
+use wire::peer::{Mail, MailTaken, Probe, SplitAsk, SplitDone, SplitLive};
 use wire::topology::engine_of_group;
 use wire::{Header, WireError};
 
@@ -44,6 +45,14 @@ impl Engine {
             left = &left[frame.used..];
         }
         assert!(left.is_empty(), "shards send whole frames");
+        for (group, bytes) in self.shared.parcels.take_local() {
+            let engine = engine_of_group(group.0, self.config.engines);
+            if engine != self.config.engine {
+                effects.across.push((engine, bytes));
+            } else if let Ok(Some(frame)) = wire::split(&bytes, PEER_FRAME_BYTES_MAX) {
+                self.on_across(now, &frame.header, frame.body, effects);
+            }
+        }
     }
 
     /// A parcel of this node, for a group of this engine: its leader gets it, here or on another node.
@@ -57,6 +66,10 @@ impl Engine {
     ) {
         let group = GroupId(header.shard);
         if !self.is_ours(group) {
+            return;
+        }
+        if is_feed(header.kind) {
+            let _ = self.on_feed(now, header, body, effects);
             return;
         }
         if self.leads_group(group) {
@@ -89,17 +102,23 @@ impl Engine {
         let Some(at) = self.place_of(group).filter(|_| self.leads_group(group)) else {
             return Ok(());
         };
+        if Engine::is_settings_message(header.kind) {
+            return self.on_settings_message(now, (self.config.node, header, body), effects);
+        }
         let shard = self.shards.touch(at);
         let step = &mut Step { now, shared: &mut self.shared, effects };
         match header.kind {
             Mail::KIND => {
                 let mail = Mail::view(body)?;
                 // The state remembers each group whose mail it took: there are no more than shards.
-                if (1..=self.config.shards).contains(&mail.from) {
+                if (1..self.known.len()).contains(&(mail.from as usize)) {
                     shard.on_mail(step, &mail);
                 }
             }
             MailTaken::KIND => shard.on_mail_taken(step, &MailTaken::view(body)?),
+            SplitAsk::KIND => shard.on_split_ask(step, SplitAsk::view(body)?),
+            SplitLive::KIND => shard.on_split_live(SplitLive::view(body)?),
+            SplitDone::KIND => self.on_split_report(now, SplitDone::view(body)?, effects),
             Probe::KIND => {
                 let probe = Probe::view(body)?;
                 if probe.bytes.len() <= PROBE_BYTES_MAX {

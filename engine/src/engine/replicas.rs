@@ -46,7 +46,7 @@ impl Engine {
             }
             return;
         }
-        if self.is_ending(group) {
+        if self.is_ending(group) || !self.shared.journal.can_keep(group) {
             return;
         }
         self.shared.journal.append(Record::Replica { group, replica: Some(incarnation) });
@@ -54,6 +54,9 @@ impl Engine {
         let wanted = &self.placement[group.0 as usize];
         let shard = open::joining(config, wanted, journal, group, incarnation, now);
         self.shards.push(shard);
+        // A group that is new to the WAL reduces the share of the others.
+        let (append, tail) = (journal.append_bytes_max(), journal.tail_bytes_max());
+        self.shards.touch_all().for_each(|shard| shard.replica.set_wal_limits(append, tail));
         self.share_memory();
         effects.notes.push(Note::ReplicaMade { group });
     }

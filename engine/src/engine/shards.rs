@@ -81,10 +81,10 @@ pub(super) struct Shards {
 }
 
 impl Shards {
-    /// All of them are due. `groups` is how many groups the cluster has.
-    pub fn new(shards: Vec<Shard>, groups: usize) -> Shards {
+    /// All of them are due.
+    pub fn new(shards: Vec<Shard>) -> Shards {
         let plans = shards.iter().map(|_| Plan::NOW).collect();
-        let mut shards = Shards { shards, plans, at: alloc::vec![None; groups] };
+        let mut shards = Shards { shards, plans, at: Vec::new() };
         shards.find_places();
         shards
     }
@@ -271,7 +271,9 @@ impl Shards {
     }
 
     fn find_places(&mut self) {
-        self.at.fill(None);
+        let groups = self.shards.iter().map(|shard| shard.group().0 as usize + 1).max();
+        self.at.clear();
+        self.at.resize(groups.unwrap_or(0), None);
         for (at, shard) in self.shards.iter().enumerate() {
             self.at[shard.group().0 as usize] = Some(at);
         }

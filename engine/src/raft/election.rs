@@ -38,6 +38,11 @@ impl Raft {
         self.ask_for_votes(self.term.next(), 1, Asked::No, out);
     }
 
+    /// Campaigns without a pre-vote, because the leader has given its lease up.
+    pub(super) fn campaign_as_heir(&mut self, out: &mut Output) {
+        self.campaign(Asked::ByLeader, out);
+    }
+
     fn campaign(&mut self, asked: Asked, out: &mut Output) {
         self.draw_timeout();
         self.set_vote(self.term.next(), Some(self.node), out);
@@ -248,7 +253,7 @@ impl Raft {
         let asked = matches!(&self.role, Role::Follower(f) if f.leader == Some(from));
         let may = self.may_campaign() && self.installing.is_none();
         if asked && Term(m.term) == self.term && may {
-            self.campaign(Asked::ByLeader, out);
+            self.campaign_as_heir(out);
         }
     }
 

@@ -145,7 +145,7 @@ impl Raft {
     }
 
     /// Who does not lead goes by the time in the newest entry, from the moment at which it came.
-    fn follow_newest_time(&mut self) {
+    pub(super) fn follow_newest_time(&mut self) {
         let newest = self.log.last_time();
         if mutant::on(Mutant::ClockOfItsOwn) {
             self.clock.hear(self.now, newest);

@@ -6,6 +6,7 @@ use super::role::{Leader, Role, Transfer};
 use super::{Raft, Refused};
 use crate::entry::{ENTRY_HEADER_BYTES, EntryHeader, kind};
 use crate::ids::{Incarnation, Index, NodeId, Term};
+use crate::limits::LOG_FORKED_BYTES_MAX;
 use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Elapsed, Time};
 use wire::{Kind, peer};
@@ -259,6 +260,9 @@ impl Raft {
         let mut upto = self.log.kept_from(self.limits.log_kept).min(index).min(emitted);
         if held <= self.limits.log_pinned as u64 {
             upto = upto.min(self.pinned_from());
+        }
+        if let Some(pinned) = self.pinned.filter(|_| held <= LOG_FORKED_BYTES_MAX as u64) {
+            upto = upto.min(pinned);
         }
         self.log.drop_to(upto);
     }

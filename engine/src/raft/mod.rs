@@ -72,6 +72,7 @@ pub mod configuration;
 mod durability;
 mod election;
 mod follow;
+mod fork;
 mod lead;
 mod log;
 mod output;
@@ -235,6 +236,8 @@ pub struct Raft {
     campaign_at: Time,
     /// A snapshot has come in whole and is being saved and restored.
     installing: Option<(Index, Term)>,
+    /// The entries after this index stay in memory, for a split.
+    pinned: Option<Index>,
     /// The nodes to which a link stands.
     links: Vec<NodeId>,
     /// The leader that was told last.
@@ -377,11 +380,17 @@ impl Raft {
             // Even alone: a leader that removed itself may have led until a moment ago.
             campaign_at: now + if alone { silence } else { patience },
             installing: None,
+            pinned: None,
             links: Vec::new(),
             told: (Term::ZERO, None),
             now,
             limits: Limits::of(config.append_bytes_max, config.uncommitted_bytes_max),
         }
+    }
+
+    /// Replaces [`RaftConfig::append_bytes_max`] and [`RaftConfig::uncommitted_bytes_max`].
+    pub fn set_limits(&mut self, append_bytes_max: usize, uncommitted_bytes_max: usize) {
+        self.limits = Limits::of(append_bytes_max, uncommitted_bytes_max);
     }
 
     /// Time passed: due at [`Raft::deadline`] at the latest. What it leads to leaves with the next

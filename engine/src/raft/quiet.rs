@@ -70,6 +70,8 @@ struct End {
 struct Echo {
     node: NodeId,
     incarnation: Incarnation,
+    /// False for a learner, whose echo confirms nothing.
+    counts: bool,
     echoed: u64,
     heard_at: Option<Time>,
 }
@@ -154,8 +156,11 @@ impl QuietLeader {
         }
         follower.echoed = follower.echoed.max(m.sent_at);
         follower.heard_at = Some(now);
+        if !follower.counts {
+            return true;
+        }
         let mut echoes = [0; VOTERS_MAX];
-        for (echo, follower) in echoes.iter_mut().zip(&self.followers) {
+        for (echo, follower) in echoes.iter_mut().zip(self.followers.iter().filter(|it| it.counts)) {
             *echo = follower.echoed;
         }
         echoes.sort_unstable_by_key(|echo| Reverse(*echo));
@@ -207,11 +212,11 @@ impl Raft {
                     follower.state == ProgressState::Replicate
                         && follower.matched == index
                         && follower.next == index.next()
-                        && follower.counts()
                 });
                 let followers = it.followers.iter().map(|follower| Echo {
                     node: follower.node,
                     incarnation: follower.incarnation,
+                    counts: follower.counts(),
                     echoed: follower.echoed.map_or(0, |at| at.0),
                     heard_at: None,
                 });

@@ -219,7 +219,7 @@ fn is_offer_needed(followers: &[Progress], now: Time, patience: Duration) -> boo
 
 impl Follower {
     /// Takes a piece if it is the next one, and notes what to answer.
-    fn take_piece(&mut self, now: Time, m: &peer::Snapshot<'_>) -> Option<Install> {
+    pub(super) fn take_piece(&mut self, now: Time, m: &peer::Snapshot<'_>) -> Option<Install> {
         let (index, term) = (Index(m.index), Term(m.index_term));
         let length = m.bytes.len() as u64;
         if m.total == 0 || m.offset.checked_add(length).is_none_or(|end| end > m.total) {

@@ -10,7 +10,7 @@
 //!
 //! # Invariants
 //!
-//! - The leader state exists exactly while Raft leads, and belongs to Raft's current term.
+//! - The leader state exists exactly while Raft leads and no [`split`] pauses the shard. It belongs to Raft's current term.
 //! - An entry's time is never earlier than that of the entry before it.
 
 pub mod clients;
@@ -19,8 +19,8 @@ pub(crate) mod held;
 mod inspect;
 mod leader;
 pub mod parcels;
-pub mod placement;
 mod replica;
+mod split;
 pub mod step;
 
 #[cfg(test)]
@@ -29,14 +29,14 @@ mod tests;
 pub use clients::caller::{CallId, Caller};
 pub use leader::base::reads::Query;
 pub use leader::base::stage::{Awaited, Proposal};
-pub use replica::{Replica, balance, moves, salvage, state};
+pub use replica::{Replica, balance, checks, moves, salvage, state};
 pub(crate) use replica::{codec, snapshots};
 pub use step::{Shared, Step};
 
 use crate::effects::Note;
 use crate::ids::{ConnId, GroupId, Index, NodeId, Position, SessionId, Term};
 use crate::level::Level;
-use crate::machine::{self, WARM_MAX};
+use crate::machine::{self, Phase, WARM_MAX};
 use crate::raft::{Message, Quiet, Raft};
 use crate::status::GroupStatus;
 use crate::time::{Elapsed, Time};
@@ -50,6 +50,7 @@ use replica::moves::Moves;
 use replica::state::State;
 use replica::status::Counters;
 use wire::auth::PrincipalId;
+use wire::layout::Range;
 use wire::message::{CacheRequest, SessionClose};
 use wire::peer::{Mail, MailTaken, OutageReply, PageMissing, Stray};
 use wire::{Code, Request};
@@ -59,6 +60,12 @@ pub struct Shard {
     /// The role-independent part. Inputs that step Raft go through the shard instead, which tracks the role.
     pub(crate) replica: Replica,
     leader: Option<Box<Leader>>,
+    /// The term that Raft led after its last step.
+    led: Option<Term>,
+    /// The leader's part in a split, while there is one.
+    driver: Option<Box<split::Driver>>,
+    /// The state's [`State::split_stage`] after the last loop iteration.
+    stage: (Option<Range>, Phase),
     /// The counters at the end of the last term that this replica led.
     counters: Counters,
     /// Probes of no known kind. Only tests send them.
@@ -80,6 +87,9 @@ impl Shard {
         Shard {
             replica: Replica::new(node, raft, placement, state, machine, applied),
             leader: None,
+            led: None,
+            driver: None,
+            stage: (None, Phase::Serving),
             counters: Counters::default(),
             #[cfg(any(test, feature = "simulator"))]
             probes: Vec::new(),
@@ -114,7 +124,7 @@ impl Shard {
     /// The shard's status report.
     pub fn status(&self, now: Time) -> GroupStatus {
         let counters = self.leader.as_ref().map_or(self.counters, |it| it.services.counters());
-        self.replica.status(now, counters)
+        GroupStatus { split_waits_for: self.split_waits_for(now), ..self.replica.status(now, counters) }
     }
 
     /// The replica with its leader state, if it leads.
@@ -132,6 +142,9 @@ impl Shard {
         proposal: &Proposal<'_>,
         request: &Request<'_>,
     ) {
+        if self.driver.is_some() && self.throttles(step, proposal) {
+            return;
+        }
         match &mut self.leader {
             Some(leader) => leader.on_write(&mut self.replica, step, proposal, request),
             None => self.replica.refuse(step, proposal.caller),
@@ -261,7 +274,7 @@ impl Shard {
     #[inline]
     fn settle(&mut self, step: &mut Step<'_>) {
         self.replica.settle(step);
-        if self.leader.as_ref().map(|leader| leader.base.term) != self.term_led() {
+        if self.led != self.term_led() {
             self.change_role(step);
         }
     }
@@ -275,18 +288,21 @@ impl Shard {
     fn change_role(&mut self, step: &mut Step<'_>) {
         self.replica.balance.begin(step.now);
         self.depose(step);
-        if self.raft().is_leader() {
-            self.replica.has_caught_up = true;
-            self.leader = Some(Box::new(Leader::new(&mut self.replica, step, self.counters)));
-        }
+        (self.led, self.driver) = (self.term_led(), None);
+        self.replica.has_caught_up |= self.led.is_some();
+        self.lead(step);
+    }
+
+    fn begin_serving(&mut self, step: &mut Step<'_>) {
+        self.leader = Some(Box::new(Leader::new(&mut self.replica, step, self.counters)));
     }
 
     fn depose(&mut self, step: &mut Step<'_>) {
         if let Some(leader) = self.leader.take() {
             self.counters = leader.depose(&self.replica, step);
-            self.replica.refuse_backup(step);
-            assert!(!self.replica.is_backup_asked(), "no backup waits for a deposed leader");
         }
+        self.replica.refuse_backup(step);
+        assert!(!self.replica.is_backup_asked(), "no backup waits for a deposed leader");
     }
 
     /// Removes the replica from this node. Returns the snapshot and the pages whose files are left to delete.
@@ -302,6 +318,25 @@ impl Shard {
         if let Some(mut cx) = self.leading() {
             cx.raise_level(step, level);
         }
+    }
+
+    /// Proposes an entry with the shard's range or the cluster's settings, unless one is in progress. The caller tries again.
+    pub(crate) fn propose_setting(&mut self, step: &mut Step<'_>, kind: wire::Kind, payload: &[u8]) {
+        if let Some(mut cx) = self.leading().filter(|cx| cx.base.configured <= cx.replica.applied)
+            && let Some(index) = cx.propose_own(step, kind, payload)
+        {
+            cx.base.configured = index;
+        }
+    }
+
+    /// Proposes an entry for a report to the meta shard. If it is refused, the sender repeats the report.
+    pub(crate) fn propose_report(&mut self, step: &mut Step<'_>, kind: wire::Kind, payload: &[u8]) {
+        self.leading().and_then(|mut cx| cx.propose_own(step, kind, payload));
+    }
+
+    /// Whether the voters are those of the placement, and no other replica is about to become one.
+    pub fn has_its_voters(&self) -> bool {
+        self.replica.moves.has_voters(&self.replica.raft)
     }
 
     /// The term and the expiry clock, if this replica leads a data shard and has counted every outage.
@@ -353,11 +388,13 @@ impl Shard {
 
     /// Flushes the iteration's proposals as one batch, applies the committed entries, and answers.
     pub fn end_turn(&mut self, step: &mut Step<'_>) {
-        assert!(self.leader.is_some() == self.raft().is_leader(), "the role was followed");
+        assert!(self.led.is_some() == self.raft().is_leader(), "the role was followed");
         if let Some(leader) = &mut self.leader {
             leader.before_flush(&mut self.replica, step);
         }
-        self.replica.keep_members(step);
+        if !self.holds_members() {
+            self.replica.keep_members(step);
+        }
         self.replica.raft.flush(step.now, &mut step.shared.out);
         self.settle(step);
         if let Some(leader) = &mut self.leader {
@@ -367,6 +404,7 @@ impl Shard {
         if self.replica.applied < commit {
             self.apply_to(step, commit);
         }
+        self.keep_split(step);
         let replica = &mut self.replica;
         replica.note_applied(step);
         if let Some(leader) = &mut self.leader {
@@ -412,7 +450,7 @@ impl Shard {
     /// Raft's quiescent state, if the engine may leave this shard alone and send its heartbeats for it.
     pub fn quiet(&self) -> Option<Quiet> {
         let is_busy = self.leader.as_ref().is_some_and(|leader| leader.is_busy(&self.replica));
-        if is_busy || self.replica.is_backup_asked() || !self.replica.has_caught_up {
+        if is_busy || self.is_splitting() || self.replica.is_backup_asked() || !self.replica.has_caught_up {
             return None;
         }
         self.raft().quiet()
@@ -432,8 +470,11 @@ impl Shard {
     #[inline]
     pub fn quiet_until(&self) -> Time {
         let replica = &self.replica;
-        let at = replica.moves.wake_at(&replica.raft).min(replica.backup_ends_at());
-        let at = at.min(replica.pages.wake_at());
+        let mut at = replica.moves.wake_at(&replica.raft);
+        if self.is_splitting() {
+            at = self.split_wake_at().min(if self.holds_members() { Time::MAX } else { at });
+        }
+        let at = at.min(replica.backup_ends_at()).min(replica.pages.wake_at());
         self.leader.as_ref().map_or(at, |leader| at.min(leader.wake_at(replica)))
     }
 }

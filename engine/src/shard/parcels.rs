@@ -10,6 +10,8 @@ use wire::{Header, Kind};
 #[derive(Default)]
 pub struct Parcels {
     frames: Vec<u8>,
+    /// The frames for a group's replica on this node, whatever its role. Their senders limit them.
+    local: Vec<(GroupId, Vec<u8>)>,
 }
 
 impl Parcels {
@@ -26,13 +28,25 @@ impl Parcels {
         fits
     }
 
-    /// Takes all queued frames.
+    /// Queues a frame for a group's replica on this node.
+    pub fn put_local(&mut self, to: GroupId, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
+        let mut frame = Vec::new();
+        wire::frame(&mut frame, &Header { shard: to.0, ..Header::new(kind, 0) }, body);
+        self.local.push((to, frame));
+    }
+
+    /// Takes the frames for replicas on this node.
+    pub fn take_local(&mut self) -> Vec<(GroupId, Vec<u8>)> {
+        core::mem::take(&mut self.local)
+    }
+
+    /// Takes the frames for leaders.
     pub fn take(&mut self) -> Vec<u8> {
         core::mem::take(&mut self.frames)
     }
 
     /// True if no frame is queued.
     pub fn is_empty(&self) -> bool {
-        self.frames.is_empty()
+        self.frames.is_empty() && self.local.is_empty()
     }
 }

@@ -15,7 +15,8 @@ use crate::raft::{Output, ReadMode};
 use crate::time::Time;
 use crate::wal::Journal;
 use alloc::vec::Vec;
-use wire::message::QueueRows;
+use wire::layout::Layout;
+use wire::message::{QueueRows, ShardLayout};
 use wire::queues::Row;
 
 /// The WAL space of an entry besides its payload, including its share of a record header, in bytes.
@@ -35,8 +36,10 @@ pub struct Step<'a> {
 pub struct Shared {
     /// The engine of every node that keeps these groups.
     pub engine: u32,
-    /// How many shards the cluster has.
-    pub shards: u32,
+    /// The number of shards at the cluster's bootstrap or restore.
+    pub birth_shards: u32,
+    /// The latest layout that the meta shard or a replica here has applied. Only [`Shared::raise_layout`] changes it.
+    pub layout: Layout,
     /// What the build knows.
     pub kinds: Kinds,
     /// How reads are to be made linearizable.
@@ -65,6 +68,8 @@ pub struct Shared {
     pub may_add: bool,
     /// What the queues of each shard may take of memory.
     pub queue_share: QueueBudget,
+    /// The time between two state checks of a shard.
+    pub check_every: crate::time::Duration,
     /// What the calendar showed at some moment, in milliseconds since 1970.
     pub calendar: Option<(Time, u64)>,
 }
@@ -106,7 +111,8 @@ impl Shared {
     pub fn new(engine: u32, kinds: Kinds, reads: ReadMode, journal: Journal) -> Shared {
         Shared {
             engine,
-            shards: 1,
+            birth_shards: 1,
+            layout: Layout::even(1),
             kinds,
             reads,
             journal,
@@ -121,7 +127,17 @@ impl Shared {
             proposed: 0,
             may_add: false,
             queue_share: QueueBudget::AMPLE,
+            check_every: crate::limits::CHECK_EVERY,
             calendar: None,
+        }
+    }
+
+    /// Adopts a layout if it is later than the known one. Call it before any reply that depends on that layout.
+    pub fn raise_layout(&mut self, layout: Layout, effects: &mut Effects) {
+        if layout > self.layout {
+            self.layout = layout;
+            let announcement = ShardLayout::of(self.birth_shards, layout);
+            self.responder(effects).announce(announcement);
         }
     }
 

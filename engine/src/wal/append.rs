@@ -1,6 +1,7 @@
 //! The write path: appends records to the pending unit, and places units in segments.
 
 use super::record::{self, RECORD_HEADER_BYTES, RecordHeader, RecordKind};
+use super::room::Room;
 use super::spans::Spans;
 use super::unit::{PAGE_BYTES, UNIT_HEADER_BYTES, UnitHeader, pages};
 use super::witness::Witness;
@@ -11,7 +12,7 @@ use crate::mutant::{self, Mutant};
 
 pub(super) fn append(journal: &mut Journal, record: Record<'_>) -> Position {
     let (header, body) = lay_out(record);
-    let at = journal.groups.find(header.group).expect("the journal keeps the group");
+    let at = journal.groups.find(header.group).unwrap_or_else(|| admit(journal, &header));
     let row = journal.groups.rows[at];
     if header.kind == RecordKind::Snapshot && Index(header.first) <= row.snapshot_index {
         return journal.appended();
@@ -37,6 +38,17 @@ pub(super) fn append(journal: &mut Journal, record: Record<'_>) -> Position {
     }
     push(journal, &header, body);
     journal.next
+}
+
+/// Adds a group that a split has created. Checkpoints have a row for it from now on.
+#[cold]
+fn admit(journal: &mut Journal, record: &RecordHeader) -> usize {
+    assert!(record.kind == RecordKind::Replica, "a group's first record creates its replica");
+    let at = journal.groups.admit(record.group);
+    journal.base.insert(at, GroupRow::NEW);
+    journal.touched.iter_mut().filter(|place| **place >= at).for_each(|place| *place += 1);
+    journal.room = Room::new(journal.segments.bytes(), journal.groups.ids.len());
+    at
 }
 
 fn opens_with(entries: &[u8], group: GroupId, index: Index) -> bool {

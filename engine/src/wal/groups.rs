@@ -59,7 +59,6 @@ impl<T: Copy + PartialEq> Groups<T> {
     pub fn new(ids: &[GroupId]) -> Groups<T> {
         let mut ids = ids.to_vec();
         ids.sort_unstable();
-        assert!(!ids.is_empty(), "an engine keeps at least one group");
         assert!(ids.windows(2).all(|w| w[0] < w[1]), "a group is kept once");
         let rows = ids.iter().map(|_| GroupRow::NEW).collect();
         let spans = ids.iter().map(|_| Spans::new()).collect();
@@ -69,6 +68,16 @@ impl<T: Copy + PartialEq> Groups<T> {
     /// Where a group stands in the tables.
     pub fn find(&self, group: GroupId) -> Option<usize> {
         self.ids.binary_search(&group).ok()
+    }
+
+    /// Like [`Groups::find`], but adds a group that is new. The groups after it move up by one.
+    pub fn admit(&mut self, group: GroupId) -> usize {
+        self.ids.binary_search(&group).unwrap_or_else(|at| {
+            self.ids.insert(at, group);
+            self.rows.insert(at, GroupRow::NEW);
+            self.spans.insert(at, Spans::new());
+            at
+        })
     }
 
     /// Changes the group at `at` as a record says whose entries are at `place`.

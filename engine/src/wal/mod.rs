@@ -155,7 +155,7 @@ pub struct JournalConfig {
     pub segment_bytes: u64,
     /// How many segments there may be, at least [`SEGMENTS_MIN`].
     pub segments_max: u32,
-    /// The groups that may have a replica here, each once.
+    /// The groups that may have a replica here from the start, each once. A [`Record::Replica`] adds another.
     pub groups: Vec<GroupId>,
 }
 
@@ -451,6 +451,12 @@ impl Journal {
         append::append(self, record)
     }
 
+    /// Whether a replica of the group may be created. Each group takes space in every segment's checkpoint.
+    pub fn can_keep(&self, group: GroupId) -> bool {
+        self.groups.find(group).is_some()
+            || Room::fits(self.segments.bytes(), self.groups.ids.len() + 1)
+    }
+
     /// Whether so many bytes of entries may be appended now.
     pub fn has_room(&self, bytes: usize) -> bool {
         let unit = self.pending.len() + record::RECORD_HEADER_BYTES + bytes;
@@ -478,7 +484,7 @@ impl Journal {
     /// entry that commits them. All groups' together are a quarter of what entries may fill.
     pub fn tail_bytes_max(&self) -> usize {
         let segments = u64::from(self.segments_max - SEGMENTS_RESERVED);
-        let groups = self.groups.ids.len() as u64;
+        let groups = self.groups.ids.len().max(1) as u64;
         usize::try_from(segments * self.segments.bytes() / (4 * groups)).unwrap_or(usize::MAX)
     }
 

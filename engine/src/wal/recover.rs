@@ -43,7 +43,6 @@ pub(super) fn recover(
     visit: &mut dyn FnMut(Replay<'_>),
 ) -> Result<Journal, JournalError> {
     assert!(config.segments_max >= SEGMENTS_MIN, "a journal needs a few segments");
-    let room = Room::new(config.segment_bytes, config.groups.len());
     let mut chance = Random::new(seed);
     let live = find_live(segments)?;
     let mut replayed = Replayed::new(&config.groups);
@@ -59,6 +58,7 @@ pub(super) fn recover(
     replayed.visit(&live, visit)?;
     let slots = place_slots(&config, segments, &live, &replayed);
     let groups = replayed.groups_by_segment(&live);
+    let room = Room::new(config.segment_bytes, groups.ids.len());
     let first_live = live.first().map_or(1, Head::number);
     let gap = 2 + chance.draw() % GAP_MAX;
     let mut journal = Journal {

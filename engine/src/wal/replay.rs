@@ -10,6 +10,7 @@ use crate::entry;
 use crate::ids::{GroupId, Index, Position, Term};
 use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;
+use wire::layout::SHARDS_MAX;
 
 /// Where entries are.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -144,8 +145,16 @@ impl Replayed {
         if !is_replayed(header.kind) {
             return Ok(());
         }
-        let at = self.groups.find(header.group).ok_or("a record is of an unknown group")?;
-        self.groups.apply(at, header, place)
+        let at = match header.kind {
+            RecordKind::Replica => self.admit(header.group),
+            _ => self.groups.find(header.group),
+        };
+        self.groups.apply(at.ok_or("a record is of an unknown group")?, header, place)
+    }
+
+    /// Adds a group that a split has created, unless no cluster can have it.
+    fn admit(&mut self, group: GroupId) -> Option<usize> {
+        if group.0 <= SHARDS_MAX { Some(self.groups.admit(group)) } else { self.groups.find(group) }
     }
 
     /// The oldest checkpoint is the start of everything; the others must agree with the replay.
@@ -155,11 +164,11 @@ impl Replayed {
         }
         let mut before = None;
         for (group, row) in record::rows(body) {
-            let at = self.groups.find(group).ok_or("a checkpoint is of an unknown group")?;
-            if before >= Some(at) {
+            let at = self.admit(group).ok_or("a checkpoint is of an unknown group")?;
+            if before >= Some(group) {
                 return Err("a checkpoint names its groups out of order");
             }
-            before = Some(at);
+            before = Some(group);
             if row.last < row.snapshot_index || row.commit > row.last || row.last.0 > COUNTED_MAX {
                 return Err("a checkpoint contradicts itself");
             }

@@ -60,6 +60,11 @@ pub(super) struct Room {
 }
 
 impl Room {
+    /// Whether a segment is much larger than a checkpoint of so many groups.
+    pub fn fits(segment_bytes: u64, groups: usize) -> bool {
+        (checkpoint_bytes(groups) + RECORD_HEADER_BYTES) as u64 <= segment_bytes / 4
+    }
+
     pub fn new(segment_bytes: u64, groups: usize) -> Room {
         assert!(segment_bytes.is_multiple_of(PAGE_BYTES as u64), "a segment is whole pages");
         assert!(segment_bytes >= SEGMENT_BYTES_MIN, "a segment holds a few units");
@@ -67,7 +72,7 @@ impl Room {
         let segment = usize::try_from(segment_bytes).expect("a segment can be mapped");
         // A checkpoint before the records and a record that frees a segment behind them.
         let overhead = checkpoint_bytes(groups) + RECORD_HEADER_BYTES;
-        assert!(overhead <= segment / 4, "a segment is much larger than its checkpoint");
+        assert!(Room::fits(segment_bytes, groups), "a segment is much larger than its checkpoint");
         let all = UNIT_BYTES_MAX.min(segment) - overhead;
         let urgent = URGENT_BYTES_MAX.min(all / 8);
         let own = all - urgent;

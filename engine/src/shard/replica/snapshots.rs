@@ -16,7 +16,7 @@
 //!   the current state, which is also freed in slices.
 //!
 //! One snapshot is made at a time. One for followers waits for one for the disk, and one for a [backup](super::backup)
-//! waits for both. A request for one for the disk does not wait, and is repeated later. At most one snapshot is being
+//! or for a split's child waits for both. A request for one for the disk does not wait, and is repeated later. At most one snapshot is being
 //! written to disk.
 
 use super::Replica;
@@ -70,6 +70,8 @@ enum Goal {
     Disk,
     Followers,
     Backup,
+    /// The child of a split.
+    Seed,
 }
 
 struct Making {
@@ -151,6 +153,11 @@ impl Snapshots {
     pub fn is_busy(&self) -> bool {
         let making = self.making.as_ref().is_some_and(|making| making.goal == Goal::Disk);
         making || self.installing.is_some() || self.saving.is_some() || self.recording.is_some()
+    }
+
+    /// Whether one is being made for the child of a split.
+    pub fn is_seeding(&self) -> bool {
+        self.making.as_ref().is_some_and(|making| making.goal == Goal::Seed)
     }
 
     /// Whether a record of one is not durable yet.
@@ -283,12 +290,14 @@ impl Replica {
 
     /// Whether there is something to do in slices.
     pub fn has_work(&self) -> bool {
-        self.snapshots.has_work() || self.is_backup_due()
+        self.snapshots.has_work() || self.is_seed_due() || self.is_backup_due() || self.checks.is_running()
     }
 
     /// Does one slice of what takes long.
     pub fn work(&mut self, step: &mut Step<'_>, slice: Slice) {
-        if self.snapshots.making.is_some() {
+        if self.checks.is_running() {
+            self.continue_check(step, slice);
+        } else if self.snapshots.making.is_some() {
             self.go_on_making(step, slice);
         } else if self.snapshots.wanted {
             self.snapshots.wanted = false;
@@ -297,6 +306,8 @@ impl Replica {
             }
         } else if self.is_backup_due() {
             self.snapshots.make(Goal::Backup);
+        } else if self.is_seed_due() {
+            self.snapshots.make(Goal::Seed);
         } else if self.snapshots.installing.is_some() {
             self.go_on_restoring(step, slice);
         } else if !self.go_on_saving(step) {
@@ -308,27 +319,14 @@ impl Replica {
         let Some(mut making) = self.snapshots.making.take() else { return };
         let (point, progress) = match making.point {
             Some(point) => (point, self.state.snapshot_slice(slice, &mut making.piece)),
-            None => {
-                let Some(term) = self.raft.log().term_at(self.applied) else { return };
-                let point = (self.applied, term);
-                making.point = Some(point);
-                if making.goal == Goal::Followers {
-                    self.raft.on_snapshot_begun(point.0);
-                } else if let Some(bodies) = self.state.bodies() {
-                    self.pages.save_below(bodies.open_page());
-                    if making.goal == Goal::Backup {
-                        making.pages = bodies.pages_from(0).collect();
-                        self.pages.backup_below = bodies.open_page();
-                    }
-                }
-                // The members first, then the state.
-                self.raft.log().configuration_at(self.applied).encode(&mut making.piece);
-                (point, self.state.snapshot_begin(&mut making.piece))
-            }
+            None => match self.begin_making(&mut making) {
+                Some(begun) => begun,
+                None => return,
+            },
         };
         for (offset, bytes) in making.cut(progress) {
             match making.goal {
-                Goal::Followers | Goal::Backup => making.pieces.push(bytes),
+                Goal::Followers | Goal::Backup | Goal::Seed => making.pieces.push(bytes),
                 Goal::Disk => {
                     let last = progress == SliceProgress::Done
                         && making.before == offset + bytes.len() as u64;
@@ -355,7 +353,36 @@ impl Replica {
                 let (pieces, total) = (making.pieces, making.before);
                 self.backup_made(step, OutgoingSnapshot { point, pieces, total }, making.pages);
             }
+            (SliceProgress::Done, Goal::Seed) => {
+                let (pieces, total) = (making.pieces, making.before);
+                self.seed_made(OutgoingSnapshot { point, pieces, total });
+            }
         }
+    }
+
+    /// Captures the applied state. `None` if the snapshot is given up.
+    fn begin_making(&mut self, making: &mut Making) -> Option<(Point, SliceProgress)> {
+        let mut point = (self.applied, self.raft.log().term_at(self.applied)?);
+        match (making.goal, self.state.bodies()) {
+            (Goal::Followers, _) => self.raft.on_snapshot_begun(point.0),
+            (Goal::Seed, _) => point = self.begin_seed(point)?,
+            (Goal::Disk | Goal::Backup, None) => {}
+            (Goal::Disk | Goal::Backup, Some(bodies)) => {
+                self.pages.save_below(bodies.open_page());
+                if making.goal == Goal::Backup {
+                    making.pages = bodies.pages_from(0).collect();
+                    self.pages.backup_below = bodies.open_page();
+                }
+            }
+        }
+        making.point = Some(point);
+        // The members first, then the state.
+        self.raft.log().configuration_at(self.applied).encode(&mut making.piece);
+        if making.goal == Goal::Seed {
+            self.state.lines_mut().seed_begin(&mut making.piece);
+            return Some((point, SliceProgress::More));
+        }
+        Some((point, self.state.snapshot_begin(&mut making.piece)))
     }
 
     /// All parts of a snapshot for the disk are on their way.
@@ -525,6 +552,7 @@ impl Replica {
     fn replace(&mut self, state: State) {
         let replaced = core::mem::replace(&mut self.state, state);
         self.due = self.state.next_deadline();
+        self.checks.abandon();
         // What was being made of it was for followers that this replica has no more, or for a backup, which begins again.
         if let Some(making) = self.snapshots.making.take() {
             self.snapshots.spent.extend(making.pieces);

@@ -4,7 +4,7 @@
 //! page is no longer in use.
 
 use super::{FileWork, PageStore};
-use crate::ids::NodeId;
+use crate::ids::{GroupId, NodeId};
 use crate::limits::{PAGE_WAIT_MS_MAX, PAGES_AT_ONCE_MAX};
 use crate::machine::BodyPage;
 use crate::mutant::{self, Mutant};
@@ -129,6 +129,11 @@ impl Replica {
         let members = self.raft.configuration().members().iter().map(|member| member.node);
         let mut others: Vec<NodeId> = self.raft.leader().into_iter().chain(members).collect();
         others.retain(|node| *node != self.node);
+        // The child of a split asks its parent's replica on this node.
+        let parent = self.forming.as_ref().map(|it| it.parent);
+        if parent.is_some() && self.raft.leader().is_none() {
+            others.insert(0, self.node);
+        }
         while pages.fetches.asked.len() < PAGES_AT_ONCE_MAX / 2
             && pages.saving() < PAGES_AT_ONCE_MAX
             && let Some(page) = pages.fetches.ask_next(now)
@@ -136,12 +141,17 @@ impl Replica {
             let Some(to) = others.get(pages.fetches.silences % others.len().max(1)) else {
                 continue;
             };
-            let header = Header { shard: self.group.0, ..Header::new(PageAsk::KIND, 0) };
-            wire::frame(step.effects.peers.to(to.0), &header, |b| PageAsk { page }.encode(b));
+            let ask = |b: &mut Vec<u8>| PageAsk { page }.encode(b);
+            if let Some(parent) = parent.filter(|_| *to == self.node) {
+                step.shared.parcels.put_local(parent, PageAsk::KIND, ask);
+            } else {
+                let header = Header { shard: self.group.0, ..Header::new(PageAsk::KIND, 0) };
+                wire::frame(step.effects.peers.to(to.0), &header, ask);
+            }
         }
     }
 
-    /// Another replica lacks a page.
+    /// Another replica lacks a page. If `from` is this node, it is the child of a split.
     pub fn on_page_ask(&mut self, step: &mut Step<'_>, from: NodeId, page: u64) {
         if self.state.bodies().is_some_and(|bodies| bodies.is_spent(page)) {
             self.give(step, from, PageGive { page, file: &[] });
@@ -164,13 +174,27 @@ impl Replica {
     }
 
     fn give(&self, step: &mut Step<'_>, to: NodeId, give: PageGive<'_>) {
+        if to == self.node {
+            return self.feed_page(step, give);
+        }
         let header = Header { shard: self.group.0, ..Header::new(PageGive::KIND, 0) };
         wire::frame(step.effects.peers.to(to.0), &header, |b| give.encode(b));
     }
 
     /// Another replica answers.
-    pub fn on_page_give(&mut self, step: &mut Step<'_>, PageGive { page, file }: PageGive<'_>) {
-        let (group, pages) = (self.group, &mut self.pages);
+    pub fn on_page_give(&mut self, step: &mut Step<'_>, give: PageGive<'_>) {
+        self.take_page(step, self.group, give);
+    }
+
+    /// The parent's replica answers. Its file names the parent's group.
+    pub fn on_parents_page(&mut self, step: &mut Step<'_>, give: PageGive<'_>) {
+        if let Some(forming) = &self.forming {
+            self.take_page(step, forming.parent, give);
+        }
+    }
+
+    fn take_page(&mut self, step: &mut Step<'_>, group: GroupId, give: PageGive<'_>) {
+        let (PageGive { page, file }, pages) = (give, &mut self.pages);
         if !pages.lacks(page) {
             return pages.fetches.on_arrival(page, step.now);
         }

@@ -1,0 +1,144 @@
+//! The engine's part in a split: it starts the feed when the meta shard calls for it, creates the child's replica, passes the feed's
+//! frames on, and reports the end. `shard/split` describes the protocol.
+
+use super::Engine;
+use crate::effects::Effects;
+use crate::ids::{GroupId, Incarnation, NodeId};
+use crate::shard::Step;
+use crate::time::{Duration, Time};
+use alloc::vec::Vec;
+use wire::bytes::{Put, put_u64_at};
+use wire::layout::Range;
+use wire::peer::{FeedAsk, FeedEntries, FeedOffer, FeedPiece, PageAsk, PageGive};
+use wire::peer::{SplitAsk, SplitDone, SplitLive, SplitReady};
+use wire::{Header, Kind, WireError};
+
+/// The interval at which an engine looks after the split that is in progress.
+const SPLIT_EVERY: Duration = Duration::from_millis(25);
+
+impl Engine {
+    /// The place of a group's replica, unless there is none or it is a child that is still being fed.
+    #[inline]
+    pub(super) fn serving_place_of(&self, group: GroupId) -> Option<usize> {
+        self.place_of(group).filter(|at| !self.shards[*at].is_forming())
+    }
+
+    /// Has the parent's replica prepare the split that the meta shard names, and the child's leader report its end.
+    #[cold]
+    pub(super) fn keep_split(&mut self, now: Time, effects: &mut Effects) {
+        self.split_at = Time::MAX;
+        let Some(range) = self.nodes.splitting() else { return };
+        let [parent, child] = range.halves().map(|half| GroupId::of_shard(half.shard));
+        if self.is_ours(parent) || self.is_ours(child) {
+            self.split_at = now + SPLIT_EVERY;
+        }
+        self.with_shard(now, parent, effects, |it, _| it.replica.prepare_split(now, range));
+        let led = self.place_of(child).filter(|_| self.leads_group(child));
+        if led.is_some_and(|at| self.shards[at].has_ended_split(range)) {
+            let done = SplitDone { shard: range.shard, modulus: range.modulus };
+            self.shared.parcels.put(GroupId::META, SplitDone::KIND, |b| done.encode(b));
+        }
+    }
+
+    /// Takes a frame of the feed, from a replica on this node.
+    ///
+    /// # Errors
+    /// [`WireError::Malformed`] if the body is no such message.
+    pub(super) fn on_feed(
+        &mut self,
+        now: Time,
+        header: &Header,
+        body: &[u8],
+        effects: &mut Effects,
+    ) -> Result<(), WireError> {
+        let (group, node) = (GroupId(header.shard), self.config.node);
+        let Some(at) = self.place_of(group) else {
+            if header.kind == FeedOffer::KIND {
+                self.create_child(now, group, GroupId(FeedOffer::view(body)?.parent), effects);
+            }
+            return Ok(());
+        };
+        if header.kind == FeedEntries::KIND {
+            // The child asks again after its next sync.
+            let entries = FeedEntries::view(body)?.entries;
+            if !self.has_room(entries) || self.is_swamped(at, entries) {
+                return Ok(());
+            }
+        }
+        let replica = &mut self.shards.touch(at).replica;
+        let step = &mut Step { now, shared: &mut self.shared, effects };
+        match header.kind {
+            FeedAsk::KIND => replica.on_feed_ask(now, &FeedAsk::view(body)?),
+            FeedPiece::KIND => replica.on_feed_piece(step, &FeedPiece::view(body)?),
+            FeedEntries::KIND => replica.on_feed_entries(step, &FeedEntries::view(body)?),
+            PageAsk::KIND => replica.on_page_ask(step, node, PageAsk::view(body)?.page),
+            PageGive::KIND => replica.on_parents_page(step, PageGive::view(body)?),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Takes a peer's message of a split.
+    ///
+    /// # Errors
+    /// [`WireError::Malformed`] if the body is no such message.
+    pub(super) fn on_split_message(
+        &mut self,
+        now: Time,
+        (peer, header, body): (NodeId, &Header, &[u8]),
+        effects: &mut Effects,
+    ) -> Result<(), WireError> {
+        if header.kind != SplitReady::KIND {
+            return self.on_parcel(now, header, body, effects);
+        }
+        let (group, report) = (GroupId(header.shard), SplitReady::view(body)?);
+        self.with_shard(now, group, effects, |it, _| it.on_split_ready(now, peer, report));
+        Ok(())
+    }
+
+    /// The child of a split reports its end to the leader of the meta shard.
+    pub(super) fn on_split_report(&mut self, now: Time, done: SplitDone, effects: &mut Effects) {
+        let reported = Range { shard: done.shard, modulus: done.modulus };
+        if self.nodes.splitting() == Some(reported) {
+            self.on_split_done(now, reported.layout_after_split(), effects);
+        }
+    }
+
+    fn create_child(&mut self, now: Time, child: GroupId, parent: GroupId, effects: &mut Effects) {
+        self.on_make(now, child, self.draw_incarnation(now, child), effects);
+        self.with_shard(now, child, effects, |it, _| it.replica.begin_forming(parent));
+    }
+
+    /// An incarnation that no replica has had: the seed is new at each start, and a replica's removal takes a write.
+    fn draw_incarnation(&self, now: Time, group: GroupId) -> Incarnation {
+        let mut parts = Vec::new();
+        parts.put_u32(group.0);
+        parts.put_u32(self.config.node.0);
+        for part in [self.config.seed, now.0, self.shared.journal.appended().0] {
+            parts.put_u64(part);
+        }
+        let mut bytes = [0; 16];
+        for half in 0..2 {
+            put_u64_at(&mut bytes, 8 * half, xxhash_rust::xxh64::xxh64(&parts, half as u64));
+        }
+        Incarnation(bytes)
+    }
+}
+
+/// Whether frames of this kind pass between a parent's replica and its child's, if they come from this node.
+pub(super) fn is_feed(kind: Kind) -> bool {
+    let feed = [FeedOffer::KIND, FeedAsk::KIND, FeedPiece::KIND, FeedEntries::KIND];
+    feed.contains(&kind) || kind == PageAsk::KIND || kind == PageGive::KIND
+}
+
+/// Whether messages of this kind pass between the nodes of a split.
+pub(super) fn is_split_message(kind: Kind) -> bool {
+    matches!(kind, SplitReady::KIND | SplitAsk::KIND | SplitLive::KIND | SplitDone::KIND)
+}
+
+/// The group whose split creates `child`. `None` for the meta shard and the birth shards.
+pub(super) fn parent_of(child: GroupId, birth_shards: u32) -> Option<GroupId> {
+    let shard = child.shard()?;
+    let modulus = birth_shards << (shard / birth_shards).checked_ilog2()?;
+    Some(GroupId::of_shard(shard - modulus))
+}

@@ -1,0 +1,138 @@
+//! A log that begins as a copy of another group's: the Raft side of a shard split.
+//!
+//! The child's replica *adopts* a snapshot and entries that its parent has committed, with their indexes, terms and times. It is no
+//! member of any configuration in them, so it never campaigns. After the cut it appends one entry that names the child's members.
+//!
+//! # Safety
+//!
+//! Every replica of the child builds the same prefix by itself, and treats it as committed. Only a replica with the whole prefix is a
+//! member, so every leader of the child has all of it, and leads a later term. Adopted entries therefore never conflict with a
+//! leader's, and a replica may get the prefix from both sources at once.
+
+use super::output::{Install, Output};
+use super::role::Role;
+use super::{Configuration, Raft};
+use crate::entry::{self, EntryHeader, kind};
+use crate::ids::{Index, Term};
+use crate::time::{Elapsed, Time};
+use wire::peer::{FeedPiece, Snapshot};
+
+impl Raft {
+    /// Whether the newest configuration names this replica.
+    pub fn is_member(&self) -> bool {
+        self.configuration().has_replica(self.node, self.incarnation)
+    }
+
+    /// Whether a snapshot has arrived whole, and is not installed yet. The log takes no entries meanwhile.
+    pub fn is_installing(&self) -> bool {
+        self.installing.is_some()
+    }
+
+    /// The number of bytes that have arrived of the snapshot that [`Raft::receiving`] names, until it is whole.
+    pub fn received(&self) -> u64 {
+        match &self.role {
+            Role::Follower(follower) => follower.receiving.map_or(0, |it| it.received),
+            _ => 0,
+        }
+    }
+
+    /// Keeps the entries after an index in memory, up to [`LOG_FORKED_BYTES_MAX`](crate::limits::LOG_FORKED_BYTES_MAX).
+    pub fn pin_log(&mut self, after: Option<Index>) {
+        self.pinned = after;
+    }
+
+    /// Pins the last `bytes` of the log, and all that follows them.
+    pub fn pin_log_tail(&mut self, bytes: usize) {
+        self.pinned = Some(self.log.kept_from(bytes));
+    }
+
+    /// Accepts the next piece of the parent's snapshot. It is refused while a leader may send its own.
+    pub fn adopt_piece(
+        &mut self,
+        now: Time,
+        piece: &FeedPiece<'_>,
+        out: &mut Output,
+    ) -> Option<Install> {
+        self.advance(now);
+        let &FeedPiece { index, term, offset, total, bytes, .. } = piece;
+        if !self.may_adopt() || self.leader().is_some() || Index(index) <= self.log.last_index() {
+            return None;
+        }
+        self.reach_term(Term(term), out);
+        let piece = Snapshot { term, index, index_term: term, sent_at: 0, offset, total, bytes };
+        let install = self.follower().take_piece(now, &piece)?;
+        if offset + bytes.len() as u64 == total {
+            self.installing = Some((install.index, install.term));
+        }
+        Some(install)
+    }
+
+    /// Appends those of the parent's committed entries that continue the log, and commits them.
+    pub fn adopt_entries(&mut self, now: Time, mut run: &[u8], out: &mut Output) {
+        self.advance(now);
+        if !self.may_adopt() {
+            return;
+        }
+        let before = self.log.last_index();
+        while let Ok(entry) = entry::read_unchecked(run) {
+            run = &run[entry.bytes.len()..];
+            if entry.header.index == self.log.last_index().next() {
+                self.log.append(&EntryHeader { group: self.group, ..entry.header }, entry.payload);
+            }
+        }
+        if self.log.last_index() > before {
+            self.follow_newest_time();
+            self.commit_adopted(out);
+        }
+    }
+
+    /// Appends the entry that follows the cut, which is the last entry of the log. It names the child's members.
+    pub fn adopt_members(&mut self, now: Time, time: Elapsed, members: &[u8], out: &mut Output) {
+        self.advance(now);
+        assert!(self.may_adopt(), "a child that waits for its members follows");
+        assert!(Configuration::decode(members).is_some(), "a leader encoded the members");
+        let (group, term, index) = (self.group, self.log.last_term(), self.log.last_index().next());
+        let header = EntryHeader { group, kind: kind::MEMBERS, term, index, time, principal: 0 };
+        self.log.append(&header, members);
+        self.campaign_at = now + self.waits();
+        self.commit_adopted(out);
+    }
+
+    /// Campaigns with the next tick instead of after a timeout, unless a leader is known.
+    pub fn hurry(&mut self) {
+        if self.leader().is_none() {
+            self.campaign_at = self.now;
+        }
+    }
+
+    /// Ends this leader's term, and campaigns for the next one at once. It has no lease from here on, so nobody has to stay loyal.
+    pub fn renew_term(&mut self, now: Time, out: &mut Output) {
+        self.advance(now);
+        assert!(self.is_leader(), "only a leader can give its lease up");
+        self.become_follower(self.term, None);
+        if self.may_campaign() {
+            self.campaign_as_heir(out);
+        }
+        self.tell(out);
+        self.check();
+    }
+
+    fn may_adopt(&self) -> bool {
+        matches!(self.role, Role::Follower(_)) && self.installing.is_none() && !self.is_member()
+    }
+
+    fn reach_term(&mut self, term: Term, out: &mut Output) {
+        if term > self.term {
+            self.adopt_term(term, out);
+        }
+    }
+
+    fn commit_adopted(&mut self, out: &mut Output) {
+        self.reach_term(self.log.last_term(), out);
+        self.emit_entries(out);
+        self.commit = self.log.last_index();
+        // Every leader has these entries, so one that is about to send a snapshot learns that it need not.
+        self.follower().agreed = self.commit;
+        self.check();
+    }
+}

@@ -1,0 +1,111 @@
+//! The child's side of the feed.
+
+use super::{ACCEPTS_ALL, ACCEPTS_ENTRIES, ACCEPTS_NOTHING, ASK_EVERY};
+use crate::ids::{GroupId, Index};
+use crate::limits::{FEED_BYTES_MAX, FEED_READY_BYTES_MAX};
+use crate::machine::Phase;
+use crate::shard::replica::Replica;
+use crate::shard::step::Step;
+use crate::time::Time;
+use alloc::boxed::Box;
+use wire::peer::{FeedAsk, FeedEntries, FeedPiece};
+
+/// The log that a child keeps in memory until it serves, in bytes. Its first leader then needs no snapshot for a replica that was ready.
+const LOG_TAIL_BYTES: usize = 4 * FEED_READY_BYTES_MAX;
+
+/// The state of a child's replica that is not a member of its group yet.
+pub(in crate::shard) struct Forming {
+    pub parent: GroupId,
+    /// The last request.
+    asked: Option<FeedAsk>,
+    /// The time at which it is repeated.
+    pub ask_at: Time,
+    /// True if the parent's replica leads or campaigns. This replica then campaigns first.
+    is_beside_leader: bool,
+}
+
+impl Replica {
+    /// Makes this replica ask `parent` for the feed, until it is a member of its own group.
+    pub fn begin_forming(&mut self, parent: GroupId) {
+        let forming = Forming { parent, asked: None, ask_at: Time::ZERO, is_beside_leader: false };
+        self.forming = Some(Box::new(forming));
+    }
+
+    /// Whether this is a child's replica that is still being fed. It answers no client, and says nothing about its shard's health.
+    #[inline]
+    pub fn is_forming(&self) -> bool {
+        self.forming.is_some()
+    }
+
+    /// Takes a piece of the seed.
+    pub fn on_feed_piece(&mut self, step: &mut Step<'_>, piece: &FeedPiece<'_>) {
+        let Some(forming) = &mut self.forming else { return };
+        forming.is_beside_leader = piece.leads == 1;
+        if let Some(install) = self.raft.adopt_piece(step.now, piece, &mut step.shared.out) {
+            self.on_piece(&install, piece.bytes);
+        }
+        self.settle(step);
+    }
+
+    /// Takes entries of the parent, for which the WAL has room.
+    pub fn on_feed_entries(&mut self, step: &mut Step<'_>, feed: &FeedEntries<'_>) {
+        let Some(forming) = &mut self.forming else { return };
+        forming.is_beside_leader = feed.leads == 1;
+        self.raft.adopt_entries(step.now, feed.entries, &mut step.shared.out);
+        self.raft.pin_log_tail(LOG_TAIL_BYTES);
+        self.settle(step);
+    }
+
+    /// Joins the child's group once the cut is applied. Until then, asks for more.
+    pub(in crate::shard) fn keep_forming(&mut self, step: &mut Step<'_>) {
+        let Some(mut forming) = self.forming.take() else { return };
+        self.adopt_members(step);
+        if self.raft.is_member() {
+            if forming.is_beside_leader {
+                self.raft.hurry();
+            }
+            return;
+        }
+        let ask = self.position(step, forming.asked.map_or(0, |it| it.number));
+        if forming.asked != Some(ask) || step.now >= forming.ask_at {
+            let ask = FeedAsk { number: ask.number + 1, ..ask };
+            step.shared.parcels.put_local(forming.parent, FeedAsk::KIND, |b| ask.encode(b));
+            (forming.asked, forming.ask_at) = (Some(ask), step.now + ASK_EVERY);
+        }
+        self.forming = Some(forming);
+    }
+
+    /// Appends the child's configuration, if the log ends with the cut that creates this shard.
+    fn adopt_members(&mut self, step: &mut Step<'_>) {
+        let machine = self.state.lines();
+        let Some(cut) = machine.cut().filter(|_| machine.phase() == Phase::Frozen) else { return };
+        if GroupId::of_shard(cut.range.halves()[1].shard) == self.group
+            && Index(cut.index) == self.raft.last_index()
+            && !self.raft.is_installing()
+        {
+            // A frozen state's clock is the same on all replicas.
+            self.raft.adopt_members(step.now, machine.clock(), &cut.members, &mut step.shared.out);
+            self.settle(step);
+        }
+    }
+
+    fn position(&self, step: &Step<'_>, number: u64) -> FeedAsk {
+        let raft = &self.raft;
+        let room = step.shared.journal.append_bytes_max().min(FEED_BYTES_MAX);
+        FeedAsk {
+            incarnation: raft.incarnation().0,
+            number,
+            last: raft.last_index().0,
+            durable: if self.pages.is_whole() { raft.durable().0 } else { 0 },
+            seed: raft.receiving().map_or(0, |(index, _)| index.0),
+            received: raft.received(),
+            child: self.group.0,
+            room: u32::try_from(room).expect("a frame is far below 4 GiB"),
+            accepts: match raft.leader() {
+                _ if raft.is_installing() => ACCEPTS_NOTHING,
+                Some(_) => ACCEPTS_ENTRIES,
+                None => ACCEPTS_ALL,
+            },
+        }
+    }
+}

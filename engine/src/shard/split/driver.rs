@@ -1,0 +1,108 @@
+//! The entries that a leader proposes for a split, one at a time. Each follows from the applied state, so a new leader continues.
+
+use super::readiness::Readiness;
+use crate::entry::kind;
+use crate::ids::{GroupId, Index};
+use crate::machine::{Cut, Phase, SplitCursor};
+use crate::mutant::{self, Mutant};
+use crate::shard::replica::Replica;
+use crate::shard::step::{ENTRY_ROOM_BYTES, Step};
+use crate::time::{Duration, Time};
+use alloc::vec::Vec;
+use wire::Kind;
+use wire::bytes::Put;
+use wire::peer::SplitAsk;
+
+/// The interval at which a refused entry is proposed again, and at which a frozen parent asks its child.
+const RETRY: Duration = Duration::from_millis(5);
+
+/// A leader's state during a split, for one term.
+#[derive(Default)]
+pub(in crate::shard) struct Driver {
+    pub readiness: Readiness,
+    /// The newest child that is known to have taken its half.
+    pub live_child: Option<GroupId>,
+    /// The next time at which there is work without any input.
+    pub wake_at: Time,
+    ask_at: Time,
+    cursor: SplitCursor,
+    /// The last entry that was proposed. The next one waits until it is applied.
+    proposed: Index,
+}
+
+impl Driver {
+    /// Whether a cut is proposed and not applied.
+    pub fn is_cutting(&self, replica: &Replica) -> bool {
+        self.proposed > replica.applied && replica.state.lines().phase() == Phase::Serving
+    }
+
+    /// Proposes the split's next entry, if it is due. `may_propose` is false while an outage is being counted.
+    pub fn drive(&mut self, replica: &mut Replica, step: &mut Step<'_>, may_propose: bool) {
+        self.wake_at = Time::MAX;
+        if let Some(report) = replica.feeder.as_ref().and_then(|it| it.report) {
+            self.readiness.note(step.now, replica.node, report);
+        }
+        self.readiness.review(replica, step.now);
+        // An older state may be frozen for an earlier split than the log's end is.
+        let is_current = replica.raft.log().term_at(replica.applied) == Some(replica.raft.term());
+        if !may_propose || !is_current || self.proposed > replica.applied {
+            return;
+        }
+        let mut payload = Vec::new();
+        let kind = match replica.state.lines().phase() {
+            Phase::Serving => self.cut(replica, step.now, &mut payload),
+            Phase::Frozen => self.take(replica, step, &mut payload),
+            Phase::Clearing | Phase::Sweeping => {
+                self.wake_at = step.now;
+                replica.state.lines().next_split_entry(&mut self.cursor, &mut payload)
+            }
+        };
+        if let Some(kind) = kind {
+            self.propose(replica, step, kind, &payload);
+        }
+    }
+
+    fn cut(&self, replica: &Replica, now: Time, payload: &mut Vec<u8>) -> Option<Kind> {
+        let range = replica.feeder.as_ref()?.range;
+        if !replica.state.lines().may_split() || replica.raft.change_in_flight().is_some() {
+            return None;
+        }
+        let mut members = Vec::new();
+        self.readiness.child_members(replica, now)?.encode(&mut members);
+        Cut::encode(range, replica.raft.term().0, &members, payload);
+        Some(kind::SPLIT)
+    }
+
+    /// The child takes its half at once. The parent does so once the child has.
+    fn take(&mut self, replica: &Replica, step: &mut Step<'_>, payload: &mut Vec<u8>) -> Option<Kind> {
+        let cut = replica.state.lines().cut().expect("a frozen state has a cut");
+        let child = GroupId::of_shard(cut.range.halves()[1].shard);
+        if replica.group == child || self.is_live(child) {
+            payload.put_u32(replica.group.shard().expect("the meta shard is never split"));
+            return Some(kind::SPLIT_TAKE);
+        }
+        if step.now >= self.ask_at {
+            self.ask_at = step.now + RETRY;
+            let ask = SplitAsk { parent: replica.group.0 };
+            step.shared.parcels.put(child, SplitAsk::KIND, |b| ask.encode(b));
+        }
+        self.wake_at = self.ask_at;
+        None
+    }
+
+    fn is_live(&self, child: GroupId) -> bool {
+        self.live_child == Some(child) || mutant::on(Mutant::SplitParentTakesEarly)
+    }
+
+    fn propose(&mut self, replica: &mut Replica, step: &mut Step<'_>, kind: Kind, payload: &[u8]) {
+        let room = step.shared.proposed + payload.len() + ENTRY_ROOM_BYTES;
+        self.wake_at = step.now + RETRY;
+        if step.shared.journal.has_own_room(room)
+            && let Ok(index) = replica.raft.propose_own(step.now, kind, payload)
+        {
+            step.take_room(payload.len());
+            // The next iteration flushes it.
+            (self.proposed, self.wake_at) = (index, step.now);
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! A shard's part in an online split: it pauses and resumes with its state, and its leader drives the split on.
+//!
+//! # How it works
+//!
+//! 1. **Prepare.** Each replica of the parent feeds a replica of the child on its own node (`replica/feed`). The parent serves.
+//! 2. **Cut.** Once the child of every voter is durable and has nearly caught up, the leader proposes `SPLIT`, which names those
+//!    replicas. Applying it freezes the state, in the parent and in each child. Each child then appends its configuration
+//!    (`raft/fork.rs`), and the children elect a leader.
+//! 3. **Take.** The child's leader proposes `SPLIT_TAKE`. The parent's leader asks for that until it is applied, then proposes its own.
+//! 4. **Resume.** Each half drops the other's rows and resumes by itself (`machine/split`).
+//!
+//! The state is copied before the cut, so the pause from 2 to 4 is an election and three commits, whatever the state's size.
+//!
+//! # Safety
+//!
+//! - **There is one child.** A range is cut once, and the cut names the child's replicas by incarnation. A replica that is created
+//!   again has a new random one, so it can neither vote for the old one nor found a second group.
+//! - **No name has two owners.** The child serves only after the cut is committed. The parent serves nothing from the cut until it has
+//!   given the child's names up. A leader that inherits an unapplied cut serves nothing either, not even heartbeats: its clock may be
+//!   behind the child's.
+//! - **Nothing is lost.** A frozen state equals the state at the cut, so every parent replica can seed a child from it. The parent stays
+//!   frozen, with the same members, until the child has committed an entry of its own, which is after a majority has all of the prefix.
+//! - **No leader state survives.** A paused shard has no [`Leader`](super::leader::Leader), and the leader that proposed the cut starts
+//!   a new term. So near caches, list cursors and waiting callers see an ordinary change of leader, in both halves.
+//!
+//! A child's replica that the cut does not name is a stray, which the child's leader dismisses. No other rule deletes one.
+
+mod driver;
+mod readiness;
+
+pub(super) use driver::Driver;
+
+use super::{Proposal, Shard, Step};
+use crate::entry::kind;
+use crate::ids::{GroupId, Index, NodeId};
+use crate::machine::Phase;
+use crate::mutant::{self, Mutant};
+use crate::shard::clients::responder::Hint;
+use crate::time::Time;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use wire::Code;
+use wire::layout::Range;
+use wire::peer::{SplitAsk, SplitLive, SplitReady};
+
+impl Shard {
+    /// Whether this is a child's replica that is still being fed.
+    pub fn is_forming(&self) -> bool {
+        self.replica.is_forming()
+    }
+
+    /// Whether a split needs this replica in every loop iteration.
+    #[inline]
+    pub(super) fn is_splitting(&self) -> bool {
+        self.driver.is_some() || self.replica.feeder.is_some() || self.replica.is_forming()
+    }
+
+    /// Follows the entries that were just applied, before anything is answered from the state.
+    #[inline]
+    pub(super) fn keep_split(&mut self, step: &mut Step<'_>) {
+        if self.is_splitting() || self.stage != self.state().split_stage() {
+            self.advance_split(step);
+        }
+    }
+
+    #[cold]
+    fn advance_split(&mut self, step: &mut Step<'_>) {
+        self.stage = self.state().split_stage();
+        if let Some(layout) = self.replica.state.lines().layout().filter(|_| tells_layout()) {
+            step.shared.raise_layout(layout, step.effects);
+        }
+        self.replica.keep_feeding(step);
+        self.replica.keep_forming(step);
+        if self.is_paused() {
+            self.depose(step);
+        } else if self.replica.feeder.is_none() && !self.replica.is_forming() {
+            self.replica.raft.pin_log(None);
+        }
+        if self.raft().is_leader() && self.has_cut_in_this_term() {
+            self.replica.raft.renew_term(step.now, &mut step.shared.out);
+            self.settle(step);
+        }
+        self.lead(step);
+        let may_propose = self.leader.as_ref().is_none_or(|it| !it.base.outage.is_pending());
+        if let Some(driver) = &mut self.driver {
+            driver.drive(&mut self.replica, step, may_propose);
+        }
+    }
+
+    fn is_paused(&self) -> bool {
+        let is_parent = || self.replica.feeder.is_some();
+        self.state().is_paused() && !(mutant::on(Mutant::SplitParentKeepsServing) && is_parent())
+    }
+
+    fn has_cut_in_this_term(&self) -> bool {
+        let cut = self.replica.state.lines().cut();
+        cut.is_some_and(|cut| cut.term == self.raft().term().0)
+            && !mutant::on(Mutant::SplitKeepsTerm)
+            && !mutant::on(Mutant::SplitParentKeepsServing)
+    }
+
+    /// Gives a replica that leads its leader state, unless a split keeps it from serving, and a driver for as long as a split lasts.
+    pub(super) fn lead(&mut self, step: &mut Step<'_>) {
+        if !self.raft().is_leader() {
+            return;
+        }
+        if self.leader.is_none() && !self.is_paused() && !self.has_unapplied_cut() {
+            self.begin_serving(step);
+        }
+        let is_in_split = self.replica.feeder.is_some() || self.state().split_stage().1 != Phase::Serving;
+        if self.leader.is_none() || is_in_split {
+            self.driver.get_or_insert_with(Box::default);
+        } else {
+            self.driver = None;
+        }
+    }
+
+    fn has_unapplied_cut(&self) -> bool {
+        let log = self.raft().log();
+        let unapplied = (self.applied().0 + 1..=log.last_index().0).map(Index);
+        unapplied.filter_map(|index| log.entry(index)).any(|it| it.header.kind == kind::SPLIT)
+    }
+
+    /// Whether the members must stay as they are: from the proposal of the cut until the shard serves again.
+    #[inline]
+    pub(super) fn holds_members(&self) -> bool {
+        let is_cutting = |it: &Driver| self.leader.is_none() || it.is_cutting(&self.replica);
+        self.driver.as_deref().is_some_and(is_cutting)
+    }
+
+    /// Refuses a write if the parent must slow down for a child to catch up. True if it did.
+    #[cold]
+    pub(super) fn throttles(&mut self, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
+        let refuses =
+            self.driver.as_mut().is_some_and(|it| !it.readiness.admit(step.now, proposal.body.len()));
+        if refuses {
+            step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
+        }
+        refuses
+    }
+
+    /// The next time at which the split needs a turn.
+    #[cold]
+    pub(super) fn split_wake_at(&self) -> Time {
+        let replica = &self.replica;
+        let at = replica.feeder.as_ref().map_or(Time::MAX, |it| it.report_at);
+        let at = replica.forming.as_ref().map_or(at, |it| at.min(it.ask_at));
+        self.driver.as_ref().map_or(at, |it| at.min(it.wake_at))
+    }
+
+    /// A replica of the parent reports on its child.
+    pub fn on_split_ready(&mut self, now: Time, from: NodeId, report: SplitReady) {
+        if let Some(driver) = &mut self.driver {
+            driver.readiness.note(now, from, report);
+        }
+    }
+
+    /// The leader of a frozen parent asks whether this child has taken its half.
+    pub fn on_split_ask(&self, step: &mut Step<'_>, ask: SplitAsk) {
+        let Some(shard) = self.group().shard() else { return };
+        if self.state().split_stage().0.is_some_and(|range| range.shard == shard) {
+            let live = SplitLive { child: self.group().0 };
+            step.shared.parcels.put(GroupId(ask.parent), SplitLive::KIND, |b| live.encode(b));
+        }
+    }
+
+    /// A child has taken its half.
+    pub fn on_split_live(&mut self, live: SplitLive) {
+        if let Some(driver) = &mut self.driver {
+            driver.live_child = driver.live_child.max(Some(GroupId(live.child)));
+        }
+    }
+
+    /// Whether this is the child of the split of `range`, and has ended its part of it.
+    pub fn has_ended_split(&self, range: Range) -> bool {
+        self.state().split_stage() == (Some(range.halves()[1]), Phase::Serving)
+    }
+
+    /// The voters for whose child this leader waits with the cut.
+    pub(super) fn split_waits_for(&self, now: Time) -> Vec<NodeId> {
+        let driver = self.driver.as_ref().filter(|_| self.replica.feed_backlog().is_some());
+        driver.map_or(Vec::new(), |it| it.readiness.unready(&self.replica, now).collect())
+    }
+}
+
+/// Clients learn of a split from the engine that applies the cut, and not only from the meta shard.
+fn tells_layout() -> bool {
+    !mutant::on(Mutant::SplitLayoutOnlyFromMeta)
+}

@@ -1,0 +1,112 @@
+//! The parent's leader before the cut: it collects the replicas' reports on their children, and slows clients down for them.
+//!
+//! A child that applies entries more slowly than its parent accepts them would never be ready, and the pinned log would outgrow its
+//! limit. So each report carries a *pressure*, and each step of the highest one halves the rate of writes. Writes never stop.
+
+use crate::entry::ENTRY_HEADER_BYTES;
+use crate::ids::{Incarnation, NodeId};
+use crate::mutant::{self, Mutant};
+use crate::raft::{Configuration, Member};
+use crate::shard::replica::Replica;
+use crate::time::{Duration, Time};
+use alloc::collections::BTreeMap;
+use wire::peer::SplitReady;
+
+/// The time for which a report counts.
+const REPORT_COUNTS_FOR: Duration = Duration::from_millis(500);
+/// The time that one byte of log takes under a pressure of 1, in nanoseconds: about 32 MB/s.
+const BYTE_NANOS: u64 = 32;
+/// The highest pressure that is obeyed: about 1 MB/s.
+const PRESSURE_MAX: u8 = 6;
+/// The unused time that a burst of writes may make up for.
+const BURST: Duration = Duration::from_millis(10);
+
+/// The newest report of each replica, and the throttle.
+#[derive(Default)]
+pub(in crate::shard) struct Readiness {
+    reports: BTreeMap<NodeId, (SplitReady, Time)>,
+    /// The time until which the admitted writes have used the rate up.
+    spent_until: Time,
+}
+
+impl Readiness {
+    pub fn note(&mut self, now: Time, from: NodeId, report: SplitReady) {
+        self.reports.insert(from, (report, now));
+    }
+
+    /// A member's recent report on the child that the leader itself feeds.
+    fn report_of(&self, replica: &Replica, member: &Member, now: Time) -> Option<SplitReady> {
+        let own = replica.feeder.as_ref()?.report?;
+        let (report, at) = self.reports.get(&member.node)?;
+        let is_current = report.child == own.child && report.replica == member.incarnation.0;
+        (is_current && now < *at + REPORT_COUNTS_FOR).then_some(*report)
+    }
+
+    /// The voters whose child is not ready for the cut.
+    pub fn unready(&self, replica: &Replica, now: Time) -> impl Iterator<Item = NodeId> {
+        let is_ready = |it: SplitReady| it.ready == 1 || mutant::on(Mutant::SplitCutsUnready);
+        let voters = replica.raft.configuration().voters();
+        let unready = voters.filter(move |it| !self.report_of(replica, it, now).is_some_and(is_ready));
+        unready.map(|member| member.node)
+    }
+
+    /// The child's first configuration, if the child of every voter is ready. Learners are not waited for: one without a child is left out.
+    pub fn child_members(&self, replica: &Replica, now: Time) -> Option<Configuration> {
+        if self.unready(replica, now).next().is_some() {
+            return None;
+        }
+        let parent = replica.raft.configuration();
+        let members = parent.members().iter().filter_map(|member| {
+            let incarnation = Incarnation(self.report_of(replica, member, now)?.incarnation);
+            Some(Member { incarnation, ..*member })
+        });
+        Some(Configuration::new(members.collect()).with_loyalty(parent.loyalty()))
+    }
+
+    /// Forgets the reports that no longer count, and the pressure of replicas that do not vote.
+    pub fn review(&mut self, replica: &Replica, now: Time) {
+        self.reports.retain(|node, (report, at)| {
+            if !replica.raft.configuration().is_voter(*node, Incarnation(report.replica)) {
+                report.pressure = 0;
+            }
+            now < *at + REPORT_COUNTS_FOR && !replica.state.is_paused()
+        });
+    }
+
+    /// Whether a write of so many bytes is within the rate. If so, it is counted.
+    pub fn admit(&mut self, now: Time, bytes: usize) -> bool {
+        let pressure = self.reports.values().map(|(report, _)| report.pressure).max();
+        let Some(halvings) = pressure.unwrap_or(0).min(PRESSURE_MAX).checked_sub(1) else {
+            return true;
+        };
+        if self.spent_until > now + BURST {
+            return false;
+        }
+        let nanos = ((ENTRY_HEADER_BYTES + bytes) as u64 * BYTE_NANOS) << halvings;
+        self.spent_until = self.spent_until.max(now) + Duration::from_nanos(nanos);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The kilobytes that are admitted in one second under a pressure, when far more are offered.
+    fn admitted(pressure: u8) -> usize {
+        let mut readiness = Readiness::default();
+        let (replica, incarnation) = ([1; 16], [2; 16]);
+        let report = SplitReady { replica, incarnation, child: 2, ready: 0, pressure };
+        readiness.note(Time::ZERO, NodeId(1), report);
+        let times = (0..100_000).map(|at| Time(at * 10_000));
+        times.filter(|now| readiness.admit(*now, 1_000 - ENTRY_HEADER_BYTES)).count()
+    }
+
+    #[test]
+    fn each_step_of_pressure_halves_the_rate_of_writes_down_to_a_floor() {
+        assert_eq!(admitted(0), 100_000);
+        assert!((31_000..32_000).contains(&admitted(1)));
+        assert!((15_500..16_000).contains(&admitted(2)));
+        assert!((950..1_000).contains(&admitted(u8::MAX)));
+    }
+}
