@@ -29,6 +29,7 @@ use crate::time::{Duration, Elapsed, Time};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader, u32_at};
+use wire::topology::engine_of_group;
 
 /// The part of each outage that is not counted. It covers the error of a reading: up to [`STAMP_ERROR_MAX`], and the
 /// drift between two clocks since the reading was sent.
@@ -118,6 +119,24 @@ impl Stamp {
             && self.rows.len() == newer.rows.len()
             && rows.all(|(old, new)| (old.0, old.1) == (new.0, new.1) && is_near(old.2, new.2))
     }
+}
+
+/// Turns the stamps of a node's engines into those of `engines` engines. Each reading is continued up to now, as at a start.
+pub fn regroup_stamps(
+    stamps: &[Vec<u8>],
+    cluster: ClusterId,
+    (boot, now, unix_ms): (Option<BootId>, Time, u64),
+    engines: u32,
+) -> Vec<Vec<u8>> {
+    let empty = Stamp { boot: boot.unwrap_or_default(), at: now, unix_ms, rows: Vec::new() };
+    let mut new = alloc::vec![empty; engines as usize];
+    for stamp in stamps.iter().filter_map(|stamp| Stamp::decode(stamp, cluster)) {
+        let age = stamp.age(boot, now, unix_ms);
+        for (group, term, time) in stamp.rows {
+            new[engine_of_group(group.0, engines) as usize].rows.push((group, term, time + age));
+        }
+    }
+    new.iter().map(|stamp| stamp.encode(cluster)).collect()
 }
 
 /// Appends a row of a stamp, or of a [`wire::peer::ExpiryClocks`].
@@ -237,6 +256,14 @@ mod tests {
             assert_eq!(resumed(&stamp, boot, 5_000, NOON_MS + 30_000), Some(130));
             assert_eq!(resumed(&stamp, boot, 5_000, NOON_MS - 30_000), Some(100));
         }
+    }
+
+    #[test]
+    fn an_outage_during_which_the_engines_change_is_measured_whole() {
+        let clocks = (Some([2; 16]), Time(5 * SECOND), NOON_MS + 30_000);
+        let new = regroup_stamps(&[Vec::new(), stamped().1], CLUSTER, clocks, 3);
+        let resumed = new.iter().map(|stamp| resumed(stamp, Some([2; 16]), 7, 0));
+        assert_eq!(Vec::from_iter(resumed), [Some(132), None, None]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! Each tells the others something ten times a second ([`wire::peer::Pulse`]), whatever its groups do. When it comes
 //! says how alive the twin is ([`Suspicion`]); what it carries says how its clock goes ([`Drift`]).
 //!
+//! - A peer with another engine count has several twins ([`Pairing`]). They share one clock, and count as one.
 //! - A twin that is suspected is not handed a group. Nothing is done sooner because of it: elections keep to their
 //!   timeouts.
 //! - A peer whose client connection slots are almost all taken says so. It is handed a group only if the leader must give it
@@ -12,6 +13,7 @@
 //!   nearly what a lease bears, reads ask a majority instead, for [`DISTRUST`] at least.
 
 mod drift;
+mod pairing;
 mod suspicion;
 
 use crate::effects::{Effects, Note};
@@ -22,12 +24,13 @@ use crate::status::TwinStatus;
 use crate::time::{Duration, Time, millis};
 use alloc::collections::{BTreeMap, BTreeSet};
 use drift::Drift;
+pub use pairing::Pairing;
 use suspicion::Suspicion;
 use wire::Header;
 use wire::peer::{ClientsFull, Pulse};
 
-/// How often the twins are told something.
-const PULSE_EVERY: Duration = Duration::from_millis(100);
+/// How often the twins are told something, in nanoseconds.
+const PULSE_EVERY_NS: u64 = 100_000_000;
 /// How long a report of full connection slots holds, in milliseconds. It outlasts a few late pulses.
 const FULL_VALID_MS: u32 = 500;
 /// From this suspicion on a twin is taken for dead where there is a choice: wrong once in 10^8.
@@ -156,7 +159,12 @@ impl Peers {
         let Some(twin) = self.twins.get_mut(&node).filter(|_| self.linked.contains(&node)) else {
             return;
         };
-        twin.suspicion.heard(now);
+        // A peer's engines pulse at the same moments. The gaps between their pulses say nothing of the usual interval.
+        if twin.heard.is_some_and(|(last, _)| period_of(last) >= period_of(pulse.sent_at)) {
+            twin.suspicion.begin(now);
+        } else {
+            twin.suspicion.heard(now);
+        }
         twin.heard = twin.heard.max(Some((pulse.sent_at, now)));
         if pulse.echo == 0 || pulse.echo > now.0 {
             return;
@@ -182,9 +190,9 @@ impl Peers {
         if self.pulse_at.is_none_or(|at| now < at) {
             return;
         }
-        let every = u64::try_from(PULSE_EVERY.as_nanos()).expect("it is short");
         // All nodes' groups beat on such multiples too: then one turn does for both.
-        self.pulse_at = Some(Time((now.0 / every + 1) * every)).filter(|_| !self.twins.is_empty());
+        let next = Time((period_of(now.0) + 1) * PULSE_EVERY_NS);
+        self.pulse_at = Some(next).filter(|_| !self.twins.is_empty());
         for node in &self.linked {
             let (echo, heard_at) =
                 self.twins.get(node).and_then(|twin| twin.heard).unwrap_or((0, now));
@@ -225,6 +233,11 @@ impl Peers {
     }
 }
 
+/// The number of the pulse that is due at a clock reading.
+fn period_of(nanos: u64) -> u64 {
+    nanos / PULSE_EVERY_NS
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -254,6 +267,19 @@ mod tests {
             peers.status(Time(1)).next().unwrap().round_trip,
             Some(Duration::from_millis(90))
         );
+    }
+
+    #[test]
+    fn a_peer_with_several_linked_engines_is_suspected_no_sooner() {
+        let phi = |engines| {
+            let mut peers = Peers::default();
+            peers.link(Time(1), NodeId(2));
+            for word in (0..500).flat_map(|word| core::iter::repeat_n(word, engines)) {
+                told(&mut peers, word, 1, 1);
+            }
+            peers.status(Time(500 * PULSE_EVERY_NS + 300_000_000)).next().unwrap().phi
+        };
+        assert_eq!(phi(8), phi(1));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use engine::status::EngineStatus;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Messages that wait for one data thread.
 pub const CORE_MAILBOX_MAX: usize = 4096;
@@ -19,6 +20,29 @@ pub const CORE_MAILBOX_MAX: usize = 4096;
 pub const CONTROL_MAILBOX_MAX: usize = 4096;
 /// Timings of requests that wait for the control plane, apart from those messages.
 pub const TIMINGS_MAX: usize = 2048;
+/// The bytes of [`ToCore::Across`] frames that wait for one data thread.
+const ACROSS_BYTES_MAX: usize = 64 << 20;
+/// The least that such a frame counts, so that frames leave half of the mailbox to messages that must not be lost.
+const ACROSS_CHARGE_MIN: usize = ACROSS_BYTES_MAX / (CORE_MAILBOX_MAX / 2);
+
+/// The limit on the [`ToCore::Across`] frames in one mailbox. A split sends a shard's whole state that way.
+#[derive(Default)]
+pub struct AcrossAllowance(AtomicUsize);
+
+impl AcrossAllowance {
+    /// Reserves room for a frame of so many bytes, or returns false.
+    pub fn take(&self, bytes: usize) -> bool {
+        let add = |used: usize| {
+            Some(used + bytes.max(ACROSS_CHARGE_MIN)).filter(|used| *used <= ACROSS_BYTES_MAX)
+        };
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+    }
+
+    /// Returns the room of a frame that has left the mailbox.
+    pub fn release(&self, bytes: usize) {
+        self.0.fetch_sub(bytes.max(ACROSS_CHARGE_MIN), Ordering::Relaxed);
+    }
+}
 
 struct Shared<T> {
     queue: ArrayQueue<T>,
@@ -184,6 +208,8 @@ pub struct Question {
 
 /// To an engine's thread, followed by a ring of its doorbell.
 pub enum ToCore {
+    /// The node's free memory and disk space, for engine 0.
+    Headroom(engine::engine::Headroom),
     /// The segment is there.
     SegmentReady {
         /// Whose it is.
@@ -266,6 +292,16 @@ mod tests {
         post.clone().send(2).unwrap();
         assert_eq!(post.send(3), Err(3));
         assert_eq!([inbox.take(), inbox.take(), inbox.take()], [Some(1), Some(2), None]);
+    }
+
+    #[test]
+    fn frames_between_engines_are_bounded_by_bytes_and_leave_half_of_the_mailbox() {
+        for (bytes, most) in [(100, CORE_MAILBOX_MAX / 2), (4 << 20, 16)] {
+            let allowance = AcrossAllowance::default();
+            assert_eq!((0..).take_while(|_| allowance.take(bytes)).count(), most);
+            allowance.release(bytes);
+            assert!(allowance.take(bytes));
+        }
     }
 
     #[test]

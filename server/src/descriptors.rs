@@ -56,8 +56,10 @@ pub struct Needs {
     pub threads: u32,
     /// Segments of each engine.
     pub segments_max: u32,
-    /// The cluster's other nodes.
-    pub peers: usize,
+    /// The links of one engine to all other nodes.
+    pub links: usize,
+    /// The engines of all other nodes.
+    pub peer_engines: u32,
     /// Connections of the HTTP port.
     pub http: u32,
     /// Whether HTTP callers can authenticate, so that each principal needs its own gateways.
@@ -67,7 +69,7 @@ pub struct Needs {
 impl Needs {
     /// Descriptors of one gateway, which may connect to every engine of the cluster.
     fn of_gateway(self) -> u64 {
-        FILES_OF_GATEWAY + u64::from(self.engines) * (self.peers as u64 + 1)
+        FILES_OF_GATEWAY + u64::from(self.engines) + u64::from(self.peer_engines)
     }
 }
 
@@ -104,7 +106,7 @@ pub fn principals(files: u64, needs: Needs) -> u64 {
 /// [`TooFewFiles`] when hardly any would be left.
 pub fn seats(files: u64, needs: Needs) -> Result<ConnectionLimits, TooFewFiles> {
     let (engines, threads) = (u64::from(needs.engines), u64::from(needs.threads));
-    let links = LINKS_MIN.max(2 * needs.peers as u64);
+    let links = LINKS_MIN.max(2 * needs.links as u64);
     let of_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
     // The console has a gateway too.
     let gateways = (u64::from(gateway_threads(files, needs)) + 1) * (principals(files, needs) + 1);
@@ -131,7 +133,8 @@ mod tests {
             engines: 2,
             threads: 2,
             segments_max: 12,
-            peers: 2,
+            links: 2,
+            peer_engines: 4,
             http: 64,
             has_principals: false,
         };
@@ -152,7 +155,8 @@ mod tests {
             engines: 2,
             threads: 2,
             segments_max: 12,
-            peers: 2,
+            links: 2,
+            peer_engines: 4,
             http: 64,
             has_principals: false,
         };
@@ -167,7 +171,8 @@ mod tests {
             engines: 64,
             threads: 64,
             segments_max: 12,
-            peers: 2,
+            links: 2,
+            peer_engines: 128,
             http: 1_024,
             has_principals: false,
         };

@@ -2,8 +2,13 @@
 //!
 //! A wiped node comes back with another incarnation and is refused, because it has forgotten its votes. A member that does
 //! not know its cluster yet, because it missed the announcement or was just added, is sent the announcement.
+//!
+//! A member may have any engine count. That is not tied to the feature level that this node knows: a node that was down when the
+//! level rose learns of it only over a link.
 
 use super::bootstrap::write_announcement;
+use super::limits::ENGINES_MAX;
+use crate::Pairing;
 use crate::engine::{EngineConfig, Founder};
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::machine::meta::Meta;
@@ -22,7 +27,7 @@ pub struct Identity {
     pub node: NodeId,
     /// Its data directory's incarnation.
     pub incarnation: Incarnation,
-    /// How many engines every node has.
+    /// How many engines this node has.
     pub engines: u32,
     /// How many shards the cluster has.
     pub shards: u32,
@@ -78,6 +83,21 @@ impl Identity {
 
     /// Appends this node's hello for the link of an engine.
     pub fn write_hello(&self, engine: u32, out: &mut Vec<u8>) {
+        self.write_hello_to(engine, (engine, self.engines), out);
+    }
+
+    /// The same for the link to `peer_engine` of a peer that is assumed to have `peer_engines`. If that count is not this node's,
+    /// the header carries both numbers.
+    pub fn write_hello_to(
+        &self,
+        engine: u32,
+        (peer_engine, peer_engines): (u32, u32),
+        out: &mut Vec<u8>,
+    ) {
+        let mut header = Header::new(PeerHello::KIND, 0);
+        if peer_engines != self.engines {
+            (header.shard, header.epoch) = (peer_engine, peer_engines.into());
+        }
         let hello = PeerHello {
             cluster: self.cluster.0,
             incarnation: self.incarnation.0,
@@ -86,7 +106,18 @@ impl Identity {
             engines: self.engines,
             version: VERSION,
         };
-        wire::frame(out, &Header::new(PeerHello::KIND, 0), |body| hello.encode(body));
+        wire::frame(out, &header, |body| hello.encode(body));
+    }
+
+    /// The engine that a welcome peer has dialled. `None` if the peer assumes a wrong count for this node, which the answering
+    /// hello corrects.
+    pub fn dialled_engine(&self, header: &Header, hello: &PeerHello) -> Option<u32> {
+        let (engine, engines) = match header.epoch {
+            0 => (hello.engine, hello.engines.into()),
+            engines => (header.shard, engines),
+        };
+        let pairing = Pairing::new(hello.engine, hello.engines, self.engines);
+        (engines == u64::from(self.engines) && pairing.position(engine).is_some()).then_some(engine)
     }
 
     /// Appends what a node of the cluster has to know that does not know of it: the nodes, unless they are the
@@ -129,10 +160,10 @@ impl Identity {
             let text = format!("node {node} belongs to cluster {other}, not {}", self.cluster);
             return Admission::Refused(Code::WrongCluster, text);
         }
-        if hello.engines != self.engines || hello.engine >= self.engines {
+        if hello.engine >= hello.engines || hello.engines > ENGINES_MAX {
             let text = format!(
-                "node {node} has {} engines and asks for engine {}; every node of this cluster has {}",
-                hello.engines, hello.engine, self.engines
+                "node {node} greets as engine {} of {}, but engines are numbered from 0, and a node has at most {ENGINES_MAX}",
+                hello.engine, hello.engines
             );
             return Admission::Refused(Code::BadMessage, text);
         }

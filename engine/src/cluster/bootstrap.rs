@@ -11,8 +11,9 @@
 //!
 //! A lone node has nobody to ask. It listens for a [roll call](super::roll_call) first.
 //!
-//! **Joining** (`announcement`). A new or wiped node has an incarnation that the cluster does not know. It adopts the
-//! cluster's engine count, and keeps asking until `add-node` or `replace-node` lists it. Then it gets the announcement.
+//! **Joining** (`announcement`). A new or wiped node has an incarnation that the cluster does not know. It keeps asking
+//! until `add-node` or `replace-node` lists it, and then gets the announcement. Below feature level 17 it adopts the cluster's
+//! engine count, as the initial members adopt that of the lowest id.
 //!
 //! **Restarting** (`restart`). A member asks its peers once, and stops if they show that its directory is out of place.
 //!
@@ -50,9 +51,9 @@ pub struct BootstrapConfig {
     pub peers: PeerAddresses,
     /// The address at which others reach this node.
     pub advertised: String,
-    /// The configured cache budget; `None` takes the cluster's.
+    /// The configured cache budget, used if this node founds a cluster.
     pub cache_bytes_asked: Option<u64>,
-    /// The configured engine count; `None` takes the cluster's.
+    /// The configured engine count; `None` takes the cluster's, where all nodes must have the same.
     pub engines_asked: Option<u32>,
     /// The newest feature level that this node takes part in.
     pub level_max: Level,
@@ -114,7 +115,7 @@ pub enum PeerAnswer {
         code: u16,
         /// The peer's explanation.
         text: String,
-        /// The engine count that the peer reports to clients. Only a node without a cluster asks for it.
+        /// The engine count that the peer's cluster requires, if it requires one. Only a node without a cluster asks for it.
         engines: Option<u32>,
     },
     /// No answer in time.
@@ -142,13 +143,6 @@ pub enum BootstrapError {
         /// The cluster.
         cluster: ClusterId,
     },
-    /// The configured cache budget differs from the cluster's.
-    OtherCacheSize {
-        /// The cluster's, in bytes.
-        kept: u64,
-        /// The configured one, in bytes.
-        asked: u64,
-    },
     /// The node has more engines than the cluster has shards.
     IdleEngines {
         /// The cluster.
@@ -166,6 +160,8 @@ type Answers = BTreeMap<NodeId, Option<(PeerAnswer, Option<RollCallReply>)>>;
 pub struct Bootstrap {
     config: BootstrapConfig,
     record: NodeRecord,
+    /// The engine count before any other node's was adopted.
+    engines_own: u32,
     origin: Origin,
     discovery: Discovery,
     /// The round that is under way, or empty.
@@ -180,6 +176,7 @@ impl Bootstrap {
         let NodeDisk { record, origin, halt } = disk;
         let mut bootstrap = Bootstrap {
             config,
+            engines_own: record.engines,
             record,
             origin,
             discovery: Discovery::default(),
@@ -306,13 +303,6 @@ impl Bootstrap {
             }
         }
         self.finish(Ok(record));
-    }
-
-    fn check_cache_size(&self, kept: u64) -> Result<(), BootstrapError> {
-        match self.config.cache_bytes_asked {
-            Some(asked) if asked != kept => Err(BootstrapError::OtherCacheSize { kept, asked }),
-            _ => Ok(()),
-        }
     }
 
     fn finish(&mut self, result: Result<NodeRecord, BootstrapError>) {

@@ -6,6 +6,7 @@
 //! | [`admission`] | which nodes a running member accepts as peers |
 //! | [`roll_call`] | whom a running member calls, and what a called node does |
 //! | [`repair`] | whether a damaged engine is rebuilt from its peers, and in which steps |
+//! | [`regroup`] | how many engines a starting member has, and what their WALs contain after a change |
 //!
 //! None of them does I/O or reads a clock. The server drives them with sockets and files, and the simulator in `tests`
 //! drives the same code with crashes, lost disks and partitions.
@@ -13,6 +14,7 @@
 pub mod admission;
 pub mod bootstrap;
 pub mod limits;
+pub mod regroup;
 pub mod repair;
 pub mod roll_call;
 #[cfg(test)]

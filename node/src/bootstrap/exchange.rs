@@ -8,15 +8,17 @@ use crate::net::Socket;
 use crate::net::gate::{self, Cause, Refusal};
 use engine::cluster::bootstrap::{PeerAnswer, PeerQuestion};
 use engine::ids::ClusterId;
+use engine::level::Level;
 use std::io::{self, ErrorKind};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 use tls::{Remote, Security};
 use wire::auth::{Credential, PrincipalId};
+use wire::cluster::State;
 use wire::header::VERSION;
 use wire::limits::ERROR_TEXT_BYTES_MAX;
-use wire::message::{Error, Hello, Welcome};
+use wire::message::{ClusterRead, ClusterState, Error, Hello, Welcome};
 use wire::peer::{Birth, Nodes, PeerHello, RollCall, RollCallReply};
 use wire::{Code, Header, Kind, WireError};
 
@@ -85,12 +87,23 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
         Ok(hello) => PeerAnswer::Hello(hello),
         Err(Silence::Gone(_)) => return (PeerAnswer::Silent, None),
         Err(Silence::Refused { code, text }) => {
-            let welcome =
-                (!has_cluster).then(|| ask_as_client(security, address, time).ok()).flatten();
-            PeerAnswer::Refused { code, text, engines: welcome.map(|it| it.engines) }
+            let engines = (!has_cluster).then(|| required_engines(security, address, time));
+            PeerAnswer::Refused { code, text, engines: engines.flatten() }
         }
     };
     (answer, question.call.and_then(|it| call(security, address, &it, time).ok()))
+}
+
+/// The engine count of the member at `address`, unless its cluster is known to allow any count.
+fn required_engines(security: Option<&Security>, address: &str, time: Duration) -> Option<u32> {
+    let (mut talk, welcome) = ask_as_client(security, address, time).ok()?;
+    let mut level = || {
+        talk.say(ClusterRead::KIND, |b| ClusterRead { reserved: 0 }.encode(b)).ok()?;
+        // An older build answers with an error.
+        let reply = ClusterState::view(talk.hear_answer(ClusterState::KIND).ok()?).ok()?;
+        Some(Level(State::decode(reply.state).ok()?.level))
+    };
+    level().is_none_or(|level| level < Level::GROWTH).then_some(welcome.engines)
 }
 
 /// Sends a roll call.
@@ -129,7 +142,7 @@ pub fn who_is_at(
         Err(Silence::Refused { .. }) => {}
         answer => return answer,
     }
-    let Welcome { cluster, node, engines, .. } = ask_as_client(security, address, time)?;
+    let (_, Welcome { cluster, node, engines, .. }) = ask_as_client(security, address, time)?;
     Ok(PeerHello { cluster, node, engines, ..nobody })
 }
 
@@ -138,7 +151,7 @@ fn ask_as_client(
     security: Option<&Security>,
     address: &str,
     time: Duration,
-) -> Result<Welcome, Silence> {
+) -> Result<(Exchange, Welcome), Silence> {
     let mut talk = Exchange::open(security, address, time)?;
     let credentials = talk.channel.remote().map(|_| format!("principal:{}", PrincipalId::ADMIN.0));
     let hello = Hello {
@@ -151,7 +164,8 @@ fn ask_as_client(
         credentials: credentials.as_deref().unwrap_or_default().as_bytes(),
     };
     talk.say(Hello::KIND, |b| hello.encode(b))?;
-    Welcome::view(talk.hear_answer(Welcome::KIND)?).map_err(malformed)
+    let welcome = Welcome::view(talk.hear_answer(Welcome::KIND)?).map_err(malformed)?;
+    Ok((talk, welcome))
 }
 
 /// Sends an announcement, and returns once the node at `address` says that it belongs to the sender's cluster.

@@ -262,9 +262,6 @@ fn explain(error: BootstrapError, dir: &DataDir, manifest: &Manifest, engines: u
         }
         BootstrapError::Removed => DirError::Removed { path, node: *node, cluster: *cluster },
         BootstrapError::UnknownPeer { node, cluster } => DirError::NotAFounder { node, cluster },
-        BootstrapError::OtherCacheSize { kept, asked } => {
-            DirError::OtherCacheSize { path, kept, asked }
-        }
         BootstrapError::IdleEngines { cluster, shards } => {
             DirError::IdleEngines { path, cluster, engines, shards }
         }

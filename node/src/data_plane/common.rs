@@ -3,7 +3,7 @@
 use super::counters::Counters;
 use super::plan::Plan;
 use crate::fatal::{Fatal, Latch};
-use crate::mailbox::{Post, ToCore};
+use crate::mailbox::{AcrossAllowance, Post, ToCore};
 use crate::net::links::AddressBook;
 use crate::storage::stamps;
 use crossbeam::channel::Sender;
@@ -17,6 +17,8 @@ pub(super) struct Common {
     pub plan: Plan,
     pub addresses: AddressBook,
     pub posts: Vec<Post<ToCore>>,
+    /// By thread.
+    pub across: Vec<AcrossAllowance>,
     pub counters: Vec<Arc<Counters>>,
     /// For the control plane, each with its engine.
     pub timings: ArrayQueue<(u32, Timing)>,

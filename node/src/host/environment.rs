@@ -55,6 +55,19 @@ pub fn memory_max() -> u64 {
         .min(machine.totalram * u64::from(machine.mem_unit))
 }
 
+/// The memory that this process could still take, in bytes: the machine's available memory, or the rest of `memory_max` if that is less.
+pub fn memory_free_bytes(memory_max: u64) -> u64 {
+    let read = |path, key| kib_field(&std::fs::read_to_string(path).ok()?, key);
+    let own = read("/proc/self/status", "RssAnon:").unwrap_or(0);
+    read("/proc/meminfo", "MemAvailable:").unwrap_or(u64::MAX).min(memory_max.saturating_sub(own))
+}
+
+/// The value of a line such as "MemAvailable: 1024 kB", in bytes.
+fn kib_field(text: &str, key: &str) -> Option<u64> {
+    let value = text.lines().find_map(|line| line.strip_prefix(key))?;
+    value.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+}
+
 /// The size of a directory's file system, in bytes. One that does not say it counts as endless.
 pub fn disk_bytes(dir: &Path) -> u64 {
     let size = rustix::fs::statvfs(dir).map(|it| it.f_blocks.saturating_mul(it.f_frsize));
@@ -88,6 +101,13 @@ fn memory_limit(root: &Path, groups: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn free_memory_is_what_the_process_leaves_of_its_limit() {
+        assert_eq!(kib_field("MemFree: 1 kB\nMemAvailable:   2 kB\n", "MemAvailable:"), Some(2048));
+        assert_eq!(memory_free_bytes(4096), 0);
+        assert!((1..memory_max()).contains(&memory_free_bytes(memory_max())));
+    }
 
     #[test]
     fn the_lowest_limit_of_a_control_group_and_of_those_above_it_counts() {

@@ -223,6 +223,12 @@ impl Net {
         self.conns.get(index as usize).map_or(Role::Free, |conn| conn.role)
     }
 
+    /// The IP address of a connection's other end; empty if it is unknown.
+    pub fn host(&self, index: u32) -> String {
+        let address = self.conns[index as usize].fd.as_ref().and_then(sockets::peer_address);
+        address.map(|address| address.ip().to_canonical().to_string()).unwrap_or_default()
+    }
+
     /// Whether `conn` is still the connection that stands there.
     pub fn is(&self, conn: ConnId) -> bool {
         let there = self.conns.get(conn.index as usize);

@@ -42,6 +42,14 @@ pub fn tune(fd: &OwnedFd, manners: Manners) {
     set(fd, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, manners.unacknowledged_ms);
 }
 
+/// The address of a TCP socket's other end.
+pub fn peer_address(fd: &OwnedFd) -> Option<std::net::SocketAddr> {
+    // SAFETY: the descriptor is open for the length of the call, and the stream never closes it.
+    let stream: std::net::TcpStream =
+        unsafe { std::os::fd::FromRawFd::from_raw_fd(fd.as_raw_fd()) };
+    std::mem::ManuallyDrop::new(stream).peer_addr().ok()
+}
+
 fn set(fd: &OwnedFd, level: libc::c_int, name: libc::c_int, value: u32) {
     let value = value.cast_signed();
     // SAFETY: `value` is a c_int that lives for the length of the call.

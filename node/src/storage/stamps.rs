@@ -80,7 +80,8 @@ fn write_stamps(data_dir: &Path, jobs: &Receiver<Job>) {
     }
 }
 
-fn save(engine_dir: &Path, stamp: &[u8]) -> io::Result<()> {
+/// Replaces the stamp in an engine's directory, durably.
+pub fn save(engine_dir: &Path, stamp: &[u8]) -> io::Result<()> {
     let path = engine_dir.join(FILE_NAME);
     let new = path.with_extension("new");
     let mut file = File::create(&new)?;

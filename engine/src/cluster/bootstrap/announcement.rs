@@ -37,7 +37,7 @@ impl Bootstrap {
         }
         let cluster = ClusterId(birth.cluster);
         let agrees =
-            |members: &Meta| (members.cluster(), members.shards()) == (cluster, birth.shards);
+            |members: &Meta| (members.cluster(), members.birth_shards()) == (cluster, birth.shards);
         let Some(rows) = read_founders(birth).filter(|_| members.as_ref().is_none_or(agrees))
         else {
             let text = String::from("a malformed announcement of a cluster was ignored");
@@ -50,10 +50,14 @@ impl Bootstrap {
         if !self.is_this_directory(listed) {
             return self.ask_for_admission(&format!("cluster {cluster}"));
         }
-        // This node restarted with its own count since it was listed. The next round adopts the cluster's again.
-        if engines != self.record.engines {
-            return;
-        }
+        let engines = match members.as_ref().filter(|it| it.level() >= Level::GROWTH) {
+            Some(members) => {
+                self.config.engines_asked.unwrap_or(self.engines_own.min(members.layout().count()))
+            }
+            None if engines == self.record.engines => engines,
+            // This node restarted with its own count since it was listed. The next round adopts the cluster's again.
+            None => return,
+        };
         let founders = match self.with_addresses(rows, members.as_ref()) {
             Ok(founders) => founders,
             Err(node) => {
@@ -63,8 +67,8 @@ impl Bootstrap {
             }
         };
         let (shards, cache_bytes_max) = (birth.shards, birth.cache_bytes_max);
-        let mut record =
-            NodeRecord { cluster, shards, cache_bytes_max, founders, ..self.record.clone() };
+        let own = self.record.clone();
+        let mut record = NodeRecord { cluster, engines, shards, cache_bytes_max, founders, ..own };
         // A founder that is told late has not served yet, but a saved member list would say that it has.
         if !record.is_founder() {
             record.nodes = nodes.to_vec();
@@ -94,10 +98,7 @@ impl Bootstrap {
 
     /// A refusal saves nothing, so the node can join once its configuration is corrected.
     fn join(&mut self, record: NodeRecord) {
-        let NodeRecord { cluster, shards, .. } = record;
-        if let Err(error) = self.check_cache_size(record.cache_bytes_max) {
-            return self.finish(Err(error));
-        }
+        let (cluster, shards) = (record.cluster, record.members().layout().count());
         if record.engines > shards {
             return self.finish(Err(BootstrapError::IdleEngines { cluster, shards }));
         }

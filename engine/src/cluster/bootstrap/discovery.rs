@@ -186,7 +186,7 @@ impl Bootstrap {
         let since = self.discovery.mismatch_since;
         let is_stuck = since.is_some_and(|since| now.since(since) >= REPORT_AFTER);
         if is_stuck {
-            text.push_str(". E135 all nodes must have the same number of engines. Restart the node that differs with the other nodes' --engines value, or without the flag. No data is lost, as long as its data directory does not belong to a cluster yet");
+            text.push_str(". E135 all nodes must have the same number of engines at bootstrap, and below feature level 17. Restart the node that differs with the other nodes' --engines value, or without the flag. No data is lost, as long as its data directory does not belong to a cluster yet");
         }
         if text.is_empty() || text == self.discovery.waiting_for {
             return;

@@ -15,9 +15,6 @@ type PeerReport = (NodeId, PeerAnswer, Option<RollCallReply>);
 
 impl Bootstrap {
     pub(super) fn start_restart(&mut self) {
-        if let Err(error) = self.check_cache_size(self.record.cache_bytes_max) {
-            return self.finish(Err(error));
-        }
         let (cluster, own) = (self.record.cluster.0, self.record.node);
         let members = self.record.members();
         // A removed node must not halt the nodes that have taken over its former peers' addresses.

@@ -5,14 +5,19 @@
 
 use super::pages::Pages;
 use crc32c::crc32c;
+use engine::cluster::NodeRecord;
+use engine::cluster::regroup::{OldWal, RegroupError, WalShape, rewrite_wals};
 use engine::effects::{Effects, SnapshotPart};
 use engine::engine::{Disk as EngineDisk, Engine, EngineConfig, OpenError};
 use engine::ids::{GroupId, Index};
 use engine::time::Time;
-use engine::wal::witness::{WITNESS_BYTES, WITNESSES, Witness};
-use engine::wal::{Found, Torn, Write, inspect, unit};
+use engine::wal::witness::{self, Copies, WITNESS_BYTES, WITNESSES, Witness};
+use engine::wal::{
+    Found, Journal, JournalConfig, JournalError, Replay, Torn, Write, inspect, unit,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::random::Random;
+use wire::topology::engine_of_group;
 
 const PAGE: usize = 4096;
 /// How much of a snapshot is read at a time.
@@ -147,7 +152,7 @@ impl Disk {
             bytes.chunks(SNAPSHOT_PIECE).for_each(each);
             true
         };
-        let witness = self.witnesses.each_ref().map(Option::as_deref);
+        let witness = self.copies();
         let pages = &self.pages.found();
         let (segments, sparse) = (&segments, &self.sparse);
         let disk = EngineDisk { segments, sparse, pages, witness, snapshot: &mut snapshot };
@@ -160,6 +165,70 @@ impl Disk {
         let kept = engine.witness().to_bytes().to_vec();
         self.witnesses = [Some(kept.clone()), Some(kept)];
         Ok(engine)
+    }
+
+    /// Turns the disks of a node's engines into those of `engines` engines, as the server does.
+    pub(super) fn regroup(
+        record: &NodeRecord,
+        old: &[&Disk],
+        engines: u32,
+        shape: WalShape,
+    ) -> Result<Vec<Disk>, RegroupError> {
+        let segments = Vec::from_iter(old.iter().map(|disk| disk.slots()));
+        let wals = old.iter().zip(&segments);
+        let wals =
+            Vec::from_iter(wals.map(|(it, segments)| OldWal { segments, witness: it.copies() }));
+        let empty = |engine| Disk::new(shape.seed ^ u64::from(engine), shape.segment_bytes);
+        let mut new = Vec::from_iter((0..engines).map(empty));
+        let wals = rewrite_wals(record, &wals, engines, shape, &mut |engine, write, bytes| {
+            let disk = &mut new[engine as usize];
+            if !disk.segments.contains_key(&write.slot) {
+                disk.finish_segment(write.slot);
+            }
+            disk.begin_write(Write { witness: None, ..write }, bytes);
+            disk.finish_write(bytes);
+        })?;
+        for (disk, wal) in new.iter_mut().zip(wals) {
+            disk.witnesses.fill(Some(wal.witness.to_bytes().to_vec()));
+        }
+        let engine_of = |group: GroupId| engine_of_group(group.0, engines) as usize;
+        for disk in old {
+            for (name, bytes) in &disk.snapshots {
+                let to = &mut new[engine_of(name.0)];
+                to.snapshots.insert(*name, bytes.clone());
+                to.sums.insert(*name, disk.sums[name]);
+            }
+            for (name, file) in &disk.pages.files {
+                new[engine_of(name.0)].pages.files.insert(*name, file.clone());
+            }
+        }
+        Ok(new)
+    }
+
+    /// Everything that recovery finds in the WALs of these disks, in a canonical order.
+    pub(super) fn records<'a>(
+        disks: impl IntoIterator<Item = &'a Disk>,
+        WalShape { segment_bytes, segments_max, .. }: WalShape,
+    ) -> Result<BTreeSet<String>, JournalError> {
+        let mut records = BTreeSet::new();
+        for disk in disks {
+            let config = JournalConfig { segment_bytes, segments_max, groups: Vec::new() };
+            Journal::recover(config, 0, &disk.slots(), witness::read(disk.copies())?, &mut |it| {
+                records.insert(match it {
+                    Replay::Entry(entry) => format!("{:?} {}", entry.header, crc32c(entry.payload)),
+                    other => format!("{other:?}"),
+                });
+            })?;
+        }
+        Ok(records)
+    }
+
+    fn slots(&self) -> Vec<(u32, &[u8])> {
+        self.segments.iter().map(|(slot, bytes)| (*slot, &bytes[..])).collect()
+    }
+
+    fn copies(&self) -> Copies<'_> {
+        self.witnesses.each_ref().map(Option::as_deref)
     }
 
     pub fn begin_write(&mut self, write: Write, bytes: &[u8]) {

@@ -1,7 +1,7 @@
 //! The engines of a node, and the messages between them.
 //!
 //! A node's engines crash and start together, and share its clock, build and manifest. Each has its own WAL, inbox and links:
-//! engine k talks to engine k of each peer. Updates for the node's other engines ([`News`]) arrive after a delay, in order.
+//! with equal counts, engine k talks to engine k of each peer. Updates for the node's other engines ([`News`]) arrive after a delay, in order.
 
 use super::World;
 use super::disk::Disk;
@@ -73,6 +73,13 @@ impl World {
 
     pub(super) fn seat_mut(&mut self, at: EngineId) -> &mut EngineSlot {
         &mut self.nodes[at.node as usize].seats[at.engine as usize]
+    }
+
+    /// Gives a node that is down one engine for each disk. Slots beyond them stay, unused, because events may name them.
+    pub(super) fn replace_disks(&mut self, node: u32, disks: Vec<Disk>) {
+        let seats = &mut self.nodes[node as usize].seats;
+        let unused = seats.split_off(disks.len().min(seats.len()));
+        *seats = disks.into_iter().map(EngineSlot::new).chain(unused).collect();
     }
 
     /// The engine at a seat, while it runs.

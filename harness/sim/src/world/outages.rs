@@ -7,12 +7,12 @@
 
 use super::World;
 use super::events::Event;
-use crate::layout::{EngineId, FOUNDERS};
+use crate::layout::{CLUSTER, EngineId, FOUNDERS, possible_seats};
 use crate::{Failure, Shape};
 use engine::effects::Effects;
 use engine::engine::{Engine, Input};
 use engine::ids::GroupId;
-use engine::outage::MARGIN;
+use engine::outage::{MARGIN, regroup_stamps};
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
 use wire::random::Random;
@@ -86,6 +86,16 @@ impl Outages {
     pub(super) fn save(&mut self, now: Time, at: EngineId, stamp: Vec<u8>) {
         let kept = self.kept(at);
         kept.older = Some((std::mem::replace(&mut kept.stamp, stamp), now + SAVE_MAX));
+    }
+
+    /// Gives a node that is down the stamps of another number of engines.
+    pub(super) fn regroup(&mut self, (world, now): (Time, Time), node: u32, engines: u32) {
+        let old = possible_seats(node).map(|at| std::mem::take(self.kept(at)).stamp);
+        let (old, clocks) = (Vec::from_iter(old), (None, now, self.unix_ms(world, node)));
+        for (at, stamp) in possible_seats(node).zip(regroup_stamps(&old, CLUSTER, clocks, engines))
+        {
+            self.kept(at).stamp = stamp;
+        }
     }
 
     pub(super) fn on_crash(&mut self, now: Time, node: u32) {

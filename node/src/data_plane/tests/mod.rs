@@ -117,6 +117,8 @@ impl Place {
             queue_budget: engine::engine::QueueBudget::AMPLE,
             observed: engine::timing::Observed::NOTHING,
             balance_after: Duration::from_secs(5),
+            profile: wire::cluster::Profile::plain(1),
+            check_every: engine::limits::CHECK_EVERY,
             reads: ReadMode::Lease,
             segment_bytes: SEGMENT,
             segments_max: 12,

@@ -8,6 +8,7 @@ use crate::fatal::Fatal;
 use crate::host::clock;
 use crate::io::token::{Op, token};
 use crate::mailbox::{TIMINGS_MAX, ToCore};
+use crate::net::links::Link;
 use crate::net::{Crowd, Role};
 use engine::effects::News;
 use engine::engine::Input;
@@ -83,8 +84,9 @@ impl Worker {
 
     fn queue_peers(&mut self, now: Time, at: usize) {
         let (net, links, counters) = (&mut self.net, &self.links, &self.counters);
-        self.engines[at].effects.peers.drain(|node, bytes| {
-            let queued = match links.route(at, NodeId(node)) {
+        let routed = &mut self.routed;
+        let mut queue = |link: Option<&Link>, bytes: &mut Vec<u8>| {
+            let queued = match link.and_then(Link::conn) {
                 Some(conn) if net.is(conn) => {
                     net.queue(now, conn.index, bytes, PEER_OUTBOX_BYTES_MAX).is_ok()
                 }
@@ -92,6 +94,19 @@ impl Worker {
             };
             if !queued {
                 counters.peer_bytes_dropped.add(bytes.len() as u64);
+            }
+        };
+        self.engines[at].effects.peers.drain(|node, bytes| {
+            let first = links.to(at, NodeId(node)).next();
+            let Some(pairing) = first.map(|link| link.pairing).filter(|it| !it.is_single()) else {
+                return queue(first, bytes);
+            };
+            routed.resize_with(routed.len().max(pairing.peer_engines() as usize), Vec::new);
+            pairing.route(bytes, |engine, frame| routed[engine as usize].extend_from_slice(frame));
+            for link in links.to(at, NodeId(node)) {
+                let bytes = &mut routed[link.peer_engine as usize];
+                queue(Some(link), bytes);
+                bytes.clear();
             }
         });
     }
@@ -187,7 +202,12 @@ impl Worker {
         let thread = thread_of(engine, self.common.plan.threads);
         if thread != self.thread {
             // It is sent again where that matters.
-            let _ = self.common.posts[thread].send(ToCore::Across { engine, frame });
+            let (allowance, bytes) = (&self.common.across[thread], frame.len());
+            if allowance.take(bytes)
+                && self.common.posts[thread].send(ToCore::Across { engine, frame }).is_err()
+            {
+                allowance.release(bytes);
+            }
             return;
         }
         let split = wire::split(&frame, PEER_FRAME_BYTES_MAX);

@@ -99,6 +99,8 @@ pub(super) struct Worker {
     want_of_descriptors: sockets::Want,
     want_of_seats: sockets::Want,
     learned: Vec<News>,
+    /// An engine's frames for a peer to which it has several links, by the peer's engine.
+    routed: Vec<Vec<u8>>,
     /// By thread: nodes of which it was not told yet.
     untold: Vec<Option<Arc<[u8]>>>,
     /// Set when a stop was asked for: when to give up waiting.
@@ -118,7 +120,7 @@ impl Worker {
         let engines: Vec<u32> =
             (0..plan.engines).filter(|e| thread_of(*e, plan.threads) == thread).collect();
         let identity = Identity::of(&(plan.make_config)(engines[0]));
-        let links = Links::new(identity.node, &engines, identity.peers());
+        let links = Links::new(identity.node, (&engines, identity.engines), identity.peers());
         let engines = engines.iter().map(|engine| Hosted::open(plan, *engine));
         let engines = engines.collect::<Result<Vec<Hosted>, StartError>>()?;
         let mut ring = Ring::new(CORE_SIZES)?;
@@ -150,6 +152,7 @@ impl Worker {
             want_of_descriptors: sockets::Want::default(),
             want_of_seats: sockets::Want::default(),
             learned: Vec::new(),
+            routed: Vec::new(),
             untold: vec![None; common.posts.len()],
             stop_by: None,
             common: Arc::clone(&common),
@@ -255,10 +258,14 @@ impl Worker {
                 ToCore::News(news) => {
                     self.engines.iter_mut().for_each(|hosted| hosted.on(now, Input::of(&news)));
                 }
-                ToCore::Across { engine, frame } => self.pass_across(now, engine, frame),
+                ToCore::Across { engine, frame } => {
+                    self.common.across[self.thread].release(frame.len());
+                    self.pass_across(now, engine, frame);
+                }
                 ToCore::Report { engine, json } => {
                     self.hosted(engine).on(now, Input::Report { json: &json });
                 }
+                ToCore::Headroom(headroom) => self.hosted(0).engine.set_headroom(headroom),
                 ToCore::Resign { engine } => self.hosted(engine).on(now, Input::Resign),
                 ToCore::Status { ticket } => {
                     for hosted in &self.engines {

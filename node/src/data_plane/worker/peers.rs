@@ -4,7 +4,7 @@ use super::Worker;
 use crate::data_plane::common::thread_of;
 use crate::mailbox::{ToControl, ToCore};
 use crate::net::Role;
-use crate::net::links::{Identity, Verdict};
+use crate::net::links::{Gone, Identity, Link, Verdict};
 use engine::effects::News;
 use engine::engine::Input;
 use engine::ids::NodeId;
@@ -15,8 +15,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{FromRawFd, OwnedFd};
 use std::sync::Arc;
-use wire::Code;
+use wire::Header;
 use wire::peer::{PeerHello, RollCall};
+
+const RESIZED: &str = "the peer has changed its number of engines";
 
 impl Worker {
     /// Begins the connections that are due.
@@ -67,8 +69,9 @@ impl Worker {
         }
         self.net.set_role(now, index, Role::Dialed { link });
         self.secure_dialed(index, link);
-        let engine = self.links.get(link).engine;
-        self.say(now, index, |identity, out| identity.write_hello(engine, out));
+        let Link { engine, peer_engine, pairing, .. } = *self.links.get(link);
+        let to = (peer_engine, pairing.peer_engines());
+        self.say(now, index, |identity, out| identity.write_hello_to(engine, to, out));
         Ok(())
     }
 
@@ -84,58 +87,31 @@ impl Worker {
         &mut self,
         now: Time,
         index: u32,
-        hello: &PeerHello,
+        (header, hello): (&Header, &PeerHello),
         used: usize,
     ) -> io::Result<()> {
-        let role = self.net.role(index);
-        let verdict = self.identity.judge(hello);
-        let (link, dialed) = match (role, &verdict) {
-            (Role::Dialed { link }, _) => (Some(link), true),
-            (_, Verdict::Welcome(_)) => {
-                let thread = thread_of(hello.engine, self.common.plan.threads);
-                if thread != self.thread {
-                    self.give_away(now, index, thread);
-                    return Ok(());
-                }
-                (self.links.find(hello.engine, NodeId(hello.node)), false)
-            }
-            // Any link to it remembers what was told.
-            _ => (self.links.find(self.engines[0].index, NodeId(hello.node)), false),
+        let dialed = match self.net.role(index) {
+            Role::Dialed { link } => Some(link),
+            _ => None,
         };
-        match (verdict, link) {
-            (Verdict::Welcome(node), Some(link)) => {
-                let expected = self.links.get(link);
-                if expected.peer != node || expected.engine != hello.engine {
-                    self.note_refusal(
-                        link,
-                        "a different node or engine answered at the peer's address",
-                    );
-                    return self.lose(now, index);
-                }
-                if !dialed {
-                    self.say(now, index, |identity, out| identity.write_hello(hello.engine, out));
-                }
-                self.link_up(now, index, link)?;
-                self.resume(now, index, used)
-            }
-            (Verdict::Welcome(node), None) => {
-                let text = format!("node {node} is not among this node's peers");
-                self.net.refuse(now, index, Code::WrongCluster, &text);
-                Ok(())
-            }
-            (Verdict::Unborn(node), link) => {
+        // Any link to it remembers what was told.
+        let link = dialed.or_else(|| self.links.find(self.engines[0].index, NodeId(hello.node)));
+        match (self.identity.judge(hello), dialed) {
+            (Verdict::Welcome(_), Some(link)) => self.on_answer(now, (index, link), hello, used),
+            (Verdict::Welcome(_), None) => self.on_call(now, index, (header, hello), used),
+            (Verdict::Unborn(node), _) => {
                 if link.is_none_or(|link| self.links.is_news(link, "unborn")) {
                     tracing::info!(%node, "telling a bootstrapping node that it is a member of this cluster");
                 }
-                if !dialed {
-                    self.say(now, index, |identity, out| identity.write_hello(hello.engine, out));
+                if dialed.is_none() {
+                    self.say(now, index, |identity, out| identity.write_hello(0, out));
                 }
                 self.say(now, index, |identity, out| identity.write_birth(out));
                 self.leave(now, index);
                 self.net.part(now, index);
                 Ok(())
             }
-            (Verdict::Refused(code, text), link) => {
+            (Verdict::Refused(code, text), _) => {
                 if let Some(link) = link {
                     self.note_refusal(link, &text);
                 }
@@ -144,6 +120,55 @@ impl Worker {
                 Ok(())
             }
         }
+    }
+
+    /// A member has answered on a link that this node dialled.
+    fn on_answer(
+        &mut self,
+        now: Time,
+        (index, link): (u32, usize),
+        hello: &PeerHello,
+        used: usize,
+    ) -> io::Result<()> {
+        let Link { peer, peer_engine, pairing, .. } = *self.links.get(link);
+        if peer.0 == hello.node && pairing.peer_engines() != hello.engines {
+            let gone = self.links.resize(link, hello.engines);
+            return self.close_links(now, gone, RESIZED);
+        }
+        if (peer.0, peer_engine) != (hello.node, hello.engine) {
+            self.note_refusal(link, "a different node or engine answered at the peer's address");
+            return self.lose(now, index);
+        }
+        self.link_up(now, index, link)?;
+        self.resume(now, index, used)
+    }
+
+    /// A member has dialled this node.
+    fn on_call(
+        &mut self,
+        now: Time,
+        index: u32,
+        (header, hello): (&Header, &PeerHello),
+        used: usize,
+    ) -> io::Result<()> {
+        let Some(engine) = self.identity.dialled_engine(header, hello) else {
+            // The answer has this node's engine count, with which the peer dials again.
+            self.say(now, index, |identity, out| identity.write_hello(0, out));
+            self.net.part(now, index);
+            return Ok(());
+        };
+        let (thread, peer) = (thread_of(engine, self.common.plan.threads), NodeId(hello.node));
+        if thread != self.thread {
+            self.give_away(now, index, thread);
+            return Ok(());
+        }
+        let any = self.links.find(engine, peer).expect("every engine has links to every member");
+        let gone = self.links.resize(any, hello.engines);
+        self.close_links(now, gone, RESIZED)?;
+        let link = self.links.find_to(engine, peer, hello.engine).expect("linking is symmetric");
+        self.say(now, index, |identity, out| identity.write_hello(engine, out));
+        self.link_up(now, index, link)?;
+        self.resume(now, index, used)
     }
 
     /// Hands a roll call to the control plane. If too many wait there, the caller calls again.
@@ -156,21 +181,21 @@ impl Worker {
 
     /// A connection becomes the link, in place of an older one.
     fn link_up(&mut self, now: Time, index: u32, link: usize) -> io::Result<()> {
-        let (local, peer, engine) = {
-            let link = self.links.get(link);
-            (link.local, link.peer, link.engine)
-        };
-        let conn = self.net.id(index);
-        if let Some(old) = self.links.on_up(link, conn) {
+        let Link { local, peer, engine, .. } = *self.links.get(link);
+        if self.links.are_all_up(link) {
             self.engines[local].on(now, Input::PeerDown { peer });
-            if self.net.is(old) {
-                self.net.close(now, &mut self.ring, old.index)?;
-            }
+        }
+        if let Some(old) = self.links.on_up(link, self.net.id(index))
+            && self.net.is(old)
+        {
+            self.net.close(now, &mut self.ring, old.index)?;
         }
         self.net.set_role(now, index, Role::Peer { link, local, peer });
-        let tls = self.security().map(|_| self.net.session(index).is_some());
-        tracing::info!(node = %peer, engine, tls, "link up");
-        self.engines[local].on(now, Input::PeerUp { peer });
+        if self.links.are_all_up(link) {
+            let tls = self.security().map(|_| self.net.session(index).is_some());
+            tracing::info!(node = %peer, engine, tls, "link up");
+            self.engines[local].on(now, Input::PeerUp { peer });
+        }
         Ok(())
     }
 
@@ -206,9 +231,15 @@ impl Worker {
             );
         }
         self.common.addresses.follow(self.identity.addresses());
-        for gone in self.links.follow(self.identity.peers()) {
+        let gone = self.links.follow(self.identity.peers());
+        self.close_links(now, gone, "the peer was removed from the cluster or replaced")
+    }
+
+    /// Ends the connections of links that no longer exist.
+    fn close_links(&mut self, now: Time, gone: Vec<Gone>, why: &str) -> io::Result<()> {
+        for gone in gone {
             if gone.was_up {
-                tracing::info!(node = %gone.peer, "link closed: the peer was removed from the cluster or replaced");
+                tracing::info!(node = %gone.peer, "link closed: {why}");
                 self.engines[gone.local].on(now, Input::PeerDown { peer: gone.peer });
             }
             if !self.net.is(gone.conn) {

@@ -20,7 +20,8 @@ use wire::frames::Frame;
 use wire::header::{PROTOCOL_MAX, VERSION};
 use wire::message::Hello;
 use wire::peer::{PeerHello, Pulse, Reach, RollCall};
-use wire::{Code, WireError};
+use wire::text::Readable;
+use wire::{Code, Header, WireError};
 
 /// The accepted sockets that one iteration takes in. Each may close another, and a whole listen backlog can arrive at once.
 const TAKEN_IN_MAX: usize = 32;
@@ -56,6 +57,9 @@ impl Want {
     }
 }
 
+/// The bytes of a client's name that the status shows.
+const NAME_SHOWN_MAX: usize = 64;
+
 /// What a connection's first frame says.
 enum Greeting {
     Client {
@@ -63,15 +67,15 @@ enum Greeting {
         request: u64,
         /// The version of the protocol that both speak.
         version: u8,
-        /// It asks for the node's status, or administers the cluster.
-        is_operator: bool,
+        /// The name in its hello. `None` if it asks for the node's status, or administers the cluster.
+        name: Option<String>,
         credential: Credential,
     },
     /// A client of an engine on this other thread.
     Elsewhere(usize),
     /// A hello whose [`Reach`] has not arrived yet.
     Incomplete,
-    Peer(PeerHello),
+    Peer(Header, PeerHello),
     /// Somebody asks whom this node meets at an address.
     Reach(Question),
     RollCall(RollCall),
@@ -210,12 +214,16 @@ impl Worker {
             }
         };
         match greeting {
-            Greeting::Client { engine, request, version, is_operator, credential } => {
-                if !self.find_seat(now, index, is_operator) {
+            Greeting::Client { engine, request, version, name, credential } => {
+                if !self.find_seat(now, index, name.is_none()) {
                     return Ok(());
                 }
                 let local = self.local_index(engine);
                 self.open_client(now, (index, local), (request, version), &credential);
+                if let Some(name) = &name {
+                    let (conn, host) = (self.net.id(index), &self.net.host(index));
+                    self.engines[local].on(now, Input::Named { conn, name, host });
+                }
                 self.resume(now, index, used)
             }
             Greeting::Elsewhere(thread) => {
@@ -227,7 +235,7 @@ impl Worker {
                 self.deny(now, index, Cause::Identity, &refusal);
                 Ok(())
             }
-            Greeting::Peer(hello) => self.on_hello(now, index, &hello, used),
+            Greeting::Peer(header, hello) => self.on_hello(now, index, (&header, &hello), used),
             Greeting::Reach(question) => {
                 match self.control.reach_turn() {
                     None => self.net.refuse(now, index, Code::Busy, Code::Busy.advice()),
@@ -292,7 +300,7 @@ impl Worker {
                 let (proved, hello) = (admit_peer()?, PeerHello::view(frame.body));
                 let check = if dialed { gate::check_node } else { gate::check_caller };
                 hello.iter().try_for_each(|hello| check(proved, hello.node))?;
-                hello.map(Greeting::Peer)
+                hello.map(|hello| Greeting::Peer(frame.header, hello))
             }
             RollCall::KIND if !dialed => {
                 let (proved, call) = (admit_peer()?, RollCall::view(frame.body));
@@ -362,7 +370,9 @@ impl Worker {
             ..refusal
         })?;
         let is_operator = matches!(hello.name, b"probe" | b"admin");
-        Ok(Greeting::Client { engine: hello.engine, request, version, is_operator, credential })
+        let name =
+            (!is_operator).then(|| hello.name[..hello.name.len().min(NAME_SHOWN_MAX)].readable());
+        Ok(Greeting::Client { engine: hello.engine, request, version, name, credential })
     }
 
     /// Hands a socket over to the thread that serves the engine it wants.

@@ -1,8 +1,9 @@
-//! Links to the other nodes. Engine k of this node is linked to engine k of each peer.
+//! Links to the other nodes. Engine k of this node is linked to engine k of each peer that has as many engines. To any other peer
+//! it may have several links ([`Pairing`]). The engine counts a peer as linked while all of them are up.
 //!
 //! # How it works
 //!
-//! There is one TCP connection per pair of nodes and engine. The node with the higher id dials, so two attempts never cross.
+//! There is one TCP connection per link. The node with the higher id dials, so two attempts never cross.
 //! It retries with a backoff that grows from [`BACKOFF_MIN`] to [`BACKOFF_MAX`], reduced by a random jitter of up to half. An
 //! attempt times out after [`DIAL_MAX`](super::DIAL_MAX), and a silent link is redialled. A network that recovers is therefore
 //! in use within 2 seconds, however long the outage was.
@@ -10,6 +11,9 @@
 //! Both sides first send a [`PeerHello`](wire::peer::PeerHello), and validate the other's cluster, node, incarnation and
 //! engine. A node whose disk was wiped has a new incarnation and is refused, because it has forgotten its votes. A peer's new
 //! connection replaces its old one: the peer has restarted, or has noticed a failure first.
+//!
+//! A peer is assumed to have this node's engine count until its hello gives another ([`Links::resize`]). The member list is not used
+//! for that, because it learns a node's new count only over that node's links.
 //!
 //! The expected peers follow the membership ([`Identity::follow`], [`Links::follow`]). A new member gets links, and a removed
 //! one loses them. A member whose data directory was replaced loses them until it connects with the new incarnation.
@@ -31,6 +35,7 @@ pub use addresses::AddressBook;
 pub use engine::cluster::admission::{Admission as Verdict, Identity};
 
 use crate::host::environment::random_seed;
+use engine::Pairing;
 use engine::ids::{ConnId, Incarnation, NodeId};
 use engine::time::{Duration, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +55,10 @@ pub struct Link {
     pub engine: u32,
     /// The peer.
     pub peer: NodeId,
+    /// The peer's engine.
+    pub peer_engine: u32,
+    /// All links of the engine to the peer.
+    pub pairing: Pairing,
     /// The peer's incarnation.
     incarnation: Incarnation,
     /// Whether there is such a peer. If not, the place waits for another link.
@@ -72,6 +81,11 @@ pub struct Link {
 }
 
 impl Link {
+    /// The connection, if the link is up.
+    pub fn conn(&self) -> Option<ConnId> {
+        self.conn.filter(|_| self.is_up)
+    }
+
     /// Whether it waits to be connected.
     fn is_idle(&self) -> bool {
         self.is_live && self.dials && self.conn.is_none()
@@ -87,13 +101,15 @@ pub struct Gone {
     pub local: usize,
     /// The node that it led to.
     pub peer: NodeId,
-    /// Whether the link stood.
+    /// Whether the engine loses its peer by this: all its links to the peer were up until now.
     pub was_up: bool,
 }
 
 /// The links of one thread.
 pub struct Links {
     node: NodeId,
+    /// The node's number of engines.
+    engine_count: u32,
     /// By local index.
     engines: Vec<u32>,
     links: Vec<Link>,
@@ -107,15 +123,15 @@ pub struct Links {
 }
 
 impl Links {
-    /// The links of the engines `engines` (by local index) to every peer.
+    /// The links of the engines `engines` (by local index) to every peer, on a node with `engine_count` engines.
     pub fn new(
         node: NodeId,
-        engines: &[u32],
+        (engines, engine_count): (&[u32], u32),
         peers: impl Iterator<Item = (NodeId, Incarnation)>,
     ) -> Links {
-        let engines = engines.to_vec();
-        let (links, retired) = (Vec::new(), Vec::new());
-        let mut links = Links { node, engines, links, chance: None, retired, changed: false };
+        let (engines, links, retired) = (engines.to_vec(), Vec::new(), Vec::new());
+        let mut links =
+            Links { node, engine_count, engines, links, chance: None, retired, changed: false };
         let gone = links.follow(peers);
         assert_eq!(gone, [], "nothing was there");
         links
@@ -125,29 +141,55 @@ impl Links {
     /// another incarnation: for the caller to close, when they are the links' no more.
     pub fn follow(&mut self, peers: impl Iterator<Item = (NodeId, Incarnation)>) -> Vec<Gone> {
         let peers: BTreeMap<NodeId, Incarnation> = peers.collect();
-        let mut gone = Vec::new();
-        for link in self.links.iter_mut().filter(|link| link.is_live) {
-            let incarnation = peers.get(&link.peer);
-            if incarnation == Some(&link.incarnation) {
-                continue;
-            }
-            let was_up = std::mem::take(&mut link.is_up);
-            let (local, peer) = (link.local, link.peer);
-            gone.extend(link.conn.take().map(|conn| Gone { conn, local, peer, was_up }));
-            link.is_live = false;
-            self.changed = true;
-        }
+        let gone = self.remove(|link| peers.get(&link.peer) != Some(&link.incarnation));
         for (local, engine) in self.engines.clone().into_iter().enumerate() {
             for (peer, incarnation) in &peers {
                 if self.find(engine, *peer).is_none() {
-                    self.add(local, engine, *peer, *incarnation);
+                    self.add_all(local, (*peer, *incarnation), self.engine_count);
                 }
             }
         }
         gone
     }
 
-    fn add(&mut self, local: usize, engine: u32, peer: NodeId, incarnation: Incarnation) {
+    /// A link's peer has `peer_engines` engines. If that is news, all links of the engine to that peer are replaced, and their
+    /// connections are returned as by [`Links::follow`].
+    pub fn resize(&mut self, link: usize, peer_engines: u32) -> Vec<Gone> {
+        let Link { local, peer, incarnation, pairing, .. } = self.links[link];
+        if pairing.peer_engines() == peer_engines {
+            return Vec::new();
+        }
+        let gone = self.remove(|link| link.local == local && link.peer == peer);
+        self.add_all(local, (peer, incarnation), peer_engines);
+        gone
+    }
+
+    fn remove(&mut self, is_removed: impl Fn(&Link) -> bool) -> Vec<Gone> {
+        let mut gone = Vec::new();
+        for at in 0..self.links.len() {
+            if !self.links[at].is_live || !is_removed(&self.links[at]) {
+                continue;
+            }
+            let was_up = self.are_all_up(at);
+            let link = &mut self.links[at];
+            let (local, peer) = (link.local, link.peer);
+            gone.extend(link.conn.take().map(|conn| Gone { conn, local, peer, was_up }));
+            (link.is_live, link.is_up, self.changed) = (false, false, true);
+        }
+        gone
+    }
+
+    fn add_all(&mut self, local: usize, peer: (NodeId, Incarnation), peer_engines: u32) {
+        let pairing = Pairing::new(self.engines[local], self.engine_count, peer_engines);
+        pairing.linked().for_each(|peer_engine| self.add(local, peer, (peer_engine, pairing)));
+    }
+
+    fn add(
+        &mut self,
+        local: usize,
+        (peer, incarnation): (NodeId, Incarnation),
+        (peer_engine, pairing): (u32, Pairing),
+    ) {
         let at = self.links.iter().position(|link| !link.is_live);
         if let Some(at) = at {
             // The kernel may still read an address from there: it stays as it is.
@@ -156,8 +198,10 @@ impl Links {
         let address = Box::default();
         let link = Link {
             local,
-            engine,
+            engine: self.engines[local],
             peer,
+            peer_engine,
+            pairing,
             incarnation,
             is_live: true,
             dials: self.node > peer,
@@ -185,16 +229,27 @@ impl Links {
         &self.links[link]
     }
 
-    /// The link of an engine to a peer, if the engine is on this thread.
+    /// A link of an engine to a peer, if the engine is on this thread.
     pub fn find(&self, engine: u32, peer: NodeId) -> Option<usize> {
         let is_it = |link: &Link| link.is_live && link.engine == engine && link.peer == peer;
         self.links.iter().position(is_it)
     }
 
-    /// The connection over which the engine at a local index reaches a peer now.
-    pub fn route(&self, local: usize, peer: NodeId) -> Option<ConnId> {
-        let link = self.live().find(|link| link.local == local && link.peer == peer)?;
-        link.conn.filter(|_| link.is_up)
+    /// The link of an engine to one engine of a peer.
+    pub fn find_to(&self, engine: u32, peer: NodeId, peer_engine: u32) -> Option<usize> {
+        let ends = |link: &Link| (link.engine, link.peer, link.peer_engine);
+        self.links.iter().position(|link| link.is_live && ends(link) == (engine, peer, peer_engine))
+    }
+
+    /// The links of the engine at a local index to a peer.
+    pub fn to(&self, local: usize, peer: NodeId) -> impl Iterator<Item = &Link> {
+        self.live().filter(move |link| link.local == local && link.peer == peer)
+    }
+
+    /// Whether this link and all others of its engine to its peer are up.
+    pub fn are_all_up(&self, link: usize) -> bool {
+        let Link { local, peer, pairing, .. } = self.links[link];
+        self.to(local, peer).filter(|link| link.is_up).count() == pairing.linked().len()
     }
 
     /// How many links stand.
@@ -282,14 +337,14 @@ impl Links {
         link.conn.replace(conn).filter(|old| *old != conn)
     }
 
-    /// A connection is gone. Says whether the link went down with it.
+    /// A connection is gone. Says whether the engine loses its peer with it. The engine's other links to that peer stay.
     pub fn on_down(&mut self, now: Time, link: usize, conn: ConnId) -> bool {
         if self.links[link].conn != Some(conn) {
             return false;
         }
+        let was_up = self.are_all_up(link);
         self.links[link].conn = None;
-        let was_up = std::mem::take(&mut self.links[link].is_up);
-        self.changed |= was_up;
+        self.changed |= std::mem::take(&mut self.links[link].is_up);
         self.on_failed(now, link);
         was_up
     }

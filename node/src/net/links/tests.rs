@@ -51,6 +51,11 @@ fn peers(rows: &[(u32, u8)]) -> impl Iterator<Item = (NodeId, Incarnation)> {
     rows.iter().map(|(node, life)| (NodeId(*node), Incarnation([*life; 16])))
 }
 
+/// The connection of an engine's first link to node 2.
+fn route(links: &Links, local: usize) -> Option<ConnId> {
+    links.to(local, NodeId(2)).next()?.conn()
+}
+
 fn hello_of(from: &Identity, engine: u32) -> PeerHello {
     let mut bytes = Vec::new();
     from.write_hello(engine, &mut bytes);
@@ -82,7 +87,7 @@ fn whoever_is_not_who_it_should_be_is_refused() {
     assert_eq!(refused(&|hello| hello.node = 1).0, Code::WrongCluster);
     assert_eq!(refused(&|hello| hello.node = 4).0, Code::WrongCluster);
     assert_eq!(refused(&|hello| hello.engine = 2).0, Code::BadMessage);
-    assert_eq!(refused(&|hello| hello.engines = 3).0, Code::BadMessage);
+    assert_eq!(refused(&|hello| hello.engines = 257).0, Code::BadMessage);
     assert_eq!(refused(&|hello| hello.version = 2).0, Code::WrongVersion);
 }
 
@@ -139,7 +144,7 @@ fn a_node_that_was_added_is_welcome_and_one_that_was_forgotten_is_not() {
 
 #[test]
 fn links_follow_the_nodes_and_keep_their_places() {
-    let mut links = Links::new(NodeId(3), &[0, 1], peers(&[(1, 1), (2, 2)]));
+    let mut links = Links::new(NodeId(3), (&[0, 1], 2), peers(&[(1, 1), (2, 2)]));
     let conn = |index| ConnId { index, generation: 0 };
     let to_two = links.find(1, NodeId(2)).unwrap();
     links.on_up(to_two, conn(7));
@@ -151,10 +156,7 @@ fn links_follow_the_nodes_and_keep_their_places() {
     let one = Gone { conn: conn(8), local: 0, peer: NodeId(1), was_up: false };
     assert_eq!(gone, [one]);
     assert_eq!(links.find(0, NodeId(1)), None);
-    assert_eq!(
-        (links.find(1, NodeId(2)), links.route(1, NodeId(2))),
-        (Some(to_two), Some(conn(7)))
-    );
+    assert_eq!((links.find(1, NodeId(2)), route(&links, 1)), (Some(to_two), Some(conn(7))));
     let new = links.find(0, NodeId(4)).unwrap();
     assert_eq!(new, dialed, "its place is used again");
     assert!(!links.on_down(Time::ZERO, new, conn(8)), "the old connection is not the new link's");
@@ -163,7 +165,7 @@ fn links_follow_the_nodes_and_keep_their_places() {
     // Node 2 comes with another data directory: the old one's link ends, and is dialed at once.
     let gone = links.follow(peers(&[(2, 9), (4, 4)]));
     assert_eq!(gone, [Gone { conn: conn(7), local: 1, peer: NodeId(2), was_up: true }]);
-    assert_eq!((links.route(1, NodeId(2)), links.up()), (None, 0));
+    assert_eq!((route(&links, 1), links.up()), (None, 0));
     let mut dialed = Vec::new();
     while let Some(due) = links.due(Time::ZERO) {
         dialed.push((links.get(due).engine, links.get(due).peer.0));
@@ -178,7 +180,7 @@ fn links_follow_the_nodes_and_keep_their_places() {
 
 #[test]
 fn only_the_higher_id_connects_and_waits_longer_each_time() {
-    let mut links = Links::new(NodeId(2), &[0, 1], peers(&[(1, 1), (3, 3)]));
+    let mut links = Links::new(NodeId(2), (&[0, 1], 2), peers(&[(1, 1), (3, 3)]));
     let now = Time(1_000_000_000);
     let link = links.due(now).unwrap();
     assert_eq!((links.get(link).peer, links.get(link).engine), (NodeId(1), 0));
@@ -192,27 +194,65 @@ fn only_the_higher_id_connects_and_waits_longer_each_time() {
     }
     let other = links.due(now).unwrap();
     assert_eq!((links.get(other).peer, links.get(other).engine), (NodeId(1), 1));
-    assert_eq!(Links::new(NodeId(1), &[0], peers(&[(2, 2)])).due(now), None);
+    assert_eq!(Links::new(NodeId(1), (&[0], 1), peers(&[(2, 2)])).due(now), None);
 }
 
 #[test]
 fn a_newer_connection_replaces_the_older() {
-    let mut links = Links::new(NodeId(1), &[0], peers(&[(2, 2)]));
+    let mut links = Links::new(NodeId(1), (&[0], 1), peers(&[(2, 2)]));
     let [old, new] = [4, 5].map(|index| ConnId { index, generation: 0 });
     let link = links.find(0, NodeId(2)).unwrap();
-    assert_eq!(links.route(0, NodeId(2)), None);
+    assert_eq!(route(&links, 0), None);
     assert_eq!(links.on_up(link, old), None);
-    assert_eq!(links.route(0, NodeId(2)), Some(old));
+    assert_eq!(route(&links, 0), Some(old));
     assert_eq!(links.on_up(link, new), Some(old));
     assert!(!links.on_down(Time::ZERO, link, old), "the old one is not the link any more");
-    assert_eq!((links.route(0, NodeId(2)), links.up()), (Some(new), 1));
+    assert_eq!((route(&links, 0), links.up()), (Some(new), 1));
     assert!(links.on_down(Time::ZERO, link, new));
-    assert_eq!((links.route(0, NodeId(2)), links.up()), (None, 0));
+    assert_eq!((route(&links, 0), links.up()), (None, 0));
+}
+
+#[test]
+fn a_member_with_another_count_is_welcome_and_linked_once_it_knows_this_count() {
+    let (one, two) = (identity(1), Identity { engines: 4, ..identity(2) });
+    let dialled = |engine, to| {
+        let mut bytes = Vec::new();
+        two.write_hello_to(engine, to, &mut bytes);
+        let frame = wire::split(&bytes, 4096).unwrap().unwrap();
+        let hello = PeerHello::decode(frame.body).unwrap();
+        assert_eq!(one.judge(&hello), Verdict::Welcome(NodeId(2)));
+        one.dialled_engine(&frame.header, &hello)
+    };
+    assert_eq!(dialled(3, (1, 2)), Some(1));
+    assert_eq!(dialled(1, (1, 4)), None, "it assumes its own count");
+    assert_eq!(dialled(3, (1, 6)), None, "it assumes an earlier count");
+    assert_eq!(dialled(3, (0, 2)), None, "no shard is on both engines");
+    assert_eq!(dialled(3, (3, 2)), None, "the engine does not exist");
+}
+
+#[test]
+fn a_peer_with_more_engines_is_up_while_all_its_links_are() {
+    let mut links = Links::new(NodeId(1), (&[0], 1), peers(&[(2, 2)]));
+    let conn = |index| ConnId { index, generation: 0 };
+    links.on_up(0, conn(4));
+    assert_eq!(links.resize(0, 1), []);
+    let gone = |index, was_up| Gone { conn: conn(index), local: 0, peer: NodeId(2), was_up };
+    assert_eq!(links.resize(0, 2), [gone(4, true)]);
+    let [first, second] = [0, 1].map(|engine| links.find_to(0, NodeId(2), engine).unwrap());
+    links.on_up(first, conn(5));
+    assert!(!links.are_all_up(first));
+    links.on_up(second, conn(6));
+    assert!(links.are_all_up(first));
+    assert!(links.on_down(Time::ZERO, first, conn(5)));
+    assert!(!links.on_down(Time::ZERO, second, conn(6)), "the peer is lost once");
+    links.on_up(first, conn(7));
+    links.on_up(second, conn(8));
+    assert_eq!(links.follow(peers(&[])), [gone(7, true), gone(8, false)]);
 }
 
 #[test]
 fn a_refusal_is_news_once() {
-    let mut links = Links::new(NodeId(1), &[0], peers(&[(2, 2)]));
+    let mut links = Links::new(NodeId(1), (&[0], 1), peers(&[(2, 2)]));
     assert!(links.is_news(0, "no"));
     assert!(!links.is_news(0, "no"));
     assert!(links.is_news(0, "never"));

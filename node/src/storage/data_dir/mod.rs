@@ -9,6 +9,7 @@
 //! DIR/engine-KK/            the WAL, snapshots and pages of engine K
 //! DIR/engine-KK.witness     the high-water mark of that WAL (`wal::high_water`)
 //! DIR/engine-KK.damaged-N/  the data of engine K before it was rebuilt; never read again (`data_plane::repair`)
+//! DIR/regroup-N/            N new engines, while the node changes its number of engines (`regroup`)
 //! ```
 //!
 //! The manifest is written with cluster id 0 when the directory is created. It is rewritten with the cluster and its initial
@@ -22,9 +23,12 @@
 //!
 //! - Only the holder of `LOCK` reads or writes the directory.
 //! - The manifest is replaced atomically, and is durable before anything acts on it.
-//! - Unknown files are not touched.
+//! - Unknown files are not touched, except that regrouping replaces the engines' directories whole.
 
 mod markers;
+mod regroup;
+
+pub use regroup::RegroupRefusal;
 
 use super::files::sync_dir;
 use super::wal::Writer;
@@ -60,7 +64,7 @@ pub struct Manifest {
     pub node: NodeId,
     /// The directory's incarnation.
     pub incarnation: Incarnation,
-    /// Engines, for ever.
+    /// The number of engines. Only [`DataDir::regroup`] changes it once the node belongs to a cluster.
     pub engines: u32,
     /// Shards of the cluster.
     pub shards: u32,
@@ -288,18 +292,6 @@ pub enum DirError {
         engines: u32,
         /// Shards of the cluster.
         shards: u32,
-    },
-    /// The configuration asks for another budget of the cache than the cluster was born with.
-    #[error(
-        "E120 --cache-size is {asked}, but the cluster of the data directory {path:?} was bootstrapped with {kept}, and all its nodes must use that value. Set --cache-size to {kept}, or omit it"
-    )]
-    OtherCacheSize {
-        /// The data directory.
-        path: PathBuf,
-        /// What the cluster has, in bytes.
-        kept: u64,
-        /// What the configuration asks for, in bytes.
-        asked: u64,
     },
     /// The node must stay stopped: E136 or E137, in the words of [`DataDir::explain_halt`].
     #[error("{0}")]

@@ -36,8 +36,12 @@ impl Found {
 
 /// Where the copies of an engine are.
 fn paths(data_dir: &Path, engine: u32) -> [PathBuf; WITNESSES] {
-    let inside = engine_dir(data_dir, engine);
-    [inside.with_extension("witness"), inside.join("wal").join("witness")]
+    [outer_path(data_dir, engine), engine_dir(data_dir, engine).join("wal").join("witness")]
+}
+
+/// The path of the copy that is outside the engine's directory.
+pub fn outer_path(data_dir: &Path, engine: u32) -> PathBuf {
+    engine_dir(data_dir, engine).with_extension("witness")
 }
 
 /// Reads both copies. One that the disk can't read is as good as damaged.
@@ -81,8 +85,7 @@ fn make(path: &Path, witness: Witness) -> io::Result<File> {
 /// # Errors
 /// What the system says.
 pub fn forget(data_dir: &Path, engine: u32) -> io::Result<()> {
-    let [beside, _] = paths(data_dir, engine);
-    match fs::remove_file(beside) {
+    match fs::remove_file(outer_path(data_dir, engine)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => sync_dir(data_dir),
     }

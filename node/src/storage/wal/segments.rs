@@ -112,21 +112,33 @@ pub fn ensure(engine_dir: &Path, segment_bytes: u64, writer: Writer) -> io::Resu
 /// # Errors
 /// When the disk is full or broken.
 pub fn ensure_sparse(engine_dir: &Path, segment_bytes: u64, writer: Writer) -> io::Result<()> {
-    for slot in missing(engine_dir)? {
-        create(&path(engine_dir, slot), |temporary, file| {
-            // An interrupted `prepare` may have left old units in the file.
-            file.set_len(0)?;
-            file.set_len(segment_bytes)?;
-            let filled = match (is_sparse(&file.metadata()?), slot) {
-                // The file system does not report holes, so the writer would not expect any.
-                (false, _) => segment_bytes,
-                (true, 0) => start_bytes(segment_bytes),
-                (true, _) => return Ok(()),
-            };
-            zero(temporary, file, filled, writer, Pace::AtOnce)
-        })?;
-    }
-    Ok(())
+    missing(engine_dir)?
+        .into_iter()
+        .try_for_each(|slot| create_sparse(engine_dir, slot, segment_bytes, writer))
+}
+
+/// Creates one such segment.
+///
+/// # Errors
+/// When the disk is full or broken.
+pub fn create_sparse(
+    engine_dir: &Path,
+    slot: u32,
+    segment_bytes: u64,
+    writer: Writer,
+) -> io::Result<()> {
+    create(&path(engine_dir, slot), |temporary, file| {
+        // An interrupted `prepare` may have left old units in the file.
+        file.set_len(0)?;
+        file.set_len(segment_bytes)?;
+        let filled = match (is_sparse(&file.metadata()?), slot) {
+            // The file system does not report holes, so the writer would not expect any.
+            (false, _) => segment_bytes,
+            (true, 0) => start_bytes(segment_bytes),
+            (true, _) => return Ok(()),
+        };
+        zero(temporary, file, filled, writer, Pace::AtOnce)
+    })
 }
 
 /// Creates an engine's directory, and returns the slots to create so that it has [`SEGMENTS_MIN`] segments.

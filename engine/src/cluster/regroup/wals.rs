@@ -1,0 +1,268 @@
+//! Rewrites a node's WALs for another number of engines. Each old WAL is recovered as at a start, and every live record is appended
+//! to the WAL of its group's new engine.
+
+use crate::cluster::NodeRecord;
+use crate::cluster::repair::may_found_groups;
+use crate::entry::Entry;
+use crate::ids::{GroupId, Index, Term};
+use crate::mutant::{self, Mutant};
+use crate::wal::witness::{self, Copies, Witness};
+use crate::wal::{Journal, JournalConfig, JournalError, Record, Replay, Write};
+use alloc::vec::Vec;
+use wire::topology::engine_of_group;
+
+/// The upper limit of a batch's entries, in bytes. It bounds the memory of each new WAL.
+const BATCH_BYTES_MAX: u64 = 1 << 20;
+/// A segment holds at least this many batches, so that little of its end stays unused.
+const BATCHES_MIN: u64 = 8;
+
+/// The parameters of all WALs of a node.
+#[derive(Clone, Copy, Debug)]
+pub struct WalShape {
+    /// The size of a segment, in bytes.
+    pub segment_bytes: u64,
+    /// The most segments of one WAL.
+    pub segments_max: u32,
+    /// A random number, another one at each start.
+    pub seed: u64,
+}
+
+/// The files of an old engine's WAL. An engine without a directory has none.
+#[derive(Clone, Copy, Debug)]
+pub struct OldWal<'a> {
+    /// Every segment, with its slot.
+    pub segments: &'a [(u32, &'a [u8])],
+    /// The copies of the high-water mark.
+    pub witness: Copies<'a>,
+}
+
+/// A new engine's WAL, once all its batches are written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NewWal {
+    /// The number of segments. They are in the slots from 0 on.
+    pub segments: u32,
+    /// The high-water mark, to be saved in both copies.
+    pub witness: Witness,
+}
+
+/// The reason why the WALs cannot be rewritten.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RegroupError {
+    /// An old WAL is damaged, or of a newer format.
+    #[error("the WAL of engine {engine} cannot be read ({error})")]
+    Unreadable {
+        /// The old engine.
+        engine: u32,
+        /// The cause.
+        error: JournalError,
+    },
+    /// An initial member's WAL is empty: it is lost, or its groups are yet to be founded.
+    #[error("the WAL of engine {engine} is empty")]
+    Empty {
+        /// The old engine.
+        engine: u32,
+    },
+    /// The logs of a new engine's groups exceed one WAL.
+    #[error(
+        "the logs of the shards of new engine {engine} do not fit one WAL. Raise --segments-max"
+    )]
+    TooLong {
+        /// The new engine.
+        engine: u32,
+    },
+}
+
+/// Turns the WALs of the node with `record`, in the order of its engines, into those of `engines` engines. `write` gets each new
+/// batch with its engine. Every segment starts as zeros.
+///
+/// # Errors
+/// [`RegroupError`]. Whatever was written is void then.
+pub fn rewrite_wals(
+    record: &NodeRecord,
+    old: &[OldWal<'_>],
+    engines: u32,
+    shape: WalShape,
+    write: &mut dyn FnMut(u32, Write, &[u8]),
+) -> Result<Vec<NewWal>, RegroupError> {
+    assert!(old.len() == record.engines as usize, "every old engine is given");
+    let mut writers: Vec<Writer> = (0..engines).map(|engine| Writer::new(engine, shape)).collect();
+    for (engine, wal) in (0..).zip(old) {
+        let unreadable = |error| RegroupError::Unreadable { engine, error };
+        let mut copied = Ok(());
+        let mut copy = |replay: Replay<'_>| {
+            let group = group_of(&replay);
+            if engine_of_group(group.0, record.engines) != engine {
+                let what = "the WAL holds a replica that belongs to another engine";
+                return Err(unreadable(JournalError::Damaged { slot: 0, offset: 0, what }));
+            }
+            writers[engine_of_group(group.0, engines) as usize].copy(replay, write)
+        };
+        let witness = witness::read(wal.witness).map_err(unreadable)?;
+        let journal = Journal::recover(shape.config(), 0, wal.segments, witness, &mut |replay| {
+            copied = copied.and_then(|()| copy(replay));
+        });
+        let is_empty = journal.map_err(unreadable)?.is_fresh();
+        copied?;
+        if is_empty && record.is_founder() && may_found_groups(record, engine) {
+            return Err(RegroupError::Empty { engine });
+        }
+    }
+    writers.into_iter().map(|writer| writer.finish(write)).collect()
+}
+
+impl WalShape {
+    fn config(self) -> JournalConfig {
+        let WalShape { segment_bytes, segments_max, .. } = self;
+        JournalConfig { segment_bytes, segments_max, groups: Vec::new() }
+    }
+}
+
+fn group_of(replay: &Replay<'_>) -> GroupId {
+    match *replay {
+        Replay::Entry(entry) => entry.header.group,
+        Replay::Replica { group, .. }
+        | Replay::Vote { group, .. }
+        | Replay::Snapshot { group, .. }
+        | Replay::Commit { group, .. } => group,
+    }
+}
+
+type Sink<'a> = dyn FnMut(u32, Write, &[u8]) + 'a;
+
+/// A new engine's WAL while it is written. Groups arrive one after the other.
+struct Writer {
+    engine: u32,
+    journal: Journal,
+    batch_bytes_max: usize,
+    /// The number of slots that were written to.
+    segments: u32,
+    /// The remaining allowance for uncommitted entries, in bytes. No snapshot can free them (`wal/room.rs`).
+    tail_bytes_left: usize,
+    /// The commit index of the group that is being copied.
+    commit: Index,
+    /// Consecutive entries of that group that are not appended yet, and their range.
+    entries: Vec<u8>,
+    run: Option<Run>,
+}
+
+#[derive(Clone, Copy)]
+struct Run {
+    group: GroupId,
+    first: Index,
+    last: Index,
+    last_term: Term,
+}
+
+impl Writer {
+    fn new(engine: u32, shape: WalShape) -> Writer {
+        let seed = shape.seed ^ u64::from(engine);
+        let journal = Journal::recover(shape.config(), seed, &[], None, &mut |_| {});
+        let mut journal = journal.expect("a WAL without segments is new");
+        // This record changes nothing, except that the WAL is not empty even without replicas.
+        journal.append(Record::Replica { group: GroupId::of_shard(engine), replica: None });
+        Writer {
+            engine,
+            batch_bytes_max: BATCH_BYTES_MAX.min(shape.segment_bytes / BATCHES_MIN) as usize,
+            segments: 0,
+            // A running engine keeps to half of this, apart from a leader's own entries.
+            tail_bytes_left: journal.tail_bytes_max().saturating_mul(2),
+            journal,
+            commit: Index::ZERO,
+            entries: Vec::new(),
+            run: None,
+        }
+    }
+
+    fn copy(&mut self, replay: Replay<'_>, write: &mut Sink<'_>) -> Result<(), RegroupError> {
+        let record = match replay {
+            Replay::Entry(entry) => return self.copy_entry(entry, write),
+            Replay::Commit { commit, .. } => {
+                self.commit = commit;
+                return Ok(());
+            }
+            Replay::Replica { group, replica } => {
+                self.append_run(write)?;
+                self.seal(write)?;
+                self.commit = Index::ZERO;
+                if !self.journal.can_keep(group) {
+                    return Err(self.too_long());
+                }
+                Record::Replica { group, replica: Some(replica) }
+            }
+            Replay::Vote { group, term, vote } => {
+                Record::Vote { group, term, vote: vote.filter(|_| keeps_votes()) }
+            }
+            Replay::Snapshot { group, index, term } => Record::Snapshot { group, index, term },
+        };
+        self.journal.append(record);
+        Ok(())
+    }
+
+    fn copy_entry(&mut self, entry: Entry<'_>, write: &mut Sink<'_>) -> Result<(), RegroupError> {
+        let (group, index) = (entry.header.group, entry.header.index);
+        if index > self.commit {
+            if !keeps_tails() {
+                return Ok(());
+            }
+            let left = self.tail_bytes_left.checked_sub(entry.bytes.len());
+            self.tail_bytes_left = left.ok_or(self.too_long())?;
+        }
+        if self.entries.len() + entry.bytes.len() > self.batch_bytes_max {
+            self.append_run(write)?;
+        }
+        let first = self.run.map_or(index, |run| run.first);
+        self.run = Some(Run { group, first, last: index, last_term: entry.header.term });
+        self.entries.extend_from_slice(entry.bytes);
+        Ok(())
+    }
+
+    /// Writes the collected entries as one record.
+    fn append_run(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
+        let Some(Run { group, first, last, last_term }) = self.run.take() else { return Ok(()) };
+        // A leader's own entry may be larger than a client's.
+        if !self.journal.has_room(0) || !self.journal.has_own_room(self.entries.len()) {
+            return Err(self.too_long());
+        }
+        let (commit, bytes) = (self.commit.min(last), &self.entries);
+        self.journal.append(Record::Entries { group, first, last, last_term, commit, bytes });
+        self.entries.clear();
+        self.seal(write)
+    }
+
+    /// Hands out the pending batch, if there is one.
+    fn seal(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
+        let mut slots = Vec::new();
+        self.journal.take_wanted_segments(&mut |slot| slots.push(slot));
+        slots.into_iter().for_each(|slot| self.journal.on_segment_ready(slot));
+        if let Some(batch) = self.journal.seal() {
+            write(self.engine, batch, self.journal.in_flight());
+            self.journal.on_synced(batch.position);
+            self.segments = self.segments.max(batch.slot + 1);
+        }
+        let is_written = self.journal.appended() == self.journal.synced();
+        if is_written { Ok(()) } else { Err(self.too_long()) }
+    }
+
+    fn finish(mut self, write: &mut Sink<'_>) -> Result<NewWal, RegroupError> {
+        self.append_run(write)?;
+        self.seal(write)?;
+        // The engine must be able to open a term, or nothing commits and nothing is freed.
+        if !self.journal.has_room(0) {
+            return Err(self.too_long());
+        }
+        Ok(NewWal { segments: self.segments, witness: self.journal.witness() })
+    }
+
+    fn too_long(&self) -> RegroupError {
+        RegroupError::TooLong { engine: self.engine }
+    }
+}
+
+fn keeps_votes() -> bool {
+    !mutant::on(Mutant::GrowthRegroupForgetsVote)
+}
+
+/// An entry that is not known to be committed may have been acknowledged.
+fn keeps_tails() -> bool {
+    !mutant::on(Mutant::GrowthRegroupDropsTail)
+}

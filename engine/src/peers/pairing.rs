@@ -1,0 +1,144 @@
+//! The links between the engines of two nodes, and the link that each frame takes.
+//!
+//! Shard `s` is on engine `s % a` of a node with `a` engines, and on engine `s % b` of a node with `b`. Those two engine numbers are
+//! equal modulo gcd(a, b), so exactly such pairs are linked. With equal counts, each engine has one link to each peer.
+//!
+//! # Invariants
+//!
+//! - Linking is symmetric.
+//! - All frames of one group take the same link, so they keep their order.
+
+use crate::mutant::{self, Mutant};
+use wire::header::HEADER_BYTES;
+use wire::peer::{ClientsFull, ExpiryClocks, FeatureLevel, Leads, Nodes, Pulse};
+use wire::topology::engine_of_group;
+use wire::{Header, Kind};
+
+/// The kinds that concern an engine rather than a group. Every linked engine gets a copy, and ignores the rows of foreign groups.
+const ENGINE_WIDE: [Kind; 5] =
+    [Pulse::KIND, ClientsFull::KIND, FeatureLevel::KIND, Leads::KIND, ExpiryClocks::KIND];
+
+/// One engine's links to one peer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Pairing {
+    /// The peer's lowest linked engine.
+    first: u32,
+    /// The distance between its linked engines.
+    step: u32,
+    peer_engines: u32,
+}
+
+impl Pairing {
+    /// The links of `engine`, on a node with `engines` engines, to a peer with `peer_engines`.
+    pub fn new(engine: u32, engines: u32, peer_engines: u32) -> Pairing {
+        assert!(engine < engines, "the engine exists");
+        assert!(peer_engines > 0, "a node has at least one engine");
+        let (mut step, mut rest) = (engines, peer_engines);
+        while rest > 0 {
+            (step, rest) = (rest, step % rest);
+        }
+        Pairing { first: engine % step, step, peer_engines }
+    }
+
+    /// The peer's number of engines.
+    pub fn peer_engines(self) -> u32 {
+        self.peer_engines
+    }
+
+    /// The peer's linked engines, in ascending order.
+    pub fn linked(self) -> impl ExactSizeIterator<Item = u32> {
+        (self.first..self.peer_engines).step_by(self.step as usize)
+    }
+
+    /// Whether there is one link, which takes all frames without [`Pairing::route`].
+    #[inline]
+    pub fn is_single(self) -> bool {
+        self.step == self.peer_engines
+    }
+
+    /// The position of one of the peer's engines in [`Pairing::linked`], if it is linked.
+    pub fn position(self, peer_engine: u32) -> Option<usize> {
+        let is_linked = peer_engine < self.peer_engines && peer_engine % self.step == self.first;
+        is_linked.then_some((peer_engine / self.step) as usize)
+    }
+
+    /// Splits an engine's output for the peer into frames, and calls `each` for every engine of the peer that gets one.
+    ///
+    /// # Panics
+    /// If `frames` is not a sequence of whole frames.
+    pub fn route<'a>(self, mut frames: &'a [u8], mut each: impl FnMut(u32, &'a [u8])) {
+        while let Some(head) = frames.first_chunk() {
+            let (header, length) = Header::parse(head).expect("an engine sends frames");
+            let frame;
+            (frame, frames) = frames.split_at(HEADER_BYTES + length);
+            if ENGINE_WIDE.contains(&header.kind) && reaches_every_engine() {
+                self.linked().for_each(|engine| each(engine, frame));
+            } else {
+                each(self.recipient(&header), frame);
+            }
+        }
+        assert!(frames.is_empty(), "an engine sends whole frames");
+    }
+
+    /// The engine of the frame's group. Any engine can take the member list, because it informs the others of its node.
+    fn recipient(self, header: &Header) -> u32 {
+        let engine = engine_of_group(header.shard, self.peer_engines);
+        let is_routed = header.kind != Nodes::KIND && !mutant::on(Mutant::GrowthOneLinkForAll);
+        if is_routed && self.position(engine).is_some() { engine } else { self.first }
+    }
+}
+
+fn reaches_every_engine() -> bool {
+    !mutant::on(Mutant::GrowthOneEngineInformed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wire::peer::Append;
+
+    fn counts() -> impl Iterator<Item = (u32, u32)> {
+        (1..=12).flat_map(|ours| (1..=12).map(move |theirs| (ours, theirs)))
+    }
+
+    fn recipients(pairing: Pairing, kind: Kind, group: u32) -> Vec<u32> {
+        let (mut frame, mut engines) = (Vec::new(), Vec::new());
+        wire::frame(&mut frame, &Header { shard: group, ..Header::new(kind, 0) }, |b| b.push(7));
+        pairing.route(&frame, |engine, routed| {
+            assert_eq!(routed, frame);
+            engines.push(engine);
+        });
+        engines
+    }
+
+    #[test]
+    fn two_engines_are_linked_exactly_if_a_shard_can_be_on_both() {
+        for (ours, theirs) in counts() {
+            for (engine, other) in (0..ours).flat_map(|it| (0..theirs).map(move |to| (it, to))) {
+                let share =
+                    (0..ours * theirs).any(|it| (it % ours, it % theirs) == (engine, other));
+                let pairing = Pairing::new(engine, ours, theirs);
+                assert_eq!(pairing.position(other), pairing.linked().position(|it| it == other));
+                assert_eq!(pairing.position(other).is_some(), share);
+            }
+        }
+    }
+
+    #[test]
+    fn a_frame_reaches_the_engine_of_its_group_and_no_other() {
+        for (ours, theirs) in counts() {
+            for group in 0..=ours * theirs {
+                let pairing = Pairing::new(engine_of_group(group, ours), ours, theirs);
+                let expected = [engine_of_group(group, theirs)];
+                assert_eq!(recipients(pairing, Append::KIND, group), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn every_link_gets_a_pulse_and_one_gets_the_member_list() {
+        let pairing = Pairing::new(3, 4, 6);
+        assert_eq!(recipients(pairing, Pulse::KIND, 0), [1, 3, 5]);
+        assert_eq!(recipients(pairing, Nodes::KIND, 0), [1]);
+    }
+}

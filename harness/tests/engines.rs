@@ -1,0 +1,201 @@
+//! Nodes that change their number of engines, and clusters whose nodes have unequal numbers.
+
+use crate::common::beside::Beside;
+use crate::common::lines::Lines;
+use crate::common::{program, servers, three_nodes};
+use client::{Client, Code};
+use engine::level::Level;
+use harness::cluster::{Cluster, ClusterConfig};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+const SHARDS: u32 = 6;
+const PATIENCE: Duration = Duration::from_secs(60);
+/// A backlog of this many messages has pages in files.
+const MESSAGES: u32 = 150;
+
+fn start(test: &str, nodes: u32, more: &[&str]) -> (Cluster, Client) {
+    let flags = ["--queue-memory", "4MiB", "--segment-size", "17MiB", "--segments-max", "4"];
+    let flags = flags.iter().chain(more).map(ToString::to_string).collect();
+    let config = ClusterConfig { nodes, shards: Some(SHARDS), flags, ..three_nodes(test) };
+    let cluster = Cluster::start(config).expect("the nodes start");
+    let client = Client::connect(servers(&cluster)).expect("the cluster answers");
+    (cluster, client)
+}
+
+fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
+    let since = Instant::now();
+    while !is_so() {
+        assert!(since.elapsed() < PATIENCE, "{what}");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+/// Waits until every node has saved the feature level that allows regrouping.
+fn wait_level(cluster: &Cluster) {
+    for node in cluster.nodes() {
+        wait("the manifest has the feature level", || {
+            let text = std::fs::read_to_string(node.data_dir.join("MANIFEST")).expect("it exists");
+            let table = text.lines().find_map(|line| line.strip_prefix("nodes = "));
+            let bytes =
+                table.and_then(|it| node::storage::data_dir::unhex_all(it.trim_matches('"')));
+            let members = engine::machine::meta::Meta::restore(&bytes.unwrap_or_default());
+            members.is_ok_and(|members| members.level() >= Level::GROWTH)
+        });
+    }
+}
+
+/// Restarts a node, and returns its number of engines.
+fn restart(cluster: &mut Cluster, node: u32, flags: &[&str]) -> u64 {
+    cluster.stop_node(node).expect("the node stops");
+    cluster.restart(node, flags).expect("the node starts");
+    cluster.wait_leaders().expect("every shard has a leader");
+    engines(cluster, node)
+}
+
+fn engines(cluster: &Cluster, node: u32) -> u64 {
+    cluster.status(node).expect("the node answers")["engines"].as_u64().expect("it is a number")
+}
+
+fn log(cluster: &Cluster, node: u32) -> String {
+    std::fs::read_to_string(&cluster.nodes()[node as usize - 1].log).expect("the node has a log")
+}
+
+fn payload(number: u32) -> Vec<u8> {
+    format!("{number:07};").repeat(2_000).into_bytes()
+}
+
+#[test]
+fn one_node_uses_a_second_core_and_keeps_its_keys_locks_and_messages() {
+    let (mut cluster, client) = start("engines-one", 1, &[]);
+    wait_level(&cluster);
+    let queues = ["a", "b", "c", "d"];
+    for (queue, number) in queues.iter().flat_map(|it| (0..MESSAGES).map(move |n| (*it, n))) {
+        client.queue(queue).push(payload(number)).wait().expect("a push is acknowledged");
+    }
+    // This fills the WAL, so that the shards take snapshots, which name pages.
+    for key in 0..40 {
+        let put = || client.cache().put(format!("filler-{}", key % 8), vec![0; 1_000_000]).wait();
+        wait("the log moves on", || put().is_ok());
+    }
+    let lines = Lines::put_many(&client, 100);
+    let names = Vec::from_iter((0..8).map(|lock| format!("lock-{lock}")));
+    let lock = |name: &String| client.lock(name.clone()).acquire().wait().expect("it is free");
+    let guards = Vec::from_iter(names.iter().map(lock));
+
+    cluster.kill(1).expect("the node dies");
+    assert_eq!(restart(&mut cluster, 1, &["--cores", "2"]), 2);
+    assert_eq!(cluster.status(1).expect("the node answers")["threads"], 2);
+    let second = cluster.nodes()[0].data_dir.join("engine-01");
+    for moved in ["snapshots", "pages"] {
+        assert!(second.join(moved).read_dir().expect("it exists").next().is_some(), "{moved}");
+    }
+    lines.assert_there(&client);
+    let other = Client::connect(servers(&cluster)).expect("the node answers");
+    for (name, guard) in names.iter().zip(guards) {
+        let take = || other.lock(name.clone()).try_once().acquire().wait();
+        assert_eq!(take().err().and_then(|it| it.code()), Some(Code::LockHeld), "{name}");
+        let fence = guard.fence();
+        guard.release().wait().expect("its holder releases it");
+        assert!(take().expect("it is free").fence() > fence);
+    }
+
+    assert_eq!(restart(&mut cluster, 1, &["--cores", "1"]), 2, "fewer cores keep the engines");
+    assert_eq!(restart(&mut cluster, 1, &["--cores", "2", "--engines", "1"]), 1);
+    lines.assert_there(&client);
+    for (queue, number) in queues.iter().flat_map(|it| (0..MESSAGES).map(move |n| (*it, n))) {
+        let message = other.queue(queue).pop(PATIENCE, PATIENCE).wait().expect("it is answered");
+        assert!(message.expect("no message is lost").payload == payload(number));
+    }
+    cluster.stop().expect("the node stops");
+}
+
+#[test]
+fn a_rolling_restart_under_load_leads_to_unequal_nodes_that_another_can_join() {
+    let (mut cluster, client) = start("engines-three", 3, &[]);
+    wait_level(&cluster);
+    let mut lines = Lines::put_many(&client, 100);
+    let load = Beside::begin(&cluster);
+    // Node 3 dials the others. Its count is coprime to node 1's, and shares a factor with node 2's.
+    for (node, cores) in [(1, 3), (3, 4), (2, 2)] {
+        assert_eq!(restart(&mut cluster, node, &["--cores", &cores.to_string()]), cores);
+        (0..30).for_each(|key| lines.put(&client, key, vec![node as u8]));
+    }
+    // Any two of them are a majority.
+    for node in 1..=3 {
+        cluster.kill(node).expect("a node dies");
+        (0..30).for_each(|key| lines.put(&client, key, vec![node as u8; 2]));
+        cluster.restart(node, &[]).expect("it starts");
+    }
+    load.assert_kept();
+
+    let joiner = cluster.spawn_another().expect("a node starts");
+    let address = cluster.nodes()[joiner as usize - 1].address.to_string();
+    let mut add = Command::new(program("tercet"));
+    add.args(["--servers", &servers(&cluster)[0], "cluster", "add-node", &address]);
+    let added = add.args(["--timeout", "2m"]).output().expect("the tool starts");
+    assert!(added.status.success(), "{added:?}");
+    assert_eq!(engines(&cluster, joiner), 1);
+    assert!(!log(&cluster, joiner).contains("this node gets"), "it adopts no other count");
+    wait("clients learn every count", || {
+        let topology = cluster.topology_of(joiner).expect("the node answers");
+        topology.nodes.iter().map(|node| node.engines).eq([3, 2, 4, 1])
+    });
+    lines.assert_there(&client);
+    cluster.stop().expect("the nodes stop");
+}
+
+#[test]
+fn a_node_that_is_killed_while_it_regroups_loses_nothing() {
+    let (mut cluster, client) = start("engines-kill", 1, &[]);
+    wait_level(&cluster);
+    let mut lines = Lines::put_many(&client, 100);
+    (100..200).for_each(|key| lines.put(&client, key, vec![key as u8; 100_000]));
+    let dir = cluster.nodes()[0].data_dir.clone();
+    let mut interrupted = 0;
+    // The kill follows the start of staging, the end of its WALs, its last file, and the first engine's replacement.
+    let steps = ["", "engine-00.witness", "engine-02/stamp", "../engine-03"];
+    for (count, step) in [2, 2, 3, 5].into_iter().zip(steps) {
+        cluster.kill(1).expect("the node dies");
+        let (before, staging) = (log(&cluster, 1).len(), dir.join(format!("regroup-{count}")));
+        cluster.spawn(1, &["--engines", &count.to_string()]).expect("the node starts");
+        let since = Instant::now();
+        while !staging.join(step).exists() && !log(&cluster, 1)[before..].contains("regrouped") {
+            assert!(since.elapsed() < PATIENCE, "{}", cluster.log_tail(1));
+            std::thread::yield_now();
+        }
+        cluster.kill(1).expect("the node dies");
+        interrupted += u32::from(staging.exists());
+        let kept = restart(&mut cluster, 1, &[]);
+        assert!(!staging.exists());
+        lines.assert_there(&client);
+        lines.put(&client, 0, vec![count as u8]);
+        if kept == count {
+            assert_eq!(restart(&mut cluster, 1, &["--engines", "1"]), 1);
+        }
+    }
+    assert!(interrupted > 0, "no kill came in time");
+    cluster.stop().expect("the node stops");
+}
+
+#[test]
+fn a_node_says_why_it_keeps_its_engines() {
+    let (mut cluster, client) = start("engines-kept", 1, &["--level-max", "16"]);
+    let lines = Lines::put_many(&client, 20);
+    let assert_kept = |cluster: &mut Cluster, level: &str, why: &str| {
+        assert_eq!(restart(cluster, 1, &["--cores", "2", "--level-max", level]), 1);
+        let log = log(cluster, 1);
+        let warning = log.lines().rfind(|line| line.contains("keeping 1 engines instead of 2"));
+        assert!(warning.is_some_and(|it| it.contains("WARN") && it.contains(why)), "{log}");
+    };
+    assert_kept(&mut cluster, "16", "Upgrade every node");
+    restart(&mut cluster, 1, &["--level-max", "17"]);
+    wait_level(&cluster);
+    let wal = cluster.nodes()[0].data_dir.join("engine-00/wal");
+    cluster.stop_node(1).expect("the node stops");
+    std::fs::rename(&wal, wal.with_extension("moved")).expect("the WAL moves");
+    std::os::unix::fs::symlink("wal.moved", &wal).expect("a link leads there");
+    assert_kept(&mut cluster, "17", "is a symbolic link");
+    lines.assert_there(&client);
+    cluster.stop().expect("the node stops");
+}

@@ -1,0 +1,288 @@
+//! The driver of [`regroup`]: it gives a data directory another number of engines.
+//!
+//! 1. [`DataDir::regroup`] rewrites the WALs without writing anything. That finds damage, and measures the disk space.
+//! 2. It stages the new engines in `DIR/regroup-N/`, where N is their number, and syncs them. Snapshots and pages are hard links.
+//! 3. It replaces the manifest with one that has N engines. This is the commit point.
+//! 4. [`DataDir::settle_engines`] moves each staged engine to its place, and removes the staging directory.
+//!
+//! After a crash, a staging directory is complete if its number is the manifest's, so step 4 is repeated. Any other is removed.
+//!
+//! # Invariants
+//!
+//! - N differs from the old count, and no staging directory exists when step 2 begins.
+//! - An engine's directory is the old one for as long as the staged one exists.
+
+use super::{DataDir, DirError, Manifest, refuse};
+use crate::host::{clock, environment};
+use crate::storage::files::sync_dir;
+use crate::storage::wal::high_water;
+use crate::storage::wal::segments::{self, engine_dir};
+use crate::storage::{pages, snapshots, stamps};
+use engine::cluster::NodeRecord;
+use engine::cluster::regroup::{self, NewWal, OldWal, RegroupError, WalShape};
+use engine::outage::regroup_stamps;
+use engine::wal::Write;
+use memmap2::Mmap;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use wire::topology::engine_of_group;
+
+/// The start of a staging directory's name.
+const STAGING: &str = "regroup-";
+
+/// The reason why a data directory keeps its engines. Nothing in it has changed.
+#[derive(Debug, thiserror::Error)]
+pub enum RegroupRefusal {
+    /// The WALs cannot be rewritten.
+    #[error(transparent)]
+    Wals(#[from] RegroupError),
+    /// The disk is too full.
+    #[error(
+        "the new engines' WALs need {} MiB of disk space, but {} MiB are free. Free some space, or lower --segments-max",
+        needed.div_ceil(1 << 20),
+        free >> 20
+    )]
+    Disk {
+        /// The required space, in bytes.
+        needed: u64,
+        /// The free space, in bytes.
+        free: u64,
+    },
+    /// Renaming cannot replace a directory.
+    #[error("{0:?} is a symbolic link or a mount point. Move its contents into the data directory")]
+    Elsewhere(PathBuf),
+    /// A file cannot be read or staged.
+    #[error("the engines' files cannot be copied: {0}")]
+    Io(#[from] io::Error),
+}
+
+/// The files of one old engine's WAL.
+struct Source {
+    segments: Vec<(u32, Mmap)>,
+    witness: high_water::Found,
+}
+
+impl DataDir {
+    /// Regroups the engines of `manifest` into those of `record`, and returns the new manifest. The engines must be settled.
+    ///
+    /// # Errors
+    /// [`DirError`] if the commit or a later step fails. The node must not start then. The next start continues.
+    pub fn regroup(
+        &self,
+        manifest: &Manifest,
+        record: NodeRecord,
+        segments_max: u32,
+    ) -> Result<Result<Manifest, RegroupRefusal>, DirError> {
+        let free = environment::disk_free_bytes(&self.path).unwrap_or(u64::MAX);
+        if let Err(refusal) = self.stage(manifest, record.engines, segments_max, free) {
+            self.settle_engines(manifest)?;
+            return Ok(Err(refusal));
+        }
+        let regrouped = manifest.with_record(record);
+        self.write(&regrouped)?;
+        self.settle_engines(&regrouped)?;
+        Ok(Ok(regrouped))
+    }
+
+    /// Completes a regrouping that the manifest has committed, and discards any other. Call it before the engines are read.
+    ///
+    /// # Errors
+    /// [`DirError::Io`] or [`DirError::Permission`].
+    pub fn settle_engines(&self, manifest: &Manifest) -> Result<(), DirError> {
+        let count = |name: &String| name.strip_prefix(STAGING)?.parse::<u32>().ok();
+        for engines in self.names()?.iter().filter_map(count) {
+            let staging = self.staging(engines);
+            let settle = || {
+                if engines == manifest.engines {
+                    self.install(&staging, engines)?;
+                }
+                remove(&staging)?;
+                sync_dir(&self.path)
+            };
+            settle().map_err(|e| refuse(&self.path, &e, "changing the number of engines"))?;
+        }
+        Ok(())
+    }
+
+    fn staging(&self, engines: u32) -> PathBuf {
+        self.path.join(format!("{STAGING}{engines}"))
+    }
+
+    fn stage(
+        &self,
+        manifest: &Manifest,
+        engines: u32,
+        segments_max: u32,
+        free: u64,
+    ) -> Result<(), RegroupRefusal> {
+        assert!(engines != manifest.engines, "the manifest distinguishes old from new");
+        let sources = (0..manifest.engines).map(|engine| self.read_wal(manifest, engine));
+        let sources = sources.collect::<Result<Vec<Source>, RegroupRefusal>>()?;
+        let segments: Vec<Vec<(u32, &[u8])>> = sources.iter().map(Source::slices).collect();
+        let old = sources.iter().zip(&segments);
+        let old: Vec<OldWal<'_>> =
+            old.map(|(it, segments)| OldWal { segments, witness: it.witness.copies() }).collect();
+        let (segment_bytes, seed) = (manifest.segment_bytes, environment::random_seed());
+        let (record, shape) = (manifest.record(), WalShape { segment_bytes, segments_max, seed });
+        let wals = regroup::rewrite_wals(&record, &old, engines, shape, &mut |_, _, _| {})?;
+        let needed = needed_segments(&wals, manifest.engines, segments_max) * segment_bytes;
+        if needed > free {
+            return Err(RegroupRefusal::Disk { needed, free });
+        }
+
+        let staging = self.staging(engines);
+        fs::create_dir(&staging)?;
+        for dir in (0..engines).map(|engine| engine_dir(&staging, engine)) {
+            segments::ensure_sparse(&dir, segment_bytes, manifest.writer)?;
+            snapshots::prepare(&dir)?;
+            pages::prepare(&dir)?;
+        }
+        let mut files = SegmentFiles { staging: &staging, manifest, open: BTreeMap::new() };
+        let mut written = Ok(());
+        let wals = regroup::rewrite_wals(&record, &old, engines, shape, &mut |to, at, bytes| {
+            if written.is_ok() {
+                written = files.write(to, at, bytes);
+            }
+        })?;
+        written?;
+        files.open.values().try_for_each(|(_, file)| file.sync_all())?;
+        for (engine, wal) in (0..).zip(wals) {
+            high_water::keep(&staging, engine, wal.witness)?;
+        }
+        self.link_files(manifest.engines, engines, snapshots::dir)?;
+        self.link_files(manifest.engines, engines, pages::dir)?;
+        self.stage_stamps(manifest, engines)?;
+        sync_dir(&staging)?;
+        Ok(sync_dir(&self.path)?)
+    }
+
+    /// Maps an engine's WAL. An engine has none before its first start, and in the middle of a repair.
+    fn read_wal(&self, manifest: &Manifest, engine: u32) -> Result<Source, RegroupRefusal> {
+        let (dir, device) = (engine_dir(&self.path, engine), fs::metadata(&self.path)?.dev());
+        for path in [dir.join("wal"), snapshots::dir(&dir), pages::dir(&dir), dir.clone()] {
+            let found = unless_missing(fs::symlink_metadata(&path))?;
+            if found.is_some_and(|it| it.is_symlink() || it.dev() != device) {
+                return Err(RegroupRefusal::Elsewhere(path));
+            }
+        }
+        let mut segments = Vec::new();
+        for (slot, path) in unless_missing(segments::list(&dir))?.unwrap_or_default() {
+            let map = segments::map(&path, manifest.segment_bytes, manifest.writer);
+            segments.push((slot, map.map_err(io::Error::from)?));
+        }
+        Ok(Source { segments, witness: high_water::load(&self.path, engine)? })
+    }
+
+    /// Links each file of a group, in the directory `kind` of an old engine, into that of the group's new engine.
+    fn link_files(&self, old: u32, engines: u32, kind: fn(&Path) -> PathBuf) -> io::Result<()> {
+        let staged = |engine| kind(&engine_dir(&self.staging(engines), engine));
+        for from in 0..old {
+            let rows = unless_missing(fs::read_dir(kind(&engine_dir(&self.path, from))))?;
+            for row in rows.into_iter().flatten() {
+                let row = row?;
+                let name = row.file_name();
+                let group = name.to_str().and_then(group_of_file);
+                if let Some(group) = group.filter(|group| engine_of_group(*group, old) == from) {
+                    fs::hard_link(row.path(), staged(engine_of_group(group, engines)).join(name))?;
+                }
+            }
+        }
+        (0..engines).try_for_each(|engine| sync_dir(&staged(engine)))
+    }
+
+    fn stage_stamps(&self, manifest: &Manifest, engines: u32) -> io::Result<()> {
+        let old = (0..manifest.engines).map(|engine| stamps::load(&engine_dir(&self.path, engine)));
+        let (old, boot) = (Vec::from_iter(old), stamps::boot_id());
+        let (unix_ms, now) = (clock::unix_ms(), clock::now());
+        let new = regroup_stamps(&old, manifest.cluster, (boot, now, unix_ms), engines);
+        let staging = self.staging(engines);
+        (0..).zip(new).try_for_each(|(engine, it)| stamps::save(&engine_dir(&staging, engine), &it))
+    }
+
+    /// Moves the staged engines that remain to their places, and removes the old engines beyond them.
+    fn install(&self, staging: &Path, engines: u32) -> io::Result<()> {
+        let files =
+            |root: &Path, engine| [engine_dir(root, engine), high_water::outer_path(root, engine)];
+        for engine in 0..engines {
+            for (from, to) in files(staging, engine).iter().zip(files(&self.path, engine)) {
+                if from.try_exists()? {
+                    remove(&to)?;
+                    fs::rename(from, to)?;
+                }
+            }
+        }
+        for engine in engines..engine::cluster::limits::ENGINES_MAX {
+            files(&self.path, engine).iter().try_for_each(|path| remove(path))?;
+        }
+        sync_dir(&self.path)
+    }
+}
+
+impl Source {
+    fn slices(&self) -> Vec<(u32, &[u8])> {
+        self.segments.iter().map(|(slot, map)| (*slot, &map[..])).collect()
+    }
+}
+
+/// The staged segments while they are written.
+struct SegmentFiles<'a> {
+    staging: &'a Path,
+    manifest: &'a Manifest,
+    /// Each engine's current slot and its file.
+    open: BTreeMap<u32, (u32, File)>,
+}
+
+impl SegmentFiles<'_> {
+    fn write(&mut self, engine: u32, at: Write, bytes: &[u8]) -> io::Result<()> {
+        if let Entry::Occupied(open) = self.open.entry(engine)
+            && open.get().0 != at.slot
+        {
+            open.remove().1.sync_all()?;
+        }
+        let (_, file) = match self.open.entry(engine) {
+            Entry::Occupied(open) => open.into_mut(),
+            Entry::Vacant(place) => {
+                let dir = engine_dir(self.staging, engine);
+                if at.slot >= segments::SEGMENTS_MIN {
+                    let Manifest { segment_bytes, writer, .. } = *self.manifest;
+                    segments::create_sparse(&dir, at.slot, segment_bytes, writer)?;
+                }
+                let file = File::options().write(true).open(segments::path(&dir, at.slot))?;
+                place.insert((at.slot, file))
+            }
+        };
+        file.write_all_at(bytes, at.offset)
+    }
+}
+
+/// The free space to require, in segments: the staged copy must fit now, and each added engine's WAL once it has grown.
+fn needed_segments(wals: &[NewWal], old_engines: u32, segments_max: u32) -> u64 {
+    let staged = wals.iter().map(|wal| u64::from(wal.segments.max(segments::SEGMENTS_MIN))).sum();
+    let added = (wals.len() as u64).saturating_sub(old_engines.into());
+    u64::max(staged, added * u64::from(segments_max))
+}
+
+/// The group of a snapshot or a page, from a name such as `g7-1203.page`.
+fn group_of_file(name: &str) -> Option<u32> {
+    name.strip_prefix('g')?.split_once('-')?.0.parse().ok()
+}
+
+/// Removes a file or a directory tree, if it exists.
+fn remove(path: &Path) -> io::Result<()> {
+    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    unless_missing(removed).map(drop)
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests;

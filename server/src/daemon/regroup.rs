@@ -1,0 +1,51 @@
+//! The engine count of a member that starts: it follows the cores or `--engines`, as far as the cluster and the host allow.
+
+use super::LOG_TARGET;
+use super::failure::Failure;
+use super::plan::file_needs;
+use crate::config::Config;
+use crate::descriptors;
+use engine::cluster::regroup::{Decision, Wanted, decide};
+use node::storage::data_dir::{DataDir, Manifest};
+use std::time::Instant;
+use tracing::{info, warn};
+
+/// Regroups the data directory if it should have another number of engines, and returns its manifest. If that is not possible,
+/// the node keeps its engines and logs the reason.
+pub(super) fn regroup(
+    config: &Config,
+    dir: &DataDir,
+    manifest: Manifest,
+) -> Result<Manifest, Failure> {
+    dir.settle_engines(&manifest)?;
+    let (old, cores) = (manifest.engines, config.threads(config.cores));
+    let wanted = config.engines_asked.map_or(Wanted::Cores(cores), Wanted::Exactly);
+    let asked = config.engines_asked.unwrap_or(cores);
+    let Decision { record, limit } = decide(&manifest.record(), wanted);
+    let keep = |why: &dyn std::fmt::Display| {
+        warn!(target: LOG_TARGET, "keeping {old} engines instead of {asked}: {why}");
+    };
+    let Some(record) = record else {
+        limit.inspect(|limit| keep(limit));
+        return Ok(manifest);
+    };
+    let (engines, began) = (record.engines, Instant::now());
+    if let Err(why) = descriptors::seats(descriptors::files_max(), file_needs(config, &record)) {
+        keep(&why);
+        return Ok(manifest);
+    }
+    info!(target: LOG_TARGET, "regrouping the data directory from {old} to {engines} engines");
+    let regrouped = match dir.regroup(&manifest, record, config.segments_max)? {
+        Ok(regrouped) => regrouped,
+        Err(why) => {
+            keep(&format_args!("{why}. The next start tries again"));
+            return Ok(manifest);
+        }
+    };
+    let took_ms = began.elapsed().as_millis();
+    info!(target: LOG_TARGET, engines, took_ms, "regrouped the data directory");
+    if let Some(limit) = limit {
+        warn!(target: LOG_TARGET, "using {engines} engines instead of {asked}: {limit}");
+    }
+    Ok(regrouped)
+}
