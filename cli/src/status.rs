@@ -6,7 +6,7 @@ use crate::cluster::table::{self, show_phi, state_name};
 use crate::output::{Failure, Output, exit};
 use crate::probes::probe_all;
 use client::admin::Change;
-use client::survey::{Group, View, messages_lost, statuses};
+use client::survey::{Group, Growth, View, messages_lost, statuses};
 use client::words::ranges;
 use client::{Error, Node, Placement, Probe, Transport};
 use serde_json::{Value, json};
@@ -151,7 +151,7 @@ fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, Error>]) -> Val
         }
         row
     };
-    let lost = messages_lost(&statuses);
+    let (lost, growth) = (messages_lost(&statuses), Growth::new(&statuses));
     let shard = |group: &Group| {
         let replicas: Vec<u32> = group.members.iter().map(|member| member.node).collect();
         json!({
@@ -168,7 +168,9 @@ fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, Error>]) -> Val
         "state": view.state().name(),
         "nodes": rows.map(node).collect::<Vec<_>>(),
         "shards": view.groups.iter().skip(1).map(shard).collect::<Vec<_>>(),
-        "groups": view.groups.iter().map(table::group).collect::<Vec<_>>(),
+        "split": table::split(&growth),
+        "critical_zones": growth.critical_zones(view),
+        "groups": view.groups.iter().map(|it| table::group(it, &growth)).collect::<Vec<_>>(),
     })
 }
 
@@ -215,6 +217,7 @@ fn table(
         }
     }
     out.push_str(&table::troubles(view, output));
+    out.push_str(&table::notices(view, &Growth::new(&statuses), output));
     out.push_str(&page_troubles(view, probes, output));
     if status.shards {
         for group in view.groups.iter().skip(1) {

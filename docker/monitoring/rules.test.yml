@@ -84,3 +84,15 @@ tests:
       - { series: 'tercet_audit_records_lost_total', values: '0x40 1+1x40' }
     alert_rule_test: [{ eval_time: 9m, alertname: TercetAuditRecordsLost, exp_alerts: [] }]
     promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetAuditRecordsLost", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_split_paused{group="1",instance="a"}', values: '0x10 1 0x28 1x40' }
+      - { series: 'tercet_split_paused{group="1",instance="b"}', values: '1x80' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetSplitStuck, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetSplitStuck", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_raft_diverged{group="1",replica="2"}', values: '0x80' }
+      - { series: 'tercet_raft_diverged{group="1",replica="3"}', values: '0x40 1x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetReplicaDiverged, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count by (replica) (ALERTS{alertname="TercetReplicaDiverged", alertstate="firing"})', exp_samples: [{ labels: '{replica="3"}', value: 1 }] }]

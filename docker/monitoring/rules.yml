@@ -37,6 +37,22 @@ groups:
           summary: "Group {{ $labels.group }} has no leader that can commit."
           description: Run tercet status, and bring a majority back.
 
+      - alert: TercetSplitStuck
+        # By the replica that is furthest along, because a follower may lag.
+        expr: min by (group) (tercet_split_paused) == 1
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "Group {{ $labels.group }} is paused by a split that does not finish."
+          description: Run tercet cluster status, and start the nodes of that shard.
+
+      - alert: TercetReplicaDiverged
+        expr: max by (group, replica) (tercet_raft_diverged) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The replica of group {{ $labels.group }} on node {{ $labels.replica }} has a different state than the others."
+          description: Take a backup, then replace that node. See "A replica has diverged" in the troubleshooting guide.
+
       - alert: TercetPeerSuspected
         expr: max by (instance, peer) (tercet_peer_suspicion_phi) > 8
         for: 1m

@@ -5,6 +5,7 @@
 pub mod auth;
 mod cache;
 mod environment;
+pub mod growth;
 pub mod init;
 pub mod queue;
 mod servers;
@@ -121,7 +122,7 @@ pub enum Command {
     /// Read, write and inspect the cache
     #[command(subcommand)]
     Cache(Cache),
-    /// Add, remove and replace nodes, transfer leadership, take backups, and show replica placement
+    /// Add, remove and replace nodes, split shards, change settings, take backups, and show placement
     ///
     /// The cluster moves replicas automatically and stays available meanwhile. The membership
     /// commands request a change and wait for it to complete. If one is interrupted, run it again.
@@ -461,11 +462,23 @@ pub enum Cluster {
     #[command(after_help = "Examples:\n  tercet cluster status\n  \
         tercet cluster status --json | jq '.groups[] | select(.settled | not)'")]
     Status,
+    /// Show the replicas that are still to move, and recommend the next steps
+    ///
+    /// The steps are to add nodes, to split shards, to restart nodes with more cores, and to use
+    /// zones. The command changes nothing.
+    #[command(after_help = "Examples:\n  tercet cluster plan\n  \
+        tercet cluster plan --json | jq -r '.next[].step'")]
+    Plan,
+    Split(growth::Split),
+    /// Read and change the cluster's settings while it serves
+    #[command(subcommand)]
+    Config(growth::Config),
     /// Add a node and wait until replicas have moved to it
     ///
     /// Start the node first, with an unused node ID, an empty data directory, and --peers listing
-    /// itself and existing nodes, so that it does not bootstrap a new cluster. It must run as many
-    /// engines as the other nodes, and adopts their count unless --engines is set.
+    /// itself and existing nodes, so that it does not bootstrap a new cluster. Below feature level
+    /// 17 it must run as many engines as the other nodes, and adopts their count unless --engines
+    /// is set. The command warns if the cluster has too few shards to give the node any.
     ///
     /// Adding a node that was drained but not yet removed returns it to service. No change is made
     /// unless every responding node can reach the new node at HOST:PORT.

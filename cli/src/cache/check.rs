@@ -33,12 +33,12 @@ pub fn check(common: &Common, rounds: &Rounds, near_caches: u8, output: &Output)
         (0..near_caches).map(|_| client.near_cache(NEAR_BYTES_MAX)).collect::<Result<_, _>>()?;
     let readers =
         Readers { cache: client.cache(), near, ttl: rounds.every.saturating_add(OUTLIVES) };
-    let shards = u32::try_from(client.topology().1.len()).expect("shards have their limit");
+    let layout = client.layout();
     let own = wire::lines::agent_number(client.session());
-    let mut judges: Vec<_> = (0..shards)
+    let mut judges: Vec<_> = (0..layout.count())
         .map(|shard| {
             let mut keys = (0_u64..).map(|number| format!("tercet-check/{own:016x}/{number}"));
-            let key = keys.find(|key| wire::name::shard(key.as_bytes(), shards) == shard);
+            let key = keys.find(|key| layout.shard(key.as_bytes()) == shard);
             Judge::new(key.expect("keys fall into all shards"))
         })
         .collect();

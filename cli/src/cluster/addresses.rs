@@ -26,7 +26,7 @@ impl Tool<'_> {
                 "node {id} is drained. Finish with: tercet cluster remove-node {id}"
             ));
         }
-        let candidate = candidate(self.transport, address, &self.topology()?)?;
+        let candidate = candidate(self.transport, address, &self.topology()?, &view)?;
         if candidate.node != id {
             return refuse(format!("node {} is at {address}, not node {id}", candidate.node));
         }
@@ -43,7 +43,7 @@ impl Tool<'_> {
             &what,
             timeout,
             |_| Duration::ZERO,
-            |view| {
+            |view, _| {
                 let node =
                     view.node(id).filter(|node| node.address == address && node.error.is_none());
                 node.ok_or(format!("node {id} does not answer there yet"))?;

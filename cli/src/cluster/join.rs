@@ -1,13 +1,16 @@
 //! Checks before a node is added, and advice afterwards.
 
-use super::{Candidate, Tool};
+use super::{Candidate, LOOK_EVERY, Tool, plan};
 use crate::output::{Failure, exit};
 use client::admin::Topology;
 use client::survey::statuses;
+use std::time::{Duration, Instant};
 use wire::topology::{NODE_ID_SPAN, ids_collide};
 
 /// The most nodes that `--peers` may name.
 const PEERS_MAX: usize = 9;
+/// The time that a new node may take to announce its profile, which its placement depends on.
+const ANNOUNCED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Fails if the candidate is new and its id collides with a member's.
 pub(super) fn check_id(candidate: &Candidate, topology: &Topology) -> Result<(), Failure> {
@@ -26,6 +29,33 @@ pub(super) fn check_id(candidate: &Candidate, topology: &Topology) -> Result<(),
 }
 
 impl Tool<'_> {
+    /// Waits until a new node is placed. Prints and returns a warning if it gets no replica of a data shard.
+    pub(super) fn warn_if_idle(&mut self, id: u32) -> Result<Option<String>, Failure> {
+        let since = Instant::now();
+        // Older releases do not report their placement.
+        while let Ok(state) = self.state() {
+            if state.nodes.iter().any(|node| node.id == id && node.is_announced) {
+                if !plan::is_idle(&state, id) {
+                    return Ok(None);
+                }
+                let (shards, nodes) = (state.target_shards, state.nodes.len());
+                let text = format!(
+                    "node {id} gets no replica of a data shard, because the cluster has only {shards} shards for {nodes} nodes. See `tercet cluster plan`"
+                );
+                self.output.note(&format!("warning: {text}"))?;
+                return Ok(Some(text));
+            }
+            if since.elapsed() >= ANNOUNCED_WITHIN {
+                let text = format!(
+                    "node {id} is added, but has not announced itself after {ANNOUNCED_WITHIN:?}. Read its log, and run the same again to continue"
+                );
+                return Err(Failure::Other(exit::UNFINISHED, text));
+            }
+            std::thread::sleep(LOOK_EVERY);
+        }
+        Ok(None)
+    }
+
     /// Names each member whose `--peers` names no other node, and the `--peers` that it should get. `joiner` at `address`
     /// was just added to the `members`.
     pub(super) fn advise_peers(

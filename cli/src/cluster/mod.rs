@@ -1,4 +1,4 @@
-//! `tercet cluster`: membership changes, leadership transfers, backups and replica placement.
+//! `tercet cluster`: membership changes, splits, settings, leadership transfers, backups and replica placement.
 //!
 //! The cluster does the work: once a node is registered or drained, each shard's leader moves its own replicas. The tool only requests
 //! the change and polls for its completion. An interrupted change therefore continues, and repeating the command resumes the wait.
@@ -7,9 +7,12 @@
 
 mod addresses;
 mod backup;
+mod config;
 mod encryption;
 mod join;
+mod plan;
 mod rotation;
+mod split;
 pub mod table;
 
 use crate::Done;
@@ -17,7 +20,7 @@ use crate::args::{Cluster, Common};
 use crate::output::{Failure, Output, exit, hex};
 use crate::probes::probe_all;
 use client::admin::{Joiner, Joins, Present, Topology};
-use client::survey::{self, Group, State, View, Vote};
+use client::survey::{self, Group, Growth, State, View, Vote};
 use client::words::ranges;
 use client::{Code, Error, Transport};
 use rotation::Rotation;
@@ -43,9 +46,13 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
         servers: common.servers.clone(),
         learnt: common.servers.clone(),
         cluster: None,
+        resume: String::from("run the same again"),
     };
     let done = match command {
         Cluster::Status => return tool.status(),
+        Cluster::Plan => tool.plan()?,
+        Cluster::Split(split) => tool.split(split)?,
+        Cluster::Config(config) => tool.config(config)?,
         Cluster::AddNode { address, no_wait, timeout } => {
             tool.add(address, Wait::of(*no_wait, *timeout))?
         }
@@ -107,6 +114,8 @@ struct Tool<'a> {
     learnt: Vec<String>,
     /// The cluster that the given addresses answered for.
     cluster: Option<[u8; 16]>,
+    /// The advice for continuing after a timeout.
+    resume: String,
 }
 
 /// A node that is to join, as it says itself.
@@ -137,20 +146,33 @@ impl Tool<'_> {
     }
 
     fn view(&mut self) -> Result<View, Error> {
+        Ok(self.survey()?.0)
+    }
+
+    fn survey(&mut self) -> Result<(View, Growth), Error> {
         let topology = self.topology()?;
-        Ok(View::new(&topology, &probe_all(self.transport, &topology.nodes)?))
+        let probes = probe_all(self.transport, &topology.nodes)?;
+        Ok((View::new(&topology, &probes), Growth::new(&survey::statuses(&probes))))
+    }
+
+    /// Reads the meta shard's state from all known nodes, so that a lagging one does not decide.
+    fn state(&mut self) -> Result<wire::cluster::State, Error> {
+        self.topology()?;
+        self.transport.cluster_state(&self.servers)
     }
 
     fn status(&mut self) -> Done {
-        let view = self.view()?;
-        self.output.result(&table::document(&view), &table::table(&view, self.output))?;
+        let (view, growth) = self.survey()?;
+        let text = table::table(&view, &growth, self.output);
+        self.output.result(&table::document(&view, &growth), &text)?;
         Ok(ExitCode::from(exit::of_state(view.state())))
     }
 
     fn add(&mut self, address: &str, wait: Wait) -> Result<Outcome, Failure> {
-        able(&self.view()?)?;
+        let view = self.view()?;
+        able(&view)?;
         let topology = self.topology()?;
-        let candidate = candidate(self.transport, address, &topology)?;
+        let candidate = candidate(self.transport, address, &topology, &view)?;
         join::check_id(&candidate, &topology)?;
         let id = candidate.node;
         let known = topology.nodes.iter().find(|node| node.id == id);
@@ -164,7 +186,10 @@ impl Tool<'_> {
         }
         self.join(&candidate, address, Joins::New)?;
         self.advise_peers(&topology, id, address)?;
-        self.await_node(id, address, &candidate, &[], wait)
+        let warning = self.warn_if_idle(id)?;
+        let mut outcome = self.await_node(id, address, &candidate, &[], wait)?;
+        outcome.document["warning"] = json!(warning);
+        Ok(outcome)
     }
 
     fn join(&mut self, candidate: &Candidate, address: &str, joins: Joins) -> Result<(), Failure> {
@@ -221,30 +246,34 @@ impl Tool<'_> {
             true => QUIET_FOR,
             false => QUIET_FOR_EMPTY,
         };
-        let view = self.watch(&format!("node {id} was added"), timeout, quiet, |view| {
-            let node = view.node(id).ok_or(format!("node {id} is not in the topology yet"))?;
-            if let Some(why) = &node.error {
-                return Err(format!("node {id} does not answer yet: {why}"));
-            }
-            let told = node.incarnation.as_ref();
-            let told = told.ok_or(format!("node {id} has not reported its status yet"))?;
-            if *told != life {
-                return Err(format!(
-                    "{address} has a different data directory, incarnation {told}"
-                ));
-            }
-            all_settled(view)?;
-            let votes = |group: u32| {
-                let member = view.groups[group as usize].member(id);
-                member.is_some_and(|member| member.voter) && node.keeps.contains(&group)
-            };
-            let missing: Vec<u32> = groups.iter().copied().filter(|group| !votes(*group)).collect();
-            match missing.is_empty() {
-                true => Ok(()),
-                false => Err(format!("node {id} has not rejoined groups {} yet", ranges(&missing))),
-            }
-        })?;
-        let replicas = view.groups_of(id);
+        let (view, growth) =
+            self.watch(&format!("node {id} was added"), timeout, quiet, |view, _| {
+                let node = view.node(id).ok_or(format!("node {id} is not in the topology yet"))?;
+                if let Some(why) = &node.error {
+                    return Err(format!("node {id} does not answer yet: {why}"));
+                }
+                let told = node.incarnation.as_ref();
+                let told = told.ok_or(format!("node {id} has not reported its status yet"))?;
+                if *told != life {
+                    return Err(format!(
+                        "{address} has a different data directory, incarnation {told}"
+                    ));
+                }
+                all_settled(view)?;
+                let votes = |group: u32| {
+                    let member = view.groups[group as usize].member(id);
+                    member.is_some_and(|member| member.voter) && node.keeps.contains(&group)
+                };
+                let missing: Vec<u32> =
+                    groups.iter().copied().filter(|group| !votes(*group)).collect();
+                match missing.is_empty() {
+                    true => Ok(()),
+                    false => {
+                        Err(format!("node {id} has not rejoined groups {} yet", ranges(&missing)))
+                    }
+                }
+            })?;
+        let replicas = table::replicas_of(id, &view, &growth);
         Ok(Outcome {
             text: format!(
                 "node {id} at {address} has joined and stores {} replicas",
@@ -255,10 +284,10 @@ impl Tool<'_> {
     }
 
     fn remove(&mut self, id: u32, wait: Wait) -> Result<Outcome, Failure> {
-        let view = self.view()?;
+        let (view, growth) = self.survey()?;
         known(&view, id)?;
         able(&view)?;
-        self.warn_of_fewer(&view, id)?;
+        self.warn_of_fewer(&view, &growth, id)?;
         self.explained(self.transport.node_drain(&self.servers, id))?;
         let Wait::AtMost(timeout) = wait else {
             return Ok(Outcome {
@@ -273,8 +302,8 @@ impl Tool<'_> {
             &what,
             timeout,
             |_| QUIET_FOR,
-            |view| {
-                let left = view.groups_of(id);
+            |view, growth| {
+                let left = table::replicas_of(id, view, growth);
                 let unled = view.leaderless();
                 // A leader that has not heard of it yet could still add the node.
                 let sure = view.behind().is_empty() && !view.groups.iter().any(|g| g.changing);
@@ -298,13 +327,18 @@ impl Tool<'_> {
     }
 
     /// Says so when without the node fewer are left than a group has replicas.
-    fn warn_of_fewer(&self, view: &View, gone: u32) -> Result<(), Failure> {
+    fn warn_of_fewer(&self, view: &View, growth: &Growth, gone: u32) -> Result<(), Failure> {
         // The cluster's own group has more where there are more nodes.
         let shards = view.groups.iter().skip(1);
         let replicas = shards.map(|g| g.those(Vote::Voters).len()).max().unwrap_or(0);
         let stays =
             |node: &&survey::Node| node.id != gone && node.standing.as_deref() != Some("drained");
-        let left = view.nodes.iter().filter(stays).count();
+        let left = view
+            .nodes
+            .iter()
+            .filter(stays)
+            .filter(|it| !growth.non_voting.contains(&it.id))
+            .count();
         if left == 0 {
             // Refused by the cluster.
             return Ok(());
@@ -322,7 +356,7 @@ impl Tool<'_> {
         known(&view, id)?;
         able(&view)?;
         let topology = self.topology()?;
-        let candidate = candidate(self.transport, address, &topology)?;
+        let candidate = candidate(self.transport, address, &topology, &view)?;
         if candidate.node != id {
             let new = candidate.node;
             self.output
@@ -355,7 +389,7 @@ impl Tool<'_> {
             &what,
             TRANSFER_MAX,
             |_| Duration::ZERO,
-            |view| match view.groups[group as usize].leader {
+            |view, _| match view.groups[group as usize].leader {
                 Some(leader) if leader == id => Ok(()),
                 Some(leader) => Err(format!("node {leader} leads group {group}")),
                 None => Err(no_leader(&[group])),
@@ -377,19 +411,19 @@ impl Tool<'_> {
         what: &str,
         timeout: Duration,
         quiet: impl Fn(&View) -> Duration,
-        is_done: impl Fn(&View) -> Result<(), String>,
-    ) -> Result<View, Failure> {
+        is_done: impl Fn(&View, &Growth) -> Result<(), String>,
+    ) -> Result<(View, Growth), Failure> {
         let begun = Instant::now();
         let mut done_since: Option<Instant> = None;
         let mut said = String::new();
         loop {
             let looked_at = Instant::now();
-            let view = self.view().map_err(|error| error.to_string());
-            match view.and_then(|view| is_done(&view).map(|()| view)) {
-                Ok(view) => {
+            let survey = self.survey().map_err(|error| error.to_string());
+            match survey.and_then(|it| is_done(&it.0, &it.1).map(|()| it)) {
+                Ok((view, growth)) => {
                     let since = *done_since.get_or_insert(looked_at);
                     if looked_at - since >= quiet(&view) {
-                        return Ok(view);
+                        return Ok((view, growth));
                     }
                 }
                 Err(left) => {
@@ -403,7 +437,8 @@ impl Tool<'_> {
             if begun.elapsed() >= timeout {
                 let last = if done_since.is_some() { "a final stability check" } else { &said };
                 let text = format!(
-                    "{what}, but the operation is not finished after {timeout:?}; pending: {last}. Check `tercet cluster status`, and run the same again to continue"
+                    "{what}, but the operation is not finished after {timeout:?}; pending: {last}. Check `tercet cluster status`, and {} to continue",
+                    self.resume
                 );
                 return Err(Failure::Other(exit::UNFINISHED, text));
             }
@@ -437,6 +472,7 @@ fn candidate(
     transport: &Transport,
     address: &str,
     topology: &Topology,
+    view: &View,
 ) -> Result<Candidate, Failure> {
     let fail = |text: String| Err(Failure::Other(exit::FAILED, text));
     let silent = |error| {
@@ -446,7 +482,8 @@ fn candidate(
         );
         Failure::Other(exit::UNAVAILABLE, text)
     };
-    let engines = topology.nodes.first().map(|first| first.engines);
+    let must_match = view.level < Some(plan::GROWTH_LEVEL.into());
+    let engines = topology.nodes.first().map(|first| first.engines).filter(|_| must_match);
     let present = await_present(transport, address, engines).map_err(silent)?;
     let node = present.node;
     if let Some(other) = present.cluster.filter(|cluster| *cluster != topology.cluster) {
@@ -459,7 +496,7 @@ fn candidate(
     if present.engines != engines {
         let has = present.engines;
         return fail(format!(
-            "node {node} at {address} has {has} engines, but the nodes of this cluster have {engines}. Start it without --engines and with a running node of the cluster in --peers, or with --engines {engines}"
+            "node {node} at {address} has {has} engines, but the nodes of this cluster have {engines}, and below feature level 17 they must be equal. Start it without --engines and with a running node of the cluster in --peers, or with --engines {engines}"
         ));
     }
     let incarnation = match present.incarnation {

@@ -1,13 +1,13 @@
 //! The output of `tercet cluster status`, and the parts of it that `tercet status` shares.
 
 use crate::output::Output;
-use client::survey::{Group, Node, State, View, Vote, sorted};
+use client::survey::{Group, Growth, Node, Split, State, View, Vote, sorted};
 use client::words::ranges;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
 /// For scripts.
-pub fn document(view: &View) -> Value {
+pub fn document(view: &View, growth: &Growth) -> Value {
     let node = |node: &Node| {
         json!({
             "id": node.id,
@@ -19,7 +19,9 @@ pub fn document(view: &View) -> Value {
             "phi": node.phi,
             "peer_round_trip_us": node.round_trip_us,
             "level_max": node.level_max,
-            "replicas": view.groups_of(node.id),
+            "zone": growth.zones.get(&node.id),
+            "voting": !growth.non_voting.contains(&node.id),
+            "replicas": replicas_of(node.id, view, growth),
             "learners": view.groups(|g| g.those(Vote::Learners).contains(&node.id)),
             "leads": view.groups(|g| g.leader == Some(node.id)),
         })
@@ -30,13 +32,28 @@ pub fn document(view: &View) -> Value {
         "level": view.level,
         "settled": view.state() == State::Settled,
         "state": view.state().name(),
+        "shards": view.groups.len() - 1,
+        "split": split(growth),
+        "critical_zones": growth.critical_zones(view),
         "nodes": view.nodes.iter().map(node).collect::<Vec<_>>(),
-        "groups": view.groups.iter().map(group).collect::<Vec<_>>(),
+        "groups": view.groups.iter().map(|it| group(it, growth)).collect::<Vec<_>>(),
     })
 }
 
+/// The split in progress, for scripts; null if there is none.
+pub fn split(growth: &Growth) -> Value {
+    growth.split.as_ref().map_or(Value::Null, |Split { target, shard, phase, waits_for, .. }| {
+        json!({ "target": target, "shard": shard, "phase": phase, "waits_for": waits_for })
+    })
+}
+
+/// The groups of which a node has a replica, voting or not.
+pub fn replicas_of(node: u32, view: &View, growth: &Growth) -> Vec<u32> {
+    sorted([view.groups_of(node), growth.observed_by(node)].concat())
+}
+
 /// A group, for scripts.
-pub fn group(group: &Group) -> Value {
+pub fn group(group: &Group, growth: &Growth) -> Value {
     json!({
         "group": group.group,
         "shard": group.group.checked_sub(1),
@@ -44,6 +61,8 @@ pub fn group(group: &Group) -> Value {
         "preferred": group.preferred,
         "voters": group.those(Vote::Voters),
         "learners": group.those(Vote::Learners),
+        "non_voting": growth.observers(group.group),
+        "diverged": growth.diverged.get(&group.group).map_or(&[][..], Vec::as_slice),
         "wanted": group.wanted,
         "missing": group.missing,
         "state": group.state().name(),
@@ -64,18 +83,63 @@ pub fn troubles(view: &View, output: &Output) -> String {
         if groups.is_empty() {
             continue;
         }
-        let shards: Vec<u32> = groups.iter().filter_map(|group| group.checked_sub(1)).collect();
-        let own = groups.contains(&0).then(|| String::from("the meta shard"));
-        let shards = (!shards.is_empty()).then(|| format!("shards {}", ranges(&shards)));
-        let names: Vec<String> = own.into_iter().chain(shards).collect();
-        let text = format!("{what}: {}", names.join(", "));
-        let _ = writeln!(out, "{}", output.paint(&text, colour));
+        let _ = writeln!(out, "{}", output.paint(&format!("{what}: {}", names(&groups)), colour));
     }
     out
 }
 
+/// A line for the split in progress, for each critical zone, and for each shard with a diverged replica.
+pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
+    let split = growth.split.iter().map(|split| progress(view, split));
+    let zones = growth.critical_zones(view).into_iter().map(|(zone, groups)| {
+        output.paint(
+            &format!("warning: without zone {zone} there is no majority for {}", names(&groups)),
+            33,
+        )
+    });
+    let diverged = growth.diverged.iter().map(|(group, nodes)| {
+        let (nodes, shard) = (ranges(nodes), group.saturating_sub(1));
+        let text = format!(
+            "shard {shard}: the state on nodes {nodes} differs from that of the other replicas. See \"A replica has diverged\" in the troubleshooting guide"
+        );
+        output.paint(&text, 31)
+    });
+    split.chain(zones).chain(diverged).map(|line| line + "\n").collect()
+}
+
+/// Describes a split in progress.
+pub fn progress(view: &View, split: &Split) -> String {
+    let is_down = |id: &u32| view.node(*id).is_none_or(|node| node.error.is_some());
+    let down: Vec<u32> = split.waits_for.iter().copied().filter(is_down).collect();
+    let step = match split.phase.as_deref() {
+        None => String::from("has no reachable leader"),
+        Some("serving") if !down.is_empty() => {
+            format!("waits for nodes {}, which do not answer", ranges(&down))
+        }
+        Some("serving") if !split.waits_for.is_empty() => {
+            format!("is being copied on nodes {}", ranges(&split.waits_for))
+        }
+        Some("frozen" | "clearing") => String::from("is paused"),
+        Some("sweeping") => String::from("is dropping the entries that moved"),
+        Some(_) => String::from("is being split"),
+    };
+    format!(
+        "split: {} of {} shards; shard {} {step}",
+        view.groups.len() - 1,
+        split.target,
+        split.shard
+    )
+}
+
+fn names(groups: &[u32]) -> String {
+    let shards: Vec<u32> = groups.iter().filter_map(|group| group.checked_sub(1)).collect();
+    let own = groups.contains(&0).then(|| String::from("the meta shard"));
+    let shards = (!shards.is_empty()).then(|| format!("shards {}", ranges(&shards)));
+    own.into_iter().chain(shards).collect::<Vec<_>>().join(", ")
+}
+
 /// For people.
-pub fn table(view: &View, output: &Output) -> String {
+pub fn table(view: &View, growth: &Growth, output: &Output) -> String {
     let settled = view.those(State::Settled).len();
     let (of, nodes) = (view.groups.len(), view.nodes.len());
     let level = view.level.map_or(String::new(), |level| format!(", feature level {level}"));
@@ -83,26 +147,44 @@ pub fn table(view: &View, output: &Output) -> String {
         "cluster {}: {nodes} nodes, {settled} of {of} shards healthy (including the meta shard){level}\n\n",
         view.cluster
     );
+    out.push_str(&node_table(view, growth, output));
+    out.push_str(&group_table(view, growth, output));
+    out.push('\n');
+    out.push_str(&notices(view, growth, output));
+    out.truncate(out.trim_end().len());
+    out
+}
+
+fn node_table(view: &View, growth: &Growth, output: &Output) -> String {
     let width = view.nodes.iter().map(|n| n.address.len()).max().unwrap_or(0).max(7);
     let head = "state  phi   membership  replicas  learners  leads";
-    let _ = writeln!(out, "node  {:<width$}  {head}", "address");
+    let zone = if growth.zones.is_empty() { "" } else { "  zone" };
+    let mut out = format!("node  {:<width$}  {head}{zone}\n", "address");
     for node in &view.nodes {
         let state = match node.error {
             None => output.paint("up   ", 32),
             Some(_) => output.paint("down ", 31),
         };
-        let standing = node.standing.as_deref().unwrap_or("-");
+        let standing = match node.standing.as_deref() {
+            Some("in") if growth.non_voting.contains(&node.id) => "non-voting",
+            standing => standing.unwrap_or("-"),
+        };
+        let zone = growth.zones.get(&node.id).map_or(String::new(), |zone| format!("  {zone}"));
         let phi = show_phi(node.phi);
-        let replicas = view.groups_of(node.id).len();
+        let replicas = replicas_of(node.id, view, growth).len();
         let learners = view.groups(|g| g.those(Vote::Learners).contains(&node.id)).len();
         let leads = view.groups(|g| g.leader == Some(node.id)).len();
         let _ = writeln!(
             out,
-            "{:<4}  {:<width$}  {state}  {phi:<4}  {standing:<10}  {replicas:>8}  {learners:>8}  {leads:>5}",
+            "{:<4}  {:<width$}  {state}  {phi:<4}  {standing:<10}  {replicas:>8}  {learners:>8}  {leads:>5}{zone}",
             node.id, node.address
         );
     }
-    out.push_str("\ngroup  shard  leader  voters        learners      state\n");
+    out
+}
+
+fn group_table(view: &View, growth: &Growth, output: &Output) -> String {
+    let mut out = String::from("\ngroup  shard  leader  voters        learners      state\n");
     for group in &view.groups {
         let missing = ranges(&sorted(group.missing.clone()));
         let state = match group.state() {
@@ -121,13 +203,16 @@ pub fn table(view: &View, output: &Output) -> String {
         let shard = group.group.checked_sub(1).map_or(String::from("meta"), |it| it.to_string());
         let leader = group.leader.map_or(String::from("-"), |it| it.to_string());
         let (voters, learners) = (list(group, Vote::Voters), list(group, Vote::Learners));
+        let observers = match growth.observers(group.group) {
+            [] => String::new(),
+            nodes => format!("; non-voting on nodes {}", ranges(&sorted(nodes.to_vec()))),
+        };
         let _ = writeln!(
             out,
-            "{:<5}  {shard:<5}  {leader:<6}  {voters:<12}  {learners:<12}  {state}",
+            "{:<5}  {shard:<5}  {leader:<6}  {voters:<12}  {learners:<12}  {state}{observers}",
             group.group
         );
     }
-    out.truncate(out.trim_end().len());
     out
 }
 

@@ -1,5 +1,5 @@
-//! Cluster administration: adding and removing nodes, transferring leadership and reading the
-//! topology. These functions block, and each opens its own connections.
+//! Cluster administration: adding and removing nodes, changing settings, splitting shards,
+//! transferring leadership and reading the topology. These functions block, and each opens its own connections.
 //!
 //! All operations are idempotent. A request whose reply was lost is sent again, and an interrupted
 //! program can simply start over.
@@ -12,6 +12,7 @@
 
 pub mod auth;
 pub mod backup;
+mod growth;
 mod leader;
 mod plain;
 mod probe;
@@ -20,7 +21,8 @@ pub mod survey;
 mod watch;
 
 pub use plain::{
-    identify, leader_move, node_add, node_drain, node_forget, reach, topology, topology_of,
+    cluster_configure, cluster_split, cluster_state, identify, leader_move, node_add, node_drain,
+    node_forget, reach, topology, topology_of,
 };
 pub use probe::{Probe, probe};
 pub use watch::{Change, Watch};
@@ -67,7 +69,7 @@ pub struct Topology {
     pub epoch: u64,
     /// The cluster's id.
     pub cluster: [u8; 16],
-    /// The number of shards in the cluster.
+    /// The current number of shards, including those that an unfinished split has added.
     pub shards: u32,
     /// The nodes, sorted by id.
     pub nodes: Vec<Node>,
@@ -292,7 +294,7 @@ fn newest(
     addresses: &[String],
     maps: Vec<Result<ClusterMap, ConnectionError>>,
 ) -> Result<Topology, Error> {
-    let newest = maps.iter().flatten().max_by_key(|map| map.epoch);
+    let newest = maps.iter().flatten().max_by_key(|map| (map.layout(), map.epoch));
     let Some(map) = newest.cloned() else {
         let tried = addresses.iter().zip(maps);
         let tried = tried.filter_map(|(at, map)| Some((Arc::from(at.as_str()), map.err()?)));
@@ -301,7 +303,7 @@ fn newest(
     Ok(Topology {
         epoch: map.epoch,
         cluster: map.cluster,
-        shards: map.shards,
+        shards: map.layout().count(),
         nodes: map.nodes.into_values().collect(),
         placement: map.placement.into_values().collect(),
     })

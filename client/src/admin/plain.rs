@@ -5,6 +5,7 @@ use crate::runtime::error::Error;
 use crate::runtime::net::transport::Transport;
 #[cfg(doc)]
 use wire::Code;
+use wire::cluster::{Change, State};
 use wire::topology::Node;
 
 /// Reads the identity of the node at `address`, whether or not it belongs to a cluster.
@@ -65,6 +66,34 @@ pub fn node_drain(addresses: &[String], node: u32) -> Result<(), Error> {
 /// See [`node_add`].
 pub fn node_forget(addresses: &[String], node: u32) -> Result<(), Error> {
     Transport::plain().node_forget(addresses, node)
+}
+
+/// Reads the settings, the progress of a split, the nodes' profiles and the intended placement. It asks all `addresses`
+/// concurrently, and returns the newest answer.
+///
+/// # Errors
+/// [`Error::Refused`] from a release without cluster settings, or [`Error::Deadline`] after 20 s.
+pub fn cluster_state(addresses: &[String]) -> Result<State, Error> {
+    Transport::plain().cluster_state(addresses)
+}
+
+/// Changes cluster settings, all or none. It needs feature level 17. The shards apply the change afterwards.
+///
+/// # Errors
+/// See [`node_add`]. A refusal has the reason, and changes nothing.
+pub fn cluster_configure(addresses: &[String], changes: &[Change]) -> Result<(), Error> {
+    Transport::plain().cluster_configure(addresses, changes)
+}
+
+/// Begins to split the cluster into `shards` shards, which is the current number times a power of two. It needs feature level 17.
+/// Follow the progress with [`cluster_state`].
+///
+/// The cluster does not check for clients that cannot follow a split. The nodes' status lists them.
+///
+/// # Errors
+/// See [`node_add`]. A refusal has the reason, and changes nothing.
+pub fn cluster_split(addresses: &[String], shards: u32) -> Result<(), Error> {
+    Transport::plain().cluster_split(addresses, shards)
 }
 
 /// Transfers a shard's leadership to `node`, and returns once the transfer has started. `group` is

@@ -10,7 +10,7 @@ use crate::telemetry::status::{Facts, Gathered};
 use askama::Template;
 use client::Transport;
 use client::admin::Topology;
-use client::survey::{self, State, View};
+use client::survey::{self, Growth, State, View};
 use client::words::ranges;
 use hyper::body::Bytes;
 use serde_json::Value;
@@ -19,11 +19,17 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use wire::layout::Layout;
 
 /// The cluster at one moment, and what came before.
 pub struct Pulse {
     pub facts: Arc<Facts>,
     pub view: View,
+    pub growth: Growth,
+    /// The shard layout that this node knows.
+    pub layout: Layout,
+    /// The cache budget of all shards, once it is a cluster setting.
+    pub cache_total_bytes: Option<u64>,
     /// What the nodes that answer say beyond the view, by id.
     pub nodes: BTreeMap<u32, Said>,
     /// The oldest first. The last one is this pulse's.
@@ -111,10 +117,11 @@ impl Taker {
         let (at, spreads) = (Instant::now(), Spreads::of(&gathered));
         let topology = topology(&self.facts, &gathered);
         let (asked, transport) = (topology.clone(), self.gateway.transport());
-        let (view, nodes) =
+        let (view, growth, nodes) =
             self.gateway.blocking(move || look(&transport, &asked)).await.unwrap_or_else(|why| {
                 let unasked = client::Error::Connect { tried: format!("it was not asked: {why}") };
-                (View::new(&topology, &vec![Err(unasked); topology.nodes.len()]), BTreeMap::new())
+                let view = View::new(&topology, &vec![Err(unasked); topology.nodes.len()]);
+                (view, Growth::default(), BTreeMap::new())
             });
         // Sums that lack an engine would make a leap when it answers again.
         let is_whole = gathered.engines.len() == self.facts.engines as usize;
@@ -128,9 +135,23 @@ impl Taker {
             self.changes.truncate(CHANGES_MAX);
         }
         let (history, changes) = (self.history.clone(), self.changes.clone());
-        let health = Health::of(&view);
+        let health = Health::of(&view, &growth);
         let event = events::event("health", &health.to_string());
-        Pulse { facts: Arc::clone(&self.facts), view, nodes, history, changes, health, event }
+        let (facts, layout, meta) =
+            (Arc::clone(&self.facts), gathered.layout(&self.facts), &gathered.nodes);
+        let cache_total_bytes = meta.has_settings().then(|| meta.settings().cache_total_bytes);
+        Pulse {
+            facts,
+            view,
+            growth,
+            layout,
+            cache_total_bytes,
+            nodes,
+            history,
+            changes,
+            health,
+            event,
+        }
     }
 }
 
@@ -175,7 +196,7 @@ impl Pulse {
 }
 
 impl Health {
-    fn of(view: &View) -> Health {
+    fn of(view: &View, growth: &Growth) -> Health {
         let silent = view.nodes.iter().filter(|node| node.error.is_some());
         let silent =
             silent.map(|it| format!("Node {} at {} is not responding.", it.id, it.address));
@@ -188,7 +209,14 @@ impl Health {
             let those = view.those(state);
             troubles.extend((!those.is_empty()).then(|| format!("{what}: {}.", groups(&those))));
         }
+        for (group, nodes) in &growth.diverged {
+            let (nodes, shard) = (ranges(nodes), groups(&[*group]));
+            troubles.push(format!("The state of {shard} has diverged on nodes {nodes}."));
+        }
         let (tone, word) = match view.state() {
+            State::Settled | State::Moving if troubles.is_empty() && growth.split.is_some() => {
+                ("info", "Splitting")
+            }
             State::Settled if troubles.is_empty() => ("good", "Healthy"),
             State::Moving if troubles.is_empty() => ("info", "Rebalancing"),
             State::Settled | State::Moving | State::Degraded => ("warn", "Degraded"),
@@ -218,19 +246,22 @@ fn shards(groups: &[u32]) -> Vec<u32> {
 fn topology(facts: &Facts, gathered: &Gathered) -> Topology {
     let nodes = gathered.nodes.nodes().map(|it| client::Node {
         id: it.node.0,
-        engines: facts.engines,
+        engines: it.engines,
         address: it.address.clone(),
     });
     let (epoch, cluster) = (gathered.nodes.epoch() + 1, facts.cluster.0);
-    Topology { epoch, cluster, shards: facts.shards, nodes: nodes.collect(), placement: Vec::new() }
+    let shards = gathered.layout(facts).count();
+    Topology { epoch, cluster, shards, nodes: nodes.collect(), placement: Vec::new() }
 }
 
 /// Asks all nodes, and blocks.
-fn look(transport: &Transport, topology: &Topology) -> (View, BTreeMap<u32, Said>) {
+fn look(transport: &Transport, topology: &Topology) -> (View, Growth, BTreeMap<u32, Said>) {
     let probes = transport.probe_all(&topology.nodes);
-    let statuses = topology.nodes.iter().zip(survey::statuses(&probes));
+    let statuses = survey::statuses(&probes);
+    let growth = Growth::new(&statuses);
+    let statuses = topology.nodes.iter().zip(statuses);
     let said = statuses.filter_map(|(node, it)| Some((node.id, Said::of(&it?, &node.address))));
-    (View::new(topology, &probes), said.collect())
+    (View::new(topology, &probes), growth, said.collect())
 }
 
 fn changes(before: &View, now: &View) -> Vec<String> {

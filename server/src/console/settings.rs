@@ -1,7 +1,7 @@
 //! The node's settings: the value in effect, the configured one, and its source.
 
+use super::pulse::Pulse;
 use crate::config::{Arguments, Bytes, Config, Settings};
-use crate::telemetry::status::Facts;
 use clap::parser::ValueSource;
 use std::path::PathBuf;
 
@@ -59,12 +59,13 @@ impl Configured {
     }
 
     /// The value in effect, for a setting that the host, the data directory or the cluster decides.
-    pub(super) fn effective(&self, key: &str, facts: &Facts) -> Option<String> {
+    pub(super) fn effective(&self, key: &str, pulse: &Pulse) -> Option<String> {
+        let (facts, shards) = (&pulse.facts, pulse.layout.count());
         let (config, segment) = (&self.config, facts.settings.segment_size?);
         let wal_bytes = u64::from(facts.engines * config.segments_max) * segment.0;
         Some(match key {
             "engines" => facts.engines.to_string(),
-            "shards" => facts.shards.to_string(),
+            "shards" => shards.to_string(),
             "cores" => facts.threads.to_string(),
             "pin" => facts.cpus.as_ref().map_or("none".into(), |cpus| {
                 cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(",")
@@ -76,7 +77,10 @@ impl Configured {
             "io" => facts.io.into(),
             "wal" => facts.writer.into(),
             "segment-size" => segment.to_string(),
-            "cache-size" => facts.settings.cache_size?.to_string(),
+            "cache-size" => match pulse.cache_total_bytes {
+                Some(total) => Bytes(total / u64::from(shards)).to_string(),
+                None => facts.settings.cache_size?.to_string(),
+            },
             "queue-memory" => Bytes(config.queue_bytes()).to_string(),
             "queue-disk" => Bytes(config.queue_disk_bytes(wal_bytes)).to_string(),
             _ => return None,

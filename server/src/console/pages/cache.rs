@@ -80,7 +80,7 @@ impl Value {
 }
 
 pub async fn one(look: &Look<'_>, key: &[u8], value: &mut Value) -> Sheet {
-    let shard = wire::name::shard(key, look.pulse.facts.shards);
+    let shard = look.pulse.layout.shard(key);
     let sheet = Sheet { kind: Some("Key"), ..Sheet::default() };
     let line = match look.ask(async |client| client.cache().show(key).await).await {
         Ok(line) => line,

@@ -25,8 +25,12 @@ pub fn sheet(pulse: &Pulse) -> Sheet {
         lead: format!("Cluster {}, as reported by all nodes.", view.cluster),
         tiles: vec![
             of_all("Nodes up", up, view.nodes.len()).note(format!("at feature level {level}")),
-            of_all("Shards with a leader", pulse.led_shards().len(), view.groups.len() - 1)
-                .note(format!("{settled} with all replicas in place")),
+            of_all("Shards with a leader", pulse.led_shards().len(), view.groups.len() - 1).note(
+                match &pulse.growth.split {
+                    Some(split) => format!("splitting to {} shards", split.target),
+                    None => format!("{settled} with all replicas in place"),
+                },
+            ),
             requests("Lock requests", Counted::LockRequests),
             requests("Queue requests", Counted::QueueRequests),
             requests("Cache requests", Counted::CacheRequests),
@@ -40,8 +44,11 @@ fn nodes(pulse: &Pulse) -> Card {
     let row = |node: &Node| {
         let said = pulse.nodes.get(&node.id);
         let this = if node.id == pulse.facts.node.0 { " (this node)" } else { "" };
-        let mut name =
-            Cell::of_kind("title", format!("Node {}{this}", node.id)).note(&node.address);
+        let place = match pulse.growth.zones.get(&node.id) {
+            Some(zone) => format!("{}, zone {zone}", node.address),
+            None => node.address.clone(),
+        };
+        let mut name = Cell::of_kind("title", format!("Node {}{this}", node.id)).note(place);
         if let Some(said) = said.filter(|it| !it.http.is_empty()) {
             name = name.href(format!("{}://{}/console/node", said.scheme, said.http));
         }
@@ -58,7 +65,7 @@ fn nodes(pulse: &Pulse) -> Card {
             state,
             number(node.phi.map(show::number)),
             number(node.round_trip_us.map(show::micros)),
-            Cell::number(leads).meter(leads as f64, f64::from(pulse.facts.shards)),
+            Cell::number(leads).meter(leads as f64, f64::from(pulse.layout.count())),
             number(said.map(|it| show::count(it.connections))),
             number(pulse.cpu_percent(node.id).map(|it| format!("{} %", show::number(it)))),
             number(said.and_then(|it| it.memory_bytes).map(|it| show::bytes(it as f64))),
@@ -105,6 +112,9 @@ fn replica(pulse: &Pulse, group: &Group, node: &Node) -> Cell {
     let lag = leader.and_then(|said| said.lags.get(&(group.group, node.id)).copied());
     let is_wanted = group.wanted.as_ref().is_some_and(|wanted| wanted.contains(&node.id));
     let cell = match group.member(node.id) {
+        None if pulse.growth.observers(group.group).contains(&node.id) => {
+            Cell::of_kind("coming", "non-voting")
+        }
         None if is_wanted => Cell::of_kind("coming", "planned"),
         None => Cell::of_kind("none", "none"),
         Some(_) if group.leader == Some(node.id) => Cell::of_kind("leader", "leader"),

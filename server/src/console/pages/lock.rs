@@ -15,7 +15,7 @@ pub async fn sheet(look: &Look<'_>, name: &[u8]) -> Sheet {
     let past = look.ask(async |client| client.locks().journal(name).await);
     let (seen, past) = zip(seen, past).await;
     let command = |verb: &str| format!("lock {verb} {}", show::argument(name));
-    let shard = wire::name::shard(name, look.pulse.facts.shards);
+    let shard = look.pulse.layout.shard(name);
     let mut sheet = Sheet {
         kind: Some("Lock"),
         lead: format!("It is in shard {shard}."),

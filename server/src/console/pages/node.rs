@@ -5,7 +5,6 @@ use crate::console::settings::{Configured, Setting, Source};
 use crate::console::sheet::{Card, Cell, Content, Sheet, Tile, Tone};
 use crate::console::show;
 use crate::telemetry::logs;
-use crate::telemetry::status::Facts;
 
 pub fn sheet(pulse: &Pulse, configured: &Configured) -> Sheet {
     let facts = &pulse.facts;
@@ -37,12 +36,12 @@ pub fn sheet(pulse: &Pulse, configured: &Configured) -> Sheet {
             Tile::new("Memory", show::or_nothing(memory.map(|it| show::bytes(it as f64))))
                 .note(format!("CPU {} % of one core", show::or_nothing(cpu.map(show::number)))),
         ],
-        cards: vec![log(), configuration(configured, facts)],
+        cards: vec![log(), configuration(configured, pulse)],
         ..Sheet::default()
     }
 }
 
-fn configuration(configured: &Configured, facts: &Facts) -> Card {
+fn configuration(configured: &Configured, pulse: &Pulse) -> Card {
     let row = |setting: &Setting| {
         let source = match &setting.source {
             Source::Flag => Cell::badge("flag", Tone::Info),
@@ -50,7 +49,7 @@ fn configuration(configured: &Configured, facts: &Facts) -> Card {
             Source::File(path) => Cell::badge("file", Tone::Warn).note(path.to_string_lossy()),
             Source::Default => Cell::badge("default", Tone::Plain),
         };
-        let value = match (configured.effective(&setting.key, facts), &setting.value) {
+        let value = match (configured.effective(&setting.key, pulse), &setting.value) {
             (Some(effective), Some(given)) if effective != *given => {
                 Cell::of_kind("name", effective).note(format!("configured as {given}"))
             }
@@ -61,7 +60,7 @@ fn configuration(configured: &Configured, facts: &Facts) -> Card {
         vec![Cell::code(&setting.key), value, source]
     };
     Card::table("Configuration", &["Setting", "Value in effect", "Source"], configured.settings.iter().map(row)).note(
-        "A flag overrides the environment, which overrides a file. Values fixed at bootstrap override all three.",
+        "A flag overrides the environment, which overrides a file. Cluster settings override all three.",
     )
 }
 

@@ -1,10 +1,11 @@
 //! `GET /metrics`: the node's metrics in the Prometheus format.
 //!
 //! Names have the form `tercet_<area>_<what>_<unit>`. Label values are numbers of the node's parts (`core`, `engine`, `group`,
-//! `peer`) or words from a fixed set. They are never user-chosen names, since each would create a time series. Metrics per
+//! `peer`, `replica`) or words from a fixed set. They are never user-chosen names, since each would create a time series. Metrics per
 //! queue are in [`topics`].
 
 mod exposition;
+mod growth;
 mod security;
 pub mod topics;
 
@@ -49,6 +50,7 @@ impl Collector for Scrape {
         self.requests(&mut families)?;
         self.journals(&mut families)?;
         self.groups(&mut families)?;
+        growth::encode(&self.facts, &self.gathered, &mut families)?;
         security::encode(&self.gathered, &mut families)
     }
 }

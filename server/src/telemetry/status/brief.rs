@@ -33,6 +33,9 @@ fn brief(row: &GroupRow) -> Value {
     let mut out = json!({
         "group": row.group, "role": row.role, "leader": row.leader, "term": row.term, "commit": row.commit,
     });
+    if !row.diverged.is_empty() {
+        out["diverged"] = json!(row.diverged);
+    }
     if row.role == "follower" && row.leader.is_some() {
         return out;
     }
@@ -40,6 +43,14 @@ fn brief(row: &GroupRow) -> Value {
     let peers = row.peers.iter().map(|it| json!({ "node": it.node, "there": it.there }));
     (out["members"], out["peers"]) = (members.collect(), peers.collect());
     (out["preferred"], out["wanted"]) = (json!(row.preferred), json!(row.wanted));
+    for (key, nodes) in [("observers", &row.observers), ("split_waits_for", &row.split_waits_for)] {
+        if !nodes.is_empty() {
+            out[key] = json!(nodes);
+        }
+    }
+    if row.split_phase != "serving" {
+        out["split_phase"] = json!(row.split_phase);
+    }
     if !row.serves {
         out["serves"] = json!(false);
     }

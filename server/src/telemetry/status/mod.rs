@@ -4,6 +4,7 @@
 //! its name and meaning.
 
 mod brief;
+mod growth;
 mod security;
 
 pub use security::{Certificate, HttpCounts, SecurityStatus};
@@ -41,7 +42,7 @@ pub struct Facts {
     pub cpus: Option<Vec<usize>>,
     /// The engines that were damaged and begun anew.
     pub renewed: Vec<u32>,
-    /// Shards of the cluster.
+    /// The number of shards at bootstrap or restore. [`Gathered::layout`] has the current number.
     pub shards: u32,
     /// The I/O backend.
     pub io: &'static str,
@@ -198,7 +199,8 @@ pub struct Report<'a> {
     renewed_engines: &'a [u32],
     threads: u32,
     cpus: Option<&'a [usize]>,
-    shards: u32,
+    #[serde(flatten)]
+    growth: growth::GrowthRow,
     io: &'a str,
     io_why: &'a str,
     writer: &'a str,
@@ -232,6 +234,9 @@ struct MemberRow {
     address: String,
     incarnation: String,
     standing: &'static str,
+    engines: u32,
+    zone: Option<String>,
+    voting: bool,
 }
 
 #[derive(Serialize, Debug)]
@@ -265,6 +270,18 @@ struct GroupRow {
     members: Vec<GroupMemberRow>,
     changing: bool,
     wanted: Vec<u32>,
+    /// The nodes that should have a non-voting replica.
+    observers: Vec<u32>,
+    split_phase: &'static str,
+    /// The bytes that are still to be copied for a split on this node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    split_backlog_bytes: Option<u64>,
+    /// On a leader, the voters that are not ready for the split yet.
+    split_waits_for: Vec<u32>,
+    /// The last index at which hashes of the state were compared, or 0.
+    checked_index: u64,
+    /// The nodes whose replica had another hash than the majority.
+    diverged: Vec<u32>,
     peers: Vec<PeerRow>,
     copies: CopiesRow,
     pages: PagesRow,
@@ -433,7 +450,7 @@ impl<'a> Report<'a> {
             renewed_engines: &facts.renewed,
             threads: facts.threads,
             cpus: facts.cpus.as_deref(),
-            shards: facts.shards,
+            growth: growth::GrowthRow::of(facts, gathered),
             io: facts.io,
             io_why: &facts.io_why,
             writer: facts.writer,
@@ -441,7 +458,7 @@ impl<'a> Report<'a> {
             disk_free_bytes: facts.settings.data_dir.as_deref().and_then(disk_free_bytes),
             resident_anon_bytes: process.anon_bytes,
             cpu_ms: (process.cpu_seconds * 1e3).round() as u64,
-            members: gathered.nodes.nodes().map(member_row).collect(),
+            members: gathered.nodes.nodes().map(|it| member_row(it, &gathered.nodes)).collect(),
             nodes_epoch: gathered.nodes.epoch(),
             level: gathered.nodes.level().0,
             level_max: facts.settings.level_max.unwrap_or(Level::NEWEST.0),
@@ -482,8 +499,12 @@ impl<'a> Report<'a> {
     }
 }
 
-fn member_row(node: &meta::Node) -> MemberRow {
+fn member_row(node: &meta::Node, meta: &Meta) -> MemberRow {
+    let profile = meta.profile(node.node);
     MemberRow {
+        engines: node.engines,
+        zone: profile.map(|it| it.zone.clone()).filter(|zone| !zone.is_empty()),
+        voting: profile.is_none_or(|it| it.is_voting),
         node: node.node.0,
         address: node.address.clone(),
         incarnation: node.incarnation.to_string(),
@@ -511,6 +532,7 @@ fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
             Suffrage::Learner => "learner",
         },
     };
+    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     GroupRow {
         group: g.group.0,
         shard: g.group.shard(),
@@ -528,23 +550,15 @@ fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
         durable_index: g.durable.0,
         members: g.members.iter().map(member).collect(),
         changing: g.changing,
-        wanted: g.wanted.iter().map(|node| node.0).collect(),
+        wanted: ids(&g.wanted),
+        observers: ids(&g.observers),
+        split_phase: g.split_phase,
+        split_backlog_bytes: g.split_backlog_bytes,
+        split_waits_for: ids(&g.split_waits_for),
+        checked_index: g.checked.0,
+        diverged: ids(&g.diverged),
         peers: g.peers.iter().map(peer).collect(),
-        copies: CopiesRow {
-            agents: g.copies.agents,
-            copies: g.copies.copies,
-            drops: g.copies.drops,
-            waited_ms: millis(g.copies.waited),
-            waited_ms_max: millis(g.copies.waited_max),
-            granted: g.copies.granted,
-            withheld: g.copies.withheld,
-            invalidations: g.copies.invalidations,
-            acknowledged: g.copies.acknowledged,
-            timed_out: g.copies.timed_out,
-            late_agent: g.copies.late_agent.map(|agent| format!("{agent:016x}")),
-            recalls: g.copies.recalls,
-            closed_ms: millis(g.copies.closed),
-        },
+        copies: copies_row(&g.copies),
         pages: PagesRow {
             memory_bytes: g.pages.memory_bytes,
             file_bytes: g.pages.file_bytes,
@@ -553,6 +567,24 @@ fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
             loads: g.pages.loads,
         },
         machine: machine_row(&g.machine),
+    }
+}
+
+fn copies_row(copies: &engine::status::CopiesStatus) -> CopiesRow {
+    CopiesRow {
+        agents: copies.agents,
+        copies: copies.copies,
+        drops: copies.drops,
+        waited_ms: millis(copies.waited),
+        waited_ms_max: millis(copies.waited_max),
+        granted: copies.granted,
+        withheld: copies.withheld,
+        invalidations: copies.invalidations,
+        acknowledged: copies.acknowledged,
+        timed_out: copies.timed_out,
+        late_agent: copies.late_agent.map(|agent| format!("{agent:016x}")),
+        recalls: copies.recalls,
+        closed_ms: millis(copies.closed),
     }
 }
 

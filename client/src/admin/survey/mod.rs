@@ -5,6 +5,10 @@
 //! may also be obtained in any other way. In this module a *group* is a shard's Raft group: group 0
 //! is the meta shard, and shard `s` is group `s + 1`.
 
+mod growth;
+
+pub use growth::{Growth, OldClient, Split};
+
 use super::{Probe, Topology};
 use crate::runtime::net::transport::Transport;
 use crate::runtime::text::format_ranges;
@@ -66,7 +70,7 @@ pub struct Group {
     /// The serving leader: a node that reports that it has committed in its term and that a
     /// majority has just acknowledged it.
     pub leader: Option<u32>,
-    /// The replicas.
+    /// The replicas, except those that are meant not to vote: see [`Growth::observers`].
     pub members: Vec<Member>,
     /// The unavailable voters. With a leader, these are the voters that it cannot reach or that lag
     /// behind it. Without one, they are the voters whose node does not report the replica. The
@@ -78,7 +82,7 @@ pub struct Group {
     pub wanted: Option<BTreeSet<u32>>,
     /// The preferred leader.
     pub preferred: Option<u32>,
-    /// True if the status reports an uncommitted membership change.
+    /// True if the status reports an uncommitted membership change, or a non-voting replica that is still to be added.
     pub changing: bool,
 }
 
@@ -219,8 +223,9 @@ impl Group {
         };
         let wanted = row["wanted"].as_array();
         let wanted = wanted.map(|w| w.iter().filter_map(as_number).collect());
-        let members: Vec<Member> =
-            row["members"].as_array().into_iter().flatten().filter_map(member).collect();
+        let observers = growth::observers(row);
+        let members = row["members"].as_array().into_iter().flatten().filter_map(member);
+        let members: Vec<Member> = members.filter(|it| !observers.contains(&it.node)).collect();
         let leader = leads(row).then_some(*node);
         let told = |node: u32| {
             let peers = row["peers"].as_array()?;
@@ -242,7 +247,8 @@ impl Group {
             hears_of_leader,
             wanted,
             preferred: number(row, "preferred"),
-            changing: row["changing"] == true,
+            changing: row["changing"] == true
+                || observers.len() < growth::ids(&row["observers"]).len(),
         }
     }
 

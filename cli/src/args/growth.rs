@@ -1,0 +1,74 @@
+//! The arguments of `tercet cluster config` and `tercet cluster split`.
+
+use clap::{Args as Group, Subcommand, ValueEnum};
+use client::words::duration;
+use std::time::Duration;
+
+#[derive(Subcommand, Debug)]
+pub enum Config {
+    /// Show all settings, or one
+    #[command(after_help = "Examples:\n  tercet cluster config get\n  \
+        tercet cluster config get replicas")]
+    Get {
+        /// Setting to show
+        setting: Option<Setting>,
+    },
+    /// Change a setting
+    ///
+    /// The cluster refuses a value that a node cannot afford, and then changes nothing. A smaller
+    /// cache evicts entries. A lower limit removes nothing, and refuses new locks, queues or waiters.
+    /// After a change of replicas or leader-zone, follow the moves with `tercet cluster status`.
+    #[command(after_help = "Examples:\n  tercet cluster config set cache-total 24GiB\n  \
+        tercet cluster config set replicas 5\n  tercet cluster config set leader-zone ''")]
+    Set {
+        /// Setting to change
+        setting: Setting,
+        /// New value
+        value: String,
+    },
+}
+
+/// A cluster setting.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Setting {
+    /// Cache memory of all shards together, counting one replica of each; a split keeps it
+    CacheTotal,
+    /// The same per shard; a split halves it
+    CacheSize,
+    /// Maximum number of locks per shard
+    LocksMax,
+    /// Maximum number of plain queues per shard
+    QueuesMax,
+    /// Maximum number of waiters per lock or queue
+    WaitersMax,
+    /// Voting replicas per shard: 1, 3 or 5
+    Replicas,
+    /// Zone whose nodes lead when they can; empty for none
+    LeaderZone,
+}
+
+/// Increase the number of shards while the cluster serves
+///
+/// The shards are split one at a time, and each pauses briefly. Shards never merge, so a split
+/// cannot be undone. The cluster continues if this command is interrupted. Run it again to follow
+/// the progress, with --shards so that a split that has finished is not followed by another.
+///
+/// Clients of releases without splits cannot follow one. If any are connected, the command names
+/// them and changes nothing.
+#[derive(Group, Debug)]
+#[command(after_help = "Examples:\n  tercet cluster split\n  tercet cluster split --shards 48")]
+pub struct Split {
+    /// New number of shards: the current number times 2, 4, 8, ... [default: the target of the
+    /// split in progress, or else twice the current number]
+    #[arg(long, value_name = "N")]
+    pub shards: Option<u32>,
+    /// Split although old clients are connected; they get retryable errors until they are restarted
+    #[arg(long)]
+    pub ignore_old_clients: bool,
+    /// Return once the split has begun
+    #[arg(long)]
+    pub no_wait: bool,
+    /// Maximum time to wait for the split and the moves after it
+    #[arg(long, default_value = "1h", value_parser = duration)]
+    pub timeout: Duration,
+}

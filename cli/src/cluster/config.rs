@@ -1,0 +1,117 @@
+//! `tercet cluster config`: the settings that the meta shard stores. The tool parses a value, and the cluster validates it.
+
+use super::{Outcome, Tool, able};
+use crate::args::growth::{Config, Setting};
+use crate::output::Failure;
+use clap::ValueEnum;
+use client::text::kebab_case;
+use serde_json::{Value, json};
+use wire::cluster::{Change, State};
+
+impl Tool<'_> {
+    pub(super) fn config(&mut self, command: &Config) -> Result<Outcome, Failure> {
+        match command {
+            Config::Get { setting: Some(setting) } => {
+                let (value, text) = value_of(*setting, &self.state()?);
+                Ok(Outcome { document: json!({ kebab_case(setting): value }), text })
+            }
+            Config::Get { setting: None } => Ok(list(&self.state()?, Setting::value_variants())),
+            Config::Set { setting, value } => self.set(*setting, value),
+        }
+    }
+
+    fn set(&mut self, setting: Setting, value: &str) -> Result<Outcome, Failure> {
+        let invalid = |why| Failure::Usage(format!("invalid {}: {why}", kebab_case(setting)));
+        let change = parse(setting, value).map_err(invalid)?;
+        able(&self.view()?)?;
+        self.explained(
+            self.transport.cluster_configure(&self.servers, std::slice::from_ref(&change)),
+        )?;
+        if change == Change::Replicas(1) {
+            self.output.note("warning: with 1 replica, a lost disk loses its shards' data")?;
+        }
+        let changed = match setting {
+            Setting::CacheTotal | Setting::CacheSize => {
+                &[Setting::CacheTotal, Setting::CacheSize][..]
+            }
+            _ => &[setting],
+        };
+        Ok(list(&self.state()?, changed))
+    }
+}
+
+fn parse(setting: Setting, value: &str) -> Result<Change, String> {
+    let number = || value.parse().map_err(|_| format!("{value:?} is not a whole number"));
+    Ok(match setting {
+        Setting::CacheTotal => Change::CacheTotal(wire::text::size(value)?),
+        Setting::CacheSize => Change::CacheSize(wire::text::size(value)?),
+        Setting::LocksMax => Change::LocksMax(number()?),
+        Setting::QueuesMax => Change::QueuesMax(number()?),
+        Setting::WaitersMax => Change::WaitersMax(number()?),
+        Setting::Replicas => Change::Replicas(number()?),
+        Setting::LeaderZone => Change::LeaderZone(value.into()),
+    })
+}
+
+fn list(state: &State, settings: &[Setting]) -> Outcome {
+    let (mut document, mut lines) = (json!({}), Vec::new());
+    for setting in settings {
+        let (name, (value, text)) = (kebab_case(setting), value_of(*setting, state));
+        lines.push(format!("{name:<11}  {}", if text.is_empty() { "-" } else { &text }));
+        document[name] = value;
+    }
+    Outcome { document, text: lines.join("\n") }
+}
+
+/// Returns a setting's value for scripts, and as text that `set` accepts.
+fn value_of(setting: Setting, state: &State) -> (Value, String) {
+    let settings = &state.settings;
+    let number = |number: u32| (json!(number), number.to_string());
+    let size = |bytes: u64| (json!(bytes), format_size(bytes));
+    match setting {
+        Setting::CacheTotal => size(settings.cache_total_bytes),
+        Setting::CacheSize => {
+            size(settings.cache_total_bytes / u64::from(state.target_shards.max(1)))
+        }
+        Setting::LocksMax => number(settings.locks_max),
+        Setting::QueuesMax => number(settings.queues_max),
+        Setting::WaitersMax => number(settings.waiters_max),
+        Setting::Replicas => number(settings.replicas),
+        Setting::LeaderZone => {
+            let zone = &settings.leader_zone;
+            (json!(Some(zone).filter(|zone| !zone.is_empty())), zone.clone())
+        }
+    }
+}
+
+/// Formats a size in the largest unit that divides it.
+fn format_size(bytes: u64) -> String {
+    let mut units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
+    match units.find(|(shift, _)| bytes > 0 && bytes.trailing_zeros() >= *shift) {
+        Some((shift, unit)) => format!("{}{unit}", bytes >> shift),
+        None => bytes.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_printed_size_parses_to_the_same_value() {
+        assert_eq!(format_size(192 << 20), "192MiB");
+        for bytes in [0, 1_000_003, 3 << 10, 24 << 30, 2 << 40] {
+            assert_eq!(
+                parse(Setting::CacheTotal, &format_size(bytes)),
+                Ok(Change::CacheTotal(bytes))
+            );
+        }
+    }
+
+    #[test]
+    fn the_tool_and_the_cluster_have_the_same_names() {
+        for setting in Setting::value_variants() {
+            assert_eq!(parse(*setting, "3").unwrap().name(), kebab_case(setting));
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! `tercet cluster plan`: the replicas that are still to move, and the steps that would add capacity or fault tolerance. It changes nothing.
+
+use super::{Outcome, Tool, table};
+use crate::output::Failure;
+use crate::probes::probe_all;
+use client::survey::{Group, Growth, View, statuses};
+use client::words::ranges;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use wire::cluster::{Member, State, Wanted};
+use wire::layout::SHARDS_MAX;
+
+/// The feature level from which a cluster can grow.
+pub(super) const GROWTH_LEVEL: u32 = 17;
+/// The fewest zones of which any one may fail.
+const ZONES_MIN: usize = 3;
+
+/// The difference between a group's replicas and its placement.
+struct Move {
+    group: u32,
+    add: Vec<u32>,
+    remove: Vec<u32>,
+    /// The preferred leader, if another node leads.
+    leader: Option<u32>,
+}
+
+/// A recommendation: a fixed word for scripts, and the reason with the command.
+type Step = (&'static str, String);
+
+impl Tool<'_> {
+    pub(super) fn plan(&mut self) -> Result<Outcome, Failure> {
+        let topology = self.topology()?;
+        let probes = probe_all(self.transport, &topology.nodes)?;
+        let (view, statuses) = (View::new(&topology, &probes), statuses(&probes));
+        let (growth, state) = (Growth::new(&statuses), self.state()?);
+        let cpus = topology.nodes.iter().zip(&statuses).filter_map(|(node, status)| {
+            Some((node.id, u32::try_from(status.as_ref()?["host_cpus"].as_u64()?).ok()?))
+        });
+        let steps = steps(&state, &cpus.collect());
+        let groups = view.groups.iter().zip(&state.groups);
+        let moves: Vec<Move> =
+            groups.filter_map(|(is, wanted)| Move::of(is, &growth, wanted)).collect();
+
+        let mut lines =
+            vec![format!("{} nodes, {} shards", state.nodes.len(), state.layout.count())];
+        lines.extend(table::notices(&view, &growth, self.output).lines().map(String::from));
+        lines.push(if moves.is_empty() { "no replica is to move" } else { "to move:" }.into());
+        lines.extend(moves.iter().map(|it| format!("  {}", it.text())));
+        lines.push(if steps.is_empty() { "nothing to do next" } else { "next:" }.into());
+        lines.extend(steps.iter().map(|(_, text)| format!("  {text}")));
+        let document = json!({
+            "shards": state.layout.count(),
+            "target": state.target_shards,
+            "moves": moves.iter().map(Move::document).collect::<Vec<_>>(),
+            "next": steps.iter().map(|(step, text)| json!({ "step": step, "text": text })).collect::<Vec<_>>(),
+        });
+        Ok(Outcome { document, text: lines.join("\n") })
+    }
+}
+
+impl Move {
+    fn of(group: &Group, growth: &Growth, wanted: &Wanted) -> Option<Move> {
+        let members = group.members.iter().map(|member| member.node);
+        let has: BTreeSet<u32> =
+            members.chain(growth.observers(group.group).iter().copied()).collect();
+        let is_complete =
+            |node: &u32| group.member(*node).map_or(has.contains(node), |member| member.voter);
+        let wants: BTreeSet<u32> = wanted.voters.iter().chain(&wanted.observers).copied().collect();
+        let add: Vec<u32> = wants.iter().copied().filter(|node| !is_complete(node)).collect();
+        let remove: Vec<u32> = has.difference(&wants).copied().collect();
+        let leader = Some(wanted.leader).filter(|node| group.leader != Some(*node));
+        let differs = !add.is_empty() || !remove.is_empty() || leader.is_some();
+        differs.then_some(Move { group: group.group, add, remove, leader })
+    }
+
+    fn document(&self) -> Value {
+        let Move { group, add, remove, leader } = self;
+        json!({ "group": group, "shard": group.checked_sub(1), "add": add, "remove": remove, "leader": leader })
+    }
+
+    fn text(&self) -> String {
+        let nodes = |what: &str, nodes: &[u32]| {
+            (!nodes.is_empty()).then(|| format!("{what} nodes {}", ranges(nodes)))
+        };
+        let leader = self.leader.map(|node| format!("leadership to node {node}"));
+        let parts = [nodes("replicas to", &self.add), nodes("replicas off", &self.remove), leader];
+        let shard =
+            self.group.checked_sub(1).map_or("meta shard".into(), |it| format!("shard {it}"));
+        format!("{shard}: {}", parts.into_iter().flatten().collect::<Vec<_>>().join("; "))
+    }
+}
+
+/// Returns true if the placement gives a node no replica of a data shard.
+pub(super) fn is_idle(state: &State, node: u32) -> bool {
+    !state.groups.iter().skip(1).any(|it| it.voters.contains(&node) || it.observers.contains(&node))
+}
+
+/// Returns the recommendations, in the order in which to follow them. `cpus` has the CPUs of each node's host.
+fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
+    let (shards, replicas) = (state.target_shards, state.settings.replicas as usize);
+    if state.level < GROWTH_LEVEL {
+        let text = format!(
+            "growth needs feature level {GROWTH_LEVEL}, and the cluster is at {}: upgrade all nodes, and start them without --level-max",
+            state.level
+        );
+        return vec![("upgrade", text)];
+    }
+    if state.layout.count() < shards {
+        return vec![(
+            "wait",
+            format!("wait for the split: tercet cluster split --shards {shards}"),
+        )];
+    }
+    let nodes = || state.nodes.iter().filter(|node| !node.is_drained);
+    let voting: Vec<&Member> = nodes().filter(|node| node.profile.is_voting).collect();
+    let cores = |node: &Member| cpus.get(&node.id).map_or(0, |it| *it).max(node.profile.engines);
+    let mut steps = Vec::new();
+    if voting.len() < replicas {
+        let text = format!(
+            "add {} nodes, so that each shard has {replicas} replicas: tercet cluster add-node HOST:PORT",
+            replicas - voting.len()
+        );
+        steps.push(("add-node", text));
+    }
+    // Each engine should lead a shard.
+    let engines: u32 = voting.iter().map(|node| cores(node)).sum();
+    let mut enough = shards;
+    while enough < engines && 2 * enough <= SHARDS_MAX {
+        enough *= 2;
+    }
+    if enough > shards {
+        let idle: Vec<u32> = nodes().map(|node| node.id).filter(|id| is_idle(state, *id)).collect();
+        let idle = if idle.is_empty() {
+            String::new()
+        } else {
+            format!(", and nodes {} store nothing", ranges(&idle))
+        };
+        let text = format!(
+            "the voting nodes have {engines} cores for {shards} shards{idle}: tercet cluster split --shards {enough}"
+        );
+        steps.push(("split", text));
+    }
+    for node in nodes().filter(|node| cores(node).min(enough) > node.profile.engines) {
+        let (id, has, could) = (node.id, node.profile.engines, cores(node).min(enough));
+        let text = format!(
+            "node {id} runs {has} engines on {} CPUs: restart it with --cores {could}, unless other programs need them",
+            cores(node)
+        );
+        steps.push(("restart", text));
+    }
+    steps.extend(zone_step(&voting, replicas));
+    steps
+}
+
+fn zone_step(voting: &[&Member], replicas: usize) -> Option<Step> {
+    if voting.len() < ZONES_MIN || replicas < ZONES_MIN {
+        return None;
+    }
+    let unlabelled = voting.iter().filter(|node| node.profile.zone.is_empty());
+    let unlabelled: Vec<u32> = unlabelled.map(|node| node.id).collect();
+    let zones = voting.iter().map(|node| &node.profile.zone).collect::<BTreeSet<_>>().len();
+    let text = if !unlabelled.is_empty() {
+        format!(
+            "nodes {} have no zone: if they can fail together with others, restart them with --zone NAME",
+            ranges(&unlabelled)
+        )
+    } else if zones < ZONES_MIN {
+        format!(
+            "the voting nodes are in {zones} zones, and surviving the loss of any one takes {ZONES_MIN}: add a node with another --zone"
+        )
+    } else {
+        return None;
+    };
+    Some(("zones", text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wire::cluster::{Profile, Settings};
+    use wire::layout::Layout;
+
+    /// A cluster with one engine in each of `zones`, whose shards are all on the first three nodes.
+    fn state(shards: u32, zones: &[&str]) -> State {
+        let member = |(id, zone): (u32, &&str)| {
+            let profile = Profile { zone: zone.to_string(), ..Profile::plain(1) };
+            Member { id, address: String::new(), is_drained: false, is_announced: true, profile }
+        };
+        let wanted = Wanted { leader: 1, voters: vec![1, 2, 3], observers: vec![] };
+        State {
+            epoch: 1,
+            level: GROWTH_LEVEL,
+            birth_shards: shards,
+            layout: Layout::even(shards),
+            target_shards: shards,
+            settings: Settings { replicas: 3, ..Settings::default() },
+            nodes: (1..).zip(zones).map(member).collect(),
+            groups: vec![wanted; shards as usize + 1],
+        }
+    }
+
+    fn kinds(state: &State, cpus: &[(u32, u32)]) -> Vec<&'static str> {
+        steps(state, &cpus.iter().copied().collect()).into_iter().map(|step| step.0).collect()
+    }
+
+    #[test]
+    fn a_cluster_that_uses_its_machines_needs_no_step() {
+        assert_eq!(kinds(&state(3, &["a", "b", "c"]), &[(1, 1)]), [""; 0]);
+    }
+
+    #[test]
+    fn a_small_start_on_a_large_host_is_told_to_add_nodes_split_and_restart() {
+        let steps = steps(&state(3, &[""]), &[(1, 8)].into());
+        assert_eq!(
+            steps.iter().map(|it| it.0).collect::<Vec<_>>(),
+            ["add-node", "split", "restart"]
+        );
+        assert!(steps[1].1.ends_with("--shards 12") && steps[2].1.contains("--cores 8"));
+    }
+
+    #[test]
+    fn a_node_without_replicas_is_a_reason_to_split() {
+        let steps = steps(&state(1, &["a", "b", "c", "d"]), &BTreeMap::new());
+        assert!(steps[0].1.ends_with("nodes 4 store nothing: tercet cluster split --shards 4"));
+    }
+
+    #[test]
+    fn missing_zones_are_reported() {
+        assert_eq!(kinds(&state(3, &["a", "b", "b"]), &[]), ["zones"]);
+        assert_eq!(kinds(&state(3, &["a", "b", ""]), &[]), ["zones"]);
+    }
+
+    #[test]
+    fn an_old_level_or_a_running_split_comes_before_all_else() {
+        assert_eq!(kinds(&State { level: 16, ..state(3, &[""]) }, &[]), ["upgrade"]);
+        assert_eq!(kinds(&State { target_shards: 6, ..state(3, &[""]) }, &[]), ["wait"]);
+    }
+}

@@ -1,0 +1,86 @@
+//! `tercet cluster split`: sets the number of shards that the cluster grows to, and follows its progress.
+
+use super::{Outcome, QUIET_FOR, Tool, able, all_settled, table};
+use crate::args::growth::Split;
+use crate::output::{Failure, exit};
+use client::survey::OldClient;
+use serde_json::{Value, json};
+use wire::text::Readable;
+
+impl Tool<'_> {
+    pub(super) fn split(&mut self, command: &Split) -> Result<Outcome, Failure> {
+        let (view, growth) = self.survey()?;
+        let state = self.state()?;
+        let (before, old_clients) = (state.layout.count(), growth.old_clients);
+        let is_splitting = before < state.target_shards;
+        let target =
+            command.shards.unwrap_or(if is_splitting { state.target_shards } else { 2 * before });
+        let outcome = |shards: u32, is_settled: bool, text: String| {
+            let old_clients: Vec<Value> = old_clients.iter().map(document_of).collect();
+            let document = json!({
+                "before": before, "shards": shards, "target": target, "settled": is_settled, "old_clients": old_clients,
+            });
+            Outcome { document, text }
+        };
+        if target != state.target_shards {
+            able(&view)?;
+            if !old_clients.is_empty() && !command.ignore_old_clients && !is_splitting {
+                let text = format!(
+                    "nothing was done: these clients cannot follow a split: {}. Upgrade them. Or pass --ignore-old-clients, and restart them afterwards; until then they get retryable errors and lose their locks",
+                    describe(&old_clients)
+                );
+                return Err(Failure::Other(exit::FAILED, text));
+            }
+            self.explained(self.transport.cluster_split(&self.servers, target))?;
+        }
+        // Without --shards, a command that is repeated too late would begin another split.
+        self.resume = format!("run `tercet cluster split --shards {target}`");
+        if before < target {
+            let text = format!(
+                "splitting from {before} to {target} shards. This continues in the background; {} to follow it",
+                self.resume
+            );
+            if command.no_wait {
+                return Ok(outcome(before, false, text));
+            }
+            self.output.note(&text)?;
+        }
+        let what = format!("the split to {target} shards has begun");
+        let (view, growth) = self.watch(
+            &what,
+            command.timeout,
+            |_| QUIET_FOR,
+            |view, growth| match &growth.split {
+                Some(split) => Err(table::progress(view, split)),
+                None if view.groups.len() <= target as usize => {
+                    Err("the nodes do not know of the split yet".into())
+                }
+                None => all_settled(view),
+            },
+        )?;
+        if before < target && !growth.old_clients.is_empty() {
+            self.output
+                .note(&format!("restart these clients now: {}", describe(&growth.old_clients)))?;
+        }
+        let shards = u32::try_from(view.groups.len() - 1).expect("shards are limited");
+        let text =
+            format!("the cluster has {shards} shards. `tercet cluster plan` shows what to do next");
+        Ok(outcome(shards, true, text))
+    }
+}
+
+fn document_of(client: &OldClient) -> Value {
+    json!({ "name": client.name, "address": client.address, "connections": client.connections })
+}
+
+fn describe(clients: &[OldClient]) -> String {
+    let one = |client: &OldClient| {
+        let at = if client.address.is_empty() {
+            String::new()
+        } else {
+            format!(" at {}", client.address)
+        };
+        format!("\"{}\"{at} ({} connections)", client.name.readable(), client.connections)
+    };
+    clients.iter().map(one).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,206 @@
+//! The parts of the nodes' statuses that describe splits, zones, non-voting replicas and state checks.
+
+use super::{MemberKind, View, as_number, epoch, groups, number, text};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The complement of a [`View`] for a cluster that grows. It is empty for nodes of older releases.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Growth {
+    /// The split in progress.
+    pub split: Option<Split>,
+    /// The zone of each node that has one.
+    pub zones: BTreeMap<u32, String>,
+    /// The nodes whose replicas never vote.
+    pub non_voting: BTreeSet<u32>,
+    /// By group, the nodes whose replica had another state than the majority at its last check.
+    pub diverged: BTreeMap<u32, Vec<u32>>,
+    /// The connected clients that cannot follow a split.
+    pub old_clients: Vec<OldClient>,
+    observers: BTreeMap<u32, Vec<u32>>,
+}
+
+/// The progress of a split.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Split {
+    /// The number of shards after the last split.
+    pub target: u32,
+    /// The shard that is being split.
+    pub shard: u32,
+    /// Its leader's phase: `serving` before and after the split, `frozen` or `clearing` during its pause, or `sweeping` while it
+    /// drops the cache entries that it gave away. `None` without a leader.
+    pub phase: Option<String>,
+    /// The nodes that have not yet copied the shard for its new half.
+    pub waits_for: Vec<u32>,
+}
+
+/// The clients with one name on one host that cannot follow a split.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct OldClient {
+    /// The name in their configuration, which may be empty.
+    pub name: String,
+    /// Their IP address, or an empty string if it is unknown.
+    pub address: String,
+    /// The number of their connections to all nodes.
+    pub connections: u32,
+}
+
+impl Growth {
+    /// Reads the result of [`statuses`](super::statuses).
+    pub fn new(statuses: &[Option<Value>]) -> Growth {
+        let mut growth = Growth::default();
+        let Some(newest) = statuses.iter().flatten().max_by_key(|status| epoch(status)) else {
+            return growth;
+        };
+        for member in newest["members"].as_array().into_iter().flatten() {
+            let Some(node) = number(member, "node") else { continue };
+            growth.zones.extend(text(Some(member), "zone").map(|zone| (node, zone)));
+            growth.non_voting.extend((member["voting"] == false).then_some(node));
+        }
+        let mut leaders = BTreeMap::<u32, &Value>::new();
+        for row in statuses.iter().flatten().flat_map(groups) {
+            let Some(group) = number(row, "group") else { continue };
+            for node in ids(&row["diverged"]) {
+                let nodes = growth.diverged.entry(group).or_default();
+                nodes.binary_search(&node).map(drop).unwrap_or_else(|at| nodes.insert(at, node));
+            }
+            let is_newer = |other: &&Value| other["term"].as_u64() < row["term"].as_u64();
+            if row["role"] == "leader" && leaders.get(&group).is_none_or(is_newer) {
+                leaders.insert(group, row);
+            }
+        }
+        growth.observers = leaders.iter().map(|(group, row)| (*group, observers(row))).collect();
+        let split = &newest["split"];
+        growth.split =
+            number(split, "target").zip(number(split, "shard")).map(|(target, shard)| {
+                let leader = leaders.get(&shard.saturating_add(1));
+                let phase =
+                    leader.map(|row| row["split_phase"].as_str().unwrap_or("serving").into());
+                let waits_for = leader.map_or_else(Vec::new, |row| ids(&row["split_waits_for"]));
+                Split { target, shard, phase, waits_for }
+            });
+        growth.old_clients = old_clients(statuses);
+        growth
+    }
+
+    /// Returns the nodes that have a non-voting replica of a group, according to its leader. A [`View`] omits those replicas.
+    pub fn observers(&self, group: u32) -> &[u32] {
+        self.observers.get(&group).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the groups of which a node has a non-voting replica.
+    pub fn observed_by(&self, node: u32) -> Vec<u32> {
+        let observed = self.observers.iter().filter(|(_, nodes)| nodes.contains(&node));
+        observed.map(|(group, _)| *group).collect()
+    }
+
+    /// Returns, for each zone, the groups that would have no majority without it. Zones whose loss is tolerated are omitted.
+    pub fn critical_zones(&self, view: &View) -> BTreeMap<&str, Vec<u32>> {
+        let mut critical = BTreeMap::<&str, Vec<u32>>::new();
+        for group in &view.groups {
+            let voters = group.member_ids(MemberKind::Voters);
+            let zones: Vec<&String> = voters.iter().filter_map(|it| self.zones.get(it)).collect();
+            for zone in BTreeSet::from_iter(&zones) {
+                let left = voters.len() - zones.iter().filter(|it| it == &zone).count();
+                if left <= voters.len() / 2 {
+                    critical.entry(zone).or_default().push(group.group);
+                }
+            }
+        }
+        critical
+    }
+}
+
+/// Returns the members of a group that are learners and are meant to stay so.
+pub(super) fn observers(row: &Value) -> Vec<u32> {
+    let members = row["members"].as_array().into_iter().flatten();
+    let learners =
+        members.filter(|it| it["standing"] != "voter").filter_map(|it| number(it, "node"));
+    let wanted = ids(&row["observers"]);
+    learners.filter(|node| wanted.contains(node)).collect()
+}
+
+pub(super) fn ids(list: &Value) -> Vec<u32> {
+    list.as_array().into_iter().flatten().filter_map(as_number).collect()
+}
+
+fn old_clients(statuses: &[Option<Value>]) -> Vec<OldClient> {
+    let mut all = BTreeMap::<_, u32>::new();
+    for row in statuses.iter().flatten().filter_map(|it| it["old_clients"].as_array()).flatten() {
+        let key = ["name", "address"].map(|field| text(Some(row), field).unwrap_or_default());
+        let connections = all.entry(key).or_default();
+        *connections = connections.saturating_add(number(row, "connections").unwrap_or(0));
+    }
+    let rows = all.into_iter();
+    rows.map(|([name, address], connections)| OldClient { name, address, connections }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Group, State};
+    use super::*;
+    use serde_json::json;
+
+    fn leader(voters: &[u32], learners: &[u32]) -> Value {
+        let voting = voters.iter().map(|node| json!({ "node": node, "standing": "voter" }));
+        let learning = learners.iter().map(|node| json!({ "node": node, "standing": "learner" }));
+        let peers: Vec<_> =
+            voters.iter().map(|node| json!({ "node": node, "there": true })).collect();
+        let members: Vec<_> = voting.chain(learning).collect();
+        json!({ "group": 1, "role": "leader", "term": 2, "members": members, "wanted": voters, "peers": peers })
+    }
+
+    #[test]
+    fn a_non_voting_replica_is_no_move_but_a_missing_one_is() {
+        let state = |learners, observers: &[u32]| {
+            let mut row = leader(&[1, 2, 3], learners);
+            row["observers"] = json!(observers);
+            let growth = Growth::new(&[Some(json!({ "groups": [row] }))]);
+            (Group::new(1, &[(1, &row)], &[]).state(), growth.observed_by(4))
+        };
+        assert_eq!(state(&[4], &[4]), (State::Settled, vec![1]));
+        assert_eq!(state(&[], &[4]), (State::Moving, vec![]));
+        assert_eq!(state(&[4], &[]), (State::Moving, vec![]));
+    }
+
+    #[test]
+    fn a_zone_is_critical_if_the_other_voters_are_no_majority() {
+        let critical = |zones: &[&str]| {
+            let voters: Vec<u32> = (1..).take(zones.len()).collect();
+            let labelled = (1..).zip(zones).filter(|(_, zone)| !zone.is_empty());
+            let zones = labelled.map(|(node, zone)| (node, zone.to_string())).collect();
+            let groups = vec![Group::new(1, &[(1, &leader(&voters, &[]))], &[])];
+            let view =
+                View { cluster: String::new(), epoch: 0, level: None, nodes: vec![], groups };
+            Growth { zones, ..Growth::default() }
+                .critical_zones(&view)
+                .into_keys()
+                .collect::<String>()
+        };
+        assert_eq!(critical(&["a", "b", "c"]), "");
+        assert_eq!(critical(&["a", "b", "b"]), "b");
+        assert_eq!(critical(&["a", "", ""]), "", "nodes without a zone share none");
+        assert_eq!(critical(&["a", "b"]), "ab");
+        assert_eq!(critical(&["a", "a", "b", "b", "c"]), "");
+    }
+
+    #[test]
+    fn the_newest_status_has_the_split_and_all_have_clients_and_mismatches() {
+        let client = json!([{ "name": "billing", "address": "10.0.0.9", "connections": 2 }]);
+        let mut parent = leader(&[1, 2, 3], &[]);
+        parent["split_waits_for"] = json!([3]);
+        let old = json!({ "nodes_epoch": 4, "groups": [parent], "old_clients": client });
+        let new = json!({
+            "nodes_epoch": 5, "split": { "shard": 0, "target": 6 }, "old_clients": client,
+            "groups": [{ "group": 1, "role": "follower", "diverged": [3] }],
+        });
+        let growth = Growth::new(&[Some(new), None, Some(old)]);
+        let phase = Some("serving".into());
+        assert_eq!(growth.split, Some(Split { target: 6, shard: 0, phase, waits_for: vec![3] }));
+        assert_eq!((growth.old_clients.len(), growth.old_clients[0].connections), (1, 4));
+        assert_eq!(growth.diverged, [(1, vec![3])].into());
+    }
+}

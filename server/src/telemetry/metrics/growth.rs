@@ -1,0 +1,35 @@
+//! The metrics of splits and of state checks.
+
+use super::Families;
+use crate::telemetry::status::{Facts, Gathered};
+use engine::status::GroupStatus;
+use std::fmt;
+
+/// Writes all of them.
+pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
+    out.number(
+        "cluster_shards",
+        "Current number of shards",
+        gathered.layout(facts).count().into(),
+    )?;
+    let help = "Number of shards after the split in progress, or else the current number";
+    out.number("cluster_target_shards", help, gathered.target_shards(facts).into())?;
+    let groups = || gathered.engines.iter().flat_map(|engine| &engine.groups);
+    let label = |group: &GroupStatus| ("group", group.group.to_string());
+    let paused = groups().map(|group| {
+        let is_paused = matches!(group.split_phase, "frozen" | "clearing");
+        ([label(group)], f64::from(u8::from(is_paused)))
+    });
+    out.gauge("split_paused", "1 while a split pauses the shard's requests", paused)?;
+    let checked = groups().map(|group| ([label(group)], group.checked.0 as f64));
+    let help = "Last log index at which this replica compared a hash of its state; 0 if it has not";
+    out.gauge("raft_checked_index", help, checked)?;
+    let diverged = groups().flat_map(|group| {
+        group.members.iter().map(move |member| {
+            let differs = f64::from(u8::from(group.diverged.contains(&member.node)));
+            ([label(group), ("replica", member.node.to_string())], differs)
+        })
+    });
+    let help = "1 if a replica's state differed from the majority's at its last check; reported by every replica";
+    out.gauge("raft_diverged", help, diverged)
+}

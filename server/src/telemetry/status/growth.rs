@@ -1,0 +1,71 @@
+//! The parts of the status document that describe the number of shards and its growth.
+
+use super::{Facts, Gathered};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use wire::layout::Layout;
+
+/// Fields at the top level of the document.
+#[derive(Serialize, Debug)]
+pub(super) struct GrowthRow {
+    /// The current number of shards.
+    shards: u32,
+    /// The number at bootstrap or restore.
+    birth_shards: u32,
+    split: Option<SplitRow>,
+    /// The number of CPUs that the process may use.
+    host_cpus: Option<usize>,
+    /// Connected clients that cannot follow a split.
+    old_clients: Vec<OldClientRow>,
+}
+
+#[derive(Serialize, Debug)]
+struct SplitRow {
+    /// The shard that is being split.
+    shard: u32,
+    /// The number of shards after the last split.
+    target: u32,
+}
+
+#[derive(Serialize, Debug)]
+struct OldClientRow {
+    name: String,
+    address: String,
+    connections: u32,
+}
+
+impl Gathered {
+    /// The newest shard layout that an engine knows.
+    pub fn layout(&self, facts: &Facts) -> Layout {
+        let birth = Layout::even(facts.shards);
+        let recorded = if self.nodes.has_settings() { self.nodes.layout() } else { birth };
+        self.engines.iter().map(|engine| engine.layout).fold(recorded, Layout::max)
+    }
+
+    /// The number of shards that the splits in progress lead to, or else the current number.
+    pub fn target_shards(&self, facts: &Facts) -> u32 {
+        self.nodes.target_shards().max(self.layout(facts).count())
+    }
+}
+
+impl GrowthRow {
+    pub(super) fn of(facts: &Facts, gathered: &Gathered) -> GrowthRow {
+        let mut clients = BTreeMap::<_, u32>::new();
+        for client in gathered.engines.iter().flat_map(|engine| &engine.fixed_clients) {
+            *clients.entry((&client.name, &client.address)).or_default() += client.connections;
+        }
+        let clients = clients.into_iter().map(|((name, address), connections)| OldClientRow {
+            name: name.clone(),
+            address: address.clone(),
+            connections,
+        });
+        let target = gathered.nodes.target_shards();
+        GrowthRow {
+            shards: gathered.layout(facts).count(),
+            birth_shards: facts.shards,
+            split: gathered.nodes.splitting().map(|range| SplitRow { shard: range.shard, target }),
+            host_cpus: std::thread::available_parallelism().ok().map(usize::from),
+            old_clients: clients.collect(),
+        }
+    }
+}
