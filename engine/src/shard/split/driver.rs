@@ -74,7 +74,12 @@ impl Driver {
     }
 
     /// The child takes its half at once. The parent does so once the child has.
-    fn take(&mut self, replica: &Replica, step: &mut Step<'_>, payload: &mut Vec<u8>) -> Option<Kind> {
+    fn take(
+        &mut self,
+        replica: &Replica,
+        step: &mut Step<'_>,
+        payload: &mut Vec<u8>,
+    ) -> Option<Kind> {
         let cut = replica.state.lines().cut().expect("a frozen state has a cut");
         let child = GroupId::of_shard(cut.range.halves()[1].shard);
         if replica.group == child || self.is_live(child) {

@@ -107,7 +107,8 @@ impl Shard {
         if self.leader.is_none() && !self.is_paused() && !self.has_unapplied_cut() {
             self.begin_serving(step);
         }
-        let is_in_split = self.replica.feeder.is_some() || self.state().split_stage().1 != Phase::Serving;
+        let is_in_split =
+            self.replica.feeder.is_some() || self.state().split_stage().1 != Phase::Serving;
         if self.leader.is_none() || is_in_split {
             self.driver.get_or_insert_with(Box::default);
         } else {
@@ -131,8 +132,10 @@ impl Shard {
     /// Refuses a write if the parent must slow down for a child to catch up. True if it did.
     #[cold]
     pub(super) fn throttles(&mut self, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
-        let refuses =
-            self.driver.as_mut().is_some_and(|it| !it.readiness.admit(step.now, proposal.body.len()));
+        let refuses = self
+            .driver
+            .as_mut()
+            .is_some_and(|it| !it.readiness.admit(step.now, proposal.body.len()));
         if refuses {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
         }

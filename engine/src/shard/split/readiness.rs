@@ -46,7 +46,8 @@ impl Readiness {
     pub fn unready(&self, replica: &Replica, now: Time) -> impl Iterator<Item = NodeId> {
         let is_ready = |it: SplitReady| it.ready == 1 || mutant::on(Mutant::SplitCutsUnready);
         let voters = replica.raft.configuration().voters();
-        let unready = voters.filter(move |it| !self.report_of(replica, it, now).is_some_and(is_ready));
+        let unready =
+            voters.filter(move |it| !self.report_of(replica, it, now).is_some_and(is_ready));
         unready.map(|member| member.node)
     }
 

@@ -313,6 +313,27 @@ fn segments_may_get_another_size_and_groups_be_added() {
 }
 
 #[test]
+fn groups_that_the_configuration_does_not_list_are_added_and_recovered() {
+    let mut world = World::of(JournalConfig { groups: Vec::new(), ..config() });
+    // Each group is added in front of one with entries in the pending unit.
+    for group in (0..GROUPS).rev() {
+        world.renew(group);
+        for _ in 0..30 {
+            world.turn();
+            world.reclaim();
+            assert!(world.entries(group, 2, 1_000));
+            world.commit(group, 2);
+        }
+    }
+    world.turn();
+    let before = world.now.clone();
+    world.crash(0);
+    let last =
+        |groups: &[super::world::Group]| groups.iter().map(|it| it.last()).collect::<Vec<_>>();
+    assert_eq!(last(&world.now), last(&before));
+}
+
+#[test]
 fn no_more_segments_than_allowed_are_asked_for() {
     let disk = BTreeMap::from([(0, zeros())]);
     let slices: Vec<(u32, &[u8])> = disk.iter().map(|(s, b)| (*s, &b[..])).collect();

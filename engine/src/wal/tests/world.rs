@@ -424,7 +424,7 @@ fn open_as(
             }
         })?;
     for (group, g) in found.iter().enumerate() {
-        let row = journal.row(GroupId(group as u32)).expect("the group is kept");
+        let row = journal.row(GroupId(group as u32)).unwrap_or(&crate::wal::GroupRow::NEW);
         assert_eq!((row.last.0, row.term.0), (g.last(), g.term));
         assert!(g.commit <= g.last());
     }

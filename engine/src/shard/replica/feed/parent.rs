@@ -206,7 +206,8 @@ impl Replica {
     fn report_to_leader(&mut self, step: &mut Step<'_>) {
         let Some(feeder) = &self.feeder else { return };
         let is_open = self.has_whole(feeder.range) && self.cut_of(feeder.range).is_none();
-        let report = feeder.ask.filter(|_| is_open).map(|ask| self.report_of(feeder, &ask, step.now));
+        let report =
+            feeder.ask.filter(|_| is_open).map(|ask| self.report_of(feeder, &ask, step.now));
         let Some(feeder) = &mut self.feeder else { return };
         if core::mem::replace(&mut feeder.report, report) == report && step.now < feeder.report_at {
             return;
@@ -230,7 +231,8 @@ impl Replica {
         let is_close = ask.durable > 0 && lag <= FEED_READY_BYTES_MAX as u64;
         let is_ready = feeder.follows_since.is_some() && is_close;
         // The pressure rises with the pinned log, and with each second for which the child fails to catch up.
-        let late = feeder.follows_since.filter(|_| ask.durable > 0).map(|at| now.since(at).as_secs());
+        let late =
+            feeder.follows_since.filter(|_| ask.durable > 0).map(|at| now.since(at).as_secs());
         let pressure = (self.pinned_bytes(feeder) / FEED_PRESSURE_BYTES).max(late.unwrap_or(0));
         SplitReady {
             replica: self.raft.incarnation().0,
@@ -257,7 +259,9 @@ impl Replica {
 
     /// Whether a seed is to be begun.
     pub(in crate::shard) fn is_seed_due(&self) -> bool {
-        self.feeder.as_ref().is_some_and(|it| matches!(it.seed, Seed::Due) && self.has_whole(it.range))
+        self.feeder
+            .as_ref()
+            .is_some_and(|it| matches!(it.seed, Seed::Due) && self.has_whole(it.range))
     }
 
     /// Notes that a seed of the state at `applied` is begun, and returns the entry that it stands for. A frozen state is the state at its cut.
@@ -274,7 +278,9 @@ impl Replica {
     /// Keeps a finished seed, unless the feed has ended or begun anew meanwhile.
     pub(in crate::shard) fn seed_made(&mut self, seed: OutgoingSnapshot) {
         match self.feeder.as_ref().map(|it| &it.seed) {
-            Some(Seed::Making(index)) if *index == seed.point().0 => self.set_seed(Seed::Made(seed)),
+            Some(Seed::Making(index)) if *index == seed.point().0 => {
+                self.set_seed(Seed::Made(seed))
+            }
             _ => self.snapshots.spend(seed),
         }
     }
@@ -284,7 +290,9 @@ impl Replica {
     /// The copy may lack bodies of the child's queues even while the state is whole: a restart can return to a state before the cut,
     /// and keep files that were rewritten after the parent had dropped those queues.
     pub(in crate::shard) fn feed_page(&self, step: &mut Step<'_>, give: PageGive<'_>) {
-        let Some(feeder) = self.feeder.as_ref().filter(|it| self.has_whole(it.range)) else { return };
+        let Some(feeder) = self.feeder.as_ref().filter(|it| self.has_whole(it.range)) else {
+            return;
+        };
         let bodies = self.state.lines().bodies();
         let is_complete = || {
             let copy = BodyPage::from_file_of((self.group, give.page), give.file).ok()?;

@@ -1,0 +1,333 @@
+//! Nodes with several engines and disks that survive a crash. Each message and each disk operation takes one step of 1 ms.
+
+use super::*;
+use crate::effects::SnapshotPart;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use wire::limits::PEER_FRAME_BYTES_MAX;
+use wire::message::LayoutFollow;
+use wire::topology::engine_of_group;
+
+const STEP: Duration = Duration::from_millis(1);
+const SEGMENT_BYTES: usize = 1 << 20;
+
+/// An engine's durable files.
+#[derive(Default)]
+struct Files {
+    segments: BTreeMap<u32, Vec<u8>>,
+    snapshots: BTreeMap<(GroupId, Index), Vec<u8>>,
+    pages: BTreeMap<(GroupId, u64), Vec<u8>>,
+}
+
+/// An engine while its node runs.
+struct Running {
+    engine: Engine,
+    effects: Effects,
+    /// The frames that arrive with the next step: from a peer, or from an engine of this node.
+    inbox: Vec<(Option<NodeId>, Vec<u8>)>,
+    /// The snapshots whose last part has not been written.
+    partial: BTreeMap<GroupId, Vec<u8>>,
+}
+
+/// A node's index and an engine's number.
+type Place = (usize, u32);
+
+pub struct Cluster {
+    pub now: Time,
+    nodes: usize,
+    engines: u32,
+    shards: u32,
+    starts: u64,
+    running: BTreeMap<Place, Running>,
+    files: BTreeMap<Place, Files>,
+    /// Each node's copy of the meta shard's state.
+    manifests: Vec<Vec<u8>>,
+    /// The nodes whose frames to and from other nodes are lost.
+    pub isolated: BTreeSet<usize>,
+    /// The time that a frame takes between two engines of a node, besides its step.
+    pub across_delay: Duration,
+    /// One in so many of those frames is lost; 0 = none.
+    pub across_loss: u64,
+    across: VecDeque<(Time, Place, Vec<u8>)>,
+    across_count: u64,
+    /// The replies that have not been taken, by request id.
+    pub answers: BTreeMap<u64, Answer>,
+    request: u64,
+    pub notes: Vec<(usize, Note)>,
+}
+
+impl Cluster {
+    /// A cluster whose shards have leaders and know their ranges.
+    pub fn new(nodes: usize, engines: u32, shards: u32) -> Cluster {
+        let mut cluster = Cluster {
+            now: Time(1_000_000_000),
+            nodes,
+            engines,
+            shards,
+            starts: 0,
+            running: BTreeMap::new(),
+            files: BTreeMap::new(),
+            manifests: vec![Vec::new(); nodes],
+            isolated: BTreeSet::new(),
+            across_delay: Duration::ZERO,
+            across_loss: 0,
+            across: VecDeque::new(),
+            across_count: 0,
+            answers: BTreeMap::new(),
+            request: 0,
+            notes: Vec::new(),
+        };
+        (0..nodes).for_each(|node| cluster.start(node));
+        let has_range = |it: &Shard| it.state().split_stage().0.is_some();
+        while !(0..shards)
+            .all(|shard| cluster.leader(GroupId::of_shard(shard)).is_some_and(has_range))
+        {
+            cluster.step();
+            assert!(cluster.now < Time(10_000_000_000), "the cluster reaches the level of splits");
+        }
+        cluster
+    }
+
+    fn config(&self, (node, engine): Place) -> EngineConfig {
+        let config = trio::config_of_node(node as u32 + 1);
+        EngineConfig {
+            engine,
+            engines: self.engines,
+            shards: self.shards,
+            founders: config.founders[..self.nodes].to_vec(),
+            nodes: self.manifests[node].clone(),
+            seed: self.starts,
+            segment_bytes: SEGMENT_BYTES as u64,
+            // Pages are small, and few of them stay in memory.
+            queue_budget: QueueBudget { pages_bytes: 64 << 10, ..QueueBudget::AMPLE },
+            ..config
+        }
+    }
+
+    /// Starts a node from its files, and links it to the others.
+    pub fn start(&mut self, node: usize) {
+        for place in (0..self.engines).map(|engine| (node, engine)) {
+            self.starts += 1;
+            let (config, mut effects) = (self.config(place), Effects::default());
+            let files = self.files.entry(place).or_default();
+            (0..2)
+                .for_each(|slot| _ = files.segments.entry(slot).or_insert(vec![0; SEGMENT_BYTES]));
+            let segments: Vec<_> =
+                files.segments.iter().map(|(slot, it)| (*slot, &it[..])).collect();
+            let pages = files.pages.iter();
+            let pages =
+                pages.map(|(&(group, page), it)| PageFile { group, page, bytes: it.len() as u32 });
+            let disk = Disk {
+                segments: &segments,
+                sparse: &[],
+                pages: &pages.collect::<Vec<_>>(),
+                witness: [None; 2],
+                snapshot: &mut |group, index, each| {
+                    files.snapshots.get(&(group, index)).map(|bytes| each(bytes)).is_some()
+                },
+            };
+            let engine = Engine::open(config, self.now, disk, &mut effects).unwrap();
+            let (inbox, partial) = Default::default();
+            self.running.insert(place, Running { engine, effects, inbox, partial });
+            self.tell(place, Input::Opened { conn: CONN, request: 0, version: PROTOCOL_MAX });
+            self.send_to(place, 0, LayoutFollow::KIND, |b| LayoutFollow { reserved: 0 }.encode(b));
+            for other in (0..self.nodes).filter(|other| *other != node) {
+                if self.running.contains_key(&(other, place.1)) {
+                    self.tell(place, Input::PeerUp { peer: id(other) });
+                    self.tell((other, place.1), Input::PeerUp { peer: id(node) });
+                }
+            }
+        }
+    }
+
+    /// Stops a node. The writes that it had asked for in its last step are lost.
+    pub fn crash(&mut self, node: usize) {
+        self.running.retain(|place, _| place.0 != node);
+        self.across.retain(|(_, place, _)| place.0 != node);
+        for place in self.running.keys().copied().collect::<Vec<_>>() {
+            self.tell(place, Input::PeerDown { peer: id(node) });
+        }
+    }
+
+    fn tell(&mut self, place: Place, input: Input<'_>) {
+        if let Some(it) = self.running.get_mut(&place) {
+            it.engine.on(self.now, input, &mut it.effects);
+        }
+    }
+
+    /// Every replica of a group that runs, with its node.
+    pub fn replicas(&self, group: GroupId) -> impl Iterator<Item = (usize, &Shard)> {
+        let all = self
+            .running
+            .iter()
+            .flat_map(|(place, it)| it.engine.shards().iter().map(|it| (place.0, it)));
+        all.filter(move |(_, shard)| shard.group() == group)
+    }
+
+    /// The node that leads a group in the highest term.
+    pub fn leading_node(&self, group: GroupId) -> Option<usize> {
+        let leaders = self.replicas(group).filter(|(_, it)| it.raft().is_leader());
+        leaders.max_by_key(|(_, it)| it.raft().term()).map(|(node, _)| node)
+    }
+
+    pub fn leader(&self, group: GroupId) -> Option<&Shard> {
+        let node = self.leading_node(group)?;
+        self.replicas(group).find(|it| it.0 == node).map(|it| it.1)
+    }
+
+    pub fn engines(&self) -> impl Iterator<Item = &Engine> {
+        self.running.values().map(|it| &it.engine)
+    }
+
+    /// The latest layout that any engine knows.
+    pub fn layout(&self) -> Layout {
+        self.engines().map(Engine::layout).max().unwrap_or(Layout::even(self.shards))
+    }
+
+    /// Sends a request to the leader of a group, if it has one. Returns the request's id.
+    pub fn send(
+        &mut self,
+        group: GroupId,
+        kind: Kind,
+        body: impl FnOnce(&mut Vec<u8>),
+    ) -> Option<u64> {
+        let place = (self.leading_node(group)?, engine_of_group(group.0, self.engines));
+        Some(self.send_to(place, group.shard().unwrap_or(0), kind, body))
+    }
+
+    fn send_to(
+        &mut self,
+        place: Place,
+        shard: u32,
+        kind: Kind,
+        body: impl FnOnce(&mut Vec<u8>),
+    ) -> u64 {
+        self.request += 1;
+        let mut frame = Vec::new();
+        wire::frame(&mut frame, &Header { shard, ..Header::new(kind, self.request) }, body);
+        let frame = wire::split(&frame, FRAME_BYTES_MAX).unwrap().unwrap();
+        self.tell(place, Input::Frame { conn: CONN, header: frame.header, body: frame.body });
+        self.request
+    }
+
+    /// Lets 1 ms pass.
+    pub fn step(&mut self) {
+        self.now = self.now + STEP;
+        while self.across.front().is_some_and(|it| it.0 <= self.now) {
+            let (_, place, frame) = self.across.pop_front().unwrap();
+            self.running.get_mut(&place).unwrap().inbox.push((None, frame));
+        }
+        let places: Vec<Place> = self.running.keys().copied().collect();
+        for place in &places {
+            self.running.get_mut(place).unwrap().turn(self.now, self.files.get_mut(place).unwrap());
+        }
+        places.into_iter().for_each(|place| self.pass_on(place));
+    }
+
+    /// Carries out the effects that leave an engine.
+    fn pass_on(&mut self, (node, engine): Place) {
+        let effects = &mut self.running.get_mut(&(node, engine)).unwrap().effects;
+        let (mut sent, answers) = (Vec::new(), &mut self.answers);
+        effects.peers.drain(|to, bytes| sent.push((to as usize - 1, core::mem::take(bytes))));
+        effects.clients.drain(|_, bytes| {
+            let requests = frames(bytes).into_iter().map(|(header, _)| header.request);
+            answers.extend(requests.zip(read_answers(bytes)));
+        });
+        for (to, frame) in effects.across.drain(..) {
+            self.across_count += 1;
+            if !self.across_count.is_multiple_of(self.across_loss) {
+                self.across.push_back((self.now + self.across_delay, (node, to), frame));
+            }
+        }
+        let mut news: Vec<News> = effects.notes.iter().filter_map(News::of).collect();
+        self.notes.extend(effects.notes.drain(..).map(|note| (node, note)));
+        if let Some(nodes) = effects.nodes.take() {
+            news.push(News::Nodes(nodes.clone().into()));
+            self.manifests[node] = nodes;
+        }
+        for sibling in (0..self.engines).filter(|it| *it != engine) {
+            news.iter().for_each(|news| self.tell((node, sibling), Input::of(news)));
+        }
+        for (to, bytes) in sent {
+            let is_cut = self.isolated.contains(&node) || self.isolated.contains(&to);
+            if let Some(it) = self.running.get_mut(&(to, engine)).filter(|_| !is_cut) {
+                it.inbox.push((Some(id(node)), bytes));
+            }
+        }
+    }
+}
+
+impl Running {
+    /// Completes the disk operations of the last step, and takes one loop iteration.
+    fn turn(&mut self, now: Time, files: &mut Files) {
+        self.store(now, files);
+        let Running { engine, effects, inbox, .. } = self;
+        for (from, bytes) in inbox.drain(..) {
+            for (header, body) in frames(&bytes) {
+                let input = from.map_or(Input::Across { header, body }, |peer| Input::Peer {
+                    peer,
+                    header,
+                    body,
+                });
+                engine.on(now, input, effects);
+            }
+        }
+        if engine.wake_at() <= now {
+            engine.on(now, Input::Tick, effects);
+        }
+        engine.end_turn(now, effects);
+        engine.work(now, Slice::SHORT, effects);
+    }
+
+    fn store(&mut self, now: Time, files: &mut Files) {
+        let Running { engine, effects, partial, .. } = self;
+        if let Some(write) = effects.write.take() {
+            let segment = files.segments.get_mut(&write.slot).unwrap();
+            segment[write.offset as usize..][..write.length].copy_from_slice(engine.in_flight());
+            engine.on(now, Input::Synced { position: write.position }, effects);
+        }
+        for slot in core::mem::take(&mut effects.segments) {
+            files.segments.insert(slot, vec![0; SEGMENT_BYTES]);
+            engine.on(now, Input::SegmentReady { slot }, effects);
+        }
+        effects.drops.drain(..).for_each(|name| _ = files.snapshots.remove(&name));
+        for SnapshotPart { group, index, offset, bytes, last, .. } in
+            core::mem::take(&mut effects.saves)
+        {
+            let file = partial.entry(group).or_default();
+            file.truncate(offset as usize);
+            file.extend_from_slice(&bytes);
+            if last {
+                files.snapshots.insert((group, index), core::mem::take(file));
+                engine.on(now, Input::SnapshotSaved { group, index }, effects);
+            }
+        }
+        for job in core::mem::take(&mut effects.pages) {
+            match job {
+                PageJob::Save { group, page, file } => {
+                    files.pages.insert((group, page), file);
+                    engine.on(now, Input::PageSaved { group, page }, effects);
+                }
+                PageJob::Load { group, page } => {
+                    let file = files.pages.get(&(group, page)).map(Vec::as_slice);
+                    engine.on(now, Input::PageLoaded { group, page, file }, effects);
+                }
+                PageJob::Remove { group, page } | PageJob::SetAside { group, page } => {
+                    files.pages.remove(&(group, page));
+                }
+            }
+        }
+    }
+}
+
+fn frames(mut bytes: &[u8]) -> Vec<(Header, &[u8])> {
+    let mut frames = Vec::new();
+    while let Some(frame) = wire::split(bytes, PEER_FRAME_BYTES_MAX).unwrap() {
+        bytes = &bytes[frame.used..];
+        frames.push((frame.header, frame.body));
+    }
+    frames
+}
+
+fn id(node: usize) -> NodeId {
+    NodeId(node as u32 + 1)
+}
