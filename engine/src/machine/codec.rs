@@ -38,8 +38,10 @@ pub(super) const VERSION_OUTAGES: u32 = 12;
 pub(super) const VERSION_GATEWAYS: u32 = 13;
 /// Adds the principal of each session, lease and batch of idempotency records.
 pub(super) const VERSION_PRINCIPALS: u32 = 14;
+/// Adds the shard's range, its settings and the phase of its split.
+pub(super) const VERSION_SPLITS: u32 = 15;
 /// The format at the newest feature level.
-pub(super) const VERSION: u32 = VERSION_PRINCIPALS;
+pub(super) const VERSION: u32 = VERSION_SPLITS;
 
 /// Slots that are passed over at the cost of one row.
 const SLOTS_A_ROW: usize = 16;
@@ -66,6 +68,9 @@ pub enum Corrupt {
         "the snapshot is of another cluster, or made with another cache budget than is configured here"
     )]
     Config,
+    /// The shard had given names away when it was backed up, and the backup lacks the shard that took them.
+    #[error("the shard was split while the backup was taken, and half of its names are missing")]
+    Split,
     /// The checksum matches, but the content makes no sense.
     #[error("the snapshot's content is malformed")]
     Malformed,

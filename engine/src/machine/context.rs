@@ -20,6 +20,28 @@ impl Turn<'_> {
         self.steps = self.steps.saturating_sub(1);
         self.taken = self.taken.saturating_add(1);
     }
+
+    /// The same entry without any step, in which a service updates its rows and serves no waiter.
+    pub(super) fn without_steps(&mut self) -> Turn<'_> {
+        Turn { now: self.now, steps: 0, taken: 0, wakes: self.wakes }
+    }
+}
+
+/// A row, as the entry that drops it after a split names it.
+pub(super) struct Found<'a> {
+    /// The name that selects its shard.
+    pub(super) name: &'a [u8],
+    /// Tells it from the other rows of that name in its table.
+    pub(super) label: &'a [u8],
+    /// The number of its grants or messages, each of which takes a step to drop.
+    pub(super) parts: u64,
+}
+
+impl<'a> Found<'a> {
+    /// A row with neither a label nor parts.
+    pub(super) fn named(name: &'a [u8]) -> Found<'a> {
+        Found { name, label: &[], parts: 0 }
+    }
 }
 
 /// A call and its session.

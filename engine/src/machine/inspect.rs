@@ -33,12 +33,22 @@ const SORTED: [PutSorted; SECTIONS.len()] = [
 impl Machine {
     /// The first half of [`Machine::apply`]: what is due or unfinished. [`Machine::apply_rest`] is to follow.
     pub fn apply_due(&mut self, time: Elapsed, kind: Kind, wakes: &mut Vec<Wake>) {
+        if self.is_paused() {
+            // Only the entry that ends the pause reads its time, and it has no payload.
+            if kind == crate::entry::kind::SPLIT_RESUME {
+                self.apply_paused(time, kind, &[]);
+            }
+            return;
+        }
         let now = self.ledger.advance_clock(time);
         self.begin_entry(kind, &mut Turn { now, steps: u32::MAX, taken: 0, wakes });
     }
 
     /// The second half: the entry itself.
     pub fn apply_rest(&mut self, kind: Kind, payload: &[u8], wakes: &mut Vec<Wake>) -> Applied {
+        if self.is_paused() {
+            return self.apply_paused(self.clock(), kind, payload);
+        }
         self.end_entry(
             kind,
             payload,
@@ -65,8 +75,9 @@ impl Machine {
         self.locks.verify(&self.ledger, &mut census);
         self.queues.verify(&self.ledger, &mut census);
         self.cache.verify(self.ledger.level(), &mut census);
-        self.mails.verify(self.ledger.level());
+        self.mails.verify(self.ledger.level(), self.halvings() as usize);
         self.ledger.verify(&census);
+        self.verify_range();
     }
 
     /// What a read shows at the time of the last entry.
@@ -78,7 +89,7 @@ impl Machine {
     /// lie. For comparisons; what is to be restored is made in slices.
     pub fn snapshot(&self, out: &mut Vec<u8>) {
         let start = out.len();
-        self.put_head(out);
+        self.put_head(&[], out);
         SORTED.iter().for_each(|put_sorted| put_sorted(self, out));
         let sum = crc32c::crc32c(&out[start..]);
         out.put_u32(sum);

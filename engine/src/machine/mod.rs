@@ -18,6 +18,7 @@
 //! | `locks/`, `queues/`, `cache/` | the services |
 //! | `outbox/` | cross-shard messages, isolated like a service |
 //! | `snapshot/` | writing and loading snapshots, and restoring a backup |
+//! | `split/` | the shard's range of names, its settings, and the phases of a split |
 //! | `collections/`, `codec`, `context`, `pagination` | building blocks that import no service |
 //! | `meta` | the meta shard's own state machine |
 //!
@@ -61,6 +62,7 @@ pub mod measure;
 mod inspect;
 pub mod meta;
 mod snapshot;
+mod split;
 mod codec;
 mod pagination;
 
@@ -88,7 +90,9 @@ pub use queues::show::MessageView;
 pub use queues::topics::control::is_topic_mail;
 pub use sessions::Usage;
 pub use snapshot::backup::{TOKENS_SKIPPED, Times};
+pub use snapshot::digest::Digest;
 pub use snapshot::restore::{Checksum, Restore, Restored};
+pub use split::{Cut, Phase, ShardSettings, SplitCursor, range_payload};
 
 use self::cache::Cache;
 use self::context::Turn;
@@ -96,6 +100,7 @@ use self::locks::Locks;
 use self::outbox::Mails;
 use self::queues::Queues;
 use self::sessions::Ledger;
+use self::split::SplitState;
 use crate::ids::SessionId;
 use crate::level::Level;
 use crate::secret::Secret;
@@ -116,7 +121,7 @@ use wire::{Code, Detail, Kind};
 pub struct MachineConfig {
     /// Stands for the cluster: the same on all replicas. A snapshot of another cluster's is refused.
     pub cluster: u64,
-    /// What the cache lines may take, overhead included, in bytes: the same on all replicas.
+    /// The shard's cache budget at the cluster's birth, in bytes: the same on all replicas.
     pub cache_bytes_max: u64,
     /// The key of the tables' hash: this process's own.
     pub secret: Secret,
@@ -267,6 +272,7 @@ pub struct Machine {
     queues: Queues,
     cache: Cache,
     mails: Mails,
+    split: SplitState,
     /// The mail that was taken, until somebody looks.
     #[cfg(any(test, feature = "simulator"))]
     took: Vec<Took>,
@@ -288,6 +294,7 @@ impl Machine {
             queues: Queues::new(secret),
             cache: Cache::new(secret, config.cache_bytes_max),
             mails: Mails::default(),
+            split: SplitState::default(),
             #[cfg(any(test, feature = "simulator"))]
             took: Vec::new(),
             #[cfg(test)]
@@ -309,7 +316,7 @@ impl Machine {
     /// When something is due by itself: a tick must be proposed then. It may lie in the past, when
     /// more was due at once than one entry fires, or something is unfinished.
     pub fn next_deadline(&self) -> Option<Elapsed> {
-        self.ledger.next_deadline()
+        self.ledger.next_deadline().filter(|_| !self.is_paused())
     }
 
     /// The group's feature level.
@@ -327,6 +334,7 @@ impl Machine {
     #[inline]
     pub(crate) fn read(&self, probe: Option<Probe>, ask: ReadAsk<'_>, at: ReadAt) -> View<'_> {
         match ask.kind {
+            _ if self.refuses(ask) => View::Refused(Code::Busy),
             CacheGet::KIND | CacheFill::KIND | CacheLookup::KIND => {
                 self.line(probe, ask.line(), at.clock)
             }

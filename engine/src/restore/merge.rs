@@ -7,6 +7,9 @@
 //! 3. Node 2's file of page 7 is damaged. Node 1's copy is intact, but has the wrong bodies.
 //!
 //! A body is therefore taken from another survivor only if the entry that wrote it is certain to be in both logs.
+//!
+//! A shard's log continues that of its parent. So a parent's state that still has the shard's names is a survivor too, and may be
+//! the newest: the child's replica on the same node can be behind.
 
 use crate::ids::{GroupId, Index, Term};
 use crate::level::Level;
@@ -20,6 +23,8 @@ use alloc::vec::Vec;
 /// One survivor's state of a group.
 #[derive(Clone, Copy, Debug)]
 pub struct Remnant<'a> {
+    /// The group whose files have the state's pages: the merged one, or an ancestor.
+    pub group: GroupId,
     /// The term and the index of its last entry.
     pub last: (Term, Index),
     /// The members, then the state.
@@ -76,7 +81,13 @@ pub fn merge(
     load: &mut LoadPage<'_>,
     each: &mut dyn FnMut(&[u8]),
 ) -> Result<Merged, Corrupt> {
-    let newest = (0..survivors.len()).rev().max_by_key(|at| survivors[*at].last);
+    // A frozen parent's log grows past the cut, so a state that has taken its half is newer, whatever its last entry.
+    let halvings = |it: &Remnant<'_>| match group {
+        GroupId::META => Ok(0),
+        _ => Machine::of_head(config, state_of(it)?).map(|head| head.halvings()),
+    };
+    let halvings = survivors.iter().map(halvings).collect::<Result<Vec<_>, _>>()?;
+    let newest = (0..survivors.len()).rev().max_by_key(|at| (halvings[*at], survivors[*at].last));
     let newest = newest.expect("there is a survivor");
     if group == GroupId::META {
         let level = Meta::restore(state_of(&survivors[newest])?)?.level();
@@ -87,7 +98,9 @@ pub fn merge(
     let (mut donors, mut missing) = (None, BTreeMap::<u64, Vec<usize>>::new());
     for page in machine.pages() {
         let usage = machine.bodies().usage(page).expect("it is in use");
-        let mut read = |from| BodyPage::from_file_of((group, page), &load(from, page)?).ok();
+        let mut read = |from: usize| {
+            BodyPage::from_file_of((survivors[from].group, page), &load(from, page)?).ok()
+        };
         let own = read(newest).unwrap_or_default();
         let mut copies = Vec::new();
         if usage.places().any(|place| own.body(place).is_none()) {
@@ -136,7 +149,8 @@ fn open_donors(
     let others = survivors.iter().enumerate().filter(|(at, _)| gives_pages(*at, newest));
     let open = |(position, it): (usize, &Remnant<'_>)| {
         let machine = Machine::of_survivor(config, state_of(it)?)?;
-        let is_prefix = it.last.0 == survivors[newest].last.0;
+        let is_prefix =
+            (it.group, it.last.0) == (survivors[newest].group, survivors[newest].last.0);
         Ok(Donor { position, is_prefix, shared: chosen.last_shared_body(&machine), machine })
     };
     others.map(open).collect()

@@ -1,7 +1,8 @@
 //! Restores a backup as a new cluster, by converting each shard's snapshot.
 //!
-//! The new cluster has a new id, one node, and the same number of shards. Each shard continues at its snapshot's index and term, with
-//! the new node as its only voter. [`crate::machine`] and [`crate::machine::meta`] convert the state itself.
+//! The new cluster has a new id, one node, and a multiple of the old number of shards. Each new shard takes its names from the
+//! snapshot of the one old shard that had them, and continues at that snapshot's index and term, with the new node as its only voter.
+//! [`crate::machine`] and [`crate::machine::meta`] convert the state itself.
 
 pub mod merge;
 
@@ -14,6 +15,8 @@ use crate::raft::Configuration;
 use crate::secret::Secret;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use wire::backup::Head;
+use wire::layout::{Layout, Range, SHARDS_MAX};
 
 /// From which cluster which one comes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,9 +25,11 @@ pub struct Rebirth {
     pub from: ClusterId,
     /// The new one.
     pub to: ClusterId,
-    /// How many shards both have.
+    /// The old cluster's shards.
+    pub source: Source,
+    /// The new cluster's number of shards, which [`Source::can_become`].
     pub shards: u32,
-    /// What the cache lines of one shard may take in both, in bytes.
+    /// The cache budget of each of them, in bytes.
     pub cache_bytes_max: u64,
     /// When the backup was taken and when it is used.
     pub times: Times,
@@ -32,6 +37,69 @@ pub struct Rebirth {
     pub node: Node,
     /// This process's, for its tables.
     pub secret: Secret,
+}
+
+/// The shards of a cluster that was backed up.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Source {
+    /// Their number at the cluster's birth.
+    pub birth_shards: u32,
+    /// The cache budget of each at that time, in bytes.
+    pub birth_cache_bytes: u64,
+    /// The layout of the backup. A shard's state may still have names that this gives to another.
+    pub layout: Layout,
+    /// The cache budget of all shards together, in bytes.
+    pub cache_total_bytes: u64,
+}
+
+impl Source {
+    /// Reads the shards of a backup from its head and the snapshot of its meta group.
+    ///
+    /// # Errors
+    /// [`Corrupt`], which says what is wrong with the bytes.
+    pub fn of(head: &Head, meta: &[u8]) -> Result<Source, Corrupt> {
+        let meta = Meta::restore(Rebirth::state(meta).ok_or(Corrupt::NoSnapshot)?)?;
+        known(meta.level())?;
+        let birth_shards = match meta.cluster() {
+            ClusterId::NONE => head.shards,
+            cluster if cluster.0 == head.cluster => meta.birth_shards(),
+            _ => return Err(Corrupt::Malformed),
+        };
+        let layout = Layout::with_count(birth_shards, head.shards).ok_or(Corrupt::Malformed)?;
+        let cache_total_bytes = match meta.settings().cache_total_bytes {
+            0 => head.cache_bytes_max.saturating_mul(birth_shards.into()),
+            total => total,
+        };
+        Ok(Source {
+            birth_shards,
+            birth_cache_bytes: head.cache_bytes_max,
+            layout,
+            cache_total_bytes,
+        })
+    }
+
+    /// The fewest shards of a restored cluster. A doubling that was in progress is completed.
+    pub fn shards_min(&self) -> u32 {
+        self.layout.range(0).modulus
+    }
+
+    /// Whether a restore can make so many shards, each from one of these.
+    pub fn can_become(&self, shards: u32) -> bool {
+        (1..=SHARDS_MAX).contains(&shards) && shards.is_multiple_of(self.shards_min())
+    }
+}
+
+/// A group of the new cluster.
+#[derive(Default)]
+pub struct Reborn {
+    /// Its members, then its state.
+    pub snapshot: Vec<u8>,
+    /// The feature level of a shard's state.
+    pub level: Level,
+    /// The sealed pages that it uses.
+    pub pages: BTreeMap<u64, PageUse>,
+    /// The messages that are gone because their bodies were not carried: none, but in what `tercetd recover` wrote.
+    pub lost: Vec<LostMessages>,
 }
 
 /// The pages of bodies whose files a backup has before a group's snapshot.
@@ -51,45 +119,56 @@ impl Carried {
         self.0.insert(page, bodies.usage());
         Ok(Some((page, file.len())))
     }
+
+    /// The numbers of the pages that were taken.
+    pub fn pages(&self) -> Vec<u64> {
+        self.0.keys().copied().collect()
+    }
 }
 
 impl Rebirth {
-    /// What the bytes of a group's snapshot become, and which messages are gone since their bodies were not carried: none, but
-    /// in what `tercetd recover` wrote.
+    /// The new groups that come from a group of the backup. The last has its number.
+    pub fn heirs(&self, source: GroupId) -> Vec<GroupId> {
+        let Some(shard) = source.shard() else { return alloc::vec![source] };
+        let range = self.source.layout.range(shard);
+        (0..self.shards).rev().filter(|it| range.leads_to(*it)).map(GroupId::of_shard).collect()
+    }
+
+    /// Makes a new group from the snapshot of the group whose [heir](Rebirth::heirs) it is.
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
-    pub fn snapshot(
+    pub fn group(
         &self,
         group: GroupId,
         bytes: &[u8],
         carried: &Carried,
-    ) -> Result<(Vec<u8>, Vec<LostMessages>), Corrupt> {
+    ) -> Result<Reborn, Corrupt> {
+        assert!(self.source.can_become(self.shards), "each new shard has one source");
         let (members, state) = Configuration::split(bytes).ok_or(Corrupt::NoSnapshot)?;
         if members == Configuration::UNKNOWN {
             return Err(Corrupt::Malformed);
         }
-        let (mut out, mut bodiless) = (Vec::new(), Vec::new());
+        let mut snapshot = Vec::new();
         let voter = (self.node.node, self.node.incarnation);
-        Configuration::of_voters([voter].into_iter()).encode(&mut out);
-        if group == GroupId::META {
+        Configuration::of_voters([voter].into_iter()).encode(&mut snapshot);
+        let Some(shard) = group.shard() else {
             let meta = Meta::restore(state)?;
-            known(meta.level())?;
-            let unborn = meta.cluster() == ClusterId::NONE;
-            if !unborn && (meta.cluster(), meta.shards()) != (self.from, self.shards) {
-                return Err(Corrupt::Malformed);
-            }
-            meta.reborn(self.to, self.shards, self.node.clone()).snapshot(&mut out);
-        } else {
-            let origin = machine_config(self.from, self.cache_bytes_max, self.secret);
-            let mut machine = Machine::reborn(origin, self.machine(), self.times, state)?;
-            known(machine.level())?;
-            bodiless = machine.remove_bodiless(|at| {
-                carried.0.get(&at.page()).is_some_and(|it| it.has(at.place()))
-            });
-            machine.snapshot_whole(&mut out);
-        }
-        Ok((out, bodiless))
+            meta.reborn(self.to, self.shards, self.node.clone()).snapshot(&mut snapshot);
+            return Ok(Reborn { snapshot, ..Reborn::default() });
+        };
+        let Source { birth_shards, birth_cache_bytes, .. } = self.source;
+        let origin = machine_config(self.from, birth_cache_bytes, self.secret);
+        let mut machine = Machine::reborn(origin, self.machine(), self.times, state)?;
+        known(machine.level())?;
+        let birth = Range { shard: shard % birth_shards, modulus: birth_shards };
+        machine.become_shard(birth, Range { shard, modulus: self.shards })?;
+        let lost = machine
+            .remove_bodiless(|at| carried.0.get(&at.page()).is_some_and(|it| it.has(at.place())));
+        machine.snapshot_whole(&mut snapshot);
+        let used = |page| Some((page, machine.bodies().usage(page)?.clone()));
+        let pages = machine.pages().filter_map(used).collect();
+        Ok(Reborn { snapshot, level: machine.level(), pages, lost })
     }
 
     /// What the new cluster's machines are made with.

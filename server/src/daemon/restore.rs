@@ -8,23 +8,20 @@ use crate::manifest::CODEC;
 use crate::restore::Backup;
 use engine::cluster::Origin;
 use engine::ids::ClusterId;
-use node::storage::data_dir::{DataDir, DirError, Manifest};
+use engine::limits::{CACHE_BYTES_MAX, CACHE_BYTES_MIN};
+use engine::restore::Source;
+use node::storage::data_dir::{DataDir, Manifest};
 use tracing::warn;
 
 /// Makes a data directory from a backup.
 pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(), Failure> {
     let backup = Backup::open(&arguments.file, &arguments.identity)?;
-    let kept = backup.head().cache_bytes_max;
-    if let Some(asked) = config.cache_bytes_max.filter(|asked| *asked != kept) {
-        let path = config.data_dir.clone();
-        return Err(Failure::Dir(DirError::OtherCacheSize { path, kept, asked }));
-    }
-    let shards = backup.head().shards;
+    let (shards, cache_bytes_max) = size(config, backup.source())?;
     // Without --engines the count follows --cores, and is capped by the shards as it is at a first start.
     let engines = config.engines_asked.unwrap_or(config.engines.min(shards));
     if engines > shards {
         return Err(Failure::Config(ConfigError::Invalid(format!(
-            "--engines is {engines}, but the backup has {shards} shards, and each engine needs at least one. Use --engines {shards} or fewer"
+            "--engines is {engines}, but the restored cluster has {shards} shards, and each engine needs at least one. Use --engines {shards} or fewer"
         ))));
     }
     let address = config.advertised(config.listen);
@@ -36,11 +33,28 @@ pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(
     let dir = DataDir::take(&config.data_dir, CODEC)?;
     dir.begin_restore()?;
     dir.write_origin(Origin::Restored { from: ClusterId(backup.head().cluster) })?;
-    backup.restore(&dir, Manifest { engines, ..blank(&dir, config)? }, address.clone())?;
+    let manifest = Manifest { engines, shards, cache_bytes_max, ..blank(&dir, config)? };
+    backup.restore(&dir, manifest, address.clone())?;
     let node = config.node;
     warn!(
         target: LOG_TARGET,
         "once you add nodes to this cluster, start this node with --peers {node}={address},ID=HOST:PORT,... listing them. Without --peers it would try to bootstrap a second cluster after losing its disk"
     );
     Ok(())
+}
+
+/// The new cluster's number of shards and the cache size of each. By default the cache keeps its total size.
+fn size(config: &Config, source: &Source) -> Result<(u32, u64), Failure> {
+    let (count, least) = (source.layout.count(), source.shards_min());
+    let shards = config.shards_asked.unwrap_or(least);
+    if !source.can_become(shards) {
+        let doubling =
+            if count < least { format!(", on their way to {least}") } else { String::new() };
+        return Err(Failure::Config(ConfigError::Invalid(format!(
+            "--shards is {shards}, but the backup has {count} shards{doubling}, and a restore can only divide each into equal parts. Use a multiple of {least}, or omit --shards"
+        ))));
+    }
+    let share =
+        (source.cache_total_bytes / u64::from(shards)).clamp(CACHE_BYTES_MIN, CACHE_BYTES_MAX);
+    Ok((shards, config.cache_bytes_max.unwrap_or(share)))
 }

@@ -12,7 +12,7 @@
 //!    normally.
 //!
 //! One group's snapshot, its decoded state and its converted form are in memory at the same time. Pages of message bodies are
-//! copied one by one.
+//! copied one by one. A group that becomes several is decoded once for each, and each gets only its own bodies.
 //!
 //! # Invariants
 //!
@@ -21,13 +21,14 @@
 //! - The new cluster's id is random, so no client or node mistakes it for the old cluster.
 
 pub mod recover;
+mod shards;
 mod source;
 
 use engine::engine::Founder;
 use engine::ids::{ClusterId, GroupId, Incarnation, Index, Term};
 use engine::machine::meta::{Node, Standing};
 use engine::machine::{Corrupt, Times};
-use engine::restore::{Carried, Rebirth};
+use engine::restore::{Carried, Rebirth, Source};
 use engine::wal::witness::Witness;
 use engine::wal::{Journal, JournalConfig, JournalError, Record, SEGMENTS_MIN, Write};
 use node::host::environment::{random_secret, random_seed};
@@ -35,6 +36,7 @@ use node::storage::data_dir::{DataDir, DirError, Manifest, new_cluster};
 use node::storage::files::sync_dir;
 use node::storage::wal::{high_water, segments};
 use node::storage::{pages, snapshots};
+use shards::EngineDirs;
 use std::fs::OpenOptions;
 use std::io::{self, Read};
 use std::mem::take;
@@ -106,6 +108,7 @@ pub struct Backup {
     file: PathBuf,
     identities: Vec<PathBuf>,
     head: Head,
+    source: Source,
     bytes: u64,
 }
 
@@ -122,17 +125,22 @@ impl Backup {
     /// # Errors
     /// [`RestoreError`] when it can't be read, is damaged or not whole, or of another version.
     pub fn open(file: &Path, identities: &[PathBuf]) -> Result<Backup, RestoreError> {
-        let (mut head, mut bytes) = (None, 0);
+        let (mut head, mut bytes, mut group, mut meta) = (None, 0, 0, Vec::new());
         read(file, identities, &mut |part| {
             match part {
                 Part::Head(it) => head = Some(it),
-                Part::Bytes(piece) => bytes += piece.len() as u64,
-                Part::Section(_) | Part::SectionEnd => {}
+                Part::Section(it) => group = it.group,
+                Part::Bytes(piece) => {
+                    bytes += piece.len() as u64;
+                    meta.extend_from_slice(if group == GroupId::META.0 { piece } else { &[] });
+                }
+                Part::SectionEnd => {}
             }
             Ok(())
         })?;
         let head = head.expect("a whole backup has a head");
-        Ok(Backup { file: file.to_owned(), identities: identities.to_vec(), head, bytes })
+        let source = Source::of(&head, &meta).map_err(|why| unknown(file, GroupId::META, why))?;
+        Ok(Backup { file: file.to_owned(), identities: identities.to_vec(), head, source, bytes })
     }
 
     /// What it is of.
@@ -140,8 +148,14 @@ impl Backup {
         &self.head
     }
 
+    /// Its shards.
+    pub fn source(&self) -> &Source {
+        &self.source
+    }
+
     /// Makes a data directory of it, which [`DataDir::begin_restore`] has prepared: for the node that `blank` names,
-    /// which others reach at `address`. Gives the manifest that was written.
+    /// which others reach at `address`. `blank` also has the new cluster's cache size, and a number of shards
+    /// that the backup's [can become](Source::can_become). Gives the manifest that was written.
     ///
     /// # Errors
     /// [`RestoreError`]; then no node starts from the directory.
@@ -162,8 +176,9 @@ impl Backup {
         let rebirth = Rebirth {
             from: ClusterId(self.head.cluster),
             to: new_cluster(),
-            shards: self.head.shards,
-            cache_bytes_max: self.head.cache_bytes_max,
+            source: self.source,
+            shards: blank.shards,
+            cache_bytes_max: blank.cache_bytes_max,
             times: Times { taken_us: self.head.taken_us, now_us },
             node: Node {
                 node,
@@ -181,8 +196,9 @@ impl Backup {
             .iter()
             .try_for_each(|dir| snapshots::prepare(dir).and(pages::prepare(dir).map(drop)))
             .map_err(failed)?;
+        let engine_dirs = EngineDirs(engine_dirs);
         let (groups, nodes) = self.restore_groups(&rebirth, &engine_dirs, &failed)?;
-        for (engine, engine_dir) in (0..).zip(&engine_dirs) {
+        for (engine, engine_dir) in (0..).zip(&engine_dirs.0) {
             let here =
                 |restored: &&Restored| engine_of_group(restored.group.0, blank.engines) == engine;
             let here: Vec<&Restored> = groups.iter().filter(here).collect();
@@ -192,8 +208,6 @@ impl Backup {
         sync_dir(dir.path()).map_err(failed)?;
         let manifest = Manifest {
             cluster: rebirth.to,
-            shards: rebirth.shards,
-            cache_bytes_max: rebirth.cache_bytes_max,
             founders: vec![Founder { node, incarnation, address }],
             nodes,
             ..blank
@@ -216,14 +230,12 @@ impl Backup {
     fn restore_groups(
         &self,
         rebirth: &Rebirth,
-        engine_dirs: &[PathBuf],
+        dirs: &EngineDirs,
         failed: &dyn Fn(io::Error) -> RestoreError,
     ) -> Result<(Vec<Restored>, Vec<u8>), RestoreError> {
         let (mut groups, mut nodes) = (Vec::new(), Vec::new());
         let (mut section, mut bytes, mut carried) =
             (None::<Section>, Vec::new(), Carried::default());
-        let engines = u32::try_from(engine_dirs.len()).expect("engines are limited");
-        let dir_of = |group: GroupId| &engine_dirs[engine_of_group(group.0, engines) as usize];
         read(&self.file, &self.identities, &mut |part| {
             match part {
                 Part::Head(head) if head != self.head => {
@@ -235,9 +247,9 @@ impl Backup {
                     let group = GroupId(section.as_ref().expect("bytes are a section's").group);
                     bytes.extend_from_slice(piece);
                     while let Some((page, length)) =
-                        carried.take(&bytes).map_err(|why| self.unknown(group, why))?
+                        carried.take(&bytes).map_err(|why| unknown(&self.file, group, why))?
                     {
-                        pages::save(dir_of(group), group, page, &bytes[..length])
+                        pages::save(dirs.of(group), group, page, &bytes[..length])
                             .map_err(failed)?;
                         bytes.drain(..length);
                     }
@@ -245,21 +257,27 @@ impl Backup {
                 Part::SectionEnd => {
                     let Section { group, index, term, .. } =
                         section.take().expect("a section begins before it ends");
-                    let (group, index, term) = (GroupId(group), Index(index), Term(term));
-                    let state = rebirth.snapshot(group, &take(&mut bytes), &take(&mut carried));
-                    let (state, lost) = state.map_err(|why| self.unknown(group, why))?;
-                    for messages in lost {
-                        warn!(%group, "{messages} are left out: no survivor had their bodies");
-                    }
+                    let (source, index, term) = (GroupId(group), Index(index), Term(term));
                     if index == Index::ZERO {
                         return Err(self.damaged("a group's snapshot has log index 0"));
                     }
-                    if group == GroupId::META {
-                        nodes = Rebirth::state(&state).unwrap_or_default().to_vec();
+                    let (bytes, carried) = (take(&mut bytes), take(&mut carried));
+                    for group in rebirth.heirs(source) {
+                        let reborn = rebirth.group(group, &bytes, &carried);
+                        let reborn = reborn.map_err(|why| unknown(&self.file, source, why))?;
+                        for messages in &reborn.lost {
+                            warn!(%group, "{messages} are left out: no survivor had their bodies");
+                        }
+                        if group == GroupId::META {
+                            nodes = Rebirth::state(&reborn.snapshot).unwrap_or_default().to_vec();
+                        }
+                        if rebirth.shards > self.source.birth_shards {
+                            let saved = (source, &carried.pages()[..]);
+                            dirs.divide_pages(saved, group, &reborn).map_err(failed)?;
+                        }
+                        dirs.save(group, (index, term), reborn.snapshot).map_err(failed)?;
+                        groups.push(Restored { group, index, term });
                     }
-                    pages::sync(dir_of(group)).map_err(failed)?;
-                    snapshots::save(dir_of(group), group, index, term, state).map_err(failed)?;
-                    groups.push(Restored { group, index, term });
                 }
             }
             Ok(())
@@ -270,14 +288,14 @@ impl Backup {
     fn damaged(&self, what: &str) -> RestoreError {
         RestoreError::Damaged { file: self.file.clone(), what: what.to_owned() }
     }
+}
 
-    /// A group's snapshot is whole, and no state of this version.
-    fn unknown(&self, group: GroupId, why: Corrupt) -> RestoreError {
-        let (file, what) = (self.file.clone(), format!("group {group}: {why}"));
-        match why {
-            Corrupt::Version { .. } => RestoreError::OtherVersion { file, what },
-            _ => RestoreError::Damaged { file, what },
-        }
+/// A group's snapshot is whole, and no state of this version.
+fn unknown(file: &Path, group: GroupId, why: Corrupt) -> RestoreError {
+    let (file, what) = (file.to_owned(), format!("group {group}: {why}"));
+    match why {
+        Corrupt::Version { .. } => RestoreError::OtherVersion { file, what },
+        _ => RestoreError::Damaged { file, what },
     }
 }
 
@@ -353,5 +371,7 @@ fn begin_journal(
     Ok(journal.witness())
 }
 
+#[cfg(test)]
+mod growth_tests;
 #[cfg(test)]
 mod tests;

@@ -17,8 +17,8 @@ use std::fs;
 use std::time::Duration;
 use wire::backup;
 
-const OLD: ClusterId = ClusterId([7; 16]);
-const CACHE: u64 = 1 << 20;
+pub(super) const OLD: ClusterId = ClusterId([7; 16]);
+pub(super) const CACHE: u64 = 1 << 20;
 const SHARDS: u32 = 3;
 const ME: NodeId = NodeId(4);
 const SEGMENT: u64 = 20 << 20;
@@ -51,14 +51,14 @@ fn whole_backup(dir: &Path) -> PathBuf {
     backup_in(dir, machine_config(OLD, CACHE, Secret::new([1; 16])), 1)
 }
 
-fn blank(engines: u32) -> Manifest {
+pub(super) fn blank(engines: u32) -> Manifest {
     Manifest {
         cluster: ClusterId::NONE,
         node: ME,
         incarnation: new_incarnation(),
         engines,
-        shards: 12,
-        cache_bytes_max: 64 << 20,
+        shards: SHARDS,
+        cache_bytes_max: CACHE,
         segment_bytes: SEGMENT,
         writer: Writer::Direct,
         writer_why: String::new(),
@@ -76,7 +76,7 @@ fn restore(file: &Path, data_dir: &Path, engines: u32) -> Result<Manifest, Resto
 }
 
 /// Opens an engine as a node does that starts.
-fn open(manifest: &Manifest, data_dir: &Path, engine: u32) -> Engine {
+pub(super) fn open(manifest: &Manifest, data_dir: &Path, engine: u32) -> Engine {
     let engine_dir = segments::engine_dir(data_dir, engine);
     let maps: Vec<_> = segments::list(&engine_dir)
         .unwrap()
@@ -111,6 +111,8 @@ fn open(manifest: &Manifest, data_dir: &Path, engine: u32) -> Engine {
         queue_budget: engine::engine::QueueBudget::AMPLE,
         observed: engine::timing::Observed::NOTHING,
         balance_after: Duration::from_secs(5),
+        profile: wire::cluster::Profile::plain(1),
+        check_every: engine::limits::CHECK_EVERY,
         reads: ReadMode::Lease,
         segment_bytes: SEGMENT,
         segments_max: 12,
@@ -132,7 +134,7 @@ fn a_backup_becomes_a_directory_from_which_each_engine_opens_with_its_groups() {
         assert!(!path.join("RESTORING").exists());
         let nodes = made.known_nodes().expect("the cluster's nodes are known");
         assert_eq!(nodes.keepers().collect::<Vec<_>>(), [ME]);
-        assert_eq!((nodes.cluster(), nodes.shards()), (made.cluster, SHARDS));
+        assert_eq!((nodes.cluster(), nodes.birth_shards()), (made.cluster, SHARDS));
         let mut seen = Vec::new();
         for engine in 0..engines {
             let opened = open(&made, dir.path(), engine);

@@ -1,10 +1,14 @@
 //! Entries that write, deliver or acknowledge cross-shard messages. See [`outbox`](crate::machine::outbox) for the protocol.
+//!
+//! Mail for a name is always addressed to the shard that had the name at the cluster's birth. A shard that has given the name away
+//! forwards the mail to its child. So the path of a name's mail only ever grows at its end, and a split cannot reorder it.
 
 use crate::ids::GroupId;
 use crate::level::Level;
 use crate::limits::{MAIL_BATCH_MAX, TOPICS_TENDED_MAX};
 use crate::machine::queues::topics::control::Control;
 use crate::machine::{Machine, Turn};
+use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use wire::bytes::Reader;
 
@@ -31,6 +35,13 @@ impl Machine {
             let Ok(length) = from.u32() else { return };
             let mail = from.take(length as usize);
             let (Ok(mail), Some(number)) = (mail, first.checked_add(nth)) else { return };
+            let message =
+                Control::decode(mail).filter(|_| self.ledger.level() >= Level::INCARNATIONS);
+            let heir = message.and_then(|it| self.heir_of(&it.receiver())).map(GroupId::of_shard);
+            let heir = heir.filter(|_| forwards_mail());
+            if heir.is_some_and(|heir| !self.mails.can_forward(heir)) {
+                return;
+            }
             #[cfg(any(test, feature = "simulator"))]
             let before = self.mails.taken(group);
             if !self.mails.take(group, number) {
@@ -38,12 +49,14 @@ impl Machine {
             }
             #[cfg(any(test, feature = "simulator"))]
             self.note_took(Took { from: group, number, before, mail: mail.into() });
-            if self.ledger.level() >= Level::INCARNATIONS
-                && let Some(message) = Control::decode(mail)
+            if let Some(heir) = heir {
+                self.mails.forward(heir, mail);
+            } else if let Some(message) = message
                 && let Some(reply) = self.queues.on_control(&mut self.ledger, message, turn)
             {
+                let to = self.birth_shards().map_or(group, |it| GroupId::of_shard(reply.shard(it)));
                 // A full outbox drops the reply. Then the change times out and is retried, or the inquiry is repeated.
-                self.mails.write(group, &reply.encode()).ok();
+                self.mails.write(to, &reply.encode()).ok();
             }
         }
     }
@@ -51,11 +64,15 @@ impl Machine {
     /// Writes the mail of topics that is due. The other half of the outbox is left for replies.
     pub(in crate::machine) fn tend_topics(&mut self, payload: &[u8], turn: &mut Turn<'_>) {
         let Ok(shards @ 1..) = Reader::new(payload).u32() else { return };
+        let (shards, range) = (self.birth_shards().unwrap_or(shards), self.ledger.range());
         for _ in 0..TOPICS_TENDED_MAX {
             if !self.mails.is_half_free() {
                 return;
             }
             let send = &mut |message: Control<'_>| {
+                if range.is_some_and(|range| !range.contains(&message.sender())) {
+                    return;
+                }
                 let to = GroupId::of_shard(message.shard(shards));
                 self.mails.write(to, &message.encode()).expect("half an outbox fits any topic");
             };
@@ -70,7 +87,7 @@ impl Machine {
     pub fn topics_due(&self) -> Option<Elapsed> {
         let due = self.queues.topics_due();
         let can = || self.ledger.level() >= Level::INCARNATIONS && self.mails.is_half_free();
-        (due != Elapsed::MAX && can()).then_some(due)
+        (due != Elapsed::MAX && can() && !self.is_paused()).then_some(due)
     }
 
     /// Another group took mail of this one.
@@ -100,6 +117,11 @@ impl Machine {
     pub fn mail_taken(&self, from: GroupId) -> u64 {
         self.mails.taken(from)
     }
+}
+
+/// Mail for a name that the shard has given away goes on to the child that took it.
+fn forwards_mail() -> bool {
+    !mutant::on(Mutant::SplitKeepsMail)
 }
 
 #[cfg(any(test, feature = "simulator"))]

@@ -183,10 +183,12 @@ impl Machine {
         TransactionId { begun_ms, session: self.ledger.session_id(session), number: id }
     }
 
-    /// The same, as this shard knows it: while its session lives.
+    /// The same, as this shard knows it: while its session lives. A paused shard knows none, because the other half of its split
+    /// may have ended its waits.
     fn owner(&self, id: &TransactionId) -> Option<Owner> {
         let transaction = Transaction { begun_ms: id.begun_ms, id: id.number };
-        Some(Owner { session: self.ledger.find_session(id.session)?, transaction })
+        let session = self.ledger.find_session(id.session).filter(|_| !self.is_paused())?;
+        Some(Owner { session, transaction })
     }
 
     /// A wait of a transaction, by the number of its call: its slot.

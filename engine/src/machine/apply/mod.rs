@@ -36,6 +36,9 @@ impl Machine {
         payload: &[u8],
         wakes: &mut Vec<Wake>,
     ) -> Applied {
+        if self.is_paused() {
+            return self.apply_paused(time, kind, payload);
+        }
         let now = self.ledger.advance_clock(time);
         let turn = &mut Turn { now, steps: u32::MAX, taken: 0, wakes };
         self.begin_entry(kind, turn);
@@ -124,6 +127,11 @@ impl Machine {
                     self.cache.adopt(&adoption);
                 }
             }
+            kind::STATE_CHECK | kind::SPLIT_TAKE | kind::SPLIT_RESUME => {}
+            kind::SHARD_RANGE => self.learn_range(payload),
+            kind::SHARD_SETTINGS => self.take_settings(payload),
+            kind::SPLIT => self.freeze(payload),
+            kind::SPLIT_DROP | kind::SPLIT_END => self.apply_sweeping(kind, payload),
             kind::QUEUE_ROOM => self.queues.set_room(payload),
             kind::STRIKE => {
                 if let Some(strike) = Strike::decode(payload) {

@@ -21,6 +21,9 @@ impl Machine {
         request: &Request<'_>,
         turn: &mut Turn<'_>,
     ) -> Applied {
+        if self.refuses_write(request) {
+            return Applied::Done(Outcome::refused(Code::Busy));
+        }
         if let Some(call) = request.call() {
             return self.call(call, turn, |machine, session, turn| {
                 let asked = SessionCall { session, sequence: call.sequence };

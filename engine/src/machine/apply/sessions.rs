@@ -235,7 +235,7 @@ impl Machine {
     }
 
     /// Ends a wait with its outcome: somebody is told. What it waited for is named, and others may be next there.
-    pub(super) fn end_wait(
+    pub(in crate::machine) fn end_wait(
         &mut self,
         waiter: u32,
         outcome: Outcome,

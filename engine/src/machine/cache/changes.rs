@@ -2,7 +2,8 @@
 //!
 //! # How it works
 //!
-//! - Each replica notes it while it applies entries. It is no state: no snapshot has it, and nothing follows from it.
+//! - Each replica notes it while it applies entries. It is no state, and nothing follows from it. Only the snapshot that seeds a
+//!   new shard has it.
 //! - Each change has a number of the shard's counter, which is the same on every replica. So whoever leads next goes on where
 //!   the one before stopped.
 //! - Recent changes lie one behind the other in pieces of memory. When all are full the oldest one is used again: a change
@@ -46,6 +47,8 @@ pub(super) struct Changes {
     archived: u64,
     /// The last change's number; 0 = there was none.
     last: u64,
+    /// It began with the changes of the shard's parent.
+    is_inherited: bool,
 }
 
 /// Changes, each: `number u64 | became u8 | length u16 | key`.
@@ -68,9 +71,27 @@ impl Changes {
     /// Nothing is known of what was before this number.
     pub(super) fn begin(&mut self, from: u64) {
         assert!(self.last < from, "it begins before anything is noted");
-        if !knows_all() {
+        if !knows_all() && !self.is_inherited {
             self.from = from;
         }
+    }
+
+    /// The changes that are not archived yet: `the number from which all follow u64 | changes`.
+    pub(super) fn encode_recent(&self) -> Vec<u8> {
+        let mut out = self.from.max(self.archived + 1).to_le_bytes().to_vec();
+        self.older.iter().chain([&self.newer]).for_each(|it| out.extend_from_slice(&it.bytes));
+        out
+    }
+
+    /// Begins with the changes that [`Changes::encode_recent`] wrote. `None`: the bytes are malformed.
+    pub(super) fn inherit(&mut self, bytes: &[u8]) -> Option<()> {
+        let mut from = Reader::new(bytes);
+        (self.from, self.is_inherited) = (from.u64().ok()?, true);
+        while !from.is_empty() {
+            let noted = read(&mut from).ok().filter(|it| it.number > self.last)?;
+            self.note(noted.number, noted.became, noted.key);
+        }
+        Some(())
     }
 
     /// The last change's number; 0 = none was noted.

@@ -19,6 +19,7 @@ mod compat;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 pub(super) mod entry;
+mod foreign;
 mod namespaces;
 mod order;
 mod owners;
@@ -42,6 +43,7 @@ use self::order::{LINES_MAX, LineOrder};
 use self::owners::LineOwner;
 use self::recency::Recency;
 use self::replacement::Replacement;
+use super::codec::Corrupt;
 use super::collections::table::{Probe, Row, Table};
 use super::context::Verdict;
 use super::sessions::{Ledger, Timer};
@@ -91,6 +93,8 @@ pub(super) struct Cache {
     pools: Vec<Pool>,
     /// What all of them may take.
     bytes_max: u64,
+    /// Each may take twice its budget, because the other half of a split is still here.
+    is_doubled: bool,
     /// [`LINES_MAX`], but for tests.
     lines_max: usize,
     namespaces: Table<Namespace>,
@@ -198,6 +202,7 @@ impl Cache {
             lines: Table::of(secret, Blocks::new(bytes_max)),
             pools: alloc::vec![Pool::new(bytes_max)],
             bytes_max,
+            is_doubled: false,
             lines_max: LINES_MAX,
             namespaces: Table::new(secret),
             adoption: None,
@@ -483,6 +488,20 @@ impl Cache {
     /// From now on each change has a number: nothing is known of those before.
     pub(super) fn begin_changes(&mut self, ledger: &Ledger) {
         self.changes.begin(ledger.issued() + 1);
+    }
+
+    /// The recent changes, for the snapshot that seeds a child.
+    pub(super) fn recent_changes(&self) -> Vec<u8> {
+        self.changes.encode_recent()
+    }
+
+    /// Takes those from a snapshot that is being read. Any but a seed has none.
+    pub(super) fn inherit_changes(&mut self, bytes: &[u8]) -> Result<(), Corrupt> {
+        if bytes.is_empty() {
+            Ok(())
+        } else {
+            self.changes.inherit(bytes).ok_or(Corrupt::Malformed)
+        }
     }
 
     fn delete(&mut self, ledger: &mut Ledger, key: &[u8], expect: Precondition) -> Outcome {

@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //!
-//! - The budgets of all pools add up to the shard's.
+//! - The budgets of all pools add up to the shard's, or to twice that until a split has ended.
 //! - Where no namespace has a policy, no key is looked up here.
 
 use super::adoption::covers_older_lines;
@@ -170,11 +170,10 @@ impl Cache {
             return Err(Code::StateFull);
         }
         let before = found.map_or(0, |slot| self.namespaces[slot].policy.bytes_max);
-        let spare =
-            (self.pools[COMMON].bytes_max + before).saturating_sub(self.bytes_max / COMMON_PART);
+        let spare = (self.assignable() + before).saturating_sub(self.assigned());
         let fits = match policy.bytes_max {
             0 => before == 0 && policy.eviction == Eviction::S3Fifo && on_full == OnFull::Evict,
-            bytes_max => bytes_max <= spare,
+            bytes_max => bytes_max <= spare.max(before),
         };
         if fits { Ok(()) } else { Err(Code::BudgetUnfit) }
     }
@@ -188,11 +187,55 @@ impl Cache {
         }
         // A snapshot has them in any order.
         self.pools.resize_with(self.pools.len().max(pool + 1), || Pool::new(0));
-        self.pools[pool].bytes_max = policy.bytes_max;
         (self.pools[pool].evicts, self.pools[pool].adopts) = (evicts(on_full), adopts);
         self.pools[pool].replacement.go_by(policy.eviction);
-        let given = self.pools[COMMON + 1..].iter().map(|pool| pool.bytes_max);
-        self.pools[COMMON].bytes_max = given.fold(self.bytes_max, u64::saturating_sub);
+        self.size_pools();
+    }
+
+    /// The bytes that namespaces may have together.
+    fn assignable(&self) -> u64 {
+        self.bytes_max - self.bytes_max / COMMON_PART
+    }
+
+    /// The sum of their budgets.
+    fn assigned(&self) -> u64 {
+        self.namespaces.iter().map(|(_, it)| it.policy.bytes_max).fold(0, u64::saturating_add)
+    }
+
+    /// Derives the pools' budgets from the shard's and the policies. Those that no longer fit are scaled down until they do again.
+    fn size_pools(&mut self) {
+        let (assignable, assigned) = (self.assignable(), self.assigned());
+        let (factor, mut common) = (1 + u64::from(self.is_doubled), self.bytes_max);
+        for (_, it) in self.namespaces.iter().filter(|(_, it)| it.pool != COMMON) {
+            let scaled = u128::from(it.policy.bytes_max) * u128::from(assignable.min(assigned));
+            let share = (scaled / u128::from(assigned.max(1))) as u64;
+            common = common.saturating_sub(share);
+            self.pools[it.pool].bytes_max = share.saturating_mul(factor);
+        }
+        self.pools[COMMON].bytes_max = common.saturating_mul(factor);
+    }
+
+    /// Sets the shard's budget. Nothing is evicted here: the leader names the excess, and none in a namespace that never evicts.
+    pub(in crate::machine) fn set_budget(&mut self, bytes_max: u64, is_doubled: bool) {
+        if (self.bytes_max, self.is_doubled) != (bytes_max, is_doubled) {
+            (self.bytes_max, self.is_doubled) = (bytes_max, is_doubled);
+            self.lines.rows_mut().set_budget(bytes_max);
+            self.size_pools();
+            self.forget_reads();
+        }
+    }
+
+    /// Divides each namespace's budget among so many shards.
+    pub(in crate::machine) fn divide_namespace_budgets(&mut self, shards: u32) {
+        let shards = if mutant::on(Mutant::SplitKeepsBudgets) { 1 } else { u64::from(shards) };
+        for slot in 0..self.namespaces.slots() {
+            if self.namespaces.get(slot).is_some_and(|it| it.pool != COMMON) {
+                self.keep_namespace(slot);
+                let policy = &mut self.namespaces.row_mut(slot).policy;
+                policy.bytes_max = (policy.bytes_max / shards).max(1);
+            }
+        }
+        self.size_pools();
     }
 
     /// All of them, or those that do this when they are full.

@@ -220,7 +220,7 @@ impl Cache {
         ledger.arm(deadline, number, Timer::OwnerLapse(self.owners.insert(owner)));
     }
 
-    fn remove_owner(&mut self, ledger: &mut Ledger, slot: u32) -> LineOwner {
+    pub(super) fn remove_owner(&mut self, ledger: &mut Ledger, slot: u32) -> LineOwner {
         self.keep_owner(slot);
         let owner = self.owners.remove(slot);
         ledger.disarm(owner.deadline, owner.number);

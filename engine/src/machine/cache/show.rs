@@ -95,7 +95,9 @@ impl Cache {
         let ListPage { cursor, anew, rows } =
             ListPage::read(from, self.lines.slots(), &limits, |slot, rows| {
                 let line = self.lines.get(slot).filter(|line| line.deadline > now);
-                if let Some(line) = line.filter(|line| line.key().starts_with(list.prefix)) {
+                if let Some(line) = line.filter(|line| line.key().starts_with(list.prefix))
+                    && !ledger.is_foreign_row(line.key())
+                {
                     let value_bytes =
                         u32::try_from(line.value().len()).expect("a value has its limit");
                     let (version, left_ms) = (line.version, left_ms(line.deadline, now));
@@ -119,7 +121,8 @@ impl Cache {
             let Some(changes) = known else { return View::Refused(Code::ChangesForgotten) };
             for (looked, noted) in changes.enumerate() {
                 let is_full = looked >= LINES_LOOKED_MAX || rows.len() >= LINES_TOLD_BYTES_MAX;
-                if is_full || !self.tell(&noted, watch.prefix, &mut rows) {
+                let is_watched = noted.key.starts_with(watch.prefix) && is_own(ledger, noted.key);
+                if is_full || (is_watched && !self.tell(&noted, &mut rows)) {
                     cursor = noted.number;
                     break;
                 }
@@ -137,12 +140,9 @@ impl Cache {
         View::Answer { kind: CacheChanges::KIND, body }
     }
 
-    /// Appends what became of a line, if it is one of those. False: there is no room for its value beside others.
-    fn tell(&self, noted: &Noted<'_>, prefix: &[u8], rows: &mut Vec<u8>) -> bool {
+    /// Appends what became of a line. False: there is no room for its value beside others.
+    fn tell(&self, noted: &Noted<'_>, rows: &mut Vec<u8>) -> bool {
         let &Noted { number, became, key } = noted;
-        if !key.starts_with(prefix) {
-            return true;
-        }
         let (mut became, mut value) = (became, &[][..]);
         if became == Became::Written {
             let line = self.lines.find(key).map(|slot| &self.lines[slot]);
@@ -176,6 +176,11 @@ pub(in crate::machine) fn keys_of<'a>(read: &CacheRead<'a>) -> Result<Vec<&'a [u
 /// Whoever looks at a line sees who owns it.
 fn shows_owners() -> bool {
     !mutant::on(Mutant::OwnerUnshown)
+}
+
+/// Both halves of a split have the changes from before it. Each reports those of its own keys.
+fn is_own(ledger: &Ledger, key: &[u8]) -> bool {
+    ledger.owns(key) || mutant::on(Mutant::SplitWatchesForeign)
 }
 
 /// Each change is told once.

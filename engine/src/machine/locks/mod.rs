@@ -45,6 +45,7 @@ mod retained;
 mod resume;
 mod rules;
 mod expiry;
+mod foreign;
 mod show;
 mod notice;
 mod take;
@@ -97,6 +98,10 @@ pub(super) struct Locks {
     /// Since they were made or read: grants that ended with their lease, and calls that were refused as a deadlock.
     leases_expired: u64,
     deadlocks: u64,
+    /// The limits of the cluster's settings: locks, their grants and waits together, and the waiters of one lock.
+    locks_max: usize,
+    claims_max: usize,
+    waiters_max: usize,
     /// The level at which the snapshot that is being made was begun.
     walk_level: Level,
     /// The row of which only some was written to the snapshot that is being made.
@@ -157,10 +162,19 @@ impl Locks {
             suspects: Vec::new(),
             leases_expired: 0,
             deadlocks: 0,
+            locks_max: LOCKS_MAX,
+            claims_max: GRANTS_MAX,
+            waiters_max: WAITERS_MAX,
             walk_level: Level::OLDEST,
             open: None,
             read: None,
         }
+    }
+
+    /// Sets the most locks, and the most waiters of each.
+    pub(super) fn set_limits(&mut self, locks_max: usize, waiters_max: usize) {
+        (self.locks_max, self.waiters_max) = (locks_max, waiters_max);
+        self.claims_max = GRANTS_MAX.max(GRANTS_MAX / LOCKS_MAX * locks_max);
     }
 
     /// How many locks are held, or have a value, or are closed.
@@ -248,9 +262,9 @@ impl Locks {
         let probe = self.locks.probe(name);
         let settled = self.settled_lock(ledger, &probe, name, turn);
         let claims = self.grants.len() + ledger.lock_waiters() as usize;
-        let full = claims >= GRANTS_MAX && ledger.level() >= Level::BOUNDED;
+        let full = claims >= self.claims_max && ledger.level() >= Level::BOUNDED;
         let Some(lock) = settled.lock() else {
-            if self.locks.len() >= LOCKS_MAX || full {
+            if self.locks.len() >= self.locks_max || full {
                 return Verdict::Now(Outcome::refused(Code::StateFull));
             }
             let mut row = Lock::new(name, probe, mode);
@@ -274,7 +288,7 @@ impl Locks {
                 _ => Verdict::Now(self.refusal(ledger, lock, Code::LockHeld)),
             };
         }
-        let is_full = row.waitlist.len() >= WAITERS_MAX.min(most_ahead(ahead_max));
+        let is_full = row.waitlist.len() >= self.waiters_max.min(most_ahead(ahead_max));
         if is_full || ledger.waits_too_often(owner) {
             return Verdict::Now(Outcome::refused(Code::WaitersFull));
         }

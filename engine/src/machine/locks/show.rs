@@ -129,6 +129,9 @@ impl Locks {
         for (_, thing) in &owned {
             let Owned::Grant(slot) = *thing else { continue };
             let (grant, lock) = (&self.grants[slot], &self.locks[self.grants[slot].lock]);
+            if ledger.is_foreign_row(&lock.name) {
+                continue;
+            }
             if grant.deadline <= now || ledger.is_session_over(owner, now) {
                 return View::Due;
             }
@@ -167,6 +170,7 @@ impl Locks {
             }
         };
         let is_wanted = lock.name.starts_with(list.prefix)
+            && !ledger.is_foreign_row(&lock.name)
             && (list.owner == 0 || list.owner == party.owner)
             && (list.listed != Listed::Awaited || !lock.waitlist.is_empty());
         let (holders, waiters) = (count(lock.grants.len()), count(lock.waitlist.len()));

@@ -15,7 +15,7 @@
 //! - Mail that was taken is never taken again, and none is taken before the one in front of it.
 //! - At most [`MAIL_MAX`] mails of
 //!   [`MAIL_WAITING_BYTES_MAX`] bytes wait. Past it the entry that would write one
-//!   is refused as `Busy`.
+//!   is refused as `Busy`. Up to [`MAIL_BATCH_MAX`] more are forwarded to each child of the shard.
 //! - Below [`Level::OUTBOX`](crate::level::Level::OUTBOX) nothing is here.
 //!
 //! Topics write mail (`queues/topics/control.rs`). A kind of mail comes with the service that writes it.
@@ -26,7 +26,7 @@ mod inspect;
 
 use self::codec::Rows;
 use crate::ids::GroupId;
-use crate::limits::{MAIL_BYTES_MAX, MAIL_MAX, MAIL_WAITING_BYTES_MAX};
+use crate::limits::{MAIL_BATCH_MAX, MAIL_BYTES_MAX, MAIL_MAX, MAIL_WAITING_BYTES_MAX};
 use crate::mutant::{self, Mutant};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -67,13 +67,29 @@ impl Mails {
         if self.count >= MAIL_MAX || !fits {
             return Err(OutboxFull);
         }
+        self.append(to, mail);
+        Ok(())
+    }
+
+    /// Whether there is room to forward mail to a child. Each child has its own, or two shards whose outboxes are full of mail for each
+    /// other could never take any. Forwarding goes to higher shards only, so it cannot wait in a cycle.
+    pub(super) fn can_forward(&self, to: GroupId) -> bool {
+        self.sent.get(&to).is_none_or(|sent| sent.waiting.len() < MAIL_BATCH_MAX)
+    }
+
+    /// Writes mail for which [`Mails::can_forward`] has found room.
+    pub(super) fn forward(&mut self, to: GroupId, mail: &[u8]) {
+        assert!(self.can_forward(to), "forwarded mail is bounded");
+        self.append(to, mail);
+    }
+
+    fn append(&mut self, to: GroupId, mail: &[u8]) {
         let sent = self.sent.entry(to).or_default();
         sent.last += 1;
         let before = sent.waiting.insert(sent.last, mail.into());
         assert!(before.is_none(), "each number is given once");
         self.count += 1;
         self.bytes += mail.len();
-        Ok(())
     }
 
     /// Whether at least half of the outbox is free.
@@ -123,10 +139,9 @@ impl Mails {
         waiting.into_iter().flatten().map(|mail| &mail[..])
     }
 
-    /// Forgets all of it: the cluster is another.
+    /// Forgets all of it: the shard is another. A snapshot in the making keeps its copy.
     pub(super) fn clear(&mut self) {
-        assert!(self.walk.is_none(), "no snapshot is in the making");
-        *self = Mails::default();
+        *self = Mails { walk: self.walk.take(), ..Mails::default() };
     }
 }
 

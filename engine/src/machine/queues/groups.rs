@@ -213,7 +213,7 @@ impl Queues {
         }
     }
 
-    fn rest(&mut self, ledger: &mut Ledger, group: u32, until: Elapsed) {
+    pub(super) fn rest(&mut self, ledger: &mut Ledger, group: u32, until: Elapsed) {
         let pace = self.pace(group);
         ledger.disarm(core::mem::replace(&mut pace.rests_until, until), pace.number);
         ledger.arm(until, pace.number, Timer::Queue(QueueTimer::Group, group));

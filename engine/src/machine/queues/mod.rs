@@ -31,6 +31,7 @@ mod messages;
 pub(super) mod bodies;
 mod produce;
 pub(super) mod delivery;
+mod foreign;
 mod groups;
 pub(super) mod topics;
 pub(super) mod capacity;
@@ -47,6 +48,7 @@ mod inspect;
 
 pub(super) use self::capacity::Pushed;
 pub(super) use self::codec::QueueTable;
+pub(super) use self::codec::normal::QueueRows;
 
 use self::bodies::{Bodies, PageNews};
 use self::capacity::{QueueRoom, QuotaRow};
@@ -65,7 +67,7 @@ use super::collections::table::{Probe, Row, Table};
 use super::context::{SessionCall, Verdict};
 use super::sessions::{Ask, Ledger, QueueTimer, Waitlist, Want};
 use crate::level::Level;
-use crate::limits::{QUEUES_MAX, QUEUES_SPARE_MAX, SHARD_PARTITIONS_MAX};
+use crate::limits::{QUEUES_MAX, QUEUES_SPARE_MAX, SHARD_PARTITIONS_MAX, WAITERS_MAX};
 use crate::machine::{Outcome, Turn};
 use crate::secret::Secret;
 use crate::time::Elapsed;
@@ -93,6 +95,9 @@ pub(super) struct Queues {
     room: QueueRoom,
     /// What all queues take of that.
     memory: u64,
+    /// The limits of the cluster's settings: plain queues, and the waiters of one queue.
+    queues_max: usize,
+    waiters_max: usize,
     /// By side.
     counts: [Counts; 3],
     /// How many queues are partitions, and how many of them deliver nothing for their breaker or their dead letters.
@@ -261,6 +266,8 @@ impl Queues {
             quotas: Vec::new(),
             room: QueueRoom::UNSAID,
             memory: 0,
+            queues_max: QUEUES_MAX,
+            waiters_max: WAITERS_MAX,
             counts: Default::default(),
             partitions: 0,
             halted: 0,
@@ -274,6 +281,11 @@ impl Queues {
             gathered: Vec::new(),
             walk: QueuesWalk::default(),
         }
+    }
+
+    /// Sets the most plain queues, and the most waiters of each queue.
+    pub(super) fn set_limits(&mut self, queues_max: usize, waiters_max: usize) {
+        (self.queues_max, self.waiters_max) = (queues_max, waiters_max);
     }
 
     pub(super) fn bodies(&self) -> &Bodies {
@@ -431,7 +443,7 @@ impl Queues {
     #[inline]
     fn vet_queues(&self, more: usize) -> Result<(), Code> {
         let others = self.queues.len() - Side::ALL.len() * self.managed;
-        if others + more <= QUEUES_MAX { Ok(()) } else { Err(Code::StateFull) }
+        if others + more <= self.queues_max { Ok(()) } else { Err(Code::StateFull) }
     }
 
     /// Whether there is room for another partition. Changes in progress may pass the limit by what they reserved.

@@ -155,7 +155,8 @@ impl Queues {
             Pushed::default(),
         );
         pushed.add(&draft);
-        if strike.pushes && self.vet_room(&[], Some(row.queue), &pushed).is_ok() {
+        let pushes = strike.pushes && !ledger.is_foreign_row(&self.queues[row.queue].name);
+        if pushes && self.vet_room(&[], Some(row.queue), &pushed).is_ok() {
             self.enqueue(ledger, row.queue, &draft);
             schedule.pushed += 1;
         } else {
@@ -172,6 +173,17 @@ impl Queues {
         self.schedules.by_tick.insert((schedule.next_ms, number), slot);
         self.schedules.by_queue.insert((queue, number), slot);
         self.charge(queue, SCHEDULE_BYTES);
+    }
+
+    /// Ends a queue's schedules, as far as the steps go.
+    pub(super) fn drop_schedules(&mut self, queue: u32, turn: &mut Turn<'_>) {
+        let all = (queue, 0)..=(queue, u64::MAX);
+        while turn.steps > 0
+            && let Some((_, &slot)) = self.schedules.by_queue.range(all.clone()).next()
+        {
+            turn.step();
+            self.take_schedule(slot);
+        }
     }
 
     fn take_schedule(&mut self, slot: u32) -> Scheduled {

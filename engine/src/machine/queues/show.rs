@@ -148,6 +148,7 @@ impl Queues {
                     .queues
                     .get(slot)
                     .filter(|it| it.side == Side::Live && it.name.starts_with(list.prefix))
+                    .filter(|it| !ledger.is_foreign_row(&it.name))
                     .filter(|it| it.sides.is_some() || it.is_awaited() || self.has_rows(slot))
                 {
                     self.standing(ledger, row, at.clock).write(out);

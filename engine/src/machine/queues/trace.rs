@@ -40,6 +40,11 @@ impl MessageHandle {
 }
 
 impl Queues {
+    /// The index of the entry that is being applied.
+    pub(in crate::machine) fn index(&self) -> u64 {
+        self.transitions.index
+    }
+
     /// The entry of this index is applied next.
     #[inline]
     pub(in crate::machine) fn set_index(&mut self, index: u64) {

@@ -233,6 +233,9 @@ impl Ledger {
     #[inline(never)]
     pub(in crate::machine) fn note_over(&mut self, it: &EndsNow<'_>) {
         assert!(it.since <= self.clock, "what is over had begun");
+        if self.is_foreign_row(it.lock) {
+            return;
+        }
         let (session, until) = (self.session_id(it.owner.session), self.clock);
         let lock = it.probe.as_ref().map_or_else(|| self.past.lock(it.lock), stands_for);
         let all = if it.end.is_of_wait() { &mut self.past.waited } else { &mut self.past.held };

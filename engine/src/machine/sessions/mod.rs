@@ -28,6 +28,7 @@ mod idempotency;
 mod leases;
 mod principals;
 mod proxied;
+mod range;
 
 pub(super) use self::history::{EndsNow, left_ms, millis_since};
 pub(super) use self::holdings::Owned;
@@ -57,6 +58,7 @@ use crate::time::{Duration, Elapsed};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use wire::auth::PrincipalId;
+use wire::layout::Range;
 use wire::{Code, Detail};
 
 /// What all services share.
@@ -84,6 +86,9 @@ pub(super) struct Ledger {
     unfinished: BTreeMap<u64, Unfinished>,
     /// What happened to locks lately: no state.
     past: Past,
+    /// The shard's names, once it was split, and whether the services still have rows of others. Both are derived.
+    range: Option<Range>,
+    has_foreign_rows: bool,
 }
 
 impl Ledger {
@@ -104,6 +109,8 @@ impl Ledger {
             agents: Box::default(),
             unfinished: BTreeMap::new(),
             past: Past::new(secret),
+            range: None,
+            has_foreign_rows: false,
         }
     }
 

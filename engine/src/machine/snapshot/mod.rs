@@ -6,6 +6,7 @@
 //! first:    level u32, from version 3 on | cluster u64 | cache budget u64 | clock u64 | last number u64
 //!             | copies until u64, from version 8 on | the ids of agents, from version 9 on
 //!             | the sum of outages, in ns, u64, from version 12 on
+//!             | the split (`split/codec.rs`) | the recent changes of keys, in a seed only, from version 15 on
 //!             | the number of rows, u32, for each of `SECTIONS` that the version has
 //!             | ended session ids, 16 each, up to version 3
 //! tail:     CRC-32C u32 of all before it
@@ -33,13 +34,15 @@
 //! - Only one snapshot is written at a time.
 
 pub(super) mod backup;
+pub(super) mod digest;
 pub(super) mod restore;
 
 use super::Machine;
 use super::codec::{
     Corrupt, Part, RowReader, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS, VERSION_LOCKS,
     VERSION_MAIL, VERSION_OLDEST, VERSION_OUTAGES, VERSION_OWNED, VERSION_PRINCIPALS, VERSION_RUNS,
-    VERSION_SAID, VERSION_TOPICS, VERSION_TRANSACTIONS, begin_row, end_row, put_count,
+    VERSION_SAID, VERSION_SPLITS, VERSION_TOPICS, VERSION_TRANSACTIONS, begin_row, end_row,
+    put_bytes, put_count,
 };
 use super::collections::slice::{Slice, SliceProgress};
 use super::queues::QueueTable;
@@ -58,6 +61,8 @@ type Order = fn(&mut Machine) -> Result<SliceProgress, Corrupt>;
 pub(super) struct Section {
     /// The first version that has it.
     pub(super) since: u32,
+    /// The queues' table that it is, if any.
+    queues: Option<QueueTable>,
     /// How many rows there are.
     rows: fn(&Machine) -> usize,
     /// Begins a walk over the rows as they are now.
@@ -77,6 +82,7 @@ macro_rules! of_queues {
     ($table:ident, $since:ident) => {
         Section {
             since: $since,
+            queues: Some(QueueTable::$table),
             rows: |m| m.queues.rows(QueueTable::$table),
             begin: |m| m.queues.begin_walk(&m.ledger, QueueTable::$table),
             walk: |m, slice, out| m.queues.walk(&m.ledger, QueueTable::$table, slice, out),
@@ -91,6 +97,7 @@ macro_rules! of_queues {
 pub(super) const SECTIONS: [Section; 13] = [
     Section {
         since: VERSION_OLDEST,
+        queues: None,
         rows: |m| m.ledger.session_rows(),
         begin: |m| m.ledger.begin_walk(),
         walk: |m, slice, out| m.ledger.walk(slice, out),
@@ -100,6 +107,7 @@ pub(super) const SECTIONS: [Section; 13] = [
     },
     Section {
         since: VERSION_OLDEST,
+        queues: None,
         rows: |m| m.locks.len(),
         begin: |m| m.locks.begin_walk(&m.ledger),
         walk: |m, slice, out| m.locks.walk(&m.ledger, slice, out),
@@ -115,6 +123,7 @@ pub(super) const SECTIONS: [Section; 13] = [
     of_queues!(Schedules, VERSION_TOPICS),
     Section {
         since: VERSION_OLDEST,
+        queues: None,
         rows: |m| m.cache.len(),
         begin: |m| m.cache.begin_walk(),
         walk: |m, slice, out| m.cache.walk(slice, out),
@@ -124,6 +133,7 @@ pub(super) const SECTIONS: [Section; 13] = [
     },
     Section {
         since: VERSION_MAIL,
+        queues: None,
         rows: |m| m.mails.rows(),
         begin: |m| m.mails.begin_walk(),
         walk: |m, slice, out| m.mails.walk(slice, out),
@@ -133,6 +143,7 @@ pub(super) const SECTIONS: [Section; 13] = [
     },
     Section {
         since: VERSION_OWNED,
+        queues: None,
         rows: |m| m.cache.namespace_rows(),
         begin: |m| m.cache.begin_walk_namespaces(),
         walk: |m, slice, out| m.cache.walk_namespaces(slice, out),
@@ -143,6 +154,7 @@ pub(super) const SECTIONS: [Section; 13] = [
     },
     Section {
         since: VERSION_OWNED,
+        queues: None,
         rows: |m| m.cache.owned(),
         begin: |m| m.cache.begin_walk_owners(),
         walk: |m, slice, out| m.cache.walk_owners(slice, out),
@@ -152,6 +164,7 @@ pub(super) const SECTIONS: [Section; 13] = [
     },
     Section {
         since: VERSION_GATEWAYS,
+        queues: None,
         rows: |m| m.ledger.record_batches(),
         begin: |m| m.ledger.begin_walk_records(),
         walk: |m, slice, out| m.ledger.walk_records(slice, out),
@@ -180,9 +193,18 @@ impl Machine {
 
     /// Begins a snapshot of the state as it is now, and appends its first bytes.
     pub fn snapshot_begin(&mut self, out: &mut Vec<u8>) {
+        self.begin_with(&[], out);
+    }
+
+    /// The same for the snapshot that seeds a child. It also has the recent changes of keys, so that watches go on in the child.
+    pub fn seed_begin(&mut self, out: &mut Vec<u8>) {
+        self.begin_with(&self.cache.recent_changes(), out);
+    }
+
+    fn begin_with(&mut self, changes: &[u8], out: &mut Vec<u8>) {
         assert!(self.making.is_none(), "one snapshot at a time");
         let start = out.len();
-        self.put_head(out);
+        self.put_head(changes, out);
         SECTIONS.iter().for_each(|section| (section.begin)(self));
         self.making = Some(SnapshotCursor { section: 0, sum: crc32c::crc32c(&out[start..]) });
     }
@@ -207,7 +229,7 @@ impl Machine {
         SliceProgress::More
     }
 
-    pub(super) fn put_head(&self, out: &mut Vec<u8>) {
+    pub(super) fn put_head(&self, changes: &[u8], out: &mut Vec<u8>) {
         out.put_u32(MAGIC);
         let version = version(self.ledger.level());
         out.put_u32(version);
@@ -216,6 +238,10 @@ impl Machine {
         out.put_u64(self.config.cluster);
         out.put_u64(self.config.cache_bytes_max);
         self.ledger.put_head(out);
+        if version >= VERSION_SPLITS {
+            self.put_split(out);
+            put_bytes(out, changes);
+        }
         let sections = SECTIONS.iter().filter(|section| section.since <= version);
         sections.for_each(|section| put_count(out, (section.rows)(self)));
         self.ledger.put_ended(out);
@@ -226,6 +252,7 @@ impl Machine {
 /// The version of a snapshot at a level.
 fn version(level: Level) -> u32 {
     match level {
+        level if level >= Level::GROWTH => VERSION_SPLITS,
         level if level >= Level::PRINCIPALS => VERSION_PRINCIPALS,
         level if level >= Level::GATEWAYS => VERSION_GATEWAYS,
         level if level >= Level::OUTAGES => VERSION_OUTAGES,

@@ -4,7 +4,9 @@
 //! Two things are ordered after all rows are read: waiters, which need their locks and queues, and the cache's eviction order.
 
 use super::{MAGIC, SECTIONS, TAIL_BYTES};
-use crate::machine::codec::{Corrupt, LENGTH_BYTES, Part, RowReader, VERSION, VERSION_OLDEST};
+use crate::machine::codec::{
+    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION, VERSION_OLDEST, VERSION_SPLITS,
+};
 use crate::machine::collections::slice::{Slice, SliceProgress};
 use crate::machine::sessions::Ask;
 use crate::machine::{Machine, MachineConfig};
@@ -126,6 +128,21 @@ impl Machine {
             restore.slice(Slice::WHOLE)?;
         }
         restore.finish()
+    }
+
+    /// A machine with only the head of a snapshot: its level, its range and its split, but no rows.
+    ///
+    /// # Errors
+    /// [`Corrupt`], which says what is wrong with the bytes.
+    pub fn of_head(config: MachineConfig, bytes: &[u8]) -> Result<Machine, Corrupt> {
+        let mut restore = Restore::new(config);
+        for piece in bytes.chunks(FEED_BYTES) {
+            restore.feed(piece);
+            if restore.read_head()?.is_some() {
+                return Ok(*restore.machine);
+            }
+        }
+        Err(Corrupt::NoSnapshot)
     }
 
     /// Frees some of what the machine holds, which is of no use afterwards. A large one takes long to free.
@@ -268,6 +285,10 @@ impl Restore {
             return Err(Corrupt::Config);
         }
         machine.ledger.read_head(&mut from)?;
+        if self.version >= VERSION_SPLITS {
+            machine.read_split(&mut from)?;
+            machine.cache.inherit_changes(from.bytes()?)?;
+        }
         for (left, section) in self.left.iter_mut().zip(&SECTIONS) {
             if section.since <= self.version {
                 *left = from.u32()?;

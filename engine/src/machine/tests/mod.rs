@@ -17,4 +17,5 @@ mod random;
 mod script;
 mod sessions;
 mod snapshot;
+mod split;
 mod timing;

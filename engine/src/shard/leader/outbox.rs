@@ -108,7 +108,7 @@ impl Outbox {
         if cx.replica.raft.clock(step.now) < due {
             return Some(cx.replica.raft.clock_moment(due));
         }
-        self.tends = cx.propose_own(step, kind::TOPICS, &u32_bytes(step.shared.shards));
+        self.tends = cx.propose_own(step, kind::TOPICS, &u32_bytes(step.shared.birth_shards));
         // The next turn sends the entry.
         Some(if self.tends.is_some() { step.now } else { step.now + SEND_LATER })
     }
@@ -136,7 +136,9 @@ impl Outbox {
         for from in groups {
             let upto = cx.replica.state.mail_taken(from);
             let proposed = self.takes.get(&from).filter(|(index, _)| done(*index));
-            let upto = proposed.map_or(upto, |(_, last)| upto.max(*last));
+            // An entry may take less than it brings: the shard is paused, or has no room to forward.
+            let upto =
+                proposed.filter(|_| is_proposed_taken()).map_or(upto, |(_, last)| upto.max(*last));
             let taken = MailTaken { by: cx.replica.group.0, upto };
             // One that is lost is asked for again: the mail comes again.
             step.shared.parcels.put(from, MailTaken::KIND, |b| taken.encode(b));
@@ -177,7 +179,10 @@ impl Outbox {
     /// Proposes the messages that another shard sent. Those that cannot be accepted now are sent again by their sender.
     pub fn on_mail(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mail: &Mail<'_>) {
         let from = GroupId(mail.from);
-        let is_early = !cx.replica.is_at(Level::INCARNATIONS)
+        // Without its range the shard would reply to the sender directly, and might overtake its own forwarded mail.
+        let lacks_range = || matches!(&cx.replica.state, State::Data(it) if it.range().is_none());
+        let is_early = (!cx.replica.is_at(Level::INCARNATIONS)
+            || (mail.from > step.shared.birth_shards && lacks_range()))
             && <&[u8]>::each(mail.mails).flatten().any(is_topic_mail);
         if !cx.takes_parcels() || is_early {
             return;

@@ -16,12 +16,13 @@ use crate::machine::{Probe, ReadAsk};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::replica::Replica;
+use crate::shard::replica::state::State;
 use crate::shard::replica::status::Counters;
 use crate::shard::step::Step;
 use crate::time::Time;
 use wire::auth::PrincipalId;
 use wire::message::{
-    CacheAnnounce, CacheFill, CacheFollow, CacheList, CacheLookup, CacheNamespaces,
+    CacheAnnounce, CacheFill, CacheFollow, CacheGet, CacheList, CacheLookup, CacheNamespaces,
     CacheNeverEvicting, CacheRequest, CacheShow, CacheWatch, LockListOwned, LockWatch, QueueList,
     QueuePeek, QueueShow,
 };
@@ -215,6 +216,13 @@ impl Services {
     ) -> Served {
         let Some((_, ask)) = cx.base.reads.first() else { return Served::Yes };
         let replica = &*cx.replica;
+        // A get is checked where it is read.
+        if ask.kind != CacheGet::KIND
+            && matches!(&replica.state, State::Data(machine) if machine.refuses(ask))
+        {
+            step.responder().error(caller, Code::Busy, Hint::retry(5));
+            return Served::Yes;
+        }
         if !self.near_caches.copies.is_idle() && self.refuses_read(replica, step, caller, ask) {
             return Served::Yes;
         }

@@ -5,7 +5,7 @@
 //! told that the outcome is unknown.
 
 use super::Replica;
-use crate::ids::{GroupId, Index, Term};
+use crate::ids::{GroupId, Incarnation, Index, NodeId, Term};
 use crate::raft::{Configuration, Member};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -29,6 +29,23 @@ pub struct Salvaged {
     pub snapshot: Vec<u8>,
     /// The pages that those entries sealed, as files. The other pages that the snapshot names are on the disk.
     pub sealed: BTreeMap<u64, Vec<u8>>,
+}
+
+impl Salvaged {
+    /// The stand-in for a group of which a node has no replica. `state` appends the state that it begins with.
+    pub fn without_replica(
+        group: GroupId,
+        node: NodeId,
+        state: impl FnOnce(&mut Vec<u8>),
+    ) -> Salvaged {
+        let mut snapshot = Vec::new();
+        Configuration::of_voters([(node, Incarnation::NOBODY)].into_iter()).encode(&mut snapshot);
+        state(&mut snapshot);
+        // As if it had opened its first term, and no more: whatever another node has is newer.
+        let (index, term, commit) = (Index(1), Term(1), Index::ZERO);
+        let (members, sealed) = Default::default();
+        Salvaged { group, term, index, index_term: term, commit, members, snapshot, sealed }
+    }
 }
 
 impl Replica {

@@ -20,22 +20,22 @@
 //! - No data directory is changed.
 //! - The file gets its name only once it is complete and durable.
 
+mod lineage;
 mod survivor;
 
 use super::RestoreError;
 use crate::config::RecoverArguments;
 use crate::manifest::CODEC;
 use engine::effects::Effects;
-use engine::engine::machine_config;
 use engine::engine::{Disk, Engine, OpenError};
 use engine::ids::{ClusterId, GroupId, Index, NodeId};
 use engine::raft::Suffrage;
 use engine::restore::merge::{Merged, Remnant, merge};
 use engine::shard::salvage::Salvaged;
 use engine::time::Time;
+use lineage::{Candidate, unreadable};
 use node::bootstrap;
 use node::data_plane::MakeConfig;
-use node::host::environment::random_secret;
 use node::storage::data_dir::{DataDir, DirError, Manifest};
 use node::storage::files::sync_dir;
 use node::storage::wal::{high_water, segments};
@@ -49,6 +49,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use survivor::OtherSurvivor;
 use wire::backup::{Head, Section, Writer, version_of_level};
+use wire::layout::Layout;
 use wire::topology::engine_of_group;
 
 /// How long another node may take to say that it is there.
@@ -116,6 +117,9 @@ pub enum RecoverError {
 pub struct Survivor {
     data_dir: PathBuf,
     manifest: Manifest,
+    /// The latest layout that any survivor's state implies.
+    layout: Layout,
+    /// Every group of the layout, and any child that was being prepared.
     groups: BTreeMap<GroupId, Salvaged>,
     /// In a merge this node has position 0, and these follow.
     others: Vec<OtherSurvivor>,
@@ -123,8 +127,8 @@ pub struct Survivor {
     written_us: u64,
 }
 
-/// The outcome of each group's merge, with the size of its page files in bytes.
-pub struct Plan(BTreeMap<GroupId, (Merged, u64)>);
+/// The outcome of each group's merge, the state that it takes, and the size of its page files in bytes.
+pub struct Plan(BTreeMap<GroupId, (Merged, Candidate, u64)>);
 
 /// Recovers what the arguments say; `say` tells people what it comes to.
 ///
@@ -145,6 +149,7 @@ pub fn recover(
         .map_err(|why| RecoverError::Io { what: format!("writing {:?}", arguments.file), why })?;
     let dir = DataDir::take(data_dir, CODEC)?;
     let manifest = dir.read_any()?.filter(Manifest::is_born).ok_or_else(nothing)?;
+    dir.settle_engines(&manifest)?;
     let config = make_config(&manifest);
     let mut survivor = Survivor::open(dir.path(), manifest, &config)?;
     if !arguments.others_are_gone {
@@ -178,6 +183,7 @@ impl Survivor {
     ) -> Result<Survivor, RecoverError> {
         let mut survivor = Survivor {
             data_dir: data_dir.to_owned(),
+            layout: Layout::even(manifest.shards),
             manifest,
             groups: BTreeMap::new(),
             others: Vec::new(),
@@ -189,7 +195,9 @@ impl Survivor {
             survivor.written_us = survivor.written_us.max(written_us(&engine_dir).map_err(failed)?);
             let mut engine = open_engine(data_dir, &engine_dir, &survivor.manifest, config, index)?;
             engine.salvage(&mut |kept| _ = survivor.groups.insert(kept.group, kept));
+            survivor.layout = survivor.layout.max(engine.layout());
         }
+        survivor.follow_splits()?;
         Ok(survivor)
     }
 
@@ -220,7 +228,7 @@ impl Survivor {
             let here = |node: &&NodeId| **node == self.manifest.node || answer.contains(node);
             !voters.is_empty() && voters.iter().filter(here).count() > voters.len() / 2
         };
-        let groups = self.groups.values().filter(goes_on);
+        let groups = self.kept().filter(goes_on);
         let groups: Vec<u32> = groups.map(|kept| kept.group.0).collect();
         if groups.is_empty() {
             return Ok(());
@@ -241,13 +249,17 @@ impl Survivor {
     pub fn add(&mut self, file: &Path) -> Result<(), RecoverError> {
         let other = OtherSurvivor::open(file)?;
         let (head, cluster) = (other.head, ClusterId(other.head.cluster));
-        let ours = (self.manifest.cluster, self.manifest.shards, self.manifest.cache_bytes_max);
-        if (cluster, head.shards, head.cache_bytes_max) != ours {
+        let is_ours = (cluster, head.cache_bytes_max)
+            == (self.manifest.cluster, self.manifest.cache_bytes_max);
+        let Some(layout) =
+            Layout::with_count(self.manifest.shards, head.shards).filter(|_| is_ours)
+        else {
             return Err(RecoverError::OtherCluster { file: file.to_owned(), cluster });
-        }
+        };
         self.written_us = self.written_us.min(head.taken_us);
         self.others.push(other);
-        Ok(())
+        self.layout = self.layout.max(layout);
+        self.follow_splits()
     }
 
     /// Merges every group, and writes nothing.
@@ -257,35 +269,36 @@ impl Survivor {
     pub fn plan(&self) -> Result<Plan, RecoverError> {
         let plan = |kept: &Salvaged| {
             let mut bytes = 0;
-            let merged = self.merge(kept, &mut |file| bytes += file.len() as u64)?;
-            Ok((kept.group, (merged, bytes)))
+            let (merged, taken) = self.merge(kept.group, &mut |file| bytes += file.len() as u64)?;
+            Ok((kept.group, (merged, taken, bytes)))
         };
-        self.groups.values().map(plan).collect::<Result<_, _>>().map(Plan)
+        self.kept().map(plan).collect::<Result<_, _>>().map(Plan)
     }
 
-    /// Merges a group, and hands the files of its pages to `each`.
-    fn merge(&self, kept: &Salvaged, each: &mut dyn FnMut(&[u8])) -> Result<Merged, RecoverError> {
-        let (group, manifest) = (kept.group, &self.manifest);
-        let snapshots = self.others.iter().map(|other| other.snapshot(group));
-        let snapshots = snapshots.collect::<Result<Vec<_>, _>>()?;
-        let mut all =
-            vec![Remnant { last: (kept.index_term, kept.index), snapshot: &kept.snapshot }];
-        let others = self.others.iter().zip(&snapshots);
-        all.extend(others.map(|(other, snapshot)| Remnant { last: other.last(group), snapshot }));
+    /// Merges a group, and hands the files of its pages to `each`. Also returns the state that it takes.
+    fn merge(
+        &self,
+        group: GroupId,
+        each: &mut dyn FnMut(&[u8]),
+    ) -> Result<(Merged, Candidate), RecoverError> {
+        let candidates = self.candidates(group)?;
+        let all: Vec<_> = candidates
+            .iter()
+            .map(|(it, snapshot)| Remnant { group: it.group, last: it.last, snapshot })
+            .collect();
         let mut failure = None;
         let mut load = |from: usize, page| {
-            let file = match from.checked_sub(1) {
-                None => self.page(kept, page),
+            let Candidate { other, group, .. } = candidates[from].0;
+            let file = match other {
+                None => self.page(&self.groups[&group], page),
                 Some(other) => self.others[other].page(group, page).map_err(RecoverError::With),
             };
             file.map_err(|error| failure = Some(error)).ok()?
         };
-        let config = machine_config(manifest.cluster, manifest.cache_bytes_max, random_secret());
-        let merged = merge((group, config), &all, &mut load, each).map_err(|why| {
-            let what = format!("reading the survivors' states of group {group}");
-            RecoverError::Io { what, why: io::Error::other(why) }
-        });
-        failure.map_or(merged, Err)
+        let merged = merge((group, self.machine()), &all, &mut load, each);
+        let merged = failure.map_or(merged.map_err(|why| unreadable(group, why)), Err)?;
+        let taken = candidates[merged.newest].0;
+        Ok((merged, taken))
     }
 
     /// This node's file of a page. None: it is gone.
@@ -305,32 +318,30 @@ impl Survivor {
         }
     }
 
-    /// The survivor whose state of a group is taken, unless it is this node.
-    fn source(&self, merged: &Merged) -> Option<&OtherSurvivor> {
-        self.others.get(merged.newest.checked_sub(1)?)
-    }
-
     /// What there is, and what may be missing, for people.
     pub fn table(&self, plan: &Plan) -> String {
         let Manifest { node, cluster, .. } = &self.manifest;
         let mut out = format!("cluster {cluster}, as stored on node {node}:\n\n");
         out.push_str("group  shard  term      index     of term   known committed  voters\n");
         let mut gone = Vec::new();
-        for (group, kept) in &self.groups {
+        for kept @ Salvaged { group, .. } in self.kept() {
             let shard = group.shard().map_or(String::from("-"), |shard| shard.to_string());
-            let from = self.source(&plan.0[group].0);
-            if kept.members.is_empty() && from.is_none() {
+            let taken = plan.0[group].1;
+            if taken.other.is_none() && self.groups[&taken.group].members.is_empty() {
                 gone.push(group.0);
                 let _ = writeln!(out, "{group:<5}  {shard:<5}  no replica on this node");
                 continue;
             }
             let voters = kept.members.iter().filter(|m| m.suffrage == Suffrage::Voter);
             let voters: Vec<String> = voters.map(|member| member.node.to_string()).collect();
-            let commit = match from {
-                Some(other) => format!("from {}", other.path.display()),
+            let commit = match taken.other {
+                Some(other) => format!("from {}", self.others[other].path.display()),
+                None if taken.group != *group => {
+                    format!("from group {}, before its split", taken.group)
+                }
                 None => format!("{:<15}  {}", kept.commit, voters.join(", ")),
             };
-            let (of, index) = from.map_or((kept.index_term, kept.index), |it| it.last(*group));
+            let (of, index) = taken.last;
             let term = kept.term.max(of);
             let _ =
                 writeln!(out, "{group:<5}  {shard:<5}  {term:<8}  {index:<8}  {of:<8}  {commit}");
@@ -387,25 +398,21 @@ impl Survivor {
     ) -> Result<u64, RecoverError> {
         let head = Head {
             cluster: self.manifest.cluster.0,
-            shards: self.manifest.shards,
+            shards: self.layout.count(),
             cache_bytes_max: self.manifest.cache_bytes_max,
             taken_us: self.written_us,
         };
-        let level = plan.0.values().map(|(merged, _)| merged.level).max().unwrap_or_default();
+        let level = plan.0.values().map(|(merged, ..)| merged.level).max().unwrap_or_default();
         let mut flush = |out: &mut Vec<u8>| file.write_all(&std::mem::take(out));
         let mut out = Vec::new();
         let mut writer = Writer::begin_version(&head, version_of_level(level.0), &mut out);
-        for (group, kept) in &self.groups {
-            let (planned, page_bytes) = &plan.0[group];
-            let from = self.source(planned);
-            let (term, index) = from.map_or((kept.index_term, kept.index), |it| it.last(*group));
-            let theirs = from.map(|other| other.snapshot(*group)).transpose()?;
-            let snapshot = theirs.as_ref().unwrap_or(&kept.snapshot);
+        for (group, (planned, taken, page_bytes)) in &plan.0 {
+            let ((term, index), snapshot) = (taken.last, self.snapshot(*taken)?);
             let length = page_bytes + snapshot.len() as u64;
             let section = Section { group: group.0, index: index.0, term: term.0, length };
             writer.section(&section, &mut out);
             let mut written = Ok(());
-            let merged = self.merge(kept, &mut |page| {
+            let (merged, _) = self.merge(*group, &mut |page| {
                 if written.is_ok() {
                     writer.bytes(page, &mut out);
                     written = flush(&mut out);
@@ -418,7 +425,7 @@ impl Survivor {
                 );
                 return Err(failed(io::Error::other(why)));
             }
-            writer.bytes(snapshot, &mut out);
+            writer.bytes(&snapshot, &mut out);
             writer.end_section(&mut out);
             flush(&mut out).map_err(failed)?;
         }
@@ -434,7 +441,7 @@ impl Plan {
     /// Which messages came from other survivors, and which are lost.
     fn of_messages(&self) -> String {
         let mut out = String::new();
-        for (group, (Merged { borrowed, incomplete, lost, .. }, _)) in &self.0 {
+        for (group, (Merged { borrowed, incomplete, lost, .. }, ..)) in &self.0 {
             if *borrowed > 0 {
                 let _ = writeln!(
                     out,

@@ -74,9 +74,9 @@ impl OtherSurvivor {
         Ok(GroupIndex { last, pages, snapshot: rest })
     }
 
-    /// The term and the index of a group's last entry.
-    pub(super) fn last(&self, group: GroupId) -> (Term, Index) {
-        self.groups[group.0 as usize].last
+    /// The term and the index of a group's last entry. `None`: the file is from before the group's split.
+    pub(super) fn last(&self, group: GroupId) -> Option<(Term, Index)> {
+        self.groups.get(group.0 as usize).map(|it| it.last)
     }
 
     pub(super) fn snapshot(&self, group: GroupId) -> Result<Vec<u8>, RestoreError> {

@@ -1,4 +1,6 @@
 use super::*;
+use crate::restore::growth_tests::{check_restore, cut, filled, stored};
+use engine::engine::machine_config;
 use engine::entry::kind;
 use engine::ids::{Incarnation, Term};
 use engine::level::Level;
@@ -6,6 +8,7 @@ use engine::machine::Machine;
 use engine::machine::meta::Meta;
 use engine::raft::{Configuration, Member};
 use engine::time::Elapsed;
+use node::host::environment::random_secret;
 use node::storage::wal::Writer as Wal;
 use node::testing::TempDir;
 use wire::backup::version_of_snapshot;
@@ -64,7 +67,15 @@ fn survivor(groups: &[(u64, u64, &[u32])]) -> Survivor {
         (GroupId(group), salvaged)
     };
     let groups = (0..).zip(groups).map(row).collect();
-    Survivor { data_dir: PathBuf::new(), manifest, groups, others: Vec::new(), written_us: 1_000 }
+    let layout = Layout::even(manifest.shards);
+    Survivor {
+        data_dir: PathBuf::new(),
+        manifest,
+        layout,
+        groups,
+        others: Vec::new(),
+        written_us: 1_000,
+    }
 }
 
 fn answer(nodes: &[u32]) -> BTreeSet<NodeId> {
@@ -99,7 +110,7 @@ fn of_two_survivors_each_group_comes_from_the_one_with_the_newer_entry() {
     write(&ours, &temp.path().join("both"));
     let both = OtherSurvivor::open(&temp.path().join("both")).unwrap();
     for (group, (term, index)) in (0..).zip([(2, 9), (3, 5), (2, 8), (1, 4)]) {
-        assert_eq!(both.last(GroupId(group)), (Term(term), Index(index)));
+        assert_eq!(both.last(GroupId(group)), Some((Term(term), Index(index))));
         assert_eq!(both.snapshot(GroupId(group)).unwrap(), snapshot(group, index, Level::BACKLOGS));
     }
     assert_eq!(ours.written_us, 500, "numbers go on from the older one");
@@ -133,4 +144,63 @@ fn the_file_is_written_through_a_link_and_replaces_nothing_but_a_regular_file() 
     for refused in [Path::new("-"), Path::new("/dev/null"), temp.path()] {
         assert!(target(refused).is_err(), "{refused:?}");
     }
+}
+
+/// A survivor of a cluster that was born with 2 shards. Each state has a group, and the term and index of its last entry.
+fn split_survivor(states: Vec<(u32, (u64, u64), Machine)>) -> Survivor {
+    let mut it = survivor(&[(2, 9, &[1u32, 2, 3][..]); 3]);
+    it.groups.get_mut(&GroupId::META).unwrap().snapshot = meta_of(2);
+    for (group, (term, index), machine) in states {
+        let (group, index_term, index) = (GroupId(group), Term(term), Index(index));
+        let (pages, snapshot) = stored(group, machine);
+        let (sealed, like) = (pages.into_iter().collect(), it.groups[&GroupId(1)].clone());
+        it.groups.insert(group, Salvaged { group, index_term, index, snapshot, sealed, ..like });
+    }
+    it.follow_splits().unwrap();
+    it
+}
+
+#[test]
+fn each_half_of_a_split_is_recovered_from_the_newest_state_that_has_its_names() {
+    let temp = TempDir::new();
+    let (file, other) = (temp.path().join("left"), temp.path().join("other"));
+    let shard = |birth| filled(birth, 64 << 20);
+    let empty = || Machine::new(machine_config(CLUSTER, 64 << 20, random_secret()));
+    let taken =
+        |it: &Survivor| Vec::from_iter(it.plan().unwrap().0.values().map(|it| it.1.group.0));
+    let with = |parent, child: Option<_>| {
+        split_survivor(
+            [(1, (5, 90), parent), (2, (2, 7), shard(1))].into_iter().chain(child).collect(),
+        )
+    };
+    let preparing = || with(shard(0), Some((3, (2, 7), empty())));
+    for (ours, expected) in [
+        (preparing(), &[0, 1, 2][..]),
+        (with(cut(shard(0), None), Some((3, (2, 7), empty()))), &[0, 1, 2, 1]),
+        (with(cut(shard(0), None), None), &[0, 1, 2, 1]),
+        (with(cut(shard(0), None), Some((3, (3, 12), cut(shard(0), Some(2))))), &[0, 1, 2, 3]),
+    ] {
+        assert_eq!(taken(&ours), expected);
+        assert!(!ours.table(&ours.plan().unwrap()).contains("GONE"));
+        write(&ours, &file);
+        check_restore(&file, 4).unwrap();
+    }
+    // The child's names are only in a file from before the split.
+    let mut ours = with(cut(shard(0), Some(0)), None);
+    assert!(ours.table(&ours.plan().unwrap()).contains("GONE: groups 3 "));
+    write(&preparing(), &other);
+    ours.add(&other).unwrap();
+    write(&ours, &file);
+    check_restore(&file, 4).unwrap();
+    // A survivor that has missed the split learns of it from another.
+    let mut behind = with(shard(0), None);
+    behind.add(&file).unwrap();
+    assert_eq!(behind.layout.count(), 3);
+}
+
+fn meta_of(shards: u32) -> Vec<u8> {
+    let mut out = Vec::new();
+    Configuration::of_voters([(NodeId(3), Incarnation([3; 16]))].into_iter()).encode(&mut out);
+    Meta::founded(CLUSTER, shards, std::iter::empty()).snapshot(&mut out);
+    out
 }

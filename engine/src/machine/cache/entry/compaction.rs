@@ -70,6 +70,10 @@ impl Idle {
         Idle { by_class: [0; CLASSES], bytes: 0, bytes_max: budget / IDLE_PART, sweep: None }
     }
 
+    pub(super) fn set_budget(&mut self, budget: u64) {
+        self.bytes_max = budget / IDLE_PART;
+    }
+
     #[inline]
     pub(super) fn on_freed(&mut self, class: Class) {
         self.by_class[class.number] += class.bytes;

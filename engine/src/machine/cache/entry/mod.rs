@@ -295,6 +295,11 @@ impl Blocks {
         Blocks { chunks, open, packed, unused, len: 0, idle: Idle::new(budget) }
     }
 
+    /// The lines may take so many bytes from now on.
+    pub(super) fn set_budget(&mut self, budget: u64) {
+        self.idle.set_budget(budget);
+    }
+
     /// Adds a line that stands in no pool yet. Gives its slot.
     pub(super) fn insert(
         &mut self,

@@ -7,7 +7,7 @@ mod restore;
 use super::messages::{ID_BITS, MessageState, QueueMessage};
 use super::{Queue, Queues};
 use crate::level::Level;
-use crate::limits::{ANSWER_PAGES_MAX, SESSION_FLIGHTS_MAX, WAITERS_MAX};
+use crate::limits::{ANSWER_PAGES_MAX, SESSION_FLIGHTS_MAX};
 use crate::machine::collections::slab::NIL;
 use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::context::{SessionCall, Verdict};
@@ -82,7 +82,7 @@ impl Queues {
             return refused(code);
         }
         let queue = found.unwrap_or_else(|| self.queue(name, want.side));
-        if self.waitlist(queue, ask).len() >= WAITERS_MAX {
+        if self.waitlist(queue, ask).len() >= self.waiters_max {
             return refused(Code::WaitersFull);
         }
         let deadline = ledger.clock() + millis(wait_ms);

@@ -59,12 +59,23 @@ impl<'a> Control<'a> {
         partition::name(self.topic, self.place)
     }
 
-    /// The shard that the message goes to.
+    fn is_for_coordinator(&self) -> bool {
+        matches!(self.verb, Verb::Vote { .. } | Verb::Inquire { .. })
+    }
+
+    /// The name of the partition that sends the message.
+    pub(in crate::machine) fn sender(&self) -> Vec<u8> {
+        if self.is_for_coordinator() { self.partition() } else { self.topic.to_vec() }
+    }
+
+    /// The name of the partition that the message goes to.
+    pub(in crate::machine) fn receiver(&self) -> Vec<u8> {
+        if self.is_for_coordinator() { self.topic.to_vec() } else { self.partition() }
+    }
+
+    /// The shard that the message is addressed to.
     pub(in crate::machine) fn shard(&self, shards: u32) -> u32 {
-        match self.verb {
-            Verb::Vote { .. } | Verb::Inquire { .. } => name::shard(self.topic, shards),
-            _ => name::shard(&self.partition(), shards),
-        }
+        name::shard(&self.receiver(), shards)
     }
 
     pub(in crate::machine) fn encode(&self) -> Vec<u8> {

@@ -1,6 +1,6 @@
 //! Tests of cache entries: versions, preconditions, TTLs and replacement.
 
-mod eviction;
+pub mod eviction;
 mod namespaces;
 mod owners;
 

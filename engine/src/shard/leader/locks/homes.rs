@@ -10,12 +10,12 @@ use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Time};
 use alloc::collections::{BTreeMap, BTreeSet};
 use wire::detail;
+use wire::layout::Layout;
 
-/// The group that is asked where a transaction waits, of so many shards.
-pub fn home(of: &TransactionId, shards: u32) -> GroupId {
-    let spread = detail::owner(of.session.0).wrapping_add(of.number);
-    let shard = spread % u64::from(shards);
-    GroupId::of_shard(u32::try_from(shard).expect("it is below the number of shards"))
+/// The group that is asked where a transaction waits. A split moves homes as it moves names. Leaders that disagree about the layout
+/// miss a search, but they report their waits and search again.
+pub fn home(of: &TransactionId, layout: Layout) -> GroupId {
+    GroupId::of_shard(layout.shard_of_hash(detail::owner(of.session.0).wrapping_add(of.number)))
 }
 
 /// The waits of the transactions whose home a group is: a set, as a transaction may wait by several calls, in several
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn transactions_have_their_homes_in_all_shards() {
-        let homes = (0..400).map(|number| home(&wait(number, 0).by, 4));
+        let homes = (0..400).map(|number| home(&wait(number, 0).by, Layout::even(4)));
         let mut counts = [0; 4];
         homes.for_each(|group| counts[group.0 as usize - 1] += 1);
         assert!(counts.iter().all(|count| (50..150).contains(count)), "{counts:?}");

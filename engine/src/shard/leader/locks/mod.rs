@@ -210,7 +210,7 @@ impl Deadlocks {
                 self.say(
                     cx,
                     step,
-                    home(&wait.by, step.shared.shards),
+                    home(&wait.by, step.shared.layout),
                     &ProbeMessage::Waits { wait, lasts },
                 );
                 if kept {
@@ -302,7 +302,7 @@ impl Deadlocks {
             self.say(
                 cx,
                 step,
-                home(holder, step.shared.shards),
+                home(holder, step.shared.layout),
                 &ProbeMessage::Seek(*holder, search),
             );
             path.pop();

@@ -12,7 +12,7 @@ use crate::limits::{
     ANSWER_PAGES_MAX, PAGE_BYTES_MAX, PAGE_BYTES_MIN, QUEUE_SHARE_OF_FREE, STRIKES_AT_ONCE_MAX,
     TICK_LATE_MS_MAX,
 };
-use crate::machine::{Machine, QueueRoom, Strike};
+use crate::machine::{Machine, Phase, QueueRoom, Strike};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::leader::base::Context;
@@ -144,6 +144,8 @@ fn room_to_say(machine: &Machine, share: QueueBudget) -> Option<QueueRoom> {
             bodies_bytes,
             said.bodies_bytes,
         );
+    // The smaller share after a split must not count the other half's messages.
+    let is_due = is_due && machine.phase() == Phase::Serving;
     is_due.then_some(QueueRoom { rows_bytes: share.rows_bytes, page_bytes, bodies_bytes })
 }
 

@@ -1,0 +1,48 @@
+//! The ledger's part in a split: the names that the services may show, and the renewal of sessions after the pause.
+
+use super::Ledger;
+use crate::mutant::{self, Mutant};
+use crate::time::Elapsed;
+use alloc::vec::Vec;
+use wire::layout::Range;
+
+impl Ledger {
+    /// Sets the shard's names; `None` = it was never split, and owns all that it has.
+    pub(in crate::machine) fn set_range(&mut self, range: Option<Range>, has_foreign_rows: bool) {
+        (self.range, self.has_foreign_rows) = (range, has_foreign_rows);
+    }
+
+    /// The shard's names, once it was split.
+    pub(in crate::machine) fn range(&self) -> Option<Range> {
+        self.range
+    }
+
+    /// Whether a name is the shard's.
+    #[inline]
+    pub(in crate::machine) fn owns(&self, name: &[u8]) -> bool {
+        self.range.is_none_or(|range| range.contains(name))
+    }
+
+    /// Whether the row of this name only waits to be dropped. It hashes the name only during a split.
+    #[inline]
+    pub(in crate::machine) fn is_foreign_row(&self, name: &[u8]) -> bool {
+        self.has_foreign_rows && !self.owns(name) && !mutant::on(Mutant::SplitShowsForeignRows)
+    }
+
+    /// A session's number.
+    pub(in crate::machine) fn session_number(&self, slot: u32) -> u64 {
+        self.sessions.table[slot].number
+    }
+
+    /// Moves the clock past a pause, in which no client could renew its session, and renews the sessions.
+    ///
+    /// One whose end was due before the pause stays over, because its locks may have gone to others. A lease is not renewed, because
+    /// its TTL is that of its lock.
+    pub(in crate::machine) fn resume_at(&mut self, time: Elapsed) {
+        let rows = self.sessions.table.iter().filter(|_| !mutant::on(Mutant::SplitRenewsNoSession));
+        let living = rows.filter(|(_, it)| it.lease.is_none() && !it.is_over(self.clock));
+        let living: Vec<u32> = living.map(|(slot, _)| slot).collect();
+        self.advance_clock(time);
+        living.into_iter().for_each(|slot| self.renew(slot));
+    }
+}

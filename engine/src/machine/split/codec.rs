@@ -1,0 +1,62 @@
+//! The range, the phase and the settings in the head of a snapshot, from version 15 on.
+//!
+//! ```text
+//! split:  birth shards u32, 0 if the range is unknown and nothing follows
+//!           | shard u32 | modulus u32 | phase u8 | settings, as in their entry
+//!           | has a cut u8 [ | its index u64 | the last number before it u64 | the cut, as in its entry ]
+//! ```
+
+use super::{Cut, Machine, Phase, ShardSettings, SplitState};
+use crate::machine::codec::{Corrupt, RowReader, begin_row, end_row, put_bytes};
+use alloc::vec::Vec;
+use wire::bytes::Put;
+use wire::layout::{Range, SHARDS_MAX};
+
+impl Machine {
+    pub(in crate::machine) fn put_split(&self, out: &mut Vec<u8>) {
+        let SplitState { range, birth_shards, phase, cut, issued_at_cut, settings } = &self.split;
+        out.put_u32(*birth_shards);
+        let Some(range) = range else { return };
+        out.put_u32(range.shard);
+        out.put_u32(range.modulus);
+        out.put_u8(*phase as u8);
+        put_bytes(out, &settings.encode());
+        out.put_u8(cut.is_some().into());
+        let Some(cut) = cut else { return };
+        out.put_u64(cut.index);
+        out.put_u64(*issued_at_cut);
+        let at = begin_row(out);
+        Cut::encode(cut.range, cut.term, &cut.members, out);
+        end_row(out, at);
+    }
+
+    pub(in crate::machine) fn read_split(
+        &mut self,
+        from: &mut RowReader<'_>,
+    ) -> Result<(), Corrupt> {
+        let birth_shards = from.u32()?;
+        if birth_shards == 0 {
+            return Ok(());
+        }
+        let range = Range { shard: from.u32()?, modulus: from.u32()? };
+        let phases = [Phase::Serving, Phase::Frozen, Phase::Clearing, Phase::Sweeping];
+        let phase = *phases.get(usize::from(from.u8()?)).ok_or(Corrupt::Malformed)?;
+        let settings = ShardSettings::decode(from.bytes()?).ok_or(Corrupt::Malformed)?;
+        let (mut cut, mut issued_at_cut) = (None, 0);
+        if from.row()? {
+            let index = from.u64()?;
+            issued_at_cut = from.u64()?;
+            cut = Some(Cut::decode(index, from.bytes()?).ok_or(Corrupt::Malformed)?);
+        }
+        let is_range = range.shard < range.modulus
+            && range.modulus <= SHARDS_MAX
+            && range.modulus.is_multiple_of(birth_shards);
+        if !is_range || (phase != Phase::Serving && cut.is_none()) {
+            return Err(Corrupt::Malformed);
+        }
+        self.split =
+            SplitState { range: Some(range), birth_shards, phase, cut, issued_at_cut, settings };
+        self.enter(phase);
+        Ok(())
+    }
+}

@@ -1,0 +1,219 @@
+//! Finding and dropping the foreign rows of a shard that was split.
+//!
+//! Rows lie in different slots on each replica, and no entry may search a whole table. So the leader walks the tables, a slice at a
+//! time, and names what it finds in [`SPLIT_DROP`](kind::SPLIT_DROP) entries.
+//!
+//! ```text
+//! payload:  ( table u8 | length u16 | name | length u16 | label )...
+//! ```
+//!
+//! An entry drops as much as its steps allow, and the leader repeats its walk until a whole pass finds nothing. No foreign row can
+//! appear behind the walk, so that pass proves that none is left, whichever entries were lost or repeated.
+
+use super::{Machine, Phase};
+use crate::entry::kind;
+use crate::limits::{SPLIT_DROP_BYTES_MAX, SPLIT_SLOTS_MAX, STEPS_PER_TICK_MAX};
+use crate::machine::Outcome;
+use crate::machine::context::{Found, Turn};
+use crate::machine::sessions::Resource;
+use crate::mutant::{self, Mutant};
+use alloc::vec::Vec;
+use wire::bytes::{Put, Reader};
+use wire::lines::put_key;
+use wire::{Code, Kind};
+
+/// The operations of a split on one table.
+struct Table {
+    /// The phase in which its foreign rows are dropped.
+    phase: Phase,
+    /// The number of its slots.
+    slots: fn(&Machine) -> u32,
+    /// The row in a slot.
+    row: fn(&Machine, u32) -> Option<Found<'_>>,
+    /// Drops the row with a name and a label, as far as the steps go.
+    drop: fn(&mut Machine, &[u8], &[u8], &mut Turn<'_>),
+}
+
+/// The tables, by their numbers in an entry. A queue's memos and groups keep its row, so they need tables of their own here.
+const TABLES: [Table; 7] = [
+    Table {
+        phase: Phase::Clearing,
+        slots: |m| m.ledger.waiter_slots(),
+        row: |m, slot| m.ledger.waiter_at(slot).map(|it| Found::named(&it.wait.name)),
+        drop: |m, name, _, turn| m.drop_waits(name, turn),
+    },
+    Table {
+        phase: Phase::Clearing,
+        slots: |m| m.cache.owner_slots(),
+        row: |m, slot| m.cache.owned_key_at(slot).map(Found::named),
+        drop: |m, key, _, _| m.cache.drop_owner(&mut m.ledger, key),
+    },
+    Table {
+        phase: Phase::Sweeping,
+        slots: |m| m.locks.slots(),
+        row: |m, slot| m.locks.lock_at(slot),
+        drop: |m, name, _, turn| m.locks.drop_lock(&mut m.ledger, name, turn),
+    },
+    Table {
+        phase: Phase::Sweeping,
+        slots: |m| m.queues.memo_slots(),
+        row: |m, slot| m.queues.memo_at(slot),
+        drop: |m, name, label, _| m.queues.drop_memo(&mut m.ledger, name, label),
+    },
+    Table {
+        phase: Phase::Sweeping,
+        slots: |m| m.queues.slots(),
+        row: |m, slot| m.queues.queue_at(slot),
+        drop: |m, name, _, turn| m.queues.drop_queue(&mut m.ledger, name, turn),
+    },
+    Table {
+        phase: Phase::Sweeping,
+        slots: |m| m.queues.group_slots(),
+        row: |m, slot| m.queues.group_at(slot),
+        drop: |m, name, label, _| m.queues.drop_group(&mut m.ledger, name, label),
+    },
+    Table {
+        phase: Phase::Sweeping,
+        slots: |m| m.cache.slots(),
+        row: |m, slot| m.cache.key_at(slot).map(Found::named),
+        drop: |m, key, _, _| m.cache.drop_line(&mut m.ledger, key),
+    },
+];
+
+/// The position of a leader's walk for foreign rows.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct SplitCursor {
+    /// The modulus and the phase for which the walk began. It begins again in any other.
+    begun: (u32, Phase),
+    table: usize,
+    slot: u32,
+    /// Whether this pass has found a row.
+    has_found: bool,
+}
+
+impl Machine {
+    /// Continues a leader's walk by one slice. Returns the kind of the entry to propose next, and puts its payload into `payload`.
+    /// `None`: the slice has found nothing, or the shard has no foreign rows.
+    pub fn next_split_entry(
+        &self,
+        cursor: &mut SplitCursor,
+        payload: &mut Vec<u8>,
+    ) -> Option<Kind> {
+        payload.clear();
+        let begun = (self.range().filter(|_| self.has_foreign_rows())?.modulus, self.phase());
+        if cursor.begun != begun {
+            *cursor = SplitCursor { begun, ..SplitCursor::default() };
+        }
+        let is_clean = self.find_foreign(cursor, payload);
+        match self.phase() {
+            _ if !payload.is_empty() => Some(kind::SPLIT_DROP),
+            Phase::Clearing => is_clean.then_some(kind::SPLIT_RESUME),
+            _ => is_clean.then_some(kind::SPLIT_END),
+        }
+    }
+
+    /// Appends the next foreign rows of the cursor's phase. True if a whole pass has ended without any.
+    fn find_foreign(&self, cursor: &mut SplitCursor, payload: &mut Vec<u8>) -> bool {
+        let (mut slots_left, mut steps_left) = (SPLIT_SLOTS_MAX, u64::from(STEPS_PER_TICK_MAX));
+        while let Some(table) = TABLES.get(cursor.table) {
+            let is_walked = table.phase == cursor.begun.1 && is_dropped(cursor.table);
+            while is_walked && cursor.slot < (table.slots)(self) {
+                if slots_left == 0 || payload.len() >= SPLIT_DROP_BYTES_MAX {
+                    return false;
+                }
+                slots_left -= 1;
+                if let Some(row) = (table.row)(self, cursor.slot).filter(|it| !self.owns(it.name)) {
+                    cursor.has_found = true;
+                    payload.put_u8(cursor.table as u8);
+                    put_key(payload, row.name);
+                    put_key(payload, row.label);
+                    // The cursor stays at a row that this entry cannot finish.
+                    let Some(left) = steps_left.checked_sub(1 + row.parts) else { return false };
+                    steps_left = left;
+                }
+                cursor.slot += 1;
+            }
+            (cursor.table, cursor.slot) = (cursor.table + 1, 0);
+        }
+        cursor.table = 0;
+        !core::mem::take(&mut cursor.has_found)
+    }
+
+    /// Applies a [`SPLIT_DROP`](kind::SPLIT_DROP) entry. Nobody is woken: the calls that waited go on waiting in the other half.
+    pub(super) fn drop_named(&mut self, payload: &[u8]) {
+        self.drop_rows(self.phase(), payload);
+    }
+
+    fn drop_rows(&mut self, phase: Phase, payload: &[u8]) {
+        let (from, wakes) = (&mut Reader::new(payload), &mut Vec::new());
+        let turn = &mut Turn { now: self.clock(), steps: STEPS_PER_TICK_MAX, taken: 0, wakes };
+        while turn.steps > 0
+            && let (Ok(table), Some(name), Some(label)) =
+                (from.u8(), read_key(from), read_key(from))
+        {
+            let table = TABLES.get(usize::from(table)).filter(|it| it.phase == phase);
+            if let Some(table) = table.filter(|_| !self.owns(name)) {
+                (table.drop)(self, name, label, turn);
+            }
+            turn.step();
+        }
+        self.ledger.remove_unused_leases();
+    }
+
+    /// Drops every foreign row at once, for a restore.
+    pub(super) fn drop_all_foreign(&mut self) {
+        self.queues.drop_foreign_changes(&self.ledger);
+        for phase in [Phase::Clearing, Phase::Sweeping] {
+            let (mut cursor, mut payload) =
+                (SplitCursor { begun: (0, phase), ..SplitCursor::default() }, Vec::new());
+            while !self.find_foreign(&mut cursor, &mut payload) {
+                self.drop_rows(phase, &payload);
+                payload.clear();
+            }
+        }
+    }
+
+    /// Ends the waits for the lock and the queues of a name, and serves nobody.
+    fn drop_waits(&mut self, name: &[u8], turn: &mut Turn<'_>) {
+        let lock = self.locks.find(name).map(Resource::Lock);
+        let queues = self.queues.sides_of(name).map(|side| side.map(Resource::Queue));
+        for resource in [lock].into_iter().chain(queues).flatten() {
+            let first = |m: &Machine| match resource {
+                Resource::Lock(lock) => m.locks.first_waiter(&m.ledger, lock),
+                Resource::Queue(queue) => m.queues.first_waiter(&m.ledger, queue),
+            };
+            while let Some(waiter) = first(self).filter(|_| turn.steps > 0) {
+                self.end_wait(waiter, Outcome::refused(Code::Busy), turn);
+            }
+            self.advance_one(resource, &mut turn.without_steps());
+        }
+    }
+
+    /// Checks that the phase has no row that an earlier one had to drop.
+    #[cfg(any(test, feature = "simulator"))]
+    pub(in crate::machine) fn verify_range(&self) {
+        let is_done = |table: &&Table| match self.phase() {
+            Phase::Serving | Phase::Frozen => self.cut().is_some(),
+            Phase::Clearing => false,
+            Phase::Sweeping => table.phase == Phase::Clearing,
+        };
+        for table in TABLES.iter().filter(is_done) {
+            let mut rows = (0..(table.slots)(self)).filter_map(|slot| (table.row)(self, slot));
+            assert!(rows.all(|row| self.owns(row.name)), "a foreign row is dropped in its phase");
+        }
+    }
+}
+
+fn read_key<'a>(from: &mut Reader<'a>) -> Option<&'a [u8]> {
+    let length = from.u16().ok()?;
+    from.take(length.into()).ok()
+}
+
+/// The foreign rows of every table are dropped.
+fn is_dropped(table: usize) -> bool {
+    match table {
+        0 => !mutant::on(Mutant::SplitKeepsWaiters),
+        4 => !mutant::on(Mutant::SplitKeepsQueues),
+        _ => true,
+    }
+}

@@ -1,0 +1,323 @@
+//! The state machine's side of a shard split: the shard's range of names, and the phases that halve it.
+//!
+//! # How it works
+//!
+//! Parent and child have the same log up to the [`SPLIT`](kind::SPLIT) entry, the *cut*. Each then drops the other's rows, which
+//! are *foreign* to it.
+//!
+//! | phase | begins with | the shard |
+//! |---|---|---|
+//! | frozen | [`SPLIT`](kind::SPLIT) | ignores entries, so its state at any later index can seed the child |
+//! | clearing | [`SPLIT_TAKE`](kind::SPLIT_TAKE) | has half of the range, and drops foreign waits and owned cache entries |
+//! | sweeping | [`SPLIT_RESUME`](kind::SPLIT_RESUME) | serves, and drops foreign locks, queues and cache entries |
+//! | serving | [`SPLIT_END`](kind::SPLIT_END) | has no foreign row, and half of the cache budget |
+//!
+//! The shard is *paused* while it is frozen or clearing. That time grows with the number of waits and sessions, but not with the data.
+//! `drops.rs` finds and drops foreign rows, and `settings.rs` has the budget.
+//!
+//! # Invariants
+//!
+//! - The clock of a paused shard stands still, and no timer fires.
+//! - A request for a foreign name, or to a paused shard, is refused before its session's window is consulted, and is not remembered.
+//!   Both halves inherit the windows, so a retried call finds its outcome in the half that owns its name.
+//! - A foreign row is inert after the pause: nobody waits for it, no read shows it, and it sends no mail.
+
+mod codec;
+mod drops;
+mod settings;
+
+pub use self::drops::SplitCursor;
+pub use self::settings::ShardSettings;
+
+use super::{Applied, Corrupt, Machine, Outcome, ReadAsk};
+use crate::entry::kind;
+use crate::ids::SessionId;
+use crate::mutant::{self, Mutant};
+use crate::time::Elapsed;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use wire::bytes::{Put, Reader};
+use wire::layout::{Layout, Range, SHARDS_MAX};
+use wire::{Code, Kind, Request};
+
+/// The point in a shard's log at which it was split.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Cut {
+    /// The parent's range before the split.
+    pub range: Range,
+    /// The index of the [`SPLIT`](kind::SPLIT) entry.
+    pub index: u64,
+    /// Its term.
+    pub term: u64,
+    /// The payload of the child's first [`MEMBERS`](kind::MEMBERS) entry.
+    pub members: Box<[u8]>,
+}
+
+impl Cut {
+    /// Appends the payload of a [`SPLIT`](kind::SPLIT) entry: `shard u32 | modulus u32 | term u64 | members`.
+    pub fn encode(range: Range, term: u64, members: &[u8], out: &mut Vec<u8>) {
+        out.put_u32(range.shard);
+        out.put_u32(range.modulus);
+        out.put_u64(term);
+        out.put(members);
+    }
+
+    /// Reads the payload of the entry at `index`.
+    pub fn decode(index: u64, payload: &[u8]) -> Option<Cut> {
+        let mut from = Reader::new(payload);
+        let (range, term) = (read_range(&mut from)?, from.u64().ok()?);
+        Some(Cut { range, index, term, members: from.rest().into() })
+    }
+}
+
+/// The payload of a [`SHARD_RANGE`](kind::SHARD_RANGE) entry.
+pub fn range_payload(shard: u32, birth_shards: u32) -> Vec<u8> {
+    [shard.to_le_bytes(), birth_shards.to_le_bytes()].concat()
+}
+
+fn read_range(from: &mut Reader<'_>) -> Option<Range> {
+    let (shard, modulus) = (from.u32().ok()?, from.u32().ok()?);
+    (shard < modulus && modulus <= SHARDS_MAX).then_some(Range { shard, modulus })
+}
+
+/// The progress of a shard's split. The numbers are those of the snapshot format.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Phase {
+    /// No split is in progress.
+    #[default]
+    Serving = 0,
+    /// The state is that of the cut.
+    Frozen = 1,
+    /// The shard has its half of the range, and does not serve yet.
+    Clearing = 2,
+    /// The shard serves, and still has foreign rows.
+    Sweeping = 3,
+}
+
+impl Phase {
+    /// Its name in a status report.
+    pub fn name(self) -> &'static str {
+        ["serving", "frozen", "clearing", "sweeping"][self as usize]
+    }
+}
+
+/// A shard's place in its cluster.
+#[derive(Default)]
+pub(super) struct SplitState {
+    /// Unknown before the [`SHARD_RANGE`](kind::SHARD_RANGE) entry. Until then the shard owns every name that it is sent.
+    range: Option<Range>,
+    /// The cluster's number of shards at its bootstrap or restore; 0 while the range is unknown.
+    birth_shards: u32,
+    phase: Phase,
+    /// The latest cut, in both halves.
+    cut: Option<Cut>,
+    /// The last number that was issued before that cut; 0 = there was no cut.
+    issued_at_cut: u64,
+    settings: ShardSettings,
+}
+
+impl Machine {
+    /// The shard's names, once its log has recorded them. A frozen shard still has those of both halves.
+    pub fn range(&self) -> Option<Range> {
+        self.split.range
+    }
+
+    /// The progress of the shard's split.
+    #[inline]
+    pub fn phase(&self) -> Phase {
+        self.split.phase
+    }
+
+    /// The latest split of which this shard is a half.
+    pub fn cut(&self) -> Option<&Cut> {
+        self.split.cut.as_ref()
+    }
+
+    /// The layout that the cluster has reached at least, if this shard is a half of a split.
+    pub fn layout(&self) -> Option<Layout> {
+        self.cut().map(|cut| cut.range.layout_after_split())
+    }
+
+    /// How often the range has been halved since the cluster's birth.
+    pub fn halvings(&self) -> u32 {
+        self.range().map_or(0, |range| (range.modulus / self.split.birth_shards).ilog2())
+    }
+
+    /// Whether a [`SPLIT`](kind::SPLIT) entry would take effect. The outbox must be empty, because the child starts without mail.
+    pub fn may_split(&self) -> bool {
+        let can_double = self.range().is_some_and(|range| 2 * range.modulus <= SHARDS_MAX);
+        can_double && self.phase() == Phase::Serving && !self.mails.is_waiting()
+    }
+
+    /// Whether the shard refuses all requests for now.
+    #[inline]
+    pub fn is_paused(&self) -> bool {
+        matches!(self.split.phase, Phase::Frozen | Phase::Clearing)
+    }
+
+    /// Whether a name is the shard's. One that was never split does not check.
+    #[inline]
+    pub fn owns(&self, name: &[u8]) -> bool {
+        self.ledger.owns(name)
+    }
+
+    /// Whether a live session was opened before the shard's latest cut. It may then hold names that the other half has.
+    pub fn has_outlived_split(&self, session: SessionId) -> bool {
+        let number = |slot| self.ledger.session_number(slot);
+        self.split.cut.is_some()
+            && self
+                .ledger
+                .find_session(session)
+                .map(number)
+                .is_some_and(|number| number <= self.split.issued_at_cut)
+    }
+
+    /// Whether a read must be refused as `busy`: the shard is paused, or has given the name away.
+    #[inline]
+    pub fn refuses(&self, ask: ReadAsk<'_>) -> bool {
+        self.split.cut.is_some() && self.refuses_after_cut(ask)
+    }
+
+    #[inline(never)]
+    fn refuses_after_cut(&self, ask: ReadAsk<'_>) -> bool {
+        let name = match ask.line() {
+            [] => Request::read(ask.kind, ask.body).ok().and_then(|request| request.name()),
+            key => Some(key),
+        };
+        self.is_paused() || (name.is_some_and(|name| !self.owns(name)) && checks_reads())
+    }
+
+    /// The same of a write. The writes within a batch, a guarded write or a gateway's call have the tag of its name.
+    #[inline]
+    pub(super) fn refuses_write(&self, request: &Request<'_>) -> bool {
+        self.split.cut.is_some() && self.is_for_foreign_name(request)
+    }
+
+    #[inline(never)]
+    fn is_for_foreign_name(&self, request: &Request<'_>) -> bool {
+        request.name().is_some_and(|name| !self.owns(name)) && checks_writes()
+    }
+
+    /// The number of shards to which mail is addressed, if the log has recorded it.
+    pub(super) fn birth_shards(&self) -> Option<u32> {
+        self.range().map(|_| self.split.birth_shards)
+    }
+
+    /// The child that took a foreign name from this shard. It may have given the name to a child of its own since.
+    pub(super) fn heir_of(&self, name: &[u8]) -> Option<u32> {
+        let range = self.range().filter(|_| !self.owns(name))?;
+        let moduli = core::iter::successors(Some(self.split.birth_shards), |it| Some(2 * it));
+        let mut owners =
+            moduli.take_while(|it| *it <= range.modulus).map(|it| wire::name::shard(name, it));
+        owners.find(|shard| *shard > range.shard)
+    }
+
+    /// Applies a [`SHARD_RANGE`](kind::SHARD_RANGE) entry. Only the first has an effect.
+    pub(super) fn learn_range(&mut self, payload: &[u8]) {
+        if let Some(range) =
+            read_range(&mut Reader::new(payload)).filter(|_| self.range().is_none())
+        {
+            (self.split.range, self.split.birth_shards) = (Some(range), range.modulus);
+        }
+    }
+
+    /// Applies a [`SPLIT`](kind::SPLIT) entry.
+    pub(super) fn freeze(&mut self, payload: &[u8]) {
+        let cut = Cut::decode(self.queues.index(), payload);
+        if cut.as_ref().is_some_and(|cut| Some(cut.range) == self.range()) && self.may_split() {
+            (self.split.cut, self.split.issued_at_cut) = (cut, self.ledger.issued());
+            self.enter(Phase::Frozen);
+        }
+    }
+
+    /// Applies any entry while the shard is paused.
+    #[cold]
+    pub(super) fn apply_paused(&mut self, time: Elapsed, kind: Kind, payload: &[u8]) -> Applied {
+        match (self.phase(), kind) {
+            (Phase::Frozen, kind::SPLIT_TAKE) => self.take_half(payload),
+            (Phase::Clearing, kind::SPLIT_DROP) => self.drop_named(payload),
+            (Phase::Clearing, kind::SPLIT_RESUME) => self.resume(time),
+            _ if Request::facts_of(kind).is_some() => {
+                return Applied::Done(Outcome::refused(Code::Busy));
+            }
+            _ => {}
+        }
+        Applied::Nothing
+    }
+
+    fn take_half(&mut self, payload: &[u8]) {
+        let (whole, shard) =
+            (self.range().expect("a frozen shard has a range"), Reader::new(payload).u32());
+        let Some(half) = whole.halves().into_iter().find(|half| Ok(half.shard) == shard) else {
+            return;
+        };
+        if half.shard != whole.shard && child_starts_without_mail() {
+            self.mails.clear();
+        }
+        self.split.range = Some(half);
+        self.cache.divide_namespace_budgets(2);
+        self.enter(Phase::Clearing);
+        self.queues.drop_foreign_changes(&self.ledger);
+    }
+
+    fn resume(&mut self, time: Elapsed) {
+        self.ledger.resume_at(time);
+        self.enter(Phase::Sweeping);
+    }
+
+    /// Applies a [`SPLIT_DROP`](kind::SPLIT_DROP) or [`SPLIT_END`](kind::SPLIT_END) entry while the shard serves.
+    pub(super) fn apply_sweeping(&mut self, kind: Kind, payload: &[u8]) {
+        match (self.phase(), kind) {
+            (Phase::Sweeping, kind::SPLIT_DROP) => self.drop_named(payload),
+            (Phase::Sweeping, kind::SPLIT_END) => self.enter(Phase::Serving),
+            _ => {}
+        }
+    }
+
+    /// Sets the phase, and all that follows from it, the range and the settings.
+    fn enter(&mut self, phase: Phase) {
+        self.split.phase = phase;
+        let narrowed = self.range().filter(|range| range.modulus > self.split.birth_shards);
+        self.ledger.set_range(narrowed, self.has_foreign_rows());
+        self.enforce_settings();
+    }
+
+    fn has_foreign_rows(&self) -> bool {
+        matches!(self.phase(), Phase::Clearing | Phase::Sweeping)
+    }
+
+    /// Turns a [reborn](Machine::reborn) state into that of the new cluster's shard with this `range`. `birth` is the old shard's range
+    /// unless its log has recorded one. Like a shard that was just bootstrapped, the new one has no recorded range and no settings.
+    ///
+    /// # Errors
+    /// [`Corrupt::Split`] if the state lacks some names of the range.
+    pub fn become_shard(&mut self, birth: Range, range: Range) -> Result<(), Corrupt> {
+        let had = self.range().unwrap_or(birth);
+        if !had.leads_to(range.shard) || !range.modulus.is_multiple_of(had.modulus) {
+            return Err(Corrupt::Split);
+        }
+        self.cache.divide_namespace_budgets(range.modulus / had.modulus);
+        if had != range || self.has_foreign_rows() {
+            self.ledger.set_range(Some(range), true);
+            self.drop_all_foreign();
+        }
+        self.split = SplitState::default();
+        self.enter(Phase::Serving);
+        Ok(())
+    }
+}
+
+/// A read of a name that has moved is refused.
+fn checks_reads() -> bool {
+    !mutant::on(Mutant::SplitReadsForeign)
+}
+
+/// A write of a name that has moved is refused when it is applied.
+fn checks_writes() -> bool {
+    !mutant::on(Mutant::SplitAppliesForeign)
+}
+
+/// The child numbers its mail from 1, as its receivers expect of a new sender.
+fn child_starts_without_mail() -> bool {
+    !mutant::on(Mutant::SplitChildInheritsMail)
+}

@@ -1,0 +1,87 @@
+//! The cluster settings that decide the outcome of entries, and so reach a shard through its own log.
+
+use super::Machine;
+use crate::limits::{
+    LOCKS_MAX, LOCKS_SETTING_MAX, QUEUES_MAX, QUEUES_SETTING_MAX, WAITERS_MAX, WAITERS_SETTING_MAX,
+};
+use alloc::vec::Vec;
+use wire::bytes::{Put, Reader};
+
+/// The payload of a [`SHARD_SETTINGS`](crate::entry::kind::SHARD_SETTINGS) entry. A value of 0 selects the default. Lowering a limit
+/// removes nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct ShardSettings {
+    /// Orders the settings: a shard takes only newer ones than it has.
+    pub version: u64,
+    /// The cache budget of all shards together, in bytes. By default it is that of the cluster's birth.
+    pub cache_total_bytes: u64,
+    /// The most locks in a shard.
+    pub locks_max: u32,
+    /// The most plain queues in a shard.
+    pub queues_max: u32,
+    /// The most waiters on one lock or queue.
+    pub waiters_max: u32,
+}
+
+impl ShardSettings {
+    /// Its bytes: the fields in order.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.put_u64(self.version);
+        out.put_u64(self.cache_total_bytes);
+        [self.locks_max, self.queues_max, self.waiters_max]
+            .into_iter()
+            .for_each(|it| out.put_u32(it));
+        out
+    }
+
+    /// Reads them.
+    pub fn decode(payload: &[u8]) -> Option<ShardSettings> {
+        let mut from = Reader::new(payload);
+        Some(ShardSettings {
+            version: from.u64().ok()?,
+            cache_total_bytes: from.u64().ok()?,
+            locks_max: from.u32().ok()?,
+            queues_max: from.u32().ok()?,
+            waiters_max: from.u32().ok()?,
+        })
+    }
+}
+
+impl Machine {
+    /// The version of the shard's settings; 0 = it has the defaults.
+    pub fn settings_version(&self) -> u64 {
+        self.split.settings.version
+    }
+
+    /// The shard's cache budget, in bytes: its range's share of the cluster's. It may use twice that until its split has ended.
+    pub fn cache_bytes_max(&self) -> u64 {
+        let Some(range) = self.range() else { return self.config.cache_bytes_max };
+        match self.split.settings.cache_total_bytes {
+            0 => self.config.cache_bytes_max / u64::from(range.modulus / self.split.birth_shards),
+            total => total / u64::from(range.modulus),
+        }
+    }
+
+    /// Applies a [`SHARD_SETTINGS`](crate::entry::kind::SHARD_SETTINGS) entry. A shard's share is unknown without its range.
+    pub(in crate::machine) fn take_settings(&mut self, payload: &[u8]) {
+        let newer =
+            ShardSettings::decode(payload).filter(|it| it.version > self.settings_version());
+        if let Some(settings) = newer.filter(|_| self.range().is_some()) {
+            self.split.settings = settings;
+            self.enforce_settings();
+        }
+    }
+
+    /// Hands the budget and the limits to the services.
+    pub(super) fn enforce_settings(&mut self) {
+        let ShardSettings { locks_max, queues_max, waiters_max, .. } = self.split.settings;
+        let limit = |set: u32, default, most| {
+            if set == 0 { default } else { usize::min(set as usize, most) }
+        };
+        let waiters_max = limit(waiters_max, WAITERS_MAX, WAITERS_SETTING_MAX);
+        self.locks.set_limits(limit(locks_max, LOCKS_MAX, LOCKS_SETTING_MAX), waiters_max);
+        self.queues.set_limits(limit(queues_max, QUEUES_MAX, QUEUES_SETTING_MAX), waiters_max);
+        self.cache.set_budget(self.cache_bytes_max(), self.has_foreign_rows());
+    }
+}
