@@ -1,4 +1,4 @@
-//! The meta group's machine: which cluster this is, who its nodes are, and its access policy.
+//! The meta group's machine: which cluster this is, who its nodes are, its access policy, and its settings and placement.
 //!
 //! ```text
 //! META_BIRTH  cluster id 16 | shards u32
@@ -8,7 +8,7 @@
 //!
 //! snapshot    magic "TCMM" | version u32 | level u32, from version 3 on | epoch u64 | cluster id 16 | shards u32
 //!             | nodes u32 | nodes x META_NODE | policy length u32 | policy, both from version 4 on
-//!             | CRC-32C u32 of all before it
+//!             | settings and placement (see `growth.rs`), from version 5 on | CRC-32C u32 of all before it
 //! ```
 //!
 //! Integers are little-endian. The founders' rows come with the birth; later ones as what clients ask:
@@ -24,20 +24,30 @@
 //! - The policy is replaced only by an [`AuthWrite`] that names its version. The leader validates the document before it proposes
 //!   it, so a later build may validate differently without changing the meaning of old logs.
 
+mod changes;
+mod growth;
+#[cfg(test)]
+mod growth_tests;
+
+pub use changes::{Configured, Refusal, sum_by_node};
+pub use growth::{write_profile, write_split};
+
 use super::codec::Corrupt;
 use crate::entry::kind;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::level::Level;
-use crate::limits::NODES_MAX;
+use crate::limits::{ENGINES_MAX, NODES_MAX};
 use crate::machine::Outcome;
 use crate::mutant::{self, Mutant};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use growth::Growth;
 use wire::auth::Policy;
 use wire::bytes::{Put, Reader, Short, u32_at};
-use wire::message::{AuthWrite, NodeAdd, NodeDrain, NodeForget};
+use wire::cluster::Settings;
+use wire::message::{AuthWrite, ClusterConfigure, ClusterSplit, NodeAdd, NodeDrain, NodeForget};
 use wire::topology::ids_collide;
 use wire::{Code, Kind};
 
@@ -47,7 +57,9 @@ const VERSION_OLDEST: u32 = 2;
 /// Of snapshots that say their level.
 const VERSION_SAID: u32 = 3;
 /// Of snapshots with a policy.
-const VERSION: u32 = 4;
+const VERSION_POLICY: u32 = 4;
+/// Of snapshots with settings and a placement.
+const VERSION: u32 = 5;
 /// The longest address, in bytes.
 const ADDRESS_BYTES_MAX: usize = 512;
 
@@ -84,6 +96,8 @@ pub struct Meta {
     level: Level,
     nodes: BTreeMap<NodeId, Node>,
     policy: Arc<Policy>,
+    settings: Settings,
+    growth: Option<Growth>,
 }
 
 impl Default for Meta {
@@ -102,6 +116,8 @@ impl Meta {
             level: Level::OLDEST,
             nodes: BTreeMap::new(),
             policy: Arc::default(),
+            settings: Settings::default(),
+            growth: None,
         }
     }
 
@@ -110,8 +126,8 @@ impl Meta {
         self.cluster
     }
 
-    /// How many shards the cluster has; 0 before its birth.
-    pub fn shards(&self) -> u32 {
+    /// The number of shards at the cluster's bootstrap or restore; 0 before its birth.
+    pub fn birth_shards(&self) -> u32 {
         self.shards
     }
 
@@ -151,11 +167,14 @@ impl Meta {
         Meta { cluster, shards, nodes, ..Meta::new() }
     }
 
-    /// The state of another cluster that goes on from this one's, with this node alone and the same policy. One that comes from before the
-    /// birth begins with it.
+    /// The state of another cluster that goes on from this one's, with this node alone and the same policy, limits and replication.
+    /// Its cache size is that of its own manifest. One that comes from before the birth begins with it.
     pub fn reborn(&self, cluster: ClusterId, shards: u32, node: Node) -> Meta {
         let nodes = BTreeMap::from([(node.node, node)]);
-        Meta { cluster, shards, epoch: self.epoch + 1, nodes, ..self.clone() }
+        let leader_zone = String::new();
+        let settings = Settings { cache_total_bytes: 0, leader_zone, ..self.settings };
+        let epoch = self.epoch + 1;
+        Meta { cluster, shards, epoch, nodes, settings, growth: None, ..self.clone() }
     }
 
     /// Applies the next entry of the meta group's log. What a client asked for has an outcome.
@@ -174,6 +193,17 @@ impl Meta {
                 self.level = level;
                 Ok(MetaChange::Made)
             }
+            kind::META_SETTINGS => Ok(self.record_settings(payload)?),
+            kind::META_PROFILE => Ok(self.record_profile(payload)?),
+            kind::META_SPLIT => Ok(self.record_split(payload)?),
+            ClusterConfigure::KIND => match ClusterConfigure::view(payload) {
+                Ok(configure) => self.configure(configure.changes),
+                Err(_) => Err(Code::BadMessage),
+            },
+            ClusterSplit::KIND => match ClusterSplit::view(payload) {
+                Ok(split) => self.split(split.shards),
+                Err(_) => Err(Code::BadMessage),
+            },
             NodeAdd::KIND => match NodeAdd::view(payload) {
                 Ok(add) => self.add(&add),
                 Err(_) => Err(Code::BadMessage),
@@ -219,9 +249,12 @@ impl Meta {
     fn add(&mut self, add: &NodeAdd<'_>) -> Result<MetaChange, Code> {
         let node = NodeId(add.node);
         let address = core::str::from_utf8(add.address).map_err(|_| Code::BadMessage)?;
-        let same_engines = self.nodes().all(|known| known.engines == add.engines);
+        let has_engines = match self.level >= Level::GROWTH {
+            true => (1..=ENGINES_MAX).contains(&add.engines),
+            false => self.nodes().all(|known| known.engines == add.engines),
+        };
         let named = node.0 > 0 && !address.is_empty() && address.len() <= ADDRESS_BYTES_MAX;
-        if !named || !same_engines || add.replaces > 1 || self.cluster == ClusterId::NONE {
+        if !named || !has_engines || add.replaces > 1 || self.cluster == ClusterId::NONE {
             return Err(Code::BadMessage);
         }
         let (incarnation, engines) = (Incarnation(add.incarnation), add.engines);
@@ -236,7 +269,9 @@ impl Meta {
             None if self.nodes.len() >= NODES_MAX => return Err(Code::NodesFull),
             _ => {}
         }
-        self.nodes.insert(node, new);
+        if self.nodes.insert(node, new).is_some_and(|known| known.standing == Standing::Drained) {
+            self.rebalance_unless_splitting();
+        }
         Ok(MetaChange::Made)
     }
 
@@ -246,13 +281,19 @@ impl Meta {
     }
 
     fn drain(&mut self, node: NodeId) -> Result<MetaChange, Code> {
-        let others = self.keepers().filter(|keeper| *keeper != node).count();
+        let votes = |node: &NodeId| self.profile(*node).is_none_or(|profile| profile.is_voting);
+        let others = || self.keepers().filter(|it| *it != node && (votes(it) || !votes(&node)));
+        let is_last = others().next().is_none();
+        let has_heir = !self.has_settings() || others().any(|it| self.profile(it).is_some());
         let known = self.nodes.get_mut(&node).ok_or(Code::NodeUnknown)?;
         match known.standing {
             Standing::Drained => Ok(MetaChange::None),
-            Standing::In if others == 0 => Err(Code::LastNode),
+            Standing::In if is_last => Err(Code::LastNode),
+            // The other nodes have just been added, and are about to announce their profiles.
+            Standing::In if !has_heir => Err(Code::Busy),
             Standing::In => {
                 known.standing = Standing::Drained;
+                self.rebalance();
                 Ok(MetaChange::Made)
             }
         }
@@ -265,6 +306,9 @@ impl Meta {
             Some(known) if known.standing == Standing::In => Err(Code::NodeInUse),
             Some(_) => {
                 self.nodes.remove(&node);
+                if let Some(growth) = &mut self.growth {
+                    growth.profiles.remove(&node);
+                }
                 Ok(MetaChange::Made)
             }
         }
@@ -285,7 +329,8 @@ impl Meta {
         let mut from = Reader::new(payload);
         let node = take_node(&mut from).ok()?;
         let full = self.nodes.len() >= NODES_MAX && !self.nodes.contains_key(&node.node);
-        if !from.is_empty() || full || self.nodes.get(&node.node) == Some(&node) {
+        let is_known = self.nodes.get(&node.node) == Some(&node);
+        if !from.is_empty() || full || is_known || self.has_settings() {
             return None;
         }
         self.nodes.insert(node.node, node);
@@ -296,22 +341,28 @@ impl Meta {
     pub fn snapshot(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.put(&MAGIC);
-        let has_policy = self.level >= Level::PRINCIPALS;
-        if self.level >= Level::SAID {
-            out.put_u32(if has_policy { VERSION } else { VERSION_SAID });
+        let version = match self.level {
+            level if level >= Level::GROWTH => VERSION,
+            level if level >= Level::PRINCIPALS => VERSION_POLICY,
+            level if level >= Level::SAID => VERSION_SAID,
+            _ => VERSION_OLDEST,
+        };
+        out.put_u32(version);
+        if version >= VERSION_SAID {
             out.put(&self.level.encode());
-        } else {
-            out.put_u32(VERSION_OLDEST);
         }
         out.put_u64(self.epoch);
         write_birth(self.cluster, self.shards, out);
         let count = u32::try_from(self.nodes.len()).expect("nodes are limited");
         out.put_u32(count);
         self.nodes.values().for_each(|node| write_node(node, out));
-        if has_policy {
+        if version >= VERSION_POLICY {
             let policy = self.policy.to_bytes();
             out.put_u32(u32::try_from(policy.len()).expect("a policy is limited"));
             out.put(&policy);
+        }
+        if version >= VERSION {
+            self.write_growth(out);
         }
         let sum = crc32c::crc32c(&out[start..]);
         out.put_u32(sum);
@@ -357,11 +408,16 @@ impl Meta {
             nodes.insert(node.node, node);
         }
         let mut policy = Policy::default();
-        if version >= VERSION {
+        if version >= VERSION_POLICY {
             let length = from.u32()? as usize;
             policy = Policy::decode(from.take(length)?).map_err(|_| Corrupt::Malformed)?;
         }
-        Ok(Meta { cluster, shards, epoch, level, nodes, policy: Arc::new(policy) })
+        let policy = Arc::new(policy);
+        let mut meta = Meta { cluster, shards, epoch, level, nodes, policy, ..Meta::new() };
+        if version >= VERSION {
+            meta.read_growth(from)?;
+        }
+        Ok(meta)
     }
 }
 
@@ -479,7 +535,10 @@ mod tests {
         let mut meta = Meta::new();
         assert_eq!(meta.apply(kind::META_BIRTH, &birth(1)), done(1));
         assert_eq!(meta.apply(kind::META_BIRTH, &birth(2)), None);
-        assert_eq!((meta.cluster(), meta.shards(), meta.epoch()), (ClusterId([1; 16]), 12, 1));
+        assert_eq!(
+            (meta.cluster(), meta.birth_shards(), meta.epoch()),
+            (ClusterId([1; 16]), 12, 1)
+        );
     }
 
     #[test]
@@ -511,7 +570,7 @@ mod tests {
         for (meta, epoch) in [(born(), 3), (Meta::new(), 0)] {
             assert_eq!(meta.epoch(), epoch);
             let other = meta.reborn(to, 12, node.clone());
-            assert_eq!((other.cluster(), other.shards(), other.epoch()), (to, 12, epoch + 1));
+            assert_eq!((other.cluster(), other.birth_shards(), other.epoch()), (to, 12, epoch + 1));
             assert_eq!(other.nodes().collect::<Vec<_>>(), [&node]);
             let mut bytes = Vec::new();
             other.snapshot(&mut bytes);

@@ -160,7 +160,8 @@ impl QuietLeader {
             return true;
         }
         let mut echoes = [0; VOTERS_MAX];
-        for (echo, follower) in echoes.iter_mut().zip(self.followers.iter().filter(|it| it.counts)) {
+        for (echo, follower) in echoes.iter_mut().zip(self.followers.iter().filter(|it| it.counts))
+        {
             *echo = follower.echoed;
         }
         echoes.sort_unstable_by_key(|echo| Reverse(*echo));

@@ -74,10 +74,7 @@ impl Machine {
     /// # Errors
     /// [`ChaosError::Tool`] when it can't go there.
     pub fn within<T: Send>(&self, deed: impl FnOnce() -> T + Send) -> Result<T, ChaosError> {
-        std::thread::scope(|scope| {
-            let thread = scope.spawn(|| enter(&self.space).map(|()| deed()));
-            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
+        within(&self.space, deed)
     }
 }
 
@@ -225,10 +222,28 @@ impl Network {
     /// # Errors
     /// [`ChaosError::Tool`], most often because vde is not installed.
     pub fn lengthen(&mut self, way: Way) -> Result<(), ChaosError> {
-        for node in 1..=self.nodes {
-            self.wires.push(Wire::insert(&self.name("sw"), &format!("n{node}"), way.half())?);
-        }
+        (1..=self.nodes).try_for_each(|node| self.lengthen_to(node, way.half()))
+    }
+
+    /// From now on a packet to or from one node takes this way.
+    ///
+    /// # Errors
+    /// As [`Network::lengthen`].
+    pub fn lengthen_to(&mut self, node: u32, way: Way) -> Result<(), ChaosError> {
+        self.wires.push(Wire::insert(&self.name("sw"), &format!("n{node}"), way)?);
         Ok(())
+    }
+
+    /// Runs `deed` on a thread in a node's namespace, which the threads that it starts inherit.
+    ///
+    /// # Errors
+    /// [`ChaosError::Tool`] if the thread cannot enter the namespace.
+    pub fn beside<T: Send>(
+        &self,
+        node: u32,
+        deed: impl FnOnce() -> T + Send,
+    ) -> Result<T, ChaosError> {
+        within(&self.space(node), deed)
     }
 
     fn name(&self, what: &str) -> String {
@@ -273,6 +288,13 @@ impl Drop for Network {
             let _ = tool(&["ip", "netns", "del", &self.name(what)]);
         }
     }
+}
+
+fn within<T: Send>(space: &str, deed: impl FnOnce() -> T + Send) -> Result<T, ChaosError> {
+    std::thread::scope(|scope| {
+        let thread = scope.spawn(|| enter(space).map(|()| deed()));
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 /// Moves the calling thread to a namespace.

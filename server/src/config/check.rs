@@ -1,9 +1,9 @@
 //! The validation of a complete configuration: the range of each setting, and conflicts between settings.
 
 use super::{
-    CACHE_BYTES_DEFAULT, CACHE_BYTES_MAX, CACHE_BYTES_MIN, Config, ConfigError, ENGINES_MAX,
-    FOUNDERS_MAX, Pin, QUEUE_DISK_MIN, QUEUE_MEMORY_MAX, QUEUE_MEMORY_MIN, SEGMENT_BYTES_MAX,
-    SEGMENT_BYTES_MIN, SEGMENTS_MIN, SHARDS_MAX, invalid,
+    CACHE_BYTES_MAX, CACHE_BYTES_MIN, Config, ConfigError, ENGINES_MAX, FOUNDERS_MAX, Pin,
+    QUEUE_DISK_MIN, QUEUE_MEMORY_MAX, QUEUE_MEMORY_MIN, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
+    SEGMENTS_MIN, SHARDS_MAX, invalid,
 };
 use crate::descriptors::CONNECTIONS_MIN;
 use engine::level::Level;
@@ -33,14 +33,14 @@ impl Config {
         }
         within("segment-size", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
         within("segments-max", u64::from(self.segments_max), u64::from(SEGMENTS_MIN), 4096)?;
-        let cache_bytes = self.cache_bytes_max.unwrap_or(CACHE_BYTES_DEFAULT);
         let http = self.http_connections.unwrap_or(CONNECTIONS_MIN);
         within("http-connections", http.into(), CONNECTIONS_MIN.into(), 1_000_000)?;
         within("queue-memory", self.queue_bytes(), QUEUE_MEMORY_MIN, QUEUE_MEMORY_MAX)?;
         within("queue-disk", self.queue_disk.unwrap_or(u64::MAX), QUEUE_DISK_MIN, u64::MAX)?;
-        within("cache-size", cache_bytes, CACHE_BYTES_MIN, CACHE_BYTES_MAX)?;
+        within("cache-size", self.cache_bytes(), CACHE_BYTES_MIN, CACHE_BYTES_MAX)?;
         let millis = |d: Duration| u64::try_from(d.as_millis()).expect("it came from a u32");
         within("heartbeat-ms", millis(self.heartbeat), 1, 60_000)?;
+        within("state-check-ms", millis(self.check_every), 1_000, u32::MAX.into())?;
         let (min, max) = (millis(self.election_timeout_min), millis(self.election_timeout_max));
         within("election-timeout-min-ms", min, 2 * millis(self.heartbeat), 600_000)?;
         within("election-timeout-max-ms", max, min + 1, 1_200_000)?;
@@ -62,6 +62,10 @@ impl Config {
                 );
                 return Err(invalid("pin", why));
             }
+        }
+        if !self.is_voting && self.zone.is_none() {
+            let why = "non-voting is set without a zone. Set --zone, by which clients in that region find this node";
+            return Err(invalid("non-voting", why.into()));
         }
         self.security.check_outside(&self.data_dir)?;
         self.check_addresses()

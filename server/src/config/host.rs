@@ -9,8 +9,8 @@ use rustix::process::{Resource, getrlimit};
 /// The most engines that a new cluster gets by default. The number is permanent, and each engine costs every node a
 /// WAL of up to 768 MiB and every client a connection.
 const ENGINES_DEFAULT_MAX: u32 = 32;
-/// The memory that the default allows for an engine, in bytes. Its 3 shards each take up to 64 MiB of cache and 64 MiB
-/// of log, and queues take 25 % of the total.
+/// The memory that the default allows for an engine, in bytes. Its 3 shards each take up to 64 MiB of log. The cache
+/// takes 12.5 % of the total, and queues 25 %.
 const MEMORY_BYTES_PER_ENGINE: u64 = 512 << 20;
 /// The file descriptors that the default allows for an engine: enough for its files, its peers and 250 clients.
 const FILES_PER_ENGINE: u64 = 512;
@@ -24,7 +24,7 @@ pub struct Host {
     cpus: Vec<usize>,
     /// The number of CPUs that the process can keep busy. A CPU quota makes it smaller than the mask.
     parallelism: u32,
-    memory_bytes: u64,
+    pub(super) memory_bytes: u64,
     /// The hard open-file limit, to which the node raises its soft limit.
     files: u64,
 }
@@ -91,6 +91,21 @@ mod tests {
     }
 
     #[test]
+    fn the_default_cache_takes_an_eighth_of_each_nodes_memory() {
+        let five = "--cores 1 --peers 1=a:1,2=b:1,3=c:1,4=d:1,5=e:1";
+        for (memory_mib, flags, shard_mib) in [
+            (1536, "--cores 1", 64),
+            (96 << 10, "--cores 4", 1024),
+            (1536, five, 64),
+            (64, "--cores 1 --shards 100", 1),
+            (1536, "--cache-size 5MiB", 5),
+        ] {
+            let config = config(&Host { memory_bytes: memory_mib << 20, ..host(8) }, flags);
+            assert_eq!(config.cache_bytes(), shard_mib << 20, "{flags}");
+        }
+    }
+
+    #[test]
     fn the_scarcest_resource_sets_the_default_cores() {
         for (host, cores) in [
             (host(8), 8),
@@ -113,7 +128,8 @@ mod tests {
                 engines: config.engines,
                 threads: config.cores,
                 segments_max: SEGMENTS_MAX_DEFAULT,
-                peers: FOUNDERS_MAX - 1,
+                links: FOUNDERS_MAX - 1,
+                peer_engines: config.engines * (FOUNDERS_MAX as u32 - 1),
                 http: descriptors::http_connections(files),
             };
             let seats = descriptors::seats(files, needs).unwrap();

@@ -42,8 +42,8 @@ pub use engine::cluster::limits::*;
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 /// Segments of a journal, if nothing else is said.
 pub const SEGMENTS_MAX_DEFAULT: u32 = 12;
-/// What the cache lines of one shard may take in a new cluster, in bytes.
-pub const CACHE_BYTES_DEFAULT: u64 = 64 << 20;
+/// A new cluster's cache takes the founder's memory divided by this, on each node.
+const MEMORY_PER_CACHE: u64 = 8;
 /// The least memory for queues, in bytes.
 pub const QUEUE_MEMORY_MIN: u64 = 64 << 10;
 /// The most: so a shard has far fewer than 2^32 messages.
@@ -53,7 +53,7 @@ pub const QUEUE_DISK_MIN: u64 = 1 << 20;
 /// Default number of shards per engine at bootstrap, for up to three initial members: each of their engines then
 /// leads one shard. More shards cost more CPU time per operation.
 pub const SHARDS_PER_ENGINE: u32 = 3;
-/// Replicas of a group, or as many as there are nodes. No setting: all nodes must agree on it.
+/// The replicas of each shard in a new cluster, or as many as there are nodes. `tercet cluster config` changes it later.
 pub const REPLICATION: usize = 3;
 /// Smallest segment: a unit and the checkpoint that opens the segment must fit.
 pub const SEGMENT_BYTES_MIN: u64 = (UNIT_BYTES_MAX + (1 << 20)) as u64;
@@ -160,8 +160,8 @@ pub struct Arguments {
 pub enum Command {
     /// Create the data directory of a new single-node cluster from a backup
     ///
-    /// The whole backup is validated before anything is written. The new cluster has the same number of shards and the
-    /// same messages and cache entries as the old one. Sessions, held locks and in-flight deliveries are not restored.
+    /// The whole backup is validated before anything is written. The new cluster has the same messages and cache entries
+    /// as the old one. --shards may be any multiple of the backup's count, and --cache-size may differ. Sessions, held locks and in-flight deliveries are not restored.
     /// New fencing tokens, versions and message ids are higher than any that the old cluster issued. Add nodes with
     /// `tercet cluster add-node`.
     ///
@@ -290,16 +290,24 @@ settings! {
     /// The directory for all of this node's data; created if missing [default: ./tercet-data]
     #[arg(long, env = "TERCET_DATA_DIR", value_name = "DIR", help_heading = "Identity")]
     data_dir: PathBuf,
-    /// The number of engines per node. An engine is one write-ahead log (WAL) with its shards, run by one thread. The
-    /// number is the same on all nodes, and is fixed once the node belongs to a cluster [default: the cluster's value;
-    /// at bootstrap, the --cores of the member with the lowest id, or --shards if that is smaller]
+    /// This node's number of engines. An engine is one write-ahead log (WAL) with its shards, run by one thread. From
+    /// feature level 17 on, nodes may differ, and a restart changes the number [default: --cores, up to the number of
+    /// shards, and never fewer than before; at bootstrap and below level 17, the number that the other nodes have]
     #[arg(long, env = "TERCET_ENGINES", value_name = "N", help_heading = "Identity")]
     engines: u32 = values::number,
-    /// The number of shards in the cluster, fixed at bootstrap. To leave room for growth, choose at least --engines
-    /// times the number of nodes that the cluster will have [default: --engines times 3, or times the number of initial
-    /// members if there are more than 3]
+    /// The number of shards of a new cluster. `tercet cluster split` doubles it later [default: --engines times 3, or
+    /// times the number of initial members if there are more than 3]
     #[arg(long, env = "TERCET_SHARDS", value_name = "N", help_heading = "Identity")]
     shards: u32 = values::number,
+    /// The node's failure domain, such as an availability zone or a rack. The replicas of a shard go to different
+    /// zones, and a node without a zone is a zone of its own
+    #[arg(long, env = "TERCET_ZONE", value_name = "NAME", help_heading = "Identity")]
+    zone: String = values::zone,
+    /// Keep only replicas that never vote or lead, for bounded-staleness reads in a distant region. It needs --zone.
+    /// The non-voting nodes of a zone share one replica of each shard [default: false]
+    #[arg(long, env = "TERCET_NON_VOTING", value_name = "true|false", help_heading = "Identity")]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
+    non_voting: bool,
     /// The address to listen on for clients and other nodes. With 0.0.0.0, also set --advertise or --peers; otherwise
     /// the node detects an address to advertise [default: 0.0.0.0:7400 if --advertise or --peers is set, otherwise
     /// 127.0.0.1:7400]
@@ -378,8 +386,8 @@ settings! {
     /// The maximum number of segments in each engine's WAL, from 4 to 4096 [default: 12]
     #[arg(long, env = "TERCET_SEGMENTS_MAX", value_name = "N", help_heading = "Machine")]
     segments_max: u32 = values::number,
-    /// The memory budget for cache entries, per shard. It is the same on all nodes, and is fixed at bootstrap
-    /// [default: the cluster's value; 64MiB for a new cluster]
+    /// The memory budget for cache entries, per shard, of a new cluster. `tercet cluster config set` changes it later
+    /// [default: 1/8 of the memory of the initial member with the lowest id, divided among the shards on a node]
     #[arg(long, env = "TERCET_CACHE_SIZE", value_name = "BYTES", help_heading = "Machine")]
     cache_size: Bytes,
 
@@ -402,6 +410,9 @@ settings! {
     /// The interval between an idle leader's heartbeats [default: 50]
     #[arg(long, env = "TERCET_HEARTBEAT_MS", value_name = "MS", help_heading = "Consensus")]
     heartbeat_ms: u32 = values::millis,
+    /// The interval at which the replicas of each shard that this node leads compare a hash of their state [default: 600000]
+    #[arg(long, env = "TERCET_STATE_CHECK_MS", value_name = "MS", help_heading = "Consensus")]
+    state_check_ms: u32 = values::millis,
     /// The highest feature level that the cluster may reach while this node is a member. Set it to the current level
     /// during an upgrade to keep a rollback possible [default: the highest level that this version supports]
     #[arg(long, env = "TERCET_LEVEL_MAX", value_name = "N", help_heading = "Consensus")]
@@ -440,10 +451,18 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Engines, when the data directory is made.
     pub engines: u32,
-    /// The number of engines that is asked for; `None` takes the cluster's.
+    /// The number of engines that is asked for; `None` follows the cores, or the cluster.
     pub engines_asked: Option<u32>,
     /// Shards, at the cluster's birth.
     pub shards: u32,
+    /// The number of shards that is asked for; `None` if `shards` is the default.
+    pub shards_asked: Option<u32>,
+    /// The node's failure domain.
+    pub zone: Option<String>,
+    /// False if the node's replicas never vote.
+    pub is_voting: bool,
+    /// The memory of the host or container, in bytes.
+    pub memory_bytes: u64,
     /// Where to listen.
     pub listen: SocketAddr,
     /// How others reach this node, if it was said.
@@ -470,9 +489,11 @@ pub struct Config {
     pub io: Io,
     /// Bytes of a segment, when the data directory is made.
     pub segment_bytes: u64,
+    /// True if that size was given.
+    pub has_segment_size: bool,
     /// Segments, at most.
     pub segments_max: u32,
-    /// Bytes of cache lines in one shard; `None` takes the cluster's.
+    /// The cache budget of one shard of a new cluster, in bytes; `None` follows the memory.
     pub cache_bytes_max: Option<u64>,
     /// Bytes of memory for queues; `None` follows the machine.
     pub queue_memory: Option<u64>,
@@ -484,6 +505,8 @@ pub struct Config {
     pub election_timeout_max: Duration,
     /// The heartbeat.
     pub heartbeat: Duration,
+    /// The time between two state checks of a shard.
+    pub check_every: Duration,
     /// The newest feature level to take part in.
     pub level_max: Level,
     /// How reads are made linearizable.
@@ -589,6 +612,10 @@ impl Config {
             engines,
             engines_asked: s.engines,
             shards: s.shards.unwrap_or_else(shards),
+            shards_asked: s.shards,
+            zone: s.zone,
+            is_voting: s.non_voting != Some(true),
+            memory_bytes: host.memory_bytes,
             listen,
             advertise: advertise
                 .map_err(|why| invalid("advertise", format!("advertise: {why}")))?,
@@ -603,6 +630,7 @@ impl Config {
             io: s.io.unwrap_or_default(),
             wal: s.wal.unwrap_or_default(),
             segment_bytes: s.segment_size.map_or(SEGMENT_BYTES_DEFAULT, |b| b.0),
+            has_segment_size: s.segment_size.is_some(),
             segments_max: s.segments_max.unwrap_or(SEGMENTS_MAX_DEFAULT),
             cache_bytes_max: s.cache_size.map(|b| b.0),
             queue_memory: s.queue_memory.map(|b| b.0),
@@ -610,6 +638,7 @@ impl Config {
             election_timeout_min: ms(s.election_timeout_min_ms, 150),
             election_timeout_max: ms(s.election_timeout_max_ms, 300),
             heartbeat: ms(s.heartbeat_ms, 50),
+            check_every: s.state_check_ms.map_or(engine::limits::CHECK_EVERY, engine::time::millis),
             level_max: s.level_max.map_or(Level::NEWEST, Level),
             reads: s.reads.unwrap_or_default().into(),
             log: log.map_err(|why| invalid("log", why))?,
@@ -648,6 +677,16 @@ impl Config {
         self.http_connections.unwrap_or_else(default)
     }
 
+    /// The cache budget of one shard if this node founds a cluster, in bytes. By default it is a whole number of MiB.
+    pub fn cache_bytes(&self) -> u64 {
+        self.cache_bytes_max.unwrap_or_else(|| {
+            let (replicas, nodes) = (REPLICATION as u64, self.peers.len().max(REPLICATION) as u64);
+            let shards_here = (u64::from(self.shards) * replicas).div_ceil(nodes).max(1);
+            let share = self.memory_bytes / MEMORY_PER_CACHE / shards_here;
+            (share - share % CACHE_BYTES_MIN).clamp(CACHE_BYTES_MIN, CACHE_BYTES_MAX)
+        })
+    }
+
     /// What queues may take of memory, in bytes.
     pub fn queue_bytes(&self) -> u64 {
         self.queue_memory
@@ -683,6 +722,8 @@ impl Config {
             data_dir: Some(self.data_dir.clone()),
             engines: self.engines_asked,
             shards: Some(self.shards),
+            zone: self.zone.clone(),
+            non_voting: Some(!self.is_voting),
             listen: Some(self.listen),
             advertise: self.advertise.clone(),
             http: Some(self.http),
@@ -701,6 +742,7 @@ impl Config {
             election_timeout_min_ms: ms(self.election_timeout_min),
             election_timeout_max_ms: ms(self.election_timeout_max),
             heartbeat_ms: ms(self.heartbeat),
+            state_check_ms: ms(self.check_every),
             reads: Some(self.reads.into()),
             log: Some(self.log.clone()),
             log_format: Some(self.log_format),

@@ -151,6 +151,7 @@ pub(super) fn as_flag(key: &str, value: &Value) -> Result<String, String> {
         ("peers" | "pin" | "cors-origins" | "tls-names", Value::Array(items)) => {
             items.iter().map(scalar).collect()
         }
+        ("non-voting", Value::Boolean(flag)) => return Ok(flag.to_string()),
         ("peers", Value::Table(peers)) => {
             peers.iter().map(|(id, address)| Ok(format!("{id}={}", scalar(address)?))).collect()
         }

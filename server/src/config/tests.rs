@@ -81,6 +81,7 @@ fn a_restore_takes_its_settings_behind_its_name_and_only_there() {
 #[test]
 fn what_is_printed_reads_back_as_the_same_configuration() {
     let line = "tercetd --node 2 --peers 1=a:1,2=b:2,3=c:3 --pin 0,2-3 --cores 3 --wal direct";
+    let line = &format!("{line} --shards 9 --segment-size 64MiB --non-voting --zone far-1");
     let config = Config::load(&arguments(line)).unwrap();
     let text = toml::to_string(&config.settings()).unwrap();
     assert_eq!(Config::resolve(file(&text)).unwrap(), config, "{text}");
@@ -90,6 +91,7 @@ fn what_is_printed_reads_back_as_the_same_configuration() {
 fn contradictions_are_refused_in_one_line() {
     for (line, says) in [
         ("--node 0", "node is 0"),
+        ("--non-voting", "without a zone"),
         ("--node 4 --peers 1=a:1,2=b:2", "does not name this node, 4"),
         ("--heartbeat-ms 100", "election-timeout-min-ms"),
         ("--election-timeout-min-ms 300", "election-timeout-max-ms"),

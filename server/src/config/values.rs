@@ -99,6 +99,11 @@ pub(super) fn listen<const DEFAULT_PORT: u16>(text: &str) -> Result<SocketAddr, 
     }
 }
 
+/// Parses the name of a zone.
+pub(super) fn zone(text: &str) -> Result<String, String> {
+    wire::cluster::check_zone(text.trim()).map(|()| text.trim().to_owned())
+}
+
 /// A count or an id.
 pub(super) fn number(text: &str) -> Result<u32, String> {
     text.trim()

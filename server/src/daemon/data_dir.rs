@@ -1,11 +1,11 @@
 //! The manifest that the configuration asks for, and its reconciliation with an existing data directory.
 //!
 //! Until the node belongs to a cluster, the configuration decides. After that the manifest decides, and a setting that
-//! differs from it is logged and ignored.
+//! differs from it is [ignored](super::ignored).
 
 use super::LOG_TARGET;
 use super::failure::Failure;
-use crate::config::{CACHE_BYTES_DEFAULT, Config, Wal};
+use crate::config::{Config, Wal};
 use engine::ids::ClusterId;
 use node::storage::data_dir::{DataDir, DirError, Manifest, new_incarnation};
 use node::storage::wal::{Writer, trial};
@@ -39,7 +39,7 @@ pub(super) fn adjust(
     let wanted = Manifest {
         engines: config.engines,
         shards: config.shards,
-        cache_bytes_max: config.cache_bytes_max.unwrap_or(CACHE_BYTES_DEFAULT),
+        cache_bytes_max: config.cache_bytes(),
         segment_bytes: config.segment_bytes,
         ..manifest.clone()
     };
@@ -75,7 +75,7 @@ pub(super) fn blank(dir: &DataDir, config: &Config) -> Result<Manifest, Failure>
         incarnation: new_incarnation(),
         engines: config.engines,
         shards: config.shards,
-        cache_bytes_max: config.cache_bytes_max.unwrap_or(CACHE_BYTES_DEFAULT),
+        cache_bytes_max: config.cache_bytes(),
         segment_bytes: config.segment_bytes,
         writer,
         writer_why,
@@ -91,30 +91,5 @@ pub(super) fn keep_durable(manifest: &mut Manifest, dir: &Path) {
     if writer != manifest.writer {
         manifest.writer = writer;
         "this file system is not known to sync direct writes".clone_into(&mut manifest.writer_why);
-    }
-}
-
-/// Says which settings count no more, because the data directory was made with others.
-pub(super) fn tell_what_is_kept(config: &Config, manifest: &Manifest) {
-    let kept = [
-        ("engines", u64::from(config.engines), u64::from(manifest.engines)),
-        ("shards", u64::from(config.shards), u64::from(manifest.shards)),
-        ("segment-size", config.segment_bytes, manifest.segment_bytes),
-    ];
-    for (name, asked, kept) in kept {
-        if asked != kept {
-            info!(target: LOG_TARGET, "ignoring {name} = {asked}: the data directory was created with {kept}");
-        }
-    }
-    let asked = match config.wal {
-        Wal::Auto => None,
-        Wal::Mapped => Some(Writer::Mapped),
-        Wal::Direct => Some(Writer::Direct),
-    };
-    if let Some(asked) = asked
-        && asked != manifest.writer
-    {
-        let kept = manifest.writer;
-        info!(target: LOG_TARGET, "ignoring wal = {asked}: the data directory uses {kept}");
     }
 }

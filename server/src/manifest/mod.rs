@@ -6,7 +6,6 @@
 //! - An unknown key is damage.
 //! - Format 2 is written while the cluster is at the oldest feature level, so that a rollback stays possible.
 
-use crate::config::CACHE_BYTES_DEFAULT;
 use engine::engine::Founder;
 use engine::ids::{ClusterId, Incarnation, NodeId};
 use engine::level::Level;
@@ -32,7 +31,7 @@ struct Form {
     incarnation: String,
     engines: u32,
     shards: u32,
-    /// Not written by the first development versions, which all had the default.
+    /// Not written by the first development versions, which all had 64 MiB.
     #[serde(default = "cache_bytes_default")]
     cache_bytes_max: u64,
     segment_bytes: u64,
@@ -57,7 +56,7 @@ struct FounderForm {
 }
 
 fn cache_bytes_default() -> u64 {
-    CACHE_BYTES_DEFAULT
+    64 << 20
 }
 
 impl Form {

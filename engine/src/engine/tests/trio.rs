@@ -51,11 +51,18 @@ impl Trio {
 
     /// Three linked nodes before their first election.
     pub fn started(config_of: impl Fn(EngineConfig) -> EngineConfig) -> Trio {
+        Trio::started_with(3, config_of)
+    }
+
+    /// The same with another number of nodes.
+    pub fn started_with(count: usize, config_of: impl Fn(EngineConfig) -> EngineConfig) -> Trio {
         let now = Time(1_000_000_000);
         let (mut engines, mut effects) = (Vec::new(), Vec::new());
-        for node in 1..=3 {
+        for node in (0..count).map(id) {
             let mut all = Effects::default();
-            engines.push(open(config_of(config_of_node(node)), now, &mut all));
+            let founders = (0..count).map(|at| founder(id(at).0)).collect();
+            let config = EngineConfig { founders, ..config_of_node(node.0) };
+            engines.push(open(config_of(config), now, &mut all));
             effects.push(all);
         }
         let mut trio = Trio {
@@ -72,8 +79,8 @@ impl Trio {
             mail: VecDeque::new(),
             kept: Vec::new(),
         };
-        for at in 0..3 {
-            for other in (0..3).filter(|other| *other != at) {
+        for at in 0..count {
+            for other in (0..count).filter(|other| *other != at) {
                 let input = Input::PeerUp { peer: id(other) };
                 trio.engines[at].on(now, input, &mut trio.effects[at]);
             }
@@ -88,7 +95,7 @@ impl Trio {
 
     /// Who leads the group.
     pub fn leader(&self) -> usize {
-        (0..3).find(|at| self.leads(*at)).expect("somebody leads")
+        (0..self.engines.len()).find(|at| self.leads(*at)).expect("somebody leads")
     }
 
     pub fn others(&self, than: usize) -> [usize; 2] {
@@ -101,7 +108,7 @@ impl Trio {
     }
 
     pub fn leads(&self, at: usize) -> bool {
-        self.shard(at).raft().is_leader()
+        self.engines[at].leads_group(G)
     }
 
     pub fn send(&mut self, at: usize, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
@@ -151,7 +158,7 @@ impl Trio {
 
     /// Ends everybody's turn and lets all that is said arrive at once.
     pub fn deliver(&mut self) {
-        for at in 0..3 {
+        for at in 0..self.engines.len() {
             if !self.still.contains(&at) {
                 self.turn(at);
             }
@@ -189,7 +196,7 @@ impl Trio {
         let until = self.now + Duration::from_millis(ms);
         while self.now < until {
             self.now = self.now + STEP;
-            for at in 0..3 {
+            for at in 0..self.engines.len() {
                 if !self.still.contains(&at) && !self.dozing.contains(&at) {
                     self.engines[at].on(self.now, Input::Tick, &mut self.effects[at]);
                 }
@@ -209,7 +216,7 @@ impl Trio {
 
     /// A node hears nobody, and nobody hears it.
     pub fn isolate(&mut self, at: usize) {
-        for other in self.others(at) {
+        for other in (0..self.engines.len()).filter(|other| *other != at) {
             self.cut.extend([(at, other), (other, at)]);
         }
     }
@@ -239,19 +246,20 @@ fn id(at: usize) -> NodeId {
     NodeId(at as u32 + 1)
 }
 
+fn founder(node: u32) -> Founder {
+    let incarnation = Incarnation([node as u8; 16]);
+    Founder { node: NodeId(node), incarnation, address: "node:7400".into() }
+}
+
 pub(super) fn config_of_node(node: u32) -> EngineConfig {
-    let member = |n| Founder {
-        node: NodeId(n),
-        incarnation: Incarnation([n as u8; 16]),
-        address: "node:7400".into(),
-    };
     EngineConfig {
         node: NodeId(node),
         incarnation: Incarnation([node as u8; 16]),
-        founders: (1..=3).map(member).collect(),
+        founders: (1..=3).map(founder).collect(),
         seed: u64::from(node),
         // Nobody is handed leadership back.
         balance_after: Duration::from_secs(100_000),
+        check_every: crate::limits::CHECK_EVERY,
         ..config()
     }
 }

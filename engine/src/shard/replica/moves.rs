@@ -1,16 +1,16 @@
 //! Replica moves: the leader changes its shard's members towards the placement, one replica at a time.
 //!
-//! The [`placement`](crate::shard::placement) assigns nodes to each shard, and every node can compute it from the
-//! cluster's node list. A leader whose members differ from the placement takes the next step. So there is no separate
+//! The [`placement`](crate::placement) assigns nodes to each shard, and every node knows it from the
+//! meta shard's state. A leader whose members differ from the placement takes the next step. So there is no separate
 //! coordinator that could fail, and each decision is made by the replica that knows the followers' progress.
 //!
 //! # How it works
 //!
 //! 1. A replica that is lost is removed. It is lost if its node repeatedly reports that it has no such replica.
-//! 2. A learner that is in the placement is promoted once it has caught up. Any other learner is removed.
+//! 2. A learner that is to vote is promoted once it has caught up. An observer stays a learner, and any other is removed.
 //! 3. A node that is in the placement and has no replica is asked to [join](wire::peer::Join), and is added as a
 //!    learner.
-//! 4. Once all nodes of the placement are members, a member outside the placement is removed, the leader itself last.
+//! 4. Once all wanted voters vote, any other voter is removed, the leader itself last. One that is to observe joins again.
 //!
 //! So a shard never has fewer voters than it should, except for those that are lost.
 //!
@@ -30,7 +30,8 @@
 
 use crate::ids::{Incarnation, NodeId};
 use crate::mutant::{self, Mutant};
-use crate::raft::{Member, MemberChange, Raft, Suffrage};
+use crate::placement::Replicas;
+use crate::raft::{Member, MemberChange, Progress, Raft, Suffrage};
 use crate::time::{Duration, Time};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -45,6 +46,8 @@ const STRAY_AFTER: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub struct Moves {
     wanted: Vec<NodeId>,
+    /// The nodes whose replica never votes.
+    observers: Vec<NodeId>,
     /// No step before.
     not_before: Time,
     /// Since when no leader is known, or when it was last asked.
@@ -53,20 +56,27 @@ pub struct Moves {
 
 impl Moves {
     /// These nodes are to keep the group.
-    pub fn new(wanted: Vec<NodeId>) -> Moves {
-        Moves { wanted, not_before: Time::ZERO, lonely_since: None }
+    pub fn new(wanted: &Replicas) -> Moves {
+        let Replicas { nodes: wanted, observers, .. } = wanted.clone();
+        Moves { wanted, observers, not_before: Time::ZERO, lonely_since: None }
     }
 
     /// Other nodes are to keep it now.
-    pub fn aim(&mut self, wanted: Vec<NodeId>) {
-        assert!(!wanted.is_empty(), "somebody is to keep the group");
-        self.wanted = wanted;
+    pub fn aim(&mut self, wanted: &Replicas) {
+        assert!(!wanted.nodes.is_empty(), "somebody is to keep the group");
+        self.wanted.clone_from(&wanted.nodes);
+        self.observers.clone_from(&wanted.observers);
         self.not_before = Time::ZERO;
     }
 
-    /// The nodes that are to keep the group.
+    /// The nodes that are to have a voter.
     pub fn wanted(&self) -> &[NodeId] {
         &self.wanted
+    }
+
+    /// The nodes that are to have a non-voting replica.
+    pub fn observers(&self) -> &[NodeId] {
+        &self.observers
     }
 
     /// The change that the leader is to try now, if any. `linked` are the nodes that are reached, `may_add`
@@ -87,24 +97,26 @@ impl Moves {
         if let Some(gone) = raft.progress().iter().find(|follower| follower.is_absent()) {
             return members.member(gone.node).map(remove);
         }
-        let learners = || members.members().iter().filter(|m| m.suffrage == Suffrage::Learner);
-        if let Some(learner) = learners().find(|learner| !self.wants(learner)) {
+        let learners = members.members().iter().filter(|m| m.suffrage == Suffrage::Learner);
+        let mut learners = learners.filter(|learner| !self.stays_learner(learner));
+        if let Some(learner) = learners.clone().find(|learner| !self.may_vote(learner)) {
             return Some(remove(learner));
         }
-        if let Some(Member { node, incarnation, .. }) = learners().next().copied() {
+        if let Some(Member { node, incarnation, .. }) = learners.next().copied() {
             return Some(MemberChange::Promote { node, incarnation });
         }
-        let mut missing = self.wanted.iter().filter(|node| members.member(**node).is_none());
-        if missing.clone().next().is_some() {
-            let node = *missing.find(|node| may_add && linked.contains(node))?;
-            return Some(MemberChange::AddLearner { node, incarnation: life(raft, node) });
+        let is_missing = |node: &&NodeId| members.member(**node).is_none();
+        let surplus = members.voters().filter(|voter| !self.wants(voter));
+        // The leader goes last, and a node that is down first.
+        let order = |it: &&Member| (raft.leader() == Some(it.node), linked.contains(&it.node));
+        if let Some(voter) = surplus.min_by_key(order)
+            && !self.wanted.iter().any(|node| is_missing(&node))
+        {
+            return Some(remove(voter));
         }
-        let (own, mut others): (Vec<&Member>, Vec<&Member>) = (members.members().iter())
-            .filter(|member| !self.wants(member))
-            .partition(|member| raft.leader() == Some(member.node));
-        // First who is not there anyway.
-        others.sort_by_key(|member| linked.contains(&member.node));
-        others.first().or(own.first()).copied().map(remove)
+        let mut missing = self.wanted.iter().chain(&self.observers).filter(is_missing);
+        let node = *missing.find(|node| may_add && linked.contains(node))?;
+        Some(MemberChange::AddLearner { node, incarnation: life(raft, node) })
     }
 
     /// When the next step is due, at the latest.
@@ -134,12 +146,39 @@ impl Moves {
         self.wanted.contains(&member.node)
     }
 
+    /// An observer is never promoted.
+    fn stays_learner(&self, member: &Member) -> bool {
+        self.observers.contains(&member.node) && !mutant::on(Mutant::GrowthObserverPromoted)
+    }
+
+    fn may_vote(&self, member: &Member) -> bool {
+        self.wants(member)
+            || mutant::on(Mutant::GrowthObserverPromoted) && self.observers.contains(&member.node)
+    }
+
     /// Whether the members are the wanted ones, and all of them are there.
+    #[inline]
     pub fn is_done(&self, raft: &Raft) -> bool {
-        let members = raft.configuration().members();
-        members.len() == self.wanted.len()
-            && members.iter().all(|m| m.suffrage == Suffrage::Voter && self.wants(m))
+        raft.configuration().members().len() == self.wanted.len() + self.observers.len()
+            && self.has_no_stranger(raft)
             && !raft.progress().iter().any(|follower| follower.is_absent())
+    }
+
+    /// The same, except that observers may be missing or lost.
+    pub fn has_voters(&self, raft: &Raft) -> bool {
+        let is_lost = |it: &Progress| it.suffrage == Suffrage::Voter && it.is_absent();
+        raft.configuration().voters().count() == self.wanted.len()
+            && self.has_no_stranger(raft)
+            && !raft.progress().iter().any(is_lost)
+    }
+
+    /// Whether each member has the role that the placement gives its node.
+    #[inline]
+    fn has_no_stranger(&self, raft: &Raft) -> bool {
+        raft.configuration().members().iter().all(|member| match member.suffrage {
+            Suffrage::Voter => self.wants(member),
+            Suffrage::Learner => self.stays_learner(member),
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Shards to nodes: consistent hashing with bounded load.
+//! The placement of a new cluster: consistent hashing with bounded load.
 //!
 //! Each node stands at [`VIRTUAL_NODES`] points of a ring of hashes. A shard's replicas are the first
 //! distinct nodes from its own point on that are not full; a node is full at 1.1 times the mean,
@@ -9,6 +9,7 @@
 //! nobody joins and nobody leaves, so it is to outlive most others. It takes the next nodes from its point on, full
 //! or not, since it has next to nothing to do. So the shards are where they would be without that.
 
+use super::Replicas;
 use crate::ids::{GroupId, NodeId};
 use crate::level::Level;
 use crate::limits::VOTERS_MAX;
@@ -17,16 +18,7 @@ use alloc::vec::Vec;
 use wire::bytes::put_u32_at;
 
 /// Points of the ring for each node.
-pub const VIRTUAL_NODES: u32 = 150;
-
-/// Where one group's replicas are.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Replicas {
-    /// The nodes that keep the group.
-    pub nodes: Vec<NodeId>,
-    /// The one of them that leads when nothing speaks against it.
-    pub preferred: NodeId,
-}
+const VIRTUAL_NODES: u32 = 150;
 
 /// The meta group has so many voters from so many nodes on.
 const META_VOTERS: [(usize, usize); 2] = [(9, 7), (5, 5)];
@@ -80,7 +72,11 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
         leads[preferred] += usize::from(group != GroupId::META.0);
         assert!(chosen.contains(&preferred), "who leads keeps the group");
         let replicas = chosen.iter().map(|node| nodes[*node]).collect();
-        placed.push(Replicas { nodes: replicas, preferred: nodes[preferred] });
+        placed.push(Replicas {
+            nodes: replicas,
+            observers: Vec::new(),
+            preferred: nodes[preferred],
+        });
     }
     let voters = meta_voters(level, nodes.len(), replication).min(nodes.len());
     widen(&mut placed[GroupId::META.0 as usize], voters, &ring, &nodes);

@@ -1,0 +1,167 @@
+//! The engine's part in cluster settings, node profiles and the progress of splits.
+//!
+//! This file has the entries and messages that nobody asks for. Each is repeated until the state shows it, so a loss or a leader change
+//! only delays it.
+//!
+//! - The meta leader records the settings of the bootstrap, the profiles that nodes announce, and each finished split.
+//! - A shard's leader proposes the shard's range once, and the settings whenever the meta shard has newer ones.
+
+mod requests;
+mod survey;
+
+pub use survey::Headroom;
+pub(super) use survey::Survey;
+
+use super::{Engine, EngineConfig};
+use crate::effects::Effects;
+use crate::entry::kind;
+use crate::ids::{GroupId, NodeId};
+use crate::level::Level;
+use crate::limits::{LOCKS_MAX, QUEUES_MAX, WAITERS_MAX};
+use crate::machine::meta::{self, Meta};
+use crate::machine::{Machine, ShardSettings, range_payload};
+use crate::mutant::{self, Mutant};
+use crate::shard::state::State;
+use crate::time::{Duration, Time};
+use alloc::string::String;
+use alloc::vec::Vec;
+use wire::bytes::Reader;
+use wire::cluster::{Profile, Settings};
+use wire::layout::Layout;
+use wire::peer::NodeProfile;
+use wire::{Kind, WireError};
+
+/// The time after which a leader checks whether its entry has taken effect.
+const PROPOSE_RETRY: Duration = Duration::from_millis(20);
+/// The time after which a node announces its profile again.
+const ANNOUNCE_RETRY: Duration = Duration::from_millis(200);
+
+impl EngineConfig {
+    /// The settings of the bootstrap.
+    pub fn birth_settings(&self) -> Settings {
+        let number = |value: usize| u32::try_from(value).expect("a default is small");
+        Settings {
+            version: 0,
+            cache_total_bytes: self.cache_bytes_max.saturating_mul(self.shards.into()),
+            locks_max: number(LOCKS_MAX),
+            queues_max: number(QUEUES_MAX),
+            waiters_max: number(WAITERS_MAX),
+            replicas: number(self.replication),
+            leader_zone: String::new(),
+        }
+    }
+
+    fn own_profile(&self) -> Profile {
+        Profile { engines: self.engines, ..self.profile.clone() }
+    }
+}
+
+impl Engine {
+    /// Whether `next`, which is about to replace this engine's copy of the meta state, makes something due.
+    pub(super) fn has_due_settings(&self, next: &Meta) -> bool {
+        next.settings() != self.nodes.settings() || self.owes_profile(next)
+    }
+
+    /// Whether this node is new, and the meta shard does not have its profile yet. Only the meta shard's engine says so.
+    pub(super) fn is_unannounced(&self) -> bool {
+        self.owes_profile(&self.nodes) && self.nodes.profile(self.config.node).is_none()
+    }
+
+    fn owes_profile(&self, meta: &Meta) -> bool {
+        self.is_ours(GroupId::META)
+            && meta.takes_profile(self.config.node, &self.config.own_profile())
+    }
+
+    /// Proposes the entries and sends the announcement that are due.
+    pub(super) fn keep_settings(&mut self, now: Time, effects: &mut Effects) {
+        for at in 0..self.shards.len() {
+            let shard = &self.shards[at];
+            if !shard.raft().is_leader() || shard.state().level() < Level::GROWTH {
+                continue;
+            }
+            let due = match (shard.state(), shard.group().shard()) {
+                (State::Data(machine), Some(shard)) => self.due_in_shard(machine, shard),
+                (state, _) => state.meta().and_then(|meta| self.due_in_meta(meta)),
+            };
+            if let Some((kind, payload)) = due {
+                self.with_shard(now, shard.group(), effects, |it, step| {
+                    it.propose_setting(step, kind, &payload);
+                });
+                self.leads_at = self.leads_at.min(now + PROPOSE_RETRY);
+            }
+        }
+        if self.owes_profile(&self.nodes) {
+            let mut profile = Vec::new();
+            self.config.own_profile().encode(&mut profile);
+            let message = NodeProfile { node: self.config.node.0, profile: &profile };
+            self.shared.parcels.put(GroupId::META, NodeProfile::KIND, |b| message.encode(b));
+            self.send_parcels(now, effects);
+            self.leads_at = self.leads_at.min(now + ANNOUNCE_RETRY);
+        }
+    }
+
+    fn due_in_meta(&self, meta: &Meta) -> Option<(Kind, Vec<u8>)> {
+        (!meta.has_settings()).then(|| {
+            let mut payload = Vec::new();
+            meta.settings_or(&self.config.birth_settings()).encode(&mut payload);
+            (kind::META_SETTINGS, payload)
+        })
+    }
+
+    /// A paused shard ignores these entries. It gets them when its leader next reports the groups that it leads.
+    fn due_in_shard(&self, machine: &Machine, shard: u32) -> Option<(Kind, Vec<u8>)> {
+        if machine.range().is_none() {
+            return Some((kind::SHARD_RANGE, range_payload(shard, self.config.shards)));
+        }
+        let &Settings { version, cache_total_bytes, locks_max, queues_max, waiters_max, .. } =
+            self.nodes.settings();
+        let settings =
+            ShardSettings { version, cache_total_bytes, locks_max, queues_max, waiters_max };
+        let is_due = self.nodes.has_settings() && lags(machine, version) && !machine.is_paused();
+        is_due.then(|| (kind::SHARD_SETTINGS, settings.encode()))
+    }
+
+    /// The applied state of the meta shard, if this engine leads it.
+    fn led_meta(&self) -> Option<&Meta> {
+        let shard = &self.shards[self.place_of(GroupId::META)?];
+        shard.state().meta().filter(|_| shard.raft().is_leader())
+    }
+
+    /// A node announces its profile to the meta leader.
+    fn on_profile(
+        &mut self,
+        now: Time,
+        body: &[u8],
+        effects: &mut Effects,
+    ) -> Result<(), WireError> {
+        let message = NodeProfile::view(body)?;
+        let (node, profile) =
+            (NodeId(message.node), Profile::read(&mut Reader::new(message.profile))?);
+        if self.led_meta().is_some_and(|meta| meta.takes_profile(node, &profile)) {
+            let mut payload = Vec::new();
+            meta::write_profile(node, &profile, &mut payload);
+            self.with_shard(now, GroupId::META, effects, |it, step| {
+                it.propose_report(step, kind::META_PROFILE, &payload);
+            });
+        }
+        Ok(())
+    }
+
+    /// A new shard reports that the split which leads to `layout` is complete. The report is ignored unless this engine leads the meta
+    /// shard, and that split is the one in progress.
+    pub(super) fn on_split_done(&mut self, now: Time, layout: Layout, effects: &mut Effects) {
+        let splitting = self.led_meta().and_then(Meta::splitting);
+        if splitting.is_some_and(|range| range.layout_after_split() == layout) {
+            let mut payload = Vec::new();
+            meta::write_split(layout, &mut payload);
+            self.with_shard(now, GroupId::META, effects, |it, step| {
+                it.propose_report(step, kind::META_SPLIT, &payload);
+            });
+        }
+    }
+}
+
+/// A shard takes every version of the settings that is newer than its own.
+fn lags(machine: &Machine, version: u64) -> bool {
+    machine.settings_version() < version && !mutant::on(Mutant::GrowthSettingsUnsent)
+}

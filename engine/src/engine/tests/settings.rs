@@ -1,0 +1,226 @@
+//! Settings, profiles and the review of changes, on several engines with links that can be cut.
+
+use super::trio::Trio;
+use super::*;
+use crate::raft::Suffrage;
+use alloc::string::String;
+use wire::cluster::{Change, Profile, State};
+use wire::message::{
+    ClusterConfigure, ClusterRead, ClusterSplit, ClusterState, NodeAdd, NodeDrain, ZoneMembers,
+    ZoneNodes,
+};
+
+/// One founder for each zone. The zone "far" is non-voting.
+fn cluster(zones: &[&str]) -> Trio {
+    let mut trio = Trio::started_with(zones.len(), |config| {
+        let zone = zones[config.node.0 as usize - 1];
+        let profile = Profile { zone: zone.into(), is_voting: zone != "far", ..Profile::plain(1) };
+        EngineConfig { profile, balance_after: Duration::from_millis(200), ..config }
+    });
+    trio.pass(2_000);
+    settle(&mut trio);
+    trio
+}
+
+/// Waits until the shard's members and leader are those of the placement.
+fn settle(trio: &mut Trio) {
+    trio.until(20_000, |trio| {
+        let mut groups = trio.engines.iter().flat_map(|it| it.shards());
+        let placed = groups
+            .by_ref()
+            .filter(|it| it.raft().is_leader())
+            .filter(|it| it.is_placed() && it.raft().leader() == Some(it.preferred()));
+        placed.count() == 2
+    });
+    trio.pass(500);
+}
+
+fn meta_leader(trio: &Trio) -> usize {
+    trio.engines.iter().position(|it| it.leads_group(GroupId::META)).unwrap()
+}
+
+/// Sends a request to the meta leader, and again after `busy`.
+fn ask(trio: &mut Trio, kind: Kind, body: impl Fn(&mut Vec<u8>)) -> Answer {
+    for _ in 0..200 {
+        trio.answers.clear();
+        trio.send(meta_leader(trio), kind, &body);
+        trio.pass(20);
+        let (_, answer) = trio.answers.pop().expect("the leader answers");
+        if answer.code != Some(Code::Busy) {
+            return answer;
+        }
+    }
+    panic!("the leader stays busy");
+}
+
+fn set(trio: &mut Trio, change: Change) -> Answer {
+    let changes = &Change::encode_all(&[change]);
+    ask(trio, ClusterConfigure::KIND, |b| ClusterConfigure { changes }.encode(b))
+}
+
+fn split(trio: &mut Trio) -> Answer {
+    ask(trio, ClusterSplit::KIND, |b| ClusterSplit { shards: 2 }.encode(b))
+}
+
+#[track_caller]
+fn assert_refused(answer: &Answer, code: Code, reason: &str) {
+    assert_eq!(answer.code, Some(code));
+    let text = String::from_utf8_lossy(Error::decode(&answer.body).unwrap().text);
+    assert!(text.contains(reason), "{text}");
+}
+
+fn members(trio: &Trio, suffrage: Suffrage) -> Vec<u32> {
+    let members = trio.shard(trio.leader()).raft().configuration().members().iter();
+    members.filter(|it| it.suffrage == suffrage).map(|it| it.node.0).collect()
+}
+
+fn put(trio: &mut Trio, sequence: u64) -> Option<Code> {
+    let (leader, open) = (trio.leader(), SessionOpen { session: SESSION, ttl_ms: 60_000 });
+    trio.send(leader, SessionOpen::KIND, |b| open.encode(b));
+    trio.deliver();
+    trio.answers.clear();
+    trio.send(leader, CachePut::KIND, |b| put_of(SESSION, sequence, b"k", &[1; 900]).encode(b));
+    trio.deliver();
+    trio.answers.pop().map_or(Some(Code::Unavailable), |(_, answer)| answer.code)
+}
+
+#[test]
+fn a_new_cache_size_reaches_every_replica_even_if_the_leader_was_cut_off() {
+    let mut trio = cluster(&["", "", ""]);
+    let away = trio.others(meta_leader(&trio))[0];
+    assert_eq!(trio.hand_over(away), None);
+    trio.pass(20);
+    trio.isolate(away);
+    assert_eq!(set(&mut trio, Change::CacheSize(5 << 20)).code, None);
+    trio.pass(1_000);
+    trio.cut.clear();
+    trio.until(3_000, |trio| {
+        (0..3).all(|at| match trio.shard(at).state() {
+            crate::shard::state::State::Data(machine) => machine.cache_bytes_max() == 5 << 20,
+            crate::shard::state::State::Meta(..) => false,
+        })
+    });
+    let read = ask(&mut trio, ClusterRead::KIND, |b| ClusterRead { reserved: 0 }.encode(b));
+    let state = State::decode(ClusterState::decode(&read.body).unwrap().state).unwrap();
+    assert_eq!((state.settings.cache_total_bytes, state.groups.len()), (5 << 20, 2));
+}
+
+#[test]
+fn the_replication_factor_goes_up_and_down_while_the_shard_serves() {
+    let mut trio = cluster(&["a", "b", "c", "d", "e"]);
+    for (sequence, replicas) in (1..).zip([5, 1, 3]) {
+        assert_eq!(set(&mut trio, Change::Replicas(replicas)).code, None);
+        settle(&mut trio);
+        assert_eq!(members(&trio, Suffrage::Voter).len() as u64, replicas);
+        assert_eq!(put(&mut trio, sequence), None);
+    }
+}
+
+#[test]
+fn founders_move_their_replicas_apart_and_the_leader_into_its_zone() {
+    let mut trio = cluster(&["a", "a", "a", "b", "c"]);
+    assert_eq!(members(&trio, Suffrage::Voter)[1..], [4, 5]);
+    for (zone, at) in [("b", 3), ("c", 4)] {
+        assert_eq!(set(&mut trio, Change::LeaderZone(zone.into())).code, None);
+        settle(&mut trio);
+        assert_eq!((trio.leader(), meta_leader(&trio)), (at, at));
+    }
+    let zone = ask(&mut trio, ZoneNodes::KIND, |b| ZoneNodes { zone: b"b" }.encode(b));
+    assert_eq!(ZoneMembers::decode(&zone.body).unwrap().nodes, [4, 0, 0, 0]);
+}
+
+#[test]
+fn a_non_voting_founder_becomes_an_observer_that_neither_delays_nor_makes_a_majority() {
+    let mut trio = cluster(&["a", "b", "far"]);
+    assert_eq!(
+        (members(&trio, Suffrage::Voter), members(&trio, Suffrage::Learner)),
+        (vec![1, 2], vec![3])
+    );
+    trio.isolate(2);
+    assert_eq!(put(&mut trio, 1), None);
+    trio.cut.clear();
+    trio.pass(2_000);
+    assert_eq!(trio.shard(2).state().status().lines, 1);
+    assert_eq!(trio.hand_over(2), Some(Code::NodeUnknown));
+
+    // The shard is idle, and the observer still answers heartbeats.
+    let leader = trio.leader();
+    trio.isolate(1 - leader);
+    trio.pass(1_000);
+    assert!((0..3).all(|at| !trio.leads(at)));
+}
+
+#[test]
+fn a_split_or_more_replicas_are_refused_if_one_node_lacks_memory_or_disk() {
+    let mut trio = cluster(&["", "", "", "", ""]);
+    assert_eq!(put(&mut trio, 1), None);
+    let voters = members(&trio, Suffrage::Voter);
+    let spare = (1..=5).find(|node| !voters.contains(node)).unwrap();
+    let limit = |trio: &mut Trio, node: u32, memory_bytes, disk_bytes| {
+        trio.engines.iter_mut().for_each(|it| it.set_headroom(Headroom::UNKNOWN));
+        trio.engines[node as usize - 1].set_headroom(Headroom { memory_bytes, disk_bytes });
+    };
+    let epoch = trio.engines[0].cluster_state().epoch;
+    for node in voters {
+        limit(&mut trio, node, 500, 1 << 30);
+        assert_refused(
+            &split(&mut trio),
+            Code::Unaffordable,
+            &format!("node {node} needs 1 MiB of memory"),
+        );
+        limit(&mut trio, node, 1 << 30, 500);
+        assert_refused(&split(&mut trio), Code::Unaffordable, "disk space to split shard 0");
+    }
+    limit(&mut trio, spare, 1 << 30, 500);
+    assert_refused(
+        &set(&mut trio, Change::Replicas(5)),
+        Code::Unaffordable,
+        "for its new replicas",
+    );
+    assert_eq!(trio.engines[0].cluster_state().epoch, epoch);
+    assert_eq!(split(&mut trio).code, None, "the node without room has no replica");
+}
+
+#[test]
+fn a_split_is_refused_while_a_node_is_silent_or_replicas_move() {
+    let mut trio = cluster(&["", "", "", "", ""]);
+    let (leaders, voters) = ([meta_leader(&trio), trio.leader()], members(&trio, Suffrage::Voter));
+    let away = (0..5).find(|at| !leaders.contains(at)).unwrap();
+    trio.isolate(away);
+    assert_refused(
+        &split(&mut trio),
+        Code::Unaffordable,
+        &format!("node {} does not answer", away + 1),
+    );
+    trio.cut.clear();
+    settle(&mut trio);
+    let node = *voters.iter().find(|node| !leaders.contains(&(**node as usize - 1))).unwrap();
+    assert_eq!(ask(&mut trio, NodeDrain::KIND, |b| NodeDrain { node }.encode(b)).code, None);
+    assert_refused(&split(&mut trio), Code::ChangeInProgress, "shard 0 are still moving");
+}
+
+#[test]
+fn during_a_split_only_a_replacement_or_a_dead_node_changes_the_nodes() {
+    let mut trio = cluster(&["", "", ""]);
+    assert_eq!(split(&mut trio).code, None);
+    let leaders = [meta_leader(&trio), trio.leader()];
+    let away = (0..3).find(|at| !leaders.contains(at)).unwrap();
+    trio.isolate(away);
+    let node = away as u32 + 1;
+    let add =
+        |node| NodeAdd { incarnation: [9; 16], node, engines: 1, replaces: 1, address: b"a:1" };
+    let added = ask(&mut trio, NodeAdd::KIND, |b| add(4).encode(b));
+    assert_refused(
+        &added,
+        Code::ChangeInProgress,
+        "adding a node must wait for the split to 2 shards",
+    );
+    let running = NodeDrain { node: leaders[0] as u32 + 1 };
+    assert_eq!(
+        ask(&mut trio, NodeDrain::KIND, |b| running.encode(b)).code,
+        Some(Code::ChangeInProgress)
+    );
+    assert_eq!(ask(&mut trio, NodeAdd::KIND, |b| add(node).encode(b)).code, None);
+    trio.pass(3_000);
+    assert_eq!(ask(&mut trio, NodeDrain::KIND, |b| NodeDrain { node }.encode(b)).code, None);
+}

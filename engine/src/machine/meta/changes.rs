@@ -1,0 +1,237 @@
+//! Changes of the settings and of the number of shards, and the reasons to refuse them.
+//!
+//! The checks here need only the replicated state. The leader runs them before it proposes a change, to explain a refusal, and each
+//! replica runs them again when it applies the change.
+
+use super::{Meta, MetaChange};
+use crate::ids::NodeId;
+use crate::limits::{CACHE_BYTES_MAX, CACHE_BYTES_MIN, CACHE_MEMORY_PERCENT_MAX};
+use crate::limits::{LOCKS_SETTING_MAX, QUEUES_SETTING_MAX, WAITERS_SETTING_MAX};
+use crate::placement::{self, Replicas};
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use wire::Code;
+use wire::cluster::{Change, REPLICAS, Settings, check_zone};
+use wire::layout::{Layout, SHARDS_MAX};
+
+/// The refusal of a change of the cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Refusal {
+    /// The error code.
+    pub code: Code,
+    /// The cause and the remedy.
+    pub text: String,
+}
+
+/// The result of a valid change of the settings.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Configured {
+    /// The new settings, still with the old version.
+    pub settings: Settings,
+    /// The placement that follows from them.
+    pub placement: Vec<Replicas>,
+}
+
+impl Refusal {
+    /// A refusal with this code and text.
+    pub fn new(code: Code, text: String) -> Refusal {
+        Refusal { code, text }
+    }
+}
+
+impl Meta {
+    /// Refuses `what` while shards are splitting.
+    ///
+    /// # Errors
+    /// [`Code::ChangeInProgress`].
+    pub fn check_not_splitting(&self, what: &str) -> Result<(), Refusal> {
+        if self.splitting().is_none() {
+            return Ok(());
+        }
+        let (count, target) = (self.layout().count(), self.target_shards());
+        let text = format!(
+            "{what} must wait for the split to {target} shards, which has reached {count}. Follow it with tercet cluster split --shards {target}"
+        );
+        Err(Refusal::new(Code::ChangeInProgress, text))
+    }
+
+    /// Validates a new number of shards. False if it is the target already.
+    ///
+    /// # Errors
+    /// The reason why the cluster cannot split to this number now.
+    pub fn check_split(&self, shards: u32) -> Result<bool, Refusal> {
+        self.placement_or_busy()?;
+        let count = self.target_shards();
+        if shards == count {
+            return Ok(false);
+        }
+        self.check_not_splitting("another split")?;
+        if !Layout::new(shards, 0).is_some_and(|target| self.layout().leads_to(target)) {
+            let text = format!(
+                "{count} shards cannot become {shards}: a split doubles the count, once or several times ({}, {}, ..., at most {SHARDS_MAX}), and shards never merge. For another multiple, restore a backup with tercetd restore --shards",
+                2 * count,
+                4 * count
+            );
+            return Err(Refusal::new(Code::SettingInvalid, text));
+        }
+        let has_cache =
+            |shards: u32| self.settings.cache_total_bytes / u64::from(shards) >= CACHE_BYTES_MIN;
+        if has_cache(count) && !has_cache(shards) {
+            let text = format!(
+                "{shards} shards would each have less than 1 MiB of cache. Raise cache-total to at least {shards}MiB first"
+            );
+            return Err(Refusal::new(Code::SettingInvalid, text));
+        }
+        if let Some(node) = self.keepers().find(|node| self.profile(*node).is_none()) {
+            let text = format!("node {node} is still being added. Start it, or remove it");
+            return Err(Refusal::new(Code::ChangeInProgress, text));
+        }
+        Ok(true)
+    }
+
+    /// Validates the encoded changes of a `ClusterConfigure`, and computes their result.
+    ///
+    /// # Errors
+    /// The reason why one of the changes is refused. None of them is made then.
+    pub fn check_configure(&self, changes: &[u8]) -> Result<Configured, Refusal> {
+        let before = self.placement_or_busy()?;
+        let changes = Change::decode_all(changes).map_err(|_| {
+            Refusal::new(Code::BadMessage, "a setting is malformed, or unknown to this node".into())
+        })?;
+        let (old, mut new) = (&self.settings, self.settings.clone());
+        for change in &changes {
+            let set = set(&mut new, change, self.target_shards().into());
+            set.map_err(|text| Refusal::new(Code::SettingInvalid, text))?;
+        }
+        let mut placement = before.to_vec();
+        if (new.replicas, &new.leader_zone) != (old.replicas, &old.leader_zone) {
+            self.check_not_splitting("a change of replicas or leader-zone")?;
+            self.check_zones(&new)?;
+            placement = placement::rebalance(before, &self.candidates(), &new);
+        }
+        let configured = Configured { settings: new, placement };
+        self.check_cache(before, &configured)?;
+        Ok(configured)
+    }
+
+    /// Applies a `ClusterSplit`.
+    pub(super) fn split(&mut self, shards: u32) -> Result<MetaChange, Code> {
+        let is_new = self.check_split(shards).map_err(|refusal| refusal.code)?;
+        let Some(growth) = self.growth.as_mut().filter(|_| is_new) else {
+            return Ok(MetaChange::None);
+        };
+        let mut placement = growth.placement.to_vec();
+        placement::inherit(&mut placement, shards);
+        (growth.target, growth.placement) = (shards, placement.into());
+        Ok(MetaChange::Made)
+    }
+
+    /// Applies a `ClusterConfigure`.
+    pub(super) fn configure(&mut self, changes: &[u8]) -> Result<MetaChange, Code> {
+        let Configured { settings, placement } =
+            self.check_configure(changes).map_err(|refusal| refusal.code)?;
+        let Some(growth) = self.growth.as_mut().filter(|_| settings != self.settings) else {
+            return Ok(MetaChange::None);
+        };
+        growth.placement = placement.into();
+        self.settings = Settings { version: self.epoch + 1, ..settings };
+        Ok(MetaChange::Made)
+    }
+
+    fn placement_or_busy(&self) -> Result<&[Replicas], Refusal> {
+        let text = "the cluster is still recording its settings. Try again";
+        self.placement().ok_or_else(|| Refusal::new(Code::Busy, text.into()))
+    }
+
+    /// More replicas need as many voting nodes and zones. Fewer are always possible.
+    fn check_zones(&self, new: &Settings) -> Result<(), Refusal> {
+        let (nodes, wanted, zone) = (self.candidates(), new.replicas as usize, &new.leader_zone);
+        let voting = || nodes.iter().filter(|(_, profile)| profile.is_voting);
+        let (count, zones) = (voting().count(), placement::zone_count(&nodes));
+        let grows = new.replicas > self.settings.replicas;
+        let is_new_zone = !zone.is_empty() && *zone != self.settings.leader_zone;
+        let text = if grows && count < wanted {
+            format!(
+                "{wanted} replicas need {wanted} voting nodes, and the cluster has {count}. Add nodes first"
+            )
+        } else if grows && zones < wanted {
+            format!(
+                "{wanted} replicas need {wanted} zones, and the voting nodes are in {zones}. Add nodes in other zones, or restart nodes with another --zone"
+            )
+        } else if is_new_zone && !voting().any(|(_, profile)| profile.zone == *zone) {
+            format!("no voting node is in zone {zone}. Start one with --zone {zone} first")
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::new(Code::TooFewZones, text))
+    }
+
+    /// No node's share of the cache may grow past what its memory allows.
+    fn check_cache(&self, before: &[Replicas], after: &Configured) -> Result<(), Refusal> {
+        let per_shard = |it: &Settings| it.cache_total_bytes / u64::from(self.target_shards());
+        let had = sum_by_node(before, |_| per_shard(&self.settings));
+        for (node, needs) in sum_by_node(&after.placement, |_| per_shard(&after.settings)) {
+            let memory = self.profile(node).map_or(0, |profile| profile.memory_bytes);
+            let allowed = memory / 100 * CACHE_MEMORY_PERCENT_MAX;
+            if memory > 0 && needs > allowed && Some(&needs) > had.get(&node) {
+                let text = format!(
+                    "node {node} would need {} MiB for its share of the cache, and may use {} MiB ({CACHE_MEMORY_PERCENT_MAX} % of its memory). Choose a smaller cache, or add memory or nodes",
+                    needs >> 20,
+                    allowed >> 20
+                );
+                return Err(Refusal::new(Code::Unaffordable, text));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Sums a quantity of each shard over the replicas of each node.
+pub fn sum_by_node(placement: &[Replicas], of_shard: impl Fn(u32) -> u64) -> BTreeMap<NodeId, u64> {
+    let mut sums = BTreeMap::<_, u64>::new();
+    for (shard, replicas) in (0..).zip(&placement[1..]) {
+        for node in replicas.nodes.iter().chain(&replicas.observers) {
+            let sum = sums.entry(*node).or_default();
+            *sum = sum.saturating_add(of_shard(shard));
+        }
+    }
+    sums
+}
+
+/// Makes one change, if its value is in range.
+fn set(settings: &mut Settings, change: &Change, shards: u64) -> Result<(), String> {
+    let name = change.name();
+    let limit = |value: u64, most: usize| {
+        let valid = u32::try_from(value).ok().filter(|it| (1..=most).contains(&(*it as usize)));
+        valid.ok_or_else(|| format!("{name} must be from 1 to {most}; got {value}"))
+    };
+    let cache = |total: u64| match total / shards {
+        CACHE_BYTES_MIN..=CACHE_BYTES_MAX => Ok(total),
+        bytes => Err(format!(
+            "{name} must give each of the {shards} shards from 1MiB to 1TiB; it gives {bytes} bytes"
+        )),
+    };
+    match change {
+        Change::CacheTotal(bytes) => settings.cache_total_bytes = cache(*bytes)?,
+        Change::CacheSize(bytes) => {
+            settings.cache_total_bytes = cache(bytes.saturating_mul(shards))?;
+        }
+        Change::LocksMax(value) => settings.locks_max = limit(*value, LOCKS_SETTING_MAX)?,
+        Change::QueuesMax(value) => settings.queues_max = limit(*value, QUEUES_SETTING_MAX)?,
+        Change::WaitersMax(value) => settings.waiters_max = limit(*value, WAITERS_SETTING_MAX)?,
+        Change::Replicas(value) => {
+            let valid = REPLICAS.into_iter().find(|it| u64::from(*it) == *value);
+            settings.replicas =
+                valid.ok_or_else(|| format!("{name} must be 1, 3 or 5; got {value}"))?;
+        }
+        Change::LeaderZone(zone) if zone.is_empty() => settings.leader_zone.clear(),
+        Change::LeaderZone(zone) => {
+            check_zone(zone)?;
+            settings.leader_zone.clone_from(zone);
+        }
+        _ => return Err(format!("{name} is not a setting of this version")),
+    }
+    Ok(())
+}

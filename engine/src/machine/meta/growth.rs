@@ -1,0 +1,252 @@
+//! The part of the meta shard's state that comes with [`Level::GROWTH`]: settings, split progress, profiles and the placement.
+//!
+//! ```text
+//! META_SETTINGS  settings, as in wire::cluster
+//! META_PROFILE   node u32 | profile, as in wire::cluster
+//! META_SPLIT     base u32 | split u32: the layout after a split
+//!
+//! in a snapshot  settings | base u32 | split u32 | target u32 | profiles u32 | profiles x META_PROFILE
+//!                | (1 + target) x group
+//! group          leader u16 | voters u8 | voters x u16 | observers u8 | observers x u16, as positions among the profiles
+//! ```
+//!
+//! It begins with META_SETTINGS, in which the leader records the values of the bootstrap. The placement starts as that of the ring, so
+//! reaching the level moves nothing.
+//!
+//! # Invariants
+//!
+//! - Only nodes with a profile are placed, and at least one node that is not drained has one.
+//! - The layout advances one split at a time, up to the target.
+//! - While shards split, the placement changes only if a node is drained. It is balanced after the last split.
+
+use super::{Corrupt, Meta, MetaChange, Node, Standing};
+use crate::ids::NodeId;
+use crate::level::Level;
+use crate::limits::ENGINES_MAX;
+use crate::mutant::{self, Mutant};
+use crate::placement::{self, Candidate, Replicas};
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use wire::bytes::{Put, Reader};
+use wire::cluster::{Profile, Settings, check_zone};
+use wire::layout::{Layout, Range};
+
+/// The state that exists from META_SETTINGS on.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Growth {
+    pub layout: Layout,
+    pub target: u32,
+    pub profiles: BTreeMap<NodeId, Profile>,
+    /// The placement of `1 + target` groups.
+    pub placement: Arc<[Replicas]>,
+}
+
+impl Meta {
+    /// The shards whose split is recorded. It must not be called before the cluster's birth.
+    pub fn layout(&self) -> Layout {
+        self.growth.as_ref().map_or_else(|| Layout::even(self.shards), |growth| growth.layout)
+    }
+
+    /// The number of shards that the splits lead to.
+    pub fn target_shards(&self) -> u32 {
+        self.growth.as_ref().map_or(self.shards, |growth| growth.target)
+    }
+
+    /// The range of the shard that is being split, if any.
+    pub fn splitting(&self) -> Option<Range> {
+        let Growth { layout, target, .. } = self.growth.as_ref()?;
+        (layout.count() < *target).then(|| layout.range(layout.split()))
+    }
+
+    /// The number of groups that may exist, the meta group included.
+    pub fn groups(&self) -> u32 {
+        1 + self.target_shards()
+    }
+
+    /// The settings. Until [`Meta::has_settings`], a value of 0 stands for that of the bootstrap.
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Whether the settings are recorded. That follows the rise to [`Level::GROWTH`] at once, and precedes any change.
+    pub fn has_settings(&self) -> bool {
+        self.growth.is_some()
+    }
+
+    /// The settings, with the values of the bootstrap where none are recorded.
+    pub fn settings_or(&self, birth: &Settings) -> Settings {
+        let own = self.settings.clone();
+        match (self.has_settings(), own.replicas) {
+            (true, _) => own,
+            (false, 0) => birth.clone(),
+            // A restore keeps all but the cache size.
+            (false, _) => Settings { cache_total_bytes: birth.cache_total_bytes, ..own },
+        }
+    }
+
+    /// A node's profile. There is none before [`Meta::has_settings`], nor for a new node that has not announced it yet.
+    pub fn profile(&self, node: NodeId) -> Option<&Profile> {
+        self.growth.as_ref()?.profiles.get(&node)
+    }
+
+    /// The stored placement, by group. There is none before [`Meta::has_settings`].
+    pub fn placement(&self) -> Option<&[Replicas]> {
+        self.growth.as_ref().map(|growth| &*growth.placement)
+    }
+
+    /// The nodes that may get replicas.
+    pub(super) fn candidates(&self) -> Vec<Candidate<'_>> {
+        self.keepers().filter_map(|node| Some((node, self.profile(node)?))).collect()
+    }
+
+    /// Adapts the placement to a change of the nodes or settings.
+    pub(super) fn rebalance(&mut self) {
+        let Some(before) = self.placement() else { return };
+        let after = placement::rebalance(before, &self.candidates(), &self.settings);
+        if let Some(growth) = &mut self.growth {
+            growth.placement = after.into();
+        }
+    }
+
+    /// The same, unless shards are splitting: a split waits for its shard's moves, and the last one rebalances anyway.
+    pub(super) fn rebalance_unless_splitting(&mut self) {
+        if self.splitting().is_none() {
+            self.rebalance();
+        }
+    }
+
+    /// Applies META_SETTINGS.
+    pub(super) fn record_settings(&mut self, payload: &[u8]) -> Option<MetaChange> {
+        let settings = whole(payload, |from| Settings::read(from).ok())?;
+        let keepers: Vec<_> = self.keepers().collect();
+        let is_due = self.level >= Level::GROWTH && !self.has_settings() && !keepers.is_empty();
+        let layout = Layout::new(self.shards, 0).filter(|_| is_due && settings.replicas > 0)?;
+        let placement =
+            placement::place(self.groups(), &keepers, settings.replicas as usize, self.level);
+        let profiles = self.nodes().map(|it| (it.node, Profile::plain(it.engines))).collect();
+        let (target, placement) = (self.shards, placement.into());
+        self.growth = Some(Growth { layout, target, profiles, placement });
+        self.settings = settings;
+        Some(MetaChange::Made)
+    }
+
+    /// Whether META_PROFILE with these values would change anything.
+    pub fn takes_profile(&self, node: NodeId, profile: &Profile) -> bool {
+        let differs =
+            |row: &Node| row.engines != profile.engines || self.profile(node) != Some(profile);
+        self.has_settings()
+            && self.node(node).is_some_and(differs)
+            && (1..=ENGINES_MAX).contains(&profile.engines)
+            && (profile.zone.is_empty() || check_zone(&profile.zone).is_ok())
+    }
+
+    /// Applies META_PROFILE.
+    pub(super) fn record_profile(&mut self, payload: &[u8]) -> Option<MetaChange> {
+        let (id, profile) = whole(payload, take_profile)?;
+        if !self.takes_profile(id, &profile) {
+            return None;
+        }
+        let node = self.nodes.get_mut(&id)?;
+        node.engines = profile.engines;
+        let before = self.growth.as_mut()?.profiles.insert(id, profile.clone());
+        let shape = |it: Profile| (it.engines, it.is_voting, it.zone);
+        if node.standing == Standing::In && before.map(shape) != Some(shape(profile)) {
+            self.rebalance_unless_splitting();
+        }
+        Some(MetaChange::Made)
+    }
+
+    /// Applies META_SPLIT.
+    pub(super) fn record_split(&mut self, payload: &[u8]) -> Option<MetaChange> {
+        let layout = whole(payload, take_layout)?;
+        let next = self.splitting()?.layout_after_split();
+        if !is_next(layout, next) {
+            return None;
+        }
+        self.growth.as_mut()?.layout = next;
+        self.rebalance_unless_splitting();
+        Some(MetaChange::Made)
+    }
+
+    /// Appends this part of a snapshot.
+    pub(super) fn write_growth(&self, out: &mut Vec<u8>) {
+        self.settings.encode(out);
+        let Some(Growth { layout, target, profiles, placement }) = &self.growth else {
+            return out.put_u32(0);
+        };
+        write_split(*layout, out);
+        out.put_u32(*target);
+        out.put_u32(u32::try_from(profiles.len()).expect("nodes are limited"));
+        profiles.iter().for_each(|(node, profile)| write_profile(*node, profile, out));
+        let ids: Vec<_> = profiles.keys().collect();
+        let position = |node: &NodeId| {
+            let at = ids.binary_search(&node).ok().and_then(|at| u16::try_from(at).ok());
+            at.expect("only nodes with a profile are placed")
+        };
+        for group in placement.iter() {
+            out.put_u16(position(&group.preferred));
+            for nodes in [&group.nodes, &group.observers] {
+                out.put_u8(u8::try_from(nodes.len()).expect("a group has few replicas"));
+                nodes.iter().for_each(|node| out.put_u16(position(node)));
+            }
+        }
+    }
+
+    /// Reads this part of a snapshot. A base of 0 ends it before META_SETTINGS.
+    pub(super) fn read_growth(&mut self, from: &mut Reader<'_>) -> Result<(), Corrupt> {
+        self.settings = Settings::read(from).map_err(|_| Corrupt::Malformed)?;
+        if let base @ 1.. = from.u32()? {
+            self.growth = Some(take_growth(base, from).ok_or(Corrupt::Malformed)?);
+        }
+        Ok(())
+    }
+}
+
+/// A report of a split is repeated, and only the first one counts.
+fn is_next(reported: Layout, next: Layout) -> bool {
+    reported == next || mutant::on(Mutant::SplitRecordedTwice)
+}
+
+/// Appends the payload of a [`META_PROFILE`](crate::entry::kind::META_PROFILE) entry.
+pub fn write_profile(node: NodeId, profile: &Profile, out: &mut Vec<u8>) {
+    out.put_u32(node.0);
+    profile.encode(out);
+}
+
+/// Appends the payload of a [`META_SPLIT`](crate::entry::kind::META_SPLIT) entry.
+pub fn write_split(layout: Layout, out: &mut Vec<u8>) {
+    out.put_u32(layout.base());
+    out.put_u32(layout.split());
+}
+
+/// Reads a payload that has nothing behind its value.
+fn whole<T>(payload: &[u8], take: impl FnOnce(&mut Reader<'_>) -> Option<T>) -> Option<T> {
+    let mut from = Reader::new(payload);
+    take(&mut from).filter(|_| from.is_empty())
+}
+
+fn take_profile(from: &mut Reader<'_>) -> Option<(NodeId, Profile)> {
+    Some((NodeId(from.u32().ok()?), Profile::read(from).ok()?))
+}
+
+fn take_layout(from: &mut Reader<'_>) -> Option<Layout> {
+    Layout::new(from.u32().ok()?, from.u32().ok()?)
+}
+
+fn take_growth(base: u32, from: &mut Reader<'_>) -> Option<Growth> {
+    let (layout, target) = (Layout::new(base, from.u32().ok()?)?, from.u32().ok()?);
+    let profiles: BTreeMap<_, _> =
+        (0..from.u32().ok()?).map(|_| take_profile(from)).collect::<Option<_>>()?;
+    let ids: Vec<_> = profiles.keys().copied().collect();
+    let node = |from: &mut Reader<'_>| ids.get(usize::from(from.u16().ok()?)).copied();
+    let group = |_| {
+        let preferred = node(from)?;
+        let mut list = || (0..from.u8().ok()?).map(|_| node(from)).collect::<Option<Vec<_>>>();
+        let (nodes, observers) = (list()?, list()?);
+        nodes.contains(&preferred).then_some(Replicas { nodes, observers, preferred })
+    };
+    let placement = (0..=target).map(group).collect::<Option<_>>()?;
+    let is_valid = layout.leads_to(Layout::new(target, 0)?);
+    is_valid.then_some(Growth { layout, target, profiles, placement })
+}

@@ -1,0 +1,91 @@
+//! The choice of each group's preferred leader among its voters.
+//!
+//! A single transfer often cannot relieve an engine, because the other voters of its shards are just as loaded. So the search looks for a
+//! chain of transfers, which changes only the loads at its two ends (Harvey, Ladner, Lovász and Tamir, Semi-matchings for bipartite
+//! graphs and load balancing, 2003).
+
+use super::Candidate;
+use super::loads::Loads;
+use crate::ids::NodeId;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
+
+/// Chooses a leader for each group, the meta group first. It is in the zone `home` if the group has a voter there, and is the one of
+/// `before` unless the balance needs another. Nodes are positions in `nodes`.
+pub(super) fn choose(
+    nodes: &[Candidate<'_>],
+    voters: &[Vec<usize>],
+    before: &[NodeId],
+    home: &str,
+) -> Vec<usize> {
+    let is_home = |node: &usize| !home.is_empty() && nodes[*node].1.zone == home;
+    let eligible = |voters: &Vec<usize>| {
+        let has_home = voters.iter().any(is_home);
+        voters.iter().copied().filter(|node| !has_home || is_home(node)).collect::<Vec<_>>()
+    };
+    let eligible: Vec<_> = voters.iter().map(eligible).collect();
+    let kept = |(eligible, before): (&Vec<usize>, &NodeId)| {
+        eligible.iter().copied().find(|node| nodes[*node].0 == *before).unwrap_or(eligible[0])
+    };
+    let mut leaders: Vec<_> = eligible.iter().zip(before).map(kept).collect();
+
+    // The meta group has almost nothing to do, so only the shards count.
+    let mut loads = Loads::new(nodes);
+    let mut led = alloc::vec![BTreeSet::new(); loads.engines()];
+    for (shard, leader) in leaders[1..].iter().enumerate() {
+        led[loads.engine(*leader, shard)].insert(shard);
+        loads.add(loads.engine(*leader, shard));
+    }
+    loads.settle(|loads, engine| relieve(engine, &eligible[1..], &mut led, loads));
+    for (engine, shards) in led.iter().enumerate() {
+        shards.iter().for_each(|shard| leaders[1 + shard] = loads.node(engine));
+    }
+    leaders
+}
+
+/// Carries out the shortest chain of transfers from `start` that is an improvement, if there is one. `led` lists the shards that each
+/// engine leads.
+fn relieve(
+    start: usize,
+    eligible: &[Vec<usize>],
+    led: &mut [BTreeSet<usize>],
+    loads: &mut Loads,
+) -> bool {
+    let Some(chain) = search(start, eligible, led, loads) else { return false };
+    for (shard, from, to) in chain {
+        led[from].remove(&shard);
+        loads.remove(from);
+        led[to].insert(shard);
+        loads.add(to);
+    }
+    true
+}
+
+/// A breadth-first search over engines. Each transfer of the chain is a shard, its old engine and its new one.
+fn search(
+    start: usize,
+    eligible: &[Vec<usize>],
+    led: &[BTreeSet<usize>],
+    loads: &Loads,
+) -> Option<Vec<(usize, usize, usize)>> {
+    let saved = loads.last_cost(start);
+    let (mut reached, mut queue) = (BTreeMap::new(), VecDeque::from([start]));
+    while let Some(from) = queue.pop_front() {
+        for &shard in &led[from] {
+            for to in eligible[shard].iter().map(|node| loads.engine(*node, shard)) {
+                if to == start || reached.contains_key(&to) {
+                    continue;
+                }
+                let last = (shard, from, to);
+                if loads.next_cost(to) < saved {
+                    let chain =
+                        core::iter::successors(Some(last), |it| reached.get(&it.1).copied());
+                    return Some(chain.collect());
+                }
+                reached.insert(to, last);
+                queue.push_back(to);
+            }
+        }
+    }
+    None
+}

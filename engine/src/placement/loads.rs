@@ -1,0 +1,99 @@
+//! The load of each engine and node, counted in replicas or in leaders.
+//!
+//! A shard's engine follows from its number, so the unit of capacity is an engine. A move is an improvement if it lowers the sum of the
+//! engines' squared loads. If that sum stays equal, it must lower the sum of the nodes' squared loads, each divided by the node's number
+//! of engines. Both sums are bounded, so every sequence of improvements ends.
+
+use super::Candidate;
+use alloc::vec::Vec;
+use core::ops::Range;
+
+/// The fixed-point scale of a node's load per engine.
+const SCALE: u64 = 1 << 32;
+
+/// The growth of both sums that one shard causes on an engine. A move from a higher cost to a lower one is an improvement.
+pub(super) type Cost = (u64, u64);
+
+/// The loads. Nodes are positions in the list of candidates, and the engines of all nodes are numbered consecutively.
+pub(super) struct Loads {
+    engines_of: Vec<Range<usize>>,
+    node_of: Vec<usize>,
+    of_engine: Vec<u64>,
+    of_node: Vec<u64>,
+}
+
+impl Loads {
+    /// Nodes without any load.
+    pub fn new(nodes: &[Candidate<'_>]) -> Loads {
+        let (mut engines_of, mut node_of) = (Vec::new(), Vec::new());
+        for (node, (_, profile)) in nodes.iter().enumerate() {
+            let first = node_of.len();
+            node_of.resize(first + profile.engines.max(1) as usize, node);
+            engines_of.push(first..node_of.len());
+        }
+        let (of_engine, of_node) = (alloc::vec![0; node_of.len()], alloc::vec![0; nodes.len()]);
+        Loads { engines_of, node_of, of_engine, of_node }
+    }
+
+    /// The number of engines of all nodes.
+    pub fn engines(&self) -> usize {
+        self.node_of.len()
+    }
+
+    /// The engine that hosts a shard on a node.
+    pub fn engine(&self, node: usize, shard: usize) -> usize {
+        let engines = &self.engines_of[node];
+        engines.start + shard % engines.len()
+    }
+
+    /// An engine's node.
+    pub fn node(&self, engine: usize) -> usize {
+        self.node_of[engine]
+    }
+
+    /// Counts one shard more on an engine.
+    pub fn add(&mut self, engine: usize) {
+        self.of_engine[engine] += 1;
+        self.of_node[self.node_of[engine]] += 1;
+    }
+
+    /// Counts one shard less on an engine.
+    pub fn remove(&mut self, engine: usize) {
+        self.of_engine[engine] -= 1;
+        self.of_node[self.node_of[engine]] -= 1;
+    }
+
+    /// The cost of one more shard on an engine.
+    pub fn next_cost(&self, engine: usize) -> Cost {
+        self.cost(engine, 1)
+    }
+
+    /// The cost of an engine's last shard.
+    pub fn last_cost(&self, engine: usize) -> Cost {
+        self.cost(engine, 0)
+    }
+
+    fn cost(&self, engine: usize, more: u64) -> Cost {
+        let node = self.node_of[engine];
+        let growth = (2 * (self.of_node[node] + more)).saturating_sub(1);
+        (self.of_engine[engine] + more, growth * SCALE / self.engines_of[node].len() as u64)
+    }
+
+    /// Calls `relieve` for the most loaded engines first, until it fails for all of them. `relieve` makes one improvement.
+    pub fn settle(&mut self, mut relieve: impl FnMut(&mut Loads, usize) -> bool) {
+        let mut has_moved = true;
+        while core::mem::take(&mut has_moved) {
+            let loaded = (0..self.engines()).filter(|engine| self.of_engine[*engine] > 0);
+            let mut donors: alloc::collections::BinaryHeap<_> =
+                loaded.map(|engine| (self.last_cost(engine), engine)).collect();
+            while let Some((cost, engine)) = donors.pop() {
+                // A move from another engine of the node may have changed the cost.
+                let is_stale = cost != self.last_cost(engine);
+                if is_stale || relieve(self, engine) {
+                    has_moved |= !is_stale;
+                    donors.push((self.last_cost(engine), engine));
+                }
+            }
+        }
+    }
+}

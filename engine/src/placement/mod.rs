@@ -1,0 +1,121 @@
+//! Placement: the nodes that should have each group's replicas, and the one that should lead it.
+//!
+//! A new cluster is placed on a hash [`ring`](place), which every node computes from the node list. From
+//! [`Level::GROWTH`](crate::level::Level::GROWTH) on, the meta shard stores the placement, and [`rebalance`] derives the next one from
+//! it whenever nodes, shards or settings change. That moves far fewer replicas than computing it anew.
+//!
+//! # Invariants
+//!
+//! - The result depends only on the arguments, because every replica of the meta shard computes it. A change of the algorithm needs
+//!   a feature level.
+//! - A group has a voter, its voters and observers are distinct nodes, and its preferred leader is a voter.
+
+mod leaders;
+mod loads;
+mod ring;
+mod spread;
+#[cfg(test)]
+mod tests;
+
+pub use ring::{meta_voters, place};
+
+use crate::ids::NodeId;
+use crate::level::Level;
+use crate::limits::OBSERVERS_MAX;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use spread::Rules;
+use wire::cluster::{Profile, Settings};
+
+/// The placement of one group.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Replicas {
+    /// The nodes with a voting replica.
+    pub nodes: Vec<NodeId>,
+    /// The nodes with a non-voting replica.
+    pub observers: Vec<NodeId>,
+    /// The voter that leads when it can.
+    pub preferred: NodeId,
+}
+
+/// A node that may get replicas.
+pub type Candidate<'a> = (NodeId, &'a Profile);
+
+/// The meta shard keeps this many voters when data shards have fewer.
+const META_VOTERS_MIN: usize = 3;
+
+/// Derives the placement for these nodes and settings from the previous one, with few moves. `nodes` is sorted by id.
+///
+/// Each zone with non-voting nodes gets one observer of each data shard. If no node is voting, all count as voting.
+pub fn rebalance(
+    before: &[Replicas],
+    nodes: &[Candidate<'_>],
+    settings: &Settings,
+) -> Vec<Replicas> {
+    assert!(nodes.is_sorted_by_key(|(id, _)| *id), "nodes are looked up by id");
+    let has_voters = nodes.iter().any(|(_, profile)| profile.is_voting);
+    let (voting, observing): (Vec<Candidate<'_>>, Vec<_>) =
+        nodes.iter().partition(|(_, profile)| profile.is_voting || !has_voters);
+    let (replicas, home) = (settings.replicas as usize, settings.leader_zone.as_str());
+
+    // The preferred leader comes first, so that it is the last replica to be dropped.
+    let voters_of = |group: &Replicas| {
+        let others = group.nodes.iter().filter(|id| **id != group.preferred);
+        indexes(&voting, core::iter::once(&group.preferred).chain(others))
+    };
+    let mut voters: Vec<_> = before.iter().map(voters_of).collect();
+    let (meta, shards) = voters.split_at_mut(1);
+    meta_rules(&voting, replicas, home).spread(meta);
+    Rules::new(&voting, replicas, home).spread(shards);
+
+    let preferred: Vec<_> = before.iter().map(|group| group.preferred).collect();
+    let leaders = leaders::choose(&voting, &voters, &preferred, home);
+    let replicas = |(voters, leader): (&Vec<usize>, usize)| {
+        let mut nodes: Vec<_> = voters.iter().map(|at| voting[*at].0).collect();
+        nodes.sort_unstable();
+        Replicas { nodes, observers: Vec::new(), preferred: voting[leader].0 }
+    };
+    let mut after: Vec<_> = voters.iter().zip(leaders).map(replicas).collect();
+    place_observers(&before[1..], &observing, &mut after[1..]);
+    after
+}
+
+/// Adds the groups that splits create until there are `shards` shards. Each starts on the nodes of its parent.
+pub fn inherit(placement: &mut Vec<Replicas>, shards: u32) {
+    while placement.len() <= shards as usize {
+        placement.extend_from_within(1..);
+    }
+    assert_eq!(placement.len(), shards as usize + 1, "the number of shards doubles");
+}
+
+/// The number of failure domains among the voting nodes. A node without a zone is a domain of its own.
+pub fn zone_count(nodes: &[Candidate<'_>]) -> usize {
+    let voting = nodes.iter().filter(|(_, profile)| profile.is_voting);
+    let zone = |&(id, profile): &Candidate<'_>| profile.zone.is_empty().then_some(id);
+    voting.map(|node| (&node.1.zone, zone(node))).collect::<BTreeSet<_>>().len()
+}
+
+/// The meta shard has more voters in a large cluster, unless that would put their majority into one zone.
+fn meta_rules<'a>(voting: &'a [Candidate<'a>], replicas: usize, home: &str) -> Rules<'a> {
+    let most = meta_voters(Level::GROWTH, voting.len(), replicas.max(META_VOTERS_MIN));
+    let mut counts = (META_VOTERS_MIN..=most).rev().step_by(2);
+    let safe = counts.find(|count| Rules::new(voting, *count, home).survives_a_zone());
+    Rules::new(voting, safe.unwrap_or(most), home)
+}
+
+fn place_observers(before: &[Replicas], observing: &[Candidate<'_>], after: &mut [Replicas]) {
+    let zones: BTreeSet<_> = observing.iter().map(|(_, profile)| &profile.zone).collect();
+    for zone in zones.into_iter().take(OBSERVERS_MAX) {
+        let nodes: Vec<_> = observing.iter().filter(|it| it.1.zone == *zone).copied().collect();
+        let mut shards: Vec<_> = before.iter().map(|it| indexes(&nodes, &it.observers)).collect();
+        Rules::new(&nodes, 1, "").spread(&mut shards);
+        for (shard, chosen) in after.iter_mut().zip(shards) {
+            shard.observers.extend(chosen.into_iter().map(|at| nodes[at].0));
+        }
+    }
+}
+
+/// The positions in `nodes` of those `ids` that are there.
+fn indexes<'a>(nodes: &[Candidate<'_>], ids: impl IntoIterator<Item = &'a NodeId>) -> Vec<usize> {
+    ids.into_iter().filter_map(|id| nodes.binary_search_by_key(id, |it| it.0).ok()).collect()
+}

@@ -1,0 +1,143 @@
+//! The choice of each shard's nodes, by zone first and by load second.
+//!
+//! 1. Replicas that break a rule are dropped.
+//! 2. Missing replicas go to the least loaded nodes that the rules allow.
+//! 3. Replicas move from the most loaded engines while that improves the [balance](super::loads).
+
+use super::Candidate;
+use super::loads::Loads;
+use crate::mutant::{self, Mutant};
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+/// The constraints on the replicas of one shard. Nodes are positions in the list of candidates.
+pub(super) struct Rules<'a> {
+    nodes: &'a [Candidate<'a>],
+    /// The number of replicas.
+    count: usize,
+    /// The zone of each node, named by its first node. A node without a zone is a zone of its own.
+    zones: Vec<usize>,
+    /// The most replicas in one zone: the lowest limit under which all replicas find a node.
+    per_zone: usize,
+    /// The zone that must have a replica, because it is to lead.
+    home: Option<usize>,
+}
+
+impl<'a> Rules<'a> {
+    /// The rules for `count` replicas, or for one on each node if there are fewer nodes.
+    pub fn new(nodes: &'a [Candidate<'a>], count: usize, home: &str) -> Rules<'a> {
+        assert!(!nodes.is_empty() && count > 0, "a group has a replica");
+        let (mut named, mut sizes) = (BTreeMap::new(), alloc::vec![0; nodes.len()]);
+        let mut zones = Vec::new();
+        for (node, (_, profile)) in nodes.iter().enumerate() {
+            let name = profile.zone.as_str();
+            let zone = if separates(name) { *named.entry(name).or_insert(node) } else { node };
+            sizes[zone] += 1;
+            zones.push(zone);
+        }
+        let count = count.min(nodes.len());
+        let fits = |most: &usize| sizes.iter().map(|size| most.min(size)).sum::<usize>() >= count;
+        let per_zone = (1..count).find(fits).unwrap_or(count);
+        Rules { nodes, count, zones, per_zone, home: named.get(home).copied() }
+    }
+
+    /// Whether a majority of the replicas is left after the loss of any zone.
+    pub fn survives_a_zone(&self) -> bool {
+        2 * self.per_zone < self.count
+    }
+
+    /// Changes the nodes of each shard so that they obey the rules and are balanced. A shard's first node is dropped last.
+    pub fn spread(&self, shards: &mut [Vec<usize>]) {
+        let mut loads = Loads::new(self.nodes);
+        for (shard, nodes) in shards.iter().enumerate() {
+            nodes.iter().for_each(|node| loads.add(loads.engine(*node, shard)));
+        }
+        for (shard, nodes) in shards.iter_mut().enumerate() {
+            self.trim(shard, nodes, &mut loads);
+        }
+        let mut hosted = alloc::vec![VecDeque::new(); loads.engines()];
+        for (shard, nodes) in shards.iter_mut().enumerate() {
+            while nodes.len() < self.count {
+                let node = self.cheapest(shard, nodes, &loads, |_| true);
+                let node = node.expect("the limit per zone leaves enough nodes");
+                loads.add(loads.engine(node, shard));
+                nodes.push(node);
+            }
+            nodes.iter().for_each(|node| hosted[loads.engine(*node, shard)].push_back(shard));
+        }
+        loads.settle(|loads, engine| self.relieve(engine, shards, &mut hosted, loads));
+    }
+
+    /// Drops replicas until the rest can be completed within the rules.
+    fn trim(&self, shard: usize, nodes: &mut Vec<usize>, loads: &mut Loads) {
+        let mut before = core::mem::take(nodes);
+        if let Some(others) = before.get_mut(1..) {
+            others.sort_by_key(|node| loads.last_cost(loads.engine(*node, shard)));
+        }
+        for node in before {
+            if nodes.len() < self.count && self.admits(nodes, node) {
+                nodes.push(node);
+            } else {
+                loads.remove(loads.engine(node, shard));
+            }
+        }
+    }
+
+    /// Whether `node` may join the `others`.
+    fn admits(&self, others: &[usize], node: usize) -> bool {
+        let in_zone = |zone| others.iter().filter(|other| self.zones[**other] == zone).count();
+        let is_last = others.len() + 1 == self.count;
+        let lacks_home = |home| is_last && self.zones[node] != home && in_zone(home) == 0;
+        !others.contains(&node)
+            && in_zone(self.zones[node]) < self.per_zone
+            && !self.home.is_some_and(lacks_home)
+    }
+
+    /// The least loaded node that may join the `others`, among those whose engine is `wanted`. Ties are broken by a hash, so that the
+    /// shards of one node have their other replicas on many nodes.
+    fn cheapest(
+        &self,
+        shard: usize,
+        others: &[usize],
+        loads: &Loads,
+        wanted: impl Fn(usize) -> bool,
+    ) -> Option<usize> {
+        let lot = |node: usize| {
+            xxhash_rust::xxh64::xxh64(&wire::bytes::u32_bytes(self.nodes[node].0.0), shard as u64)
+        };
+        (0..self.nodes.len())
+            .filter(|node| wanted(loads.engine(*node, shard)) && self.admits(others, *node))
+            .min_by_key(|node| (loads.next_cost(loads.engine(*node, shard)), lot(*node)))
+    }
+
+    /// Moves one replica away from an engine, if that is an improvement. `hosted` lists the shards of each engine.
+    fn relieve(
+        &self,
+        engine: usize,
+        shards: &mut [Vec<usize>],
+        hosted: &mut [VecDeque<usize>],
+        loads: &mut Loads,
+    ) -> bool {
+        let (from, saved) = (loads.node(engine), loads.last_cost(engine));
+        for _ in 0..hosted[engine].len() {
+            // The queue rotates, so that the next search starts behind the shards that could not move.
+            let Some(shard) = hosted[engine].pop_front() else { break };
+            shards[shard].retain(|node| *node != from);
+            let to = self.cheapest(shard, &shards[shard], loads, |it| loads.next_cost(it) < saved);
+            let node = to.unwrap_or(from);
+            shards[shard].push(node);
+            hosted[loads.engine(node, shard)].push_back(shard);
+            if to.is_some() {
+                loads.remove(engine);
+                loads.add(loads.engine(node, shard));
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// The nodes of a named zone share a failure domain.
+fn separates(zone: &str) -> bool {
+    !zone.is_empty() && !mutant::on(Mutant::GrowthZonesIgnored)
+}

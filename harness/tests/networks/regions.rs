@@ -1,0 +1,85 @@
+//! Three voting zones close together, and a non-voting node in a distant region.
+
+use super::{PATIENCE, connect, done, log, network, rows, three_in, wait};
+use crate::common::lines::Lines;
+use crate::common::servers;
+use client::{Config, Freshness};
+use harness::chaos::namespaces::{Link, Way};
+use harness::cluster::{Cluster, ClusterConfig};
+use std::time::{Duration, Instant};
+
+const FAR: u32 = 4;
+const WAY: Way = Way { delay_ms: 100.0, jitter_ms: 0.0, loss_percent: 0.0 };
+/// The round trip to the distant region.
+const ROUND_TRIP: Duration = Duration::from_millis(200);
+/// The staleness that the distant reader accepts.
+const AGE_MAX: Duration = Duration::from_secs(2);
+
+#[test]
+#[ignore = "make networks runs it: it needs root"]
+fn a_distant_non_voting_node_serves_reads_there_and_never_slows_a_write() {
+    let mut network = network(FAR);
+    let config = three_in(&network, "regions");
+    let mut cluster =
+        Cluster::start(ClusterConfig { nodes: FAR, homes: network.homes(), ..config }).unwrap();
+    for (node, flags) in (1..).zip(["--zone a", "--zone b", "--zone c", "--zone far --non-voting"])
+    {
+        cluster.stop_node(node).unwrap();
+        cluster.restart(node, &Vec::from_iter(flags.split(' '))).unwrap();
+    }
+    network.lengthen_to(FAR, WAY).expect("the way is long");
+    done(&cluster, &["config", "set", "leader-zone", "a"]);
+    wait("the distant node observes the shard", PATIENCE, || is_observed(&cluster));
+
+    let (client, mut lines) = (connect(&cluster), Lines::default());
+    let mut write = |value: &str| median(|| lines.put(&client, 0, value.into()));
+    let writes = write("old");
+    assert!(writes < ROUND_TRIP / 4, "a write took {writes:?}");
+
+    let addresses = servers(&cluster);
+    let reads = network.beside(FAR, || {
+        let far = Config::new(addresses).zone("far").connect().expect("the cluster answers");
+        let read = |freshness| {
+            far.cache().read(["key/0"], freshness).wait().unwrap().remove(0).unwrap().value
+        };
+        let current = median(|| assert_eq!(read(Freshness::Linearizable), b"old"));
+        let bounded = median(|| assert_eq!(read(Freshness::AtMost(AGE_MAX)), b"old"));
+        write("new");
+        std::thread::sleep(AGE_MAX);
+        assert_eq!(read(Freshness::AtMost(AGE_MAX)), b"new");
+        (current, bounded)
+    });
+    let (current, bounded) = reads.expect("a thread enters the region");
+    println!(
+        "a write takes {writes:?}; in the region a linearizable read takes {current:?}, a bounded one {bounded:?}"
+    );
+    assert!(current >= ROUND_TRIP && bounded < ROUND_TRIP / 4, "{current:?}, {bounded:?}");
+    let advises = |node| log(&cluster, node).contains("Start every node with");
+    assert!(!advises(FAR), "the distance needs no longer election timeout");
+
+    // Two of four replicas are a majority, because only three vote.
+    network.link(FAR, Link::Down).unwrap();
+    cluster.kill(3).unwrap();
+    assert!(write("alone") < ROUND_TRIP / 4);
+    lines.assert_there(&client);
+}
+
+/// Whether node 1 leads the shard, with three voters and a learner in the distant region that keeps up.
+fn is_observed(cluster: &Cluster) -> bool {
+    rows(cluster, 1, "groups").iter().filter(|group| group["group"] == 1).any(|group| {
+        let list = |key: &str| group[key].as_array().cloned().unwrap_or_default();
+        let votes = Vec::from_iter(list("members").iter().map(|it| it["standing"] == "voter"));
+        let keeps_up = list("peers").iter().all(|peer| peer["state"] == "replicate");
+        group["role"] == "leader" && votes == [true, true, true, false] && keeps_up
+    })
+}
+
+fn median(mut call: impl FnMut()) -> Duration {
+    let mut took = [(); 21].map(|()| {
+        let begun = Instant::now();
+        call();
+        begun.elapsed()
+    });
+    took.sort_unstable();
+    took[took.len() / 2]
+}

@@ -1,0 +1,187 @@
+//! Cluster settings and zones on real processes, changed by `tercet cluster` while clients are connected.
+
+use crate::common::beside::Beside;
+use crate::common::lines::Lines;
+use crate::common::{program, servers, three_nodes};
+use client::{Client, Config, admin};
+use harness::cluster::{Cluster, ClusterConfig};
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::time::{Duration, Instant};
+use wire::Code;
+use wire::cluster::State;
+
+/// How long a step may take on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+#[test]
+fn the_cache_and_the_limits_change_live_and_outlast_a_restart_with_the_old_flags() {
+    let mut cluster = start("settings-live", 1, &["--cache-size", "1MiB"]);
+    let client = connect(&cluster);
+    let fill = || {
+        let value = vec![7; 16 << 10];
+        (0..400).for_each(|key| {
+            _ = client.cache().put(format!("k{key}"), value.clone()).wait().unwrap()
+        });
+        (0..400)
+            .filter(|key| client.cache().get(format!("k{key}")).wait().unwrap().is_some())
+            .count()
+    };
+    assert!(fill() < 200, "3 MiB hold fewer than half of the entries");
+    succeed(&cluster, "config set cache-size 8MiB");
+    wait("all entries fit", || fill() == 400);
+
+    succeed(&cluster, "config set queues-max 1");
+    let mut names = 0..;
+    wait("a second queue is refused", || {
+        let pushed = client.queue(format!("{{q}}{}", names.next().unwrap())).push("m").wait();
+        pushed.is_err_and(|error| error.code() == Some(Code::StateFull))
+    });
+
+    let before = state(&cluster);
+    refuse(&cluster, "config set cache-size 1TiB", "node 1 would need");
+    refuse(&cluster, "config set cache-size 1KiB", "from 1MiB");
+    refuse(&cluster, "config set replicas 5", "5 voting nodes");
+    refuse(&cluster, "config set leader-zone nowhere", "no voting node is in zone nowhere");
+    assert_eq!(state(&cluster), before);
+
+    cluster.stop_node(1).unwrap();
+    cluster.restart(1, &["--shards", "18", "--segment-size", "64MiB"]).unwrap();
+    let log = std::fs::read_to_string(&cluster.nodes()[0].log).unwrap();
+    for (flag, command) in [
+        ("--cache-size 1MiB", "tercet cluster config set cache-size 1MiB"),
+        ("--shards 18", "tercet cluster split"),
+        ("--segment-size 64MiB", "tercet cluster replace-node"),
+    ] {
+        let ignores = format!("ignoring {flag}");
+        let warns = |line: &str| ["WARN", &ignores, command].iter().all(|it| line.contains(it));
+        assert!(log.lines().any(warns), "{flag}: {log}");
+    }
+    assert_eq!((fill(), state(&cluster).settings), (400, before.settings));
+    succeed(&cluster, "config set cache-total 3MiB");
+    wait("a smaller cache evicts", || fill() < 200);
+}
+
+#[test]
+fn five_replicas_survive_two_dead_nodes_and_shrink_to_one_under_load() {
+    let mut cluster = start("settings-replicas", 5, &[]);
+    let client = connect(&cluster);
+    let (lines, load) = (Lines::put_many(&client, 50), Beside::begin(&cluster));
+    for replicas in [1, 5] {
+        succeed(&cluster, &format!("config set replicas {replicas}"));
+        let state = await_placed(&cluster);
+        assert!(state.groups[1..].iter().all(|group| group.voters.len() == replicas));
+    }
+    load.assert_kept();
+    [1, 2].into_iter().for_each(|node| cluster.kill(node).unwrap());
+    lines.assert_there(&client);
+    Lines::put_many(&client, 10).assert_there(&client);
+}
+
+#[test]
+fn the_loss_of_the_largest_zone_loses_no_majority_and_leaders_keep_to_their_zone() {
+    let mut cluster = start("settings-zones", 3, &["--zone", "a"]);
+    let client = connect(&cluster);
+    let lines = Lines::put_many(&client, 50);
+    for zone in ["b", "c"] {
+        let node = cluster.spawn_another_with(&["--zone", zone]).unwrap();
+        succeed(&cluster, &format!("add-node {}", cluster.addresses()[node as usize - 1]));
+    }
+    refuse(&cluster, "config set replicas 5", "5 replicas need 5 zones");
+    succeed(&cluster, "config set leader-zone b");
+    let state = await_placed(&cluster);
+    assert!(state.groups.iter().all(|it| it.voters[1..] == [4, 5] && it.leader == 4), "{state:?}");
+    wait("zone b leads", || (0..3).all(|shard| cluster.leader_of(shard) == Some(4)));
+
+    (1..=3).for_each(|node| cluster.kill(node).unwrap());
+    lines.assert_there(&client);
+    Lines::put_many(&client, 10).assert_there(&client);
+    succeed(&cluster, "config set leader-zone c");
+}
+
+#[test]
+fn founders_with_different_cache_sizes_agree_on_that_of_the_lowest_id() {
+    let mut cluster = start("settings-founders", 3, &[]);
+    for node in 1..=3 {
+        cluster.kill(node).unwrap();
+        cluster.lose_disk(node).unwrap();
+    }
+    for (node, size) in [(1, "7MiB"), (2, "9MiB"), (3, "11MiB")] {
+        cluster.spawn(node, &["--cache-size", size]).unwrap();
+    }
+    (1..=3).for_each(|node| _ = cluster.wait_ready(node).unwrap());
+    for address in servers(&cluster) {
+        assert_eq!(admin::cluster_state(&[address]).unwrap().settings.cache_total_bytes, 21 << 20);
+    }
+    let log = std::fs::read_to_string(&cluster.nodes()[1].log).unwrap();
+    assert!(log.contains("ignoring --cache-size 9MiB: the cluster has 7MiB"), "{log}");
+}
+
+/// Starts nodes with 3 shards, and waits until each has announced its profile.
+fn start(test: &str, nodes: u32, flags: &[&str]) -> Cluster {
+    let common =
+        "--election-timeout-min-ms 600 --election-timeout-max-ms 1200 --segment-size 20MiB";
+    let flags = common.split(' ').chain(flags.iter().copied()).map(String::from).collect();
+    let config = ClusterConfig { nodes, shards: Some(3), flags, ..three_nodes(test) };
+    let cluster = Cluster::start(config).expect("the nodes start");
+    let is_known = || state(&cluster).nodes.iter().all(|node| node.profile.memory_bytes > 0);
+    wait("the profiles are recorded", is_known);
+    cluster
+}
+
+fn connect(cluster: &Cluster) -> Client {
+    let config = Config::new(servers(cluster)).deadline(PATIENCE / 2).session_ttl(PATIENCE / 2);
+    config.connect().expect("the cluster answers")
+}
+
+fn state(cluster: &Cluster) -> State {
+    admin::cluster_state(&servers(cluster)).expect("a node answers")
+}
+
+/// Waits until the leader of each group reports exactly the wanted voters, and returns the state that names them.
+fn await_placed(cluster: &Cluster) -> State {
+    let state = state(cluster);
+    wait("the replicas have moved", || {
+        let statuses = cluster.nodes().iter().filter_map(|node| cluster.status(node.node));
+        let groups = statuses.flat_map(|it| it["groups"].as_array().cloned().unwrap_or_default());
+        let placed = groups.filter(|group| group["role"] == "leader").filter_map(|group| {
+            let (id, members) = (group["group"].as_u64()?, group["members"].as_array()?);
+            let wanted = &state.groups[id as usize].voters;
+            let votes = |node: &u32| {
+                members.iter().any(|it| it["node"] == *node && it["standing"] == "voter")
+            };
+            (members.len() == wanted.len() && wanted.iter().all(votes)).then_some(id)
+        });
+        placed.collect::<BTreeSet<_>>().len() == state.groups.len()
+    });
+    state
+}
+
+#[track_caller]
+fn wait(what: &str, mut holds: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !holds() {
+        assert!(begun.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// Runs `tercet cluster`. Returns whether it succeeded, and its output.
+fn run(cluster: &Cluster, line: &str) -> (bool, String) {
+    let mut command = Command::new(program("tercet"));
+    command.args(["--servers", &servers(cluster).join(","), "cluster"]).args(line.split(' '));
+    let done = command.output().expect("the tool starts");
+    (done.status.success(), String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into())
+}
+
+#[track_caller]
+fn succeed(cluster: &Cluster, line: &str) {
+    let (has_succeeded, output) = run(cluster, line);
+    assert!(has_succeeded, "{line}: {output}");
+}
+
+#[track_caller]
+fn refuse(cluster: &Cluster, line: &str, reason: &str) {
+    let (has_succeeded, output) = run(cluster, line);
+    assert!(!has_succeeded && output.contains(reason), "{line}: {output}");
+}

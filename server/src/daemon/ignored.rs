@@ -1,0 +1,93 @@
+//! Warnings about flags that have no effect on a node that belongs to a cluster. Each names the way to change the value.
+
+use super::LOG_TARGET;
+use crate::config::{Bytes, Config, REPLICATION, Wal};
+use engine::level::Level;
+use engine::limits::CACHE_MEMORY_PERCENT_MAX;
+use engine::machine::meta::Meta;
+use node::storage::data_dir::Manifest;
+use node::storage::wal::Writer;
+use tracing::warn;
+
+/// The remedy for a value that is fixed in the data directory.
+const REPLACE: &str = "To change it, start the node with an empty data directory, and run `tercet cluster replace-node`";
+
+/// Logs the warnings for a node that is about to serve.
+pub(super) fn warn_of_flags(config: &Config, manifest: &Manifest) {
+    let meta = manifest.record().members();
+    let cluster = of_cluster(config, manifest, &meta);
+    for warning in cluster.into_iter().chain(of_data_dir(config, manifest)) {
+        warn!(target: LOG_TARGET, "{warning}");
+    }
+}
+
+/// The cache size of each shard, as far as this node knows the cluster's settings.
+pub(super) fn cache_bytes(manifest: &Manifest, meta: &Meta) -> u64 {
+    match meta.has_settings() {
+        true => meta.settings().cache_total_bytes / u64::from(meta.target_shards()),
+        false => manifest.cache_bytes_max,
+    }
+}
+
+fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> {
+    let (shards, cache) = (meta.target_shards(), cache_bytes(manifest, meta));
+    let mut warnings = Vec::new();
+    if let Some(asked) = config.shards_asked.filter(|asked| *asked != shards) {
+        warnings.push(format!(
+            "ignoring --shards {asked}: the cluster has {shards} shards. To double them, run `tercet cluster split`"
+        ));
+    }
+    if let Some(asked) = config.cache_bytes_max.filter(|asked| *asked != cache).map(Bytes) {
+        warnings.push(format!(
+            "ignoring --cache-size {asked}: the cluster has {} per shard. To change it, run `tercet cluster config set cache-size {asked}`",
+            Bytes(cache)
+        ));
+    }
+    // A new cluster rises to the highest level by itself.
+    let level = if meta.epoch() > 0 { meta.level() } else { config.level_max };
+    if let Some(zone) = config.zone.as_ref().filter(|_| level < Level::GROWTH) {
+        let role = if config.is_voting { "" } else { " and --non-voting" };
+        warnings.push(format!(
+            "ignoring --zone {zone}{role} until the cluster has feature level {}. Upgrade every node, and remove any lower --level-max",
+            Level::GROWTH
+        ));
+    }
+    let needs = cache.saturating_mul(shards_here(manifest, meta));
+    if needs > config.memory_bytes / 100 * CACHE_MEMORY_PERCENT_MAX {
+        warnings.push(format!(
+            "this node's share of the cache can grow to {} MiB, and it has {} MiB of memory. Add memory, or run `tercet cluster config set cache-size` with a smaller size",
+            needs >> 20,
+            config.memory_bytes >> 20
+        ));
+    }
+    warnings
+}
+
+/// The number of shards that this node has a replica of, or its equal share if it is not placed yet.
+fn shards_here(manifest: &Manifest, meta: &Meta) -> u64 {
+    let placed = meta.placement().map(|it| engine::machine::meta::sum_by_node(it, |_| 1));
+    placed.and_then(|it| it.get(&manifest.node).copied()).unwrap_or_else(|| {
+        let nodes = meta.keepers().count().max(REPLICATION);
+        (u64::from(meta.target_shards()) * REPLICATION as u64).div_ceil(nodes as u64)
+    })
+}
+
+fn of_data_dir(config: &Config, manifest: &Manifest) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if config.has_segment_size && config.segment_bytes != manifest.segment_bytes {
+        let (asked, kept) = (Bytes(config.segment_bytes), Bytes(manifest.segment_bytes));
+        warnings.push(format!(
+            "ignoring --segment-size {asked}: the data directory was created with {kept}. {REPLACE}"
+        ));
+    }
+    let asked = match config.wal {
+        Wal::Auto => None,
+        Wal::Mapped => Some(Writer::Mapped),
+        Wal::Direct => Some(Writer::Direct),
+    };
+    if let Some(asked) = asked.filter(|asked| *asked != manifest.writer) {
+        let kept = manifest.writer;
+        warnings.push(format!("ignoring --wal {asked}: the data directory uses {kept}. {REPLACE}"));
+    }
+    warnings
+}

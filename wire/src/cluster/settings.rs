@@ -1,0 +1,146 @@
+//! The cluster settings that change while the cluster serves.
+//!
+//! ```text
+//! settings  version u64 | cache total u64 | locks u32 | queues u32 | waiters u32 | replicas u32 | leader zone text
+//! change    setting u8 | number u64, or text for the leader zone
+//! ```
+
+use super::{put_text, take_text};
+use crate::bytes::{Put, Reader};
+use crate::error::WireError;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+/// The replication factors that a cluster can be set to.
+pub const REPLICAS: [u32; 3] = [1, 3, 5];
+
+/// The values of all cluster settings.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Settings {
+    /// A number that grows with each change; 0 = all values are those of the bootstrap.
+    pub version: u64,
+    /// The cache budget of all shards together, in bytes. Each shard has the share that its names have of all names.
+    pub cache_total_bytes: u64,
+    /// The most locks in one shard.
+    pub locks_max: u32,
+    /// The most plain queues in one shard.
+    pub queues_max: u32,
+    /// The most waiters on one lock or queue.
+    pub waiters_max: u32,
+    /// The voting replicas of each shard. A cluster with fewer voting nodes has one on each.
+    pub replicas: u32,
+    /// The zone whose nodes lead when they can; empty = none.
+    pub leader_zone: String,
+}
+
+/// A new value of one setting.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Change {
+    /// [`Settings::cache_total_bytes`].
+    CacheTotal(u64),
+    /// [`Settings::cache_total_bytes`], given per shard.
+    CacheSize(u64),
+    /// [`Settings::locks_max`].
+    LocksMax(u64),
+    /// [`Settings::queues_max`].
+    QueuesMax(u64),
+    /// [`Settings::waiters_max`].
+    WaitersMax(u64),
+    /// [`Settings::replicas`].
+    Replicas(u64),
+    /// [`Settings::leader_zone`].
+    LeaderZone(String),
+}
+
+impl Settings {
+    /// Appends the encoding.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u64(self.version);
+        out.put_u64(self.cache_total_bytes);
+        for number in [self.locks_max, self.queues_max, self.waiters_max, self.replicas] {
+            out.put_u32(number);
+        }
+        put_text(&self.leader_zone, out);
+    }
+
+    /// Reads the settings at the front of `from`.
+    ///
+    /// # Errors
+    /// [`WireError::Malformed`].
+    pub fn read(from: &mut Reader<'_>) -> Result<Settings, WireError> {
+        Ok(Settings {
+            version: from.u64()?,
+            cache_total_bytes: from.u64()?,
+            locks_max: from.u32()?,
+            queues_max: from.u32()?,
+            waiters_max: from.u32()?,
+            replicas: from.u32()?,
+            leader_zone: take_text(from)?,
+        })
+    }
+}
+
+impl Change {
+    /// The setting's name.
+    pub fn name(&self) -> &'static str {
+        self.parts().1
+    }
+
+    fn parts(&self) -> (u8, &'static str, u64) {
+        match *self {
+            Change::CacheTotal(number) => (1, "cache-total", number),
+            Change::CacheSize(number) => (2, "cache-size", number),
+            Change::LocksMax(number) => (3, "locks-max", number),
+            Change::QueuesMax(number) => (4, "queues-max", number),
+            Change::WaitersMax(number) => (5, "waiters-max", number),
+            Change::Replicas(number) => (6, "replicas", number),
+            Change::LeaderZone(_) => (7, "leader-zone", 0),
+        }
+    }
+
+    /// Encodes the `changes` field of a [`ClusterConfigure`](crate::message::ClusterConfigure).
+    pub fn encode_all(changes: &[Change]) -> Vec<u8> {
+        let mut out = Vec::new();
+        for change in changes {
+            let (setting, _, number) = change.parts();
+            out.put_u8(setting);
+            match change {
+                Change::LeaderZone(zone) => put_text(zone, &mut out),
+                _ => out.put_u64(number),
+            }
+        }
+        out
+    }
+
+    /// Decodes that field. The values are not validated.
+    ///
+    /// # Errors
+    /// [`WireError::Malformed`], also for an unknown setting.
+    pub fn decode_all(bytes: &[u8]) -> Result<Vec<Change>, WireError> {
+        let (mut from, mut changes) = (Reader::new(bytes), Vec::new());
+        while !from.is_empty() {
+            changes.push(match from.u8()? {
+                1 => Change::CacheTotal(from.u64()?),
+                2 => Change::CacheSize(from.u64()?),
+                3 => Change::LocksMax(from.u64()?),
+                4 => Change::QueuesMax(from.u64()?),
+                5 => Change::WaitersMax(from.u64()?),
+                6 => Change::Replicas(from.u64()?),
+                7 => Change::LeaderZone(take_text(&mut from)?),
+                _ => return Err(WireError::Malformed),
+            });
+        }
+        Ok(changes)
+    }
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Change::LeaderZone(zone) => write!(f, "{} = {zone:?}", self.name()),
+            _ => write!(f, "{} = {}", self.name(), self.parts().2),
+        }
+    }
+}
