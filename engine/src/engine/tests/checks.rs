@@ -1,0 +1,39 @@
+//! State checks between three replicas.
+
+use super::trio::{G, Trio};
+use super::*;
+use crate::machine::Slice;
+use crate::shard::state::State;
+
+/// Lets two checks pass, and returns each replica's last compared index and the nodes that it names.
+fn checked(trio: &mut Trio) -> Vec<(Index, Vec<NodeId>)> {
+    for _ in 0..40 {
+        trio.pass(50);
+        for (engine, effects) in trio.engines.iter_mut().zip(&mut trio.effects) {
+            engine.work(trio.now, Slice { rows: 1, ..Slice::WHOLE }, effects);
+        }
+    }
+    let status = |at| trio.shard(at).status(trio.now);
+    (0..3).map(status).map(|it| (it.checked, it.diverged)).collect()
+}
+
+#[test]
+fn every_replica_names_the_one_whose_state_differs() {
+    let check_every = Duration::from_secs(1);
+    let mut trio = Trio::with(60_000, |config| EngineConfig { check_every, ..config });
+    for (index, diverged) in checked(&mut trio) {
+        assert!(index > Index::ZERO && diverged.is_empty(), "{index} {diverged:?}");
+    }
+
+    // A follower applies a write that is in no log.
+    let [follower, _] = trio.others(trio.leader());
+    let (engine, mut body) = (&mut trio.engines[follower], Vec::new());
+    put_of(SESSION, 1, b"key", b"stray").encode(&mut body);
+    let at = engine.place_of(G).unwrap();
+    let State::Data(machine) = engine.shards.touch(at).state_mut() else { unreachable!() };
+    machine.apply(machine.clock(), CachePut::KIND, &body, &mut Vec::new());
+
+    for (_, diverged) in checked(&mut trio) {
+        assert_eq!(diverged, [NodeId(follower as u32 + 1)]);
+    }
+}

@@ -1,0 +1,216 @@
+//! State checks: the replicas of a shard compare a hash of their state, to detect one that has diverged.
+//!
+//! The leader proposes a [`STATE_CHECK`](kind::STATE_CHECK) entry periodically. Each replica hashes its state at that index, in
+//! slices, and sends the hash to the other members. A replica that is making a snapshot at that moment skips the check, and a lost
+//! hash is not sent again: the next check makes up for both.
+//!
+//! A mismatch is only reported. The replica may be the one that is right, so an operator decides whether to replace it.
+
+use super::Replica;
+use super::state::State;
+use crate::effects::Note;
+use crate::ids::{Incarnation, Index, NodeId};
+use crate::machine::{Digest, Slice};
+use crate::raft::Member;
+use crate::shard::step::Step;
+use crate::time::Time;
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use wire::Header;
+use wire::peer::StateHash;
+use xxhash_rust::xxh64::xxh64;
+
+#[cfg(doc)]
+use crate::entry::kind;
+
+/// The first checks of an engine's shards are spread over the second half of the period, in so many steps.
+const STAGGER_STEPS: u32 = 64;
+
+/// A replica's part in state checks.
+#[derive(Default)]
+pub struct Checks {
+    /// The time of the next check if this replica leads then. `None` until it first leads.
+    due_at: Option<Time>,
+    /// The hash that is being computed, and its index.
+    running: Option<(Index, Box<Digest>)>,
+    /// The latest hash of each member, this replica included.
+    reports: BTreeMap<NodeId, Report>,
+    /// The last index at which at least two hashes were compared.
+    compared: Index,
+}
+
+struct Report {
+    incarnation: Incarnation,
+    index: Index,
+    hash: u64,
+    /// The result of the last comparison in which this member took part.
+    differs: bool,
+}
+
+impl Checks {
+    /// The time at which a leader proposes the next check.
+    pub fn due_at(&self) -> Time {
+        self.due_at.unwrap_or(Time::ZERO)
+    }
+
+    /// Whether a hash is being computed. No snapshot can begin meanwhile.
+    pub fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Abandons the hash, because the state has been replaced.
+    pub fn abandon(&mut self) {
+        self.running = None;
+    }
+
+    /// The last index at which hashes were compared; zero if there is none.
+    pub fn compared(&self) -> Index {
+        self.compared
+    }
+
+    /// The members whose last compared hash was not that of a majority.
+    pub fn diverged(&self, members: &[Member]) -> Vec<NodeId> {
+        let differs = |member: &&Member| {
+            let report = self.reports.get(&member.node);
+            report.is_some_and(|it| it.differs && it.incarnation == member.incarnation)
+        };
+        members.iter().filter(differs).map(|member| member.node).collect()
+    }
+
+    /// Records a member's hash, and compares those of its index. Returns the members that are newly found to differ.
+    ///
+    /// While no hash has a majority, nothing is decided before all members have reported. Then all of them are named.
+    fn record(&mut self, members: &[Member], node: NodeId, index: Index, hash: u64) -> Vec<NodeId> {
+        self.reports.retain(|node, report| {
+            members.iter().any(|it| it.node == *node && it.incarnation == report.incarnation)
+        });
+        let Some(member) = members.iter().find(|it| it.node == node) else { return Vec::new() };
+        let differs = self.reports.get(&node).is_some_and(|it| it.differs);
+        self.reports.insert(node, Report { incarnation: member.incarnation, index, hash, differs });
+        let at_index = self.reports.values().filter(|it| it.index == index);
+        let hashes: Vec<u64> = at_index.map(|it| it.hash).collect();
+        let count = |hash| hashes.iter().filter(|it| **it == hash).count();
+        let majority = hashes.iter().copied().find(|hash| 2 * count(*hash) > members.len());
+        if hashes.len() < 2 || majority.is_none() && hashes.len() < members.len() {
+            return Vec::new();
+        }
+        self.compared = self.compared.max(index);
+        let mut found = Vec::new();
+        for (node, report) in self.reports.iter_mut().filter(|(_, it)| it.index == index) {
+            let differed = core::mem::replace(&mut report.differs, Some(report.hash) != majority);
+            found.extend((report.differs && !differed).then_some(*node));
+        }
+        found
+    }
+}
+
+impl Replica {
+    /// Plans the next check, once [`Checks::due_at`] has come. Returns whether the leader is to propose one now.
+    #[cold]
+    pub(in crate::shard) fn plan_check(&mut self, step: &Step<'_>) -> bool {
+        let period = step.shared.check_every;
+        let is_first = self.checks.due_at.is_none();
+        let early = if is_first { self.group.0 % STAGGER_STEPS } else { 0 };
+        self.checks.due_at = Some(step.now + (period - period / (2 * STAGGER_STEPS) * early));
+        !is_first && self.raft.configuration().members().len() > 1
+    }
+
+    /// Begins to hash the state, to which a check's entry has just been applied.
+    #[cold]
+    pub(super) fn begin_check(&mut self, step: &mut Step<'_>) {
+        match &mut self.state {
+            State::Meta(meta, _) => {
+                let mut bytes = Vec::new();
+                meta.snapshot(&mut bytes);
+                self.finish_check(step, self.applied, xxh64(&bytes, 0));
+            }
+            State::Data(machine) => {
+                if let Some(digest) = machine.digest_begin() {
+                    self.checks.running = Some((self.applied, Box::new(digest)));
+                }
+            }
+        }
+    }
+
+    /// Hashes a slice of the state.
+    pub(super) fn continue_check(&mut self, step: &mut Step<'_>, slice: Slice) {
+        let Some((index, mut digest)) = self.checks.running.take() else { return };
+        match self.state.lines_mut().digest_slice(&mut digest, slice) {
+            Some(hash) => self.finish_check(step, index, hash),
+            None => self.checks.running = Some((index, digest)),
+        }
+    }
+
+    fn finish_check(&mut self, step: &mut Step<'_>, index: Index, hash: u64) {
+        let report = StateHash { index: index.0, hash, incarnation: self.raft.incarnation().0 };
+        if !self.is_member(self.node, &report) {
+            return;
+        }
+        let header = Header { shard: self.group.0, ..Header::new(StateHash::KIND, 0) };
+        for member in self.raft.configuration().members().iter().filter(|it| it.node != self.node) {
+            wire::frame(step.effects.peers.to(member.node.0), &header, |b| report.encode(b));
+        }
+        self.on_state_hash(step, self.node, &report);
+    }
+
+    /// Handles a replica's hash.
+    pub fn on_state_hash(&mut self, step: &mut Step<'_>, from: NodeId, report: &StateHash) {
+        if !self.is_member(from, report) {
+            return;
+        }
+        let (members, index) = (self.raft.configuration().members(), Index(report.index));
+        for node in self.checks.record(members, from, index, report.hash) {
+            step.effects.notes.push(Note::StateDiffers { group: self.group, node, index });
+        }
+    }
+
+    fn is_member(&self, node: NodeId, report: &StateHash) -> bool {
+        let member = self.raft.configuration().member(node);
+        member.is_some_and(|it| it.incarnation.0 == report.incarnation)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Suffrage;
+
+    fn members(count: u8) -> Vec<Member> {
+        let member = |n: u8| Member {
+            node: NodeId(n.into()),
+            incarnation: Incarnation([n; 16]),
+            suffrage: Suffrage::Voter,
+        };
+        (1..=count).map(member).collect()
+    }
+
+    /// Records the hashes of nodes 1, 2, ..., and returns the nodes that each one reveals.
+    fn check(checks: &mut Checks, members: &[Member], index: u64, hashes: &[u64]) -> Vec<Vec<u32>> {
+        let record = |(node, hash): (u32, &u64)| {
+            let found = checks.record(members, NodeId(node), Index(index), *hash);
+            found.iter().map(|it| it.0).collect()
+        };
+        (1..).zip(hashes).map(record).collect()
+    }
+
+    #[test]
+    fn the_minority_is_named_once_and_until_it_agrees_or_is_replaced() {
+        let (mut checks, mut members) = (Checks::default(), members(3));
+        assert_eq!(check(&mut checks, &members, 5, &[9, 7, 7]), [vec![], vec![], vec![1]]);
+        assert!(check(&mut checks, &members, 6, &[1, 2, 2]).concat().is_empty());
+        assert_eq!((checks.diverged(&members), checks.compared()), (vec![NodeId(1)], Index(6)));
+        assert_eq!(check(&mut checks, &members, 7, &[3, 3, 4]).concat(), [3]);
+        assert_eq!(checks.diverged(&members), [NodeId(3)]);
+        members[2].incarnation = Incarnation([99; 16]);
+        assert!(checks.diverged(&members).is_empty());
+    }
+
+    #[test]
+    fn without_a_majority_all_are_named_but_only_once_all_have_reported() {
+        let (mut checks, members) = (Checks::default(), members(3));
+        assert!(check(&mut checks, &members, 5, &[1, 2]).concat().is_empty());
+        assert_eq!(checks.compared(), Index::ZERO);
+        assert_eq!(check(&mut checks, &members, 6, &[1, 2, 3]).concat(), [1, 2, 3]);
+    }
+}
