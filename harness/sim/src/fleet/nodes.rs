@@ -1,0 +1,301 @@
+//! The nodes of a fleet: one engine each, a disk that completes at once and keeps nothing, and a network that takes one step.
+
+use engine::effects::{Effects, Note};
+use engine::engine::{Disk, Engine, EngineConfig, Founder, Input, QueueBudget};
+use engine::ids::{ClusterId, ConnId, GroupId, Incarnation, NodeId};
+use engine::level::{Kinds, Level};
+use engine::machine::Slice;
+use engine::raft::{MemberChange, ReadMode};
+use engine::secret::Secret;
+use engine::shard::Shard;
+use engine::time::{Duration, Time};
+use engine::timing::{Observed, Traced};
+use std::collections::BTreeMap;
+use std::mem::take;
+use wire::cluster::Profile;
+use wire::frames::Frame;
+use wire::header::PROTOCOL_MAX;
+use wire::layout::Layout;
+use wire::limits::PEER_FRAME_BYTES_MAX;
+use wire::message::LayoutFollow;
+use wire::{Header, Kind, Request};
+
+/// The number of zones. Node `n`, counted from 0, is in zone `n % ZONES`.
+pub(super) const ZONES: usize = 3;
+/// The request id of the operator's requests.
+pub(super) const OPERATOR: u64 = u64::MAX;
+const STEP: Duration = Duration::from_millis(2);
+const SEGMENT_BYTES: usize = 1 << 20;
+const CONN: ConnId = ConnId { index: 0, generation: 1 };
+
+/// The messages that nodes have sent to each other.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Traffic {
+    pub(super) messages: u64,
+    pub(super) bytes: u64,
+}
+
+struct Node {
+    engine: Engine,
+    effects: Effects,
+    /// Whether the engine has had an input since its last turn.
+    has_input: bool,
+}
+
+pub(super) struct Nodes {
+    nodes: Vec<Node>,
+    founders: Vec<Founder>,
+    birth_shards: u32,
+    pub(super) now: Time,
+    /// The newest layout that any node knows.
+    pub(super) layout: Layout,
+    /// A zone that neither sends nor receives.
+    pub(super) silent_zone: Option<usize>,
+    pub(super) traffic: Traffic,
+    /// The number of replicas that have joined a group as learners.
+    pub(super) moves: u64,
+    /// The request id and the kind of each reply to a writer.
+    pub(super) replies: Vec<(u64, Kind)>,
+    /// The kind of the last reply to the operator.
+    pub(super) operator_got: Option<Kind>,
+    /// The node that was last elected in each group.
+    leaders: BTreeMap<GroupId, usize>,
+    /// Frames on their way: from, to, and their range in `bytes`.
+    sent: Vec<(usize, usize, std::ops::Range<usize>)>,
+    bytes: Vec<u8>,
+}
+
+/// The identity of a node, counted from 0.
+pub(super) fn founder(at: usize) -> Founder {
+    let node = NodeId(at as u32 + 1);
+    let incarnation = Incarnation(u128::from(node.0).to_be_bytes());
+    Founder { node, incarnation, address: format!("node-{node}.example:7400") }
+}
+
+fn frames(mut bytes: &[u8]) -> impl Iterator<Item = Frame<'_>> {
+    std::iter::from_fn(move || {
+        let frame = wire::split(bytes, PEER_FRAME_BYTES_MAX).expect("an engine sends frames")?;
+        bytes = &bytes[frame.used..];
+        Some(frame)
+    })
+}
+
+impl Nodes {
+    pub(super) fn bootstrap(founders: u32, birth_shards: u32) -> Nodes {
+        let mut nodes = Nodes {
+            nodes: Vec::new(),
+            founders: (0..founders as usize).map(founder).collect(),
+            birth_shards,
+            now: Time(1_000_000_000),
+            layout: Layout::even(birth_shards),
+            silent_zone: None,
+            traffic: Traffic::default(),
+            moves: 0,
+            replies: Vec::new(),
+            operator_got: None,
+            leaders: BTreeMap::new(),
+            sent: Vec::new(),
+            bytes: Vec::new(),
+        };
+        (0..founders).for_each(|_| nodes.join());
+        nodes
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// Starts the next node on an empty disk, and links it to all others.
+    pub(super) fn join(&mut self) {
+        let (at, now, blank) = (self.len(), self.now, vec![0; SEGMENT_BYTES]);
+        let disk = Disk {
+            segments: &[(0, &blank), (1, &blank)],
+            sparse: &[],
+            pages: &[],
+            witness: [None; 2],
+            snapshot: &mut |_, _, _| false,
+        };
+        let mut effects = Effects::default();
+        let engine = Engine::open(self.config(at), now, disk, &mut effects).expect("it is empty");
+        let mut node = Node { engine, effects, has_input: true };
+        node.on(now, Input::Opened { conn: CONN, request: 0, version: PROTOCOL_MAX });
+        node.request(now, Header::new(LayoutFollow::KIND, 0), &LayoutFollow { reserved: 0 }.into());
+        for (other, peer) in self.nodes.iter_mut().enumerate() {
+            peer.on(now, Input::PeerUp { peer: founder(at).node });
+            node.on(now, Input::PeerUp { peer: founder(other).node });
+        }
+        self.nodes.push(node);
+    }
+
+    fn config(&self, at: usize) -> EngineConfig {
+        let (Founder { node, incarnation, .. }, mut nodes) = (founder(at), Vec::new());
+        if at >= self.founders.len() {
+            self.nodes[self.leaders[&GroupId::META]].engine.nodes().snapshot(&mut nodes);
+        }
+        EngineConfig {
+            cluster: ClusterId([7; 16]),
+            node,
+            engine: 0,
+            engines: 1,
+            shards: self.birth_shards,
+            replication: 3,
+            founders: self.founders.clone(),
+            nodes,
+            incarnation,
+            profile: Profile { zone: format!("zone-{}", at % ZONES), ..Profile::plain(1) },
+            seed: node.0.into(),
+            secret: Secret::new(incarnation.0),
+            election_timeout_min: Duration::from_millis(150),
+            election_timeout_max: Duration::from_millis(300),
+            heartbeat: Duration::from_millis(50),
+            balance_after: Duration::from_secs(5),
+            check_every: engine::limits::CHECK_EVERY,
+            level_max: Level::NEWEST,
+            kinds: Kinds::REAL,
+            reads: ReadMode::Lease,
+            segment_bytes: SEGMENT_BYTES as u64,
+            segments_max: 64,
+            cache_bytes_max: 64 << 20,
+            queue_budget: QueueBudget::AMPLE,
+            observed: Observed { slow_after: None, traced: Traced::None },
+        }
+    }
+
+    /// Sends a client's request to the node that was last elected in a group, if it can be reached.
+    pub(super) fn send(&mut self, group: GroupId, id: u64, request: &Request<'_>) {
+        let Some(&to) = self.leaders.get(&group).filter(|to| !self.is_silent(**to)) else { return };
+        let shard = group.shard().unwrap_or(0);
+        let header = Header { shard, ..Header::new(request.facts().kind(), id) };
+        self.nodes[to].request(self.now, header, request);
+    }
+
+    fn is_silent(&self, at: usize) -> bool {
+        self.silent_zone == Some(at % ZONES)
+    }
+
+    /// Delivers the frames of the last step, and lets each node that has something to do take its turn.
+    pub(super) fn step(&mut self) {
+        self.now = self.now + STEP;
+        for (from, to, range) in take(&mut self.sent) {
+            if to < self.len() && !self.is_silent(from) && !self.is_silent(to) {
+                for Frame { header, body, .. } in frames(&self.bytes[range]) {
+                    let peer = NodeId(from as u32 + 1);
+                    self.nodes[to].on(self.now, Input::Peer { peer, header, body });
+                }
+            }
+        }
+        self.bytes.clear();
+        for at in 0..self.len() {
+            let node = &mut self.nodes[at];
+            if node.has_input || node.engine.wake_at() <= self.now {
+                node.turn(self.now);
+                self.gather(at);
+            }
+        }
+    }
+
+    /// Takes a node's output.
+    fn gather(&mut self, at: usize) {
+        let Node { engine, effects, .. } = &mut self.nodes[at];
+        self.layout = self.layout.max(engine.layout());
+        effects.peers.drain(|to, bytes| {
+            self.traffic.messages += frames(bytes).count() as u64;
+            self.traffic.bytes += bytes.len() as u64;
+            self.sent.push((at, to as usize - 1, self.bytes.len()..self.bytes.len() + bytes.len()));
+            self.bytes.extend_from_slice(bytes);
+        });
+        effects.clients.drain(|_, bytes| {
+            for Frame { header, .. } in frames(bytes) {
+                match header.request {
+                    0 => {}
+                    OPERATOR => self.operator_got = Some(header.kind),
+                    request => self.replies.push((request, header.kind)),
+                }
+            }
+        });
+        for note in effects.notes.drain(..) {
+            match note {
+                Note::Leader { group, leader, .. } if leader == Some(NodeId(at as u32 + 1)) => {
+                    self.leaders.insert(group, at);
+                }
+                Note::ChangeAnswered { change: MemberChange::AddLearner { .. }, .. } => {
+                    self.moves += 1;
+                }
+                Note::StateDiffers { group, .. } => panic!("a replica of group {group} differs"),
+                _ => {}
+            }
+        }
+    }
+
+    /// Every replica of a data shard.
+    pub(super) fn replicas(&self) -> impl Iterator<Item = &Shard> {
+        let all = self.nodes.iter().flat_map(|node| node.engine.shards());
+        all.filter(|shard| shard.group() != GroupId::META)
+    }
+
+    /// Whether all nodes know the same meta state, with every zone, and the replicas and leaders are where it wants them.
+    pub(super) fn is_placed(&self, shards: u32) -> bool {
+        let meta = self.nodes[0].engine.nodes();
+        let is_known = |node: &Node| node.engine.nodes().epoch() == meta.epoch();
+        let leads = |(at, node): (usize, &Node)| {
+            let led = node.engine.shards().iter().filter(|shard| shard.raft().is_leader());
+            led.filter(|it| it.is_placed() && it.preferred() == NodeId(at as u32 + 1)).count()
+        };
+        let has_zone = |node: &NodeId| meta.profile(*node).is_some_and(|it| !it.zone.is_empty());
+        meta.layout().count() == shards
+            && meta.keepers().filter(has_zone).count() == self.len()
+            && self.nodes.iter().all(is_known)
+            && self.nodes.iter().enumerate().map(leads).sum::<usize>() == shards as usize + 1
+            && self.replicas().count() == 3 * shards as usize
+    }
+
+    /// The fewest and the most replicas on a node.
+    pub(super) fn replica_range(&self) -> (usize, usize) {
+        let is_data = |shard: &&Shard| shard.group() != GroupId::META;
+        let counts = self.nodes.iter().map(|it| it.engine.shards().iter().filter(is_data).count());
+        counts.fold((usize::MAX, 0), |(least, most), count| (least.min(count), most.max(count)))
+    }
+}
+
+impl Node {
+    fn on(&mut self, now: Time, input: Input<'_>) {
+        self.has_input = true;
+        self.engine.on(now, input, &mut self.effects);
+    }
+
+    fn request(&mut self, now: Time, header: Header, request: &Request<'_>) {
+        let mut body = Vec::new();
+        request.encode(&mut body);
+        self.on(now, Input::Frame { conn: CONN, header, body: &body });
+    }
+
+    /// Takes turns until the disk has nothing more to do.
+    fn turn(&mut self, now: Time) {
+        if self.engine.wake_at() <= now {
+            self.on(now, Input::Tick);
+        }
+        while take(&mut self.has_input) {
+            self.engine.end_turn(now, &mut self.effects);
+            while self.engine.has_work() {
+                self.engine.work(now, Slice::WHOLE, &mut self.effects);
+                self.engine.end_turn(now, &mut self.effects);
+            }
+            if let Some(write) = self.effects.write.take() {
+                self.on(now, Input::Synced { position: write.position });
+            }
+            for slot in take(&mut self.effects.segments) {
+                self.on(now, Input::SegmentReady { slot });
+            }
+            for part in take(&mut self.effects.saves).iter().filter(|part| part.last) {
+                self.on(now, Input::SnapshotSaved { group: part.group, index: part.index });
+            }
+            for (_, bytes) in take(&mut self.effects.across) {
+                for Frame { header, body, .. } in frames(&bytes) {
+                    self.on(now, Input::Across { header, body });
+                }
+            }
+            self.effects.drops.clear();
+            self.effects.audit.clear();
+        }
+    }
+}
