@@ -18,6 +18,8 @@ pub const TOPOLOGY_MAX: Duration = Duration::from_secs(1);
 /// The time after which a silent connection with an outstanding request is closed. One third of the
 /// session's TTL applies if that is shorter.
 pub const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// The time by which a replica's round trip may exceed the leader's for it to be sent reads.
+pub const REPLICA_FARTHER_MAX: Duration = Duration::from_millis(20);
 /// The initial delay before a call is retried. It doubles up to [`BACKOFF_MAX`].
 pub const BACKOFF_MIN: Duration = Duration::from_millis(5);
 /// The maximum delay before a call is retried.

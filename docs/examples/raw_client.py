@@ -378,11 +378,12 @@ class Refused(Exception):
 class Connection:
     """One connection to one engine of a node."""
 
-    def __init__(self, address, engine, client):
+    def __init__(self, address, engine, client, on_layout=lambda base, split: None):
         host, port = address.rsplit(":", 1)
         self.socket = socket.create_connection((host.strip("[]"), int(port)), timeout=10)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.request = 0
+        self.on_layout = on_layout
         self.welcome = self.ask(
             "Hello",
             cluster=bytes(16),
@@ -413,21 +414,26 @@ class Connection:
             answer = decode(NAMES[kind], body)
             if NAMES[kind] in ("Error", "DetailedError") and request in (0, self.request):
                 raise Refused(answer)
+            if NAMES[kind] == "ShardLayout":
+                self.on_layout(answer["base"], answer["split"])
             if request == self.request:
                 return answer
 
 
 class Client:
-    """Follows the topology: each request goes to the engine of its shard's leader."""
+    """Follows the topology and splits: each request goes to the engine of its shard's leader."""
 
-    NOT_LEADER, WRONG_SHARD, BUSY, UNAVAILABLE, NOT_READY, STOPPING = 7, 8, 9, 10, 15, 51
+    UNKNOWN_KIND, NOT_LEADER, WRONG_SHARD, BUSY, UNAVAILABLE, NOT_READY, STOPPING = 4, 7, 8, 9, 10, 15, 51
 
     def __init__(self, seed_address):
         self.seed = seed_address
         self.session = os.urandom(16)
         self.connections = {}
         self.opened = set()
-        self.sequences = {}
+        # One counter for all shards: a call keeps its number when a split moves its name.
+        self.sequence = 0
+        self.layout = None
+        self.placement = {}
         self.nodes = {}
         self.learn()
 
@@ -442,20 +448,43 @@ class Client:
                 why = e
         else:
             raise ConnectionError(f"no node answers: {why}")
-        self.shards, self.epoch = topology["shards"], topology["epoch"]
+        self.epoch = topology["epoch"]
         self.nodes = read_nodes(topology["nodes"])
-        self.placement = read_placement(topology["placement"])
+        placement = read_placement(topology["placement"])
+        self.grow(topology["shards"], len(placement) - topology["shards"])
+        self.placement.update(placement)
+
+    def grow(self, base, split):
+        """Follows the splits up to a layout. A child inherits its parent's sessions, and begins on its nodes."""
+        self.layout = self.layout or (base, split)
+        while self.layout < (base, split):
+            shards, parent = self.layout
+            if parent in self.opened:
+                self.opened.add(shards + parent)
+            self.placement[shards + parent] = self.placement.get(parent, (0, []))
+            self.layout = (shards, parent + 1) if parent + 1 < shards else (2 * shards, 0)
+
+    def shard(self, name):
+        base, split = self.layout
+        return shard_of(name, 2 * base if shard_of(name, base) < split else base)
 
     def connect(self, address, engine):
         key = (address, engine)
         if key not in self.connections:
-            self.connections[key] = Connection(address, engine, self.session)
+            connection = Connection(address, engine, self.session, self.grow)
+            try:
+                connection.ask("LayoutFollow", reserved=0)
+            except Refused as refused:
+                if refused.error["code"] != self.UNKNOWN_KIND:
+                    raise
+            self.connections[key] = connection
         return self.connections[key]
 
-    def ask(self, message, shard, /, **values):
-        """Asks the shard's leader, wherever it is by now, for ten seconds."""
+    def ask(self, message, target, /, **values):
+        """Asks the leader of a shard or of a name's shard, wherever it is by now, for ten seconds."""
         until = time.monotonic() + 10
         while True:
+            shard = self.shard(target) if isinstance(target, bytes) else target
             leader = self.placement[shard][0]
             engines, address = self.nodes.get(leader, (1, self.seed))
             key = (address, engine_of_group(shard + 1, engines))
@@ -481,20 +510,17 @@ class Client:
 
     def call(self, message, name, /, **values):
         """A call: exactly once, in a session that is open in the name's shard."""
-        shard = shard_of(name, self.shards)
-        if shard not in self.opened:
+        while (shard := self.shard(name)) not in self.opened:
             self.ask("SessionOpen", shard, session=self.session, ttl_ms=30_000)
             self.opened.add(shard)
-        sequence = self.sequences[shard] = self.sequences.get(shard, 0) + 1
-        return self.ask(
-            message, shard, session=self.session, sequence=sequence, answered_below=sequence, **values
-        )
+        sequence = self.sequence = self.sequence + 1
+        return self.ask(message, name, session=self.session, sequence=sequence, answered_below=sequence, **values)
 
     def put(self, key, value):
         return self.call("CachePut", key, version=0, ttl_ms=0, expect=0, key=key, value=value)["token"]
 
     def get(self, key):
-        return self.ask("CacheGet", shard_of(key, self.shards), key=key)["value"]
+        return self.ask("CacheGet", key, key=key)["value"]
 
     def acquire(self, name):
         return self.call("LockAcquire", name, wait_ms=5_000, lease_ms=0, mode=2, name=name)["token"]
@@ -503,8 +529,10 @@ class Client:
         self.call("LockRelease", name, fence=fence, name=name)
 
     def close(self):
-        for shard in self.opened:
+        while self.opened:
+            shard = min(self.opened)
             self.ask("SessionClose", shard, session=self.session)
+            self.opened.remove(shard)
 
 
 # ---- Checking itself ----

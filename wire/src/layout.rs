@@ -8,6 +8,9 @@ use crate::name;
 /// The highest number of shards of a cluster.
 pub const SHARDS_MAX: u32 = 4096;
 
+/// The amount by which the placement epoch rises with each doubling. A request's epoch therefore reveals its client's shard count.
+pub const EPOCH_STRIDE: u64 = 1_000_000_000;
+
 /// The shards of a cluster at one moment. A later layout of the same cluster compares greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Layout {
@@ -35,6 +38,12 @@ impl Layout {
     pub fn new(base: u32, split: u32) -> Option<Layout> {
         (split < base && base <= SHARDS_MAX && base + split <= SHARDS_MAX)
             .then_some(Layout { base, split })
+    }
+
+    /// The layout of a cluster that began with `birth` shards and has `count` now. `None` if there is no such layout.
+    pub fn with_count(birth: u32, count: u32) -> Option<Layout> {
+        let base = birth << count.checked_div(birth)?.checked_ilog2()?;
+        Layout::new(base, count - base)
     }
 
     /// The number of shards before the doubling that is in progress, or of all shards if none is.
@@ -81,6 +90,13 @@ impl Layout {
         if shard < self.split { remainder(hash, 2 * self.base) } else { shard }
     }
 
+    /// Whether `shard` has the names with this hash, or had them in an earlier layout of a cluster that began with `birth` shards.
+    pub fn descends(self, birth: u32, hash: u64, shard: u32) -> bool {
+        let last = self.range(self.shard_of_hash(hash)).modulus;
+        let moduli = core::iter::successors(Some(birth), |modulus| modulus.checked_mul(2));
+        moduli.take_while(|modulus| *modulus <= last).any(|it| remainder(hash, it) == shard)
+    }
+
     /// The names of one of the shards.
     pub fn range(self, shard: u32) -> Range {
         assert!(shard < self.count(), "the layout has this shard");
@@ -100,6 +116,11 @@ impl Range {
     #[inline]
     pub fn contains_hash(self, hash: u64) -> bool {
         remainder(hash, self.modulus) == self.shard
+    }
+
+    /// Whether `shard` is this range's shard, or arises from it by later splits.
+    pub fn leads_to(self, shard: u32) -> bool {
+        shard % self.modulus == self.shard
     }
 
     /// The ranges of the parent and of the child after a split.
@@ -140,6 +161,19 @@ mod tests {
         }
         assert_eq!(layout, Layout::even(12));
         assert_eq!(layout.shard(b"a/{x}"), name::shard(b"a/{x}", 12));
+    }
+
+    #[test]
+    fn a_count_and_the_birth_count_give_the_layout_and_the_earlier_shards_of_a_name() {
+        let mut layout = Layout::even(3);
+        for count in 3..30 {
+            assert_eq!(Layout::with_count(3, count), Some(layout));
+            layout = layout.next();
+        }
+        assert_eq!((Layout::with_count(3, 2), Layout::with_count(0, 2)), (None, None));
+        let shards = |layout: Layout| (0..12).filter(move |it| layout.descends(3, 10, *it));
+        assert!(shards(Layout::even(12)).eq([1, 4, 10]));
+        assert!(shards(Layout::even(3).next()).eq([1]));
     }
 
     #[test]

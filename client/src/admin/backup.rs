@@ -5,7 +5,8 @@
 //! is captured at one instant, but different shards at different instants. `tercetd restore`
 //! creates a new cluster from the file, whose format [`wire::backup`] describes.
 //!
-//! A shard is read again if its leader changes or its connection breaks. The file gets its final
+//! A shard is read again if its leader changes or its connection breaks. The backup starts over if a
+//! shard has split before it was read. The file gets its final
 //! name only after it is complete, synced to disk and verified.
 
 use super::{Open, Tried, attempt, bring};
@@ -20,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 pub use wire::backup::{BackupError, Head};
 use wire::backup::{Parser, Part, Section, Writer, version_of_snapshot};
+use wire::layout::Layout;
 use wire::message::Error as Refusal;
 use wire::message::{BackupBegin, BackupPiece, BackupRead, BackupReady};
 
@@ -221,8 +223,9 @@ fn read_into(
     let (cluster, shards) = (topology.cluster, topology.shards);
     let head = Head { cluster, shards, cache_bytes_max: 0, taken_us };
     let mut taking = Taking { transport, addresses, id, patience, head, out, writer: None, told };
-    for group in 0..=shards {
-        taking.group(group)?;
+    let mut group = 0;
+    while group <= taking.head.shards {
+        group = taking.group(group)?;
     }
     let Taking { head, out, writer, .. } = taking;
     let (writer, mut end) = (writer.expect("there is a group, hence a head"), Vec::new());
@@ -279,6 +282,8 @@ struct Taking<'a> {
 enum Trouble {
     /// It is to be begun again.
     Again(String),
+    /// It has given names to a shard that the file has no section for. The cluster has this many shards now.
+    Split(u32),
     Final(Failure),
 }
 
@@ -289,14 +294,18 @@ impl<E: Into<Failure>> From<E> for Trouble {
 }
 
 impl Taking<'_> {
-    /// Reads a group's snapshot, from whichever node leads it.
-    fn group(&mut self, group: u32) -> Result<(), Failure> {
+    /// Reads a group's snapshot, from whichever node leads it. Returns the group to read next.
+    fn group(&mut self, group: u32) -> Result<u32, Failure> {
         let subject = format!("back up group {group}");
         let begun = Instant::now();
         let (mut tries, mut moved_at) = (0, begun);
         loop {
             let last = match self.try_group(group, &subject, &mut moved_at) {
-                Ok(()) => return Ok(()),
+                Ok(()) => return Ok(group + 1),
+                Err(Trouble::Split(shards)) => {
+                    (self.head.shards, self.writer) = (shards, None);
+                    return Ok(0);
+                }
                 Err(Trouble::Final(failure)) => return Err(failure),
                 Err(Trouble::Again(why)) => why,
             };
@@ -327,6 +336,7 @@ impl Taking<'_> {
         let ready = BackupReady::decode(&body).map_err(|e| Trouble::Again(e.to_string()))?;
         let BackupReady { index, term, total, cache_bytes_max } = ready;
         *moved_at = Instant::now();
+        self.check_layout(&mut node, group)?;
         let (mut bytes, mut first) = (Vec::new(), None);
         let writer = match self.writer {
             Some(writer) => writer,
@@ -365,6 +375,25 @@ impl Taking<'_> {
         Ok(())
     }
 
+    /// Checks that the snapshot which a node has just made is not of a later layout than the file's header. The file's first section
+    /// fixes that layout. A shard that splits after its snapshot does no harm.
+    fn check_layout(&mut self, node: &mut Open, group: u32) -> Result<(), Trouble> {
+        let told = node.follow().map_err(|why| Trouble::Again(why.to_string()))?;
+        let Some((birth, now)) = told.and_then(|it| Some((it.birth, it.layout()?))) else {
+            return Ok(());
+        };
+        let Some(planned) = Layout::with_count(birth, self.head.shards).filter(|it| *it < now)
+        else {
+            return Ok(());
+        };
+        match group.checked_sub(1) {
+            None => self.head.shards = now.count(),
+            Some(shard) if planned.range(shard) == now.range(shard) => {}
+            Some(_) => return Err(Trouble::Split(now.count())),
+        }
+        Ok(())
+    }
+
     fn piece(&self, node: &mut Open, group: u32, offset: u64) -> Result<Vec<u8>, Trouble> {
         let read = BackupRead { backup: self.id, group, offset };
         match node.channel.ask(BackupRead::KIND, ADMIN_ANSWER_MAX, |out| read.encode(out)) {
@@ -397,7 +426,7 @@ impl Sink for Stream<'_> {
     fn cut(&mut self, bytes: u64) -> Result<(), Failure> {
         let why = || {
             io::Error::other(
-                "a shard had to be read again, after a leader change, a damaged page or ten seconds in which the stream was not read, and a stream can't go back. Run it again, or write to a file",
+                "a shard had to be read again, after a split, a leader change, a damaged page or ten seconds in which the stream was not read, and a stream can't go back. Run it again, or write to a file",
             )
         };
         if bytes == self.bytes { Ok(()) } else { Err(Failure::Stream(why())) }

@@ -9,7 +9,9 @@ use crate::runtime::net::blocking::Channel;
 use crate::runtime::net::handshake::failed;
 use crate::runtime::net::transport::Transport;
 use std::time::{Duration, Instant};
-use wire::message::{Error as Refusal, Topology, TopologyReply, Welcome};
+use wire::message::{
+    BackupBegin, Error as Refusal, LayoutFollow, ShardLayout, Topology, TopologyReply, Welcome,
+};
 use wire::topology::engine_of_group;
 use wire::{Code, Kind};
 
@@ -32,6 +34,18 @@ pub(super) fn open(
 }
 
 impl Open {
+    /// Declares that this connection follows splits, and returns the layout. `None` if the node is too old to split.
+    pub fn follow(&mut self) -> Result<Option<ShardLayout>, ConnectionError> {
+        let request = |out: &mut Vec<u8>| LayoutFollow { reserved: 0 }.encode(out);
+        let (kind, body) = self.channel.ask(LayoutFollow::KIND, CONNECT_MAX, request)?;
+        let is_unknown = |it: Refusal<'_>| it.code == Code::UnknownKind.number();
+        match kind {
+            ShardLayout::KIND => ShardLayout::decode(&body).map(Some).map_err(failed),
+            Refusal::KIND if Refusal::decode(&body).is_ok_and(is_unknown) => Ok(None),
+            _ => Err(unexpected("layout", kind, &body)),
+        }
+    }
+
     pub fn map(&mut self) -> Result<ClusterMap, ConnectionError> {
         let request = |out: &mut Vec<u8>| Topology { known: 0 }.encode(out);
         let (kind, body) = self.channel.ask(Topology::KIND, CONNECT_MAX, request)?;
@@ -138,6 +152,11 @@ pub(super) fn attempt(
     let opened = open(transport, address, 0).and_then(|node| {
         let engine = engine_of_group(group, node.welcome.engines);
         if engine == 0 { Ok(node) } else { open(transport, address, engine) }
+    });
+    // A node refuses the snapshot of a split shard to a tool that would not know of the child.
+    let opened = opened.and_then(|mut node| match kind {
+        BackupBegin::KIND => node.follow().map(|_| node),
+        _ => Ok(node),
     });
     let mut node = match opened {
         Ok(node) => node,

@@ -4,7 +4,7 @@ use crate::runtime::call::{Given, Op};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::paging::{self, Cursor, Pages};
-use crate::runtime::pending::Pending;
+use crate::runtime::pending::{Outcome, Pending};
 use std::sync::Arc;
 use std::time::Duration;
 use wire::limits::LINE_ROWS_MAX;
@@ -79,7 +79,8 @@ impl List {
         let (shard, cursor) = self.pages.next();
         let list = CacheList { cursor, rows_max: LINE_ROWS_MAX, prefix: &self.pages.prefix };
         let (op, handle) = (Op::new(list), Arc::clone(&self.pages.handle));
-        handle.call_shard(op, shard, Duration::ZERO, move |_, outcome| {
+        let is_resumed = self.pages.needs_layout_check();
+        let finish = move |_, outcome: Outcome| {
             let Given::Rows { cursor, rows } = outcome?.given else {
                 unreachable!("a list is answered with rows")
             };
@@ -94,7 +95,11 @@ impl List {
             let lines = lines.collect();
             let goes_on = self.pages.turn(shard, cursor);
             Ok(Page { lines, rest: goes_on.then_some(self) })
-        })
+        };
+        match is_resumed {
+            true => paging::ask_resumed(handle, op, shard, finish),
+            false => handle.call_shard(op, shard, Duration::ZERO, finish),
+        }
     }
 
     /// Returns an iterator over all entries, which blocks to fetch each page.

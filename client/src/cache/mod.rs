@@ -38,6 +38,7 @@ pub use wire::cache::ChangeKind;
 pub use near::EntryTable;
 
 use crate::core::Freshness;
+use crate::core::Watermarks;
 use crate::locks::LockGuard;
 use crate::runtime::background::NonBlockingDrop;
 use crate::runtime::call::{Answer, Expect, Given, Guard, Op};
@@ -127,14 +128,15 @@ impl Cache {
         }
         let mut more = Vec::new();
         keys[1..].iter().for_each(|key| put_key(&mut more, key.as_ref()));
-        let (asked, shard) = (Moment::now(), name::shard(key, self.handle.shards()));
+        let layout = self.handle.layout();
+        let (asked, shard) = (Moment::now(), Watermarks::key(layout, key));
         let at_least = self.handle.marks().at_least(asked, shard, freshness);
         let op = Op::new(CacheRead { at_least, key, more: &more });
         self.handle.call(op, Duration::ZERO, None, move |handle, outcome| {
             let Given::Rows { cursor: mark, rows } = outcome?.given else {
                 unreachable!("a read is answered with lines")
             };
-            if at_least == 0 {
+            if at_least == 0 && handle.layout() == layout {
                 handle.marks().on_watermark(asked, shard, mark);
             }
             let line = |(version, value)| {

@@ -104,7 +104,8 @@ impl Namespaces {
                 let what = "the TTL must be at most 30 days, and the jitter at most 12 hours";
                 return Err(invalid("configure namespace", &name, what.into()));
             }
-            for shard in 0..handle.shards() {
+            // The count is read again after each shard, which may have split before it answered.
+            for shard in (0..).take_while(|shard| *shard < handle.shards()) {
                 let op = match on_full {
                     Some(on_full) => Op::new(policy.request_with(on_full, Call::NONE, &name)),
                     None => Op::new(policy.request(Call::NONE, &name)),
@@ -149,8 +150,10 @@ impl Namespaces {
 
 /// Asks each shard for namespaces, and sums them.
 async fn list(handle: Arc<Handle>, op: Op) -> Result<Vec<Namespace>, Error> {
-    let (mut all, shards) = (BTreeMap::new(), handle.shards());
-    for shard in 0..shards {
+    let (mut all, mut shards) = (BTreeMap::<_, Namespace>::new(), 0);
+    for shard in (0..).take_while(|shard| *shard < handle.shards()) {
+        shards += 1;
+        all.values_mut().for_each(|namespace| namespace.shards_apart += 1);
         let given = handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| Ok(it?.given));
         let Given::Rows { rows, .. } = given.await? else {
             unreachable!("a list is answered with rows")

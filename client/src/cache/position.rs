@@ -3,6 +3,7 @@
 use crate::runtime::error::Error;
 use std::fmt;
 use std::str::FromStr;
+use wire::layout::{Layout, Range};
 
 /// The position of a [`Watch`](super::Watch), from which any process can resume with
 /// [`Cache::watch_from`](crate::Cache::watch_from). Store it with `to_string`, and restore it with
@@ -15,6 +16,22 @@ pub struct Position {
     pub(crate) first: u32,
     /// For each of them, the lowest number of a change that was not handed out. Never 0, which would mean "from now on".
     pub(crate) cursors: Vec<u64>,
+}
+
+impl Position {
+    /// The range of each cursor, in a cluster that began with `birth` shards. `hash` is that of a prefix with a `{tag}`. `None` if the
+    /// position is not one of such a prefix.
+    pub(crate) fn ranges(&self, birth: u32, hash: Option<u64>) -> Option<Vec<Range>> {
+        let count = u32::try_from(self.cursors.len()).ok()?;
+        let Some(hash) = hash else {
+            let layout = Layout::with_count(birth, count).filter(|_| self.first == 0)?;
+            return Some((0..count).map(|shard| layout.range(shard)).collect());
+        };
+        // The shard's first range. Later splits that left the tag in it are followed from there.
+        let range =
+            Layout::with_count(birth, birth.max(self.first.checked_add(1)?))?.range(self.first);
+        (count == 1 && range.contains_hash(hash)).then(|| vec![range])
+    }
 }
 
 impl fmt::Display for Position {

@@ -7,17 +7,18 @@ use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::operation::Operation;
-use crate::runtime::paging::shards_of;
+use crate::runtime::paging::hash_of_prefix;
 use crate::runtime::park::block_until;
 use crate::runtime::pending::Pending;
 use bytes::Bytes;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use wire::Code;
+use wire::layout::{Layout, Range};
 use wire::lines::read_changes;
 use wire::message::CacheWatch;
 use wire::text::Readable;
@@ -25,6 +26,9 @@ use wire::text::Readable;
 /// How long a question for changes waits at a time. Only its answer says how far a quiet watch has come, and a new leader may have
 /// forgotten what is much older.
 const WATCH_WAIT: Duration = Duration::from_secs(2);
+
+const OTHER_SHARDS: &str =
+    "the position covers different shards. Use the prefix of the original watch";
 
 /// A change to a cache entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,7 +47,7 @@ pub struct Change {
 /// or [`Cache::watch_from`](crate::Cache::watch_from).
 ///
 /// - Changes to one key, and to all keys with the same `{tag}`, arrive in order. None is skipped,
-///   even across leader changes. Shards are served in turn, one change each.
+///   even across leader changes and splits. Shards are served in turn, one change each.
 /// - Use it as a blocking iterator, or await [`Watch::changed`].
 /// - A node retains a shard's recent changes: at least 1 MiB of keys, plus older changes of quiet
 ///   prefixes. A watch that falls further behind ends with the code `ChangesForgotten`. Start a new
@@ -65,7 +69,8 @@ pub struct Watch {
 type Changes = (u64, Vec<Change>);
 
 struct Watched {
-    shard: u32,
+    /// The names that `cursor` covers. The shard may have split since.
+    range: Range,
     /// Changes that came and were not handed out yet.
     told: VecDeque<Change>,
     /// Where the changes behind those begin.
@@ -76,51 +81,84 @@ struct Watched {
 
 impl Watch {
     pub(super) fn begin(handle: &Arc<Handle>, prefix: &[u8]) -> Operation<Watch> {
-        let (first, last) = shards_of(handle, prefix);
-        Watch::at(handle, prefix, (first..=last).map(|shard| (shard, 0)))
+        let shards = ranges(handle.layout(), prefix).map(|range| Watched::new(range, 0)).collect();
+        Watch::of(handle, prefix, shards).start()
     }
 
     pub(super) fn resume(handle: &Arc<Handle>, prefix: &[u8], from: &Position) -> Operation<Watch> {
-        let (first, last) = shards_of(handle, prefix);
         let subject = format!("resume the watch of \"{}\"", prefix.readable());
+        let birth = handle.shared().with(|inner, _| inner.core.birth_shards());
         let error = if from.cluster != cluster_of(handle) {
             let text = "the position belongs to another cluster. Start a new watch, then read the keys again";
             let (text, node) = (String::from(text), String::from("this client"));
             Error::Refused { code: Code::ChangesForgotten, subject, node, text, detail: None }
-        } else if (from.first, from.cursors.len()) != (first, (first..=last).count()) {
-            let what = "the position covers different shards. Use the prefix of the original watch";
-            Error::Invalid { subject, what: String::from(what) }
+        } else if let Some(ranges) = from.ranges(birth, hash_of_prefix(prefix)) {
+            let shards =
+                ranges.into_iter().zip(&from.cursors).map(|(it, at)| Watched::new(it, *at));
+            return Watch::of(handle, prefix, shards.collect()).start_resumed(subject);
         } else {
-            return Watch::at(handle, prefix, (first..=last).zip(from.cursors.iter().copied()));
+            Error::Invalid { subject, what: String::from(OTHER_SHARDS) }
         };
         Operation::new(Pending::failed(error))
     }
 
-    /// Asks each shard once, from its cursor on: so the watch has begun, or is refused, before it is handed out.
-    fn at(
-        handle: &Arc<Handle>,
-        prefix: &[u8],
-        cursors: impl Iterator<Item = (u32, u64)>,
-    ) -> Operation<Watch> {
+    fn of(handle: &Arc<Handle>, prefix: &[u8], shards: Vec<Watched>) -> Watch {
         let (handle, prefix, cluster) = (Arc::clone(handle), prefix.to_vec(), cluster_of(handle));
-        let asked = cursors.map(|at| (at.0, ask(&handle, at, &prefix, Duration::ZERO)));
-        let asked: Vec<_> = asked.collect();
+        Watch { handle, prefix, cluster, shards, turn: 0, has_ended: false }
+    }
+
+    /// Like [`Watch::start`], for a position whose writer may have known of more splits than this client. A shard's reply is preceded
+    /// by the news of its split, so the next shard to split is asked until the layout has caught up.
+    fn start_resumed(self, subject: String) -> Operation<Watch> {
+        let last = self.shards.iter().map(|it| it.range.shard).max().unwrap_or(0);
+        if last < self.handle.shards() {
+            return self.start();
+        }
         Operation::new(async move {
-            let mut shards = Vec::new();
-            for (shard, asked) in asked {
-                let (cursor, told) = asked.await?;
-                shards.push(Watched { shard, told: told.into(), cursor, asked: None });
+            while last >= self.handle.shards() {
+                let layout = self.handle.layout();
+                ask(&self.handle, (layout.split(), 0), &self.prefix, Duration::ZERO).await?;
+                if self.handle.layout() == layout {
+                    return Err(Error::Invalid { subject, what: String::from(OTHER_SHARDS) });
+                }
             }
-            Ok(Watch { handle, prefix, cluster, shards, turn: 0, has_ended: false })
+            self.start().await
+        })
+    }
+
+    /// Asks each shard once, from its cursor on: so the watch has begun, or is refused, before it is handed out.
+    fn start(mut self) -> Operation<Watch> {
+        for it in &mut self.shards {
+            let at = (it.range.shard, it.cursor);
+            it.asked = Some(ask(&self.handle, at, &self.prefix, Duration::ZERO));
+        }
+        Operation::new(async move {
+            let mut at = 0;
+            while at < self.shards.len() {
+                let reply = poll_fn(|context| self.poll_reply(at, Duration::ZERO, context)).await;
+                at += usize::from(reply?);
+            }
+            Ok(self)
         })
     }
 
     /// Returns the position after the last change returned. It also advances while there are no
     /// changes.
     pub fn position(&self) -> Position {
-        let next = |it: &Watched| it.told.front().map_or(it.cursor, |change| change.number);
-        let cursors = self.shards.iter().map(next).collect();
-        Position { cluster: self.cluster, first: self.shards[0].shard, cursors }
+        // The halves of a split that this watch has not reached yet both go on from the parent's cursor.
+        let layout = self.handle.layout();
+        let by_shard: BTreeMap<u32, &Watched> =
+            self.shards.iter().map(|it| (it.range.shard, it)).collect();
+        let next = |range: Range| {
+            let mut moduli =
+                std::iter::successors(Some(range.modulus), |modulus| Some(modulus / 2));
+            let it = moduli.find_map(|modulus| by_shard.get(&(range.shard % modulus)));
+            let it = it.expect("the watched ranges cover the prefix");
+            it.told.front().map_or(it.cursor, |change| change.number)
+        };
+        let first = ranges(layout, &self.prefix).next().map_or(0, |range| range.shard);
+        let cursors = ranges(layout, &self.prefix).map(next).collect();
+        Position { cluster: self.cluster, first, cursors }
     }
 
     /// Returns a future for the next change. Dropping the future loses no change.
@@ -141,10 +179,14 @@ impl Watch {
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Change, Error>> {
-        for _ in 0..self.shards.len() {
-            let at = self.turn;
+        let mut polled = 0;
+        // A split adds a shard, which must be polled too. It moves the turn, so the round begins again.
+        while polled < self.shards.len() {
+            let (at, count) = (self.turn, self.shards.len());
+            let next = self.poll_shard(at, context);
             self.turn = (at + 1) % self.shards.len();
-            if let Poll::Ready(next) = self.shards[at].poll(&self.handle, &self.prefix, context) {
+            polled = if self.shards.len() == count { polled + 1 } else { 0 };
+            if let Poll::Ready(next) = next {
                 self.has_ended |= next.as_ref().is_err_and(|error| {
                     error.code() == Some(Code::ChangesForgotten)
                         || matches!(error, Error::Closed { .. })
@@ -154,27 +196,46 @@ impl Watch {
         }
         Poll::Pending
     }
+
+    /// One shard's next change.
+    fn poll_shard(&mut self, at: usize, context: &mut Context<'_>) -> Poll<Result<Change, Error>> {
+        loop {
+            if let Some(change) = self.shards[at].told.pop_front() {
+                return Poll::Ready(Ok(change));
+            }
+            std::task::ready!(self.poll_reply(at, WATCH_WAIT, context))?;
+        }
+    }
+
+    /// Takes one shard's next reply. Returns false if the shard has split: its reply may then lack the moved keys, so both halves go on
+    /// from the earlier cursor.
+    fn poll_reply(
+        &mut self,
+        at: usize,
+        wait: Duration,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<bool, Error>> {
+        let it = &mut self.shards[at];
+        let (range, cursor) = (it.range, it.cursor);
+        let ask = || ask(&self.handle, (range.shard, cursor), &self.prefix, wait);
+        let reply = std::task::ready!(Pin::new(it.asked.get_or_insert_with(ask)).poll(context));
+        it.asked = None;
+        if self.handle.layout().range(range.shard).modulus <= range.modulus {
+            let (cursor, told) = reply?;
+            (it.cursor, it.told) = (cursor, told.into());
+            return Poll::Ready(Ok(true));
+        }
+        let hash = hash_of_prefix(&self.prefix);
+        let halves =
+            range.halves().into_iter().filter(|it| hash.is_none_or(|h| it.contains_hash(h)));
+        self.shards.splice(at..=at, halves.map(|half| Watched::new(half, cursor)));
+        Poll::Ready(Ok(false))
+    }
 }
 
 impl Watched {
-    /// This shard's next change.
-    fn poll(
-        &mut self,
-        handle: &Arc<Handle>,
-        prefix: &[u8],
-        context: &mut Context<'_>,
-    ) -> Poll<Result<Change, Error>> {
-        loop {
-            if let Some(change) = self.told.pop_front() {
-                return Poll::Ready(Ok(change));
-            }
-            let at = (self.shard, self.cursor);
-            let asked = self.asked.get_or_insert_with(|| ask(handle, at, prefix, WATCH_WAIT));
-            let changes = std::task::ready!(Pin::new(asked).poll(context));
-            self.asked = None;
-            let (cursor, told) = changes?;
-            (self.cursor, self.told) = (cursor, told.into());
-        }
+    fn new(range: Range, cursor: u64) -> Watched {
+        Watched { range, told: VecDeque::new(), cursor, asked: None }
     }
 }
 
@@ -185,6 +246,12 @@ impl Iterator for Watch {
     fn next(&mut self) -> Option<Result<Change, Error>> {
         if self.has_ended { None } else { self.next_within(Duration::MAX).transpose() }
     }
+}
+
+/// The ranges of a layout in which keys may have a prefix.
+fn ranges(layout: Layout, prefix: &[u8]) -> impl Iterator<Item = Range> + use<> {
+    let only = hash_of_prefix(prefix).map(|hash| layout.shard_of_hash(hash));
+    only.map_or(0..layout.count(), |shard| shard..shard + 1).map(move |shard| layout.range(shard))
 }
 
 /// The start of the cluster's id.

@@ -13,6 +13,7 @@ use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::operation::Operation;
+use crate::runtime::paging;
 use crate::runtime::pending::Pending;
 use crate::{Cache, Client};
 use std::sync::Arc;
@@ -43,7 +44,7 @@ impl Delegate {
         self.handle.shared().with(|inner, _| inner.core.new_id())
     }
 
-    /// Returns the number of shards.
+    /// Returns the present number of shards.
     pub fn shards(&self) -> u32 {
         self.handle.shards()
     }
@@ -69,8 +70,8 @@ impl Delegate {
 
     /// Renews an owner that exists only in the shard of the lock `name`.
     pub fn renew_lease(&self, owner: SessionId, name: &[u8]) -> Pending<()> {
-        let (op, shard) = (Op::new(OwnerRenew { call: Call::NONE, owner }), self.shard_of(name));
-        self.handle.call_shard(op, shard, Duration::ZERO, |_, outcome| outcome.map(drop))
+        let op = Op::new(OwnerRenew { call: Call::NONE, owner });
+        self.handle.call_for(op, name, Duration::ZERO, |_, outcome| outcome.map(drop))
     }
 
     /// Closes a session in all shards, which releases everything that it holds.
@@ -104,12 +105,11 @@ impl Delegate {
     }
 
     async fn run(&self, mut acquisition: Acquisition) -> Result<Granted, Error> {
-        let shard = self.shard_of(acquisition.name());
         loop {
             let request = acquisition.request();
             let wait = Duration::from_millis(request.wait_ms().into());
-            let answer =
-                self.handle.call_shard(Op::new(request), shard, wait, |_, it| it.map(token)).await;
+            let (op, name) = (Op::new(request), acquisition.name());
+            let answer = self.handle.call_for(op, name, wait, |_, it| it.map(token)).await;
             match acquisition
                 .on_answer(Moment::now(), answer.as_ref().copied().map_err(Error::code))
             {
@@ -142,10 +142,10 @@ impl Delegate {
 
     /// Lists one page of an owner's grants in a shard. Returns them with the cursor of the next page, which is 0 after the last.
     pub fn locks(&self, owner: SessionId, shard: u32, cursor: u64) -> Pending<(Vec<Listed>, u64)> {
-        self.handle.call_shard(
+        paging::ask_resumed(
+            Arc::clone(&self.handle),
             Op::new(LockListOwned { owner, cursor }),
             shard,
-            Duration::ZERO,
             |_, outcome| {
                 let Given::Rows { cursor, rows } = outcome?.given else {
                     unreachable!("a listing is answered with rows")
@@ -176,19 +176,12 @@ impl Delegate {
         Batch::new(self.handle.on_behalf(Behalf::Once(key)))
     }
 
-    fn shard_of(&self, name: &[u8]) -> u32 {
-        wire::name::shard(name, self.shards())
-    }
-
     /// Sends a request to all shards at once. The owner's end is reported before any other failure.
     fn in_all_shards(&self, op: &Op) -> Operation<()> {
-        let ask =
-            |shard| self.handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| it.map(drop));
-        let calls: Vec<_> = (0..self.shards()).map(ask).collect();
+        let outcomes = paging::in_all_shards(&self.handle, op.clone());
         Operation::new(async move {
             let mut all = Ok(());
-            for call in calls {
-                let outcome = call.await;
+            for outcome in outcomes.await {
                 all =
                     if outcome.as_ref().is_err_and(has_ended) { outcome } else { all.and(outcome) };
             }

@@ -220,6 +220,11 @@ impl Client {
         })
     }
 
+    /// Returns the layout of the cluster's shards, as last received. It grows when shards split.
+    pub fn layout(&self) -> wire::layout::Layout {
+        self.handle.layout()
+    }
+
     /// Writes back the keys that near caches own, closes the session and then closes all
     /// connections. Closing the session releases everything that it holds.
     ///

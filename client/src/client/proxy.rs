@@ -13,9 +13,9 @@ use crate::runtime::clock::millis;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::operation::Operation;
+use crate::runtime::paging;
 use crate::runtime::pending::Pending;
 use crate::{Cache, Client, Lock};
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use wire::Call;
@@ -35,8 +35,8 @@ pub struct Gateway {
 pub struct ProxiedSession {
     handle: Arc<Handle>,
     id: SessionId,
-    /// Where it is open.
-    shards: Range<u32>,
+    /// The name in whose shard alone it is open, unless it is open in all.
+    only_for: Option<Vec<u8>>,
 }
 
 impl Client {
@@ -55,7 +55,7 @@ impl Gateway {
             inner.read_calendar(now, self.node);
             inner.core.attach_session(now, id, numbering)
         });
-        ProxiedSession { handle: self.handle.for_guest(key), id, shards: 0..self.handle.shards() }
+        ProxiedSession { handle: self.handle.for_guest(key), id, only_for: None }
     }
 }
 
@@ -63,8 +63,7 @@ impl ProxiedSession {
     /// Restricts opening, renewing and closing the session to the shard of `name`.
     #[must_use]
     pub fn only_for(self, name: &[u8]) -> ProxiedSession {
-        let shard = wire::name::shard(name, self.handle.shards());
-        ProxiedSession { shards: shard..shard + 1, ..self }
+        ProxiedSession { only_for: Some(name.to_vec()), ..self }
     }
 
     /// Opens the session, or renews it if it is already open. It lasts for at least `ttl` from now,
@@ -146,13 +145,15 @@ impl ProxiedSession {
 
     /// Asks all its shards at once. An end of the session is told before any other failure.
     fn everywhere(&self, op: &Op) -> Operation<()> {
-        let ask =
-            |shard| self.handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| it.map(drop));
-        let calls: Vec<_> = self.shards.clone().map(ask).collect();
+        if let Some(name) = &self.only_for {
+            let call = self.handle.call_for(op.clone(), name, Duration::ZERO, |_, it| it.map(drop));
+            return Operation::new(call);
+        }
+        let outcomes = paging::in_all_shards(&self.handle, op.clone());
         Operation::new(async move {
             let mut all = Ok(());
-            for call in calls {
-                match call.await {
+            for outcome in outcomes.await {
+                match outcome {
                     Err(lost @ Error::SessionLost { .. }) => all = Err(lost),
                     outcome => all = all.and(outcome),
                 }

@@ -94,12 +94,14 @@ use core::time::Duration;
 use protocol::calls::Call;
 use protocol::links::{Link, LinkKey, Rest, What, place_of};
 use protocol::proxied::Guests;
+use protocol::replicas::Zone;
 use protocol::routes::Fetch;
 use protocol::seeds::SeedCheck;
 use protocol::session::Session;
 use protocol::subscriptions::Pushes;
 use protocol::waits::WaitSessions;
 use types::outcome::Out;
+use wire::layout::Layout;
 use wire::message::Hello;
 
 /// A session's 128 random bits.
@@ -198,9 +200,15 @@ pub struct Core<A> {
     half_silence: Duration,
     phase: Phase,
     map: Option<ClusterMap>,
+    layout: Layout,
+    /// The shard count at the cluster's bootstrap, once a node has reported it.
+    birth_shards: Option<u32>,
+    /// By address: the node that last welcomed a connection there, and its number of engines, which is newer than any topology's.
+    engine_counts: BTreeMap<Arc<str>, (u32, u32)>,
     /// By shard: the connection to its leader, as far as it was looked up.
     ways: Vec<Option<LinkId>>,
     fetch: Fetch,
+    zone: Option<Zone>,
     /// The check of the configured addresses, which comes before the first topology.
     seeds: Option<SeedCheck>,
     links: Slab<Link>,
@@ -233,6 +241,7 @@ impl<A: ShardRequest> Core<A> {
     pub fn new(now: Moment, mut settings: Settings) -> Core<A> {
         assert!(settings.sessions > 0 && settings.lanes > 0 && !settings.addresses.is_empty());
         let map = settings.map.take();
+        let layout = map.as_ref().map_or(Layout::even(1), ClusterMap::layout);
         let mut chance = Chance::new(settings.seed);
         let mut sessions = Vec::new();
         for key in 0..settings.sessions {
@@ -250,11 +259,15 @@ impl<A: ShardRequest> Core<A> {
             silence,
             half_silence: silence / 2,
             phase: Phase::Running,
-            ways: vec![None; map.as_ref().map_or(0, |map| map.shards as usize)],
+            layout,
+            birth_shards: None,
+            engine_counts: BTreeMap::new(),
+            ways: vec![None; layout.count() as usize],
             unready: map.is_none().then(|| (now, now + settings.ready_within)),
             seeds: SeedCheck::of(&settings.addresses).filter(|_| map.is_none()),
             map,
             fetch: Fetch::default(),
+            zone: None,
             links: Slab::default(),
             by_key: BTreeMap::new(),
             rests: BTreeMap::new(),
@@ -295,9 +308,12 @@ impl<A: ShardRequest> Core<A> {
         self.sessions[session.0 as usize].id
     }
 
-    /// The moment up to which a session surely lives in a shard; none if it was never used there.
+    /// The moment up to which a session surely lives in a shard, and in the shards that inherited it from there; none if it was
+    /// never used there.
     pub fn until(&self, session: SessionKey, shard: u32) -> Option<Moment> {
-        Some(self.sessions[session.0 as usize].seat(shard)?.until)
+        let of = &self.sessions[session.0 as usize];
+        let seat = of.seat(shard)?;
+        Some(of.with_heirs(seat, seat.until, self.tenure_of(session)))
     }
 
     /// What is asked by a call that is open.

@@ -29,6 +29,7 @@ pub struct Config {
     pub(crate) session_ttl: Duration,
     pub(crate) deadline: Duration,
     pub(crate) name: String,
+    pub(crate) zone: Option<String>,
     pub(crate) connections: u32,
     pub(crate) resume: Option<[u8; 16]>,
     pub(crate) transport: Transport,
@@ -71,6 +72,7 @@ impl Config {
             session_ttl: Duration::from_secs(10),
             deadline: Duration::from_secs(5),
             name: String::from("rust"),
+            zone: None,
             connections: 1,
             resume: None,
             problem: transport.as_ref().err().cloned(),
@@ -115,6 +117,14 @@ impl Config {
         self
     }
 
+    /// Sets the zone in which this client runs, as given to its nodes by `--zone`. Reads that any
+    /// replica may serve then go to a replica in that zone, if there is one.
+    #[must_use]
+    pub fn zone(mut self, zone: impl Into<String>) -> Config {
+        self.zone = Some(zone.into());
+        self
+    }
+
     /// Sets the number of connections to each engine in use. The default of 1 is pipelined and
     /// carries thousands of concurrent calls.
     #[must_use]
@@ -154,6 +164,9 @@ impl Config {
         }
         if self.name.len() > 64 {
             return wrong(String::from("the client's name must have at most 64 bytes"));
+        }
+        if let Some(why) = self.zone.as_deref().and_then(|it| wire::cluster::check_zone(it).err()) {
+            return wrong(why);
         }
         if self.connections == 0 || self.connections > CONNECTIONS_MAX {
             return wrong(format!("connections per engine must be 1 to {CONNECTIONS_MAX}"));

@@ -10,7 +10,7 @@ use super::error::Error;
 use super::net::poller::Poller;
 use super::pending::{Next, Outcome, Pending, Slot};
 use super::shared::{Shared, does_io};
-use super::state::{Inner, SESSION, SESSIONS};
+use super::state::{Inner, SESSION, SESSIONS, Target};
 use crate::core::gateway::Behalf;
 use crate::core::{CallId, Resume, SessionId, SessionKey, Settings, Watermarks};
 use crate::limits::DROP_LINGER;
@@ -18,6 +18,7 @@ use std::any::Any;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use wire::layout::Layout;
 use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use wire::message::{QueueSend, QueueSendKeyed};
 
@@ -72,7 +73,9 @@ impl Shared {
         let slot = Arc::<Slot>::default();
         let errand = Errand::own(op, To::Caller(Arc::clone(&slot)));
         let limit = self.config.deadline + wait;
-        self.with(|inner, now| inner.submit(now, (SESSION, errand), Some(shard), limit, None));
+        self.with(|inner, now| {
+            inner.submit(now, (SESSION, errand), Target::Shard(shard), limit, None)
+        });
         Pending::of_news(Arc::clone(self), slot, finish)
     }
 
@@ -147,7 +150,9 @@ impl Handle {
         bound: Option<SessionId>,
         finish: impl FnOnce(Arc<Handle>, Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
-        self.submit(op, None, wait, bound, |handle, came| finish(handle, came).map(Next::Done))
+        self.submit(op, Target::Named, wait, bound, |handle, came| {
+            finish(handle, came).map(Next::Done)
+        })
     }
 
     /// As [`Handle::call`], but further calls may follow from the outcome.
@@ -157,7 +162,7 @@ impl Handle {
         wait: Duration,
         finish: impl FnOnce(Arc<Handle>, Outcome) -> Result<Next<T>, Error> + Send + 'static,
     ) -> Pending<T> {
-        self.submit(op, None, wait, None, finish)
+        self.submit(op, Target::Named, wait, None, finish)
     }
 
     /// Asks something of a shard that no name leads to. `wait` as in [`Handle::call`].
@@ -168,13 +173,27 @@ impl Handle {
         wait: Duration,
         finish: impl FnOnce(Arc<Handle>, Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
-        self.submit(op, Some(shard), wait, None, |it, came| finish(it, came).map(Next::Done))
+        self.submit(op, Target::Shard(shard), wait, None, |it, came| {
+            finish(it, came).map(Next::Done)
+        })
+    }
+
+    /// As [`Handle::call_shard`], in the shard of `name`, which the request need not contain.
+    pub fn call_for<T>(
+        self: &Arc<Handle>,
+        op: Op,
+        name: &[u8],
+        wait: Duration,
+        finish: impl FnOnce(Arc<Handle>, Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
+    ) -> Pending<T> {
+        let target = Target::Hash(wire::name::hash(name));
+        self.submit(op, target, wait, None, |it, came| finish(it, came).map(Next::Done))
     }
 
     fn submit<T>(
         self: &Arc<Handle>,
         op: Op,
-        shard: Option<u32>,
+        target: Target,
         wait: Duration,
         bound: Option<SessionId>,
         finish: impl FnOnce(Arc<Handle>, Outcome) -> Result<Next<T>, Error> + Send + 'static,
@@ -190,7 +209,7 @@ impl Handle {
         let errand = Errand::new(op, To::Caller(Arc::clone(&slot)));
         let limit = self.shared.config.deadline + wait;
         let errand = (self.session, errand);
-        let call = self.shared.with(|inner, now| inner.submit(now, errand, shard, limit, bound));
+        let call = self.shared.with(|inner, now| inner.submit(now, errand, target, limit, bound));
         Pending::new(Arc::clone(self), slot, Some(call), finish)
     }
 
@@ -234,19 +253,21 @@ impl Handle {
         f(all[at].downcast_mut().expect("it was found by its type"))
     }
 
-    /// How many shards the cluster has.
+    /// The cluster's present number of shards.
     pub fn shards(&self) -> u32 {
-        self.shared.with(|inner, _| {
-            let map = inner.core.map().expect("a client is handed out with a topology");
-            map.shards
-        })
+        self.layout().count()
+    }
+
+    /// The cluster's present layout.
+    pub fn layout(&self) -> Layout {
+        self.shared.layout()
     }
 
     /// Gives something back, and goes on trying until that is done or the session has ended.
     pub fn send_off(&self, op: Op, bound: SessionId) {
         self.shared.with(|inner, now| {
             let errand = (self.session, Errand::new(op, To::Nobody));
-            inner.submit(now, errand, None, Duration::MAX, Some(bound));
+            inner.submit(now, errand, Target::Named, Duration::MAX, Some(bound));
         });
     }
 

@@ -1,11 +1,16 @@
-//! Pagination of listings, which are read shard by shard and page by page.
+//! Requests that visit every shard while shards may split: listings, page by page, and calls that all shards must apply.
 
+use super::call::Op;
 use super::error::Error;
 use super::handle::Handle;
+use super::operation::Operation;
+use super::pending::{Outcome, Pending};
 use std::collections::HashSet;
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
+use std::time::Duration;
+use wire::layout::{Layout, Range};
 
 /// A position from which a listing can be resumed, for callers that cannot keep the list value
 /// itself. A resumed listing may repeat items of earlier pages.
@@ -17,7 +22,9 @@ pub struct Cursor {
     pub place: u64,
 }
 
-/// Where a list is. What is there as long as the list takes comes once, also when leaders change meanwhile.
+/// The progress of a listing. An item that exists throughout appears once, even if leaders change or shards split.
+///
+/// Shards are read in ascending order up to the latest count, and a child has a higher number than its parent, so no name is missed.
 #[derive(Clone)]
 pub(crate) struct Pages {
     pub handle: Arc<Handle>,
@@ -25,28 +32,51 @@ pub(crate) struct Pages {
     pub prefix: Vec<u8>,
     /// Only what lies in this shard.
     pub shard: Option<u32>,
+    /// Only the shard of the names with this hash.
+    pub anchor: Option<u64>,
     /// The shard, and the cursor there. None: it did not begin.
     at: Option<(u32, u64)>,
+    /// True if another process may have read the earlier shards.
+    is_resumed: bool,
+    /// The layout when the listing of this shard began.
+    begun_in: Layout,
+    /// The ranges that are listed completely. Their later children are skipped.
+    covered: Vec<Range>,
     /// What stood in earlier pages of this shard, each by a hash of its own.
     told: HashSet<u64>,
+    /// The same for shards that split while they were listed, whose children repeat some of those items.
+    inherited: HashSet<u64>,
     hash: RandomState,
 }
 
 impl Pages {
     pub fn new(handle: Arc<Handle>) -> Pages {
-        let (told, hash) = (HashSet::new(), RandomState::new());
-        Pages { handle, prefix: Vec::new(), shard: None, at: None, told, hash }
+        let (prefix, shard, anchor, at, covered, told, inherited, hash) = Default::default();
+        let (begun_in, is_resumed) = (handle.layout(), false);
+        Pages {
+            handle,
+            prefix,
+            shard,
+            anchor,
+            at,
+            is_resumed,
+            begun_in,
+            covered,
+            told,
+            inherited,
+            hash,
+        }
     }
 
-    /// The shards in which names may begin with the prefix, the first and the last. What stands in braces decides the shard of
-    /// all names that begin so.
-    pub fn shards(&self) -> (u32, u32) {
-        self.shard.map_or_else(|| shards_of(&self.handle, &self.prefix), |shard| (shard, shard))
+    /// The only shard to list, unless all are.
+    fn only(&self, layout: Layout) -> Option<u32> {
+        let hash = self.anchor.or_else(|| hash_of_prefix(&self.prefix));
+        self.shard.or(hash.map(|hash| layout.shard_of_hash(hash)))
     }
 
     /// The next page: its shard, and where it begins there.
     pub fn next(&self) -> (u32, u64) {
-        self.at.unwrap_or((self.shards().0, 0))
+        self.at.unwrap_or_else(|| (self.only(self.handle.layout()).unwrap_or(0), 0))
     }
 
     pub fn cursor(&self) -> Cursor {
@@ -54,33 +84,94 @@ impl Pages {
         Cursor { shard, place }
     }
 
-    /// Goes on from there. A cursor of another list finds some place in this one.
+    /// Goes on from there. A cursor of another list finds some place in this one. One in a shard that this client does not know yet
+    /// starts the listing again, which misses nothing.
     pub fn seek(&mut self, Cursor { shard, place }: Cursor) {
-        self.at = Some((shard.min(self.handle.shards() - 1), place));
+        self.at = (shard < self.handle.shards()).then_some((shard, place));
+        self.is_resumed = true;
+    }
+
+    /// Whether the next page needs [`ask_resumed`].
+    pub fn needs_layout_check(&self) -> bool {
+        self.is_resumed && self.only(self.handle.layout()).is_none()
     }
 
     /// Whether something did not stand in an earlier page.
     pub fn is_new(&mut self, key: impl Hash) -> bool {
-        self.told.insert(self.hash.hash_one(key))
+        let hash = self.hash.hash_one(key);
+        !self.inherited.contains(&hash) && self.told.insert(hash)
     }
 
     /// A page of a shard came, whose next one begins at `cursor`; 0 = it was the shard's last. Whether others follow.
     pub fn turn(&mut self, shard: u32, cursor: u64) -> bool {
-        let goes_on = cursor > 0 || shard < self.shards().1;
-        if cursor == 0 {
-            self.told.clear();
+        let layout = self.handle.layout();
+        let (range, only) = (layout.range(shard), self.only(layout));
+        if cursor > 0 && only.is_none_or(|only| only == shard) {
+            self.at = Some((shard, cursor));
+            return true;
         }
-        self.at = if cursor > 0 { Some((shard, cursor)) } else { Some((shard + 1, 0)) };
-        goes_on
+        if shard >= self.begun_in.count() || self.begun_in.range(shard) != range {
+            self.inherited.extend(&self.told);
+        }
+        self.told.clear();
+        self.covered.push(range);
+        self.begun_in = layout;
+        let is_due = |shard: &u32| !self.covered.iter().any(|range| range.leads_to(*shard));
+        let next = match only {
+            Some(only) => Some(only).filter(|only| *only != shard),
+            None => (shard + 1..layout.count()).find(is_due),
+        };
+        self.at = Some((next.unwrap_or(shard + 1), 0));
+        next.is_some()
     }
 }
 
-/// The shards in which names may begin with a prefix, the first and the last.
-pub(crate) fn shards_of(handle: &Arc<Handle>, prefix: &[u8]) -> (u32, u32) {
-    let shards = handle.shards();
-    match wire::name::tag(prefix).len() < prefix.len() {
-        true => (wire::name::shard(prefix, shards), wire::name::shard(prefix, shards)),
-        false => (0, shards - 1),
+/// The hash that all names with a prefix share, if the prefix contains a whole `{tag}`.
+pub(crate) fn hash_of_prefix(prefix: &[u8]) -> Option<u64> {
+    (wire::name::tag(prefix).len() < prefix.len()).then(|| wire::name::hash(prefix))
+}
+
+/// Asks for a page of a listing whose earlier shards another client may have read, after a split that this one does not know of. Before
+/// a page of the last shard, it therefore asks the next shard to split, whose reply is preceded by any such news.
+pub(crate) fn ask_resumed<T: Send + 'static>(
+    handle: Arc<Handle>,
+    op: Op,
+    shard: u32,
+    finish: impl FnOnce(Arc<Handle>, Outcome) -> Result<T, Error> + Send + 'static,
+) -> Pending<T> {
+    let layout = handle.layout();
+    if shard + 1 < layout.count() || shard == layout.split() {
+        return handle.call_shard(op, shard, Duration::ZERO, finish);
+    }
+    let steps = Operation::new(async move {
+        handle.call_shard(op.clone(), layout.split(), Duration::ZERO, |_, it| it.map(drop)).await?;
+        handle.call_shard(op, shard, Duration::ZERO, finish).await
+    });
+    Pending::of_steps(steps.begun())
+}
+
+/// Makes a call in all shards at once, and returns the outcomes. A shard that has split before its reply did nothing for its child, so
+/// the call is also made in every shard that appears meanwhile.
+pub(crate) fn in_all_shards(
+    handle: &Arc<Handle>,
+    op: Op,
+) -> impl Future<Output = Vec<Result<(), Error>>> + Send + use<> {
+    let handle = Arc::clone(handle);
+    let ask_from = move |first: usize| -> Vec<_> {
+        let ask =
+            |shard| handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| it.map(drop));
+        (0..handle.shards()).skip(first).map(ask).collect()
+    };
+    let mut calls = ask_from(0);
+    async move {
+        let mut outcomes = Vec::new();
+        while !calls.is_empty() {
+            for call in calls {
+                outcomes.push(call.await);
+            }
+            calls = ask_from(outcomes.len());
+        }
+        outcomes
     }
 }
 

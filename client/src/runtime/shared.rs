@@ -22,9 +22,10 @@ use crate::limits::{DIALS_END_MAX, THREADS_END_MAX};
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::ops::Deref;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use wire::layout::Layout;
 
 /// The longest sleep of the I/O thread. Its timeout does not advance while the host is suspended.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
@@ -64,6 +65,8 @@ pub(crate) struct Shared {
     pub(super) poller: Poller,
     /// The number of threads that are blocked on a call.
     pub(super) blocked: AtomicUsize,
+    /// The core's layout, for reading without the mutex: its base in the upper half, and its split in the lower.
+    layout: AtomicU64,
     inner: Mutex<Inner>,
     progress: Mutex<Progress>,
     progressed: Condvar,
@@ -101,7 +104,15 @@ impl Drop for Counted {
 impl Shared {
     pub(super) fn new(config: Config, whoami: String, poller: Poller, inner: Inner) -> Arc<Shared> {
         let (inner, (blocked, progress, progressed)) = (Mutex::new(inner), Default::default());
-        Arc::new(Shared { config, whoami, poller, blocked, inner, progress, progressed })
+        let layout = AtomicU64::new(1 << 32);
+        Arc::new(Shared { config, whoami, poller, blocked, layout, inner, progress, progressed })
+    }
+
+    /// The layout of the shards. It is at least as new as that of any reply that a caller has received.
+    pub fn layout(&self) -> Layout {
+        let packed = self.layout.load(Ordering::Acquire);
+        let (base, split) = ((packed >> 32) as u32, packed as u32);
+        Layout::new(base, split).unwrap_or(Layout::even(base))
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -185,10 +196,21 @@ impl Shared {
         reads.extend(reader.events().iter().filter_map(|it| inner.connections.on_event(now, it)));
         drop(inner);
         reads.iter_mut().for_each(Read::run);
-        let ((), mut todo) = self.change(|inner, now| inner.on_reads(now, &mut reads, done));
+        let ((), mut todo) = self.change(|inner, now| {
+            inner.on_reads(now, &mut reads, done);
+            self.publish(inner.core.layout());
+        });
         drop(reader);
         self.perform(&mut todo);
         let _exiting = SPARE.try_with(|spare| spare.set((reads, todo.done)));
+    }
+
+    /// Publishes the core's layout, which only received frames change. An unchanged one costs its readers no cache miss.
+    fn publish(&self, layout: Layout) {
+        let packed = u64::from(layout.base()) << 32 | u64::from(layout.split());
+        if self.layout.load(Ordering::Relaxed) != packed {
+            self.layout.store(packed, Ordering::Release);
+        }
     }
 
     /// Starts the I/O thread.

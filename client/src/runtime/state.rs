@@ -51,6 +51,16 @@ pub(crate) enum Told {
     Nothing(Error),
 }
 
+/// The shard that a call goes to.
+#[derive(Clone, Copy)]
+pub(crate) enum Target {
+    /// The shard of the request's name.
+    Named,
+    Shard(u32),
+    /// The shard of the names with this hash, wherever a split moves them.
+    Hash(u64),
+}
+
 /// Outcomes, with the slots in which they are to be left.
 pub(crate) type Completed = Vec<(Arc<Slot>, Outcome)>;
 
@@ -103,7 +113,10 @@ impl Inner {
         registry: Registry,
         ready: &Arc<Slot>,
     ) -> Inner {
-        let core = Core::new(now, settings);
+        let mut core = Core::new(now, settings);
+        if let Some(zone) = &config.zone {
+            core.set_zone(zone);
+        }
         Inner {
             connections: Connections::new(registry, config.transport.clone()),
             io_sleeps_until: None,
@@ -130,7 +143,7 @@ impl Inner {
         &mut self,
         now: Moment,
         (session, errand): (SessionKey, Errand),
-        shard: Option<u32>,
+        target: Target,
         limit: Duration,
         bound: Option<SessionId>,
     ) -> CallId {
@@ -138,8 +151,12 @@ impl Inner {
             To::Caller(_) | To::Task { .. } => Caller::Waits,
             To::Nobody => Caller::Nobody,
         };
-        let order = Submission { ask: errand, session, shard, limit, bound, caller };
-        self.core.submit(now, order)
+        let order = |shard| Submission { ask: errand, session, shard, limit, bound, caller };
+        match target {
+            Target::Named => self.core.submit(now, order(None)),
+            Target::Shard(shard) => self.core.submit(now, order(Some(shard))),
+            Target::Hash(hash) => self.core.submit_for_hash(now, order(None), hash),
+        }
     }
 
     /// Ends a call's wait, and gives something back once that call is over.
@@ -293,7 +310,7 @@ impl Inner {
     pub fn take_todo(&mut self, now: Moment) -> Todo {
         while let Some(at) = self.deferred.iter().position(|(call, _)| !self.core.is_open(*call)) {
             let (_, (session, op, bound)) = self.deferred.swap_remove(at);
-            self.submit(now, (session, op.into()), None, Duration::MAX, Some(bound));
+            self.submit(now, (session, op.into()), Target::Named, Duration::MAX, Some(bound));
         }
         self.drain(now);
         self.todo.write = self.connections.collect(&mut self.core);

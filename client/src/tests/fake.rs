@@ -281,6 +281,7 @@ impl Fake {
                 return (Welcome::KIND, out);
             }
             Topology::KIND => return self.topology(&memory),
+            wire::message::LayoutFollow::KIND => return refusal(Code::UnknownKind, 0, 0),
             Heartbeat::KIND => {
                 let session = Heartbeat::decode(body).unwrap().session;
                 let leads = |shard: &u32| memory.leaders[*shard as usize] == node;

@@ -57,13 +57,15 @@ impl Engine {
             node: self.config.node.0,
             engine: self.config.engine,
             engines: self.config.engines,
-            shards: self.config.shards,
+            shards: self.shared.layout.base(),
             epoch: self.epoch(),
             credit_frames: CREDIT_FRAMES,
             credit_bytes: CREDIT_BYTES,
             version,
         };
-        self.shared.conns.admit(caller, None);
+        let conns = &mut self.shared.conns;
+        conns.followers.on_welcome(conns.latencies.now, caller.conn, welcome.shards);
+        conns.admit(caller, None);
         self.shared.responder(effects).reply(caller, Welcome::KIND, |b| welcome.encode(b));
     }
 
@@ -149,7 +151,7 @@ impl Engine {
             | wire::Request::Lock(_)
             | wire::Request::Queue(_)
             | wire::Request::Cache(_) => {
-                self.on_request(now, &frame, header.shard, (request, &route), effects);
+                self.on_request(now, &frame, header, (request, &route), effects);
             }
         }
     }
@@ -162,7 +164,9 @@ impl Engine {
         request: ConnectionRequest<'_>,
         effects: &mut Effects,
     ) {
+        self.shared.conns.followers.on_used(caller.conn);
         match request {
+            ConnectionRequest::LayoutFollow(_) => self.on_layout_follow(caller, effects),
             ConnectionRequest::Heartbeat(it) => {
                 self.on_heartbeat(now, (caller, principal), SessionId(it.session), effects);
             }
@@ -181,20 +185,22 @@ impl Engine {
         &mut self,
         now: Time,
         frame: &Frame<'_>,
-        said: u32,
+        header: &Header,
         (request, route): (&wire::Request<'_>, &Route<'_>),
         effects: &mut Effects,
     ) {
         let &Frame { mut caller, sender, kind, reads, level, deadline, body } = frame;
-        let mut responder = self.shared.responder(effects);
-        let shard = route.name.map_or(said, |name| wire::name::shard(name, self.config.shards));
-        if shard != said || shard >= self.config.shards {
-            return responder.error(caller, Code::WrongShard, Hint::NONE);
+        let (layout, shard) = (self.shared.layout, header.shard);
+        if route.name.map_or(shard >= layout.count(), |name| layout.shard(name) != shard) {
+            return self.on_misrouted(caller, (shard, route.name), effects);
         }
         let group = GroupId::of_shard(shard);
-        let Some(at) = self.place_of(group) else {
+        let Some(at) = self.serving_place_of(group) else {
             return self.send_away(caller, group, effects);
         };
+        if route.name.is_none() && self.is_outdated(caller.conn, header, at, request) {
+            return self.shared.responder(effects).shard_was_split(caller);
+        }
         if deadline <= now {
             return self.shared.responder(effects).error(
                 caller,
@@ -252,8 +258,13 @@ impl Engine {
         match request {
             AdminRequest::Status(_) => self.on_status(caller, effects),
             AdminRequest::NodeAdd(_) | AdminRequest::NodeDrain(_) | AdminRequest::NodeForget(_) => {
-                self.propose_to_meta(now, &frame, request, effects);
+                self.on_node_change(now, &frame, request, effects);
             }
+            AdminRequest::ClusterConfigure(_) | AdminRequest::ClusterSplit(_) => {
+                self.on_cluster_change(now, &frame, request, effects);
+            }
+            AdminRequest::ClusterRead(_) => self.on_cluster_read(caller, effects),
+            AdminRequest::ZoneNodes(it) => self.on_zone_nodes(caller, it.zone, effects),
             AdminRequest::LeaderMove(it) => self.on_leader_move(now, caller, it, effects),
             AdminRequest::BackupBegin(it) => self.on_backup_begin(now, caller, it, effects),
             AdminRequest::BackupRead(it) => self.on_backup_read(now, caller, it, effects),
@@ -281,17 +292,19 @@ impl Engine {
     /// The group is kept by another engine or by other nodes.
     pub(super) fn send_away(&mut self, caller: Caller, group: GroupId, effects: &mut Effects) {
         let node = self.known[group.0 as usize].leader;
-        let engine = self.engine_to_ask(group);
+        let engine = self.engine_to_ask(group, node);
         let hint = Hint { node, engine, retry_ms: if node.is_some() { 0 } else { 20 } };
         let code = if node.is_some() { Code::NotLeader } else { Code::Unavailable };
         self.shared.responder(effects).error(caller, code, hint);
     }
 
-    /// Which engine keeps a group, on whatever node.
-    fn engine_to_ask(&self, group: GroupId) -> u32 {
+    /// The engine that keeps a group on a node.
+    fn engine_to_ask(&self, group: GroupId, node: Option<NodeId>) -> u32 {
+        let row = self.nodes.nodes().find(|row| Some(row.node) == node);
+        let engines = row.map_or(self.config.engines, |row| self.engines_of(row));
         match mutant::on(Mutant::SentToSameEngine) {
             true => self.config.engine,
-            false => engine_of_group(group.0, self.config.engines),
+            false => engine_of_group(group.0, engines),
         }
     }
 
@@ -314,6 +327,9 @@ impl Engine {
                 continue;
             }
             is_own = true;
+            if !self.may_confirm(caller.conn, at, session) {
+                continue;
+            }
             let shard = self.shards.touch(at);
             if shard.on_heartbeat(now, session) {
                 let id = shard.group().shard().expect("only shards have sessions");
@@ -330,7 +346,7 @@ impl Engine {
 
     /// The node's state is asked for: the world tells it, once for all who ask meanwhile.
     fn on_status(&mut self, caller: Caller, effects: &mut Effects) {
-        if !self.takes(caller, self.config.shards as usize * ROW_BYTES, effects) {
+        if !self.takes(caller, self.shared.layout.count() as usize * ROW_BYTES, effects) {
             return;
         }
         let mut responder = self.shared.responder(effects);
@@ -355,16 +371,11 @@ impl Engine {
         }
     }
 
-    /// The placement epoch: it rises whenever the cluster's nodes change.
-    pub(super) fn epoch(&self) -> u64 {
-        self.nodes.epoch() + 1
-    }
-
     /// Who keeps a group: by its replica here, by its leader's word, or by the placement.
     pub(super) fn keepers_of(&self, group: GroupId) -> Vec<u32> {
         let (known, wanted) =
             (&self.known[group.0 as usize].members, &self.placement[group.0 as usize].nodes);
-        match self.place_of(group) {
+        match self.serving_place_of(group) {
             Some(at) => {
                 let members = self.shards[at].raft().configuration().members();
                 members.iter().map(|member| member.node.0).collect()
@@ -429,6 +440,9 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let group = GroupId(group);
+        if group.shard().is_some_and(|shard| self.misses_split(caller.conn, 0, shard)) {
+            return self.shared.responder(effects).shard_was_split(caller);
+        }
         let other = |shard: &Shard| shard.replica.has_backup() && shard.group() != group;
         // What is left of another group of the same backup: nobody reads it any more.
         let step = &mut Step { now, shared: &mut self.shared, effects };
@@ -446,7 +460,9 @@ impl Engine {
         if full {
             return responder.error(caller, Code::Busy, Hint::retry(500));
         }
-        let Some(at) = self.place_of(group) else { return self.send_away(caller, group, effects) };
+        let Some(at) = self.serving_place_of(group) else {
+            return self.send_away(caller, group, effects);
+        };
         self.shards.touch(at).replica.on_backup_begin(
             &mut Step { now, shared: &mut self.shared, effects },
             caller,
@@ -477,17 +493,18 @@ impl Engine {
     }
 
     fn on_topology(&mut self, caller: Caller, effects: &mut Effects) {
-        if !self.takes(caller, self.config.shards as usize * ROW_BYTES, effects) {
+        let layout = self.shared.layout;
+        if !self.takes(caller, layout.count() as usize * ROW_BYTES, effects) {
             return;
         }
         let nodes = self.node_rows();
         let placement: Vec<Vec<u8>> =
-            (0..self.config.shards).map(|shard| self.placement_row(shard)).collect();
+            (0..layout.count()).map(|shard| self.placement_row(shard)).collect();
         let placement = placement.concat();
         let reply = TopologyReply {
             epoch: self.epoch(),
             cluster: self.config.cluster.0,
-            shards: self.config.shards,
+            shards: layout.base(),
             nodes: &nodes,
             placement: &placement,
         };
@@ -542,8 +559,12 @@ fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> {
             (GroupId(it.group), format!("{} to node {}", name(it.group), it.node))
         }
         AdminRequest::BackupBegin(it) => (GroupId(it.group), name(it.group)),
-        // A policy change is audited once it is validated.
+        // A change of the policy, the settings or the shards is audited once it is validated.
         AdminRequest::AuthWrite(_)
+        | AdminRequest::ClusterConfigure(_)
+        | AdminRequest::ClusterSplit(_)
+        | AdminRequest::ClusterRead(_)
+        | AdminRequest::ZoneNodes(_)
         | AdminRequest::AuthRead(_)
         | AdminRequest::AuthWho(_)
         | AdminRequest::Status(_)

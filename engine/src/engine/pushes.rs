@@ -24,6 +24,7 @@ use super::Engine;
 use crate::effects::Effects;
 use crate::ids::{ConnId, GroupId};
 use crate::limits::{SUBSCRIPTIONS_CLIENT_MAX, SUBSCRIPTIONS_MAX};
+use crate::machine::meta;
 use crate::mutant::{self, Mutant};
 use crate::shard::Caller;
 use crate::shard::clients::responder::{Hint, Responder};
@@ -245,9 +246,9 @@ impl Engine {
         }
         self.pushes.look_at = now + LOOK_EVERY;
         let placement: Vec<Vec<u8>> =
-            (0..self.config.shards).map(|shard| self.placement_row(shard)).collect();
+            (0..self.shared.layout.count()).map(|shard| self.placement_row(shard)).collect();
         self.pushes.look(self.node_rows(), placement.into_iter());
-        let (epoch, shards) = (self.epoch(), self.config.shards);
+        let (epoch, shards) = (self.epoch(), self.shared.layout.base());
         let mut flows = core::mem::take(&mut self.pushes.flows);
         flows.retain_mut(|flow| {
             self.pushes.tell(now, flow, (epoch, shards), &mut self.shared.responder(effects))
@@ -259,10 +260,15 @@ impl Engine {
     pub fn node_rows(&self) -> Vec<u8> {
         let mut rows = Vec::new();
         for node in self.nodes.nodes() {
-            let (engines, address) = (node.engines, node.address.clone());
+            let (engines, address) = (self.engines_of(node), node.address.clone());
             topology::write_node(&topology::Node { id: node.node.0, engines, address }, &mut rows);
         }
         rows
+    }
+
+    /// A node's number of engines. After a restart with another number, this node's own row lags for a moment.
+    pub(super) fn engines_of(&self, row: &meta::Node) -> u32 {
+        if row.node == self.config.node { self.config.engines } else { row.engines }
     }
 
     /// Where a shard is.

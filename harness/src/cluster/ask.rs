@@ -4,7 +4,8 @@ use super::{Credentials, Socket};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
-use wire::message::{self, Hello, Welcome};
+use wire::layout::Layout;
+use wire::message::{self, Hello, LayoutFollow, ShardLayout, Welcome};
 use wire::topology::{Node, Placement};
 use wire::{Code, Header, Kind, Request};
 
@@ -44,7 +45,7 @@ pub enum AskError {
 pub struct Topology {
     /// The placement epoch.
     pub epoch: u64,
-    /// How many shards the cluster has.
+    /// The number of shards, without those of a doubling that is in progress: see [`Topology::layout`].
     pub shards: u32,
     /// The nodes.
     pub nodes: Vec<Node>,
@@ -53,6 +54,12 @@ pub struct Topology {
 }
 
 impl Topology {
+    /// The layout of the shards.
+    pub fn layout(&self) -> Layout {
+        let split = (self.placement.len() as u32).saturating_sub(self.shards);
+        Layout::new(self.shards, split).unwrap_or(Layout::even(self.shards.max(1)))
+    }
+
     /// The leader of a shard, unless it is not known.
     pub fn leader_of(&self, shard: u32) -> Option<u32> {
         let row = self.placement.iter().find(|row| row.shard == shard)?;
@@ -61,7 +68,7 @@ impl Topology {
 
     /// Whether every shard has a leader.
     pub fn complete(&self) -> bool {
-        self.shards > 0 && (0..self.shards).all(|shard| self.leader_of(shard).is_some())
+        self.shards > 0 && (0..self.layout().count()).all(|shard| self.leader_of(shard).is_some())
     }
 
     /// A node by its id.
@@ -76,6 +83,8 @@ pub struct Ask {
     stream: Socket,
     buffer: Vec<u8>,
     request: u64,
+    /// The latest layout that the node has sent, once the connection follows splits.
+    layout: Option<Layout>,
 }
 
 impl Ask {
@@ -143,7 +152,7 @@ impl Ask {
     ) -> Result<Ask, AskError> {
         let stream = credentials.connect(address, wait_max);
         let stream = stream.map_err(|why| AskError::Unreachable { address, why })?;
-        Ok(Ask { address, stream, buffer: Vec::new(), request: 0 })
+        Ok(Ask { address, stream, buffer: Vec::new(), request: 0, layout: None })
     }
 
     /// Sends one frame and waits for its answer: the kind and the body.
@@ -170,9 +179,21 @@ impl Ask {
         shard: u32,
         body: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), AskError> {
+        self.tell_with(Header { shard, ..Header::new(kind, 0) }, body)
+    }
+
+    /// Like [`Ask::tell`], with this header and the next request id.
+    ///
+    /// # Errors
+    /// [`AskError::Unreachable`].
+    pub fn tell_with(
+        &mut self,
+        header: Header,
+        body: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<(), AskError> {
         self.request += 1;
         let mut frame = Vec::new();
-        wire::frame(&mut frame, &Header { shard, ..Header::new(kind, self.request) }, body);
+        wire::frame(&mut frame, &Header { request: self.request, ..header }, body);
         self.stream.write_all(&frame).map_err(|why| self.unreachable(why))
     }
 
@@ -235,6 +256,10 @@ impl Ask {
                 let error = match header.kind {
                     message::Error::KIND => message::Error::decode(&body).map(Into::into),
                     message::DetailedError::KIND => message::DetailedError::decode(&body),
+                    ShardLayout::KIND if self.layout.is_some() => {
+                        self.layout = Some(self.layout_in(&(header.kind, body))?);
+                        continue;
+                    }
                     _ => return Ok((header, body)),
                 };
                 let error = error.map_err(|e| self.nonsense(e.to_string()))?;
@@ -266,6 +291,30 @@ impl Ask {
                 nodes: wire::topology::read_nodes(reply.nodes)?,
                 placement: wire::topology::read_placement(reply.placement)?,
             })
+        })
+    }
+
+    /// Declares that the connection follows splits, and returns the layout. `None` if the node is too old to split.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub fn follow(&mut self) -> Result<Option<Layout>, AskError> {
+        self.layout = None;
+        match self.call(LayoutFollow::KIND, 0, |out| LayoutFollow { reserved: 0 }.encode(out)) {
+            Err(AskError::Refused { code: Some(Code::UnknownKind), .. }) => {}
+            reply => self.layout = Some(self.layout_in(&reply?)?),
+        }
+        Ok(self.layout)
+    }
+
+    /// The layout as of the last frame that was heard, if the connection follows splits.
+    pub fn layout(&self) -> Option<Layout> {
+        self.layout
+    }
+
+    fn layout_in(&self, frame: &(Kind, Vec<u8>)) -> Result<Layout, AskError> {
+        self.decoded(ShardLayout::KIND, frame, |body| {
+            ShardLayout::decode(body)?.layout().ok_or(wire::WireError::Malformed)
         })
     }
 

@@ -51,6 +51,9 @@ pub(super) struct Session {
 
 /// One connection.
 pub(super) struct Conn {
+    /// The shard that its names will have after all planned splits.
+    pub lane: u32,
+    /// The shard that they have now.
     pub shard: u32,
     pub sessions: std::ops::Range<u32>,
     /// Whether the socket stands.
@@ -74,7 +77,7 @@ pub(super) struct Core {
     pub measure_ns: std::ops::Range<u64>,
     pub conns: Vec<Conn>,
     pub sessions: Vec<Session>,
-    /// Sessions that were given up, with their shard: what they hold is given back at the end.
+    /// Sessions that were given up, with their lane: what they hold is given back at the end.
     pub ended: Vec<(u32, SessionId)>,
     pub session_ttl_ms: u32,
     pub slots: Vec<Slot>,
@@ -188,6 +191,7 @@ impl Core {
         let shard = (number / beside) as u32 % used;
         let first = (number * sessions_each) as u32;
         self.conns.push(Conn {
+            lane: shard,
             shard,
             sessions: first..first + sessions_each as u32,
             up: false,
@@ -275,8 +279,8 @@ impl Core {
                     slot.stamp = self.lines.new_stamp();
                 }
                 if is_drawn {
-                    let shard = self.conns[slot.conn as usize].shard;
-                    self.draw_line(index, shard);
+                    let lane = self.conns[slot.conn as usize].lane;
+                    self.draw_line(index, lane);
                 }
             }
             _ => {}
@@ -323,7 +327,7 @@ impl Core {
             begun_ms: if self.owners == Owners::Watched { self.epoch_ms } else { 0 },
             note: &self.note,
             together: self.together.get(index as usize),
-            queue: &self.queues[conn.shard as usize],
+            queue: &self.queues[conn.lane as usize],
             parcel: self.parcels.get(index as usize),
             lines: &mut self.lines,
         };
@@ -374,8 +378,8 @@ impl Core {
     /// Writes the next line of the connection's shard, if there is one left.
     pub fn fill(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
-        let shard = self.conns[slot.conn as usize].shard;
-        if let Some(line) = self.unfilled[shard as usize].next() {
+        let lane = self.conns[slot.conn as usize].lane;
+        if let Some(line) = self.unfilled[lane as usize].next() {
             slot.line = line;
             slot.step = Step::Put;
             self.begin(index, self.now_ns);

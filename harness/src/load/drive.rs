@@ -55,7 +55,7 @@ pub(super) fn run(
     take_cpus(&config.cpus)?;
     // A kernel that refuses makes an open loop a little coarser.
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(TIMER_SLACK_NS));
-    let shards = shards(servers)?;
+    let shards = shards(servers)?.max(access.shards_planned);
     let run = RandomState::new().hash_one(config.seed);
     let mut drive = Drive {
         config,
@@ -91,11 +91,12 @@ pub(super) fn run(
     })
 }
 
+/// The number of shards once a doubling that is in progress has ended.
 fn shards(servers: &Servers) -> Result<u32, LoadError> {
     let since = Instant::now();
     while since.elapsed() < CONNECT_MAX {
         if let Some(topology) = topology(servers).filter(|topology| topology.shards > 0) {
-            return Ok(topology.shards);
+            return Ok(topology.layout().range(0).modulus);
         }
         sleep(TURN_MAX);
     }
@@ -139,7 +140,7 @@ impl Drive<'_> {
             }
         }
         let ids = it.sessions.clone().map(|session| self.core.sessions[session as usize].id);
-        self.router.ask(Job { conn, shard: it.shard, sessions: ids.collect() });
+        self.router.ask(Job { conn, lane: it.lane, sessions: ids.collect() });
     }
 
     /// A connection stands again: goes on with it, unless its sessions may have ended meanwhile.
@@ -159,7 +160,8 @@ impl Drive<'_> {
     }
 
     fn seat(&mut self, found: Found) -> Result<(), LoadError> {
-        let Some(stream) = found.stream else { return Err(LoadError::NoCluster) };
+        let Some((stream, shard)) = found.stream else { return Err(LoadError::NoCluster) };
+        self.core.conns[found.conn].shard = shard;
         let (stream, session) = stream.into_parts();
         self.streams.attach(found.conn, stream.into())?;
         self.ciphers.attach(found.conn, session);

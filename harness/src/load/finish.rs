@@ -28,9 +28,9 @@ const TRY_EVERY: Duration = Duration::from_millis(20);
 /// Closes the sessions of a load that was cut short, which releases what they hold. A session that cannot be closed now
 /// ends when its TTL expires.
 pub(super) fn abandon(core: &mut Core, servers: &Servers) {
-    for (shard, sessions) in sessions_by_shard(core) {
-        let ask = leader_of(servers, shard, drainer(core));
-        let _ = ask.and_then(|mut ask| close(&mut ask, shard, &sessions));
+    for (lane, sessions) in sessions_by_lane(core) {
+        let ask = leader_of(servers, lane, drainer(core));
+        let _ = ask.and_then(|(mut ask, shard)| close(&mut ask, shard, &sessions));
     }
 }
 
@@ -38,19 +38,19 @@ pub(super) fn abandon(core: &mut Core, servers: &Servers) {
 pub(super) fn finish(core: &mut Core, servers: &Servers) -> Result<u64, LoadError> {
     let until = Instant::now() + FINISH_MAX;
     let mut drained = 0;
-    for (shard, mut sessions) in sessions_by_shard(core) {
+    for (lane, mut sessions) in sessions_by_lane(core) {
         loop {
             // A drain that broke off began calls under its session: the next one closes it.
             let drainer = drainer(core);
-            let tried = leader_of(servers, shard, drainer).and_then(|mut ask| {
+            let tried = leader_of(servers, lane, drainer).and_then(|(mut ask, shard)| {
                 close(&mut ask, shard, &sessions)?;
                 match core.scenario.pushes() {
                     true if core.scenario == Scenario::QueuePush
                         || core.scenario.sends().is_some() =>
                     {
-                        drain_in_bulk(Bulk::new(servers, shard, drainer), core, shard)
+                        drain_in_bulk(Bulk::new(servers, shard, drainer), core, lane)
                     }
-                    true => drain(&mut ask, core, shard, drainer),
+                    true => drain(&mut ask, core, (lane, shard), drainer),
                     false => Ok(0),
                 }
             });
@@ -74,14 +74,14 @@ pub(super) fn finish(core: &mut Core, servers: &Servers) -> Result<u64, LoadErro
     Ok(drained)
 }
 
-fn sessions_by_shard(core: &Core) -> BTreeMap<u32, Vec<SessionId>> {
+fn sessions_by_lane(core: &Core) -> BTreeMap<u32, Vec<SessionId>> {
     let mut all = BTreeMap::<u32, Vec<SessionId>>::new();
     for conn in &core.conns {
         let ids = conn.sessions.clone().map(|session| core.sessions[session as usize].id);
-        all.entry(conn.shard).or_default().extend(ids);
+        all.entry(conn.lane).or_default().extend(ids);
     }
-    for (shard, session) in &core.ended {
-        all.entry(*shard).or_default().push(*session);
+    for (lane, session) in &core.ended {
+        all.entry(*lane).or_default().push(*session);
     }
     all
 }
@@ -93,11 +93,13 @@ fn drainer(core: &mut Core) -> SessionId {
     id
 }
 
-fn leader_of(servers: &Servers, shard: u32, id: SessionId) -> Result<Ask, AskError> {
+/// Connects to the leader of a lane's shard, and returns that shard too.
+fn leader_of(servers: &Servers, lane: u32, id: SessionId) -> Result<(Ask, u32), AskError> {
     let nobody =
         AskError::Nonsense { address: servers.addresses[0], what: "no node answers".into() };
     let topology = topology(servers).ok_or(nobody)?;
-    Ok(leader(&topology, &servers.credentials, shard, id)?.0)
+    let shard = topology.layout().shard_of_hash(lane.into());
+    Ok((leader(&topology, &servers.credentials, shard, id)?.0, shard))
 }
 
 fn close(ask: &mut Ask, shard: u32, sessions: &[SessionId]) -> Result<(), AskError> {
@@ -117,14 +119,19 @@ fn close(ask: &mut Ask, shard: u32, sessions: &[SessionId]) -> Result<(), AskErr
     Ok(())
 }
 
-fn drain(ask: &mut Ask, core: &mut Core, shard: u32, session: SessionId) -> Result<u64, AskError> {
+fn drain(
+    ask: &mut Ask,
+    core: &mut Core,
+    (lane, shard): (u32, u32),
+    session: SessionId,
+) -> Result<u64, AskError> {
     let open = SessionOpen { session, ttl_ms: core.session_ttl_ms };
     ask.call(SessionOpen::KIND, shard, |out| open.encode(out))?;
     let mut sequence = 0;
     let mut drained = 0;
     loop {
         sequence += 1;
-        let name = core.queues[shard as usize].clone();
+        let name = core.queues[lane as usize].clone();
         let pop = QueuePop {
             call: Call { session, sequence, answered_below: sequence },
             wait_ms: 0,
@@ -153,8 +160,8 @@ fn drain(ask: &mut Ask, core: &mut Core, shard: u32, session: SessionId) -> Resu
 }
 
 /// Drains a queue in which millions may be left.
-fn drain_in_bulk(mut bulk: Bulk, core: &mut Core, shard: u32) -> Result<u64, AskError> {
-    let name = core.queues[shard as usize].clone();
+fn drain_in_bulk(mut bulk: Bulk, core: &mut Core, lane: u32) -> Result<u64, AskError> {
+    let name = core.queues[lane as usize].clone();
     let fill = if core.scenario.has_groups() { Fill::Group } else { Fill::Spread };
     let mut drained = 0;
     loop {

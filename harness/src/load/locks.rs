@@ -100,7 +100,7 @@ impl Core {
         let slot = &mut self.slots[index as usize];
         let Some(together) = self.together.get_mut(index as usize) else {
             if slot.step != Step::Release {
-                let names = self.locks.in_shard(self.conns[slot.conn as usize].shard);
+                let names = self.locks.in_shard(self.conns[slot.conn as usize].lane);
                 slot.lock = names[self.chance.below(names.len() as u64) as usize];
             }
             return;
@@ -113,7 +113,7 @@ impl Core {
             together.transaction += 1;
             together.begun_ms = self.epoch_ms + self.now_ns / 1_000_000;
             if self.scenario == Scenario::Multilock {
-                let names = self.locks.in_shard(self.conns[slot.conn as usize].shard);
+                let names = self.locks.in_shard(self.conns[slot.conn as usize].lane);
                 // Three draws in order, then moved apart: no name comes twice.
                 let mut drawn: [usize; TOGETHER_MAX] = std::array::from_fn(|_| {
                     self.chance.below((names.len() + 1 - TOGETHER_MAX) as u64) as usize

@@ -7,6 +7,9 @@
 //! session that asks for what it holds is granted it again). Each connection has `depth` slots
 //! ([`slot`]), each with one request under way. `locks.rs` says which locks they take, `parcels.rs` which messages they send.
 //!
+//! To follow splits, names are divided by the number of shards that is planned ([`Access::shards_planned`]), into *lanes*. A connection has
+//! one lane, so a split moves all of its names or none, and it takes its sessions and sequences along.
+//!
 //! - **Closed loop**: an answer begins the slot's next step. Latency counts from the send.
 //! - **Open loop**: steps begin at a fixed rate, in the next free slot; when there is none, later.
 //!   Latency counts from the intended time, so a stall is not hidden by what it kept from being sent.
@@ -126,6 +129,8 @@ pub struct Access<'a> {
     pub prefix: &'a str,
     /// True if [`clients::library::write_keys`] has written the keys, so that the load need not write them first.
     pub has_keys: bool,
+    /// The number of shards that splits may lead to during the load; 0 = there will be none. [`Via::Wire`] needs it in advance.
+    pub shards_planned: u32,
 }
 
 /// An interface of the cluster.
@@ -282,7 +287,8 @@ impl<'a> Access<'a> {
     /// Returns the generator's access to a cluster that exists only for the benchmark.
     pub fn new(addresses: &'a [SocketAddr]) -> Access<'a> {
         let credentials = Credentials::none();
-        Access { addresses, credentials, via: Via::Wire, prefix: "bench/", has_keys: false }
+        let (via, prefix) = (Via::Wire, "bench/");
+        Access { addresses, credentials, via, prefix, has_keys: false, shards_planned: 0 }
     }
 
     /// Like [`Access::new`], for a cluster that may require credentials.

@@ -4,7 +4,7 @@ use super::core::{Core, Phase, Session};
 use super::slot::State;
 use crate::checks::{Grant, Violation};
 use crate::scenario::{Span, Step};
-use wire::message::{Alive, Delivery, Done, Error, Value};
+use wire::message::{Alive, Delivery, Done, Error, ShardLayout, Value};
 use wire::{Code, Header};
 
 /// After this long a step is given up, in nanoseconds.
@@ -57,6 +57,9 @@ impl Core {
         if header.request & HEARTBEAT != 0 {
             return self.on_alive(conn, header, body);
         }
+        if header.kind == ShardLayout::KIND {
+            return self.on_layout(conn, body);
+        }
         let index = header.request as u32;
         let Some(slot) = self.slots.get(index as usize) else {
             // About the connection itself: it will be closed.
@@ -77,6 +80,24 @@ impl Core {
             return Err(wire::WireError::Malformed);
         }
         self.on_answer(index, body)
+    }
+
+    /// Shards have split. If the connection's lane has moved, the connection is made again, to the child.
+    #[cold]
+    fn on_layout(&mut self, conn: usize, body: &[u8]) -> Result<(), wire::WireError> {
+        let layout = ShardLayout::decode(body)?.layout().ok_or(wire::WireError::Malformed)?;
+        if layout.count() as usize > self.queues.len() {
+            self.record.error("unplanned-split");
+            return Ok(());
+        }
+        let it = &mut self.conns[conn];
+        let shard = layout.shard_of_hash(it.lane.into());
+        if std::mem::replace(&mut it.shard, shard) != shard
+            && !self.to_close.contains(&(conn as u32))
+        {
+            self.to_close.push(conn as u32);
+        }
+        Ok(())
     }
 
     /// How long a session outlives its last sign of life, in nanoseconds.
@@ -230,8 +251,8 @@ impl Core {
                 self.record.error(why);
             }
         }
-        let shard = self.conns[self.slots[index as usize].conn as usize].shard;
-        self.ended.push((shard, self.sessions[session as usize].id));
+        let lane = self.conns[self.slots[index as usize].conn as usize].lane;
+        self.ended.push((lane, self.sessions[session as usize].id));
         self.sessions[session as usize].renew(first, second, self.now_ns);
         for other in 0..self.slots.len() as u32 {
             if self.slots[other as usize].session == session {

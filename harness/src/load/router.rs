@@ -9,6 +9,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 use wire::Code;
+use wire::layout::Layout;
 use wire::message::{Done, SessionOpen};
 use wire::topology::engine_of_group;
 
@@ -23,8 +24,8 @@ const OPENS_AT_ONCE: usize = 128;
 pub struct Job {
     /// The connection.
     pub conn: usize,
-    /// The shard.
-    pub shard: u32,
+    /// The lane, which decides the shard.
+    pub lane: u32,
     /// The sessions to open there; opening one again is harmless.
     pub sessions: Vec<SessionId>,
 }
@@ -33,8 +34,8 @@ pub struct Job {
 pub struct Found {
     /// The connection.
     pub conn: usize,
-    /// The socket, past the hello; none = a session has ended, and can't be opened again.
-    pub stream: Option<Socket>,
+    /// The socket, past the hello, and its shard; none = a session has ended, and can't be opened again.
+    pub stream: Option<(Socket, u32)>,
 }
 
 /// The thread and its two queues, both bounded by the number of connections.
@@ -142,25 +143,37 @@ pub fn topology(servers: &Servers) -> Option<Topology> {
     best
 }
 
-/// Connects to the engine that leads `job.shard` and opens the sessions there.
+/// Connects to the engine that leads the shard of `job.lane` and opens the sessions there.
 fn connect(
     topology: &Topology,
     credentials: &Credentials,
     job: &Job,
     ttl_ms: u32,
-) -> Result<Socket, AskError> {
-    let (mut ask, _) = leader(topology, credentials, job.shard, job.sessions[0])?;
+) -> Result<(Socket, u32), AskError> {
+    let shard_in = |layout: Layout| layout.shard_of_hash(job.lane.into());
+    let shard = shard_in(topology.layout());
+    let (mut ask, _) = leader(topology, credentials, shard, job.sessions[0])?;
+    ask.follow()?;
     for some in job.sessions.chunks(OPENS_AT_ONCE) {
         for session in some {
             let open = SessionOpen { session: *session, ttl_ms };
-            ask.tell(SessionOpen::KIND, job.shard, |out| open.encode(out))?;
+            ask.tell(SessionOpen::KIND, shard, |out| open.encode(out))?;
         }
         for _ in some {
-            let (kind, _) = ask.hear()?;
+            let reply = ask.hear();
+            // A parent's reply says nothing about sessions whose names have left it.
+            if ask.layout().is_some_and(|layout| shard_in(layout) != shard) {
+                return Err(unknown("the shard has split"));
+            }
+            let (kind, _) = reply?;
             debug_assert_eq!(kind, Done::KIND);
         }
     }
-    ask.into_socket()
+    Ok((ask.into_socket()?, shard))
+}
+
+fn unknown(what: &str) -> AskError {
+    AskError::Nonsense { address: SocketAddr::from(([0, 0, 0, 0], 0)), what: what.into() }
 }
 
 /// A connection to the engine that leads `shard`.
@@ -173,8 +186,6 @@ pub fn leader(
     shard: u32,
     client: SessionId,
 ) -> Result<(Ask, wire::message::Welcome), AskError> {
-    let unspecified = SocketAddr::from(([0, 0, 0, 0], 0));
-    let unknown = |what: &str| AskError::Nonsense { address: unspecified, what: what.into() };
     let node = topology.leader_of(shard).and_then(|id| topology.node(id));
     let node = node.ok_or_else(|| unknown("no leader is known"))?;
     let engine = engine_of_group(shard + 1, node.engines);

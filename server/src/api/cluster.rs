@@ -200,7 +200,7 @@ struct Transfer {
 }
 
 async fn transfer(ask: Ask, Transfer { group, to }: Transfer, (): ()) -> Result<(), Problem> {
-    let shards = ask.gateway.serving()?.facts.shards;
+    let shards = (ask.gateway.serving()?.gather)().await.nodes.layout().count();
     if group.0 > shards {
         return Err(Problem::unfit(format!("group must be from 0 to {shards}")));
     }

@@ -70,7 +70,12 @@ impl Checker<'_> {
         use {ConnectionRequest as C, SessionRequest as S};
         match request {
             Request::Connection(
-                C::Hello(_) | C::Heartbeat(_) | C::Topology(_) | C::Watch(_) | C::PushesRead(_),
+                C::Hello(_)
+                | C::Heartbeat(_)
+                | C::Topology(_)
+                | C::Watch(_)
+                | C::PushesRead(_)
+                | C::LayoutFollow(_),
             )
             | Request::Session(
                 S::SessionOpen(_) | S::SessionClose(_) | S::CallCancel(_) | S::OwnerRenew(_),
@@ -212,14 +217,16 @@ impl Checker<'_> {
     fn admin<'a>(self, request: &AdminRequest<'a>) -> Checked<'a> {
         use AdminRequest as A;
         let verbs: &[Verb] = match request {
-            A::AuthWho(_) => return Ok(()),
+            A::AuthWho(_) | A::ZoneNodes(_) => return Ok(()),
             A::AuthRead(_) | A::AuthWrite(_) if self.rights.is_anonymous => {
                 return Err(Denial::Anonymous);
             }
-            A::Status(_) => &[Verb::ClusterRead],
+            A::Status(_) | A::ClusterRead(_) => &[Verb::ClusterRead],
             A::BackupBegin(_) | A::BackupRead(_) => &[Verb::ClusterBackup],
             A::AuthRead(_)
             | A::AuthWrite(_)
+            | A::ClusterConfigure(_)
+            | A::ClusterSplit(_)
             | A::NodeAdd(_)
             | A::NodeDrain(_)
             | A::NodeForget(_)

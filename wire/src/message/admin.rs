@@ -19,7 +19,7 @@ macro_rules! requests_before { ([$($first:tt)*] [$($second:tt)*]) => { super::qu
             incarnation: id = id(0x80),
             /// The node's id.
             node: u32 = 4,
-            /// The node's number of engines, which must be the same on all nodes of the cluster.
+            /// The node's number of engines, which must be the same on all nodes below feature level 17.
             engines: u32 = 2,
             /// The replacement flag: 0 = the id must be new, 1 = the node may replace one with the same id whose data directory
             /// is lost.
@@ -91,6 +91,34 @@ macro_rules! requests_before { ([$($first:tt)*] [$($second:tt)*]) => { super::qu
         0x56 AuthWho "show principal": level 1 -> AuthIdentity {
             /// Reserved; must be 0.
             reserved: u32 in (0..=0) = 0,
+        }
+
+        /// Reads the cluster's settings, layout, node profiles and wanted placement, as any node knows them. Answered with
+        /// [`ClusterState`].
+        0x57 ClusterRead "read cluster state": level 1 -> ClusterState {
+            /// Reserved; must be 0.
+            reserved: u32 in (0..=0) = 0,
+        }
+
+        /// Changes cluster settings, all of them or none. Send it like [`NodeAdd`], and again after `busy`. The request is
+        /// idempotent. Answered with [`Done`], whose token is the epoch of the changed state.
+        0x58 ClusterConfigure<'a> "change cluster settings": level 17 -> Done {
+            /// The changes, each a u8 setting and a u64 value: 1 = cache-total, 2 = cache-size, 3 = locks-max, 4 = queues-max,
+            /// 5 = waiters-max, 6 = replicas. Setting 7, leader-zone, has a u16 length and UTF-8 text instead.
+            changes: bytes in (0..=1024) = b"\x06\x05\0\0\0\0\0\0\0",
+        }
+
+        /// Starts splitting the shards, one at a time. Send it like [`ClusterConfigure`]. The request is idempotent. Answered with
+        /// [`Done`] once the target is recorded; [`ClusterRead`] shows the progress.
+        0x59 ClusterSplit "split shards": level 17 -> Done {
+            /// The new number of shards: the current number times a power of two.
+            shards: u32 = 12,
+        }
+
+        /// Asks any node which nodes are in a zone. It needs no permission. Answered with [`ZoneMembers`].
+        0x5a ZoneNodes<'a> "list nodes of zone": level 1 -> ZoneMembers {
+            /// The zone's name, in UTF-8.
+            zone: bytes in (1..=63) = b"eu-west-1a",
         }
     }
 ]}}}

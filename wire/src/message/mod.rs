@@ -26,6 +26,7 @@ pub use replies::*;
 pub use requests::*;
 
 use crate::header::Kind;
+use crate::layout::Layout;
 use crate::text::Readable;
 use core::fmt;
 
@@ -42,6 +43,19 @@ impl fmt::Display for Request<'_> {
             Some(name) => write!(f, " \"{}\"", name.readable()),
             None => Ok(()),
         }
+    }
+}
+
+impl ShardLayout {
+    /// Returns the message for a layout of a cluster that began with `birth` shards.
+    pub fn of(birth: u32, layout: Layout) -> ShardLayout {
+        ShardLayout { birth, base: layout.base(), split: layout.split() }
+    }
+
+    /// Returns the layout, or `None` if no splits lead to it from the birth count.
+    pub fn layout(&self) -> Option<Layout> {
+        let layout = Layout::new(self.base, self.split)?;
+        Layout::new(self.birth, 0)?.leads_to(layout).then_some(layout)
     }
 }
 

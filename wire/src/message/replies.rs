@@ -24,7 +24,7 @@ messages! { REPLIES:
         engine: u32 = 3,
         /// The node's number of engines.
         engines: u32 = 4,
-        /// The cluster's number of shards.
+        /// The cluster's number of shards, without those of a doubling that is in progress.
         shards: u32 = 12,
         /// The placement epoch.
         epoch: u64 = 9,
@@ -49,7 +49,7 @@ messages! { REPLIES:
         epoch: u64 = 9,
         /// The cluster's id.
         cluster: id = id(0x10),
-        /// The cluster's number of shards.
+        /// The cluster's number of shards, without those of a doubling that is in progress.
         shards: u32 = 1,
         /// The nodes, one row each.
         nodes: bytes = b"\x02\0\0\0\x04\0\0\0\x0e\x00127.0.0.1:7001",
@@ -68,6 +68,16 @@ messages! { REPLIES:
         /// The cursor of the last notification sent, or the one from which the subscription resumes; 0 = it starts with the full
         /// state.
         cursor: u64 = 0x0a0b_0c0d_0000_0007,
+    }
+
+    /// The cluster's shard layout. A name's shard is its hash modulo `base`, or modulo twice `base` if that result is below `split`.
+    0x87 ShardLayout {
+        /// The number of shards at the cluster's bootstrap or restore.
+        birth: u32 = 3,
+        /// The number of shards before the doubling that is in progress, or of all shards if none is.
+        base: u32 = 6,
+        /// The number of shards that this doubling has split. The cluster has `base + split` shards.
+        split: u32 = 2,
     }
 
     /// An error. With a request's id, it is the reply to that request. With request id 0, it concerns the connection, which is
@@ -295,6 +305,18 @@ messages! { REPLIES:
     0xd4 AuthPolicy<'a> {
         /// The encoded policy.
         policy: bytes = b"\x01\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0",
+    }
+
+    /// The cluster's settings, layout, node profiles and wanted placement.
+    0xd7 ClusterState<'a> {
+        /// The encoded state.
+        state: bytes = b"\x07\0\0\0\0\0\0\0",
+    }
+
+    /// The nodes of a zone.
+    0xda ZoneMembers<'a> {
+        /// The node ids, a u32 each.
+        nodes: bytes = b"\x04\0\0\0\x05\0\0\0",
     }
 
     /// A connection's principal.

@@ -80,6 +80,13 @@ super::admin::requests_before! {[
             /// The cursor of the last notification that the client read.
             cursor: u64 = 0x0a0b_0c0d_0000_0009,
         }
+
+        /// Declares that the client follows shard splits. Answered with [`ShardLayout`], which the node sends again with this request's
+        /// id whenever the layout grows, before any reply that depends on the new layout.
+        0x07 LayoutFollow "follow shard layout": level 1 -> ShardLayout {
+            /// Reserved; must be 0.
+            reserved: u32 in (0..=0) = 0,
+        }
     }
 
     /// A request that concerns a session in one shard.

@@ -2,14 +2,17 @@
 //! has one background future.
 
 use super::Near;
+use crate::core::CachedEntries;
 use crate::runtime::background::{before, sleep, spawn};
 use crate::runtime::call::{Given, Op};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use crate::runtime::shared::Shared;
+use bytes::Bytes;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use wire::layout::Layout;
 use wire::message::{CacheFollow, CacheNews};
 
 /// The delay after a poll that brought no lease. It doubles up to [`PAUSE_MAX`].
@@ -19,6 +22,20 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const RELEASE_MAX: Duration = Duration::from_millis(250);
 
 impl Near {
+    /// Runs `change` on the entries once they have followed all known splits, with the layout that they then have.
+    pub(super) fn with_entries<R>(
+        self: &Arc<Near>,
+        change: impl FnOnce(&mut CachedEntries<Bytes>, Layout) -> R,
+    ) -> R {
+        let (children, result) = self.table.with(|entries| {
+            let layout = self.shared.layout();
+            (entries.on_layout(layout), change(entries, layout))
+        });
+        // A child waits for the parent's lease holders, and recalls the keys that moved to it.
+        children.into_iter().for_each(|child| self.follow(child));
+        result
+    }
+
     /// Polls a shard, unless that is under way. Call it after the core has noted the shard's use.
     pub(super) fn follow(self: &Arc<Near>, shard: u32) {
         let is_polled = &self.polled[shard as usize];
@@ -29,7 +46,7 @@ impl Near {
 
     /// Drops all entries, and tells the leaders that writes need not wait for this near cache.
     pub(super) fn release_leases(self: &Arc<Near>) {
-        let requests = self.table.with(|entries| {
+        let requests = self.with_entries(|entries, _| {
             let requests = entries.close(Moment::now());
             self.change_releases(|releases| releases + requests.len());
             requests
@@ -49,8 +66,8 @@ impl Near {
 
     /// Returns the next poll and the time from which its lease counts, or `None` if the shard is no
     /// longer used.
-    fn next_poll(&self, shard: u32) -> Option<(CacheFollow, Moment)> {
-        self.table.with(|entries| {
+    fn next_poll(self: &Arc<Near>, shard: u32) -> Option<(CacheFollow, Moment)> {
+        self.with_entries(|entries, _| {
             let now = Moment::now();
             if !entries.is_followed(now, shard) {
                 // Under the table's mutex, so that the next use of the shard starts a new future.
@@ -68,7 +85,7 @@ impl Near {
         };
         let (news, shard) = (CacheNews { tenure, lease_ms, last, keys }, poll.0);
         self.on_recalled(keys);
-        let (is_leased, announcement) = self.table.with(|entries| {
+        let (is_leased, announcement) = self.with_entries(|entries, _| {
             // A malformed reply invalidates nothing, so it grants no lease either.
             let is_applied = entries.on_invalidations(Moment::now(), poll, &news).is_ok();
             (is_applied && lease_ms > 0, entries.take_announcement(shard))

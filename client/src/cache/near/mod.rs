@@ -85,9 +85,7 @@ struct Near {
     table: EntryTable,
     fetches: Fetches,
     ownership: Mutex<Ownership>,
-    /// The cluster's number of shards.
-    shards: u32,
-    /// For each shard: true while a background future polls it.
+    /// For each possible shard: true while a background future polls it.
     polled: Box<[AtomicBool]>,
     /// True if the last update found the cluster below the feature level that keeps TTLs. The next
     /// one then does not wait for that level.
@@ -105,14 +103,13 @@ impl NearCache {
     pub(crate) fn new(handle: Arc<Handle>, bytes_max: usize) -> Result<NearCache, Error> {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| Error::Machine { what: error.to_string() })?;
-        let shards = handle.shards();
+        let shards = handle.shards().max(wire::layout::SHARDS_MAX);
         let near = Arc::new(Near {
             shared: Arc::clone(handle.shared()),
             id,
             table: EntryTable::new(id, bytes_max),
             fetches: Fetches::default(),
             ownership: Mutex::new(Ownership::new(bytes_max)),
-            shards,
             polled: (0..shards).map(|_| AtomicBool::new(false)).collect(),
             is_cluster_older: AtomicBool::new(false),
         });

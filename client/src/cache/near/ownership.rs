@@ -21,10 +21,10 @@ use std::future::poll_fn;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
+use wire::Code;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::lines::read_keys;
 use wire::text::Readable;
-use wire::{Code, name};
 
 /// The minimum delay of the timer, so that a write-back that fails at once is not retried at once.
 const TIMER_MIN: Duration = Duration::from_millis(1);
@@ -184,8 +184,11 @@ impl Near {
         self.wake_waiters();
         if let WriteBackOutcome::Done(1..) = answer {
             // Recalls arrive with the shard's invalidations.
-            let shard = name::shard(key, self.shards);
-            self.table.with(|entries| entries.listen(now, shard));
+            let shard = self.with_entries(|entries, layout| {
+                let shard = layout.shard(key);
+                entries.listen(now, shard);
+                shard
+            });
             self.follow(shard);
         }
         match due <= now && (answer != WriteBackOutcome::Unanswered || is_stopped) {

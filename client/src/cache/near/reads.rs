@@ -19,9 +19,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use wire::Code;
 use wire::message::{CacheFill, CacheLookup};
 use wire::text::Readable;
-use wire::{Code, name};
 
 /// The time for which [`CacheFill`] is used after a node did not know [`CacheLookup`].
 const FALLBACK_FOR: Duration = Duration::from_secs(10);
@@ -47,8 +47,8 @@ enum Plan {
     Cached(Option<Entry>),
     /// An ordinary read, because caching does not pay at present.
     Uncached,
-    /// A fetch, with its request unless it has been sent already.
-    Fetch(FillId, Arc<Promise<Fetched>>, Option<Op>),
+    /// A fetch, with its request and shard unless it has been sent already.
+    Fetch(FillId, Arc<Promise<Fetched>>, Option<(Op, u32)>),
 }
 
 /// A fill in flight. Dropping it ends the fill, and wakes the reads that have joined it.
@@ -64,8 +64,10 @@ impl NearCache {
     pub fn fetch(&self, key: impl AsRef<[u8]>) -> Pending<Option<Entry>> {
         let (near, key) = (&self.near, key.as_ref());
         near.table.tally.count(Counted::Miss);
-        let shard = name::shard(key, near.shards);
-        let (id, request) = near.table.with(|it| it.begin_fill(Moment::now(), shard, key));
+        let (shard, (id, request)) = near.with_entries(|entries, layout| {
+            let shard = layout.shard(key);
+            (shard, entries.begin_fill(Moment::now(), shard, key))
+        });
         near.follow(shard);
         let fill = Fill { near: Arc::clone(near), id, result: None };
         self.handle.call(Op::new(request), Duration::ZERO, None, move |_, it| fill.keep(it))
@@ -108,11 +110,11 @@ impl NearCache {
             Plan::Uncached => return Some(self.read_uncached(key, caller).await),
             Plan::Fetch(id, promise, request) => (id, promise, request),
         };
-        if let Some(op) = request {
+        if let Some((op, shard)) = request {
             near.table.tally.count(Counted::Miss);
             let is_lookup = op.facts().kind() == CacheLookup::KIND;
             let fill = Fill { near: Arc::clone(near), id, result: None };
-            near.follow(name::shard(key, near.shards));
+            near.follow(shard);
             let sent = near.shared.call_for_buffer(op, Duration::ZERO, |outcome| outcome);
             match caller {
                 Caller::Blocking => fill.finish(sent.wait(), is_lookup),
@@ -135,8 +137,8 @@ impl NearCache {
 
 impl Near {
     /// Decides how a read continues. The first call for a read sets `miss`.
-    fn plan(&self, now: Moment, key: &[u8], miss: &mut Option<Miss>) -> Plan {
-        self.table.with(|entries| {
+    fn plan(self: &Arc<Near>, now: Moment, key: &[u8], miss: &mut Option<Miss>) -> Plan {
+        self.with_entries(|entries, layout| {
             miss.get_or_insert_with(|| entries.begin_miss());
             if let Some(entry) = self.table.lookup(key) {
                 return Plan::Cached(entry);
@@ -149,7 +151,8 @@ impl Near {
             if !entries.admits(|| self.table.tally.sum(Counted::Shared)) {
                 return Plan::Uncached;
             }
-            let (id, fill) = entries.begin_fill(now, name::shard(key, self.shards), key);
+            let shard = layout.shard(key);
+            let (id, fill) = entries.begin_fill(now, shard, key);
             let CacheFill { agent, epoch, key } = fill;
             let op = match now.0 < self.fetches.fallback_until.load(Ordering::Relaxed) {
                 true => Op::new(fill),
@@ -157,7 +160,7 @@ impl Near {
             };
             let promise = Promise::new();
             open.insert(id, Arc::clone(&promise));
-            Plan::Fetch(id, promise, Some(op))
+            Plan::Fetch(id, promise, Some((op, shard)))
         })
     }
 }
@@ -175,7 +178,7 @@ impl Fill {
         let Given::Copy { version, keep_ms, value } = answer.given else {
             unreachable!("a fill is answered with an entry")
         };
-        self.near.table.with(|it| it.on_filled(self.id, version, keep_ms, value.clone()));
+        self.near.with_entries(|it, _| it.on_filled(self.id, version, keep_ms, value.clone()));
         Ok((version > 0).then_some(Entry { version, value }))
     }
 

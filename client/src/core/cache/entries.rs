@@ -27,6 +27,7 @@
 //!   on any thread.
 //! - All entries of a shard are dropped when its lease lapses or its leader changes. Later entries
 //!   have a higher epoch.
+//! - The same happens when the shard splits, before anything is sent to its child.
 //! - An entry that is invalidated during its fill is not cached.
 //! - After [`CachedEntries::close`], no entry is used and no lease is accepted.
 
@@ -40,6 +41,7 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use core::time::Duration;
 use wire::WireError;
 use wire::cache::EPOCH_CLOSED;
+use wire::layout::Layout;
 use wire::limits::COPIES_WAIT_MS_MAX;
 use wire::lines::read_keys;
 use wire::message::{CacheAnnounce, CacheFill, CacheFollow, CacheNews};
@@ -61,6 +63,8 @@ const SPARED_MAX: usize = 1024;
 /// All copies of one agent. `V` is a value.
 pub struct CachedEntries<V> {
     agent: SessionId,
+    /// The layout by which entries are assigned to shards, once the driver has given one.
+    layout: Option<Layout>,
     shards: BTreeMap<u32, Followed>,
     lines: BTreeMap<Arc<[u8]>, Arc<CachedEntry<V>>>,
     /// The keys of all copies by their numbers.
@@ -239,6 +243,7 @@ impl<V: Clone> Clone for CachedEntries<V> {
         let changes = Vec::new();
         CachedEntries {
             agent,
+            layout: self.layout,
             shards,
             lines,
             order,
@@ -263,6 +268,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         let (hand, number, bytes) = (0, 0, 0);
         CachedEntries {
             agent,
+            layout: None,
             shards,
             lines,
             order,
@@ -276,6 +282,32 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             admission: Admission::NEW,
             is_closed: false,
         }
+    }
+
+    /// Follows the splits up to `layout`, and returns the new shards that are to be polled. Call it before any other change, with the
+    /// core's present layout.
+    ///
+    /// A parent's entries are dropped and its fills are voided, because its lease says nothing about moved keys. Otherwise this near
+    /// cache could tell the child that it has no older entries while it still reads them under the parent's lease.
+    pub fn on_layout(&mut self, layout: Layout) -> Vec<u32> {
+        let (mut known, mut children) = (self.layout.unwrap_or(layout), Vec::new());
+        while known < layout {
+            let (parent, child) = (known.split(), known.count());
+            known = known.next();
+            if !self.shards.contains_key(&parent) {
+                continue;
+            }
+            if !mutant::on(Mutant::SplitNearEntriesKept) {
+                self.drop_all(parent);
+            }
+            // The child may have served a moved fill, and so knows the parent's earlier epochs.
+            let Followed { epoch, used_at, .. } = *self.shard(parent);
+            let heir = self.shard(child);
+            (heir.epoch, heir.used_at) = (epoch, used_at);
+            children.push(child);
+        }
+        self.layout = Some(known);
+        children
     }
 
     /// A line's version and value, if there is a copy that may be used now. Threads find it without this.

@@ -8,6 +8,7 @@
 use crate::core::base::time::{Moment, surely};
 use alloc::collections::BTreeMap;
 use core::time::Duration;
+use wire::layout::Layout;
 use wire::mutant::{self, Mutant};
 
 /// How old what is read may be.
@@ -27,6 +28,13 @@ pub enum Freshness {
 pub struct Watermarks(BTreeMap<u32, (Moment, u64)>);
 
 impl Watermarks {
+    /// The number to pass as `shard` for a name. It changes when the name's shard splits, because the halves then count apart. A mark
+    /// may be recorded only if this number was the same before the read and after it.
+    pub fn key(layout: Layout, name: &[u8]) -> u32 {
+        let range = layout.range(layout.shard(name));
+        range.modulus + range.shard
+    }
+
     /// How far a replica must have come to answer; 0 = the leader has to.
     pub fn at_least(&self, now: Moment, shard: u32, freshness: Freshness) -> u64 {
         match (freshness, self.0.get(&shard)) {

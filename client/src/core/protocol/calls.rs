@@ -65,6 +65,8 @@ pub(in crate::core) struct Call<A> {
     pub ask: A,
     pub session: SessionKey,
     pub shard: u32,
+    /// For a nameless request: the hash of the name that it is made for.
+    pub anchor: Option<u64>,
     pub caller: Caller,
     /// Counts all calls of the core, in the order in which they were made.
     pub number: u64,
@@ -188,9 +190,12 @@ impl<A: ShardRequest> Core<A> {
             self.tell(none, order.ask, order.caller, Outcome::Failed(failure));
             return none;
         }
-        let shards = self.map.as_ref().expect("calls are made once the topology is known").shards;
-        let shard = order.shard.unwrap_or_else(|| wire::name::shard(order.ask.name(), shards));
-        assert!(shard < shards, "the caller names a shard that there is");
+        assert!(self.map.is_some(), "calls are made once the topology is known");
+        let shard = match order.shard {
+            Some(shard) => self.present_shard(shard, order.ask.name()),
+            None => self.layout.shard(order.ask.name()),
+        };
+        assert!(shard < self.layout.count(), "the caller names a shard that there is");
         if self.waits.are_used() && order.ask.facts().is_call && order.ask.wait_ms() > 0 {
             order.session = self.wait_session(now, shard);
         }
@@ -235,6 +240,7 @@ impl<A: ShardRequest> Core<A> {
             ask,
             session,
             shard,
+            anchor: None,
             caller,
             number,
             begun: now,
@@ -499,7 +505,7 @@ impl<A: ShardRequest> Core<A> {
         }
         // A gateway's call may repeat a wait of a lost session, which it takes over and ends only if it still waits.
         call.ask.set_wait_ms(self.waits.contains(call.session).into());
-        let (session, shard) = (call.session, call.shard);
+        let (session, shard, hash) = (call.session, call.shard, wire::name::hash(call.ask.name()));
         let order = Submission {
             ask: A::cancel_call(sequence),
             session,
@@ -508,7 +514,10 @@ impl<A: ShardRequest> Core<A> {
             bound: Some(self.session_id(session)),
             caller: Caller::Nobody,
         };
-        self.submit(now, order);
+        let cancel = self.submit(now, order);
+        if let Some(cancel) = self.calls.get_mut(cancel.0) {
+            cancel.anchor = Some(hash);
+        }
     }
 
     /// Sends a call once more, as another request, while an earlier one may still be answered: a shard must bear it.

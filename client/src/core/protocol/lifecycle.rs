@@ -136,7 +136,7 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// A heartbeat or a session's end is due.
-    fn session_due(&mut self, at: Moment) {
+    pub(in crate::core) fn session_due(&mut self, at: Moment) {
         self.sessions_due = self.sessions_due.min(at);
         self.due(at);
     }
@@ -156,16 +156,28 @@ impl<A: ShardRequest> Core<A> {
     ) {
         let tenure = self.tenure_of(of.0);
         let Some(session) = self.of_life(of) else { return };
-        let id = session.id;
         let seat = session.take_seat(shard, now);
         if let Opening::Sent { since, on } = seat.opening
             && on == link
         {
             seat.confirm(since, tenure);
-            let (at, until) = (seat.beat_at, seat.until);
+            let at = seat.beat_at;
             self.session_due(at);
-            let standing = SessionLease { session: id, shard, until };
-            self.event(Event::Renewed { session: of.0, standing });
+            self.report_lease(of.0, shard);
+        }
+    }
+
+    /// Reports a session's lease in a shard, and in the shards that it inherited the session from, whose leases depend on it.
+    fn report_lease(&mut self, key: SessionKey, shard: u32) {
+        let (session, tenure) = (&self.sessions[key.0 as usize], self.tenure_of(key));
+        let mut next = Some(shard);
+        while let Some((shard, seat)) = next.and_then(|shard| Some((shard, session.seat(shard)?))) {
+            if seat.opening == Opening::Confirmed {
+                let until = session.with_heirs(seat, seat.until, tenure);
+                let standing = SessionLease { session: session.id, shard, until };
+                self.out.events.push_back(Event::Renewed { session: key, standing });
+            }
+            next = seat.parent;
         }
     }
 
@@ -227,11 +239,16 @@ impl<A: ShardRequest> Core<A> {
     fn beat_for(&mut self, now: Moment, key: SessionKey) {
         let tenure = self.tenure_of(key);
         let seats = self.sessions[key.0 as usize].seats();
-        let due = seats.filter(|(_, seat)| seat.opening.is_known() && seat.beat_at <= now);
-        let due: Vec<u32> = due.map(|(shard, _)| shard).collect();
+        let due = seats.filter(|(_, seat)| seat.beat_at <= now);
+        let due: Vec<_> = due.map(|(shard, seat)| (shard, seat.opening.is_known())).collect();
         let mut by_link = BTreeMap::<LinkId, Vec<u32>>::new();
-        for shard in due {
+        for (shard, is_open) in due {
             let again = match self.way(now, shard) {
+                // Only a split makes a heartbeat due before the opening is confirmed.
+                Ok(link) if self.links[link.0].up && !is_open => {
+                    self.open_ahead(now, link, key, shard);
+                    now + tenure / BEAT_AGAIN_DIVISOR
+                }
                 Ok(link) if self.links[link.0].up => {
                     by_link.entry(link).or_default().push(shard);
                     now + tenure / HEARTBEATS_PER_TTL
@@ -278,7 +295,6 @@ impl<A: ShardRequest> Core<A> {
     ) {
         let tenure = self.tenure_of(of.0);
         let Some(session) = self.of_life(of) else { return };
-        let id = session.id;
         let (mut late, mut renewed) = (None, Vec::with_capacity(alive.len()));
         for shard in alive {
             let shard = u32::from_le_bytes(*shard);
@@ -288,7 +304,7 @@ impl<A: ShardRequest> Core<A> {
             match seat.renew(now, sent, tenure) {
                 Renewal::Renewed => {
                     seat.beat_at = seat.beat_at.max(sent + tenure / HEARTBEATS_PER_TTL);
-                    renewed.push(SessionLease { session: id, shard, until: seat.until });
+                    renewed.push(shard);
                 }
                 Renewal::TooLate => late = Some(shard),
             }
@@ -301,8 +317,8 @@ impl<A: ShardRequest> Core<A> {
             missing = true;
         }
         let wake_at = session.wake_at(tenure);
-        for standing in renewed {
-            self.event(Event::Renewed { session: of.0, standing });
+        for shard in renewed {
+            self.report_lease(of.0, shard);
         }
         if missing {
             self.want_map(now);

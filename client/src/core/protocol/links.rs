@@ -66,6 +66,8 @@ pub(in crate::core) enum What {
     },
     Beat(Box<Beat>),
     Map,
+    Layout,
+    Zone,
     Subscription(SubscriptionId),
     PushesRead,
 }
@@ -103,6 +105,8 @@ pub(in crate::core) struct Link {
     beats: u32,
     /// When anything was heard on it last.
     pub heard: Moment,
+    /// The shortest time in which one of the core's own requests was answered.
+    pub round_trip: Option<Duration>,
     /// What a node said about the connection before it closed it.
     pub complaint: Option<ConnectionError>,
     /// Bytes that its driver is to send.
@@ -133,6 +137,7 @@ impl Link {
             prompts: 0,
             beats: 0,
             heard: now,
+            round_trip: None,
             complaint: None,
             out: Vec::new(),
             is_dirty: false,
@@ -329,6 +334,11 @@ impl<A: ShardRequest> Core<A> {
         if let Some(seeds) = &mut self.seeds {
             seeds.on_welcome(now, &link.key.address, welcome.cluster);
         }
+        let address = Arc::clone(&link.key.address);
+        self.on_engine_count(address, welcome);
+        if self.seeds.is_none() {
+            self.follow_layout(now, id);
+        }
         self.pump(now, id);
         if self.fetch.is_from(id) {
             self.send_fetch(now, id);
@@ -349,6 +359,7 @@ impl<A: ShardRequest> Core<A> {
             return;
         }
         let address = link.key.address;
+        self.engine_counts.remove(&address);
         let earlier = self.rests.get(&address);
         let denial = Denial::after(earlier.and_then(|rest| rest.denial.as_ref()), now, &why);
         let why = link.complaint.filter(|_| denial.is_none()).unwrap_or(why);
@@ -367,7 +378,12 @@ impl<A: ShardRequest> Core<A> {
             match what {
                 What::Call(call) => self.on_call_lost(now, id, call, &lost),
                 What::Open { session, life, shard } => self.on_unopened(id, session, life, shard),
-                What::Beat(_) | What::Map | What::Subscription(_) | What::PushesRead => {}
+                What::Beat(_)
+                | What::Map
+                | What::Layout
+                | What::Zone
+                | What::Subscription(_)
+                | What::PushesRead => {}
             }
         }
         let apart = link.queue_near.into_iter().chain(link.queue_apart);

@@ -14,7 +14,9 @@ use crate::core::{CallId, Caller, Core, LinkId, Phase, SessionKey, Submission};
 use crate::limits::{LEVEL_RISES_WITHIN, REDIRECTS_AT_ONCE};
 use alloc::sync::Arc;
 use core::time::Duration;
-use wire::message::{Alive, DetailedError as Refusal, Done, Error, TopologyReply, Watching};
+use wire::message::{
+    Alive, DetailedError as Refusal, Done, Error, ShardLayout, TopologyReply, Watching,
+};
 use wire::{Code, Header, WireError};
 
 impl<A: ShardRequest> Core<A> {
@@ -71,6 +73,8 @@ impl<A: ShardRequest> Core<A> {
         let link = self.links.get_mut(link_id.0).expect("the caller found it");
         match (link.other_answered(header.request), refusal) {
             (Some(asked), refusal) => {
+                let took = now.since(asked.1);
+                link.round_trip = Some(link.round_trip.map_or(took, |least| least.min(took)));
                 if let Err(error) = self.on_other_answer(now, link_id, asked, refusal, body) {
                     self.break_off(now, link_id, ConnectionError::Malformed(error));
                 }
@@ -82,6 +86,11 @@ impl<A: ShardRequest> Core<A> {
                     link_id,
                     ConnectionError::Said(NodeError::of(&refusal).into_owned()),
                 );
+            }
+            (None, None) if header.kind == ShardLayout::KIND => {
+                if let Err(error) = self.on_layout(now, link_id, body) {
+                    self.break_off(now, link_id, ConnectionError::Malformed(error));
+                }
             }
             (None, refusal) => self.on_unasked(now, link_id, header, refusal, body),
         }
@@ -106,7 +115,8 @@ impl<A: ShardRequest> Core<A> {
                 Done::decode(body)?;
                 self.on_opened(now, link_id, (session, life), shard);
             }
-            (What::Beat(_) | What::PushesRead, Some(_)) | (What::PushesRead, None) => {}
+            (What::Beat(_) | What::PushesRead | What::Zone, Some(_)) | (What::PushesRead, None) => {
+            }
             (What::Subscription(id), Some(refusal)) => self.on_cut_off(now, link_id, id, &refusal),
             (What::Subscription(id), None) => {
                 Watching::decode(body)?;
@@ -116,6 +126,14 @@ impl<A: ShardRequest> Core<A> {
                 let Beat { session, life, shards } = *beat;
                 let (alive, _) = Alive::decode(body)?.shards.as_chunks::<4>();
                 self.on_alive(now, at, (session, life), &shards, alive);
+            }
+            (What::Zone, None) => self.on_zone(body)?,
+            (What::Layout, None) => self.on_layout(now, link_id, body)?,
+            // A node that does not know the request keeps the cluster below the level of splits.
+            (What::Layout, Some(refusal)) if refusal.code == Code::UnknownKind.number() => {}
+            (What::Layout, Some(refusal)) => {
+                let said = NodeError::of(&refusal).into_owned();
+                self.break_off(now, link_id, ConnectionError::Said(said));
             }
             (What::Map, Some(refusal)) => {
                 let said = NodeError::of(&refusal).into_owned();
@@ -157,9 +175,10 @@ impl<A: ShardRequest> Core<A> {
         let of = &mut self.sessions[session.0 as usize];
         let (mut standing, mut is_awaited, tenure) = (None, false, self.tenure);
         if let Some(seated) = seated.filter(|seated| seated.life == of.life) {
-            let id = of.id;
-            let seat = of.seat_mut(shard).expect("a sequence is of a seat");
-            standing = Some(SessionLease { session: id, shard, until: seat.holds_until(tenure) });
+            let seat = of.seat(shard).expect("a sequence is of a seat");
+            let until = of.with_heirs(seat, seat.holds_until(tenure), tenure);
+            standing = Some(SessionLease { session: of.id, shard, until });
+            let seat = of.seat_mut(shard).expect("it was just found");
             is_awaited = aside == Aside::No && seat.leave(seated.sequence);
         }
         if is_awaited {

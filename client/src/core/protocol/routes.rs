@@ -2,6 +2,7 @@
 
 use super::calls::{Call, Place};
 use super::links::{Link, LinkKey};
+use super::splits;
 use crate::core::base::time::Moment;
 use crate::core::types::map::ClusterMap;
 use crate::core::types::outcome::{ConnectionError, Event, Obstacle};
@@ -10,7 +11,7 @@ use crate::core::{Core, LinkId, Tried};
 use crate::limits::{FETCH_PAUSE_MAX, FETCH_PAUSE_MIN, TOPOLOGY_MAX};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use wire::message::TopologyReply;
+use wire::message::{TopologyReply, Welcome};
 use wire::topology::engine_of_group;
 
 /// An asking for the topology.
@@ -67,16 +68,8 @@ impl<A: ShardRequest> Core<A> {
         self.route_at(leader, shard).ok_or(Obstacle::NoLeader { shard })
     }
 
-    /// The connection to some replica of a shard. One that is not made yet is made for the next time: its node may be dead.
-    pub(in crate::core) fn way_to_replica(&mut self, now: Moment, shard: u32) -> Option<LinkId> {
-        let replicas = &self.map.as_ref()?.placement.get(&shard)?.replicas;
-        let drawn = self.chance.number().checked_rem(replicas.len() as u64)?;
-        let key = self.route_at(replicas[usize::try_from(drawn).ok()?], shard)?;
-        self.link_to(now, &key).ok().filter(|link| self.links[link.0].up)
-    }
-
     /// Where a node keeps a shard.
-    fn route_at(&self, node: u32, shard: u32) -> Option<LinkKey> {
+    pub(in crate::core) fn route_at(&self, node: u32, shard: u32) -> Option<LinkKey> {
         let node = self.map.as_ref()?.nodes.get(&node)?;
         let engine = engine_of_group(shard + 1, node.engines);
         let lane = shard / node.engines % self.settings.lanes;
@@ -95,6 +88,14 @@ impl<A: ShardRequest> Core<A> {
         }
         if !known {
             self.want_map(now);
+        }
+    }
+
+    /// Takes a node's number of engines from its welcome. It may have restarted with another one, which the topology shows later.
+    pub(in crate::core) fn on_engine_count(&mut self, address: Arc<str>, welcome: &Welcome) {
+        self.engine_counts.insert(address, (welcome.node, welcome.engines));
+        if self.map.as_mut().is_some_and(|map| set_engines(map, welcome.node, welcome.engines)) {
+            self.ways.fill(None);
         }
     }
 
@@ -219,26 +220,35 @@ impl<A: ShardRequest> Core<A> {
 
     /// A node said where everything is.
     pub(in crate::core) fn on_map(&mut self, now: Moment, link: LinkId, reply: &TopologyReply<'_>) {
-        let map = match ClusterMap::read(reply) {
+        let mut map = match ClusterMap::read(reply) {
             Ok(map) if map.shards > 0 && !map.nodes.is_empty() => map,
             Ok(_) => return self.on_fetch_refused(now, link, ConnectionError::NoCluster),
             Err(error) => {
                 return self.on_fetch_refused(now, link, ConnectionError::Malformed(error));
             }
         };
-        if let Some(old) = &self.map
-            && (old.cluster != map.cluster || old.shards != map.shards)
-        {
-            return self.break_off(now, link, ConnectionError::OtherCluster);
+        let (layout, is_related) = (map.layout(), self.is_related(map.layout()));
+        match &self.map {
+            Some(old) if old.cluster != map.cluster || !is_related => {
+                return self.break_off(now, link, ConnectionError::OtherCluster);
+            }
+            Some(_) => self.grow(now, layout),
+            None if is_related => self.layout = self.layout.max(layout),
+            None => self.layout = layout,
         }
+        splits::extend(&mut map, self.layout);
+        self.engine_counts
+            .values()
+            .for_each(|(node, count)| _ = set_engines(&mut map, *node, *count));
         self.fetch.asked = None;
         self.fetch.wanted = false;
         let same = self.map.as_ref().is_some_and(|old| *old == map);
         self.rest_fetch(now, if same { Told::Nothing } else { Told::News });
         if self.map.as_ref().is_none_or(|old| old.epoch <= map.epoch) {
             self.ways.clear();
-            self.ways.resize(map.shards as usize, None);
+            self.ways.resize(self.layout.count() as usize, None);
             self.map = Some(map);
+            self.fetch_zone(now, link);
         }
         if self.unready.take().is_some() {
             self.event(Event::Ready);
@@ -269,4 +279,10 @@ impl<A: ShardRequest> Core<A> {
         });
         tried.collect()
     }
+}
+
+/// Sets a node's number of engines in a map. Returns whether that changed it.
+fn set_engines(map: &mut ClusterMap, node: u32, engines: u32) -> bool {
+    let row = map.nodes.get_mut(&node).filter(|_| engines > 0);
+    row.is_some_and(|row| core::mem::replace(&mut row.engines, engines) != engines)
 }

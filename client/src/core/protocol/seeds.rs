@@ -103,6 +103,10 @@ impl<A: ShardRequest> Core<A> {
             return self.event(Event::Unreached { tried: tried.into() });
         }
         self.seeds = None;
+        let up = self.links.iter().filter(|(_, link)| link.up).map(|(key, _)| LinkId(key));
+        for link in up.collect::<Vec<_>>() {
+            self.follow_layout(now, link);
+        }
         self.want_map(now);
     }
 

@@ -19,6 +19,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
+use wire::mutant::{self, Mutant};
 
 /// Whether the shard knows the session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,6 +85,7 @@ pub(in crate::core) enum Renewal {
 }
 
 /// The session in one shard.
+#[derive(Clone)]
 pub(in crate::core) struct Seat {
     pub opening: Opening,
     /// The moment up to which the session surely lives in the shard.
@@ -105,6 +107,10 @@ pub(in crate::core) struct Seat {
     pub waiting_apart: VecDeque<CallId>,
     /// Those of them that give something back: they go first, and have places of their own.
     pub owed: VecDeque<CallId>,
+    /// The shard from which a split copied this seat.
+    pub parent: Option<u32>,
+    /// The shards to which splits copied this seat.
+    heirs: Vec<u32>,
 }
 
 impl Seat {
@@ -128,6 +134,8 @@ impl Seat {
             waiting: VecDeque::new(),
             waiting_apart: VecDeque::new(),
             owed: VecDeque::new(),
+            parent: None,
+            heirs: Vec::new(),
         }
     }
 
@@ -316,6 +324,43 @@ impl Session {
         seats.filter_map(|(shard, seat)| Some((shard, seat.as_deref_mut()?)))
     }
 
+    /// Copies the seat in a parent shard, if there is one, to the child of its split.
+    pub fn inherit(&mut self, now: Moment, parent: u32, child: u32) {
+        let Some(seat) = self.seat_mut(parent) else { return };
+        let mut heir = Seat { parent: Some(parent), heirs: Vec::new(), ..seat.clone() };
+        if let Opening::Due { since: Some(since) } | Opening::Sent { since, .. } = seat.opening {
+            // One half may get no call that would carry the opening, so it is sent in place of a heartbeat.
+            heir.opening = Opening::Due { since: Some(since) };
+            (seat.beat_at, heir.beat_at) = (now, now);
+        }
+        if mutant::on(Mutant::SplitSessionNotInherited) {
+            (heir.opening, heir.until) = (Opening::Due { since: None }, Moment::MAX);
+            heir.beat_at = Moment::MAX;
+        }
+        seat.heirs.push(child);
+        *self.take_seat(child, now) = heir;
+    }
+
+    /// Leaves each call that waits for room in the line of one half of a split.
+    pub fn divide_lines(&mut self, parent: u32, child: u32, has_moved: impl Fn(&CallId) -> bool) {
+        for shard in [parent, child] {
+            let Some(seat) = self.seat_mut(shard) else { return };
+            for asks in [Asks::Call, Asks::GiveBack, Asks::Apart] {
+                seat.line(asks).retain(|id| has_moved(id) == (shard == child));
+            }
+        }
+    }
+
+    /// Limits the end of a seat's lease to the leases of its heirs, to which some of its grants may have moved.
+    #[inline]
+    pub fn with_heirs(&self, seat: &Seat, until: Moment, tenure: Duration) -> Moment {
+        if seat.heirs.is_empty() || mutant::on(Mutant::SplitLeaseFromParent) {
+            return until;
+        }
+        let heirs = seat.heirs.iter().filter_map(|shard| self.seat(*shard));
+        heirs.map(|it| self.with_heirs(it, it.holds_until(tenure), tenure)).fold(until, Moment::min)
+    }
+
     /// The shards in which the session is open, or may be.
     pub fn shards_taken(&self) -> Vec<u32> {
         let taken = |opening: Opening| !matches!(opening, Opening::Due { since: None });
@@ -339,8 +384,9 @@ impl Session {
     pub fn wake_at(&self, tenure: Duration) -> Moment {
         let of = |seat: &Seat| match seat.opening {
             Opening::Confirmed => seat.beat_at.min(seat.until),
-            Opening::Resumed { since } => seat.beat_at.min(since + tenure),
-            Opening::Due { since: Some(since) } | Opening::Sent { since, .. } => since + tenure,
+            Opening::Resumed { since }
+            | Opening::Due { since: Some(since) }
+            | Opening::Sent { since, .. } => seat.beat_at.min(since + tenure),
             Opening::Due { since: None } => Moment::MAX,
         };
         self.seats().map(|(_, seat)| of(seat)).min().unwrap_or(Moment::MAX)

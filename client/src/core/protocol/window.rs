@@ -14,6 +14,7 @@ const FREE: u32 = u32::MAX;
 const _: () = assert!(PLACES.is_power_of_two() && WINDOW_WAITS_MAX.is_power_of_two());
 
 /// Gives out sequences and never runs further ahead of the oldest open one than a group remembers replies.
+#[derive(Clone)]
 pub struct Window {
     /// The first sequence, or that of the present run.
     first: u64,

@@ -5,6 +5,7 @@ mod guests;
 mod near;
 mod pushes;
 mod seeds;
+mod splits;
 
 use super::*;
 use crate::limits::SLOTS_RESERVED;
@@ -104,8 +105,21 @@ impl World {
                 version: 1,
             };
             self.core.on_connected(self.now, link, &welcome);
+            self.answer_layout_follow(link);
             return link;
         }
+    }
+
+    /// Takes the first frame of a new connection, which asks for the layout, and answers it.
+    fn answer_layout_follow(&mut self, link: LinkId) {
+        let Some(bytes) = self.core.bytes_of(link) else { return };
+        let first = wire::split(bytes, FRAME_BYTES_MAX).unwrap().expect("a frame was sent");
+        let (header, used) = (first.header, first.used);
+        assert_eq!(header.kind, LayoutFollow::KIND);
+        bytes.drain(..used);
+        let mut body = Vec::new();
+        ShardLayout { birth: SHARDS, base: SHARDS, split: 0 }.encode(&mut body);
+        self.hear(link, ShardLayout::KIND, header.request, &body);
     }
 
     /// What was sent since the last look.

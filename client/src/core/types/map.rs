@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use wire::WireError;
+use wire::layout::Layout;
 use wire::message::TopologyReply;
 use wire::topology::{Node, Placement, read_nodes, read_placement};
 
@@ -12,7 +13,7 @@ pub struct ClusterMap {
     pub epoch: u64,
     /// The cluster's id.
     pub cluster: [u8; 16],
-    /// How many shards the cluster has.
+    /// The number of shards before the doubling that is in progress, or of all shards if none is. See [`ClusterMap::layout`].
     pub shards: u32,
     /// The nodes, by id.
     pub nodes: BTreeMap<u32, Node>,
@@ -21,6 +22,13 @@ pub struct ClusterMap {
 }
 
 impl ClusterMap {
+    /// The layout of the shards. During a doubling, the placement has a row for each new shard too.
+    pub fn layout(&self) -> Layout {
+        let count = u32::try_from(self.placement.len()).unwrap_or(0);
+        let even = Layout::even(self.shards.max(1));
+        Layout::new(self.shards, count.saturating_sub(self.shards)).unwrap_or(even)
+    }
+
     /// Reads what a node told.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use super::Locks;
 use crate::runtime::call::{Given, Op};
-use crate::runtime::pending::Pending;
+use crate::runtime::pending::{Outcome, Pending};
 use bytes::Bytes;
 use std::time::Duration;
 use wire::detail::Detail;
@@ -112,8 +112,7 @@ impl Locks {
     /// Reads a lock's recent history, as far as its shard's leader retains it.
     pub fn history(&self, name: impl AsRef<[u8]>) -> Pending<History> {
         let lock = name.as_ref();
-        let shard = wire::name::shard(lock, self.handle.shards());
-        self.look_back((Told::Lock, lock), shard, |reaches_ms, rows| {
+        self.look_back((Told::Lock, lock), None, |reaches_ms, rows| {
             let Rows::Stays(stays) = rows else { unreachable!("{ASKED}") };
             let reaches = (reaches_ms > 0).then(|| Duration::from_millis(reaches_ms));
             History { reaches, stays: stays.iter().map(HistoryRecord::of).collect() }
@@ -156,23 +155,28 @@ impl Locks {
         read: impl Fn(Rows<'_>) -> T + Copy + Send + 'static,
     ) -> Vec<Pending<T>> {
         let shards = 0..self.handle.shards();
-        let ask = |shard| self.look_back((told, &[]), shard, move |_, rows| read(rows));
+        let ask = |shard| self.look_back((told, &[]), Some(shard), move |_, rows| read(rows));
         shards.map(ask).collect()
     }
 
+    /// Reads the history of a shard, or with `None` that of the lock's shard.
     fn look_back<T>(
         &self,
         (told, lock): (Told, &[u8]),
-        shard: u32,
+        shard: Option<u32>,
         read: impl FnOnce(u64, Rows<'_>) -> T + Send + 'static,
     ) -> Pending<T> {
         let op = Op::new(LockJournal { told, lock });
-        self.handle.call_shard(op, shard, Duration::ZERO, |_, outcome| {
+        let finish = |_, outcome: Outcome| {
             let Given::Past { told, reaches_ms, rows } = outcome?.given else {
                 unreachable!("a journal is answered with what happened")
             };
             Ok(read(reaches_ms, rows_of(told, &rows)))
-        })
+        };
+        match shard {
+            Some(shard) => self.handle.call_shard(op, shard, Duration::ZERO, finish),
+            None => self.handle.call_for(op, lock, Duration::ZERO, finish),
+        }
     }
 }
 

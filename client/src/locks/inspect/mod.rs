@@ -14,7 +14,7 @@ use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::operation::Operation;
 use crate::runtime::paging::{self, Cursor, Pages};
-use crate::runtime::pending::Pending;
+use crate::runtime::pending::{Outcome, Pending};
 use std::sync::Arc;
 use std::time::Duration;
 use wire::limits::{LOCK_ROWS_MAX, NOTE_BYTES_MAX};
@@ -176,9 +176,10 @@ impl Locks {
         reason: impl AsRef<str>,
     ) -> Operation<Option<u64>> {
         let (name, reason) = (name.as_ref().to_vec(), String::from(reason.as_ref()));
-        let shard = wire::name::shard(&name, self.handle.shards());
         // Only a list shows the fence of a closed lock.
-        let (locks, mut rest) = (self.clone(), Some(self.list().prefix(&name).shard(shard)));
+        let mut list = self.list().prefix(&name);
+        list.pages.anchor = Some(wire::name::hash(&name));
+        let (locks, mut rest) = (self.clone(), Some(list));
         Operation::new(async move {
             while let Some(list) = rest {
                 let page = list.page().await?;
@@ -257,7 +258,8 @@ impl List {
             prefix: &self.pages.prefix,
         };
         let (op, handle) = (Op::new(list), Arc::clone(&self.pages.handle));
-        handle.call_shard(op, shard, Duration::ZERO, move |_, outcome| {
+        let is_resumed = self.pages.needs_layout_check();
+        let finish = move |_, outcome: Outcome| {
             let Given::Rows { cursor, rows } = outcome?.given else {
                 unreachable!("a list is answered with locks")
             };
@@ -270,7 +272,11 @@ impl List {
             let locks = rows.iter().map(Listed::of).filter(|lock| is_new(lock)).collect();
             let goes_on = self.pages.turn(shard, cursor);
             Ok(Page { locks, rest: goes_on.then_some(self) })
-        })
+        };
+        match is_resumed {
+            true => paging::ask_resumed(handle, op, shard, finish),
+            false => handle.call_shard(op, shard, Duration::ZERO, finish),
+        }
     }
 
     /// Fetches the first `count` items, or all of them if there are fewer.

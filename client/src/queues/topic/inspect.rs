@@ -6,7 +6,7 @@ use crate::runtime::call::Op;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::operation::Operation;
-use crate::runtime::paging::shards_of;
+use crate::runtime::paging::{Pages, in_all_shards};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -57,9 +57,9 @@ impl Topics {
 
     /// Lists the queues and topics whose names start with `prefix`, sorted by name.
     pub fn list(&self, prefix: impl Into<Vec<u8>>) -> Operation<Vec<Stats>> {
-        let prefix = prefix.into();
-        let (first, last) = shards_of(&self.handle, &prefix);
-        self.list_some(prefix, (first..=last).collect(), usize::MAX)
+        let mut pages = Pages::new(Arc::clone(&self.handle));
+        pages.prefix = prefix.into();
+        Operation::new(list(vec![pages], usize::MAX))
     }
 
     /// Like `list`, but reads only `shards`, and stops after the page that brings the number of
@@ -70,26 +70,13 @@ impl Topics {
         shards: Vec<u32>,
         partitions_max: usize,
     ) -> Operation<Vec<Stats>> {
-        let (handle, prefix) = (Arc::clone(&self.handle), prefix.into());
-        Operation::new(async move {
-            let mut found = BTreeMap::<Vec<u8>, BTreeMap<u32, _>>::new();
-            let (mut at, mut cursor, mut partitions) = (0, 0, 0);
-            while let Some(&shard) = shards.get(at).filter(|_| partitions < partitions_max) {
-                let op = Op::new(QueueList { cursor, prefix: &prefix });
-                let page =
-                    handle.call_shard(op, shard, Duration::ZERO, |_, it| it.map(Page::of)).await?;
-                for row in page.rows::<QueueState<'_>>()? {
-                    let topic = partition::topic(row.name, row.partition).to_vec();
-                    found.entry(topic).or_default().insert(row.partition, nameless(row));
-                    partitions += 1;
-                }
-                (at, cursor) = (at + usize::from(page.cursor == 0), page.cursor);
-            }
-            Ok(found
-                .into_iter()
-                .map(|(name, parts)| Stats::of(name, parts.into_values().collect()))
-                .collect())
-        })
+        let mut pages = Pages::new(Arc::clone(&self.handle));
+        pages.prefix = prefix.into();
+        let of_shard = |shard| {
+            pages.shard = Some(shard);
+            pages.clone()
+        };
+        Operation::new(list(shards.into_iter().map(of_shard).collect(), partitions_max))
     }
 
     /// Reads a namespace's per-shard queue quota from one shard.
@@ -111,11 +98,31 @@ impl Topics {
                     "a namespace cannot contain /. Use only the part of the name before its first /".into();
                 return Err(Error::Invalid { subject: op.to_string(), what });
             }
-            let set =
-                |shard| handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| it.map(drop));
-            all((0..handle.shards()).map(set)).await.map(drop)
+            in_all_shards(&handle, op).await.into_iter().collect()
         })
     }
+}
+
+/// Reads listings of queues until they end or `partitions_max` is reached, and sums the partitions of each topic.
+async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>, Error> {
+    let (mut found, mut partitions) = (BTreeMap::<Vec<u8>, BTreeMap<u32, _>>::new(), 0);
+    for mut pages in listings {
+        let mut goes_on = true;
+        while goes_on && partitions < partitions_max {
+            let (shard, cursor) = pages.next();
+            let op = Op::new(QueueList { cursor, prefix: &pages.prefix });
+            let page = pages.handle.call_shard(op, shard, Duration::ZERO, |_, it| it.map(Page::of));
+            let page = page.await?;
+            for row in page.rows::<QueueState<'_>>()? {
+                let topic = partition::topic(row.name, row.partition).to_vec();
+                found.entry(topic).or_default().insert(row.partition, nameless(row));
+                partitions += 1;
+            }
+            goes_on = pages.turn(shard, page.cursor);
+        }
+    }
+    let stats = |(name, parts): (_, BTreeMap<_, _>)| Stats::of(name, parts.into_values().collect());
+    Ok(found.into_iter().map(stats).collect())
 }
 
 impl Stats {

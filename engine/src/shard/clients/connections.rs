@@ -6,6 +6,7 @@
 
 use super::access::{Access, Tenant, TenantId};
 use super::caller::{Caller, Marks};
+use super::followers::Followers;
 use super::latencies::Latencies;
 use super::timings::Timings;
 use super::trail::Trail;
@@ -108,6 +109,8 @@ pub struct Conns {
     pub(crate) access: Access,
     /// The audit events of their requests.
     pub(crate) trail: Trail,
+    /// Their knowledge of the shard layout.
+    pub(crate) followers: Followers,
 }
 
 impl Conns {
@@ -139,6 +142,7 @@ impl Conns {
             self.open -= 1;
             self.timings.on_closed(id);
             self.access.log_out(id);
+            self.followers.on_closed(id);
         }
     }
 

@@ -4,6 +4,7 @@ pub mod access;
 pub mod caller;
 pub mod connections;
 pub(super) mod filter;
+pub mod followers;
 pub(super) mod latencies;
 pub mod rates;
 pub mod responder;

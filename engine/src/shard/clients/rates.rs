@@ -12,8 +12,8 @@ use crate::time::Time;
 use wire::Kind;
 use wire::auth::Quota;
 use wire::message::{
-    CacheAnnounce, CacheFollow, CacheWriteBack, Heartbeat, LockHandOver, OwnerRenew, PushesRead,
-    Topology,
+    CacheAnnounce, CacheFollow, CacheWriteBack, Heartbeat, LayoutFollow, LockHandOver, OwnerRenew,
+    PushesRead, Topology,
 };
 use wire::request::Facts;
 
@@ -132,6 +132,7 @@ fn renews(kind: Kind) -> bool {
             | CacheWriteBack::KIND
             | Topology::KIND
             | PushesRead::KIND
+            | LayoutFollow::KIND
     )
 }
 

@@ -10,13 +10,16 @@ use crate::audit::{Event, Outcome};
 use crate::effects::Outbox;
 use crate::ids::{Index, NodeId};
 use crate::level::Level;
+use crate::mutant::{self, Mutant};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use wire::auth::{Denial, Need, Scope};
 use wire::limits::{DETAIL_BYTES_MAX, ERROR_TEXT_BYTES_MAX};
 use wire::lines::put_value;
-use wire::message::{Alive, CacheCopy, CacheLines, Delivery, DetailedError, Done, Error, Value};
+use wire::message::{
+    Alive, CacheCopy, CacheLines, Delivery, DetailedError, Done, Error, ShardLayout, Value,
+};
 use wire::queues::Label;
 use wire::text::Readable;
 use wire::{Code, Detail, Header, Kind, Request};
@@ -134,6 +137,22 @@ impl<'a> Responder<'a> {
         if self.conns.is_open(to.conn) {
             wire::frame(self.outbox.to(to.conn.index), &Header::new(kind, to.request), body);
         }
+    }
+
+    /// Sends a new layout to every follower.
+    pub fn announce(&mut self, layout: ShardLayout) {
+        for (conn, request) in self.conns.followers.following().filter(|_| announces()) {
+            let header = Header::new(ShardLayout::KIND, request);
+            wire::frame(self.outbox.to(conn.index), &header, |b| layout.encode(b));
+        }
+    }
+
+    /// Refuses a request that was routed by an earlier layout. Every released client retries after this code.
+    #[cold]
+    pub fn shard_was_split(&mut self, to: Caller) {
+        let text = "the shard was split, and nothing was done. A client that does not follow splits works again if it is restarted \
+                    after `tercet cluster split` has finished";
+        self.error_with(to, Code::Busy, Hint::retry(20), text);
     }
 
     /// A subscription has ended.
@@ -283,6 +302,10 @@ impl Responder<'_> {
         let action = Request::facts_of(to.kind).map_or("connect", |facts| facts.phrase);
         Event { principal, action, target, outcome, skipped: 0 }
     }
+}
+
+fn announces() -> bool {
+    !mutant::on(Mutant::SplitNotAnnounced)
 }
 
 fn refusal(code: Code, hint: Hint) -> Error<'static> {

@@ -166,6 +166,9 @@ impl State {
                 welcome.encode(out);
             }),
             Topology::KIND => topology(at),
+            wire::message::LayoutFollow::KIND => encoded(wire::message::ShardLayout::KIND, |out| {
+                wire::message::ShardLayout { birth: SHARDS, base: SHARDS, split: 0 }.encode(out);
+            }),
             Heartbeat::KIND => encoded(Alive::KIND, |out| Alive { shards: b"" }.encode(out)),
             SessionOpen::KIND => {
                 self.sessions.insert(SessionOpen::decode(body).unwrap().session);

@@ -96,9 +96,12 @@ async fn list(ask: Ask, it: List, (): ()) -> Result<SessionLocks, Problem> {
     if shard >= delegate.shards() {
         return Err(Problem::unfit("invalid cursor. Pass the previous page's next value"));
     }
+    let mut listed = std::collections::HashSet::new();
     while shard < delegate.shards() && locks.len() < PAGE_ROWS {
         let (page, next) = delegate.locks(session.owner()?, shard, place).await?;
-        locks.extend(page.into_iter().map(|Listed { name, party, .. }| SessionLock {
+        // The child of a shard that splits meanwhile repeats the locks that moved.
+        let page = page.into_iter().filter(|it| listed.insert((it.name.clone(), it.party.number)));
+        locks.extend(page.map(|Listed { name, party, .. }| SessionLock {
             name: Name::of(&name),
             fence: Decimal(party.number),
             token: Token { session, fence: party.number, holder: Holder::Session },

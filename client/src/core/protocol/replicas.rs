@@ -1,0 +1,62 @@
+//! The choice of a replica for reads that any replica may serve.
+//!
+//! A client with a zone uses the replicas in that zone. Otherwise it draws any replica, but not one that is much farther away than the
+//! leader, such as a non-voting replica in another region.
+
+use super::links::What;
+use crate::core::base::time::Moment;
+use crate::core::types::request::ShardRequest;
+use crate::core::{Core, LinkId};
+use crate::limits::REPLICA_FARTHER_MAX;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use wire::message::{ZoneMembers, ZoneNodes};
+use wire::{Header, WireError};
+
+/// The client's zone.
+pub(in crate::core) struct Zone {
+    name: Box<str>,
+    nodes: Vec<u32>,
+}
+
+impl<A: ShardRequest> Core<A> {
+    /// Prefers the replicas in a zone. Its nodes are fetched with each topology, so call this before the first one arrives.
+    pub fn set_zone(&mut self, name: &str) {
+        self.zone = Some(Zone { name: name.into(), nodes: Vec::new() });
+    }
+
+    /// Asks for the nodes of the client's zone, if it has one.
+    pub(in crate::core) fn fetch_zone(&mut self, now: Moment, link: LinkId) {
+        let Some(name) = self.zone.as_ref().map(|zone| zone.name.clone()) else { return };
+        let (header, request) =
+            (Header::new(ZoneNodes::KIND, 0), ZoneNodes { zone: name.as_bytes() });
+        self.send_prompt(now, link, header, What::Zone, |out| request.encode(out));
+    }
+
+    pub(in crate::core) fn on_zone(&mut self, body: &[u8]) -> Result<(), WireError> {
+        let (ids, _) = ZoneMembers::decode(body)?.nodes.as_chunks::<4>();
+        if let Some(zone) = &mut self.zone {
+            zone.nodes = ids.iter().copied().map(u32::from_le_bytes).collect();
+        }
+        Ok(())
+    }
+
+    /// The connection to some replica of a shard. One that is not made yet is made for the next time: its node may be dead.
+    pub(in crate::core) fn way_to_replica(&mut self, now: Moment, shard: u32) -> Option<LinkId> {
+        let replicas = &self.map.as_ref()?.placement.get(&shard)?.replicas;
+        let is_local = |node: &u32| self.zone.as_ref().is_some_and(|it| it.nodes.contains(node));
+        let has_local = replicas.iter().any(is_local);
+        let mut eligible = replicas.iter().filter(|node| !has_local || is_local(node));
+        let drawn = self.chance.number().checked_rem(eligible.clone().count() as u64)?;
+        let key = self.route_at(*eligible.nth(usize::try_from(drawn).ok()?)?, shard)?;
+        let link = self.link_to(now, &key).ok().filter(|link| self.links[link.0].up)?;
+        (has_local || !self.is_distant(link, shard)).then_some(link)
+    }
+
+    /// Whether a connection's round trip is known to be much longer than that to a shard's leader.
+    fn is_distant(&self, link: LinkId, shard: u32) -> bool {
+        let round_trip = |link: LinkId| self.links.get(link.0)?.round_trip;
+        let leader = self.ways[shard as usize].and_then(round_trip);
+        round_trip(link).zip(leader).is_some_and(|(it, leader)| it > leader + REPLICA_FARTHER_MAX)
+    }
+}

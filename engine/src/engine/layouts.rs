@@ -1,0 +1,97 @@
+//! The shard layout as clients see it, and the protection of clients that cannot follow a split.
+//!
+//! A released client keeps the shard count N of its first topology, and ignores the count in later welcomes. It must not trust a
+//! shard for names that have left it:
+//!
+//! 1. Client C holds lock L, which moves from shard s to shard s + N.
+//! 2. C reconnects to the leader of s after the doubling has ended, and is welcomed with 2N shards.
+//! 3. If s now confirmed C's session, C would rely on L while its session expires in s + N.
+//!
+//! So a session that has lived through a split is confirmed only to followers, however new the connection is. A listing, a watch or a
+//! policy would silently cover half of the names, so nameless requests are refused too. For those, the epoch in the request's header
+//! reveals the count of the client's topology.
+
+use super::Engine;
+use crate::effects::Effects;
+use crate::ids::{ConnId, SessionId};
+use crate::mutant::{self, Mutant};
+use crate::shard::Caller;
+use crate::shard::clients::responder::Hint;
+use wire::layout::EPOCH_STRIDE;
+use wire::message::{SessionRequest, ShardLayout};
+use wire::{Code, Header, Request};
+
+impl Engine {
+    /// The placement epoch. It rises whenever the cluster's nodes change, and by a stride with each doubling of the shards.
+    pub(super) fn epoch(&self) -> u64 {
+        let doublings = (self.shared.layout.base() / self.shared.birth_shards).ilog2();
+        self.nodes.epoch() + 1 + u64::from(doublings) * EPOCH_STRIDE
+    }
+
+    /// Makes a connection a follower, and sends it the present layout.
+    pub(super) fn on_layout_follow(&mut self, caller: Caller, effects: &mut Effects) {
+        self.shared.conns.followers.on_follow(caller.conn, caller.request);
+        let layout = ShardLayout::of(self.shared.birth_shards, self.shared.layout);
+        self.shared.responder(effects).reply(caller, ShardLayout::KIND, |b| layout.encode(b));
+    }
+
+    /// Refuses a request that names a shard which does not exist here, or which does not have the request's name.
+    #[cold]
+    pub(super) fn on_misrouted(
+        &mut self,
+        caller: Caller,
+        (shard, name): (u32, Option<&[u8]>),
+        effects: &mut Effects,
+    ) {
+        let (layout, birth) = (self.shared.layout, self.shared.birth_shards);
+        let has_moved = name.is_some_and(|it| layout.descends(birth, wire::name::hash(it), shard));
+        let is_coming = (layout.count()..self.nodes.target_shards()).contains(&shard);
+        let mut responder = self.shared.responder(effects);
+        match () {
+            () if has_moved => responder.shard_was_split(caller),
+            () if is_coming => responder.error(caller, Code::Unavailable, Hint::retry(20)),
+            () => responder.error(caller, Code::WrongShard, Hint::NONE),
+        }
+    }
+
+    /// Whether a nameless request to the replica at `at` would mislead a client that does not follow splits.
+    #[inline(never)]
+    pub(super) fn is_outdated(
+        &mut self,
+        conn: ConnId,
+        header: &Header,
+        at: usize,
+        request: &Request<'_>,
+    ) -> bool {
+        match request {
+            Request::Session(SessionRequest::SessionOpen(open)) => {
+                self.shared.conns.followers.on_used(conn);
+                !self.may_confirm(conn, at, SessionId(open.session))
+            }
+            Request::Session(SessionRequest::SessionClose(_) | SessionRequest::CallCancel(_)) => {
+                false
+            }
+            _ => self.misses_split(conn, header.epoch, header.shard),
+        }
+    }
+
+    /// Whether a client believes that a shard has names which it has given away. `epoch` is that of its request; 0 = none.
+    pub(super) fn misses_split(&self, conn: ConnId, epoch: u64, shard: u32) -> bool {
+        let (layout, birth) = (self.shared.layout, self.shared.birth_shards);
+        if layout.count() == birth || shard >= layout.count() {
+            return false;
+        }
+        let modulus = layout.range(shard).modulus;
+        self.shared.conns.followers.fixed_count(conn).is_some_and(|welcomed| match epoch {
+            0 => welcomed < modulus,
+            _ => epoch / EPOCH_STRIDE < u64::from((modulus / birth).ilog2()),
+        })
+    }
+
+    /// Whether the replica at `at` may tell a connection that a session is alive.
+    pub(super) fn may_confirm(&self, conn: ConnId, at: usize, session: SessionId) -> bool {
+        !self.shards[at].state().has_outlived_split(session)
+            || self.shared.conns.followers.fixed_count(conn).is_none()
+            || mutant::on(Mutant::SplitConfirmedToFixedClient)
+    }
+}

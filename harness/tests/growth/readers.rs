@@ -1,0 +1,137 @@
+//! Readers that span a split: watches, listings, backups, and a session of a client that cannot follow.
+
+use super::{PATIENCE, connect, name_in, start, succeed};
+use crate::common::servers;
+use client::cache::{Position, Watch};
+use harness::cluster::ask::{Ask, AskError};
+use std::collections::BTreeMap;
+use wire::message::{Alive, CacheNamespaces, Heartbeat, SessionOpen};
+use wire::{Code, Header};
+
+const KEYS: usize = 1_500;
+
+/// Reads `count` changes, and returns the numbers of each key's changes in order.
+fn changes(watch: &mut Watch, count: usize) -> BTreeMap<Vec<u8>, Vec<u64>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for _ in 0..count {
+        let change =
+            watch.next_within(PATIENCE).expect("the watch works").expect("a change is missing");
+        all.entry(change.key).or_default().push(change.number);
+    }
+    assert_eq!(
+        watch.next_within(PATIENCE / 200).expect("the watch works"),
+        None,
+        "a change is repeated"
+    );
+    all
+}
+
+#[test]
+fn a_watch_and_its_stored_position_miss_no_change_of_two_doublings() {
+    let cluster = start("growth-watch", 1, 1);
+    let cache = connect(&cluster).cache();
+    let tagged = format!("{{{}}}", name_in(3, 4, "tag"));
+    let mut keys: Vec<String> = (0..3).map(|shard| name_in(shard, 4, "key")).collect();
+    keys.push(tagged.clone());
+    let mut watches = ["", &tagged].map(|prefix| (prefix, cache.watch(prefix).wait().unwrap()));
+    let stored = watches.each_ref().map(|(_, watch)| Watch::position(watch).to_string());
+    let mut written = BTreeMap::<_, Vec<_>>::new();
+    for shards in [2, 4, 0] {
+        for key in &keys {
+            let version = cache.put(key, "value").wait().unwrap();
+            written.entry(key.as_bytes().to_vec()).or_default().push(version);
+        }
+        if shards > 0 {
+            succeed(&cluster, &format!("split --shards {shards}"));
+        }
+    }
+    for ((prefix, watch), stored) in watches.iter_mut().zip(stored) {
+        let mut expected = written.clone();
+        expected.retain(|key, _| key.starts_with(prefix.as_bytes()));
+        // The first is from before the splits. The second is from after them, of a watch that has not noticed them.
+        for position in [stored.parse::<Position>().unwrap(), Watch::position(watch)] {
+            let mut resumed = cache.watch_from(*prefix, &position).wait().unwrap();
+            assert_eq!(changes(&mut resumed, 3 * expected.len()), expected, "from {position}");
+        }
+        assert_eq!(changes(watch, 3 * expected.len()), expected);
+    }
+}
+
+#[test]
+fn a_listing_has_each_key_once_and_its_cursor_misses_none() {
+    let cluster = start("growth-list", 1, 2);
+    let cache = connect(&cluster).cache();
+    let puts: Vec<_> = (0..KEYS).map(|number| cache.put(format!("key-{number}"), "v")).collect();
+    puts.into_iter().for_each(|put| _ = put.wait().unwrap());
+    // Shard 0 is listed completely, and shard 1 in part.
+    let (mut list, mut before) = (cache.list(), Vec::new());
+    while list.cursor().shard == 0 || list.cursor().place == 0 {
+        let page = list.page().wait().unwrap();
+        before.extend(page.lines.into_iter().map(|line| line.key));
+        list = page.rest.expect("shard 1 has several pages");
+    }
+    let cursor = list.cursor();
+
+    succeed(&cluster, "split --shards 8");
+
+    let keys = |list: client::cache::List| {
+        let mut keys: Vec<_> =
+            list.each().map(|line| line.unwrap().key).chain(before.clone()).collect();
+        keys.sort();
+        keys
+    };
+    let mut resumed = keys(connect(&cluster).cache().list().from(cursor));
+    resumed.dedup();
+    assert_eq!(resumed.len(), KEYS);
+    assert_eq!(keys(list), resumed);
+}
+
+#[test]
+fn a_backup_starts_over_when_a_shard_splits_before_it_is_read() {
+    let cluster = start("growth-backup", 1, 2);
+    let (file, mut is_split) = (cluster.data_dir().join("during.backup"), false);
+    let mut split_once = |progress: client::backup::Progress| {
+        if progress.group == 1 && progress.bytes == progress.total && !is_split {
+            is_split = succeed(&cluster, "split")["shards"] == 4;
+        }
+    };
+    let taken = client::backup::take(&servers(&cluster), &file, PATIENCE, &mut split_once).unwrap();
+    assert_eq!(taken.head.shards, 4);
+    assert_eq!(client::backup::verify(&file).unwrap(), taken);
+}
+
+#[test]
+fn a_client_that_cannot_follow_is_not_misled_over_a_later_connection() {
+    let cluster = start("growth-reconnect", 1, 1);
+    let (address, session) = (cluster.addresses()[0], [1; 16]);
+    let (mut first, welcome) = Ask::connect(address, 0, session, PATIENCE).unwrap();
+    let open = |ask: &mut Ask| {
+        ask.call(SessionOpen::KIND, 0, |out| SessionOpen { session, ttl_ms: 120_000 }.encode(out))
+    };
+    open(&mut first).unwrap();
+    drop(first);
+
+    succeed(&cluster, "split --ignore-old-clients");
+
+    let is_busy = |reply| matches!(reply, Err(AskError::Refused { code: Some(Code::Busy), .. }));
+    let alive = |ask: &mut Ask| {
+        let reply = ask.call(Heartbeat::KIND, 0, |out| Heartbeat { session }.encode(out)).unwrap();
+        Alive::decode(&reply.1).unwrap().shards.len() / 4
+    };
+    let (mut later, present) = Ask::connect(address, 0, session, PATIENCE).unwrap();
+    let list = |ask: &mut Ask, epoch| {
+        let header = Header { epoch, ..Header::new(CacheNamespaces::KIND, 0) };
+        ask.tell_with(header, |out| CacheNamespaces { reserved: 0 }.encode(out))?;
+        ask.hear()
+    };
+    assert!(is_busy(list(&mut later, welcome.epoch)) && is_busy(open(&mut later)));
+    list(&mut later, present.epoch).unwrap();
+    assert!((0..20).all(|_| alive(&mut later) == 0));
+
+    later.follow().unwrap();
+    let since = std::time::Instant::now();
+    while alive(&mut later) < 2 {
+        assert!(since.elapsed() < PATIENCE, "both halves confirm the session to a follower");
+        std::thread::sleep(PATIENCE / 1_000);
+    }
+}
