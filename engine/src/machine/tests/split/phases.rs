@@ -79,7 +79,7 @@ fn a_foreign_name_is_refused_and_the_refusal_is_not_remembered() {
 fn the_pause_expires_no_session_and_revives_none() {
     let mut kit = whole();
     // More sessions are due at the cut than its entry ends.
-    for n in 5..=u8::MAX {
+    for n in 6..=u8::MAX {
         kit.open_for(n, 1_000);
         token(kit.acquire(n, "l", SHARED, 0, 0));
     }
@@ -92,8 +92,8 @@ fn the_pause_expires_no_session_and_revives_none() {
         half.tick(0);
         assert_eq!(half.machine.sessions(), 4);
         assert_eq!(half.machine.session_deadline(id(1)), Some(half.now + millis(TTL_MS / 4 * 5)));
-        assert_eq!(half.open(0), done(0));
-        assert_eq!([1, 0].map(|n| half.machine.has_outlived_split(id(n))), [true, false]);
+        assert_eq!(half.open(5), done(0));
+        assert_eq!([1, 5].map(|n| half.machine.has_outlived_split(id(n))), [true, false]);
     }
 }
 
