@@ -191,9 +191,9 @@ fn a_follower_that_skips_the_split_by_a_snapshot_is_caught_up_in_both_halves() {
 #[test]
 fn a_parent_that_outruns_its_child_is_slowed_down_until_the_child_is_ready() {
     let mut load = Load::new(Cluster::new(1, 2, 3));
-    parents_keys(3).take(20).for_each(|key| load.put(&key, 100_000));
-    // The child gets about 250 kB in 100 ms, and the parent is offered several times as much.
-    load.cluster.across_delay = Duration::from_millis(50);
+    parents_keys(3).take(30).for_each(|key| load.put(&key, 100_000));
+    // The child gets about 6 MB/s, and the parent is offered 10 MB/s.
+    load.cluster.across_delay = Duration::from_millis(20);
     load.split(6);
     let (key, began, mut most) = (parents_keys(3).next().unwrap(), load.now(), 0);
     while load.cluster.layout().count() == 3 {
