@@ -3,6 +3,7 @@
 //! In some seeds a node has several engines, and the cluster has more shards than a node has engines.
 
 use crate::Shape;
+use engine::Pairing;
 use engine::ids::{ClusterId, GroupId};
 use wire::random::Random;
 use wire::topology::engine_of_group;
@@ -13,10 +14,16 @@ pub(crate) const CLUSTER: ClusterId = ClusterId([7; 16]);
 pub const FOUNDERS: u32 = 3;
 /// Nodes of the simulated cluster, where members change.
 pub const NODES_MAX: u32 = 5;
+/// The client that does not follow the splits, in a run that has any.
+pub(crate) const FIXED_CLIENT: u32 = 4;
 /// Engines of a node, at most.
 const ENGINES_MAX: u32 = 3;
-/// Shards of the simulated cluster, at most.
-pub(crate) const SHARDS_MAX: u32 = 5;
+/// The most engines of a node that has regrouped.
+pub(crate) const ENGINES_MAX_REGROUPED: u32 = 4;
+/// Shards of the simulated cluster after its splits, at most.
+pub(crate) const SHARDS_MAX: u32 = 8;
+/// Shards at its birth, at most.
+const BIRTH_SHARDS_MAX: u32 = 5;
 /// Shards where a node has one engine.
 const SHARDS_MIN: u32 = 2;
 /// A node has several engines in two seeds of so many.
@@ -29,6 +36,11 @@ pub(crate) struct EngineId {
     pub(crate) engine: u32,
 }
 
+/// Every engine that a node can ever have. Clients may be connected to any.
+pub(crate) fn possible_seats(node: u32) -> impl Iterator<Item = EngineId> {
+    (0..ENGINES_MAX_REGROUPED).map(move |engine| EngineId { node, engine })
+}
+
 /// The engine of the node at an address.
 pub(crate) fn seat_at(address: &str, engine: u32) -> EngineId {
     let node = address.strip_prefix("node").and_then(|rest| rest.strip_suffix(":7400"));
@@ -39,42 +51,85 @@ pub(crate) fn seat_at(address: &str, engine: u32) -> EngineId {
 /// How many engines each node has, and how many shards the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Layout {
+    /// The engines of each node at birth.
     pub(crate) engines: u32,
+    /// The engines of the nodes that have regrouped.
+    regrouped: [Option<u32>; NODES_MAX as usize],
+    /// The shards at birth.
     pub(crate) shards: u32,
+    /// The shards at the end of the run.
+    pub(crate) target: u32,
 }
 
 impl Layout {
     /// The seed's.
     pub(crate) fn of(seed: u64, shape: Shape) -> Layout {
         let mut chance = Random::new(seed ^ 0x6c61_796f_7574_0000);
+        let regrouped = Default::default();
         let engines = match (shape, seed % SEVERAL_TWO_IN) {
             (Shape::Drawn | Shape::Auth, 2) => 2,
             // Such a seed is slow, and differs little for a gateway.
             (Shape::Gateways, 2) if seed % 3 == 2 => 2,
             (Shape::Drawn, 4) => chance.u32(2..=ENGINES_MAX),
-            _ => return Layout { engines: 1, shards: SHARDS_MIN },
+            _ => return Layout { engines: 1, regrouped, shards: SHARDS_MIN, target: SHARDS_MIN },
         };
-        Layout { engines, shards: chance.u32(engines + 1..=SHARDS_MAX) }
+        let shards = chance.u32(engines + 1..=BIRTH_SHARDS_MAX);
+        Layout { engines, regrouped, shards, target: shards }
     }
 
-    /// Every group.
+    /// The same nodes, with fewer shards that double once or twice.
+    pub(crate) fn splitting(self, seed: u64) -> Layout {
+        let all = [(1, 2), (1, 4), (1, 4), (2, 4), (2, 4), (2, 4), (2, 8), (3, 6), (3, 6)];
+        let fitting = Vec::from_iter(all.into_iter().filter(|(shards, _)| *shards >= self.engines));
+        let drawn = Random::new(seed ^ 0x646f_7562_6c65_0000).choice(fitting);
+        let (shards, target) = drawn.expect("a node has at most 3 engines");
+        Layout { shards, target, ..self }
+    }
+
+    /// Every group, including those that splits have yet to create.
     pub(crate) fn groups(self) -> impl Iterator<Item = GroupId> {
-        (0..=self.shards).map(GroupId)
+        (0..=self.target).map(GroupId)
+    }
+
+    /// A node's number of engines.
+    pub(crate) fn engines_of(self, node: u32) -> u32 {
+        self.regrouped[node as usize].unwrap_or(self.engines)
+    }
+
+    /// Whether any node has changed its number of engines.
+    pub(crate) fn has_regrouped(self) -> bool {
+        self.regrouped.iter().any(Option::is_some)
+    }
+
+    /// A node has regrouped.
+    pub(crate) fn set_engines(&mut self, node: u32, engines: u32) {
+        self.regrouped[node as usize] = Some(engines);
+    }
+
+    /// The links of an engine to a peer.
+    pub(crate) fn pairing(self, at: EngineId, peer: u32) -> Pairing {
+        Pairing::new(at.engine, self.engines_of(at.node), self.engines_of(peer))
+    }
+
+    /// The engines of a peer that an engine is linked to.
+    pub(crate) fn linked(self, at: EngineId, peer: u32) -> impl Iterator<Item = EngineId> {
+        self.pairing(at, peer).linked().map(move |engine| EngineId { node: peer, engine })
     }
 
     /// The engine of a node that keeps a group, if the node does.
     pub(crate) fn seat(self, node: u32, group: GroupId) -> EngineId {
-        EngineId { node, engine: engine_of_group(group.0, self.engines) }
+        EngineId { node, engine: engine_of_group(group.0, self.engines_of(node)) }
     }
 
     /// The engines of a node.
     pub(crate) fn seats_of(self, node: u32) -> impl Iterator<Item = EngineId> {
-        (0..self.engines).map(move |engine| EngineId { node, engine })
+        (0..self.engines_of(node)).map(move |engine| EngineId { node, engine })
     }
 
     /// Some engine of a node. Nothing is drawn where there is one.
-    pub(crate) fn draw_engine(self, chance: &mut Random) -> u32 {
-        if self.engines == 1 { 0 } else { chance.u32(..self.engines) }
+    pub(crate) fn draw_engine(self, node: u32, chance: &mut Random) -> u32 {
+        let engines = self.engines_of(node);
+        if engines == 1 { 0 } else { chance.u32(..engines) }
     }
 
     /// The groups that an engine keeps, where they are kept.

@@ -3,7 +3,7 @@
 //! HTTP answers from this phase on, so that probes can report what the node is waiting for.
 
 use super::LOG_TARGET;
-use super::data_dir::{adjust, make, tell_what_is_kept};
+use super::data_dir::{adjust, make};
 use super::failure::Failure;
 use crate::config::Config;
 use crate::control::{self, ControlPlane, Stop};
@@ -70,7 +70,6 @@ pub(super) fn join(
         Some(manifest) => adjust(&dir, &config, manifest)?,
         None => make(&dir, &config)?,
     };
-    tell_what_is_kept(&config, &manifest);
     let http = asked.local_addr().unwrap_or(config.http);
     startup.say("it is contacting its peers to find its cluster");
     let security = guard.tls().cloned();
@@ -100,6 +99,7 @@ pub(super) fn join(
         Err(JoinError::Stopped) => return Ok(None),
         joined => joined.map_err(Failure::Join)?,
     };
+    super::ignored::warn_of_flags(&config, &manifest);
     startup.say("it reads its journals and snapshots");
     Ok(Some(Node {
         config,

@@ -6,9 +6,11 @@
 mod data_dir;
 mod failure;
 mod health;
+mod ignored;
 mod join;
 mod manual;
 mod plan;
+mod regroup;
 mod restore;
 mod serve;
 

@@ -4,6 +4,8 @@ use super::LOG_TARGET;
 use super::failure::Failure;
 use crate::config::{Config, Host, Pin, REPLICATION, SecurityMode};
 use crate::descriptors;
+use engine::Pairing;
+use engine::cluster::NodeRecord;
 use engine::engine::EngineConfig;
 use engine::level::Kinds;
 use engine::shard::balance::BALANCE_AFTER;
@@ -30,21 +32,28 @@ pub(super) fn place(pin: &Pin, threads: u32) -> Option<Vec<usize>> {
     }
 }
 
+/// The descriptors that the node with this record needs. Nodes that join or grow later use the reserve of links.
+pub(super) fn file_needs(config: &Config, record: &NodeRecord) -> descriptors::Needs {
+    let members = record.members();
+    let peers = || members.nodes().filter(|it| it.node != record.node).map(|it| it.engines.max(1));
+    descriptors::Needs {
+        engines: record.engines,
+        threads: config.threads(record.engines),
+        segments_max: config.segments_max,
+        links: peers().map(|engines| Pairing::new(0, record.engines, engines).linked().len()).sum(),
+        peer_engines: peers().fold(0, u32::saturating_add),
+        http: config.http_connections_max(),
+        has_principals: config.security.mode != SecurityMode::Open,
+    }
+}
+
 /// The limits that the open-file limit allows: connections of each data thread, gateway threads, and principals per gateway thread.
 pub(super) fn divide_files(
     config: &Config,
     manifest: &Manifest,
-    threads: u32,
-    nodes: usize,
 ) -> Result<(ConnectionLimits, usize, usize), Failure> {
-    let needs = descriptors::Needs {
-        engines: manifest.engines,
-        threads,
-        segments_max: config.segments_max,
-        peers: nodes.saturating_sub(1),
-        http: config.http_connections_max(),
-        has_principals: config.security.mode != SecurityMode::Open,
-    };
+    let needs = file_needs(config, &manifest.record());
+    let threads = needs.threads;
     let files = descriptors::files_max();
     let seats = descriptors::seats(files, needs)?;
     let (clients, newcomers) = (seats.clients, seats.newcomers);
@@ -78,6 +87,13 @@ pub(super) fn make_config(config: &Config, manifest: &Manifest) -> Box<data_plan
         config.queue_bytes(),
         config.queue_disk_bytes(journals_bytes),
     );
+    let profile = wire::cluster::Profile {
+        engines: manifest.engines,
+        is_voting: config.is_voting,
+        memory_bytes: config.memory_bytes,
+        disk_bytes: Some(environment::disk_bytes(&config.data_dir)).filter(|it| *it < u64::MAX).unwrap_or(0),
+        zone: config.zone.clone().unwrap_or_default(),
+    };
     Box::new(move |engine| EngineConfig {
         cluster: manifest.cluster,
         node: manifest.node,
@@ -96,6 +112,8 @@ pub(super) fn make_config(config: &Config, manifest: &Manifest) -> Box<data_plan
         level_max: config.level_max,
         kinds: Kinds::REAL,
         balance_after: BALANCE_AFTER,
+        profile: profile.clone(),
+        check_every: config.check_every,
         reads: config.reads,
         segment_bytes: manifest.segment_bytes,
         segments_max: config.segments_max,

@@ -5,6 +5,7 @@ use super::data_dir::keep_durable;
 use super::failure::Failure;
 use super::join::Node;
 use super::plan::{divide_files, make_config, place};
+use super::regroup::regroup;
 use crate::config::Config;
 use crate::control::Setup;
 use crate::telemetry::status::Facts;
@@ -31,6 +32,7 @@ const EXIT_NOT_STOPPED: i32 = 75;
 /// Starts both planes and waits until the node is to stop, or can't go on.
 pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     keep_durable(&mut node.manifest, node.dir.path());
+    node.manifest = regroup(&node.config, &node.dir, node.manifest)?;
     let threads = node.config.threads(node.manifest.engines);
     if threads < node.config.cores {
         info!(target: LOG_TARGET, "using {threads} threads, one per engine, though --cores is {}", node.config.cores);
@@ -47,8 +49,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     let make_config = make_config(&node.config, &node.manifest);
     let nodes = make_config(0).known_nodes();
     let Manifest { writer, segment_bytes, .. } = node.manifest;
-    let (seats, gateway_threads, principals_max) =
-        divide_files(&node.config, &node.manifest, threads, nodes.nodes().count())?;
+    let (seats, gateway_threads, principals_max) = divide_files(&node.config, &node.manifest)?;
     let repair = Arc::new(Repair::new(Arc::clone(&node.dir), node.manifest));
     let plan = Plan {
         listener: node.listener,
@@ -145,7 +146,7 @@ fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>, io: &Chosen) -> Fa
         started: node.started,
         startup: node.started.elapsed(),
         settings: Config {
-            cache_bytes_max: Some(manifest.cache_bytes_max),
+            cache_bytes_max: Some(super::ignored::cache_bytes(manifest, &manifest.record().members())),
             shards: manifest.shards,
             segment_bytes: manifest.segment_bytes,
             ..config.clone()

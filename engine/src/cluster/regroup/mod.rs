@@ -33,6 +33,11 @@ pub enum Wanted {
 /// The reason why a node does not get the engine count that it asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Limit {
+    /// The node has not learned its cluster's feature level yet.
+    #[error(
+        "the initial members start with the same number of engines. Restart this node once the cluster serves"
+    )]
+    Bootstrap,
     /// Older builds link only to nodes with their own count.
     #[error(
         "the cluster is at feature level {0}, and all nodes have the same number of engines below level {growth}. Upgrade every node, then restart this one",
@@ -70,7 +75,8 @@ pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
         return Decision { record: None, limit };
     }
     if level < Level::GROWTH {
-        return Decision { record: None, limit: Some(Limit::Level(level)) };
+        let limit = if record.nodes.is_empty() { Limit::Bootstrap } else { Limit::Level(level) };
+        return Decision { record: None, limit: Some(limit) };
     }
     // No new WAL is empty, so none needs the protection of a rebuilt engine.
     let record = NodeRecord { engines: possible, renewed: Vec::new(), ..record.clone() };

@@ -200,4 +200,6 @@ fn the_count_follows_more_cores_and_any_explicit_value_up_to_the_shards() {
         let expected = engines.map(|engines| NodeRecord { engines, ..record(2, level) });
         assert_eq!(decision, Decision { record: expected, limit }, "{wanted:?}");
     }
+    let new = NodeRecord { nodes: vec![], ..record(2, Level::GROWTH) };
+    assert_eq!(decide(&new, Wanted::Cores(3)).limit, Some(Limit::Bootstrap));
 }

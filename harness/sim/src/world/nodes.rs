@@ -135,6 +135,7 @@ impl World {
         let wake_at = self.clocks[id as usize].when(wake_at);
         self.plan_turn(at, wake_at.max(self.now + Duration::from_micros(10)));
         self.aim(id, did);
+        self.aim_at_splits();
         Ok(())
     }
 
@@ -263,6 +264,7 @@ impl World {
     /// What an engine tells people and its siblings.
     fn on_notes(&mut self, at: EngineId, notes: &mut Vec<Note>) {
         for note in notes.drain(..) {
+            dbg_trace!("{:?} NOTE {at:?} {note:?}", self.now);
             if let Some(news) = News::of(&note) {
                 self.tell_siblings(at, &news);
             }
@@ -270,6 +272,9 @@ impl World {
                 Note::JournalFull { .. } => self.journals_full += 1,
                 Note::ChangeAnswered { answer: Ok(_), .. } => self.changes += 1,
                 Note::ReplicaRemoved { .. } => self.removed += 1,
+                Note::StateDiffers { group, node, index } => {
+                    panic!("the state of group {group} on node {node} differs at index {index}")
+                }
                 _ => {}
             }
         }
@@ -316,34 +321,38 @@ impl World {
         self.aim_at_opening(at.node);
     }
 
-    /// Sends frames to an engine's model one by one: each is lost, doubled or late by itself.
-    fn send_frames(&mut self, from: EngineId, to: u32, mut bytes: &[u8]) -> Result<(), String> {
-        let (from, to) = (from.node, EngineId { node: to, ..from });
-        while !bytes.is_empty() {
-            let frame = wire::split(bytes, PEER_FRAME_BYTES_MAX);
-            let frame = frame.expect("an engine sends frames").expect("whole ones");
-            self.watch.on_frame(from, to.node, &frame)?;
-            let probes = frame.header.kind == Probe::KIND && self.is_faulty();
-            let (frame, rest) = bytes.split_at(frame.used);
-            bytes = rest;
-            let copies = match self.network.u32(..100) {
-                0 if self.is_faulty() => 0,
-                x if x <= self.temper.double_percent && self.is_faulty() => 2,
-                _ => 1,
-            };
-            let life = self.nodes[to.node as usize].life;
-            for copy in 0..copies {
-                // The second one may come when nobody thinks of the first any more. So may a probe, which nobody awaits.
-                let strays = probes && self.network.u32(..PROBES_LATE_ONE_IN) == 0;
-                let later = copy > 0 || strays;
-                let later = if later { self.network.u64(..LATER_MILLIS_MAX) } else { 0 };
-                let takes = self.delay() + Duration::from_millis(later);
-                let mut copied = self.spare.pop().unwrap_or_default();
-                copied.clear();
-                copied.extend_from_slice(frame);
-                let frame = copied;
-                self.plan(takes, Event::Peer { from, to, life, frame });
+    /// Sends frames to a peer's engines one by one: each is lost, doubled or late by itself.
+    fn send_frames(&mut self, from: EngineId, node: u32, bytes: &[u8]) -> Result<(), String> {
+        let mut sent = Ok(());
+        self.layout.pairing(from, node).route(bytes, |engine, frame| {
+            if sent.is_ok() {
+                sent = self.send_frame(from.node, EngineId { node, engine }, frame);
             }
+        });
+        sent
+    }
+
+    fn send_frame(&mut self, from: u32, to: EngineId, bytes: &[u8]) -> Result<(), String> {
+        let frame = whole(bytes, PEER_FRAME_BYTES_MAX);
+        self.watch.on_frame(from, to.node, &frame)?;
+        let probes = frame.header.kind == Probe::KIND && self.is_faulty();
+        let copies = match self.network.u32(..100) {
+            0 if self.is_faulty() => 0,
+            x if x <= self.temper.double_percent && self.is_faulty() => 2,
+            _ => 1,
+        };
+        let life = self.nodes[to.node as usize].life;
+        for copy in 0..copies {
+            // The second one may come when nobody thinks of the first any more. So may a probe, which nobody awaits.
+            let strays = probes && self.network.u32(..PROBES_LATE_ONE_IN) == 0;
+            let later = copy > 0 || strays;
+            let later = if later { self.network.u64(..LATER_MILLIS_MAX) } else { 0 };
+            let takes = self.delay() + Duration::from_millis(later);
+            let mut copied = self.spare.pop().unwrap_or_default();
+            copied.clear();
+            copied.extend_from_slice(bytes);
+            let frame = copied;
+            self.plan(takes, Event::Peer { from, to, life, frame });
         }
         Ok(())
     }
@@ -363,6 +372,7 @@ impl World {
             return Ok(());
         }
         self.choose_build(id);
+        self.regroup(id)?;
         let seats: Vec<EngineId> = self.layout.seats_of(id).collect();
         let configs: Vec<EngineConfig> = seats.iter().map(|at| self.config(*at)).collect();
         self.nodes[id as usize].life += 1;
@@ -418,21 +428,21 @@ impl World {
         Ok(opened)
     }
 
-    /// The links between an engine and its models stand.
+    /// The links between an engine and its peers stand.
     fn link_up(&mut self, at: EngineId) {
         for node in self.all().filter(|other| *other != at.node) {
-            let model = EngineId { node, ..at };
-            self.deliver(model, Incoming::PeerUp(at.node));
-            if self.engine(model).is_some() {
+            self.layout.linked(at, node).for_each(|to| self.deliver(to, Incoming::PeerUp(at.node)));
+            if self.is_up(node) {
                 self.deliver(at, Incoming::PeerUp(node));
             }
         }
     }
 
-    /// The link between two nodes' engines of a number breaks, and is made anew. What is under way may still arrive.
+    /// A link from an engine of node `a` to node `b` breaks, and is made anew. What is under way may still arrive.
     pub(super) fn relink(&mut self, engine: u32, [a, b]: [u32; 2]) {
-        for (node, peer) in [(a, b), (b, a)] {
-            let at = EngineId { node, engine };
+        let near = EngineId { node: a, engine: engine % self.layout.engines_of(a) };
+        let far = self.layout.linked(near, b).last().expect("an engine has a link to every peer");
+        for (at, peer) in [(near, b), (far, a)] {
             self.deliver(at, Incoming::PeerDown(peer));
             self.deliver(at, Incoming::PeerUp(peer));
         }
@@ -464,7 +474,7 @@ impl World {
             cluster: CLUSTER,
             node: NodeId(id + 1),
             engine: at.engine,
-            engines: self.layout.engines,
+            engines: self.layout.engines_of(id),
             shards: self.layout.shards,
             replication: 3,
             founders: (0..FOUNDERS).map(member).collect(),
@@ -481,6 +491,11 @@ impl World {
             level_max: self.nodes[id as usize].build.level,
             kinds: self.kinds(id),
             balance_after: Duration::from_millis(self.temper.balance_millis),
+            profile: self.growth.profile(id),
+            check_every: match self.options.seed % 4 {
+                1 => Duration::from_millis(1_500),
+                _ => engine::limits::CHECK_EVERY,
+            },
             reads: if self.options.seed.is_multiple_of(3) {
                 ReadMode::ReadIndex
             } else {
@@ -532,9 +547,10 @@ impl World {
         self.disconnect_clients(id);
         for at in self.layout.seats_of(id) {
             for node in self.all().filter(|other| *other != id) {
-                let model = EngineId { node, ..at };
-                self.deliver(model, Incoming::PeerDown(id));
-                self.deliver(model, Incoming::PeerUp(id));
+                for to in self.layout.linked(at, node) {
+                    self.deliver(to, Incoming::PeerDown(id));
+                    self.deliver(to, Incoming::PeerUp(id));
+                }
             }
         }
     }

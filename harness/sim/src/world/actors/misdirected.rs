@@ -10,7 +10,6 @@ use engine::time::Duration;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{Error, SessionOpen, Welcome};
 use wire::random::Random;
-use wire::topology::engine_of_group;
 use wire::{Code, Header};
 
 /// The connections of whoever asks: an index that no client has.
@@ -45,7 +44,7 @@ impl Misdirected {
         let Some((_, conn, group)) = self.asked.filter(|(asked, ..)| *asked == at) else {
             return Ok(());
         };
-        let right = engine_of_group(group.0, layout.engines);
+        let right = layout.seat(at.node, group).engine;
         while let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX) {
             bytes = &bytes[frame.used..];
             // What was asked before may be answered late.
@@ -65,7 +64,9 @@ impl Misdirected {
             }
             let error = Error::decode(frame.body).map_err(|e| e.to_string())?;
             let code = if error.node > 0 { Code::NotLeader } else { Code::Unavailable };
-            if error.code != code.number() || error.engine != right {
+            // The member list of the answering node may not have the named node's newest count.
+            let is_right = error.engine == right || error.node > 0 && error.node != node && layout.has_regrouped();
+            if error.code != code.number() || !is_right {
                 let said = Code::from_number(error.code).ok_or("an unknown error code")?;
                 return Err(wrong(format!("answers with {said:?}, engine {}", error.engine)));
             }
@@ -87,7 +88,8 @@ impl World {
         }
         let (nodes, layout) = (self.nodes.len() as u32, self.layout);
         let it = &mut self.misdirected;
-        let at = EngineId { node: it.chance.u32(..nodes), engine: it.chance.u32(..layout.engines) };
+        let node = it.chance.u32(..nodes);
+        let at = EngineId { node, engine: layout.draw_engine(node, &mut it.chance) };
         let shard = it.chance.u32(..layout.shards);
         let group = GroupId::of_shard(shard);
         if layout.seat(at.node, group) == at {

@@ -389,9 +389,9 @@ impl World {
         let now = moment(self.now);
         let reader = &mut self.reader;
         let before = reader.subscription.take().map(|s| s.at).filter(|_| reader.chance.bool());
-        let at = before.unwrap_or_else(|| EngineId {
-            node: reader.chance.u32(..FOUNDERS),
-            engine: self.layout.draw_engine(&mut reader.chance),
+        let at = before.unwrap_or_else(|| {
+            let node = reader.chance.u32(..FOUNDERS);
+            EngineId { node, engine: self.layout.draw_engine(node, &mut reader.chance) }
         });
         let stops = stops || reader.chance.u32(..STOPS_ONE_IN) == 0;
         let credit = if stops { 1 } else { reader.chance.u32(1..4) };
@@ -407,7 +407,8 @@ impl World {
             seed: reader.chance.id(),
         };
         let mut core = Core::new(now, settings);
-        let feed = Feed::Topology { engine: at.engine };
+        // A feed moves between nodes, and only engine 0 exists on all of them for good.
+        let feed = Feed::Topology { engine: if self.regroups.is_some() { 0 } else { at.engine } };
         core.subscribe(now, feed, reader.cursor, credit);
         reader.watcher = Some(Watcher { core, lines: Vec::new(), reads: !stops, left: None });
     }
