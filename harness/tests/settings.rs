@@ -81,8 +81,7 @@ fn five_replicas_survive_two_dead_nodes_and_shrink_to_one_under_load() {
 #[test]
 fn the_loss_of_the_largest_zone_loses_no_majority_and_leaders_keep_to_their_zone() {
     let mut cluster = start("settings-zones", 3, &["--zone", "a"]);
-    let client = connect(&cluster);
-    let lines = Lines::put_many(&client, 50);
+    let lines = Lines::put_many(&connect(&cluster), 50);
     for zone in ["b", "c"] {
         let node = cluster.spawn_another_with(&["--zone", zone]).unwrap();
         succeed(&cluster, &format!("add-node {}", cluster.addresses()[node as usize - 1]));
@@ -93,6 +92,7 @@ fn the_loss_of_the_largest_zone_loses_no_majority_and_leaders_keep_to_their_zone
     assert!(state.groups.iter().all(|it| it.voters[1..] == [4, 5] && it.leader == 4), "{state:?}");
     wait("zone b leads", || (0..3).all(|shard| cluster.leader_of(shard) == Some(4)));
 
+    let client = connect(&cluster);
     (1..=3).for_each(|node| cluster.kill(node).unwrap());
     lines.assert_there(&client);
     Lines::put_many(&client, 10).assert_there(&client);
