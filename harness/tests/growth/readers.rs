@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use wire::message::{Alive, CacheNamespaces, Heartbeat, SessionOpen};
 use wire::{Code, Header};
 
-const KEYS: usize = 1_500;
+const KEYS: usize = 3 * wire::limits::CACHE_ROWS_MAX as usize;
 
 /// Reads `count` changes, and returns the numbers of each key's changes in order.
 fn changes(watch: &mut Watch, count: usize) -> BTreeMap<Vec<u8>, Vec<u64>> {
