@@ -74,6 +74,28 @@ pub mod kind {
     pub const META_NODE: Kind = Kind(0x8010);
     /// The cluster's birth, in the meta group.
     pub const META_BIRTH: Kind = Kind(0x8011);
+    /// The layout after a split, in the meta group.
+    pub const META_SPLIT: Kind = Kind(0x801a);
+    /// A node's profile, in the meta group.
+    pub const META_PROFILE: Kind = Kind(0x801b);
+    /// The settings of the bootstrap, in the meta group.
+    pub const META_SETTINGS: Kind = Kind(0x801c);
+    /// Records the shard's names, once: u32 shard, u32 number of shards at the cluster's birth.
+    pub const SHARD_RANGE: Kind = Kind(0x8012);
+    /// The cluster's settings: [`ShardSettings`](crate::machine::ShardSettings).
+    pub const SHARD_SETTINGS: Kind = Kind(0x8013);
+    /// Freezes the shard, for a split: [`Cut`](crate::machine::Cut).
+    pub const SPLIT: Kind = Kind(0x8014);
+    /// A frozen shard takes one half of its names: u32 number of that half's shard.
+    pub const SPLIT_TAKE: Kind = Kind(0x8015);
+    /// Drops rows of the other half: `machine/split/drops.rs` draws the payload.
+    pub const SPLIT_DROP: Kind = Kind(0x8016);
+    /// Ends the pause of a split, and renews the sessions. No payload.
+    pub const SPLIT_RESUME: Kind = Kind(0x8017);
+    /// Ends a split: no row of the other half is left. No payload.
+    pub const SPLIT_END: Kind = Kind(0x8018);
+    /// Has each replica hash its state, for a comparison. It has no payload.
+    pub const STATE_CHECK: Kind = Kind(0x8019);
 }
 
 /// Whether leaders make entries of this kind by themselves, and not for a client.

@@ -210,6 +210,10 @@ fn since(kind: Kind) -> Option<Level> {
         kind::QUEUE_ROOM | kind::STRIKE => Level::TOPICS,
         kind::OUTAGE => Level::OUTAGES,
         kind::PAGE_LOST => Level::SALVAGE,
+        kind::META_SPLIT | kind::META_PROFILE | kind::META_SETTINGS => Level::GROWTH,
+        kind::STATE_CHECK => Level::GROWTH,
+        kind::SHARD_RANGE | kind::SHARD_SETTINGS | kind::SPLIT | kind::SPLIT_TAKE => Level::GROWTH,
+        kind::SPLIT_DROP | kind::SPLIT_RESUME | kind::SPLIT_END => Level::GROWTH,
         #[cfg(any(test, feature = "simulator"))]
         kind::MAIL_WRITE => Level::OUTBOX,
         // It has a rule of its own: nobody appends one that raises the level past what it knows.

@@ -19,6 +19,14 @@ pub const STAGED_RESERVED: usize = 256;
 pub const LOG_KEPT_BYTES_MAX: usize = 1 << 20;
 /// Log that a leader keeps in memory while a follower that answers is being caught up, in bytes.
 pub const LOG_PINNED_BYTES_MAX: usize = 64 << 20;
+/// Log that the parent of a split keeps in memory for its child, in bytes. Past it the child gets another snapshot.
+pub const LOG_FORKED_BYTES_MAX: usize = 512 << 20;
+/// Entries in one frame from the parent of a split to its child, in bytes.
+pub const FEED_BYTES_MAX: usize = 2 << 20;
+/// Entries that a child may lack and be ready for the cut, in bytes. It applies them while writes pause.
+pub const FEED_READY_BYTES_MAX: usize = 4 << 20;
+/// Log that is pinned for a child, in bytes, for each halving of the parent's rate of writes.
+pub const FEED_PRESSURE_BYTES: u64 = 32 << 20;
 /// Entries on their way to one follower and not answered yet, in bytes.
 pub const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 /// Entries in one message to a follower, in bytes.
@@ -31,6 +39,8 @@ pub const SNAPSHOT_IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 pub const VOTERS_MAX: usize = 9;
 /// Members of a group: voters and learners.
 pub const MEMBERS_MAX: usize = 16;
+/// The default time between two checks in which the replicas of a shard compare their state.
+pub const CHECK_EVERY: crate::time::Duration = crate::time::Duration::from_secs(600);
 /// How many entries a learner may lack when it is promoted.
 pub const LEARNER_LAG_ENTRIES_MAX: u64 = 256;
 /// How long a leader keeps a snapshot that no follower takes, and a follower the pieces of one that does not go on, in
@@ -145,10 +155,30 @@ pub const TRANSACTION_WAITS_MAX: usize = 256;
 pub const WAITERS_MAX: usize = 65_536;
 /// Nodes of a cluster.
 pub const NODES_MAX: usize = 1024;
+/// The most engines of a node.
+pub const ENGINES_MAX: u32 = 256;
+/// The most non-voting replicas of a shard, one in each zone.
+pub const OBSERVERS_MAX: usize = 6;
+/// The smallest cache budget of one shard, in bytes.
+pub const CACHE_BYTES_MIN: u64 = 1 << 20;
+/// The largest cache budget of one shard, in bytes.
+pub const CACHE_BYTES_MAX: u64 = 1 << 40;
+/// The share of a node's memory up to which a change of the settings may raise its cache, in percent. Queues take a quarter by default.
+pub const CACHE_MEMORY_PERCENT_MAX: u64 = 70;
 /// Grants in one group, and calls that wait for one.
 pub const GRANTS_MAX: usize = 4_000_000;
 /// Locks in one group.
 pub const LOCKS_MAX: usize = 1_000_000;
+/// The highest value of the setting that replaces [`LOCKS_MAX`]. [`GRANTS_MAX`] rises in proportion.
+pub const LOCKS_SETTING_MAX: usize = 16_000_000;
+/// The same of [`QUEUES_MAX`].
+pub const QUEUES_SETTING_MAX: usize = 1_000_000;
+/// The same of [`WAITERS_MAX`].
+pub const WAITERS_SETTING_MAX: usize = 1_000_000;
+/// The slots that a leader inspects at a time for the rows that a split has given away.
+pub const SPLIT_SLOTS_MAX: usize = 4096;
+/// The names of such rows in one entry, in bytes, but for the last one.
+pub const SPLIT_DROP_BYTES_MAX: usize = 32 << 10;
 /// Grants that one look at a lock shows, and of those who wait as many.
 pub const LOCK_PARTIES_SHOWN_MAX: usize = 64;
 /// Grants taken away from a session that it remembers: the last ones.
@@ -297,7 +327,7 @@ const _: () = assert!(WATCHES_CLIENT_MAX * 2 <= wire::limits::WINDOW_WAITS_MAX a
 const _: () = assert!(STAGED_BYTES_MAX <= UNCOMMITTED_BYTES_MAX);
 const _: () = assert!(STAGED_BYTES_MAX > 2 * wire::limits::FRAME_BYTES_MAX);
 const _: () = assert!(LOG_KEPT_BYTES_MAX <= LOG_PINNED_BYTES_MAX);
-const _: () = assert!(VOTERS_MAX < MEMBERS_MAX);
+const _: () = assert!(VOTERS_MAX + OBSERVERS_MAX < MEMBERS_MAX);
 const _: () = assert!(MAIL_BYTES_MAX <= MAIL_BATCH_BYTES_MAX);
 // Half an outbox takes a mail of under 1 KiB to each partition of a topic.
 const _: () = assert!(wire::limits::PARTITIONS_MAX as usize <= MAIL_MAX / 2);
@@ -317,3 +347,8 @@ const _: () = assert!(UNCOMMITTED_BYTES_MAX + UNCOMMITTED_OWN_BYTES_MAX < UNIT_B
 const _: () = assert!(UNCOMMITTED_OWN_BYTES_MAX >= 2 * RENEWALS_PER_ENTRY_MAX * 16);
 const _: () = assert!(ENTRY_PAYLOAD_BYTES_MAX + 1024 < wire::limits::PEER_FRAME_BYTES_MAX);
 const _: () = assert!(RENEWALS_PER_ENTRY_MAX * 16 <= ENTRY_PAYLOAD_BYTES_MAX);
+
+/// The time after its welcome within which a client that follows splits has said so.
+pub const FOLLOWS_WITHIN: crate::time::Duration = crate::time::Duration::from_secs(1);
+/// The clients that cannot follow a split which one engine's status names.
+pub const FIXED_CLIENTS_LISTED_MAX: usize = 64;

@@ -9,8 +9,8 @@ use crate::world::World;
 use crate::world::events::{Event, Incoming};
 use engine::ids::{ClusterId, ConnId, GroupId, Incarnation, NodeId};
 use engine::machine::meta::{Node, Standing};
-use engine::machine::{Applied, Machine, Outcome, Times};
-use engine::restore::{Carried, Rebirth};
+use engine::machine::{Phase, Applied, Machine, Outcome, Times};
+use engine::restore::{Carried, Rebirth, Source};
 use engine::time::Duration;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{
@@ -84,9 +84,9 @@ impl World {
             _ => chance.u32(..self.nodes.len() as u32),
         };
         let mut at = self.layout.seat(node, group);
-        if self.layout.engines > 1 && self.backups.chance.u32(..8) == 0 {
+        if self.layout.engines_of(node) > 1 && self.backups.chance.u32(..8) == 0 {
             // It does not keep such groups, and says so.
-            at.engine = self.backups.chance.u32(..self.layout.engines);
+            at.engine = self.layout.draw_engine(node, &mut self.backups.chance);
         }
         if self.engine(at).is_none() {
             return;
@@ -171,11 +171,18 @@ impl World {
 
     /// What makes a cluster of backups.
     pub(in crate::world) fn rebirth(&self, to: ClusterId) -> Rebirth {
+        let (shards, cache_bytes_max) = (self.layout.shards, self.temper.lines_bytes_max);
         Rebirth {
             from: CLUSTER,
             to,
-            shards: self.layout.shards,
-            cache_bytes_max: self.temper.lines_bytes_max,
+            source: Source {
+                birth_shards: shards,
+                birth_cache_bytes: cache_bytes_max,
+                layout: wire::layout::Layout::even(shards),
+                cache_total_bytes: cache_bytes_max * u64::from(shards),
+            },
+            shards,
+            cache_bytes_max,
             times: Times { taken_us: 1, now_us: 2 },
             node: Node {
                 node: NodeId(1),
@@ -191,26 +198,34 @@ impl World {
     /// Makes another cluster's group of pages and a snapshot.
     fn restore_backup(&mut self, group: GroupId, mut bytes: &[u8]) -> Result<(), String> {
         self.backups.taken += 1;
-        let (rebirth, mut carried) = (self.rebirth(ClusterId([8; 16])), Carried::default());
+        let (mut rebirth, mut carried) = (self.rebirth(ClusterId([8; 16])), Carried::default());
         let named = |why| format!("a backup of group {group}: {why}");
         while let Some((_, length)) = carried.take(bytes).map_err(named)? {
             self.clients.history.cells.add("page", "backed up");
             bytes = &bytes[length..];
         }
-        let (made, bodiless) = rebirth.snapshot(group, bytes, &carried).map_err(named)?;
-        if let Some(messages) = bodiless.first() {
+        let origin = Rebirth::state(bytes).filter(|_| group != GroupId::META);
+        let origin = origin.map(|it| Machine::restore(self.rebirth(CLUSTER).machine(), it));
+        let origin = origin.transpose().map_err(named)?;
+        // The new cluster has as few shards as this one's range and number allow.
+        let modulus = origin.as_ref().and_then(Machine::range).map_or(0, |it| it.modulus);
+        while rebirth.shards < modulus.max(group.0) {
+            rebirth.shards *= 2;
+        }
+        let made = rebirth.group(group, bytes, &carried).map_err(named)?;
+        if let Some(messages) = made.lost.first() {
             return Err(format!("a backup of group {group} lacks the bodies of {messages}"));
         }
-        let (Some(shard), Some(state)) = (group.shard(), Rebirth::state(&made)) else {
+        let (Some(shard), Some(origin), Some(state)) = (group.shard(), origin, Rebirth::state(&made.snapshot)) else {
             return Ok(());
         };
         let machine = Machine::restore(rebirth.machine(), state);
         let mut machine = machine.map_err(|why| format!("a restored group {group}: {why}"))?;
         machine.verify();
-        let origin = Rebirth::state(bytes).expect("it was restored");
-        let origin = Machine::restore(self.rebirth(CLUSTER).machine(), origin).map_err(named)?;
-        keeps_messages(&origin, &machine)
-            .map_err(|why| format!("a restored group {group} {why}"))?;
+        if rebirth.shards == modulus.max(self.layout.shards) && origin.phase() == Phase::Serving {
+            keeps_messages(&origin, &machine)
+                .map_err(|why| format!("a restored group {group} {why}"))?;
+        }
         let (session, name) = ([1; 16], b"a lock that nobody has".as_slice());
         let (mut open, mut acquire) = (Vec::new(), Vec::new());
         SessionOpen { session, ttl_ms: 1_000 }.encode(&mut open);
