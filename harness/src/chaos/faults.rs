@@ -5,6 +5,7 @@ use super::disks::Disks;
 use super::fill::{Filled, Filler, Manner};
 use super::namespaces::{Cut, Link, Network};
 use super::schedule::{Event, Fault};
+use super::splits::{SHARDS, Splits};
 use super::vanish::{self, Sockets, Vanished, Watch};
 use crate::cluster::{Cluster, ClusterError, START_MAX};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
@@ -36,7 +37,7 @@ struct Active {
     bounded: Vec<(u32, Rlimit)>,
     /// Who fills a node's connections, since when, and how many links the node had then.
     filler: Option<(u32, Filler, Instant, Option<u64>)>,
-    /// What a machine that vanished left behind.
+    /// The machine that vanished and its remains, or the target of a split.
     left: Option<String>,
 }
 
@@ -55,7 +56,8 @@ pub struct Hands<'a> {
     network: Option<&'a mut Network>,
     disks: Option<&'a Disks>,
     nodes: u32,
-    shards: u32,
+    /// The splits of the run.
+    pub splits: Splits,
     active: BTreeMap<usize, (Fault, Active)>,
     /// What the clients said who took a node's connections last.
     manner: Option<Manner>,
@@ -78,7 +80,7 @@ impl<'a> Hands<'a> {
         cluster: &'a mut Cluster,
         network: Option<&'a mut Network>,
         disks: Option<&'a Disks>,
-        shards: u32,
+        splits: Splits,
     ) -> Hands<'a> {
         let nodes = cluster.nodes().len() as u32;
         Hands {
@@ -86,7 +88,7 @@ impl<'a> Hands<'a> {
             network,
             disks,
             nodes,
-            shards,
+            splits,
             active: BTreeMap::new(),
             manner: None,
             watches: Vec::new(),
@@ -155,6 +157,7 @@ impl<'a> Hands<'a> {
                 }
             }
             Fault::VanishClients => active.left = self.vanish()?,
+            Fault::Split => active.left = self.splits.double().map(|it| format!("to {it} shards")),
         }
         let said = said(&active);
         self.active.insert(index, (event.fault, active));
@@ -253,7 +256,7 @@ impl<'a> Hands<'a> {
         let servers = self.cluster.servers();
         let is_harmed = self.is_harmed_since(Instant::now());
         let network = self.network.as_deref_mut().expect("the fault was not left out");
-        let watch = Watch::begin(network, &servers, self.shards, &pids)?;
+        let watch = Watch::begin(network, &servers, self.splits.shards(), &pids)?;
         let Some(mut watch) = watch else { return Ok(None) };
         if is_harmed {
             watch.disturb();
@@ -306,6 +309,10 @@ impl<'a> Hands<'a> {
     /// # Errors
     /// [`ChaosError::Cluster`] when a node ended without a reason.
     pub fn look(&mut self) -> Result<Vec<u32>, ChaosError> {
+        if self.splits.splitting().is_some() {
+            // A split pauses its shard, and renews its sessions.
+            self.harm(Fault::Split);
+        }
         let mut ended = Vec::new();
         for node in 1..=self.nodes {
             match self.cluster.check(node) {
@@ -382,14 +389,17 @@ impl<'a> Hands<'a> {
         if matches!(event.fault, Fault::KillAll | Fault::PauseAll) {
             return all(1);
         }
-        if matches!(event.fault, Fault::CutAll | Fault::VanishClients) {
+        if matches!(event.fault, Fault::CutAll | Fault::VanishClients | Fault::Split) {
             return all(1);
         }
         if matches!(event.fault, Fault::DiskFull | Fault::TakeFiles | Fault::FillConnections) {
             return vec![by_chance];
         }
         // While nobody leads, or nobody who answers knows, it hits one by chance.
-        let leader = self.cluster.leader_of(event.shard).unwrap_or(by_chance);
+        let descendant =
+            (event.shard + SHARDS * u32::from((event.chance >> 48) as u8)) % self.splits.shards();
+        let shard = self.splits.splitting().unwrap_or(descendant);
+        let leader = self.cluster.leader_of(shard).unwrap_or(by_chance);
         let other = all(leader)[1 + (event.chance >> 32) as usize % (self.nodes as usize - 1)];
         let majority = self.nodes as usize / 2 + 1;
         match event.fault {

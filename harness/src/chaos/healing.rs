@@ -34,7 +34,9 @@ pub struct Troubles(Vec<Fault>);
 impl Troubles {
     /// One more began.
     pub fn add(&mut self, fault: Fault) {
-        self.0.push(fault);
+        if self.0.last() != Some(&fault) {
+            self.0.push(fault);
+        }
     }
 
     /// The one that may need the longest until the first write; of equals, the last.
@@ -103,7 +105,7 @@ impl Healing {
     /// Everything is healed now: each of `shards` shards is written to, at all `nodes`. `standing_ops` is what the
     /// standing clients did so far.
     pub fn begin(fault: Fault, nodes: &Servers, shards: u32, standing_ops: u64) -> Healing {
-        let mut names = Names::new(shards);
+        let mut names = Names::new(super::splits::SHARDS_MAX);
         let key = |shard| names.add_in("chaos/first-write", shard);
         let keys: Vec<u32> = (0..shards).map(key).collect();
         let probes = Arc::new(Probes {
@@ -181,6 +183,7 @@ fn write(probes: &Probes, shard: u32, node: SocketAddr) -> Result<(), AskError> 
     if engine != 0 {
         ask = Ask::connect_as(node, &probes.credentials, engine, session, ASK_MAX)?.0;
     }
+    ask.follow()?;
     let open = SessionOpen { session, ttl_ms: super::schedule::SESSION_TTL_MS };
     let put = CachePut {
         call: Call { session, sequence: 1, answered_below: 1 },

@@ -150,7 +150,7 @@ fn close_circles(client: &Client, row: usize, pipe: &Pipe, number: u64) {
 mod tests {
     #[test]
     fn one_circle_is_within_a_shard_and_one_goes_over_two() {
-        let shard = |name: &str| wire::name::shard(name.as_bytes(), crate::chaos::run::SHARDS);
+        let shard = |name: &str| wire::name::shard(name.as_bytes(), crate::chaos::splits::SHARDS);
         assert_eq!(super::CIRCLES.map(|[one, other]| shard(one) == shard(other)), [true, false]);
     }
 }

@@ -5,9 +5,9 @@ use super::faults::{Hands, Over};
 use super::fill::Filled;
 use super::healing::{Healing, Outcome, Troubles};
 use super::report::{Deed, RunReport};
-use super::run::{LOADS, SHARDS, Shared, WRITER};
-use super::schedule::{Event, Schedule};
-use crate::cluster::Servers;
+use super::run::{LOADS, Shared, WRITER};
+use super::schedule::{Event, Fault, Schedule};
+use crate::cluster::{START_MAX, Servers};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
@@ -83,12 +83,25 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         let before = Instant::now();
         self.hands.heal()?;
         self.report.healed_ms = before.elapsed().as_secs_f64() * 1e3;
+        self.finish_split()?;
         self.report.ended_full = self.hands.ended_full;
         self.report.ops_when_healed = self.ops();
         while self.is_healed || matches!(self.healing, Some((_, Told::Nothing))) {
             self.look()?;
             sleep(LOOK_EVERY);
         }
+        Ok(())
+    }
+
+    /// Waits for a split that faults have delayed.
+    fn finish_split(&mut self) -> Result<(), ChaosError> {
+        let until = Instant::now() + START_MAX;
+        while self.hands.splits.splitting().is_some() && Instant::now() < until {
+            self.look()?;
+            sleep(LOOK_EVERY);
+        }
+        self.report.failures.extend(self.hands.splits.unfinished());
+        self.report.shards = self.hands.splits.shards();
         Ok(())
     }
 
@@ -178,13 +191,17 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         for node in self.hands.look()? {
             self.note(format!("node {node} ended: its disk is full"));
         }
+        if self.hands.splits.splitting().is_some() && self.troubles.worst().is_some() {
+            self.troubles.add(Fault::Split);
+        }
         let broken = self.hands.look_at_vanished();
         self.report.failures.extend(broken);
         if self.is_healed && self.hands.is_calm() {
             self.is_healed = false;
             if let Some(fault) = self.troubles.worst() {
                 let standing = self.ops()[WRITER];
-                let healing = Healing::begin(fault, self.nodes, SHARDS, standing);
+                let healing =
+                    Healing::begin(fault, self.nodes, self.hands.splits.shards(), standing);
                 self.healing = Some((healing, Told::Nothing));
             }
         }

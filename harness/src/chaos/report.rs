@@ -36,6 +36,8 @@ pub struct ChaosReport {
 pub struct RunReport {
     /// Nodes.
     pub nodes: u32,
+    /// The number of shards at the end.
+    pub shards: u32,
     /// What decided the schedule.
     pub seed: u64,
     /// How long the loads ran, in seconds.
@@ -164,6 +166,7 @@ impl RunReport {
     pub fn new(config: &RunConfig, schedule: &str, nodes_in: &str) -> RunReport {
         RunReport {
             nodes: config.nodes,
+            shards: super::splits::SHARDS,
             seed: config.seed,
             seconds: config.length.as_secs_f64(),
             nodes_in: nodes_in.into(),
@@ -252,10 +255,11 @@ impl RunReport {
             faults.add_row([row.fault.to_string(), "NOT RUN".into(), "-".into()]);
         }
         let mut text = format!(
-            "{faults}\n{}\n{} nodes, seed {}: all ready and led {:.1} s after the last fault; nodes ended {} times \
+            "{faults}\n{}\n{} nodes, {} shards at the end, seed {}: all ready and led {:.1} s after the last fault; nodes ended {} times \
              because their disk was full",
             self.loads_table(),
             self.nodes,
+            self.shards,
             self.seed,
             self.healed_ms / 1e3,
             self.ended_full

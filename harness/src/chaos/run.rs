@@ -11,6 +11,7 @@ use super::near::NearCaches;
 use super::play::{self, LOOK_EVERY, Play};
 use super::report::{NotRun, RunReport};
 use super::schedule::{Fault, SESSION_TTL_MS, Schedule};
+use super::splits::{SHARDS, SHARDS_MAX, Splits};
 use super::topic::{QUEUE_MEMORY, Traffic};
 use crate::cluster::{Cluster, ClusterConfig, Keep, Servers};
 use crate::load::{
@@ -25,8 +26,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{ScopedJoinHandle, sleep};
 use std::time::Duration;
 
-/// Shards of the cluster: more than one, so that several nodes lead.
-pub(super) const SHARDS: u32 = 4;
 /// All faults have ended so long before the loads stop.
 const SETTLE: Duration = Duration::from_secs(10);
 /// Bytes of a payload: enough that journals turn over and snapshots are made within a minute.
@@ -194,6 +193,7 @@ fn stage(
     let traffic = Traffic::start(&servers, &config.data_dir, config.length)?;
     let addresses = cluster.nodes().iter().map(|node| node.http).collect();
     let http = Workers::start(&Servers { addresses, ..servers.clone() }, config.seed);
+    let splits = Splits::start(&servers)?;
     let shared = Shared {
         interrupted,
         stop: AtomicBool::new(false),
@@ -207,12 +207,13 @@ fn stage(
         let shared = &shared;
         let threads: Vec<ScopedJoinHandle<'_, Result<LoadReport, LoadError>>> = (0..LOADS.len())
             .map(|at| {
-                let (load, access) = (&loads[at], Access::of(&servers));
+                let access = Access { shards_planned: SHARDS_MAX, ..Access::of(&servers) };
+                let load = &loads[at];
                 scope.spawn(move || load::run_with(load, &access, &mut |it| listen(shared, at, it)))
             })
             .collect();
         let (network, disks) = (means.network.as_mut(), means.disks.as_ref());
-        let mut hands = Hands::new(&mut cluster, network, disks, SHARDS);
+        let mut hands = Hands::new(&mut cluster, network, disks, splits);
         let did = Play::new(&mut hands, &servers, shared, &mut report).run(schedule);
         if did.is_err() {
             shared.stop.store(true, Ordering::Relaxed);
@@ -248,6 +249,9 @@ fn stop(mut cluster: Cluster, report: &mut RunReport) -> Result<(), ChaosError> 
     for node in 1..=report.nodes {
         cluster.check(node)?;
     }
+    let diverged = cluster.diverged();
+    report.violations_total += diverged.len() as u64;
+    report.failures.extend(diverged);
     let killed = cluster.stop()?;
     report.failures.extend(killed.iter().map(|it| format!("node {it} did not stop in order")));
     Ok(())
@@ -264,6 +268,8 @@ fn cluster_config(config: &RunConfig, means: &Means) -> ClusterConfig {
         // Its disks are filled on purpose, and its backlog may lie in one shard.
         "--queue-disk",
         "1GiB",
+        "--state-check-ms",
+        "2000",
     ];
     ClusterConfig {
         nodes: config.nodes,

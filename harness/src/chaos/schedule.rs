@@ -61,11 +61,13 @@ pub enum Fault {
     FillConnections,
     /// A machine with clients is gone: they hold locks, wait, and never say that they end.
     VanishClients,
+    /// The shards double, twice in a run. The next fault begins during the split, and aims at the shard that is being split.
+    Split,
 }
 
 impl Fault {
     /// All of them.
-    pub const ALL: [Fault; 17] = [
+    pub const ALL: [Fault; 18] = [
         Fault::KillLeader,
         Fault::KillFollower,
         Fault::KillMajority,
@@ -83,6 +85,7 @@ impl Fault {
         Fault::TakeFiles,
         Fault::FillConnections,
         Fault::VanishClients,
+        Fault::Split,
     ];
 
     /// The name on the command line and in reports.
@@ -105,6 +108,7 @@ impl Fault {
             Fault::TakeFiles => "take-files",
             Fault::FillConnections => "fill-connections",
             Fault::VanishClients => "vanish-clients",
+            Fault::Split => "split",
         }
     }
 
@@ -163,6 +167,8 @@ impl Fault {
             Fault::FillConnections => (4_000, 8_000),
             // Their sessions end within one and a half times to live, and a second.
             Fault::VanishClients => (ttl_ms * 3 / 2 + 2_000, ttl_ms * 3 / 2 + 4_000),
+            // This is the time until the next fault. The split itself cannot be undone.
+            Fault::Split => (100, 1_000),
         }
     }
 }
@@ -245,6 +251,7 @@ impl Schedule {
             // Most begin when the last one is over; some while it lasts.
             at_ms += match chance.u32(0..3) {
                 _ if is_alone => hold_ms + QUIET_MS,
+                _ if fault == Fault::Split => hold_ms,
                 0 => chance.u64(300..=1_500),
                 _ => hold_ms + chance.u64(500..=3_500),
             };

@@ -326,7 +326,7 @@ impl Drop for Watch {
 fn seat(servers: &Servers, shards: u32) -> Clients {
     let mut clients = Clients::default();
     let until = Instant::now() + SEATED_MAX;
-    let mut names = Names::new(shards);
+    let mut names = Names::new(super::splits::SHARDS_MAX);
     let run = random_seed() as u32;
     for shard in 0..shards {
         let lock = names.add_in(&format!("chaos/vanish-{run:x}"), shard);
@@ -391,6 +391,7 @@ fn opened(servers: &Servers, shard: u32) -> Result<(Ask, [u8; 16]), AskError> {
         AskError::Nonsense { address: servers.addresses[0], what: "no node answers".into() };
     let topology = router::topology(servers).ok_or(nobody)?;
     let (mut ask, _) = router::leader(&topology, &servers.credentials, shard, session)?;
+    ask.follow()?;
     let open = SessionOpen { session, ttl_ms: SESSION_TTL_MS };
     ask.call(SessionOpen::KIND, shard, |out| open.encode(out))?;
     Ok((ask, session))

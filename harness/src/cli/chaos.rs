@@ -67,6 +67,9 @@ FAULTS:
   vanish-clients  a machine whose clients hold locks and wait is gone; its locks go to others when the sessions
                   end, at most 4.5 s and 2 s after the last sign of life, and its connections are let go within
                   73 s
+  split           the shards double, from 4 to 8 and later to 16. The next fault begins meanwhile, and faults aim
+                  at the shard that is being split. A split that has not finished 30 s after the last fault fails
+                  the run, and so does a replica whose state differs from that of the others
 
 THE FIRST WRITE:
   When the last fault has ended, new clients write to every shard until each has acknowledged one write. That

@@ -12,6 +12,7 @@ mod crowds;
 mod pair;
 mod run;
 mod restarts;
+mod split;
 mod suite;
 mod tls;
 mod traces;
@@ -156,6 +157,8 @@ enum Command {
     QueueBacklog(backlog::BacklogArguments),
     /// Restart the nodes one after the other under a thousand writes a second, and measure the longest gap.
     Restarts(ClusterArguments),
+    /// Split a large shard under writes, and compare its pause with that of a failover.
+    Split(split::SplitArguments),
     /// Measure locks with and without a thousand streams of events and a scrape each second.
     Watchers(ClusterArguments),
     /// Measure which share of reads the cache serves when room runs out, without a cluster.
@@ -480,6 +483,7 @@ pub fn main() -> ExitCode {
         Command::Crowds(arguments) => crowds::crowds(arguments),
         Command::QueueBacklog(arguments) => backlog::queue_backlog(arguments, words),
         Command::Restarts(arguments) => restarts::restarts(arguments),
+        Command::Split(arguments) => split::split(arguments),
         Command::Watchers(arguments) => restarts::watchers(arguments),
         Command::Traces(arguments) => traces::traces(arguments),
         Command::Nodes(nodes) => nodes::nodes(nodes),

@@ -21,7 +21,8 @@ pub(super) fn watchers(arguments: &ClusterArguments) -> Result<u64, Failure> {
     Ok(tell(&watchers::watchers(&Cluster::start(config)?)?))
 }
 
-fn tell(figures: &[Figure]) -> u64 {
+/// Prints each figure with its limit. Returns the number of missed limits.
+pub(super) fn tell(figures: &[Figure]) -> u64 {
     figures.iter().for_each(|figure| println!("{}", figure.line()));
     figures.iter().filter(|figure| !figure.holds()).count() as u64
 }

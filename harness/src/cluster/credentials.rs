@@ -140,6 +140,15 @@ impl Servers {
         secure.string.clone().with_addresses(self.addresses.iter().map(named)).reveal()
     }
 
+    /// Returns the transport and the addresses for administrative calls.
+    ///
+    /// # Errors
+    /// When the connection string is invalid.
+    pub fn admin(&self) -> Result<(client::Transport, Vec<String>), client::Error> {
+        let string = ConnectionString::parse(&self.connection_string())?;
+        Ok((string.transport()?, string.addresses().to_vec()))
+    }
+
     /// Returns the library's default configuration for these nodes.
     pub fn config(&self) -> Config {
         Config::new([self.connection_string()])

@@ -40,6 +40,7 @@ use ask::{Ask, Topology};
 use http::{Answer, Http};
 use launch::{Launch, beside_us};
 use rustix::process::Signal;
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -284,13 +285,21 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::Io`].
     pub fn spawn_another(&mut self) -> Result<u32, ClusterError> {
+        self.spawn_another_with(&[])
+    }
+
+    /// Like [`Cluster::spawn_another`], with further flags.
+    ///
+    /// # Errors
+    /// [`ClusterError::Io`].
+    pub fn spawn_another_with(&mut self, flags: &[&str]) -> Result<u32, ClusterError> {
         let ports = addresses(1, None, &mut self.reserved);
         let ports = ports
             .map_err(|why| ClusterError::Io { what: "binding the node's ports".into(), why })?;
         let node = self.nodes.len() as u32 + 1;
         let process = Process::new(&self.config.data_dir, node, ports[0], ports[1]);
         self.nodes.push(process);
-        self.spawn(node, &[])?;
+        self.spawn(node, flags)?;
         Ok(node)
     }
 
@@ -365,7 +374,8 @@ impl Cluster {
                 let lives = |shard| {
                     topology.leader_of(shard).is_some_and(|leader| self.pid(leader).is_some())
                 };
-                if topology.complete() && (0..topology.shards).all(lives) {
+                if topology.complete() && topology.placement.iter().map(|row| row.shard).all(lives)
+                {
                     return Ok(topology);
                 }
             }
@@ -375,6 +385,37 @@ impl Cluster {
             }
             sleep(LOOK_EVERY);
         }
+    }
+
+    /// Waits until every node knows that the cluster has reached a feature level.
+    ///
+    /// # Errors
+    /// [`ClusterError::Late`].
+    pub fn wait_level(&self, level: u32) -> Result<(), ClusterError> {
+        let until = Instant::now() + START_MAX;
+        for node in 1..=self.nodes.len() as u32 {
+            while self.status(node).and_then(|it| it["level"].as_u64()) < Some(level.into()) {
+                if Instant::now() > until {
+                    return Err(self.late(node, format!("feature level {level} was not reached")));
+                }
+                sleep(LOOK_EVERY);
+            }
+        }
+        Ok(())
+    }
+
+    /// Describes each replica whose state differed from that of the others at a state check.
+    pub fn diverged(&self) -> BTreeSet<String> {
+        let mut found = BTreeSet::new();
+        for status in self.nodes.iter().filter_map(|node| self.status(node.node)) {
+            for group in status["groups"].as_array().into_iter().flatten() {
+                let nodes = group["diverged"].as_array().into_iter().flatten();
+                let group = &group["group"];
+                found
+                    .extend(nodes.map(|node| format!("group {group} has diverged on node {node}")));
+            }
+        }
+        found
     }
 
     /// Where everything is, as one node sees it.
@@ -534,6 +575,10 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         // Nothing can be done about a failure here; the kernel ends what is left when we end.
         let _ = self.stop();
+        if std::thread::panicking() {
+            // The logs explain a failed test.
+            return;
+        }
         for process in &self.nodes {
             if self.config.keep == Keep::Nothing {
                 let _ = fs::remove_dir_all(&process.data_dir);

@@ -9,6 +9,7 @@
 //! | [`many`] | ten million locks are held, listed, and outlive their leader |
 //! | [`backlog`] | ten million messages wait, far more than fit in memory; it has a command of its own |
 //! | [`restarts`] | all nodes are restarted under a client that writes; so has this |
+//! | [`mod@split`] | a large shard is split under a client that writes; and this |
 //! | [`watchers`] | a thousand streams of events and a scrape each second, beside locks; and this |
 //!
 //! Each part has a cluster of its own, so that none is slower for what another one left.
@@ -20,6 +21,7 @@ pub mod line;
 pub mod many;
 pub mod restarts;
 pub mod silence;
+pub mod split;
 pub mod watchers;
 
 use crate::cluster::ask::{Ask, AskError};

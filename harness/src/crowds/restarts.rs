@@ -25,10 +25,10 @@ pub struct Patience {
 
 /// What came of one shard's writes.
 #[derive(Default)]
-struct Writes {
+pub(super) struct Writes {
     done: u32,
-    failed: u32,
-    gap_ms: f64,
+    pub failed: u32,
+    pub gap_ms: f64,
 }
 
 /// Restarts each node once.
@@ -94,7 +94,7 @@ fn roll(cluster: &mut Cluster) -> Result<f64, CrowdError> {
 }
 
 /// Answers are taken in the order of their writes: one that is passed by others counts as a gap too.
-fn write(client: &Client, key: &str, every: Duration, over: &AtomicBool) -> Writes {
+pub(super) fn write(client: &Client, key: &str, every: Duration, over: &AtomicBool) -> Writes {
     let ((begun, calls), mut last, mut writes) =
         (std::sync::mpsc::channel(), Instant::now(), Writes::default());
     scope(|scope| {

@@ -249,7 +249,7 @@ fn topology(facts: &Facts, gathered: &Gathered) -> Topology {
         engines: it.engines,
         address: it.address.clone(),
     });
-    let (epoch, cluster) = (gathered.nodes.epoch() + 1, facts.cluster.0);
+    let (epoch, cluster) = (gathered.topology_epoch(facts), facts.cluster.0);
     let shards = gathered.layout(facts).count();
     Topology { epoch, cluster, shards, nodes: nodes.collect(), placement: Vec::new() }
 }

@@ -3,7 +3,7 @@
 use super::{Facts, Gathered};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use wire::layout::Layout;
+use wire::layout::{EPOCH_STRIDE, Layout};
 
 /// Fields at the top level of the document.
 #[derive(Serialize, Debug)]
@@ -40,6 +40,12 @@ impl Gathered {
         let birth = Layout::even(facts.shards);
         let recorded = if self.nodes.has_settings() { self.nodes.layout() } else { birth };
         self.engines.iter().map(|engine| engine.layout).fold(recorded, Layout::max)
+    }
+
+    /// The epoch that the node's topology has.
+    pub fn topology_epoch(&self, facts: &Facts) -> u64 {
+        let doublings = (self.layout(facts).base() / facts.shards).ilog2();
+        self.nodes.epoch() + 1 + u64::from(doublings) * EPOCH_STRIDE
     }
 
     /// The number of shards that the splits in progress lead to, or else the current number.

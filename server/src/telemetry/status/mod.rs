@@ -212,7 +212,7 @@ pub struct Report<'a> {
     cpu_ms: u64,
     /// The cluster's nodes.
     members: Vec<MemberRow>,
-    /// How many changes of the nodes are known here.
+    /// The topology's epoch minus 1. Tools, released ones too, compare the two to find a node that lags.
     nodes_epoch: u64,
     level: u32,
     level_max: u32,
@@ -459,7 +459,7 @@ impl<'a> Report<'a> {
             resident_anon_bytes: process.anon_bytes,
             cpu_ms: (process.cpu_seconds * 1e3).round() as u64,
             members: gathered.nodes.nodes().map(|it| member_row(it, &gathered.nodes)).collect(),
-            nodes_epoch: gathered.nodes.epoch(),
+            nodes_epoch: gathered.topology_epoch(facts) - 1,
             level: gathered.nodes.level().0,
             level_max: facts.settings.level_max.unwrap_or(Level::NEWEST.0),
             security: security::SecurityRow::of(gathered),

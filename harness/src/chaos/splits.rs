@@ -1,0 +1,99 @@
+//! Splits during a run. A thread repeats the request until the cluster has accepted it, and follows its progress.
+
+use super::ChaosError;
+use crate::cluster::Servers;
+use crate::load::LoadError;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::thread::sleep;
+use std::time::Duration;
+use wire::layout::Layout;
+
+/// The number of shards at bootstrap: more than one, so that several nodes lead.
+pub const SHARDS: u32 = 4;
+/// The highest number of shards in a run. A name of shard `s` in this layout is in shard `s` in every layout that has one.
+pub const SHARDS_MAX: u32 = 4 * SHARDS;
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// The splits of a run. Dropping it ends the thread.
+pub struct Splits(Arc<Mutex<Progress>>);
+
+struct Progress {
+    layout: Layout,
+    target: u32,
+    last_error: Option<client::Error>,
+}
+
+impl Splits {
+    /// Starts the thread, which connects only while a split is unfinished.
+    ///
+    /// # Errors
+    /// [`ChaosError::Load`] if the connection string is invalid.
+    pub fn start(servers: &Servers) -> Result<Splits, ChaosError> {
+        let (transport, addresses) = servers.admin().map_err(LoadError::from)?;
+        let progress = Progress { layout: Layout::even(SHARDS), target: SHARDS, last_error: None };
+        let splits = Splits(Arc::new(Mutex::new(progress)));
+        let shared = Arc::downgrade(&splits.0);
+        std::thread::spawn(move || {
+            while let Some(splits) = Weak::upgrade(&shared).map(Splits) {
+                if let Err(error) = splits.advance(&transport, &addresses) {
+                    splits.progress().last_error = Some(error);
+                }
+                drop(splits);
+                sleep(LOOK_EVERY);
+            }
+        });
+        Ok(splits)
+    }
+
+    /// Begins a doubling, and returns its target. Returns `None` during another one, and at [`SHARDS_MAX`].
+    pub fn double(&self) -> Option<u32> {
+        let mut progress = self.progress();
+        let may = progress.layout.count() == progress.target && progress.target < SHARDS_MAX;
+        may.then(|| {
+            progress.target *= 2;
+            progress.target
+        })
+    }
+
+    /// Returns the number of shards that are known to exist.
+    pub fn shards(&self) -> u32 {
+        self.progress().layout.count()
+    }
+
+    /// Returns the shard that is being split, if any.
+    pub fn splitting(&self) -> Option<u32> {
+        let progress = self.progress();
+        (progress.layout.count() < progress.target).then(|| progress.layout.split())
+    }
+
+    /// Describes the split that is unfinished, if any.
+    pub fn unfinished(&self) -> Option<String> {
+        let progress = self.progress();
+        let (count, target) = (progress.layout.count(), progress.target);
+        let error = progress.last_error.as_ref().map_or("none".into(), ToString::to_string);
+        (count < target).then(|| {
+            format!("the split stopped at {count} of {target} shards; last error: {error}")
+        })
+    }
+
+    fn advance(
+        &self,
+        transport: &client::Transport,
+        addresses: &[String],
+    ) -> Result<(), client::Error> {
+        if self.splitting().is_none() {
+            return Ok(());
+        }
+        let (state, target) = (transport.cluster_state(addresses)?, self.progress().target);
+        if state.target_shards < target {
+            return transport.cluster_split(addresses, target);
+        }
+        let mut progress = self.progress();
+        progress.layout = progress.layout.max(state.layout);
+        Ok(())
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.0.lock().expect("no thread panics while it updates the progress")
+    }
+}

@@ -1,0 +1,116 @@
+//! Settings, plans and zones as an operator sees them, and the refusal of bad input.
+
+use super::{
+    add, await_healthy, await_node, await_status, connect, fail, rows, run, start, succeed,
+};
+use crate::common::three_nodes;
+use client::Code;
+use harness::cluster::{Cluster, ClusterConfig};
+use serde_json::{Value, json};
+
+/// The settings, and the parts of the status that a change would affect.
+fn shape(cluster: &Cluster) -> [Value; 4] {
+    let status = await_status(cluster, Value::is_object);
+    let [epoch, shards, split] = ["epoch", "shards", "split"].map(|key| status[key].clone());
+    [succeed(cluster, "config get"), epoch, shards, split]
+}
+
+#[test]
+fn bad_input_is_refused_with_its_reason_and_changes_nothing() {
+    let mut cluster = start("growth-input", 3, 3);
+    let before = shape(&cluster);
+    for (line, status, reason) in [
+        ("split --shards 4", 1, "3 shards cannot become 4"),
+        ("split --shards 9", 1, "restore --shards"),
+        ("split --shards 1", 1, "never merge"),
+        ("split --shards 0", 1, "cannot become 0"),
+        ("split --shards 6144", 1, "at most 4096"),
+        ("split --shards many", 2, "--shards"),
+        ("config set colour red", 2, "cache-total"),
+        ("config set cache-total lots", 2, "invalid cache-total"),
+        ("config set cache-total 1MiB", 1, "from 1MiB"),
+        ("config set cache-size 1024GiB", 1, "of its memory"),
+        ("config set locks-max 0", 1, "locks-max must be from 1"),
+        ("config set replicas 2", 1, "1, 3 or 5"),
+        ("config set replicas 5", 1, "5 voting nodes"),
+        ("config set leader-zone moon", 1, "no voting node is in zone moon"),
+    ] {
+        fail(&cluster, line, status, reason);
+    }
+    assert_eq!(succeed(&cluster, "split --shards 3")["shards"], 3);
+    cluster.kill(3).unwrap();
+    fail(&cluster, "split", 1, "node 3 does not answer");
+    assert_eq!(shape(&cluster), before);
+}
+
+#[test]
+fn below_the_feature_level_nothing_grows_and_the_plan_says_why() {
+    let flags = ["--level-max", "16"].map(String::from).into();
+    let config = ClusterConfig { nodes: 1, flags, ..three_nodes("growth-level") };
+    let cluster = Cluster::start(config).unwrap();
+    cluster.wait_level(16).unwrap();
+    fail(&cluster, "split", 1, "level 17");
+    fail(&cluster, "config set locks-max 5", 1, "level 17");
+    assert_eq!(succeed(&cluster, "plan")["next"][0]["step"], "upgrade");
+    assert_eq!(succeed(&cluster, "status")["shards"], 1);
+}
+
+#[test]
+fn settings_take_effect_while_the_node_serves_and_survive_a_restart() {
+    let mut cluster = start("growth-settings", 1, 1);
+    let client = connect(&cluster);
+    let set = succeed(&cluster, "config set cache-size 8MiB");
+    assert_eq!(set, json!({ "cache-size": 8 << 20, "cache-total": 8 << 20 }));
+    succeed(&cluster, "config set locks-max 1");
+    let _held = client.lock("first").acquire().wait().unwrap();
+    let since = std::time::Instant::now();
+    let refusal = loop {
+        match client.lock("second").acquire().wait() {
+            Ok(guard) => guard.release().wait().unwrap(),
+            Err(error) => break error,
+        }
+        assert!(since.elapsed() < super::PATIENCE, "the shard ignores the limit");
+    };
+    assert_eq!(refusal.code(), Some(Code::StateFull));
+
+    succeed(&cluster, "split");
+    cluster.kill(1).unwrap();
+    cluster.restart(1, &[]).unwrap();
+    assert_eq!(run(&cluster, "config get cache-size").1, "4MiB\n");
+    assert_eq!(succeed(&cluster, "config get locks-max"), json!({ "locks-max": 1 }));
+    assert_eq!(await_node(&cluster, 1, Value::is_object)["shards"], 2);
+}
+
+#[test]
+fn status_and_plan_show_zones_idle_nodes_and_non_voting_replicas() {
+    let mut cluster = start("growth-zones", 1, 1);
+    assert_eq!(succeed(&cluster, "plan")["next"][0]["step"], "add-node");
+    for _ in 2..=3 {
+        assert_eq!(add(&mut cluster, &["--zone", "b"])["warning"], Value::Null);
+    }
+    assert_eq!(succeed(&cluster, "status")["critical_zones"], json!({ "b": [0, 1] }));
+    let text = run(&cluster, "status").1;
+    assert!(
+        text.contains("without zone b there is no majority for the meta shard, shards 0"),
+        "{text}"
+    );
+
+    let idle = add(&mut cluster, &["--zone", "b"]);
+    assert!(idle["warning"].as_str().is_some_and(|it| it.contains("gets no replica")), "{idle}");
+    let plan = succeed(&cluster, "plan");
+    let steps: Vec<_> = rows(&plan, "next").iter().map(|it| &it["step"]).collect();
+    assert!(steps.contains(&&json!("split")) && steps.contains(&&json!("zones")), "{plan}");
+
+    assert_eq!(add(&mut cluster, &["--zone", "far", "--non-voting"])["replicas"], json!([1]));
+    let status = await_healthy(&cluster);
+    assert_eq!(
+        (&status["nodes"][4]["zone"], &status["nodes"][4]["voting"]),
+        (&json!("far"), &json!(false))
+    );
+    assert_eq!(status["groups"][1]["non_voting"], json!([5]));
+
+    succeed(&cluster, "split");
+    await_status(&cluster, |status| status["groups"][2]["non_voting"] == json!([5]));
+    succeed(&cluster, "remove-node 5");
+    assert_eq!(await_healthy(&cluster)["groups"][1]["non_voting"], json!([]));
+}
