@@ -96,7 +96,6 @@ impl Shard {
         let cut = self.replica.state.lines().cut();
         cut.is_some_and(|cut| cut.term == self.raft().term().0)
             && !mutant::on(Mutant::SplitKeepsTerm)
-            && !mutant::on(Mutant::SplitParentKeepsServing)
     }
 
     /// Gives a replica that leads its leader state, unless a split keeps it from serving, and a driver for as long as a split lasts.
