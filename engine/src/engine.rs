@@ -3,8 +3,10 @@
 
 mod access;
 mod clients;
+mod groups;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
+mod layouts;
 mod levels;
 mod nodes;
 mod open;
@@ -14,13 +16,15 @@ mod policy;
 mod pushes;
 mod replicas;
 mod salvage;
+mod settings;
 mod shards;
+mod splits;
 #[cfg(test)]
 mod tests;
 
 use crate::effects::{Effects, News, Note, PageJob};
 use crate::entry;
-use crate::ids::{ClusterId, ConnId, GroupId, Incarnation, Index, NodeId, Position, Term};
+use crate::ids::{ClusterId, ConnId, GroupId, Incarnation, Index, NodeId, Position};
 use crate::level::{Kinds, Level};
 use crate::machine::Slice;
 use crate::machine::meta::Meta;
@@ -30,7 +34,7 @@ use crate::secret::Secret;
 use crate::shard::Caller;
 use crate::shard::clients::timings::Timings;
 use crate::shard::codec;
-use crate::shard::placement::{Replicas, place};
+use crate::placement::{Replicas, place};
 use crate::shard::{Shard, Shared, Step};
 use crate::status::EngineStatus;
 use crate::time::{Duration, Time};
@@ -38,6 +42,7 @@ use crate::timing::Observed;
 use crate::wal::witness::{Copies, Witness};
 use crate::wal::{Pin, Torn};
 use alloc::vec::Vec;
+use groups::Known;
 use open::Placements;
 
 pub use crate::shard::step::QueueBudget;
@@ -45,9 +50,12 @@ pub use open::{OpenError, machine_config};
 pub use pushes::LOOK_EVERY;
 use pushes::Pushes;
 use replicas::Ending;
+pub use settings::Headroom;
+use settings::Survey;
 use shards::Shards;
 use wire::Header;
 use wire::auth::Credential;
+use wire::layout::Layout;
 use wire::peer::{Join, Vote};
 
 /// How long nothing is written before the last unit is vouched for.
@@ -64,12 +72,14 @@ pub struct EngineConfig {
     pub node: NodeId,
     /// This engine of the node, from 0.
     pub engine: u32,
-    /// How many engines every node of the cluster has.
+    /// How many engines this node has.
     pub engines: u32,
-    /// How many shards the cluster has.
+    /// The number of shards at the cluster's bootstrap or restore. Splits do not change it.
     pub shards: u32,
-    /// How many replicas each group has (or as many as there are nodes).
+    /// The replicas of each group (or as many as there are nodes), until the cluster's settings say otherwise.
     pub replication: usize,
+    /// The profile that this node announces. Its number of engines is taken from [`EngineConfig::engines`].
+    pub profile: wire::cluster::Profile,
     /// The cluster's founders.
     pub founders: Vec<Founder>,
     /// The cluster's nodes as this data directory remembers them: a snapshot of the meta group's state. Empty:
@@ -89,6 +99,8 @@ pub struct EngineConfig {
     pub heartbeat: Duration,
     /// How long a preferred leader has kept up before leadership is handed over to it.
     pub balance_after: Duration,
+    /// The time between two checks in which the replicas of a shard compare their state.
+    pub check_every: Duration,
     /// The newest feature level that this node takes part in: what its build knows, or less.
     pub level_max: Level,
     /// What the build knows.
@@ -161,6 +173,15 @@ pub enum Input<'a> {
         version: u8,
         /// The client's credential, which the node has verified.
         credential: &'a Credential,
+    },
+    /// The identity of an open connection's client, for the list of clients that cannot follow a split.
+    Named {
+        /// Its connection.
+        conn: ConnId,
+        /// The name in its hello.
+        name: &'a str,
+        /// Its IP address; empty = unknown.
+        host: &'a str,
     },
     /// A client's connection is gone. Nothing more may be sent to it.
     Closed {
@@ -351,11 +372,14 @@ pub struct Engine {
     leads_at: Time,
     /// The earliest time at which the meta shard's leader repeats its state to the peers.
     nodes_at: Time,
+    /// The next time at which the split in progress is looked after.
+    split_at: Time,
     /// The last time at which the meta shard was known to have a leader.
     meta_heard_at: Time,
     /// Who waits for the node's state.
     askers: Vec<Caller>,
     pushes: Pushes,
+    survey: Survey,
     /// Whether people were told that the journal is full.
     full: Full,
     wake_at: Time,
@@ -368,22 +392,11 @@ pub struct Engine {
     worked: usize,
 }
 
-/// What is known of a group.
-#[derive(Clone, Debug)]
-struct Known {
-    leader: Option<NodeId>,
-    /// The term of that leader, where only it says so.
-    term: Term,
-    /// Who keeps it, by a leader's word; empty: nobody said.
-    members: Vec<NodeId>,
-}
-
-impl Known {
-    const NOTHING: Known = Known { leader: None, term: Term::ZERO, members: Vec::new() };
-}
-
 /// Where the groups are to be when these nodes keep them.
 fn placements(config: &EngineConfig, nodes: &Meta) -> Vec<Replicas> {
+    if let Some(stored) = nodes.placement() {
+        return stored.to_vec();
+    }
     let keepers: Vec<NodeId> = nodes.keepers().collect();
     place(config.shards + 1, &keepers, config.replication, nodes.level())
 }
@@ -421,23 +434,26 @@ impl Engine {
         let places = Placements { founding: &founding, wanted: &placement };
         let pages = disk.pages;
         let opened = open::open(&config, &places, now, disk)?;
-        let groups = config.shards as usize + 1;
         let pushes = Pushes::new(config.seed);
         let shared = Shared::new(config.engine, config.kinds, config.reads, opened.journal);
-        let mut shared = Shared { shards: config.shards, ..shared };
+        let (birth_shards, layout) = (config.shards, Layout::even(config.shards));
+        let mut shared = Shared { birth_shards, layout, ..shared };
+        shared.check_every = config.check_every;
         shared.conns.timings = Timings::new(config.observed, config.seed, config.secret);
         let mut engine = Engine {
             shared,
             config,
-            shards: Shards::new(opened.shards, groups),
-            known: alloc::vec![Known::NOTHING; groups],
+            shards: Shards::new(opened.shards),
+            known: Vec::new(),
             nodes,
             placement,
             leads_at: Time::MAX,
             nodes_at: now,
+            split_at: now,
             meta_heard_at: now,
             askers: Vec::new(),
             pushes,
+            survey: Survey::NONE,
             full: Full::No,
             wake_at: now,
             mark_at: Time::MAX,
@@ -445,6 +461,7 @@ impl Engine {
             endings: Vec::new(),
             worked: 0,
         };
+        engine.learn_groups(effects);
         engine.share_memory();
         engine.find_pages(now, pages, effects);
         engine.end_turn(now, effects);
@@ -489,6 +506,9 @@ impl Engine {
             }
             Input::OpenedAs { conn, request, version, credential } => {
                 self.on_opened_as(now, Caller::of(conn, request), version, credential, effects);
+            }
+            Input::Named { conn, name, host } => {
+                self.shared.conns.followers.on_named(conn, name, host);
             }
             Input::Closed { conn } => self.on_closed(conn),
             Input::Filled { conn } => self.shared.conns.fill(conn),
@@ -547,6 +567,9 @@ impl Engine {
     /// peer, and at most one write.
     pub fn end_turn(&mut self, now: Time, effects: &mut Effects) {
         self.shared.conns.latencies.now = now;
+        if now >= self.split_at {
+            self.keep_split(now, effects);
+        }
         self.shared.may_add = !self.shards.anyone_teaches();
         for at in 0..self.shards.len() {
             if !self.shards.is_due(at, now) {
@@ -560,10 +583,16 @@ impl Engine {
             if known.leader != leader && shard.raft().is_leader() {
                 self.leads_at = now;
             }
-            (known.leader, known.term) = (leader, shard.raft().term());
+            // A child that is no member hears of its leader as a node without a replica does.
+            if leader.is_some() || !shard.is_forming() {
+                (known.leader, known.term) = (leader, shard.raft().term());
+            }
             if self.shards.commits(at) {
                 self.shared.journal.on_commit(shard.group(), shard.raft().commit());
             }
+        }
+        if self.shared.layout.count() as usize >= self.known.len() {
+            self.know_up_to(GroupId(self.shared.layout.count()));
         }
         self.shared.proposed = 0;
         self.shared.conns.end_turn();
@@ -577,7 +606,7 @@ impl Engine {
         self.push(now, effects);
         self.shared.peers.pulse(now, effects);
         self.wake_at = self.shards.wake_at().min(self.leads_at).min(self.shared.peers.wake_at());
-        self.wake_at = self.wake_at.min(self.pushes.wake_at());
+        self.wake_at = self.wake_at.min(self.pushes.wake_at()).min(self.split_at);
         self.reclaim(now, effects);
         if effects.write.is_none() {
             effects.write = self.shared.journal.seal();
@@ -640,6 +669,8 @@ impl Engine {
             reads: self.shared.reads(now),
             latencies: self.shared.conns.latencies.status(),
             access: self.access_status(now),
+            layout: self.shared.layout,
+            fixed_clients: self.shared.conns.followers.fixed_clients(now),
         }
     }
 

@@ -27,6 +27,21 @@ pub struct EngineStatus {
     pub latencies: Vec<(wire::Kind, Latency)>,
     /// Its access control.
     pub access: AccessStatus,
+    /// The shard layout, as far as it knows it.
+    pub layout: wire::layout::Layout,
+    /// Its connected clients that cannot follow a split.
+    pub fixed_clients: Vec<FixedClient>,
+}
+
+/// The connections of clients with one name and host that do not follow splits.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FixedClient {
+    /// The name in their hello.
+    pub name: alloc::string::String,
+    /// Their IP address; empty = unknown.
+    pub address: alloc::string::String,
+    /// The number of connections.
+    pub connections: u32,
 }
 
 /// An engine's access control. The counters start at 0 when the engine is opened.
@@ -108,6 +123,14 @@ pub struct GroupStatus {
     pub has_caught_up: bool,
     /// Whether it is to hand over, does, or has and knows no new leader yet.
     pub awaits_heir: bool,
+    /// True for a child's replica that its parent is still feeding. Its shard may not exist yet, and it has no leader to miss.
+    pub is_forming: bool,
+    /// The phase of a split: "serving", "frozen", "clearing" or "sweeping".
+    pub split_phase: &'static str,
+    /// While the shard prepares a split: the bytes of snapshot and log that its child on this node is known to lack.
+    pub split_backlog_bytes: Option<u64>,
+    /// On the leader of such a shard: the voters whose child is not ready for the cut.
+    pub split_waits_for: Vec<NodeId>,
     /// The highest index known to be committed.
     pub commit: Index,
     /// The highest index applied.
@@ -122,8 +145,14 @@ pub struct GroupStatus {
     pub members: Vec<Member>,
     /// Whether the newest of [`GroupStatus::members`] is not committed yet.
     pub changing: bool,
-    /// The nodes that are to keep the group.
+    /// The nodes that are to have a voter.
     pub wanted: Vec<NodeId>,
+    /// The nodes that are to have a non-voting replica.
+    pub observers: Vec<NodeId>,
+    /// The last index at which this replica compared hashes of the state; zero if it has not yet.
+    pub checked: Index,
+    /// The nodes whose replica had another hash than the majority at its last check.
+    pub diverged: Vec<NodeId>,
     /// The other replicas, as the leader sees them; empty elsewhere.
     pub peers: Vec<PeerStatus>,
     /// What it did about transactions that wait for each other over several shards.

@@ -1,4 +1,4 @@
-//! The messages exchanged between nodes. Each engine communicates with the engine of the same number on its peers.
+//! The messages exchanged between nodes. Each engine communicates with those engines of a peer that can host one of its shards.
 //!
 //! The header's `shard` field holds the Raft group: 0 is the meta shard, and shard `s` is group `s + 1`.
 //! The consensus messages and their fields follow Raft (Ongaro and Ousterhout, In Search of
@@ -15,7 +15,8 @@ use alloc::vec::Vec;
 pub const PEER_FIRST: Kind = Kind(0x100);
 
 messages! { PEERS:
-    /// The first frame of a connection between nodes. The other side answers with its own `PeerHello`.
+    /// The first frame of a connection between nodes. The other side answers with its own `PeerHello`. To a node with another
+    /// number of engines, the header's `shard` is the engine that is dialled, and its `epoch` is that node's number of engines.
     0x100 PeerHello {
         /// The cluster's id; all zero = the cluster is not bootstrapped yet.
         cluster: id = id(0x10),
@@ -23,7 +24,7 @@ messages! { PEERS:
         incarnation: id = id(0x80),
         /// The sender's node id.
         node: u32 = 2,
-        /// The engine that the connection belongs to, which has the same number on both nodes.
+        /// The sender's engine that the connection belongs to.
         engine: u32 = 3,
         /// The sender's number of engines.
         engines: u32 = 4,
@@ -288,6 +289,142 @@ messages! { PEERS:
         from: u32 = 3,
         /// The payload.
         bytes: bytes = b"abc",
+    }
+
+    /// The offer of a parent's replica to feed the child of its split, which creates the child's replica. Like the other `Feed`
+    /// messages, it is used from feature level 17 on, and passes only between the engines of one node.
+    0x150 FeedOffer {
+        /// The parent's group.
+        parent: u32 = 1,
+    }
+
+    /// A child's position, and its request for what follows. The header's `shard` is the parent's group.
+    0x151 FeedAsk {
+        /// The incarnation of the child's replica.
+        incarnation: id = id(0x90),
+        /// The request's number. A lower one is outdated.
+        number: u64 = 7,
+        /// The last index of the child's log.
+        last: u64 = 100,
+        /// The last index that is durable with all pages; 0 = none.
+        durable: u64 = 98,
+        /// The index of the snapshot that is being received or installed; 0 = none.
+        seed: u64 = 90,
+        /// The number of bytes received of that snapshot.
+        received: u64 = 4,
+        /// The child's group.
+        child: u32 = 4,
+        /// The size of the entries that the child takes at once, in bytes.
+        room: u32 = 1 << 20,
+        /// The acceptable answers: 0 = none, 1 = entries, 2 = entries or a snapshot.
+        accepts: u8 = 2,
+    }
+
+    /// A chunk of the parent's snapshot, in reply to [`FeedAsk`].
+    0x152 FeedPiece<'a> {
+        /// The last log index that the snapshot includes.
+        index: u64 = 90,
+        /// The term of the log entry at that index.
+        term: u64 = 3,
+        /// The chunk's offset in the snapshot, in bytes.
+        offset: u64 = 4,
+        /// The snapshot's total size, in bytes.
+        total: u64 = 7,
+        /// The role of the parent's replica: 1 = it leads or campaigns.
+        leads: u8 = 1,
+        /// The chunk's data.
+        bytes: bytes = b"abc",
+    }
+
+    /// Committed entries of the parent, in reply to [`FeedAsk`].
+    0x153 FeedEntries<'a> {
+        /// The role of the parent's replica: 1 = it leads or campaigns.
+        leads: u8 = 1,
+        /// The log entries, as in [`Append`].
+        entries: bytes = &[0xee; 48],
+    }
+
+    /// A parent replica's report on the child that it feeds, repeated to the parent's leader until the cut.
+    0x154 SplitReady {
+        /// The incarnation of the parent's replica.
+        replica: id = id(0x80),
+        /// The incarnation of the child's replica.
+        incarnation: id = id(0x90),
+        /// The child's group.
+        child: u32 = 4,
+        /// The readiness flag: 1 = the child's replica is durable and has nearly caught up.
+        ready: u8 = 0,
+        /// The degree to which the leader is to slow writes down; 0 = not at all.
+        pressure: u8 = 2,
+    }
+
+    /// The question of a frozen parent's leader to its child's leader. It is answered with [`SplitLive`] once that is true.
+    0x155 SplitAsk {
+        /// The parent's group.
+        parent: u32 = 1,
+    }
+
+    /// The notice that a child has committed its half of the split. The header's `shard` is the parent's group.
+    0x156 SplitLive {
+        /// The child's group.
+        child: u32 = 4,
+    }
+
+    /// The notice that a child has ended its part of the split, repeated to the leader of the meta shard until that has recorded it.
+    0x157 SplitDone {
+        /// The parent's shard.
+        shard: u32 = 0,
+        /// The modulus of the parent's range before the split.
+        modulus: u32 = 3,
+    }
+
+    /// A node's profile, repeated to the leader of the meta shard until that has recorded it. It is used from feature level 17 on.
+    0x160 NodeProfile<'a> {
+        /// The node's id.
+        node: u32 = 4,
+        /// The profile: u32 engines, u8 voting flag, u64 memory, u64 disk, u16 length and UTF-8 text of the zone.
+        profile: bytes = b"\x02\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\0a",
+    }
+
+    /// The meta leader's question before a split or a rise in replication. With group 0 in the header it is answered with
+    /// [`NodeHeadroom`], and otherwise by that group's leader with [`ShardUsage`].
+    0x161 UsageAsk {
+        /// The asker's clock when the survey began, which the reply echoes.
+        survey: u64 = 123_456_789,
+    }
+
+    /// The size of a shard, sent to the leader of the meta shard.
+    0x162 ShardUsage {
+        /// The `survey` of the question.
+        survey: u64 = 123_456_789,
+        /// The memory that one replica uses, in bytes.
+        memory_bytes: u64 = 64 << 20,
+        /// The disk space that one replica needs for a snapshot and its pages, in bytes.
+        disk_bytes: u64 = 96 << 20,
+        /// The shard's number.
+        shard: u32 = 2,
+        /// The move flag: 1 = the shard's voters differ from its placement.
+        is_moving: u8 = 0,
+    }
+
+    /// A node's free memory and disk space.
+    0x163 NodeHeadroom {
+        /// The `survey` of the question.
+        survey: u64 = 123_456_789,
+        /// The available memory, in bytes.
+        memory_bytes: u64 = 1 << 30,
+        /// The free space in the data directory's file system, in bytes.
+        disk_bytes: u64 = 8 << 30,
+    }
+
+    /// A replica's hash of its state, sent to the other members of the group. It is used from feature level 17 on.
+    0x168 StateHash {
+        /// The index of the log entry that asked for the hash.
+        index: u64 = 120_034,
+        /// The hash of the state after that entry.
+        hash: u64 = 0x0102_0304_0506_0708,
+        /// The replica's incarnation.
+        incarnation: id = id(0x80),
     }
 
     /// Asks another replica of the group for a page of message bodies that the sender lacks.

@@ -7,6 +7,7 @@
 //! A node that keeps no replica of a group learns from its leader who leads it ([`Leads`]), so that it can send
 //! clients there.
 
+use super::splits::is_split_message;
 use super::{Engine, Known, placements};
 use crate::effects::{Effects, Note, Outdated};
 use crate::ids::{GroupId, Incarnation, NodeId, Term};
@@ -24,11 +25,12 @@ use wire::peer::{
 use wire::peer::{
     ClientsFull, ExpiryClocks, OutageAsk, OutageReply, Probe, Pulse, Snapshot, Stray,
 };
-use wire::topology::engine_of_group;
 use wire::{Header, Kind, WireError};
 
 /// How often an engine says which groups it leads, if nothing changes.
 const LEADS_EVERY: Duration = Duration::from_secs(1);
+/// The largest cluster in which every engine passes on each new state of the meta shard.
+const RELAYING_NODES_MAX: usize = 9;
 
 impl Engine {
     /// A peer's frame that is not consensus.
@@ -49,7 +51,7 @@ impl Engine {
                 self.on_peer_level(now, peer, Level(FeatureLevel::view(body)?.newest));
             }
             Pulse::KIND => {
-                let timeout_min = self.config.election_timeout_min;
+                let timeout_min = self.timeout_towards(peer);
                 self.shared.peers.on_pulse(now, peer, &Pulse::view(body)?, timeout_min, effects);
             }
             ClientsFull::KIND => self.shared.peers.on_full(now, peer, &ClientsFull::view(body)?),
@@ -67,6 +69,12 @@ impl Engine {
                 let PageAsk { page } = PageAsk::view(body)?;
                 self.with_shard(now, group, effects, |it, step| {
                     it.replica.on_page_ask(step, peer, page)
+                });
+            }
+            wire::peer::StateHash::KIND => {
+                let hash = wire::peer::StateHash::view(body)?;
+                self.with_shard(now, group, effects, |it, step| {
+                    it.replica.on_state_hash(step, peer, &hash)
                 });
             }
             PageGive::KIND => {
@@ -98,9 +106,21 @@ impl Engine {
             Mail::KIND | MailTaken::KIND | Probe::KIND => {
                 self.on_parcel(now, header, body, effects)?;
             }
+            kind if is_split_message(kind) => {
+                self.on_split_message(now, (peer, header, body), effects)?;
+            }
+            kind if Engine::is_settings_message(kind) => {
+                self.on_settings_message(now, (peer, header, body), effects)?;
+            }
             _ => {}
         }
         Ok(())
+    }
+
+    /// The election timeout that the round trip to a peer must fit. No election needs a non-voting node, however distant it is.
+    fn timeout_towards(&self, peer: NodeId) -> Duration {
+        let votes = self.nodes.profile(peer).is_none_or(|profile| profile.is_voting);
+        if votes && self.config.profile.is_voting { self.config.election_timeout_min } else { Duration::MAX }
     }
 
     /// Somebody told who the cluster's nodes are.
@@ -141,28 +161,38 @@ impl Engine {
             effects.outdated = Some(Outdated { level, known });
             return;
         }
-        if nodes.level() > self.nodes.level() {
+        if nodes.level() > self.nodes.level() || self.has_due_settings(&nodes) {
             // The shards that are led here follow at the end of this turn.
             self.leads_at = Time::ZERO;
         }
         let has_new_policy = nodes.policy().version != self.nodes.policy().version;
+        let has_new_aims = nodes.placement().is_none_or(|it| it != self.placement);
         (self.nodes, self.nodes_at) = (nodes, Time::ZERO);
         if has_new_policy {
             self.on_policy(effects);
         }
         self.shared.peers.retain(|node| self.nodes.node(node).is_some());
-        self.placement = placements(&self.config, &self.nodes);
+        if has_new_aims {
+            self.placement = placements(&self.config, &self.nodes);
+        }
+        self.learn_groups(effects);
+        self.split_at = Time::ZERO;
         for shard in self.shards.touch_all() {
             shard.replica.aim(&self.placement[shard.group().0 as usize]);
         }
         let mut bytes = Vec::new();
         self.nodes.snapshot(&mut bytes);
-        self.shared
-            .peers
-            .linked
-            .iter()
-            .for_each(|peer| write_nodes(&bytes, effects.peers.to(peer.0)));
+        if self.relays_nodes() {
+            let peers = self.shared.peers.linked.iter();
+            peers.for_each(|peer| write_nodes(&bytes, effects.peers.to(peer.0)));
+        }
         effects.nodes = Some(bytes);
+    }
+
+    /// In a small cluster every engine passes a new state on, which gets it around broken links. In a large one that would be quadratic,
+    /// so only the replicas of the meta shard do.
+    fn relays_nodes(&self) -> bool {
+        self.shared.peers.linked.len() < RELAYING_NODES_MAX || self.place_of(GroupId::META).is_some()
     }
 
     /// The link to a peer stands: it is told what it may have missed.
@@ -180,7 +210,7 @@ impl Engine {
     pub(super) fn part(&mut self, peer: NodeId, effects: &mut Effects) {
         let is_node = self.nodes.node(peer).is_some();
         self.shared.peers.unlink(peer, is_node);
-        for group in (0..=self.config.shards).map(GroupId) {
+        for group in self.groups() {
             if self.is_known_by_links(group) {
                 self.forget_leader(group, peer, effects);
             }
@@ -191,7 +221,7 @@ impl Engine {
     /// engine's: what another engine told does not hang on a link of this one, and that one says when it is over.
     fn is_known_by_links(&self, group: GroupId) -> bool {
         let ours = self.is_ours(group) || mutant::on(Mutant::LinkTakesHints);
-        ours && self.place_of(group).is_none()
+        ours && self.serving_place_of(group).is_none()
     }
 
     /// A node is not known to lead a group any more, if it was: the other engines hear of it.
@@ -257,13 +287,18 @@ impl Engine {
         }
         self.leads_at = if leads || rises { now + LEADS_EVERY } else { Time::MAX };
         self.raise_levels(now, effects);
+        self.keep_settings(now, effects);
     }
 
     fn on_leads(&mut self, now: Time, peer: NodeId, mut rows: &[u8], effects: &mut Effects) {
         while let Some((group, term, members, rest)) = split_lead(rows) {
             rows = rest;
-            let here = self.place_of(group).is_some();
-            let Some(known) = self.known.get_mut(group.0 as usize) else { return };
+            // A peer with another engine count also reports the groups of this node's other engines.
+            if !self.is_ours(group) {
+                continue;
+            }
+            let here = self.serving_place_of(group).is_some();
+            let Some(known) = self.known.get_mut(group.0 as usize) else { continue };
             if here || term < known.term {
                 continue;
             }
@@ -329,7 +364,7 @@ impl Engine {
         }
     }
 
-    /// How many groups are to be kept here in which no replica of this node votes.
+    /// The number of groups whose wanted replica on this node is missing, or does not vote yet. A new node that is not placed yet counts 1.
     pub(super) fn lacking(&self) -> usize {
         let votes = |group: GroupId| {
             let raft = self.place_of(group).map(|at| self.shards[at].raft());
@@ -337,20 +372,18 @@ impl Engine {
                 raft.configuration().is_voter(self.config.node, raft.incarnation())
             })
         };
-        let wanted = (0..).map(GroupId).zip(&self.placement).filter(|(group, replicas)| {
-            self.is_ours(*group) && replicas.nodes.contains(&self.config.node)
+        let existing = (0..=self.shared.layout.count()).map(GroupId);
+        let observes = |group| self.place_of(group).is_some_and(|at| self.shards[at].applied().0 > 0);
+        let ours = existing.zip(&self.placement).filter(|(group, _)| self.is_ours(*group));
+        let lacking = ours.filter(|(group, wanted)| {
+            wanted.nodes.contains(&self.config.node) && !votes(*group)
+                || wanted.observers.contains(&self.config.node) && !observes(*group)
         });
-        wanted.filter(|(group, _)| !votes(*group)).count()
+        lacking.count() + usize::from(self.is_unannounced())
     }
 
     pub(super) fn leads_group(&self, group: GroupId) -> bool {
         self.place_of(group).is_some_and(|at| self.shards[at].raft().is_leader())
-    }
-
-    /// Whether an engine of this number keeps the group, where it is kept.
-    pub(super) fn is_ours(&self, group: GroupId) -> bool {
-        let engine = engine_of_group(group.0, self.config.engines);
-        group.0 <= self.config.shards && engine == self.config.engine
     }
 }
 

@@ -3,6 +3,7 @@
 mod access;
 mod answers;
 mod backup;
+mod checks;
 mod circles;
 mod evictions;
 mod full_peers;
@@ -12,13 +13,15 @@ mod parcels;
 mod pushes;
 mod room;
 mod script;
+mod settings;
 mod siblings;
+mod splits;
 mod time;
 mod trio;
 
 use super::*;
 use crate::effects::ReportWanted;
-use crate::ids::Incarnation;
+use crate::ids::{Incarnation, Term};
 use crate::limits::{CREDIT_FRAMES, REPORT_ASKERS_MAX};
 use crate::machine::Machine;
 use crate::raft::{ChangeError, Configuration, MemberChange};
@@ -227,6 +230,8 @@ fn config() -> EngineConfig {
         queue_budget: crate::engine::QueueBudget::AMPLE,
         observed: crate::timing::Observed::NOTHING,
         balance_after: Duration::from_secs(5),
+        profile: wire::cluster::Profile::plain(1),
+        check_every: crate::limits::CHECK_EVERY,
         reads: ReadMode::Lease,
         segment_bytes: SEGMENT,
         segments_max: 12,

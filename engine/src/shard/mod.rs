@@ -124,7 +124,10 @@ impl Shard {
     /// The shard's status report.
     pub fn status(&self, now: Time) -> GroupStatus {
         let counters = self.leader.as_ref().map_or(self.counters, |it| it.services.counters());
-        GroupStatus { split_waits_for: self.split_waits_for(now), ..self.replica.status(now, counters) }
+        GroupStatus {
+            split_waits_for: self.split_waits_for(now),
+            ..self.replica.status(now, counters)
+        }
     }
 
     /// The replica with its leader state, if it leads.
@@ -321,7 +324,12 @@ impl Shard {
     }
 
     /// Proposes an entry with the shard's range or the cluster's settings, unless one is in progress. The caller tries again.
-    pub(crate) fn propose_setting(&mut self, step: &mut Step<'_>, kind: wire::Kind, payload: &[u8]) {
+    pub(crate) fn propose_setting(
+        &mut self,
+        step: &mut Step<'_>,
+        kind: wire::Kind,
+        payload: &[u8],
+    ) {
         if let Some(mut cx) = self.leading().filter(|cx| cx.base.configured <= cx.replica.applied)
             && let Some(index) = cx.propose_own(step, kind, payload)
         {
@@ -450,7 +458,11 @@ impl Shard {
     /// Raft's quiescent state, if the engine may leave this shard alone and send its heartbeats for it.
     pub fn quiet(&self) -> Option<Quiet> {
         let is_busy = self.leader.as_ref().is_some_and(|leader| leader.is_busy(&self.replica));
-        if is_busy || self.is_splitting() || self.replica.is_backup_asked() || !self.replica.has_caught_up {
+        if is_busy
+            || self.is_splitting()
+            || self.replica.is_backup_asked()
+            || !self.replica.has_caught_up
+        {
             return None;
         }
         self.raft().quiet()

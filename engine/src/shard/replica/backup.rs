@@ -130,7 +130,9 @@ impl Replica {
             }
             None => {}
         }
-        let Some(until) = self.read_barrier(step).map(backup_barrier) else {
+        let Some(until) =
+            self.read_barrier(step).filter(|_| !self.state.is_paused()).map(backup_barrier)
+        else {
             return self.refuse(step, caller);
         };
         assert!(self.backup.is_none(), "a group has one backup at a time");

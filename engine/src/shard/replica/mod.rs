@@ -10,8 +10,10 @@
 
 pub(super) mod backup;
 pub mod balance;
+pub mod checks;
 pub(crate) mod codec;
 mod expiry;
+mod feed;
 mod levels;
 pub(super) mod members;
 pub mod moves;
@@ -33,9 +35,12 @@ use crate::machine::{self, Applied, Warm};
 use crate::mutant::{self, Mutant};
 use crate::raft::{Member, Message, Raft};
 use crate::time::Elapsed;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use backup::Backup;
 use balance::Balance;
+use checks::Checks;
+use feed::{Feeder, Forming};
 use moves::Moves;
 use pages::PageStore;
 use snapshots::Snapshots;
@@ -59,8 +64,13 @@ pub struct Replica {
     pub(super) balance: Balance,
     pub(super) moves: Moves,
     pub(super) snapshots: Snapshots,
+    pub(super) checks: Checks,
     /// The snapshot for a backup, if one is in progress.
     backup: Option<Backup>,
+    /// The feed of this replica's child, during a split.
+    pub(super) feeder: Option<Box<Feeder>>,
+    /// The feed from the parent, until this replica of a child is a member.
+    pub(super) forming: Option<Box<Forming>>,
     /// The target of this replica's last leadership transfer.
     pub(super) heir: Option<NodeId>,
     /// The number of leadership transfers since the node began to stop.
@@ -100,7 +110,10 @@ impl Replica {
             balance,
             moves,
             snapshots: Snapshots::new(applied),
+            checks: Checks::default(),
             backup: None,
+            feeder: None,
+            forming: None,
             heir: None,
             resignations: None,
             has_caught_up: false,
@@ -112,6 +125,11 @@ impl Replica {
     /// The replica that leads the shard when nothing speaks against it.
     pub fn preferred(&self) -> NodeId {
         self.balance.preferred()
+    }
+
+    /// Sets the sizes of one append and of the uncommitted log that the WAL allows, in bytes.
+    pub fn set_wal_limits(&mut self, append_bytes: usize, uncommitted_bytes: usize) {
+        self.raft.set_limits(append_bytes, uncommitted_bytes);
     }
 
     /// Passes a peer's message to Raft.
@@ -153,7 +171,11 @@ impl Replica {
         assert_eq!(entry.header.index, index, "entries are applied in order");
         let (time, kind) = (entry.header.time, step.shared.kinds.read(entry.header.kind));
         self.applied = index;
-        self.state.apply((index, time), kind, entry.payload, &mut step.shared.wakes)
+        let applied = self.state.apply((index, time), kind, entry.payload, &mut step.shared.wakes);
+        if kind == crate::entry::kind::STATE_CHECK && !self.is_forming() {
+            self.begin_check(step);
+        }
+        applied
     }
 
     /// Tells Raft how far the log is applied, and reports a change of members once it is applied.
@@ -178,7 +200,11 @@ impl Replica {
                 let hint = Hint { node: Some(leader), engine: step.shared.engine, retry_ms: 0 };
                 step.responder().error(caller, Code::NotLeader, hint);
             }
-            None => step.responder().error(caller, Code::Unavailable, Hint::retry(20)),
+            None => {
+                // A leader refuses only during a split's short pause.
+                let hint = Hint::retry(if self.raft.is_leader() { 5 } else { 20 });
+                step.responder().error(caller, Code::Unavailable, hint);
+            }
         }
     }
 }

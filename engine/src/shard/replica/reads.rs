@@ -57,6 +57,7 @@ impl Replica {
         ask: ReadAsk<'_>,
     ) -> bool {
         if read.at_least == 0
+            || self.is_forming()
             || !has_come_to(read.at_least, self.state.lines().mark())
             || self.state.lines().has_expiring_keys() && self.lacks_an_outage(step)
         {

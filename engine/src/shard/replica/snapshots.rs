@@ -290,7 +290,10 @@ impl Replica {
 
     /// Whether there is something to do in slices.
     pub fn has_work(&self) -> bool {
-        self.snapshots.has_work() || self.is_seed_due() || self.is_backup_due() || self.checks.is_running()
+        self.snapshots.has_work()
+            || self.is_seed_due()
+            || self.is_backup_due()
+            || self.checks.is_running()
     }
 
     /// Does one slice of what takes long.

@@ -176,6 +176,21 @@ impl State {
         }
     }
 
+    /// As [`Machine::is_paused`].
+    #[inline]
+    pub fn is_paused(&self) -> bool {
+        matches!(self, State::Data(machine) if machine.is_paused())
+    }
+
+    /// The shard's range and phase. Each step of a split changes one of them.
+    #[inline]
+    pub fn split_stage(&self) -> (Option<wire::layout::Range>, machine::Phase) {
+        match self {
+            State::Meta(..) => (None, machine::Phase::Serving),
+            State::Data(machine) => (machine.range(), machine.phase()),
+        }
+    }
+
     /// The group's feature level.
     pub fn level(&self) -> Level {
         match self {
@@ -238,6 +253,11 @@ impl State {
             State::Meta(..) => None,
             State::Data(machine) => machine.session_ttl(session),
         }
+    }
+
+    /// Whether a session was opened before the shard's latest split.
+    pub fn has_outlived_split(&self, session: SessionId) -> bool {
+        matches!(self, State::Data(machine) if machine.has_outlived_split(session))
     }
 
     /// Whether a session or lease lives, and belongs to another principal.

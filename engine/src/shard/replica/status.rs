@@ -3,6 +3,7 @@
 use super::Replica;
 use crate::status::{CircleCounts, CopiesStatus, GroupStatus, PeerStatus};
 use crate::time::Time;
+use alloc::vec::Vec;
 
 /// Counters that only a leader increments. They add up over all terms that a replica has led.
 #[derive(Clone, Copy, Default)]
@@ -32,6 +33,10 @@ impl Replica {
             patience: self.raft.patience(),
             has_caught_up: self.has_caught_up,
             awaits_heir: self.awaits_heir(),
+            is_forming: self.is_forming(),
+            split_phase: self.state.split_stage().1.name(),
+            split_backlog_bytes: self.feed_backlog(),
+            split_waits_for: Vec::new(),
             commit: self.raft.commit(),
             applied: self.applied,
             first_index: self.raft.first_index(),
@@ -40,6 +45,9 @@ impl Replica {
             members: self.raft.configuration().members().to_vec(),
             changing: self.raft.change_in_flight().is_some(),
             wanted: self.moves.wanted().to_vec(),
+            observers: self.moves.observers().to_vec(),
+            checked: self.checks.compared(),
+            diverged: self.checks.diverged(self.raft.configuration().members()),
             peers: peers.collect(),
             circles: counters.deadlocks,
             copies: counters.near_caches,

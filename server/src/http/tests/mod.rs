@@ -57,6 +57,10 @@ fn group(group: u32, leader: Option<u32>) -> GroupStatus {
         patience: Duration::from_millis(300),
         has_caught_up: true,
         awaits_heir: false,
+        is_forming: false,
+        split_phase: "serving",
+        split_backlog_bytes: None,
+        split_waits_for: Vec::new(),
         commit: Index(10),
         applied: Index(9),
         first_index: Index(1),
@@ -69,6 +73,9 @@ fn group(group: u32, leader: Option<u32>) -> GroupStatus {
         }],
         changing: false,
         wanted: vec![NodeId(1)],
+        observers: Vec::new(),
+        checked: Index(8),
+        diverged: Vec::new(),
         peers: vec![PeerStatus {
             node: NodeId(1),
             match_index: Index(10),
@@ -104,6 +111,8 @@ fn gathered(leader: Option<u32>) -> Gathered {
         }],
         reads: ReadMode::Lease,
         latencies: vec![],
+        layout: wire::layout::Layout::even(1),
+        fixed_clients: vec![],
         access: Default::default(),
     };
     let counters = Counters::default();
@@ -228,6 +237,26 @@ fn the_status_is_a_json_document() {
     assert_eq!(json["members"][1]["standing"], "drained");
     assert_eq!(json["cores"][0]["syncs"], 2);
     assert_eq!(json["config"]["segment-size"], "64MiB");
+}
+
+#[test]
+fn status_and_metrics_have_the_current_shards_and_name_a_diverged_replica() {
+    let mut gathered = gathered(Some(2));
+    let engine = &mut gathered.engines[1];
+    engine.layout = engine.layout.next();
+    (engine.groups[0].diverged, engine.groups[0].split_phase) = (vec![NodeId(1)], "frozen");
+    let status = serde_json::json!(Report::new(&facts(), &gathered));
+    assert!(status["shards"] == 2 && status["birth_shards"] == 1);
+    assert_eq!(status["groups"][1]["diverged"], serde_json::json!([1]));
+    let metrics = crate::telemetry::metrics::text(&facts(), &gathered);
+    for line in [
+        "tercet_cluster_shards 2",
+        r#"tercet_split_paused{group="1"} 1"#,
+        r#"tercet_raft_diverged{group="0",replica="1"} 0"#,
+        r#"tercet_raft_diverged{group="1",replica="1"} 1"#,
+    ] {
+        assert!(metrics.lines().any(|it| it.starts_with(line)), "{line}");
+    }
 }
 
 #[test]

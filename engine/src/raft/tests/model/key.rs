@@ -52,6 +52,7 @@ pub fn node(node: &Node, to: &Renaming) -> String {
         now: _,
         limits: _,
         level_max: _,
+        pinned: _,
     } = &node.raft;
     assert!(installing.is_none(), "logs are kept whole");
     let mut key = format!("{} {} {} ", renamed(*id, to), term.0, option(*vote, to));
