@@ -22,6 +22,7 @@ pub mod level;
 pub mod limits;
 pub mod secret;
 pub mod raft;
+pub mod placement;
 pub mod machine;
 pub mod wal;
 mod peers;
@@ -35,5 +36,5 @@ pub mod engine;
 pub mod cluster;
 pub mod restore;
 
-pub use peers::SUSPECTED;
+pub use peers::{Pairing, SUSPECTED};
 pub use wire::mutant;

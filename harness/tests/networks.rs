@@ -5,6 +5,7 @@
 
 mod addresses;
 mod distance;
+mod regions;
 mod restarts;
 mod seats;
 mod silence;

@@ -177,4 +177,12 @@ codes! {
     102 CredentialRevoked "credential-revoked" "the credential was revoked, or is not known to this cluster. Ask an administrator for a new one",
     /// The principal lacks a permission, or does not own the session.
     103 NotAllowed "not-allowed" "the principal is not allowed to do this, and nothing was done: it lacks a permission, or the session belongs to another principal. Check with tercet auth can",
+    /// Another change of the cluster is in progress.
+    104 ChangeInProgress "change-in-progress" "another change of the cluster is in progress, and nothing was changed. Wait until it has finished; tercet cluster plan shows what is left",
+    /// A node lacks the memory or disk space for a change of the cluster.
+    105 Unaffordable "unaffordable" "a node lacks the memory or disk space for this change, and nothing was changed. Ask for less, or add capacity",
+    /// The cluster has too few voting nodes or zones for a setting.
+    106 TooFewZones "too-few-zones" "the cluster has too few voting nodes or zones for this setting, and nothing was changed. Add nodes in other zones",
+    /// A cluster setting or shard count is out of range.
+    107 SettingInvalid "setting-invalid" "the setting or shard count is not valid for this cluster, and nothing was changed. Correct the value",
 }

@@ -35,6 +35,7 @@ pub mod bytes;
 pub mod cache;
 pub mod catalog;
 mod choices;
+pub mod cluster;
 pub mod code;
 mod compat;
 pub mod detail;

@@ -33,7 +33,7 @@ enum Expectation {
 fn expectation(name: &str) -> Expectation {
     use {Expectation::*, Verb::*};
     match name {
-        "Hello" | "Topology" | "Watch" | "PushesRead" | "AuthWho" => Anyone,
+        "Hello" | "Topology" | "Watch" | "PushesRead" | "LayoutFollow" | "AuthWho" | "ZoneNodes" => Anyone,
         "Heartbeat" | "SessionOpen" | "SessionClose" | "CallCancel" | "OwnerRenew" | "LockListOwned" => Owner,
         "SessionOpenFor" => Nobody,
         "LockAcquire" | "LockAcquireIn" | "LockAcquireFor" | "LockAcquireAs" | "LockConvert" | "LockConvertAs" | "LockRelease"
@@ -52,7 +52,8 @@ fn expectation(name: &str) -> Expectation {
         | "CacheUpdate" | "CacheOnce" => Needs(&[CacheWrite]),
         "CacheConfigure" | "CacheSetPolicy" => Needs(&[CacheManage]),
         "CacheFollow" | "CacheAnnounce" | "CacheNamespaces" | "CacheNeverEvicting" => Filtered(&[CacheRead]),
-        "Status" => Needs(&[ClusterRead]),
+        "ClusterConfigure" | "ClusterSplit" => Needs(&[ClusterAdmin]),
+        "Status" | "ClusterRead" => Needs(&[ClusterRead]),
         "BackupBegin" | "BackupRead" => Needs(&[ClusterBackup]),
         "NodeAdd" | "NodeDrain" | "NodeForget" | "LeaderMove" | "AuthRead" | "AuthWrite" => Needs(&[ClusterAdmin]),
         _ => panic!("the request {name} has no expectation here: decide who may make it"),

@@ -14,6 +14,7 @@
 //! - A failure to write a snapshot or a segment stops the node, because the engine would wait forever. So does a failure to
 //!   write the manifest, because after a restart the node would look for its peers at stale addresses.
 
+mod headroom;
 mod pages;
 mod queries;
 mod systemd;
@@ -205,6 +206,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let (facts, gather) = (Arc::clone(&state.facts), gather(&state));
     site.serving.get_or_init(|| Serving { facts, gather, gateway_threads, principals_max });
     let observer = timings::observe(&state);
+    http::spawn(headroom::measure(cores.clone(), dir.path().to_owned()));
 
     let mut bell = doorbell(&inbox)?;
     let mut leaders = Leaders::default();
@@ -501,6 +503,9 @@ impl State {
                 counts.snapshots_installed += 1;
                 info!(%group, %index, bytes, engine, "installed the leader's snapshot");
             }
+            Note::StateDiffers { group, node, index } => {
+                tracing::error!(%group, %node, %index, "a replica's state differs from that of the others; see \"A replica has diverged\" in the troubleshooting guide");
+            }
             Note::SnapshotSent { group, to } => {
                 counts.snapshots_sent += 1;
                 info!(%group, %to, engine, "sending a snapshot to a lagging follower");
@@ -571,7 +576,9 @@ impl State {
     }
 
     async fn gathered(&self) -> Gathered {
-        let engines = self.queries.ask(&self.cores, self.facts.engines).await;
+        let mut engines = self.queries.ask(&self.cores, self.facts.engines).await;
+        // A child replica that its parent still feeds is no shard yet, so its lack of a leader is no outage.
+        engines.iter_mut().for_each(|engine| engine.groups.retain(|group| !group.is_forming));
         let fatal = self.fatal.borrow().clone();
         let behind =
             |engine: &EngineStatus| engine.groups.iter().filter(|it| !it.has_caught_up).count();

@@ -1,6 +1,6 @@
 //! Leader balancing: leadership returns to the preferred replica, and moves away from a stalled disk.
 //!
-//! The [`placement`](crate::shard::placement) prefers one replica of each shard, so that all nodes lead equally many.
+//! The [`placement`](crate::placement) prefers one replica of each shard, so that all nodes lead equally many.
 //! After a failure other replicas lead. A leader that is not the preferred replica transfers leadership as soon as the
 //! preferred one has kept up for a while; there is no coordinator. A leader whose own disk stalls while the others make
 //! progress transfers leadership to the follower with the longest log.

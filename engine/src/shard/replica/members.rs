@@ -7,7 +7,7 @@ use crate::effects::Note;
 use crate::ids::{Index, NodeId};
 use crate::raft::configuration::MEMBERS_BYTES_MAX;
 use crate::raft::{ChangeError, MemberChange, Suffrage};
-use crate::shard::placement::Replicas;
+use crate::placement::Replicas;
 use crate::shard::step::{ENTRY_ROOM_BYTES, Step};
 use crate::time::{Duration, Time};
 use crate::wal::Record;
@@ -24,13 +24,18 @@ impl Replica {
     /// The group is to be elsewhere, or led by another.
     pub fn aim(&mut self, wanted: &Replicas) {
         self.balance.prefer(wanted.preferred);
-        self.moves.aim(wanted.nodes.clone());
+        self.moves.aim(wanted);
     }
 
     /// Whether this replica leads one that is still being caught up, and answers.
     pub fn teaches(&self, now: Time) -> bool {
         let mut followers = self.raft.progress().iter();
-        followers.any(|f| f.suffrage == Suffrage::Learner && f.silence(now) < LEARNER_SILENT)
+        followers.any(|f| {
+            // An observer counts only until it has its first copy.
+            f.suffrage == Suffrage::Learner
+                && f.silence(now) < LEARNER_SILENT
+                && (f.matched == Index::ZERO || !self.moves.observers().contains(&f.node))
+        })
     }
 
     /// The leader's next step from who keeps the group to who should; or a replica without a leader asks

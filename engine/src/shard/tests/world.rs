@@ -73,7 +73,8 @@ impl World {
         let machine = machine::MachineConfig { cluster: 1, cache_bytes_max: 1 << 20, secret };
         let state = State::new(G, &machine, Vec::new());
         let raft = Raft::new(raft, PersistentState::default(), now);
-        let aim = (Balance::new(G.0, ME, Duration::from_secs(5)), Moves::new(nodes));
+        let wanted = crate::placement::Replicas { nodes, observers: Vec::new(), preferred: ME };
+        let aim = (Balance::new(G.0, ME, Duration::from_secs(5)), Moves::new(&wanted));
         let shard = Shard::new(ME, raft, aim, state, machine, (Index::ZERO, Term::ZERO));
         let mut shared = Shared::new(0, Kinds::REAL, ReadMode::Lease, journal);
         shared.peers.linked = (2..=voters).map(NodeId).collect();

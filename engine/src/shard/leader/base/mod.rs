@@ -43,6 +43,8 @@ pub struct Base {
     retry_at: Time,
     /// The last entry that was proposed to raise the feature level.
     raised: Index,
+    /// The last entry with a range or settings that this leader proposed.
+    pub configured: Index,
 }
 
 /// A leading replica, with its service-independent leader state.
@@ -66,6 +68,7 @@ impl Base {
             ticked: Index::ZERO,
             retry_at: now,
             raised: Index::ZERO,
+            configured: Index::ZERO,
         }
     }
 
@@ -80,7 +83,7 @@ impl Base {
         if self.deferred.is_ready() {
             return Time::ZERO;
         }
-        let mut at = self.stage.wake_at().min(self.outage.wake_at());
+        let mut at = self.stage.wake_at().min(self.outage.wake_at()).min(replica.checks.due_at());
         if let Some((read, _)) = self.reads.first() {
             at = at.min(read.deadline);
         }
