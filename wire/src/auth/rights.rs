@@ -71,8 +71,45 @@ impl fmt::Display for Denial<'_> {
 pub struct Rights {
     /// The verbs that apply to all names, or to the cluster.
     everywhere: Verbs,
-    prefixes: Vec<(Verbs, Box<[u8]>)>,
+    prefixes: Vec<Prefix>,
     pub(super) is_anonymous: bool,
+}
+
+/// The verbs that apply to the names with one prefix.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Prefix {
+    verbs: Verbs,
+    bytes: Box<[u8]>,
+    /// The first bytes as one word, so that most prefixes are compared without a call to `memcmp`.
+    head: u64,
+    /// The bits of `head` that belong to the prefix.
+    mask: u64,
+}
+
+const HEAD_BYTES: usize = size_of::<u64>();
+
+impl Prefix {
+    fn new(verbs: Verbs, bytes: &[u8]) -> Prefix {
+        let mask = head_of(&[u8::MAX; HEAD_BYTES][..bytes.len().min(HEAD_BYTES)]);
+        Prefix { verbs, bytes: bytes.into(), head: head_of(bytes), mask }
+    }
+
+    /// Whether `name`, whose first bytes are `head`, starts with this prefix.
+    #[inline]
+    fn covers(&self, name: &[u8], head: u64) -> bool {
+        head & self.mask == self.head
+            && name.len() >= self.bytes.len()
+            && (self.bytes.len() <= HEAD_BYTES || name.starts_with(&self.bytes))
+    }
+}
+
+/// The first bytes of a name as a little-endian word. A short name is padded with zeros.
+#[inline]
+fn head_of(name: &[u8]) -> u64 {
+    match name.first_chunk() {
+        Some(head) => u64::from_le_bytes(*head),
+        None => name.iter().rev().fold(0, |head, byte| head << u8::BITS | u64::from(*byte)),
+    }
 }
 
 impl Rights {
@@ -86,10 +123,10 @@ impl Rights {
         let mut rights = Rights::default();
         for permission in permissions {
             let (verbs, prefix) = (permission.verbs(), &permission.prefix[..]);
-            match rights.prefixes.iter_mut().find(|it| *it.1 == *prefix) {
+            match rights.prefixes.iter_mut().find(|it| *it.bytes == *prefix) {
                 _ if prefix.is_empty() => rights.everywhere = rights.everywhere.union(verbs),
-                Some((held, _)) => *held = held.union(verbs),
-                None => rights.prefixes.push((verbs, prefix.into())),
+                Some(held) => held.verbs = held.verbs.union(verbs),
+                None => rights.prefixes.push(Prefix::new(verbs, prefix)),
             }
         }
         rights
@@ -104,8 +141,9 @@ impl Rights {
     /// Whether one of the verbs is allowed on this name.
     #[inline]
     pub fn allows(&self, verbs: impl Into<Verbs>, name: &[u8]) -> bool {
-        // A prefix is never empty, and its first byte rules most of them out without a call.
-        self.any(verbs.into(), |prefix| prefix.first() == name.first() && name.starts_with(prefix))
+        let (verbs, head) = (verbs.into(), head_of(name));
+        self.everywhere.intersects(verbs)
+            || self.prefixes.iter().any(|it| it.verbs.intersects(verbs) && it.covers(name, head))
     }
 
     /// Whether a requirement is met.
@@ -126,12 +164,12 @@ impl Rights {
     /// Whether these rights allow everything that `other` allows.
     pub fn include(&self, other: &Rights) -> bool {
         let covers = |verbs: Verbs, prefix| verbs.iter().all(|verb| self.allows(verb, prefix));
-        covers(other.everywhere, &[]) && other.prefixes.iter().all(|it| covers(it.0, &it.1))
+        covers(other.everywhere, &[]) && other.prefixes.iter().all(|it| covers(it.verbs, &it.bytes))
     }
 
     #[inline]
     fn any(&self, verbs: Verbs, matches: impl Fn(&[u8]) -> bool) -> bool {
         self.everywhere.intersects(verbs)
-            || self.prefixes.iter().any(|(held, prefix)| held.intersects(verbs) && matches(prefix))
+            || self.prefixes.iter().any(|it| it.verbs.intersects(verbs) && matches(&it.bytes))
     }
 }

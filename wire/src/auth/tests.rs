@@ -100,6 +100,28 @@ fn a_mistyped_permission_is_refused() {
 }
 
 #[test]
+fn a_prefix_allows_exactly_the_names_that_start_with_it() {
+    // The lengths lie on both sides of the word that is compared first, and zeros look like its padding.
+    let mut names = Vec::new();
+    for (length, fill) in (0..=11).flat_map(|length| [(length, 0), (length, u8::MAX)]) {
+        names.push(vec![fill; length]);
+        for at in 0..length {
+            let mut name = vec![fill; length];
+            name[at] ^= 1;
+            names.push(name);
+        }
+    }
+    for prefix in &names {
+        let rights = Rights::of([&Permission::new(Verb::CacheRead, prefix)]);
+        for name in &names {
+            let is_allowed = rights.allows(Verb::CacheRead, name);
+            assert_eq!(is_allowed, name.starts_with(prefix), "{prefix:?} {name:?}");
+            assert!(!rights.allows(Verb::CacheWrite, name));
+        }
+    }
+}
+
+#[test]
 fn a_namespace_needs_a_prefix_that_covers_all_of_it() {
     let manages = |permission, namespace: &[u8]| {
         let need = Need { verbs: Verb::CacheManage.into(), scope: Scope::Namespace(namespace) };
