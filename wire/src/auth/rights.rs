@@ -141,7 +141,12 @@ impl Rights {
     /// Whether one of the verbs is allowed on this name.
     #[inline]
     pub fn allows(&self, verbs: impl Into<Verbs>, name: &[u8]) -> bool {
-        let (verbs, head) = (verbs.into(), head_of(name));
+        self.allows_name(verbs.into(), name)
+    }
+
+    #[inline(never)]
+    fn allows_name(&self, verbs: Verbs, name: &[u8]) -> bool {
+        let head = head_of(name);
         self.everywhere.intersects(verbs)
             || self.prefixes.iter().any(|it| it.verbs.intersects(verbs) && it.covers(name, head))
     }

@@ -49,7 +49,8 @@ struct Checker<'r> {
 }
 
 impl Checker<'_> {
-    #[inline]
+    // The scope is a constant at each call, so inlining removes the match on it.
+    #[inline(always)]
     fn need<'a>(self, verbs: impl Into<Verbs>, scope: Scope<'a>) -> Checked<'a> {
         let need = Need { verbs: verbs.into(), scope };
         if self.rights.meets(need) { Ok(()) } else { Err(Denial::Lacks(need)) }
