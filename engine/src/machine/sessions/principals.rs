@@ -50,8 +50,10 @@ impl Ledger {
     /// The principal of a session or lease that has not ended.
     #[inline(always)]
     pub(in crate::machine) fn principal_of(&self, id: SessionId) -> Option<PrincipalId> {
-        let slot = self.sessions.find_recent(id).or_else(|| self.find_session(id))?;
-        Some(self.principal(slot))
+        match self.sessions.find_recent(id) {
+            Some((_, session)) => Some(session.principal),
+            None => Some(self.principal(self.find_new_caller(id)?)),
+        }
     }
 
     /// Whether the id has a row, live or ended, that belongs to another principal.
@@ -68,7 +70,11 @@ impl Ledger {
     #[inline(never)]
     pub(super) fn add_usage(&mut self, principal: PrincipalId, usage: Usage) {
         assert!(principal != PrincipalId::ANONYMOUS, "unowned sessions have no quota");
-        self.usage.entry(principal).or_default().add(usage);
+        // A lookup takes half the instructions of `entry`, and only a principal's first use misses.
+        match self.usage.get_mut(&principal) {
+            Some(used) => used.add(usage),
+            None => _ = self.usage.insert(principal, usage),
+        }
     }
 
     #[inline(never)]

@@ -19,6 +19,7 @@ use crate::secret::Secret;
 use crate::time::{Duration, Elapsed, millis};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::cell::Cell;
 use wire::auth::PrincipalId;
 use wire::bytes::u64_at;
 use wire::limits::{SESSION_ENDED_MS, WINDOW_WAITS_MAX};
@@ -42,8 +43,9 @@ pub(super) struct Sessions {
     /// How many ended without being closed, since the start: no state.
     expired: u64,
     /// The slots of recent callers, by [`recent_place`]. A hit saves the keyed hash and two cache misses. Each is verified against
-    /// its row, so colliding ids only fall back to the table.
-    recent: Box<[u32; RECENT]>,
+    /// its row, so colliding ids only fall back to the table. They are cells, because a leader's read-only check of ownership is the
+    /// first to look a caller up, and would otherwise miss for each request until one is applied.
+    recent: Box<[Cell<u32>; RECENT]>,
     /// Empty from [`Level::BOUNDED`] on.
     pub(super) ended: EndedIds,
     /// The level at which the snapshot that is being made was begun.
@@ -144,18 +146,18 @@ impl Sessions {
             idle: Vec::new(),
             apart: 0,
             expired: 0,
-            recent: Box::new([NIL; RECENT]),
+            recent: Box::new([const { Cell::new(NIL) }; RECENT]),
             ended: EndedIds::default(),
             walk_level: Level::OLDEST,
         }
     }
 
-    /// The slot of a session that has not ended, if it is among the recent callers.
+    /// The slot and row of a session that has not ended, if it is among the recent callers.
     #[inline]
-    pub(super) fn find_recent(&self, id: SessionId) -> Option<u32> {
-        let slot = self.recent[recent_place(id)];
+    pub(super) fn find_recent(&self, id: SessionId) -> Option<(u32, &Session)> {
+        let slot = self.recent[recent_place(id)].get();
         let session = self.table.get(slot)?;
-        (session.id == id && session.state == SessionState::Lives).then_some(slot)
+        (session.id == id && session.state == SessionState::Lives).then_some((slot, session))
     }
 
     /// How many live.
@@ -281,14 +283,20 @@ impl Ledger {
         (self.sessions.table[slot].state == SessionState::Lives).then_some(slot)
     }
 
-    /// The same, of who calls.
-    #[inline]
-    pub(in crate::machine) fn find_caller(&mut self, id: SessionId) -> Option<u32> {
-        if let Some(slot) = self.sessions.find_recent(id) {
+    /// Like [`Ledger::find_session`], but tries the recent callers first.
+    #[inline(always)]
+    pub(in crate::machine) fn find_caller(&self, id: SessionId) -> Option<u32> {
+        if let Some((slot, _)) = self.sessions.find_recent(id) {
             return Some(slot);
         }
+        self.find_new_caller(id)
+    }
+
+    /// Looks a session up in the table, and adds it to the recent callers.
+    #[inline(never)]
+    pub(super) fn find_new_caller(&self, id: SessionId) -> Option<u32> {
         let slot = self.find_session(id)?;
-        self.sessions.recent[recent_place(id)] = slot;
+        self.sessions.recent[recent_place(id)].set(slot);
         Some(slot)
     }
 

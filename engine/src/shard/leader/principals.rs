@@ -109,7 +109,7 @@ impl Principals {
         if is_limited(sender) { self.check_quotas(machine, sender, request) } else { Ok(()) }
     }
 
-    #[inline]
+    #[inline(always)]
     fn check_session(
         &self,
         machine: &Machine,
@@ -124,6 +124,7 @@ impl Principals {
         }
     }
 
+    #[inline(never)]
     fn check_quotas(
         &self,
         machine: &Machine,
@@ -151,6 +152,13 @@ impl Principals {
     /// Notes an authenticated write that was proposed at `index`. A cache request claims and uses nothing, so it need not be noted.
     #[inline]
     pub fn on_proposed(&mut self, index: Index, sender: &Sender, request: &Request<'_>) {
+        if is_limited(sender) || claim_of(request).is_some() {
+            self.note_proposed(index, sender, request);
+        }
+    }
+
+    #[inline(never)]
+    fn note_proposed(&mut self, index: Index, sender: &Sender, request: &Request<'_>) {
         let claim = claim_of(request);
         let usage = if is_limited(sender) { usage_of(request) } else { Usage::default() };
         if claim.is_some() || usage != Usage::default() {
@@ -167,6 +175,7 @@ impl Principals {
         self.pending.push_back(pending);
     }
 
+    #[inline(never)]
     fn forget_applied(&mut self, applied: Index) {
         while let Some(first) = self.pending.front().filter(|first| first.index <= applied) {
             let Pending { index, principal, claim, usage } = *first;
@@ -220,7 +229,7 @@ fn owner_of(request: &Request<'_>) -> Option<[u8; 16]> {
 }
 
 /// The session or lease that a write may create. A lease that exists now may be gone when the write is applied.
-#[inline]
+#[inline(always)]
 fn claim_of(request: &Request<'_>) -> Option<SessionId> {
     let id = match request {
         Request::Session(SessionRequest::SessionOpenFor(it)) => it.session,
