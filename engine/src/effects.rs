@@ -190,6 +190,15 @@ pub enum Note {
         /// Its size.
         bytes: u64,
     },
+    /// A state check found that a replica's hash is not that of a majority.
+    StateDiffers {
+        /// The group.
+        group: GroupId,
+        /// The replica's node.
+        node: NodeId,
+        /// The index at which the hashes were compared.
+        index: Index,
+    },
     /// A follower lags so far that it gets a snapshot.
     SnapshotSent {
         /// The group.

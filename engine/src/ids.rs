@@ -40,7 +40,7 @@ impl Term {
 }
 
 /// An index of a group's log, from 1; [`Index::ZERO`] stands before the first entry.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Index(pub u64);
 
 impl Index {

@@ -13,6 +13,12 @@ use alloc::vec::Vec;
 use wire::bytes::Put;
 
 impl Shard {
+    /// The state, for a test to damage.
+    #[cfg(test)]
+    pub(crate) fn state_mut(&mut self) -> &mut super::state::State {
+        &mut self.replica.state
+    }
+
     /// What the group's clock shows here.
     pub fn clock(&self, now: Time) -> Elapsed {
         self.replica.raft.clock(now)

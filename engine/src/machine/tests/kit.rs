@@ -156,6 +156,15 @@ impl Kit {
         bytes
     }
 
+    /// The state's hash, computed in slices of so many rows.
+    pub fn digest(&mut self, rows: usize) -> u64 {
+        let mut digest = self.machine.digest_begin().expect("no snapshot is being made");
+        let slice = crate::machine::Slice { rows, bytes: 100 * rows };
+        core::iter::repeat_with(|| self.machine.digest_slice(&mut digest, slice))
+            .find_map(|hash| hash)
+            .unwrap()
+    }
+
     /// The bytes of a snapshot in slices, as [`Kit::snapshot`] has them.
     pub fn sorted(&self, bytes: &[u8]) -> Vec<u8> {
         let (machine, mut sorted) = (Machine::restore(self.machine.config, bytes), Vec::new());

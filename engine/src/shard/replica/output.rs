@@ -37,7 +37,11 @@ impl Replica {
         self.send(step, &out.messages);
         out.messages.clear();
         for event in out.events.drain(..) {
-            step.effects.notes.push(Note::of_raft(self.group, event));
+            let note = Note::of_raft(self.group, event);
+            // The engine learns a forming child's leader from its peers, and its siblings must not forget that one.
+            if !(matches!(note, Note::Leader { leader: None, .. }) && self.is_forming()) {
+                step.effects.notes.push(note);
+            }
         }
         let wanted = out.snapshot_wanted.take();
         step.shared.out = out;

@@ -21,6 +21,7 @@
 //! From version 11 on, most messages are stored in runs (`runs.rs`). Version 12 adds the fields in braces, and a second bit to two bytes:
 //! "detached" to a group's `unique`, and "keeps its group" to a message's `suspect`.
 
+pub(super) mod normal;
 pub(super) mod runs;
 
 use super::bodies::BodyAt;
@@ -537,12 +538,8 @@ impl Queues {
     }
 
     /// The slot of the group that is named, or [`NIL`].
-    pub(super) fn read_group_name(
-        &self,
-        queue: u32,
-        from: &mut RowReader<'_>,
-    ) -> Result<u32, Corrupt> {
-        match from.bytes()? {
+    pub(super) fn group_named(&self, queue: u32, name: &[u8]) -> Result<u32, Corrupt> {
+        match name {
             [] => Ok(NIL),
             name => self.find_group(queue, name).ok_or(Corrupt::Malformed),
         }
@@ -558,7 +555,7 @@ impl Queues {
         let mut handle = None;
         if from.version >= VERSION_TOPICS {
             let (body, bytes, pushed) = (BodyAt(from.u64()?), from.u32()?, from.time()?);
-            let group = self.read_group_name(queue, from)?;
+            let group = self.group_named(queue, from.bytes()?)?;
             if body != BodyAt::INLINE {
                 self.bodies.hold(body, bytes);
             }

@@ -73,25 +73,13 @@ impl Queues {
         queue: u32,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
-        let mut handle = BEFORE_FIRST;
+        let (mut run, mut group) = (RunReader::new(), NIL);
         for more in 0..RUN_MESSAGES_MAX as u32 {
-            let (bits, mut numbers) = (from.u8()?, handle.numbers(1));
-            for (_, number) in numbers.iter_mut().enumerate().filter(|(bit, _)| bits >> bit & 1 > 0)
-            {
-                *number ^= from.varint()?;
+            let (handle, named) = run.next(from)?;
+            if let Some(name) = named {
+                group = self.group_named(queue, name)?;
             }
-            let [id, body, pushed, packed] = numbers;
-            if id <= handle.id || id >> ID_BITS > 0 || BodyAt(body) == BodyAt::INLINE {
-                break;
-            }
-            let group = if bits & GROUP_DIFFERS > 0 {
-                self.read_group_name(queue, from)?
-            } else {
-                handle.group
-            };
-            let packed = packed.try_into().map_err(|_| Corrupt::Malformed)?;
-            handle =
-                MessageHandle { id, body: BodyAt(body), pushed: Elapsed(pushed), group, packed };
+            let handle = MessageHandle { group, ..handle };
             self.bodies.hold(handle.body, handle.bytes());
             let message = self.insert(queue, handle);
             self.link(ledger, &message);
@@ -100,6 +88,34 @@ impl Queues {
             }
         }
         Err(Corrupt::Malformed)
+    }
+}
+
+/// Decodes the messages of a run, each relative to the one before.
+pub(super) struct RunReader(MessageHandle);
+
+impl RunReader {
+    pub(super) fn new() -> RunReader {
+        RunReader(BEFORE_FIRST)
+    }
+
+    /// The next message's handle without its group, and the group's name if that differs from the previous message's.
+    pub(super) fn next<'a>(
+        &mut self,
+        from: &mut RowReader<'a>,
+    ) -> Result<(MessageHandle, Option<&'a [u8]>), Corrupt> {
+        let (bits, mut numbers) = (from.u8()?, self.0.numbers(1));
+        for (_, number) in numbers.iter_mut().enumerate().filter(|(bit, _)| bits >> bit & 1 > 0) {
+            *number ^= from.varint()?;
+        }
+        let [id, body, pushed, packed] = numbers;
+        if id <= self.0.id || id >> ID_BITS > 0 || BodyAt(body) == BodyAt::INLINE {
+            return Err(Corrupt::Malformed);
+        }
+        let packed = packed.try_into().map_err(|_| Corrupt::Malformed)?;
+        self.0 =
+            MessageHandle { id, body: BodyAt(body), pushed: Elapsed(pushed), group: NIL, packed };
+        Ok((self.0, (bits & GROUP_DIFFERS > 0).then(|| from.bytes()).transpose()?))
     }
 }
 

@@ -292,3 +292,26 @@ fn a_slice_of_freeing_gives_back_no_more_than_sixteen_times_its_bytes_and_a_row(
     let bytes = (100 + 35) * 1_000;
     assert!(slices >= bytes / (16 * 500 + 1_100), "{slices} slices for {bytes} bytes");
 }
+
+#[test]
+fn a_hash_is_that_of_its_beginning_on_any_replica_and_differs_for_any_other_state() {
+    let mut hashes = std::collections::BTreeMap::new();
+    for seed in 0..4 {
+        let mut busy = Busy::new(seed);
+        for rows in [1, 7, 60] {
+            let config = MachineConfig { secret: Secret::new([9; 16]), ..busy.kit.machine.config };
+            let (state, mut other) = (busy.kit.snapshot(), Kit::with(config));
+            other.machine = Machine::restore(config, &state).unwrap();
+            let mut digest = busy.kit.machine.digest_begin().unwrap();
+            assert!(busy.kit.machine.digest_begin().is_none(), "one walk at a time");
+            let hash = loop {
+                match busy.kit.machine.digest_slice(&mut digest, Slice { rows, ..Slice::WHOLE }) {
+                    Some(hash) => break hash,
+                    None => (0..3).for_each(|_| busy.act()),
+                }
+            };
+            assert_eq!(hash, other.digest(1_000), "seed {seed}");
+            assert!(hashes.insert(hash, state).is_none(), "the states differ");
+        }
+    }
+}

@@ -51,6 +51,12 @@ impl Context<'_> {
         if self.replica.state.level() >= Level::LOYALTY && self.replica.raft.is_to_agree() {
             self.agree(step);
         }
+        if step.now >= self.replica.checks.due_at()
+            && self.replica.plan_check(step)
+            && self.replica.is_at(Level::GROWTH)
+        {
+            self.propose_own(step, kind::STATE_CHECK, &[]);
+        }
         if self.replica.raft.last_index() == self.replica.applied {
             for (kind, payload) in self.replica.state.founding() {
                 assert!(

@@ -153,6 +153,7 @@ fn a_replica_that_is_restored_does_the_same_and_slices_show_one_moment() {
                 moment = kit.snapshot();
                 assert!(moment == other.snapshot(), "{seed} {nth}");
                 other.restored();
+                assert_eq!(kit.digest(1), other.digest(1_000), "{seed} {nth}");
                 kit.machine.snapshot_begin(&mut sliced);
             } else if kit.machine.snapshot_slice(Slice { rows: 4, bytes: 900 }, &mut sliced)
                 == SliceProgress::Done
