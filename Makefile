@@ -127,6 +127,10 @@ crowds: release ## Have 10,000 wait for a lock, 1,000 share a line, 90,000 sessi
 backlog: release ## Queue ten million messages of 1 KiB in 1 GiB of memory a node, and drain them (MESSAGES=10000000; KEEP=1; 40 GB of disk)
 	$(BENCH) queue-backlog --messages $(MESSAGES) --json "$(REPORTS)/queue-backlog.json"
 
+.PHONY: split
+split: release ## Split a shard with 1 GiB of state under writes; fails at a pause over twice that of a failover (MIB=1024)
+	$(BENCH) split --state $(or $(MIB),1024)
+
 .PHONY: restarts
 restarts: release ## Restart three nodes one after the other under load; fails at a gap in writes over 50 ms
 	$(BENCH) restarts
@@ -293,12 +297,16 @@ upgrade: ## Roll a live cluster from an older version to this one under load (OL
 	.ci/upgrade "$(TARGET)" "$(OLDER)"
 
 .PHONY: sim
-sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways; AUTH=1: with principals)
-	$(CARGO) run --release -p simulator --bin tercet-sim -- --seed $(SEED) $(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth)
+sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways; AUTH=1: with principals; SPLITS=1: with splits)
+	$(CARGO) run --release -p simulator --bin tercet-sim -- --seed $(SEED) $(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth) $(if $(SPLITS),--splits)
 
 .PHONY: sims
-sims: ## Run many seeds of the simulator (N=200; TOPICS=1: only those with topics; GATEWAYS=1: with gateways; AUTH=1: with principals)
-	$(CARGO) run --release -p simulator --bin tercet-sim -- --count $(N) --cells $(if $(TOPICS),--topics) $(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth)
+sims: ## Run many seeds of the simulator (N=200; TOPICS=1: only those with topics; GATEWAYS=1: with gateways; AUTH=1: with principals; SPLITS=1: with splits)
+	$(CARGO) run --release -p simulator --bin tercet-sim -- --count $(N) --cells $(if $(TOPICS),--topics) $(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth) $(if $(SPLITS),--splits)
+
+.PHONY: fleet
+fleet: ## Count messages, bytes and moves in simulated clusters of 3 to 100 nodes, with splits and a zone failure
+	$(CARGO) run --release -p simulator --bin tercet-sim -- --fleet 3,10,30,100
 
 .PHONY: sim-speed
 sim-speed: ## How much faster than real time three simulated nodes run, at about 100 calls a second
@@ -333,10 +341,10 @@ members-mutants: ## Plant known bugs in changes of membership, and see the simul
 		$(CARGO) test --release -p engine --lib planted_in_bootstrap -- --nocapture
 
 .PHONY: mutants
-mutants: ## Plant known bugs in the engine, one by one, and see the simulator catch each (SEEDS=10000; AUTH=1: only those of access control)
+mutants: ## Plant known bugs in the engine, one by one, and see the simulator catch each (SEEDS=10000; AUTH=1: only those of access control; SPLITS=1: of splits)
 	RUSTFLAGS="--cfg tercet_mutants" CARGO_TARGET_DIR=$(TARGET)/mutants \
 		$(CARGO) build --release -p simulator --bin tercet-sim
-	$(TARGET)/mutants/release/tercet-sim --mutants --count $(SEEDS) $(if $(AUTH),--auth)
+	$(TARGET)/mutants/release/tercet-sim --mutants --count $(SEEDS) $(if $(AUTH),--auth) $(if $(SPLITS),--splits)
 
 .PHONY: fuzz
 fuzz: ## Feed each parser with bad bytes, T seconds each (T=60)
