@@ -14,6 +14,7 @@
 //! | folder | contents |
 //! |---|---|
 //! | `world` | the event loop, nodes, disks, the network and faults |
+//! | `fleet` | a large cluster without random faults, for counting messages and moves |
 //! | `scenarios` | topic scenarios that run on state machines without consensus |
 //! | `clients` | the simulated clients |
 //! | `checkers` | invariants that are checked during a run, and checks of the final history |
@@ -29,9 +30,13 @@ macro_rules! hold {
     };
 }
 
+macro_rules! dbg_trace { ($($w:tt)+) => { if *crate::DBG_TRACE { println!($($w)+); } }; } // dbg_trace
+static DBG_TRACE: std::sync::LazyLock<bool> =
+    std::sync::LazyLock::new(|| std::env::var("SIM_TRACE").is_ok()); // dbg_trace
 mod checkers;
 mod clients;
 mod clock;
+mod fleet;
 mod layout;
 mod model;
 mod options;
@@ -40,6 +45,7 @@ mod scenarios;
 mod workload;
 mod world;
 
+pub use fleet::{FleetReport, run_fleet};
 pub use options::{Options, Shape};
 pub use report::{Failure, Report};
 pub use workload::coverage::Coverage;

@@ -2,6 +2,9 @@
 
 use engine::time::Duration;
 
+/// Of 17 seeds with splits, this many have gateways.
+const GATEWAYS_IN_17: u64 = 3;
+
 /// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
@@ -13,6 +16,8 @@ pub struct Options {
     pub calm: Duration,
     /// The cluster and its load.
     pub shape: Shape,
+    /// True if an operator doubles the shards during the run.
+    pub splits: bool,
     /// The maximum clock rate error, in parts per million; `None` = drawn from the seed, within the safe bound.
     pub clocks_off_millionths: Option<i32>,
 }
@@ -34,7 +39,14 @@ impl Options {
     /// The options of `make test`: 8 s of faults, then at most 30 s to converge.
     pub fn small(seed: u64) -> Options {
         let (faulty, calm) = (Duration::from_secs(8), Duration::from_secs(30));
-        Options { seed, faulty, calm, shape: Shape::Drawn, clocks_off_millionths: None }
+        let (shape, splits) = (Shape::Drawn, false);
+        Options { seed, faulty, calm, shape, splits, clocks_off_millionths: None }
+    }
+
+    /// The same times, with splits. Some seeds have gateways in place of the clients.
+    pub fn splits(seed: u64) -> Options {
+        let shape = if seed % 17 < GATEWAYS_IN_17 { Shape::Gateways } else { Shape::Drawn };
+        Options { shape, splits: true, ..Options::small(seed) }
     }
 
     /// The same times, with gateways.

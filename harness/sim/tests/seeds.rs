@@ -1,6 +1,6 @@
 //! The seeds that `make test` runs.
 
-use simulator::{self as sim, Coverage, Options, Shape};
+use simulator::{self as sim, Coverage, Options};
 
 #[test]
 fn two_hundred_seeds_run_clean() {
@@ -19,7 +19,7 @@ fn seeds_with_gateways_run_clean_and_reach_every_cell() {
         let report = sim::run(Options::gateways(seed));
         cells.join(&report.unwrap_or_else(|why| panic!("seed {seed}: {why}")).cells);
     }
-    assert_eq!(cells.missing(Shape::Gateways), [""; 0]);
+    assert_eq!(cells.missing(&Options::gateways(0)), [""; 0]);
 }
 
 #[test]
@@ -29,7 +29,27 @@ fn seeds_with_principals_run_clean_and_reach_every_cell() {
         let report = sim::run(Options::auth(seed));
         cells.join(&report.unwrap_or_else(|why| panic!("seed {seed}: {why}")).cells);
     }
-    assert_eq!(cells.missing(Shape::Auth), [""; 0]);
+    assert_eq!(cells.missing(&Options::auth(0)), [""; 0]);
+}
+
+#[test]
+fn seeds_with_splits_run_clean_and_split_busy_shards() {
+    let mut cells = Coverage::default();
+    for seed in 0..40 {
+        let report = sim::run(Options::splits(seed));
+        cells.join(&report.unwrap_or_else(|why| panic!("seed {seed}: {why}")).cells);
+    }
+    let missing = cells.missing(&Options::splits(0));
+    for cell in [
+        "cut -> during the faults",
+        "child inherits -> an exclusive lock",
+        "child inherits -> message groups",
+        "child answers -> a wait that began in its parent",
+        "near cache -> follows a split",
+        "fixed client -> restarted",
+    ] {
+        assert!(!missing.iter().any(|it| it == cell), "no seed reaches {cell}");
+    }
 }
 
 #[test]
@@ -42,10 +62,17 @@ fn seeds_that_failed_once_run_clean() {
 
 #[test]
 fn one_seed_gives_one_trace() {
-    let others = [Options::gateways(3), Options::auth(3)];
+    let others = [Options::gateways(3), Options::auth(3), Options::splits(3)];
     for options in [3, 17, 42].map(Options::small).into_iter().chain(others) {
         let trace = |_| sim::run(options).map(|r| (r.trace, r.events)).ok();
         assert_eq!(trace(1), trace(2), "{options:?}");
         assert!(trace(1).is_some(), "{options:?} passes");
     }
+}
+
+#[test]
+fn a_small_fleet_splits_and_survives_the_loss_of_a_zone() {
+    let report = simulator::run_fleet(4).unwrap();
+    assert!((3.0..5.0).contains(&report.messages_per_write), "{report:?}");
+    assert!(report.zone_failover.as_millis() < 2_000, "{report:?}");
 }

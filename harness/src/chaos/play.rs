@@ -83,9 +83,9 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         let before = Instant::now();
         self.hands.heal()?;
         self.report.healed_ms = before.elapsed().as_secs_f64() * 1e3;
-        self.finish_split()?;
         self.report.ended_full = self.hands.ended_full;
         self.report.ops_when_healed = self.ops();
+        self.finish_split()?;
         while self.is_healed || matches!(self.healing, Some((_, Told::Nothing))) {
             self.look()?;
             sleep(LOOK_EVERY);

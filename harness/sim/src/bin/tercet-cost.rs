@@ -552,6 +552,8 @@ fn config(size: Size) -> EngineConfig {
         // As a node that is told nothing.
         observed: Observed { slow_after: Some(SLOW_AFTER), traced: Traced::None },
         balance_after: Duration::from_secs(5),
+        profile: wire::cluster::Profile::plain(1),
+        check_every: engine::limits::CHECK_EVERY,
         reads: ReadMode::Lease,
         segment_bytes: SEGMENT_BYTES,
         // Large enough that no run needs a snapshot or an eviction.

@@ -51,6 +51,13 @@ struct Args {
     /// Simulate an administrator and tenants with permissions and quotas in place of the ordinary clients.
     #[arg(long, conflicts_with_all = ["topics", "speed", "gateways"])]
     auth: bool,
+    /// Count messages, bytes and moves in clusters of these sizes, with 10 shards per node, in place of running seeds. Fails if
+    /// the cost of a write differs by more than 10 % from that in the first.
+    #[arg(long, value_name = "NODES,...", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(3..=400), exclusive = true)]
+    fleet: Vec<u32>,
+    /// Double the shards once or twice during the faults, and aim faults at the steps of each split.
+    #[arg(long, conflicts_with_all = ["topics", "speed", "gateways", "auth"])]
+    splits: bool,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
@@ -58,7 +65,8 @@ struct Args {
     #[cfg(tercet_mutants)]
     #[arg(long)]
     mutant: Option<String>,
-    /// Enable each planted bug in a process of its own, and print a table of the results. With `--auth`: only those of access control.
+    /// Enable each planted bug in a process of its own, and print a table of the results. With `--auth` or `--splits`: only
+    /// those of access control or of splits.
     #[cfg(tercet_mutants)]
     #[arg(long, conflicts_with_all = ["mutant", "seed"])]
     mutants: bool,
@@ -69,6 +77,7 @@ impl Args {
         let options = match self {
             Args { speed: true, .. } => Options::steady(seed),
             Args { gateways: true, .. } => Options::gateways(seed),
+            Args { splits: true, .. } => Options::splits(seed),
             Args { auth: true, .. } => Options::auth(seed),
             _ => Options::small(seed),
         };
@@ -121,9 +130,12 @@ impl Totals {
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    if !args.fleet.is_empty() {
+        return fleets(&args.fleet);
+    }
     #[cfg(tercet_mutants)]
     if args.mutants {
-        return mutants::all(args.from, args.count, args.auth);
+        return mutants::all(&args);
     }
     #[cfg(tercet_mutants)]
     let stops = match &args.mutant {
@@ -143,13 +155,13 @@ fn main() -> ExitCode {
         simulated / began.elapsed().as_secs_f64(),
         simulated / on_cpu.as_secs_f64()
     );
-    let shape = args.options(0).shape;
+    let options = &args.options(0);
     if args.cells {
-        cells.table(shape).iter().for_each(|(cell, times)| println!("{times:>8}  {cell}"));
+        cells.table(options).iter().for_each(|(cell, times)| println!("{times:>8}  {cell}"));
     }
     let is_full = args.seed.is_none() && !args.speed && !args.topics && !stops;
     let missing =
-        if is_full && args.count >= CELLS_AFTER { cells.missing(shape) } else { Vec::new() };
+        if is_full && args.count >= CELLS_AFTER { cells.missing(options) } else { Vec::new() };
     missing.iter().for_each(|cell| println!("coverage gap: {cell}"));
     if !failed.is_empty() {
         failed.sort_unstable();
@@ -157,6 +169,25 @@ fn main() -> ExitCode {
     }
     println!("{} failed", failed.len() + missing.len());
     ExitCode::from(exit_code.max(u8::from(!missing.is_empty())))
+}
+
+fn fleets(sizes: &[u32]) -> ExitCode {
+    println!("{}", sim::FleetReport::HEADING);
+    let (mut first, mut change) = (None, 0_f64);
+    for size in sizes {
+        match sim::run_fleet(*size) {
+            Ok(report) => {
+                println!("{report}");
+                change = change.max(report.write_cost_change(first.get_or_insert(report.clone())));
+            }
+            Err(why) => {
+                println!("{size} nodes FAILED: {why}");
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    println!("the cost of a write differs by at most {:.1} %", 100.0 * change);
+    ExitCode::from(u8::from(change > 0.1))
 }
 
 /// Runs the seeds on as many threads as are asked for. `stops`: no seed begins after one has failed.
@@ -246,6 +277,7 @@ fn on_cpu() -> Duration {
 mod mutants {
     //! Planted bugs. Each runs in its own process, because a bug cannot be disabled again.
 
+    use super::Args;
     use engine::mutant::{self, Mutant};
     use std::process::{Command, ExitCode};
     use std::sync::{Mutex, mpsc};
@@ -290,11 +322,17 @@ mod mutants {
         name.starts_with("Auth") || (name.starts_with("Quota") && !is_of_queues)
     }
 
+    /// Whether only a run with splits reaches a bug.
+    fn needs_splits(name: &str) -> bool {
+        ["Split", "GrowthSettings", "GrowthZones"].iter().any(|prefix| name.starts_with(prefix))
+    }
+
     /// Runs all of them, one on each core, and says which were not caught.
-    pub fn all(from: u64, count: u64, only_auth: bool) -> ExitCode {
+    pub fn all(&Args { from, count, auth, splits, .. }: &Args) -> ExitCode {
         println!("| planted bug | what it does | seeds | caught by |\n|---|---|---|---|");
         let bugs = Mutant::ALL.iter().filter(|(bug, ..)| !engine::cluster::MUTANTS.contains(bug));
-        let bugs = bugs.filter(|(bug, name, _)| !only_auth || needs_auth(*bug, name));
+        let bugs = bugs.filter(|(bug, name, _)| !auth || needs_auth(*bug, name));
+        let bugs = bugs.filter(|(_, name, _)| !splits || needs_splits(name));
         let bugs = Mutex::new(bugs.filter(|(bug, ..)| !ELSEWHERE.contains(bug)));
         let next = || bugs.lock().expect("nobody fails with it").next();
         let (tell, told) = mpsc::channel();
@@ -324,6 +362,7 @@ mod mutants {
             .args(["--mutant", name, "--from", &from, "--count", &count, "--jobs", "1"])
             .args(OF_GATEWAYS.contains(&bug).then_some("--gateways"))
             .args(needs_auth(bug, name).then_some("--auth"))
+            .args(needs_splits(name).then_some("--splits"))
             .output()
             .expect("this program starts again");
         let seeds = String::from_utf8_lossy(&run.stdout);

@@ -7,6 +7,7 @@ use engine::engine::Engine;
 use engine::entry::{is_own, kind};
 use engine::ids::{GroupId, Index, SessionId, Term};
 use engine::shard::Shard;
+use engine::shard::state::State;
 use engine::time::{Duration, Elapsed, Time};
 use std::collections::BTreeMap;
 use wire::frames::Frame;
@@ -35,7 +36,7 @@ impl Heartbeats {
             return;
         }
         let Ok(Heartbeat { session }) = Heartbeat::view(frame.body) else { return };
-        for shard in engine.shards().iter().filter(|shard| shard.raft().is_leader()) {
+        for shard in engine.shards().iter().filter(|shard| serves(shard)) {
             let (raft, ttl) = (shard.raft(), shard.state().session_ttl(SessionId(session)));
             if let Some(ttl) = ttl {
                 let sign = Sign { heard: shard.clock(now), term: raft.term(), ttl };
@@ -55,7 +56,12 @@ impl Heartbeats {
             let groups = shards.iter().map(|id| GroupId::of_shard(u32::from_le_bytes(*id)));
             for group in groups {
                 let mut kept = engine.shards().iter().filter(|shard| shard.group() == group);
-                let Some(raft) = kept.next().map(Shard::raft) else { continue };
+                let Some(shard) = kept.next() else { continue };
+                let raft = shard.raft();
+                // The leader that applies a cut ends its term in the same turn.
+                if raft.is_leader() && !serves(shard) {
+                    return Err(format!("group {group}: a paused shard confirms a session"));
+                }
                 let opened = raft.log().term_at(raft.commit()) == Some(raft.term());
                 if raft.is_leader() && !opened {
                     let node = node + 1;
@@ -76,7 +82,7 @@ impl Heartbeats {
         let seen: Vec<_> = self.0.range(of_group).map(|(key, sign)| (*key, *sign)).collect();
         for (key, Sign { heard, term, ttl }) in seen {
             let session = SessionId(key.2);
-            let leads = raft.is_leader() && raft.term() == term;
+            let leads = serves(shard) && raft.term() == term;
             let deadline = shard.state().session_deadline(session).filter(|_| leads);
             // It is renewed once in an eighth of its time to live, to five quarters of it.
             if deadline.is_none_or(|deadline| deadline >= heard + ttl * 9 / 8) {
@@ -90,6 +96,11 @@ impl Heartbeats {
         }
         wrong.map_or(Ok(()), Err)
     }
+}
+
+/// Whether a replica leads, and no split has paused it.
+pub(crate) fn serves(shard: &Shard) -> bool {
+    shard.raft().is_leader() && !matches!(shard.state(), State::Data(it) if it.is_paused())
 }
 
 /// Whether the last entry applied is a client's, of this time or a later one.

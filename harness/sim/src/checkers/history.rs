@@ -3,7 +3,7 @@
 use super::specs;
 use super::specs::Room;
 use crate::layout::SHARDS_MAX;
-use crate::model::{Model, OwnedUse};
+use crate::model::{Model, OwnedUse, owner};
 use crate::workload::calls::{Did, Hold, PERMITS_MAX, Record, Saw};
 use crate::workload::coverage::Coverage;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,19 +20,20 @@ pub struct History {
     pub tokens: [u64; SHARDS_MAX as usize],
     /// What was asked for and answered, by kind.
     pub cells: Coverage,
-    /// Copies that were used since the models were asked: of which shard.
-    pub used: Vec<(u32, Record)>,
+    /// Copies that were used since the models were asked.
+    pub used: Vec<Record>,
     /// The same of lines that are owned.
-    pub owned: Vec<(u32, OwnedUse)>,
+    pub owned: Vec<OwnedUse>,
 }
 
 impl History {
     /// Whether each copy that was used showed the line as it was at that moment.
     pub fn judge_used(&mut self, models: &mut [Model]) -> Result<(), String> {
-        self.owned.drain(..).try_for_each(|(shard, used)| models[shard as usize].owns(&used))?;
+        self.owned.drain(..).try_for_each(|used| models[owner(models, &used.key)].owns(&used))?;
         models.iter_mut().try_for_each(Model::lost_no_write)?;
-        for (shard, record) in self.used.drain(..) {
-            let shows = models[shard as usize].shows(&record);
+        for record in self.used.drain(..) {
+            let shard = owner(models, &record.did.name());
+            let shows = models[shard].shows(&record);
             shows.map_err(|why| format!("client {}, shard {shard}: {why}", record.client))?;
         }
         Ok(())

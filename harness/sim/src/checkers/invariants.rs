@@ -16,12 +16,14 @@ use super::deadlocks::Deadlocks;
 use super::gateways::GatewayChecker;
 use super::heartbeats::Heartbeats;
 use super::outbox::{Letter, Mail};
+use super::splits::Splits;
 use crate::clock::Clock;
-use crate::layout::{EngineId, Layout, NODES_MAX, SHARDS_MAX};
+use crate::layout::{EngineId, FIXED_CLIENT, Layout, NODES_MAX, SHARDS_MAX};
 use crate::model::{Id, Model};
-use crc32c::crc32c;
+use crc32c::{crc32c, crc32c_append};
 use engine::effects::Effects;
 use engine::engine::Engine;
+use engine::entry::{Entry, EntryHeader};
 use engine::ids::{ConnId, GroupId, Incarnation, Index, NodeId, Term};
 use engine::raft::Configuration;
 use engine::shard::Shard;
@@ -92,6 +94,7 @@ pub(crate) struct Invariants {
     pub(crate) mail: Mail,
     /// Transactions that wait for each other over several shards.
     pub(crate) circles: Deadlocks,
+    pub(crate) splits: Splits,
     /// In a run with gateways, it gets the committed entries in place of the models.
     pub(crate) gateways: Option<Rc<RefCell<GatewayChecker>>>,
     /// The same in a run with principals.
@@ -118,7 +121,9 @@ impl Invariants {
     ) -> Invariants {
         let off_millionths = u64::from(clocks_off_millionths_max.unsigned_abs());
         let bytes = usize::try_from(lines_bytes_max).expect("it fits memory");
-        let models = (0..layout.shards).map(|_| Model::new(off_millionths, bytes));
+        let splits = Splits::new(layout.shards);
+        let born = |shard| Model::new(off_millionths, bytes).born_as(splits.layout.range(shard));
+        let models = (0..layout.shards).map(born);
         Invariants {
             layout,
             models: models.collect(),
@@ -133,6 +138,7 @@ impl Invariants {
             signs: Heartbeats::default(),
             mail: Mail::default(),
             circles: Deadlocks::default(),
+            splits,
             gateways: None,
             auth: None,
             scratch: Vec::new(),
@@ -165,9 +171,17 @@ impl Invariants {
         frame: &wire::frames::Frame<'_>,
     ) {
         // Only the heartbeats of a session's owner must renew it.
-        if self.auth.as_mut().is_none_or(|it| it.on_request(world, (at, engine), conn, frame)) {
+        let is_owner =
+            self.auth.as_mut().is_none_or(|it| it.on_request(world, (at, engine), conn, frame));
+        // A shard that was split renews no older session for a client that does not follow.
+        if is_owner && (conn.index != FIXED_CLIENT || self.splits.last().is_none()) {
             self.signs.on_request(now, at.node, engine, frame);
         }
+    }
+
+    /// A node that is about to start has another number of engines.
+    pub(crate) fn on_regroup(&mut self, layout: Layout) {
+        self.layout = layout;
     }
 
     /// An engine starts: what it knew and was not durable is gone.
@@ -250,42 +264,63 @@ impl Invariants {
             }
             if now.commit > before.commit {
                 self.on_commit(at, shard, before, now)?;
-                self.on_entries(at, shard, time)?;
+                self.on_entries((node, at), shard, time)?;
                 did.committed |= now.leads;
             }
-            let known = &mut self.members[at.0 as usize];
-            if now.commit > known.as_ref().map_or(Index::ZERO, |(known, _)| *known) {
-                let members = raft.log().configuration_at(now.commit);
-                match known {
-                    _ if *members == Configuration::UNKNOWN => {}
-                    Some((commit, known)) if *known == *members => *commit = now.commit,
-                    _ => *known = Some((now.commit, members.clone())),
-                }
+            self.on_members(shard);
+            if self.layout.target > self.layout.shards {
+                self.splits.on_replica(node, shard, before.applied);
             }
             if now.applied > before.applied {
-                self.on_clock(at, shard)?;
-            }
-            if now.applied > before.applied
-                && let Some(model) = at.shard().map(|shard| &mut self.models[shard as usize])
-                && model.index == now.applied
-            {
-                let compared = model.compare(&shard.state().status());
-                compared.map_err(|why| format!("group {at}, node {}: {why}", node + 1))?;
+                self.on_applied(node, shard)?;
             }
             self.on_watches(at, node, shard)?;
             self.signs.on_turn(node, shard)?;
-            if now.applied > before.applied
-                && is_compared(shard, self.gateways.is_some() || self.auth.is_some())
-            {
-                self.on_state(at, shard)?;
+        }
+        let (known, cut) = (engine.layout(), self.splits.layout);
+        hold!(known <= cut, "node {} has {known:?}, and the cuts lead to {cut:?}", node + 1);
+        Ok(did)
+    }
+
+    /// Learns a group's committed members from a replica. A child's log begins with its parent's.
+    fn on_members(&mut self, shard: &Shard) {
+        let (group, commit) = (shard.group(), shard.raft().commit());
+        let known = &mut self.members[group.0 as usize];
+        if commit > known.as_ref().map_or(Index::ZERO, |(known, _)| *known)
+            && self.splits.source(group, commit) == group
+        {
+            let members = shard.raft().log().configuration_at(commit);
+            match known {
+                _ if *members == Configuration::UNKNOWN => {}
+                Some((index, known)) if *known == *members => *index = commit,
+                _ => {
+                    *known = Some((commit, members.clone()));
+                    self.splits.on_members(group, members);
+                }
             }
         }
-        Ok(did)
+    }
+
+    /// A replica has applied more entries.
+    fn on_applied(&mut self, node: u32, shard: &Shard) -> Result<(), String> {
+        let (group, index) = (shard.group(), shard.applied());
+        let source = self.splits.source(group, index);
+        self.on_clock(source, shard)?;
+        if let Some(model) = source.shard().map(|shard| &mut self.models[shard as usize])
+            && model.index == index
+        {
+            let compared = model.compare(&shard.state().status());
+            compared.map_err(|why| format!("group {group}, node {}: {why}", node + 1))?;
+        }
+        match is_compared(shard, self.gateways.is_some() || self.auth.is_some()) {
+            true => self.on_state(source, shard),
+            false => Ok(()),
+        }
     }
 
     /// A lock watch is answered in the loop iteration in which its event is applied.
     fn on_watches(&self, group: GroupId, node: u32, shard: &Shard) -> Result<(), String> {
-        let Some(model) = group.shard().map(|shard| &self.models[shard as usize]) else {
+        let Some(model) = group.shard().and_then(|shard| self.models.get(shard as usize)) else {
             return Ok(());
         };
         let who = format_args!("group {group}: node {}", node + 1);
@@ -315,9 +350,14 @@ impl Invariants {
 
     /// What groups of an engine got of others, once what is committed was seen.
     pub(crate) fn on_mail(&mut self, node: u32, engine: &mut Engine) -> Result<(), String> {
-        engine.shards().iter().try_for_each(|shard| self.mail.on_outbox(shard))?;
+        // The outbox that a child has before its cut is its parent's, and so is the mail that it takes.
+        let is_own = |it: &&Shard| self.splits.source(it.group(), it.applied()) == it.group();
+        for shard in engine.shards().iter().filter(is_own) {
+            self.mail.on_outbox(shard)?;
+        }
         for (group, took, probes) in engine.drain_mail() {
-            for took in &took {
+            let is_own = self.splits.takes_own_mail(node, group);
+            for took in took.iter().filter(|_| is_own) {
                 self.mail.on_took(group, node, took)?;
             }
             for (from, bytes) in probes {
@@ -413,8 +453,8 @@ impl Invariants {
         let first = before.commit.next().max(log.first_index());
         for index in (first.0..=now.commit.0).map(Index) {
             let Some(entry) = log.entry(index) else { continue };
-            let sum = crc32c(entry.bytes);
-            let committed = &mut self.committed[at.0 as usize];
+            let sum = checksum(&entry);
+            let committed = &mut self.committed[self.splits.source(at, index).0 as usize];
             let place = usize::try_from(index.0).expect("an index fits memory");
             if committed.len() <= place {
                 committed.resize(place + 1, None);
@@ -450,7 +490,12 @@ impl Invariants {
     }
 
     /// The model does what is committed, as soon as anybody knows that it is.
-    fn on_entries(&mut self, at: GroupId, shard: &Shard, time: Time) -> Result<(), String> {
+    fn on_entries(
+        &mut self,
+        (node, at): (u32, GroupId),
+        shard: &Shard,
+        time: Time,
+    ) -> Result<(), String> {
         if let Some(auth) = &mut self.auth {
             for next in (auth.index(at).next().0..=shard.raft().commit().0).map(Index) {
                 let entry = shard.raft().log().entry(next);
@@ -461,21 +506,56 @@ impl Invariants {
             }
             return Ok(());
         }
-        let Some(number) = at.shard() else { return Ok(()) };
-        let (log, model) = (shard.raft().log(), &mut self.models[number as usize]);
-        let mut gateways = self.gateways.as_ref().map(|it| it.borrow_mut());
-        let applied = gateways.as_ref().map_or(model.index, |it| it.shadows.index(number));
+        // A child has no entries of its own before its cut.
+        let Some(number) = at.shard().filter(|it| *it < self.splits.layout.count()) else {
+            return Ok(());
+        };
+        let (log, model) = (shard.raft().log(), &self.models[number as usize]);
+        let applied =
+            self.gateways.as_ref().map_or(model.index, |it| it.borrow().shadows.index(number));
         for next in (applied.next().0..=shard.raft().commit().0).map(Index) {
             let entry =
                 log.entry(next).ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
-            let stepped = match &mut gateways {
-                Some(gateways) => gateways.on_entry(time, number, &entry),
-                None => model.step(time, &entry),
-            };
+            dbg_trace!(
+                "{time:?} COMMIT shard {number} node {} {:?} {:?}",
+                node + 1,
+                entry.header,
+                wire::Request::decode(entry.header.kind, entry.payload).ok().map(|it| format!(
+                    "{it:?}"
+                )
+                .chars()
+                .take(300)
+                .collect::<String>())
+            );
+            let stepped = self.on_entry(time, (node, number), &entry);
             stepped.map_err(|why| format!("group {at}, {next}: {why}"))?;
             self.mail.on_entry(at, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;
         }
         crate::model::topics::control::topics_are_whole(&self.models)
+    }
+
+    /// Applies a shard's next committed entry to its model or its shadow, and forks that at a cut.
+    fn on_entry(&mut self, time: Time, at: (u32, u32), entry: &Entry<'_>) -> Result<(), String> {
+        let (shard, mut gateways) = (at.1, self.gateways.as_ref().map(|it| it.borrow_mut()));
+        let model = &mut self.models[shard as usize];
+        let shadow = match &mut gateways {
+            Some(gateways) => {
+                gateways.on_entry(time, shard, entry)?;
+                &gateways.shadows.machines()[shard as usize]
+            }
+            None => {
+                model.step(time, entry)?;
+                let Some(judge) = &model.judge else { return Ok(()) };
+                &judge.shadow
+            }
+        };
+        let Some(fork) = self.splits.on_entry(at, entry, shadow)? else { return Ok(()) };
+        let members = (fork.index.next(), fork.members.clone());
+        self.members[GroupId::of_shard(fork.child).0 as usize] = Some(members);
+        gateways.iter_mut().for_each(|it| it.fork(shard, self.splits.layout));
+        let child = model.fork();
+        self.models.push(child);
+        Ok(())
     }
 
     /// The clock follows from what was applied alone: whoever restarts or gets a snapshot has that of its index.
@@ -516,6 +596,7 @@ impl Invariants {
         to: u32,
         frame: &wire::frames::Frame<'_>,
     ) -> Result<(), String> {
+        self.splits.on_frame(from, &frame.header);
         let (term, candidate, life) = match frame.header.kind {
             Vote::KIND => match Vote::view(frame.body) {
                 Ok(vote) if vote.pre == 0 => (vote.term, from, vote.incarnation),
@@ -536,6 +617,13 @@ impl Invariants {
         }
         Ok(())
     }
+}
+
+/// An entry's checksum, without its group: a child has its parent's entries.
+fn checksum(entry: &Entry<'_>) -> u32 {
+    let EntryHeader { kind, term, time, principal, .. } = entry.header;
+    let words = [kind.0.into(), term.0, time.0, principal.into()];
+    crc32c_append(crc32c(words.map(u64::to_le_bytes).as_flattened()), entry.payload)
 }
 
 /// Whether states are compared here. Equal states say the same.

@@ -1,7 +1,7 @@
 //! The checkers. Each is simpler than the code that it checks.
 //!
 //! [`invariants`] runs after each loop iteration of an engine, and feeds the reference model and the [`deadlocks`], [`heartbeats`]
-//! and [`outbox`] checkers. [`staging`] and [`timings`] also run during the simulation. [`history`] runs at its end, and uses
+//! and [`outbox`] checkers. [`splits`], [`staging`] and [`timings`] also run during the simulation. [`history`] runs at its end, and uses
 //! [`linearizability`] with [`specs`]. In a run with gateways or principals, [`gateways`] or [`auth`] replaces the reference model
 //! with [`shadows`].
 
@@ -15,5 +15,6 @@ pub(crate) mod linearizability;
 pub(crate) mod outbox;
 pub(crate) mod shadows;
 pub(crate) mod specs;
+pub(crate) mod splits;
 pub(crate) mod staging;
 pub(crate) mod timings;

@@ -1,6 +1,6 @@
 //! Checks that cross-shard messages are delivered exactly once and in order, and that no probe arrives that was not sent.
 //!
-//! The outboxes show what was sent, the logs what was received and discarded, and each replica what its state machine applied.
+//! The outboxes show what was sent, the logs what arrived and was discarded, and each replica what its state machine took.
 //!
 //! - Replicas agree on what was sent, and each message comes from a topic or from a log entry.
 //! - A state machine applies the next number in sequence, with the contents that were sent under that number.
@@ -67,7 +67,6 @@ impl Mail {
                     if line.written.get(number as usize - 1).map(Vec::as_slice) != Some(mail) {
                         return Err(format!("{number} of group {from} says what nobody wrote"));
                     }
-                    line.taken += u64::from(number == line.taken + 1);
                     number += 1;
                 }
                 Ok(())
@@ -114,7 +113,7 @@ impl Mail {
     }
 
     /// A replica's state took mail.
-    pub(crate) fn on_took(&self, group: GroupId, node: u32, took: &Took) -> Result<(), String> {
+    pub(crate) fn on_took(&mut self, group: GroupId, node: u32, took: &Took) -> Result<(), String> {
         let (from, number, node) = (took.from, took.number, node + 1);
         if number != took.before + 1 {
             let before = took.before;
@@ -122,8 +121,9 @@ impl Mail {
                 "group {group}: node {node} takes {number} of group {from} after {before}"
             ));
         }
-        let line = self.lines.get(&(from, group));
-        let written = line.and_then(|line| line.written.get(number as usize - 1));
+        let line = self.lines.entry((from, group)).or_default();
+        line.taken = line.taken.max(number);
+        let written = line.written.get(number as usize - 1);
         if written.map(Vec::as_slice) != Some(&took.mail[..]) {
             return Err(format!(
                 "group {group}: node {node} takes {number} of group {from}, which wrote another"

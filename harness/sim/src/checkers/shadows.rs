@@ -40,6 +40,7 @@ impl Shadows {
         entry: &Entry<'_>,
     ) -> Result<(Applied, Vec<Wake>), String> {
         let (machine, mut wakes) = (&mut self.machines[shard as usize], Vec::new());
+        machine.set_index(entry.header.index.0);
         let applied =
             machine.apply(entry.header.time, entry.header.kind, entry.payload, &mut wakes);
         self.applied[shard as usize] = entry.header.index;
@@ -53,11 +54,18 @@ impl Shadows {
         Ok((applied, wakes))
     }
 
+    /// Adds the child of a shard that was just cut. The child's next entry only names its members.
+    pub(crate) fn fork(&mut self, parent: u32) {
+        let child = Machine::restore(self.config, &snapshot(&self.machines[parent as usize]));
+        self.machines.push(child.expect("a machine wrote it"));
+        self.applied.push(self.index(parent).next());
+    }
+
     /// Compares a replica, whose snapshot is `state`, with the shadow if both are at the same index.
     pub(crate) fn compare(&self, replica: &Shard, state: &[u8]) -> Result<(), String> {
         let (group, index) = (replica.group(), replica.applied());
         replica.state().verify();
-        let shard = group.shard().filter(|shard| self.index(*shard) == index);
+        let shard = group.shard().filter(|shard| self.applied.get(*shard as usize) == Some(&index));
         let is_equal = shard.is_none_or(|shard| snapshot(&self.machines[shard as usize]) == state);
         hold!(is_equal, "group {group}: a state at {index} differs from the log's");
         Ok(())

@@ -3,15 +3,15 @@
 use super::driver::{Open, Send, Sent};
 use super::requests::Want;
 use crate::layout::EngineId;
-use crate::workload::calls::Did;
+use crate::workload::calls::{Did, NO_KIND};
 use client::core::{Ask, CallId, Core, LinkId};
 use engine::ids::ConnId;
 use engine::time::Time;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::frames::Frame;
 use wire::limits::FRAME_BYTES_MAX;
-use wire::message::{Heartbeat, SessionClose, SessionOpen};
-use wire::{Request, split};
+use wire::message::{Done, Heartbeat, LayoutFollow, SessionClose, SessionOpen};
+use wire::{Header, Request, split};
 
 /// A connection to an engine of a node.
 #[derive(Clone, Copy)]
@@ -33,17 +33,23 @@ pub(crate) struct Asked {
     pub invoked: Time,
     /// Whether the shard had confirmed the session when the try was sent: else it may come before its session does.
     pub opened: bool,
+    /// Whether its request has a name, which decides its shard.
+    pub is_named: bool,
 }
 
 /// The connections of one client.
 pub(crate) struct Connections {
     client: u32,
+    /// Whether the nodes never learn that its core follows the splits.
+    pub is_fixed: bool,
     lines: BTreeMap<EngineId, Line>,
     generation: u32,
     /// By generation and request.
     asked: BTreeMap<(u32, u64), Asked>,
     /// Sessions that a shard confirmed.
     opened: BTreeSet<([u8; 16], u32)>,
+    /// The openings that are unanswered, by generation and request.
+    openings: BTreeMap<(u32, u64), ([u8; 16], u32)>,
     sends: Vec<Send>,
     /// Connections that broke, and to whom they were.
     broken: Vec<(EngineId, ConnId)>,
@@ -53,10 +59,12 @@ impl Connections {
     pub fn new(client: u32) -> Connections {
         Connections {
             client,
+            is_fixed: false,
             lines: BTreeMap::new(),
             generation: 0,
             asked: BTreeMap::new(),
             opened: BTreeSet::new(),
+            openings: BTreeMap::new(),
             sends: Vec::new(),
             broken: Vec::new(),
         }
@@ -78,9 +86,11 @@ impl Connections {
         Some(lines.find(|line| line.generation == generation)?.link)
     }
 
-    /// A shard confirmed a session.
-    pub fn confirmed(&mut self, session: [u8; 16], shard: u32) {
-        self.opened.insert((session, shard));
+    /// The client has learned of a split, so the child has the sessions that the parent has confirmed.
+    pub fn inherit(&mut self, parent: u32, child: u32) {
+        let sessions = self.opened.iter().filter(|(_, shard)| *shard == parent);
+        let inherited = Vec::from_iter(sessions.map(|(session, _)| (*session, child)));
+        self.opened.extend(inherited);
     }
 
     /// The engine of a connection welcomed it.
@@ -150,13 +160,20 @@ impl Connections {
         std::mem::take(&mut self.sends)
     }
 
+    /// The same, but what is for this engine stays in its socket.
+    pub fn take_sends_except(&mut self, engine: Option<EngineId>) -> Vec<Send> {
+        self.sends.extract_if(.., |send| Some(send.to) != engine).collect()
+    }
+
     pub fn take_broken(&mut self) -> Vec<(EngineId, ConnId)> {
         std::mem::take(&mut self.broken)
     }
 
     /// What an answer is to, if it is to a call.
-    pub fn answered(&mut self, generation: u32, request: u64) -> Option<Asked> {
-        self.asked.remove(&(generation, request))
+    pub fn answered(&mut self, generation: u32, header: &Header) -> Option<Asked> {
+        let opening = self.openings.remove(&(generation, header.request));
+        self.opened.extend(opening.filter(|_| header.kind == Done::KIND));
+        self.asked.remove(&(generation, header.request))
     }
 
     /// Takes what the core wants to send, frame by frame.
@@ -222,12 +239,20 @@ impl Connections {
             let sequence = exact.map_or(0, |call| call.sequence);
             let shard = header.shard;
             let opened = self.opened.contains(&(session, shard));
-            let asked = Asked { call, did, shard, session, sequence, invoked, opened };
+            let is_named = request.name().is_some();
+            let asked = Asked { call, did, shard, session, sequence, invoked, opened, is_named };
             self.asked.insert((generation, header.request), asked);
+        }
+        if let Some(session) = sign.filter(|_| header.kind == SessionOpen::KIND) {
+            self.openings.insert((generation, header.request), (session, header.shard));
         }
         let call = exact.map(|call| (header.shard, call.sequence));
         let conn = ConnId { index: self.client, generation };
-        let frame = bytes.to_vec();
+        let mut frame = bytes.to_vec();
+        if self.is_fixed && header.kind == LayoutFollow::KIND {
+            frame.clear();
+            wire::frame(&mut frame, &Header { kind: NO_KIND, ..*header }, |_| ());
+        }
         self.sends.push(Send { to, conn, what: Sent::Frame { frame, sign, call } });
     }
 }

@@ -11,10 +11,11 @@ use super::inspection::Reading;
 use super::lock_sets::Gathers;
 use super::near_cache::Keeper;
 use super::requests::Want;
+use super::splits::Following;
 use super::watches::Watching;
 use super::{Confusion, Load, PATIENCE};
 use crate::checkers::history::History;
-use crate::layout::{EngineId, FOUNDERS, Layout, SHARDS_MAX, seat_at};
+use crate::layout::{EngineId, FIXED_CLIENT, FOUNDERS, Layout, SHARDS_MAX, seat_at};
 use crate::workload::calls::{Claim, Did, Hold, KEYS, Record, Saw, Transaction, key_name};
 use crate::workload::coverage::Coverage;
 use client::core::{
@@ -72,6 +73,8 @@ pub(crate) struct Open {
 /// A lock that is held.
 pub(crate) struct Held {
     pub(crate) lock: u8,
+    /// The shard that granted it.
+    shard: u32,
     /// Its transaction.
     pub(crate) by: u64,
     /// It is being converted: its fence may be another one soon.
@@ -147,7 +150,8 @@ pub(crate) struct Client {
     value_bytes_max: usize,
     /// How many nodes there are.
     nodes: u32,
-    pub(crate) layout: Layout,
+    layout: Layout,
+    pub(super) following: Following,
     pub(crate) load: Load,
     pub(crate) window: usize,
     pub(crate) asleep_until: Time,
@@ -184,10 +188,12 @@ impl Client {
             resume: None,
             seed: chance.id(),
         };
+        let mut lines = Connections::new(id);
+        lines.is_fixed = id == FIXED_CLIENT && layout.target > layout.shards;
         Client {
             id,
             core: Core::new(moment(Time(0)), settings),
-            lines: Connections::new(id),
+            lines,
             ready: false,
             open: Vec::new(),
             next_at: Time(0),
@@ -207,6 +213,7 @@ impl Client {
             value_bytes_max,
             nodes,
             layout,
+            following: Following::NOTHING,
             load,
             window: 1 + id as usize % load.window_max,
             asleep_until: Time(0),
@@ -215,6 +222,15 @@ impl Client {
             expires: None,
             chance,
         }
+    }
+
+    /// The client that a restart makes of it. It has other ids for its session and its near cache.
+    pub(super) fn successor(&mut self) -> Client {
+        let (cluster, chance) = ((self.nodes, self.layout), self.chance.fork());
+        let mut next = Client::new(self.id, self.value_bytes_max, cluster, self.load, chance);
+        next.copies = self.copies.take().map(|_| Keeper::new(self.chance.id()));
+        next.watching = next.watching.filter(|_| self.watching.is_some());
+        Client { last_arrival: self.last_arrival, ..next }
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -266,7 +282,7 @@ impl Client {
         let node = self.chance.u32(..self.nodes);
         let open = &mut self.open[at];
         open.again_at = now + patience(&open.did);
-        self.core.believe(moment(now), open.did.shard(self.layout.shards), node + 1);
+        self.core.believe(moment(now), open.did.shard(self.core.layout()), node + 1);
         self.core.ask_again(moment(now), open.call);
     }
 
@@ -288,7 +304,7 @@ impl Client {
 
     /// A node is gone, and with it all connections to it.
     pub(crate) fn forget(&mut self, now: Time, node: u32) {
-        for at in self.layout.seats_of(node) {
+        for at in crate::layout::possible_seats(node) {
             if let Some(link) = self.lines.forget(at) {
                 self.core.on_closed(moment(now), link, Trouble::world("the node is gone"));
             }
@@ -298,8 +314,8 @@ impl Client {
     /// Reads from who led before, or writes to who leads now. Every other client writes first, and reads what it wrote.
     pub(crate) fn ask_both(&mut self, now: Time, confusion: Confusion, values: &mut u64) {
         self.next_at = now + self.up_to(CONFUSED_PAUSE_MILLIS_MAX);
-        let shards = self.layout.shards;
-        let in_shard = |key: &u8| wire::name::shard(&key_name(*key), shards) == confusion.shard;
+        let layout = self.core.layout();
+        let in_shard = |key: &u8| layout.shard(&key_name(*key)) == confusion.shard;
         let keys: Vec<u8> = (0..KEYS).filter(in_shard).collect();
         let Some(key) = self.chance.choice(keys) else { return };
         *values += 1;
@@ -327,7 +343,8 @@ impl Client {
         let is_due = |guard: &Guard| now >= guard.release_at || !works;
         // Where they tangle, whoever waits for more gives nothing back. Elsewhere a circle may end by itself just then.
         let keeps = |held: &Held| self.load.tangles && self.waits_in(held.by);
-        let free = |held: &Held| !held.converts && !keeps(held);
+        let is_cut_off = works && self.following.keeps_locks(now);
+        let free = |held: &Held| !held.converts && !keeps(held) && !is_cut_off;
         let due = |held: &Held| held.guards.iter().position(is_due).filter(|_| free(held));
         let due = self.holding.iter().enumerate().find_map(|(at, held)| Some((at, due(held)?)));
         if let Some((at, guard)) = due {
@@ -371,7 +388,7 @@ impl Client {
     pub(crate) fn call(&mut self, now: Time, want: Want) {
         if self.chance.u32(..STRAYS_ONE_IN) == 0 {
             let node = self.chance.u32(..self.nodes);
-            self.core.believe(moment(now), want.did.shard(self.layout.shards), node + 1);
+            self.core.believe(moment(now), want.did.shard(self.core.layout()), node + 1);
         }
         self.submit(now, want);
     }
@@ -406,7 +423,7 @@ impl Client {
         let order = Order {
             ask: want,
             session: SESSION,
-            shard: Some(did.shard(self.layout.shards)),
+            shard: Some(did.shard(self.core.layout())),
             limit,
             bound: None,
             caller: Caller::Waits,
@@ -426,6 +443,7 @@ impl Client {
         history: &mut History,
         lent: &mut Lent,
     ) -> Result<(), String> {
+        self.follow_layout(now, history);
         while let Some(event) = self.core.next_event() {
             self.on_event(now, event, history);
         }
@@ -449,13 +467,9 @@ impl Client {
             Event::Ready => self.ready = true,
             Event::Renewed { standing, .. } => {
                 self.guards[standing.shard as usize] = Some(Time(standing.until.0));
-                self.lines.confirmed(standing.session, standing.shard);
             }
             Event::Ended { id, .. } => {
-                self.give_all_back(now);
-                while !self.holding.is_empty() {
-                    self.end_hold(now, 0, history);
-                }
+                self.end_holds(now, history);
                 self.memory.before = Some(id);
                 self.ended_at = Some(now);
                 self.messages.clear();
@@ -520,12 +534,23 @@ impl Client {
         self.core.renew_session(moment(now), SESSION);
     }
 
+    pub(super) fn end_holds(&mut self, now: Time, history: &mut History) {
+        self.give_all_back(now);
+        while !self.holding.is_empty() {
+            self.end_hold(now, 0, history);
+        }
+    }
+
+    /// The time until which it believes that the session of a grant lasts.
+    pub(super) fn guard_of(&self, held: &Held) -> Option<Time> {
+        self.guards[held.shard as usize]
+    }
+
     fn end_hold(&mut self, now: Time, at: usize, history: &mut History) {
         let held = self.holding.remove(at);
         let Held { lock, by, exclusive, weight, alone_until, handed_at, .. } = held;
+        let guard = self.guard_of(&held).unwrap_or(held.from);
         let Held { fence, from, until, guards, .. } = held;
-        let shard = Did::Value { lock }.shard(self.layout.shards);
-        let guard = self.guards[shard as usize].unwrap_or(from);
         let until = guards.iter().map(|guard| now.min(guard.lease)).fold(until, Time::max);
         let to = until.min(guard).min(handed_at);
         let alone = Hold { client: self.id, by, lock, exclusive, weight, fence, from, to };
@@ -630,6 +655,7 @@ impl Client {
         let lent = self.leave(lent, lock, fence, claim);
         let held = Held {
             lock,
+            shard: open.did.shard(self.core.layout()),
             by: by.id,
             converts: false,
             exclusive: claim.exclusive,
@@ -676,7 +702,7 @@ impl Client {
         let Did::Convert { lock, fence, .. } = *did else { return };
         let same = |held: &Held| (held.lock, held.fence) == (lock, fence);
         let Some(at) = self.holding.iter().position(same) else { return };
-        let by = self.holding[at].by;
+        let Held { by, shard, .. } = self.holding[at];
         let guards = std::mem::take(&mut self.holding[at].guards);
         // It was held up to now, whatever guards there are.
         self.holding[at].until = guards.iter().map(|it| now.min(it.lease)).fold(Time(0), Time::max);
@@ -684,7 +710,7 @@ impl Client {
         let (fence, from, until, converts) = (token, now, Time(0), false);
         let (alone_until, handed_at) = (Time::MAX, Time::MAX);
         #[rustfmt::skip]
-        self.holding.push(Held { lock, by, converts, exclusive, lent: false, weight: 0, alone_until, handed_at, fence, from, until, guards });
+        self.holding.push(Held { lock, shard, by, converts, exclusive, lent: false, weight: 0, alone_until, handed_at, fence, from, until, guards });
     }
 
     /// Counts an answer for the table of what was seen.

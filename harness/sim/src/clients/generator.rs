@@ -408,7 +408,7 @@ impl Client {
         }
         match self.memory.before {
             Some(session) => {
-                let shard = self.chance.u32(..self.layout.shards);
+                let shard = self.chance.u32(..self.core.layout().count());
                 Did::Reopen { shard, session }
             }
             None => Did::Get { key: self.chance.u8(..KEYS) },

@@ -34,7 +34,7 @@ impl Client {
             return Some(Did::List { shard, cursor, lines });
         }
         begins.then(|| {
-            let shard = self.chance.u32(..self.layout.shards);
+            let shard = self.chance.u32(..self.core.layout().count());
             Did::List { shard, cursor: 0, lines: self.load.watches && self.chance.bool() }
         })
     }

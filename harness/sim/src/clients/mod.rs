@@ -16,13 +16,14 @@ pub(crate) mod lock_sets;
 pub(crate) mod near_cache;
 pub(crate) mod ownership;
 pub(crate) mod requests;
+mod splits;
 pub(crate) mod topics;
 pub(crate) mod watches;
 
 use crate::checkers::history::History;
 use crate::layout::{EngineId, Layout};
-use crate::model::Model;
 use crate::model::compare::Answered;
+use crate::model::{Model, owner};
 use crate::workload::calls::{Did, QUEUES, Saw, read_answer};
 use client::core::Ask;
 use connections::Asked;
@@ -32,7 +33,7 @@ use engine::time::{Duration, Time};
 use handoff::Lent;
 use wire::frames::Frame;
 use wire::limits::FRAME_BYTES_MAX;
-use wire::message::Welcome;
+use wire::message::{TopologyReply, Welcome};
 use wire::random::Random;
 use wire::{Code, Detail, split};
 
@@ -187,10 +188,11 @@ impl Clients {
         self.phase == Phase::Rest || now < client.asleep_until.max(client.island_until)
     }
 
-    pub fn take_sends(&mut self, client: u32, now: Time) -> Vec<Send> {
+    /// Takes what a client sends, except to an engine that it cannot reach.
+    pub fn take_sends(&mut self, client: u32, now: Time, except: Option<EngineId>) -> Vec<Send> {
         match self.is_silent(client, now) {
             true => Vec::new(),
-            false => self.clients[client as usize].lines.take_sends(),
+            false => self.clients[client as usize].lines.take_sends_except(except),
         }
     }
 
@@ -338,9 +340,16 @@ impl Clients {
             client.core.on_connected(moment(now), link, &welcome);
             return Ok(());
         }
+        dbg_trace!(
+            "{now:?} client {id} gen {generation} gets {:?} req {} {:?} layout {:?}",
+            header.kind,
+            header.request,
+            read_answer(header.kind, body).map(|it| it.0).map_err(|_| &body[..body.len().min(16)]),
+            client.core.layout()
+        );
         self.history.judge_used(models)?;
         let mut saw = Saw::Unknown;
-        if let Some(asked) = client.lines.answered(generation, header.request) {
+        if let Some(asked) = client.lines.answered(generation, header) {
             let stood;
             (saw, stood) = read_answer(header.kind, body)?;
             self.explain(now, id, &asked, (saw, stood, body), models)?;
@@ -352,6 +361,15 @@ impl Clients {
             )?;
         }
         let client = &mut self.clients[id as usize];
+        let fixed;
+        let body = match client.lines.is_fixed && header.kind == TopologyReply::KIND {
+            true => {
+                fixed = client.read_fixed(now, generation, body);
+                let Some(body) = &fixed else { return Ok(()) };
+                body
+            }
+            false => body,
+        };
         let finished = client.core.on_frame(moment(now), link, header, body);
         // An answer is by the session that is there after it.
         client.settle_all(now, &mut self.history, &mut self.lent)?;
@@ -384,7 +402,12 @@ impl Clients {
         {
             return Ok(());
         }
-        let Asked { call, did, shard, session, sequence, invoked, opened } = asked;
+        let Asked { call, did, shard, session, sequence, invoked, opened, is_named } = asked;
+        // The present owner of a name has its whole history, so a stale answer of an earlier owner is caught too.
+        let at = if *is_named { owner(models, &did.name()) } else { *shard as usize };
+        if at == *shard as usize && did.is_call() {
+            models[at].count_answer((*session, *sequence));
+        }
         let client = &self.clients[id as usize];
         let unknown = saw == Saw::Refused(Code::SessionUnknown) && did.is_call();
         if !opened && (unknown || matches!(did, Did::Close { .. })) {
@@ -402,18 +425,18 @@ impl Clients {
             stood,
             body,
         };
-        let explained = models[*shard as usize].explain(&answered);
-        let explained = explained.and_then(|()| models[*shard as usize].none_is_expired(&answered));
+        let explained = models[at].explain(&answered);
+        let explained = explained.and_then(|()| models[at].none_is_expired(&answered));
         let explained = explained.and_then(|()| lock_sets::vet_circle(answered.stood.as_ref()));
         explained.map_err(|why| {
             format!("client {id}, shard {shard}: {why}, by {did:?} seen as {saw:?}")
         })?;
         let client = &mut self.clients[id as usize];
-        let page = client.on_page(&answered, &models[*shard as usize]);
+        let page = client.on_page(&answered, &models[at]);
         page.map_err(|why| format!("client {id}, shard {shard}: {why}"))?;
-        let changes = client.on_changes(&answered, &mut models[*shard as usize]);
+        let changes = client.on_changes(&answered, &mut models[at]);
         changes.map_err(|why| format!("client {id}, shard {shard}: {why}"))?;
-        client.note_brought(*call, *shard, saw);
+        client.note_brought(*call, at as u32, saw);
         client.count(*call, did, saw, &mut self.history.cells);
         let current = *session == client.core.session_id(driver::SESSION);
         if unknown && current && client.is_guarded(now, *shard) {
@@ -424,7 +447,7 @@ impl Clients {
         if let Saw::Done { token, index } = saw
             && !counted
         {
-            let (history, at) = (&mut self.history, *shard as usize);
+            let history = &mut self.history;
             history.applied[at] = history.applied[at].max(index);
             history.tokens[at] = history.tokens[at].max(token);
         }

@@ -58,7 +58,7 @@ impl Keeper {
         (all || client % KEEPS_ONE_IN == 1).then(|| Keeper::new(agent))
     }
 
-    fn new(agent: [u8; 16]) -> Keeper {
+    pub(super) fn new(agent: [u8; 16]) -> Keeper {
         let (copies, found, next) = (Copies::new(agent, BYTES_MAX), BTreeMap::new(), None);
         let (fills, late, rests) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
         Keeper {
@@ -133,7 +133,7 @@ impl Client {
     fn record_read(&self, now: Time, read: (u8, Time, Saw), how: &str, history: &mut History) {
         let (key, invoked, saw) = read;
         let record = Record { client: self.id, did: Did::Get { key }, invoked, replied: now, saw };
-        history.used.push((record.did.shard(self.layout.shards), record.clone()));
+        history.used.push(record.clone());
         history.records.push(record);
         history.cells.used_copy(how);
     }
@@ -148,6 +148,7 @@ impl Client {
         id[1] = id[1].wrapping_add(1);
         let found = std::mem::take(&mut keeper.found);
         *keeper = Keeper { found, ..Keeper::new(id) };
+        keeper.copies.on_layout(self.core.layout());
         for (shard, CacheFollow { agent, epoch, dropped, wait_ms }) in requests {
             self.submit(now, self.want(Did::Follow { shard, agent, epoch, dropped, wait_ms }));
         }
@@ -170,11 +171,11 @@ impl Client {
 
     /// How it reads a line: to keep it, if it keeps copies.
     pub(crate) fn read_line(&mut self, now: Time, key: u8) -> Did {
-        let (name, shards) = (key_name(key), self.layout.shards);
+        let (name, layout) = (key_name(key), self.core.layout());
         let Some(keeper) = self.copies.as_mut().filter(|_| self.chance.u32(..4) > 0) else {
             return Did::Get { key };
         };
-        let shard = wire::name::shard(&name, shards);
+        let shard = layout.shard(&name);
         let (id, fill) = keeper.copies.begin_fill(moment(now), shard, &name);
         keeper.next = Some(id);
         Did::Fill {
@@ -252,7 +253,7 @@ impl Client {
 
     /// Follows its copies in each shard where it has some.
     pub(crate) fn follow_copies(&mut self, now: Time) {
-        for shard in 0..self.layout.shards {
+        for shard in 0..self.core.layout().count() {
             let Some(keeper) = &mut self.copies else { return };
             let is_followed = |open: &super::driver::Open| matches!(open.did, Did::Follow { shard: of, .. } if of == shard);
             let rests = keeper.rests.get(&shard).is_some_and(|until| now < *until);

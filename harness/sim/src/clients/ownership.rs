@@ -6,7 +6,7 @@ use super::driver::{Client, Open, moment};
 use crate::checkers::history::History;
 use crate::model::OwnedUse;
 use crate::workload::calls::{Did, Expect, KEYS, RULED, key_name};
-use client::core::{Backed, Freshness, Outcome, Owned, Reply, WriteBack, Wrote};
+use client::core::{Backed, Freshness, Marks, Outcome, Owned, Reply, WriteBack, Wrote};
 use engine::time::{Duration, Time};
 use wire::cache::namespaces::Policy;
 use wire::message::{Eviction, NearCacheMode, OnFull};
@@ -70,7 +70,7 @@ impl Client {
         if keeper.owned.get(moment(now), &name).is_some() {
             return None;
         }
-        keeper.copies.listen(moment(now), wire::name::shard(&name, self.layout.shards));
+        keeper.copies.listen(moment(now), self.core.layout().shard(&name));
         Some(match keeper.owned.write(moment(now), &name, &value.to_le_bytes()) {
             Wrote::Claims => {
                 let agent = keeper.copies.agent();
@@ -92,7 +92,7 @@ impl Client {
                 Time(now.0.saturating_sub(age_nanos)),
             ),
         };
-        let shard = Did::Get { key }.shard(self.layout.shards);
+        let shard = Marks::key(self.core.layout(), &key_name(key));
         let at_least = self.copies.as_ref()?.marks.at_least(moment(now), shard, freshness);
         Some(Did::Read { key, at_least, since: if at_least == 0 { now } else { since } })
     }
@@ -128,9 +128,8 @@ impl Client {
                 assert_eq!(outcome, Wrote::Here);
             }
             history.cells.used_owned(if wrote.is_some() { "written" } else { "read" });
-            let (shard, agent) =
-                (wire::name::shard(&key, self.layout.shards), keeper.copies.agent());
-            history.owned.push((shard, OwnedUse { agent, key, at, read, wrote, has_ttl }));
+            let agent = keeper.copies.agent();
+            history.owned.push(OwnedUse { agent, key, at, read, wrote, has_ttl });
         }
         for did in through {
             self.submit(at, self.want(did));
@@ -161,8 +160,10 @@ impl Client {
                 keeper.may_own &= answer != Backed::Done(0) || !matches!(open.did, Did::Own { .. });
                 keeper.owned.on_answer(moment(now), &key_name(*key), answer);
             }
-            (Did::Read { at_least: 0, .. }, Outcome::Done { reply: Reply::Values(read), .. }) => {
-                let shard = open.did.shard(self.layout.shards);
+            (Did::Read { at_least: 0, .. }, Outcome::Done { reply: Reply::Values(read), .. })
+                if open.invoked > self.following.since =>
+            {
+                let shard = Marks::key(self.core.layout(), &open.did.name());
                 keeper.marks.on_marked(moment(open.invoked), shard, read.mark);
             }
             _ => {}

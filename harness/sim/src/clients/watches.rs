@@ -37,19 +37,28 @@ impl Watching {
         let watching = Watching { shard, watched, cursor, places, rests_until };
         (some && client.is_multiple_of(WATCHES_ONE_IN)).then_some(watching)
     }
+
+    /// Continues in the child of its shard, from the same cursor.
+    pub(super) fn move_to(&mut self, child: u32) {
+        self.shard = child;
+    }
+
+    pub(super) fn is_in(&self, shard: u32) -> bool {
+        self.shard == shard && self.cursor > 0
+    }
 }
 
 impl Client {
     /// Asks what changed of the lines that it watches.
     pub(crate) fn watch_lines(&mut self, now: Time) {
-        let Some(watching) = &self.watching else { return };
+        let Some(watching) = &mut self.watching else { return };
         let asks = self.open.iter().any(|open| matches!(open.did, Did::Changes { .. }));
         if !self.ready || asks || now < watching.rests_until {
             return;
         }
-        let &Watching { shard, watched, cursor, .. } = watching;
+        watching.shard %= self.core.layout().count();
+        let Watching { shard, watched, cursor, .. } = *watching;
         let wait_ms = if cursor == 0 { 0 } else { self.chance.u32(..2_000) };
-        let shard = shard % self.layout.shards;
         let want = self.want(Did::Changes { shard, cursor, wait_ms, watched });
         self.submit(now, want);
     }
@@ -63,9 +72,11 @@ impl Client {
         call: &Answered<'_>,
         model: &mut Model,
     ) -> Result<(), String> {
-        let Did::Changes { cursor, watched, .. } = *call.did else { return Ok(()) };
-        // It may be answered twice.
-        let Some(watching) = self.watching.as_mut().filter(|it| it.cursor == cursor) else {
+        let Did::Changes { shard, cursor, watched, .. } = *call.did else { return Ok(()) };
+        // It may be answered twice. An answer that spans a split may be for either range.
+        let is_current =
+            |it: &&mut Watching| it.cursor == cursor && call.invoked > self.following.since;
+        let Some(watching) = self.watching.as_mut().filter(is_current) else {
             return Ok(());
         };
         if call.saw == Saw::Refused(Code::ChangesForgotten) {
@@ -74,17 +85,18 @@ impl Client {
         }
         let told = CacheChanges::decode(call.body).map_err(|e| e.to_string())?;
         let changes = read_changes(told.rows).map_err(|e| e.to_string())?;
-        let prefix = WATCHED[watched];
+        let range = self.core.layout().range(shard);
+        let is_watched = &|key: &[u8]| key.starts_with(WATCHED[watched]) && range.contains(key);
         if cursor == 0 {
             watching.places = model.places_during((call.invoked, call.replied)).collect();
         }
         for change in &changes {
-            watching.places = model.explain_change(change, prefix, &watching.places)?;
+            watching.places = model.explain_change(change, is_watched, &watching.places)?;
         }
         if cursor > 0 {
             let waited = call.replied.since(call.invoked).saturating_sub(GRACE);
             let last = watching.places.last().expect("it is somewhere");
-            model.none_untold(*last, prefix, call.invoked + waited)?;
+            model.none_untold(*last, is_watched, call.invoked + waited)?;
         }
         watching.cursor = told.cursor;
         let rests = if self.chance.u32(..4) == 0 { self.chance.u64(..1_500) } else { 0 };

@@ -135,14 +135,16 @@ impl Fleet {
 
     /// Sends a request to the meta shard's leader until it is done.
     fn ask_meta(&mut self, request: &wire::Request<'_>) -> Result<(), String> {
+        self.nodes.operator_got = None;
         for _ in 0..600 {
             self.nodes.send(GroupId::META, nodes::OPERATOR, request);
             self.pass(Duration::from_millis(100));
-            if self.nodes.operator_got.take() == Some(Done::KIND) {
+            if matches!(self.nodes.operator_got, Some((Done::KIND, _))) {
                 return Ok(());
             }
         }
-        Err(format!("the meta shard refuses {request:?}"))
+        let reply = self.nodes.operator_got.take().map_or(Vec::new(), |(_, body)| body);
+        Err(format!("the meta shard refuses {request:?}: {}", reply.escape_ascii()))
     }
 
     fn add_node(&mut self) -> Result<(), String> {

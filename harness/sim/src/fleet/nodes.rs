@@ -56,8 +56,8 @@ pub(super) struct Nodes {
     pub(super) moves: u64,
     /// The request id and the kind of each reply to a writer.
     pub(super) replies: Vec<(u64, Kind)>,
-    /// The kind of the last reply to the operator.
-    pub(super) operator_got: Option<Kind>,
+    /// The kind and the body of the last reply to the operator.
+    pub(super) operator_got: Option<(Kind, Vec<u8>)>,
     /// The node that was last elected in each group.
     leaders: BTreeMap<GroupId, usize>,
     /// Frames on their way: from, to, and their range in `bytes`.
@@ -205,10 +205,10 @@ impl Nodes {
             self.bytes.extend_from_slice(bytes);
         });
         effects.clients.drain(|_, bytes| {
-            for Frame { header, .. } in frames(bytes) {
+            for Frame { header, body, .. } in frames(bytes) {
                 match header.request {
                     0 => {}
-                    OPERATOR => self.operator_got = Some(header.kind),
+                    OPERATOR => self.operator_got = Some((header.kind, body.into())),
                     request => self.replies.push((request, header.kind)),
                 }
             }

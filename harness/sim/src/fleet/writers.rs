@@ -74,7 +74,9 @@ impl Writers {
             let call = Call { session, sequence, answered_below: sequence };
             let request = match sequence {
                 0 => SessionOpen { session, ttl_ms: SESSION_TTL_MS_MAX }.into(),
-                _ => CachePut { call, version: 0, ttl_ms: 0, expect: Expect::Any, key, value }.into(),
+                _ => {
+                    CachePut { call, version: 0, ttl_ms: 0, expect: Expect::Any, key, value }.into()
+                }
             };
             nodes.send(group, nth << 32 | sequence, &request);
         }

@@ -63,12 +63,12 @@ impl Model {
     pub fn explain_change(
         &mut self,
         told: &Change<'_>,
-        prefix: &[u8],
+        is_watched: &impl Fn(&[u8]) -> bool,
         places: &BTreeSet<usize>,
     ) -> Result<BTreeSet<usize>, String> {
         let next = |place: &usize| {
             let mut rest = self.changes.iter().enumerate().skip(*place);
-            rest.find(|(_, changed)| changed.key.starts_with(prefix)).map(|(at, _)| at)
+            rest.find(|(_, changed)| is_watched(&changed.key)).map(|(at, _)| at)
         };
         let next: BTreeSet<usize> = places.iter().filter_map(next).collect();
         let is: Vec<usize> = next.iter().copied().filter(|at| self.is_change(*at, told)).collect();
@@ -104,10 +104,15 @@ impl Model {
     ///
     /// # Errors
     /// What was not.
-    pub fn none_untold(&self, from: usize, prefix: &[u8], by: Time) -> Result<(), String> {
+    pub fn none_untold(
+        &self,
+        from: usize,
+        is_watched: &impl Fn(&[u8]) -> bool,
+        by: Time,
+    ) -> Result<(), String> {
         let happened = self.changes[from..].iter().take_while(|changed| changed.at < by);
         let happened: Vec<&Changed> = happened.collect();
-        let untold = happened.iter().find(|changed| changed.key.starts_with(prefix));
+        let untold = happened.iter().find(|changed| is_watched(&changed.key));
         match untold.filter(|_| happened.len() < LINES_LOOKED_MAX) {
             Some(untold) => Err(format!("{untold:?} was not told")),
             None => Ok(()),
@@ -140,6 +145,9 @@ impl Model {
             let for_good = |it: &&Changed| it.is.is_some_and(|is| is.lasts_ms == 0);
             before.last().is_some_and(for_good) && within.iter().all(for_good)
         };
-        self.past.keys().map(|key| &key[..]).filter(move |key| stays(key))
+        self.past
+            .keys()
+            .map(|key| &key[..])
+            .filter(move |key| self.range.contains(key) && stays(key))
     }
 }

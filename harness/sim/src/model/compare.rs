@@ -239,6 +239,9 @@ impl Model {
     /// # Errors
     /// The sums.
     pub fn compare(&mut self, holds: &MachineStatus) -> Result<(), String> {
+        if self.growth.is_splitting {
+            return Ok(());
+        }
         let theirs = [
             holds.sessions,
             holds.locks,

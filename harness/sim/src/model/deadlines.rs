@@ -19,7 +19,7 @@ const ENTRIES_USED: usize = 32;
 const ROUNDING_NANOS: u64 = 1_000;
 
 /// The deadlines of keys, and the clock that they are compared with.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Deadlines {
     /// The deadline of each version that has one, by the group's clock.
     of_versions: BTreeMap<Token, u64>,

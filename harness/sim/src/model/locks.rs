@@ -16,7 +16,7 @@ use wire::{Code, Detail, Kind, Request, detail};
 const MINIMUM_HOLDS: u32 = 14;
 
 /// A grant that was taken away.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Taken {
     pub lock: Vec<u8>,
     session: Id,
@@ -46,7 +46,7 @@ impl Taken {
 }
 
 /// A lock that is kept from others after its grant.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Closed {
     pub lock: Vec<u8>,
     pub span: Span,

@@ -24,10 +24,12 @@ mod outages;
 mod ownership;
 mod queues;
 mod sessions;
+mod splits;
 pub(crate) mod topics;
 
 pub use locks::{Blocked, Closed, Taken};
 pub use ownership::OwnedUse;
+pub use splits::owner;
 
 use crate::workload;
 use crate::workload::calls::Claim;
@@ -42,6 +44,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use topics::TopicModel;
 use wire::cache::ChangeKind;
 use wire::cache::namespaces::Policy;
+use wire::layout::Range;
 use wire::locks::history::EndReason;
 use wire::message::{LockAcquire, LockAcquireIn, LockRequest, QueueRequest, SessionRequest};
 use wire::{Call, Code, Request};
@@ -129,7 +132,7 @@ pub struct Span {
     pub unable: Duration,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Session {
     pub id: Id,
     pub ttl_ms: u32,
@@ -147,7 +150,7 @@ pub struct Owner {
     transaction: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Grant {
     pub lock: Vec<u8>,
     owner: Owner,
@@ -166,7 +169,7 @@ pub struct Grant {
     note: Vec<u8>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Wait {
     session: Id,
     sequence: u64,
@@ -195,7 +198,7 @@ pub enum Ask {
     },
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Message {
     pub queue: Vec<u8>,
     pub id: Token,
@@ -214,7 +217,7 @@ pub enum Place {
     Delayed(Span),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Line {
     pub key: Vec<u8>,
     version: Token,
@@ -252,7 +255,13 @@ enum Left {
 }
 
 /// The services of one shard.
+#[derive(Clone)]
 pub struct Model {
+    /// Its names.
+    pub range: Range,
+    growth: splits::Growth,
+    /// The cells of the coverage table of splits that it has reached.
+    pub split_cells: BTreeSet<(&'static str, &'static str)>,
     /// The entry that was done last.
     pub index: Index,
     /// The group's clock.
@@ -335,6 +344,9 @@ impl Model {
     /// An empty one. Clocks may be off by so many millionths, and lines may take so many bytes.
     pub fn new(off_millionths: u64, lines_bytes_max: usize) -> Model {
         Model {
+            range: Range { shard: 0, modulus: 1 },
+            growth: splits::Growth::default(),
+            split_cells: BTreeSet::new(),
             index: Index::ZERO,
             clock: 0,
             downtime: 0,
@@ -391,6 +403,11 @@ impl Model {
         assert!(entry.header.index == self.index.next(), "entries come in order");
         (self.index, self.now, self.tokens) = (entry.header.index, at, 0);
         self.sums = None;
+        if self.growth.is_paused {
+            self.step_paused(entry);
+            self.note_deadlines(entry);
+            return Ok(());
+        }
         if let Some(judge) = &mut self.judge {
             judge.begin(entry, self.sessions.iter().map(|it| it.id));
         }
@@ -422,6 +439,12 @@ impl Model {
         if entry.header.kind == kind::COPIES {
             self.rolls.push((self.now, entry.payload[8..].as_chunks().0.to_vec()));
         }
+        if entry.header.kind == kind::SHARD_SETTINGS {
+            return self.take_settings(entry.payload);
+        }
+        if entry.header.kind == kind::SPLIT_END {
+            self.growth.is_splitting = false;
+        }
         if entry.header.kind == kind::ADOPT {
             return self.adopt(entry.payload);
         }
@@ -442,6 +465,10 @@ impl Model {
         }
         let request = Request::decode(entry.header.kind, entry.payload);
         let request = request.map_err(|code| format!("{}: {}", entry.header.index, code.slug()))?;
+        if request.name().is_some_and(|name| !self.range.contains(name)) {
+            self.split_cells.insert(("request", "committed for a moved name"));
+            return Ok(());
+        }
         if let Some(call) = request.call() {
             self.call(call, |model| model.answer((call.session, call.sequence), request));
             return Ok(());
@@ -710,6 +737,11 @@ impl Ask {
             Ask::Lock { .. } | Ask::Upgrade { .. } => Code::LockTimeout,
             Ask::Pop { .. } => Code::QueueEmpty,
         }
+    }
+
+    fn name(&self) -> &[u8] {
+        let (Ask::Lock { name, .. } | Ask::Upgrade { name, .. } | Ask::Pop { name, .. }) = self;
+        name
     }
 
     fn left(&self) -> Left {

@@ -10,7 +10,7 @@ use wire::message::{CachePolicies, Eviction, OnFull};
 use wire::{Code, name};
 
 /// What holds for namespaces from level 14 on, beside their policies.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Budgets {
     never_evicting: BTreeSet<Vec<u8>>,
     /// Those whose budgets are to cover their older lines.
@@ -43,11 +43,14 @@ impl Model {
     }
 
     pub(super) fn budget(&self, pool: Option<&[u8]>) -> usize {
-        let given = || self.policies.values().map(|it| it.bytes_max as usize).sum::<usize>();
-        pool.map_or_else(
-            || self.lines_bytes_max - given(),
-            |name| self.policies[name].bytes_max as usize,
-        )
+        let own = |name| self.policies[name].bytes_max as usize;
+        let bytes = pool.map_or_else(|| self.lines_bytes_max - self.assigned(), own);
+        if self.growth.is_splitting { 2 * bytes } else { bytes }
+    }
+
+    /// The sum of the namespaces' budgets.
+    fn assigned(&self) -> usize {
+        self.policies.values().map(|it| it.bytes_max as usize).sum()
     }
 
     /// What the lines of a pool cost together.
@@ -109,7 +112,8 @@ impl Model {
             return Answer::Refused(Code::BadMessage, None);
         }
         let before = self.policies.get(name).map_or(0, |policy| policy.bytes_max);
-        let spare = (self.budget(None) - self.lines_bytes_max / 8) as u64 + before;
+        let spare =
+            (self.lines_bytes_max - self.assigned() - self.lines_bytes_max / 8) as u64 + before;
         let needs_one =
             before > 0 || policy.eviction == Eviction::Lru || on_full == Some(OnFull::Refuse);
         if policy.bytes_max > spare || (needs_one && policy.bytes_max == 0) {

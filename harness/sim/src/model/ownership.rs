@@ -19,7 +19,7 @@ use wire::message::{
 const HIDDEN: u64 = u64::MAX;
 
 /// The lease on a line.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Lease {
     key: Vec<u8>,
     version: Token,
@@ -31,7 +31,7 @@ pub struct Lease {
 }
 
 /// A stretch in which one agent owned a line.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Ownership {
     key: Vec<u8>,
     agent: Id,
@@ -106,6 +106,12 @@ impl Model {
             true => Ok(()),
             false => Err(format!("a line is shown as {shown:?}, and was {past:?}")),
         }
+    }
+
+    /// Forgets the owners of the keys that a split gives to the other half.
+    pub(super) fn keep_owners(&mut self, range: wire::layout::Range) {
+        self.leases.retain(|it| range.contains(&it.key));
+        self.ownerships.retain(|it| range.contains(&it.key));
     }
 
     pub(super) fn is_owned(&self, key: &[u8]) -> bool {

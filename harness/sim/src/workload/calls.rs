@@ -39,6 +39,9 @@ const ROWS_MAX: u32 = 1;
 /// The most permits that a semaphore has.
 pub(crate) const PERMITS_MAX: u32 = 3;
 
+/// A kind that no message has.
+pub(crate) const NO_KIND: Kind = Kind(0x7f);
+
 /// Whether a lock, a queue or a line is the fuzzer's.
 pub(crate) fn is_fuzzed(name: &[u8]) -> bool {
     name.starts_with(b"stray/")
@@ -365,8 +368,8 @@ impl Did {
         }
     }
 
-    /// The shard that it is for, of so many.
-    pub fn shard(&self, shards: u32) -> u32 {
+    /// The shard that it is for.
+    pub fn shard(&self, layout: wire::layout::Layout) -> u32 {
         match self {
             Did::List { shard, .. }
             | Did::Changes { shard, .. }
@@ -375,7 +378,7 @@ impl Did {
             | Did::Cancel { shard, .. }
             | Did::Reopen { shard, .. }
             | Did::Close { shard } => *shard,
-            _ => wire::name::shard(&self.name(), shards),
+            _ => layout.shard(&self.name()),
         }
     }
 

@@ -4,7 +4,7 @@
 
 use super::auth::needs_permission;
 use super::calls::{Claim, Did, Expect, Left, Saw, Second};
-use crate::Shape;
+use crate::{Options, Shape};
 use std::collections::BTreeMap;
 use wire::Code;
 use wire::message::{FACTS, HistoryReport, WriteBackAction};
@@ -136,6 +136,7 @@ const ALL: &[(&str, &[&str])] = &[
     ("a topic", &["ticks", "ticks by cron", "pushes back", "has grown and settled"]),
     ("a topic", &["is deleted with several partitions"]),
     ("page", &["saved", "read", "unreadable", "damaged", "backed up"]),
+    ("engines", &["more", "fewer"]),
     ("a page that rots", &["loses its messages", "waits for a replica"]),
     ("a recovery", &["borrows bodies", "names lost messages", "meets other bodies"]),
     ("ran out", &["a session", "a lock's lease", "a wait", "a delay", "a visibility", "a line"]),
@@ -271,9 +272,10 @@ impl Coverage {
         }
     }
 
-    /// How often each cell was reached, including those that runs of this shape should have reached.
-    pub fn table(&self, shape: Shape) -> Vec<(String, u64)> {
-        let (all, fuzzed, guarded) = match shape {
+    /// How often each cell was reached, including those that runs with such options should have reached.
+    pub fn table(&self, options: &Options) -> Vec<(String, u64)> {
+        let (all, fuzzed, guarded) = match options.shape {
+            _ if options.splits => (super::splits::CELLS, &[][..], &[][..]),
             Shape::Gateways => (GATEWAYS, &[][..], &[][..]),
             Shape::Auth => (AUTH, &[][..], FACTS),
             Shape::Drawn | Shape::Steady => (ALL, FACTS, &[][..]),
@@ -293,8 +295,8 @@ impl Coverage {
     }
 
     /// The cells that were never reached.
-    pub fn missing(&self, shape: Shape) -> Vec<String> {
-        self.table(shape)
+    pub fn missing(&self, options: &Options) -> Vec<String> {
+        self.table(options)
             .into_iter()
             .filter(|(_, times)| *times == 0)
             .map(|(cell, _)| cell)

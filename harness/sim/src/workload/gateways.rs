@@ -31,7 +31,8 @@ pub(crate) const KINDS: [Kind; 8] = [
 pub(crate) fn lock_names(shards: u32) -> Vec<Vec<u8>> {
     let name = |lock: usize| {
         let mut names = (0..).map(|nth| format!("lock/{lock}/{nth}").into_bytes());
-        let is_placed = |name: &Vec<u8>| wire::name::shard(name, shards) as usize == lock % 2;
+        let is_placed =
+            |name: &Vec<u8>| wire::name::shard(name, shards) == lock as u32 % shards.min(2);
         names.find(is_placed).expect("each shard has names")
     };
     (0..TRANSACTION_LOCKS.end).map(name).collect()

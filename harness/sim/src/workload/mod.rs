@@ -4,4 +4,5 @@ pub(crate) mod auth;
 pub(crate) mod calls;
 pub(crate) mod coverage;
 pub(crate) mod gateways;
+mod splits;
 pub(crate) mod topics;

@@ -21,9 +21,11 @@ pub(crate) const TICKS: [(&str, &str, (u64, u64)); 4] = [
     ("30 13 * * *", "IST-5:30", (86_400_000, 8 * 3_600_000)),
 ];
 
-/// Whether the band comes. Its place among five seeds moves, so that it meets every other kind of seed.
-pub fn are_used(Options { seed, shape, .. }: &Options) -> bool {
-    *shape == Shape::Drawn && seed % TOPICS_ONE_IN == (seed / TOPICS_ONE_IN * 2 + 3) % TOPICS_ONE_IN
+/// Whether the band comes. Its place among five seeds moves, so that it meets every other kind of seed. With
+/// splits it has two places.
+pub fn are_used(&Options { seed, shape, splits, .. }: &Options) -> bool {
+    let is_at = |place| seed % TOPICS_ONE_IN == (seed / TOPICS_ONE_IN * 2 + place) % TOPICS_ONE_IN;
+    shape == Shape::Drawn && (is_at(3) || (splits && is_at(1)))
 }
 
 /// Whether a request is the band's.

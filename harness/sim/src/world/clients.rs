@@ -53,7 +53,8 @@ impl World {
         for (to, conn) in self.clients.take_broken(client) {
             self.deliver(to, Incoming::Closed(conn));
         }
-        for Send { to, conn, what } in self.clients.take_sends(client, self.now) {
+        let unreachable = self.out_of_reach(client);
+        for Send { to, conn, what } in self.clients.take_sends(client, self.now, unreachable) {
             let Sent::Frame { frame, sign, call } = what else {
                 self.deliver(to, Incoming::Opened(conn));
                 continue;

@@ -2,6 +2,7 @@
 
 use super::World;
 use crate::Failure;
+use crate::checkers::heartbeats::serves;
 use crate::layout::{EngineId, FOUNDERS};
 use crate::model::Model;
 use crate::workload::calls::lock_name;
@@ -23,6 +24,7 @@ impl World {
             && self.band.calls() == 0
             && self.gateway_work_left().is_none()
             && self.page_left().is_none()
+            && self.growth_left().is_none()
             && !self.reader_waits()
             && self.stranger_waits().is_none()
             && self.watch.models.iter().all(Model::is_at_rest)
@@ -44,14 +46,17 @@ impl World {
             if it.nodes().epoch() != nodes.epoch() {
                 return Some(format!("{who} the cluster's nodes"));
             }
+            if it.layout() != nodes.layout() {
+                return Some(format!("{who} the layout"));
+            }
             let unknown = self.groups().find(|group| it.leader_of(*group) != leader(*group))?;
             Some(format!("{who} who leads group {unknown}"))
         })
     }
 
-    /// Every group.
+    /// Every group, by the committed cuts.
     pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
-        self.layout.groups()
+        (0..=self.watch.splits.layout.count()).map(GroupId)
     }
 
     /// A group is where the placement wants it, each of its voters here and as far as the others, and nobody else
@@ -63,7 +68,7 @@ impl World {
         let first = replicas.first().map(|shard| shard.applied());
         let keepers = self.newest_nodes().map_or(0, |nodes| nodes.keepers().count());
         let leader = replicas.iter().find(|shard| shard.raft().is_leader());
-        all.len() == voters_of(group, keepers)
+        all.len() == self.voters_of(group, keepers)
             && leader.is_some_and(|leader| leader.is_placed())
             && all.iter().all(|member| member.suffrage == Suffrage::Voter)
             && replicas.len() == all.len()
@@ -105,7 +110,8 @@ impl World {
 
     pub(super) fn unsettled(&self) -> String {
         let ignorance = self.ignorance().map(|what| format!("{what}; ")).unwrap_or_default();
-        let mut text = ignorance + &self.clients.unfinished();
+        let growth = self.growth_left().map(|what| format!("{what}; ")).unwrap_or_default();
+        let mut text = growth + &ignorance + &self.clients.unfinished();
         if let Some(request) = self.stranger_waits() {
             text.push_str(&format!("\n  request {request} of the fuzzer is not answered"));
         }
@@ -179,7 +185,7 @@ impl World {
         }
         self.looked_at = self.now;
         let mut calm = !self.is_faulty();
-        for shard in 0..self.layout.shards {
+        for shard in 0..self.watch.splits.layout.count() {
             let (at, able) = (shard as usize, self.is_able(GroupId::of_shard(shard)));
             let was_able = std::mem::replace(&mut self.able[at], able);
             if !(able && was_able) {
@@ -193,6 +199,10 @@ impl World {
         }
         if calm {
             self.watch.circles.on_calm(passed).map_err(Failure::Liveness)?;
+        }
+        if self.options.splits {
+            let (layout, models) = (self.watch.splits.layout, &self.watch.models);
+            self.clients.on_layout(self.now, layout, models).map_err(Failure::Safety)?;
         }
         self.check_gateway_waits()?;
         self.check_policy_spread()?;
@@ -232,7 +242,8 @@ impl World {
             |a: u32, b: u32| !self.blocked.contains(&(a, b)) && !self.blocked.contains(&(b, a));
         let newest = self.replicas(group).map(|(_, shard)| shard.raft().term()).max();
         self.replicas(group).any(|(id, shard)| {
-            let leads = shard.raft().confirmed_at().is_some();
+            let is_paused = group.shard().is_some_and(|it| self.watch.splits.is_paused(it));
+            let leads = shard.raft().confirmed_at().is_some() && serves(shard) && !is_paused;
             let newest = Some(shard.raft().term()) == newest;
             let has_all = |other: u32| {
                 let mut progress = shard.raft().progress().iter();
@@ -299,14 +310,15 @@ impl World {
         }
         Ok(())
     }
-}
 
-/// How many voters a group has in the end.
-pub(super) fn voters_of(group: GroupId, keepers: usize) -> usize {
-    match (group, keepers) {
-        (GroupId::META, 9..) => 7,
-        (GroupId::META, 5..) => 5,
-        _ => keepers.min(FOUNDERS as usize),
+    /// How many voters a group has in the end.
+    pub(super) fn voters_of(&self, group: GroupId, keepers: usize) -> usize {
+        match (group, keepers, self.newest_nodes().map_or(0, |it| it.settings().replicas)) {
+            (GroupId::META, 9.., _) => 7,
+            (GroupId::META, 5.., _) => 5,
+            (GroupId::META, ..) | (.., 0) => keepers.min(FOUNDERS as usize),
+            (.., replicas) => keepers.min(replicas as usize),
+        }
     }
 }
 

@@ -68,6 +68,8 @@ pub(super) enum Event {
     TopicClient { id: u32 },
     /// The administrator and the tenants take a step.
     Tenants,
+    /// The operator asks for splits and changes settings.
+    Grow,
     /// A page's file is saved or removed.
     PageWritten { seat: EngineId, life: u64 },
     /// A page's file was read.

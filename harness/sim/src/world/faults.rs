@@ -108,7 +108,7 @@ impl Temper {
         let mut drawn = Temper::draw(seeds, options.seed);
         let off = options.clocks_off_millionths;
         drawn.clocks_off_millionths_max = off.unwrap_or(drawn.clocks_off_millionths_max);
-        match options.shape {
+        let temper = match options.shape {
             // A message takes many steps to its end: three of four seeds with topics give it the time.
             Shape::Drawn if topics::are_used(options) && seeds.u32(..4) > 0 => Temper {
                 sync_micros_max: 400,
@@ -151,6 +151,25 @@ impl Temper {
                     owns: false,
                 },
                 ..drawn
+            },
+        };
+        if options.splits { temper.for_splits(seeds) } else { temper }
+    }
+
+    /// A split must find the shards busy and make progress while the faults last, so most seeds have fewer faults that are not aimed
+    /// at it. More of them have watches and owned keys. Each doubling halves a shard's cache, so that starts larger.
+    fn for_splits(mut self, seeds: &mut Random) -> Temper {
+        self.load.watches |= seeds.u32(..4) == 0;
+        self.load.owns |= seeds.u32(..10) == 0;
+        self.lines_bytes_max *= if self.room() == Room::Scarce { 2 } else { 4 };
+        match seeds.u32(..6) {
+            0 => self,
+            _ => Temper {
+                sync_micros_max: self.sync_micros_max.min(5_000),
+                late_micros_max: self.late_micros_max.min(20_000),
+                fault_every_millis_max: 3_000,
+                aims: false,
+                ..self
             },
         }
     }
@@ -198,7 +217,7 @@ impl Temper {
 
     /// Whether lines have room.
     pub(super) fn room(&self) -> Room {
-        if self.lines_bytes_max == ROOM_ENOUGH { Room::Enough } else { Room::Scarce }
+        if self.lines_bytes_max >= ROOM_ENOUGH { Room::Enough } else { Room::Scarce }
     }
 
     fn draw(seeds: &mut Random, seed: u64) -> Temper {
@@ -421,7 +440,7 @@ impl World {
         self.layout.seats_of(node).for_each(|seat| self.deliver(seat, Incoming::Resign));
     }
 
-    fn fell(&mut self, node: u32) {
+    pub(super) fn fell(&mut self, node: u32) {
         let soon = Duration::from_micros(self.aims.u64(..300));
         let back = Duration::from_micros(self.aims.u64(300..3_000));
         self.plan(soon, Event::Crash { node });
@@ -485,7 +504,7 @@ impl World {
     }
 
     /// A node, perhaps a leader whose lease seems long to it, hears nobody any more, all at once.
-    fn isolate(&mut self, at: Duration, alone: u32) {
+    pub(super) fn isolate(&mut self, at: Duration, alone: u32) {
         let others = self.all().filter(|other| *other != alone);
         let blocked = others.flat_map(|other| [(alone, other), (other, alone)]).collect();
         let stands = self.faults.bool();

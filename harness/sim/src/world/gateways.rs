@@ -84,7 +84,7 @@ impl World {
             return Ok(());
         };
         let mut engines = self.nodes.iter().flat_map(|node| &node.seats);
-        let is_disturbed = self.able[..self.layout.shards as usize].contains(&false)
+        let is_disturbed = self.able[..self.watch.models.len()].contains(&false)
             || engines.any(|engine| self.now < engine.paused_until)
             || self.flood.is_some()
             || gateways.is_any_paused(self.now);

@@ -19,8 +19,10 @@ mod nodes;
 mod outages;
 mod page_damage;
 mod pages;
+mod regroup;
 mod run;
 mod scheduler;
+mod splits;
 mod topics;
 mod trace;
 mod upgrades;
@@ -117,6 +119,8 @@ struct World {
     flood: Option<Flood>,
     /// Decides how long news takes between the engines of a node, and what goes wrong with one alone.
     siblings: Random,
+    /// Decides the engine count of a starting node, in seeds where that changes.
+    regroups: Option<Random>,
     /// How many there were.
     flooded: u32,
     backups: Backups,
@@ -130,6 +134,7 @@ struct World {
     gateways_at: Time,
     tenants: Option<Tenants>,
     paging: pages::Paging,
+    growth: splits::Growth,
     outages: outages::Outages,
     /// Decides who writes mail to whom.
     letters: Random,
@@ -165,6 +170,7 @@ impl World {
         let temper = Temper::new(&mut seeds, &options);
         let count = if temper.members_change { NODES_MAX } else { FOUNDERS };
         let layout = Layout::of(options.seed, options.shape);
+        let layout = if options.splits { layout.splitting(options.seed) } else { layout };
         let mut siblings = Random::new(options.seed ^ 0x656e_6769_6e65_7300);
         let nodes = Vec::from_iter((0..count).map(|id| Node {
             seats: EngineSlot::of_node(layout, (&mut seeds, &mut siblings), temper.segment_bytes),
@@ -212,6 +218,7 @@ impl World {
             floods: Random::new(options.seed ^ 0x666c_6f6f_6473_0000),
             flood: None,
             siblings,
+            regroups: regroup::chance_of(&options),
             flooded: 0,
             backups: Backups::new(options.seed),
             reader: Subscriber::new(options.seed),
@@ -223,6 +230,7 @@ impl World {
             gateways_at: Time::MAX,
             tenants: None,
             paging: pages::Paging::new(&options),
+            growth: splits::Growth::new(&options),
             outages: outages::Outages::new(options.seed),
             letters: World::letters_of(options.seed),
             letter: 0,

@@ -142,7 +142,7 @@ impl World {
 
     /// The pages of a group that are in use, each with the index that sealed it.
     fn pages_of(&self, group: GroupId) -> Option<&BTreeMap<u64, engine::ids::Index>> {
-        Some(&self.watch.models[group.shard()? as usize].judge.as_ref()?.pages)
+        Some(&self.watch.models.get(group.shard()? as usize)?.judge.as_ref()?.pages)
     }
 
     /// Holds that an engine has the pages of its snapshots.
@@ -150,7 +150,10 @@ impl World {
         let files = &self.seat(at).disk.pages.files;
         for shard in self.engine(at).into_iter().flat_map(|engine| engine.shards()) {
             let (group, index, node) = (shard.group(), shard.snapshot_index(), at.node + 1);
-            for (page, sealed) in self.pages_of(group).into_iter().flatten() {
+            // Before its cut, a child uses its parent's pages.
+            let used =
+                self.pages_of(group).or(self.pages_of(self.watch.splits.source(group, index)));
+            for (page, sealed) in used.into_iter().flatten() {
                 if *sealed <= index && !files.contains_key(&(group, *page)) {
                     return Err(format!(
                         "group {group}: node {node} lacks page {page} of its snapshot at {index}"

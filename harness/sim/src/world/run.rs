@@ -48,16 +48,19 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     judges.flat_map(|judge| &judge.cells).for_each(|(what, how)| cells.add(what, how));
     let requests = world.judge_gateways(&mut cells)? + world.judge_tenants(&mut cells)?;
     world.compare_states()?;
+    world.judge_splits(&mut cells)?;
     // Tenants leave their locks and messages behind.
     if options.shape != Shape::Auth {
         world.check_empty()?;
     }
-    // These take long, and gateways and principals have no part in them.
-    if !matches!(options.shape, Shape::Gateways | Shape::Auth) {
+    // These take long, and gateways, principals and splits have no part in them.
+    if !matches!(options.shape, Shape::Gateways | Shape::Auth) && !options.splits {
         world.check_memory()?;
         world.check_outage()?;
     }
-    world.drill_pages(&mut cells)?;
+    if !options.splits {
+        world.drill_pages(&mut cells)?;
+    }
     Ok(Report {
         trace: world.trace.0,
         events: world.happened,
@@ -87,7 +90,7 @@ pub fn run(options: Options) -> Result<Report, Failure> {
 impl World {
     /// Schedules the first event of each actor that this seed has.
     fn plan_visitors(&mut self) {
-        let Options { seed, shape, .. } = self.options;
+        let Options { seed, shape, splits, .. } = self.options;
         if self.temper.members_change {
             self.plan(Duration::from_millis(500), Event::Move);
         }
@@ -98,8 +101,15 @@ impl World {
             self.plan_tenants();
         }
         let has_topics = topics::are_used(&self.options);
-        if has_topics {
+        if has_topics || (splits && shape == Shape::Drawn) {
             self.plan_band();
+        }
+        if self.has_mail() {
+            self.plan(Duration::from_millis(300), Event::Letters);
+        }
+        // The other actors know only the shards of the cluster's birth.
+        if splits {
+            return self.plan(Duration::from_millis(500), Event::Grow);
         }
         if Backups::are_taken(seed) || has_topics && seed % 2 == 1 {
             self.plan(Duration::from_millis(500), Event::BackUp);
@@ -109,9 +119,6 @@ impl World {
         }
         if Fuzzer::comes(seed) && shape == Shape::Drawn {
             self.plan(Duration::from_millis(100), Event::Stray);
-        }
-        if self.has_mail() {
-            self.plan(Duration::from_millis(300), Event::Letters);
         }
     }
 }

@@ -62,6 +62,26 @@ impl World {
     }
 
     fn happen(&mut self, event: Event) -> Result<(), Failure> {
+        if !matches!(event.kind().0, 0..=5 | 10 | 20 | 21 | 24..=28 | 30) {
+            dbg_trace!("{:?} EVENT {:?}", self.now, event.kind());
+        }
+        if let Event::Request { to, conn, frame, .. } = &event {
+            dbg_trace!(
+                "{:?} client {} gen {} arrives at {to:?} {:?}",
+                self.now,
+                conn.index,
+                conn.generation,
+                wire::split(frame, 1 << 22).ok().flatten().map(|f| format!(
+                    "shard {} req {} {:?}",
+                    f.header.shard,
+                    f.header.request,
+                    wire::Request::decode(f.header.kind, f.body)
+                )
+                .chars()
+                .take(300)
+                .collect::<String>())
+            );
+        }
         match event {
             Event::Peer { from, to, life, frame } => {
                 // What was sent to an earlier life of a node is lost; what a node sent before it fell is
@@ -124,6 +144,7 @@ impl World {
             Event::Stray => self.stray(),
             Event::Letters => self.write_letters(),
             Event::TopicClient { id } => self.on_hand(id),
+            Event::Grow => self.grow(),
             Event::Tenants => self.step_tenants()?,
             Event::PageWritten { seat, life } => self.on_page_written(seat, life),
             Event::PageRead { seat, life, group, page } => self.read_page(seat, life, group, page),

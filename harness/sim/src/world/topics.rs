@@ -15,12 +15,12 @@ use wire::random::Random;
 const LOOK_MILLIS_MAX: u64 = 40;
 
 impl World {
-    /// The band comes, and each shard gets its judge.
+    /// The band comes, and each shard gets its judge. Splits need the judge's shadow even without topics.
     pub(super) fn plan_band(&mut self) {
         let config = self.rebirth(CLUSTER).machine();
         let may_miss_ticks = self.has_wall_clock_jumps();
         for model in &mut self.watch.models {
-            model.judge = Some(Box::new(TopicModel::new(config, may_miss_ticks)));
+            model.judge = Some(Box::new(TopicModel::new(config, model.range, may_miss_ticks)));
         }
         for id in (FIRST_TOPIC_CLIENT..).take(self.band.hands.len()) {
             self.plan(FIRST_LOOK, Event::TopicClient { id });
@@ -29,7 +29,7 @@ impl World {
 
     /// Runs the scenarios that need no consensus, in the seeds that have topics.
     pub(super) fn run_topic_scenarios(&self) -> Result<(), String> {
-        if !are_used(&self.options) {
+        if !are_used(&self.options) || self.options.splits {
             return Ok(());
         }
         let config = self.rebirth(CLUSTER).machine();
@@ -46,7 +46,8 @@ impl World {
         let left: Vec<_> = partitions(&self.watch.models).filter(|it| !it.is_empty()).collect();
         if (works || is_busy || !left.is_empty()) && hand.tick(self.now, works) {
             if works {
-                hand.work(self.watch.models.len() as u32)
+                // The model cannot tell how much of a quota foreign messages take until they are dropped.
+                hand.work(if self.options.splits { 0 } else { self.layout.shards })
             } else {
                 hand.drain(&left)
             }
@@ -80,7 +81,7 @@ impl World {
     /// A node went away, or came back.
     pub(super) fn disconnect_band(&mut self, node: u32) {
         for hand in &mut self.band.hands {
-            self.layout.seats_of(node).for_each(|at| hand.forget(self.now, at));
+            crate::layout::possible_seats(node).for_each(|at| hand.forget(self.now, at));
         }
     }
 

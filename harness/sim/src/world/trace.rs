@@ -55,6 +55,7 @@ impl Event {
             Event::Letters => (20, 0, 0),
             Event::TopicClient { id } => (26, *id, 0),
             Event::Tenants => (29, 0, 0),
+            Event::Grow => (30, 0, 0),
             Event::PageWritten { seat, .. } => (27, number_of(*seat), 0),
             Event::PageRead { seat, page, .. } => (28, number_of(*seat), *page),
             Event::Flood { shard } => (16, shard.unwrap_or(u32::MAX), 0),

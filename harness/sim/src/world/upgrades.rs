@@ -40,11 +40,11 @@ impl Build {
     }
 }
 
-fn is_upgraded(&Options { seed, shape, .. }: &Options) -> bool {
+fn is_upgraded(&Options { seed, shape, splits, .. }: &Options) -> bool {
     // Where members change, one that comes late may be left behind rightly.
     let is_drawn = seed % UPGRADED_ONE_IN == 2 && seed % super::faults::MEMBERS_CHANGE_ONE_IN != 1;
-    // Gateways and principals need the newest level.
-    is_drawn && !matches!(shape, Shape::Gateways | Shape::Auth)
+    // Gateways, principals and splits need the newest level.
+    is_drawn && !splits && !matches!(shape, Shape::Gateways | Shape::Auth)
 }
 
 impl World {

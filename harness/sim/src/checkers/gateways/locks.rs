@@ -34,6 +34,8 @@ pub(crate) struct LockChecker {
     unable: Vec<Duration>,
     /// The last time at which a shard, a node or a gateway was held up.
     disturbed_at: Time,
+    /// The last time at which a split renewed the sessions of a shard.
+    resumed_at: Option<Time>,
     /// The allowance for this run's slow disks and late messages.
     grace: Duration,
 }
@@ -110,6 +112,7 @@ impl LockChecker {
             holds: Vec::new(),
             unable: vec![Duration::ZERO; shards as usize],
             disturbed_at: Time(0),
+            resumed_at: None,
             grace,
         }
     }
@@ -196,6 +199,24 @@ impl LockChecker {
 
     // ---- What really happens ----
 
+    /// Moves the locks that the cut of a shard gives to its child.
+    pub(super) fn fork(&mut self, parent: u32, layout: wire::layout::Layout, cells: &mut Coverage) {
+        self.unable.push(self.unable[parent as usize]);
+        for lock in self.locks.iter_mut().filter(|it| it.shard != layout.shard(&it.name)) {
+            lock.shard = layout.shard(&lock.name);
+            if !lock.grants.is_empty() {
+                cells.add("child inherits", "a gateway's grant");
+            }
+            if !lock.waits.is_empty() {
+                cells.add("child inherits", "a gateway's wait");
+            }
+        }
+    }
+
+    pub(super) fn on_resumed(&mut self, now: Time) {
+        self.resumed_at = Some(now);
+    }
+
     /// Reads a shard's locks after an entry.
     pub(super) fn on_state(
         &mut self,
@@ -260,6 +281,7 @@ impl LockChecker {
                 }
                 State::Over { at, unable } => {
                     let unable = self.unable[lock.shard as usize] - unable;
+                    let at = self.resumed_at.map_or(at, |it| at.max(it + AFTER_DEATH));
                     now > at + unable + it.keep * 20 / 19 + self.grace
                 }
             };

@@ -53,7 +53,16 @@ impl GatewayChecker {
         if entry.header.kind == kind::DEADLOCK && !wakes.is_empty() {
             self.cells.add("cross-shard deadlock", "broken");
         }
+        if entry.header.kind == kind::SPLIT_RESUME {
+            self.locks.on_resumed(now);
+        }
         self.locks.on_state(now, shard, &self.shadows.machines()[shard as usize], &mut self.cells)
+    }
+
+    /// Follows the cut of a shard, which leads to `layout`.
+    pub(crate) fn fork(&mut self, parent: u32, layout: wire::layout::Layout) {
+        self.shadows.fork(parent);
+        self.locks.fork(parent, layout, &mut self.cells);
     }
 
     /// Notes an attempt at a keyed write that increments a counter which nothing else writes, and its answer if it got one.

@@ -101,7 +101,7 @@ impl<'a> Draw<'a> for Fields<'a, '_> {
             "cursor" if self.kind == CacheWatch::KIND => self.chance.u64(..=1),
             "id" | "fence" | "cursor" | "owner" | "at_least" | "bytes_max" => min,
             "hold_min_ms" | "permits" | "weight" | "reserved" => min,
-            "rows_max" => max,
+            "rows_max" | "shards" => max,
             _ if field.ends_with("_ms") => self.chance.u64(min..=max.min(min + MILLIS_MAX)),
             _ => self.chance.u64(min..=max.min(min.saturating_add(5))),
         }

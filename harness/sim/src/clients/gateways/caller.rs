@@ -21,6 +21,7 @@ const PATIENCE_MS: u32 = 1_500;
 #[derive(Clone)]
 pub(super) struct Caller {
     pub(super) id: usize,
+    /// The number of shards at the cluster's birth.
     pub(super) shards: u32,
     pub(super) front: Rc<RefCell<Front>>,
     /// Its open session, which a second caller renews.
@@ -146,12 +147,11 @@ impl Caller {
         behalf: Option<Behalf>,
         request: impl Into<Request<'a>>,
     ) -> Order {
-        let shard = wire::name::shard(name, self.shards);
-        Order::Calls { ask: Encoded::of(request), behalf, shards: shard..shard + 1 }
+        Order::Calls { ask: Encoded::of(request), behalf, name: Some(name.to_vec()) }
     }
 
     fn in_all_shards<'a>(&self, request: impl Into<Request<'a>>) -> Order {
-        Order::Calls { ask: Encoded::of(request), behalf: None, shards: 0..self.shards }
+        Order::Calls { ask: Encoded::of(request), behalf: None, name: None }
     }
 
     // ---- Sessions ----

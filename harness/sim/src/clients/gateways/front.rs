@@ -7,7 +7,6 @@ use client::core::gateway::{Behalf, Granted, LockOrder};
 use engine::time::{Duration, Time};
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::rc::Rc;
 use wire::Code;
 use wire::random::Random;
@@ -22,8 +21,8 @@ const LATE_ONE_IN: u32 = 3;
 pub(super) enum Order {
     /// An acquire or a conversion.
     Lock { claim: ClaimId, order: LockOrder, ask: Encoded },
-    /// The same call in each of these shards.
-    Calls { ask: Encoded, behalf: Option<Behalf>, shards: Range<u32> },
+    /// A call in the shard of a name, or else the same call in all shards.
+    Calls { ask: Encoded, behalf: Option<Behalf>, name: Option<Vec<u8>> },
 }
 
 /// What a caller gets.

@@ -47,8 +47,13 @@ pub(crate) struct Gateway {
 enum Exchange {
     /// An acquisition, and a time until which its wait certainly lasts, however fast the clocks are.
     Lock(Acquisition, Time),
-    /// Parallel calls, and their combined answer so far.
-    Calls(Option<Answer>),
+    /// Parallel calls: their combined answer so far, and if they are for all shards, the number that were asked.
+    Calls(Option<Answer>, Option<u32>),
+}
+
+fn submission(ask: Encoded, shard: Option<u32>) -> Submission<Encoded> {
+    let limit = DEADLINE + millis(ask.request().wait_ms());
+    Submission { ask, session: SESSION, shard, limit, bound: None, caller: Caller::Waits }
 }
 
 impl Gateway {
@@ -203,28 +208,41 @@ impl Gateway {
                 self.call_for(front.now, exchange, &acquisition);
                 Exchange::Lock(acquisition, front.now + millis(ask.request().wait_ms()) * 9 / 10)
             }
-            Order::Calls { ask, behalf, shards } => {
+            Order::Calls { ask, behalf, name } => {
                 let mut scratch = Vec::new();
                 let rewritten = behalf.and_then(|it| it.rewrite(&ask.request(), &mut scratch));
                 let ask = rewritten.map_or_else(|| ask.clone(), Encoded::of);
-                shards.for_each(|shard| self.call(front.now, exchange, ask.clone(), shard));
-                Exchange::Calls(None)
+                let asked = match name {
+                    Some(name) => {
+                        self.call_in(front.now, exchange, ask, &name);
+                        None
+                    }
+                    None => Some(self.call_from(front.now, exchange, &ask, 0)),
+                };
+                Exchange::Calls(None, asked)
             }
         };
         self.exchanges.insert(exchange, state);
     }
 
     fn call_for(&mut self, now: Time, exchange: u64, acquisition: &Acquisition) {
-        let shards = self.core.map().expect("it is ready").shards;
-        let shard = wire::name::shard(acquisition.name(), shards);
-        self.call(now, exchange, Encoded::of(acquisition.request()), shard);
+        self.call_in(now, exchange, Encoded::of(acquisition.request()), acquisition.name());
     }
 
-    fn call(&mut self, now: Time, exchange: u64, ask: Encoded, shard: u32) {
-        let limit = DEADLINE + millis(ask.request().wait_ms());
-        let (shard, caller) = (Some(shard), Caller::Waits);
-        let order = Submission { ask, session: SESSION, shard, limit, bound: None, caller };
-        self.calls.insert(self.core.submit(self.local(now), order), exchange);
+    /// Makes a call in the shard of a name.
+    fn call_in(&mut self, now: Time, exchange: u64, ask: Encoded, name: &[u8]) {
+        let call = self.core.submit_for(self.local(now), submission(ask, None), name);
+        self.calls.insert(call, exchange);
+    }
+
+    /// Makes a call in each known shard from `first` on. Returns the number of known shards.
+    fn call_from(&mut self, now: Time, exchange: u64, ask: &Encoded, first: u32) -> u32 {
+        let count = self.core.layout().count();
+        for shard in first..count {
+            let call = self.core.submit(self.local(now), submission(ask.clone(), Some(shard)));
+            self.calls.insert(call, exchange);
+        }
+        count
     }
 
     fn hang_up(&mut self, exchange: u64, front: &mut Front) {
@@ -258,13 +276,15 @@ impl Gateway {
                     self.exchanges.insert(exchange, Exchange::Lock(acquisition, waits_until));
                 }
             }
-            Exchange::Calls(earlier) => {
+            Exchange::Calls(earlier, asked) => {
+                // The children of the splits that the core has learned of meanwhile are asked too.
+                let asked = asked.map(|first| self.call_from(front.now, exchange, &it.ask, first));
                 // As in the real gateway, the owner's end is reported before any other failure.
                 let is_ended = answer == Answer::Refused(Code::OwnerUnknown);
                 let failed = earlier.filter(|it| !is_ended && !matches!(it, Answer::Done(_)));
                 let answer = failed.unwrap_or(answer);
                 if self.calls.values().any(|other| *other == exchange) {
-                    self.exchanges.insert(exchange, Exchange::Calls(Some(answer)));
+                    self.exchanges.insert(exchange, Exchange::Calls(Some(answer), asked));
                 } else {
                     front.answer(exchange, answer);
                 }

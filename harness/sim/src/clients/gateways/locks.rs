@@ -251,7 +251,7 @@ impl Caller {
         let (LockOrder { owner, ttl_ms, .. }, name, fence) =
             (held.want.order, &held.want.name, held.hold.fence);
         if !held.want.is_lease() {
-            let listed = self.list(owner, wire::name::shard(name, self.shards)).await?;
+            let listed = self.list(owner, name).await?;
             let is_missing = listed.is_some_and(|all| !all.contains(&(held.want.lock, fence)));
             hold!(
                 !is_missing || self.now() >= self.promised(held),
@@ -352,10 +352,13 @@ impl Caller {
         Ok(response)
     }
 
-    /// Lists an owner's grants in a shard, as locks and fencing tokens.
-    async fn list(&self, owner: [u8; 16], shard: u32) -> Result<Option<Vec<(usize, u64)>>, String> {
-        let ask = Encoded::of(LockListOwned { owner, cursor: 0 });
-        let list = Order::Calls { ask, behalf: None, shards: shard..shard + 1 };
+    /// Lists an owner's grants in the shard of a name, as locks and fencing tokens.
+    async fn list(
+        &self,
+        owner: [u8; 16],
+        name: &[u8],
+    ) -> Result<Option<Vec<(usize, u64)>>, String> {
+        let list = self.call(name, None, LockListOwned { owner, cursor: 0 });
         let Answer::Rows(rows) = self.send(&list).await.answer else { return Ok(None) };
         let (rows, names) =
             (read_rows(&rows).map_err(|why| why.to_string())?, lock_names(self.shards));
@@ -366,8 +369,8 @@ impl Caller {
     /// Releases the session's grants whose answers were lost. The caller knows of none at this point.
     async fn release_lost_grants(&self) -> Result<(), String> {
         let Some(session) = self.session.get() else { return Ok(()) };
-        for shard in 0..2 {
-            for grant in self.list(session.id, shard).await?.unwrap_or_default() {
+        for name in &lock_names(self.shards)[..2] {
+            for grant in self.list(session.id, name).await?.unwrap_or_default() {
                 self.count("grant", "found by listing");
                 self.release_grant(session.id, grant, ReleaseScope::Grant).await?;
             }

@@ -7,9 +7,9 @@ use crate::clients::connections::Connections;
 use crate::clients::driver::{SESSION, Send, Sent, WELCOME_MAX, moment};
 use crate::clients::encoded::Encoded;
 use crate::layout::{EngineId, FOUNDERS, seat_at};
-use crate::model::Model;
+use crate::model::{Model, owner};
 use crate::workload::topics::is_topic_workload;
-use client::core::{CallId, Caller, Core, Event, Order, Settings, Trouble};
+use client::core::{Ask, CallId, Caller, Core, Event, Order, Settings, Trouble};
 use engine::ids::Index;
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
@@ -35,8 +35,8 @@ pub(crate) struct TopicClient {
     /// Frames of a connection don't overtake each other.
     pub last_arrival: Time,
     pub open: Vec<CallId>,
-    /// The tries that were sent, by generation and request: to which shard, and how far that had come.
-    tries: BTreeMap<(u32, u64), (usize, Index, Encoded)>,
+    /// The tries that were sent, by generation and request: how far the shard of their name had come.
+    tries: BTreeMap<(u32, u64), (Index, Encoded)>,
     is_ready: bool,
     asleep_until: Time,
 }
@@ -145,8 +145,8 @@ impl TopicClient {
                 && let Ok(request) = Request::decode(frame.header.kind, frame.body)
                 && is_topic_workload(&request)
             {
-                let shard = frame.header.shard as usize;
-                let tried = (shard, models[shard].index, Encoded::of(request));
+                let ask = Encoded::of(request);
+                let tried = (models[owner(models, ask.name())].index, ask);
                 self.tries.insert((conn.generation, frame.header.request), tried);
             }
         }
@@ -163,8 +163,8 @@ impl TopicClient {
         self.now = now;
         while let Some(frame) = wire::split(bytes, FRAME_BYTES_MAX).map_err(|e| e.to_string())? {
             bytes = &bytes[frame.used..];
-            if let Some((shard, since, ask)) =
-                self.tries.remove(&(generation, frame.header.request))
+            if let Some((since, ask)) = self.tries.remove(&(generation, frame.header.request))
+                && let shard = owner(models, ask.name())
                 && let Some(judge) = &mut models[shard].judge
             {
                 let request = ask.request();

@@ -57,7 +57,7 @@ pub(crate) struct Mind {
 }
 
 impl TopicClient {
-    /// Begins the next thing.
+    /// Begins the next thing. Quotas are set in the first `shards` shards.
     pub fn work(&mut self, shards: u32) {
         while let Some(due) = self.mind.held.iter().position(|(at, ..)| *at <= self.now) {
             let (_, place, receipts) = self.mind.held.remove(due);
@@ -77,7 +77,9 @@ impl TopicClient {
             }
             (Role::Producer, 0..=2) if self.chance.bool() => self.produce(place, known),
             (Role::Consumer, 1..) => self.consume(place),
-            (Role::Operator, _) if self.chance.u32(..30) == 0 => self.set_quota(shards),
+            (Role::Operator, _) if shards > 0 && self.chance.u32(..30) == 0 => {
+                self.set_quota(shards)
+            }
             (Role::Operator, _) => self.operate(place, known),
             _ => {}
         }

@@ -10,13 +10,14 @@ pub(crate) mod delivery_order;
 pub(crate) mod partition;
 pub(crate) mod replies;
 pub(crate) mod requests;
+mod splits;
 pub(crate) mod transitions;
 
 use super::{Id, Model};
 use crate::workload::topics::{Place, READER, is_topic_workload};
 use capacity::Room;
 use control::Order;
-use engine::entry::{Entry, kind};
+use engine::entry::{Entry, EntryHeader, kind};
 use engine::ids::{Index, SessionId};
 use engine::machine::{Applied, Machine, MachineConfig, Outcome, Strike, View, Wake};
 use partition::{Partition, Receive, State, millis};
@@ -24,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::rc::Rc;
 use transitions::{Claims, is_asked_for};
+use wire::layout::Range;
 use wire::message::{
     CacheRequest, QueueConfigure, QueuePeek, QueueReceive, QueueRequest, QueueRows, QueueShow,
 };
@@ -35,6 +37,9 @@ use wire::{Code, Request, batch};
 /// The judge of one shard.
 pub struct TopicModel {
     pub shadow: Machine,
+    config: MachineConfig,
+    /// The shard's names.
+    range: Range,
     /// The pages that are in use, each with the index that sealed it.
     pub pages: BTreeMap<u64, Index>,
     /// What was seen to happen.
@@ -74,10 +79,12 @@ pub(crate) fn partitions(models: &[Model]) -> impl Iterator<Item = &Partition> {
 }
 
 impl TopicModel {
-    pub fn new(config: MachineConfig, may_miss_ticks: bool) -> TopicModel {
+    pub fn new(config: MachineConfig, range: Range, may_miss_ticks: bool) -> TopicModel {
         let (pages, cells, partitions, outcomes, wakes, deadlines, bodies) = Default::default();
         TopicModel {
             shadow: Machine::new(config),
+            config,
+            range,
             pages,
             cells,
             partitions,
@@ -103,8 +110,9 @@ impl TopicModel {
     pub fn begin(&mut self, entry: &Entry<'_>, sessions: impl Iterator<Item = Id>) {
         let deadline = |id| self.shadow.session_deadline(SessionId(id)).map_or(0, |at| at.0);
         self.deadlines = sessions.map(|id| (id, deadline(id))).collect();
+        self.shadow.set_index(entry.header.index.0);
         self.shadow.apply_due(entry.header.time, entry.header.kind, &mut self.wakes);
-        if let Ok(request) = Request::decode(entry.header.kind, entry.payload) {
+        if let Some(request) = self.own_request(entry) {
             for (place, _) in writes(request) {
                 self.partitions.entry(place).or_insert_with(|| Partition::new(place));
             }
@@ -120,6 +128,17 @@ impl TopicModel {
 
     /// Does the rest of the entry that was begun. `lives`: whether a session does after it.
     pub fn step(&mut self, entry: &Entry<'_>, lives: impl Fn(Id) -> bool) -> Result<(), String> {
+        if entry.header.kind != kind::SPLIT {
+            return self.judge(entry, lives);
+        }
+        // A frozen shadow shows nothing, so the timers of a cut are judged before it.
+        let header = EntryHeader { kind: kind::TICK, ..entry.header };
+        self.judge(&Entry { header, payload: &[], ..*entry }, lives)?;
+        self.shadow.apply_rest(kind::SPLIT, entry.payload, &mut self.wakes);
+        Ok(())
+    }
+
+    fn judge(&mut self, entry: &Entry<'_>, lives: impl Fn(Id) -> bool) -> Result<(), String> {
         let ended = &take(&mut self.deadlines).into_iter().filter(|(id, _)| !lives(*id)).collect();
         let (header, mut wakes) = (entry.header, take(&mut self.wakes));
         let downtime = self.shadow.downtime();
@@ -128,10 +147,7 @@ impl TopicModel {
             let outage = (self.shadow.downtime() - downtime).as_nanos() as u64;
             self.partitions.values_mut().for_each(|it| it.count_outage(outage));
         }
-        if !take(self.shadow.page_news()).is_empty() {
-            let sealed = |page| (page, self.pages.get(&page).copied().unwrap_or(header.index));
-            self.pages = self.shadow.pages().map(sealed).collect();
-        }
+        self.note_pages(header.index);
         let step = self.read(entry, applied);
         let served = &self.serve(&step, wakes)?;
         self.share_quota();
@@ -177,12 +193,27 @@ impl TopicModel {
         Ok(())
     }
 
+    /// The request of an entry, if it is for a partition of this shard.
+    fn own_request<'a>(&self, entry: &Entry<'a>) -> Option<Request<'a>> {
+        let request = Request::decode(entry.header.kind, entry.payload).ok();
+        request.filter(|it| {
+            is_topic_workload(it) && it.name().is_some_and(|it| self.range.contains(it))
+        })
+    }
+
+    fn note_pages(&mut self, index: Index) {
+        if !take(self.shadow.page_news()).is_empty() {
+            let sealed = |page| (page, self.pages.get(&page).copied().unwrap_or(index));
+            self.pages = self.shadow.pages().map(sealed).collect();
+        }
+    }
+
     /// Tells each partition what the others leave of the quota. Their counts are the shadow's, and are compared afterwards.
     fn share_quota(&mut self) {
         let shown = |place: &Place, shown| show(&self.shadow, &place.name(), shown, 0).1;
-        let quota = Quota::only(&shown(&Place(0, 0), QueueReport::Quota))
-            .expect("a machine wrote it")
-            .messages_max;
+        let Some(any) = self.partitions.keys().next() else { return };
+        let quota =
+            Quota::only(&shown(any, QueueReport::Quota)).expect("a machine wrote it").messages_max;
         let count = |it: Standing<'_>| it.ready + it.in_flight + it.delayed + it.dead + it.kept;
         let has = |place| {
             if quota == u64::MAX {
@@ -205,8 +236,10 @@ impl TopicModel {
         } else {
             self.shadow.mark()
         };
-        let orders: Vec<_> =
-            self.shadow.drain_took().filter_map(|it| Order::read(&it.mail)).collect();
+        let orders = self.shadow.drain_took().filter_map(|it| Order::read(&it.mail));
+        let (orders, forwarded): (Vec<_>, Vec<_>) =
+            orders.partition(|(place, _)| self.range.contains(&place.name()));
+        self.cells.extend(forwarded.first().map(|_| ("mail", "forwarded".into())));
         for &(place, order) in &orders {
             let it = self.partitions.entry(place).or_insert_with(|| Partition::new(place));
             if matches!(order, Order::Release) && it.version > 0 {
@@ -215,9 +248,8 @@ impl TopicModel {
         }
         let may_miss_ticks = self.may_miss_ticks;
         let mut step = Step { writes: Vec::new(), orders, strike, may_miss_ticks, applied, made };
-        let request =
-            Request::decode(entry.header.kind, entry.payload).ok().filter(is_topic_workload);
-        let Some((request, call)) = request.and_then(|it| Some((it, it.call()?))) else {
+        let Some((request, call)) = self.own_request(entry).and_then(|it| Some((it, it.call()?)))
+        else {
             return step;
         };
         let by = (call.session, call.sequence);

@@ -9,7 +9,7 @@ use crate::world::World;
 use crate::world::events::{Event, Incoming};
 use engine::ids::{ClusterId, ConnId, GroupId, Incarnation, NodeId};
 use engine::machine::meta::{Node, Standing};
-use engine::machine::{Phase, Applied, Machine, Outcome, Times};
+use engine::machine::{Applied, Machine, Outcome, Phase, Times};
 use engine::restore::{Carried, Rebirth, Source};
 use engine::time::Duration;
 use wire::limits::FRAME_BYTES_MAX;
@@ -216,7 +216,9 @@ impl World {
         if let Some(messages) = made.lost.first() {
             return Err(format!("a backup of group {group} lacks the bodies of {messages}"));
         }
-        let (Some(shard), Some(origin), Some(state)) = (group.shard(), origin, Rebirth::state(&made.snapshot)) else {
+        let (Some(shard), Some(origin), Some(state)) =
+            (group.shard(), origin, Rebirth::state(&made.snapshot))
+        else {
             return Ok(());
         };
         let machine = Machine::restore(rebirth.machine(), state);

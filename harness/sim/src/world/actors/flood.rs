@@ -80,7 +80,7 @@ impl Flood {
 impl World {
     /// Floods begin some time.
     pub(in crate::world) fn plan_floods(&mut self) {
-        let calm = self.options.shape != Shape::Drawn;
+        let calm = self.options.shape != Shape::Drawn || self.options.splits;
         if calm || self.options.seed % FLOODS_ONE_IN != FLOODS_ONE_IN - 2 {
             return;
         }
@@ -117,7 +117,8 @@ impl World {
 
 /// A write of a value of so many bytes to some line of a shard, of so many.
 fn write((shard, shards): (u32, u32), bytes: usize) -> Vec<u8> {
-    let key = (0..=u8::MAX).find(|key| Did::put(*key, 0).shard(shards) == shard);
+    let key = (0..=u8::MAX)
+        .find(|key| Did::put(*key, 0).shard(wire::layout::Layout::even(shards)) == shard);
     let did = Did::put(key.expect("each shard has lines"), 0);
     let stamp =
         Stamp { session: [0xf1; 16], sequence: 1, answered_below: 1, session_ttl_ms: 1_000 };

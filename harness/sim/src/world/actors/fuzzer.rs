@@ -5,6 +5,7 @@
 //! the log without affecting other clients.
 
 use crate::layout::EngineId;
+use crate::workload::calls::NO_KIND;
 use crate::workload::{gateways, topics};
 use crate::world::World;
 use crate::world::events::{Event, Incoming};
@@ -36,12 +37,10 @@ const REPEATS_ONE_IN: u32 = 8;
 const SESSIONS: u8 = 3;
 /// The byte that its first session's id repeats.
 const FIRST_SESSION: u8 = 0xe0;
-/// What is no node, no engine and no group of the cluster begins here.
+/// What is no node, no shard count and no group of the cluster begins here.
 const NOWHERE: u64 = 50;
 /// The longest time that it asks for, beyond the shortest, in milliseconds.
 const MILLIS_MAX: u64 = 600;
-/// A kind that no message has.
-const NO_KIND: Kind = Kind(0x7f);
 
 const NAMES: [&[u8]; 4] = [b"stray/a", b"stray/b", b"stray/{c}/d", b"stray/e"];
 /// What it makes topics of: the model knows only plain queues.
@@ -307,7 +306,12 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
                 || of_lines
                 || matches!(code, ChangesForgotten | NotOwner | BudgetUnfit)
         }
-        Family::Admin => led || matches!(code, BadMessage | WrongShard | NodeUnknown | BackupGone),
+        Family::Admin => {
+            led || matches!(
+                code,
+                BadMessage | WrongShard | NodeUnknown | BackupGone | SettingInvalid
+            )
+        }
     }
 }
 
@@ -334,7 +338,8 @@ impl<'a> Draw<'a> for Whim<'_> {
     fn number(&mut self, field: &'static str, min: u64, max: u64) -> u64 {
         match field {
             // What it is told of the cluster must change nothing.
-            "node" | "engines" => self.chance.u64(NOWHERE..NOWHERE + 10),
+            "node" | "shards" => self.chance.u64(NOWHERE..NOWHERE + 10),
+            "engines" => u64::from(engine::limits::ENGINES_MAX) + self.chance.u64(1..11),
             // The model knows no fence that only the fuzzer was told.
             "fence" if [LockTake::KIND, LockHandOver::KIND].contains(&self.kind) => 0,
             "group" if self.kind == BackupBegin::KIND => NOWHERE,
@@ -411,7 +416,7 @@ impl World {
         fuzzer.asked.clear();
         fuzzer.before = fuzzer.request;
         let node = fuzzer.chance.u32(..self.nodes.len() as u32);
-        let at = EngineId { node, engine: self.layout.draw_engine(&mut fuzzer.chance) };
+        let at = EngineId { node, engine: self.layout.draw_engine(node, &mut fuzzer.chance) };
         if self.engine(at).is_none() {
             return;
         }

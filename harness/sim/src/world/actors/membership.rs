@@ -7,7 +7,6 @@
 use crate::Failure;
 use crate::layout::{EngineId, FOUNDERS};
 use crate::world::World;
-use crate::world::convergence::voters_of;
 use crate::world::disk::Disk;
 use crate::world::events::{Event, Incoming};
 use engine::engine::{Engine, OpenError};
@@ -30,13 +29,15 @@ impl World {
         if !self.is_faulty() {
             return;
         }
-        let group = GroupId(self.movers.u32(..=self.layout.shards));
+        let group = GroupId(self.movers.u32(..=self.watch.splits.layout.count()));
         if self.movers.u32(..4) > 0 {
             self.change_members(group);
         } else {
             self.operate();
         }
-        let next = Duration::from_millis(self.movers.u64(10..120));
+        // A shard is not cut while its members change.
+        let slowness = if self.options.splits { 5 } else { 1 };
+        let next = Duration::from_millis(slowness * self.movers.u64(10..120));
         self.plan(next, Event::Move);
     }
 
@@ -56,7 +57,7 @@ impl World {
         let add = |replaces| NodeAdd {
             incarnation: incarnation.0,
             node,
-            engines: self.layout.engines,
+            engines: self.layout.engines_of(node - 1),
             replaces,
             address: address.as_bytes(),
         };
@@ -78,6 +79,11 @@ impl World {
             Some(_) => send(&mut frame, NodeAdd::KIND, |b| add(1).encode(b)),
         }
         let to = self.movers.u32(..self.nodes.len() as u32);
+        self.send_as_operator(to, frame);
+    }
+
+    /// Sends a request for the meta shard to a node, and does not wait for the reply.
+    pub(in crate::world) fn send_as_operator(&mut self, to: u32, frame: Vec<u8>) {
         self.lives += 1;
         let conn = ConnId { index: OPERATOR, generation: self.lives };
         let to = self.layout.seat(to, GroupId::META);
@@ -93,7 +99,7 @@ impl World {
         shards.map(|shard| (shard.group(), shard.raft().incarnation())).collect()
     }
 
-    fn change_members(&mut self, group: GroupId) {
+    pub(in crate::world) fn change_members(&mut self, group: GroupId) {
         let leaders = self.replicas(group).filter(|(_, shard)| shard.raft().is_leader());
         let Some((leader, shard)) = leaders.max_by_key(|(_, shard)| shard.raft().term()) else {
             return;
@@ -108,7 +114,7 @@ impl World {
         let (any, chance) = (self.movers.usize(..members.members().len()), self.movers.u32(..8));
         let any = members.members()[any];
         let keepers = self.newest_nodes().map_or(0, |nodes| nodes.keepers().count());
-        let enough = voters_of(group, keepers.max(FOUNDERS as usize));
+        let enough = self.voters_of(group, keepers.max(FOUNDERS as usize));
         // Who is well is not sent away while somebody is gone for good.
         let well = !members.members().iter().any(|m| self.dead.contains(&(group, m.incarnation)));
         let change = match learner {
@@ -151,12 +157,20 @@ impl World {
         let mut seats = self.nodes.iter().flat_map(|node| &node.seats);
         let asked = seats.any(|seat| seat.inbox.iter().any(is_change));
         let down = self.all().any(|node| !self.is_up(node));
-        if asked || down || !self.is_faulty() || !self.groups().all(|group| self.bears(group, id)) {
+        // A cut may still name the lost replica of a child, and then the child cannot lose another.
+        let child = GroupId::of_shard(self.watch.splits.layout.count());
+        let is_child_hurt = self.dead.iter().any(|(group, _)| *group == child);
+        if asked
+            || down
+            || is_child_hurt
+            || !self.is_faulty()
+            || !self.groups().all(|group| self.bears(group, id))
+        {
             return;
         }
         let lives = self.lives_of(id);
         self.crash(id);
-        let engine = self.layout.draw_engine(&mut self.movers);
+        let engine = self.layout.draw_engine(id, &mut self.movers);
         let at = EngineId { node: id, engine };
         // A bit is enough: the node finds it when it starts, if it matters.
         if self.movers.bool() && self.seat_mut(at).disk.rot() {
@@ -242,7 +256,7 @@ impl World {
         } else {
             self.damaged += 1;
             self.begin_anew(at);
-            match self.layout.engines {
+            match self.layout.engines_of(at.node) {
                 // To the cluster it is another node from now on.
                 1 => self.nodes[at.node as usize].founder = false,
                 _ => self.seat_mut(at).renewed = true,

@@ -65,7 +65,8 @@ impl Misdirected {
             let error = Error::decode(frame.body).map_err(|e| e.to_string())?;
             let code = if error.node > 0 { Code::NotLeader } else { Code::Unavailable };
             // The member list of the answering node may not have the named node's newest count.
-            let is_right = error.engine == right || error.node > 0 && error.node != node && layout.has_regrouped();
+            let is_right = error.engine == right
+                || error.node > 0 && error.node != node && layout.has_regrouped();
             if error.code != code.number() || !is_right {
                 let said = Code::from_number(error.code).ok_or("an unknown error code")?;
                 return Err(wrong(format!("answers with {said:?}, engine {}", error.engine)));

@@ -19,12 +19,13 @@ const AT_ONCE_MAX: u32 = 12;
 impl World {
     /// Whether mail is written in this run.
     pub(in crate::world) fn has_mail(&self) -> bool {
-        self.options.shape == Shape::Drawn && self.options.seed % WRITTEN_ONE_IN == 1
+        let one_in = if self.options.splits { 4 * WRITTEN_ONE_IN } else { WRITTEN_ONE_IN };
+        self.options.shape == Shape::Drawn && self.options.seed % one_in == 1
     }
 
     /// Somebody writes mail, or sends a probe, at whoever leads the group.
     pub(in crate::world) fn write_letters(&mut self) {
-        let shards = self.layout.shards;
+        let shards = self.watch.splits.layout.count();
         let mut draw = |below: u32| self.letters.u32(..below);
         let way = (GroupId::of_shard(draw(shards)), GroupId::of_shard(draw(shards)));
         let (most, count) = (BYTES_MAX[draw(3) as usize], 1 + draw(AT_ONCE_MAX));

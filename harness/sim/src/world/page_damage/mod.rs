@@ -213,6 +213,7 @@ fn survivors(mut rig: Rig) -> Result<Vec<Survivor>, String> {
 
 fn merged(config: MachineConfig, all: &[Survivor]) -> Result<(Merged, Payloads), String> {
     let remnants = all.iter().map(|Survivor { state, .. }| Remnant {
+        group: GROUP,
         last: (state.index_term, state.index),
         snapshot: &state.snapshot,
     });

@@ -240,7 +240,7 @@ impl Member {
         self.on(now, Input::Tick);
         while let Some(engine) = &mut self.engine {
             engine.end_turn(now, &mut self.effects);
-            while engine.has_work() {
+            if engine.has_work() {
                 engine.work(now, engine::machine::Slice::WHOLE, &mut self.effects);
             }
             if !self.use_disk(now) {

@@ -1,0 +1,267 @@
+//! Follows the splits in the committed logs, and checks the order of their steps.
+//!
+//! - Shards split one at a time and in order, so every name has exactly one owner.
+//! - The parent keeps its half only after the child has committed its own.
+//! - Up to the cut, a child's history is its parent's. [`super::invariants`] compares entries and states under [`Splits::source`].
+//!
+//! It also reports each step to the fault injector, and counts the interleavings of replicas that a split must survive.
+
+use crate::workload::coverage::Coverage;
+use engine::entry::{Entry, is_own, kind};
+use engine::ids::{GroupId, Incarnation, Index};
+use engine::machine::{Machine, Phase};
+use engine::raft::Configuration;
+use engine::shard::Shard;
+use std::collections::{BTreeMap, BTreeSet};
+use wire::Header;
+use wire::layout::Layout;
+use wire::peer::{SplitDone, SplitLive, SplitReady};
+
+/// A step of a split.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Step {
+    /// A replica of the child exists.
+    Feeding,
+    /// A follower reports that its replica of the child is ready.
+    Ready,
+    /// The cut is in a log, and not committed.
+    Proposed,
+    Cut,
+    /// The child has a leader.
+    Elected,
+    ChildTaken,
+    /// The child's leader reports that to the parent's.
+    Live,
+    ParentTaken,
+    Resumed,
+    Ended,
+    /// The child's leader reports the split to the meta shard.
+    Done,
+}
+
+/// The first occurrence of a step in a group.
+#[derive(Clone, Copy)]
+pub(crate) struct Progress {
+    pub(crate) step: Step,
+    pub(crate) node: u32,
+    pub(crate) group: GroupId,
+}
+
+/// A committed cut.
+pub(crate) struct Fork {
+    parent: u32,
+    pub(crate) child: u32,
+    pub(crate) index: Index,
+    /// The child's first configuration.
+    pub(crate) members: Configuration,
+}
+
+pub(crate) struct Splits {
+    birth_shards: u32,
+    /// The layout by the committed cuts.
+    pub(crate) layout: Layout,
+    /// In the order of their children.
+    forks: Vec<Fork>,
+    /// By shard.
+    phases: Vec<Phase>,
+    /// The steps so far, each with the layout in which it happened.
+    reached: BTreeSet<(Layout, Step, GroupId)>,
+    /// The steps that the fault injector has not seen yet.
+    pub(crate) news: Vec<Progress>,
+    /// The last replica that each node had of each child before its cut.
+    forming: BTreeMap<(u32, GroupId), Incarnation>,
+    /// The children's replicas that had a durable copy of their parent before the cut.
+    seeded: BTreeSet<Incarnation>,
+    /// The replicas that may have applied entries of a parent since their mail was last checked.
+    were_inheriting: BTreeSet<(u32, GroupId)>,
+    pub(crate) cells: Coverage,
+}
+
+impl Splits {
+    pub(crate) fn new(birth_shards: u32) -> Splits {
+        let (forks, reached, news, forming, were_inheriting, cells) = Default::default();
+        let (layout, phases) =
+            (Layout::even(birth_shards), vec![Phase::Serving; birth_shards as usize]);
+        Splits {
+            birth_shards,
+            seeded: BTreeSet::new(),
+            layout,
+            forks,
+            phases,
+            reached,
+            news,
+            forming,
+            were_inheriting,
+            cells,
+        }
+    }
+
+    /// The newest cut.
+    pub(crate) fn last(&self) -> Option<&Fork> {
+        self.forks.last()
+    }
+
+    pub(crate) fn is_paused(&self, shard: u32) -> bool {
+        matches!(self.phases[shard as usize], Phase::Frozen | Phase::Clearing)
+    }
+
+    /// The first shard that has not finished its part of a split.
+    pub(crate) fn unfinished(&self) -> Option<(usize, Phase)> {
+        self.phases.iter().copied().enumerate().find(|(_, phase)| *phase != Phase::Serving)
+    }
+
+    /// The group that committed the entry which `group` has at `index`: itself, or an ancestor.
+    pub(crate) fn source(&self, group: GroupId, index: Index) -> GroupId {
+        let Some(shard) = group.shard().filter(|shard| *shard >= self.birth_shards) else {
+            return group;
+        };
+        match self.forks.get((shard - self.birth_shards) as usize) {
+            Some(fork) if index > fork.index => group,
+            _ => {
+                let modulus = self.birth_shards << (shard / self.birth_shards).ilog2();
+                self.source(GroupId::of_shard(shard - modulus), index)
+            }
+        }
+    }
+
+    /// Follows a committed entry, which left the shard's shadow as `after`. Returns the fork if it was a cut.
+    pub(crate) fn on_entry(
+        &mut self,
+        (node, shard): (u32, u32),
+        entry: &Entry<'_>,
+        after: &Machine,
+    ) -> Result<Option<&Fork>, String> {
+        let (group, kind, phase) = (GroupId::of_shard(shard), entry.header.kind, after.phase());
+        let before = std::mem::replace(&mut self.phases[shard as usize], phase);
+        match (before, phase) {
+            (Phase::Serving, Phase::Serving) if kind == kind::SPLIT => {
+                self.cells.add("cut", "ignored, and tried again");
+            }
+            (Phase::Frozen, Phase::Frozen) if !is_own(kind) => {
+                self.cells.add("request", "committed while frozen");
+            }
+            _ if before == phase => {}
+            (Phase::Serving, Phase::Frozen) => {
+                self.on_cut(shard, entry.header.index, after)?;
+                self.note(Step::Cut, node, group);
+                return Ok(self.last());
+            }
+            (Phase::Frozen, Phase::Clearing) => {
+                let is_new_term = after.cut().is_some_and(|cut| cut.term < entry.header.term.0);
+                hold!(is_new_term, "the shard takes its half in the term of the cut");
+                let step = self.on_take(shard, after)?;
+                self.note(step, node, group);
+            }
+            (Phase::Clearing, Phase::Sweeping) => self.note(Step::Resumed, node, group),
+            (Phase::Sweeping, Phase::Serving) => {
+                after.verify();
+                self.note(Step::Ended, node, group);
+            }
+            _ => return Err(format!("the shard goes from {before:?} to {phase:?}")),
+        }
+        Ok(None)
+    }
+
+    fn on_cut(&mut self, parent: u32, index: Index, after: &Machine) -> Result<(), String> {
+        let (cut, layout) = (after.cut().ok_or("a frozen state has no cut")?, self.layout);
+        hold!(
+            parent == layout.split() && cut.range == layout.range(parent),
+            "{:?} is cut in {layout:?}",
+            cut.range
+        );
+        hold!(cut.index == index.0, "the cut is recorded at {}", cut.index);
+        hold!(!after.has_mail(), "the shard is cut with mail in its outbox");
+        let members = Configuration::decode(&cut.members).ok_or("the cut names no members")?;
+        let is_ready = members.voters().all(|voter| self.seeded.contains(&voter.incarnation));
+        hold!(is_ready, "the cut names a voter whose copy of the state is not durable");
+        self.forks.push(Fork { parent, child: layout.count(), index, members });
+        self.phases.push(Phase::Frozen);
+        self.layout = layout.next();
+        Ok(())
+    }
+
+    fn on_take(&self, shard: u32, after: &Machine) -> Result<Step, String> {
+        let range = self.layout.range(shard);
+        hold!(after.range() == Some(range), "the shard takes {:?}, not {range:?}", after.range());
+        let fork = self.forks.iter().rfind(|fork| [fork.parent, fork.child].contains(&shard));
+        let child = fork.expect("a frozen shard was cut").child;
+        hold!(
+            self.phases[child as usize] != Phase::Frozen,
+            "the parent drops names before its child is durable"
+        );
+        Ok(if shard == child { Step::ChildTaken } else { Step::ParentTaken })
+    }
+
+    /// Inspects a replica after a loop iteration. `applied` is its index before that iteration.
+    pub(crate) fn on_replica(&mut self, node: u32, shard: &Shard, applied: Index) {
+        let (group, raft) = (shard.group(), shard.raft());
+        let Some(number) = group.shard() else { return };
+        if self.source(group, applied) != group {
+            self.were_inheriting.insert((node, group));
+        }
+        if number >= self.layout.count() {
+            self.note(Step::Feeding, node, group);
+            self.seeded.extend((raft.durable() > Index::ZERO).then(|| raft.incarnation()));
+            let earlier = self.forming.insert((node, group), raft.incarnation());
+            if earlier.is_some_and(|it| it != raft.incarnation()) {
+                self.cells.add("child replica", "created again before the cut");
+            }
+            return;
+        }
+        let last = raft.log().entry(raft.last_index()).filter(|_| raft.is_leader());
+        if last.is_some_and(|it| it.header.kind == kind::SPLIT && it.header.index > raft.commit()) {
+            self.note(Step::Proposed, node, group);
+        }
+        if raft.is_leader() && self.last().is_some_and(|fork| fork.child == number) {
+            self.note(Step::Elected, node, group);
+        }
+        let is_skipped = |fork: &&Fork| {
+            (applied.next()..=shard.applied()).contains(&fork.index)
+                && raft.log().entry(fork.index).is_none()
+        };
+        // A replica that has just started has applied nothing before.
+        for fork in self.forks.iter().filter(is_skipped).filter(|_| applied > Index::ZERO) {
+            match number {
+                _ if number == fork.parent => self.cells.add("cut", "skipped by a snapshot"),
+                _ if number == fork.child => self.cells.add("child replica", "gets a snapshot"),
+                _ => {}
+            }
+        }
+    }
+
+    /// Whether the mail that a replica took since the last call was all for its own group, and none for its parent.
+    pub(crate) fn takes_own_mail(&mut self, node: u32, group: GroupId) -> bool {
+        !self.were_inheriting.remove(&(node, group))
+    }
+
+    /// A group has committed another configuration.
+    pub(crate) fn on_members(&mut self, group: GroupId, members: &Configuration) {
+        let Some(fork) = self.forks.iter().find(|it| group.shard() == Some(it.child)) else {
+            return;
+        };
+        let is_replaced = members.members().iter().any(|member| {
+            fork.members.member(member.node).is_some_and(|it| it.incarnation != member.incarnation)
+        });
+        if is_replaced {
+            self.cells.add("child replica", "replaced after the cut");
+        }
+    }
+
+    /// A node sends a frame to a peer.
+    pub(crate) fn on_frame(&mut self, node: u32, header: &Header) {
+        let step = match header.kind {
+            SplitReady::KIND => Step::Ready,
+            SplitLive::KIND => Step::Live,
+            SplitDone::KIND => Step::Done,
+            _ => return,
+        };
+        self.note(step, node, GroupId(header.shard));
+    }
+
+    fn note(&mut self, step: Step, node: u32, group: GroupId) {
+        if self.reached.insert((self.layout, step, group)) {
+            dbg_trace!("STEP {step:?} node {} group {group} {:?}", node + 1, self.layout);
+            self.news.push(Progress { step, node, group });
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The model's part in splits and settings.
+//!
+//! The model needs none of the state machine's phases. At the cut it is copied, and each copy forgets the other's names at once. Both
+//! then ignore their logs until these resume.
+
+use super::{Answer, Ask, Id, Model, Place};
+use engine::entry::{Entry, kind};
+use engine::machine::ShardSettings;
+use std::collections::BTreeSet;
+use wire::layout::Range;
+
+/// The part of a model that splits and settings change.
+#[derive(Clone, Default)]
+pub(super) struct Growth {
+    /// The cache budget of all shards together, in bytes.
+    total_bytes: usize,
+    settings_version: u64,
+    /// True from the cut until the shard resumes.
+    pub(super) is_paused: bool,
+    /// True from the cut until the split has ended. Replicas may have foreign rows, and twice the budget, meanwhile.
+    pub(super) is_splitting: bool,
+    /// In a child: the calls that were answered before the cut, and those that were waiting.
+    answered: BTreeSet<(Id, u64)>,
+    waited: BTreeSet<(Id, u64)>,
+}
+
+/// The shard that has a name, by the committed cuts.
+pub fn owner(models: &[Model], name: &[u8]) -> usize {
+    let hash = wire::name::hash(name);
+    models.iter().position(|it| it.range.contains_hash(hash)).expect("the ranges cover all names")
+}
+
+impl Model {
+    /// Makes an empty model that of a shard at the cluster's birth.
+    pub fn born_as(mut self, range: Range) -> Model {
+        (self.range, self.growth.total_bytes) =
+            (range, self.lines_bytes_max * range.modulus as usize);
+        self
+    }
+
+    /// Splits the shard at the entry that was applied last. Returns the child, whose next entry only names its members.
+    pub fn fork(&mut self) -> Model {
+        let (mut child, [own, other]) = (self.clone(), self.range.halves());
+        self.keep(own);
+        child.keep(other);
+        child.index = child.index.next();
+        let calls = |waits| {
+            let answers = self.answers.iter().filter(|(_, it)| (**it == Answer::Waits) == waits);
+            answers.map(|(call, _)| *call).collect()
+        };
+        (child.growth.answered, child.growth.waited) = (calls(false), calls(true));
+        child.count_inheritance();
+        child
+    }
+
+    fn keep(&mut self, range: Range) {
+        (self.range, self.growth.is_paused, self.growth.is_splitting) = (range, true, true);
+        self.grants.retain(|it| range.contains(&it.lock));
+        self.closed.retain(|it| range.contains(&it.lock));
+        self.values.retain(|name, _| range.contains(name));
+        self.waits.retain(|it| range.contains(it.ask.name()));
+        self.messages.retain(|it| range.contains(&it.queue));
+        self.lines.retain(|it| range.contains(&it.key));
+        self.keep_owners(range);
+        // A list that was read before the cut may still show them.
+        let foreign = self.past.iter_mut().filter(|(name, _)| !range.contains(name));
+        foreign.for_each(|(_, past)| past.push((self.now, None)));
+        self.note_locks();
+        for policy in self.policies.values_mut().filter(|it| it.bytes_max > 0) {
+            policy.bytes_max = (policy.bytes_max / 2).max(1);
+        }
+        self.policies_past.push((self.now, self.policies.clone()));
+        self.share_budget();
+        self.judge.iter_mut().for_each(|judge| judge.keep(range));
+    }
+
+    fn share_budget(&mut self) {
+        self.lines_bytes_max = self.growth.total_bytes / self.range.modulus as usize;
+    }
+
+    /// Applies an entry while the shard is paused.
+    pub(super) fn step_paused(&mut self, entry: &Entry<'_>) {
+        self.judge.iter_mut().for_each(|judge| judge.step_paused(entry));
+        if entry.header.kind != kind::SPLIT_RESUME {
+            return;
+        }
+        (self.growth.is_paused, self.clock) = (false, self.clock.max(entry.header.time.0));
+        // The next entry removes the keys that expired in the pause, but reads miss them already.
+        for line in self.lines.iter().filter(|it| it.span.deadline <= self.clock) {
+            self.past.entry(line.key.clone()).or_default().push((self.now, None));
+        }
+        for id in Vec::from_iter(self.sessions.iter().map(|it| it.id)) {
+            self.renew(id);
+            let sign = self.signs.entry(id).or_insert((self.now, self.unable));
+            *sign = (sign.0.max(self.now), self.unable);
+        }
+    }
+
+    pub(super) fn take_settings(&mut self, payload: &[u8]) -> Result<(), String> {
+        let settings = ShardSettings::decode(payload).ok_or("the settings are malformed")?;
+        if settings.version > self.growth.settings_version {
+            self.growth.settings_version = settings.version;
+            self.growth.total_bytes = settings.cache_total_bytes as usize;
+            self.share_budget();
+            self.split_cells.insert(("settings", "changed"));
+        }
+        Ok(())
+    }
+
+    /// Counts the kinds of state that a new child has.
+    fn count_inheritance(&mut self) {
+        let waits = |is: fn(&Ask) -> bool| self.waits.iter().any(|it| is(&it.ask));
+        let placed = |is: fn(&Place) -> bool| self.messages.iter().any(|it| is(&it.place));
+        let locks = Vec::from_iter(self.waits.iter().map(|it| it.ask.name()));
+        let kinds = [
+            ("an exclusive lock", self.grants.iter().any(|it| it.exclusive)),
+            ("a shared lock", self.grants.iter().any(|it| !it.exclusive && it.weight == 0)),
+            ("permits", self.grants.iter().any(|it| it.weight > 0)),
+            ("a lock with a lease", self.grants.iter().any(|it| it.span.lasts_ms > 0)),
+            ("a transaction's wait", self.blocked().next().is_some()),
+            ("several waiters in one line", BTreeSet::from_iter(&locks).len() < locks.len()),
+            ("a waiting consumer", waits(|it| matches!(it, Ask::Pop { .. }))),
+            ("a ready message", placed(|it| matches!(it, Place::Ready))),
+            ("a message in flight", placed(|it| matches!(it, Place::InFlight { .. }))),
+            ("a key with a TTL", self.lines.iter().any(|it| it.span.lasts_ms > 0)),
+            ("an owned key", !self.leases.is_empty()),
+            ("a namespace budget", self.policies.values().any(|it| it.bytes_max > 0)),
+            ("near-cache leases", self.rolls.last().is_some_and(|it| !it.1.is_empty())),
+        ];
+        let kinds = kinds.into_iter().chain(self.judge.iter().flat_map(|it| it.kinds_of_state()));
+        let present = Vec::from_iter(kinds.filter(|(_, is)| *is).map(|(kind, _)| kind));
+        self.split_cells = present.into_iter().map(|kind| ("child inherits", kind)).collect();
+    }
+
+    /// This shard has answered a call, which may have begun in its parent.
+    pub fn count_answer(&mut self, call: (Id, u64)) {
+        if self.growth.answered.contains(&call) {
+            self.split_cells.insert(("child answers", "a retry with its parent's outcome"));
+        } else if self.growth.waited.contains(&call) {
+            self.split_cells.insert(("child answers", "a wait that began in its parent"));
+        }
+    }
+}

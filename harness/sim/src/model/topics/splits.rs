@@ -1,0 +1,60 @@
+//! The topic model's part in a split.
+
+use super::TopicModel;
+use super::partition::{Partition, State};
+use engine::entry::Entry;
+use engine::machine::Machine;
+use wire::layout::Range;
+
+/// The copy's shadow is restored from a snapshot, which has no transitions.
+impl Clone for TopicModel {
+    fn clone(&self) -> TopicModel {
+        let mut bytes = Vec::new();
+        self.shadow.snapshot(&mut bytes);
+        let mut partitions = self.partitions.clone();
+        partitions.values_mut().for_each(|it| it.cursor = 0);
+        TopicModel {
+            shadow: Machine::restore(self.config, &bytes).expect("a machine wrote it"),
+            pages: self.pages.clone(),
+            partitions,
+            outcomes: self.outcomes.clone(),
+            bodies: self.bodies.clone(),
+            ..TopicModel::new(self.config, self.range, self.may_miss_ticks)
+        }
+    }
+}
+
+impl TopicModel {
+    /// Forgets the partitions of the other half.
+    pub fn keep(&mut self, range: Range) {
+        self.range = range;
+        self.partitions.retain(|place, _| range.contains(&place.name()));
+    }
+
+    /// Applies an entry while the shard is paused. No message makes a transition.
+    pub fn step_paused(&mut self, entry: &Entry<'_>) {
+        let header = entry.header;
+        self.shadow.apply(header.time, header.kind, entry.payload, &mut self.wakes);
+        self.note_pages(header.index);
+    }
+
+    /// The kinds of state that topics can have, and whether this shard has each.
+    pub fn kinds_of_state(&self) -> [(&'static str, bool); 8] {
+        let any = |is: &dyn Fn(&Partition) -> bool| self.partitions.values().any(is);
+        let is_in_flight = |state| matches!(state, State::InFlight { .. });
+        let has_messages = any(&|it| !it.messages.is_empty());
+        [
+            ("a topic's coordinator", any(&|it| it.place.1 == 0 && it.policy.partitions > 1)),
+            ("a partition in a topic change", any(&|it| it.is_held)),
+            ("message groups", any(&|it| it.messages.iter().any(|it| !it.group.is_empty()))),
+            (
+                "a topic's deliveries",
+                any(&|it| it.messages.iter().any(|it| is_in_flight(it.state))),
+            ),
+            ("a waiting receive", any(&|it| !it.waiters.is_empty())),
+            ("deduplication ids", any(&|it| !it.seen.is_empty())),
+            ("a schedule", any(&|it| it.schedule.is_some())),
+            ("messages and pages", has_messages && !self.pages.is_empty()),
+        ]
+    }
+}

@@ -1,0 +1,100 @@
+//! Faults that are aimed at the steps of a split.
+
+use crate::checkers::splits::{Progress, Step};
+use crate::layout::EngineId;
+use crate::world::World;
+use crate::world::events::Event;
+use engine::ids::GroupId;
+use engine::time::Duration;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    /// The node that took the step loses its power for a moment.
+    Crash,
+    /// All nodes do.
+    Outage,
+    /// The node that took the step is cut off from its peers, but not from clients.
+    Partition,
+    /// One engine of that node is not scheduled.
+    Stall,
+    /// Another node is down until the leaders have discarded the entries that it lacks.
+    Absence,
+    /// Some node loses its disk.
+    DiskLoss,
+    /// The group's leader is asked to change its members.
+    Move,
+}
+
+/// The last two need the spare nodes of a run in which members change.
+const FAULTS: [Fault; 7] = {
+    use Fault::*;
+    [Crash, Outage, Partition, Stall, Absence, DiskLoss, Move]
+};
+
+impl World {
+    /// Aims faults at the steps that the last loop iteration took.
+    pub(in crate::world) fn aim_at_splits(&mut self) {
+        for progress in std::mem::take(&mut self.watch.splits.news) {
+            if !self.is_faulty() {
+                continue;
+            }
+            if progress.step == Step::Cut {
+                self.watch.splits.cells.add("cut", "during the faults");
+                if self.growth.chance.bool() {
+                    let lasts = Duration::from_millis(self.growth.chance.u64(1_000..4_500));
+                    self.clients.cut_off_from_child(self.watch.splits.layout, self.now + lasts);
+                }
+            }
+            if self.growth.chance.u32(..self.growth.faults_one_in) > 0 {
+                continue;
+            }
+            let kinds = if self.temper.members_change { FAULTS.len() } else { FAULTS.len() - 2 };
+            let fault = FAULTS[self.growth.chance.usize(..kinds)];
+            if self.inject(fault, progress) {
+                let step = format!("fault at {:?}", progress.step);
+                self.watch.splits.cells.add(&step, &format!("{fault:?}"));
+            }
+        }
+    }
+
+    /// Returns false if the cluster would not survive the fault.
+    fn inject(&mut self, fault: Fault, Progress { node, group, .. }: Progress) -> bool {
+        let (nodes, chance) = (self.nodes.len() as u32, &mut self.growth.chance);
+        let other = (node + chance.u32(1..nodes)) % nodes;
+        match fault {
+            Fault::Crash => self.fell(node),
+            Fault::Outage => self.all().for_each(|node| self.fell(node)),
+            Fault::Partition => self.isolate(Duration::ZERO, node),
+            Fault::Stall => {
+                let until = self.now + Duration::from_millis(chance.u64(50..700));
+                self.plan(
+                    Duration::ZERO,
+                    Event::Stall { seat: self.layout.seat(node, group), until },
+                );
+            }
+            Fault::Absence => {
+                let lasts = Duration::from_millis(chance.u64(800..3_000));
+                self.plan(Duration::ZERO, Event::Crash { node: other });
+                self.plan(lasts, Event::Start { node: other });
+            }
+            Fault::DiskLoss => {
+                let (victim, crashes) = (if chance.bool() { node } else { other }, self.crashes);
+                self.lose(victim);
+                return self.crashes > crashes;
+            }
+            Fault::Move => self.change_members(group),
+        }
+        true
+    }
+
+    /// The engine that a client cannot reach: the leader of the child from which it is cut off, unless that leads the parent too.
+    pub(in crate::world) fn out_of_reach(&self, client: u32) -> Option<EngineId> {
+        let [parent, child] = self.clients.cut_off(client, self.now)?.map(|shard| {
+            let group = GroupId::of_shard(shard);
+            let leaders = self.replicas(group).filter(|(_, it)| it.raft().is_leader());
+            let (node, _) = leaders.max_by_key(|(_, it)| it.raft().term())?;
+            Some(self.layout.seat(node, group))
+        });
+        child.filter(|_| child != parent && self.is_faulty())
+    }
+}

@@ -1,0 +1,170 @@
+//! The operator of a run with splits. It doubles the shards once or twice, and in some seeds changes settings meanwhile.
+//!
+//! It reads no reply. It repeats a split until the meta shard has recorded the target, and a change of settings a few times.
+
+mod faults;
+
+use super::World;
+use super::events::Event;
+use crate::{Coverage, Failure, Options};
+use engine::ids::GroupId;
+use engine::limits::CACHE_BYTES_MIN;
+use engine::machine::meta::Meta;
+use engine::shard::Shard;
+use engine::shard::state::State;
+use engine::time::{Duration, Time};
+use std::collections::BTreeSet;
+use wire::cluster::{Change, Profile};
+use wire::layout::Layout;
+use wire::message::{ClusterConfigure, ClusterSplit};
+use wire::random::Random;
+
+/// Settings change in 1 seed of this many. The same share has zones.
+const SETTINGS_ONE_IN: u32 = 3;
+/// The zones of the nodes.
+const ZONES: [&str; 5] = ["a", "b", "c", "a", "b"];
+/// The number of times that a change is sent. The meta leader answers `busy` while it reviews one.
+const ATTEMPTS: u32 = 4;
+
+pub(super) struct Growth {
+    chance: Random,
+    /// One step of a split in this many gets a fault.
+    faults_one_in: u32,
+    /// The earliest time of the next doubling.
+    split_at: Time,
+    /// True if two doublings are one request.
+    is_one_request: bool,
+    changes_settings: bool,
+    has_zones: bool,
+    /// The change that is being sent, and its remaining attempts.
+    change: Option<(Change, u32)>,
+}
+
+impl Growth {
+    pub(super) fn new(options: &Options) -> Growth {
+        let mut chance = Random::new(options.seed ^ 0x7370_6c69_7473_0000);
+        let mut one_in = |seeds| options.splits && chance.u32(..seeds) == 0;
+        let (changes_settings, has_zones) = (one_in(SETTINGS_ONE_IN), one_in(SETTINGS_ONE_IN));
+        Growth {
+            faults_one_in: [3, 6, 12, 50][chance.usize(..4)],
+            split_at: Time(0) + Duration::from_millis(chance.u64(1_000..3_500)),
+            is_one_request: chance.bool(),
+            changes_settings,
+            has_zones,
+            change: None,
+            chance,
+        }
+    }
+
+    /// The profile that a node announces.
+    pub(super) fn profile(&self, node: u32) -> Profile {
+        let zone = if self.has_zones { ZONES[node as usize] } else { "" };
+        Profile { zone: zone.into(), ..Profile::plain(1) }
+    }
+}
+
+impl World {
+    /// Sends the operator's next requests.
+    pub(super) fn grow(&mut self) {
+        let is_faulty = self.is_faulty();
+        let known = self.newest_nodes().map(|it| (it.layout().count(), it.target_shards()));
+        let (count, target) = known.unwrap_or((0, self.layout.shards));
+        if target < self.layout.target || is_faulty {
+            let next = Duration::from_millis(self.growth.chance.u64(20..80));
+            self.plan(next, Event::Grow);
+        }
+        let growth = &mut self.growth;
+        if count > 0 && count < target {
+            growth.split_at = self.now + Duration::from_millis(growth.chance.u64(..1_500));
+        } else if target < self.layout.target && self.now >= growth.split_at {
+            let shards = if growth.is_one_request { self.layout.target } else { 2 * target };
+            self.ask_meta_leader(ClusterSplit { shards });
+        }
+        if self.growth.changes_settings && is_faulty {
+            self.change_settings();
+        }
+    }
+
+    fn change_settings(&mut self) {
+        if self.growth.chance.u32(..16) == 0 {
+            self.growth.change = Some((self.draw_change(), ATTEMPTS));
+        }
+        let Some((change, attempts)) = self.growth.change.take() else { return };
+        let changes = &Change::encode_all(std::slice::from_ref(&change));
+        self.ask_meta_leader(ClusterConfigure { changes });
+        self.growth.change = (attempts > 1).then(|| (change, attempts - 1));
+    }
+
+    /// The workload reaches none of the limits that it draws.
+    fn draw_change(&mut self) -> Change {
+        // A shard with one replica survives neither the loss of a disk nor a wrong wall clock.
+        let needs_majority = self.temper.members_change || self.has_wall_clock_jumps();
+        let (other_replicas, chance) =
+            (if needs_majority { 5 } else { 1 }, &mut self.growth.chance);
+        match chance.u32(..8) {
+            0..2 => Change::CacheTotal(
+                CACHE_BYTES_MIN * u64::from(self.layout.target * chance.u32(1..4)),
+            ),
+            2 => Change::WaitersMax(chance.u64(1_000..2_000)),
+            3 => Change::LeaderZone(["", "a", "c"][chance.usize(..3)].into()),
+            4 => Change::Replicas(3),
+            _ => Change::Replicas(other_replicas),
+        }
+    }
+
+    fn ask_meta_leader<'a>(&mut self, request: impl Into<wire::Request<'a>>) {
+        let leaders = self.replicas(GroupId::META).filter(|(_, it)| it.raft().is_leader());
+        let Some((node, _)) = leaders.max_by_key(|(_, it)| it.raft().term()) else { return };
+        let (request, mut frame) = (request.into(), Vec::new());
+        let header = wire::Header::new(request.facts().kind(), 1);
+        wire::frame(&mut frame, &header, |body| request.encode(body));
+        self.send_as_operator(node, frame);
+    }
+
+    /// Describes the part of the splits and settings that is still to happen, if any.
+    pub(super) fn growth_left(&self) -> Option<String> {
+        let (meta, goal) = (self.newest_nodes()?, Layout::even(self.layout.target));
+        if meta.layout() != goal {
+            let (layout, target) = (meta.layout(), meta.target_shards());
+            return Some(format!("the meta shard has {layout:?} and the target {target}"));
+        }
+        if let Some((shard, phase)) = self.watch.splits.unfinished() {
+            return Some(format!("shard {shard} is {phase:?}"));
+        }
+        let version = meta.settings().version;
+        let lags = |shard: &Shard| matches!(shard.state(), State::Data(it) if it.settings_version() != version);
+        let group = self.groups().find(|group| self.replicas(*group).any(|(_, it)| lags(it)))?;
+        Some(format!("group {group} lacks version {version} of the settings"))
+    }
+
+    /// Checks the final placement and states, and adds the coverage of the splits.
+    pub(super) fn judge_splits(&self, cells: &mut Coverage) -> Result<(), Failure> {
+        let Some(meta) = self.newest_nodes().filter(|_| self.options.splits) else { return Ok(()) };
+        for group in self.groups().skip(1) {
+            self.replicas(group).for_each(|(_, shard)| shard.state().verify());
+            self.check_zones(meta, group).map_err(Failure::Safety)?;
+        }
+        cells.join(&self.watch.splits.cells);
+        let seen = self.watch.models.iter().flat_map(|model| &model.split_cells);
+        seen.for_each(|(what, how)| cells.add(what, how));
+        cells.add("replicas", &meta.settings().replicas.to_string());
+        let has_zones = self.growth.has_zones;
+        cells.add("nodes", if has_zones { "in zones" } else { "without zones" });
+        cells.add("nodes", if self.layout.engines > 1 { "several engines" } else { "one engine" });
+        Ok(())
+    }
+
+    /// A shard's voters are in as many zones as they can be.
+    fn check_zones(&self, meta: &Meta, group: GroupId) -> Result<(), String> {
+        let zone = |node: engine::ids::NodeId| ZONES[node.0 as usize - 1];
+        let voters = self.watch.members(group).into_iter().flat_map(|members| members.voters());
+        let voters = Vec::from_iter(voters.map(|member| zone(member.node)));
+        let (used, all) =
+            (BTreeSet::from_iter(&voters), BTreeSet::from_iter(meta.keepers().map(zone)));
+        hold!(
+            !self.growth.has_zones || used.len() == voters.len().min(all.len()),
+            "group {group} has voters in {voters:?}, and there are nodes in {all:?}"
+        );
+        Ok(())
+    }
+}
