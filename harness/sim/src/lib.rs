@@ -30,9 +30,7 @@ macro_rules! hold {
     };
 }
 
-macro_rules! dbg_trace { ($($w:tt)+) => { if *crate::DBG_TRACE { println!($($w)+); } }; } // dbg_trace
 static DBG_TRACE: std::sync::LazyLock<bool> =
-    std::sync::LazyLock::new(|| std::env::var("SIM_TRACE").is_ok()); // dbg_trace
 mod checkers;
 mod clients;
 mod clock;

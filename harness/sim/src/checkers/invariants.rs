@@ -516,7 +516,6 @@ impl Invariants {
         for next in (applied.next().0..=shard.raft().commit().0).map(Index) {
             let entry =
                 log.entry(next).ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
-            dbg_trace!(
                 "{time:?} COMMIT shard {number} node {} {:?} {:?}",
                 node + 1,
                 entry.header,

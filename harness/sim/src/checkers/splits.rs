@@ -260,7 +260,6 @@ impl Splits {
 
     fn note(&mut self, step: Step, node: u32, group: GroupId) {
         if self.reached.insert((self.layout, step, group)) {
-            dbg_trace!("STEP {step:?} node {} group {group} {:?}", node + 1, self.layout);
             self.news.push(Progress { step, node, group });
         }
     }

@@ -340,7 +340,6 @@ impl Clients {
             client.core.on_connected(moment(now), link, &welcome);
             return Ok(());
         }
-        dbg_trace!(
             "{now:?} client {id} gen {generation} gets {:?} req {} {:?} layout {:?}",
             header.kind,
             header.request,

@@ -264,7 +264,6 @@ impl World {
     /// What an engine tells people and its siblings.
     fn on_notes(&mut self, at: EngineId, notes: &mut Vec<Note>) {
         for note in notes.drain(..) {
-            dbg_trace!("{:?} NOTE {at:?} {note:?}", self.now);
             if let Some(news) = News::of(&note) {
                 self.tell_siblings(at, &news);
             }

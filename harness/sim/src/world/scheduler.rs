@@ -63,10 +63,8 @@ impl World {
 
     fn happen(&mut self, event: Event) -> Result<(), Failure> {
         if !matches!(event.kind().0, 0..=5 | 10 | 20 | 21 | 24..=28 | 30) {
-            dbg_trace!("{:?} EVENT {:?}", self.now, event.kind());
         }
         if let Event::Request { to, conn, frame, .. } = &event {
-            dbg_trace!(
                 "{:?} client {} gen {} arrives at {to:?} {:?}",
                 self.now,
                 conn.index,
