@@ -70,6 +70,8 @@ const PAGE_DAMAGED: &str = "a page of messages is missing or damaged; fetching i
 const MESSAGES_LOST: &str = "are LOST and were removed: no replica can read their page. Check the disks, then push the messages again or take them from a backup";
 const QUEUES_FULL: &str = "the shard's queues are near their memory limit, and the largest will refuse pushes. Consume messages, or raise --queue-memory";
 const QUEUES_FILL_DISK: &str = "the shard's queues are near their disk limit, and the largest will refuse pushes. Consume messages, or raise --queue-disk";
+const WAL_FULL: &str = "the WAL has no free segment, so no write is acknowledged until one is available. If this persists, use a faster disk or raise --segments-max";
+const DIVERGED: &str = "a replica's state differs from that of the others; see \"A replica has diverged\" in the troubleshooting guide";
 const HALTED: &str = "some partitions have stopped delivering: a circuit breaker is open, or the dead-letter limit is reached. Run `tercet queue ls` to see which";
 
 /// Whether the node is to stop. The signals set it; the control plane obeys.
@@ -504,7 +506,7 @@ impl State {
                 info!(%group, %index, bytes, engine, "installed the leader's snapshot");
             }
             Note::StateDiffers { group, node, index } => {
-                tracing::error!(%group, %node, %index, "a replica's state differs from that of the others; see \"A replica has diverged\" in the troubleshooting guide");
+                error!(%group, %node, %index, "{DIVERGED}");
             }
             Note::SnapshotSent { group, to } => {
                 counts.snapshots_sent += 1;
@@ -547,11 +549,7 @@ impl State {
             Note::QueuesHalted { group, partitions } => warn!(%group, partitions, "{HALTED}"),
             Note::JournalFull { segments } => {
                 counts.journal_full += 1;
-                warn!(
-                    segments,
-                    engine,
-                    "the WAL has no free segment, so no write is acknowledged until one is available. If this persists, use a faster disk or raise --segments-max"
-                );
+                warn!(segments, engine, "{WAL_FULL}");
             }
         }
         self.notes.set(counts);
