@@ -30,7 +30,6 @@ macro_rules! hold {
     };
 }
 
-static DBG_TRACE: std::sync::LazyLock<bool> =
 mod checkers;
 mod clients;
 mod clock;

@@ -133,6 +133,13 @@ impl Replica {
         }
     }
 
+    /// Ends the hash that is being computed, if any, so that a snapshot can begin. Nobody is sent the result.
+    pub(super) fn discard_check(&mut self) {
+        if let Some((_, mut digest)) = self.checks.running.take() {
+            while self.state.lines_mut().digest_slice(&mut digest, Slice::WHOLE).is_none() {}
+        }
+    }
+
     /// Hashes a slice of the state.
     pub(super) fn continue_check(&mut self, step: &mut Step<'_>, slice: Slice) {
         let Some((index, mut digest)) = self.checks.running.take() else { return };

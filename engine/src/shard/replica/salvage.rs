@@ -56,6 +56,7 @@ impl Replica {
         if index == Index::ZERO {
             return None;
         }
+        self.discard_check();
         while self.applied < index {
             let next = self.applied.next();
             let entry = self.raft.log().entry(next).expect("what is not applied is in the log");

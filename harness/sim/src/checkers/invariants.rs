@@ -516,16 +516,6 @@ impl Invariants {
         for next in (applied.next().0..=shard.raft().commit().0).map(Index) {
             let entry =
                 log.entry(next).ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
-                "{time:?} COMMIT shard {number} node {} {:?} {:?}",
-                node + 1,
-                entry.header,
-                wire::Request::decode(entry.header.kind, entry.payload).ok().map(|it| format!(
-                    "{it:?}"
-                )
-                .chars()
-                .take(300)
-                .collect::<String>())
-            );
             let stepped = self.on_entry(time, (node, number), &entry);
             stepped.map_err(|why| format!("group {at}, {next}: {why}"))?;
             self.mail.on_entry(at, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;

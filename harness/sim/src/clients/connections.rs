@@ -230,6 +230,12 @@ impl Connections {
             for open in open.iter_mut().filter(|open| open.call == call) {
                 invoked = open.invoked;
                 open.tries += 1;
+                let numbered = exact.map(|it| (header.shard, it.session, it.sequence));
+                let before = std::mem::replace(&mut open.numbered, numbered);
+                if let Some((before, now)) = before.zip(numbered) {
+                    let has_moved = before.0 != now.0 && before.1 == now.1;
+                    assert!(!has_moved || before.2 == now.2, "a moved call keeps its sequence");
+                }
             }
             let did = match ask.did {
                 Did::Close { .. } => Did::Close { shard: header.shard },

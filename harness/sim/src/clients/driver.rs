@@ -66,6 +66,8 @@ pub(crate) struct Open {
     pub again_at: Time,
     /// How often it was sent.
     pub tries: u32,
+    /// The shard, the session and the sequence of its last try.
+    pub numbered: Option<(u32, [u8; 16], u64)>,
     /// Later calls say that it was answered: it leaves its line.
     pub given_up: bool,
 }
@@ -432,7 +434,8 @@ impl Client {
         self.mark_converted(&did, Some(now));
         let call = self.core.submit(moment(now), order);
         self.note_fill(call, &did);
-        self.open.push(Open { call, did, invoked: now, again_at, tries: 0, given_up: false });
+        let (tries, numbered, given_up) = (0, None, false);
+        self.open.push(Open { call, did, invoked: now, again_at, tries, numbered, given_up });
         call
     }
 

@@ -340,12 +340,6 @@ impl Clients {
             client.core.on_connected(moment(now), link, &welcome);
             return Ok(());
         }
-            "{now:?} client {id} gen {generation} gets {:?} req {} {:?} layout {:?}",
-            header.kind,
-            header.request,
-            read_answer(header.kind, body).map(|it| it.0).map_err(|_| &body[..body.len().min(16)]),
-            client.core.layout()
-        );
         self.history.judge_used(models)?;
         let mut saw = Saw::Unknown;
         if let Some(asked) = client.lines.answered(generation, header) {

@@ -9,7 +9,7 @@ use super::Clients;
 use super::driver::{Client, SESSION, moment};
 use crate::checkers::history::History;
 use crate::model::{Model, owner};
-use crate::workload::calls::{Record, Saw, lock_name};
+use crate::workload::calls::{Did, Record, Saw, lock_name};
 use client::core::{Moment, Trouble};
 use engine::time::Time;
 use wire::layout::Layout;
@@ -47,6 +47,16 @@ impl Clients {
                 client.following.cut_off = (shards, until);
                 let who = if client.lines.is_fixed { "fixed client" } else { "following client" };
                 self.history.cells.add(who, "keeps a moved lock, cut off from the child");
+            }
+        }
+    }
+
+    /// A shard has resumed, and still has foreign rows. The clients that know it begin to list its locks or keys.
+    pub fn list_at_once(&mut self, now: Time, shard: u32) {
+        for client in &mut self.clients {
+            if client.ready && shard < client.core.layout().count() && client.reading.is_none() {
+                let lines = client.chance.bool();
+                client.submit(now, client.want(Did::List { shard, cursor: 0, lines }));
             }
         }
     }

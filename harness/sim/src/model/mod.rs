@@ -466,7 +466,6 @@ impl Model {
         let request = Request::decode(entry.header.kind, entry.payload);
         let request = request.map_err(|code| format!("{}: {}", entry.header.index, code.slug()))?;
         if request.name().is_some_and(|name| !self.range.contains(name)) {
-            self.split_cells.insert(("request", "committed for a moved name"));
             return Ok(());
         }
         if let Some(call) = request.call() {

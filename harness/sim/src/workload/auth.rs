@@ -3,7 +3,7 @@
 //! Each tenant has a principal, a role and a namespace of the same name.
 
 use wire::Request;
-use wire::message::{AuthWho, ConnectionRequest, LockRequest, QueueRequest, SessionRequest};
+use wire::message::{AuthWho, ConnectionRequest, LockRequest, QueueRequest, SessionRequest, ZoneNodes};
 use wire::request::{Facts, Family};
 
 /// A well-behaved tenant that authenticates with tokens.
@@ -55,7 +55,8 @@ impl Names {
 
 /// Whether a kind of request needs a permission.
 pub(crate) fn needs_permission(facts: &Facts) -> bool {
-    !matches!(facts.family, Family::Connection | Family::Session) && facts.kind() != AuthWho::KIND
+    let is_public = [AuthWho::KIND, ZoneNodes::KIND].contains(&facts.kind());
+    !matches!(facts.family, Family::Connection | Family::Session) && !is_public
 }
 
 /// The session in which a request is made, or which it opens, closes or renews.

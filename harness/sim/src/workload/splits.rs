@@ -16,7 +16,7 @@ pub(super) const CELLS: &[(&str, &[&str])] = &[
         &["created again before the cut", "replaced after the cut", "gets a snapshot"],
     ),
     ("cut", &["during the faults", "ignored, and tried again", "skipped by a snapshot"]),
-    ("request", &["committed while frozen", "committed for a moved name"]),
+    ("request", &["committed while frozen"]),
     ("mail", &["forwarded"]),
     ("near cache", &["follows a split"]),
     ("watch", &["continues in the child"]),

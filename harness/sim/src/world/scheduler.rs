@@ -62,24 +62,6 @@ impl World {
     }
 
     fn happen(&mut self, event: Event) -> Result<(), Failure> {
-        if !matches!(event.kind().0, 0..=5 | 10 | 20 | 21 | 24..=28 | 30) {
-        }
-        if let Event::Request { to, conn, frame, .. } = &event {
-                "{:?} client {} gen {} arrives at {to:?} {:?}",
-                self.now,
-                conn.index,
-                conn.generation,
-                wire::split(frame, 1 << 22).ok().flatten().map(|f| format!(
-                    "shard {} req {} {:?}",
-                    f.header.shard,
-                    f.header.request,
-                    wire::Request::decode(f.header.kind, f.body)
-                )
-                .chars()
-                .take(300)
-                .collect::<String>())
-            );
-        }
         match event {
             Event::Peer { from, to, life, frame } => {
                 // What was sent to an earlier life of a node is lost; what a node sent before it fell is

@@ -166,7 +166,7 @@ fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
         _ if lists_namespaces(request) => ANY_CACHE,
         (Family::Cache, _) if facts.reads => &[Verb::CacheRead],
         (Family::Cache, _) => &[Verb::CacheWrite],
-        (_, Status::KIND) => &[Verb::ClusterRead],
+        (_, Status::KIND | ClusterRead::KIND) => &[Verb::ClusterRead],
         (_, BackupBegin::KIND | BackupRead::KIND) => &[Verb::ClusterBackup],
         _ => &[Verb::ClusterAdmin],
     }

@@ -45,6 +45,10 @@ impl World {
                     self.clients.cut_off_from_child(self.watch.splits.layout, self.now + lasts);
                 }
             }
+            if let (Step::Resumed, Some(shard)) = (progress.step, progress.group.shard()) {
+                self.clients.list_at_once(self.now, shard);
+                self.client_at.iter_mut().for_each(|at| *at = self.now);
+            }
             if self.growth.chance.u32(..self.growth.faults_one_in) > 0 {
                 continue;
             }
