@@ -232,9 +232,11 @@ impl Connections {
                 open.tries += 1;
                 let numbered = exact.map(|it| (header.shard, it.session, it.sequence));
                 let before = std::mem::replace(&mut open.numbered, numbered);
-                if let Some((before, now)) = before.zip(numbered) {
-                    let has_moved = before.0 != now.0 && before.1 == now.1;
-                    assert!(!has_moved || before.2 == now.2, "a moved call keeps its sequence");
+                // A wait that was cut short continues under another number.
+                let may_wait = open.did.waits() || matches!(open.did, Did::Pop { .. } | Did::Convert { .. });
+                if let Some((old, new)) = before.zip(numbered).filter(|_| !may_wait) {
+                    let has_moved = old.0 != new.0 && old.1 == new.1;
+                    assert!(!has_moved || old.2 == new.2, "a moved call keeps its sequence");
                 }
             }
             let did = match ask.did {

@@ -314,8 +314,8 @@ pub fn half_name(pair: u8, second: bool) -> Vec<u8> {
 }
 pub fn lock_name(lock: u8) -> Vec<u8> {
     // Two live together, and the other two in another shard, whatever the number of shards: transactions wait for each
-    // other within a shard and over both.
-    format!("locks/{{{}}}/l{lock}", lock / 2 * 4).into_bytes()
+    // other within a shard and over both. Every doubling moves the second two.
+    format!("locks/{{{}}}/l{lock}", lock / 2 * 7).into_bytes()
 }
 /// The line that only whoever holds a lock alone writes.
 pub fn mark_name(lock: u8) -> Vec<u8> {
