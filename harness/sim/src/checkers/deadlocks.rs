@@ -21,6 +21,7 @@ const GRACE: Duration = Duration::from_millis(1_000);
 type Call = (u32, (Id, u64));
 
 /// A wait of the youngest member of a circle.
+#[derive(Clone, Copy)]
 struct Standing {
     /// Since when it is none any more, and how long its group could commit nothing until then.
     until: Option<(Time, Duration)>,
@@ -66,6 +67,13 @@ impl Deadlocks {
             self.standing.entry(call).or_insert(standing).until = None;
         }
         Ok(())
+    }
+
+    /// A shard was cut. The child has its waits, with their part in earlier circles.
+    pub(crate) fn fork(&mut self, parent: u32, child: u32) {
+        let waits = self.standing.iter().filter(|((shard, _), _)| *shard == parent);
+        let inherited = Vec::from_iter(waits.map(|((_, call), it)| ((child, *call), *it)));
+        self.standing.extend(inherited);
     }
 
     /// A wait ended as a deadlock.

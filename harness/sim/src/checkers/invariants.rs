@@ -541,6 +541,7 @@ impl Invariants {
         let Some(fork) = self.splits.on_entry(at, entry, shadow)? else { return Ok(()) };
         let members = (fork.index.next(), fork.members.clone());
         self.members[GroupId::of_shard(fork.child).0 as usize] = Some(members);
+        self.circles.fork(shard, fork.child);
         gateways.iter_mut().for_each(|it| it.fork(shard, self.splits.layout));
         let child = model.fork();
         self.models.push(child);

@@ -644,7 +644,9 @@ impl Client {
         fence: u64,
         lent: &mut Lent,
     ) {
-        let keeps = self.up_to(self.load.hold_millis_max);
+        // A split should often find a lock with the client that cannot follow it.
+        let patience = if self.lines.is_fixed { 5 } else { 1 };
+        let keeps = self.up_to(self.load.hold_millis_max * patience);
         let release_at = if open.given_up { now } else { now + keeps };
         // A leader's clock may be faster, and the lease began after it was asked for.
         let lease_ms = u64::from(claim.lease_ms);

@@ -45,6 +45,10 @@ impl Clients {
         for client in &mut self.clients {
             if client.holding.iter().any(|held| child.contains(&lock_name(held.lock))) {
                 client.following.cut_off = (shards, until);
+                // One that makes no call depends on its heartbeats alone.
+                if client.chance.bool() {
+                    client.next_at = until;
+                }
                 let who = if client.lines.is_fixed { "fixed client" } else { "following client" };
                 self.history.cells.add(who, "keeps a moved lock, cut off from the child");
             }
@@ -116,6 +120,11 @@ impl Client {
                 models[shard].lives(session),
                 "it relies on lock {lock}, and shard {shard} has ended its session"
             );
+        }
+        for held in &self.holding {
+            let until = self.core.until(SESSION, self.core.layout().shard(&lock_name(held.lock)));
+            let outlasts = self.guard_of(held).zip(until).is_some_and(|(guard, it)| moment(guard) > it);
+            hold!(!outlasts, "it relies on lock {} for longer than its shard has confirmed", held.lock);
         }
         // A fixed client may open a session in a parent after the split.
         for model in models.iter().filter(|_| self.ready && !self.lines.is_fixed) {
