@@ -120,7 +120,11 @@ impl Engine {
     /// The election timeout that the round trip to a peer must fit. No election needs a non-voting node, however distant it is.
     fn timeout_towards(&self, peer: NodeId) -> Duration {
         let votes = self.nodes.profile(peer).is_none_or(|profile| profile.is_voting);
-        if votes && self.config.profile.is_voting { self.config.election_timeout_min } else { Duration::MAX }
+        if votes && self.config.profile.is_voting {
+            self.config.election_timeout_min
+        } else {
+            Duration::MAX
+        }
     }
 
     /// Somebody told who the cluster's nodes are.
@@ -192,7 +196,8 @@ impl Engine {
     /// In a small cluster every engine passes a new state on, which gets it around broken links. In a large one that would be quadratic,
     /// so only the replicas of the meta shard do.
     fn relays_nodes(&self) -> bool {
-        self.shared.peers.linked.len() < RELAYING_NODES_MAX || self.place_of(GroupId::META).is_some()
+        self.shared.peers.linked.len() < RELAYING_NODES_MAX
+            || self.place_of(GroupId::META).is_some()
     }
 
     /// The link to a peer stands: it is told what it may have missed.
@@ -373,7 +378,8 @@ impl Engine {
             })
         };
         let existing = (0..=self.shared.layout.count()).map(GroupId);
-        let observes = |group| self.place_of(group).is_some_and(|at| self.shards[at].applied().0 > 0);
+        let observes =
+            |group| self.place_of(group).is_some_and(|at| self.shards[at].applied().0 > 0);
         let ours = existing.zip(&self.placement).filter(|(group, _)| self.is_ours(*group));
         let lacking = ours.filter(|(group, wanted)| {
             wanted.nodes.contains(&self.config.node) && !votes(*group)

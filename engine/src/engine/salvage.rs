@@ -14,7 +14,8 @@ impl Engine {
         let count = self.shared.layout.count();
         // A child beyond the layout may be needed too: its parent's log can have a cut that is not known to be committed.
         let exists = |group: &GroupId| group.0 <= count || self.place_of(*group).is_some();
-        let groups: Vec<GroupId> = self.groups().filter(|it| self.is_ours(*it) && exists(it)).collect();
+        let groups: Vec<GroupId> =
+            self.groups().filter(|it| self.is_ours(*it) && exists(it)).collect();
         for group in groups {
             let kept = self.place_of(group).and_then(|at| self.shards.touch(at).replica.salvage());
             each(kept.unwrap_or_else(|| self.nothing_of(group)));

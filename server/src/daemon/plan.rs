@@ -91,7 +91,9 @@ pub(super) fn make_config(config: &Config, manifest: &Manifest) -> Box<data_plan
         engines: manifest.engines,
         is_voting: config.is_voting,
         memory_bytes: config.memory_bytes,
-        disk_bytes: Some(environment::disk_bytes(&config.data_dir)).filter(|it| *it < u64::MAX).unwrap_or(0),
+        disk_bytes: Some(environment::disk_bytes(&config.data_dir))
+            .filter(|it| *it < u64::MAX)
+            .unwrap_or(0),
         zone: config.zone.clone().unwrap_or_default(),
     };
     Box::new(move |engine| EngineConfig {

@@ -146,7 +146,10 @@ fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>, io: &Chosen) -> Fa
         started: node.started,
         startup: node.started.elapsed(),
         settings: Config {
-            cache_bytes_max: Some(super::ignored::cache_bytes(manifest, &manifest.record().members())),
+            cache_bytes_max: Some(super::ignored::cache_bytes(
+                manifest,
+                &manifest.record().members(),
+            )),
             shards: manifest.shards,
             segment_bytes: manifest.segment_bytes,
             ..config.clone()

@@ -5,9 +5,9 @@
 use super::Replica;
 use crate::effects::Note;
 use crate::ids::{Index, NodeId};
+use crate::placement::Replicas;
 use crate::raft::configuration::MEMBERS_BYTES_MAX;
 use crate::raft::{ChangeError, MemberChange, Suffrage};
-use crate::placement::Replicas;
 use crate::shard::step::{ENTRY_ROOM_BYTES, Step};
 use crate::time::{Duration, Time};
 use crate::wal::Record;
