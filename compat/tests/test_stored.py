@@ -15,6 +15,7 @@ ARCHIVES = {int(re.search(r"\d+", it.name)[0]): it for it in stored.STORED.glob(
 OUTAGES_LEVEL = 14
 SESSION_UNKNOWN, LOCK_HELD, QUEUE_EMPTY, TAKEN, KEY_UNKNOWN = 12, 20, 30, 34, 40
 STATE_FULL, NAMESPACE_FULL, CREDENTIAL_REVOKED, NOT_ALLOWED = 50, 85, 102, 103
+WAITERS_FULL = 24
 LATER = 1000
 """A sequence number above those that the stored sessions used."""
 
@@ -87,6 +88,15 @@ class Opened:
         """The fence, remaining lease, acquires, weight and note of each holder."""
         parties = raw.read_parties(self.visitor.ask("LockShow", name)["held"])
         return [(it[2], it[4], it[5], it[6], it[8]) for it in parties]
+
+    def test_split_shards_and_cluster_settings_stay(self):
+        for _, settings in self.each("growth"):
+            self.assert_contains(self.build.tool("cluster config get"), settings)
+        self.assertEqual(self.visitor.client.shards, 4)
+        self.visitor.ask("LockAcquire", "limited", mode=EXCLUSIVE)
+        Session(self.build, "one waiter").open().leave_waiting("LockAcquire", "limited", mode=EXCLUSIVE)
+        second = Session(self.build, "two waiters").open()
+        self.assertEqual(second.refusal("LockAcquire", "limited", mode=EXCLUSIVE, wait_ms=1000), WAITERS_FULL)
 
     def test_sessions_remember_their_calls_and_ended_ones_stay_ended(self):
         for copy, facts in self.each("sessions"):

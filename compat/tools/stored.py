@@ -207,7 +207,16 @@ def principals(build: Build, copy: str) -> Facts:
     }
 
 
+def growth(build: Build, copy: str) -> Facts:
+    """Comes first, so that all other state is written to shards that were split."""
+    build.rows("cluster split --shards 4 --ignore-old-clients")
+    setting, value = {"snap": ("locks-max", 12_345), "log": ("waiters-max", 1)}[copy]
+    build.rows(f"cluster config set {setting} {value}")
+    return {setting: value}
+
+
 KINDS = {
+    growth: 17,
     sessions: 1,
     locks: 1,
     queues: 1,

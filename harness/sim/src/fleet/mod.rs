@@ -29,7 +29,7 @@ const WINDOW: Duration = Duration::from_secs(4);
 const FAST: Duration = Duration::from_millis(100);
 const SLOW: Duration = Duration::from_secs(2);
 /// The longest that any phase may take.
-const PHASE_MAX: Duration = Duration::from_secs(1_200);
+const PHASE_MAX: Duration = Duration::from_secs(120);
 
 /// The measurements of one run.
 #[derive(Clone, Debug)]
@@ -127,7 +127,11 @@ impl Fleet {
     fn until(&mut self, phase: &str, is_done: impl Fn(&Fleet) -> bool) -> Result<(), String> {
         let latest = self.nodes.now + PHASE_MAX;
         while !is_done(self) {
-            hold!(self.nodes.now < latest, "{phase} did not end within {PHASE_MAX:?}");
+            hold!(
+                self.nodes.now < latest,
+                "{phase} did not end within {PHASE_MAX:?}: {:?}",
+                self.nodes.progress()
+            );
             self.pass(Duration::from_millis(50));
         }
         Ok(())

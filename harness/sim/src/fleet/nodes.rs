@@ -35,6 +35,21 @@ pub(super) struct Traffic {
     pub(super) bytes: u64,
 }
 
+/// The counts that show whether the cluster has settled.
+#[derive(PartialEq, Debug)]
+pub(super) struct Progress {
+    /// Shards whose split is recorded.
+    shards: u32,
+    /// Nodes whose zone is recorded.
+    zoned: usize,
+    /// Nodes that know the same meta state as the first.
+    informed: usize,
+    /// Groups that have their wanted members and leader.
+    groups: usize,
+    /// Replicas of data shards.
+    replicas: usize,
+}
+
 struct Node {
     engine: Engine,
     effects: Effects,
@@ -235,18 +250,25 @@ impl Nodes {
 
     /// Whether all nodes know the same meta state, with every zone, and the replicas and leaders are where it wants them.
     pub(super) fn is_placed(&self, shards: u32) -> bool {
+        let (nodes, groups, replicas) = (self.len(), shards as usize + 1, 3 * shards as usize);
+        self.progress() == Progress { shards, zoned: nodes, informed: nodes, groups, replicas }
+    }
+
+    pub(super) fn progress(&self) -> Progress {
         let meta = self.nodes[0].engine.nodes();
-        let is_known = |node: &Node| node.engine.nodes().epoch() == meta.epoch();
+        let is_informed = |node: &&Node| node.engine.nodes().epoch() == meta.epoch();
+        let has_zone = |node: &NodeId| meta.profile(*node).is_some_and(|it| !it.zone.is_empty());
         let leads = |(at, node): (usize, &Node)| {
             let led = node.engine.shards().iter().filter(|shard| shard.raft().is_leader());
             led.filter(|it| it.is_placed() && it.preferred() == NodeId(at as u32 + 1)).count()
         };
-        let has_zone = |node: &NodeId| meta.profile(*node).is_some_and(|it| !it.zone.is_empty());
-        meta.layout().count() == shards
-            && meta.keepers().filter(has_zone).count() == self.len()
-            && self.nodes.iter().all(is_known)
-            && self.nodes.iter().enumerate().map(leads).sum::<usize>() == shards as usize + 1
-            && self.replicas().count() == 3 * shards as usize
+        Progress {
+            shards: meta.layout().count(),
+            zoned: meta.keepers().filter(has_zone).count(),
+            informed: self.nodes.iter().filter(is_informed).count(),
+            groups: self.nodes.iter().enumerate().map(leads).sum(),
+            replicas: self.replicas().count(),
+        }
     }
 
     /// The fewest and the most replicas on a node.
