@@ -25,6 +25,7 @@ use wire::peer::{
 use wire::peer::{
     ClientsFull, ExpiryClocks, OutageAsk, OutageReply, Probe, Pulse, Snapshot, Stray,
 };
+use wire::peer::{PageCensus, PageMissing, StateHash};
 use wire::{Header, Kind, WireError};
 
 /// How often an engine says which groups it leads, if nothing changes.
@@ -65,36 +66,17 @@ impl Engine {
                 let stray = Stray::view(body)?;
                 self.with_shard(now, group, effects, |it, step| it.on_stray(step, peer, &stray));
             }
-            PageAsk::KIND => {
-                let PageAsk { page } = PageAsk::view(body)?;
-                self.with_shard(now, group, effects, |it, step| {
-                    it.replica.on_page_ask(step, peer, page)
-                });
-            }
-            wire::peer::StateHash::KIND => {
-                let hash = wire::peer::StateHash::view(body)?;
+            StateHash::KIND => {
+                let hash = StateHash::view(body)?;
                 self.with_shard(now, group, effects, |it, step| {
                     it.replica.on_state_hash(step, peer, &hash)
                 });
             }
-            PageGive::KIND => {
-                let give = PageGive::view(body)?;
-                self.with_shard(now, group, effects, |it, step| {
-                    it.replica.on_page_give(step, give)
-                });
+            PageAsk::KIND | PageGive::KIND | PageCensus::KIND | PageMissing::KIND => {
+                self.on_page_message(now, (peer, header, body), effects)?;
             }
             ExpiryClocks::KIND | OutageAsk::KIND | OutageReply::KIND => {
                 self.on_outage_message(now, (peer, header, body), effects)?;
-            }
-            wire::peer::PageCensus::KIND => {
-                let ask = wire::peer::PageCensus::view(body)?;
-                self.with_shard(now, group, effects, |it, step| {
-                    it.replica.on_page_census(step, peer, ask)
-                });
-            }
-            wire::peer::PageMissing::KIND => {
-                let reply = wire::peer::PageMissing::view(body)?;
-                self.with_shard(now, group, effects, |it, _| it.on_page_missing(peer, reply));
             }
             Leave::KIND => self.on_leave(group, &Leave::view(body)?, effects),
             Absent::KIND => {
@@ -111,6 +93,42 @@ impl Engine {
             }
             kind if Engine::is_settings_message(kind) => {
                 self.on_settings_message(now, (peer, header, body), effects)?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// A peer asks for a page of message bodies, or replies.
+    fn on_page_message(
+        &mut self,
+        now: Time,
+        (peer, header, body): (NodeId, &Header, &[u8]),
+        effects: &mut Effects,
+    ) -> Result<(), WireError> {
+        let group = GroupId(header.shard);
+        match header.kind {
+            PageAsk::KIND => {
+                let PageAsk { page } = PageAsk::view(body)?;
+                self.with_shard(now, group, effects, |it, step| {
+                    it.replica.on_page_ask(step, peer, page)
+                });
+            }
+            PageGive::KIND => {
+                let give = PageGive::view(body)?;
+                self.with_shard(now, group, effects, |it, step| {
+                    it.replica.on_page_give(step, give)
+                });
+            }
+            PageCensus::KIND => {
+                let ask = PageCensus::view(body)?;
+                self.with_shard(now, group, effects, |it, step| {
+                    it.replica.on_page_census(step, peer, ask)
+                });
+            }
+            PageMissing::KIND => {
+                let reply = PageMissing::view(body)?;
+                self.with_shard(now, group, effects, |it, _| it.on_page_missing(peer, reply));
             }
             _ => {}
         }

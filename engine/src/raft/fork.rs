@@ -109,10 +109,12 @@ impl Raft {
     pub fn renew_term(&mut self, now: Time, out: &mut Output) {
         self.advance(now);
         assert!(self.is_leader(), "only a leader can give its lease up");
+        let ended = self.term;
         self.become_follower(self.term, None);
         if self.may_campaign() {
             self.campaign_as_heir(out);
         }
+        assert!(!self.is_leader() || self.term > ended, "it leads again only in a later term");
         self.tell(out);
         self.check();
     }
@@ -128,6 +130,8 @@ impl Raft {
     }
 
     fn commit_adopted(&mut self, out: &mut Output) {
+        assert!(matches!(self.role, Role::Follower(_)), "only a follower adopts entries");
+        assert!(self.commit <= self.log.last_index(), "the commit index never falls");
         self.reach_term(self.log.last_term(), out);
         self.emit_entries(out);
         self.commit = self.log.last_index();

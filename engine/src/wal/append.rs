@@ -47,6 +47,7 @@ fn admit(journal: &mut Journal, record: &RecordHeader) -> usize {
     let at = journal.groups.admit(record.group);
     journal.base.insert(at, GroupRow::NEW);
     journal.touched.iter_mut().filter(|place| **place >= at).for_each(|place| *place += 1);
+    assert!(!journal.touched.contains(&at), "a new group has no pending entries");
     journal.room = Room::new(journal.segments.bytes(), journal.groups.ids.len());
     at
 }

@@ -74,8 +74,11 @@ impl<T: Copy + PartialEq> Groups<T> {
     pub fn admit(&mut self, group: GroupId) -> usize {
         self.ids.binary_search(&group).unwrap_or_else(|at| {
             self.ids.insert(at, group);
+            assert!(self.ids.windows(2).all(|w| w[0] < w[1]), "the groups stay in order");
             self.rows.insert(at, GroupRow::NEW);
             self.spans.insert(at, Spans::new());
+            assert!(self.rows.len() == self.ids.len(), "each group has a row");
+            assert!(self.spans.len() == self.ids.len(), "each group has its spans");
             at
         })
     }

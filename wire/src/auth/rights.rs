@@ -2,6 +2,7 @@
 
 use super::{Permission, Verbs};
 use crate::Code;
+use crate::bytes::u64_at;
 use crate::text::Readable;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -106,8 +107,8 @@ impl Prefix {
 /// The first bytes of a name as a little-endian word. A short name is padded with zeros.
 #[inline]
 fn head_of(name: &[u8]) -> u64 {
-    match name.first_chunk() {
-        Some(head) => u64::from_le_bytes(*head),
+    match name.first_chunk::<HEAD_BYTES>() {
+        Some(head) => u64_at(head, 0),
         None => name.iter().rev().fold(0, |head, byte| head << u8::BITS | u64::from(*byte)),
     }
 }

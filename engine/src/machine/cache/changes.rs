@@ -78,7 +78,7 @@ impl Changes {
 
     /// The changes that are not archived yet: `the number from which all follow u64 | changes`.
     pub(super) fn encode_recent(&self) -> Vec<u8> {
-        let mut out = self.from.max(self.archived + 1).to_le_bytes().to_vec();
+        let mut out = wire::bytes::u64_bytes(self.from.max(self.archived + 1)).to_vec();
         self.older.iter().chain([&self.newer]).for_each(|it| out.extend_from_slice(&it.bytes));
         out
     }

@@ -105,6 +105,7 @@ impl Meta {
             let set = set(&mut new, change, self.target_shards().into());
             set.map_err(|text| Refusal::new(Code::SettingInvalid, text))?;
         }
+        assert_eq!(new.version, old.version, "only applying a change sets the version");
         let mut placement = before.to_vec();
         if (new.replicas, &new.leader_zone) != (old.replicas, &old.leader_zone) {
             self.check_not_splitting("a change of replicas or leader-zone")?;
@@ -122,6 +123,8 @@ impl Meta {
         let Some(growth) = self.growth.as_mut().filter(|_| is_new) else {
             return Ok(MetaChange::None);
         };
+        assert_eq!(growth.layout.count(), growth.target, "the previous splits have ended");
+        assert!(shards > growth.target, "shards never merge");
         let mut placement = growth.placement.to_vec();
         placement::inherit(&mut placement, shards);
         (growth.target, growth.placement) = (shards, placement.into());
@@ -135,6 +138,7 @@ impl Meta {
         let Some(growth) = self.growth.as_mut().filter(|_| settings != self.settings) else {
             return Ok(MetaChange::None);
         };
+        assert_eq!(placement.len(), growth.placement.len(), "no setting adds or removes a group");
         growth.placement = placement.into();
         self.settings = Settings { version: self.epoch + 1, ..settings };
         Ok(MetaChange::Made)

@@ -104,6 +104,7 @@ impl Meta {
     pub(super) fn rebalance(&mut self) {
         let Some(before) = self.placement() else { return };
         let after = placement::rebalance(before, &self.candidates(), &self.settings);
+        assert_eq!(after.len(), before.len(), "rebalancing keeps every group");
         if let Some(growth) = &mut self.growth {
             growth.placement = after.into();
         }
@@ -124,6 +125,7 @@ impl Meta {
         let layout = Layout::new(self.shards, 0).filter(|_| is_due && settings.replicas > 0)?;
         let placement =
             placement::place(self.groups(), &keepers, settings.replicas as usize, self.level);
+        assert_eq!(placement.len(), self.shards as usize + 1, "every group is placed");
         let profiles = self.nodes().map(|it| (it.node, Profile::plain(it.engines))).collect();
         let (target, placement) = (self.shards, placement.into());
         self.growth = Some(Growth { layout, target, profiles, placement });
@@ -164,6 +166,8 @@ impl Meta {
         if !is_next(layout, next) {
             return None;
         }
+        assert_eq!(next.count(), self.layout().count() + 1, "a split adds one shard");
+        assert!(next.count() <= self.target_shards(), "splits stop at the target");
         self.growth.as_mut()?.layout = next;
         self.rebalance_unless_splitting();
         Some(MetaChange::Made)
@@ -175,6 +179,8 @@ impl Meta {
         let Some(Growth { layout, target, profiles, placement }) = &self.growth else {
             return out.put_u32(0);
         };
+        assert!(layout.count() <= *target, "the layout is not past its target");
+        assert_eq!(placement.len(), *target as usize + 1, "the target encodes the group count");
         write_split(*layout, out);
         out.put_u32(*target);
         out.put_u32(u32::try_from(profiles.len()).expect("nodes are limited"));

@@ -31,6 +31,7 @@ impl Machine {
         }
         let mut head = Vec::new();
         self.snapshot_begin(&mut head);
+        assert!(self.making.is_some(), "a hash keeps snapshots from beginning");
         Some(Digest { sum: xxh64(&head, 0), unread: Vec::new(), queues: QueueRows::default() })
     }
 

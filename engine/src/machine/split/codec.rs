@@ -15,6 +15,8 @@ use wire::layout::{Range, SHARDS_MAX};
 impl Machine {
     pub(in crate::machine) fn put_split(&self, out: &mut Vec<u8>) {
         let SplitState { range, birth_shards, phase, cut, issued_at_cut, settings } = &self.split;
+        assert_eq!(range.is_some(), *birth_shards > 0, "a count of 0 encodes an unknown range");
+        assert!(cut.is_some() || *issued_at_cut == 0, "the last number is stored only with a cut");
         out.put_u32(*birth_shards);
         let Some(range) = range else { return };
         out.put_u32(range.shard);
@@ -26,7 +28,7 @@ impl Machine {
         out.put_u64(cut.index);
         out.put_u64(*issued_at_cut);
         let at = begin_row(out);
-        Cut::encode(cut.range, cut.term, &cut.members, out);
+        Cut::encode(cut.range, cut.epoch, &cut.members, out);
         end_row(out, at);
     }
 

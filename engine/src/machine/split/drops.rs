@@ -105,6 +105,7 @@ impl Machine {
             *cursor = SplitCursor { begun, ..SplitCursor::default() };
         }
         let is_clean = self.find_foreign(cursor, payload);
+        assert!(!is_clean || payload.is_empty(), "a pass that names a row is not clean");
         match self.phase() {
             _ if !payload.is_empty() => Some(kind::SPLIT_DROP),
             Phase::Clearing => is_clean.then_some(kind::SPLIT_RESUME),
@@ -114,6 +115,11 @@ impl Machine {
 
     /// Appends the next foreign rows of the cursor's phase. True if a whole pass has ended without any.
     fn find_foreign(&self, cursor: &mut SplitCursor, payload: &mut Vec<u8>) -> bool {
+        assert!(payload.is_empty(), "each slice fills its own entry");
+        assert!(
+            matches!(cursor.begun.1, Phase::Clearing | Phase::Sweeping),
+            "a walk in another phase would skip every table"
+        );
         let (mut slots_left, mut steps_left) = (SPLIT_SLOTS_MAX, u64::from(STEPS_PER_TICK_MAX));
         while let Some(table) = TABLES.get(cursor.table) {
             let is_walked = table.phase == cursor.begun.1 && is_dropped(cursor.table);
@@ -141,6 +147,7 @@ impl Machine {
 
     /// Applies a [`SPLIT_DROP`](kind::SPLIT_DROP) entry. Nobody is woken: the calls that waited go on waiting in the other half.
     pub(super) fn drop_named(&mut self, payload: &[u8]) {
+        assert!(self.has_foreign_rows(), "rows are dropped only while clearing or sweeping");
         self.drop_rows(self.phase(), payload);
     }
 
@@ -162,6 +169,7 @@ impl Machine {
 
     /// Drops every foreign row at once, for a restore.
     pub(super) fn drop_all_foreign(&mut self) {
+        assert!(self.ledger.range().is_some(), "the range to keep is set first");
         self.queues.drop_foreign_changes(&self.ledger);
         for phase in [Phase::Clearing, Phase::Sweeping] {
             let (mut cursor, mut payload) =

@@ -36,7 +36,7 @@ use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use wire::bytes::{Put, Reader};
+use wire::bytes::{Put, Reader, u32_bytes};
 use wire::layout::{Layout, Range, SHARDS_MAX};
 use wire::{Code, Kind, Request};
 
@@ -47,32 +47,32 @@ pub struct Cut {
     pub range: Range,
     /// The index of the [`SPLIT`](kind::SPLIT) entry.
     pub index: u64,
-    /// Its term.
-    pub term: u64,
+    /// An opaque number that the proposer passes with the entry.
+    pub epoch: u64,
     /// The payload of the child's first [`MEMBERS`](kind::MEMBERS) entry.
     pub members: Box<[u8]>,
 }
 
 impl Cut {
-    /// Appends the payload of a [`SPLIT`](kind::SPLIT) entry: `shard u32 | modulus u32 | term u64 | members`.
-    pub fn encode(range: Range, term: u64, members: &[u8], out: &mut Vec<u8>) {
+    /// Appends the payload of a [`SPLIT`](kind::SPLIT) entry: `shard u32 | modulus u32 | epoch u64 | members`.
+    pub fn encode(range: Range, epoch: u64, members: &[u8], out: &mut Vec<u8>) {
         out.put_u32(range.shard);
         out.put_u32(range.modulus);
-        out.put_u64(term);
+        out.put_u64(epoch);
         out.put(members);
     }
 
     /// Reads the payload of the entry at `index`.
     pub fn decode(index: u64, payload: &[u8]) -> Option<Cut> {
         let mut from = Reader::new(payload);
-        let (range, term) = (read_range(&mut from)?, from.u64().ok()?);
-        Some(Cut { range, index, term, members: from.rest().into() })
+        let (range, epoch) = (read_range(&mut from)?, from.u64().ok()?);
+        Some(Cut { range, index, epoch, members: from.rest().into() })
     }
 }
 
 /// The payload of a [`SHARD_RANGE`](kind::SHARD_RANGE) entry.
 pub fn range_payload(shard: u32, birth_shards: u32) -> Vec<u8> {
-    [shard.to_le_bytes(), birth_shards.to_le_bytes()].concat()
+    [u32_bytes(shard), u32_bytes(birth_shards)].concat()
 }
 
 fn read_range(from: &mut Reader<'_>) -> Option<Range> {
@@ -217,6 +217,7 @@ impl Machine {
         if let Some(range) =
             read_range(&mut Reader::new(payload)).filter(|_| self.range().is_none())
         {
+            assert!(self.cut().is_none(), "a shard learns its range before any split");
             (self.split.range, self.split.birth_shards) = (Some(range), range.modulus);
         }
     }
@@ -233,6 +234,7 @@ impl Machine {
     /// Applies any entry while the shard is paused.
     #[cold]
     pub(super) fn apply_paused(&mut self, time: Elapsed, kind: Kind, payload: &[u8]) -> Applied {
+        assert!(self.is_paused(), "a serving shard applies its entries in full");
         match (self.phase(), kind) {
             (Phase::Frozen, kind::SPLIT_TAKE) => self.take_half(payload),
             (Phase::Clearing, kind::SPLIT_DROP) => self.drop_named(payload),
@@ -246,6 +248,7 @@ impl Machine {
     }
 
     fn take_half(&mut self, payload: &[u8]) {
+        assert_eq!(self.phase(), Phase::Frozen, "a range is halved once per cut");
         let (whole, shard) =
             (self.range().expect("a frozen shard has a range"), Reader::new(payload).u32());
         let Some(half) = whole.halves().into_iter().find(|half| Ok(half.shard) == shard) else {
@@ -257,16 +260,19 @@ impl Machine {
         self.split.range = Some(half);
         self.cache.divide_namespace_budgets(2);
         self.enter(Phase::Clearing);
+        assert_eq!(self.ledger.range(), Some(half), "the services see only the new half");
         self.queues.drop_foreign_changes(&self.ledger);
     }
 
     fn resume(&mut self, time: Elapsed) {
+        assert_eq!(self.phase(), Phase::Clearing, "a pause ends only after the range is halved");
         self.ledger.resume_at(time);
         self.enter(Phase::Sweeping);
     }
 
     /// Applies a [`SPLIT_DROP`](kind::SPLIT_DROP) or [`SPLIT_END`](kind::SPLIT_END) entry while the shard serves.
     pub(super) fn apply_sweeping(&mut self, kind: Kind, payload: &[u8]) {
+        assert!(!self.is_paused(), "the entries of a paused shard go to `apply_paused`");
         match (self.phase(), kind) {
             (Phase::Sweeping, kind::SPLIT_DROP) => self.drop_named(payload),
             (Phase::Sweeping, kind::SPLIT_END) => self.enter(Phase::Serving),
@@ -276,6 +282,11 @@ impl Machine {
 
     /// Sets the phase, and all that follows from it, the range and the settings.
     fn enter(&mut self, phase: Phase) {
+        assert!(phase == Phase::Serving || self.cut().is_some(), "a split begins with a cut");
+        assert!(
+            self.range().is_none_or(|it| it.modulus.is_multiple_of(self.split.birth_shards)),
+            "a range is a part of the range at birth"
+        );
         self.split.phase = phase;
         let narrowed = self.range().filter(|range| range.modulus > self.split.birth_shards);
         self.ledger.set_range(narrowed, self.has_foreign_rows());
@@ -303,6 +314,7 @@ impl Machine {
         }
         self.split = SplitState::default();
         self.enter(Phase::Serving);
+        assert!(self.ledger.range().is_none(), "a restored shard owns all that it has");
         Ok(())
     }
 }

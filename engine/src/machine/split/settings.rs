@@ -75,6 +75,10 @@ impl Machine {
 
     /// Hands the budget and the limits to the services.
     pub(super) fn enforce_settings(&mut self) {
+        assert!(
+            self.range().is_some() || self.split.settings == ShardSettings::default(),
+            "a shard takes settings only once it has a range"
+        );
         let ShardSettings { locks_max, queues_max, waiters_max, .. } = self.split.settings;
         let limit = |set: u32, default, most| {
             if set == 0 { default } else { usize::min(set as usize, most) }

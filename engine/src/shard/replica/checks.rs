@@ -88,6 +88,7 @@ impl Checks {
         let Some(member) = members.iter().find(|it| it.node == node) else { return Vec::new() };
         let differs = self.reports.get(&node).is_some_and(|it| it.differs);
         self.reports.insert(node, Report { incarnation: member.incarnation, index, hash, differs });
+        assert!(self.reports.len() <= members.len(), "only the hashes of members are kept");
         let at_index = self.reports.values().filter(|it| it.index == index);
         let hashes: Vec<u64> = at_index.map(|it| it.hash).collect();
         let count = |hash| hashes.iter().filter(|it| **it == hash).count();
@@ -101,6 +102,7 @@ impl Checks {
             let differed = core::mem::replace(&mut report.differs, Some(report.hash) != majority);
             found.extend((report.differs && !differed).then_some(*node));
         }
+        assert!(majority.is_none() || 2 * found.len() < members.len(), "only a minority differs");
         found
     }
 }
@@ -109,6 +111,7 @@ impl Replica {
     /// Plans the next check, once [`Checks::due_at`] has come. Returns whether the leader is to propose one now.
     #[cold]
     pub(in crate::shard) fn plan_check(&mut self, step: &Step<'_>) -> bool {
+        assert!(step.now >= self.checks.due_at(), "a check is not planned early");
         let period = step.shared.check_every;
         let is_first = self.checks.due_at.is_none();
         let early = if is_first { self.group.0 % STAGGER_STEPS } else { 0 };
@@ -119,6 +122,7 @@ impl Replica {
     /// Begins to hash the state, to which a check's entry has just been applied.
     #[cold]
     pub(super) fn begin_check(&mut self, step: &mut Step<'_>) {
+        assert!(!self.is_forming(), "a child takes no part in the checks of its parent");
         match &mut self.state {
             State::Meta(meta, _) => {
                 let mut bytes = Vec::new();
@@ -143,6 +147,7 @@ impl Replica {
     }
 
     fn finish_check(&mut self, step: &mut Step<'_>, index: Index, hash: u64) {
+        assert!(index <= self.applied, "a hash is of an applied state");
         let report = StateHash { index: index.0, hash, incarnation: self.raft.incarnation().0 };
         if !self.is_member(self.node, &report) {
             return;

@@ -189,6 +189,7 @@ fn remove(member: &Member) -> MemberChange {
 /// The life of a replica that the next entry of the log adds: no other entry is ever at its index and of its
 /// term.
 fn life(raft: &Raft, node: NodeId) -> Incarnation {
+    assert!(raft.configuration().member(node).is_none(), "a node has one replica of a group");
     let (term, entry) = next_entry(raft);
     let parts = [u64::from(raft.group().0), term, entry, u64::from(node.0)];
     let mut bytes = [0; 32];

@@ -63,6 +63,7 @@ impl Driver {
     }
 
     fn cut(&self, replica: &Replica, now: Time, payload: &mut Vec<u8>) -> Option<Kind> {
+        assert!(replica.state.lines().phase() == Phase::Serving, "one split at a time");
         let range = replica.feeder.as_ref()?.range;
         if !replica.state.lines().may_split() || replica.raft.change_in_flight().is_some() {
             return None;
@@ -80,6 +81,7 @@ impl Driver {
         step: &mut Step<'_>,
         payload: &mut Vec<u8>,
     ) -> Option<Kind> {
+        assert!(replica.state.lines().phase() == Phase::Frozen, "only a frozen state is divided");
         let cut = replica.state.lines().cut().expect("a frozen state has a cut");
         let child = GroupId::of_shard(cut.range.halves()[1].shard);
         if replica.group == child || self.is_live(child) {
@@ -100,11 +102,15 @@ impl Driver {
     }
 
     fn propose(&mut self, replica: &mut Replica, step: &mut Step<'_>, kind: Kind, payload: &[u8]) {
+        assert!(self.proposed <= replica.applied, "the previous entry of the split is applied");
+        let applied_term = replica.raft.log().term_at(replica.applied);
+        assert!(applied_term == Some(replica.raft.term()), "earlier terms are applied");
         let room = step.shared.proposed + payload.len() + ENTRY_ROOM_BYTES;
         self.wake_at = step.now + RETRY;
         if step.shared.journal.has_own_room(room)
             && let Ok(index) = replica.raft.propose_own(step.now, kind, payload)
         {
+            assert!(index > replica.applied, "the next entry waits for this one");
             step.take_room(payload.len());
             // The next iteration flushes it.
             (self.proposed, self.wake_at) = (index, step.now);

@@ -78,6 +78,8 @@ impl Shard {
         }
         if self.raft().is_leader() && self.has_cut_in_this_term() {
             self.replica.raft.renew_term(step.now, &mut step.shared.out);
+            let still_leads = self.raft().is_leader() && self.has_cut_in_this_term();
+            assert!(!still_leads, "a cut ends the term of its leader");
             self.settle(step);
         }
         self.lead(step);
@@ -94,7 +96,7 @@ impl Shard {
 
     fn has_cut_in_this_term(&self) -> bool {
         let cut = self.replica.state.lines().cut();
-        cut.is_some_and(|cut| cut.term == self.raft().term().0)
+        cut.is_some_and(|cut| cut.epoch == self.raft().term().0)
             && !mutant::on(Mutant::SplitKeepsTerm)
     }
 
@@ -116,6 +118,7 @@ impl Shard {
     }
 
     fn has_unapplied_cut(&self) -> bool {
+        assert!(self.leader.is_none(), "the log is searched only before a leader serves");
         let log = self.raft().log();
         let unapplied = (self.applied().0 + 1..=log.last_index().0).map(Index);
         unapplied.filter_map(|index| log.entry(index)).any(|it| it.header.kind == kind::SPLIT)
@@ -131,6 +134,7 @@ impl Shard {
     /// Refuses a write if the parent must slow down for a child to catch up. True if it did.
     #[cold]
     pub(super) fn throttles(&mut self, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
+        assert!(self.driver.is_some(), "only the driver of a split slows writes down");
         let refuses = self
             .driver
             .as_mut()

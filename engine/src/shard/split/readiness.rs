@@ -61,7 +61,9 @@ impl Readiness {
             let incarnation = Incarnation(self.report_of(replica, member, now)?.incarnation);
             Some(Member { incarnation, ..*member })
         });
-        Some(Configuration::new(members.collect()).with_loyalty(parent.loyalty()))
+        let child = Configuration::new(members.collect()).with_loyalty(parent.loyalty());
+        assert!(child.voters().count() == parent.voters().count(), "each voter has a child");
+        Some(child)
     }
 
     /// Forgets the reports that no longer count, and the pressure of replicas that do not vote.
@@ -72,6 +74,7 @@ impl Readiness {
             }
             now < *at + REPORT_COUNTS_FOR && !replica.state.is_paused()
         });
+        assert!(self.reports.is_empty() || !replica.state.is_paused(), "no report outlives a cut");
     }
 
     /// Whether a write of so many bytes is within the rate. If so, it is counted.
@@ -85,6 +88,7 @@ impl Readiness {
         }
         let nanos = ((ENTRY_HEADER_BYTES + bytes) as u64 * BYTE_NANOS) << halvings;
         self.spent_until = self.spent_until.max(now) + Duration::from_nanos(nanos);
+        assert!(self.spent_until > now, "every admitted write uses some of the rate");
         true
     }
 }

@@ -147,7 +147,7 @@ impl Splits {
                 return Ok(self.last());
             }
             (Phase::Frozen, Phase::Clearing) => {
-                let is_new_term = after.cut().is_some_and(|cut| cut.term < entry.header.term.0);
+                let is_new_term = after.cut().is_some_and(|cut| cut.epoch < entry.header.term.0);
                 hold!(is_new_term, "the shard takes its half in the term of the cut");
                 let step = self.on_take(shard, after)?;
                 self.note(step, node, group);

@@ -184,6 +184,8 @@ impl World {
         let mut ticks = Random::new(options.seed ^ 0x636c_6f63_6b73_0000);
         let (off, lines_bytes_max) = (temper.clocks_off_millionths_max, temper.lines_bytes_max);
         let (clocks, slowest) = Clock::draw(&mut ticks, count, off);
+        let (value_bytes_max, load) = (temper.value_bytes_max, temper.load);
+        let clients = Clients::new(seeds.u64(..), value_bytes_max, (count, layout), load);
         World {
             options,
             layout,
@@ -197,12 +199,7 @@ impl World {
             clocks,
             slowest,
             ticks,
-            clients: Clients::new(
-                seeds.u64(..),
-                temper.value_bytes_max,
-                (count, layout),
-                temper.load,
-            ),
+            clients,
             client_at: vec![Time(0) + FIRST_LOOK; temper.load.clients as usize],
             blocked: BTreeSet::new(),
             stands: false,

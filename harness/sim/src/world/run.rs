@@ -27,15 +27,7 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     world.run_topic_scenarios().map_err(Failure::Safety)?;
     world.until(faulty_until)?;
     world.calm_down();
-    let deadline = faulty_until + options.calm;
-    while !world.is_settled() {
-        if world.now >= deadline {
-            return Err(Failure::Liveness(world.unsettled()));
-        }
-        let next = world.now + Duration::from_millis(50);
-        world.until(next)?;
-        world.look_for_late()?;
-    }
+    world.settle_by(faulty_until + options.calm)?;
     world.none_is_late()?;
     let off = world.temper.clocks_off_millionths_max.unsigned_abs();
     let room = world.temper.room();
@@ -88,6 +80,18 @@ pub fn run(options: Options) -> Result<Report, Failure> {
 }
 
 impl World {
+    /// Runs without faults until the cluster has converged.
+    fn settle_by(&mut self, deadline: Time) -> Result<(), Failure> {
+        while !self.is_settled() {
+            if self.now >= deadline {
+                return Err(Failure::Liveness(self.unsettled()));
+            }
+            self.until(self.now + Duration::from_millis(50))?;
+            self.look_for_late()?;
+        }
+        Ok(())
+    }
+
     /// Schedules the first event of each actor that this seed has.
     fn plan_visitors(&mut self) {
         let Options { seed, shape, splits, .. } = self.options;

@@ -35,6 +35,7 @@ impl QueueRows {
         if matches!(table, QueueTable::Common | QueueTable::Queues) {
             return each(row);
         }
+        assert!(row.len() >= AFTER_QUEUE, "a row begins with its number and its queue");
         let (number, queue) = (u64_at(row, 0), self.queues[u32_at(row, QUEUE_AT) as usize]);
         let (out, rest) = (&mut self.scratch, &row[AFTER_QUEUE..]);
         let begin = |out: &mut Vec<u8>, number| {

@@ -21,7 +21,7 @@ fn a_split_needs_the_shards_own_range_and_an_empty_outbox() {
     assert_eq!((kit.machine.phase(), kit.machine.cut()), (Phase::Serving, None));
     kit.apply(kind::MAIL_TAKEN, b"\x02\0\0\0\x01\0\0\0\0\0\0\0");
     kit.propose_split(WHOLE);
-    let cut = Cut { range: WHOLE, index: 99, term: 7, members: b"members"[..].into() };
+    let cut = Cut { range: WHOLE, index: 99, epoch: 7, members: b"members"[..].into() };
     assert_eq!((kit.machine.phase(), kit.machine.cut()), (Phase::Frozen, Some(&cut)));
 }
 

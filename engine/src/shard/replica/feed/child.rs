@@ -42,6 +42,7 @@ impl Replica {
         let Some(forming) = &mut self.forming else { return };
         forming.is_beside_leader = piece.leads == 1;
         if let Some(install) = self.raft.adopt_piece(step.now, piece, &mut step.shared.out) {
+            assert!(!self.raft.is_member(), "a member takes no seed");
             self.on_piece(&install, piece.bytes);
         }
         self.settle(step);
@@ -51,7 +52,9 @@ impl Replica {
     pub fn on_feed_entries(&mut self, step: &mut Step<'_>, feed: &FeedEntries<'_>) {
         let Some(forming) = &mut self.forming else { return };
         forming.is_beside_leader = feed.leads == 1;
+        let before = self.raft.last_index();
         self.raft.adopt_entries(step.now, feed.entries, &mut step.shared.out);
+        assert!(self.raft.last_index() >= before, "the feed never shortens the log");
         self.raft.pin_log_tail(LOG_TAIL_BYTES);
         self.settle(step);
     }
@@ -85,12 +88,14 @@ impl Replica {
         {
             // A frozen state's clock is the same on all replicas.
             self.raft.adopt_members(step.now, machine.clock(), &cut.members, &mut step.shared.out);
+            assert!(self.raft.last_index() == Index(cut.index).next(), "members follow the cut");
             self.settle(step);
         }
     }
 
     fn position(&self, step: &Step<'_>, number: u64) -> FeedAsk {
         let raft = &self.raft;
+        assert!(!raft.is_member(), "a member asks its parent for nothing");
         let room = step.shared.journal.append_bytes_max().min(FEED_BYTES_MAX);
         FeedAsk {
             incarnation: raft.incarnation().0,

@@ -74,6 +74,7 @@ impl Feeder {
 impl Replica {
     /// Starts or continues to feed a child, because the meta shard's state says that this range is to be split.
     pub fn prepare_split(&mut self, now: Time, range: Range) {
+        assert!(self.group == GroupId::of_shard(range.shard), "a shard splits its own range");
         if !self.is_past(range) && self.cut_of(range).is_none() {
             self.feeder_for(now, range).wanted_at = now;
         }
@@ -86,6 +87,7 @@ impl Replica {
         let cut = self.state.lines().cut().map(|it| it.range).filter(is_for);
         let Some(range) = prepared.or(cut) else { return };
         let feeder = self.feeder_for(now, range);
+        assert!(feeder.child().0 == ask.child, "a request goes to the feed of its child");
         if feeder.ask.is_none_or(|it| it.incarnation != ask.incarnation || it.number < ask.number) {
             (feeder.ask, feeder.heard_at) = (Some(*ask), now);
         }
@@ -113,6 +115,7 @@ impl Replica {
     }
 
     fn set_seed(&mut self, seed: Seed) {
+        assert!(matches!(seed, Seed::None) || self.feeder.is_some(), "only a feed has a seed");
         if let Some(feeder) = &mut self.feeder
             && let Seed::Made(old) = core::mem::replace(&mut feeder.seed, seed)
         {
@@ -153,6 +156,7 @@ impl Replica {
             self.feeder.take_if(|it| step.now >= it.wanted_at + patience);
             self.feeder.iter_mut().for_each(|it| it.ask = None);
             self.raft.pin_log(None);
+            assert!(!self.is_seed_due(), "no seed is made for a child that is gone");
         } else {
             if let Some((ask, last)) = ask.zip(self.feeds_up_to(range)) {
                 self.answer(step, &ask, last);
@@ -184,13 +188,16 @@ impl Replica {
             return;
         }
         let (child, parcels) = (feeder.child(), &mut step.shared.parcels);
+        assert!(ask.child == child.0, "the answer goes to the child that asked");
         let leads = u8::from(self.raft.role() != RoleName::Follower);
         if follows && Index(ask.last) < last {
             let (log, first) = (self.raft.log(), Index(ask.last).next());
             let entries = log.bytes(first, log.run_end(first, last, ask.room as usize));
+            assert!(!entries.is_empty(), "an answer has an entry, however little room there is");
             let feed = FeedEntries { leads, entries };
             parcels.put_local(child, FeedEntries::KIND, |b| feed.encode(b));
         } else if let Seed::Made(seed) = &feeder.seed {
+            assert!(!follows && ask.accepts == ACCEPTS_ALL, "the child needs and accepts a seed");
             let ((Index(index), Term(term)), total) = (seed.point(), seed.total());
             let offset = if ask.seed == index && ask.received < total { ask.received } else { 0 };
             let bytes = seed.piece_at(offset).expect("the offset lies in the seed");
@@ -227,6 +234,8 @@ impl Replica {
     }
 
     fn report_of(&self, feeder: &Feeder, ask: &FeedAsk, now: Time) -> SplitReady {
+        assert!(self.cut_of(feeder.range).is_none(), "reports end with the cut");
+        assert!(ask.child == feeder.child().0, "a report is about the child that is fed");
         let lag = self.raft.log().bytes_between(Index(ask.durable), self.applied);
         let is_close = ask.durable > 0 && lag <= FEED_READY_BYTES_MAX as u64;
         let is_ready = feeder.follows_since.is_some() && is_close;
@@ -266,10 +275,12 @@ impl Replica {
 
     /// Notes that a seed of the state at `applied` is begun, and returns the entry that it stands for. A frozen state is the state at its cut.
     pub(in crate::shard) fn begin_seed(&mut self, applied: Point) -> Option<Point> {
+        assert!(applied.0 == self.applied, "a seed is made of the applied state");
         let range = self.feeder.as_ref().filter(|_| self.is_seed_due())?.range;
-        let cut = self.cut_of(range).map(|cut| (Index(cut.index), Term(cut.term)));
+        let cut = self.cut_of(range).map(|cut| (Index(cut.index), Term(cut.epoch)));
         assert!(cut.is_none() || self.state.lines().phase() == Phase::Frozen, "nothing is taken");
         let point = cut.unwrap_or(applied);
+        assert!(point.0 <= self.applied, "a seed stands for an applied entry");
         self.set_seed(Seed::Making(point.0));
         self.raft.pin_log(Some(point.0));
         Some(point)
@@ -300,10 +311,15 @@ impl Replica {
         };
         let give = match is_complete() {
             _ if bodies.is_spent(give.page) => PageGive { file: &[], ..give },
-            Some(true) if !mutant::on(Mutant::SplitPagesNotFed) => give,
+            Some(true) if feeds_pages() => give,
             Some(true) => PageGive { file: &[], ..give },
             _ => return,
         };
         step.shared.parcels.put_local(feeder.child(), PageGive::KIND, |b| give.encode(b));
     }
+}
+
+/// The child gets the bodies that its seed refers to, and not only the seed.
+fn feeds_pages() -> bool {
+    !mutant::on(Mutant::SplitPagesNotFed)
 }
