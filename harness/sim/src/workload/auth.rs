@@ -3,7 +3,9 @@
 //! Each tenant has a principal, a role and a namespace of the same name.
 
 use wire::Request;
-use wire::message::{AuthWho, ConnectionRequest, LockRequest, QueueRequest, SessionRequest, ZoneNodes};
+use wire::message::{
+    AuthWho, ConnectionRequest, LockRequest, QueueRequest, SessionRequest, ZoneNodes,
+};
 use wire::request::{Facts, Family};
 
 /// A well-behaved tenant that authenticates with tokens.
