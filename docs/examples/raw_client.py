@@ -212,6 +212,10 @@ MESSAGES = {
     "AuthRead": (0x54, "reserved:u32"),
     "AuthWrite": (0x55, "policy:bytes"),
     "AuthWho": (0x56, "reserved:u32"),
+    "ClusterRead": (0x57, "reserved:u32"),
+    "ClusterConfigure": (0x58, "changes:bytes"),
+    "ClusterSplit": (0x59, "shards:u32"),
+    "ZoneNodes": (0x5A, "zone:bytes"),
     "Welcome": (
         0x81,
         "cluster:id node:u32 engine:u32 engines:u32 shards:u32 epoch:u64 credit_frames:u32 credit_bytes:u32 version:u8",
@@ -247,6 +251,8 @@ MESSAGES = {
         "version:u64 left_ms:u64 owned_ms:u64 agent:u64 waited_ms:u64 closed_ms:u64 copies:u32 restless:u8 sharing:u8",
     ),
     "AuthPolicy": (0xD4, "policy:bytes"),
+    "ClusterState": (0xD7, "state:bytes"),
+    "ZoneMembers": (0xDA, "nodes:bytes"),
     "AuthIdentity": (0xD6, "principal:u32 expires_unix_ms:u64 name:bytes policy:bytes"),
     "TopologyPush": (0x86, "cursor:u64 epoch:u64 shards:u32 whole:u8 nodes:bytes placement:bytes"),
 }
@@ -465,6 +471,10 @@ class Client:
                 self.opened.add(shards + parent)
             self.placement[shards + parent] = self.placement.get(parent, (0, []))
             self.layout = (shards, parent + 1) if parent + 1 < shards else (2 * shards, 0)
+
+    @property
+    def shards(self):
+        return sum(self.layout)
 
     def shard(self, name):
         base, split = self.layout

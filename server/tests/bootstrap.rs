@@ -136,7 +136,7 @@ fn a_wiped_first_node_stops_stays_stopped_and_rejoins_as_the_error_says() {
         let said = hosts.tool_succeeds(&[3], &["add-node", &hosts.at(node)]);
         let peers = hosts.peers(if node == 1 { &[1, 3] } else { &[1, 2, 3] });
         assert!(said.contains("node 3 has no other node") && said.contains(&peers), "{said}");
-        assert!(hosts.log(node).contains("this node gets 1 engines"), "{}", hosts.log(node));
+        assert!(hosts.log(node).contains("engines=2 threads=2"), "{}", hosts.log(node));
     }
     hosts.wipe(3);
     hosts.start(3, &[], 1);

@@ -118,7 +118,7 @@ macro_rules! requests_before { ([$($first:tt)*] [$($second:tt)*]) => { super::qu
         /// Asks any node which nodes are in a zone. It needs no permission. Answered with [`ZoneMembers`].
         0x5a ZoneNodes<'a> "list nodes of zone": level 1 -> ZoneMembers {
             /// The zone's name, in UTF-8.
-            zone: bytes in (1..=63) = b"eu-west-1a",
+            zone: bytes in (0..=63) = b"eu-west-1a",
         }
     }
 ]}}}
