@@ -349,7 +349,7 @@ fn run(seed: u64) -> Vec<String> {
 
 #[test]
 fn the_halves_together_behave_as_the_unsplit_machine() {
-    let seeds = std::env::var("SEEDS").map_or(8, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
     let seen: Vec<String> = (0..seeds).flat_map(run).collect();
     let count = |start: &str| seen.iter().filter(|it| it.starts_with(start)).count();
     for start in ["done", "[(Some", "Waiting", "wake", "Busy", "LockHeld", "lock", "key", "queue"] {
