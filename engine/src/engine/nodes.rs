@@ -25,6 +25,7 @@ use wire::peer::{
 use wire::peer::{
     ClientsFull, ExpiryClocks, OutageAsk, OutageReply, Probe, Pulse, Snapshot, Stray,
 };
+use wire::peer::{PageCensus, PageMissing, StateHash};
 use wire::{Header, Kind, WireError};
 
 /// How often an engine says which groups it leads, if nothing changes.
@@ -65,36 +66,17 @@ impl Engine {
                 let stray = Stray::view(body)?;
                 self.with_shard(now, group, effects, |it, step| it.on_stray(step, peer, &stray));
             }
-            PageAsk::KIND => {
-                let PageAsk { page } = PageAsk::view(body)?;
-                self.with_shard(now, group, effects, |it, step| {
-                    it.replica.on_page_ask(step, peer, page)
-                });
-            }
-            wire::peer::StateHash::KIND => {
-                let hash = wire::peer::StateHash::view(body)?;
+            StateHash::KIND => {
+                let hash = StateHash::view(body)?;
                 self.with_shard(now, group, effects, |it, step| {
                     it.replica.on_state_hash(step, peer, &hash)
                 });
             }
-            PageGive::KIND => {
-                let give = PageGive::view(body)?;
-                self.with_shard(now, group, effects, |it, step| {
-                    it.replica.on_page_give(step, give)
-                });
+            PageAsk::KIND | PageGive::KIND | PageCensus::KIND | PageMissing::KIND => {
+                self.on_page_message(now, (peer, header, body), effects)?;
             }
             ExpiryClocks::KIND | OutageAsk::KIND | OutageReply::KIND => {
                 self.on_outage_message(now, (peer, header, body), effects)?;
-            }
-            wire::peer::PageCensus::KIND => {
-                let ask = wire::peer::PageCensus::view(body)?;
-                self.with_shard(now, group, effects, |it, step| {
-                    it.replica.on_page_census(step, peer, ask)
-                });
-            }
-            wire::peer::PageMissing::KIND => {
-                let reply = wire::peer::PageMissing::view(body)?;
-                self.with_shard(now, group, effects, |it, _| it.on_page_missing(peer, reply));
             }
             Leave::KIND => self.on_leave(group, &Leave::view(body)?, effects),
             Absent::KIND => {
@@ -117,10 +99,50 @@ impl Engine {
         Ok(())
     }
 
+    /// A peer asks for a page of message bodies, or replies.
+    fn on_page_message(
+        &mut self,
+        now: Time,
+        (peer, header, body): (NodeId, &Header, &[u8]),
+        effects: &mut Effects,
+    ) -> Result<(), WireError> {
+        let group = GroupId(header.shard);
+        match header.kind {
+            PageAsk::KIND => {
+                let PageAsk { page } = PageAsk::view(body)?;
+                self.with_shard(now, group, effects, |it, step| {
+                    it.replica.on_page_ask(step, peer, page)
+                });
+            }
+            PageGive::KIND => {
+                let give = PageGive::view(body)?;
+                self.with_shard(now, group, effects, |it, step| {
+                    it.replica.on_page_give(step, give)
+                });
+            }
+            PageCensus::KIND => {
+                let ask = PageCensus::view(body)?;
+                self.with_shard(now, group, effects, |it, step| {
+                    it.replica.on_page_census(step, peer, ask)
+                });
+            }
+            PageMissing::KIND => {
+                let reply = PageMissing::view(body)?;
+                self.with_shard(now, group, effects, |it, _| it.on_page_missing(peer, reply));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
     /// The election timeout that the round trip to a peer must fit. No election needs a non-voting node, however distant it is.
     fn timeout_towards(&self, peer: NodeId) -> Duration {
         let votes = self.nodes.profile(peer).is_none_or(|profile| profile.is_voting);
-        if votes && self.config.profile.is_voting { self.config.election_timeout_min } else { Duration::MAX }
+        if votes && self.config.profile.is_voting {
+            self.config.election_timeout_min
+        } else {
+            Duration::MAX
+        }
     }
 
     /// Somebody told who the cluster's nodes are.
@@ -192,7 +214,8 @@ impl Engine {
     /// In a small cluster every engine passes a new state on, which gets it around broken links. In a large one that would be quadratic,
     /// so only the replicas of the meta shard do.
     fn relays_nodes(&self) -> bool {
-        self.shared.peers.linked.len() < RELAYING_NODES_MAX || self.place_of(GroupId::META).is_some()
+        self.shared.peers.linked.len() < RELAYING_NODES_MAX
+            || self.place_of(GroupId::META).is_some()
     }
 
     /// The link to a peer stands: it is told what it may have missed.
@@ -373,7 +396,8 @@ impl Engine {
             })
         };
         let existing = (0..=self.shared.layout.count()).map(GroupId);
-        let observes = |group| self.place_of(group).is_some_and(|at| self.shards[at].applied().0 > 0);
+        let observes =
+            |group| self.place_of(group).is_some_and(|at| self.shards[at].applied().0 > 0);
         let ours = existing.zip(&self.placement).filter(|(group, _)| self.is_ours(*group));
         let lacking = ours.filter(|(group, wanted)| {
             wanted.nodes.contains(&self.config.node) && !votes(*group)
