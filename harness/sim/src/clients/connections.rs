@@ -233,7 +233,8 @@ impl Connections {
                 let numbered = exact.map(|it| (header.shard, it.session, it.sequence));
                 let before = std::mem::replace(&mut open.numbered, numbered);
                 // A wait that was cut short continues under another number.
-                let may_wait = open.did.waits() || matches!(open.did, Did::Pop { .. } | Did::Convert { .. });
+                let may_wait =
+                    open.did.waits() || matches!(open.did, Did::Pop { .. } | Did::Convert { .. });
                 if let Some((old, new)) = before.zip(numbered).filter(|_| !may_wait) {
                     let has_moved = old.0 != new.0 && old.1 == new.1;
                     assert!(!has_moved || old.2 == new.2, "a moved call keeps its sequence");

@@ -123,8 +123,13 @@ impl Client {
         }
         for held in &self.holding {
             let until = self.core.until(SESSION, self.core.layout().shard(&lock_name(held.lock)));
-            let outlasts = self.guard_of(held).zip(until).is_some_and(|(guard, it)| moment(guard) > it);
-            hold!(!outlasts, "it relies on lock {} for longer than its shard has confirmed", held.lock);
+            let outlasts =
+                self.guard_of(held).zip(until).is_some_and(|(guard, it)| moment(guard) > it);
+            hold!(
+                !outlasts,
+                "it relies on lock {} for longer than its shard has confirmed",
+                held.lock
+            );
         }
         // A fixed client may open a session in a parent after the split.
         for model in models.iter().filter(|_| self.ready && !self.lines.is_fixed) {
