@@ -19,8 +19,8 @@ pub struct Position {
 }
 
 impl Position {
-    /// The range of each cursor, in a cluster that began with `birth` shards. `hash` is that of a prefix with a `{tag}`. `None` if the
-    /// position is not one of such a prefix.
+    /// The range of names that each cursor covers. `birth` is the shard count at bootstrap, and `hash` is the hash of the prefix
+    /// if it has a `{tag}`. Returns `None` if the position does not fit them.
     pub(crate) fn ranges(&self, birth: u32, hash: Option<u64>) -> Option<Vec<Range>> {
         let count = u32::try_from(self.cursors.len()).ok()?;
         let Some(hash) = hash else {

@@ -175,7 +175,7 @@ impl<A: ShardRequest> Core<A> {
         let of = &mut self.sessions[session.0 as usize];
         let (mut standing, mut is_awaited, tenure) = (None, false, self.tenure);
         if let Some(seated) = seated.filter(|seated| seated.life == of.life) {
-            let seat = of.seat(shard).expect("a sequence is of a seat");
+            let seat = of.seat(shard).expect("a numbered call has a window");
             let until = of.with_heirs(seat, seat.holds_until(tenure), tenure);
             standing = Some(SessionLease { session: of.id, shard, until });
             let seat = of.seat_mut(shard).expect("it was just found");

@@ -107,9 +107,9 @@ pub(in crate::core) struct Seat {
     pub waiting_apart: VecDeque<CallId>,
     /// Those of them that give something back: they go first, and have places of their own.
     pub owed: VecDeque<CallId>,
-    /// The shard from which a split copied this seat.
+    /// The parent shard from which a split copied this state.
     pub parent: Option<u32>,
-    /// The shards to which splits copied this seat.
+    /// The child shards to which splits copied this state.
     heirs: Vec<u32>,
 }
 
@@ -324,7 +324,7 @@ impl Session {
         seats.filter_map(|(shard, seat)| Some((shard, seat.as_deref_mut()?)))
     }
 
-    /// Copies the seat in a parent shard, if there is one, to the child of its split.
+    /// Copies the session's state in a parent shard, if it has any, to the child of its split.
     pub fn inherit(&mut self, now: Moment, parent: u32, child: u32) {
         let Some(seat) = self.seat_mut(parent) else { return };
         let mut heir = Seat { parent: Some(parent), heirs: Vec::new(), ..seat.clone() };
@@ -351,7 +351,7 @@ impl Session {
         }
     }
 
-    /// Limits the end of a seat's lease to the leases of its heirs, to which some of its grants may have moved.
+    /// Limits the end of a shard's lease to the leases in its child shards, to which some of its grants may have moved.
     #[inline]
     pub fn with_heirs(&self, seat: &Seat, until: Moment, tenure: Duration) -> Moment {
         if seat.heirs.is_empty() || mutant::on(Mutant::SplitLeaseFromParent) {

@@ -3,7 +3,7 @@
 //! Every connection begins with a `LayoutFollow`. The node then sends each new layout before any reply that depends on it. So all that
 //! the core has heard from a parent shard when it learns of the split dates from before the split, and the child has inherited it:
 //!
-//! - Each session's seat in the parent is copied to the child, with its lease and its numbering.
+//! - Each session's state in the parent is copied to the child, with its lease and its numbering.
 //! - Open calls move by name, and keep their sequence numbers. The child remembers the parent's replies, so they are applied once.
 //! - An attempt that is in flight stays valid, because the parent either answered it before the split or refuses it.
 //! - A nameless call that is made for a name would succeed in the parent without effect, so it is sent again.
@@ -154,7 +154,7 @@ impl<A: ShardRequest> Core<A> {
         let seated = call.seated.filter(|it| it.life == session.life && call.aside == Aside::No);
         let Some(seated) = seated else { return };
         let mut leave = |shard| {
-            session.seat_mut(shard).expect("both halves have the seat").leave(seated.sequence)
+            session.seat_mut(shard).expect("both halves have the session").leave(seated.sequence)
         };
         leave(other);
         if moves

@@ -37,7 +37,7 @@ const REPEATS_ONE_IN: u32 = 8;
 const SESSIONS: u8 = 3;
 /// The byte that its first session's id repeats.
 const FIRST_SESSION: u8 = 0xe0;
-/// What is no node, no shard count and no group of the cluster begins here.
+/// The first of the numbers that are no node id, shard count or group of the cluster.
 const NOWHERE: u64 = 50;
 /// The longest time that it asks for, beyond the shortest, in milliseconds.
 const MILLIS_MAX: u64 = 600;
