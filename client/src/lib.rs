@@ -111,8 +111,8 @@ pub use self::{
     queues::{Message, PRIORITY, Queue},
     runtime::{
         config::Config, connection_string::ConnectionString, driver::Driver, error::Error,
-        net::transport::Transport, operation::Operation, paging::Cursor, pending::Pending,
-        trace::traced,
+        net::transport::Transport, operation::Operation, paging::Cursor, park::wait_timeout,
+        pending::Pending, trace::traced,
     },
 };
 

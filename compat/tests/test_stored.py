@@ -9,7 +9,7 @@ import unittest
 
 from compat.tools import nodes, stored
 from compat.tools.session import EXCLUSIVE, Session, raw
-from compat.tools.stored import COPIES, EVERY_BYTE, HOUR_MS, MONTH_MS
+from compat.tools.stored import CENTURY_MS, COPIES, EVERY_BYTE, HOUR_MS, MONTH_MS, NO_EXPIRY, redis_key
 
 ARCHIVES = {int(re.search(r"\d+", it.name)[0]): it for it in stored.STORED.glob("level-*.tar.xz")}
 OUTAGES_LEVEL = 14
@@ -254,6 +254,23 @@ class Opened:
             keys = [f"{copy}-never/{{a}}{n}" for n in range(8)]
             self.assertIn(STATE_FULL, [self.visitor.refusal("CachePut", key, value=bytes(900)) for key in keys])
             self.assertEqual(self.visitor.ask("CacheGet", f"{copy}-never/{{a}}kept")["version"], facts["version"])
+
+    def test_lists_of_operations_keep_their_keys_results_budgets_and_the_permission_to_run_scripts(self):
+        for copy, facts in self.each("lists"):
+            if not self.is_restored:
+                self.assertEqual(stored.apply_list(self.again(f"{copy} lists", 1), copy), facts["results"])
+            version, left_ms, value = stored.fetch(self.visitor, redis_key(copy, "century"))
+            self.assertEqual((version, value), (facts["version"], b"long lived"))
+            self.assert_left(left_ms, CENTURY_MS)
+            self.assertEqual(stored.fetch(self.visitor, redis_key(copy, "count"))[1:], (NO_EXPIRY, b"41"))
+            self.assertEqual(stored.fetch(self.visitor, redis_key(copy, "deleted")), (0, 0, b""))
+            database = redis_key(copy, "").partition("/")[0]
+            shard = self.visitor.shard(redis_key(copy, "").encode())
+            never_evicting = self.visitor.client.ask("CacheNeverEvicting", shard, reserved=0)["rows"]
+            self.assertIn(database.encode(), never_evicting)
+            runner = Session(self.build, f"{copy} scripts", version=3, token=facts["token"])
+            self.assertEqual(runner.refusal("CacheGet", "redis-scripts/absent"), KEY_UNKNOWN)
+            self.assertEqual(runner.refusal("CacheGet", redis_key(copy, "count")), NOT_ALLOWED)
 
 
 for level in ARCHIVES:

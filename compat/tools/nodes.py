@@ -17,7 +17,8 @@ ROOT = Path(__file__).resolve().parents[2]
 RELEASES = sorted((ROOT / "compat/releases").iterdir())
 TIMEOUT = 120
 """Seconds that anything may take on a busy machine."""
-SMALL = "--cores 1 --pin none --wal mapped --segment-size 17MiB --segments-max 4"
+LIGHT = "--pin none --wal mapped --segment-size 17MiB --segments-max 4"
+SMALL = f"--cores 1 {LIGHT}"
 
 T = TypeVar("T")
 Finished = subprocess.CompletedProcess[bytes]
@@ -97,11 +98,11 @@ class Build:
 class Node:
     """A running `tercetd`, with the data directory `node-ID`."""
 
-    def __init__(self, build: Build, node: int, address: str, flags: str) -> None:
+    def __init__(self, build: Build, node: int, address: str, flags: str, size: str = "--cores 1 --shards 2") -> None:
         self.id, self.address, self.http = node, address, build.address()
         self.log = build.scratch / f"node-{node}.log"
-        identity = f"--node {node} --data-dir node-{node} --listen {address} --http {self.http} --shards 2"
-        self.process = build.spawn(f"tercetd {identity} {SMALL} {flags}", self.log)
+        identity = f"--node {node} --data-dir node-{node} --listen {address} --http {self.http}"
+        self.process = build.spawn(f"tercetd {identity} {size} {LIGHT} {flags}", self.log)
 
     def get(self, path: str) -> tuple[int, bytes]:
         with contextlib.closing(http.client.HTTPConnection(self.http, timeout=TIMEOUT)) as connection:
@@ -112,13 +113,19 @@ class Node:
     def status(self) -> Any:
         return json.loads(self.get("/status")[1])
 
-    def is_ready(self) -> bool:
+    def passes(self, probe: str) -> bool:
         if self.process.poll() is not None:
             raise RuntimeError(f"node {self.id} ended with {self.process.returncode}:\n{self.log.read_text()}")
         try:
-            if self.get("/readyz")[0] != 200:
-                return False
+            return self.get(probe)[0] == 200
         except OSError:
+            return False
+
+    def is_live(self) -> bool:
+        return self.passes("/livez")
+
+    def is_ready(self) -> bool:
+        if not self.passes("/readyz"):
             return False
         status = self.status()
         return bool(status["level"] == status["level_max"])

@@ -7,6 +7,7 @@ the second stays in the write-ahead log. compat/tests/test_stored.py checks each
 
 import hashlib
 import json
+import struct
 import sys
 import tarfile
 import time
@@ -24,6 +25,9 @@ COPIES = ["snap", "log"]
 HOUR_MS = 3_600_000
 MONTH_MS = 30 * 24 * HOUR_MS
 """The longest time to live or delay."""
+CENTURY_MS = 36_525 * 24 * HOUR_MS
+"""The longest time to live in a list of operations."""
+NO_EXPIRY = 2**64 - 1
 EVERY_BYTE = bytes(range(256))
 ANY_WAITERS = 0xFFFFFFFF
 ADMIN = "--servers @admin.tercet"
@@ -207,6 +211,56 @@ def principals(build: Build, copy: str) -> Facts:
     }
 
 
+def redis_key(copy: str, leaf: str) -> str:
+    """A key in the Redis database of a copy. All of them are in one shard."""
+    return f"redis{COPIES.index(copy)}/{{a}}{leaf}"
+
+
+def apply_list(session: Session, copy: str) -> list[list[int]]:
+    """Sends every kind of operation, and returns the result and the failure of each."""
+    check, put, delete, add, append, expire, persist, ttl, length = range(1, 10)
+    joins, if_absent, always = 0x80, 1, 15
+    operations = [
+        (check, 0, 0, "century", b""),
+        (put | joins, if_absent, CENTURY_MS, "century", b"long"),
+        (append | joins, 0, 0, "century", b" lived"),
+        (add, 0, 41, "count", b""),
+        (expire, always, HOUR_MS, "count", b""),
+        (persist, 0, 0, "count", b""),
+        (ttl, 0, 0, "count", b""),
+        (add, 0, 1, "century", b""),
+        (put, 0, NO_EXPIRY, "deleted", b"old"),
+        (length, 0, 0, "deleted", b""),
+        (delete, 0, 0, "deleted", b""),
+        (put, 0, NO_EXPIRY, "deleted", b"refused"),
+        (check | joins, 0, 0, "count", b""),
+    ]
+    ops = b""
+    for kind, condition, number, leaf, value in operations:
+        key = redis_key(copy, leaf).encode()
+        ops += struct.pack("<BBQH", kind, condition, number, len(key)) + key + struct.pack("<I", len(value)) + value
+    rows = session.ask("CacheApply", redis_key(copy, ""), ops=ops)["rows"]
+    return [list(row) for row in struct.iter_unpack("<QI", rows)]
+
+
+def fetch(session: Session, key: str) -> tuple[int, int, bytes]:
+    """The version, the remaining time to live and the value of a key."""
+    row = session.ask("CacheFetch", key)["rows"]
+    version, _, left_ms = struct.unpack_from("<QIQ", row)
+    return version, left_ms, row[20:]
+
+
+def lists(build: Build, copy: str) -> Facts:
+    session = Session(build, f"{copy} lists").open()
+    results = apply_list(session, copy)
+    build.rows(f"{ADMIN} auth principal add {copy}-scripts --allow script:run")
+    return {
+        "results": results,
+        "version": fetch(session, redis_key(copy, "century"))[0],
+        "token": build.tool(f"{ADMIN} auth token create {copy}-scripts")["token"],
+    }
+
+
 def growth(build: Build, copy: str) -> Facts:
     """Comes first, so that all other state is written to shards that were split."""
     build.rows("cluster split --shards 4 --ignore-old-clients")
@@ -227,6 +281,7 @@ KINDS = {
     never_evict: 14,
     gateways: 15,
     principals: 16,
+    lists: 18,
 }
 """Each kind of state, and the level from which it exists."""
 

@@ -202,6 +202,8 @@ MESSAGES = {
     "CacheUpdate": (0x76, CALL + "agent:id version:u64 expect:u8 claims:u8 key:bytes value:bytes"),
     "CacheLookup": (0x77, "agent:id epoch:u64 key:bytes"),
     "CacheOnce": (0x78, CALL + "key:id kind:u16 name:bytes request:bytes"),
+    "CacheApply": (0x79, CALL + "name:bytes ops:bytes"),
+    "CacheFetch": (0x7A, "key:bytes more:bytes"),
     "Status": (0x04, "reserved:u32"),
     "NodeAdd": (0x50, "incarnation:id node:u32 engines:u32 replaces:u8 address:bytes"),
     "NodeDrain": (0x51, "node:u32"),

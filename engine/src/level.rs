@@ -29,6 +29,7 @@
 //! | 15 | calls on behalf of an owner, leases, idempotency records; snapshots of version 13 |
 //! | 16 | the access policy; sessions, leases and idempotency records belong to a principal; snapshots of version 14 |
 //! | 17 | shard splits, cluster settings, node profiles, state checks; snapshots of version 15 |
+//! | 18 | lists of cache operations, reads with TTLs, the permission to run scripts |
 //!
 //! There is no way back: a build that does not know the cluster's level is refused. Who wants to keep the way back
 //! open holds the level with `--level-max` until the new build has proved itself.
@@ -58,7 +59,7 @@ impl Level {
     /// Every build knows it, and whoever says nothing knows no other.
     pub const OLDEST: Level = Level(1);
     /// The newest that this build knows.
-    pub const NEWEST: Level = Level(17);
+    pub const NEWEST: Level = Level(18);
     /// Before it neither snapshots nor manifests say their level.
     pub const SAID: Level = Level(2);
     /// From it on an entry does bounded work (`machine/unfinished.rs`), and ended sessions are remembered by time.
@@ -114,6 +115,9 @@ impl Level {
 
     /// From this level on, shards split, settings change live, and nodes differ in their engines and zones.
     pub const GROWTH: Level = Level(17);
+
+    /// From this level on, shards apply lists of cache operations, and a policy can name the permission to run scripts.
+    pub const REDIS: Level = Level(18);
 
     /// The payload of an entry that raises the level.
     pub fn encode(self) -> [u8; 4] {

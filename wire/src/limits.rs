@@ -55,6 +55,12 @@ pub const INVALIDATION_WAIT_MS_MAX: u32 = 200;
 pub const OWNED_LEASE_MS: u32 = 2_000;
 /// The maximum number of keys in a multi-key read.
 pub const READ_KEYS_MAX: usize = 64;
+/// The maximum number of operations in a `CacheApply`, and of keys in a `CacheFetch`.
+pub const APPLY_OPS_MAX: usize = 256;
+/// The maximum size of the encoded operations of a `CacheApply`, in bytes. It has room for one put of the largest value.
+pub const APPLY_BYTES_MAX: usize = VALUE_BYTES_MAX + 768;
+/// The maximum TTL in a `CacheApply`, in milliseconds (100 years).
+pub const APPLY_TTL_MS_MAX: u64 = 3_155_760_000_000;
 /// The maximum number of messages in one send.
 pub const SEND_MESSAGES_MAX: usize = 1_000;
 /// The maximum number of messages that one request receives, acks, nacks, changes or reads.
@@ -77,6 +83,7 @@ pub const ERROR_TEXT_BYTES_MAX: usize = 512;
 pub const DETAIL_BYTES_MAX: usize = 512;
 
 const _: () = assert!(FRAME_BYTES_MAX > VALUE_BYTES_MAX + NAME_BYTES_MAX + crate::HEADER_BYTES);
+const _: () = assert!(FRAME_BYTES_MAX > APPLY_BYTES_MAX + NAME_BYTES_MAX + 3 * crate::HEADER_BYTES);
 const _: () = assert!(PEER_FRAME_BYTES_MAX > 2 * FRAME_BYTES_MAX);
 const _: () = assert!(SESSION_ENDED_MS >= 2 * SESSION_TTL_MS_MAX);
 const _: () = assert!(SESSION_TTL_MS_MIN < SESSION_TTL_MS_MAX);

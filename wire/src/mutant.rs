@@ -377,8 +377,6 @@ mutants! {
     GrowthRegroupDropsTail "A replica that changes its engine keeps only the entries that it knows to be committed.",
     GrowthOneLinkForAll "All groups' frames take the first link to a peer with more engines.",
     GrowthOneEngineInformed "Pulses and reports of leaders reach only one of a peer's linked engines.",
-    SplitReadsForeign "A shard answers a read of a name that it has given away.",
-    SplitAppliesForeign "A shard applies a write of a name that it has given away.",
     SplitShowsForeignRows "Lists show the rows that a split has given away, until they are dropped.",
     SplitKeepsWaiters "A shard keeps the waiters of the locks and queues that it has given away.",
     SplitKeepsQueues "A shard keeps the queues that it has given away.",
@@ -391,6 +389,13 @@ mutants! {
     GrowthObserverPromoted "A replica on a non-voting node is promoted to a voter.",
     GrowthSettingsUnsent "A shard's leader does not propose changed cluster settings.",
     SplitRecordedTwice "A repeated report of a split is recorded as the next split.",
+    ApplyOverwritesPresent "A put in a list of operations overwrites an entry that was to be absent.",
+    ApplyDropsTtl "An operation that is to keep an entry's TTL removes it.",
+    ApplyUnchecked "A group of operations is applied although its check fails.",
+    ApplyAbsenceUnchecked "A group of operations is applied although a key that was to be absent exists.",
+    ApplyTakesForeignKeys "A shard checks only the first key of a list against its range.",
+    ApplyKeepsNearEntries "A list of operations invalidates only its first key in near caches.",
+    ApplyDatabaseEvicts "The budget that a Redis database gets at its first write evicts entries.",
     TicksIdle "What is due is not ended by itself, but with the next call.",
 }
 

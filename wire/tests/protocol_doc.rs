@@ -93,7 +93,7 @@ fn the_codes_are_the_documents() {
 
 #[test]
 fn the_limits_are_the_documents() {
-    let expected: [(&str, u64); 35] = [
+    let expected: [(&str, u64); 38] = [
         ("NAME_BYTES_MAX", limits::NAME_BYTES_MAX as u64),
         ("VALUE_BYTES_MAX", limits::VALUE_BYTES_MAX as u64),
         ("FRAME_BYTES_MAX", limits::FRAME_BYTES_MAX as u64),
@@ -119,6 +119,9 @@ fn the_limits_are_the_documents() {
         ("INVALIDATION_WAIT_MS_MAX", limits::INVALIDATION_WAIT_MS_MAX.into()),
         ("OWNED_LEASE_MS", limits::OWNED_LEASE_MS.into()),
         ("READ_KEYS_MAX", limits::READ_KEYS_MAX as u64),
+        ("APPLY_OPS_MAX", limits::APPLY_OPS_MAX as u64),
+        ("APPLY_BYTES_MAX", limits::APPLY_BYTES_MAX as u64),
+        ("APPLY_TTL_MS_MAX", limits::APPLY_TTL_MS_MAX),
         ("SEND_MESSAGES_MAX", limits::SEND_MESSAGES_MAX as u64),
         ("RECEIVE_MESSAGES_MAX", limits::RECEIVE_MESSAGES_MAX.into()),
         ("LABEL_BYTES_MAX", limits::LABEL_BYTES_MAX as u64),

@@ -3,6 +3,7 @@
 //! This module runs what [`core::gateway`](crate::core::gateway) decides. It replaces [`proxy`](crate::proxy), which older clusters need.
 
 use super::Batch;
+pub use super::ops::{Fetched, Snapshot};
 use crate::core::SessionId;
 use crate::core::gateway::{Acquisition, Behalf, Progress};
 pub use crate::core::gateway::{Fingerprint, Granted, LockOrder};
@@ -27,7 +28,7 @@ use wire::{Call, Code};
 /// A client that makes calls on behalf of sessions and leases. Created by [`Client::delegate`].
 #[derive(Clone)]
 pub struct Delegate {
-    handle: Arc<Handle>,
+    pub(super) handle: Arc<Handle>,
 }
 
 impl Client {

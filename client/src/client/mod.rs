@@ -4,6 +4,7 @@
 
 mod batch;
 pub mod gateway;
+mod ops;
 pub mod proxy;
 
 pub use batch::Batch;

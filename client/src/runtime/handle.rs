@@ -19,8 +19,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::layout::Layout;
-use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX};
-use wire::message::{QueueSend, QueueSendKeyed};
+use wire::limits::{APPLY_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
+use wire::message::{CacheApply, QueueSend, QueueSendKeyed};
 
 /// What users hold, in one way or another. The last one to go ends the client.
 pub(crate) struct Handle {
@@ -318,15 +318,18 @@ fn check(op: &Op) -> Result<(), Error> {
     }
     // The cheap bound comes first: nearly every request is far smaller.
     let payload = if op.bytes() > VALUE_BYTES_MAX { op.value_bytes() } else { 0 };
-    // Drafts are measured where they are made: the largest payload fits with all that is said of it.
-    if payload > VALUE_BYTES_MAX
-        && !matches!(op.facts().kind(), QueueSend::KIND | QueueSendKeyed::KIND)
-    {
-        return invalid(format!(
+    match op.facts().kind() {
+        // Drafts are measured where they are made: the largest payload fits with all that is said of it.
+        QueueSend::KIND | QueueSendKeyed::KIND => Ok(()),
+        CacheApply::KIND if payload <= APPLY_BYTES_MAX => Ok(()),
+        CacheApply::KIND => invalid(format!(
+            "a list of operations must have at most {APPLY_BYTES_MAX} bytes; got {payload}"
+        )),
+        _ if payload > VALUE_BYTES_MAX => invalid(format!(
             "the value must have at most {VALUE_BYTES_MAX} bytes; got {payload}. Store it elsewhere and keep a reference"
-        ));
+        )),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// Starts a client. The slot is completed once the topology is known.

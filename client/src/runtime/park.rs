@@ -8,6 +8,7 @@ use super::clock::Moment;
 use super::shared::Shared;
 use crate::limits::{SPIN_MAX, SPIN_PAUSE};
 use std::cell::Cell;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
@@ -40,6 +41,26 @@ pub(super) fn note_awaited(shared: &Arc<Shared>) {
 
 fn swap_awaited(new: Awaited) -> Awaited {
     AWAITED.try_with(|awaited| awaited.replace(new)).unwrap_or(Awaited::NotAsked)
+}
+
+/// Blocks until a future of this library completes, or returns `None` after `timeout`. The future is
+/// not abandoned then, so a caller can check for a signal and wait again.
+///
+/// As in [`Pending::wait`](crate::Pending::wait), the blocked thread reads its own reply.
+///
+/// ```no_run
+/// # let client = client::Client::connect(["127.0.0.1:7400"])?;
+/// let mut acquire = client.lock("billing").acquire();
+/// let guard = loop {
+///     match client::wait_timeout(&mut acquire, std::time::Duration::from_secs(1)) {
+///         Some(result) => break result?,
+///         None => println!("still waiting"),
+///     }
+/// };
+/// # Ok::<(), client::Error>(())
+/// ```
+pub fn wait_timeout<F: Future + Unpin>(future: &mut F, timeout: Duration) -> Option<F::Output> {
+    block_until(Moment::now() + timeout, |context| Pin::new(&mut *future).poll(context))
 }
 
 /// Blocks until `poll` is ready.

@@ -61,7 +61,7 @@ impl Engine {
         effects: &mut Effects,
     ) -> Option<Sender> {
         let access = &mut self.shared.conns.access;
-        match access.admit(now, tenant, facts, caller.bytes) {
+        match access.admit(now, tenant, (request, facts), caller.bytes) {
             Ok(false) => {}
             Ok(true) => *caller = caller.with(Marks::METERED),
             Err(exceeded) => {

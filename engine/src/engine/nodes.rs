@@ -244,7 +244,14 @@ impl Engine {
     /// engine's: what another engine told does not hang on a link of this one, and that one says when it is over.
     fn is_known_by_links(&self, group: GroupId) -> bool {
         let ours = self.is_ours(group) || mutant::on(Mutant::LinkTakesHints);
-        ours && self.serving_place_of(group).is_none()
+        ours && !self.has_informed_replica(group)
+    }
+
+    /// Whether a replica here is the source of who leads a group. A forming child is that only while it follows a leader: it reports
+    /// that leader once, so the other engines would not learn it again.
+    fn has_informed_replica(&self, group: GroupId) -> bool {
+        let shard = self.place_of(group).map(|at| &self.shards[at]);
+        shard.is_some_and(|it| !it.is_forming() || it.raft().leader().is_some())
     }
 
     /// A node is not known to lead a group any more, if it was: the other engines hear of it.
@@ -320,7 +327,7 @@ impl Engine {
             if !self.is_ours(group) {
                 continue;
             }
-            let here = self.serving_place_of(group).is_some();
+            let here = self.has_informed_replica(group);
             let Some(known) = self.known.get_mut(group.0 as usize) else { continue };
             if here || term < known.term {
                 continue;
@@ -338,11 +345,10 @@ impl Engine {
 
     /// Another engine of this node knows who leads a group.
     pub(super) fn on_hint(&mut self, group: GroupId, leader: Option<NodeId>) {
-        if self.place_of(group).is_none()
-            && hints_are_taken()
-            && let Some(known) = self.known.get_mut(group.0 as usize)
-        {
-            known.leader = leader;
+        if self.place_of(group).is_none() && hints_are_taken() {
+            // That engine may know of a split before this one does, and does not repeat the hint.
+            self.know_up_to(group);
+            self.known[group.0 as usize].leader = leader;
         }
     }
 

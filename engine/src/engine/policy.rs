@@ -4,6 +4,7 @@ use super::Engine;
 use super::clients::Frame;
 use crate::effects::Effects;
 use crate::ids::GroupId;
+use crate::level::Level;
 use crate::machine::ReadAsk;
 use crate::shard::clients::responder::Hint;
 use crate::shard::{Caller, Query, Step};
@@ -12,7 +13,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use wire::auth::{Policy, Principal, PrincipalId, Quota};
+use wire::auth::{Policy, Principal, PrincipalId, Quota, Verb};
 use wire::message::{AdminRequest, AuthIdentity, AuthRead, AuthWrite};
 use wire::{Code, Request};
 
@@ -55,7 +56,7 @@ impl Engine {
         let Some(meta) = shard.state().meta().filter(|_| is_settled) else {
             return self.shared.responder(effects).error(frame.caller, Code::Busy, Hint::retry(5));
         };
-        let (target, problem) = match review(meta.policy(), write.policy) {
+        let (target, problem) = match review(meta.policy(), write.policy, shard.state().level()) {
             Ok(changes) => (changes, None),
             Err(problem) => (format!("an invalid policy: {problem}"), Some(problem)),
         };
@@ -91,9 +92,13 @@ impl Engine {
 }
 
 /// Describes what a document would change. The error says why it is invalid.
-fn review(old: &Policy, document: &[u8]) -> Result<String, String> {
+fn review(old: &Policy, document: &[u8], level: Level) -> Result<String, String> {
     let new = Policy::decode(document).map_err(|_| "the policy document cannot be decoded")?;
     new.validate()?;
+    let mut permissions = new.roles.iter().flat_map(|role| &role.permissions);
+    if level < Level::REDIS && permissions.any(|it| it.verb == Verb::ScriptRun) {
+        return Err(format!("{} needs feature level {}", Verb::ScriptRun, Level::REDIS));
+    }
     if new.version != old.version {
         // The state machine tells a retry from a conflict.
         return Ok(format!("version {}, but the policy is at {}", new.version, old.version));

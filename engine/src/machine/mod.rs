@@ -110,9 +110,9 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::bytes::Reader;
 use wire::message::{
-    CacheFill, CacheGet, CacheList, CacheLookup, CacheNamespaces, CacheRead, CacheState,
-    CacheWatch, LockJournal, LockList, LockListOwned, LockShow, LockValue, LockWatch, QueueList,
-    QueueShow, Sharing,
+    CacheFetch, CacheFill, CacheGet, CacheList, CacheLookup, CacheNamespaces, CacheRead,
+    CacheState, CacheWatch, LockJournal, LockList, LockListOwned, LockShow, LockValue, LockWatch,
+    QueueList, QueueShow, Sharing,
 };
 use wire::{Code, Detail, Kind};
 
@@ -207,8 +207,16 @@ impl<'a> ReadAsk<'a> {
 
     /// The lines that it reads together; none of another read, or of one that is refused.
     pub(crate) fn lines(self) -> Vec<&'a [u8]> {
-        let read = (self.kind == CacheRead::KIND).then(|| CacheRead::decode(self.body).ok());
-        read.flatten().and_then(|read| cache::keys_of(&read).ok()).unwrap_or_default()
+        let keys = match self.kind {
+            CacheRead::KIND => {
+                CacheRead::decode(self.body).ok().and_then(|it| cache::keys_of(&it).ok())
+            }
+            CacheFetch::KIND => {
+                CacheFetch::decode(self.body).ok().and_then(|it| cache::fetched_keys(&it))
+            }
+            _ => None,
+        };
+        keys.unwrap_or_default()
     }
 }
 
@@ -243,6 +251,13 @@ pub enum View<'a> {
         mark: u64,
         /// The version and the value of each; 0 = it is not there.
         lines: Box<[(u64, &'a [u8])]>,
+    },
+    /// Several cache entries at one moment, with their TTLs. The values are borrowed, because the reply may have to wait.
+    Fetched {
+        /// The last number that was issued by then.
+        mark: u64,
+        /// The entries.
+        entries: Box<[wire::cache::Fetched<'a>]>,
     },
     /// What a message says that was made for it.
     Answer {
@@ -353,6 +368,11 @@ impl Machine {
                 self.cache.look(&self.ledger, ask, at)
             }
             wire::message::CacheNeverEvicting::KIND => self.cache.look(&self.ledger, ask, at),
+            CacheFetch::KIND => match (CacheFetch::decode(ask.body), self.range()) {
+                (Ok(it), Some(range)) => self.cache.read_with_ttls(&self.ledger, range, &it, at),
+                (Ok(_), None) => View::Refused(Code::Busy),
+                (Err(_), _) => NOTHING,
+            },
             QueueShow::KIND | QueueList::KIND => self.queues.look(&self.ledger, ask, at),
             LockWatch::KIND => self.locks.watch(&self.ledger, ask, at),
             LockValue::KIND => {

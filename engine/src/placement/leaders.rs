@@ -3,9 +3,12 @@
 //! A single transfer often cannot relieve an engine, because the other voters of its shards are just as loaded. So the search looks for a
 //! chain of transfers, which changes only the loads at its two ends (Harvey, Ladner, Lovász and Tamir, Semi-matchings for bipartite
 //! graphs and load balancing, 2003).
+//!
+//! A search that fails has visited every engine that it can reach. Later searches skip those engines, so a balanced cluster costs one
+//! visit of each shard, and not one for each engine.
 
 use super::Candidate;
-use super::loads::Loads;
+use super::loads::{Cost, Loads};
 use crate::ids::NodeId;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -36,7 +39,8 @@ pub(super) fn choose(
         led[loads.engine(*leader, shard)].insert(shard);
         loads.add(loads.engine(*leader, shard));
     }
-    loads.settle(|loads, engine| relieve(engine, &eligible[1..], &mut led, loads));
+    let mut floors = alloc::vec![Cost::default(); loads.engines()];
+    loads.settle(|loads, engine| relieve(engine, &eligible[1..], &mut led, &mut floors, loads));
     for (engine, shards) in led.iter().enumerate() {
         shards.iter().for_each(|shard| leaders[1 + shard] = loads.node(engine));
     }
@@ -49,9 +53,11 @@ fn relieve(
     start: usize,
     eligible: &[Vec<usize>],
     led: &mut [BTreeSet<usize>],
+    floors: &mut [Cost],
     loads: &mut Loads,
 ) -> bool {
-    let Some(chain) = search(start, eligible, led, loads) else { return false };
+    let Some(chain) = search(start, eligible, led, floors, loads) else { return false };
+    floors.fill(Cost::default());
     for (shard, from, to) in chain {
         led[from].remove(&shard);
         loads.remove(from);
@@ -62,10 +68,13 @@ fn relieve(
 }
 
 /// A breadth-first search over engines. Each transfer of the chain is a shard, its old engine and its new one.
+///
+/// `floors` has a lower bound for each engine: no chain from there ends at a lower cost. A search that fails raises the bounds.
 fn search(
     start: usize,
     eligible: &[Vec<usize>],
     led: &[BTreeSet<usize>],
+    floors: &mut [Cost],
     loads: &Loads,
 ) -> Option<Vec<(usize, usize, usize)>> {
     let saved = loads.last_cost(start);
@@ -73,7 +82,7 @@ fn search(
     while let Some(from) = queue.pop_front() {
         for &shard in &led[from] {
             for to in eligible[shard].iter().map(|node| loads.engine(*node, shard)) {
-                if to == start || reached.contains_key(&to) {
+                if to == start || floors[to] >= saved || reached.contains_key(&to) {
                     continue;
                 }
                 let last = (shard, from, to);
@@ -87,5 +96,6 @@ fn search(
             }
         }
     }
+    reached.keys().for_each(|engine| floors[*engine] = saved);
     None
 }

@@ -58,6 +58,9 @@ fn seeds_that_failed_once_run_clean() {
     for seed in small.into_iter().chain([428_925_226, 428_925_872, 428_926_027]) {
         assert!(sim::run(Options::small(seed)).is_ok(), "seed {seed}");
     }
+    for seed in [649, 742] {
+        assert!(sim::run(Options::splits(seed)).is_ok(), "seed {seed} with splits");
+    }
 }
 
 #[test]

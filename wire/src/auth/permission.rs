@@ -54,12 +54,17 @@ verbs! {
     11 ClusterBackup "cluster:backup",
     /// List queues, and read their state and metrics, but not their messages.
     12 QueueInspect "queue:inspect",
+    /// Load and run Lua scripts at the Redis port. A script has its caller's other permissions.
+    13 ScriptRun "script:run",
 }
 
 impl Verb {
     /// Whether the verb applies to names. The others apply to the whole cluster.
     pub fn takes_prefix(self) -> bool {
-        !matches!(self, Verb::ClusterRead | Verb::ClusterAdmin | Verb::ClusterBackup)
+        !matches!(
+            self,
+            Verb::ClusterRead | Verb::ClusterAdmin | Verb::ClusterBackup | Verb::ScriptRun
+        )
     }
 }
 

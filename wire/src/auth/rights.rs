@@ -1,8 +1,9 @@
 //! A principal's permissions in the form that requests are checked against.
 
-use super::{Permission, Verbs};
+use super::{Permission, Verb, Verbs};
 use crate::Code;
 use crate::bytes::u64_at;
+use crate::cache::redis;
 use crate::text::Readable;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -129,6 +130,10 @@ impl Rights {
                 Some(held) => held.verbs = held.verbs.union(verbs),
                 None => rights.prefixes.push(Prefix::new(verbs, prefix)),
             }
+        }
+        let storage = Verbs::of(&[Verb::CacheRead, Verb::CacheWrite]);
+        if rights.allows_all(Verb::ScriptRun) && rights.everywhere != Verbs::ALL {
+            rights.prefixes.push(Prefix::new(storage, redis::SCRIPTS));
         }
         rights
     }

@@ -4,6 +4,7 @@
 //! a listing visible. Session ownership and quotas need state, so the engine checks them.
 
 use super::{Denial, Need, Rights, Scope, Verb, Verbs};
+use crate::cache::ops::{Keyed, Op};
 use crate::message::*;
 use crate::queues::PolicyAction;
 use crate::{Kind, batch, cache};
@@ -25,6 +26,15 @@ const CACHE_WRITE: Verbs = Verbs::of(&[Verb::CacheWrite]);
 const CACHE_MANAGE: Verbs = Verbs::of(&[Verb::CacheManage]);
 /// The verbs with which a cache namespace's policy is visible, if they apply to any name in it.
 pub const CACHE_VISIBLE: Verbs = CACHE_READ.union(CACHE_WRITE).union(CACHE_MANAGE);
+
+/// The verbs of which an operation of a [`CacheApply`] needs one.
+pub fn verbs_of<V: AsRef<[u8]>>(op: &Op<V>) -> Verbs {
+    match op {
+        Op::Check(_) => CACHE_READ.union(CACHE_WRITE),
+        _ if op.writes() => CACHE_WRITE,
+        _ => CACHE_READ,
+    }
+}
 
 /// The deepest valid nesting: a keyed batch of guarded writes.
 const DEPTH_MAX: u8 = 3;
@@ -176,7 +186,7 @@ impl Checker<'_> {
             C::CacheGet(CacheGet { key })
             | C::CacheFill(CacheFill { key, .. })
             | C::CacheLookup(CacheLookup { key, .. }) => self.need(CACHE_READ, Name(key)),
-            C::CacheRead(CacheRead { key, more, .. }) => {
+            C::CacheRead(CacheRead { key, more, .. }) | C::CacheFetch(CacheFetch { key, more }) => {
                 self.need(CACHE_READ, Name(key))?;
                 let more = cache::read_keys(more).map_err(|_| Denial::Invalid)?;
                 more.into_iter().try_for_each(|key| self.need(CACHE_READ, Name(key)))
@@ -203,6 +213,7 @@ impl Checker<'_> {
                     self.enclosed(kind, body)
                 })
             }
+            C::CacheApply(CacheApply { ops, .. }) => self.operations(ops),
             C::CacheOnce(CacheOnce { kind, request, .. }) => self.enclosed(Kind(kind), request),
             C::CacheFollow(_)
             | C::CacheAnnounce(_)
@@ -213,6 +224,18 @@ impl Checker<'_> {
                 self.need(CACHE_MANAGE, Namespace(namespace))
             }
         }
+    }
+
+    #[inline(never)]
+    fn operations(self, ops: &[u8]) -> Checked<'_> {
+        // An empty list needs no permission, and would still be logged.
+        if ops.is_empty() {
+            return Err(Denial::Invalid);
+        }
+        Keyed::each(ops).try_for_each(|keyed| {
+            let Keyed { key, op, .. } = keyed.map_err(|_| Denial::Invalid)?;
+            self.need(verbs_of(&op), Scope::Name(key))
+        })
     }
 
     fn admin<'a>(self, request: &AdminRequest<'a>) -> Checked<'a> {

@@ -1,4 +1,5 @@
 use super::*;
+use crate::cache::ops::{Keyed, Op};
 use crate::message::*;
 use crate::{Call, Code, Kind, batch};
 
@@ -157,6 +158,35 @@ fn every_enclosed_name_is_checked() {
         deep = body(guarded(b"a/{x}", LockGuarded::KIND, &deep));
     }
     assert_eq!(code(guarded(b"a/{x}", LockGuarded::KIND, &deep)), Some(Code::BadMessage));
+}
+
+#[test]
+fn each_operation_of_a_list_needs_its_own_permission() {
+    let rights = rights(&["cache:read=r/", "cache:write=w/"]);
+    let code = |request: Request<'_>| rights.check(&request).err().map(|denial| denial.code());
+    let list = |ops: &[u8]| code(CacheApply { call: CALL, name: b"w/k", ops }.into());
+    for (op, allowed) in
+        [(Op::Check(0), [true, true]), (Op::Ttl, [true, false]), (Op::Persist, [false, true])]
+    {
+        for (key, is_allowed) in [(b"r/k", allowed[0]), (b"w/k", allowed[1]), (b"x/k", false)] {
+            let mut ops = Vec::new();
+            Keyed { joins: false, key: b"w/k", op: Op::Delete }.write(&mut ops);
+            Keyed { joins: false, key, op }.write(&mut ops);
+            assert_eq!(list(&ops), (!is_allowed).then_some(Code::NotAllowed), "{op:?}");
+        }
+    }
+    assert_eq!([list(b""), list(b"?")], [Some(Code::BadMessage); 2]);
+    let read = |more| code(CacheFetch { key: b"r/k", more }.into());
+    assert_eq!([read(b"\x03\0r/l"), read(b"\x03\0w/k")], [None, Some(Code::NotAllowed)]);
+}
+
+#[test]
+fn the_permission_to_run_scripts_includes_their_storage_and_nothing_else() {
+    let (rights, script) = (rights(&["script:run"]), b"redis-scripts/1");
+    let on_script = Verb::ALL.iter().filter(|verb| rights.allows(**verb, script));
+    assert!(on_script.eq(&[Verb::CacheRead, Verb::CacheWrite, Verb::ScriptRun]));
+    assert!(!rights.allows(Verb::CacheRead, b"redis0/k"));
+    assert!("script:run=redis0/".parse::<Permission>().is_err());
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //! row:     version u64 | left_ms u64 | value_bytes u32 | length u16 | key
 //! change:  number u64 | what u8 | length u16 | key | value_bytes u32 | value
 //! entry:   version u64 | value_bytes u32 | value
+//! fetched: version u64 | value_bytes + 8 u32 | left_ms u64 | value
 //! key:     length u16 | key
 //! ```
 //!
@@ -12,6 +13,8 @@
 //! [`namespaces`] has the policies of cache namespaces.
 
 pub mod namespaces;
+pub mod ops;
+pub mod redis;
 
 use crate::bytes::{Put, Reader};
 use crate::error::WireError;
@@ -154,6 +157,45 @@ pub fn read_values(rows: &[u8]) -> Result<Vec<(u64, &[u8])>, WireError> {
         values.push((version, from.take(length as usize)?));
     }
     Ok(values)
+}
+
+/// One result of a [`CacheFetch`](crate::message::CacheFetch).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Fetched<'a> {
+    /// The entry's version; 0 = there is no entry.
+    pub version: u64,
+    /// The remaining TTL, as [`ops::Op::Ttl`] returns it.
+    pub left_ms: u64,
+    /// The value.
+    pub value: &'a [u8],
+}
+
+impl<'a> Fetched<'a> {
+    /// The size of the encoded row, in bytes.
+    #[inline]
+    pub fn encoded_bytes(&self) -> usize {
+        8 + 4 + 8 + self.value.len()
+    }
+
+    /// Appends the encoded row to `out`.
+    #[inline]
+    pub fn write(&self, out: &mut Vec<u8>) {
+        out.put_u64(self.version);
+        out.put_u32(u32::try_from(self.value.len() + 8).expect("a value has its limit"));
+        out.put_u64(self.left_ms);
+        out.put(self.value);
+    }
+
+    /// Decodes a row from the front of `from`.
+    ///
+    /// # Errors
+    /// [`WireError::Malformed`] if the bytes are not a valid row.
+    #[inline]
+    pub fn read(from: &mut Reader<'a>) -> Result<Fetched<'a>, WireError> {
+        let (version, length) = (from.u64()?, from.u32()?);
+        let mut rest = Reader::new(from.take(length as usize)?);
+        Ok(Fetched { version, left_ms: rest.u64()?, value: rest.rest() })
+    }
 }
 
 /// Returns the public number of a near cache. It is shown in place of the id, because anyone who knows the id can act as that

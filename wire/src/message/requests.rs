@@ -741,5 +741,27 @@ super::admin::requests_before! {[
             /// The encoded body of the write.
             request: bytes = b"",
         }
+
+        /// Applies up to 256 operations to entries of one shard, in order and in atomic groups. If a key belongs to another
+        /// shard, the request fails with `batch-apart`. The first write to a Redis database gives its namespace a budget that
+        /// never evicts. Answered with [`QueueRows`], which has one result for each operation.
+        0x79 CacheApply<'a> "write": level 18 -> QueueRows {
+            /// The identity of this call, which makes retries safe.
+            call: call = call(46, 45),
+            /// A name that selects the shard, such as the first key.
+            name: name = b"user/1",
+            /// The operations, concatenated. For their format, see [`crate::cache::ops`].
+            ops: bytes = &crate::cache::ops::example(),
+        }
+
+        /// Reads up to 256 entries of one shard with their TTLs, linearizably and at a single point in time. If a key belongs to
+        /// another shard, the request fails with `batch-apart`. Answered with [`CacheLines`], in which each value is preceded by
+        /// its remaining TTL as a u64. The reply ends before the entry that would take it past 1 MiB.
+        0x7a CacheFetch<'a> "read": level 18, reads -> CacheLines {
+            /// The first key.
+            key: name = b"cart/{7}",
+            /// The other keys, each preceded by its length as a u16.
+            more: bytes = b"\x09\0total/{7}",
+        }
     }
 ]}

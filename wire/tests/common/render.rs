@@ -75,6 +75,7 @@ fn linked(text: &str) -> String {
     text.replace("`crate::topology`", "[topology rows](#topology-rows)")
         .replace("`crate::locks`", "[lock rows](#lock-rows)")
         .replace("`crate::locks::history`", "[lock history rows](#lock-history-rows)")
+        .replace("`crate::cache::ops`", "[operation rows](#operation-rows)")
         .replace("`crate::cache`", "[cache rows](#cache-rows)")
         .replace("`crate::limits::", "`")
         .replace("`crate::Code`", "[error codes](#error-codes)")

@@ -88,8 +88,8 @@ impl Engine {
         self.shared.responder(effects).reply(caller, ZoneMembers::KIND, |b| reply.encode(b));
     }
 
-    /// Proposes a change of the nodes, unless it must wait for a split. A split needs every voter of its shard, so a node can still be
-    /// replaced, and one that is down can be drained.
+    /// Proposes a change of the nodes, unless it must wait for a split or a new node. A split needs every voter of its shard, so a node
+    /// can still be replaced, and one that is down can be drained.
     pub(in crate::engine) fn on_node_change(
         &mut self,
         now: Time,
@@ -105,6 +105,7 @@ impl Engine {
             AdminRequest::NodeDrain(drain) => {
                 let node = meta.keepers().find(|node| node.0 == drain.node && is_up(*node));
                 node.and_then(|_| meta.check_not_splitting("draining a running node").err())
+                    .or_else(|| meta.check_drain(NodeId(drain.node)).err())
             }
             _ => None,
         });

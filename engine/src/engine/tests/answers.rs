@@ -6,7 +6,10 @@ use crate::limits::{
 };
 use wire::header::PROTOCOL_MAX;
 use wire::limits::VALUE_BYTES_MAX;
-use wire::message::{Delivery, QueuePop, QueuePush, Status, StatusReply, Topology, TopologyReply};
+use wire::message::{
+    CacheFetch, CacheLines, Delivery, QueuePop, QueuePush, Status, StatusReply, Topology,
+    TopologyReply,
+};
 
 const OTHERS: u32 = 20;
 
@@ -69,6 +72,15 @@ impl Node {
         assert_eq!(node.codes(), [None]);
         node
     }
+}
+
+#[test]
+fn large_reads_with_ttls_wait_for_their_reader_and_all_are_answered() {
+    let (mut node, fetch) = (Node::with_a_large_line(), CacheFetch { key: b"key", more: b"" });
+    (0..20).for_each(|_| node.ask(CONN, CacheFetch::KIND, |b| fetch.encode(b)));
+    let turns = Vec::from_iter((0..20).map(|_| node.one_turn()));
+    assert!(turns.iter().all(|turn| turn.all() <= ANSWERS_CLIENT_BYTES_MAX + FRAME_BYTES_MAX));
+    assert_eq!(turns.iter().map(|turn| turn.of(CacheLines::KIND)).sum::<usize>(), 20);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Settings, profiles and the review of changes, on several engines with links that can be cut.
 
-use super::trio::Trio;
+use super::trio::{G, Trio};
 use super::*;
 use crate::raft::Suffrage;
 use alloc::string::String;
@@ -114,6 +114,36 @@ fn the_replication_factor_goes_up_and_down_while_the_shard_serves() {
         assert_eq!(members(&trio, Suffrage::Voter).len() as u64, replicas);
         assert_eq!(put(&mut trio, sequence), None);
     }
+}
+
+#[test]
+fn a_shard_moves_although_its_old_and_new_voters_together_exceed_the_limit() {
+    let mut trio = cluster(&[""; 10]);
+    assert_eq!(set(&mut trio, Change::Replicas(5)).code, None);
+    settle(&mut trio);
+    let old = members(&trio, Suffrage::Voter);
+    let new: Vec<_> = (1..=10).filter(|node| !old.contains(node)).collect();
+    assert!(old.len() + new.len() > crate::limits::VOTERS_MAX);
+    let nodes: Vec<_> = new.iter().copied().map(NodeId).collect();
+    let wanted = Replicas { preferred: nodes[0], nodes, observers: Vec::new() };
+    for engine in &mut trio.engines {
+        engine.placement[G.0 as usize] = wanted.clone();
+        let replicas = engine.shards.touch_all().filter(|it| it.group() == G);
+        replicas.for_each(|it| it.replica.aim(&wanted));
+    }
+    settle(&mut trio);
+    assert_eq!(members(&trio, Suffrage::Voter), new);
+}
+
+#[test]
+fn a_drain_waits_for_the_new_node_that_is_to_take_over() {
+    let mut trio = cluster(&["", "", ""]);
+    let add = NodeAdd { incarnation: [4; 16], node: 4, engines: 1, replaces: 0, address: b"b:1" };
+    assert_eq!(ask(&mut trio, NodeAdd::KIND, |b| add.encode(b)).code, None);
+    trio.send(meta_leader(&trio), NodeDrain::KIND, |b| NodeDrain { node: 2 }.encode(b));
+    trio.pass(2_000);
+    assert_refused(&trio.answers.pop().unwrap().1, Code::Busy, "node 4 is still being added");
+    assert_eq!(members(&trio, Suffrage::Voter), [1, 2, 3]);
 }
 
 #[test]

@@ -47,6 +47,14 @@ fn a_link_that_breaks_does_not_take_what_another_engine_said() {
 }
 
 #[test]
+fn the_leader_of_a_child_is_remembered_before_its_split_is_known() {
+    let (mut engine, mut effects) = one_of_five();
+    let child = GroupId::of_shard(9);
+    engine.on(Time(2), Input::of(&News::Leader { group: child, leader: Some(PEER) }), &mut effects);
+    assert_eq!(engine.leader_of(child), Some(PEER));
+}
+
+#[test]
 fn other_engines_hear_that_a_leader_is_known_no_more() {
     let (mut engine, mut effects) = one_of_five();
     let kept_elsewhere =

@@ -66,6 +66,11 @@ impl Machine {
                     outcome => Verdict::Now(outcome),
                 }
             }
+            // A leader logs the shard's range soon after the shard begins.
+            Request::Cache(CacheRequest::CacheApply(it)) => match self.range() {
+                Some(range) => self.cache.apply(&mut self.ledger, range, it),
+                None => Verdict::NotYet,
+            },
             Request::Session(SessionRequest::OwnerRenew(_))
             | Request::Cache(CacheRequest::CacheOnce(_))
             | Request::Queue(QueueRequest::QueueReceiveAs(_) | QueueRequest::QueueSettleAs(_))

@@ -21,6 +21,7 @@ mod inspect;
 pub(super) mod entry;
 mod foreign;
 mod namespaces;
+mod ops;
 mod order;
 mod owners;
 mod recency;
@@ -31,6 +32,7 @@ mod show;
 mod batch;
 pub(super) mod prefetch;
 
+pub(super) use self::ops::fetched_keys;
 pub(super) use self::show::keys_of;
 
 use self::adoption::AdoptionCursor;
@@ -315,10 +317,12 @@ impl Cache {
             | CacheRequest::CacheFollow(_)
             | CacheRequest::CacheAnnounce(_)
             | CacheRequest::CacheRead(_)
+            | CacheRequest::CacheFetch(_)
             | CacheRequest::CacheNamespaces(_)
             | CacheRequest::CacheNeverEvicting(_)
             | CacheRequest::CacheShow(_)
-            // `apply/` unwraps these two.
+            // `apply/` handles these three.
+            | CacheRequest::CacheApply(_)
             | CacheRequest::CacheOnce(_)
             | CacheRequest::CacheBatch(_) => Outcome::refused(Code::UnknownKind),
         })

@@ -21,6 +21,7 @@ use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use core::cell::Cell;
+use wire::cache::redis;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::message::{CachePolicies, Eviction, OnFull, Sharing};
 use wire::namespaces::{self, Policy};
@@ -157,6 +158,27 @@ impl Cache {
         Outcome::Done { token: 0 }
     }
 
+    /// Gives a Redis database a budget that never evicts. False if there is no room for one.
+    ///
+    /// The first database gets 1/2 of the shard's cache, the second 1/8, and each further one half as much, down to 1/128. So
+    /// all of them fit into the assignable part.
+    #[cold]
+    pub(super) fn reserve_database(&mut self, ledger: &mut Ledger, name: &[u8]) -> bool {
+        let is_reserved = |it: &Namespace| it.pool != COMMON && redis::is_database(&it.name);
+        let halvings = match self.namespaces.iter().filter(|(_, it)| is_reserved(it)).count() {
+            0 => 1,
+            earlier => (earlier + 2).min(7),
+        };
+        let spare = self.assignable().saturating_sub(self.assigned());
+        let bytes_max = spare.min(self.bytes_max >> halvings);
+        let before = self.namespaces.find(name).map(|slot| self.namespaces[slot].policy);
+        let policy = Policy { bytes_max, ..before.unwrap_or(Policy::DEFAULT) };
+        assert!(before.is_none_or(|it| it.bytes_max == 0), "an operator's budget stays");
+        bytes_max > 0
+            && self.configure(ledger, name, policy, Some(database_on_full()))
+                == Outcome::Done { token: 0 }
+    }
+
     fn vet_policy(
         &self,
         name: &[u8],
@@ -261,6 +283,11 @@ fn lives_by_policy(ttl_ms: u32) -> bool {
 /// A namespace that refuses writes when it is full loses no line to eviction.
 fn evicts(on_full: OnFull) -> bool {
     on_full == OnFull::Evict || mutant::on(Mutant::NeverEvictIgnored)
+}
+
+/// A Redis database holds locks, so it refuses writes when it is full.
+fn database_on_full() -> OnFull {
+    if mutant::on(Mutant::ApplyDatabaseEvicts) { OnFull::Evict } else { OnFull::Refuse }
 }
 
 /// A policy is listed as it was set.

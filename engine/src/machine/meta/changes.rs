@@ -57,6 +57,24 @@ impl Meta {
         Err(Refusal::new(Code::ChangeInProgress, text))
     }
 
+    /// Refuses to drain a node if a group would shrink only because a new node has not announced its profile, and is not placed yet.
+    /// Only the leader checks this.
+    ///
+    /// # Errors
+    /// [`Code::Busy`].
+    pub fn check_drain(&self, node: NodeId) -> Result<(), Refusal> {
+        let candidates = self.candidates();
+        let remaining = candidates.iter().filter(|it| it.0 != node && it.1.is_voting).count();
+        let shrinks = self.placement().unwrap_or(&[]).iter().any(|it| it.nodes.len() > remaining);
+        let Some(new) = self.keepers().find(|it| shrinks && self.profile(*it).is_none()) else {
+            return Ok(());
+        };
+        let text = format!(
+            "node {new} is still being added, and is to take over from node {node}. Start it, or remove it first"
+        );
+        Err(Refusal::new(Code::Busy, text))
+    }
+
     /// Validates a new number of shards. False if it is the target already.
     ///
     /// # Errors

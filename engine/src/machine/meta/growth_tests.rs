@@ -116,6 +116,18 @@ fn a_new_node_is_placed_once_it_has_announced_a_valid_profile() {
 }
 
 #[test]
+fn a_drain_waits_for_a_new_node_only_if_a_group_would_shrink_without_it() {
+    let code = |meta: &Meta, node| meta.check_drain(NodeId(node)).err().map(|it| it.code);
+    let mut meta = grown(3);
+    assert_eq!(code(&meta, 2), None, "a cluster may shrink");
+    add(&mut meta, 4, 1);
+    add(&mut meta, 5, 1);
+    assert_eq!((code(&meta, 2), code(&meta, 4)), (Some(Code::Busy), None));
+    announce(&mut meta, 4, &Profile::plain(1));
+    assert_eq!(code(&meta, 2), None);
+}
+
+#[test]
 fn the_last_voting_node_is_not_drained() {
     let mut meta = grown(2);
     announce(&mut meta, 2, &Profile { is_voting: false, ..in_zone("far") });

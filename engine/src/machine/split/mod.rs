@@ -184,7 +184,7 @@ impl Machine {
             [] => Request::read(ask.kind, ask.body).ok().and_then(|request| request.name()),
             key => Some(key),
         };
-        self.is_paused() || (name.is_some_and(|name| !self.owns(name)) && checks_reads())
+        self.is_paused() || name.is_some_and(|name| !self.owns(name))
     }
 
     /// The same of a write. The writes within a batch, a guarded write or a gateway's call have the tag of its name.
@@ -195,7 +195,7 @@ impl Machine {
 
     #[inline(never)]
     fn is_for_foreign_name(&self, request: &Request<'_>) -> bool {
-        request.name().is_some_and(|name| !self.owns(name)) && checks_writes()
+        request.name().is_some_and(|name| !self.owns(name))
     }
 
     /// The number of shards to which mail is addressed, if the log has recorded it.
@@ -317,16 +317,6 @@ impl Machine {
         assert!(self.ledger.range().is_none(), "a restored shard owns all that it has");
         Ok(())
     }
-}
-
-/// A read of a name that has moved is refused.
-fn checks_reads() -> bool {
-    !mutant::on(Mutant::SplitReadsForeign)
-}
-
-/// A write of a name that has moved is refused when it is applied.
-fn checks_writes() -> bool {
-    !mutant::on(Mutant::SplitAppliesForeign)
 }
 
 /// The child numbers its mail from 1, as its receivers expect of a new sender.

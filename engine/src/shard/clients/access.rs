@@ -236,12 +236,15 @@ impl Access {
         &mut self,
         now: Time,
         id: TenantId,
-        facts: &Facts,
+        (request, facts): (&Request<'_>, &Facts),
         bytes: u32,
     ) -> Result<bool, Exceeded> {
         let payer = self.payer(id);
         let rates = &mut self.tenants[payer].rates;
-        if rates.is_limited() { rates.admit(now, facts, bytes) } else { Ok(false) }
+        if !rates.is_limited() {
+            return Ok(false);
+        }
+        rates.admit(now, facts, bytes).inspect(|_| rates.charge_list(now, request))
     }
 
     /// Each principal has its own buckets.

@@ -9,13 +9,15 @@
 use crate::limits::{QUOTA_RESERVE_FACTOR, QUOTA_RESERVE_REQUESTS, QUOTA_RETRY_MS_MAX};
 use crate::mutant::{self, Mutant};
 use crate::time::Time;
-use wire::Kind;
 use wire::auth::Quota;
+use wire::cache::ops::Keyed;
+use wire::cache::read_keys;
 use wire::message::{
-    CacheAnnounce, CacheFollow, CacheWriteBack, Heartbeat, LayoutFollow, LockHandOver, OwnerRenew,
-    PushesRead, Topology,
+    CacheAnnounce, CacheFollow, CacheRequest, CacheWriteBack, Heartbeat, LayoutFollow,
+    LockHandOver, OwnerRenew, PushesRead, Topology,
 };
 use wire::request::Facts;
+use wire::{Kind, Request};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// The binary places of a bucket's price, so that a byte can cost less than 1 ns.
@@ -105,6 +107,19 @@ impl Rates {
             self.bytes.take(now, bytes.into());
         }
         Ok(counts_bytes)
+    }
+
+    /// Charges each further operation or key of a list as one more request, because a gateway combines its callers' commands.
+    #[inline]
+    pub(super) fn charge_list(&mut self, now: Time, request: &Request<'_>) {
+        let more = match request {
+            Request::Cache(CacheRequest::CacheApply(it)) => Keyed::each(it.ops).skip(1).count(),
+            Request::Cache(CacheRequest::CacheFetch(it)) => {
+                read_keys(it.more).map_or(0, |keys| keys.len())
+            }
+            _ => return,
+        };
+        self.requests.take(now, more as u64);
     }
 
     /// Charges a reply of this size.

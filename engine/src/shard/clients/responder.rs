@@ -15,6 +15,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use wire::auth::{Denial, Need, Scope};
+use wire::cache::Fetched;
 use wire::limits::{DETAIL_BYTES_MAX, ERROR_TEXT_BYTES_MAX};
 use wire::lines::put_value;
 use wire::message::{
@@ -191,6 +192,19 @@ impl<'a> Responder<'a> {
         }
         let mut rows = Vec::new();
         lines.iter().for_each(|(version, value)| put_value(&mut rows, *version, value));
+        self.reply(to, CacheLines::KIND, |b| CacheLines { mark, rows: &rows }.encode(b));
+        true
+    }
+
+    /// Several entries with their TTLs. False if they are large, and the client has enough to read.
+    pub fn fetched(&mut self, to: Caller, mark: u64, entries: &[Fetched<'_>]) -> bool {
+        assert!(entries.iter().all(|it| it.version <= mark), "the mark is not before them");
+        let bytes = entries.iter().map(Fetched::encoded_bytes).sum();
+        if !self.takes(to, bytes) {
+            return false;
+        }
+        let mut rows = Vec::with_capacity(bytes);
+        entries.iter().for_each(|entry| entry.write(&mut rows));
         self.reply(to, CacheLines::KIND, |b| CacheLines { mark, rows: &rows }.encode(b));
         true
     }

@@ -11,6 +11,7 @@
 //! 3. A node that is in the placement and has no replica is asked to [join](wire::peer::Join), and is added as a
 //!    learner.
 //! 4. Once all wanted voters vote, any other voter is removed, the leader itself last. One that is to observe joins again.
+//!    A group that has [`VOTERS_MAX`] voters removes one earlier, to make room for its learner.
 //!
 //! So a shard never has fewer voters than it should, except for those that are lost.
 //!
@@ -29,6 +30,7 @@
 //!   entry of its term, and that has no membership change in flight. So the removal is committed.
 
 use crate::ids::{Incarnation, NodeId};
+use crate::limits::VOTERS_MAX;
 use crate::mutant::{self, Mutant};
 use crate::placement::Replicas;
 use crate::raft::{Member, MemberChange, Progress, Raft, Suffrage};
@@ -102,14 +104,15 @@ impl Moves {
         if let Some(learner) = learners.clone().find(|learner| !self.may_vote(learner)) {
             return Some(remove(learner));
         }
-        if let Some(Member { node, incarnation, .. }) = learners.next().copied() {
-            return Some(MemberChange::Promote { node, incarnation });
-        }
-        let is_missing = |node: &&NodeId| members.member(**node).is_none();
-        let surplus = members.voters().filter(|voter| !self.wants(voter));
         // The leader goes last, and a node that is down first.
         let order = |it: &&Member| (raft.leader() == Some(it.node), linked.contains(&it.node));
-        if let Some(voter) = surplus.min_by_key(order)
+        let surplus = members.voters().filter(|voter| !self.wants(voter)).min_by_key(order);
+        if let Some(Member { node, incarnation, .. }) = learners.next().copied() {
+            let in_the_way = surplus.filter(|_| members.voters().count() >= VOTERS_MAX);
+            return Some(in_the_way.map_or(MemberChange::Promote { node, incarnation }, remove));
+        }
+        let is_missing = |node: &&NodeId| members.member(**node).is_none();
+        if let Some(voter) = surplus
             && !self.wanted.iter().any(|node| is_missing(&node))
         {
             return Some(remove(voter));

@@ -297,10 +297,6 @@ mod mutants {
     const ELSEWHERE: &[Mutant] =
         &[Mutant::ChangeBeforeOwnCommit, Mutant::ChangesOverlap, Mutant::AnyIncarnationVotes];
 
-    /// Bugs that no seed reaches. An engine refuses a moved name before its state machine does, and every simulated node votes.
-    const UNREACHED: &[Mutant] =
-        &[Mutant::SplitReadsForeign, Mutant::SplitAppliesForeign, Mutant::GrowthObserverPromoted];
-
     /// Bugs that only a run with gateways reaches.
     const OF_GATEWAYS: &[Mutant] = &[
         Mutant::WaitOutlivesGateway,
@@ -328,7 +324,8 @@ mod mutants {
 
     /// Whether only a run with splits reaches a bug.
     fn needs_splits(name: &str) -> bool {
-        ["Split", "GrowthSettings", "GrowthZones"].iter().any(|prefix| name.starts_with(prefix))
+        let prefixes = ["Split", "GrowthSettings", "GrowthZones", "GrowthObserver"];
+        prefixes.iter().any(|prefix| name.starts_with(prefix))
     }
 
     /// Runs all of them, one on each core, and says which were not caught.
@@ -337,7 +334,6 @@ mod mutants {
         let bugs = Mutant::ALL.iter().filter(|(bug, ..)| !engine::cluster::MUTANTS.contains(bug));
         let bugs = bugs.filter(|(bug, name, _)| !auth || needs_auth(*bug, name));
         let bugs = bugs.filter(|(_, name, _)| !splits || needs_splits(name));
-        let bugs = bugs.filter(|(bug, ..)| !UNREACHED.contains(bug));
         let bugs = Mutex::new(bugs.filter(|(bug, ..)| !ELSEWHERE.contains(bug)));
         let next = || bugs.lock().expect("nobody fails with it").next();
         let (tell, told) = mpsc::channel();

@@ -2,6 +2,7 @@
 
 use super::linearizability::{Call, Spec, linearize};
 use crate::workload::calls::{Claim, Did, Expect, PERMITS_MAX, RULED, Record, Saw};
+use crate::workload::lists::SHARED_KEYS;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use wire::Code;
@@ -78,8 +79,16 @@ pub fn lines(records: &[Record], off_millionths: u32, room: Room) -> Result<(), 
     }
     // They end by their policy and with their owners. The model knows when, and judges each answer.
     lines.retain(|key, _| !RULED.contains(key));
+    forget_listed(&mut lines, records);
     lines.values_mut().for_each(|calls| number_unseen_puts(calls, room));
     each("line", lines, || (Line { value: None, newest: 0 }, 0))
+}
+
+/// Leaves out the keys that lists of operations write. The specification does not know those, so only the model judges the keys.
+fn forget_listed(lines: &mut BTreeMap<u8, Vec<Call<OnLine>>>, records: &[Record]) {
+    if records.iter().any(|record| matches!(record.did, Did::Apply { .. })) {
+        lines.retain(|key, _| *key >= SHARED_KEYS);
+    }
 }
 
 /// Unconfirmed puts whose value nobody read are interchangeable, and an earlier one can stand in for a later one.

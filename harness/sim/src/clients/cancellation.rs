@@ -146,6 +146,7 @@ mod tests {
             evicts: false,
             watches: false,
             owns: false,
+            lists: false,
         };
         Client::new(0, 8, (3, Layout::of(0, Shape::Drawn)), load, Random::new(7))
     }

@@ -8,6 +8,7 @@ use super::connections::Connections;
 use super::generator::Memory;
 use super::handoff::Lent;
 use super::inspection::Reading;
+use super::lists::Lists;
 use super::lock_sets::Gathers;
 use super::near_cache::Keeper;
 use super::requests::Want;
@@ -141,6 +142,7 @@ pub(crate) struct Client {
     pub(crate) copies: Option<Keeper>,
     /// The lines that it watches, if it does.
     pub(crate) watching: Option<Watching>,
+    pub(super) lists: Lists,
     /// The list that it reads.
     pub(crate) reading: Option<Reading>,
     /// When its last session ended.
@@ -149,7 +151,7 @@ pub(crate) struct Client {
     guards: [Option<Time>; SHARDS_MAX as usize],
     /// The arrival of the last frame: frames of a connection don't overtake each other.
     pub(crate) last_arrival: Time,
-    value_bytes_max: usize,
+    pub(super) value_bytes_max: usize,
     /// How many nodes there are.
     nodes: u32,
     layout: Layout,
@@ -208,6 +210,7 @@ impl Client {
             gathers: None,
             copies: Keeper::of(id, load.copies || load.evicts || load.owns),
             watching: Watching::of(id, load.watches),
+            lists: Lists::default(),
             reading: None,
             ended_at: None,
             guards: [None; SHARDS_MAX as usize],
@@ -401,6 +404,8 @@ impl Client {
             Did::Put { .. }
             | Did::Get { .. }
             | Did::Together { .. }
+            | Did::Apply { .. }
+            | Did::Fetch { .. }
             | Did::Half { .. }
             | Did::Show { .. }
             | Did::Journal { .. }
@@ -498,6 +503,7 @@ impl Client {
         let open = self.open.remove(at.ok_or("a call was finished twice")?);
         self.end_fill(open.call);
         self.on_ruled(now, &open, &finished.outcome);
+        self.on_list(now, &open, &finished.outcome, &mut history.cells);
         let saw = match finished.outcome {
             Outcome::Done { standing, .. } => {
                 if let Some(standing) = standing {

@@ -96,6 +96,9 @@ impl Client {
         if std::mem::take(&mut self.memory.doubts) || self.chance.u32(..CLOSES_ONE_IN) == 0 {
             return None;
         }
+        if let Some(list) = self.want_list(values) {
+            return Some(list);
+        }
         if self.load.knots
             && let Some(knot) = self.knot(now)
         {
@@ -136,8 +139,13 @@ impl Client {
         {
             return Some(resume);
         }
+        Some(self.choose_common(now, (key, value), lent))
+    }
+
+    /// One of the calls that clients make in every seed.
+    fn choose_common(&mut self, now: Time, (key, value): (u8, u64), lent: &mut Lent) -> Did {
         let (lock, queue) = (self.chance.u8(..LOCKS), self.chance.u8(..QUEUES));
-        Some(match self.chance.u32(..100) {
+        match self.chance.u32(..100) {
             0..25 => self.put(key, value),
             25..37 => self.read_line(now, key),
             37..40 => Did::Show { lock },
@@ -159,7 +167,7 @@ impl Client {
                 let (wait_ms, visibility_ms) = (self.upto(50..most), self.visibility_ms());
                 Did::Pop { queue, wait_ms, visibility_ms }
             }
-        })
+        }
     }
 
     /// What it does with lines beside what all clients do, by the seed's load.

@@ -12,6 +12,7 @@ pub(crate) mod gateways;
 pub(crate) mod generator;
 pub(crate) mod handoff;
 pub(crate) mod inspection;
+mod lists;
 pub(crate) mod lock_sets;
 pub(crate) mod near_cache;
 pub(crate) mod ownership;
@@ -65,6 +66,8 @@ pub struct Load {
     pub watches: bool,
     /// They set a policy, own lines, and read from any replica.
     pub owns: bool,
+    /// They send lists of cache operations, as the Redis front does.
+    pub lists: bool,
 }
 
 /// How long a client waits for an answer before it asks once more.
@@ -271,6 +274,7 @@ impl Clients {
         if phase == Phase::Work && !client.load.knots {
             client.give_up(now, &mut self.history);
         }
+        client.unlock_key(now, &mut self.history);
         let (works, lent) = (phase == Phase::Work, &self.lent);
         if let Some(want) = client.give_back(now, works, lent, &mut self.history) {
             return client.call(now, want);
@@ -384,18 +388,14 @@ impl Clients {
         (saw, stood, body): (Saw, Option<Detail<'_>>, &[u8]),
         models: &mut [Model],
     ) -> Result<(), String> {
-        if let Saw::Refused(
-            Code::NotLeader
-            | Code::Unavailable
-            | Code::Busy
-            | Code::DeadlineExceeded
-            | Code::UnknownKind
-            | Code::LevelTooLow,
-        ) = saw
-        {
+        if is_outside_the_log(saw) {
             return Ok(());
         }
         let Asked { call, did, shard, session, sequence, invoked, opened, is_named } = asked;
+        let was_unheard_of = |it: &Model| it.unheard_of().is_some_and(|(at, _)| at >= *invoked);
+        if saw == Saw::Refused(Code::WrongShard) && was_unheard_of(&models[*shard as usize]) {
+            return Ok(());
+        }
         // The present owner of a name has its whole history, so a stale answer of an earlier owner is caught too.
         let at = if *is_named { owner(models, &did.name()) } else { *shard as usize };
         if at == *shard as usize && did.is_call() {
@@ -446,4 +446,19 @@ impl Clients {
         }
         Ok(())
     }
+}
+
+/// Whether an answer is a refusal that the log does not record.
+fn is_outside_the_log(saw: Saw) -> bool {
+    matches!(
+        saw,
+        Saw::Refused(
+            Code::NotLeader
+                | Code::Unavailable
+                | Code::Busy
+                | Code::DeadlineExceeded
+                | Code::UnknownKind
+                | Code::LevelTooLow
+        )
+    )
 }

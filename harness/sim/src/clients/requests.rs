@@ -51,6 +51,12 @@ impl Want {
                 read_beside(key).for_each(|key| wire::cache::put_key(&mut more, &key));
                 more
             }
+            Did::Apply { ref ops, .. } => ops.clone(),
+            Did::Fetch { ref keys, .. } => {
+                let mut more = Vec::new();
+                keys[1..].iter().for_each(|key| wire::cache::put_key(&mut more, key));
+                more
+            }
             Did::Take { reason, .. } => payload(reason, 0),
             Did::Mark { lock, value, .. } => mark(lock, value),
             Did::Together { pair, value, second, expect } => together(pair, value, second, expect),

@@ -40,6 +40,7 @@ impl Model {
         let key = Request::Cache(request).name();
         match request {
             CacheRequest::CacheWriteBack(m) => self.write_back(&m),
+            CacheRequest::CacheApply(m) => self.apply_list(by, m.ops),
             _ if key.is_some_and(|key| self.is_owned(key)) => Answer::Refused(Code::Busy, None),
             CacheRequest::CachePut(m) => {
                 self.put(m.key, m.value, m.ttl_ms, Expect::of(m.expect, m.version))
@@ -117,21 +118,26 @@ impl Model {
         self.lines.iter().find(|line| line.key == key)
     }
 
-    fn exceeds_budget_alone(&self, key: &[u8], bytes: &[u8]) -> bool {
+    pub(super) fn exceeds_budget_alone(&self, key: &[u8], bytes: &[u8]) -> bool {
         cost(None, key.len() + bytes.len()) > self.budget(self.pool_of(key).as_deref())
     }
 
     /// Whether the write would grow a namespace that never evicts past its budget.
     fn is_full(&self, key: &[u8], bytes: &[u8]) -> bool {
-        let (length, pool) = (key.len() + bytes.len(), self.pool_of(key));
+        let (pool, grown) = (self.pool_of(key), self.growth_by(key, bytes));
+        let pool = pool.as_deref();
+        self.never_evicts(key) && grown > 0 && self.taken_of(pool) + grown > self.budget(pool)
+    }
+
+    /// The bytes that a write adds to the cost of its key.
+    pub(super) fn growth_by(&self, key: &[u8], bytes: &[u8]) -> usize {
+        let length = key.len() + bytes.len();
         let after = cost(self.block_after(key, length), length);
-        let grown = match self.line_of(key) {
+        match self.line_of(key) {
             None => after,
             Some(line) if bytes.len() <= line.bytes.len() => 0,
             Some(line) => after.saturating_sub(cost(line.block, key.len() + line.bytes.len())),
-        };
-        let pool = pool.as_deref();
-        self.never_evicts(key) && grown > 0 && self.taken_of(pool) + grown > self.budget(pool)
+        }
     }
 
     /// The block of a key's line after a write: it keeps the one that it has.
@@ -141,7 +147,7 @@ impl Model {
     }
 
     /// Writes a line, or replaces it. Gives its version.
-    fn write(&mut self, key: &[u8], bytes: &[u8], span: Span) -> Token {
+    pub(super) fn write(&mut self, key: &[u8], bytes: &[u8], span: Span) -> Token {
         let (version, block) = (self.token(), self.block_after(key, key.len() + bytes.len()));
         let count = std::str::from_utf8(bytes).ok().filter(|text| text.len() <= 20);
         let count = count.and_then(|text| text.parse().ok());

@@ -30,7 +30,7 @@ pub(super) struct Is {
 }
 
 impl Is {
-    fn is(&self, value: &[u8]) -> bool {
+    pub(super) fn is(&self, value: &[u8]) -> bool {
         match self.count {
             Some(count) => String::from_utf8_lossy(value).parse() == Ok(count),
             None => number(value) == self.value,
@@ -48,6 +48,11 @@ impl Model {
     ) {
         let (at, key) = (self.now, key.to_vec());
         self.changes.push(Changed { at, key, became, number, is });
+    }
+
+    /// The write that made a version.
+    pub(super) fn written_as(&self, version: Token) -> Option<Is> {
+        self.changes.iter().rfind(|it| it.number == Some(version))?.is
     }
 
     /// Where among the changes a moment of a time may be.

@@ -45,6 +45,8 @@ impl Model {
             Did::Announce { .. } | Did::Changes { .. } => return Ok(()),
             Did::Follow { agent, .. } => return self.explain_lease(agent, call),
             Did::Read { .. } => return self.explain_moment(call),
+            Did::Fetch { .. } => return self.explain_fetched(call),
+            Did::Apply { .. } if saw == Saw::Results => return self.explain_results(call),
             Did::Why { .. } => return self.explain_standing(call),
             Did::Policies => return self.explain_policies(call),
             Did::Get { .. }

@@ -73,7 +73,7 @@ impl Model {
 fn versions_in(call: &Answered<'_>) -> Result<Vec<u64>, wire::WireError> {
     Ok(match (call.did, call.saw) {
         (_, Saw::Line { version, .. }) => vec![version],
-        (Did::Read { at_least: 0, .. }, Saw::Lines { .. }) => {
+        (Did::Read { at_least: 0, .. } | Did::Fetch { .. }, Saw::Lines { .. }) => {
             let rows = read_values(CacheLines::decode(call.body)?.rows)?;
             rows.iter().map(|(version, _)| *version).collect()
         }

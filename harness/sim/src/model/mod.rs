@@ -15,6 +15,7 @@ mod changes;
 pub(crate) mod compare;
 mod deadlines;
 mod inspection;
+mod lists;
 mod lock_history;
 mod locks;
 mod multi_reads;
@@ -305,6 +306,7 @@ pub struct Model {
     /// All that became of lines, in order.
     changes: Vec<Changed>,
     deadlines: deadlines::Deadlines,
+    lists: lists::Lists,
     /// The lines that were evicted last: when, and what they were.
     pub evicted: BTreeMap<Vec<u8>, (Time, u64)>,
     /// When somebody was first told that one of them is gone.
@@ -374,6 +376,7 @@ impl Model {
             ownerships: Vec::new(),
             changes: Vec::new(),
             deadlines: Default::default(),
+            lists: Default::default(),
             evicted: BTreeMap::new(),
             gone: BTreeMap::new(),
             lines_bytes_max,
@@ -419,8 +422,10 @@ impl Model {
         self.break_circles();
         self.note_locks();
         self.note_deadlines(entry);
-        let Some(judge) = &mut self.judge else { return Ok(()) };
-        judge.step(entry, |id| !self.ended.contains_key(&id))
+        if let Some(judge) = &mut self.judge {
+            judge.step(entry, |id| !self.ended.contains_key(&id))?;
+        }
+        self.note_lists(entry)
     }
 
     fn entry(&mut self, entry: &Entry<'_>) -> Result<(), String> {

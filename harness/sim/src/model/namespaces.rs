@@ -43,13 +43,21 @@ impl Model {
     }
 
     pub(super) fn budget(&self, pool: Option<&[u8]>) -> usize {
-        let own = |name| self.policies[name].bytes_max as usize;
-        let bytes = pool.map_or_else(|| self.lines_bytes_max - self.assigned(), own);
+        // Budgets are scaled down if they no longer fit, because the cache was made smaller.
+        let (assigned, fitting) = (self.assigned().max(1), self.assigned().min(self.assignable()));
+        let share = |policy: &Policy| policy.bytes_max as usize * fitting / assigned;
+        let common = || self.lines_bytes_max - self.policies.values().map(share).sum::<usize>();
+        let bytes = pool.map_or_else(common, |name| share(&self.policies[name]));
         if self.growth.is_splitting { 2 * bytes } else { bytes }
     }
 
+    /// The most that the namespaces' budgets may add up to.
+    pub(super) fn assignable(&self) -> usize {
+        self.lines_bytes_max - self.lines_bytes_max / 8
+    }
+
     /// The sum of the namespaces' budgets.
-    fn assigned(&self) -> usize {
+    pub(super) fn assigned(&self) -> usize {
         self.policies.values().map(|it| it.bytes_max as usize).sum()
     }
 
@@ -112,8 +120,7 @@ impl Model {
             return Answer::Refused(Code::BadMessage, None);
         }
         let before = self.policies.get(name).map_or(0, |policy| policy.bytes_max);
-        let spare =
-            (self.lines_bytes_max - self.assigned() - self.lines_bytes_max / 8) as u64 + before;
+        let spare = self.assignable().saturating_sub(self.assigned()) as u64 + before;
         let needs_one =
             before > 0 || policy.eviction == Eviction::Lru || on_full == Some(OnFull::Refuse);
         if policy.bytes_max > spare || (needs_one && policy.bytes_max == 0) {

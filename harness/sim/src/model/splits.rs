@@ -4,8 +4,11 @@
 //! then ignore their logs until these resume.
 
 use super::{Answer, Ask, Id, Model, Place};
+use engine::engine::Engine;
 use engine::entry::{Entry, kind};
+use engine::ids::Index;
 use engine::machine::ShardSettings;
+use engine::time::Time;
 use std::collections::BTreeSet;
 use wire::layout::Range;
 
@@ -22,6 +25,8 @@ pub(super) struct Growth {
     /// In a child: the calls that were answered before the cut, and those that were waiting.
     answered: BTreeSet<(Id, u64)>,
     waited: BTreeSet<(Id, u64)>,
+    /// The time and the log index at which a request last reached an engine that had not heard of this shard.
+    unheard_of: Option<(Time, Index)>,
 }
 
 /// The shard that has a name, by the committed cuts.
@@ -130,6 +135,19 @@ impl Model {
         let kinds = kinds.into_iter().chain(self.judge.iter().flat_map(|it| it.kinds_of_state()));
         let present = Vec::from_iter(kinds.filter(|(_, is)| *is).map(|(kind, _)| kind));
         self.split_cells = present.into_iter().map(|kind| ("child inherits", kind)).collect();
+    }
+
+    /// A request for this shard reaches an engine. One that has not heard of the split that created the shard can only answer
+    /// `wrong-shard`, after which a client refreshes its topology and tries again.
+    pub fn on_request_at(&mut self, now: Time, engine: &Engine) {
+        if self.range.shard >= engine.layout().count().max(engine.nodes().target_shards()) {
+            self.growth.unheard_of = Some((now, self.index));
+        }
+    }
+
+    /// The time and the log index of the last request that may be answered with `wrong-shard`.
+    pub fn unheard_of(&self) -> Option<(Time, Index)> {
+        self.growth.unheard_of
     }
 
     /// This shard has answered a call, which may have begun in its parent.

@@ -18,6 +18,9 @@ pub(crate) const INTRUDER: &str = "gray";
 pub(crate) const GREEDY: &str = "blue";
 pub(crate) const TENANTS: [&str; 4] = [RED, GREEN, INTRUDER, GREEDY];
 
+/// The namespace of stored scripts, which the permission to run scripts includes.
+pub(crate) const SCRIPTS: &str = "redis-scripts";
+
 /// The last part of the name of a lock that only the well-behaved holders may release.
 pub(crate) const HELD: &str = "held";
 /// The last parts of the other names that generated requests use.

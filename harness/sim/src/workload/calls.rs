@@ -1,18 +1,20 @@
 //! The calls that clients make, with all their options, and the results that they record.
 
+use super::lists::{Purpose, operations};
 use engine::time::Time;
 use wire::cache::namespaces::Policy;
 use wire::cache::read_changes;
 use wire::locks::history::Rows;
 use wire::message::{
-    CacheAnnounce, CacheAppend, CacheBatch, CacheChanges, CacheCheck, CacheCopy, CacheDelete,
-    CacheFill, CacheFollow, CacheGet, CacheIncrement, CacheLines, CacheList, CacheNamespaces,
-    CacheNews, CacheOwn, CachePolicies, CachePut, CacheRead, CacheRows, CacheShow, CacheState,
-    CacheTouch, CacheWatch, CacheWriteBack, CallCancel, Delivery, DetailedError, Done, Error,
-    HistoryReport, LockAcquire, LockAcquireFor, LockAcquireIn, LockConvert, LockFilter,
-    LockGuarded, LockHandOver, LockJournal, LockList, LockMode, LockNotice, LockPast, LockRelease,
-    LockReleaseWith, LockResume, LockRows, LockShow, LockState, LockTake, LockValue, LockWatch,
-    QueueAck, QueueNack, QueuePop, QueuePush, SessionClose, SessionOpen, Value, WriteBackAction,
+    CacheAnnounce, CacheAppend, CacheApply, CacheBatch, CacheChanges, CacheCheck, CacheCopy,
+    CacheDelete, CacheFetch, CacheFill, CacheFollow, CacheGet, CacheIncrement, CacheLines,
+    CacheList, CacheNamespaces, CacheNews, CacheOwn, CachePolicies, CachePut, CacheRead, CacheRows,
+    CacheShow, CacheState, CacheTouch, CacheWatch, CacheWriteBack, CallCancel, Delivery,
+    DetailedError, Done, Error, HistoryReport, LockAcquire, LockAcquireFor, LockAcquireIn,
+    LockConvert, LockFilter, LockGuarded, LockHandOver, LockJournal, LockList, LockMode,
+    LockNotice, LockPast, LockRelease, LockReleaseWith, LockResume, LockRows, LockShow, LockState,
+    LockTake, LockValue, LockWatch, QueueAck, QueueNack, QueuePop, QueuePush, QueueRows,
+    SessionClose, SessionOpen, Value, WriteBackAction,
 };
 use wire::{Call, Code, Detail, Kind, Request, batch};
 
@@ -159,6 +161,10 @@ pub enum Did {
     Count { count: u8, by: i64, ttl_ms: u32 },
     /// Wrote the first line of a pair, and something of the second: both, or neither. The value is unique in the run.
     Together { pair: u8, value: u64, second: Second, expect: Expect },
+    /// Applied a list of encoded operations.
+    Apply { purpose: Purpose, ops: Vec<u8> },
+    /// Read keys with their TTLs.
+    Fetch { purpose: Purpose, keys: Vec<Vec<u8>> },
     /// Read a line of a pair.
     Half { pair: u8, second: bool },
     /// Asked what changed of a shard's lines, those of [`WATCHED`], since a cursor.
@@ -252,6 +258,8 @@ pub enum Saw {
     Lines {
         mark: u64,
     },
+    /// The results of a list of operations.
+    Results,
     /// It is to drop so many copies.
     News {
         keys: usize,
@@ -341,6 +349,8 @@ impl Did {
             Did::Count { count, .. } | Did::Append { count } => count_name(*count),
             Did::Configure { .. } | Did::Policies => key_name(RULED.start),
             Did::Together { pair, .. } => half_name(*pair, false),
+            Did::Apply { ops, .. } => operations(ops).next().expect("it has one").key.to_vec(),
+            Did::Fetch { keys, .. } => keys[0].clone(),
             Did::Half { pair, second } => half_name(*pair, *second),
             Did::Acquire { lock, .. }
             | Did::Convert { lock, .. }
@@ -388,6 +398,7 @@ impl Did {
             self,
             Did::Get { .. }
                 | Did::Half { .. }
+                | Did::Fetch { .. }
                 | Did::Read { .. }
                 | Did::Why { .. }
                 | Did::Policies
@@ -470,6 +481,8 @@ impl Did {
             }
             Did::Get { .. } | Did::Half { .. } => CacheGet { key: name }.into(),
             Did::Together { .. } => CacheBatch { call, name, writes: payload }.into(),
+            Did::Apply { .. } => CacheApply { call, name, ops: payload }.into(),
+            Did::Fetch { .. } => CacheFetch { key: name, more: payload }.into(),
             Did::Fill { agent, epoch, keeps_absence: true, .. } => {
                 wire::message::CacheLookup { agent, epoch, key: name }.into()
             }
@@ -635,13 +648,13 @@ pub fn read_answer(kind: Kind, body: &[u8]) -> Result<(Saw, Option<Detail<'_>>),
             Saw::Past { rows: Rows::read(past.told, past.rows).map_err(malformed)?.len() }
         }
         LockNotice::KIND => {
-            let LockNotice { waiters, .. } = LockNotice::decode(body).map_err(malformed)?;
-            Saw::Notice { waiters }
+            Saw::Notice { waiters: LockNotice::decode(body).map_err(malformed)?.waiters }
         }
         CacheLines::KIND => Saw::Lines { mark: CacheLines::decode(body).map_err(malformed)?.mark },
         CacheState::KIND => {
             Saw::Standing { is_owned: CacheState::decode(body).map_err(malformed)?.owned_ms > 0 }
         }
+        QueueRows::KIND => Saw::Results,
         CachePolicies::KIND => Saw::Page { cursor: 0 },
         CacheRows::KIND => Saw::Page { cursor: CacheRows::decode(body).map_err(malformed)?.cursor },
         CacheChanges::KIND => {

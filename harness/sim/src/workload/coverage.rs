@@ -210,6 +210,7 @@ impl Coverage {
             Saw::Line { version: 0, .. } => "none",
             Saw::Line { .. } | Saw::Lines { .. } => "line",
             Saw::Message { .. } => "message",
+            Saw::Results => "results",
             Saw::Lock { waiters: 1.., .. } => "awaited",
             Saw::Lock { holders: 1.., .. } => "held",
             Saw::Lock { .. } | Saw::Standing { is_owned: false } => "free",
@@ -280,9 +281,10 @@ impl Coverage {
             Shape::Auth => (AUTH, &[][..], FACTS),
             Shape::Drawn | Shape::Steady => (ALL, FACTS, &[][..]),
         };
+        let lists = if fuzzed.is_empty() { &[] } else { super::lists::CELLS };
         let guarded = guarded.iter().filter(|facts| needs_permission(facts));
         let denied = guarded.map(|facts| format!("forbidden {} -> denied", facts.message.name));
-        let all = all.iter().flat_map(|(asked, outcomes)| {
+        let all = all.iter().chain(lists).flat_map(|(asked, outcomes)| {
             outcomes.iter().map(move |outcome| format!("{asked} -> {outcome}"))
         });
         let drawn = fuzzed.iter().flat_map(|facts| {
@@ -399,6 +401,8 @@ fn asked_of_lines(did: &Did) -> &'static str {
             Second::Deleted => "write a line and delete one",
             Second::Checked => "write a line and check one",
         },
+        Did::Apply { .. } => "apply a list",
+        Did::Fetch { .. } => "read with TTLs",
         Did::Announce { .. } => "announce",
         Did::Own { keeps_ttl: true, .. } => "update and own",
         Did::Own { expect, .. } => {

@@ -4,5 +4,6 @@ pub(crate) mod auth;
 pub(crate) mod calls;
 pub(crate) mod coverage;
 pub(crate) mod gateways;
+pub(crate) mod lists;
 mod splits;
 pub(crate) mod topics;

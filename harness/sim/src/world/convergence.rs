@@ -67,10 +67,13 @@ impl World {
         let replicas: Vec<&Shard> = self.replicas(group).map(|(_, shard)| shard).collect();
         let first = replicas.first().map(|shard| shard.applied());
         let keepers = self.newest_nodes().map_or(0, |nodes| nodes.keepers().count());
+        let voting = self.voting_nodes().count();
+        let observers = if group == GroupId::META { 0 } else { keepers - voting };
         let leader = replicas.iter().find(|shard| shard.raft().is_leader());
-        all.len() == self.voters_of(group, keepers)
+        members.voters().count() == self.voters_of(group, voting)
+            && all.len() == members.voters().count() + observers
             && leader.is_some_and(|leader| leader.is_placed())
-            && all.iter().all(|member| member.suffrage == Suffrage::Voter)
+            && all.iter().all(|it| (it.suffrage == Suffrage::Voter) == self.growth.votes(it.node))
             && replicas.len() == all.len()
             && replicas.iter().all(|shard| shard.state().level() == Level::NEWEST)
             && replicas.iter().all(|shard| {

@@ -98,6 +98,8 @@ const COPIED_ONE_IN: u64 = 6;
 const WATCHED_ONE_IN: u64 = 5;
 /// Clients own lines in one seed of so many.
 const OWNED_ONE_IN: u64 = 11;
+/// Clients send lists of cache operations in this many seeds of 13.
+const LISTED_IN_13: u64 = 2;
 /// Clients are busy in one seed of so many, unless it is one of those that give topics time.
 const BUSY_ONE_IN: u64 = 23;
 /// Members change in one seed of so many.
@@ -149,6 +151,7 @@ impl Temper {
                     evicts: false,
                     watches: false,
                     owns: false,
+                    lists: false,
                 },
                 ..drawn
             },
@@ -176,7 +179,7 @@ impl Temper {
 
     /// There are no ordinary clients, members seldom change, and the cache evicts nothing. Long waits and polls need some calm, which 2 seeds of 3 have.
     fn without_clients(self, seeds: &mut Random) -> Temper {
-        let load = Load { clients: 0, ..self.load };
+        let load = Load { clients: 0, lists: false, ..self.load };
         let members_change = self.members_change && seeds.u32(..4) == 0;
         let temper = Temper { load, members_change, lines_bytes_max: ROOM_ENOUGH, ..self };
         match seeds.u32(..3) {
@@ -254,6 +257,7 @@ impl Temper {
                 evicts: false,
                 watches: seed % WATCHED_ONE_IN == 3,
                 owns: seed % OWNED_ONE_IN == 1,
+                lists: seed % 13 < LISTED_IN_13,
             },
             unequal_timeouts: seed % UNEQUAL_ONE_IN == 3,
             clocks_off_millionths_max: [0, CLOCKS_OFF_BOUND / 50, CLOCKS_OFF_BOUND]

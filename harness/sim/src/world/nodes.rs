@@ -86,6 +86,8 @@ impl World {
                     self.watch.on_request((self.now, now), (at, engine), *conn, &frame);
                     self.reader.on_request(at, *conn, &frame);
                     let (header, body) = (frame.header, frame.body);
+                    let model = self.watch.models.get_mut(header.shard as usize);
+                    model.into_iter().for_each(|it| it.on_request_at(self.now, engine));
                     engine.on(now, Input::Frame { conn: *conn, header, body }, effects);
                 }
                 Incoming::Peer(from, bytes) => {

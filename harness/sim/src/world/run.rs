@@ -105,7 +105,7 @@ impl World {
             self.plan_tenants();
         }
         let has_topics = topics::are_used(&self.options);
-        if has_topics || (splits && shape == Shape::Drawn) {
+        if has_topics || self.temper.load.lists || (splits && shape == Shape::Drawn) {
             self.plan_band();
         }
         if self.has_mail() {

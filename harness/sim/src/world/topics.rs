@@ -15,7 +15,7 @@ use wire::random::Random;
 const LOOK_MILLIS_MAX: u64 = 40;
 
 impl World {
-    /// The band comes, and each shard gets its judge. Splits need the judge's shadow even without topics.
+    /// The band comes, and each shard gets its judge. Splits and lists of operations need the judge's shadow even without topics.
     pub(super) fn plan_band(&mut self) {
         let config = self.rebirth(CLUSTER).machine();
         let may_miss_ticks = self.has_wall_clock_jumps();

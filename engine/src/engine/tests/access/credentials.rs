@@ -102,6 +102,22 @@ fn the_initial_token_can_be_revoked_and_works_below_the_level_of_policies() {
 }
 
 #[test]
+fn the_permission_to_run_scripts_and_lists_need_level_18() {
+    let mut policy = Policy::default();
+    policy.set_role("scripts", vec![Permission::new(Verb::ScriptRun, "")]);
+    let (write, read) = (
+        AuthWrite { policy: &policy.to_bytes() },
+        wire::message::CacheFetch { key: b"k", more: b"" },
+    );
+    let mut old = Site::with_admin(EngineConfig { level_max: Level::GROWTH, ..config() });
+    let refused = old.ask(ADMIN, write);
+    assert!(refused.text().contains("script:run needs feature level 18"), "{}", refused.text());
+    assert_eq!((old.policy().version, old.ask(ADMIN, read).code), (0, Some(Code::LevelTooLow)));
+    let mut new = Site::with_admin(config());
+    assert_eq!((new.ask(ADMIN, write).token(), new.ask(ADMIN, read).code), (1, None));
+}
+
+#[test]
 fn a_principal_learns_its_own_roles_and_no_token() {
     let mut site = Site::new();
     let answer = site.ask(A, AuthWho { reserved: 0 });

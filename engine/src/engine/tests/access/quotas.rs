@@ -1,7 +1,8 @@
 //! A principal at its quota gets `busy`, and nobody else does.
 
 use super::*;
-use wire::message::{QueuePop, QueuePush};
+use wire::cache::ops::{Keyed, Op};
+use wire::message::{CacheApply, CacheFetch, QueuePop, QueuePush};
 
 #[test]
 fn connections_are_limited_except_those_of_gateways() {
@@ -38,6 +39,26 @@ fn a_principal_at_its_rate_keeps_and_releases_its_locks_and_slows_nobody_else() 
     site.node.pass(Duration::from_millis(200));
     assert_eq!([0; 2].map(|_| site.ask(A, put(b"a/key")).code), [None, BUSY]);
     assert_eq!(site.status().quota_refusals.requests, 4);
+}
+
+#[test]
+fn each_operation_and_each_key_of_a_list_counts_as_a_request() {
+    let (key, mut ops, mut more) = (&b"a/key"[..], Vec::new(), Vec::new());
+    (0..3).for_each(|_| Keyed { joins: false, key, op: Op::Add(1) }.write(&mut ops));
+    (1..3).for_each(|_| wire::cache::put_key(&mut more, key));
+    let lists: [Request<'_>; 2] = [
+        CacheApply { call: CALL, name: key, ops: &ops }.into(),
+        CacheFetch { key, more: &more }.into(),
+    ];
+    for list in lists {
+        let mut site = Site::new();
+        site.limit("a", Quota { requests_per_second: 5, ..Quota::default() });
+        assert_eq!([list; 3].map(|it| site.ask(A, it).code), [None, None, BUSY]);
+        site.node.pass(Duration::from_millis(150));
+        assert_eq!(site.ask(A, put(key)).code, BUSY, "the second list left a debt of one request");
+        site.node.pass(Duration::from_millis(100));
+        assert_eq!(site.ask(A, put(key)).code, None, "a refused list costs nothing");
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 pub mod eviction;
 mod namespaces;
+pub mod ops;
 mod owners;
 
 use self::eviction::kit_for;

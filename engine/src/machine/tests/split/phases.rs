@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::machine::tests::batch::{put, together};
+use crate::machine::tests::cache::ops::{encoded, fetch, results, set};
 use crate::machine::{Corrupt, Outcome, Times};
 use crate::time::millis;
 use wire::message::*;
@@ -73,6 +74,21 @@ fn a_foreign_name_is_refused_and_the_refusal_is_not_remembered() {
     assert_eq!(child.put_as(1, 1, theirs, b"v", 0, (0, 0)), done(version), "it is applied once");
     assert_eq!(child.release(1, theirs, fence), done(0));
     assert!(token(child.acquire(2, theirs, EXCLUSIVE, 0, 0)) > fence);
+}
+
+#[test]
+fn a_list_whose_keys_a_split_separates_is_refused_unless_it_was_applied_before_the_cut() {
+    let (mut kit, ours, theirs) = (whole(), &*name_in(0, "k", 0), &*name_in(1, "k", 0));
+    let ops = &encoded(&[&[(theirs, wire::cache::ops::Op::Add(5)), (ours, set(b"v"))]]);
+    let list = CacheApply { call: Call::NONE, name: theirs.as_bytes(), ops };
+    assert_eq!(results(kit.calls(1, 1, list)), [Ok(5), Ok(1)]);
+    let [mut parent, mut child] = kit.halves_in(Phase::Sweeping);
+    assert_eq!(parent.calls(1, 1, list), refused(Code::Busy));
+    assert_eq!(results(child.calls(1, 1, list)), [Ok(5), Ok(1)], "a retry");
+    assert_eq!(child.calls(1, 2, list), refused(Code::BatchApart));
+    assert_eq!(fetch(&child, &[theirs]).unwrap()[0].2, b"5");
+    assert_eq!(fetch(&child, &[theirs, ours]), Err(Code::BatchApart), "its row is still there");
+    assert_eq!(fetch(&parent, &[theirs, ours]), Err(Code::Busy));
 }
 
 #[test]

@@ -151,6 +151,13 @@ pub fn read(
         View::Lines { mark, lines } => {
             return if responder.lines(caller, mark, &lines) { Served::Yes } else { Served::Later };
         }
+        View::Fetched { mark, entries } => {
+            return if responder.fetched(caller, mark, &entries) {
+                Served::Yes
+            } else {
+                Served::Later
+            };
+        }
         View::Answer { kind, body } => return answer(state, step, caller, ask, (kind, body)),
         View::Refused(code) => responder.error(caller, code, Hint::NONE),
         View::RefusedFor(code, detail) => responder.detailed_error(caller, code, &detail),

@@ -1,8 +1,12 @@
 //! The model of rate quotas. Two token buckets bracket the engine's: one is never emptier, and the other never fuller.
 
+use crate::workload::lists::operations;
 use engine::time::Time;
+use wire::Request;
 use wire::auth::Quota;
-use wire::message::{CacheAnnounce, CacheFollow, CacheWriteBack, LockHandOver, OwnerRenew};
+use wire::message::{
+    CacheAnnounce, CacheFollow, CacheRequest, CacheWriteBack, LockHandOver, OwnerRenew,
+};
 use wire::request::{Facts, Family};
 
 /// The allowance for a node's clock rate, which may be 5 % off.
@@ -17,6 +21,17 @@ pub(super) fn is_reserved(facts: &Facts) -> bool {
         || facts.kind() == LockHandOver::KIND
         || facts.family == Family::Connection
         || renewals.contains(&facts.kind())
+}
+
+/// The number of requests that one counts as: a list counts once for each operation or key.
+pub(super) fn weight_of(request: &Request<'_>) -> u32 {
+    match request {
+        Request::Cache(CacheRequest::CacheApply(it)) => operations(it.ops).count() as u32,
+        Request::Cache(CacheRequest::CacheFetch(it)) => {
+            1 + wire::cache::read_keys(it.more).map_or(0, |keys| keys.len() as u32)
+        }
+        _ => 1,
+    }
 }
 
 /// One rate of one principal at one engine. The burst is one second's worth.
@@ -82,14 +97,19 @@ impl Rates {
 
     /// Notes traffic that the engine may have charged.
     pub(super) fn on_traffic(&mut self, requests: u32, bytes: usize) {
-        // An empty bucket refuses requests, so it owes at most one.
-        self.requests.least = (self.requests.least - f64::from(requests)).max(-1.0);
+        // An empty bucket refuses requests, so it owes at most the last one that it admitted.
+        let (least, cost) = (self.requests.least, f64::from(requests));
+        self.requests.least = (least - cost).max(least.min(-cost));
         self.bytes.least -= bytes as f64;
     }
 
     /// Checks that a request which the engine admitted was within the quota.
-    pub(super) fn on_admitted(&mut self, bytes: usize) -> Result<(), String> {
-        hold!(self.requests.admit(1.0), "exceeds {} requests a second", self.requests.rate);
+    pub(super) fn on_admitted(&mut self, requests: u32, bytes: usize) -> Result<(), String> {
+        hold!(
+            self.requests.admit(requests.into()),
+            "exceeds {} requests a second",
+            self.requests.rate
+        );
         hold!(self.bytes.admit(bytes as f64), "exceeds {} bytes a second", self.bytes.rate);
         Ok(())
     }
@@ -110,11 +130,11 @@ mod tests {
         let (quota, mut rates) =
             (Quota { requests_per_second: 10, ..Quota::default() }, Rates::new(Time(0)));
         rates.advance(Time(0), quota);
-        let admitted = (0..20).take_while(|_| rates.on_admitted(100).is_ok()).count();
+        let admitted = (0..20).take_while(|_| rates.on_admitted(1, 100).is_ok()).count();
         assert_eq!(admitted, 11);
         rates.on_traffic(12, 1_200);
         assert_eq!(rates.exhausted(), Some("requests"));
         rates.advance(Time(3_000_000_000), quota);
-        assert_eq!((rates.exhausted(), rates.on_admitted(100)), (None, Ok(())));
+        assert_eq!((rates.exhausted(), rates.on_admitted(1, 100)), (None, Ok(())));
     }
 }

@@ -1,7 +1,7 @@
 //! Checks each reply against the caller's permissions, sessions and quotas.
 
 use super::ledger::Sending;
-use super::quotas::{Rates, is_reserved};
+use super::quotas::{Rates, is_reserved, weight_of};
 use super::rules::{Subject, contains, names_shown};
 use super::{AuthChecker, Scope};
 use crate::layout::EngineId;
@@ -159,7 +159,7 @@ impl Scope<'_> {
         }
         let rates = self.engine.rates.entry(principal).or_insert_with(|| Rates::new(self.now));
         rates.advance(self.now, self.policies.subject(*versions.end(), principal).quota());
-        rates.on_traffic(1, HEADER_BYTES + asked.body.len());
+        rates.on_traffic(weight_of(&request), HEADER_BYTES + asked.body.len());
         asked.exhausted = rates.exhausted();
     }
 
@@ -181,7 +181,7 @@ impl Scope<'_> {
             return Ok(());
         }
         let rates = self.engine.rates.get_mut(&asked.principal).expect("it was weighed");
-        let charged = rates.on_admitted(asked.body.len());
+        let charged = rates.on_admitted(weight_of(&asked.request()), asked.body.len());
         charged.map_err(|why| format!("principal {} {why}", asked.principal.0))
     }
 

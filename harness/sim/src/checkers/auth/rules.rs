@@ -1,7 +1,9 @@
 //! The model of authentication and permissions. It reads a [`Policy`] as plain data, and calls none of its methods.
 
 use crate::workload::auth::{HELD, LEAVES, Names, TENANTS, needs_permission};
+use crate::workload::lists::operations;
 use wire::auth::{Credential, Policy, Principal, PrincipalId, Quota, Verb};
+use wire::cache::ops::Op;
 use wire::message::*;
 use wire::queues::PolicyAction;
 use wire::request::Family;
@@ -13,6 +15,9 @@ const USE_QUEUE: &[Verb] = &[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage]
 const ANY_QUEUE: &[Verb] =
     &[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage, Verb::QueueInspect];
 const ANY_CACHE: &[Verb] = &[Verb::CacheRead, Verb::CacheWrite, Verb::CacheManage];
+/// The permissions that come with the one to run scripts.
+const SCRIPT_STORAGE: &[(Verb, &[u8])] =
+    &[(Verb::CacheRead, b"redis-scripts/"), (Verb::CacheWrite, b"redis-scripts/")];
 
 /// The principal of a credential and the time at which the credential expires, if the policy knows it.
 pub(super) fn identify(policy: &Policy, credential: &Credential) -> Option<(PrincipalId, u64)> {
@@ -50,7 +55,10 @@ impl<'p> Subject<'p> {
     fn permissions(self) -> impl Iterator<Item = (Verb, &'p [u8])> {
         let held = self.principal().map_or(&[][..], |it| &it.roles);
         let roles = self.policy.roles.iter().filter(|role| held.contains(&role.name));
-        roles.flat_map(|role| &role.permissions).map(|it| (it.verb, &it.prefix[..]))
+        roles.flat_map(|role| &role.permissions).flat_map(|it| {
+            let implied = if it.verb == Verb::ScriptRun { SCRIPT_STORAGE } else { &[] };
+            implied.iter().copied().chain([(it.verb, &it.prefix[..])])
+        })
     }
 
     fn has(self, verbs: &[Verb], fits: impl Fn(&[u8]) -> bool) -> bool {
@@ -86,6 +94,9 @@ impl<'p> Subject<'p> {
             Request::Cache(C::CacheBatch(it)) => {
                 wire::batch::read(it.writes).all(|write| write.is_ok_and(|it| self.allows(&it)))
             }
+            Request::Cache(C::CacheApply(it)) => {
+                operations(it.ops).all(|it| self.may(verbs_of_op(it.op), it.key))
+            }
             _ if verbs.is_empty() => true,
             Request::Lock(L::LockGuarded(LockGuarded { kind, request, .. })) => {
                 self.may(verbs, name) && encloses(kind, request)
@@ -102,8 +113,10 @@ impl<'p> Subject<'p> {
             Request::Queue(Q::QueueSchedule(it)) => {
                 self.may(verbs, name) && (it.when.is_empty() || self.may(&[Verb::QueuePush], name))
             }
-            Request::Cache(C::CacheRead(it)) => {
-                let more = wire::cache::read_keys(it.more).unwrap_or_default();
+            Request::Cache(
+                C::CacheRead(CacheRead { more, .. }) | C::CacheFetch(CacheFetch { more, .. }),
+            ) => {
+                let more = wire::cache::read_keys(more).unwrap_or_default();
                 self.may(verbs, name) && more.iter().all(|key| self.may(verbs, key))
             }
             Request::Lock(L::LockJournal(LockJournal { told: HistoryReport::Lock, lock })) => {
@@ -169,6 +182,14 @@ fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
         (_, Status::KIND | ClusterRead::KIND) => &[Verb::ClusterRead],
         (_, BackupBegin::KIND | BackupRead::KIND) => &[Verb::ClusterBackup],
         _ => &[Verb::ClusterAdmin],
+    }
+}
+
+fn verbs_of_op(op: Op<&[u8]>) -> &'static [Verb] {
+    match op {
+        Op::Check(_) => &[Verb::CacheRead, Verb::CacheWrite],
+        Op::Ttl | Op::Length => &[Verb::CacheRead],
+        _ => &[Verb::CacheWrite],
     }
 }
 

@@ -168,6 +168,7 @@ fn guest_permissions(shared: &mut Shared) -> Vec<Permission> {
         permissions.push(Permission::new(verb, prefix));
     }
     permissions.extend(shared.one_in(3).then(|| Permission::new(Verb::ClusterRead, "")));
+    permissions.extend(shared.one_in(2).then(|| Permission::new(Verb::ScriptRun, "")));
     permissions
 }
 

@@ -1,6 +1,8 @@
 //! Generates a request of any kind from its declaration, with valid enclosed requests that may touch other tenants' names.
 
-use crate::workload::auth::{HELD, INTRUDER, Id, LEAVES, Names, body_of};
+use crate::workload::auth::{HELD, INTRUDER, Id, LEAVES, Names, SCRIPTS, body_of};
+use crate::workload::lists::push;
+use wire::cache::ops::Op;
 use wire::message::*;
 use wire::queues::{Draft, Receipt, Row};
 use wire::random::Random;
@@ -57,6 +59,9 @@ impl Recipe<'_> {
             _ => Kind(0),
         };
         let (other, mut rows) = (self.name(names, chance), Vec::new());
+        let script = names.name(SCRIPTS, self.shard, LEAVES[0]);
+        let is_list = [CacheApply::KIND, CacheFetch::KIND].contains(&kind);
+        let or_script = if is_list && chance.bool() { &script } else { &other };
         match kind {
             CacheBatch::KIND => {
                 let put = self.draw_for(name, CachePut::KIND, names, chance);
@@ -69,6 +74,13 @@ impl Recipe<'_> {
                 rows = self.draw_for(if differs { &other } else { name }, inner, names, chance);
             }
             CacheRead::KIND => wire::cache::put_key(&mut rows, &other),
+            CacheFetch::KIND => wire::cache::put_key(&mut rows, or_script),
+            CacheApply::KIND => {
+                let ops = [Op::Check(0), Op::Ttl, Op::Length, Op::Delete, Op::Append(&b"1"[..])];
+                for key in [name, or_script] {
+                    push(&mut rows, chance.bool(), key, ops[chance.usize(..ops.len())]);
+                }
+            }
             QueueSettle::KIND => Receipt { id: 1, number: 1 }.write(&mut rows),
             _ => Draft::of(b"m").write(&mut rows),
         }
@@ -125,7 +137,7 @@ impl<'a> Draw<'a> for Fields<'a, '_> {
             "lock" => self.name,
             "prefix" => &self.name[..namespace.len() + self.chance.usize(..2)],
             "namespace" => namespace,
-            "request" | "writes" | "more" | "drafts" | "receipts" => self.rows,
+            "request" | "writes" | "ops" | "more" | "drafts" | "receipts" => self.rows,
             "group" | "tag" | "zone" | "policy" | "quota" => b"",
             _ => b"1",
         }

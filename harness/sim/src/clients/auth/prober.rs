@@ -13,7 +13,9 @@ use wire::queues::Receipt;
 use wire::{Call, Kind, Request};
 
 /// The kinds that are drawn more often, because they enclose other requests, list names or create what is listed.
-const FAVOURED: [Kind; 12] = [
+const FAVOURED: [Kind; 14] = [
+    CacheApply::KIND,
+    CacheFetch::KIND,
     CacheBatch::KIND,
     LockGuarded::KIND,
     CacheOnce::KIND,

@@ -7,6 +7,7 @@ use crate::clients::connections::Connections;
 use crate::clients::driver::{SESSION, Send, Sent, WELCOME_MAX, moment};
 use crate::clients::encoded::Encoded;
 use crate::layout::{EngineId, FOUNDERS, seat_at};
+use crate::model::topics::replies::refusal;
 use crate::model::{Model, owner};
 use crate::workload::topics::is_topic_workload;
 use client::core::{Ask, CallId, Caller, Core, Event, Order, Settings, Trouble};
@@ -165,6 +166,8 @@ impl TopicClient {
             bytes = &bytes[frame.used..];
             if let Some((since, ask)) = self.tries.remove(&(generation, frame.header.request))
                 && let shard = owner(models, ask.name())
+                && !(refusal(&frame) == Some(wire::Code::WrongShard)
+                    && models[shard].unheard_of().is_some_and(|(_, index)| index >= since))
                 && let Some(judge) = &mut models[shard].judge
             {
                 let request = ask.request();

@@ -102,7 +102,7 @@ impl TopicModel {
     }
 }
 
-fn refusal(answer: &Frame<'_>) -> Option<Code> {
+pub(crate) fn refusal(answer: &Frame<'_>) -> Option<Code> {
     Code::from_number(match answer.header.kind {
         Error::KIND => Error::decode(answer.body).ok()?.code,
         DetailedError::KIND => DetailedError::decode(answer.body).ok()?.code,

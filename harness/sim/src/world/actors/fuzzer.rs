@@ -6,18 +6,20 @@
 
 use crate::layout::EngineId;
 use crate::workload::calls::NO_KIND;
-use crate::workload::{gateways, topics};
+use crate::workload::{gateways, lists, topics};
 use crate::world::World;
 use crate::world::events::{Event, Incoming};
 use engine::ids::ConnId;
 use engine::time::Duration;
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use wire::cache::ops::{Op, Ttl, When};
 use wire::catalog::Row;
-use wire::limits::{FRAME_BYTES_MAX, NAME_BYTES_MAX};
+use wire::limits::{APPLY_OPS_MAX, FRAME_BYTES_MAX, NAME_BYTES_MAX};
 use wire::message::{
-    AuthRead, AuthWrite, BackupBegin, CacheBatch, CacheConfigure, CacheDelete, CacheRead,
-    DetailedError, Error, FACTS, Hello, LockAcquireFor, LockGuarded, LockHandOver, LockTake,
-    LockWatch, PushesRead, SessionOpenFor, TopologyPush, Watch, Welcome,
+    AuthRead, AuthWrite, BackupBegin, CacheApply, CacheBatch, CacheConfigure, CacheDelete,
+    CacheFetch, CacheRead, DetailedError, Error, FACTS, Hello, LockAcquireFor, LockGuarded,
+    LockHandOver, LockTake, LockWatch, PushesRead, SessionOpenFor, TopologyPush, Watch, Welcome,
 };
 use wire::random::Random;
 use wire::request::{Draw, Facts, Family};
@@ -46,6 +48,21 @@ const NAMES: [&[u8]; 4] = [b"stray/a", b"stray/b", b"stray/{c}/d", b"stray/e"];
 /// What it makes topics of: the model knows only plain queues.
 const TOPIC_NAMES: [&[u8]; 2] = [b"stray/t", b"stray/{c}/u"];
 const NAME_TOO_LONG: &[u8] = &[b'n'; NAME_BYTES_MAX + 1];
+
+/// Lists of operations: for one key, for keys of any shards, too long, and cut short.
+static LISTS: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
+    let list = |keys: &[&[u8]]| {
+        let ops = [Op::Add(1), Op::Put(&b"7"[..], Ttl::Ms(MILLIS_MAX), When::Absent), Op::Ttl];
+        let mut list = Vec::new();
+        keys.iter()
+            .zip(ops.iter().cycle())
+            .for_each(|(key, op)| lists::push(&mut list, true, key, *op));
+        list
+    };
+    let mut cut = list(&NAMES);
+    cut.pop();
+    [list(&[NAMES[0]; 3]), list(&NAMES), list(&[NAMES[1]; APPLY_OPS_MAX + 1]), cut]
+});
 
 /// What a request is to be answered with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -300,7 +317,9 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
             let loose = [CacheBatch::KIND, CacheRead::KIND, CacheConfigure::KIND];
             let sets_policy = facts.kind() == wire::message::CacheSetPolicy::KIND;
             let mixed = (loose.contains(&facts.kind()) || sets_policy) && code == BadMessage;
+            let is_list = [CacheApply::KIND, CacheFetch::KIND].contains(&facts.kind());
             mixed
+                || (is_list && matches!(code, BadMessage | BatchApart))
                 || led
                 || of_calls
                 || of_lines
@@ -362,10 +381,11 @@ impl<'a> Draw<'a> for Whim<'_> {
         }
     }
 
-    fn bytes(&mut self, _: &'static str) -> &'a [u8] {
+    fn bytes(&mut self, field: &'static str) -> &'a [u8] {
         match self.chance.u32(..24) {
             0 => b"",
             1 => NAME_TOO_LONG,
+            _ if field == "ops" => &LISTS[self.chance.usize(..LISTS.len())],
             _ if Request::facts_of(self.kind).is_some_and(|it| it.level == topics::LEVEL) => {
                 TOPIC_NAMES[self.chance.usize(..TOPIC_NAMES.len())]
             }

@@ -47,7 +47,7 @@ impl World {
         let id = self.movers.u32(..self.nodes.len() as u32);
         let node = id + 1;
         let incarnation = self.incarnation(id);
-        let keepers = nodes.keepers().count();
+        let keepers = self.voting_nodes().count();
         let idle = || {
             self.groups().all(|group| {
                 self.watch.members(group).is_some_and(|m| m.member(NodeId(node)).is_none())
@@ -113,7 +113,7 @@ impl World {
         let learner = members.members().iter().find(|m| m.suffrage == Suffrage::Learner).copied();
         let (any, chance) = (self.movers.usize(..members.members().len()), self.movers.u32(..8));
         let any = members.members()[any];
-        let keepers = self.newest_nodes().map_or(0, |nodes| nodes.keepers().count());
+        let keepers = self.voting_nodes().count();
         let enough = self.voters_of(group, keepers.max(FOUNDERS as usize));
         // Who is well is not sent away while somebody is gone for good.
         let well = !members.members().iter().any(|m| self.dead.contains(&(group, m.incarnation)));

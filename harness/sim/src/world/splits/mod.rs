@@ -6,10 +6,10 @@ mod faults;
 
 use super::World;
 use super::events::Event;
+use crate::layout::NODES_MAX;
 use crate::{Coverage, Failure, Options};
-use engine::ids::GroupId;
+use engine::ids::{GroupId, NodeId};
 use engine::limits::CACHE_BYTES_MIN;
-use engine::machine::meta::Meta;
 use engine::shard::Shard;
 use engine::shard::state::State;
 use engine::time::{Duration, Time};
@@ -21,6 +21,8 @@ use wire::random::Random;
 
 /// Settings change in 1 seed of this many. The same share has zones.
 const SETTINGS_ONE_IN: u32 = 3;
+/// Where members change, the last node is non-voting in 1 seed of this many.
+const OBSERVER_ONE_IN: u64 = 4;
 /// The zones of the nodes.
 const ZONES: [&str; 5] = ["a", "b", "c", "a", "b"];
 /// The number of times that a change is sent. The meta leader answers `busy` while it reviews one.
@@ -36,6 +38,7 @@ pub(super) struct Growth {
     is_one_request: bool,
     changes_settings: bool,
     has_zones: bool,
+    has_observer: bool,
     /// The change that is being sent, and its remaining attempts.
     change: Option<(Change, u32)>,
 }
@@ -51,6 +54,7 @@ impl Growth {
             is_one_request: chance.bool(),
             changes_settings,
             has_zones,
+            has_observer: options.splits && options.seed.is_multiple_of(OBSERVER_ONE_IN),
             change: None,
             chance,
         }
@@ -59,7 +63,12 @@ impl Growth {
     /// The profile that a node announces.
     pub(super) fn profile(&self, node: u32) -> Profile {
         let zone = if self.has_zones { ZONES[node as usize] } else { "" };
-        Profile { zone: zone.into(), ..Profile::plain(1) }
+        Profile { zone: zone.into(), is_voting: self.votes(NodeId(node + 1)), ..Profile::plain(1) }
+    }
+
+    /// Whether a node may have voting replicas.
+    pub(super) fn votes(&self, node: NodeId) -> bool {
+        !self.has_observer || node.0 < NODES_MAX
     }
 }
 
@@ -142,7 +151,7 @@ impl World {
         let Some(meta) = self.newest_nodes().filter(|_| self.options.splits) else { return Ok(()) };
         for group in self.groups().skip(1) {
             self.replicas(group).for_each(|(_, shard)| shard.state().verify());
-            self.check_zones(meta, group).map_err(Failure::Safety)?;
+            self.check_zones(group).map_err(Failure::Safety)?;
         }
         cells.join(&self.watch.splits.cells);
         let seen = self.watch.models.iter().flat_map(|model| &model.split_cells);
@@ -151,16 +160,25 @@ impl World {
         let has_zones = self.growth.has_zones;
         cells.add("nodes", if has_zones { "in zones" } else { "without zones" });
         cells.add("nodes", if self.layout.engines > 1 { "several engines" } else { "one engine" });
+        if meta.keepers().any(|node| !self.growth.votes(node)) {
+            cells.add("nodes", "a non-voting one");
+        }
         Ok(())
     }
 
+    /// The nodes that are not drained, and may have voting replicas.
+    pub(super) fn voting_nodes(&self) -> impl Iterator<Item = NodeId> {
+        let keepers = self.newest_nodes().into_iter().flat_map(|meta| meta.keepers());
+        keepers.filter(|node| self.growth.votes(*node))
+    }
+
     /// A shard's voters are in as many zones as they can be.
-    fn check_zones(&self, meta: &Meta, group: GroupId) -> Result<(), String> {
-        let zone = |node: engine::ids::NodeId| ZONES[node.0 as usize - 1];
+    fn check_zones(&self, group: GroupId) -> Result<(), String> {
+        let zone = |node: NodeId| ZONES[node.0 as usize - 1];
         let voters = self.watch.members(group).into_iter().flat_map(|members| members.voters());
         let voters = Vec::from_iter(voters.map(|member| zone(member.node)));
         let (used, all) =
-            (BTreeSet::from_iter(&voters), BTreeSet::from_iter(meta.keepers().map(zone)));
+            (BTreeSet::from_iter(&voters), BTreeSet::from_iter(self.voting_nodes().map(zone)));
         hold!(
             !self.growth.has_zones || used.len() == voters.len().min(all.len()),
             "group {group} has voters in {voters:?}, and there are nodes in {all:?}"

@@ -1,0 +1,101 @@
+//! Lists of cache operations, for a front that combines the commands of many callers. Needs feature level 18.
+
+use super::gateway::Delegate;
+use crate::runtime::call::{Given, Op};
+use crate::runtime::error::Error;
+use crate::runtime::pending::{Outcome, Pending};
+use bytes::Bytes;
+use std::time::Duration;
+use wire::Call;
+use wire::bytes::Reader;
+use wire::cache::{self, ops};
+use wire::layout::Layout;
+use wire::message::{CacheApply, CacheFetch, CacheWatch};
+use wire::queues::{Receipt, Row};
+
+/// Entries of one shard at one moment. Returned by [`Delegate::fetch`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Snapshot {
+    /// The shard's position at that moment. Every later change has a higher one.
+    pub mark: u64,
+    /// The entries of the first keys, in order. Those that did not fit into the reply are left out.
+    pub entries: Vec<Fetched>,
+}
+
+/// One entry of a [`Snapshot`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Fetched {
+    /// The version; 0 = there is no entry.
+    pub version: u64,
+    /// The remaining TTL in milliseconds: 0 if there is no entry, [`ops::NO_EXPIRY`] if it has no TTL.
+    pub left_ms: u64,
+    /// The value.
+    pub value: Bytes,
+}
+
+impl Delegate {
+    /// Returns the present mapping of names to shards.
+    pub fn layout(&self) -> Layout {
+        self.handle.layout()
+    }
+
+    /// Applies encoded [operations](ops) in the shard of `name`, and returns the result of each.
+    pub fn apply(&self, name: &[u8], ops: &[u8]) -> Pending<Vec<ops::Outcome>> {
+        let op = Op::new(CacheApply { call: Call::NONE, name, ops });
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| {
+            let (_, rows) = rows(outcome)?;
+            let results = Receipt::each(&rows).map(|it| ops::from_receipt(it.ok()?));
+            results.collect::<Option<_>>().ok_or_else(|| unreadable("write"))
+        })
+    }
+
+    /// Reads `key` and `more` keys of the same shard, which [`cache::put_key`] has encoded.
+    pub fn fetch(&self, key: &[u8], more: &[u8]) -> Pending<Snapshot> {
+        self.handle.call(Op::new(CacheFetch { key, more }), Duration::ZERO, None, |_, outcome| {
+            let (mark, rows) = rows(outcome)?;
+            let (mut from, mut entries) = (Reader::new(&rows), Vec::new());
+            while !from.is_empty() {
+                let cache::Fetched { version, left_ms, value } =
+                    cache::Fetched::read(&mut from).map_err(|_| unreadable("read"))?;
+                entries.push(Fetched { version, left_ms, value: rows.slice_ref(value) });
+            }
+            Ok(Snapshot { mark, entries })
+        })
+    }
+
+    /// Returns whether a key may have changed between two marks of its shard. It is true if the history does not reach back that far.
+    ///
+    /// # Errors
+    /// The error of a read.
+    pub async fn may_have_changed(&self, key: &[u8], from: u64, to: u64) -> Result<bool, Error> {
+        let mut cursor = from + 1;
+        while cursor <= to {
+            let op = Op::new(CacheWatch { cursor, wait_ms: 0, prefix: key });
+            let changes =
+                match self.handle.call_for(op, key, Duration::ZERO, |_, it| rows(it)).await {
+                    Err(error) if error.code() == Some(wire::Code::ChangesForgotten) => {
+                        return Ok(true);
+                    }
+                    read => read?,
+                };
+            let found = cache::read_changes(&changes.1).map_err(|_| unreadable("watch keys"))?;
+            // A cursor that does not advance means that the shard has not reached `to`, so the marks are not its own.
+            if found.iter().any(|change| change.key == key) || changes.0 <= cursor {
+                return Ok(true);
+            }
+            cursor = changes.0;
+        }
+        Ok(false)
+    }
+}
+
+fn rows(outcome: Outcome) -> Result<(u64, Bytes), Error> {
+    let Given::Rows { cursor, rows } = outcome?.given else {
+        unreachable!("the core has checked the reply's kind")
+    };
+    Ok((cursor, rows))
+}
+
+fn unreadable(subject: &str) -> Error {
+    Error::OutcomeUnknown { subject: subject.into(), why: "the reply cannot be decoded".into() }
+}

@@ -1,0 +1,213 @@
+//! Lists of operations on several keys, and the reads that precede them. The Redis front is built on these two requests.
+//!
+//! A list consists of atomic groups, each of which succeeds or fails by itself. A group is first evaluated without changing the
+//! cache. If its checks hold and the result fits, each key that it changed is written once.
+//!
+//! # Invariants
+//!
+//! - Every key is checked against the shard's range, because the keys need not share a hash tag. [`Ledger::owns`] does not
+//!   suffice: it accepts every name in a shard that was never split.
+//! - No list writes to a Redis database that has no budget of its own, where memory pressure could evict a lock.
+
+use super::budget::Growth;
+use super::{Became, COMMON, Cache};
+use crate::machine::collections::table::Probe;
+use crate::machine::context::Verdict;
+use crate::machine::sessions::Ledger;
+use crate::machine::{Outcome, ReadAt, View};
+use crate::mutant::{self, Mutant};
+use crate::time::{Duration, Elapsed};
+use alloc::vec::Vec;
+use wire::cache::ops::{self, Entry, Failure, Keyed, NO_EXPIRY, Op};
+use wire::cache::{Fetched, read_keys, redis};
+use wire::layout::Range;
+use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
+use wire::message::{CacheApply, CacheFetch};
+use wire::queues::Receipt;
+use wire::{Code, name};
+
+/// A key of the group that is being evaluated.
+struct Draft<'a> {
+    key: &'a [u8],
+    probe: Probe,
+    found: Option<u32>,
+    entry: Entry<'a>,
+}
+
+impl Cache {
+    /// Applies a list of operations, and returns the result of each.
+    #[inline(never)]
+    pub(in crate::machine) fn apply(
+        &mut self,
+        ledger: &mut Ledger,
+        range: Range,
+        list: &CacheApply<'_>,
+    ) -> Verdict {
+        let ops: Result<Vec<_>, _> = Keyed::each(list.ops).take(APPLY_OPS_MAX + 1).collect();
+        let ops = ops.ok().filter(|_| list.ops.len() <= APPLY_BYTES_MAX);
+        let Some(ops) = ops.filter(|ops| (1..=APPLY_OPS_MAX).contains(&ops.len())) else {
+            return Verdict::Now(Outcome::refused(Code::BadMessage));
+        };
+        if !has_every_key(range, ops.iter().map(|it| it.key)) {
+            return Verdict::Now(Outcome::refused(Code::BatchApart));
+        }
+        if ops.iter().any(|it| self.owner_of(it.key).is_some()) {
+            return Verdict::NotYet;
+        }
+        assert!(ledger.range().is_none_or(|it| it == range), "the ledger has the same range");
+        let (mut results, mut drafts) = (Vec::with_capacity(ops.len()), Vec::new());
+        for group in ops.chunk_by(|_, next| next.joins) {
+            let before = results.len();
+            let evaluated = self.evaluate(ledger, group, &mut drafts, &mut results);
+            match evaluated.and_then(|()| self.find_room(ledger, &drafts)) {
+                Ok(()) => drafts.drain(..).for_each(|draft| self.store(ledger, &draft)),
+                Err(failure) => {
+                    drafts.clear();
+                    results.truncate(before);
+                    results.resize(before + group.len(), ops::to_receipt(Err(failure)));
+                }
+            }
+        }
+        assert_eq!(results.len(), ops.len(), "each operation has a result");
+        Verdict::Now(Outcome::Receipts(results[..].into()))
+    }
+
+    fn evaluate<'a>(
+        &mut self,
+        ledger: &mut Ledger,
+        group: &[Keyed<'a>],
+        drafts: &mut Vec<Draft<'a>>,
+        results: &mut Vec<Receipt>,
+    ) -> Result<(), Failure> {
+        assert!(drafts.is_empty(), "a group starts from the stored entries");
+        for &Keyed { key, op, .. } in group {
+            let at = drafts.iter().position(|it| it.key == key).unwrap_or_else(|| {
+                drafts.push(self.draft(ledger, key));
+                drafts.len() - 1
+            });
+            let line = drafts[at].found.map(|slot| &self.lines[slot]);
+            if let Op::Check(expected) = op
+                && !passes(expected, line.map_or(0, |line| line.version))
+            {
+                return Err(Failure::Conflict);
+            }
+            let stored = line.map_or(&[][..], |line| line.value());
+            results.push(ops::to_receipt(drafts[at].entry.apply(stored, op)));
+        }
+        Ok(())
+    }
+
+    fn draft<'a>(&mut self, ledger: &mut Ledger, key: &'a [u8]) -> Draft<'a> {
+        let probe = self.lines.probe(key);
+        let found = self.live_line(ledger, &probe, key);
+        let entry = found.map(|slot| &self.lines[slot]).map_or(Entry::stored(0, 0), |line| {
+            Entry::stored(line.value().len(), remaining_ms(line.deadline, ledger.expiry_clock()))
+        });
+        Draft { key, probe, found, entry }
+    }
+
+    /// Checks that the budgets have room for all of a group's writes together.
+    fn find_room(&mut self, ledger: &mut Ledger, drafts: &[Draft<'_>]) -> Result<(), Failure> {
+        let mut earlier = (drafts.len() > 1).then(Growth::default);
+        for draft in drafts.iter().filter(|it| it.entry.is_changed && it.entry.exists()) {
+            let (key, value_bytes) = (draft.key, draft.entry.value_bytes());
+            if self.pool_of(key, u64::MAX) == COMMON
+                && redis::is_database(name::namespace(key))
+                && !self.reserve_database(ledger, name::namespace(key))
+            {
+                return Err(Failure::Full);
+            }
+            if !self.may_have(key, value_bytes)
+                || self.is_full_beside(ledger, draft.found, (key, value_bytes), earlier.as_mut())
+            {
+                return Err(Failure::Full);
+            }
+        }
+        Ok(())
+    }
+
+    fn store(&mut self, ledger: &mut Ledger, draft: &Draft<'_>) {
+        let &Draft { key, probe, found, ref entry } = draft;
+        assert!(entry.kept == 0 || found.is_some(), "only a stored value can be kept");
+        let deadline = match (found, entry.left_ms) {
+            _ if !entry.is_changed => return,
+            (None, 0) => return,
+            (Some(slot), 0) => {
+                self.remove_line(ledger, slot, Became::Deleted);
+                return;
+            }
+            (Some(slot), _) if !entry.has_new_ttl => self.lines[slot].deadline,
+            (_, NO_EXPIRY) => Elapsed::MAX,
+            (_, ttl_ms) => ledger.expiry_clock() + Duration::from_millis(ttl_ms),
+        };
+        self.write(ledger, (probe, found), (key, entry.kept, &entry.tail), deadline);
+    }
+
+    /// Reads the first entries of a list at one moment: as many as fit into a reply, and at least one.
+    pub(in crate::machine) fn read_with_ttls(
+        &self,
+        ledger: &Ledger,
+        range: Range,
+        fetch: &CacheFetch<'_>,
+        at: ReadAt,
+    ) -> View<'_> {
+        let Some(keys) = fetched_keys(fetch) else { return View::Refused(Code::BadMessage) };
+        if !has_every_key(range, keys.iter().copied()) {
+            return View::Refused(Code::BatchApart);
+        }
+        let (mut entries, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        for key in keys {
+            let probe = self.probe(key);
+            let fetched = match self.view(ledger, probe, key, at.clock) {
+                View::Line { version, value } => {
+                    let slot = self.lines.find_at(&probe, key).expect("it was just read");
+                    let now = ledger.expiry_time(at.clock);
+                    Fetched {
+                        version,
+                        left_ms: remaining_ms(self.lines[slot].deadline, now),
+                        value,
+                    }
+                }
+                View::Refused(Code::KeyUnknown) => Fetched { version: 0, left_ms: 0, value: &[] },
+                other => return other,
+            };
+            bytes += fetched.encoded_bytes();
+            if !entries.is_empty() && bytes > VALUE_BYTES_MAX {
+                break;
+            }
+            entries.push(fetched);
+        }
+        assert!(!entries.is_empty(), "a read makes progress");
+        View::Fetched { mark: ledger.issued(), entries: entries.into() }
+    }
+}
+
+/// The keys of a read, if they are valid.
+pub(in crate::machine) fn fetched_keys<'a>(fetch: &CacheFetch<'a>) -> Option<Vec<&'a [u8]>> {
+    let is_short = fetch.more.len() <= APPLY_OPS_MAX * (NAME_BYTES_MAX + 2);
+    let mut keys = is_short.then(|| read_keys(fetch.more).ok())??;
+    keys.insert(0, fetch.key);
+    (keys.len() <= APPLY_OPS_MAX && keys.iter().all(|key| name::is_valid(key))).then_some(keys)
+}
+
+/// The remaining TTL of an entry that has not expired. It is rounded up, because 0 means absent.
+fn remaining_ms(deadline: Elapsed, now: Elapsed) -> u64 {
+    match deadline {
+        Elapsed::MAX => NO_EXPIRY,
+        _ => deadline.0.saturating_sub(now.0).div_ceil(1_000_000).max(1),
+    }
+}
+
+/// A check compares versions, and absence is version 0.
+fn passes(expected: u64, version: u64) -> bool {
+    expected == version
+        || mutant::on(Mutant::ApplyUnchecked)
+        || (expected == 0 && mutant::on(Mutant::ApplyAbsenceUnchecked))
+}
+
+/// The sender may have an outdated layout, or a split may have separated the keys while the request was in flight.
+fn has_every_key<'a>(range: Range, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
+    range.modulus == 1
+        || keys.all(|key| range.contains(key))
+        || mutant::on(Mutant::ApplyTakesForeignKeys)
+}

@@ -1,0 +1,241 @@
+//! Clients that use the cache as the Redis front does: blind groups of operations, keys as locks, and scripts.
+
+use super::driver::{Client, Open};
+use crate::checkers::history::History;
+use crate::workload::calls::{Did, Hold, LOCKS, payload};
+use crate::workload::coverage::Coverage;
+use crate::workload::lists::{COUNTER_KEYS, LOCK_KEYS, Purpose, data_keys, operations, push};
+use client::core::{Outcome, Reply};
+use engine::time::{Duration, Time};
+use std::collections::VecDeque;
+use wire::bytes::Reader;
+use wire::cache::Fetched;
+use wire::cache::ops::{self, Failure, NO_EXPIRY, Op, Ttl, TtlWhen, When};
+use wire::limits::APPLY_TTL_MS_MAX;
+use wire::queues::{Receipt, Row};
+
+/// A client makes one of these calls 1 time in this many.
+const WANTS_ONE_IN: u32 = 3;
+/// The keys of 1 call in this many are chosen without regard to their shards.
+const APART_ONE_IN: u32 = 12;
+/// A script is given up after this many conflicts.
+const CONFLICTS_MAX: u8 = 3;
+/// The range of TTLs in milliseconds. All must end before a run does.
+const TTL_MS: std::ops::Range<u32> = 60..1_200;
+
+/// The work that a client has in progress.
+#[derive(Default)]
+pub(crate) struct Lists {
+    /// The next steps of its scripts.
+    steps: VecDeque<Step>,
+    /// The keys that it holds as locks, with their tokens. Each hold ends with its TTL, unless it is released earlier.
+    held: VecDeque<(Hold, u64)>,
+}
+
+enum Step {
+    Call(Did),
+    /// Commits a script that has read these keys and versions.
+    Commit(Purpose, Vec<(Vec<u8>, u64)>),
+}
+
+impl Client {
+    /// Chooses a call, in the seeds that have lists. `values` counts the unique values of the run.
+    pub(crate) fn want_list(&mut self, values: &mut u64) -> Option<Did> {
+        if !self.load.lists {
+            return None;
+        }
+        match self.lists.steps.pop_front() {
+            Some(Step::Call(did)) => return Some(did),
+            Some(Step::Commit(purpose, read)) => return Some(self.commit(purpose, &read, values)),
+            None if self.chance.u32(..WANTS_ONE_IN) > 0 => return None,
+            None => {}
+        }
+        Some(match self.chance.u32(..8) {
+            0..4 => self.blind_list(values),
+            4..6 => {
+                Did::Fetch { purpose: Purpose::Script { conflicts: 0 }, keys: self.draw_keys() }
+            }
+            _ => self.lock_key(values),
+        })
+    }
+
+    /// Begins to release a key that it holds as a lock. From then on it does not rely on the lock.
+    pub(crate) fn unlock_key(&mut self, now: Time, history: &mut History) {
+        if self.lists.held.is_empty() || self.chance.u32(..4) > 0 {
+            return;
+        }
+        let (hold, token) = self.lists.held.pop_front().expect("it holds one");
+        let keys = vec![LOCK_KEYS[usize::from(hold.lock - LOCKS)].to_vec()];
+        let release = Did::Fetch { purpose: Purpose::Unlock { token }, keys };
+        self.lists.steps.push_back(Step::Call(release));
+        let to = hold.to.min(now);
+        history.holds.extend((hold.from < to).then_some(Hold { to, ..hold }));
+    }
+
+    /// Draws 1 to 3 distinct keys, which are usually in one shard.
+    fn draw_keys(&mut self) -> Vec<Vec<u8>> {
+        let (mut others, layout) = (data_keys(), self.core.layout());
+        let mut keys = vec![others.swap_remove(self.chance.usize(..others.len()))];
+        if self.chance.u32(..APART_ONE_IN) > 0 {
+            others.retain(|key| layout.shard(key) == layout.shard(&keys[0]));
+        }
+        for _ in 0..self.chance.usize(..3).min(others.len()) {
+            keys.push(others.swap_remove(self.chance.usize(..others.len())));
+        }
+        keys
+    }
+
+    fn blind_list(&mut self, values: &mut u64) -> Did {
+        let (keys, mut ops) = (self.draw_keys(), Vec::new());
+        for _ in 0..self.chance.u32(1..6) {
+            let (key, joins) = (&keys[self.chance.usize(..keys.len())], self.chance.bool());
+            self.draw_operation(&mut ops, joins, key, values);
+        }
+        Did::Apply { purpose: Purpose::Blind, ops }
+    }
+
+    fn lock_key(&mut self, values: &mut u64) -> Did {
+        *values += 1;
+        let (lock, token) = (self.chance.u8(..LOCK_KEYS.len() as u8), *values);
+        let (ttl_ms, value, mut ops) = (self.chance.u32(TTL_MS), payload(token, 0), Vec::new());
+        let put = Op::Put(&value[..], Ttl::Ms(ttl_ms.into()), When::Absent);
+        push(&mut ops, false, LOCK_KEYS[usize::from(lock)], put);
+        Did::Apply { purpose: Purpose::Lock { lock, token, ttl_ms }, ops }
+    }
+
+    /// One group that checks every key that was read, and then writes.
+    fn commit(&mut self, purpose: Purpose, read: &[(Vec<u8>, u64)], values: &mut u64) -> Did {
+        let mut ops = Vec::new();
+        for (at, (key, version)) in read.iter().enumerate() {
+            push(&mut ops, at > 0, key, Op::Check(*version));
+        }
+        for (key, _) in read {
+            match purpose {
+                Purpose::Unlock { .. } => push(&mut ops, true, key, Op::Delete),
+                _ => self.draw_operation(&mut ops, true, key, values),
+            }
+        }
+        Did::Apply { purpose, ops }
+    }
+
+    /// Appends an operation. Other clients decode the values that are not counters, so only puts change those.
+    fn draw_operation(&mut self, ops: &mut Vec<u8>, joins: bool, key: &[u8], values: &mut u64) {
+        *values += 1;
+        let is_counter = COUNTER_KEYS.contains(&key);
+        let value = match is_counter {
+            true => ["0", "-7", "07", "", "9223372036854775806"][self.chance.usize(..5)].into(),
+            // Only one value of a list is large, because a segment of the WAL may be small.
+            false => payload(*values, if ops.is_empty() { self.value_bytes_max } else { 0 }),
+        };
+        let ttl_ms = if self.chance.u32(..12) == 0 { 0 } else { self.chance.u32(TTL_MS).into() };
+        let op = match self.chance.u32(..if is_counter { 24 } else { 15 }) {
+            0..6 => {
+                let ttl = [Ttl::None, Ttl::Keep, Ttl::Ms(ttl_ms)][self.chance.usize(..3)];
+                let when = [When::Absent, When::Present].get(self.chance.usize(..4));
+                Op::Put(&value[..], ttl, when.copied().unwrap_or(When::Always))
+            }
+            6 => Op::Delete,
+            7 => Op::Expire(ttl_ms, TtlWhen::ALWAYS),
+            8 => Op::Expire(ttl_ms, TtlWhen(self.chance.u8(..=TtlWhen::ALWAYS.0))),
+            9 => Op::Persist,
+            10 => Op::Ttl,
+            11 => Op::Length,
+            12 => Op::Check(0),
+            // The longest TTL ends with its group, so that the cache comes to rest.
+            13 => {
+                push(ops, joins, key, Op::Expire(APPLY_TTL_MS_MAX, TtlWhen::ALWAYS));
+                push(ops, true, key, Op::Ttl);
+                return push(ops, true, key, Op::Expire(ttl_ms, TtlWhen(TtlWhen::SHORTER)));
+            }
+            14 if !is_counter => Op::Ttl,
+            14..22 => Op::Add(i64::from(self.chance.u32(..9)) - 3),
+            _ => Op::Append(&b"1"[..]),
+        };
+        push(ops, joins, key, op);
+    }
+
+    /// Continues after a call has ended.
+    pub(crate) fn on_list(
+        &mut self,
+        now: Time,
+        open: &Open,
+        outcome: &Outcome<'_>,
+        cells: &mut Coverage,
+    ) {
+        match (&open.did, outcome) {
+            (Did::Fetch { purpose, keys }, Outcome::Done { reply: Reply::Values(read), .. }) => {
+                let mut rows = Reader::new(read.rows);
+                let entries =
+                    keys.iter().map(|_| Fetched::read(&mut rows).expect("it was checked"));
+                let entries = Vec::from_iter(entries);
+                if matches!(*purpose, Purpose::Unlock { token } if entries[0].value != payload(token, 0))
+                {
+                    return cells.add("key as a lock", "expired");
+                }
+                let read = keys.iter().cloned().zip(entries.iter().map(|it| it.version));
+                self.lists.steps.push_back(Step::Commit(*purpose, read.collect()));
+            }
+            (Did::Apply { purpose, ops }, Outcome::Done { reply: Reply::Queue(reply), .. }) => {
+                let results = Receipt::each(reply.rows).flatten().filter_map(ops::from_receipt);
+                let results = Vec::from_iter(results);
+                count_results(ops, &results, cells);
+                self.on_results((open.invoked, now), (*purpose, ops), results[0], cells);
+            }
+            _ => {}
+        }
+    }
+
+    fn on_results(
+        &mut self,
+        (invoked, now): (Time, Time),
+        (purpose, ops): (Purpose, &[u8]),
+        first: ops::Outcome,
+        cells: &mut Coverage,
+    ) {
+        match (purpose, first) {
+            (Purpose::Lock { lock, token, ttl_ms }, Ok(1)) => {
+                cells.add("key as a lock", "acquired");
+                // A leader's clock may be faster, and the TTL began after the request was made.
+                let to = invoked + Duration::from_micros(u64::from(ttl_ms) * 950);
+                let (client, lock) = (self.id, LOCKS + lock);
+                #[rustfmt::skip]
+                let hold = Hold { client, by: token, lock, exclusive: true, weight: 0, fence: 0, from: now, to };
+                self.lists.held.push_back((hold, token));
+            }
+            (Purpose::Lock { .. }, Ok(_)) => cells.add("key as a lock", "held"),
+            (Purpose::Unlock { .. }, Ok(_)) => cells.add("key as a lock", "released"),
+            (Purpose::Script { conflicts: 0 }, Ok(_)) => cells.add("script", "committed"),
+            (Purpose::Script { .. }, Ok(_)) => cells.add("script", "committed after a conflict"),
+            (Purpose::Script { conflicts }, Err(Failure::Conflict))
+                if conflicts < CONFLICTS_MAX =>
+            {
+                let mut keys = Vec::from_iter(operations(ops).map(|it| it.key.to_vec()));
+                keys.sort();
+                keys.dedup();
+                let purpose = Purpose::Script { conflicts: conflicts + 1 };
+                self.lists.steps.push_back(Step::Call(Did::Fetch { purpose, keys }));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn count_results(list: &[u8], results: &[ops::Outcome], cells: &mut Coverage) {
+    for (keyed, result) in operations(list).zip(results) {
+        let kind = String::from_iter(format!("{:?}", keyed.op).chars().take_while(|it| *it != '('));
+        let outcome = match (keyed.op, result) {
+            (_, Err(failure)) => format!("{failure:?}"),
+            (Op::Ttl, Ok(NO_EXPIRY)) => "no expiry".into(),
+            (Op::Add(_) | Op::Append(_), _) | (Op::Ttl | Op::Length, Ok(1..)) => "number".into(),
+            (_, Ok(flag)) => flag.to_string(),
+        };
+        cells.add(&format!("operation {kind}"), &outcome);
+    }
+    let mut tags = operations(list).map(|it| wire::name::tag(it.key));
+    if tags.next().is_some_and(|first| tags.any(|tag| tag != first)) {
+        cells.add("list", "has several tags");
+    }
+    if results.contains(&Err(Failure::Conflict)) && results.iter().any(Result::is_ok) {
+        cells.add("list", "has a group that fails beside one that succeeds");
+    }
+}

@@ -1,0 +1,285 @@
+//! Lists of cache operations, and reads with TTLs. Only their encoding is shared with the product.
+//!
+//! The reply to a list has no versions, so the model cannot learn them from it. Seeds with lists have a shadow state machine, and the
+//! model takes the number of each new version from that.
+
+use super::compare::{Answered, during};
+use super::{Answer, Id, Model, Span, number};
+use crate::workload::calls::{Did, Saw};
+use engine::entry::{Entry, kind};
+use engine::time::Time;
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use wire::bytes::Reader;
+use wire::cache::Fetched;
+use wire::cache::namespaces::Policy;
+use wire::cache::ops::{self, Failure, Keyed, NO_EXPIRY, Op, Outcome, Ttl, TtlWhen, When};
+use wire::message::{CacheLines, OnFull, QueueRows};
+use wire::queues::{Receipt, Row};
+use wire::{Code, name};
+
+const OPERATIONS_MAX: usize = 256;
+/// The budgets of a shard's first Redis databases, as parts of its cache. Each further one gets the last.
+const DATABASE_PARTS: [usize; 6] = [2, 8, 16, 32, 64, 128];
+
+/// The model's state for these requests.
+#[derive(Clone, Default)]
+pub(super) struct Lists {
+    /// The shard's log has recorded its range.
+    has_range: bool,
+    /// The time of its latest cut.
+    cut_at: Option<Time>,
+    results: BTreeMap<(Id, u64), Vec<Outcome>>,
+}
+
+/// A key while its group is evaluated.
+struct Draft<'a> {
+    key: &'a [u8],
+    value: Option<Vec<u8>>,
+    life: Life,
+    is_written: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Life {
+    Endless,
+    Stored(Span),
+    Ms(u64),
+}
+
+impl Model {
+    /// Follows an entry that the model and its shadow have applied.
+    pub(super) fn note_lists(&mut self, entry: &Entry<'_>) -> Result<(), String> {
+        self.lists.has_range |= entry.header.kind == kind::SHARD_RANGE;
+        if entry.header.kind == kind::SPLIT {
+            self.lists.cut_at = Some(self.now);
+        }
+        let Some(shadow) = self.judge.as_ref().map(|judge| &judge.shadow) else { return Ok(()) };
+        let written = self.lines.iter().filter(|line| line.version.index == self.index.0);
+        let told =
+            written.map(|it| (it.version, shadow.show_line(&it.key, shadow.clock()).version));
+        Vec::from_iter(told).into_iter().try_for_each(|(made, version)| {
+            hold!(version > 0, "a key is missing that this entry has written");
+            self.learn(made, version)
+        })
+    }
+
+    pub(super) fn apply_list(&mut self, call: (Id, u64), list: &[u8]) -> Answer {
+        let ops: Vec<Keyed<'_>> = Keyed::each(list).collect::<Result<_, _>>().unwrap_or_default();
+        let refusals = [
+            (!self.lists.has_range, Code::Busy),
+            (ops.is_empty() || ops.len() > OPERATIONS_MAX, Code::BadMessage),
+            (ops.iter().any(|it| !self.range.contains(it.key)), Code::BatchApart),
+            (ops.iter().any(|it| self.is_owned(it.key)), Code::Busy),
+        ];
+        if let Some((_, code)) = refusals.into_iter().find(|(applies, _)| *applies) {
+            return Answer::Refused(code, None);
+        }
+        let mut results = Vec::new();
+        for group in ops.chunk_by(|_, next| next.joins) {
+            results
+                .extend(self.apply_group(group).unwrap_or_else(|why| vec![Err(why); group.len()]));
+        }
+        self.lists.results.insert(call, results);
+        Answer::Done(None)
+    }
+
+    fn apply_group(&mut self, group: &[Keyed<'_>]) -> Result<Vec<Outcome>, Failure> {
+        let fails = |it: &Keyed<'_>| match (it.op, self.line_of(it.key)) {
+            (Op::Check(version), Some(line)) => !self.is(line.version, version),
+            (Op::Check(version), None) => version != 0,
+            _ => false,
+        };
+        if group.iter().any(fails) {
+            return Err(Failure::Conflict);
+        }
+        let (mut drafts, mut results) = (Vec::<Draft<'_>>::new(), Vec::new());
+        for &Keyed { key, op, .. } in group {
+            if drafts.iter().all(|it| it.key != key) {
+                let line = self.line_of(key);
+                let span = line.map(|line| line.span).filter(|span| span.lasts_ms > 0);
+                let (value, life) = (line.map(|it| it.bytes.clone()), span.map(Life::Stored));
+                drafts.push(Draft {
+                    key,
+                    value,
+                    life: life.unwrap_or(Life::Endless),
+                    is_written: false,
+                });
+            }
+            let draft = drafts.iter_mut().find(|it| it.key == key).expect("it was added");
+            results.push(draft.apply(op, self.clock));
+        }
+        drafts.retain(|it| it.is_written);
+        self.find_room(&drafts)?;
+        for Draft { key, value, life, .. } in drafts {
+            let Some(value) = value else {
+                self.delete(key, crate::workload::calls::Expect::Any);
+                continue;
+            };
+            let span = match life {
+                Life::Endless => self.span(0),
+                Life::Ms(ms) => self.span(u32::try_from(ms).expect("no client leaves a long TTL")),
+                Life::Stored(span) => Span { number: self.span(0).number, ..span },
+            };
+            self.write(key, &value, span);
+        }
+        Ok(results)
+    }
+
+    fn find_room(&mut self, drafts: &[Draft<'_>]) -> Result<(), Failure> {
+        let mut grown = BTreeMap::<_, usize>::new();
+        for (key, value) in drafts.iter().filter_map(|it| Some((it.key, it.value.as_ref()?))) {
+            if is_database(name::namespace(key)) && self.pool_of(key).is_none() {
+                self.reserve_database(key)?;
+            }
+            let (pool, growth) = (self.pool_of(key), self.growth_by(key, value));
+            let together = grown.entry(pool.clone()).or_default();
+            *together += growth;
+            let is_over = self.taken_of(pool.as_deref()) + *together > self.budget(pool.as_deref());
+            if self.exceeds_budget_alone(key, value)
+                || self.never_evicts(key) && growth > 0 && is_over
+            {
+                return Err(Failure::Full);
+            }
+        }
+        Ok(())
+    }
+
+    fn reserve_database(&mut self, key: &[u8]) -> Result<(), Failure> {
+        let earlier =
+            self.policies.iter().filter(|(name, it)| is_database(name) && it.bytes_max > 0);
+        let part = DATABASE_PARTS[earlier.count().min(DATABASE_PARTS.len() - 1)];
+        let spare = self.assignable().saturating_sub(self.assigned());
+        let policy =
+            Policy { bytes_max: spare.min(self.lines_bytes_max / part) as u64, ..self.policy(key) };
+        match self.configure(name::namespace(key), policy, Some(OnFull::Refuse)) {
+            Answer::Done(_) => Ok(()),
+            _ => Err(Failure::Full),
+        }
+    }
+
+    /// Checks the results of a list.
+    pub(super) fn explain_results(&self, call: &Answered<'_>) -> Result<(), String> {
+        let rows = QueueRows::decode(call.body).map_err(|why| why.to_string())?.rows;
+        let told: Option<Vec<_>> =
+            Receipt::each(rows).map(|it| ops::from_receipt(it.ok()?)).collect();
+        let logged = self.lists.results.get(&(call.session, call.sequence));
+        hold!(
+            told.is_some() && told.as_ref() == logged,
+            "the results are {told:?}, and the log says {logged:?}"
+        );
+        Ok(())
+    }
+
+    /// Checks that all entries of a read were current at one moment between the request and the reply.
+    pub(super) fn explain_fetched(&mut self, call: &Answered<'_>) -> Result<(), String> {
+        let Did::Fetch { keys, .. } = call.did else { unreachable!("it is a read with TTLs") };
+        let is_apart = keys.iter().any(|key| !self.range.contains(key));
+        if let Saw::Refused(code) = call.saw {
+            hold!(code == Code::BatchApart && is_apart, "a read of one shard's keys is refused");
+            return Ok(());
+        }
+        hold!(!is_apart || self.lists.cut_at >= Some(call.invoked), "another shard's key is read");
+        let mut rows =
+            Reader::new(CacheLines::decode(call.body).map_err(|why| why.to_string())?.rows);
+        let entries: Result<Vec<_>, _> = keys.iter().map(|_| Fetched::read(&mut rows)).collect();
+        let entries = entries.map_err(|why| why.to_string())?;
+        hold!(rows.is_empty(), "a read has more entries than keys");
+        let pasts =
+            Vec::from_iter(keys.iter().map(|key| self.past.get(key).map_or(&[][..], |it| it)));
+        let was_so = |at: Time| {
+            pasts.iter().zip(&entries).all(|(past, entry)| {
+                during(past, None, (at, at)).into_iter().any(|was| match was {
+                    Some((made, value)) => {
+                        self.is(made, entry.version) && value == number(entry.value)
+                    }
+                    None => *entry == Fetched { version: 0, left_ms: 0, value: &[] },
+                })
+            })
+        };
+        let changes = pasts.iter().flat_map(|past| past.iter().map(|(at, _)| *at));
+        let mut moments = changes.filter(|at| *at > call.invoked).chain([call.invoked]);
+        hold!(moments.any(was_so), "at no moment were the entries {entries:?}: {pasts:?}");
+        for (key, entry) in keys.iter().zip(entries) {
+            if let Some(written) =
+                self.told.get(&entry.version).and_then(|made| self.written_as(*made))
+            {
+                let left = match written.lasts_ms {
+                    0 => NO_EXPIRY..=NO_EXPIRY,
+                    ttl_ms => 1..=ttl_ms.into(),
+                };
+                hold!(
+                    written.is(entry.value) && left.contains(&entry.left_ms),
+                    "{entry:?} was written as {written:?}"
+                );
+            } else if self.evicted.get(key).is_some_and(|(at, _)| *at < call.invoked) {
+                self.gone.entry(key.clone()).or_insert(call.replied);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Draft<'_> {
+    /// Applies an operation when the shard's clock shows `clock`.
+    fn apply(&mut self, op: Op<&[u8]>, clock: u64) -> Outcome {
+        let left_ms = match self.life {
+            Life::Endless => None,
+            Life::Stored(span) => Some((span.deadline - clock).div_ceil(1_000_000)),
+            Life::Ms(ms) => Some(ms),
+        };
+        let (before, kept) = (self.value.clone(), self.life);
+        let (value, life, result) = match (op, before) {
+            (Op::Check(_), _) | (Op::Put(_, _, When::Absent), Some(_)) => return Ok(0),
+            (Op::Put(_, _, When::Present), None) => return Ok(0),
+            (Op::Put(value, Ttl::None, _), _) => (value.to_vec(), Life::Endless, 1),
+            (Op::Put(value, Ttl::Keep, _), _) => (value.to_vec(), kept, 1),
+            (Op::Put(value, Ttl::Ms(ms), _), _) => (value.to_vec(), Life::Ms(ms), 1),
+            (Op::Add(by), before) => {
+                let count = before.map_or(Some(0), |it| integer(&it)).ok_or(Failure::NotInteger)?;
+                let sum = count.checked_add(by).ok_or(Failure::Overflow)?;
+                (sum.to_string().into(), kept, sum.cast_unsigned())
+            }
+            (Op::Append(more), before) => {
+                let value = [&before.unwrap_or_default()[..], more].concat();
+                let length = value.len() as u64;
+                (value, kept, length)
+            }
+            (_, None) => return Ok(0),
+            (Op::Ttl, _) => return Ok(left_ms.unwrap_or(NO_EXPIRY)),
+            (Op::Length, Some(value)) => return Ok(value.len() as u64),
+            (Op::Delete, Some(value)) => (value, Life::Ms(0), 1),
+            (Op::Persist, Some(value)) if left_ms.is_some() => (value, Life::Endless, 1),
+            (Op::Expire(ms, when), Some(value)) if when.0 & case_of(ms, left_ms) != 0 => {
+                (value, Life::Ms(ms), 1)
+            }
+            (Op::Persist | Op::Expire(..), _) => return Ok(0),
+        };
+        self.is_written = true;
+        (self.value, self.life) = match life {
+            Life::Ms(0) => (None, Life::Endless),
+            life => (Some(value), life),
+        };
+        Ok(result)
+    }
+}
+
+/// The bit of an expiry's condition that decides whether it applies.
+fn case_of(ttl_ms: u64, left_ms: Option<u64>) -> u8 {
+    match left_ms.map(|left_ms| ttl_ms.cmp(&left_ms)) {
+        None => TtlWhen::UNSET,
+        Some(Ordering::Greater) => TtlWhen::LONGER,
+        Some(Ordering::Less) => TtlWhen::SHORTER,
+        Some(Ordering::Equal) => TtlWhen::EQUAL,
+    }
+}
+
+/// The number whose only decimal form this is.
+fn integer(text: &[u8]) -> Option<i64> {
+    let number: i64 = str::from_utf8(text).ok()?.parse().ok()?;
+    (number.to_string().as_bytes() == text).then_some(number)
+}
+
+fn is_database(namespace: &[u8]) -> bool {
+    namespace.strip_prefix(b"redis").and_then(integer).is_some_and(|it| (0..16).contains(&it))
+}

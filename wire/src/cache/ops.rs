@@ -1,0 +1,441 @@
+//! The operations of [`CacheApply`](crate::message::CacheApply), and their effect on one entry.
+//!
+//! ```text
+//! operation:  kind u8 | condition u8 | number u64 | length u16 | key | value_bytes u32 | value
+//! result:     number u64 | failure u32
+//! ```
+//!
+//! Bit 7 of `kind` joins an operation to the atomic group of the one before it. Fields that a kind does not use must be 0 or empty.
+//!
+//! A shard and a front that runs a script both use [`Entry::apply`], so an operation has the same effect in either place.
+
+use super::put_key;
+use crate::bytes::{Put, Reader};
+use crate::error::WireError;
+use crate::limits::{APPLY_TTL_MS_MAX, VALUE_BYTES_MAX};
+use crate::mutant::{self, Mutant};
+use crate::name;
+use crate::queues::Receipt;
+use alloc::borrow::Cow;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+/// The result of [`Op::Ttl`] for an entry that does not expire.
+pub const NO_EXPIRY: u64 = u64::MAX;
+/// The encoded size of an operation without its key and value, in bytes.
+pub const OP_BYTES: usize = 16;
+
+const JOINS: u8 = 0x80;
+/// The TTL of a put that keeps the entry's present one.
+const KEEP: u64 = u64::MAX - 1;
+/// The longest decimal text of an `i64`, in bytes.
+const INTEGER_BYTES_MAX: usize = 20;
+
+/// An operation on one entry. `V` is the type of its value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Op<V> {
+    /// Fails its group unless the entry had this version before the group; 0 = it was absent. The result is 0.
+    Check(u64),
+    /// Writes a value. The result is 1, or 0 if the condition prevented it.
+    Put(V, Ttl, When),
+    /// Deletes the entry. The result is 1, or 0 if it was absent.
+    Delete,
+    /// Adds to a decimal integer, and keeps the TTL. An absent entry counts as 0. The result is the sum in two's complement.
+    Add(i64),
+    /// Appends to the value, and keeps the TTL. The result is the new length.
+    Append(V),
+    /// Sets the TTL in milliseconds; 0 deletes the entry. The result is 1, or 0 if it is absent or the condition prevented it.
+    Expire(u64, TtlWhen),
+    /// Removes the TTL. The result is 1, or 0 if there was none.
+    Persist,
+    /// The result is the remaining TTL in milliseconds: 0 if the entry is absent, [`NO_EXPIRY`] if it has no TTL.
+    Ttl,
+    /// The result is the length of the value, or 0 if the entry is absent.
+    Length,
+}
+
+/// The TTL that a put gives its entry. A namespace's default TTL does not apply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ttl {
+    /// The entry does not expire.
+    None,
+    /// The entry keeps its present TTL.
+    Keep,
+    /// The entry expires after this many milliseconds; 0 deletes it.
+    Ms(u64),
+}
+
+/// The condition of a put.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum When {
+    /// There is no condition.
+    Always = 0,
+    /// The entry must be absent.
+    Absent = 1,
+    /// The entry must exist.
+    Present = 2,
+}
+
+/// The condition of [`Op::Expire`]: the set of cases in which it applies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TtlWhen(pub u8);
+
+impl TtlWhen {
+    /// The entry has no TTL.
+    pub const UNSET: u8 = 1;
+    /// The new TTL is longer than the remaining one.
+    pub const LONGER: u8 = 2;
+    /// The new TTL is shorter than the remaining one.
+    pub const SHORTER: u8 = 4;
+    /// The new TTL equals the remaining one.
+    pub const EQUAL: u8 = 8;
+    /// There is no condition.
+    pub const ALWAYS: TtlWhen = TtlWhen(15);
+
+    fn holds(self, ttl_ms: u64, left_ms: u64) -> bool {
+        let case = match ttl_ms.cmp(&left_ms) {
+            _ if left_ms == NO_EXPIRY => TtlWhen::UNSET,
+            core::cmp::Ordering::Greater => TtlWhen::LONGER,
+            core::cmp::Ordering::Less => TtlWhen::SHORTER,
+            core::cmp::Ordering::Equal => TtlWhen::EQUAL,
+        };
+        self.0 & case != 0
+    }
+}
+
+/// The reason why an operation had no effect.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Failure {
+    /// A check of its group failed. No operation of the group had an effect.
+    Conflict = 1,
+    /// Its group does not fit into the namespace's budget. No operation of the group had an effect.
+    Full = 2,
+    /// The value is not a 64-bit integer in its shortest decimal form.
+    NotInteger = 3,
+    /// The sum is not a 64-bit integer.
+    Overflow = 4,
+    /// The value would exceed [`VALUE_BYTES_MAX`].
+    TooLarge = 5,
+}
+
+/// The result of an operation.
+pub type Outcome = Result<u64, Failure>;
+
+/// Converts a result to its row in the reply.
+pub fn to_receipt(outcome: Outcome) -> Receipt {
+    Receipt { id: outcome.unwrap_or(0), number: outcome.err().map_or(0, |it| it as u32) }
+}
+
+/// Converts a row of the reply to a result. Returns `None` for an unknown failure.
+pub fn from_receipt(Receipt { id, number }: Receipt) -> Option<Outcome> {
+    use Failure::{Conflict, Full, NotInteger, Overflow, TooLarge};
+    let failures = [Conflict, Full, NotInteger, Overflow, TooLarge];
+    match number {
+        0 => Some(Ok(id)),
+        _ => failures.into_iter().find(|it| *it as u32 == number).map(Err),
+    }
+}
+
+impl<V: AsRef<[u8]>> Op<V> {
+    /// The same operation with a borrowed value.
+    #[inline]
+    pub fn as_ref(&self) -> Op<&[u8]> {
+        match *self {
+            Op::Check(version) => Op::Check(version),
+            Op::Put(ref value, ttl, when) => Op::Put(value.as_ref(), ttl, when),
+            Op::Delete => Op::Delete,
+            Op::Add(by) => Op::Add(by),
+            Op::Append(ref value) => Op::Append(value.as_ref()),
+            Op::Expire(ttl_ms, when) => Op::Expire(ttl_ms, when),
+            Op::Persist => Op::Persist,
+            Op::Ttl => Op::Ttl,
+            Op::Length => Op::Length,
+        }
+    }
+
+    /// Whether it can change its entry.
+    #[inline]
+    pub fn writes(&self) -> bool {
+        !matches!(self, Op::Check(_) | Op::Ttl | Op::Length)
+    }
+
+    /// The value that it carries, which is empty for most kinds.
+    #[inline]
+    pub fn value(&self) -> &[u8] {
+        match self {
+            Op::Put(value, ..) | Op::Append(value) => value.as_ref(),
+            _ => &[],
+        }
+    }
+}
+
+/// An operation with its key, as a request encodes it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Keyed<'a> {
+    /// Whether it belongs to the atomic group of the operation before it.
+    pub joins: bool,
+    /// The entry's key.
+    pub key: &'a [u8],
+    /// The operation.
+    pub op: Op<&'a [u8]>,
+}
+
+impl<'a> Keyed<'a> {
+    /// Appends the encoded operation to `out`.
+    #[inline]
+    pub fn write(&self, out: &mut Vec<u8>) {
+        let (kind, condition, number) = match self.op {
+            Op::Check(version) => (1, 0, version),
+            Op::Put(_, Ttl::None, when) => (2, when as u8, NO_EXPIRY),
+            Op::Put(_, Ttl::Keep, when) => (2, when as u8, KEEP),
+            Op::Put(_, Ttl::Ms(ttl_ms), when) => (2, when as u8, ttl_ms),
+            Op::Delete => (3, 0, 0),
+            Op::Add(by) => (4, 0, by.cast_unsigned()),
+            Op::Append(_) => (5, 0, 0),
+            Op::Expire(ttl_ms, when) => (6, when.0, ttl_ms),
+            Op::Persist => (7, 0, 0),
+            Op::Ttl => (8, 0, 0),
+            Op::Length => (9, 0, 0),
+        };
+        out.put(&[if self.joins { kind | JOINS } else { kind }, condition]);
+        out.put_u64(number);
+        put_key(out, self.key);
+        out.put_u32(u32::try_from(self.op.value().len()).expect("a value has its limit"));
+        out.put(self.op.value());
+    }
+
+    /// Iterates over encoded operations. One that is malformed or out of range yields an error, and ends the iteration.
+    #[inline]
+    pub fn each(ops: &'a [u8]) -> impl Iterator<Item = Result<Keyed<'a>, WireError>> {
+        let mut rest = Reader::new(ops);
+        core::iter::from_fn(move || {
+            let next = (!rest.is_empty()).then(|| Keyed::read(&mut rest))?;
+            Some(next.inspect_err(|_| rest = Reader::new(&[])))
+        })
+    }
+
+    #[inline]
+    fn read(from: &mut Reader<'a>) -> Result<Keyed<'a>, WireError> {
+        let (kind, condition, number, length) = (from.u8()?, from.u8()?, from.u64()?, from.u16()?);
+        let (key, length) = (from.take(length.into())?, from.u32()?);
+        let value = from.take(length as usize)?;
+        let when = [When::Always, When::Absent, When::Present].get(usize::from(condition));
+        let op = match (kind & !JOINS, when, number) {
+            (1, Some(When::Always), _) => Op::Check(number),
+            (2, Some(when), NO_EXPIRY) => Op::Put(value, Ttl::None, *when),
+            (2, Some(when), KEEP) => Op::Put(value, Ttl::Keep, *when),
+            (2, Some(when), 0..=APPLY_TTL_MS_MAX) => Op::Put(value, Ttl::Ms(number), *when),
+            (3, Some(When::Always), 0) => Op::Delete,
+            (4, Some(When::Always), _) => Op::Add(number.cast_signed()),
+            (5, Some(When::Always), 0) => Op::Append(value),
+            (6, _, 0..=APPLY_TTL_MS_MAX) if condition <= TtlWhen::ALWAYS.0 => {
+                Op::Expire(number, TtlWhen(condition))
+            }
+            (7, Some(When::Always), 0) => Op::Persist,
+            (8, Some(When::Always), 0) => Op::Ttl,
+            (9, Some(When::Always), 0) => Op::Length,
+            _ => return Err(WireError::Malformed),
+        };
+        let is_valid = name::is_valid(key)
+            && value.len() <= VALUE_BYTES_MAX
+            && op.value().len() == value.len();
+        is_valid.then_some(Keyed { joins: kind & JOINS != 0, key, op }).ok_or(WireError::Malformed)
+    }
+}
+
+/// An entry while operations change it. Its value is the first `kept` bytes of the stored value, followed by `tail`, so an append
+/// copies only its own bytes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Entry<'a> {
+    /// The remaining TTL in milliseconds: 0 if the entry is absent, [`NO_EXPIRY`] if it has no TTL.
+    pub left_ms: u64,
+    /// The number of bytes that remain of the stored value: all or none.
+    pub kept: usize,
+    /// The bytes that follow them.
+    pub tail: Cow<'a, [u8]>,
+    /// Whether an operation has written or deleted it.
+    pub is_changed: bool,
+    /// Whether `left_ms` replaces the stored TTL.
+    pub has_new_ttl: bool,
+}
+
+impl<'a> Entry<'a> {
+    /// An entry as it is stored, with a value of this length.
+    #[inline]
+    pub const fn stored(value_bytes: usize, left_ms: u64) -> Entry<'a> {
+        let tail = Cow::Borrowed([].as_slice());
+        Entry { left_ms, kept: value_bytes, tail, is_changed: false, has_new_ttl: false }
+    }
+
+    /// Whether the entry exists.
+    #[inline]
+    pub fn exists(&self) -> bool {
+        self.left_ms > 0
+    }
+
+    /// The length of its value, in bytes.
+    #[inline]
+    pub fn value_bytes(&self) -> usize {
+        self.kept + self.tail.len()
+    }
+
+    /// Applies an operation. `stored` is the value with which the entry began. The caller evaluates checks.
+    ///
+    /// # Errors
+    /// The reason why the entry stays as it was.
+    #[inline]
+    pub fn apply(&mut self, stored: &[u8], op: Op<&'a [u8]>) -> Outcome {
+        match op {
+            Op::Check(_) => return Ok(0),
+            Op::Ttl => return Ok(self.left_ms),
+            Op::Length => return Ok(self.value_bytes() as u64),
+            Op::Put(_, _, When::Absent) if self.exists() && honours_absent() => return Ok(0),
+            Op::Put(_, _, When::Present) | Op::Delete | Op::Expire(..) | Op::Persist
+                if !self.exists() =>
+            {
+                return Ok(0);
+            }
+            Op::Expire(ttl_ms, when) if !when.holds(ttl_ms, self.left_ms) => return Ok(0),
+            Op::Persist if self.left_ms == NO_EXPIRY => return Ok(0),
+            Op::Put(value, ttl, _) => {
+                (self.kept, self.tail) = (0, Cow::Borrowed(value));
+                self.write(ttl);
+            }
+            Op::Delete => self.write(Ttl::Ms(0)),
+            Op::Expire(ttl_ms, _) => self.write(Ttl::Ms(ttl_ms)),
+            Op::Persist => self.write(Ttl::None),
+            Op::Add(by) => return self.add(stored, by),
+            Op::Append(more) => return self.append(more),
+        }
+        Ok(1)
+    }
+
+    #[inline]
+    fn write(&mut self, ttl: Ttl) {
+        self.is_changed = true;
+        self.left_ms = match ttl {
+            Ttl::Keep if self.exists() && keeps_ttl() => return,
+            Ttl::Keep | Ttl::None => NO_EXPIRY,
+            Ttl::Ms(ttl_ms) => ttl_ms,
+        };
+        self.has_new_ttl = true;
+        if !self.exists() {
+            (self.kept, self.tail) = (0, Cow::default());
+        }
+    }
+
+    fn add(&mut self, stored: &[u8], by: i64) -> Outcome {
+        let before = match self.value_bytes() {
+            _ if !self.exists() => Some(0),
+            0..=INTEGER_BYTES_MAX => parse_integer(&[&stored[..self.kept], &self.tail].concat()),
+            _ => None,
+        };
+        let sum = before.ok_or(Failure::NotInteger)?.checked_add(by).ok_or(Failure::Overflow)?;
+        (self.kept, self.tail) = (0, Cow::Owned(sum.to_string().into_bytes()));
+        self.write(Ttl::Keep);
+        Ok(sum.cast_unsigned())
+    }
+
+    fn append(&mut self, more: &[u8]) -> Outcome {
+        if self.value_bytes() + more.len() > VALUE_BYTES_MAX {
+            return Err(Failure::TooLarge);
+        }
+        self.tail.to_mut().extend_from_slice(more);
+        self.write(Ttl::Keep);
+        Ok(self.value_bytes() as u64)
+    }
+}
+
+/// Parses a 64-bit integer in its shortest decimal form: no plus sign, leading zero or space.
+pub fn parse_integer(text: &[u8]) -> Option<i64> {
+    match text {
+        [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] if text.len() <= INTEGER_BYTES_MAX => {
+            core::str::from_utf8(text).ok()?.parse().ok()
+        }
+        _ => None,
+    }
+}
+
+/// A put that needs an absent entry leaves an existing one alone.
+fn honours_absent() -> bool {
+    !mutant::on(Mutant::ApplyOverwritesPresent)
+}
+
+/// An increment, an append and a put with [`Ttl::Keep`] leave the TTL alone.
+fn keeps_ttl() -> bool {
+    !mutant::on(Mutant::ApplyDropsTtl)
+}
+
+/// The encoding of an example operation.
+pub(crate) fn example() -> Vec<u8> {
+    let (mut out, op) = (Vec::new(), Op::Put(&b"Ada"[..], Ttl::Ms(60_000), When::Absent));
+    Keyed { joins: false, key: b"user/1", op }.write(&mut out);
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn operations_are_read_as_written_and_bad_ones_end_the_list() {
+        let value = &b"v"[..];
+        let ops = [
+            Op::Check(7),
+            Op::Put(value, Ttl::None, When::Always),
+            Op::Put(value, Ttl::Keep, When::Present),
+            Op::Put(value, Ttl::Ms(APPLY_TTL_MS_MAX), When::Absent),
+            Op::Delete,
+            Op::Add(-3),
+            Op::Append(value),
+            Op::Expire(5, TtlWhen(TtlWhen::LONGER)),
+            Op::Persist,
+            Op::Ttl,
+            Op::Length,
+        ];
+        let keyed = ops.map(|op| Keyed { joins: op.writes(), key: b"k", op });
+        let mut bytes = Vec::new();
+        keyed.iter().for_each(|it| it.write(&mut bytes));
+        assert!(Keyed::each(&bytes).eq(keyed.map(Ok)));
+
+        let too_long = Op::Expire(APPLY_TTL_MS_MAX + 1, TtlWhen::ALWAYS);
+        for (key, op) in [(&b"k"[..], too_long), (b"", Op::Delete)] {
+            let mut bad = Vec::new();
+            Keyed { joins: false, key, op }.write(&mut bad);
+            bad.extend(&bytes);
+            assert!(Keyed::each(&bad).eq([Err(WireError::Malformed)]));
+        }
+    }
+
+    #[test]
+    fn fields_that_a_kind_does_not_use_must_be_empty() {
+        let mut put = Vec::new();
+        Keyed { joins: false, key: b"k", op: Op::Put(b"v", Ttl::Ms(0), When::Always) }
+            .write(&mut put);
+        let mut delete = Vec::new();
+        Keyed { joins: false, key: b"k", op: Op::Delete }.write(&mut delete);
+        let (kind, condition, number) = (0, 1, 2);
+        for (mut bad, at, byte) in
+            [(put, kind, 3), (delete.clone(), condition, 1), (delete, number, 1)]
+        {
+            bad[at] = byte;
+            assert!(Keyed::each(&bad).eq([Err(WireError::Malformed)]), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn later_operations_see_the_effects_of_earlier_ones() {
+        let mut entry = Entry::stored(2, 500);
+        let mut apply = |op| entry.apply(b"12", op);
+        assert_eq!(apply(Op::Append(b"3")), Ok(3));
+        assert_eq!(apply(Op::Add(1)), Ok(124));
+        assert_eq!(apply(Op::Add(i64::MAX)), Err(Failure::Overflow));
+        assert_eq!(apply(Op::Expire(400, TtlWhen(TtlWhen::LONGER))), Ok(0));
+        assert_eq!(apply(Op::Put(b"x", Ttl::None, When::Absent)), Ok(0));
+        assert_eq!(apply(Op::Put(b"007", Ttl::Keep, When::Present)), Ok(1));
+        assert_eq!(apply(Op::Add(1)), Err(Failure::NotInteger));
+        assert_eq!(apply(Op::Ttl), Ok(500));
+        assert_eq!([Op::Delete, Op::Delete, Op::Length].map(&mut apply), [Ok(1), Ok(0), Ok(0)]);
+        assert_eq!([Op::Add(-2), Op::Ttl].map(&mut apply), [Ok(-2_i64 as u64), Ok(NO_EXPIRY)]);
+    }
+}
