@@ -21,7 +21,8 @@ COPY --from=build --chown=10001:10001 /out/data/ /var/lib/
 # No setting stands here: the environment would go before a file that is mounted at /etc/tercet/tercet.toml.
 ENV TERCET_CONFIG=/etc/tercet/tercet.toml \
     TERCET_DEFAULTS=/usr/share/tercet/defaults.toml
-EXPOSE 7400 7480
+# The Redis port, 6379, is off unless TERCET_RESP is set.
+EXPOSE 7400 7480 6379
 VOLUME /var/lib/tercet
 USER 10001:10001
 STOPSIGNAL SIGTERM

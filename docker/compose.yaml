@@ -9,9 +9,11 @@
 #
 #   docker cp "$(docker compose ps -q tercet1)":/var/lib/tercet-security/admin.tercet .
 #
-# Node N has HTTP at 127.0.0.1:748N. A client that begins at 127.0.0.1:740N is told where everything is, and goes on to the
-# nodes' own addresses. So these are numbers, which a Linux machine reaches too. (Where Docker runs inside a virtual machine,
-# use HTTP, or run clients in this network.) Settings: tercet.toml and .env.example.
+# Node N has HTTP at 127.0.0.1:748N, and the Redis protocol at 127.0.0.1:738N.
+#
+# A native client that begins at 127.0.0.1:740N is told where everything is, and goes on to the nodes' own addresses. So these
+# are numbers, which a Linux machine reaches too. (Where Docker runs inside a virtual machine, use HTTP or the Redis protocol,
+# or run clients in this network.) Settings: tercet.toml and .env.example.
 #
 # The nodes use epoll under the default seccomp profile of Docker 25 and later. compose.io-uring.yaml allows io_uring.
 
@@ -33,6 +35,7 @@ x-security: &security security:/var/lib/tercet-security:ro
 # A name without a value is handed on if the shell or .env sets it.
 x-environment: &environment
   TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,2=${TERCET_NET:-172.31.74}.12:7400,3=${TERCET_NET:-172.31.74}.13:7400
+  TERCET_RESP: 0.0.0.0:6379
   # The service `init` writes both files. The second is for `docker compose exec tercet1 tercet ...`.
   TERCET_DEFAULTS: /var/lib/tercet-security/defaults.toml
   TERCET_SERVERS: &servers "@/var/lib/tercet-security/servers"
@@ -124,7 +127,10 @@ services:
       <<: *environment
       TERCET_NODE: 1
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.11:7400
-    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7401:7400", "${TERCET_PUBLISH:-127.0.0.1}:7481:7480"]
+    ports:
+      - "${TERCET_PUBLISH:-127.0.0.1}:7401:7400"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7481:7480"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7381:6379"
     volumes: ["tercet1:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.11" } }
   tercet2:
@@ -133,7 +139,10 @@ services:
       <<: *environment
       TERCET_NODE: 2
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.12:7400
-    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7402:7400", "${TERCET_PUBLISH:-127.0.0.1}:7482:7480"]
+    ports:
+      - "${TERCET_PUBLISH:-127.0.0.1}:7402:7400"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7482:7480"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7382:6379"
     volumes: ["tercet2:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.12" } }
   tercet3:
@@ -142,7 +151,10 @@ services:
       <<: *environment
       TERCET_NODE: 3
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.13:7400
-    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7403:7400", "${TERCET_PUBLISH:-127.0.0.1}:7483:7480"]
+    ports:
+      - "${TERCET_PUBLISH:-127.0.0.1}:7403:7400"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7483:7480"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7383:6379"
     volumes: ["tercet3:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.13" } }
 
@@ -156,7 +168,10 @@ services:
       TERCET_NODE: 4
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.14:7400
       TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,4=${TERCET_NET:-172.31.74}.14:7400
-    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7404:7400", "${TERCET_PUBLISH:-127.0.0.1}:7484:7480"]
+    ports:
+      - "${TERCET_PUBLISH:-127.0.0.1}:7404:7400"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7484:7480"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7384:6379"
     volumes: ["tercet4:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.14", aliases: [tercet-full] } }
   tercet5:
@@ -168,7 +183,10 @@ services:
       TERCET_NODE: 5
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.15:7400
       TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,5=${TERCET_NET:-172.31.74}.15:7400
-    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7405:7400", "${TERCET_PUBLISH:-127.0.0.1}:7485:7480"]
+    ports:
+      - "${TERCET_PUBLISH:-127.0.0.1}:7405:7400"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7485:7480"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7385:6379"
     volumes: ["tercet5:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.15", aliases: [tercet-full] } }
   tercet6:
@@ -180,7 +198,10 @@ services:
       TERCET_NODE: 6
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.16:7400
       TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,6=${TERCET_NET:-172.31.74}.16:7400
-    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7406:7400", "${TERCET_PUBLISH:-127.0.0.1}:7486:7480"]
+    ports:
+      - "${TERCET_PUBLISH:-127.0.0.1}:7406:7400"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7486:7480"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7386:6379"
     volumes: ["tercet6:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.16", aliases: [tercet-full] } }
   tercet7:
@@ -192,7 +213,10 @@ services:
       TERCET_NODE: 7
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.17:7400
       TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,7=${TERCET_NET:-172.31.74}.17:7400
-    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7407:7400", "${TERCET_PUBLISH:-127.0.0.1}:7487:7480"]
+    ports:
+      - "${TERCET_PUBLISH:-127.0.0.1}:7407:7400"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7487:7480"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7387:6379"
     volumes: ["tercet7:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.17", aliases: [tercet-full] } }
   tercet8:
@@ -204,7 +228,10 @@ services:
       TERCET_NODE: 8
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.18:7400
       TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,8=${TERCET_NET:-172.31.74}.18:7400
-    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7408:7400", "${TERCET_PUBLISH:-127.0.0.1}:7488:7480"]
+    ports:
+      - "${TERCET_PUBLISH:-127.0.0.1}:7408:7400"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7488:7480"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7388:6379"
     volumes: ["tercet8:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.18", aliases: [tercet-full] } }
   tercet9:
@@ -216,7 +243,10 @@ services:
       TERCET_NODE: 9
       TERCET_ADVERTISE: ${TERCET_NET:-172.31.74}.19:7400
       TERCET_PEERS: 1=${TERCET_NET:-172.31.74}.11:7400,9=${TERCET_NET:-172.31.74}.19:7400
-    ports: ["${TERCET_PUBLISH:-127.0.0.1}:7409:7400", "${TERCET_PUBLISH:-127.0.0.1}:7489:7480"]
+    ports:
+      - "${TERCET_PUBLISH:-127.0.0.1}:7409:7400"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7489:7480"
+      - "${TERCET_PUBLISH:-127.0.0.1}:7389:6379"
     volumes: ["tercet9:/var/lib/tercet", *file, *security]
     networks: { tercet: { ipv4_address: "${TERCET_NET:-172.31.74}.19", aliases: [tercet-full] } }
 

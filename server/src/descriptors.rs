@@ -62,11 +62,18 @@ pub struct Needs {
     pub peer_engines: u32,
     /// Connections of the HTTP port.
     pub http: u32,
+    /// Connections of the Redis port; 0 if it is off.
+    pub resp: u32,
     /// Whether HTTP callers can authenticate, so that each principal needs its own gateways.
     pub has_principals: bool,
 }
 
 impl Needs {
+    /// The number of ports that have their own gateways on each gateway thread.
+    fn fronts(self) -> u64 {
+        1 + u64::from(self.resp > 0)
+    }
+
     /// Descriptors of one gateway, which may connect to every engine of the cluster.
     fn of_gateway(self) -> u64 {
         FILES_OF_GATEWAY + u64::from(self.engines) + u64::from(self.peer_engines)
@@ -96,7 +103,7 @@ pub fn principals(files: u64, needs: Needs) -> u64 {
     if !needs.has_principals {
         return 0;
     }
-    let threads = u64::from(gateway_threads(files, needs)) + 1;
+    let threads = needs.fronts() * u64::from(gateway_threads(files, needs)) + 1;
     (files / PRINCIPALS_ONE_IN / threads / needs.of_gateway()).clamp(PRINCIPALS_MIN, PRINCIPALS_MAX)
 }
 
@@ -109,8 +116,9 @@ pub fn seats(files: u64, needs: Needs) -> Result<ConnectionLimits, TooFewFiles> 
     let links = LINKS_MIN.max(2 * needs.links as u64);
     let of_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
     // The console has a gateway too.
-    let gateways = (u64::from(gateway_threads(files, needs)) + 1) * (principals(files, needs) + 1);
-    let of_http = u64::from(needs.http) + gateways * needs.of_gateway();
+    let gateways = (needs.fronts() * u64::from(gateway_threads(files, needs)) + 1)
+        * (principals(files, needs) + 1);
+    let of_http = u64::from(needs.http) + u64::from(needs.resp) + gateways * needs.of_gateway();
     let kept = FILES_OF_NODE + of_http + threads * FILES_OF_THREAD + engines * of_engine;
     let of_thread = files.saturating_sub(kept) / threads;
     // A quarter for those who have not said who they are: a peer may be among them.
@@ -136,6 +144,7 @@ mod tests {
             links: 2,
             peer_engines: 4,
             http: 64,
+            resp: 0,
             has_principals: false,
         };
         assert_eq!(seats(1 << 20, needs), Ok(ConnectionLimits::MOST));
@@ -158,6 +167,7 @@ mod tests {
             links: 2,
             peer_engines: 4,
             http: 64,
+            resp: 0,
             has_principals: false,
         };
         let secure = Needs { has_principals: true, ..open };
@@ -174,6 +184,7 @@ mod tests {
             links: 2,
             peer_engines: 128,
             http: 1_024,
+            resp: 0,
             has_principals: false,
         };
         assert_eq!(gateway_threads(1 << 19, needs), 64);

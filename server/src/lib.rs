@@ -9,7 +9,8 @@
 //! | `router` | dispatch of all other HTTP requests to `api` or `console` |
 //! | `api` | the HTTP API and its OpenAPI document |
 //! | `console` | the web console |
-//! | `gateway` | each thread's clients of the node's own cluster, one per principal, used by both |
+//! | `redis` | the Redis port |
+//! | `gateway` | each thread's clients of the node's own cluster, one per principal, used by those three |
 //! | `security` | authentication of HTTP callers, each path's access rule, and the audit log |
 //! | [`telemetry`] | logs, metrics, spans and the status document |
 //! | `restore` | `tercetd restore` and `tercetd recover` |
@@ -27,6 +28,7 @@ mod descriptors;
 mod gateway;
 mod http;
 mod manifest;
+mod redis;
 mod restore;
 mod router;
 mod security;

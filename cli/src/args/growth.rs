@@ -55,6 +55,9 @@ pub enum Setting {
 ///
 /// Clients of releases without splits cannot follow one. If any are connected, the command names
 /// them and changes nothing.
+///
+/// The command warns if Redis databases contain keys: after a split, WATCH, MSETNX, RENAME and
+/// scripts can fail with CROSSSLOT for keys without a common {tag}.
 #[derive(Group, Debug)]
 #[command(after_help = "Examples:\n  tercet cluster split\n  tercet cluster split --shards 48")]
 pub struct Split {

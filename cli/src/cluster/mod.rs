@@ -51,7 +51,7 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
     let done = match command {
         Cluster::Status => return tool.status(),
         Cluster::Plan => tool.plan()?,
-        Cluster::Split(split) => tool.split(split)?,
+        Cluster::Split(split) => tool.split(common, split)?,
         Cluster::Config(config) => tool.config(config)?,
         Cluster::AddNode { address, no_wait, timeout } => {
             tool.add(address, Wait::of(*no_wait, *timeout))?

@@ -1,24 +1,28 @@
 //! `tercet cluster split`: sets the number of shards that the cluster grows to, and follows its progress.
 
 use super::{Outcome, QUIET_FOR, Tool, able, all_settled, table};
+use crate::args::Common;
 use crate::args::growth::Split;
 use crate::output::{Failure, exit};
 use client::survey::OldClient;
 use serde_json::{Value, json};
+use wire::cache::redis;
 use wire::text::Readable;
 
 impl Tool<'_> {
-    pub(super) fn split(&mut self, command: &Split) -> Result<Outcome, Failure> {
+    pub(super) fn split(&mut self, common: &Common, command: &Split) -> Result<Outcome, Failure> {
         let (view, growth) = self.survey()?;
         let state = self.state()?;
         let (before, old_clients) = (state.layout.count(), growth.old_clients);
         let is_splitting = before < state.target_shards;
         let target =
             command.shards.unwrap_or(if is_splitting { state.target_shards } else { 2 * before });
+        let warning = (target > state.target_shards).then(|| redis_warning(common)).flatten();
         let outcome = |shards: u32, is_settled: bool, text: String| {
             let old_clients: Vec<Value> = old_clients.iter().map(document_of).collect();
             let document = json!({
                 "before": before, "shards": shards, "target": target, "settled": is_settled, "old_clients": old_clients,
+                "warning": warning,
             });
             Outcome { document, text }
         };
@@ -32,6 +36,9 @@ impl Tool<'_> {
                 return Err(Failure::Other(exit::FAILED, text));
             }
             self.explained(self.transport.cluster_split(&self.servers, target))?;
+        }
+        if let Some(warning) = &warning {
+            self.output.note(&format!("warning: {warning}"))?;
         }
         // Without --shards, a command that is repeated too late would begin another split.
         self.resume = format!("run `tercet cluster split --shards {target}`");
@@ -67,6 +74,16 @@ impl Tool<'_> {
             format!("the cluster has {shards} shards. `tercet cluster plan` shows what to do next");
         Ok(outcome(shards, true, text))
     }
+}
+
+/// Returns a warning if Redis databases contain keys. It is only advice, so a caller who may not list namespaces gets none.
+fn redis_warning(common: &Common) -> Option<String> {
+    let namespaces = common.connect().ok()?.cache().namespaces().list().wait().ok()?;
+    let used = namespaces.iter().filter(|it| it.bytes > 0 && redis::is_database(&it.name));
+    let names = Vec::from_iter(used.map(|it| String::from_utf8_lossy(&it.name))).join(", ");
+    (!names.is_empty()).then(|| format!(
+        "Redis databases contain keys ({names}). After the split, WATCH, MSETNX, RENAME and scripts can fail with CROSSSLOT. Give the keys that they use together a common {{tag}}"
+    ))
 }
 
 fn document_of(client: &OldClient) -> Value {

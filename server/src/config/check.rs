@@ -35,6 +35,7 @@ impl Config {
         within("segments-max", u64::from(self.segments_max), u64::from(SEGMENTS_MIN), 4096)?;
         let http = self.http_connections.unwrap_or(CONNECTIONS_MIN);
         within("http-connections", http.into(), CONNECTIONS_MIN.into(), 1_000_000)?;
+        within("resp-connections", self.resp_connections.unwrap_or(1).into(), 1, 1_000_000)?;
         within("queue-memory", self.queue_bytes(), QUEUE_MEMORY_MIN, QUEUE_MEMORY_MAX)?;
         within("queue-disk", self.queue_disk.unwrap_or(u64::MAX), QUEUE_DISK_MIN, u64::MAX)?;
         within("cache-size", self.cache_bytes(), CACHE_BYTES_MIN, CACHE_BYTES_MAX)?;
@@ -95,6 +96,14 @@ impl Config {
             return refuse(
                 "http",
                 format!("listen and http are both {}; give them different ports", self.http),
+            );
+        }
+        if let Some(resp) =
+            self.resp.filter(|it| it.port() != 0 && [self.listen, self.http].contains(it))
+        {
+            return refuse(
+                "resp",
+                format!("{resp} is also the address of listen or http; give resp its own port"),
             );
         }
         // Clients are sent to the address that a node advertises, so that must name a host.

@@ -131,6 +131,7 @@ mod tests {
                 links: FOUNDERS_MAX - 1,
                 peer_engines: config.engines * (FOUNDERS_MAX as u32 - 1),
                 http: descriptors::http_connections(files),
+                resp: 0,
             };
             let seats = descriptors::seats(files, needs).unwrap();
             assert!(seats.clients >= 250, "{files} files: {seats:?}");

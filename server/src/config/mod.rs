@@ -36,6 +36,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 use wire::text::{HTTP_PORT, PORT};
 
+/// The port of a `--resp` address that names none.
+const RESP_PORT: u16 = 6379;
+
 pub use engine::cluster::limits::*;
 
 /// Bytes of a journal segment, if nothing else is said: 12 of them stay under 1 GiB.
@@ -325,6 +328,13 @@ settings! {
     /// or 1/8 of the open-file limit if that is smaller]
     #[arg(long, env = "TERCET_HTTP_CONNECTIONS", value_name = "N", help_heading = "Network")]
     http_connections: u32 = values::number,
+    /// The address to listen on for Redis clients (RESP2 and RESP3). Unless --security is required, anyone who can connect
+    /// has access to all Redis databases [default: off]
+    #[arg(long, env = "TERCET_RESP", value_name = "ADDR:PORT", help_heading = "Network")]
+    resp: SocketAddr = values::listen::<RESP_PORT>,
+    /// The maximum number of Redis connections [default: 10016, or 1/8 of the open-file limit if that is smaller]
+    #[arg(long, env = "TERCET_RESP_CONNECTIONS", value_name = "N", help_heading = "Network")]
+    resp_connections: u32 = values::number,
     /// The origins whose web pages may call the HTTP API (CORS), such as `https://app.example`
     #[arg(long, env = "TERCET_CORS_ORIGINS", value_name = "ORIGIN,...", help_heading = "Network")]
     cors_origins: String,
@@ -473,6 +483,10 @@ pub struct Config {
     pub http: SocketAddr,
     /// Connections that HTTP has seats for; `None` follows the limit of open files.
     pub http_connections: Option<u32>,
+    /// The address of the Redis port, if it is on.
+    pub resp: Option<SocketAddr>,
+    /// The limit on Redis connections; `None` follows the limit of open files.
+    pub resp_connections: Option<u32>,
     /// The origins whose pages may call the API, with commas between them.
     pub cors_origins: Option<String>,
     /// The security mode and its files.
@@ -589,9 +603,7 @@ impl Config {
         let peers = s.peers.unwrap_or_default();
         let founders = u32::try_from(peers.len()).unwrap_or(u32::MAX);
         let shards = || engines.saturating_mul(SHARDS_PER_ENGINE.max(founders)).min(SHARDS_MAX);
-        let ms = |set: Option<u32>, default: u32| {
-            Duration::from_millis(u64::from(set.unwrap_or(default)))
-        };
+        let ms = |set: Option<u32>, default: u32| engine::time::millis(set.unwrap_or(default));
         // A node that is not told how others reach it is for this machine alone.
         let is_local = s.advertise.is_none() && peers.is_empty();
         let ip = if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
@@ -622,6 +634,8 @@ impl Config {
             detected,
             http: s.http.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], HTTP_PORT))),
             http_connections: s.http_connections,
+            resp: s.resp,
+            resp_connections: s.resp_connections,
             cors_origins: s.cors_origins,
             security,
             cores,
@@ -677,6 +691,12 @@ impl Config {
         self.http_connections.unwrap_or_else(default)
     }
 
+    /// The limit on Redis connections; 0 if that port is off.
+    pub fn resp_connections_max(&self) -> u32 {
+        let default = || descriptors::http_connections(descriptors::files_max());
+        self.resp.map_or(0, |_| self.resp_connections.unwrap_or_else(default))
+    }
+
     /// The cache budget of one shard if this node founds a cluster, in bytes. By default it is a whole number of MiB.
     pub fn cache_bytes(&self) -> u64 {
         self.cache_bytes_max.unwrap_or_else(|| {
@@ -728,6 +748,8 @@ impl Config {
             advertise: self.advertise.clone(),
             http: Some(self.http),
             http_connections: self.http_connections,
+            resp: self.resp,
+            resp_connections: self.resp_connections,
             cors_origins: self.cors_origins.clone(),
             cores: Some(self.cores),
             pin: Some(self.pin.clone()),

@@ -144,7 +144,8 @@ impl Config {
     /// The warning for a node that gives anonymous callers access from other hosts.
     pub fn exposure(&self) -> Option<String> {
         let (mode, ports) = (self.security.mode, [self.listen, self.http]);
-        let exposed = ports.iter().filter(|it| !it.ip().to_canonical().is_loopback());
+        let exposed =
+            ports.iter().chain(&self.resp).filter(|it| !it.ip().to_canonical().is_loopback());
         let exposed = exposed.map(SocketAddr::to_string).collect::<Vec<_>>().join(" or ");
         let remedy = match mode {
             SecurityMode::Open => "Run `tercet init`, and start each node with --node-secret",
@@ -162,7 +163,7 @@ impl Config {
     fn certificate_names(&self) -> Vec<String> {
         let advertised = self.advertised(self.listen);
         let host = Address::parse(&advertised).ok().map(|it| it.host().to_owned());
-        let bound = [self.listen.ip(), self.http.ip()].into_iter();
+        let bound = [self.listen, self.http].into_iter().chain(self.resp).map(|it| it.ip());
         let bound = bound.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
         let local = ["localhost", "127.0.0.1", "::1"].map(String::from);
         let mut names = Vec::new();

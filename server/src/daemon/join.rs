@@ -10,7 +10,7 @@ use crate::control::{self, ControlPlane, Stop};
 use crate::http::Port;
 use crate::manifest::CODEC;
 use crate::security::Guard;
-use crate::{console, router};
+use crate::{console, redis, router};
 use node::bootstrap::{self, JoinError, JoinPlan};
 use node::host::environment;
 use node::mailbox::{CONTROL_MAILBOX_MAX, Inbox, Post, ToControl, mailbox};
@@ -39,6 +39,7 @@ pub(super) struct Node {
     pub listener: TcpListener,
     pub control: ControlPlane,
     pub http: SocketAddr,
+    pub resp: Option<SocketAddr>,
     pub bound: SocketAddr,
     pub advertised: String,
     pub post: Post<ToControl>,
@@ -64,6 +65,8 @@ pub(super) fn join(
     let existing = DataDir::exists(&config.data_dir).then(take).transpose()?;
     let listener = bind("the data plane", "listen", config.listen)?;
     let (asked, startup) = (bind("HTTP", "http", config.http)?, Startup::default());
+    let redis = config.resp.map(|address| bind("Redis clients", "resp", address)).transpose()?;
+    let resp = redis.as_ref().and_then(|it| it.local_addr().ok());
     let (dir, manifest) = existing.map_or_else(take, Ok)?;
     let manifest = match manifest {
         Some(manifest) if manifest.is_born() => manifest,
@@ -73,12 +76,11 @@ pub(super) fn join(
     let http = asked.local_addr().unwrap_or(config.http);
     startup.say("it is contacting its peers to find its cluster");
     let security = guard.tls().cloned();
-    let control = start_control(&config, asked, startup.clone(), guard)?;
+    let control = start_control(&config, (asked, redis), startup.clone(), guard)?;
     let (post, inbox) = mailbox(CONTROL_MAILBOX_MAX)
         .map_err(|e| Failure::System(format!("cannot create the control plane's mailbox: {e}")))?;
     let stop = Stop::new(post.clone());
-    control::watch_signals(stop.clone(), EXIT_SECOND_SIGNAL)
-        .map_err(|e| Failure::System(format!("cannot install the signal handlers: {e}")))?;
+    watch_signals(&stop)?;
     let bound = listener.local_addr().map_err(|e| Failure::Join(JoinError::Listen(e)))?;
     let advertised = config.advertised(bound);
     tell_if_moved(&manifest, &advertised);
@@ -109,6 +111,7 @@ pub(super) fn join(
         listener,
         control,
         http,
+        resp,
         bound,
         advertised,
         post,
@@ -118,10 +121,15 @@ pub(super) fn join(
     }))
 }
 
-/// Starts the control plane, which serves HTTP on `listener`.
+fn watch_signals(stop: &Stop) -> Result<(), Failure> {
+    control::watch_signals(stop.clone(), EXIT_SECOND_SIGNAL)
+        .map_err(|e| Failure::System(format!("cannot install the signal handlers: {e}")))
+}
+
+/// Starts the control plane, which serves HTTP on `listener`, and Redis clients on `redis`.
 fn start_control(
     config: &Config,
-    listener: TcpListener,
+    (listener, redis): (TcpListener, Option<TcpListener>),
     startup: Startup,
     guard: Guard,
 ) -> Result<ControlPlane, Failure> {
@@ -131,8 +139,13 @@ fn start_control(
     let origins = config.cors_origins.clone().unwrap_or_default();
     let handlers = router::handlers(origins, console::Configured::of(config));
     let connections = config.http_connections_max() as usize;
-    let port = Port::open(listener, connections, startup, Arc::new(guard), handlers)
+    let mut port = Port::open(listener, connections, startup, Arc::new(guard), handlers)
         .map_err(|e| Failure::System(format!("cannot serve the HTTP port: {e}")))?;
+    if let Some(listener) = redis {
+        let admit = redis::admit(Arc::clone(&port.site), config.resp_connections_max() as usize);
+        port.add_redis(listener, admit)
+            .map_err(|e| Failure::System(format!("cannot serve the Redis port: {e}")))?;
+    }
     control::start(port).map_err(Failure::System)
 }
 

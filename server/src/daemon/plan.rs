@@ -43,6 +43,7 @@ pub(super) fn file_needs(config: &Config, record: &NodeRecord) -> descriptors::N
         links: peers().map(|engines| Pairing::new(0, record.engines, engines).linked().len()).sum(),
         peer_engines: peers().fold(0, u32::saturating_add),
         http: config.http_connections_max(),
+        resp: config.resp_connections_max(),
         has_principals: config.security.mode != SecurityMode::Open,
     }
 }

@@ -143,6 +143,7 @@ fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>, io: &Chosen) -> Fa
         listen: node.bound.to_string(),
         advertise: node.advertised.clone(),
         http: node.http.to_string(),
+        resp: node.resp.map(|it| it.to_string()),
         started: node.started,
         startup: node.started.elapsed(),
         settings: Config {
@@ -166,6 +167,7 @@ fn tell_ready(facts: &Facts) {
         listen = facts.listen,
         advertise = facts.advertise,
         http = facts.http,
+        resp = facts.resp,
         engines = facts.engines,
         threads = facts.threads,
         cpus = ?facts.cpus,

@@ -49,6 +49,11 @@ impl Problem {
         Problem::of(Code::SequenceStale, why)
     }
 
+    /// The cause and the remedy.
+    pub fn detail(&self) -> &str {
+        &self.detail
+    }
+
     /// With one more member.
     pub fn and(mut self, name: &'static str, value: Value) -> Problem {
         self.more.push((name, value));

@@ -51,7 +51,7 @@ pub async fn converse(
         }
         None
     };
-    let opened = async { Stream::open(tcp, slot, guard, handshakes).await.ok() };
+    let opened = async { Stream::open(tcp, Some(slot), guard, handshakes).await.ok() };
     let Some(stream) = or(too_late, opened).await else { return };
     let visitor = &Visitor::new(guard, address, stream.remote());
     let service = service_fn(|request: Request<Incoming>| {

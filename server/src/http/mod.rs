@@ -37,6 +37,7 @@ mod threads;
 pub use monitoring::WATCHED;
 pub use response::{Answer, Body, nothing, problem, refused, respond};
 pub use site::{Gather, Serving, Site};
+pub use stream::{Handshakes, Stream};
 pub use threads::{is_gateway_thread, sleep, spawn};
 
 use crate::security::{Caller, Guard};
@@ -48,12 +49,13 @@ use hyper::http::request::Parts;
 use node::io::executor::Async;
 use node::startup::Startup;
 use slots::Slots;
+use std::cell::RefCell;
 use std::io;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
-use threads::Threads;
+use threads::{Conversation, Role, Threads};
 
 /// How long what was gathered answers further requests.
 pub const GATHERED_FOR: Duration = Duration::from_millis(20);
@@ -69,6 +71,8 @@ pub type Later<T> = Pin<Box<dyn Future<Output = T>>>;
 pub type Front = Box<dyn Fn(Request<Incoming>, Caller) -> Later<Answer>>;
 /// Answers the requests that a front passes to [`Site::forward`], on the control thread.
 pub type Pages = Box<dyn Fn(Parts, Caller) -> Later<Answer>>;
+/// Admits a connection of another port, or refuses it with `None`. It runs on the control thread.
+pub type Admit = Box<dyn Fn(&TcpStream) -> Option<Conversation> + Send>;
 type MakeFront = Arc<dyn Fn(Arc<Site>) -> Front + Send + Sync>;
 
 /// The constructors of the request handlers. Each is called on the thread that runs its handler.
@@ -84,6 +88,8 @@ pub struct Port {
     /// The node, as this port's handlers see it.
     pub site: Arc<Site>,
     listener: Async<TcpListener>,
+    /// The Redis port, which shares the gateway threads.
+    redis: Option<(Async<TcpListener>, Admit)>,
     threads: Threads,
     forwarded: Requests,
     pages: Box<dyn FnOnce(Arc<Site>) -> Pages + Send>,
@@ -103,12 +109,20 @@ impl Port {
         let (forwarder, forwarded) = forward::channel();
         let site = Arc::new(Site::new(startup, guard, connections, forwarder));
         let threads = Threads::start(Arc::clone(&site), front)?;
-        Ok(Port { site, listener: Async::new(listener)?, threads, forwarded, pages })
+        Ok(Port { site, listener: Async::new(listener)?, redis: None, threads, forwarded, pages })
+    }
+
+    /// Serves the Redis port too.
+    pub fn add_redis(&mut self, listener: TcpListener, admit: Admit) -> io::Result<()> {
+        // The longest backlog that the system allows.
+        let _ = rustix::net::listen(&listener, -1);
+        self.redis = Some((Async::new(listener)?, admit));
+        Ok(())
     }
 
     /// Does the control thread's part, until the task is dropped.
     pub async fn serve(self) {
-        let Port { site, listener, threads, forwarded, pages } = self;
+        let Port { site, listener, redis, threads, forwarded, pages } = self;
         let (slots, pages) = (Slots::new(Arc::clone(&site.usage)), pages(Arc::clone(&site)));
         let answer = forwarded.serve(|head, caller| {
             if monitoring::access(head.uri.path()).is_none() {
@@ -117,11 +131,23 @@ impl Port {
             let site = Arc::clone(&site);
             Box::pin(async move { monitoring::answer(&site, &head).await })
         });
-        or(or(answer, slots.watch()), accept(&listener, &slots, threads)).await;
+        let threads = &RefCell::new(threads);
+        let http =
+            accept("HTTP", &listener, threads, async |_| Some(Role::Http(slots.take().await)));
+        let redis = async {
+            let Some((listener, admit)) = &redis else { return std::future::pending().await };
+            accept("Redis", listener, threads, async |socket| admit(socket).map(Role::Other)).await;
+        };
+        or(or(answer, slots.watch()), or(http, redis)).await;
     }
 }
 
-async fn accept(listener: &Async<TcpListener>, slots: &Slots, mut threads: Threads) {
+async fn accept(
+    protocol: &str,
+    listener: &Async<TcpListener>,
+    threads: &RefCell<Threads>,
+    admit: impl AsyncFn(&TcpStream) -> Option<Role>,
+) {
     use rustix::net::{SocketFlags, accept_with};
     let accept =
         |it: &TcpListener| Ok(accept_with(it, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?);
@@ -130,14 +156,17 @@ async fn accept(listener: &Async<TcpListener>, slots: &Slots, mut threads: Threa
         match listener.read_with(accept).await {
             Ok(socket) => {
                 has_failed = false;
-                threads.assign(socket.into(), slots.take().await);
+                let socket = TcpStream::from(socket);
+                if let Some(role) = admit(&socket).await {
+                    threads.borrow_mut().assign(socket, role);
+                }
                 // Slots are freed by other threads, so a flood of connections would otherwise never let this task yield.
                 futures_lite::future::yield_now().await;
             }
             Err(e) => {
                 if !std::mem::replace(&mut has_failed, true) {
                     tracing::warn!(
-                        "cannot accept HTTP connections, which wait in the listen backlog: {e}"
+                        "cannot accept {protocol} connections, which wait in the listen backlog: {e}"
                     );
                 }
                 sleep(ACCEPT_REST).await;

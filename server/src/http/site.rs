@@ -10,6 +10,8 @@ use async_channel::{Receiver, Sender};
 use hyper::http::request::Parts;
 use node::startup::Startup;
 use std::convert::Infallible;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
 
 /// Asks the engines for their state. Any thread may call it.
@@ -24,6 +26,8 @@ pub struct Site {
     /// Set once it has started.
     pub serving: OnceLock<Serving>,
     pub(super) usage: Arc<Usage>,
+    /// The number of connections of other ports that have commands in progress.
+    others_busy: AtomicUsize,
     control: Forwarder,
     /// A channel that carries nothing, and is closed when the node stops.
     stop: (Sender<Infallible>, Receiver<Infallible>),
@@ -49,7 +53,8 @@ impl Site {
         control: Forwarder,
     ) -> Site {
         let (serving, usage) = (OnceLock::new(), Arc::new(Usage::new(connections)));
-        Site { startup, guard, serving, usage, control, stop: async_channel::bounded(1) }
+        let (others_busy, stop) = (AtomicUsize::new(0), async_channel::bounded(1));
+        Site { startup, guard, serving, usage, others_busy, control, stop }
     }
 
     /// The node stops: each connection ends after its answer.
@@ -58,7 +63,7 @@ impl Site {
     }
 
     /// Whether [`Site::stop`] was called.
-    pub(super) fn is_stopping(&self) -> bool {
+    pub fn is_stopping(&self) -> bool {
         self.stop.0.is_closed()
     }
 
@@ -74,7 +79,19 @@ impl Site {
 
     /// Whether the front owes anybody an answer.
     pub fn is_answering(&self) -> bool {
-        self.usage.busy() > 0
+        self.usage.busy() > 0 || self.others_busy.load(SeqCst) > 0
+    }
+
+    /// Makes a stopping node wait for a connection of another port, until the result is dropped.
+    pub fn answering(&self) -> impl Drop {
+        struct Answering<'a>(&'a AtomicUsize);
+        impl Drop for Answering<'_> {
+            fn drop(&mut self) {
+                self.0.fetch_sub(1, SeqCst);
+            }
+        }
+        self.others_busy.fetch_add(1, SeqCst);
+        Answering(&self.others_busy)
     }
 
     /// Has the control thread answer a request whose access rule was applied.

@@ -64,10 +64,11 @@ impl Handshakes {
 }
 
 impl Stream {
-    /// Waits for the first byte, and completes the TLS handshake if that byte begins one. The slot's timeouts bound both.
+    /// Waits for the first byte, and completes the TLS handshake if that byte begins one. The slot's timeouts bound both;
+    /// without a slot, the caller must.
     pub async fn open(
         tcp: TcpStream,
-        slot: &Slot,
+        slot: Option<&Slot>,
         guard: &Guard,
         handshakes: &Handshakes,
     ) -> io::Result<Stream> {
@@ -75,7 +76,7 @@ impl Stream {
         if tcp.peek(&mut first).await? == 0 || first != [tls::HANDSHAKE_RECORD] {
             return Ok(Stream { tcp, tls: None });
         }
-        slot.on_read();
+        slot.inspect(|slot| slot.on_read());
         let (mut tcp, session) = (tcp, guard.tls().map(|it| it.accept_http()));
         let shaken = async {
             let session = session.ok_or_else(|| io::Error::other(NO_TLS))?;
@@ -86,7 +87,7 @@ impl Stream {
         match shaken.await {
             Ok(tls) => {
                 guard.on_handshake();
-                slot.on_handshake();
+                slot.inspect(|slot| slot.on_handshake());
                 Ok(Stream { tcp, tls: Some(tls) })
             }
             Err(why) => {
@@ -158,7 +159,7 @@ impl AsyncRead for Stream {
             let mut buffer = [std::mem::MaybeUninit::uninit(); READ_BYTES];
             let mut buffer = ReadBuf::uninit(&mut buffer);
             ready!(Pin::new(&mut *tcp).poll_read(cx, &mut buffer))?;
-            // HTTP states the length of each request, so an end without close_notify truncates nothing unnoticed.
+            // HTTP and RESP state the length of each request, so an end without close_notify truncates nothing unnoticed.
             if buffer.filled().is_empty() {
                 break;
             }

@@ -1,15 +1,15 @@
-//! The gateway threads, which serve the HTTP connections.
+//! The gateway threads, which serve the connections of the HTTP and Redis ports.
 //!
 //! Each is a single-threaded tokio runtime with a [`Front`](super::Front) of its own. A connection goes to the thread that has the
 //! fewest, and stays there. The first thread starts with the process. Each further one starts when all others have a connection.
 //!
 //! The threads end with the process. They drop nothing before, so a stopping node does not give back what its callers hold.
 
-use super::MakeFront;
 use super::connection::converse;
 use super::site::Site;
 use super::slots::Slot;
 use super::stream::Handshakes;
+use super::{Later, MakeFront};
 use async_channel::{Receiver, Sender};
 use node::io::executor;
 use std::io;
@@ -35,9 +35,18 @@ struct Thread {
     load: Arc<()>,
 }
 
+/// Serves a connection of another port on a gateway thread.
+pub type Conversation = Box<dyn FnOnce(tokio::net::TcpStream, Rc<Handshakes>) -> Later<()> + Send>;
+
+/// The way in which a connection is served.
+pub enum Role {
+    Http(Arc<Slot>),
+    Other(Conversation),
+}
+
 struct Accepted {
     stream: TcpStream,
-    slot: Arc<Slot>,
+    role: Role,
     load: Arc<()>,
 }
 
@@ -50,7 +59,7 @@ impl Threads {
     }
 
     /// Passes a non-blocking connection to the least loaded thread.
-    pub fn assign(&mut self, stream: TcpStream, slot: Arc<Slot>) {
+    pub fn assign(&mut self, stream: TcpStream, role: Role) {
         let most = self.site.serving.get().map_or(1, |serving| serving.gateway_threads);
         let may_add = self.running.len() < most && !self.has_failed;
         if may_add
@@ -65,7 +74,7 @@ impl Threads {
         }
         let thread =
             self.running.iter().min_by_key(|it| it.connections()).expect("one has started");
-        let accepted = Accepted { stream, slot, load: Arc::clone(&thread.load) };
+        let accepted = Accepted { stream, role, load: Arc::clone(&thread.load) };
         assert!(thread.queue.try_send(accepted).is_ok(), "a gateway thread never ends");
     }
 
@@ -98,15 +107,18 @@ impl Thread {
 }
 
 async fn serve(site: Arc<Site>, make_front: MakeFront, accepted: Receiver<Accepted>) {
-    let shared = Rc::new((make_front(Arc::clone(&site)), Handshakes::default()));
-    while let Ok(Accepted { stream, slot, load }) = accepted.recv().await {
+    let shared = Rc::new((make_front(Arc::clone(&site)), Rc::new(Handshakes::default())));
+    while let Ok(Accepted { stream, role, load }) = accepted.recv().await {
         let (site, shared) = (Arc::clone(&site), Rc::clone(&shared));
         spawn(async move {
             let (_load, (front, handshakes)) = (load, &*shared);
-            match tokio::net::TcpStream::from_std(stream) {
-                Ok(stream) => converse(stream, &slot, &site, front, handshakes).await,
-                Err(why) => {
-                    tracing::debug!("cannot watch an HTTP connection, so it is closed: {why}")
+            match (tokio::net::TcpStream::from_std(stream), role) {
+                (Ok(stream), Role::Http(slot)) => {
+                    converse(stream, &slot, &site, front, handshakes).await
+                }
+                (Ok(stream), Role::Other(serve)) => serve(stream, Rc::clone(handshakes)).await,
+                (Err(why), _) => {
+                    tracing::debug!("cannot watch a connection, so it is closed: {why}")
                 }
             }
         });

@@ -60,6 +60,17 @@ impl Guard {
         Err(Refusal::new(Code::NotAllowed, Denial::Lacks(need).to_string()))
     }
 
+    /// Counts a Redis command or login that was refused, and audits a sample.
+    pub fn on_redis_refused(&self, caller: &Caller, target: &str, code: Code) {
+        let count = if code == Code::NotAllowed {
+            &self.counts.denials
+        } else {
+            &self.counts.credentials_refused
+        };
+        count.fetch_add(1, Relaxed);
+        self.audit.denied(caller, ("redis command", target), code);
+    }
+
     /// Applies a path's rule to a caller. A refusal is counted, and a sample is audited.
     ///
     /// `path` is the route's pattern, because a request's own path can contain a session id.

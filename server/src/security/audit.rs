@@ -93,10 +93,19 @@ impl Audit {
 
     /// Records a refused HTTP request, unless too many were refused in this second.
     pub(super) fn http_denied(&self, caller: &Caller, route: &str, code: Code) {
+        self.denied(caller, ("http request", route), code);
+    }
+
+    /// Records a sample of the refused actions.
+    pub(super) fn denied(
+        &self,
+        caller: &Caller,
+        (action, target): (&'static str, &str),
+        code: Code,
+    ) {
         let Some(skipped) = lock(&self.denials).take(Instant::now()) else { return };
         let (principal, outcome) = (caller.name().into(), Outcome::Denied(code));
-        let event =
-            Event { principal, action: "http request", target: route.into(), outcome, skipped };
+        let event = Event { principal, action, target: target.into(), outcome, skipped };
         self.write(&event, caller.address);
     }
 

@@ -1,4 +1,4 @@
-//! The authentication state of one HTTP connection, and its place in a principal's quota of connections.
+//! The authentication state of one HTTP or Redis connection, and its place in a principal's quota of connections.
 //!
 //! A proxy may send the requests of several principals over one connection. The connection counts for the latest of them.
 
@@ -60,6 +60,17 @@ impl<'a> Visitor<'a> {
             self.count_for(identity)?;
         }
         Ok(Caller { address: self.address, standing })
+    }
+
+    /// Authenticates a Redis connection by its latest token, which is empty if it has sent none.
+    pub fn present(&self, token: &[u8]) -> Caller {
+        let standing = match self.authenticate(token) {
+            Standing::Known(identity) => self
+                .count_for(&identity)
+                .map_or_else(Standing::Refused, |()| Standing::Known(identity)),
+            other => other,
+        };
+        Caller { address: self.address, standing }
     }
 
     fn authenticate(&self, presented: &[u8]) -> Standing {

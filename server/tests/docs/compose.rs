@@ -7,7 +7,7 @@ use server::config::Arguments;
 
 /// What compose or the image decides: ports, volumes and the other nodes rely on these.
 const DECIDED: &[&str] =
-    &["config", "defaults", "node", "peers", "data-dir", "listen", "advertise", "http"];
+    &["config", "defaults", "node", "peers", "data-dir", "listen", "advertise", "http", "resp"];
 
 /// Each setting with its name in the environment.
 fn settings() -> Vec<(Arg, String)> {

@@ -12,6 +12,8 @@ const ROOTS: &[&str] = &[
     "commit/",
     "engine/",
     "node/",
+    "resp/",
+    "lua/",
     "server/",
     "harness/",
     "fuzz/",

@@ -61,6 +61,7 @@ fn scraped() -> String {
         listen: String::new(),
         advertise: String::new(),
         http: String::new(),
+        resp: None,
         started: Instant::now(),
         startup: Duration::ZERO,
         settings: Config::resolve(Settings::default()).expect("defaults are right").settings(),

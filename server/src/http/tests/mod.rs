@@ -39,6 +39,7 @@ fn facts() -> Facts {
         listen: "127.0.0.1:7400".into(),
         advertise: "b:2".into(),
         http: "127.0.0.1:7480".into(),
+        resp: None,
         started: Instant::now(),
         startup: Duration::from_millis(42),
         settings: Config::resolve(Settings::default()).unwrap().settings(),

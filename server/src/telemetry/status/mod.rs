@@ -58,6 +58,8 @@ pub struct Facts {
     pub advertise: String,
     /// Where HTTP is served.
     pub http: String,
+    /// The address of the Redis port, if it is on.
+    pub resp: Option<String>,
     /// When the process began.
     pub started: Instant,
     /// How long it took until the node served.
@@ -194,6 +196,8 @@ pub struct Report<'a> {
     listen: &'a str,
     advertise: &'a str,
     http: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    resp: Option<&'a str>,
     engines: u32,
     /// Those that were damaged and begun anew, whenever that was.
     renewed_engines: &'a [u32],
@@ -446,6 +450,7 @@ impl<'a> Report<'a> {
             listen: &facts.listen,
             advertise: &facts.advertise,
             http: &facts.http,
+            resp: facts.resp.as_deref(),
             engines: facts.engines,
             renewed_engines: &facts.renewed,
             threads: facts.threads,

@@ -1,0 +1,76 @@
+//! A Redis client's bytes. They give the same frames wherever they are split, and each command can be parsed and run.
+#![no_main]
+
+use bytes::BytesMut;
+use libfuzzer_sys::fuzz_target;
+use resp::{
+    Command, Context, Frame, Keyspace, Overlay, Parser, Part, Protocol, Reply, Spec, Stored,
+};
+use std::collections::BTreeSet;
+
+const CONTEXT: Context = Context { database: 10, now_us: 1_800_000_000_000_000 };
+
+fuzz_target!(|bytes: &[u8]| {
+    // The first two bytes choose the point of a split, and whether the client has yet to authenticate.
+    let Some((choice, bytes)) = bytes.split_first_chunk() else { return };
+    let choice = usize::from(u16::from_le_bytes(*choice));
+    let (is_restricted, (front, back)) =
+        (choice % 2 == 1, bytes.split_at(choice / 2 % (bytes.len() + 1)));
+    let whole = frames([bytes], is_restricted);
+    assert_eq!(frames([front, back], is_restricted), whole, "split at {}", front.len());
+    assert_eq!(frames(bytes.chunks(1), is_restricted), whole, "split at every point");
+
+    let mut parts = Vec::new();
+    for frame in whole {
+        match frame.and_then(command) {
+            Ok(Command::Data(data)) => parts.extend(data.parts),
+            Ok(Command::Keyspace(Keyspace::Keys(pattern) | Keyspace::Scan(_, pattern, _))) => {
+                std::hint::black_box(pattern.matches(bytes));
+            }
+            Ok(Command::Reply(reply)) | Err(reply) => check(&reply),
+            Ok(_) => {}
+        }
+    }
+    let keys = BTreeSet::from_iter(parts.iter().flat_map(Part::keys));
+    assert!(keys.iter().all(|key| key.starts_with(CONTEXT.prefix())), "a key left its database");
+    let mut overlay =
+        Overlay::from_iter(keys.into_iter().map(|key| (key.clone(), Stored::default())));
+    for part in parts.iter().filter(|part| !matches!(part, Part::Script(_))) {
+        check(&part.run(&mut overlay));
+    }
+    assert!(overlay.commit().is_empty() || parts.iter().any(Part::writes), "a read wrote");
+});
+
+/// Returns the frames, and last the protocol error if there is one.
+fn frames<'a>(
+    pieces: impl IntoIterator<Item = &'a [u8]>,
+    is_restricted: bool,
+) -> Vec<Result<Frame, Reply>> {
+    let (mut parser, mut input, mut frames) = (Parser::default(), BytesMut::new(), Vec::new());
+    parser.is_restricted = is_restricted;
+    for piece in pieces {
+        input.extend_from_slice(piece);
+        while let Some(frame) = parser.next(&mut input).transpose() {
+            frames.push(frame);
+            if frames.last().is_some_and(Result::is_err) {
+                return frames;
+            }
+        }
+    }
+    frames
+}
+
+fn command(frame: Frame) -> Result<Command, Reply> {
+    let Frame::Command(args) = frame else { return Err(resp::errors::COMMAND_TOO_LARGE) };
+    Spec::of(&args)?.parse(&args, CONTEXT)
+}
+
+/// An error can quote a client's bytes, which must not end its line early.
+fn check(reply: &Reply) {
+    for protocol in [Protocol::Resp2, Protocol::Resp3] {
+        let mut out = Vec::new();
+        reply.encode(protocol, &mut out);
+        let text = out.strip_suffix(b"\r\n").expect("every reply ends a line");
+        assert!(!reply.is_error() || !text.iter().any(|byte| b"\r\n".contains(byte)), "{reply:?}");
+    }
+}

@@ -1,0 +1,54 @@
+//! The sandbox in which Redis scripts run: Lua 5.1 with the libraries of Redis 7.0, under limits on time and memory.
+//!
+//! The crate has no threads and no I/O. A script reaches data only through the [`Host`] that its caller supplies. The deepest
+//! recursion that a script can cause fits in a stack of 8 MiB.
+
+mod compile;
+mod convert;
+mod failure;
+mod library;
+mod meter;
+mod sandbox;
+mod script;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use resp::Reply;
+
+pub use sandbox::Sandbox;
+pub use script::Script;
+
+/// The resources that one run, or one compilation, may use.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Limits {
+    /// The limit on the growth of the Lua heap, including garbage that is not yet collected. The same limit applies separately
+    /// to memory outside that heap: the arguments of all commands, the reply, and the buffers of library functions.
+    pub memory_bytes: usize,
+    /// The limit on elapsed time, including the time that the host takes. The clock is read every few Lua instructions, so
+    /// instructions that compare strings of many megabytes can overrun it by seconds.
+    pub time: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits { memory_bytes: 64 << 20, time: Duration::from_secs(1) }
+    }
+}
+
+/// The executor of a script's commands.
+pub trait Host {
+    /// Runs one command, which is never empty. The reply has RESP3 types, and a failure is a [`Reply::Error`].
+    fn call(&mut self, command: &[Bytes]) -> Reply;
+}
+
+/// The result of a run.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Outcome {
+    /// The script returned, or raised an error. The writes that it made are to be committed.
+    Finished(Reply),
+    /// The script exceeded a limit. Its writes are to be discarded.
+    Aborted(Reply),
+}

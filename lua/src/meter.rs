@@ -1,0 +1,142 @@
+//! Accounting of the time that a run takes, and of the memory that it uses outside the Lua heap.
+
+use std::cell::Cell;
+use std::time::Instant;
+
+use mlua::{Error, LuaString, Result};
+use resp::Reply;
+
+use crate::Limits;
+
+/// The work between two readings of the clock. A step is about the cost of examining one byte.
+const STEPS_PER_CHECK: usize = 16_384;
+
+/// The steps that reading or creating one Lua value counts for.
+pub const VALUE_STEPS: usize = 64;
+
+/// The limit that a run exceeded.
+#[derive(Clone, Copy)]
+pub enum Exceeded {
+    Time,
+    Memory,
+}
+
+/// The resources of the current run. Once a limit is exceeded every check fails, so a script cannot catch the error and continue.
+pub struct Meter {
+    limits: Limits,
+    started: Cell<Instant>,
+    steps: Cell<usize>,
+    bytes: Cell<usize>,
+    exceeded: Cell<Option<Exceeded>>,
+}
+
+impl Meter {
+    pub fn new(limits: Limits) -> Meter {
+        Meter {
+            limits,
+            started: Cell::new(Instant::now()),
+            steps: Cell::new(0),
+            bytes: Cell::new(0),
+            exceeded: Cell::new(None),
+        }
+    }
+
+    pub fn start(&self) {
+        self.started.set(Instant::now());
+        self.bytes.set(0);
+    }
+
+    /// Ends the run, and returns the error that unwinds the script.
+    pub fn abort(&self, limit: Exceeded) -> Error {
+        self.exceeded.set(self.exceeded.get().or(Some(limit)));
+        Error::runtime("the script exceeded a limit")
+    }
+
+    pub fn is_aborted(&self) -> bool {
+        self.exceeded.get().is_some()
+    }
+
+    /// The reply to a run that exceeded a limit.
+    pub fn abort_reply(&self) -> Option<Reply> {
+        let limit = match self.exceeded.get()? {
+            Exceeded::Time => format!("time limit of {} ms", self.limits.time.as_millis()),
+            Exceeded::Memory => format!("memory limit of {} bytes", self.limits.memory_bytes),
+        };
+        Some(Reply::error(format!("ERR Script exceeded the {limit}; its writes were discarded")))
+    }
+
+    /// Reads the clock, and fails if any limit is exceeded.
+    pub fn check(&self) -> Result<()> {
+        if self.is_aborted() || self.started.get().elapsed() > self.limits.time {
+            return Err(self.abort(Exceeded::Time));
+        }
+        Ok(())
+    }
+
+    /// Counts work done in Rust, where Lua's instruction hook does not run.
+    pub fn tick(&self, steps: usize) -> Result<()> {
+        let total = self.steps.get().saturating_add(steps);
+        if total < STEPS_PER_CHECK {
+            self.steps.set(total);
+            return Ok(());
+        }
+        self.steps.set(0);
+        self.check()
+    }
+
+    /// Counts memory that is about to be allocated, and the work of filling it.
+    pub fn charge(&self, bytes: usize) -> Result<()> {
+        let total = self.bytes.get().saturating_add(bytes);
+        if total > self.limits.memory_bytes {
+            return Err(self.abort(Exceeded::Memory));
+        }
+        self.tick(bytes)?;
+        self.bytes.set(total);
+        Ok(())
+    }
+}
+
+/// A growing byte string that counts against the memory limit until it is dropped.
+pub struct Buffer<'a> {
+    meter: &'a Meter,
+    bytes: Vec<u8>,
+}
+
+impl<'a> Buffer<'a> {
+    pub fn new(meter: &'a Meter) -> Buffer<'a> {
+        Buffer { meter, bytes: Vec::new() }
+    }
+
+    pub fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub fn push(&mut self, bytes: &[u8]) -> Result<()> {
+        self.meter.charge(bytes.len())?;
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Appends `count` copies of `bytes`, in time proportional to the bytes appended.
+    pub fn repeat(&mut self, bytes: &[u8], count: usize) -> Result<()> {
+        let (start, total) = (self.len(), bytes.len().saturating_mul(count));
+        self.meter.charge(total)?;
+        self.bytes.reserve(total);
+        self.bytes.extend_from_slice(&bytes[..bytes.len().min(total)]);
+        while self.len() < start + total {
+            let done = self.len() - start;
+            self.bytes.extend_from_within(start..start + done.min(total - done));
+        }
+        Ok(())
+    }
+
+    pub fn finish(self, lua: &mlua::Lua) -> Result<LuaString> {
+        lua.create_string(&self.bytes)
+    }
+}
+
+impl Drop for Buffer<'_> {
+    fn drop(&mut self) {
+        self.meter.bytes.set(self.meter.bytes.get().saturating_sub(self.bytes.len()));
+    }
+}

@@ -1,0 +1,237 @@
+//! The Lua state, its cache of compiled scripts, and the steps of a run.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use mlua::{Function, HookTriggers, IntoLua, Lua, LuaOptions, MultiValue, RegistryKey};
+use mlua::{StdLib, Value, VmState};
+use resp::{Protocol, Reply};
+
+use crate::compile::{Compiler, SCRIPT_CHUNK};
+use crate::convert::{self, Converter, Tags};
+use crate::library::{self, Context};
+use crate::{Host, Limits, Outcome, Script, failure};
+
+/// The Lua instructions between two checks of the time. It is low because one instruction can copy or compare a long string.
+const INSTRUCTIONS_PER_CHECK: u32 = 16;
+
+/// The source bytes whose compiled functions are cached. A full cache is emptied.
+const CACHE_BYTES: usize = 2 << 20;
+
+/// The bytes that a cache entry counts for in addition to its source.
+const CACHE_ENTRY_BYTES: usize = 512;
+
+/// The growth of the heap, beyond doubling, after which garbage is collected between runs.
+const GARBAGE_BYTES: usize = 1 << 20;
+
+/// A Lua interpreter that runs one script at a time. A run leaves nothing behind that a later run can read.
+pub struct Sandbox {
+    limits: Limits,
+    /// `None` after an abort, until the next script arrives.
+    interpreter: Option<Interpreter>,
+    runs: u32,
+}
+
+impl Sandbox {
+    /// Creates an interpreter with its libraries.
+    pub fn new(limits: Limits) -> Result<Sandbox, Reply> {
+        Ok(Sandbox { limits, interpreter: Some(Interpreter::new(limits)?), runs: 0 })
+    }
+
+    /// Checks and caches a script without running it.
+    pub fn compile(&mut self, script: &Script) -> Result<(), Reply> {
+        let outcome = self
+            .metered(|interpreter| Ok(interpreter.function(script)?.err().unwrap_or(Reply::OK)));
+        match outcome {
+            Outcome::Finished(reply) if !reply.is_error() => Ok(()),
+            Outcome::Finished(error) | Outcome::Aborted(error) => Err(error),
+        }
+    }
+
+    /// Runs a script, compiling it first unless it is cached.
+    ///
+    /// The reply is the same for both of the caller's protocols: [`Reply::encode`] makes the difference.
+    pub fn run(
+        &mut self,
+        script: &Script,
+        keys: &[Bytes],
+        args: &[Bytes],
+        _protocol: Protocol,
+        host: &mut dyn Host,
+    ) -> Outcome {
+        // As in Redis 7, `math.random` differs between runs unless the script seeds it.
+        let seed = self.runs;
+        self.runs = seed.wrapping_add(1);
+        self.metered(|interpreter| match interpreter.function(script)? {
+            Ok(function) => {
+                interpreter.context.reset(seed);
+                interpreter.run(function, script.sha(), keys, args, host)
+            }
+            Err(error) => Ok(error),
+        })
+    }
+
+    /// Does `work` under the limits, and discards the interpreter if they are exceeded.
+    fn metered(&mut self, work: impl FnOnce(&mut Interpreter) -> mlua::Result<Reply>) -> Outcome {
+        let mut interpreter =
+            match self.interpreter.take().map_or_else(|| Interpreter::new(self.limits), Ok) {
+                Ok(interpreter) => interpreter,
+                Err(error) => return Outcome::Aborted(error),
+            };
+        interpreter.context.meter.start();
+        let heap_limit = interpreter.lua.used_memory().saturating_add(self.limits.memory_bytes);
+        let result =
+            interpreter.lua.set_memory_limit(heap_limit).and_then(|_| work(&mut interpreter));
+        let meter = &interpreter.context.meter;
+        match result.map_err(|error| failure::describe(meter, &error)) {
+            Ok(reply) if !meter.is_aborted() => {
+                self.interpreter = interpreter.collect_garbage().is_ok().then_some(interpreter);
+                Outcome::Finished(reply)
+            }
+            result => Outcome::Aborted(meter.abort_reply().unwrap_or_else(|| {
+                Reply::error(format!(
+                    "ERR Error running script: {}",
+                    result.err().unwrap_or_default()
+                ))
+            })),
+        }
+    }
+}
+
+struct Interpreter {
+    /// The prelude's function that runs a script.
+    entry: Function,
+    compiler: Compiler,
+    tags: Tags,
+    /// Compiled scripts by digest. Registry keys are used because mlua can hold only about 8,000 `Function` handles.
+    cache: HashMap<String, RegistryKey>,
+    cache_bytes: usize,
+    /// The size of the heap after the last full collection.
+    retained_bytes: usize,
+    context: Rc<Context>,
+    lua: Lua,
+}
+
+impl Interpreter {
+    fn new(limits: Limits) -> Result<Interpreter, Reply> {
+        let build = || {
+            let libraries = StdLib::STRING | StdLib::TABLE | StdLib::MATH;
+            let lua = Lua::new_with(libraries, LuaOptions::new())?;
+            let context = Rc::new(Context::new(limits));
+            let (entry, compiler) = library::install(&lua, &context)?;
+            let hooked = Rc::clone(&context);
+            // Coroutines inherit a global hook.
+            lua.set_global_hook(
+                HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK),
+                move |_, _| hooked.meter.check().map(|()| VmState::Continue),
+            )?;
+            mlua::Result::Ok(Interpreter {
+                entry,
+                compiler,
+                tags: Tags::new(&lua)?,
+                cache: HashMap::new(),
+                cache_bytes: 0,
+                retained_bytes: lua.used_memory(),
+                context,
+                lua,
+            })
+        };
+        build().map_err(|error| Reply::error(format!("ERR Cannot start Lua: {error}")))
+    }
+
+    /// The compiled script, or the reply that says why it is invalid.
+    fn function(&mut self, script: &Script) -> mlua::Result<Result<Function, Reply>> {
+        if let Some(key) = self.cache.get(script.sha()) {
+            return self.lua.registry_value(key).map(Ok);
+        }
+        let body = match script.body() {
+            Ok(body) => body,
+            Err(error) => return Ok(Err(error)),
+        };
+        let function =
+            match self.compiler.compile(&self.lua, &self.context.meter, body, SCRIPT_CHUNK)? {
+                Ok(function) => function,
+                Err(message) => {
+                    let prefix = b"ERR Error compiling script (new function): ";
+                    return Ok(Err(Reply::error([prefix, &*message.as_bytes()].concat())));
+                }
+            };
+        let bytes = body.len() + CACHE_ENTRY_BYTES;
+        if self.cache_bytes + bytes > CACHE_BYTES {
+            self.cache.clear();
+            self.cache_bytes = 0;
+            self.lua.expire_registry_values();
+        }
+        self.cache.insert(script.sha().to_owned(), self.lua.create_registry_value(&function)?);
+        self.cache_bytes += bytes;
+        Ok(Ok(function))
+    }
+
+    fn run(
+        &self,
+        function: Function,
+        sha: &str,
+        keys: &[Bytes],
+        args: &[Bytes],
+        host: &mut dyn Host,
+    ) -> mlua::Result<Reply> {
+        let host = RefCell::new(host);
+        let command = |values: MultiValue| self.command(values, &mut **host.borrow_mut());
+        let (succeeded, result): (bool, Value) = self.lua.scope(|scope| {
+            let call = scope.create_function(|_, values| match command(values)? {
+                Reply::Error(text) => Err(failure::raise(text)),
+                reply => self.converter().to_lua(&reply),
+            })?;
+            let pcall =
+                scope.create_function(|_, values| self.converter().to_lua(&command(values)?))?;
+            let keys = self.lua.create_sequence_from(keys.iter().map(Text))?;
+            let args = self.lua.create_sequence_from(args.iter().map(Text))?;
+            self.entry.call((function, keys, args, call, pcall))
+        })?;
+        if succeeded {
+            return self.converter().to_reply(&result, 0);
+        }
+        let error = failure::to_value(&self.lua, &self.context.meter, result)?;
+        failure::to_reply(&error, sha, self.context.error_position.get())
+    }
+
+    fn command(&self, values: MultiValue, host: &mut dyn Host) -> mlua::Result<Reply> {
+        let meter = &self.context.meter;
+        meter.check()?;
+        if values.is_empty() {
+            return Ok(Reply::error(
+                "ERR Please specify at least one argument for this redis lib call",
+            ));
+        }
+        let command = values.into_iter().map(|value| convert::argument(meter, &value));
+        Ok(match command.collect::<mlua::Result<Option<Vec<Bytes>>>>()? {
+            Some(command) => host.call(&command),
+            None => Reply::error("ERR Lua redis lib command arguments must be strings or integers"),
+        })
+    }
+
+    fn converter(&self) -> Converter<'_> {
+        let Context { meter, protocol, .. } = &*self.context;
+        Converter { lua: &self.lua, meter, tags: &self.tags, protocol: protocol.get() }
+    }
+
+    /// Frees what a large run left. Otherwise it would stay allocated, and put off the collector during the next run.
+    fn collect_garbage(&mut self) -> mlua::Result<()> {
+        if self.lua.used_memory() > 2 * self.retained_bytes + GARBAGE_BYTES {
+            self.lua.gc_collect()?;
+            self.retained_bytes = self.lua.used_memory();
+        }
+        Ok(())
+    }
+}
+
+/// Bytes that become a Lua string.
+struct Text<'a>(&'a Bytes);
+
+impl IntoLua for Text<'_> {
+    fn into_lua(self, lua: &Lua) -> mlua::Result<Value> {
+        lua.create_string(self.0).map(Value::String)
+    }
+}

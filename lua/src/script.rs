@@ -1,0 +1,83 @@
+//! A script's source, its digest and its shebang line.
+
+use bytes::Bytes;
+use resp::Reply;
+
+/// Flags that concern only states of a Redis server which Tercet does not have.
+const IGNORED_FLAGS: [&str; 4] =
+    ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+
+/// The source of a script, with its SHA-1 digest.
+#[derive(Clone, Debug)]
+pub struct Script {
+    source: Bytes,
+    sha: String,
+    shebang: Result<Shebang, String>,
+}
+
+#[derive(Clone, Copy, Default, Debug)]
+struct Shebang {
+    /// The length without the line break, which stays in the body so that line numbers are right.
+    length: usize,
+    no_writes: bool,
+}
+
+impl Script {
+    /// Wraps source text. An invalid script is reported when it is compiled or run.
+    pub fn new(source: Bytes) -> Script {
+        let sha = sha1_smol::Sha1::from(&source).digest().to_string();
+        Script { shebang: Shebang::parse(&source), source, sha }
+    }
+
+    /// The SHA-1 digest of the source, as 40 lowercase hexadecimal digits.
+    pub fn sha(&self) -> &str {
+        &self.sha
+    }
+
+    /// The source, including any shebang line.
+    pub fn source(&self) -> &Bytes {
+        &self.source
+    }
+
+    /// Whether the shebang line has the flag `no-writes`. The host enforces it.
+    pub fn is_read_only(&self) -> bool {
+        self.shebang.as_ref().is_ok_and(|shebang| shebang.no_writes)
+    }
+
+    /// The Lua code after the shebang line.
+    pub(crate) fn body(&self) -> Result<&[u8], Reply> {
+        match &self.shebang {
+            Ok(shebang) => Ok(&self.source[shebang.length..]),
+            Err(message) => Err(Reply::error(format!("ERR {message}"))),
+        }
+    }
+}
+
+impl Shebang {
+    fn parse(source: &[u8]) -> Result<Shebang, String> {
+        if !source.starts_with(b"#!") {
+            return Ok(Shebang::default());
+        }
+        let length = memchr::memchr(b'\n', source).ok_or("Invalid script shebang")?;
+        let line = String::from_utf8_lossy(&source[..length]);
+        let mut words = line.split_ascii_whitespace();
+        let engine = words.next().unwrap_or_default();
+        if engine != "#!lua" {
+            return Err(format!("Unexpected engine in script shebang: {engine:.128}"));
+        }
+        let mut no_writes = false;
+        for word in words {
+            let Some(flags) = word.strip_prefix("flags=") else {
+                return Err(format!("Unknown lua shebang option: {word:.128}"));
+            };
+            for flag in flags.split_terminator(',') {
+                if flag == "no-writes" {
+                    no_writes = true;
+                } else if !IGNORED_FLAGS.contains(&flag) {
+                    return Err(format!("Unexpected flag in script shebang: {flag:.128}"));
+                }
+            }
+        }
+        Ok(Shebang { length, no_writes })
+    }
+}

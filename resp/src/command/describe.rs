@@ -1,0 +1,80 @@
+//! `COMMAND`, which describes the table of commands to libraries and tools.
+
+use super::table::COMMANDS;
+use super::{Command, Context, Flag, Parsed, Spec, is};
+use crate::{Pattern, Reply, errors};
+use bytes::Bytes;
+
+pub(super) fn command(args: &[Bytes], cx: Context) -> Parsed {
+    let name = args.first().map_or(b"info".to_vec(), |it| it.to_ascii_lowercase());
+    let names = |keep: &dyn Fn(&Spec) -> bool| {
+        Reply::Array(COMMANDS.iter().filter(|it| keep(it)).map(|it| Reply::bulk(it.name)).collect())
+    };
+    Ok(Command::Reply(match (&name[..], args.get(1..).unwrap_or_default()) {
+        (b"info", []) => Reply::Array(COMMANDS.iter().map(info).collect()),
+        (b"info", asked) if asked.len() <= ASKED_MAX => {
+            Reply::Array(asked.iter().map(|it| Spec::find(it).map_or(Reply::Null, info)).collect())
+        }
+        (b"count", []) => Reply::Integer(COMMANDS.len() as i64),
+        // An empty map tells tools to use their own help texts.
+        (b"docs", _) => Reply::Map(Vec::new()),
+        (b"list", []) => names(&|_| true),
+        (b"list", [option, by, value]) if is(option, "filterby") => {
+            let pattern = Pattern::new(&value.to_ascii_lowercase())?;
+            names(&|spec| match &by.to_ascii_lowercase()[..] {
+                b"pattern" => pattern.matches(spec.name.as_bytes()),
+                b"aclcat" => categories(spec).any(|it| is(value, &it[1..])),
+                _ => false,
+            })
+        }
+        (b"getkeys", frame @ [_, ..]) => keys(frame, cx)?,
+        (b"info" | b"count" | b"list" | b"getkeys", _) => return Err(errors::SYNTAX),
+        _ => return Err(errors::subcommand("command", &args[0])),
+    }))
+}
+
+/// The maximum number of names in `COMMAND INFO`.
+const ASKED_MAX: usize = 1024;
+
+fn info(spec: &Spec) -> Reply {
+    let (mut flags, mut keys) = (Vec::new(), [0; 3]);
+    for flag in spec.flags {
+        match *flag {
+            Flag::Write => flags.push(Reply::status("write")),
+            Flag::ReadOnly => flags.push(Reply::status("readonly")),
+            Flag::NoScript => flags.push(Reply::status("noscript")),
+            Flag::NoAuth => flags.push(Reply::status("no_auth")),
+            Flag::NoMulti => {}
+            Flag::Keyed(first, last, step) => keys = [first, last, step],
+        }
+    }
+    let mut fields = vec![Reply::bulk(spec.name), Reply::Integer(spec.arity.into())];
+    fields.push(Reply::Set(flags));
+    fields.extend(keys.map(|it| Reply::Integer(it.into())));
+    fields.push(Reply::Set(categories(spec).map(Reply::status).collect()));
+    // Tips, key specifications and subcommands.
+    fields.resize(10, Reply::Array(Vec::new()));
+    Reply::Array(fields)
+}
+
+fn categories(spec: &Spec) -> impl Iterator<Item = &'static str> {
+    let known = [(Flag::Write, "@write"), (Flag::ReadOnly, "@read")];
+    known.into_iter().filter(|(flag, _)| spec.has(*flag)).map(|(_, name)| name)
+}
+
+fn keys(frame: &[Bytes], cx: Context) -> Result<Reply, Reply> {
+    let spec = Spec::find(&frame[0]).ok_or(Reply::error("ERR Invalid command specified"))?;
+    if !spec.takes(frame.len()) {
+        return Err(Reply::error("ERR Invalid number of arguments specified for command"));
+    }
+    // `COMMAND` has no keys, and parsing it here would recurse once for each repetition.
+    let keys = match Some(spec).filter(|it| it.name != "command").map(|it| it.parse(frame, cx)) {
+        Some(Ok(Command::Data(data))) => {
+            data.parts.iter().flat_map(|it| it.keys()).cloned().collect()
+        }
+        Some(Ok(Command::Watch(keys))) => keys,
+        Some(Err(error)) => return Err(error),
+        _ => return Err(Reply::error("ERR The command has no key arguments")),
+    };
+    Ok(Reply::Array(keys.iter().map(|key| Reply::Bulk(key.slice(cx.prefix().len()..))).collect()))
+}

@@ -1,0 +1,130 @@
+//! The commands on keys of any type: expiry, deletion, renaming and listing.
+
+use super::strings::{each, one, op, read};
+use super::{Command, Context, Keyspace, Parsed, integer, is};
+use crate::data::{Read, Shape};
+use crate::{Combine, Part, Pattern, Reply, errors};
+use bytes::Bytes;
+use wire::cache::ops::{Op, TtlWhen};
+use wire::limits::APPLY_TTL_MS_MAX;
+
+/// The unit of a time, and whether it counts from 1970 instead of from now.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Unit {
+    ms: i64,
+    is_absolute: bool,
+}
+
+impl Unit {
+    pub(super) const SECONDS: Unit = Unit { ms: 1000, is_absolute: false };
+    pub(super) const MS: Unit = Unit { ms: 1, is_absolute: false };
+    pub(super) const UNIX_SECONDS: Unit = Unit { ms: 1000, is_absolute: true };
+    pub(super) const UNIX_MS: Unit = Unit { ms: 1, is_absolute: true };
+
+    pub(super) fn of_option(option: &[u8]) -> Option<Unit> {
+        let units = [Unit::SECONDS, Unit::MS, Unit::UNIX_SECONDS, Unit::UNIX_MS];
+        ["ex", "px", "exat", "pxat"].iter().position(|it| is(option, it)).map(|at| units[at])
+    }
+
+    /// The TTL that ends at a time; 0 if that has passed.
+    fn ttl_ms(self, time: i64, cx: Context, command: &str) -> Result<u64, Reply> {
+        let base_ms = if self.is_absolute { 0 } else { cx.now_ms() };
+        let end_ms = time.checked_mul(self.ms).and_then(|it| it.checked_add(base_ms));
+        let left_ms = end_ms.ok_or_else(|| invalid_time(command))?.saturating_sub(cx.now_ms());
+        Ok(u64::try_from(left_ms).unwrap_or(0).min(APPLY_TTL_MS_MAX))
+    }
+
+    /// The same for an argument that must be above 0.
+    pub(super) fn positive_ttl_ms(
+        self,
+        time: &[u8],
+        cx: Context,
+        command: &str,
+    ) -> Result<u64, Reply> {
+        match integer(time)? {
+            ..=0 => Err(invalid_time(command)),
+            time => self.ttl_ms(time, cx, command),
+        }
+    }
+}
+
+fn invalid_time(command: &str) -> Reply {
+    Reply::error(format!("ERR invalid expire time in '{command}' command"))
+}
+
+pub(super) fn expire(args: &[Bytes], cx: Context, unit: Unit, name: &str) -> Parsed {
+    const OPTIONS: [(&str, u8); 4] = [
+        ("nx", TtlWhen::UNSET),
+        ("xx", TtlWhen::ALWAYS.0 & !TtlWhen::UNSET),
+        ("gt", TtlWhen::LONGER),
+        ("lt", TtlWhen::SHORTER | TtlWhen::UNSET),
+    ];
+    let (mut given, mut cases) = ([false; 4], TtlWhen::ALWAYS.0);
+    for option in &args[2..] {
+        let unsupported =
+            || Reply::error(format!("ERR Unsupported option {}", errors::quote(option)));
+        let at = OPTIONS.iter().position(|(name, _)| is(option, name)).ok_or_else(unsupported)?;
+        given[at] = true;
+        cases &= OPTIONS[at].1;
+    }
+    let conflict = match given {
+        [true, xx, gt, lt] if xx || gt || lt => "NX and XX, GT or LT",
+        [_, _, true, true] => "GT and LT",
+        _ => {
+            let ttl_ms = unit.ttl_ms(integer(&args[1])?, cx, name)?;
+            return op(cx, &args[0], Op::Expire(ttl_ms, TtlWhen(cases)));
+        }
+    };
+    Err(Reply::error(format!("ERR {conflict} options at the same time are not compatible")))
+}
+
+pub(super) fn ttl(args: &[Bytes], cx: Context, unit: Unit) -> Parsed {
+    let from_ms = if unit.is_absolute { cx.now_ms() } else { 0 };
+    read(cx, args, Read::Ttl(Shape::Time { from_ms, unit_ms: unit.ms }), Combine::Last)
+}
+
+pub(super) fn delete(args: &[Bytes], cx: Context) -> Parsed {
+    each(args, Combine::Sum, |key| Ok(Part::Op(cx.key(key)?, Op::Delete, Shape::Integer)))
+}
+
+pub(super) fn rename(args: &[Bytes], cx: Context, if_absent: bool) -> Parsed {
+    one(Part::Rename([cx.key(&args[0])?, cx.key(&args[1])?], if_absent))
+}
+
+pub(super) fn memory(args: &[Bytes], cx: Context) -> Parsed {
+    match &args[1..] {
+        _ if !is(&args[0], "usage") => Err(errors::subcommand("memory", &args[0])),
+        [] => Err(errors::arity("memory|usage")),
+        [_] => read(cx, &args[1..], Read::Size, Combine::Last),
+        [_, option, count] if is(option, "samples") => {
+            integer(count).and_then(|_| read(cx, &args[1..2], Read::Size, Combine::Last))
+        }
+        _ => Err(errors::SYNTAX),
+    }
+}
+
+pub(super) fn keys(args: &[Bytes], _: Context) -> Parsed {
+    Ok(Command::Keyspace(Keyspace::Keys(Pattern::new(&args[0])?)))
+}
+
+pub(super) fn scan(args: &[Bytes], _: Context) -> Parsed {
+    let cursor = std::str::from_utf8(&args[0]).ok().and_then(|it| it.parse().ok());
+    let cursor = cursor.ok_or(Reply::error("ERR invalid cursor"))?;
+    let (options, []) = args[1..].as_chunks() else { return Err(errors::SYNTAX) };
+    let (mut pattern, mut count, mut wants_strings) = (Pattern::any(), 10, true);
+    for [option, value] in options {
+        if is(option, "match") {
+            pattern = Pattern::new(value)?;
+        } else if is(option, "count") && integer(value)? > 0 {
+            count = usize::try_from(integer(value)?).unwrap_or(usize::MAX);
+        } else if is(option, "type") {
+            wants_strings = is(value, "string");
+        } else {
+            return Err(errors::SYNTAX);
+        }
+    }
+    Ok(match wants_strings {
+        true => Command::Keyspace(Keyspace::Scan(cursor, pattern, count)),
+        false => Command::Reply(Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())])),
+    })
+}

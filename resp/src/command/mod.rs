@@ -1,0 +1,135 @@
+//! Commands: the table of those that exist, and the parsing of their arguments.
+
+mod control;
+mod describe;
+mod keys;
+mod strings;
+mod table;
+
+pub use table::{Flag, Spec};
+
+use crate::{Data, Pattern, Protocol, Reply, errors};
+use bytes::Bytes;
+use wire::cache::{ops, redis};
+use wire::limits::NAME_BYTES_MAX;
+
+/// A command with valid arguments.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Command {
+    /// A command on keys, or a script.
+    Data(Data),
+    /// A command whose reply is known, such as `PING`.
+    Reply(Reply),
+    /// A command on a whole database.
+    Keyspace(Keyspace),
+    /// `SCRIPT`.
+    Script(ScriptCommand),
+    /// `SELECT`.
+    Select(u8),
+    /// `MULTI`.
+    Multi,
+    /// `EXEC`.
+    Exec,
+    /// `DISCARD`.
+    Discard,
+    /// `WATCH`, with stored keys.
+    Watch(Vec<Bytes>),
+    /// `UNWATCH`.
+    Unwatch,
+    /// `HELLO`.
+    Hello(Hello),
+    /// `AUTH`: the user, if one is named, and the token.
+    Auth(Option<Bytes>, Bytes),
+    /// `RESET`.
+    Reset,
+    /// `QUIT`.
+    Quit,
+    /// `CLIENT`, with its subcommand and arguments.
+    Client(Vec<Bytes>),
+    /// `CONFIG`, with its subcommand and arguments.
+    Config(Vec<Bytes>),
+    /// `INFO`, with the sections.
+    Info(Vec<Bytes>),
+}
+
+/// A command on a whole database.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Keyspace {
+    /// `KEYS`.
+    Keys(Pattern),
+    /// `SCAN`: the cursor, the pattern, and the number of keys that are wanted.
+    Scan(u64, Pattern, usize),
+    /// `DBSIZE`.
+    Size,
+    /// `FLUSHDB`.
+    Flush,
+    /// `FLUSHALL`.
+    FlushAll,
+}
+
+/// A subcommand of `SCRIPT`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ScriptCommand {
+    /// `LOAD`, with the source.
+    Load(Bytes),
+    /// `EXISTS`, with the digests.
+    Exists(Vec<Bytes>),
+    /// `FLUSH`.
+    Flush,
+}
+
+/// The arguments of `HELLO`.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Hello {
+    /// The protocol to switch to.
+    pub protocol: Option<Protocol>,
+    /// The user and the token.
+    pub auth: Option<(Bytes, Bytes)>,
+    /// The connection's name.
+    pub name: Option<Bytes>,
+}
+
+/// The facts on which a command's meaning depends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Context {
+    /// The selected database.
+    pub database: u8,
+    /// The Unix time, in microseconds.
+    pub now_us: i64,
+}
+
+impl Context {
+    /// The prefix of the database's stored keys.
+    pub fn prefix(self) -> &'static [u8] {
+        redis::prefix(self.database)
+    }
+
+    fn now_ms(self) -> i64 {
+        self.now_us / 1000
+    }
+
+    /// The cache key in which a key is stored.
+    #[inline]
+    fn key(self, key: &[u8]) -> Result<Bytes, Reply> {
+        let most = NAME_BYTES_MAX - self.prefix().len();
+        if key.len() > most {
+            return Err(Reply::error(format!("ERR a key has at most {most} bytes")));
+        }
+        Ok([self.prefix(), key].concat().into())
+    }
+
+    fn keys<'a>(self, keys: impl IntoIterator<Item = &'a Bytes>) -> Result<Vec<Bytes>, Reply> {
+        keys.into_iter().map(|key| self.key(key)).collect()
+    }
+}
+
+type Parsed = Result<Command, Reply>;
+
+fn integer(text: &[u8]) -> Result<i64, Reply> {
+    ops::parse_integer(text).ok_or(errors::NOT_INTEGER)
+}
+
+/// Whether an argument is this keyword, in any case.
+fn is(argument: &[u8], keyword: &str) -> bool {
+    argument.eq_ignore_ascii_case(keyword.as_bytes())
+}

@@ -1,0 +1,49 @@
+//! The arithmetic of `INCRBYFLOAT`.
+//!
+//! Redis adds in extended precision and prints 17 decimal places, so 0.1 + 0.2 gives 0.3. Fixed-point numbers with 17 places give
+//! the same results for the numbers that people use. Larger ones are added as `f64`.
+
+use crate::{Reply, errors};
+
+const PLACES: usize = 17;
+const ONE: i128 = 10_i128.pow(PLACES as u32);
+const TEXT_BYTES_MAX: usize = 5 << 10;
+
+/// An operand.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Number {
+    float: f64,
+    fixed: Option<i128>,
+}
+
+impl Number {
+    pub(crate) fn parse(text: &[u8]) -> Result<Number, Reply> {
+        let text = std::str::from_utf8(text).ok().filter(|it| it.len() <= TEXT_BYTES_MAX);
+        let float = text.and_then(|it| it.parse::<f64>().ok()).filter(|it| !it.is_nan());
+        let (text, float) = text.zip(float).ok_or(errors::NOT_FLOAT)?;
+        Ok(Number { float, fixed: fixed(text).or_else(|| fixed(&float.to_string())) })
+    }
+
+    /// The text of the sum.
+    pub(crate) fn add(self, other: Number) -> Result<String, Reply> {
+        let Some(sum) = self.fixed.zip(other.fixed).and_then(|(a, b)| a.checked_add(b)) else {
+            let sum = Some(self.float + other.float).filter(|it| it.is_finite());
+            let not_finite = || Reply::error("ERR increment would produce NaN or Infinity");
+            return sum.map(|it| it.to_string()).ok_or_else(not_finite);
+        };
+        let sign = if sum < 0 { "-" } else { "" };
+        let text = format!("{sign}{}.{:0PLACES$}", (sum / ONE).abs(), (sum % ONE).abs());
+        Ok(text.trim_end_matches('0').trim_end_matches('.').to_owned())
+    }
+}
+
+/// Converts a valid number that has no exponent, and rounds it to [`PLACES`].
+fn fixed(text: &str) -> Option<i128> {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    if !fraction.bytes().all(|it| it.is_ascii_digit()) {
+        return None;
+    }
+    let tenfold: i128 =
+        format!("{whole}{fraction:0<places$.places$}", places = PLACES + 1).parse().ok()?;
+    Some(tenfold / 10 + tenfold % 10 / 5)
+}

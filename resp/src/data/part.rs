@@ -1,0 +1,273 @@
+//! The smallest unit of a command that must run atomically.
+
+use super::{Eval, Number, Overlay, Stored};
+use crate::{Reply, errors};
+use bytes::Bytes;
+use wire::auth::{Verb, Verbs, rules};
+use wire::cache::ops::{NO_EXPIRY, Op, Outcome, Ttl, When};
+use wire::limits::VALUE_BYTES_MAX;
+
+/// A part of a command. Its keys are stored keys, which start with their database's prefix.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Part {
+    /// A read of one key.
+    Read(Bytes, Read),
+    /// An operation on one key, and the form of its reply.
+    Op(Bytes, Op<Bytes>, Shape),
+    /// A write of one key that needs its value.
+    Edit(Bytes, Edit),
+    /// `RENAME`, or `RENAMENX` if the flag is set.
+    Rename([Bytes; 2], bool),
+    /// `MSETNX`: the keys, and their values.
+    SetAllIfAbsent(Vec<Bytes>, Vec<Bytes>),
+    /// A script.
+    Script(Box<Eval>),
+}
+
+/// What a read returns.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Read {
+    /// The value.
+    Value,
+    /// The bytes between two offsets, both included. Negative offsets count from the end.
+    Range(i64, i64),
+    /// The value's length.
+    Length,
+    /// The bytes of the key and the value.
+    Size,
+    /// Something that follows from the remaining TTL.
+    Ttl(Shape),
+}
+
+/// The form in which an operation's result is replied.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Shape {
+    /// As an integer.
+    Integer,
+    /// `OK`, or null for 0.
+    Ok,
+    /// 1 for any result but 0.
+    Exists,
+    /// The name of the key's type.
+    Type,
+    /// A TTL plus `from_ms`, in units of `unit_ms`.
+    Time {
+        /// The Unix time for an absolute result, or else 0.
+        from_ms: i64,
+        /// 1 or 1000.
+        unit_ms: i64,
+    },
+}
+
+/// A write that needs the key's value.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Edit {
+    /// Applies an operation if the condition holds. The reply has the shape, or without one is the earlier value.
+    Apply(Condition, Op<Bytes>, Option<Shape>),
+    /// `INCRBYFLOAT`.
+    AddFloat(Number),
+    /// `SETRANGE`.
+    Overwrite(u64, Bytes),
+}
+
+/// A condition on a key's value.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Condition {
+    /// There is none.
+    Always,
+    /// The key has this value.
+    Equal(Bytes),
+    /// The key is absent, or has another value.
+    Unequal(Bytes),
+}
+
+impl Part {
+    /// `GET` of a stored key.
+    pub fn get(key: Bytes) -> Part {
+        Part::Read(key, Read::Value)
+    }
+
+    /// `SET` of a stored key.
+    pub fn set(key: Bytes, value: Bytes) -> Part {
+        Part::Op(key, Op::Put(value, Ttl::None, When::Always), Shape::Ok)
+    }
+
+    /// `DEL` of a stored key.
+    pub fn delete(key: Bytes) -> Part {
+        Part::Op(key, Op::Delete, Shape::Integer)
+    }
+
+    /// The keys that it may use. Only a script can have none.
+    pub fn keys(&self) -> &[Bytes] {
+        match self {
+            Part::Read(key, _) | Part::Op(key, ..) | Part::Edit(key, _) => {
+                std::slice::from_ref(key)
+            }
+            Part::Rename(keys, _) => keys,
+            Part::SetAllIfAbsent(keys, _) => keys,
+            Part::Script(eval) => &eval.stored_keys,
+        }
+    }
+
+    /// The hash tag of its first key.
+    pub fn tag(&self) -> &[u8] {
+        self.keys().first().map_or(&[], |key| wire::name::tag(key))
+    }
+
+    /// Whether it can change a key.
+    pub fn writes(&self) -> bool {
+        match self {
+            Part::Read(..) => false,
+            Part::Script(eval) => !eval.is_read_only,
+            _ => true,
+        }
+    }
+
+    /// The permissions that it needs on each of its keys. A script's commands are checked when it calls them.
+    pub fn needs(&self) -> impl Iterator<Item = Verbs> + use<> {
+        let reads = !matches!(self, Part::Op(..));
+        let writes = !matches!(self, Part::Read(..) | Part::Script(_));
+        let write = writes.then_some(Verb::CacheWrite.into());
+        reads.then_some(rules::CACHE_READ).into_iter().chain(write)
+    }
+
+    /// Its key and operation, if a shard can apply it.
+    #[inline]
+    pub fn op(&self) -> Option<(&Bytes, Op<&[u8]>)> {
+        match self {
+            Part::Op(key, op, _) => Some((key, op.as_ref())),
+            Part::Read(key, Read::Length) => Some((key, Op::Length)),
+            Part::Read(key, Read::Ttl(_)) => Some((key, Op::Ttl)),
+            _ => None,
+        }
+    }
+
+    /// The reply for the result of [`Part::op`].
+    #[inline]
+    pub fn reply(&self, outcome: Outcome) -> Reply {
+        match self {
+            Part::Op(_, _, shape) | Part::Read(_, Read::Ttl(shape)) => shape.reply(outcome),
+            _ => Shape::Integer.reply(outcome),
+        }
+    }
+
+    /// The reply of a read, given its key's entry.
+    ///
+    /// # Panics
+    /// If this is not a read.
+    #[inline]
+    pub fn read(&self, entry: Stored) -> Reply {
+        let Part::Read(key, read) = self else { panic!("only a read runs without an overlay") };
+        match *read {
+            Read::Value => entry.into_value().map_or(Reply::Null, Reply::Bulk),
+            Read::Range(from, to) => Reply::Bulk(range(&entry.value, from, to)),
+            Read::Length => Reply::Integer(entry.value.len() as i64),
+            Read::Size => entry
+                .into_value()
+                .map_or(Reply::Null, |value| Reply::Integer((key.len() + value.len()) as i64)),
+            Read::Ttl(shape) => shape.reply(Ok(entry.left_ms)),
+        }
+    }
+
+    /// Runs it on an overlay that has its keys.
+    ///
+    /// # Panics
+    /// If this is a script, which needs an interpreter and a [`ScriptHost`](super::ScriptHost).
+    pub fn run(&self, overlay: &mut Overlay) -> Reply {
+        match self {
+            Part::Read(key, _) => self.read(overlay.get(key)),
+            Part::Op(key, op, shape) => shape.reply(overlay.apply(key, op.clone())),
+            Part::Edit(key, edit) => edit.run(key, overlay).unwrap_or_else(|error| error),
+            Part::Rename([from, to], if_absent) => rename(overlay, from, to, *if_absent),
+            Part::SetAllIfAbsent(keys, values) => {
+                let are_absent = keys.iter().all(|key| !overlay.get(key).exists());
+                for (key, value) in keys.iter().zip(values).filter(|_| are_absent) {
+                    overlay.put(key, value.clone(), Ttl::None);
+                }
+                Reply::Integer(are_absent.into())
+            }
+            Part::Script(_) => panic!("a script runs in an interpreter"),
+        }
+    }
+}
+
+impl Shape {
+    #[inline]
+    fn reply(self, outcome: Outcome) -> Reply {
+        match (self, outcome) {
+            (_, Err(failure)) => errors::of_failure(failure),
+            (Shape::Integer, Ok(number)) => Reply::Integer(number.cast_signed()),
+            (Shape::Ok, Ok(0)) => Reply::Null,
+            (Shape::Ok, Ok(_)) => Reply::OK,
+            (Shape::Exists, Ok(number)) => Reply::Integer((number > 0).into()),
+            (Shape::Type, Ok(0)) => Reply::status("none"),
+            (Shape::Type, Ok(_)) => Reply::status("string"),
+            (Shape::Time { .. }, Ok(0)) => Reply::Integer(-2),
+            (Shape::Time { .. }, Ok(NO_EXPIRY)) => Reply::Integer(-1),
+            (Shape::Time { from_ms, unit_ms }, Ok(left_ms)) => {
+                Reply::Integer((from_ms + left_ms.cast_signed() + unit_ms / 2) / unit_ms)
+            }
+        }
+    }
+}
+
+impl Edit {
+    fn run(&self, key: &[u8], overlay: &mut Overlay) -> Result<Reply, Reply> {
+        let before = overlay.get(key).into_value();
+        match self {
+            Edit::Apply(condition, op, shape) => {
+                let holds = match condition {
+                    Condition::Always => true,
+                    Condition::Equal(value) => before.as_ref() == Some(value),
+                    Condition::Unequal(value) => before.as_ref() != Some(value),
+                };
+                let outcome = if holds { overlay.apply(key, op.clone()) } else { Ok(0) };
+                Ok(shape.map_or(before.map_or(Reply::Null, Reply::Bulk), |it| it.reply(outcome)))
+            }
+            Edit::AddFloat(more) => {
+                let sum =
+                    Bytes::from(Number::parse(before.as_deref().unwrap_or(b"0"))?.add(*more)?);
+                overlay.put(key, sum.clone(), Ttl::Keep);
+                Ok(Reply::Bulk(sum))
+            }
+            Edit::Overwrite(_, bytes) if bytes.is_empty() => {
+                Ok(Reply::Integer(before.map_or(0, |it| it.len() as i64)))
+            }
+            Edit::Overwrite(offset, bytes) => {
+                if offset + bytes.len() as u64 > VALUE_BYTES_MAX as u64 {
+                    return Err(errors::VALUE_TOO_LARGE);
+                }
+                let (mut value, start) = (before.unwrap_or_default().to_vec(), *offset as usize);
+                value.resize(value.len().max(start + bytes.len()), 0);
+                value[start..start + bytes.len()].copy_from_slice(bytes);
+                let length = value.len() as i64;
+                overlay.put(key, value.into(), Ttl::Keep);
+                Ok(Reply::Integer(length))
+            }
+        }
+    }
+}
+
+fn range(value: &Bytes, from: i64, to: i64) -> Bytes {
+    let length = value.len() as i64;
+    let offset = |at: i64| if at < 0 { (length + at).max(0) } else { at };
+    let (start, end) = (offset(from), offset(to).min(length - 1));
+    if start > end || (from < 0 && to < from) {
+        return Bytes::new();
+    }
+    value.slice(start as usize..=end as usize)
+}
+
+fn rename(overlay: &mut Overlay, from: &[u8], to: &[u8], if_absent: bool) -> Reply {
+    let source = overlay.get(from);
+    if !source.exists() {
+        return Reply::error("ERR no such key");
+    }
+    let ttl = if source.left_ms == NO_EXPIRY { Ttl::None } else { Ttl::Ms(source.left_ms) };
+    let when = if if_absent { When::Absent } else { When::Always };
+    let is_moved = from != to && overlay.apply(to, Op::Put(source.value, ttl, when)) == Ok(1);
+    if is_moved {
+        assert_eq!(overlay.apply(from, Op::Delete), Ok(1), "the source exists");
+    }
+    if if_absent { Reply::Integer(is_moved.into()) } else { Reply::OK }
+}

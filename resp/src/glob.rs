@@ -1,0 +1,119 @@
+//! The patterns of `KEYS`, `SCAN` and `CONFIG GET`: `*`, `?`, `[a-z]`, `[^a]` and `\`.
+
+use crate::Reply;
+
+const PATTERN_BYTES_MAX: usize = 2048;
+
+/// A parsed pattern. Matching takes at most the product of the two lengths in steps.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Pattern(Vec<Token>);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Token {
+    Star,
+    Any,
+    Byte(u8),
+    Class(Box<[bool; 256]>),
+}
+
+impl Pattern {
+    /// Parses a pattern.
+    ///
+    /// # Errors
+    /// If it is longer than any key needs.
+    pub fn new(mut text: &[u8]) -> Result<Pattern, Reply> {
+        if text.len() > PATTERN_BYTES_MAX {
+            return Err(Reply::error(format!(
+                "ERR a pattern has at most {PATTERN_BYTES_MAX} bytes"
+            )));
+        }
+        let mut tokens = Vec::new();
+        loop {
+            let token;
+            (token, text) = match text {
+                [] => return Ok(Pattern(tokens)),
+                [b'*', rest @ ..] => (Token::Star, rest),
+                [b'?', rest @ ..] => (Token::Any, rest),
+                [b'[', rest @ ..] => class(rest),
+                [b'\\', byte, rest @ ..] | [byte, rest @ ..] => (Token::Byte(*byte), rest),
+            };
+            tokens.push(token);
+        }
+    }
+
+    /// The pattern that matches everything.
+    pub fn any() -> Pattern {
+        Pattern(vec![Token::Star])
+    }
+
+    /// The bytes with which every match starts.
+    pub fn prefix(&self) -> impl Iterator<Item = u8> {
+        self.0.iter().map_while(|it| if let Token::Byte(byte) = it { Some(*byte) } else { None })
+    }
+
+    /// Whether the whole text matches.
+    pub fn matches(&self, text: &[u8]) -> bool {
+        // Only the latest star ever has to take more bytes.
+        let (mut token, mut at, mut star) = (0, 0, None);
+        while let Some(byte) = text.get(at) {
+            match (self.0.get(token), star) {
+                (Some(Token::Star), _) => (token, star) = (token + 1, Some((token + 1, at))),
+                (Some(Token::Any), _) => (token, at) = (token + 1, at + 1),
+                (Some(Token::Byte(it)), _) if it == byte => (token, at) = (token + 1, at + 1),
+                (Some(Token::Class(it)), _) if it[usize::from(*byte)] => {
+                    (token, at) = (token + 1, at + 1);
+                }
+                (_, Some((after, from))) => {
+                    (token, at, star) = (after, from + 1, Some((after, from + 1)));
+                }
+                (_, None) => return false,
+            }
+        }
+        self.0[token..].iter().all(|it| *it == Token::Star)
+    }
+}
+
+/// Parses a class after its `[`. The end of the pattern also closes it.
+fn class(text: &[u8]) -> (Token, &[u8]) {
+    let is_negated = text.first() == Some(&b'^');
+    let (mut text, mut members) = (&text[usize::from(is_negated)..], Box::new([is_negated; 256]));
+    loop {
+        let (from, to);
+        (from, to, text) = match text {
+            [] => return (Token::Class(members), text),
+            [b'\\', byte, rest @ ..] => (byte, byte, rest),
+            [b']', rest @ ..] => return (Token::Class(members), rest),
+            [from, b'-', to, rest @ ..] => (from.min(to), from.max(to), rest),
+            [byte, rest @ ..] => (byte, byte, rest),
+        };
+        members[usize::from(*from)..=usize::from(*to)].fill(!is_negated);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_match_as_in_redis() {
+        let matches = |pattern: &str, text: &str| {
+            Pattern::new(pattern.as_bytes()).unwrap().matches(text.as_bytes())
+        };
+        for (pattern, yes, no) in [
+            ("h?llo", "hallo", "hllo"),
+            ("h*llo", "hllllo", "hllo!"),
+            ("h[ae]llo", "hello", "hillo"),
+            ("h[^e]llo", "hallo", "hello"),
+            ("h[c-a]llo", "hbllo", "hdllo"),
+            (r"a\*", "a*", "ab"),
+            (r"[\]]", "]", "\\"),
+            ("a[b", "ab", "a["),
+            ("*a*b**", "xaxb", "xbxa"),
+            ("", "", "a"),
+        ] {
+            assert!(matches(pattern, yes) && !matches(pattern, no), "{pattern}");
+        }
+        assert!(!matches(&format!("{}b", "a*".repeat(200)), &"a".repeat(500)));
+        assert!(Pattern::new(br"ab\*c?d").unwrap().prefix().eq(*b"ab*c"));
+    }
+}

@@ -1,0 +1,28 @@
+//! The Redis protocol and its commands, without I/O. The server's Redis port is built on this crate.
+//!
+//! A [`Parser`] splits a connection's bytes into commands, and [`Spec::parse`] turns each into a [`Command`]. A command on keys
+//! consists of [`Part`]s, which run in one of three ways:
+//!
+//! | parts | how they run |
+//! |---|---|
+//! | only reads | on entries that were fetched from their shard |
+//! | only [operations](wire::cache::ops), such as `SET` and `INCR` | in the shard's log, without a read |
+//! | others, such as `GETSET` and scripts | on an [`Overlay`] of fetched entries, which is committed if none of them has changed |
+
+mod command;
+mod data;
+pub mod errors;
+mod glob;
+mod parse;
+mod reply;
+#[cfg(test)]
+mod tests;
+
+pub use command::{Command, Context, Flag, Hello, Keyspace, ScriptCommand, Spec};
+pub use data::{Class, Combine, Data, Eval, Overlay, Part, ScriptHost, Stored, group_by_tag};
+pub use glob::Pattern;
+pub use parse::{Frame, Parser};
+pub use reply::{Protocol, Reply};
+
+/// The version of Redis that the port reports. Libraries choose their commands by it.
+pub const VERSION: &str = "7.2.4";

@@ -1,0 +1,152 @@
+//! Replies, and their encoding in RESP2 and RESP3.
+
+use bytes::Bytes;
+
+/// The version of the protocol that a connection speaks.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Protocol {
+    /// The version with which every connection starts.
+    #[default]
+    Resp2,
+    /// The version that `HELLO 3` selects.
+    Resp3,
+}
+
+/// The reply to a command.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Reply {
+    /// One line of text, such as `OK`.
+    Status(Bytes),
+    /// An error. Its first word is its code, such as `ERR`.
+    Error(Bytes),
+    /// A signed integer.
+    Integer(i64),
+    /// A byte string.
+    Bulk(Bytes),
+    /// A missing value.
+    Null,
+    /// A missing array, which only RESP2 distinguishes from a missing value.
+    NullArray,
+    /// A list.
+    Array(Vec<Reply>),
+    /// Pairs of keys and values. RESP2 gets a flat array.
+    Map(Vec<(Reply, Reply)>),
+    /// An unordered list. RESP2 gets an array.
+    Set(Vec<Reply>),
+    /// A floating-point number. RESP2 gets a byte string.
+    Double(f64),
+    /// A truth value. RESP2 gets 1 or 0.
+    Boolean(bool),
+    /// The digits of an integer of any size. RESP2 gets a byte string.
+    BigNumber(Bytes),
+    /// Text with a three-letter format, such as `txt`. RESP2 gets a byte string.
+    Verbatim([u8; 3], Bytes),
+}
+
+impl Reply {
+    /// The status `OK`.
+    pub const OK: Reply = Reply::status("OK");
+
+    /// A status with fixed text.
+    pub const fn status(text: &'static str) -> Reply {
+        Reply::Status(Bytes::from_static(text.as_bytes()))
+    }
+
+    /// An error. The text starts with its code.
+    pub fn error(text: impl Into<Bytes>) -> Reply {
+        Reply::Error(text.into())
+    }
+
+    /// A byte string.
+    pub fn bulk(bytes: impl Into<Bytes>) -> Reply {
+        Reply::Bulk(bytes.into())
+    }
+
+    /// Whether this is an error.
+    pub fn is_error(&self) -> bool {
+        matches!(self, Reply::Error(_))
+    }
+
+    /// Its memory in bytes, counting shared bytes each time that they occur.
+    pub fn size(&self) -> usize {
+        let content = match self {
+            Reply::Status(bytes)
+            | Reply::Error(bytes)
+            | Reply::Bulk(bytes)
+            | Reply::BigNumber(bytes)
+            | Reply::Verbatim(_, bytes) => bytes.len(),
+            Reply::Array(items) | Reply::Set(items) => items.iter().map(Reply::size).sum(),
+            Reply::Map(pairs) => pairs.iter().map(|(key, value)| key.size() + value.size()).sum(),
+            _ => 0,
+        };
+        size_of::<Reply>() + content
+    }
+
+    /// Appends the encoded reply to `out`.
+    pub fn encode(&self, protocol: Protocol, out: &mut Vec<u8>) {
+        use Protocol::{Resp2, Resp3};
+        match (self, protocol) {
+            (Reply::Status(text), _) => line(b'+', text, out),
+            (Reply::Error(text), _) => line(b'-', text, out),
+            (Reply::Integer(number), _) => header(b':', *number, out),
+            (Reply::Bulk(bytes), _)
+            | (Reply::BigNumber(bytes) | Reply::Verbatim(_, bytes), Resp2) => bulk(bytes, out),
+            (Reply::Null | Reply::NullArray, Resp3) => out.extend_from_slice(b"_\r\n"),
+            (Reply::Null, Resp2) => out.extend_from_slice(b"$-1\r\n"),
+            (Reply::NullArray, Resp2) => out.extend_from_slice(b"*-1\r\n"),
+            (Reply::Array(items), _) | (Reply::Set(items), Resp2) => {
+                list(b'*', items, protocol, out);
+            }
+            (Reply::Set(items), Resp3) => list(b'~', items, protocol, out),
+            (Reply::Map(pairs), _) => {
+                match protocol {
+                    Resp2 => header(b'*', pairs.len() * 2, out),
+                    Resp3 => header(b'%', pairs.len(), out),
+                }
+                for (key, value) in pairs {
+                    key.encode(protocol, out);
+                    value.encode(protocol, out);
+                }
+            }
+            (Reply::Double(number), Resp2) => bulk(double(*number).as_bytes(), out),
+            (Reply::Double(number), Resp3) => line(b',', double(*number).as_bytes(), out),
+            (Reply::Boolean(truth), Resp2) => header(b':', u8::from(*truth), out),
+            (Reply::Boolean(truth), Resp3) => line(b'#', if *truth { b"t" } else { b"f" }, out),
+            (Reply::BigNumber(digits), Resp3) => line(b'(', digits, out),
+            (Reply::Verbatim(format, text), Resp3) => {
+                header(b'=', text.len() + 4, out);
+                for part in [&format[..], b":", text, b"\r\n"] {
+                    out.extend_from_slice(part);
+                }
+            }
+        }
+    }
+}
+
+/// A line break in the text would end the reply early, and let the rest pass for another reply. It becomes a space.
+fn line(kind: u8, text: &[u8], out: &mut Vec<u8>) {
+    out.push(kind);
+    out.extend(text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }));
+    out.extend_from_slice(b"\r\n");
+}
+
+fn header(kind: u8, number: impl itoa::Integer, out: &mut Vec<u8>) {
+    out.push(kind);
+    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    out.extend_from_slice(b"\r\n");
+}
+
+fn bulk(bytes: &[u8], out: &mut Vec<u8>) {
+    header(b'$', bytes.len(), out);
+    out.extend_from_slice(bytes);
+    out.extend_from_slice(b"\r\n");
+}
+
+fn list(kind: u8, items: &[Reply], protocol: Protocol, out: &mut Vec<u8>) {
+    header(kind, items.len(), out);
+    items.iter().for_each(|item| item.encode(protocol, out));
+}
+
+fn double(number: f64) -> String {
+    number.to_string().to_ascii_lowercase()
+}

@@ -1,0 +1,127 @@
+//! Requests that the connections of one thread and principal share.
+//!
+//! A batch is sent by a task of its own, which runs after the tasks that are already queued. So the commands that arrive in one
+//! iteration of the event loop share one request to each shard, and one log entry.
+
+use crate::http::spawn;
+use async_lock::Semaphore;
+use client::Error;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
+use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX};
+
+/// The number of batches of one kind that may be in flight to a shard. A later one collects items while it waits.
+const IN_FLIGHT_MAX: usize = 8;
+
+/// The size of a list of operations or keys.
+#[derive(Clone, Copy, Default)]
+pub struct Size {
+    pub items: usize,
+    pub bytes: usize,
+}
+
+impl Size {
+    /// Whether one request can carry it.
+    pub fn fits(self) -> bool {
+        self.items <= APPLY_OPS_MAX && self.bytes <= APPLY_BYTES_MAX
+    }
+}
+
+impl std::ops::Add for Size {
+    type Output = Size;
+
+    fn add(self, other: Size) -> Size {
+        Size { items: self.items + other.items, bytes: self.bytes + other.bytes }
+    }
+}
+
+/// The batches of one kind of request, whose result is a `T`.
+pub struct Batches<T>(RefCell<Vec<Lane<T>>>);
+
+struct Lane<T> {
+    latest: std::rc::Weak<Batch<T>>,
+    in_flight: Rc<Semaphore>,
+}
+
+struct Batch<T> {
+    /// `None` once it is sent.
+    encoded: RefCell<Option<Vec<u8>>>,
+    size: Cell<Size>,
+    result: OnceCell<Result<T, Error>>,
+    waiting: RefCell<Vec<Waker>>,
+}
+
+/// A caller's place in a batch.
+pub struct Ticket<T> {
+    batch: Rc<Batch<T>>,
+    /// The number of items before the caller's.
+    pub offset: usize,
+}
+
+impl<T> Default for Batches<T> {
+    fn default() -> Batches<T> {
+        Batches(RefCell::default())
+    }
+}
+
+impl<T: 'static> Batches<T> {
+    /// Adds items to a shard's open batch, or starts one, in which they come first if `is_first` asks for that. `encode` appends
+    /// the items. `sender` is called for a new batch, and returns the function that will send it.
+    pub fn add<S: AsyncFnOnce(Vec<u8>) -> Result<T, Error> + 'static>(
+        &self,
+        (shard, size, is_first): (u32, Size, bool),
+        encode: impl FnOnce(&mut Vec<u8>),
+        sender: impl FnOnce() -> S,
+    ) -> Ticket<T> {
+        let mut lanes = self.0.borrow_mut();
+        while lanes.len() <= shard as usize {
+            let in_flight = Rc::new(Semaphore::new(IN_FLIGHT_MAX));
+            lanes.push(Lane { latest: std::rc::Weak::new(), in_flight });
+        }
+        let lane = &mut lanes[shard as usize];
+        let has_room =
+            |it: &Rc<Batch<T>>| it.encoded.borrow().is_some() && (it.size.get() + size).fits();
+        let open = lane.latest.upgrade().filter(|it| !is_first && has_room(it));
+        let batch = open.unwrap_or_else(|| lane.start(sender()));
+        encode(batch.encoded.borrow_mut().as_mut().expect("the batch is open"));
+        let offset = batch.size.replace(batch.size.get() + size).items;
+        Ticket { batch, offset }
+    }
+}
+
+impl<T: 'static> Lane<T> {
+    fn start(
+        &mut self,
+        send: impl AsyncFnOnce(Vec<u8>) -> Result<T, Error> + 'static,
+    ) -> Rc<Batch<T>> {
+        let (size, result, waiting) = Default::default();
+        let encoded = RefCell::new(Some(Vec::with_capacity(1024)));
+        let batch = Rc::new(Batch { encoded, size, result, waiting });
+        self.latest = Rc::downgrade(&batch);
+        let (own, in_flight) = (Rc::clone(&batch), Rc::clone(&self.in_flight));
+        spawn(async move {
+            let _turn = in_flight.acquire().await;
+            let result = send(own.encoded.take().expect("only this task sends it")).await;
+            own.result.get_or_init(|| result);
+            own.waiting.take().into_iter().for_each(Waker::wake);
+        });
+        batch
+    }
+}
+
+impl<T> Ticket<T> {
+    /// Waits for the result of the whole batch.
+    pub async fn result(&self) -> &Result<T, Error> {
+        let mut is_waiting = false;
+        poll_fn(|context| {
+            // A ticket stays in its task, so the first waker remains valid.
+            if self.batch.result.get().is_none() && !std::mem::replace(&mut is_waiting, true) {
+                self.batch.waiting.borrow_mut().push(context.waker().clone());
+            }
+            self.batch.result.get().map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+}

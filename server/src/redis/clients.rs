@@ -1,0 +1,310 @@
+//! The list of this node's connections, and `CLIENT`. A caller sees only its own principal's, unless it is an administrator.
+
+use super::login::Permit;
+use crate::security::Caller;
+use async_channel::{Receiver, Sender};
+use bytes::Bytes;
+use resp::{Protocol, Reply, errors};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+use wire::cache::ops::parse_integer;
+
+/// The length of a connection's name, and of its library's name and version, in bytes.
+const NAME_BYTES_MAX: usize = 256;
+
+/// The connections of the port.
+pub struct Clients {
+    pub most: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    open: BTreeMap<u64, Arc<Client>>,
+    totals: Totals,
+}
+
+/// Counts since the node started.
+#[derive(Clone, Copy, Default)]
+pub struct Totals {
+    pub open: usize,
+    pub accepted: u64,
+    pub rejected: u64,
+    pub commands: u64,
+}
+
+struct Client {
+    id: u64,
+    /// The remote address and the local one.
+    addresses: [SocketAddr; 2],
+    since: Instant,
+    commands: AtomicU64,
+    /// Closing it ends the connection.
+    kill: Sender<Infallible>,
+    details: Mutex<Details>,
+}
+
+#[derive(Default)]
+struct Details {
+    name: String,
+    library: String,
+    version: String,
+    user: String,
+    database: u8,
+    protocol: Protocol,
+}
+
+/// A connection's entry in the list, which ends when this is dropped.
+pub struct Registration {
+    clients: Arc<Clients>,
+    client: Arc<Client>,
+    killed: Receiver<Infallible>,
+}
+
+/// The setting of `CLIENT REPLY`.
+#[derive(Clone, Copy, Default)]
+pub enum Replies {
+    #[default]
+    On,
+    Off,
+    /// The number of replies that are still to be left out.
+    Skip(u8),
+}
+
+impl Replies {
+    /// Whether the next reply is sent.
+    pub fn admits_next(&mut self) -> bool {
+        let before = *self;
+        if let Replies::Skip(count) = before {
+            *self = if count > 1 { Replies::Skip(count - 1) } else { Replies::On };
+        }
+        matches!(before, Replies::On)
+    }
+}
+
+impl Clients {
+    pub fn new(most: usize) -> Clients {
+        Clients { most, state: Mutex::default() }
+    }
+
+    /// Adds a connection, unless the port is full.
+    pub fn register(self: &Arc<Self>, addresses: [SocketAddr; 2]) -> Option<Registration> {
+        let mut state = lock(&self.state);
+        if state.open.len() >= self.most {
+            state.totals.rejected += 1;
+            return None;
+        }
+        state.totals.accepted += 1;
+        let (id, (kill, killed)) = (state.totals.accepted, async_channel::bounded(1));
+        let (commands, details) = Default::default();
+        let client =
+            Arc::new(Client { id, addresses, since: Instant::now(), commands, kill, details });
+        state.open.insert(id, Arc::clone(&client));
+        Some(Registration { clients: Arc::clone(self), client, killed })
+    }
+
+    pub fn totals(&self) -> Totals {
+        let state = lock(&self.state);
+        let running: u64 = state.open.values().map(|it| it.commands.load(Relaxed)).sum();
+        Totals { open: state.open.len(), commands: state.totals.commands + running, ..state.totals }
+    }
+}
+
+impl Registration {
+    pub fn id(&self) -> u64 {
+        self.client.id
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.client.addresses[0]
+    }
+
+    pub fn local_address(&self) -> SocketAddr {
+        self.client.addresses[1]
+    }
+
+    /// Waits until another connection has closed this one.
+    pub async fn killed(&self) {
+        let _closed = self.killed.recv().await;
+    }
+
+    /// Counts a command. Only the connection's own task does.
+    pub fn count(&self) {
+        self.client.commands.store(self.client.commands.load(Relaxed) + 1, Relaxed);
+    }
+
+    /// Records the connection's state.
+    pub fn publish(&self, caller: &Caller, database: u8, protocol: Protocol) {
+        let mut details = lock(&self.client.details);
+        (details.database, details.protocol) = (database, protocol);
+        caller.name().clone_into(&mut details.user);
+    }
+
+    pub fn set_name(&self, name: &[u8]) -> Result<(), Reply> {
+        lock(&self.client.details).name = printable("Client names", name)?;
+        Ok(())
+    }
+
+    /// The connections that the caller may see.
+    fn visible(&self, permit: &Permit) -> Vec<Arc<Client>> {
+        let is_visible =
+            |it: &&Arc<Client>| permit.is_admin() || lock(&it.details).user == permit.caller.name();
+        lock(&self.clients.state).open.values().filter(is_visible).cloned().collect()
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let mut state = lock(&self.clients.state);
+        state.open.remove(&self.client.id);
+        state.totals.commands += self.client.commands.load(Relaxed);
+    }
+}
+
+impl Client {
+    fn line(&self) -> String {
+        let ([addr, laddr], id, age) = (self.addresses, self.id, self.since.elapsed().as_secs());
+        let Details { name, library, version, user, database, protocol } = &*lock(&self.details);
+        let (resp, commands) =
+            (if *protocol == Protocol::Resp3 { 3 } else { 2 }, self.commands.load(Relaxed));
+        format!(
+            "id={id} addr={addr} laddr={laddr} name={name} age={age} flags=N db={database} user={user} resp={resp} lib-name={library} lib-ver={version} tot-cmds={commands}\n"
+        )
+    }
+
+    /// Whether it passes a filter of `CLIENT KILL` or `CLIENT LIST`.
+    fn matches(&self, filter: &[u8], value: &[u8]) -> Result<bool, Reply> {
+        Ok(match &filter.to_ascii_lowercase()[..] {
+            b"id" => {
+                parse_integer(value).ok_or(Reply::error("ERR Invalid client ID"))?
+                    == self.id.cast_signed()
+            }
+            b"addr" => self.addresses[0].to_string().as_bytes() == value,
+            b"laddr" => self.addresses[1].to_string().as_bytes() == value,
+            b"user" => lock(&self.details).user.as_bytes() == value,
+            b"type" => match &value.to_ascii_lowercase()[..] {
+                b"normal" => true,
+                b"master" | b"replica" | b"slave" | b"pubsub" => false,
+                _ => {
+                    return Err(Reply::error(format!(
+                        "ERR Unknown client type '{}'",
+                        errors::quote(value)
+                    )));
+                }
+            },
+            _ => return Err(errors::SYNTAX),
+        })
+    }
+}
+
+/// Runs `CLIENT`.
+pub fn command(
+    own: &Registration,
+    permit: &Permit,
+    replies: &mut Replies,
+    args: &[Bytes],
+) -> Result<Reply, Reply> {
+    let text = |text: String| Ok(Reply::Verbatim(*b"txt", text.into()));
+    let lower: Vec<_> = args.iter().take(2).map(|it| it.to_ascii_lowercase()).collect();
+    match (&lower[0][..], lower.get(1).map(|it| &it[..]), &args[1..]) {
+        (b"id", _, []) => return Ok(Reply::Integer(own.id().cast_signed())),
+        (b"getname", _, []) => {
+            let name = lock(&own.client.details).name.clone();
+            return Ok(if name.is_empty() { Reply::Null } else { Reply::bulk(name) });
+        }
+        (b"setname", _, [name]) => own.set_name(name)?,
+        (b"setinfo", Some(b"lib-name"), [_, it]) => {
+            lock(&own.client.details).library = printable("lib-name", it)?
+        }
+        (b"setinfo", Some(b"lib-ver"), [_, it]) => {
+            lock(&own.client.details).version = printable("lib-ver", it)?
+        }
+        (b"info", _, []) => return text(own.client.line()),
+        (b"list", _, []) => return text(own.visible(permit).iter().map(|it| it.line()).collect()),
+        (b"list", Some(b"id" | b"type"), [filter, values @ ..]) => {
+            let (clients, mut lines) = (own.visible(permit), String::new());
+            for client in &clients {
+                let found =
+                    values.iter().map(|it| client.matches(filter, it)).find(|it| *it != Ok(false));
+                if found.transpose()?.is_some() {
+                    lines += &client.line();
+                }
+            }
+            return text(lines);
+        }
+        (b"kill", _, [address]) => {
+            if kill(own, permit, &[Bytes::from("addr"), address.clone()])? == 0 {
+                return Err(Reply::error("ERR No such client"));
+            }
+        }
+        (b"kill", _, filters @ [_, _, ..]) => {
+            return kill(own, permit, filters).map(Reply::Integer);
+        }
+        (b"reply", Some(b"on"), [_]) => *replies = Replies::On,
+        (b"reply", Some(b"off"), [_]) => *replies = Replies::Off,
+        (b"reply", Some(b"skip"), [_]) if matches!(replies, Replies::Off) => {}
+        (b"reply", Some(b"skip"), [_]) => *replies = Replies::Skip(2),
+        // No connection is evicted, and no database evicts keys by default.
+        (b"no-evict" | b"no-touch", Some(b"on" | b"off"), [_]) => {}
+        // No command blocks, and there is no tracking.
+        (b"unblock", _, [_] | [_, _]) => return Ok(Reply::Integer(0)),
+        (b"getredir", _, []) => return Ok(Reply::Integer(-1)),
+        (b"trackinginfo", _, []) => {
+            let flags = Reply::Set(vec![Reply::bulk("off")]);
+            let fields = [
+                ("flags", flags),
+                ("redirect", Reply::Integer(-1)),
+                ("prefixes", Reply::Array(Vec::new())),
+            ];
+            return Ok(Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into()));
+        }
+        (
+            b"id" | b"getname" | b"setname" | b"setinfo" | b"info" | b"list" | b"kill" | b"reply",
+            ..,
+        ) => {
+            return Err(errors::SYNTAX);
+        }
+        _ => return Err(errors::subcommand("client", &args[0])),
+    }
+    Ok(Reply::OK)
+}
+
+/// Closes the other connections that pass all filters, and returns their number.
+fn kill(own: &Registration, permit: &Permit, filters: &[Bytes]) -> Result<i64, Reply> {
+    let (filters, []) = filters.as_chunks() else { return Err(errors::SYNTAX) };
+    let filters = filters.iter().filter(|[name, _]| !name.eq_ignore_ascii_case(b"skipme"));
+    let mut count = 0;
+    for client in own.visible(permit) {
+        let passes = |all: bool, [name, value]: &[Bytes; 2]| {
+            Ok::<_, Reply>(client.matches(name, value)? && all)
+        };
+        if filters.clone().try_fold(true, passes)? && client.id != own.id() {
+            count += i64::from(client.kill.close());
+        }
+    }
+    Ok(count)
+}
+
+/// A name that cannot pass for other fields of `CLIENT LIST`.
+fn printable(what: &str, name: &[u8]) -> Result<String, Reply> {
+    if name.len() > NAME_BYTES_MAX {
+        return Err(Reply::error(format!(
+            "ERR {what} cannot be longer than {NAME_BYTES_MAX} bytes"
+        )));
+    }
+    match name.iter().all(u8::is_ascii_graphic) {
+        true => Ok(String::from_utf8_lossy(name).into_owned()),
+        false => Err(Reply::error(format!(
+            "ERR {what} cannot contain spaces, newlines or special characters."
+        ))),
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,68 @@
+//! The replies for requests that failed. `TIMEOUT` is the only one after which a write may have had an effect.
+
+use crate::gateway::Problem;
+use resp::{Combine, Reply};
+use wire::Code;
+
+/// The codes of errors that come from the cluster, and not from a key's value.
+const CODES: [&str; 7] = ["TIMEOUT", "TRYAGAIN", "LOADING", "OOM", "NOPERM", "NOAUTH", "CROSSSLOT"];
+
+/// The reply for a failed request.
+pub fn of(problem: impl Into<Problem>) -> Reply {
+    let problem = problem.into();
+    let code = match problem.code {
+        Code::OutcomeUnknown | Code::SessionUnknown => "TIMEOUT",
+        Code::NotReady => "LOADING",
+        Code::OverBudget | Code::StateFull | Code::NamespaceFull => "OOM",
+        Code::NotAllowed => "NOPERM",
+        Code::CredentialMissing | Code::CredentialExpired | Code::CredentialRevoked => "NOAUTH",
+        _ => "TRYAGAIN",
+    };
+    Reply::error(format!("{code} {}", problem.detail()))
+}
+
+/// The error for a group of writes of which any failed in the cluster. It says so if others were applied.
+pub fn of_writes(replies: &[Reply]) -> Option<Reply> {
+    of_failures(replies, cluster_error)
+}
+
+/// The same for transactions, none of whose errors leaves a write behind except `TIMEOUT`.
+pub fn of_transactions(replies: &[Reply]) -> Option<Reply> {
+    of_failures(replies, error_text)
+}
+
+fn of_failures(replies: &[Reply], failure: fn(&Reply) -> Option<&[u8]>) -> Option<Reply> {
+    let failures = || replies.iter().filter_map(failure);
+    let text = failures().max_by_key(|text| text.starts_with(b"TIMEOUT"))?;
+    if text.starts_with(b"TIMEOUT") || failures().count() == replies.len() {
+        return Some(Reply::error(text.to_vec()));
+    }
+    let text = String::from_utf8_lossy(text);
+    Some(Reply::error(format!("ERR the command was applied to only some of its keys: {text}")))
+}
+
+/// Makes a command's reply of those of its parts, and takes them.
+pub fn combine(rule: Combine, writes: bool, replies: &mut [Reply]) -> Reply {
+    let failure = (writes && replies.len() > 1).then(|| of_writes(replies)).flatten();
+    let taken = replies.iter_mut().map(|reply| std::mem::replace(reply, Reply::Null));
+    failure.unwrap_or_else(|| rule.of(taken))
+}
+
+fn cluster_error(reply: &Reply) -> Option<&[u8]> {
+    error_text(reply).filter(|text| CODES.iter().any(|code| text.starts_with(code.as_bytes())))
+}
+
+fn error_text(reply: &Reply) -> Option<&[u8]> {
+    if let Reply::Error(text) = reply { Some(text) } else { None }
+}
+
+#[test]
+fn a_write_that_was_done_in_part_answers_neither_ok_nor_that_nothing_was_done() {
+    let [again, unknown] = ["TRYAGAIN busy", "TIMEOUT no answer"].map(Reply::error);
+    let reply = |parts: [&Reply; 2]| combine(Combine::Last, true, &mut parts.map(Reply::clone));
+    assert_eq!(reply([&Reply::OK, &Reply::OK]), Reply::OK);
+    assert_eq!(reply([&again, &again]), again);
+    assert_eq!(reply([&again, &unknown]), unknown);
+    let partial = "ERR the command was applied to only some of its keys: TRYAGAIN busy";
+    assert_eq!(reply([&again, &Reply::OK]), Reply::error(partial));
+}

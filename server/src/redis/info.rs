@@ -1,0 +1,98 @@
+//! `HELLO`, `INFO` and `CONFIG`, which describe the node in Redis's terms.
+
+use super::Port;
+use super::clients::Registration;
+use bytes::Bytes;
+use resp::{Pattern, Protocol, Reply, errors};
+use wire::cache::redis::DATABASES;
+use wire::limits::VALUE_BYTES_MAX;
+
+/// The reply to `HELLO`.
+pub fn hello(client: &Registration, protocol: Protocol) -> Reply {
+    let fields = [
+        ("server", Reply::bulk("redis")),
+        ("version", Reply::bulk(resp::VERSION)),
+        ("proto", Reply::Integer(if protocol == Protocol::Resp3 { 3 } else { 2 })),
+        ("id", Reply::Integer(client.id().cast_signed())),
+        ("mode", Reply::bulk("standalone")),
+        ("role", Reply::bulk("master")),
+        ("modules", Reply::Array(Vec::new())),
+    ];
+    Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into())
+}
+
+/// Runs `INFO`.
+pub fn info(port: &Port, client: &Registration, asked: &[Bytes]) -> Reply {
+    let (totals, serving) = (port.clients.totals(), port.site.serving.get());
+    let server = format!(
+        "redis_version:{}\nserver_name:tercet\ntercet_version:{}\nredis_mode:standalone\narch_bits:{}\nprocess_id:{}\ntcp_port:{}\nuptime_in_seconds:{}",
+        resp::VERSION,
+        env!("CARGO_PKG_VERSION"),
+        usize::BITS,
+        std::process::id(),
+        client.local_address().port(),
+        serving.map_or(0, |it| it.facts.started.elapsed().as_secs()),
+    );
+    let stats = format!(
+        "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}",
+        totals.accepted, totals.commands, totals.rejected
+    );
+    let sections = [
+        ("Server", server),
+        (
+            "Clients",
+            format!(
+                "connected_clients:{}\nmaxclients:{}\nblocked_clients:0",
+                totals.open, port.clients.most
+            ),
+        ),
+        ("Persistence", format!("loading:{}\naof_enabled:1", u8::from(serving.is_none()))),
+        ("Stats", stats),
+        ("Replication", "role:master\nconnected_slaves:0".into()),
+        ("Cluster", "cluster_enabled:0".into()),
+    ];
+    let is_asked = |name: &str| asked.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+    let wants_all = asked.is_empty() || ["all", "default", "everything"].into_iter().any(is_asked);
+    let shown = sections.iter().filter(|(name, _)| wants_all || is_asked(name));
+    let shown: Vec<_> = shown.map(|(name, fields)| format!("# {name}\n{fields}\n")).collect();
+    Reply::Verbatim(*b"txt", shown.join("\n").replace('\n', "\r\n").into())
+}
+
+/// Runs `CONFIG`.
+pub fn config(port: &Port, args: &[Bytes]) -> Result<Reply, Reply> {
+    match (&args[0].to_ascii_lowercase()[..], &args[1..]) {
+        (b"get", []) => Err(errors::arity("config|get")),
+        (b"get", patterns) => {
+            let (mut rest, mut found) = (Vec::from(settings(port)), Vec::new());
+            // A parsed pattern is much larger than its text, so only one exists at a time.
+            for text in patterns {
+                let pattern = Pattern::new(&text.to_ascii_lowercase())?;
+                let asked = rest.extract_if(.., |(name, _)| pattern.matches(name.as_bytes()));
+                found.extend(asked.map(|(name, value)| (Reply::bulk(name), Reply::bulk(value))));
+            }
+            Ok(Reply::Map(found))
+        }
+        (b"set", _) => Err(Reply::error(
+            "ERR CONFIG SET failed - it is not supported. Use tercetd's flags, or `tercet cluster config set`",
+        )),
+        _ => Err(errors::subcommand("config", &args[0])),
+    }
+}
+
+/// The Redis settings that correspond to the port's behavior.
+fn settings(port: &Port) -> [(&'static str, String); 12] {
+    [
+        ("appendfsync", "always".into()),
+        ("appendonly", "yes".into()),
+        ("cluster-enabled", "no".into()),
+        ("databases", DATABASES.to_string()),
+        ("lua-time-limit", lua::Limits::default().time.as_millis().to_string()),
+        ("maxclients", port.clients.most.to_string()),
+        ("maxmemory-policy", "noeviction".into()),
+        ("notify-keyspace-events", String::new()),
+        ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
+        ("save", String::new()),
+        ("tcp-keepalive", super::KEEPALIVE_AFTER.as_secs().to_string()),
+        ("timeout", "0".into()),
+    ]
+}

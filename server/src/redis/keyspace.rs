@@ -1,0 +1,136 @@
+//! The commands on a whole database. They list its keys shard by shard, so none of them is atomic.
+
+use super::failure;
+use super::login::Permit;
+use super::store::Store;
+use client::Cursor;
+use client::cache::List;
+use resp::{Class, Keyspace, Part, Pattern, Reply};
+use wire::cache::redis::{self, DATABASES};
+use wire::layout::SHARDS_MAX;
+use wire::limits::NAME_BYTES_MAX;
+
+/// The number of pages after which `SCAN` returns although it has found too few keys.
+const SCAN_PAGES_MAX: usize = 16;
+/// The memory of the keys that `KEYS` returns, in bytes.
+const KEYS_BYTES_MAX: usize = 64 << 20;
+/// The prefix that all databases share.
+const ALL_DATABASES: &[u8] = b"redis";
+
+/// Runs a command on a database.
+pub async fn run(
+    store: &Store,
+    permit: &Permit,
+    database: u8,
+    command: Keyspace,
+) -> Result<Reply, Reply> {
+    let prefix = redis::prefix(database);
+    match command {
+        Keyspace::Keys(pattern) => keys(store, prefix, &pattern).await,
+        Keyspace::Scan(cursor, pattern, count) => {
+            scan(store, prefix, &pattern, (cursor, count)).await
+        }
+        Keyspace::Size => {
+            let (mut rest, mut count) = (Some(list(store, prefix).await?), 0);
+            while let Some(keys) = next_page(&mut rest).await? {
+                count += keys.len() as i64;
+            }
+            Ok(Reply::Integer(count))
+        }
+        Keyspace::Flush => {
+            permit.flush(prefix)?;
+            delete(store, prefix, |_| true).await
+        }
+        Keyspace::FlushAll => {
+            (0..DATABASES).try_for_each(|database| permit.flush(redis::prefix(database)))?;
+            delete(store, ALL_DATABASES, |key| redis::is_database(wire::name::namespace(key))).await
+        }
+    }
+}
+
+/// Deletes the keys with a prefix that `selects` accepts.
+pub async fn delete(
+    store: &Store,
+    prefix: &[u8],
+    selects: impl Fn(&[u8]) -> bool,
+) -> Result<Reply, Reply> {
+    // The first reply stands for the pages before, if they had keys.
+    let (mut rest, mut earlier) = (Some(list(store, prefix).await?), None);
+    loop {
+        let replies = match next_page(&mut rest).await {
+            Ok(None) => return Ok(Reply::OK),
+            Ok(Some(keys)) => {
+                let keys = keys.into_iter().filter(|key| selects(key));
+                let parts: Vec<_> = keys.map(|key| Part::delete(key.into())).collect();
+                let members = (0..parts.len()).map(|at| (at, false)).collect();
+                store.run(Class::Apply, &parts, members, 0).await.expect("it reads nothing")
+            }
+            Err(error) => vec![error],
+        };
+        let replies: Vec<_> = earlier.into_iter().chain(replies).collect();
+        failure::of_writes(&replies).map_or(Ok(()), Err)?;
+        earlier = replies.into_iter().next();
+    }
+}
+
+async fn keys(store: &Store, prefix: &[u8], pattern: &Pattern) -> Result<Reply, Reply> {
+    let mut rest = Some(list(store, &narrowed(prefix, pattern)).await?);
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    while let Some(keys) = next_page(&mut rest).await? {
+        for key in matching(keys, prefix, pattern) {
+            bytes += key.len() + size_of::<Reply>();
+            found.push(Reply::bulk(key));
+        }
+        if bytes > KEYS_BYTES_MAX {
+            return Err(Reply::error("ERR the matching keys exceed 64 MiB. Use SCAN"));
+        }
+    }
+    Ok(Reply::Array(found))
+}
+
+async fn scan(
+    store: &Store,
+    prefix: &[u8],
+    pattern: &Pattern,
+    (cursor, count): (u64, usize),
+) -> Result<Reply, Reply> {
+    let shards = u64::from(SHARDS_MAX);
+    let mut list = list(store, &narrowed(prefix, pattern)).await?;
+    if cursor > 0 {
+        list = list.from(Cursor { shard: (cursor % shards) as u32, place: cursor / shards });
+    }
+    let (mut rest, mut found, mut pages, mut next) = (Some(list), Vec::new(), 0, 0);
+    while let Some(keys) = next_page(&mut rest).await? {
+        found.extend(matching(keys, prefix, pattern).map(Reply::bulk));
+        pages += 1;
+        // At a position that does not fit into a cursor, the scan goes on to one that does.
+        let packed = rest.as_ref().map(List::cursor).and_then(|Cursor { shard, place }| {
+            Some(place.checked_mul(shards)? + u64::from(shard))
+        });
+        if let Some(packed) = packed.filter(|_| found.len() >= count || pages >= SCAN_PAGES_MAX) {
+            next = packed;
+            break;
+        }
+    }
+    Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(found)]))
+}
+
+async fn list(store: &Store, prefix: &[u8]) -> Result<List, Reply> {
+    Ok(store.gateway.client().await.map_err(failure::of)?.cache().list().prefix(prefix))
+}
+
+async fn next_page(rest: &mut Option<List>) -> Result<Option<Vec<Vec<u8>>>, Reply> {
+    let Some(list) = rest.take() else { return Ok(None) };
+    let page = list.page().await.map_err(failure::of)?;
+    *rest = page.rest;
+    Ok(Some(page.lines.into_iter().map(|line| line.key).collect()))
+}
+
+/// The prefix of all stored keys that can match.
+fn narrowed(prefix: &[u8], pattern: &Pattern) -> Vec<u8> {
+    prefix.iter().copied().chain(pattern.prefix()).take(NAME_BYTES_MAX).collect()
+}
+
+fn matching(keys: Vec<Vec<u8>>, prefix: &[u8], pattern: &Pattern) -> impl Iterator<Item = Vec<u8>> {
+    keys.into_iter().map(|mut key| key.split_off(prefix.len())).filter(|key| pattern.matches(key))
+}

@@ -1,0 +1,145 @@
+//! A connection's socket and buffers, and the limits on their memory.
+
+use super::budget::{Budget, FREE_BYTES, Share};
+use crate::http::{Stream, sleep};
+use bytes::BytesMut;
+use futures_lite::future::or;
+use std::future::poll_fn;
+use std::io::{self, ErrorKind};
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+const READ_BYTES_MIN: usize = 2 << 10;
+/// The input that is read ahead while replies wait. Some clients write a whole pipeline before they read.
+const READ_AHEAD_BYTES_MAX: usize = 64 << 20;
+/// The time after which a client that reads none of its replies is disconnected.
+const STALL_MAX: Duration = Duration::from_secs(20);
+/// How long input is discarded before a close. Unread bytes would reset the connection, and the last reply with it.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// A connection.
+pub struct Link<'a> {
+    stream: Stream,
+    pub input: BytesMut,
+    pub output: Vec<u8>,
+    /// The memory of a command that has arrived in part, and of a queued transaction, in bytes.
+    pub held_bytes: usize,
+    /// The time at which the connection ends, while its client has not authenticated. Nothing is read ahead meanwhile.
+    pub login_deadline: Option<Instant>,
+    read_bytes: usize,
+    has_ended: bool,
+    share: Share<'a>,
+}
+
+impl<'a> Link<'a> {
+    pub fn new(stream: Stream, budget: &'a Budget) -> Link<'a> {
+        let (input, output, held_bytes, has_ended) = Default::default();
+        Link {
+            stream,
+            input,
+            output,
+            held_bytes,
+            login_deadline: None,
+            read_bytes: READ_BYTES_MIN,
+            has_ended,
+            share: budget.share(),
+        }
+    }
+
+    /// Waits for more input. The end of the input is an error.
+    pub async fn read(&mut self) -> io::Result<()> {
+        if self.input.is_empty() && self.share.is_charged() {
+            self.input = BytesMut::new();
+        }
+        self.charge()?;
+        until(self.login_deadline, poll_fn(|context| self.poll_read(context))).await?;
+        if self.has_ended { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
+    }
+
+    /// Writes all output. It may read more input meanwhile.
+    pub async fn flush(&mut self) -> io::Result<()> {
+        let (mut written, mut stall, deadline) = (0, None, self.login_deadline);
+        let write = poll_fn(|context| {
+            let before = written;
+            if let Poll::Ready(result) = self.poll_write(context, &mut written) {
+                return Poll::Ready(result);
+            }
+            while !self.has_ended
+                && deadline.is_none()
+                && self.input.len() < READ_AHEAD_BYTES_MAX
+                && self.poll_read(context)?.is_ready()
+            {}
+            self.charge()?;
+            stall.take_if(|_| written > before);
+            let stall = stall.get_or_insert_with(|| Box::pin(sleep(STALL_MAX)));
+            stall.as_mut().poll(context).map(|()| Err(ErrorKind::TimedOut.into()))
+        });
+        until(deadline, write).await?;
+        self.output.clear();
+        self.output.shrink_to(FREE_BYTES);
+        Ok(())
+    }
+
+    /// Writes the last replies, and closes the connection.
+    pub async fn close(&mut self) -> io::Result<()> {
+        self.flush().await?;
+        let discard = async {
+            self.stream.shutdown().await?;
+            loop {
+                self.input.clear();
+                self.read().await?;
+            }
+        };
+        let lingered = async {
+            sleep(LINGER).await;
+            Ok(())
+        };
+        or(lingered, discard).await
+    }
+
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.input.reserve(self.read_bytes);
+        let count = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(context))?;
+        self.read_bytes = (2 * count).clamp(READ_BYTES_MIN, FREE_BYTES);
+        self.has_ended = count == 0;
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_write(
+        &mut self,
+        context: &mut Context<'_>,
+        written: &mut usize,
+    ) -> Poll<io::Result<()>> {
+        while *written < self.output.len() {
+            match ready!(Pin::new(&mut self.stream).poll_write(context, &self.output[*written..]))?
+            {
+                0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
+                count => *written += count,
+            }
+        }
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn charge(&mut self) -> io::Result<()> {
+        match self.share.resize(self.input.len() + self.output.len() + self.held_bytes) {
+            true => Ok(()),
+            false => Err(io::Error::other("the port's connections buffer too much")),
+        }
+    }
+}
+
+/// Fails if the work is not done at the deadline.
+async fn until(
+    deadline: Option<Instant>,
+    work: impl Future<Output = io::Result<()>>,
+) -> io::Result<()> {
+    let Some(deadline) = deadline else { return work.await };
+    let left = deadline.checked_duration_since(Instant::now()).ok_or(ErrorKind::TimedOut)?;
+    let too_late = async {
+        sleep(left).await;
+        Err(ErrorKind::TimedOut.into())
+    };
+    or(too_late, work).await
+}

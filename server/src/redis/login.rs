@@ -1,0 +1,143 @@
+//! A connection's credential, and the checks of its permissions.
+//!
+//! Engines check every request too. But they refuse a request as a whole, and connections share requests, so a forbidden command
+//! must not get into one.
+
+use super::failure;
+use crate::security::{Caller, Guard, Refusal, Standing, Visitor};
+use resp::{Part, Reply};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tls::Remote;
+use wire::Code;
+use wire::auth::{Denial, Need, Scope, Verb, Verbs, rules};
+
+/// The user that clients name when they have only a password.
+const DEFAULT_USER: &[u8] = b"default";
+
+/// One connection's authentication.
+pub struct Login<'a> {
+    visitor: Visitor<'a>,
+    token: Box<[u8]>,
+    pub permit: Permit,
+}
+
+/// A caller's rights at one moment.
+#[derive(Clone)]
+pub struct Permit {
+    guard: Arc<Guard>,
+    pub caller: Caller,
+}
+
+impl<'a> Login<'a> {
+    pub fn new(guard: &'a Arc<Guard>, address: SocketAddr, remote: Option<Remote>) -> Login<'a> {
+        let visitor = Visitor::new(guard, Some(address), remote);
+        let permit = Permit { guard: Arc::clone(guard), caller: Caller::ANONYMOUS };
+        let mut login = Login { visitor, token: Box::default(), permit };
+        login.refresh();
+        login
+    }
+
+    /// Whether the connection lacks TLS although the node requires it.
+    pub fn lacks_tls(&self) -> bool {
+        self.visitor.lacks_tls()
+    }
+
+    /// Follows revocations, expiry and changed permissions.
+    pub fn refresh(&mut self) {
+        self.permit.caller = self.visitor.present(&self.token);
+    }
+
+    /// Forgets the token.
+    pub fn reset(&mut self) {
+        self.token = Box::default();
+        self.refresh();
+    }
+
+    /// The error for a connection that has not authenticated although it must.
+    pub fn check(&self) -> Result<(), Reply> {
+        match &self.permit.caller.standing {
+            Standing::Refused(Refusal { code: Code::CredentialMissing, .. }) => {
+                Err(Reply::error("NOAUTH Authentication required."))
+            }
+            Standing::Refused(refusal) => Err(failure::of(refusal.clone())),
+            Standing::Anonymous | Standing::Known(_) => Ok(()),
+        }
+    }
+
+    /// Runs `AUTH`. After an error, the earlier credential stays in use.
+    pub fn authenticate(&mut self, user: Option<&[u8]>, token: &[u8]) -> Result<(), Reply> {
+        if self.permit.guard.tls().is_none() && user.is_none() {
+            return Err(Reply::error(
+                "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
+            ));
+        }
+        let caller = self.visitor.present(token);
+        let is_named = user.is_none_or(|it| it == DEFAULT_USER || it == caller.name().as_bytes());
+        let refused = match &caller.standing {
+            Standing::Refused(refusal) if matches!(refusal.code, Code::NotReady | Code::Busy) => {
+                Some(failure::of(refusal.clone()))
+            }
+            Standing::Anonymous | Standing::Known(_) if is_named => None,
+            standing => {
+                let code = if let Standing::Refused(it) = standing {
+                    it.code
+                } else {
+                    Code::CredentialRevoked
+                };
+                self.permit.guard.on_redis_refused(&caller, "AUTH", code);
+                Some(Reply::error("WRONGPASS invalid username-password pair or user is disabled."))
+            }
+        };
+        if refused.is_none() {
+            self.token = token.into();
+        }
+        self.refresh();
+        refused.map_or(Ok(()), Err)
+    }
+}
+
+impl Permit {
+    /// Checks the permissions for a part of a command.
+    pub fn part(&self, part: &Part) -> Result<(), Reply> {
+        if self.caller.identity().is_none() {
+            return Ok(());
+        }
+        if matches!(part, Part::Script(_)) {
+            self.scripts()?;
+        }
+        part.keys().iter().try_for_each(|key| part.needs().try_for_each(|it| self.key(it, key)))
+    }
+
+    /// Checks the permission to run and load scripts.
+    pub fn scripts(&self) -> Result<(), Reply> {
+        self.require(Need { verbs: Verb::ScriptRun.into(), scope: Scope::Cluster })
+    }
+
+    /// Checks the permissions to list and delete all keys with a prefix.
+    pub fn flush(&self, prefix: &[u8]) -> Result<(), Reply> {
+        self.key(rules::CACHE_READ, prefix).and_then(|()| self.key(Verb::CacheWrite.into(), prefix))
+    }
+
+    /// Checks that the caller has one of the verbs on a stored key.
+    pub fn key(&self, verbs: Verbs, key: &[u8]) -> Result<(), Reply> {
+        self.require(Need { verbs, scope: Scope::Name(key) })
+    }
+
+    /// Whether the caller may see and close the connections of other principals.
+    pub fn is_admin(&self) -> bool {
+        match self.caller.identity() {
+            Some(identity) => identity.rights.allows_all(Verb::ClusterAdmin),
+            None => self.guard.tls().is_none(),
+        }
+    }
+
+    fn require(&self, need: Need<'_>) -> Result<(), Reply> {
+        if self.caller.identity().is_none_or(|it| it.rights.meets(need)) {
+            return Ok(());
+        }
+        let denial = Denial::Lacks(need).to_string();
+        self.guard.on_redis_refused(&self.caller, &denial, Code::NotAllowed);
+        Err(Reply::error(format!("NOPERM {denial}")))
+    }
+}

@@ -1,0 +1,122 @@
+//! The Redis port. The `resp` crate defines its commands; this module runs them through the gateways.
+//!
+//! | module | job |
+//! |---|---|
+//! | `link`, `budget` | a connection's socket and buffers, and the limit on their memory |
+//! | `session` | a connection's commands, in order |
+//! | `multi` | `MULTI`, `EXEC` and `WATCH` |
+//! | `login` | credentials and permissions |
+//! | `store`, `batch` | reads and blind writes, and the requests that connections share for them |
+//! | `transactions` | commands that read and then write, queued by hash tag |
+//! | `scripts` | the Lua threads, and loaded scripts |
+//! | `keyspace` | `KEYS`, `SCAN`, `DBSIZE` and the flushes |
+//! | `failure` | the replies for failed requests |
+//! | `clients`, `info` | `CLIENT`, `INFO` and `CONFIG` |
+//!
+//! # Invariants
+//!
+//! - A write is acknowledged only after its shard has committed it.
+//! - A write is sent again only after a shard has said that it had no effect.
+//! - A misbehaving connection is closed, and affects nothing else.
+
+mod batch;
+mod budget;
+mod clients;
+mod failure;
+mod info;
+mod keyspace;
+mod link;
+mod login;
+mod multi;
+mod scripts;
+mod session;
+mod store;
+mod transactions;
+
+use crate::gateway::{self, Tenants};
+use crate::http::{Admit, Handshakes, Site, Stream, sleep};
+use budget::Budget;
+use clients::{Clients, Registration};
+use futures_lite::future::or;
+use scripts::Scripts;
+use session::Session;
+use std::cell::OnceCell;
+use std::io::Write;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use store::Store;
+use tokio::net::TcpStream;
+
+/// The time in which a client must finish its TLS handshake and authenticate, where the node requires that.
+const LOGIN_WITHIN: Duration = Duration::from_secs(10);
+/// The silence after which TCP probes a connection, as in Redis.
+const KEEPALIVE_AFTER: Duration = Duration::from_secs(300);
+
+/// The state that all connections of the port share.
+struct Port {
+    site: Arc<Site>,
+    gateways: Arc<gateway::Shared>,
+    clients: Arc<Clients>,
+    scripts: Arc<Scripts>,
+    budget: Arc<Budget>,
+}
+
+thread_local! {
+    /// This gateway thread's stores.
+    static STORES: OnceCell<Rc<Tenants<Store>>> = const { OnceCell::new() };
+}
+
+/// Returns the function that admits up to `connections` clients at once.
+pub fn admit(site: Arc<Site>, connections: usize) -> Admit {
+    let (gateways, scripts, budget) = Default::default();
+    let clients = Arc::new(Clients::new(connections));
+    let port = Arc::new(Port { site, gateways, clients, scripts, budget });
+    Box::new(move |mut socket| {
+        let addresses = [socket.peer_addr().ok()?, socket.local_addr().ok()?];
+        let Some(registration) = port.clients.register(addresses) else {
+            let _closed_anyway = socket.write(b"-ERR max number of clients reached\r\n");
+            return None;
+        };
+        let port = Arc::clone(&port);
+        Some(Box::new(move |tcp, handshakes| {
+            Box::pin(async move {
+                or(serve(&port, tcp, &handshakes, &registration), registration.killed()).await;
+            })
+        }))
+    })
+}
+
+async fn serve(port: &Port, tcp: TcpStream, handshakes: &Handshakes, client: &Registration) {
+    // The connection works without these options.
+    let _ = tcp.set_nodelay(true);
+    let _ = rustix::net::sockopt::set_socket_keepalive(&tcp, true);
+    let _ = rustix::net::sockopt::set_tcp_keepidle(&tcp, KEEPALIVE_AFTER);
+    let guard = &port.site.guard;
+    // Pools open connections that they use much later, so only a handshake that has begun must finish in time.
+    if !guard.is_required() && tcp.peek(&mut [0]).await.is_err() {
+        return;
+    }
+    let too_late = async {
+        sleep(LOGIN_WITHIN).await;
+        None
+    };
+    let opened = async { Stream::open(tcp, None, guard, handshakes).await.ok() };
+    let Some(stream) = or(opened, too_late).await else { return };
+    let stores = STORES.with(|stores| Rc::clone(stores.get_or_init(|| port.new_stores())));
+    Session::new(port, stores, client, stream).serve().await;
+}
+
+impl Port {
+    fn new_stores(&self) -> Rc<Tenants<Store>> {
+        let (scripts, budget) = (Arc::clone(&self.scripts), Arc::clone(&self.budget));
+        let make = move |gateway| Store::new(gateway, Arc::clone(&scripts), Arc::clone(&budget));
+        Tenants::new(Arc::clone(&self.site), Arc::clone(&self.gateways), make)
+    }
+}
+
+/// The context of a command that runs now.
+fn context(database: u8) -> resp::Context {
+    let since = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    resp::Context { database, now_us: i64::try_from(since.as_micros()).unwrap_or(i64::MAX) }
+}

@@ -1,0 +1,228 @@
+//! `MULTI`, `EXEC` and `WATCH`, and the routing of parts that need a transaction.
+
+use super::login::Permit;
+use super::store::Store;
+use super::transactions::{self, Done, Job, KEYS_MAX, Watched};
+use super::{failure, scripts};
+use bytes::Bytes;
+use resp::{Class, Command, Part, Reply, ScriptCommand, Spec, errors, group_by_tag};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use wire::auth::rules;
+
+/// The memory of the commands that `MULTI` queues, in bytes.
+const QUEUED_BYTES_MAX: usize = 64 << 20;
+/// The number of hash tags in each transaction of a `MULTI` that is divided.
+const TAGS_PER_JOB: usize = 32;
+/// The number of those transactions that run at once.
+const JOBS_AT_ONCE: usize = 16;
+/// The values that one command may read, in bytes.
+pub const READ_BYTES_MAX: usize = 64 << 20;
+
+/// The commands since `MULTI`.
+#[derive(Default)]
+pub struct Multi {
+    queued: Vec<(&'static Spec, Vec<Bytes>)>,
+    pub bytes: usize,
+    /// Whether a command was refused, so that `EXEC` must fail.
+    pub is_spoiled: bool,
+}
+
+/// A queued command, after the commands on keys have run.
+pub enum Step {
+    /// It has its reply.
+    Done(Reply),
+    /// It concerns no single key, and is still to run. It is kept as text, which can be much smaller than the parsed command.
+    Due(&'static Spec, Vec<Bytes>),
+}
+
+impl Multi {
+    /// Queues a command.
+    pub fn queue(&mut self, spec: &'static Spec, args: &[Bytes]) -> Result<Reply, Reply> {
+        let bytes: usize = args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum();
+        if self.bytes + bytes > QUEUED_BYTES_MAX {
+            return Err(Reply::error("ERR the commands of a transaction exceed 64 MiB"));
+        }
+        self.bytes += bytes;
+        // The copies keep no input buffer alive.
+        self.queued.push((spec, args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect()));
+        Ok(Reply::status("QUEUED"))
+    }
+
+    /// Runs the queued commands on keys together. Returns `None` if a watched key has changed.
+    pub async fn exec(
+        self,
+        store: &Rc<Store>,
+        permit: &Permit,
+        database: u8,
+        watched: Vec<Watched>,
+    ) -> Result<Option<Vec<Step>>, Reply> {
+        if self.is_spoiled {
+            return Err(Reply::error(
+                "EXECABORT Transaction discarded because of previous errors.",
+            ));
+        }
+        let (mut context, mut parts, mut plan) = (super::context(database), Vec::new(), Vec::new());
+        let mut has_keyspace = false;
+        for (spec, args) in self.queued {
+            plan.push(match spec.parse(&args, context) {
+                Ok(Command::Data(_)) if has_keyspace => return Err(Reply::error(KEYSPACE_FIRST)),
+                Ok(Command::Data(data)) => {
+                    data.parts.iter().try_for_each(|it| permit.part(it)).map_err(discarded)?;
+                    let range = parts.len()..parts.len() + data.parts.len();
+                    parts.extend(data.parts);
+                    Ok((data.combine, range))
+                }
+                Ok(command) => {
+                    match command {
+                        Command::Keyspace(_) => has_keyspace = true,
+                        Command::Select(database) => context.database = database,
+                        // A later `EVALSHA` of this transaction runs before the script is stored.
+                        Command::Script(ScriptCommand::Load(source)) => {
+                            permit.scripts().map_err(discarded)?;
+                            store.scripts.remember(&source);
+                        }
+                        _ => {}
+                    }
+                    Err(Step::Due(spec, args))
+                }
+                Err(error) => Err(Step::Done(error)),
+            });
+        }
+        let Some(mut replies) = run_together(store, permit, parts, watched).await? else {
+            return Ok(None);
+        };
+        let mut done = |(rule, range): (_, std::ops::Range<usize>)| {
+            Step::Done(failure::combine(rule, false, &mut replies[range]))
+        };
+        Ok(Some(plan.into_iter().map(|it| it.map_or_else(|step| step, &mut done)).collect()))
+    }
+}
+
+const KEYSPACE_FIRST: &str = "EXECABORT KEYS, SCAN, DBSIZE and the flushes are not atomic, so in a transaction they must follow all commands on keys";
+
+/// The reply to `EXEC` if one of its commands is not permitted.
+fn discarded(cause: Reply) -> Reply {
+    let Reply::Error(cause) = cause else { return cause };
+    Reply::error([&b"EXECABORT Transaction discarded because of: "[..], &cause].concat())
+}
+
+/// Runs parts so that at least those of each hash tag are atomic. With watched keys, all are.
+pub async fn run_together(
+    store: &Rc<Store>,
+    permit: &Permit,
+    parts: Vec<Part>,
+    watched: Vec<Watched>,
+) -> Done {
+    let class = Class::of(&parts);
+    if !watched.is_empty() {
+        let job = job(store, permit, parts, watched).await?;
+        return transactions::result(transactions::submit(store, job)).await;
+    }
+    if class == Class::Transaction {
+        return run_by_shard(store, permit, parts).await.map(Some);
+    }
+    let mut members = Vec::new();
+    group_by_tag(&parts, 0..parts.len(), &mut members);
+    let replies = store.run(class, &parts, members, READ_BYTES_MAX).await;
+    let replies = replies.ok_or(errors::REPLY_TOO_LARGE)?;
+    if replies.contains(&errors::GROUP_TOO_LARGE) {
+        return Err(errors::GROUP_TOO_LARGE);
+    }
+    failure::of_writes(&replies).filter(|_| class == Class::Apply).map_or(Ok(Some(replies)), Err)
+}
+
+/// Runs one transaction in each shard, or several if the parts have many hash tags and none joins two.
+async fn run_by_shard(
+    store: &Rc<Store>,
+    permit: &Permit,
+    parts: Vec<Part>,
+) -> Result<Vec<Reply>, Reply> {
+    let (layout, mut replies) = (store.delegate().await?.layout(), vec![Reply::Null; parts.len()]);
+    let mut by_shard = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
+    let has_one_tag =
+        |part: &Part| part.keys().iter().all(|key| wire::name::tag(key) == part.tag());
+    let (may_divide, mut chunks) =
+        (parts.len() > TAGS_PER_JOB && parts.iter().all(has_one_tag), BTreeMap::new());
+    for (at, part) in parts.into_iter().enumerate() {
+        let mut shards = part.keys().iter().map(|key| layout.shard(key));
+        let shard = shards.next();
+        if shards.any(|other| Some(other) != shard) {
+            return Err(errors::CROSSSLOT);
+        }
+        let next = chunks.len() / TAGS_PER_JOB;
+        let chunk = may_divide.then(|| *chunks.entry(part.tag().to_vec()).or_insert(next));
+        by_shard.entry((shard, chunk)).or_default().extend([(at, part)]);
+    }
+    let mut jobs = Vec::new();
+    for (places, parts) in by_shard.into_values() {
+        jobs.push((places, job(store, permit, parts, Vec::new()).await?));
+    }
+    let (mut jobs, mut outcomes, mut bytes_left) = (jobs.into_iter(), Vec::new(), READ_BYTES_MAX);
+    while let count @ 1.. = jobs.len().min(JOBS_AT_ONCE) {
+        let reply_bytes_max = bytes_left / count;
+        let submit =
+            |(places, job)| (places, transactions::submit(store, Job { reply_bytes_max, ..job }));
+        let started: Vec<(Vec<usize>, _)> = jobs.by_ref().take(count).map(submit).collect();
+        for (places, submitted) in started {
+            let result = transactions::result(submitted).await;
+            outcomes.push(result.as_ref().map_or_else(Reply::clone, |_| Reply::OK));
+            for (at, reply) in places.into_iter().zip(result.into_iter().flatten().flatten()) {
+                bytes_left -= reply.size();
+                replies[at] = reply;
+            }
+        }
+    }
+    failure::of_transactions(&outcomes).map_or(Ok(replies), Err)
+}
+
+async fn job(
+    store: &Store,
+    permit: &Permit,
+    parts: Vec<Part>,
+    watched: Vec<Watched>,
+) -> Result<Job, Reply> {
+    let mut scripts = Vec::new();
+    for part in &parts {
+        if let Part::Script(eval) = part {
+            scripts.push(scripts::of_call(store, eval).await?);
+        }
+    }
+    Ok(Job { parts, scripts, reply_bytes_max: READ_BYTES_MAX, watched, permit: permit.clone() })
+}
+
+/// Runs `WATCH`.
+pub async fn watch(
+    store: &Store,
+    permit: &Permit,
+    keys: Vec<Bytes>,
+    watched: &mut Vec<Watched>,
+) -> Result<Reply, Reply> {
+    let delegate = store.delegate().await?;
+    let (layout, before) = (delegate.layout(), watched.len());
+    let shard = layout.shard(watched.first().map_or(&keys[0], |it| &it.key));
+    if keys.iter().any(|key| layout.shard(key) != shard) {
+        return Err(errors::CROSSSLOT);
+    }
+    if before + keys.len() > KEYS_MAX {
+        return Err(errors::GROUP_TOO_LARGE);
+    }
+    keys.iter().try_for_each(|key| permit.key(rules::CACHE_READ, key))?;
+    let mut rest = &keys[..];
+    while !rest.is_empty() {
+        let ticket = store.fetch(delegate, rest.iter(), true);
+        let snapshot =
+            ticket.result().await.as_ref().map_err(|error| failure::of(error.clone()))?;
+        for (key, entry) in rest.iter().zip(&snapshot.entries) {
+            if watched.iter().all(|it| it.key != key) {
+                watched.push(Watched {
+                    key: key.clone(),
+                    version: entry.version,
+                    mark: snapshot.mark,
+                });
+            }
+        }
+        rest = rest.get(snapshot.entries.len()..).unwrap_or_default();
+    }
+    Ok(Reply::OK)
+}

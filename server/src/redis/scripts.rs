@@ -1,0 +1,189 @@
+//! The threads that run Lua, and the scripts that are known by their digests.
+//!
+//! `SCRIPT LOAD` stores a script in the cluster, so that every node finds it. A node also caches the scripts that it has seen.
+
+use super::keyspace;
+use super::login::Permit;
+use super::store::Store;
+use bytes::Bytes;
+use crossbeam::channel::{Receiver, Sender};
+use lua::{Limits, Outcome, Sandbox, Script};
+use resp::{Eval, Overlay, Part, Protocol, Reply, ScriptCommand, ScriptHost};
+use std::collections::HashMap;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use wire::cache::redis::SCRIPTS;
+
+/// The number of Lua threads. They start when all others are busy.
+const THREADS_MAX: usize = 8;
+/// The stack that the sandbox needs, in bytes.
+const STACK_BYTES: usize = 8 << 20;
+/// The size of the node's cache of scripts, in bytes. A full cache is emptied.
+const CACHE_BYTES_MAX: usize = 16 << 20;
+/// The bytes that a cached script counts for in addition to its source.
+const ENTRY_BYTES: usize = 256;
+const DIGEST_BYTES: usize = 40;
+
+type Work = Box<dyn FnOnce(&mut Sandbox) + Send>;
+
+/// A node's Lua threads and its cache of scripts.
+pub struct Scripts {
+    queue: (Sender<Work>, Receiver<Work>),
+    threads: Mutex<usize>,
+    /// The number of tasks that are queued or running.
+    tasks: Arc<AtomicUsize>,
+    cache: Mutex<Cache>,
+}
+
+#[derive(Default)]
+struct Cache {
+    by_digest: HashMap<Vec<u8>, Script>,
+    bytes: usize,
+}
+
+impl Default for Scripts {
+    fn default() -> Scripts {
+        let (threads, tasks, cache) = Default::default();
+        Scripts { queue: crossbeam::channel::unbounded(), threads, tasks, cache }
+    }
+}
+
+impl Scripts {
+    /// Runs a task on a Lua thread.
+    pub async fn work<T: Send + 'static>(
+        &self,
+        task: impl FnOnce(&mut Sandbox) -> T + Send + 'static,
+    ) -> Result<T, Reply> {
+        self.ensure_thread()?;
+        let ((tell, told), tasks) = (async_channel::bounded(1), Arc::clone(&self.tasks));
+        tasks.fetch_add(1, Relaxed);
+        let work = Box::new(move |sandbox: &mut Sandbox| {
+            let result = task(sandbox);
+            tasks.fetch_sub(1, Relaxed);
+            let _connection_closed = tell.try_send(result);
+        });
+        self.queue.0.send(work).expect("this value holds a receiver");
+        Ok(told.recv().await.expect("a panic ends the process"))
+    }
+
+    fn ensure_thread(&self) -> Result<(), Reply> {
+        let mut threads = lock(&self.threads);
+        if self.tasks.load(Relaxed) < *threads || *threads == THREADS_MAX {
+            return Ok(());
+        }
+        let queue = self.queue.1.clone();
+        let serve = move || {
+            let mut sandbox = Sandbox::new(Limits::default()).expect("Lua's libraries load");
+            queue.iter().for_each(|work| work(&mut sandbox));
+        };
+        let builder = std::thread::Builder::new().name("tercet-lua".into()).stack_size(STACK_BYTES);
+        match builder.spawn(serve) {
+            Ok(_) => *threads += 1,
+            Err(why) if *threads == 0 => {
+                return Err(Reply::error(format!(
+                    "TRYAGAIN cannot start a thread for scripts: {why}"
+                )));
+            }
+            Err(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Caches a script on this node.
+    pub fn remember(&self, source: &[u8]) -> Script {
+        // The copy keeps no connection's buffer alive.
+        let (script, mut cache) = (Script::new(Bytes::copy_from_slice(source)), lock(&self.cache));
+        if cache.bytes > CACHE_BYTES_MAX {
+            *cache = Cache::default();
+        }
+        if cache.by_digest.insert(script.sha().into(), script.clone()).is_none() {
+            cache.bytes += source.len() + ENTRY_BYTES;
+        }
+        script
+    }
+}
+
+/// The script of a call, or `None` for an unknown digest.
+pub async fn of_call(store: &Store, eval: &Eval) -> Result<Option<Script>, Reply> {
+    match eval.is_digest {
+        true => find(store, &eval.script).await,
+        false => Ok(Some(store.scripts.remember(&eval.script))),
+    }
+}
+
+async fn find(store: &Store, digest: &[u8]) -> Result<Option<Script>, Reply> {
+    let digest = digest.to_ascii_lowercase();
+    let cached = lock(&store.scripts.cache).by_digest.get(&digest).cloned();
+    if cached.is_some() || digest.len() != DIGEST_BYTES {
+        return Ok(cached);
+    }
+    match store.run_one(Part::get(key(&digest))).await {
+        error @ Reply::Error(_) => Err(error),
+        // Any caller who may run scripts can write that key, so the digest is checked.
+        Reply::Bulk(source) => {
+            Ok(Some(store.scripts.remember(&source)).filter(|it| it.sha().as_bytes() == digest))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Runs a subcommand of `SCRIPT`.
+pub async fn command(store: &Store, command: ScriptCommand) -> Result<Reply, Reply> {
+    match command {
+        ScriptCommand::Load(source) => {
+            let script = Script::new(source.clone());
+            let digest = script.sha().to_owned();
+            store.scripts.work(move |lua| lua.compile(&script)).await??;
+            store.scripts.remember(&source);
+            let stored = store.run_one(Part::set(key(digest.as_bytes()), source)).await;
+            if stored.is_error() { Err(stored) } else { Ok(Reply::bulk(digest)) }
+        }
+        ScriptCommand::Exists(digests) => {
+            let mut found = Vec::new();
+            for digest in digests {
+                found.push(Reply::Integer(find(store, &digest).await?.is_some().into()));
+            }
+            Ok(Reply::Array(found))
+        }
+        ScriptCommand::Flush => {
+            let flushed = keyspace::delete(store, SCRIPTS, |_| true).await;
+            *lock(&store.scripts.cache) = Cache::default();
+            flushed
+        }
+    }
+}
+
+/// Runs a script on an overlay. One that exceeds a limit leaves the overlay as it was.
+pub fn run(
+    sandbox: &mut Sandbox,
+    (script, eval): (&Script, &Eval),
+    overlay: &mut Overlay,
+    permit: &Permit,
+) -> Reply {
+    struct Host<'a>(ScriptHost<'a>);
+    impl lua::Host for Host<'_> {
+        fn call(&mut self, command: &[Bytes]) -> Reply {
+            self.0.call(command)
+        }
+    }
+    let (before, context) = (overlay.clone(), super::context(eval.database));
+    let is_read_only = eval.is_read_only || script.is_read_only();
+    let permit = &|part: &Part| permit.part(part);
+    let mut host = Host(ScriptHost { eval, context, is_read_only, overlay, permit });
+    match sandbox.run(script, &eval.keys, &eval.args, Protocol::Resp3, &mut host) {
+        Outcome::Finished(reply) => reply,
+        Outcome::Aborted(reply) => {
+            *overlay = before;
+            reply
+        }
+    }
+}
+
+fn key(digest: &[u8]) -> Bytes {
+    [SCRIPTS, digest].concat().into()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

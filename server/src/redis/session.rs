@@ -1,0 +1,369 @@
+//! One connection's commands, in order.
+//!
+//! Consecutive reads, or consecutive blind writes, are collected in a run and sent together. A run ends before any other command,
+//! so the commands on one key take effect in the order in which they were sent.
+
+use super::batch::Size;
+use super::budget::FREE_BYTES;
+use super::clients::{self, Registration, Replies};
+use super::link::Link;
+use super::login::Login;
+use super::multi::{self, Multi, READ_BYTES_MAX, Step};
+use super::store::{Store, size_of_parts};
+use super::transactions::Watched;
+use super::{LOGIN_WITHIN, Port, context, failure, info, keyspace, scripts};
+use crate::gateway::Tenants;
+use crate::http::Stream;
+use bytes::Bytes;
+use resp::{Class, Combine, Command, Context, Data, Flag, Frame, Hello, Parser, Part};
+use resp::{Protocol, Reply, Spec, errors, group_by_tag};
+use std::io;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Instant;
+
+/// The values that a run of several commands may read, in bytes. Beyond that they run one by one, as fast as the client reads.
+const RUN_READ_BYTES_MAX: usize = 2 << 20;
+const USE_TLS: &str =
+    "ERR this node requires TLS. Use rediss://, with the cluster's CA file (ca.pem) and a token";
+
+/// A connection's state.
+pub struct Session<'a> {
+    port: &'a Port,
+    stores: Rc<Tenants<Store>>,
+    client: &'a Registration,
+    link: Link<'a>,
+    login: Login<'a>,
+    protocol: Protocol,
+    replies: Replies,
+    database: u8,
+    run: Run,
+    multi: Option<Multi>,
+    watches: Watches,
+    is_closing: bool,
+}
+
+/// What `WATCH` has asked of the next `EXEC`.
+#[derive(Default)]
+struct Watches {
+    keys: Vec<Watched>,
+    /// Whether a `WATCH` has failed. A client that pipelines has not seen that error, so its `EXEC` must not run.
+    has_failed: bool,
+}
+
+/// Commands of one class that wait to be sent.
+#[derive(Default)]
+struct Run {
+    is_write: bool,
+    /// Whether it has a write that is no deletion.
+    has_update: bool,
+    size: Size,
+    parts: Vec<Part>,
+    commands: Vec<(Combine, Range<usize>)>,
+}
+
+impl<'a> Session<'a> {
+    pub fn new(
+        port: &'a Port,
+        stores: Rc<Tenants<Store>>,
+        client: &'a Registration,
+        stream: Stream,
+    ) -> Self {
+        let login = Login::new(&port.site.guard, client.address(), stream.remote());
+        let link = Link::new(stream, &port.budget);
+        let (protocol, replies, database, run, multi, watches, is_closing) = Default::default();
+        Session {
+            port,
+            stores,
+            client,
+            link,
+            login,
+            protocol,
+            replies,
+            database,
+            run,
+            multi,
+            watches,
+            is_closing,
+        }
+    }
+
+    /// Serves the connection until it ends.
+    pub async fn serve(mut self) {
+        if self.login.lacks_tls() {
+            self.port.site.guard.on_plain_text();
+            Reply::error(USE_TLS).encode(self.protocol, &mut self.link.output);
+        } else if let Err(why) = self.converse().await {
+            return tracing::debug!("a Redis connection has ended: {why}");
+        }
+        let _already_closed = self.link.close().await;
+    }
+
+    async fn converse(&mut self) -> io::Result<()> {
+        let (mut parser, mut has_input) = (Parser::default(), false);
+        while !self.is_closing {
+            self.publish();
+            self.link.held_bytes =
+                parser.held_bytes() + self.multi.as_ref().map_or(0, |it| it.bytes);
+            if !has_input {
+                self.note_login();
+                self.link.read().await?;
+            }
+            // This comes first: a stopping node then either waits for these commands, or has not begun them.
+            let _answering = self.port.site.answering();
+            if self.port.site.is_stopping() {
+                break;
+            }
+            if self.port.site.guard.tls().is_some() {
+                self.login.refresh();
+            }
+            self.run_input(&mut parser).await?;
+            let unparsed = self.link.input.len();
+            self.finish_run().await?;
+            self.link.flush().await?;
+            has_input = self.link.input.len() > unparsed;
+        }
+        Ok(())
+    }
+
+    async fn run_input(&mut self, parser: &mut Parser) -> io::Result<()> {
+        let mut context = context(self.database);
+        while !self.is_closing {
+            parser.is_restricted = !self.note_login();
+            let parsed = match parser.next(&mut self.link.input) {
+                Ok(None) => break,
+                Ok(Some(Frame::Command(args))) => self.parse(&args, context),
+                Ok(Some(Frame::Oversized)) => Err(errors::COMMAND_TOO_LARGE),
+                Err(error) => {
+                    self.is_closing = true;
+                    Err(error)
+                }
+            };
+            let has_waited = match parsed {
+                Ok(Command::Data(data)) if Class::of(&data.parts) != Class::Transaction => {
+                    self.add_to_run(data).await?
+                }
+                other => Box::pin(self.run_alone(other)).await.map(|()| true)?,
+            };
+            if has_waited {
+                context = super::context(self.database);
+                self.login.refresh();
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the client may run commands. If not, it has a limited time to authenticate.
+    fn note_login(&mut self) -> bool {
+        let is_logged_in = self.login.check().is_ok();
+        let deadline = || self.link.login_deadline.unwrap_or_else(|| Instant::now() + LOGIN_WITHIN);
+        self.link.login_deadline = (!is_logged_in).then(deadline);
+        is_logged_in
+    }
+
+    /// Checks and parses a command, or queues it after `MULTI`.
+    fn parse(&mut self, args: &[Bytes], context: Context) -> Result<Command, Reply> {
+        let spec = Spec::of(args).inspect_err(|_| {
+            // A web page can make a browser send such a request, with commands in its body.
+            self.is_closing |=
+                [&b"post"[..], b"host:"].iter().any(|it| args[0].eq_ignore_ascii_case(it));
+        })?;
+        self.client.count();
+        if !spec.has(Flag::NoAuth) {
+            self.login.check()?;
+        }
+        if let Some(multi) = self.multi.as_mut().filter(|_| !spec.has(Flag::NoMulti)) {
+            return multi.queue(spec, args).map(Command::Reply);
+        }
+        let command = spec.parse(args, context);
+        self.watches.has_failed |= command.is_err() && spec.name == "watch" && self.multi.is_none();
+        let command = command?;
+        if let Command::Data(data) = &command {
+            data.parts.iter().try_for_each(|part| self.login.permit.part(part))?;
+        }
+        Ok(command)
+    }
+
+    /// Returns whether an earlier run had to be finished.
+    async fn add_to_run(&mut self, data: Data) -> io::Result<bool> {
+        let (is_write, size) = (data.parts[0].writes(), size_of_parts(&data.parts));
+        // A deletion may release a lock, so it must not overtake a write in another shard.
+        let is_apart = is_write != self.run.is_write || (data.deletes() && self.run.has_update);
+        let must_wait = !self.run.parts.is_empty() && (is_apart || !(self.run.size + size).fits());
+        if must_wait {
+            self.finish_run().await?;
+        }
+        let run = &mut self.run;
+        (run.is_write, run.size) = (is_write, run.size + size);
+        run.has_update |= is_write && !data.deletes();
+        run.commands.push((data.combine, run.parts.len()..run.parts.len() + data.parts.len()));
+        run.parts.extend(data.parts);
+        Ok(must_wait)
+    }
+
+    async fn finish_run(&mut self) -> io::Result<()> {
+        if self.run.parts.is_empty() {
+            return Ok(());
+        }
+        let run = std::mem::take(&mut self.run);
+        let limit = if run.commands.len() > 1 { RUN_READ_BYTES_MAX } else { READ_BYTES_MAX };
+        if self.send(&run, &run.commands, limit).await? {
+            return Ok(());
+        }
+        for command in run.commands.chunks(1) {
+            if run.commands.len() == 1 || !self.send(&run, command, READ_BYTES_MAX).await? {
+                self.reply(&errors::REPLY_TOO_LARGE).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs consecutive commands of a run, and replies to them. Returns false instead if they read more than `limit`.
+    async fn send(
+        &mut self,
+        run: &Run,
+        commands: &[(Combine, Range<usize>)],
+        limit: usize,
+    ) -> io::Result<bool> {
+        let start = commands[0].1.start;
+        let parts = &run.parts[start..commands[commands.len() - 1].1.end];
+        let within = |range: &Range<usize>| range.start - start..range.end - start;
+        let mut members = Vec::with_capacity(parts.len());
+        commands.iter().for_each(|(_, range)| group_by_tag(parts, within(range), &mut members));
+        let class = if run.is_write { Class::Apply } else { Class::Read };
+        let replies = match self.store() {
+            Ok(store) => store.run(class, parts, members, limit).await,
+            Err(error) => Some(vec![error; parts.len()]),
+        };
+        let Some(mut replies) = replies else { return Ok(false) };
+        for (rule, range) in commands {
+            self.reply(&failure::combine(*rule, run.is_write, &mut replies[within(range)])).await?;
+        }
+        Ok(true)
+    }
+
+    async fn run_alone(&mut self, parsed: Result<Command, Reply>) -> io::Result<()> {
+        self.finish_run().await?;
+        let result = match parsed {
+            Ok(Command::Exec) => self.exec().await,
+            Ok(command) => self.execute(command).await,
+            Err(error) => {
+                self.multi.iter_mut().for_each(|multi| multi.is_spoiled = true);
+                Err(error)
+            }
+        };
+        self.reply(&result.unwrap_or_else(|error| error)).await
+    }
+
+    async fn exec(&mut self) -> Result<Reply, Reply> {
+        let multi = self.multi.take().ok_or(Reply::error("ERR EXEC without MULTI"))?;
+        let (Watches { keys, has_failed }, store) =
+            (std::mem::take(&mut self.watches), self.store()?);
+        if has_failed && !multi.is_spoiled {
+            return Ok(Reply::NullArray);
+        }
+        let Some(steps) = multi.exec(&store, &self.login.permit, self.database, keys).await? else {
+            return Ok(Reply::NullArray);
+        };
+        let (mut replies, mut due_bytes) = (Vec::new(), 0);
+        for step in steps {
+            replies.push(match step {
+                Step::Done(reply) => reply,
+                Step::Due(..) if due_bytes > READ_BYTES_MAX => errors::REPLY_TOO_LARGE,
+                Step::Due(spec, args) => {
+                    let run =
+                        async { self.execute(spec.parse(&args, context(self.database))?).await };
+                    let reply = run.await.unwrap_or_else(|error| error);
+                    due_bytes += reply.size();
+                    reply
+                }
+            });
+        }
+        Ok(Reply::Array(replies))
+    }
+
+    /// Runs a command other than `EXEC` by itself.
+    async fn execute(&mut self, command: Command) -> Result<Reply, Reply> {
+        let permit = &self.login.permit;
+        match command {
+            Command::Reply(reply) => return Ok(reply),
+            Command::Data(Data { parts, combine }) => {
+                let replies =
+                    multi::run_together(&self.store()?, permit, parts, Vec::new()).await?;
+                return Ok(combine.of(replies.into_iter().flatten()));
+            }
+            Command::Keyspace(it) => {
+                return keyspace::run(&*self.store()?, permit, self.database, it).await;
+            }
+            Command::Script(command) => {
+                permit.scripts()?;
+                return scripts::command(&*self.store()?, command).await;
+            }
+            Command::Watch(_) if self.multi.is_some() => {
+                return Err(Reply::error("ERR WATCH inside MULTI is not allowed"));
+            }
+            Command::Watch(keys) => {
+                let (store, watches) = (self.store(), &mut self.watches);
+                let watch = async { multi::watch(&*store?, permit, keys, &mut watches.keys).await };
+                return watch.await.inspect_err(|_| watches.has_failed = true);
+            }
+            Command::Hello(hello) => return self.hello(hello),
+            Command::Client(args) => {
+                self.publish();
+                return clients::command(self.client, &self.login.permit, &mut self.replies, &args);
+            }
+            Command::Config(args) => return info::config(self.port, &args),
+            Command::Info(sections) => return Ok(info::info(self.port, self.client, &sections)),
+            Command::Multi if self.multi.is_some() => {
+                return Err(Reply::error("ERR MULTI calls can not be nested"));
+            }
+            Command::Multi => self.multi = Some(Multi::default()),
+            Command::Exec => unreachable!("it is never queued"),
+            Command::Discard => {
+                self.multi.take().ok_or(Reply::error("ERR DISCARD without MULTI"))?;
+                self.watches = Watches::default();
+            }
+            Command::Unwatch => self.watches = Watches::default(),
+            Command::Select(database) => self.database = database,
+            Command::Auth(user, token) => self.login.authenticate(user.as_deref(), &token)?,
+            Command::Quit => self.is_closing = true,
+            Command::Reset => {
+                (self.protocol, self.replies, self.database, self.multi, self.watches) =
+                    Default::default();
+                self.login.reset();
+                self.client.set_name(b"")?;
+                return Ok(Reply::status("RESET"));
+            }
+        }
+        Ok(Reply::OK)
+    }
+
+    fn hello(&mut self, hello: Hello) -> Result<Reply, Reply> {
+        if let Some((user, token)) = &hello.auth {
+            self.login.authenticate(Some(user), token)?;
+        }
+        self.login.check()?;
+        hello.name.map_or(Ok(()), |name| self.client.set_name(&name))?;
+        self.protocol = hello.protocol.unwrap_or(self.protocol);
+        Ok(info::hello(self.client, self.protocol))
+    }
+
+    async fn reply(&mut self, reply: &Reply) -> io::Result<()> {
+        if self.replies.admits_next() {
+            reply.encode(self.protocol, &mut self.link.output);
+        }
+        if self.link.output.len() >= FREE_BYTES {
+            self.link.flush().await?;
+        }
+        Ok(())
+    }
+
+    fn store(&self) -> Result<Rc<Store>, Reply> {
+        self.stores.of(&self.login.permit.caller).map_err(failure::of)
+    }
+
+    /// Updates what `CLIENT LIST` shows.
+    fn publish(&self) {
+        self.client.publish(&self.login.permit.caller, self.database, self.protocol);
+    }
+}

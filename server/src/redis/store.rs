@@ -1,0 +1,260 @@
+//! Runs reads and blind writes for one thread and principal. Parts are sent to their shards in atomic groups.
+
+use super::batch::{Batches, Size, Ticket};
+use super::budget::Budget;
+use super::failure;
+use super::scripts::Scripts;
+use super::transactions::Queues;
+use crate::gateway::Gateway;
+use crate::http::sleep;
+use bytes::Bytes;
+use client::Error;
+use client::gateway::{Delegate, Fetched, Snapshot};
+use resp::{Class, Part, Reply, Stored, errors};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::Code;
+use wire::cache::ops::{Keyed, OP_BYTES, Outcome};
+
+/// The number of requests that one connection has in flight.
+const UNITS_AT_ONCE: usize = 32;
+/// How often keys are routed again after a split has moved some of them.
+pub const REROUTES_MAX: u32 = 50;
+/// The pause before that, in which the client learns the new layout.
+pub const REROUTE_PAUSE: Duration = Duration::from_millis(20);
+const SHORT_OF_MEMORY: &str = "TRYAGAIN the node's Redis clients are using over 512 MiB of buffers";
+
+/// The index of a part, and whether it belongs to the atomic group of the one before.
+pub type Member = (usize, bool);
+
+/// One thread's access to the cluster, with one principal's rights.
+pub struct Store {
+    pub gateway: Rc<Gateway>,
+    pub scripts: Arc<Scripts>,
+    pub queues: Queues,
+    budget: Arc<Budget>,
+    writes: Batches<Vec<Outcome>>,
+    reads: Batches<Snapshot>,
+}
+
+/// Groups of one shard that fit into a request.
+struct Unit {
+    shard: u32,
+    size: Size,
+    members: Vec<Member>,
+}
+
+/// The progress of [`Store::run`].
+struct Run<'a> {
+    parts: &'a [Part],
+    replies: Vec<Reply>,
+    /// The members that are still to be sent.
+    due: Vec<Member>,
+    reroutes: u32,
+    read_bytes: usize,
+}
+
+impl Store {
+    pub fn new(gateway: Rc<Gateway>, scripts: Arc<Scripts>, budget: Arc<Budget>) -> Store {
+        let (queues, writes, reads) = Default::default();
+        Store { gateway, scripts, queues, budget, writes, reads }
+    }
+
+    /// The client, which connects on the first call.
+    pub async fn delegate(&self) -> Result<&Delegate, Reply> {
+        self.gateway.delegate().await.map_err(failure::of)
+    }
+
+    /// Runs parts of one class other than `Transaction`, and returns their replies. Parts of one shard keep their order if they
+    /// fit into one request together. It returns `None` once more than `read_bytes_max` were read.
+    pub async fn run(
+        &self,
+        class: Class,
+        parts: &[Part],
+        members: Vec<Member>,
+        read_bytes_max: usize,
+    ) -> Option<Vec<Reply>> {
+        let fail = |error: Reply| Some(vec![error; parts.len()]);
+        let delegate = match self.delegate().await {
+            Ok(delegate) => delegate,
+            Err(error) => return fail(error),
+        };
+        let replies = vec![Reply::Null; parts.len()];
+        let mut run = Run { parts, replies, due: members, reroutes: 0, read_bytes: 0 };
+        let (mut is_first, mut share) = (false, self.budget.share());
+        while !run.due.is_empty() {
+            let (reroutes, Some(units)) = (run.reroutes, run.take_units(delegate)) else {
+                return fail(errors::GROUP_TOO_LARGE);
+            };
+            if class == Class::Read {
+                let fetch = |unit: &Unit| {
+                    let keys = unit.members.iter().map(|(at, _)| &parts[*at].keys()[0]);
+                    self.fetch(delegate, keys, is_first)
+                };
+                for (unit, ticket) in units.iter().zip(units.iter().map(fetch).collect::<Vec<_>>())
+                {
+                    run.on_fetched(unit, ticket.offset, ticket.result().await);
+                    if !share.resize(run.read_bytes) {
+                        return fail(Reply::error(SHORT_OF_MEMORY));
+                    }
+                }
+            } else {
+                let apply = |unit: &Unit| {
+                    self.apply(delegate, unit.members.iter().map(|it| keyed(parts, *it)))
+                };
+                for (unit, ticket) in units.iter().zip(units.iter().map(apply).collect::<Vec<_>>())
+                {
+                    run.on_applied(unit, ticket.offset, ticket.result().await);
+                }
+            }
+            if run.read_bytes > read_bytes_max {
+                return None;
+            }
+            if run.reroutes > reroutes {
+                sleep(REROUTE_PAUSE).await;
+            }
+            is_first = true;
+        }
+        Some(run.replies)
+    }
+
+    /// Runs one read or operation.
+    pub async fn run_one(&self, part: Part) -> Reply {
+        let parts = [part];
+        let replies = self.run(Class::of(&parts), &parts, vec![(0, false)], usize::MAX).await;
+        replies.and_then(|mut it| it.pop()).expect("there is no limit")
+    }
+
+    /// Sends operations on one shard, which must fit into a request.
+    pub fn apply<'a>(
+        &self,
+        delegate: &Delegate,
+        ops: impl Iterator<Item = Keyed<'a>> + Clone,
+    ) -> Ticket<Vec<Outcome>> {
+        let name = ops.clone().next().expect("there is an operation").key;
+        let place = (delegate.layout().shard(name), size_of_ops(ops.clone()), false);
+        let sender = || {
+            let (delegate, name) = (delegate.clone(), name.to_vec());
+            async move |encoded: Vec<u8>| delegate.apply(&name, &encoded).await
+        };
+        self.writes.add(place, |out| ops.for_each(|op| op.write(out)), sender)
+    }
+
+    /// Reads keys of one shard, which must fit into a request. A reply has a limited size, so it may lack the last keys.
+    /// With `is_first`, no other caller's keys come before these.
+    pub fn fetch<'a>(
+        &self,
+        delegate: &Delegate,
+        keys: impl Iterator<Item = &'a Bytes> + Clone,
+        is_first: bool,
+    ) -> Ticket<Snapshot> {
+        let name = keys.clone().next().expect("there is a key");
+        let size = Size { items: keys.clone().count(), bytes: 0 };
+        let sender = || {
+            let (delegate, end) = (delegate.clone(), size_of::<u16>() + name.len());
+            async move |encoded: Vec<u8>| {
+                delegate.fetch(&encoded[size_of::<u16>()..end], &encoded[end..]).await
+            }
+        };
+        let encode = |out: &mut Vec<u8>| keys.for_each(|key| wire::cache::put_key(out, key));
+        self.reads.add((delegate.layout().shard(name), size, is_first), encode, sender)
+    }
+}
+
+impl Run<'_> {
+    /// Routes the due groups. Returns `None` if one is too large for a request.
+    fn take_units(&mut self, delegate: &Delegate) -> Option<Vec<Unit>> {
+        let (layout, mut units) = (delegate.layout(), Vec::<Unit>::new());
+        for group in std::mem::take(&mut self.due).chunk_by(|_, next| next.1) {
+            let size = size_of_parts(group.iter().map(|(at, _)| &self.parts[*at]));
+            if !size.fits() {
+                return None;
+            }
+            let shard = layout.shard(&self.parts[group[0].0].keys()[0]);
+            let is_full = units.len() == UNITS_AT_ONCE;
+            match units.iter_mut().rfind(|unit| unit.shard == shard) {
+                Some(unit) if (unit.size + size).fits() => {
+                    unit.size = unit.size + size;
+                    unit.members.extend(group);
+                }
+                _ if is_full => self.due.extend(group),
+                _ => units.push(Unit { shard, size, members: group.to_vec() }),
+            }
+        }
+        Some(units)
+    }
+
+    fn on_applied(&mut self, unit: &Unit, offset: usize, result: &Result<Vec<Outcome>, Error>) {
+        match result {
+            Ok(outcomes) => {
+                for (place, (at, _)) in (offset..).zip(&unit.members) {
+                    self.replies[*at] = self.parts[*at].reply(outcomes[place]);
+                }
+            }
+            Err(error) => self.on_error(unit, error),
+        }
+    }
+
+    fn on_fetched(&mut self, unit: &Unit, offset: usize, result: &Result<Snapshot, Error>) {
+        let entries = match result {
+            Ok(snapshot) => &snapshot.entries,
+            Err(error) => return self.on_error(unit, error),
+        };
+        let mut start = offset;
+        for group in unit.members.chunk_by(|_, next| next.1) {
+            match entries.get(start..start + group.len()) {
+                Some(entries) => {
+                    for ((at, _), entry) in group.iter().zip(entries) {
+                        self.read_bytes += entry.value.len();
+                        self.replies[*at] = self.parts[*at].read(stored(entry));
+                    }
+                }
+                None if start == 0 => self.fail(group, &errors::GROUP_TOO_LARGE),
+                None => self.due.extend(group),
+            }
+            start += group.len();
+        }
+    }
+
+    fn on_error(&mut self, unit: &Unit, error: &Error) {
+        if is_moved(error) && self.reroutes < REROUTES_MAX {
+            self.reroutes += 1;
+            self.due.extend(&unit.members);
+        } else {
+            self.fail(&unit.members, &failure::of(error.clone()));
+        }
+    }
+
+    fn fail(&mut self, members: &[Member], error: &Reply) {
+        members.iter().for_each(|(at, _)| self.replies[*at] = error.clone());
+    }
+}
+
+/// Whether a request had no effect because a split has separated its keys.
+pub fn is_moved(error: &Error) -> bool {
+    error.code() == Some(Code::BatchApart)
+}
+
+pub fn stored(entry: &Fetched) -> Stored {
+    Stored { version: entry.version, left_ms: entry.left_ms, value: entry.value.clone() }
+}
+
+/// The size of parts in a request. A read counts as an operation.
+pub fn size_of_parts<'a>(parts: impl IntoIterator<Item = &'a Part>) -> Size {
+    parts.into_iter().fold(Size::default(), |sum, part| {
+        let value_bytes = part.op().map_or(0, |(_, op)| op.value().len());
+        sum + Size { items: 1, bytes: OP_BYTES + part.keys()[0].len() + value_bytes }
+    })
+}
+
+pub fn size_of_ops<'a>(ops: impl Iterator<Item = Keyed<'a>>) -> Size {
+    let size =
+        |it: Keyed<'_>| Size { items: 1, bytes: OP_BYTES + it.key.len() + it.op.value().len() };
+    ops.map(size).fold(Size::default(), |sum, size| sum + size)
+}
+
+fn keyed(parts: &[Part], (at, joins): Member) -> Keyed<'_> {
+    let (key, op) = parts[at].op().expect("the parts are operations");
+    Keyed { joins, key, op }
+}
