@@ -1,0 +1,249 @@
+//! The cache, with its listings, watches, fills and near caches.
+
+use crate::call::{Call, lock};
+use crate::convert::{Binary, Data, Seconds, Text, error, failure};
+use crate::local::Local;
+use crate::locks::Guard;
+use client::cache::{ChangeKind, List, Position};
+use client::{Delete, Entry, Filled, Freshness, LostWrites, Put};
+use pyo3::IntoPyObjectExt;
+use pyo3::prelude::*;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::task::Waker;
+
+/// The TTL, whether the key must be absent, and the version that it must have.
+pub type PutOptions = (Option<Seconds>, bool, Option<u64>);
+
+#[pyclass(frozen, module = "tercet._native")]
+pub struct Cache(pub Local<client::Cache>);
+
+/// The remaining pages of a listing.
+#[pyclass(module = "tercet._native")]
+pub struct Listing(Local<List>);
+
+/// The right to fill a missing key.
+#[pyclass(module = "tercet._native")]
+pub struct Filler(Local<client::Filler>);
+
+#[pyclass(module = "tercet._native")]
+pub struct Watch(Local<Arc<Mutex<client::cache::Watch>>>);
+
+#[pyclass(frozen, module = "tercet._native")]
+pub struct NearCache(pub Local<client::NearCache>);
+
+pub fn prepare_put(
+    cache: &client::Cache,
+    key: Data<'_>,
+    value: Data<'_>,
+    (ttl, if_absent, if_version): PutOptions,
+) -> PyResult<Put> {
+    let mut put = cache.put(key, value.0);
+    if let Some(ttl) = ttl {
+        put = put.ttl(ttl.0);
+    }
+    match (if_absent, if_version) {
+        (false, None) => Ok(put),
+        (true, None) => Ok(put.if_absent()),
+        (false, Some(version)) => Ok(put.if_version(version)),
+        (true, Some(_)) => {
+            Err(error("InvalidArgument", "if_absent and if_version conflict. Pass only one"))
+        }
+    }
+}
+
+pub fn prepare_delete(cache: &client::Cache, key: Data<'_>, if_version: Option<u64>) -> Delete {
+    match if_version {
+        Some(version) => cache.delete(key).if_version(version),
+        None => cache.delete(key),
+    }
+}
+
+#[pymethods]
+impl Cache {
+    fn get(&self, key: Data<'_>) -> PyResult<Call> {
+        let (cache, key) = (self.0.get()?.clone(), key.0.into_owned());
+        // The request is written in the first poll, which a blocking caller makes without the GIL.
+        Ok(Call::new(async move { Ok(cache.get(key).await?.map(|entry| Binary(entry.value))) }))
+    }
+
+    fn read(&self, keys: Vec<Bound<'_, PyAny>>) -> PyResult<Call> {
+        let keys = keys.iter().map(|key| key.extract()).collect::<PyResult<Vec<Data<'_>>>>()?;
+        let read = self.0.get()?.read(keys, Freshness::Linearizable);
+        Ok(Call::new(async {
+            let pair = |Entry { value, version }| (Binary(value), version);
+            Ok(read.await?.into_iter().map(|entry| entry.map(pair)).collect::<Vec<_>>())
+        }))
+    }
+
+    fn put(
+        &self,
+        key: Data<'_>,
+        value: Data<'_>,
+        options: PutOptions,
+        under: Option<&Guard>,
+    ) -> PyResult<Call> {
+        let put = prepare_put(self.0.get()?, key, value, options)?;
+        Ok(Call::new(match under {
+            Some(guard) => put.under(guard.held()?),
+            None => put,
+        }))
+    }
+
+    fn delete(
+        &self,
+        key: Data<'_>,
+        if_version: Option<u64>,
+        under: Option<&Guard>,
+    ) -> PyResult<Call> {
+        let mut delete = prepare_delete(self.0.get()?, key, if_version);
+        if let Some(guard) = under {
+            delete = delete.under(guard.held()?);
+        }
+        Ok(Call::new(async { Ok(delete.await?.is_some()) }))
+    }
+
+    fn increment(&self, key: Data<'_>, by: i64, ttl: Option<Seconds>) -> PyResult<Call> {
+        Ok(Call::new(self.0.get()?.increment(key, by, ttl.map(|ttl| ttl.0))))
+    }
+
+    fn append(&self, key: Data<'_>, value: Data<'_>) -> PyResult<Call> {
+        Ok(Call::new(self.0.get()?.append(key, value)))
+    }
+
+    fn touch(&self, key: Data<'_>, ttl: Option<Seconds>) -> PyResult<Call> {
+        let touched = self.0.get()?.touch(key, ttl.map(|ttl| ttl.0));
+        Ok(Call::new(async { Ok(touched.await?.is_some()) }))
+    }
+
+    fn listing(&self, prefix: Data<'_>) -> PyResult<Listing> {
+        Ok(Listing(Local::new(self.0.get()?.list().prefix(prefix))))
+    }
+
+    /// The call's result is the value and the filler, of which at most one is present.
+    fn get_or_fill(&self, key: Data<'_>, wait: Seconds) -> PyResult<Call> {
+        let filled = self.0.get()?.get_stale_or_fill(key, wait.0);
+        Ok(Call::new(async {
+            Ok(match filled.await? {
+                Filled::Line(entry) | Filled::Stale(entry) => (Some(Binary(entry.value)), None),
+                Filled::Missing(filler) => (None, Some(Filler(Local::new(filler)))),
+                Filled::Absent => (None, None),
+            })
+        }))
+    }
+
+    fn watch(&self, prefix: Data<'_>, position: Option<&str>) -> PyResult<Call> {
+        let started = match position.map(str::parse::<Position>) {
+            None => self.0.get()?.watch(prefix),
+            Some(Ok(position)) => self.0.get()?.watch_from(prefix, &position),
+            Some(Err(why)) => return Err(failure(why)),
+        };
+        Ok(Call::new(async { Ok(Watch(Local::new(Arc::new(Mutex::new(started.await?))))) }))
+    }
+}
+
+#[pymethods]
+impl Listing {
+    fn page(&mut self) -> PyResult<Call> {
+        let page = self.0.take()?.page();
+        Ok(Call::new(async {
+            let page = page.await?;
+            let keys: Vec<_> = page.lines.into_iter().map(|entry| Text(entry.key)).collect();
+            Ok((keys, page.rest.map(|rest| Listing(Local::new(rest)))))
+        }))
+    }
+}
+
+#[pymethods]
+impl Filler {
+    fn put(
+        &mut self,
+        value: Data<'_>,
+        ttl: Option<Seconds>,
+        keep_stale: Option<Seconds>,
+    ) -> PyResult<Call> {
+        let mut filler = self.0.take()?;
+        if let Some(ttl) = keep_stale {
+            filler = filler.keep_stale(ttl.0);
+        }
+        let put = filler.put(value.0, ttl.map(|ttl| ttl.0));
+        Ok(Call::new(async { Ok(Binary(put.await?.value)) }))
+    }
+
+    /// Passes the right to the next waiting caller.
+    fn discard(&mut self) {
+        self.0.clear();
+    }
+}
+
+#[pymethods]
+impl Watch {
+    #[getter]
+    fn position(&self) -> PyResult<String> {
+        Ok(lock(self.0.get()?).position().to_string())
+    }
+
+    fn next(&self) -> PyResult<Call> {
+        let watch = Arc::clone(self.0.get()?);
+        Ok(Call::new(async move {
+            let change = poll_fn(|context| pin!(lock(&watch).changed()).poll(context)).await?;
+            let kind = match change.became {
+                ChangeKind::Written => "written",
+                ChangeKind::Passed => "superseded",
+                ChangeKind::Deleted => "deleted",
+                ChangeKind::Expired => "expired",
+                ChangeKind::Evicted => "evicted",
+                ChangeKind::Lost => "lost",
+                _ => "other",
+            };
+            let value = (change.became == ChangeKind::Written).then_some(Binary(change.value));
+            Ok((Text(change.key), kind, value, change.number))
+        }))
+    }
+}
+
+#[pymethods]
+impl NearCache {
+    #[getter]
+    fn inherited(&self) -> bool {
+        self.0.is_inherited()
+    }
+
+    /// Returns the result of a hit, and a call for a miss.
+    fn get(&self, py: Python<'_>, key: Data<'_>) -> PyResult<Py<PyAny>> {
+        let near = self.0.get()?;
+        if let Some(entry) = near.get_cached(&key) {
+            return Binary(entry.value).into_py_any(py);
+        }
+        let (near, key) = (near.clone(), key.0.into_owned());
+        let mut call =
+            Call::new(async move { Ok(near.get_async(key).await?.map(|it| Binary(it.value))) });
+        // An owned key, and a key that is cached as missing, are found in the first poll.
+        call.advance(py, Waker::noop())?.map_or_else(|| call.into_py_any(py), Ok)
+    }
+
+    fn put(&self, key: Data<'_>, value: Data<'_>, ttl: Option<Seconds>) -> PyResult<Call> {
+        let near = self.0.get()?;
+        let near = ttl.map_or_else(|| near.clone(), |ttl| near.with_ttl(ttl.0));
+        let (key, value) = (key.0.into_owned(), value.0.into_owned());
+        Ok(Call::new(async move { near.put_async(key, value).await }))
+    }
+
+    fn delete(&self, key: Data<'_>) -> PyResult<Call> {
+        let (near, key) = (self.0.get()?.clone(), key.0.into_owned());
+        Ok(Call::new(async move { near.delete_async(key).await }))
+    }
+
+    fn flush(&self) -> PyResult<Call> {
+        let near = self.0.get()?.clone();
+        let raise = |lost: LostWrites| error("WritesLost", &lost.to_string());
+        Ok(Call::with_errors(async move { near.flush_async().await }, raise))
+    }
+
+    /// Returns the numbers of hits and misses.
+    fn stats(&self) -> PyResult<(u64, u64)> {
+        let stats = self.0.get()?.stats();
+        Ok((stats.hits_shared + stats.hits_exclusive + stats.hits_modified, stats.misses))
+    }
+}

@@ -1,0 +1,159 @@
+//! A call in progress, and the two ways to wait for it: blocking, and on an event loop.
+
+use crate::convert::{Seconds, failure};
+use crate::local::Local;
+use client::Error;
+use pyo3::IntoPyObjectExt;
+use pyo3::prelude::*;
+use std::io::{Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::{Duration, Instant};
+
+/// The interval at which a blocked thread lets Python run its signal handlers.
+const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The conversion of a call's result, which needs the GIL.
+type Finish = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
+type Steps = Pin<Box<dyn Future<Output = Finish> + Send>>;
+
+/// A call in progress. Abandoning it returns any lock or message that it obtains.
+#[pyclass(generic, module = "tercet._native")]
+pub struct Call {
+    /// The mutex is never locked. It only makes the future `Sync`.
+    steps: Mutex<Local<Steps>>,
+}
+
+/// The tokens of the calls that an event loop should poll again. Its descriptor is readable while there are any.
+#[pyclass(frozen, module = "tercet._native")]
+pub struct Wakeups(Local<Arc<Channel>>);
+
+struct Channel {
+    tokens: Mutex<Vec<u64>>,
+    reader: UnixStream,
+    writer: UnixStream,
+}
+
+struct Wakeup {
+    channel: Arc<Channel>,
+    token: u64,
+}
+
+impl Call {
+    pub fn new<T>(future: impl Future<Output = Result<T, Error>> + Send + 'static) -> Call
+    where
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        Call::with_errors(future, failure)
+    }
+
+    /// Like [`Call::new`], but `raise` converts the error.
+    pub fn with_errors<T, E: Send + 'static>(
+        future: impl Future<Output = Result<T, E>> + Send + 'static,
+        raise: fn(E) -> PyErr,
+    ) -> Call
+    where
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        let steps: Steps = Box::pin(async move {
+            let result = future.await;
+            Box::new(move |py: Python<'_>| result.map_err(raise)?.into_py_any(py)) as Finish
+        });
+        Call { steps: Mutex::new(Local::new(steps)) }
+    }
+
+    /// Polls once. Returns the result if the call is complete.
+    pub fn advance(&mut self, py: Python<'_>, waker: &Waker) -> PyResult<Option<Py<PyAny>>> {
+        let steps = self.steps().get_mut()?;
+        let Poll::Ready(finish) = steps.as_mut().poll(&mut Context::from_waker(waker)) else {
+            return Ok(None);
+        };
+        self.abandon();
+        finish(py).map(Some)
+    }
+
+    fn steps(&mut self) -> &mut Local<Steps> {
+        self.steps.get_mut().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn block(&mut self, py: Python<'_>, timeout: Option<Seconds>) -> PyResult<Py<PyAny>> {
+        let deadline = timeout.map(|timeout| Instant::now() + timeout.0);
+        loop {
+            let left = deadline.map_or(Duration::MAX, |it| it.duration_since(Instant::now()));
+            let steps = self.steps().get_mut()?;
+            match py.detach(|| client::wait_timeout(steps, left.min(SIGNAL_INTERVAL))) {
+                Some(finish) => return finish(py),
+                None if left <= SIGNAL_INTERVAL => return Ok(py.None()),
+                None => py.check_signals()?,
+            }
+        }
+    }
+}
+
+#[pymethods]
+impl Call {
+    /// Blocks without the GIL, and returns the result, or `None` after `timeout`.
+    #[pyo3(signature = (timeout=None))]
+    fn wait(&mut self, py: Python<'_>, timeout: Option<Seconds>) -> PyResult<Py<PyAny>> {
+        let result = self.block(py, timeout);
+        // A traceback can keep this object alive, and the call must not obtain a lock meanwhile.
+        self.abandon();
+        result
+    }
+
+    /// Returns the result in a tuple. Otherwise returns `None`, and `wakeups` gets `token` when the call can advance.
+    fn poll(
+        &mut self,
+        py: Python<'_>,
+        wakeups: &Wakeups,
+        token: u64,
+    ) -> PyResult<Option<(Py<PyAny>,)>> {
+        let wakeup = Wakeup { channel: Arc::clone(wakeups.0.get()?), token };
+        Ok(self.advance(py, &Waker::from(Arc::new(wakeup)))?.map(|result| (result,)))
+    }
+
+    fn abandon(&mut self) {
+        self.steps().clear();
+    }
+}
+
+#[pymethods]
+impl Wakeups {
+    #[new]
+    fn new() -> PyResult<Wakeups> {
+        let (reader, writer) = UnixStream::pair()?;
+        reader.set_nonblocking(true)?;
+        writer.set_nonblocking(true)?;
+        Ok(Wakeups(Local::new(Arc::new(Channel { tokens: Mutex::default(), reader, writer }))))
+    }
+
+    fn fileno(&self) -> PyResult<RawFd> {
+        Ok(self.0.get()?.reader.as_raw_fd())
+    }
+
+    fn take(&self) -> PyResult<Vec<u64>> {
+        let channel = self.0.get()?;
+        // The byte is read first, so that a token that misses this list leaves the descriptor readable.
+        let _empty = (&channel.reader).read(&mut [0; 64]);
+        Ok(std::mem::take(&mut lock(&channel.tokens)))
+    }
+}
+
+impl Wake for Wakeup {
+    fn wake(self: Arc<Self>) {
+        let mut tokens = lock(&self.channel.tokens);
+        tokens.push(self.token);
+        let is_first = tokens.len() == 1;
+        drop(tokens);
+        if is_first {
+            let _readable_already = (&self.channel.writer).write(&[0]);
+        }
+    }
+}
+
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

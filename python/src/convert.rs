@@ -1,0 +1,126 @@
+//! Conversions of arguments, results and errors.
+
+use client::{Detail, Error};
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+use pyo3::types::{PyByteArray, PyBytes, PyString};
+use std::borrow::Cow;
+use std::time::Duration;
+
+/// The longest duration, about 136 years. Longer ones are cut to it, so that sums of durations cannot overflow.
+const SECONDS_MAX: f64 = u32::MAX as f64;
+
+/// A name or value: `bytes`, `bytearray`, or `str` as UTF-8.
+pub struct Data<'a>(pub Cow<'a, [u8]>);
+
+/// A duration, which Python gives in seconds.
+#[derive(Clone, Copy)]
+pub struct Seconds(pub Duration);
+
+/// A result that becomes `bytes`.
+pub struct Binary<T>(pub T);
+
+/// A name that becomes `str`. Bytes that are not UTF-8 become surrogates, which [`Data`] converts back.
+pub struct Text<T>(pub T);
+
+impl<'a> FromPyObject<'a, '_> for Data<'a> {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'a, '_, PyAny>) -> PyResult<Data<'a>> {
+        if object.is_instance_of::<PyBytes>() || object.is_instance_of::<PyByteArray>() {
+            return object.extract().map(Data);
+        }
+        if !object.is_instance_of::<PyString>() {
+            let got = object.get_type().name()?;
+            return Err(PyTypeError::new_err(format!("expected str or bytes; got {got}")));
+        }
+        if let Ok(text) = object.extract::<&str>() {
+            return Ok(Data(Cow::Borrowed(text.as_bytes())));
+        }
+        let encoded = object.call_method1("encode", ("utf-8", "surrogateescape"))?;
+        Ok(Data(Cow::Owned(encoded.extract()?)))
+    }
+}
+
+impl AsRef<[u8]> for Data<'_> {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl FromPyObject<'_, '_> for Seconds {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Seconds> {
+        let seconds: f64 = object.extract()?;
+        if seconds >= 0.0 {
+            return Ok(Seconds(Duration::from_secs_f64(seconds.min(SECONDS_MAX))));
+        }
+        Err(error("InvalidArgument", &format!("a duration must be at least 0 s; got {seconds}")))
+    }
+}
+
+impl<'py, T: AsRef<[u8]>> IntoPyObject<'py> for Binary<T> {
+    type Target = PyBytes;
+    type Output = Bound<'py, PyBytes>;
+    type Error = std::convert::Infallible;
+
+    fn into_pyobject(self, py: Python<'py>) -> Result<Self::Output, Self::Error> {
+        Ok(PyBytes::new(py, self.0.as_ref()))
+    }
+}
+
+impl<'py, T: AsRef<[u8]>> IntoPyObject<'py> for Text<T> {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        PyBytes::new(py, self.0.as_ref()).call_method1("decode", ("utf-8", "surrogateescape"))
+    }
+}
+
+/// Returns an exception of the named class of `tercet.errors`.
+pub fn error(class: &str, text: &str) -> PyErr {
+    create(class, text, None, None)
+}
+
+/// Returns the exception for an error of the client.
+pub fn failure(error: Error) -> PyErr {
+    let class = match error {
+        Error::Refused { .. } => "Refused",
+        Error::Deadline { .. } => "DeadlineExceeded",
+        Error::OutcomeUnknown { .. } => "OutcomeUnknown",
+        Error::SessionLost { .. } => "SessionLost",
+        Error::Connect { .. } => "ConnectError",
+        Error::Invalid { .. } => "InvalidArgument",
+        Error::TooManyCalls { .. } => "TooManyCalls",
+        Error::Closed { .. } => "Closed",
+        _ => "TercetError",
+    };
+    let version = match error.detail() {
+        Some(Detail::Version(version) | Detail::InBatch { version, .. }) => Some(*version),
+        _ => None,
+    };
+    let code = error.code().map(|code| code.slug());
+    create(class, &error.to_string(), code, version.filter(|version| *version > 0))
+}
+
+/// Like [`failure`], for an error that concerns a guard. The end of its session is then the loss of its lock.
+pub fn lock_failure(error: Error) -> PyErr {
+    match error {
+        Error::SessionLost { .. } => {
+            create("LockLost", &error.to_string(), error.code().map(|code| code.slug()), None)
+        }
+        error => failure(error),
+    }
+}
+
+fn create(class: &str, text: &str, code: Option<&str>, version: Option<u64>) -> PyErr {
+    Python::attach(|py| {
+        let errors = py.import("tercet.errors");
+        let created =
+            errors.and_then(|it| it.call_method1("_create", (class, text, code, version)));
+        created.map_or_else(|error| error, PyErr::from_value)
+    })
+}

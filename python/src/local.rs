@@ -1,0 +1,70 @@
+//! Values that belong to the process that created them.
+//!
+//! A forked child shares its parent's sockets, and has copies of mutexes that the parent's I/O thread may have held. If the
+//! child dropped a guard or a client, it would release the parent's locks, or deadlock. So it leaks these values.
+
+use crate::convert::error;
+use pyo3::prelude::*;
+
+/// A value that only its own process can use or drop, until it is taken.
+pub struct Local<T> {
+    value: Option<T>,
+    process: forkguard::Guard,
+}
+
+impl<T> Local<T> {
+    pub fn new(value: T) -> Local<T> {
+        Local { value: Some(value), process: forkguard::new() }
+    }
+
+    /// Returns whether an ancestor of this process created the value.
+    pub fn is_inherited(&self) -> bool {
+        self.process.clone().detected_fork()
+    }
+
+    /// Returns the value, unless it is inherited or was taken.
+    pub fn peek(&self) -> Option<&T> {
+        self.value.as_ref().filter(|_| !self.is_inherited())
+    }
+
+    pub fn get(&self) -> PyResult<&T> {
+        self.check()?;
+        self.value.as_ref().ok_or_else(taken)
+    }
+
+    pub fn get_mut(&mut self) -> PyResult<&mut T> {
+        self.check()?;
+        self.value.as_mut().ok_or_else(taken)
+    }
+
+    pub fn take(&mut self) -> PyResult<T> {
+        self.check()?;
+        self.value.take().ok_or_else(taken)
+    }
+
+    /// Drops the value now, or leaks it if it is inherited.
+    pub fn clear(&mut self) {
+        let value = self.value.take();
+        if self.is_inherited() {
+            std::mem::forget(value);
+        }
+    }
+
+    fn check(&self) -> PyResult<()> {
+        if !self.is_inherited() {
+            return Ok(());
+        }
+        let text = "this object was obtained before a fork, and belongs to the parent process. Obtain a new one from the client";
+        Err(error("Forked", text))
+    }
+}
+
+impl<T> Drop for Local<T> {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}
+
+fn taken() -> PyErr {
+    error("Closed", "this object was released or closed. Obtain a new one from the client")
+}

@@ -1,0 +1,74 @@
+"""The parts of the asyncio API that differ from the blocking API.
+
+The client's I/O thread never takes the GIL. It wakes an event loop through a socket, and the waiting task then polls
+its own call. So a cancelled task either has the result or abandons the call.
+"""
+
+import asyncio
+import os
+import weakref
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar, cast
+
+from .._native import Call, Wakeups
+from ..errors import InvalidArgument
+
+T = TypeVar("T")
+
+Mutex = asyncio.Lock
+caller = asyncio.current_task
+
+
+class _Reactor:
+    """The calls that the tasks of one event loop wait for, by their tokens."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.wakeups = Wakeups()
+        self.waiting: dict[int, asyncio.Future[None]] = {}
+        loop.add_reader(self.wakeups.fileno(), self.on_readable)
+
+    def on_readable(self) -> None:
+        for token in self.wakeups.take():
+            future = self.waiting.get(token)
+            if future is not None and not future.done():
+                future.set_result(None)
+
+
+_reactors: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Reactor] = weakref.WeakKeyDictionary()
+os.register_at_fork(after_in_child=_reactors.clear)
+# An event loop references its tasks only weakly.
+_tasks: set[asyncio.Task[None]] = set()
+
+
+async def run(call: Call[T], timeout: float | None = None) -> T:
+    """Returns the call's result. A call with a timeout must have `None` among its results, which a timeout gives."""
+    if timeout is not None:
+        return cast(T, await _run_within(call, timeout))
+    loop, token = asyncio.get_running_loop(), id(call)
+    reactor = _reactors.get(loop) or _reactors.setdefault(loop, _Reactor(loop))
+    try:
+        while (result := call.poll(reactor.wakeups, token)) is None:
+            future = reactor.waiting[token] = loop.create_future()
+            await future
+        return result[0]
+    finally:
+        reactor.waiting.pop(token, None)
+        call.abandon()
+
+
+async def _run_within(call: Call[T], timeout: float) -> T | None:
+    if not timeout >= 0:
+        raise InvalidArgument(f"a duration must be at least 0 s; got {timeout}")
+    try:
+        async with asyncio.timeout(timeout) as limit:
+            return await run(call)
+    except TimeoutError:
+        if not limit.expired():
+            raise
+        return None
+
+
+def spawn(function: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    task = asyncio.create_task(function())
+    _tasks.add(task)
+    task.add_done_callback(_tasks.discard)
