@@ -23,6 +23,7 @@ package.promtool := prometheus
 package.protoc := protobuf-compiler libprotobuf-dev
 package.strip := binutils
 package.systemd-analyze := systemd
+package.tclsh := tcl
 package.unshare := util-linux
 
 CARGO  ?= $(call need,cargo cc)cargo
@@ -57,7 +58,7 @@ PACKED := $(or $(PROGRAMS),$(TARGET)/release)
 # An image is made of what `make release` built, and nothing is compiled in Docker.
 PREBUILT ?=
 TOPICS ?=
-# Further flags of `tercet-bench library`.
+# Further flags of `tercet-bench library`, or of the tests of the Redis port.
 ARGS ?=
 EXAMPLES ?= 100
 MESSAGES ?= 10000000
@@ -105,11 +106,22 @@ pair-http: bench-programs ## Compare HTTP with the load generator, in turns: rat
 pair-tls: bench-programs ## Compare TLS with plain TCP, and a tenant's latency beside a noisy one, in turns: ratios (ARGS="--rows noisy")
 	$(BENCH) tls $(ARGS)
 
+.PHONY: pair-redis
+pair-redis: $(if $(PROGRAMS),,bench-programs) ## Compare the Redis port with Valkey, in turns: ratios (needs valkey-server and valkey-benchmark; PROGRAMS=DIR; ARGS="--rounds 3 --rows set-1")
+	$(call need,python3)
+	.ci/pair_redis.py --programs "$(PACKED)" --data-dir "$(TARGET)" $(ARGS)
+
+.PHONY: pair-python
+pair-python: $(if $(PROGRAMS),,bench-programs) ## Compare the Python package with redis-py and Valkey, in turns: ratios (needs valkey-server; PROGRAMS=DIR; ARGS="--nodes 3")
+	$(call need,cargo cc python3)
+	.ci/python "$(TARGET)" pair "$(PACKED)" $(ARGS)
+
 .PHONY: compare
-compare: $(if $(PROGRAMS),,bench-programs) ## Measure beside etcd, ZooKeeper, Valkey, NATS and RabbitMQ, 6 minutes (PEERS=etcd,nats; ROUNDS=3; SAMPLE=1.5 s; KEEP=1; needs protoc)
+compare: $(if $(PROGRAMS),,bench-programs) ## Measure beside etcd, ZooKeeper, Valkey, NATS and RabbitMQ, 6 minutes (PEERS=etcd,nats; ROUNDS=3; SAMPLE=1.5 s; NO_PYTHON=1; KEEP=1; needs protoc)
 	$(CARGO) run --release $(COMPARE_CRATE) -- --tercetd "$(PACKED)/tercetd" --data-dir "$(TARGET)" --out "$(REPORTS)" \
 		$(addprefix --peers=,$(PEERS)) $(addprefix --rounds=,$(ROUNDS)) $(addprefix --seconds=,$(SAMPLE)) \
-		$(addprefix --connections=,$(CONNECTIONS)) $(addprefix --threads=,$(THREADS))
+		$(addprefix --connections=,$(CONNECTIONS)) $(addprefix --threads=,$(THREADS)) \
+		$(if $(NO_PYTHON),,--python "make -s pair-python ARGS=--json")
 
 .PHONY: compare-test
 compare-test: ## Run the unit tests of harness/compare, which start no server (needs protoc)
@@ -128,8 +140,13 @@ backlog: release ## Queue ten million messages of 1 KiB in 1 GiB of memory a nod
 	$(BENCH) queue-backlog --messages $(MESSAGES) --json "$(REPORTS)/queue-backlog.json"
 
 .PHONY: split
-split: release ## Split a shard with 1 GiB of state under writes; fails at a pause over twice that of a failover (MIB=1024)
+split: release ## Split a shard with 1 GiB of state under writes; fails if it pauses for over twice a failover, or another shard pauses (MIB=1024)
 	$(BENCH) split --state $(or $(MIB),1024)
+
+.PHONY: sizing
+sizing: $(if $(PROGRAMS),,bench-programs) ## Calibrate the cost model on three local nodes, and predict other loads; fails at an error over 25 % (PROGRAMS=DIR)
+	$(call need,python3)
+	python3 -B .ci/sizing.py --programs "$(PACKED)" --data-dir "$(TARGET)" $(ARGS)
 
 .PHONY: restarts
 restarts: release ## Restart three nodes one after the other under load; fails at a gap in writes over 50 ms
@@ -214,7 +231,7 @@ test-epoll: ## Run all tests that do I/O, external ones too, with io_uring denie
 
 # The first command links `client` without features, which a build of the whole workspace cannot do.
 .PHONY: compat
-compat: ## Check that the programs and the stored data of each release still work (ONLY=stored, surface or programs)
+compat: ## Check that the programs and the stored data of each release still work (ONLY=stored, surface, programs or growth)
 	$(call need,python3)
 	$(CARGO) check -p compat --all-targets
 	$(CARGO) build --workspace --all-features --bins --examples
@@ -239,6 +256,31 @@ $(TOOLS)/python/bin/st:
 	$(call need,python3)
 	python3 -m venv "$(TOOLS)/python"
 	"$(TOOLS)/python/bin/pip" install --quiet 'schemathesis==4.32.5'
+
+REDIS_PROGRAMS = "$(or $(PROGRAMS),$(TARGET)/debug)"
+
+.PHONY: redis-test
+redis-test: ## Run the test suites of redis-py and Redis against three nodes (PROGRAMS=DIR; needs tcl, apt, and root or user namespaces)
+	$(call need,python3 tclsh ip unshare)
+	$(if $(PROGRAMS),,$(CARGO) build --workspace --all-features --bins --examples)
+	.ci/redis-test "$(TOOLS)" suites $(REDIS_PROGRAMS) $(ARGS)
+
+.PHONY: redis-scope
+redis-scope: ## Rewrite the lists of cases that redis-test runs, from what valkey-server on the PATH passes
+	$(call need,python3 tclsh ip unshare valkey-server)
+	.ci/redis-test "$(TOOLS)" scope "$$(command -v valkey-server)"
+
+.PHONY: redis-apps-test
+redis-apps-test: ## Test the Redis port with Django, Flask-Caching, limits and redis-py (PROGRAMS=DIR; ARGS="-k split"; needs haproxy)
+	$(call need,python3 haproxy)
+	$(if $(PROGRAMS),,$(CARGO) build --workspace --all-features --bins --examples)
+	.ci/redis-test "$(TOOLS)" apps $(REDIS_PROGRAMS) $(ARGS)
+
+.PHONY: python-test
+python-test: ## Install the Python wheel in a fresh environment, and test it against real nodes (GIT=1: install the last commit with pip; PROGRAMS=DIR; ARGS="-k child")
+	$(call need,cargo cc python3)
+	$(if $(PROGRAMS),,$(CARGO) build --workspace --all-features --bins --examples)
+	.ci/python "$(TARGET)" $(if $(GIT),git,test) "$(or $(PROGRAMS),$(TARGET)/debug)" $(ARGS)
 
 .PHONY: http-limits
 http-limits: ## Open 10,000 connections to a node's HTTP port, and see slow ones end (half a minute)
@@ -359,10 +401,12 @@ verify: ## Check formatting, lints, tidy, purity, documentation and dependencies
 	$(CARGO) fmt --all --check
 	$(CARGO) fmt --manifest-path fuzz/Cargo.toml --check
 	$(CARGO) fmt --manifest-path harness/compare/Cargo.toml --check
+	$(CARGO) fmt --manifest-path python/Cargo.toml --check
 	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
 	$(CARGO) clippy -p wire -p engine -- -D warnings
 	$(CARGO) clippy --manifest-path fuzz/Cargo.toml --target-dir "$(TARGET)" --all-targets -- -D warnings
 	$(CARGO) clippy --release $(COMPARE_CRATE) --all-targets -- -D warnings
+	$(CARGO) clippy --manifest-path python/Cargo.toml --target-dir "$(TARGET)" --locked -- -D warnings
 	$(MAKE) lint-python
 	$(MAKE) tidy
 	$(MAKE) pure-proof
@@ -386,6 +430,8 @@ fix: ## Write what can be written: formatting, clippy's own fixes, and what foll
 	$(CARGO) fmt --all
 	$(CARGO) fmt --manifest-path fuzz/Cargo.toml
 	$(CARGO) fmt --manifest-path harness/compare/Cargo.toml
+	$(CARGO) fmt --manifest-path python/Cargo.toml
+	python/unasync.py
 	$(MAKE) docs
 
 .PHONY: docs
@@ -429,6 +475,11 @@ compose-test: $(if $(PREBUILT),release) ## Build the image and bring compose up 
 deb: $(if $(PROGRAMS),,release) ## Build the Debian package: programs, unit, manual and completions (PROGRAMS=DIR)
 	$(call need,cargo strip dpkg-shlibdeps)
 	.ci/deb "$(TOOLS)" "$(PACKED)" "$(TARGET)/debian"
+
+.PHONY: wheel
+wheel: ## Build the Python package's wheel in target/wheels (needs python3-venv)
+	$(call need,cargo cc python3)
+	.ci/python "$(TARGET)" wheel
 
 .PHONY: dist
 dist: $(if $(PROGRAMS),,release) ## Pack the tarball, the Debian package, the crates and their checksums in target/dist (PROGRAMS=DIR)

@@ -1,9 +1,13 @@
-//! A planned restart is no outage.
+//! A planned restart is no outage, and a restart during a chaos run succeeds.
 
 use crate::common::three_nodes;
+use harness::chaos::faults::Hands;
+use harness::chaos::schedule::{Event, Fault};
+use harness::chaos::splits::Splits;
 use harness::cluster::{Cluster, ClusterConfig};
 use harness::crowds::Figure;
 use harness::crowds::restarts::{Patience, restarts};
+use std::thread::sleep;
 use std::time::Duration;
 
 /// Elections take so long here that no busy machine looks like one. `make restarts` measures the milliseconds.
@@ -20,4 +24,25 @@ fn a_rolling_restart_waits_for_no_election_fails_no_write_and_loses_no_lock() {
             .expect("they are restarted");
     assert!(figures.iter().all(Figure::holds), "{figures:#?}");
     cluster.stop().expect("the nodes stop");
+}
+
+#[test]
+fn the_take_files_fault_spares_a_starting_node_and_hits_a_serving_one() {
+    let config = ClusterConfig { nodes: 1, ..three_nodes("restarts-files") };
+    let mut cluster = Cluster::start(config).expect("the node starts");
+    let splits = Splits::start(&cluster.servers()).unwrap();
+    let mut hands = Hands::new(&mut cluster, None, None, splits);
+    let event =
+        |fault| Event { fault, begins: Duration::ZERO, ends: Duration::ZERO, shard: 0, chance: 0 };
+    let (kill, take_files) = (event(Fault::KillAll), event(Fault::TakeFiles));
+    for delay_ms in [2, 5, 10, 20, 40, 80] {
+        hands.begin(0, &kill).unwrap();
+        hands.end(0).unwrap();
+        sleep(Duration::from_millis(delay_ms));
+        hands.begin(1, &take_files).unwrap();
+        sleep(Duration::from_millis(200));
+        hands.heal().expect("the node has started");
+    }
+    // A busy machine may delay the node's status, which also spares it.
+    assert!((0..20).any(|index| hands.begin(index, &take_files).unwrap().is_some()));
 }

@@ -27,6 +27,9 @@ pub struct Options {
     /// Tercet's server.
     #[arg(long, default_value = "target/release/tercetd")]
     pub tercetd: PathBuf,
+    /// A shell command that prints the JSON of `make pair-python`. It runs last, if Valkey was measured.
+    #[arg(long, value_name = "COMMAND")]
+    pub python: Option<String>,
     /// The directory in which the servers' temporary data is created. It should be on a disk.
     #[arg(long, default_value = "target")]
     pub data_dir: PathBuf,

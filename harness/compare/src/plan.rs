@@ -10,12 +10,17 @@ use serde::Serialize;
 pub enum System {
     #[value(skip)]
     Tercet,
+    /// Tercet through its Redis port, with Valkey's client.
+    #[value(skip)]
+    TercetResp,
     Etcd,
     Zookeeper,
     Nats,
     Rabbitmq,
     #[value(skip)]
     TercetSingle,
+    #[value(skip)]
+    TercetRespSingle,
     #[value(alias = "redis")]
     Valkey,
 }
@@ -45,6 +50,7 @@ impl System {
     pub fn name(self) -> &'static str {
         match self {
             System::Tercet | System::TercetSingle => "Tercet",
+            System::TercetResp | System::TercetRespSingle => "Tercet RESP",
             System::Etcd => "etcd",
             System::Zookeeper => "ZooKeeper",
             System::Nats => "NATS",
@@ -57,16 +63,30 @@ impl System {
         if self.baseline() == System::TercetSingle { 1 } else { 3 }
     }
 
-    /// Returns the Tercet configuration that has the same number of nodes.
+    /// Returns the configuration with Tercet's own client that has the same number of nodes.
     pub fn baseline(self) -> System {
         match self {
-            System::TercetSingle | System::Valkey => System::TercetSingle,
+            System::TercetSingle | System::TercetRespSingle | System::Valkey => {
+                System::TercetSingle
+            }
             _ => System::Tercet,
         }
     }
 
     pub fn is_peer(self) -> bool {
-        self != self.baseline()
+        self != self.baseline() && !self.is_tercet_resp()
+    }
+
+    pub fn is_tercet_resp(self) -> bool {
+        matches!(self, System::TercetResp | System::TercetRespSingle)
+    }
+
+    /// Returns the Tercet configuration and the peer whose ratio this system's rows show.
+    pub fn pair(self) -> Option<(System, System)> {
+        if self.is_tercet_resp() {
+            return Some((self, System::Valkey));
+        }
+        self.is_peer().then_some((self.baseline(), self))
     }
 
     pub fn operations(self) -> &'static [Operation] {

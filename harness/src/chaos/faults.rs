@@ -417,7 +417,11 @@ impl<'a> Hands<'a> {
     }
 
     /// Takes a node's free descriptors. Gives its process, and what that might open before.
+    ///
+    /// A node that is still starting is spared, because it rightly exits with E306 if it cannot open its files. It reports its
+    /// status only once it has opened them.
     fn take_files(&self, node: u32) -> Option<(u32, Rlimit)> {
+        self.cluster.status(node)?;
         let pid = self.cluster.pid(node)?;
         let open = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count() as u64;
         let none = Rlimit { current: Some(open), ..limit_files_of(pid)? };

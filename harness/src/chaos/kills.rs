@@ -48,6 +48,7 @@ pub fn kills(
         shards: Some(1),
         tercetd,
         first_port: None,
+        resp: false,
         data_dir: scratch.dir.clone(),
         keep: Keep::Data,
         flags: Vec::new(),

@@ -14,6 +14,7 @@
 //!   They also own lines ([`owner`]).
 //! - [`topic`]: producers and consumers of a topic that grows, with a backlog beyond memory, and consumers that die.
 //! - [`http`]: HTTP workers behind a round robin: locks, keyed increments and a queue.
+//! - [`redis`]: Redis clients: locks with a TTL, registers and counters.
 //! - [`splits`]: doubles the shards, and follows the progress while other faults go on.
 //! - [`healing`]: how long after the last fault's end the first write to each shard takes.
 //! - [`run`]: nodes, three loads (`mixed`, `locks-contended` for the exclusion, `deadlock`), the end.
@@ -53,6 +54,7 @@ pub mod namespaces;
 pub mod near;
 pub mod owner;
 pub mod play;
+pub mod redis;
 pub mod report;
 pub mod run;
 pub mod schedule;

@@ -4,6 +4,7 @@ use super::fenced::FencedReport;
 use super::fill::Filled;
 use super::http::HttpReport;
 use super::near::NearReport;
+use super::redis::RedisReport;
 use super::run::{LOADS, RunConfig};
 use super::schedule::Fault;
 use super::topic::TopicReport;
@@ -75,6 +76,8 @@ pub struct RunReport {
     pub topic: TopicReport,
     /// The results of the HTTP workers.
     pub http: HttpReport,
+    /// The results of the Redis clients.
+    pub redis: RedisReport,
     /// Broken promises, all together. Anything but 0 fails the run.
     pub violations_total: u64,
     /// What else went wrong. Anything fails the run.
@@ -185,6 +188,7 @@ impl RunReport {
             near: NearReport::default(),
             topic: TopicReport::default(),
             http: HttpReport::default(),
+            redis: RedisReport::default(),
             violations_total: 0,
             failures: Vec::new(),
         }
@@ -216,6 +220,13 @@ impl RunReport {
         self.violations_total += http.violations_total;
         self.failures.extend(http.failures.iter().map(|it| format!("http: {it}")));
         self.http = http;
+    }
+
+    /// Adds the results of the Redis clients.
+    pub fn take_redis(&mut self, redis: RedisReport) {
+        self.violations_total += redis.violations_total;
+        self.failures.extend(redis.failures.iter().map(|it| format!("redis: {it}")));
+        self.redis = redis;
     }
 
     /// Holds each load to have done something after everything was healed.
@@ -268,6 +279,7 @@ impl RunReport {
         {
             text += &format!("\n{lines}");
         }
+        text += &format!("\n{}", self.redis.lines());
         for load in self.loads.iter().filter(|load| load.circles > 0) {
             text += &format!(
                 "\n{}: {} circles were closed, {} victims refused",

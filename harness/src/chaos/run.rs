@@ -9,6 +9,7 @@ use super::http::Workers;
 use super::namespaces::Network;
 use super::near::NearCaches;
 use super::play::{self, LOOK_EVERY, Play};
+use super::redis::RedisClients;
 use super::report::{NotRun, RunReport};
 use super::schedule::{Fault, SESSION_TTL_MS, Schedule};
 use super::splits::{SHARDS, SHARDS_MAX, Splits};
@@ -19,6 +20,7 @@ use crate::load::{
 };
 use crate::report::ScenarioReport;
 use crate::scenario::{CONTENDED_NAMES, Scenario};
+use engine::level::Level;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -187,12 +189,15 @@ fn stage(
 ) -> Result<RunReport, ChaosError> {
     let nodes = cluster_config(config, means);
     let mut cluster = Cluster::start(if config.is_secure { nodes.secured()? } else { nodes })?;
+    cluster.wait_level(Level::REDIS.0)?;
     let servers = cluster.servers();
     let holders = Holders::start(&servers, &config.data_dir)?;
     let near = NearCaches::start(&servers, &config.data_dir)?;
     let traffic = Traffic::start(&servers, &config.data_dir, config.length)?;
     let addresses = cluster.nodes().iter().map(|node| node.http).collect();
     let http = Workers::start(&Servers { addresses, ..servers.clone() }, config.seed);
+    let addresses = cluster.nodes().iter().filter_map(|node| node.resp).collect();
+    let redis = RedisClients::start(&Servers { addresses, ..servers.clone() }, config.seed);
     let splits = Splits::start(&servers)?;
     let shared = Shared {
         interrupted,
@@ -239,6 +244,7 @@ fn stage(
     report.take_near(near.end());
     report.take_topic(traffic.end());
     report.take_http(http.end());
+    report.take_redis(redis.end());
     report.served_after_healing(shared.ops.iter().map(|ops| ops.load(Ordering::Relaxed)));
     stop(cluster, &mut report)?;
     Ok(report)
@@ -277,6 +283,7 @@ fn cluster_config(config: &RunConfig, means: &Means) -> ClusterConfig {
         shards: Some(SHARDS),
         tercetd: config.tercetd.clone(),
         first_port: None,
+        resp: true,
         data_dir: config.data_dir.clone(),
         // It is ours to remove, once it is unmounted.
         keep: Keep::Data,

@@ -21,6 +21,8 @@
 //! - [`RisingCheck`]: the same for lines that many processes read, too often to tell one of them of each read.
 //! - [`CounterCheck`], [`PushCheck`]: a write that is retried with an idempotency key is applied once.
 //! - [`lists_its_grant`]: a session can find the token of each lock that it holds.
+//! - [`LeaseCheck`]: a lock with a TTL and no fencing token never has two holders.
+//! - [`RegisterCheck`]: an acknowledged write is never lost, and a refused one is never applied.
 //!
 //! # Left out
 //!
@@ -32,8 +34,10 @@ mod changes;
 mod circles;
 mod fences;
 mod groups;
+mod leases;
 mod locks;
 mod queue;
+mod registers;
 mod retries;
 mod seen;
 mod rising;
@@ -45,8 +49,10 @@ pub use changes::ChangeCheck;
 pub use circles::CircleCheck;
 pub use fences::{FenceCheck, Says, Writer, Written};
 pub use groups::{GroupCheck, Handed, Outcome};
+pub use leases::{Lease, LeaseCheck};
 pub use locks::{Grant, LockCheck, PERMITS};
 pub use queue::QueueCheck;
+pub use registers::RegisterCheck;
 pub use retries::{CounterCheck, PushCheck, lists_its_grant};
 pub use rising::{RisingCheck, UNASKED};
 pub use seen::SeenCheck;

@@ -83,6 +83,7 @@ pub(super) fn cluster_config(
         shards: arguments.shards,
         tercetd: arguments.place.tercetd.clone(),
         first_port: None,
+        resp: false,
         data_dir: data_dir.to_path_buf(),
         keep: arguments.place.keep(),
         flags,

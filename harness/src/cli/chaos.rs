@@ -45,6 +45,12 @@ HTTP:
   counters and use a queue, with idempotency keys. The run fails for two holders of a lock, a falling fence, a write that
   is lost or applied twice, a lock whose session has no token for it, or a kind of work that never succeeded.
 
+REDIS:
+  Clients take locks with SET NX PX, extend and release them with scripts, write registers with SET, and increment counters.
+  After an error they change to the next node. The run fails for two holders of a lock within its TTL, a lock or an
+  acknowledged write that is lost, a write that is applied twice or after its refusal, an error that no fault explains, or
+  a kind of work that never succeeded.
+
 FAULTS:
   kill-leader     the leader of a shard ends with SIGKILL, and starts again later
   kill-follower   another node does
@@ -61,7 +67,7 @@ FAULTS:
   disk-full       a node's disk has no byte left; it may end (E202), and starts again when there is room
   cut-all         all nodes are cut off from each other, alone, for 5 s to 90 s; in runs of 250 s or more for 60 s
                   or more
-  take-files      a node may open no more files than it has open
+  take-files      a node that has finished starting may open no more files than it has open
   fill-connections  idle clients take all connections of a node, which may open 400 files, and insist on more;
                   its links and the clients that it has go on
   vanish-clients  a machine whose clients hold locks and wait is gone; its locks go to others when the sessions

@@ -358,7 +358,7 @@ struct PairArguments {
 struct NodesArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// The nodes' ports for clients begin here, those for HTTP 80 above.
+    /// The nodes' ports for clients begin here, those for HTTP 80 above, and those for Redis 21 below.
     #[arg(long, default_value_t = 7400, value_name = "PORT")]
     port: u16,
 }

@@ -4,6 +4,7 @@ use super::bench::{cluster_config, data_dir, interrupts};
 use super::{Failure, NodesArguments};
 use crate::cluster::Cluster;
 use std::path::Path;
+use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::Duration;
@@ -17,14 +18,16 @@ pub(super) fn nodes(arguments: &NodesArguments) -> Result<u64, Failure> {
     let dir = data_dir(&arguments.cluster)?;
     let (mut config, placement) = cluster_config(&arguments.cluster, &dir);
     config.first_port = Some(arguments.port);
+    config.resp = config.tercetd.as_deref().is_none_or(has_resp_flag);
     let mut cluster = Cluster::start(config)?;
     println!("{}; data and logs in {}", placement.said, dir.display());
     for node in cluster.nodes() {
         println!(
-            "node {}: {}   http://{}/status   ready after {:.0} ms, process {}",
+            "node {}: {}   http://{}/status   {}ready after {:.0} ms, process {}",
             node.node,
             node.address,
             node.http,
+            node.resp.map(|resp| format!("redis://{resp}   ")).unwrap_or_default(),
             node.startup_ms,
             cluster.pid(node.node).unwrap_or_default()
         );
@@ -39,6 +42,9 @@ pub(super) fn nodes(arguments: &NodesArguments) -> Result<u64, Failure> {
     println!("  tercet status");
     println!("  tercet lock run demo -- sleep 1");
     println!("  tercet queue push jobs hello && tercet queue pop jobs --ack");
+    if let Some(resp) = cluster.nodes()[0].resp {
+        println!("  redis-cli -p {} set greeting hello", resp.port());
+    }
     println!(
         "\nCtrl-C stops them{}.",
         if arguments.cluster.place.keep { "" } else { " and removes their data" }
@@ -51,4 +57,10 @@ pub(super) fn nodes(arguments: &NodesArguments) -> Result<u64, Failure> {
     }
     cluster.stop()?;
     Ok(0)
+}
+
+/// Returns false for a server that is older than the Redis protocol, and would reject its flag.
+fn has_resp_flag(tercetd: &Path) -> bool {
+    let help = Command::new(tercetd).arg("--help").output();
+    help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--resp"))
 }

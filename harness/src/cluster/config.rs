@@ -17,8 +17,10 @@ pub struct ClusterConfig {
     pub shards: Option<u32>,
     /// The server; none = the `tercetd` beside this program.
     pub tercetd: Option<PathBuf>,
-    /// The nodes' ports for clients begin here, those for HTTP 80 above; none = any free ones.
+    /// The nodes' ports for clients begin here, those for HTTP 80 above, and those for Redis 21 below; none = any free ones.
     pub first_port: Option<u16>,
+    /// True if the nodes serve the Redis protocol. Servers before feature level 18 reject that flag.
+    pub resp: bool,
     /// The directory of all nodes' directories and logs; made if it is not there.
     pub data_dir: PathBuf,
     /// Whether the data stays when the cluster is dropped.

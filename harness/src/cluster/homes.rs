@@ -25,5 +25,6 @@ impl Cluster {
         assert!(process.child.is_none(), "node {node} runs");
         process.address.set_ip(ip);
         process.http.set_ip(ip);
+        process.resp.iter_mut().for_each(|resp| resp.set_ip(ip));
     }
 }

@@ -22,6 +22,7 @@ pub mod http;
 pub mod containers;
 pub mod launch;
 pub mod place;
+pub mod resp;
 mod secret;
 mod socket;
 mod system;
@@ -48,7 +49,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use system::{addresses, addresses_at, with_files_max};
+use system::{addresses, addresses_at, resp_address, with_files_max};
 use weigh::{Weight, disk_bytes};
 
 /// How long a node may take to start, a cluster to find its leaders.
@@ -71,6 +72,8 @@ pub struct Process {
     pub address: SocketAddr,
     /// Where HTTP is served.
     pub http: SocketAddr,
+    /// The address of its Redis port, if the cluster has those.
+    pub resp: Option<SocketAddr>,
     /// Its directory.
     pub data_dir: PathBuf,
     /// Its log.
@@ -89,6 +92,7 @@ impl Process {
             node,
             address,
             http,
+            resp: None,
             data_dir: dir.join(format!("node-{node}")),
             log: dir.join(format!("node-{node}.log")),
             startup_ms: 0.0,
@@ -318,9 +322,14 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::Io`].
     pub fn spawn(&mut self, node: u32, flags: &[&str]) -> Result<(), ClusterError> {
+        let io = |what: &str, why| ClusterError::Io { what: format!("{what} of node {node}"), why };
+        let process = &mut self.nodes[node as usize - 1];
+        if self.config.resp && process.resp.is_none() {
+            let address = resp_address(process.address, &self.config, &mut self.reserved);
+            process.resp = Some(address.map_err(|why| io("binding the Redis port", why))?);
+        }
         let process = self.process(node);
         let dir = &process.data_dir;
-        let io = |what: &str, why| ClusterError::Io { what: format!("{what} of node {node}"), why };
         fs::create_dir_all(dir).map_err(|why| io("making the data directory", why))?;
         let home = self.config.homes.get(node as usize - 1);
         let mut words = self.config.files_max.map_or_else(Vec::new, with_files_max);
@@ -527,6 +536,9 @@ impl Cluster {
         };
         set("--peers", peers);
         set("--cores", self.config.cores.to_string());
+        if let Some(resp) = process.resp {
+            set("--resp", resp.to_string());
+        }
         if let Some(shards) = self.config.shards {
             set("--shards", shards.to_string());
         }

@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// A connection to either port of a node. [`Credentials::connect`](super::Credentials::connect) opens one.
+/// A connection to any port of a node. [`Credentials::connect`](super::Credentials::connect) opens one.
 pub enum Socket {
     /// Plain TCP.
     Plain(TcpStream),

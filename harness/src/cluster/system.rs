@@ -1,6 +1,6 @@
 //! Ports, signals and file systems.
 
-use super::Home;
+use super::{ClusterConfig, Home};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
@@ -12,6 +12,8 @@ use std::process::Child;
 
 /// With fixed ports: how far the HTTP ports are above the clients'.
 const HTTP_ABOVE: u32 = 80;
+/// With fixed ports: how far the Redis ports are below the clients'. With 7400 they start at 7379, clear of a local Redis at 6379.
+const RESP_BELOW: u16 = 21;
 /// Where clients connect to a node with an IP address of its own.
 pub const CLIENTS_PORT: u16 = 7400;
 
@@ -52,16 +54,31 @@ pub(super) fn addresses(
             u16::try_from(port).map_err(|_| io::Error::other("there is no such port"))
         }
     };
-    let reserve = |at| {
-        let socket =
-            net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
-        net::sockopt::set_socket_reuseaddr(&socket, true)?;
-        net::bind(&socket, &SocketAddr::from(([127, 0, 0, 1], port(at)?)))?;
-        let address = net::getsockname(&socket)?.try_into()?;
-        reserved.push(socket);
-        Ok(address)
-    };
-    (0..2 * nodes).map(reserve).collect()
+    (0..2 * nodes).map(|at| reserve(port(at)?, reserved)).collect()
+}
+
+/// Returns the Redis address of the node whose clients connect to `clients`. On loopback it is reserved, as by [`addresses`].
+pub(super) fn resp_address(
+    clients: SocketAddr,
+    config: &ClusterConfig,
+    reserved: &mut Vec<OwnedFd>,
+) -> io::Result<SocketAddr> {
+    let fixed = clients.port().checked_sub(RESP_BELOW).filter(|port| *port > 0);
+    let fixed = fixed.ok_or_else(|| io::Error::other("there is no such port"));
+    if !config.homes.is_empty() {
+        return Ok(SocketAddr::new(clients.ip(), fixed?));
+    }
+    reserve(if config.first_port.is_some() { fixed? } else { 0 }, reserved)
+}
+
+fn reserve(port: u16, reserved: &mut Vec<OwnedFd>) -> io::Result<SocketAddr> {
+    let socket =
+        net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    net::sockopt::set_socket_reuseaddr(&socket, true)?;
+    net::bind(&socket, &SocketAddr::from(([127, 0, 0, 1], port)))?;
+    let address = net::getsockname(&socket)?.try_into()?;
+    reserved.push(socket);
+    Ok(address)
 }
 
 /// The words that start a program, which follows, so that it may open `files` files and can't raise that.

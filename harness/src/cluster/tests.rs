@@ -7,6 +7,7 @@ fn cluster() -> Cluster {
         shards: Some(3),
         tercetd: None,
         first_port: None,
+        resp: false,
         data_dir: PathBuf::from("nowhere"),
         keep: Keep::Data,
         flags: ["--wal", "direct", "--log=debug"].map(String::from).to_vec(),
@@ -20,6 +21,7 @@ fn cluster() -> Cluster {
         node,
         address,
         http: address,
+        resp: None,
         data_dir: PathBuf::from("nowhere"),
         log: PathBuf::from("nowhere.log"),
         startup_ms: 0.0,
@@ -40,6 +42,15 @@ fn a_flag_is_given_once_and_the_last_word_counts() {
     let flags = ["--cores", "4", "--wal=mapped", "--log", "info", "--pin", "none"];
     let changed = cluster.arguments(&cluster.nodes[1], &flags).join(" ");
     assert!(changed.ends_with("--shards 3 --cores 4 --wal=mapped --log info --pin none"));
+}
+
+#[test]
+fn only_a_node_with_a_redis_address_gets_the_flag() {
+    let mut cluster = cluster();
+    cluster.nodes[1].resp = Some(SocketAddr::from(([127, 0, 0, 1], 2)));
+    let arguments = |node: usize| cluster.arguments(&cluster.nodes[node], &[]).join(" ");
+    assert!(!arguments(0).contains("--resp"));
+    assert!(arguments(1).contains("--resp 127.0.0.1:2 "));
 }
 
 #[test]

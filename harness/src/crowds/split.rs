@@ -20,6 +20,8 @@ const WRITE_EVERY: Duration = Duration::from_millis(2);
 const QUIET: Duration = Duration::from_secs(1);
 /// The time after a restart within which leadership returns to its preferred node.
 const SETTLE: Duration = Duration::from_secs(7);
+/// A shorter gap in writes is no pause, as in a rolling restart. Nor is one of up to twice the longest gap without a split.
+const PAUSE_MS_MIN: f64 = 50.0;
 const FAILOVERS: usize = 5;
 const SPLIT_MAX: Duration = Duration::from_secs(600);
 
@@ -48,6 +50,7 @@ pub fn split(cluster: &mut Cluster, state: State) -> Result<Vec<Figure>, CrowdEr
         sleep(5 * QUIET);
         Ok(())
     })?;
+    let quiet = quiet.into_iter().fold(0.0, f64::max);
     let (gaps, took_ms) = gaps_ms(&client, &keys, || split_first_shard(cluster))?;
     let mut evictions = 0;
     for status in cluster.nodes().iter().filter_map(|node| cluster.status(node.node)) {
@@ -61,14 +64,15 @@ pub fn split(cluster: &mut Cluster, state: State) -> Result<Vec<Figure>, CrowdEr
         ),
         Figure::at_most("  evictions", evictions as f64, 0.0),
         Figure::of(&format!("pause at a failover, median of {FAILOVERS}, ms"), failover),
-        Figure::of(
-            "longest gap in writes without a split, ms",
-            quiet.into_iter().fold(0.0, f64::max),
-        ),
+        Figure::of("longest gap in writes without a split, ms", quiet),
         Figure::of("the split of shard 0 takes, ms", took_ms),
         Figure::at_most("  longest pause of the half that stays, ms", gaps[0], 2.0 * failover),
         Figure::at_most("  longest pause of the half that moves, ms", gaps[1], 2.0 * failover),
-        Figure::of("  longest gap in the writes of other shards, ms", gaps[2].max(gaps[3])),
+        Figure::at_most(
+            "  longest gap in the writes of other shards, ms",
+            gaps[2].max(gaps[3]),
+            PAUSE_MS_MIN.max(2.0 * quiet),
+        ),
     ])
 }
 

@@ -27,6 +27,7 @@ pub fn three_nodes(test: &str) -> ClusterConfig {
         shards: Some(1),
         tercetd: Some(program("tercetd")),
         first_port: None,
+        resp: false,
         data_dir,
         keep: Keep::Nothing,
         flags: Vec::new(),

@@ -1,10 +1,13 @@
 //! Settings, plans and zones as an operator sees them, and the refusal of bad input.
 
 use super::{
-    add, await_healthy, await_node, await_status, connect, fail, rows, run, start, succeed,
+    PATIENCE, add, await_healthy, await_node, await_status, connect, fail, rows, run, start,
+    succeed,
 };
 use crate::common::three_nodes;
 use client::Code;
+use client::namespaces::Policy;
+use harness::cluster::resp::{Reply, Resp};
 use harness::cluster::{Cluster, ClusterConfig};
 use serde_json::{Value, json};
 
@@ -56,6 +59,33 @@ fn below_the_feature_level_nothing_grows_and_the_plan_says_why() {
 }
 
 #[test]
+fn a_split_warns_only_while_redis_databases_contain_keys() {
+    let config = ClusterConfig { nodes: 1, resp: true, ..three_nodes("growth-redis") };
+    let cluster = Cluster::start(config).unwrap();
+    cluster.wait_level(engine::level::Level::REDIS.0).unwrap();
+    await_healthy(&cluster);
+    let (client, address) = (connect(&cluster), cluster.nodes()[0].resp.unwrap());
+    let mut redis = Resp::connect(address, &cluster.servers().credentials, PATIENCE).unwrap();
+    let ok = Reply::Text("OK".into());
+
+    // An emptied database, and another namespace with keys.
+    assert_eq!(redis.call(&["SET", "a", "1"]).unwrap(), ok);
+    assert_eq!(redis.call(&["DEL", "a"]).unwrap(), Reply::Integer(1));
+    let policy = Policy { bytes_max: 1 << 20, ..Policy::DEFAULT };
+    client.cache().namespaces().set("redis16", policy).wait().unwrap();
+    client.cache().put("redis16/a", "1").wait().unwrap();
+    assert_eq!(succeed(&cluster, "split")["warning"], Value::Null);
+
+    assert_eq!(redis.call(&["SELECT", "3"]).unwrap(), ok);
+    assert_eq!(redis.call(&["SET", "a", "1"]).unwrap(), ok);
+    let (status, _, notes) = run(&cluster, "split");
+    assert_eq!(status, 0, "{notes}");
+    assert!(notes.contains("warning: Redis databases contain keys (redis3)"), "{notes}");
+    let warning = &succeed(&cluster, "split")["warning"];
+    assert!(warning.as_str().is_some_and(|it| it.contains("CROSSSLOT")), "{warning}");
+}
+
+#[test]
 fn settings_take_effect_while_the_node_serves_and_survive_a_restart() {
     let mut cluster = start("growth-settings", 1, 1);
     let client = connect(&cluster);
@@ -69,7 +99,7 @@ fn settings_take_effect_while_the_node_serves_and_survive_a_restart() {
             Ok(guard) => guard.release().wait().unwrap(),
             Err(error) => break error,
         }
-        assert!(since.elapsed() < super::PATIENCE, "the shard ignores the limit");
+        assert!(since.elapsed() < PATIENCE, "the shard ignores the limit");
     };
     assert_eq!(refusal.code(), Some(Code::StateFull));
 

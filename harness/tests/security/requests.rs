@@ -9,6 +9,7 @@ use harness::cluster::ask::Ask;
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use wire::auth::{Permission, Quota, Verb};
+use wire::cache::ops::{Keyed, Op};
 use wire::catalog::{self, Message, Value};
 use wire::message::{CachePut, SessionOpen};
 use wire::queues::{Draft, Row};
@@ -47,9 +48,10 @@ fn expectation(name: &str) -> Expectation {
         | "QueueMark" => Needs(&[QueuePop]),
         "QueueChange" | "QueueConfigure" | "QueueQuota" => Needs(&[QueueManage]),
         "QueueSchedule" => Needs(&[QueueManage, QueuePush]),
-        "CacheGet" | "CacheRead" | "CacheList" | "CacheWatch" | "CacheFill" | "CacheLookup" | "CacheCheck" | "CacheShow" => Needs(&[CacheRead]),
+        "CacheGet" | "CacheRead" | "CacheFetch" | "CacheList" | "CacheWatch" | "CacheFill" | "CacheLookup" | "CacheCheck"
+        | "CacheShow" => Needs(&[CacheRead]),
         "CachePut" | "CacheDelete" | "CacheTouch" | "CacheIncrement" | "CacheAppend" | "CacheBatch" | "CacheOwn" | "CacheWriteBack"
-        | "CacheUpdate" | "CacheOnce" => Needs(&[CacheWrite]),
+        | "CacheUpdate" | "CacheOnce" | "CacheApply" => Needs(&[CacheWrite]),
         "CacheConfigure" | "CacheSetPolicy" => Needs(&[CacheManage]),
         "CacheFollow" | "CacheAnnounce" | "CacheNamespaces" | "CacheNeverEvicting" => Filtered(&[CacheRead]),
         "ClusterConfigure" | "ClusterSplit" => Needs(&[ClusterAdmin]),
@@ -127,6 +129,11 @@ impl Examples {
             ("QueueReceiveAs", "request") => enclosed("QueueReceive"),
             ("QueueSettleAs", "request") => enclosed("QueueSettle"),
             ("CacheOnce", "request") => enclosed("CacheIncrement"),
+            ("CacheApply", "ops") => {
+                let mut ops = Vec::new();
+                Keyed { joins: false, key: b"a/{name}", op: Op::Delete }.write(&mut ops);
+                ops
+            }
             ("CacheBatch", "writes") => {
                 let mut writes = Vec::new();
                 batch::put(CachePut::KIND, &enclosed("CachePut"), &mut writes);

@@ -2,11 +2,13 @@
 
 use super::Report;
 use super::goals::Verdict;
+use super::python;
 use super::summary::{Row, Spread};
 use super::table::{Format, Table, number};
 use crate::limits::{CLIENTS, CLIENTS_MAX, KEYS, VALUE_BYTES};
 
 const LEGEND: &str = "Figures are medians of the rounds. \"Tercet x\" is Tercet's throughput divided by the peer's in the same round.\n\
+                      \"Tercet RESP\" is Tercet's Redis port with Valkey's client, and its ratio is to the one Valkey node.\n\
                       CPU is in ms per 1,000 operations. Server CPU and resident memory (RSS) are sums over all nodes.";
 
 pub fn render(report: &Report, format: Format) -> String {
@@ -28,6 +30,10 @@ pub fn render(report: &Report, format: Format) -> String {
     blocks.push(LEGEND.into());
     blocks.push(heading(&format!("Goals at {CLIENTS_MAX} clients")));
     blocks.push(goals(report).render(format));
+    if !report.python.is_empty() {
+        blocks.push(heading("The Python package beside redis-py, 1 client"));
+        blocks.push(python::table(&report.python).render(format));
+    }
     if !report.errors.is_empty() {
         blocks.push(heading("Errors"));
         blocks.extend(report.errors.iter().map(|it| format!("    {}", it.replace('\n', "\n    "))));

@@ -4,6 +4,7 @@
 mod document;
 mod goals;
 mod picture;
+mod python;
 mod setup;
 mod summary;
 mod table;
@@ -11,6 +12,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+pub use python::PythonRow;
 pub use setup::Setup;
 pub use summary::{Measurement, Sample};
 
@@ -27,6 +29,7 @@ use table::Format;
 pub struct Observations {
     pub products: BTreeMap<System, Product>,
     pub samples: Vec<Sample>,
+    pub python: Vec<PythonRow>,
     /// One line of instructions for each missing peer.
     pub not_installed: Vec<String>,
     pub errors: Vec<String>,
@@ -42,14 +45,16 @@ pub struct Report {
     pub errors: Vec<String>,
     goals: Vec<goals::Judgement>,
     rows: Vec<summary::Row>,
+    python: Vec<PythonRow>,
     samples: Vec<Sample>,
 }
 
 impl Report {
     pub fn new(setup: Setup, observations: Observations) -> Report {
-        let Observations { products, samples, not_installed, errors } = observations;
+        let Observations { products, samples, python, not_installed, errors } = observations;
         let rows = summary::rows(&samples);
-        Report { setup, products, not_installed, errors, goals: goals::judge(&rows), rows, samples }
+        let goals = goals::judge(&rows);
+        Report { setup, products, not_installed, errors, goals, rows, python, samples }
     }
 
     pub fn text(&self) -> String {

@@ -8,6 +8,7 @@ use super::document::count;
 use super::summary::Row;
 use super::table::number;
 use crate::limits::{CLIENTS_MAX, VALUE_BYTES};
+use crate::plan::System;
 use anyhow::Result;
 use plotters::coord::Shift;
 use plotters::prelude::*;
@@ -79,7 +80,9 @@ fn draw_panel(area: &Area, report: &Report, rows: &[&Row], (left, top): (i32, i3
             true => (PEER, style(16, FontStyle::Normal, &TEXT)),
             false => (TERCET, style(16, FontStyle::Bold, &TERCET)),
         };
-        let version = report.products.get(&system).map_or("", |product| &product.version);
+        // With its version, the name of Tercet's Redis port would run into the bar.
+        let product = report.products.get(&system).filter(|_| !system.is_tercet_resp());
+        let version = product.map_or("", |product| &product.version);
         area.draw_text(&format!("{} {version}", report.name(system)), &text, (left, y))?;
         let corners = [(x(0.0), y - BAR_HALF_HEIGHT), (x(rate.median), y + BAR_HALF_HEIGHT)];
         area.draw(&Rectangle::new(corners, fill.filled()))?;
@@ -88,7 +91,10 @@ fn draw_panel(area: &Area, report: &Report, rows: &[&Row], (left, top): (i32, i3
         if row.errors > 0 {
             label += &format!(" ({})", count(row.errors as usize, "error"));
         } else if let Some(ratio) = row.ratio {
-            label += &format!(" (Tercet {:.1}×)", ratio.median);
+            label += &match system.is_peer() {
+                true => format!(" (Tercet {:.1}×)", ratio.median),
+                false => format!(" ({:.1}× {})", ratio.median, report.name(System::Valkey)),
+            };
         }
         area.draw_text(&label, &text, (x(rate.max) + 6, y))?;
     }

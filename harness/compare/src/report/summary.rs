@@ -47,7 +47,8 @@ pub struct Row {
     #[serde(flatten)]
     pub case: Case,
     pub per_second: Spread,
-    /// For a peer, Tercet's throughput divided by the peer's in the same round. Samples with errors give no ratio.
+    /// Tercet's throughput divided by a peer's in the same round, for the systems that `System::pair` names. Samples with errors
+    /// give no ratio.
     pub ratio: Option<Spread>,
     pub p50_ms: f64,
     pub p99_ms: f64,
@@ -93,9 +94,12 @@ fn row(samples: &[Sample], case: Case) -> Row {
     }
 }
 
-fn ratio(samples: &[Sample], peer: &Sample) -> Option<f64> {
-    let case = Case { system: peer.case.system.baseline(), ..peer.case };
-    let tercet = &samples.iter().find(|it| it.case == case && it.round == peer.round)?.measurement;
-    let valid = peer.case.system.is_peer() && tercet.errors == 0 && peer.measurement.errors == 0;
-    valid.then(|| tercet.per_second / peer.measurement.per_second)
+fn ratio(samples: &[Sample], sample: &Sample) -> Option<f64> {
+    let rate_of = |system| {
+        let case = Case { system, ..sample.case };
+        let found = samples.iter().find(|it| it.case == case && it.round == sample.round)?;
+        (found.measurement.errors == 0).then_some(found.measurement.per_second)
+    };
+    let (tercet, peer) = sample.case.system.pair()?;
+    Some(rate_of(tercet)? / rate_of(peer)?)
 }

@@ -52,6 +52,34 @@ fn valkey_is_compared_with_one_tercet_node() {
 }
 
 #[test]
+fn the_redis_port_is_compared_with_valkey_and_leaves_its_goal_alone() {
+    let report = report([
+        samples(System::TercetResp, Operation::Put, &[10.0]),
+        samples(System::TercetSingle, Operation::Put, &[60.0]),
+        samples(System::TercetRespSingle, Operation::Put, &[30.0]),
+        samples(System::Valkey, Operation::Put, &[20.0]),
+    ]);
+    let ratios = Vec::from_iter(report.rows.iter().map(|row| row.ratio.map(|it| it.median)));
+    assert_eq!(ratios, [Some(0.5), None, Some(1.5), Some(3.0)]);
+    assert!(picture::draw(&report).unwrap().contains("(0.5× Valkey)"));
+}
+
+#[test]
+fn python_rows_are_judged_by_their_own_goals() {
+    let output = br#"{"rows": [
+        {"name": "get", "tercet_per_second": 3e4, "valkey_per_second": 2e4, "ratio": 1.5, "goal": 1},
+        {"name": "aio", "tercet_per_second": 1e4, "valkey_per_second": 2e4, "ratio": 0.5, "goal": null},
+        {"name": "hit", "tercet_per_second": 8e5, "valkey_per_second": 2e4, "ratio": 40, "goal": 50}
+    ]}"#;
+    let seen = Observations { python: PythonRow::parse(output).unwrap(), ..Default::default() };
+    let markdown = document::render(&Report::new(Setup::default(), seen), Format::Markdown);
+    assert!(markdown.contains("| get | 30,000 | 20,000 | 1.50 | 1 | met |"), "{markdown}");
+    assert!(markdown.contains("| hit | 800,000 | 20,000 | 40.0 | 50 | missed |"), "{markdown}");
+    assert!(markdown.contains("| aio | 10,000 | 20,000 | 0.500 |  |  |"), "{markdown}");
+    assert!(PythonRow::parse(br#"{"rows": []}"#).is_err());
+}
+
+#[test]
 fn a_queue_goal_needs_both_peers_and_is_judged_by_the_faster() {
     let publish = |system, rate| samples(system, Operation::Publish, &[rate]);
     let both = [(System::Tercet, 100.0), (System::Nats, 10.0), (System::Rabbitmq, 25.0)];

@@ -13,11 +13,13 @@ use crate::limits::{QUIET_CPU_MAX, QUIET_INTERVAL, QUIET_WAIT_MAX};
 use crate::options::Options;
 use crate::plan::{self, Case, System};
 use crate::process::{NotInstalled, cpu_time};
-use crate::report::{Measurement, Observations, Report, Sample, Setup};
-use anyhow::{Context, Result};
+use crate::report::{Measurement, Observations, PythonRow, Report, Sample, Setup};
+use anyhow::{Context, Result, ensure};
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 use subject::Subject;
+use tokio::process::Command;
 
 /// Runs the comparison.
 pub async fn run(options: &Options) -> Result<Report> {
@@ -29,8 +31,11 @@ pub async fn run(options: &Options) -> Result<Report> {
     for peer in BTreeSet::from_iter(&options.peers) {
         run.start(*peer).await?;
     }
-    if run.subjects.contains_key(&System::Valkey) {
-        run.start(System::TercetSingle).await?;
+    let has_valkey = run.subjects.contains_key(&System::Valkey);
+    if has_valkey {
+        for system in [System::TercetSingle, System::TercetResp, System::TercetRespSingle] {
+            run.start(system).await?;
+        }
     }
     let began = Instant::now();
     eprintln!("warming up");
@@ -39,7 +44,24 @@ pub async fn run(options: &Options) -> Result<Report> {
         eprintln!("round {} of {}, after {:.0?}", round + 1, options.rounds, began.elapsed());
         run.measure(round).await?;
     }
+    // The Python benchmark starts its own servers, and should have the machine to itself.
+    run.subjects.clear();
+    if let Some(command) = options.python.as_ref().filter(|_| has_valkey) {
+        eprintln!("running `{command}`");
+        match python_rows(command).await {
+            Ok(rows) => run.seen.python = rows,
+            Err(error) => run.on_error(format!("`{command}` failed: {error:#}")),
+        }
+    }
     Ok(Report::new(setup, run.seen))
+}
+
+async fn python_rows(command: &str) -> Result<Vec<PythonRow>> {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", command]).stdout(Stdio::piped()).kill_on_drop(true);
+    let output = shell.spawn()?.wait_with_output().await?;
+    ensure!(output.status.success(), "it ended with {}", output.status);
+    PythonRow::parse(&output.stdout)
 }
 
 struct Run<'a> {

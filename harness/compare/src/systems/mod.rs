@@ -1,7 +1,8 @@
 //! The systems under test. Each file starts one product's servers and drives them with its usual client library.
 //!
 //! Settings are the product's defaults, apart from addresses, durability and what several nodes on one machine need.
-//! Clients connect to the leader, which saves every peer a forwarding hop.
+//! Clients connect to the leader, which saves every peer a forwarding hop. Those of Tercet's Redis port connect to the first
+//! node, which forwards commands for the shards that it does not lead.
 
 mod etcd;
 mod nats;
@@ -60,6 +61,9 @@ pub async fn start(system: System, group: &mut Group, tercetd: &Path) -> Result<
     Ok(match system {
         System::Tercet | System::TercetSingle => {
             Box::new(tercet::start(group, tercetd, system.nodes()).await?)
+        }
+        System::TercetResp | System::TercetRespSingle => {
+            Box::new(tercet::start_resp(group, tercetd, system.nodes()).await?)
         }
         System::Etcd => Box::new(etcd::start(group).await?),
         System::Zookeeper => Box::new(zookeeper::start(group).await?),

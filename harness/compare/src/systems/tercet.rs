@@ -1,10 +1,11 @@
-//! Tercet, driven through the public API of its client library.
+//! Tercet, driven through the public API of its client library, or through its Redis port.
 
+use super::valkey::RespServer;
 use super::{Cluster, Connection, Product, QUEUE, lock_name};
 use crate::limits::{LEASE, RECEIVE_WAIT};
 use crate::load::{Session, Value};
-use crate::plan::Operation;
-use crate::process::{Group, address, free_ports, version_of};
+use crate::plan::{Operation, System};
+use crate::process::{Group, NotInstalled, address, free_ports, version_of};
 use anyhow::{Context, Result, ensure};
 use async_trait::async_trait;
 use client::{Cache, Client, Config, Queue};
@@ -12,12 +13,37 @@ use std::path::Path;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+const TOO_OLD: NotInstalled = NotInstalled("This tercetd is older than the Redis protocol.");
+
 pub struct Tercet {
     version: String,
     addresses: Vec<String>,
 }
 
 pub async fn start(group: &mut Group, tercetd: &Path, nodes: usize) -> Result<Tercet> {
+    start_nodes(group, tercetd, nodes, None).await
+}
+
+/// Starts nodes of which the first serves the Redis protocol.
+pub async fn start_resp(group: &mut Group, tercetd: &Path, nodes: usize) -> Result<RespServer> {
+    let help = group.command(&tercetd.canonicalize()?).arg("--help").output()?;
+    ensure!(String::from_utf8_lossy(&help.stdout).contains("--resp"), TOO_OLD);
+    let [port] = free_ports()?;
+    let native = start_nodes(group, tercetd, nodes, Some(port)).await?.product();
+    let acknowledges = match nodes {
+        1 => native.acknowledges,
+        _ => "Writes and locks after a sync on a majority. Reads are linearizable.",
+    };
+    let name = System::TercetResp.name();
+    RespServer::ready(group, port, Product { name, library: "redis", acknowledges, ..native }).await
+}
+
+async fn start_nodes(
+    group: &mut Group,
+    tercetd: &Path,
+    nodes: usize,
+    resp_port: Option<u16>,
+) -> Result<Tercet> {
     let missing =
         || format!("cannot find {}. Run `make release`, or pass --tercetd", tercetd.display());
     let program = tercetd.canonicalize().with_context(missing)?;
@@ -32,6 +58,9 @@ pub async fn start(group: &mut Group, tercetd: &Path, nodes: usize) -> Result<Te
         command.args(["--listen", listen, "--http", &address(http[node]), "--data-dir", &name]);
         // By default each node would take every CPU. `make bench` also gives a node one thread.
         command.args(["--cores", "1", "--pin", "none"]);
+        if let (0, Some(port)) = (node, resp_port) {
+            command.args(["--resp", &address(port)]);
+        }
         group.spawn(&name, &mut command)?;
     }
     for port in &http[..nodes] {

@@ -2,6 +2,7 @@
 //!
 //! Its replication is asynchronous, so it is compared with one Tercet node. A lock pair follows its recipe for a single
 //! instance: `SET NX PX` with a unique token, and a script that deletes the key if it still has that token.
+//! The same client drives Tercet's Redis port.
 
 use super::{Cluster, Connection, Product, lock_name};
 use crate::limits::{ATTEMPT_MAX, LEASE};
@@ -21,13 +22,28 @@ const INSTALL: NotInstalled = NotInstalled(
 const RELEASE: &str =
     "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
 
-pub struct Valkey {
-    name: &'static str,
-    version: String,
+/// Any server of the Redis protocol.
+pub struct RespServer {
+    product: Product,
     client: Client,
 }
 
-pub async fn start(group: &mut Group) -> Result<Valkey> {
+impl RespServer {
+    /// Waits until the server on `port` accepts writes.
+    pub async fn ready(group: &mut Group, port: u16, product: Product) -> Result<RespServer> {
+        let info = format!("redis://{}", address(port)).into_connection_info()?;
+        let client = Client::open(info.set_tcp_settings(TcpSettings::default().set_nodelay(true)))?;
+        let server = RespServer { product, client };
+        let write = async || {
+            let mut connection = server.client.get_multiplexed_async_connection().await?;
+            Ok(cmd("SET").arg("ready").arg(1).exec_async(&mut connection).await?)
+        };
+        group.retry(write).await?;
+        Ok(server)
+    }
+}
+
+pub async fn start(group: &mut Group) -> Result<RespServer> {
     let valkey = find(&["valkey-server"]).map(|program| ("Valkey", program));
     let installed = valkey.or_else(|| Some(("Redis", find(&["redis-server"])?)));
     let (name, program) = installed.ok_or(INSTALL)?;
@@ -36,19 +52,16 @@ pub async fn start(group: &mut Group) -> Result<Valkey> {
     command.args(["--bind", "127.0.0.1", "--port", &port.to_string()]);
     command.args(["--appendonly", "yes", "--appendfsync", "always", "--save", ""]);
     group.spawn("valkey", &mut command)?;
-    let info = format!("redis://{}", address(port)).into_connection_info()?;
-    let client = Client::open(info.set_tcp_settings(TcpSettings::default().set_nodelay(true)))?;
-    let valkey = Valkey { name, version: version_of(&program)?, client };
-    group.retry(async || valkey.connect().await).await?;
-    Ok(valkey)
+    let acknowledges =
+        "Writes and locks after a sync (`appendfsync always`). Nothing is replicated.";
+    let product = Product { name, version: version_of(&program)?, library: "redis", acknowledges };
+    RespServer::ready(group, port, product).await
 }
 
 #[async_trait(?Send)]
-impl Cluster for Valkey {
+impl Cluster for RespServer {
     fn product(&self) -> Product {
-        let acknowledges =
-            "Writes and locks after a sync (`appendfsync always`). Nothing is replicated.";
-        Product { name: self.name, version: self.version.clone(), library: "redis", acknowledges }
+        self.product.clone()
     }
 
     async fn connect(&self) -> Result<Box<dyn Connection>> {

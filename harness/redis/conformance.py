@@ -1,0 +1,93 @@
+"""Counts the cases of other projects' suites that Tercet passes. `.ci/redis-test` installs the suites and runs this.
+
+The scope does not depend on Tercet: it is the cases that Valkey passes when an ACL restricts it to Tercet's commands.
+"""
+
+import argparse
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+from compat.tools.nodes import build, wait_for
+from harness.redis.cluster import port_of, running
+from harness.redis.suites import SUITES
+
+ACL = """
+-@all +@connection +@string -lcs +del +unlink +exists +type +touch +keys +scan +dbsize +flushdb +flushall +rename
++renamenx +expire +pexpire +expireat +pexpireat +expiretime +pexpiretime +ttl +pttl +persist +@transaction +eval
++evalsha +eval_ro +evalsha_ro +script +function|flush +info +time +config|get +config|set +memory|usage
+"""
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def write_scope(tools: Path, valkey: Path) -> None:
+    version = " ".join(subprocess.check_output([valkey, "--version"], text=True).split()[:3])
+    with build(valkey.parent) as programs:
+        port = port_of(programs.address())
+        flags = f"--bind 127.0.0.1 --port {port} --save '' --user default on nopass ~* &* {ACL}"
+        programs.spawn(f"{valkey.name} {flags}", programs.scratch / "valkey.log")
+        wait_for("Valkey to listen", lambda: is_listening(port))
+        for suite in SUITES:
+            cases = [case for case, reason in suite.run(tools, port, None).items() if reason is None]
+            # Only these cases run against Tercet, so none may depend on what another case leaves behind.
+            if dependent := suite.failures(tools, port, cases):
+                sys.exit(f"{suite.name}: these cases fail unless all cases run: {dependent}")
+            header = (
+                f"# Written by `make redis-scope`: the cases that {version} passes under the ACL in conformance.py."
+            )
+            suite.scope_file.write_text("\n".join([header, *cases, ""]))
+            print(f"{suite.name}: {len(cases)} cases in scope")
+
+
+def measure(tools: Path, programs: Path, shards: int, known: dict[str, str]) -> dict[str, str]:
+    """Runs the suites on a new cluster. Returns the failures, and prints those that are not `known`."""
+    failures: dict[str, str] = {}
+    with running(shards, programs=programs) as cluster:
+        for suite in SUITES:
+            scope = suite.scope()
+            failed = suite.failures(tools, cluster.nodes[0].port, scope)
+            print(f"\n{suite.name}, {shards} shard(s): {len(scope) - len(failed)} of {len(scope)} cases pass")
+            for case in scope:
+                if case in failed and case not in known:
+                    print(f"  FAILS {case}\n        {failed[case]}")
+                elif case in known and case not in failed:
+                    print(f"  PASSES {case}")
+            sys.stdout.flush()
+            cluster.check_alive()
+            failures |= failed
+    return failures
+
+
+def check(tools: Path, programs: Path, shards: int) -> None:
+    failures = measure(tools, programs, 1, {})
+    if shards > 1:
+        print(f"\nThe cases whose outcome differs with {shards} shards:")
+        measure(tools, programs, shards, failures)
+    passed = {suite: sum(case not in failures for case in suite.scope()) for suite in SUITES}
+    if short := [f"{it.name} passes {n} cases and needs {it.required}" for it, n in passed.items() if n < it.required]:
+        sys.exit(f"\nFAILED with one shard: {'; '.join(short)}")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("mode", choices=["suites", "scope"])
+    parser.add_argument("tools", type=Path, help="the directory with the installed suites")
+    parser.add_argument("subject", type=Path, help="the directory with tercetd, or for scope, valkey-server")
+    parser.add_argument("--shards", type=int, default=3, help="the shards of the second run; 1 omits that run")
+    arguments = parser.parse_args()
+    routes = Path("/proc/net/route").read_text().splitlines()[1:]
+    if routes:
+        sys.exit("The suites dial default ports. Run them with .ci/redis-test, which makes a network namespace.")
+    if arguments.mode == "scope":
+        write_scope(arguments.tools, arguments.subject)
+    else:
+        check(arguments.tools, arguments.subject, arguments.shards)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,153 @@
+"""Scripts, transactions and counters are atomic, whichever nodes their clients use."""
+
+import hashlib
+import time
+
+import pytest
+import redis
+
+from harness.redis.tests.support import MIB, in_parallel, key_in, repeating
+
+READ_THEN_WRITE = "local n = (redis.call('get', KEYS[1]) or 0) + 1; redis.call('set', KEYS[1], n); return n"
+
+
+def test_a_script_may_not_use_undeclared_keys(raw):
+    raw("SET", "{t}secret", "value")
+    for call in ("'get', '{t}secret'", "'del', '{t}secret'"):
+        assert raw("EVAL", f"return redis.call({call})", 1, "{t}declared").startswith("-ERR ")
+    assert raw("GET", "{t}secret") == b"value"
+
+
+@pytest.mark.parametrize("failure", ["error('stop')", "redis.call('incr', KEYS[1])"])
+def test_writes_before_a_script_error_are_committed(raw, clients, failure):
+    script = f"redis.call('set', KEYS[1], 'before'); {failure}; redis.call('set', KEYS[1], 'after')"
+    assert raw("EVAL", script, 1, "key").startswith("-ERR ")
+    assert clients[1].get("key") == b"before"
+
+
+def test_a_loaded_script_runs_on_every_node(clients):
+    sha = clients[0].script_load(READ_THEN_WRITE)
+    assert [client.evalsha(sha, 1, "key") for client in clients] == [1, 2, 3]
+
+
+@pytest.mark.parametrize("via", [0, 1], ids=["same node", "other node"])
+def test_watch_notices_a_key_that_was_set_and_deleted(raw, clients, via):
+    transaction = [("MULTI",), ("SET", "key", "mine"), ("EXEC",)]
+    assert raw("WATCH", "key") == "+OK"
+    clients[via].set("key", "theirs")
+    clients[via].delete("key")
+    assert raw.pipeline(*transaction)[-1] is None
+    assert raw("GET", "key") is None
+    assert raw.pipeline(("WATCH", "key"), *transaction)[-1] == ["+OK"]
+
+
+def test_watch_ignores_other_keys(raw, client):
+    assert raw("WATCH", "{t}watched") == "+OK"
+    client.set("{t}other", 1)
+    client.delete("{t}other")
+    assert raw.pipeline(("MULTI",), ("SET", "{t}watched", 1), ("EXEC",))[-1] == ["+OK"]
+
+
+def by_incr(client):
+    return client.incr("counter")
+
+
+def by_script(client):
+    return client.eval(READ_THEN_WRITE, 1, "counter")
+
+
+def by_watch(client):
+    def increment(pipeline):
+        count = int(pipeline.get("counter") or 0) + 1
+        pipeline.multi()
+        pipeline.set("counter", count)
+        return count
+
+    return client.transaction(increment, "counter", value_from_callable=True)
+
+
+@pytest.mark.parametrize(
+    ("ways", "rounds"),
+    [([by_incr] * 4, 30), ([by_script] * 4, 30), ([by_incr, by_script, by_watch], 10)],
+    ids=["incr", "script", "mixed"],
+)
+def test_increments_of_one_key_on_all_nodes_are_exact(clients, ways, rounds):
+    def work(worker):
+        increment, client = worker
+        return [increment(client) for _ in range(rounds)]
+
+    counts = sum(in_parallel(work, [(way, client) for way in ways for client in clients]), [])
+    assert sorted(counts) == list(range(1, len(counts) + 1))
+    assert int(clients[0].get("counter")) == len(counts)
+
+
+def test_readers_never_see_half_of_a_write_within_a_hash_tag(clients):
+    keys, seen = ["{t}a", "{t}b"], set()
+    clients[0].mset(dict.fromkeys(keys, 0))
+
+    def transaction():
+        clients[0].pipeline().incr(keys[0]).incr(keys[1]).execute()
+
+    def script():
+        clients[1].eval("redis.call('incr', KEYS[1]); redis.call('incr', KEYS[2])", 2, *keys)
+
+    with repeating([transaction, script]):
+        while len(seen) < 50:
+            seen.add(tuple(clients[2].mget(keys)))
+            seen.add(
+                tuple(clients[2].eval("return {redis.call('get', KEYS[1]), redis.call('get', KEYS[2])}", 2, *keys))
+            )
+    assert all(a == b for a, b in seen)
+
+
+def test_a_script_sees_an_expired_key_as_absent(client):
+    client.set("key", 41, px=20)
+    time.sleep(0.1)
+    assert client.eval(READ_THEN_WRITE, 1, "key") == 1
+    assert client.ttl("key") == -1
+
+
+@pytest.mark.parametrize("script", ["return io.open", "return os.execute('true')", "return require('os')", "x = 1"])
+def test_scripts_are_sandboxed(client, script):
+    with pytest.raises(redis.ResponseError):
+        client.eval(script, 0)
+
+
+def test_a_transaction_may_read_and_write_many_hash_tags_but_not_too_many_keys_of_one(client):
+    def run(tag):
+        pipeline = client.pipeline()
+        for n in range(1000):
+            pipeline.set(f"{tag}{n}", n).get(f"{tag}{n}")
+        return pipeline.execute()
+
+    with pytest.raises(redis.ResponseError, match="atomically"):
+        run("{t}")
+    assert client.dbsize() == 0
+    assert run("")[1::2] == [b"%d" % n for n in range(1000)]
+
+
+def test_a_failed_watch_fails_the_next_transaction(raw):
+    transaction = [("MULTI",), ("SET", "key", 1), ("EXEC",)]
+    for keys in [(key_in(0), key_in(1)), ("k" * 600,)]:
+        refusal, *_, result = raw.pipeline(("WATCH", *keys), *transaction)
+        assert refusal.startswith("-")
+        assert result is None
+    assert raw("GET", "key") is None
+    assert raw.pipeline(*transaction)[-1] == ["+OK"]
+
+
+def test_an_unknown_digest_fails_only_its_own_command(raw):
+    script = f"return {time.time_ns() % 10**9}"
+    digest = hashlib.sha1(script.encode()).hexdigest()
+    commands = [("EVALSHA", "0" * 40, 0), ("INCR", "key"), ("SCRIPT", "LOAD", script), ("EVALSHA", digest, 0)]
+    unknown, *others = raw.pipeline(("MULTI",), *commands, ("EXEC",))[-1]
+    assert unknown.startswith("-NOSCRIPT ")
+    assert others == [1, digest.encode(), int(script.split()[1])]
+
+
+def test_a_transaction_that_fails_in_one_shard_says_that_it_was_applied_in_part(raw):
+    large, small = key_in(0), key_in(1)
+    raw("SET", large, b"x" * (MIB // 2))
+    result = raw.pipeline(("MULTI",), *[("GET", large)] * 200, ("INCR", small), ("EXEC",))[-1]
+    assert result.startswith("-ERR the command was applied to only some of its keys")
+    assert raw("GET", small) == b"1"

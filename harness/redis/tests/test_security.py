@@ -1,0 +1,152 @@
+"""The Redis port has the same TLS, credentials and permissions as the other ports."""
+
+import contextlib
+import ssl
+import time
+import uuid
+
+import pytest
+import redis
+
+from compat.tools.nodes import wait_for
+from harness.redis.cluster import running, token_of
+from harness.redis.tests.support import SHARDS, Raw, connect
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with running(SHARDS, secure=True) as cluster:
+        yield cluster
+        cluster.check_alive()
+
+
+def open_tls(cluster):
+    return Raw(cluster.nodes[0], ssl.create_default_context(cafile=cluster.ca))
+
+
+@pytest.fixture
+def raw(cluster):
+    with open_tls(cluster) as connection:
+        yield connection
+
+
+@pytest.fixture
+def admin(cluster):
+    with open_tls(cluster) as connection:
+        assert connection("AUTH", cluster.admin_token) == "+OK"
+        assert connection("FLUSHALL") == "+OK"
+        yield connection
+
+
+def log_in(cluster, raw, permissions):
+    """Authenticates the connection as a new principal, and returns its name."""
+    name = f"app-{uuid.uuid4().hex}"
+    cluster.tool(f"auth principal add {name} " + " ".join(f"--allow {it}" for it in permissions))
+    token = token_of(cluster.build.run(f"tercet auth token create {name}").stdout.decode())
+    wait_for("the node to learn of the token", lambda: raw("AUTH", token) == "+OK")
+    return name
+
+
+def test_plain_text_is_refused(cluster, admin):
+    with Raw(cluster.nodes[0]) as plain, contextlib.suppress(ConnectionError):
+        plain.socket.sendall(f"AUTH {cluster.admin_token}\r\nSET key 1\r\n".encode())
+        assert b"+OK" not in plain.input.read()
+    assert admin("GET", "key") is None
+
+
+def test_commands_need_a_valid_token(cluster, raw):
+    assert raw("GET", "key").startswith("-NOAUTH ")
+    assert raw("HELLO", 3).startswith("-NOAUTH ")
+    for attempt in [("AUTH", "wrong"), ("AUTH", "admin", "wrong"), ("HELLO", 3, "AUTH", "admin", "wrong")]:
+        assert raw(*attempt).startswith("-WRONGPASS ")
+    for command in [("SET", "key", 1), ("EVAL", "return 1", 0), ("KEYS", "*"), ("FLUSHALL",), ("INFO",)]:
+        assert raw(*command).startswith("-NOAUTH "), command
+    assert raw.pipeline(("AUTH", cluster.admin_token), ("SET", "key", 1)) == ["+OK", "+OK"]
+    assert raw("RESET") == "+RESET"
+    assert raw("GET", "key").startswith("-NOAUTH ")
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.parametrize("username", [None, "admin"])
+def test_redis_py_connects_with_tls_and_a_token(cluster, protocol, username):
+    options = {"ssl": True, "ssl_ca_certs": str(cluster.ca), "protocol": protocol, "username": username}
+    with connect(cluster.nodes[1], password=cluster.admin_token, **options) as client, client.lock("job", timeout=60):
+        client.set("large", b"x" * 500_000)
+        assert client.get("large") == b"x" * 500_000
+    with connect(cluster.nodes[1], password="wrong", **options) as client, pytest.raises(redis.AuthenticationError):
+        client.ping()
+
+
+def test_permissions_apply_to_the_stored_key(cluster, raw, admin):
+    admin("MSET", "theirs", 1, "shared/a", 2)
+    log_in(cluster, raw, ["cache:read,cache:write=redis0/mine/", "cache:read=redis0/shared/"])
+    assert raw("SET", "mine/a", 3) == "+OK"
+    assert raw("MGET", "mine/a", "shared/a") == [b"3", b"2"]
+    for command in [
+        ("GET", "theirs"),
+        ("TTL", "theirs"),
+        ("MGET", "mine/a", "theirs"),
+        ("DEL", "shared/a"),
+        ("EXPIRE", "shared/a", 0),
+        ("MSET", "mine/a", 0, "theirs", 0),
+        ("FLUSHDB",),
+    ]:
+        assert str(raw(*command)).startswith("-NOPERM "), command
+    assert b"theirs" not in raw("KEYS", "*")
+    assert raw("SELECT", 1) == "+OK"
+    assert raw("SET", "mine/a", 1).startswith("-NOPERM ")
+    assert admin("MGET", "theirs", "shared/a", "mine/a") == [b"1", b"2", b"3"]
+
+
+def test_a_refused_command_does_not_affect_its_pipeline(cluster, raw, admin):
+    log_in(cluster, raw, ["cache:read,cache:write=redis0/{t}mine"])
+    first, refused, last = raw.pipeline(("INCR", "{t}mine"), ("INCR", "{t}theirs"), ("INCR", "{t}mine"))
+    assert (first, refused[:7], last) == (1, "-NOPERM", 2)
+
+
+def test_a_principal_that_may_only_write_learns_no_value(cluster, raw, admin):
+    admin("SET", "key", "secret")
+    log_in(cluster, raw, ["cache:write=redis0/"])
+    for command in [("GET", "key"), ("GETSET", "key", 1), ("SET", "key", 1, "GET"), ("GETDEL", "key")]:
+        assert raw(*command).startswith("-NOPERM "), command
+    assert raw("SET", "key", 1) == "+OK"
+
+
+def test_scripts_need_their_own_permission_and_gain_no_other(cluster, raw, admin):
+    script, keys = "return redis.call('incr', KEYS[1])", "cache:read,cache:write=redis0/mine/"
+    sha = admin("SCRIPT", "LOAD", script)
+    log_in(cluster, raw, [keys])
+    for command in [("EVAL", script, 1, "mine/a"), ("EVALSHA", sha, 1, "mine/a"), ("SCRIPT", "LOAD", script)]:
+        assert raw(*command).startswith("-NOPERM "), command
+    log_in(cluster, raw, [keys, "script:run"])
+    assert raw("EVALSHA", sha, 1, "mine/a") == 1
+    assert raw("EVALSHA", sha, 1, "theirs").startswith("-NOPERM ")
+    assert admin("MGET", "mine/a", "theirs") == [b"1", None]
+
+
+def test_removing_a_principal_reaches_its_open_connection(cluster, raw):
+    def is_refused():
+        try:
+            return raw("SET", "key", 1).startswith(("-NOAUTH ", "-NOPERM ", "-WRONGPASS "))
+        except ConnectionError:
+            return True
+
+    name = log_in(cluster, raw, ["cache:write"])
+    assert not is_refused()
+    cluster.tool(f"auth principal remove {name}")
+    assert wait_for("the revocation", is_refused)
+
+
+def test_a_refused_command_discards_its_transaction(cluster, raw, admin):
+    log_in(cluster, raw, ["cache:read,cache:write=redis0/{t}mine"])
+    result = raw.pipeline(("MULTI",), ("INCR", "{t}mine"), ("INCR", "{t}theirs"), ("EXEC",))[-1]
+    assert result.startswith("-EXECABORT Transaction discarded because of: NOPERM ")
+    assert admin("GET", "{t}mine") is None
+
+
+def test_a_busy_client_must_authenticate_in_time_too(raw):
+    began = time.monotonic()
+    with pytest.raises((ConnectionError, ssl.SSLError)):
+        while True:
+            raw.socket.sendall(b"PING\r\n" * 1000)
+    assert time.monotonic() - began < 18

@@ -1,0 +1,43 @@
+"""Connections, scans and counters carry on across `tercet cluster split`."""
+
+import functools
+
+from harness.redis.cluster import running
+from harness.redis.tests.support import Raw, connect, key_in, repeating
+
+
+def test_scans_and_traffic_continue_across_a_split():
+    with running(1) as cluster, Raw(cluster.nodes[0]) as raw:
+        clients = [connect(node) for node in cluster.nodes]
+        stable = {b"stable%d" % n for n in range(600)}
+        clients[0].mset(dict.fromkeys(stable, 1))
+        pair = [key_in(shard, "pair", shards=4) for shard in (0, 1)]
+        assert raw("MSETNX", pair[0], 1, pair[1], 1) == 1
+        counts = dict.fromkeys((key_in(shard, "counter", shards=4) for shard in range(4)), 0)
+
+        def count(n, key):
+            client = clients[n % 3]
+            counts[key] += 1
+            assert (client.incr(key) if n % 2 else client.eval("return redis.call('incr', KEYS[1])", 1, key)) == counts[
+                key
+            ]
+
+        def scan():
+            assert set(clients[1].scan_iter("stable*", count=100)) == stable
+
+        cursor, found = clients[0].scan(0, count=100)
+        assert cursor != 0
+        with repeating([scan, *(functools.partial(count, n, key) for n, key in enumerate(counts))]):
+            split = cluster.build.run("tercet cluster split --shards 4")
+        assert split.returncode == 0, split.stderr
+        assert b"CROSSSLOT" in split.stderr
+
+        # A cursor from before the split is valid on any node.
+        while cursor != 0:
+            cursor, page = clients[2].scan(cursor, count=100)
+            found += page
+        assert set(found) >= stable
+        assert all(counts.values())
+        assert [int(it) for it in clients[2].mget(counts)] == list(counts.values())
+        assert clients[0].dbsize() == len(stable) + len(pair) + len(counts)
+        assert raw("RENAME", *pair).startswith("-CROSSSLOT ")
