@@ -9,7 +9,7 @@ from harness.redis.tests.support import Raw, connect, key_in, repeating
 def test_scans_and_traffic_continue_across_a_split():
     with running(1) as cluster, Raw(cluster.nodes[0]) as raw:
         clients = [connect(node) for node in cluster.nodes]
-        stable = {b"stable%d" % n for n in range(600)}
+        stable = {b"stable%d" % n for n in range(3000)}
         clients[0].mset(dict.fromkeys(stable, 1))
         pair = [key_in(shard, "pair", shards=4) for shard in (0, 1)]
         assert raw("MSETNX", pair[0], 1, pair[1], 1) == 1
@@ -18,15 +18,15 @@ def test_scans_and_traffic_continue_across_a_split():
         def count(n, key):
             client = clients[n % 3]
             counts[key] += 1
-            assert (client.incr(key) if n % 2 else client.eval("return redis.call('incr', KEYS[1])", 1, key)) == counts[
-                key
-            ]
+            counted = client.incr(key) if n % 2 else client.eval("return redis.call('incr', KEYS[1])", 1, key)
+            assert counted == counts[key]
 
         def scan():
             assert set(clients[1].scan_iter("stable*", count=100)) == stable
 
         cursor, found = clients[0].scan(0, count=100)
-        assert cursor != 0
+        # JavaScript clients keep the cursor in a float.
+        assert 0 < cursor < 2**53
         with repeating([scan, *(functools.partial(count, n, key) for n, key in enumerate(counts))]):
             split = cluster.build.run("tercet cluster split --shards 4")
         assert split.returncode == 0, split.stderr

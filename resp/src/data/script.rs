@@ -3,6 +3,7 @@
 use super::{Overlay, Part};
 use crate::{Command, Context, Flag, Reply, Spec, errors};
 use bytes::Bytes;
+use wire::limits::VALUE_BYTES_MAX;
 
 /// `EVAL` or one of its variants.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,6 +50,9 @@ impl ScriptHost<'_> {
         let spec = args.first().and_then(|name| Spec::find(name)).ok_or_else(unknown)?;
         if !spec.takes(args.len()) {
             return Err(Reply::error("ERR Wrong number of args calling Redis command from script"));
+        }
+        if args.iter().any(|arg| arg.len() > VALUE_BYTES_MAX) {
+            return Err(errors::VALUE_TOO_LARGE);
         }
         if spec.has(Flag::NoScript) {
             return Err(forbidden());
