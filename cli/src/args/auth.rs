@@ -13,7 +13,7 @@ verbs may share a prefix: lock:use,queue:push=billing/
 Verbs:
   lock:use      lock:inspect    lock:force
   queue:push    queue:pop       queue:inspect  queue:manage
-  cache:read    cache:write     cache:manage
+  cache:read    cache:write     cache:manage   script:run
   cluster:read  cluster:backup  cluster:admin (includes all others)";
 
 #[derive(Subcommand, Debug)]
