@@ -1,6 +1,7 @@
 //! Checks the requests that a leader stages before proposing them. Each is either proposed in order or answered.
 //!
 //! - A request that leaves the stage was answered, or is in the log after those staged earlier for the same reason.
+//!   A write of several keys may come later, because it can go on to wait for its next key.
 //! - It is in the log only if the leader did not change.
 //! - A leader that is deposed also answers every watch.
 
@@ -12,7 +13,7 @@ use engine::shard::{CallId, Caller};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use wire::Request;
 use wire::limits::FRAME_BYTES_MAX;
-use wire::message::SessionRequest;
+use wire::message::{CacheApply, CacheBatch, SessionRequest};
 
 /// What waited in a shard at the end of a turn.
 struct Seen {
@@ -88,7 +89,9 @@ impl Staging {
                     .any(|(what, _, call)| (*what, call) == (awaited, other))
             };
             let at = logged.iter().position(|logged| *logged == call).filter(|_| stayed);
-            match at.filter(|&at| !logged[..at].iter().any(waited_less)) {
+            let may_wait_again = [CacheApply::KIND, CacheBatch::KIND].contains(&caller.kind);
+            match at.filter(|&at| may_wait_again || !logged[..at].iter().any(waited_less)) {
+                Some(at) if may_wait_again => drop(logged.remove(at)),
                 Some(at) => drop(logged.drain(..=at)),
                 // Nobody is owed an answer over a connection that is gone.
                 None if !engine.is_connected(caller.conn) => {}

@@ -319,7 +319,7 @@ impl World {
         match (group, keepers, self.newest_nodes().map_or(0, |it| it.settings().replicas)) {
             (GroupId::META, 9.., _) => 7,
             (GroupId::META, 5.., _) => 5,
-            (GroupId::META, ..) | (.., 0) => keepers.min(FOUNDERS as usize),
+            (GroupId::META, _, ..=FOUNDERS) | (.., 0) => keepers.min(FOUNDERS as usize),
             (.., replicas) => keepers.min(replicas as usize),
         }
     }

@@ -33,7 +33,8 @@ impl World {
         if self.movers.u32(..4) > 0 {
             self.change_members(group);
         } else {
-            self.operate();
+            let id = self.movers.u32(..self.nodes.len() as u32);
+            self.operate(id);
         }
         // A shard is not cut while its members change.
         let slowness = if self.options.splits { 5 } else { 1 };
@@ -42,9 +43,8 @@ impl World {
     }
 
     /// A node is added, drained or forgotten.
-    fn operate(&mut self) {
+    pub(in crate::world) fn operate(&mut self, id: u32) {
         let Some(nodes) = self.newest_nodes().cloned() else { return };
-        let id = self.movers.u32(..self.nodes.len() as u32);
         let node = id + 1;
         let incarnation = self.incarnation(id);
         let keepers = self.voting_nodes().count();

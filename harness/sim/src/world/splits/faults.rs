@@ -49,11 +49,15 @@ impl World {
                 self.clients.list_at_once(self.now, shard);
                 self.client_at.iter_mut().for_each(|at| *at = self.now);
             }
-            if self.growth.chance.u32(..self.growth.faults_one_in) > 0 {
+            // Few splits reach this step while there are faults.
+            let one_in = if progress.step == Step::Live { 2 } else { self.growth.faults_one_in };
+            if self.growth.chance.u32(..one_in) > 0 {
                 continue;
             }
-            let kinds = if self.temper.members_change { FAULTS.len() } else { FAULTS.len() - 2 };
-            let fault = FAULTS[self.growth.chance.usize(..kinds)];
+            let (common, with_spares) = FAULTS.split_at(FAULTS.len() - 2);
+            let uses_spares = self.temper.members_change && self.growth.chance.bool();
+            let kinds = if uses_spares { with_spares } else { common };
+            let fault = kinds[self.growth.chance.usize(..kinds.len())];
             if self.inject(fault, progress) {
                 let step = format!("fault at {:?}", progress.step);
                 self.watch.splits.cells.add(&step, &format!("{fault:?}"));

@@ -39,6 +39,8 @@ pub(super) struct Growth {
     changes_settings: bool,
     has_zones: bool,
     has_observer: bool,
+    /// Whether the shards get five replicas before they split, if there are spare nodes.
+    wants_five_replicas: bool,
     /// The change that is being sent, and its remaining attempts.
     change: Option<(Change, u32)>,
 }
@@ -48,13 +50,15 @@ impl Growth {
         let mut chance = Random::new(options.seed ^ 0x7370_6c69_7473_0000);
         let mut one_in = |seeds| options.splits && chance.u32(..seeds) == 0;
         let (changes_settings, has_zones) = (one_in(SETTINGS_ONE_IN), one_in(SETTINGS_ONE_IN));
+        let has_observer = options.splits && options.seed.is_multiple_of(OBSERVER_ONE_IN);
         Growth {
             faults_one_in: [3, 6, 12, 50][chance.usize(..4)],
             split_at: Time(0) + Duration::from_millis(chance.u64(1_000..3_500)),
             is_one_request: chance.bool(),
             changes_settings,
             has_zones,
-            has_observer: options.splits && options.seed.is_multiple_of(OBSERVER_ONE_IN),
+            has_observer,
+            wants_five_replicas: changes_settings && !has_zones && !has_observer,
             change: None,
             chance,
         }
@@ -82,6 +86,9 @@ impl World {
             let next = Duration::from_millis(self.growth.chance.u64(20..80));
             self.plan(next, Event::Grow);
         }
+        if is_faulty && self.raise_replicas() {
+            return;
+        }
         let growth = &mut self.growth;
         if count > 0 && count < target {
             growth.split_at = self.now + Duration::from_millis(growth.chance.u64(..1_500));
@@ -92,6 +99,23 @@ impl World {
         if self.growth.changes_settings && is_faulty {
             self.change_settings();
         }
+    }
+
+    /// Adds the spare nodes, and then asks for five replicas. Returns false if there is nothing to do.
+    fn raise_replicas(&mut self) -> bool {
+        let has_five = self.newest_nodes().is_some_and(|it| it.settings().replicas == NODES_MAX);
+        self.growth.wants_five_replicas &= self.temper.members_change && !has_five;
+        if !self.growth.wants_five_replicas {
+            return false;
+        }
+        match self.all().find(|id| self.voting_nodes().all(|node| node.0 != id + 1)) {
+            Some(spare) => self.operate(spare),
+            None => {
+                let changes = &Change::encode_all(&[Change::Replicas(NODES_MAX.into())]);
+                self.ask_meta_leader(ClusterConfigure { changes });
+            }
+        }
+        true
     }
 
     fn change_settings(&mut self) {
