@@ -92,6 +92,14 @@ class Growth(unittest.TestCase):
                 build.tool(f"cache put {{large}}/{number} -", bytes(500_000))
 
             filler = Path(f"/proc/{node.process.pid}/cwd/node-1/filler")
+
+            def has_stopped_growing():
+                before = shutil.disk_usage(filler.parent).free
+                time.sleep(2)
+                return shutil.disk_usage(filler.parent).free == before
+
+            # The node prepares log segments in the background.
+            nodes.wait_for("the node's files to stop growing", has_stopped_growing)
             filler.write_bytes(bytes(shutil.disk_usage(filler.parent).free - (4 << 20)))
             # The node measures its free space once a second.
             time.sleep(3)

@@ -273,7 +273,11 @@ fn whoever_watches_is_told_that_a_leader_fell_and_by_another_node_when_its_own_f
     cluster.wait_ready(other).expect("it is ready");
     cluster.kill(teller).expect("a node dies");
     let is_elsewhere = |watch: &Watch| is_led(watch) && !leaders(watch).contains(&teller);
-    let last = until(&mut watch, "who told fell", &is_elsewhere);
+    let (mut last, begun) = (until(&mut watch, "who told fell", &is_elsewhere), Instant::now());
+    // If that node led nothing, the watch has not yet noticed its end.
+    while told_by(&last).is_none() && begun.elapsed() < WATCHED_WITHIN {
+        last.extend(watch.next(Duration::from_millis(100)).unwrap_or_default());
+    }
     assert!(told_by(&last).is_some_and(|node| node != teller), "another one tells: {last:?}");
     cluster.stop().expect("the nodes stop");
 }

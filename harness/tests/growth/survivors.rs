@@ -4,6 +4,7 @@ use super::{PATIENCE, fail, name_in, start, succeed};
 use harness::cluster::Cluster;
 use harness::cluster::ask::{Ask, AskError};
 use harness::cluster::http::{Answer, Http};
+use std::time::{Duration, Instant};
 use wire::message::{CacheGet, CachePut, Expect, SessionOpen, Value};
 use wire::{Call, Code};
 
@@ -45,6 +46,15 @@ fn an_old_client_is_named_gets_retryable_errors_and_works_after_a_restart() {
     let (stays, moves) = (name_in(0, 2, "key"), name_in(1, 2, "key"));
     let mut old = OldClient::start(&cluster, [1; 16]);
     old.put(&moves).unwrap();
+    // A node's status lists a new connection only after its next refresh.
+    let (mut http, since) =
+        (Http::connect(cluster.nodes()[0].http, PATIENCE).unwrap(), Instant::now());
+    while !String::from_utf8_lossy(&http.ask("GET /status", b"").unwrap().body)
+        .contains("tercet-bench")
+    {
+        assert!(since.elapsed() < PATIENCE, "the status does not list the old client");
+        std::thread::sleep(Duration::from_millis(20));
+    }
 
     fail(&cluster, "split", 1, "tercet-bench");
     assert_eq!(succeed(&cluster, "status")["shards"], 1);
