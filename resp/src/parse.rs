@@ -18,7 +18,7 @@ const INLINE_BYTES_MAX: usize = 64 << 10;
 /// The longest line that announces a length: its type, an `i64` and the line end.
 const HEADER_BYTES_MAX: usize = 23;
 
-/// What a client has sent.
+/// One unit of input from a client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Frame {
     /// A command's name and arguments. It is never empty.

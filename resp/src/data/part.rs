@@ -24,7 +24,7 @@ pub enum Part {
     Script(Box<Eval>),
 }
 
-/// What a read returns.
+/// The result that a read returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Read {
     /// The value.

@@ -43,7 +43,7 @@ pub struct Session<'a> {
     is_closing: bool,
 }
 
-/// What `WATCH` has asked of the next `EXEC`.
+/// The conditions that `WATCH` has set for the next `EXEC`.
 #[derive(Default)]
 struct Watches {
     keys: Vec<Watched>,
