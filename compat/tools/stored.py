@@ -218,7 +218,7 @@ def redis_key(copy: str, leaf: str) -> str:
 
 def apply_list(session: Session, copy: str) -> list[list[int]]:
     """Sends every kind of operation, and returns the result and the failure of each."""
-    check, put, delete, add, append, expire, persist, ttl, length = range(1, 10)
+    check, put, delete, add, append, expire, persist, ttl, length, absent_since = range(1, 11)
     joins, if_absent, always = 0x80, 1, 15
     operations = [
         (check, 0, 0, "century", b""),
@@ -234,6 +234,7 @@ def apply_list(session: Session, copy: str) -> list[list[int]]:
         (delete, 0, 0, "deleted", b""),
         (put, 0, NO_EXPIRY, "deleted", b"refused"),
         (check | joins, 0, 0, "count", b""),
+        (absent_since, 0, 0, "deleted", b""),
     ]
     ops = b""
     for kind, condition, number, leaf, value in operations:

@@ -29,7 +29,7 @@
 //! | 15 | calls on behalf of an owner, leases, idempotency records; snapshots of version 13 |
 //! | 16 | the access policy; sessions, leases and idempotency records belong to a principal; snapshots of version 14 |
 //! | 17 | shard splits, cluster settings, node profiles, state checks; snapshots of version 15 |
-//! | 18 | lists of cache operations, reads with TTLs, the permission to run scripts |
+//! | 18 | lists of cache operations, reads with TTLs, the permission to run scripts; snapshots of version 16 |
 //!
 //! There is no way back: a build that does not know the cluster's level is refused. Who wants to keep the way back
 //! open holds the level with `--level-max` until the new build has proved itself.

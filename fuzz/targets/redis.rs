@@ -38,7 +38,7 @@ fuzz_target!(|bytes: &[u8]| {
     for part in parts.iter().filter(|part| !matches!(part, Part::Script(_))) {
         check(&part.run(&mut overlay));
     }
-    assert!(overlay.commit().is_empty() || parts.iter().any(Part::writes), "a read wrote");
+    assert!(overlay.commit(0).is_empty() || parts.iter().any(Part::writes), "a read wrote");
 });
 
 /// Returns the frames, and last the protocol error if there is one.

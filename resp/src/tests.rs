@@ -35,7 +35,7 @@ impl Store {
     }
 
     fn commit(&mut self, overlay: &Overlay) {
-        for (key, op) in overlay.commit() {
+        for (key, op) in overlay.commit(0) {
             self.apply(key, op).unwrap();
         }
     }
@@ -174,11 +174,12 @@ fn a_commit_checks_every_key_that_was_used_and_no_other() {
     store.run("SET b 1");
     let mut overlay = store.overlay();
     host(&eval, &mut overlay).call(&words("GET a"));
-    assert!(overlay.commit().is_empty());
+    assert!(overlay.commit(0).is_empty());
     host(&eval, &mut overlay).call(&words("DEL b"));
     let (a, b) = (&Bytes::from("redis0/a"), &Bytes::from("redis0/b"));
-    assert_eq!(overlay.commit(), [(a, Op::Check(0)), (b, Op::Check(1)), (b, Op::Delete)]);
+    assert_eq!(overlay.commit(0), [(a, Op::Check(0)), (b, Op::Check(1)), (b, Op::Delete)]);
     assert!(overlay.is_unchanged(a, 0) && !overlay.is_unchanged(b, 1));
+    assert_eq!(overlay.commit(9)[..2], [(a, Op::AbsentSince(9)), (b, Op::Check(1))]);
 }
 
 #[test]

@@ -393,6 +393,7 @@ mutants! {
     ApplyDropsTtl "An operation that is to keep an entry's TTL removes it.",
     ApplyUnchecked "A group of operations is applied although its check fails.",
     ApplyAbsenceUnchecked "A group of operations is applied although a key that was to be absent exists.",
+    ApplyForgetsRemovals "A key that was written and removed since a mark passes as absent since then.",
     ApplyTakesForeignKeys "A shard checks only the first key of a list against its range.",
     ApplyKeepsNearEntries "A list of operations invalidates only its first key in near caches.",
     ApplyDatabaseEvicts "The budget that a Redis database gets at its first write evicts entries.",

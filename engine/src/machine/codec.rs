@@ -40,8 +40,10 @@ pub(super) const VERSION_GATEWAYS: u32 = 13;
 pub(super) const VERSION_PRINCIPALS: u32 = 14;
 /// Adds the shard's range, its settings and the phase of its split.
 pub(super) const VERSION_SPLITS: u32 = 15;
+/// Adds the versions of removed cache entries.
+pub(super) const VERSION_REMOVALS: u32 = 16;
 /// The format at the newest feature level.
-pub(super) const VERSION: u32 = VERSION_SPLITS;
+pub(super) const VERSION: u32 = VERSION_REMOVALS;
 
 /// Slots that are passed over at the cost of one row.
 const SLOTS_A_ROW: usize = 16;

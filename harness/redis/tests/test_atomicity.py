@@ -6,7 +6,7 @@ import time
 import pytest
 import redis
 
-from harness.redis.tests.support import MIB, in_parallel, key_in, repeating
+from harness.redis.tests.support import MIB, Raw, in_parallel, key_in, repeating
 
 READ_THEN_WRITE = "local n = (redis.call('get', KEYS[1]) or 0) + 1; redis.call('set', KEYS[1], n); return n"
 
@@ -39,6 +39,24 @@ def test_watch_notices_a_key_that_was_set_and_deleted(raw, clients, via):
     assert raw.pipeline(*transaction)[-1] is None
     assert raw("GET", "key") is None
     assert raw.pipeline(("WATCH", "key"), *transaction)[-1] == ["+OK"]
+
+
+def test_watch_notices_a_key_that_is_set_and_deleted_while_exec_is_in_flight(cluster, raw):
+    increments = []
+
+    def increment_under_guard():
+        other.pipeline(("SET", "{t}guard", 1), ("INCR", "{t}count"), ("DEL", "{t}guard"))
+        increments.append("guarded")
+        time.sleep(0.01)
+
+    raw("SET", "{t}count", 0)
+    with Raw(cluster.nodes[1]) as other, repeating([increment_under_guard]):
+        while min(increments.count("guarded"), increments.count("watched")) < 100:
+            _, guard, count = raw.pipeline(("WATCH", "{t}guard"), ("GET", "{t}guard"), ("GET", "{t}count"))
+            end = "DISCARD" if guard else "EXEC"
+            if raw.pipeline(("MULTI",), ("SET", "{t}count", int(count) + 1), (end,))[-1] == ["+OK"]:
+                increments.append("watched")
+    assert int(raw("GET", "{t}count")) == len(increments)
 
 
 def test_watch_ignores_other_keys(raw, client):

@@ -1,7 +1,7 @@
 //! Fetched entries with the changes that transactions have made to them.
 //!
 //! The commit checks the version of every key that was used, absent ones too. So it succeeds only if the transactions would have
-//! given the same replies at the moment of the commit.
+//! given the same replies at the moment of the commit. A watched key that is absent must also have been absent since the fetch.
 
 use bytes::Bytes;
 use wire::cache::ops::{Entry, NO_EXPIRY, Op, Outcome, Ttl, When};
@@ -37,6 +37,7 @@ struct Slot {
     key: Bytes,
     entry: Stored,
     is_used: bool,
+    is_watched: bool,
     is_changed: bool,
     has_new_value: bool,
     has_new_ttl: bool,
@@ -46,27 +47,31 @@ impl FromIterator<(Bytes, Stored)> for Overlay {
     /// The keys must be distinct.
     fn from_iter<I: IntoIterator<Item = (Bytes, Stored)>>(entries: I) -> Overlay {
         let slot = |(key, entry)| {
-            let (is_used, is_changed, has_new_value, has_new_ttl) = Default::default();
-            Slot { key, entry, is_used, is_changed, has_new_value, has_new_ttl }
+            let (is_used, is_watched, is_changed, has_new_value, has_new_ttl) = Default::default();
+            Slot { key, entry, is_used, is_watched, is_changed, has_new_value, has_new_ttl }
         };
         Overlay(entries.into_iter().map(slot).collect())
     }
 }
 
 impl Overlay {
-    /// Whether a key still has this version, and no earlier transaction on this overlay has changed it.
+    /// Whether a watched key still has this version, and no earlier transaction on this overlay has changed it.
     pub fn is_unchanged(&mut self, key: &[u8], version: u64) -> bool {
         let slot = self.slot(key);
+        slot.is_watched = true;
         slot.entry.version == version && !slot.is_changed
     }
 
-    /// The operations of one atomic group that commits the changes. It is empty if nothing has changed.
-    pub fn commit(&self) -> Vec<(&Bytes, Op<&[u8]>)> {
+    /// The operations of one atomic group that commits the changes. It is empty if nothing has changed. `mark` is that of the fetch.
+    pub fn commit(&self, mark: u64) -> Vec<(&Bytes, Op<&[u8]>)> {
         if !self.0.iter().any(|slot| slot.is_changed) {
             return Vec::new();
         }
         let used = self.0.iter().filter(|slot| slot.is_used);
-        let checks = used.map(|slot| (&slot.key, Op::Check(slot.entry.version)));
+        let checks = used.map(|slot| match slot.entry.version {
+            0 if slot.is_watched => (&slot.key, Op::AbsentSince(mark)),
+            version => (&slot.key, Op::Check(version)),
+        });
         let changed = self.0.iter().filter(|slot| slot.is_changed);
         checks.chain(changed.map(|slot| (&slot.key, slot.write()))).collect()
     }

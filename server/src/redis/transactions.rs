@@ -18,7 +18,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use wire::cache::ops::{Failure, Keyed};
+use wire::cache::ops::{Failure, Keyed, Op};
 use wire::limits::APPLY_OPS_MAX;
 
 /// The number of keys of one commit, which has a check and a write for each.
@@ -247,7 +247,7 @@ async fn attempt(
         true => store.scripts.work(|lua| run(Some(lua))).await.map_err(Setback::OverLimit)?,
         false => run(None),
     };
-    commit(store, delegate, &overlay).await.map(|()| results)
+    commit(store, delegate, &overlay.commit(mark)).await.map(|()| results)
 }
 
 async fn fetch(
@@ -279,8 +279,11 @@ async fn has_lost_absence(delegate: &Delegate, job: &Job, mark: u64) -> Result<b
     Ok(false)
 }
 
-async fn commit(store: &Store, delegate: &Delegate, overlay: &Overlay) -> Result<(), Setback> {
-    let ops = overlay.commit();
+async fn commit(
+    store: &Store,
+    delegate: &Delegate,
+    ops: &[(&Bytes, Op<&[u8]>)],
+) -> Result<(), Setback> {
     if ops.is_empty() {
         return Ok(());
     }

@@ -30,7 +30,7 @@ pub const CACHE_VISIBLE: Verbs = CACHE_READ.union(CACHE_WRITE).union(CACHE_MANAG
 /// The verbs of which an operation of a [`CacheApply`] needs one.
 pub fn verbs_of<V: AsRef<[u8]>>(op: &Op<V>) -> Verbs {
     match op {
-        Op::Check(_) => CACHE_READ.union(CACHE_WRITE),
+        Op::Check(_) | Op::AbsentSince(_) => CACHE_READ.union(CACHE_WRITE),
         _ if op.writes() => CACHE_WRITE,
         _ => CACHE_READ,
     }

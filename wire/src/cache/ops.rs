@@ -36,6 +36,9 @@ const INTEGER_BYTES_MAX: usize = 20;
 pub enum Op<V> {
     /// Fails its group unless the entry had this version before the group; 0 = it was absent. The result is 0.
     Check(u64),
+    /// Fails its group unless the entry has been absent since the read that returned this mark. The result is 0. It can also fail
+    /// although the entry was absent all the time: at its first use in a shard, and when another key was written and removed.
+    AbsentSince(u64),
     /// Writes a value. The result is 1, or 0 if the condition prevented it.
     Put(V, Ttl, When),
     /// Deletes the entry. The result is 1, or 0 if it was absent.
@@ -142,6 +145,7 @@ impl<V: AsRef<[u8]>> Op<V> {
     pub fn as_ref(&self) -> Op<&[u8]> {
         match *self {
             Op::Check(version) => Op::Check(version),
+            Op::AbsentSince(mark) => Op::AbsentSince(mark),
             Op::Put(ref value, ttl, when) => Op::Put(value.as_ref(), ttl, when),
             Op::Delete => Op::Delete,
             Op::Add(by) => Op::Add(by),
@@ -156,7 +160,7 @@ impl<V: AsRef<[u8]>> Op<V> {
     /// Whether it can change its entry.
     #[inline]
     pub fn writes(&self) -> bool {
-        !matches!(self, Op::Check(_) | Op::Ttl | Op::Length)
+        !matches!(self, Op::Check(_) | Op::AbsentSince(_) | Op::Ttl | Op::Length)
     }
 
     /// The value that it carries, which is empty for most kinds.
@@ -196,6 +200,7 @@ impl<'a> Keyed<'a> {
             Op::Persist => (7, 0, 0),
             Op::Ttl => (8, 0, 0),
             Op::Length => (9, 0, 0),
+            Op::AbsentSince(mark) => (10, 0, mark),
         };
         out.put(&[if self.joins { kind | JOINS } else { kind }, condition]);
         out.put_u64(number);
@@ -234,6 +239,7 @@ impl<'a> Keyed<'a> {
             (7, Some(When::Always), 0) => Op::Persist,
             (8, Some(When::Always), 0) => Op::Ttl,
             (9, Some(When::Always), 0) => Op::Length,
+            (10, Some(When::Always), _) => Op::AbsentSince(number),
             _ => return Err(WireError::Malformed),
         };
         let is_valid = name::is_valid(key)
@@ -286,7 +292,7 @@ impl<'a> Entry<'a> {
     #[inline]
     pub fn apply(&mut self, stored: &[u8], op: Op<&'a [u8]>) -> Outcome {
         match op {
-            Op::Check(_) => return Ok(0),
+            Op::Check(_) | Op::AbsentSince(_) => return Ok(0),
             Op::Ttl => return Ok(self.left_ms),
             Op::Length => return Ok(self.value_bytes() as u64),
             Op::Put(_, _, When::Absent) if self.exists() && honours_absent() => return Ok(0),
@@ -382,6 +388,7 @@ mod tests {
         let value = &b"v"[..];
         let ops = [
             Op::Check(7),
+            Op::AbsentSince(8),
             Op::Put(value, Ttl::None, When::Always),
             Op::Put(value, Ttl::Keep, When::Present),
             Op::Put(value, Ttl::Ms(APPLY_TTL_MS_MAX), When::Absent),

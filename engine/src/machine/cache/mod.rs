@@ -25,6 +25,7 @@ mod ops;
 mod order;
 mod owners;
 mod recency;
+mod removals;
 pub(super) mod replacement;
 pub(super) mod budget;
 mod shadow;
@@ -44,6 +45,7 @@ use self::namespaces::Namespace;
 use self::order::{LINES_MAX, LineOrder};
 use self::owners::LineOwner;
 use self::recency::Recency;
+use self::removals::Removals;
 use self::replacement::Replacement;
 use super::codec::Corrupt;
 use super::collections::table::{Probe, Row, Table};
@@ -112,6 +114,7 @@ pub(super) struct Cache {
     reads: HitCounts,
     /// What changed lately: no state.
     changes: Changes,
+    removals: Removals,
     /// Several writes are being done together: nothing is evicted before the last.
     is_batch: bool,
 }
@@ -215,6 +218,7 @@ impl Cache {
             reads: HitCounts::default(),
             read: BTreeMap::new(),
             changes: Changes::default(),
+            removals: Removals::default(),
             is_batch: false,
         }
     }
@@ -573,6 +577,9 @@ impl Cache {
             self.changes.note(ledger.issue(), became, line.key());
         }
         let version = line.version;
+        if self.removals.is_started() {
+            self.removals.note(line.key(), version);
+        }
         self.lines.remove_by(probe, slot, Blocks::remove);
         self.lines.trim(&probe);
         version

@@ -55,6 +55,9 @@ impl Cache {
             return Verdict::NotYet;
         }
         assert!(ledger.range().is_none_or(|it| it == range), "the ledger has the same range");
+        if ops.iter().any(|it| matches!(it.op, Op::AbsentSince(_))) {
+            self.removals.start(ledger);
+        }
         let (mut results, mut drafts) = (Vec::with_capacity(ops.len()), Vec::new());
         for group in ops.chunk_by(|_, next| next.joins) {
             let before = results.len();
@@ -86,9 +89,12 @@ impl Cache {
                 drafts.len() - 1
             });
             let line = drafts[at].found.map(|slot| &self.lines[slot]);
-            if let Op::Check(expected) = op
-                && !passes(expected, line.map_or(0, |line| line.version))
-            {
+            let holds = match op {
+                Op::Check(expected) => passes(expected, line.map_or(0, |line| line.version)),
+                Op::AbsentSince(mark) => line.is_none() && !self.removals.may_have(key, mark),
+                _ => true,
+            };
+            if !holds {
                 return Err(Failure::Conflict);
             }
             let stored = line.map_or(&[][..], |line| line.value());

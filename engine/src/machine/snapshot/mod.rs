@@ -7,6 +7,7 @@
 //!             | copies until u64, from version 8 on | the ids of agents, from version 9 on
 //!             | the sum of outages, in ns, u64, from version 12 on
 //!             | the split (`split/codec.rs`) | the recent changes of keys, in a seed only, from version 15 on
+//!             | the versions of removed cache entries (`cache/removals.rs`), from version 16 on
 //!             | the number of rows, u32, for each of `SECTIONS` that the version has
 //!             | ended session ids, 16 each, up to version 3
 //! tail:     CRC-32C u32 of all before it
@@ -40,9 +41,9 @@ pub(super) mod restore;
 use super::Machine;
 use super::codec::{
     Corrupt, Part, RowReader, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS, VERSION_LOCKS,
-    VERSION_MAIL, VERSION_OLDEST, VERSION_OUTAGES, VERSION_OWNED, VERSION_PRINCIPALS, VERSION_RUNS,
-    VERSION_SAID, VERSION_SPLITS, VERSION_TOPICS, VERSION_TRANSACTIONS, begin_row, end_row,
-    put_bytes, put_count,
+    VERSION_MAIL, VERSION_OLDEST, VERSION_OUTAGES, VERSION_OWNED, VERSION_PRINCIPALS,
+    VERSION_REMOVALS, VERSION_RUNS, VERSION_SAID, VERSION_SPLITS, VERSION_TOPICS,
+    VERSION_TRANSACTIONS, begin_row, end_row, put_bytes, put_count,
 };
 use super::collections::slice::{Slice, SliceProgress};
 use super::queues::QueueTable;
@@ -242,6 +243,9 @@ impl Machine {
             self.put_split(out);
             put_bytes(out, changes);
         }
+        if version >= VERSION_REMOVALS {
+            self.cache.put_removals(out);
+        }
         let sections = SECTIONS.iter().filter(|section| section.since <= version);
         sections.for_each(|section| put_count(out, (section.rows)(self)));
         self.ledger.put_ended(out);
@@ -252,6 +256,7 @@ impl Machine {
 /// The version of a snapshot at a level.
 fn version(level: Level) -> u32 {
     match level {
+        level if level >= Level::REDIS => VERSION_REMOVALS,
         level if level >= Level::GROWTH => VERSION_SPLITS,
         level if level >= Level::PRINCIPALS => VERSION_PRINCIPALS,
         level if level >= Level::GATEWAYS => VERSION_GATEWAYS,

@@ -5,7 +5,8 @@
 
 use super::{MAGIC, SECTIONS, TAIL_BYTES};
 use crate::machine::codec::{
-    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION, VERSION_OLDEST, VERSION_SPLITS,
+    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION, VERSION_OLDEST, VERSION_REMOVALS,
+    VERSION_SPLITS,
 };
 use crate::machine::collections::slice::{Slice, SliceProgress};
 use crate::machine::sessions::Ask;
@@ -288,6 +289,9 @@ impl Restore {
         if self.version >= VERSION_SPLITS {
             machine.read_split(&mut from)?;
             machine.cache.inherit_changes(from.bytes()?)?;
+        }
+        if self.version >= VERSION_REMOVALS {
+            machine.cache.read_removals(&mut from)?;
         }
         for (left, section) in self.left.iter_mut().zip(&SECTIONS) {
             if section.since <= self.version {

@@ -7,7 +7,7 @@ use crate::workload::coverage::Coverage;
 use crate::workload::lists::{COUNTER_KEYS, LOCK_KEYS, Purpose, data_keys, operations, push};
 use client::core::{Outcome, Reply};
 use engine::time::{Duration, Time};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use wire::bytes::Reader;
 use wire::cache::Fetched;
 use wire::cache::ops::{self, Failure, NO_EXPIRY, Op, Ttl, TtlWhen, When};
@@ -30,6 +30,8 @@ pub(crate) struct Lists {
     steps: VecDeque<Step>,
     /// The keys that it holds as locks, with their tokens. Each hold ends with its TTL, unless it is released earlier.
     held: VecDeque<(Hold, u64)>,
+    /// The mark of its latest read of each key.
+    marks: BTreeMap<Vec<u8>, u64>,
 }
 
 enum Step {
@@ -107,7 +109,8 @@ impl Client {
     fn commit(&mut self, purpose: Purpose, read: &[(Vec<u8>, u64)], values: &mut u64) -> Did {
         let mut ops = Vec::new();
         for (at, (key, version)) in read.iter().enumerate() {
-            push(&mut ops, at > 0, key, Op::Check(*version));
+            let check = if *version == 0 { self.check_absence(key) } else { Op::Check(*version) };
+            push(&mut ops, at > 0, key, check);
         }
         for (key, _) in read {
             match purpose {
@@ -116,6 +119,12 @@ impl Client {
             }
         }
         Did::Apply { purpose, ops }
+    }
+
+    /// Checks that a key is absent now, or as after `WATCH`, that it has been since its latest read.
+    fn check_absence(&mut self, key: &[u8]) -> Op<&'static [u8]> {
+        let mark = self.lists.marks.get(key).filter(|_| self.chance.u32(..3) > 0);
+        mark.map_or(Op::Check(0), |mark| Op::AbsentSince(*mark))
     }
 
     /// Appends an operation. Other clients decode the values that are not counters, so only puts change those.
@@ -140,7 +149,7 @@ impl Client {
             9 => Op::Persist,
             10 => Op::Ttl,
             11 => Op::Length,
-            12 => Op::Check(0),
+            12 => self.check_absence(key),
             // The longest TTL ends with its group, so that the cache comes to rest.
             13 => {
                 push(ops, joins, key, Op::Expire(APPLY_TTL_MS_MAX, TtlWhen::ALWAYS));
@@ -168,6 +177,7 @@ impl Client {
                 let entries =
                     keys.iter().map(|_| Fetched::read(&mut rows).expect("it was checked"));
                 let entries = Vec::from_iter(entries);
+                self.lists.marks.extend(keys.iter().map(|key| (key.clone(), read.mark)));
                 if matches!(*purpose, Purpose::Unlock { token } if entries[0].value != payload(token, 0))
                 {
                     return cells.add("key as a lock", "expired");

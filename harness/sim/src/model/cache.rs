@@ -164,6 +164,7 @@ impl Model {
             span,
         });
         self.note_written(key);
+        self.lists.note_written(key);
         self.make_room();
         version
     }

@@ -30,6 +30,24 @@ pub(super) struct Lists {
     /// The time of its latest cut.
     cut_at: Option<Time>,
     results: BTreeMap<(Id, u64), Vec<Outcome>>,
+    /// The shard's mark after the entry that last wrote each key.
+    written: BTreeMap<Vec<u8>, u64>,
+    /// Its mark after the entry that had its first [`Op::AbsentSince`].
+    tracked_from: Option<u64>,
+}
+
+/// The mark of the entry that is being applied, which is not known before its end.
+const THIS_ENTRY: u64 = u64::MAX;
+
+impl Lists {
+    pub(super) fn note_written(&mut self, key: &[u8]) {
+        self.written.insert(key.to_vec(), THIS_ENTRY);
+    }
+
+    /// It ignores the buckets of the product, so it relies on no two simulated keys sharing one.
+    fn is_unwritten_since(&self, key: &[u8], mark: u64) -> bool {
+        self.written.get(key).into_iter().chain(&self.tracked_from).all(|at| *at <= mark)
+    }
 }
 
 /// A key while its group is evaluated.
@@ -55,6 +73,8 @@ impl Model {
             self.lists.cut_at = Some(self.now);
         }
         let Some(shadow) = self.judge.as_ref().map(|judge| &judge.shadow) else { return Ok(()) };
+        let marks = self.lists.written.values_mut().chain(&mut self.lists.tracked_from);
+        marks.filter(|it| **it == THIS_ENTRY).for_each(|it| *it = shadow.mark());
         let written = self.lines.iter().filter(|line| line.version.index == self.index.0);
         let told =
             written.map(|it| (it.version, shadow.show_line(&it.key, shadow.clock()).version));
@@ -75,6 +95,9 @@ impl Model {
         if let Some((_, code)) = refusals.into_iter().find(|(applies, _)| *applies) {
             return Answer::Refused(code, None);
         }
+        if ops.iter().any(|it| matches!(it.op, Op::AbsentSince(_))) {
+            self.lists.tracked_from.get_or_insert(THIS_ENTRY);
+        }
         let mut results = Vec::new();
         for group in ops.chunk_by(|_, next| next.joins) {
             results
@@ -88,6 +111,9 @@ impl Model {
         let fails = |it: &Keyed<'_>| match (it.op, self.line_of(it.key)) {
             (Op::Check(version), Some(line)) => !self.is(line.version, version),
             (Op::Check(version), None) => version != 0,
+            (Op::AbsentSince(mark), line) => {
+                line.is_some() || !self.lists.is_unwritten_since(it.key, mark)
+            }
             _ => false,
         };
         if group.iter().any(fails) {
@@ -230,7 +256,9 @@ impl Draft<'_> {
         };
         let (before, kept) = (self.value.clone(), self.life);
         let (value, life, result) = match (op, before) {
-            (Op::Check(_), _) | (Op::Put(_, _, When::Absent), Some(_)) => return Ok(0),
+            (Op::Check(_) | Op::AbsentSince(_), _) | (Op::Put(_, _, When::Absent), Some(_)) => {
+                return Ok(0);
+            }
             (Op::Put(_, _, When::Present), None) => return Ok(0),
             (Op::Put(value, Ttl::None, _), _) => (value.to_vec(), Life::Endless, 1),
             (Op::Put(value, Ttl::Keep, _), _) => (value.to_vec(), kept, 1),

@@ -25,6 +25,7 @@ pub(super) const CELLS: &[(&str, &[&str])] = &[
     ("operation Ttl", &["0", "number", "no expiry"]),
     ("operation Length", &["0", "number"]),
     ("operation Check", &["0", "Conflict"]),
+    ("operation AbsentSince", &["0", "Conflict"]),
     ("key as a lock", &["acquired", "held", "released", "expired"]),
     ("script", &["committed", "committed after a conflict"]),
 ];

@@ -103,6 +103,28 @@ fn a_failed_check_undoes_its_group_and_no_other() {
 }
 
 #[test]
+fn a_key_that_was_written_and_removed_is_not_absent_since_an_earlier_mark() {
+    let mut kit = kit();
+    let check = |kit: &mut Kit, key, mark| apply(kit, &[&[(key, Op::AbsentSince(mark))]])[0];
+    let untracked = kit.machine.mark();
+    assert_eq!(check(&mut kit, "a", untracked), CONFLICT, "earlier removals are unknown");
+    token(kit.put(1, "older", b"1"));
+    let mark = kit.machine.mark();
+    assert_eq!(check(&mut kit, "a", mark), Ok(0));
+    let brief = Op::Put(&b"1"[..], Ttl::Ms(5), When::Always);
+    apply(&mut kit, &[&[("a", set(b"1"))], &[("brief", brief)], &[("older", Op::Delete)]]);
+    let present = kit.machine.mark();
+    assert_eq!(check(&mut kit, "a", present), CONFLICT);
+    apply(&mut kit, &[&[("a", Op::Delete)]]);
+    kit.tick(1_000);
+    restart(&mut kit);
+    let checks = ["a", "brief", "other"].map(|key| check(&mut kit, key, mark));
+    assert_eq!(checks, [CONFLICT, CONFLICT, Ok(0)]);
+    let later = kit.machine.mark();
+    assert_eq!(["a", "brief"].map(|key| check(&mut kit, key, later)), [Ok(0), Ok(0)]);
+}
+
+#[test]
 fn a_failed_operation_leaves_the_rest_of_its_group_in_effect() {
     let mut kit = shard_of(1, 8 * MIB);
     let large = vec![b'1'; VALUE_BYTES_MAX];

@@ -187,7 +187,7 @@ fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
 
 fn verbs_of_op(op: Op<&[u8]>) -> &'static [Verb] {
     match op {
-        Op::Check(_) => &[Verb::CacheRead, Verb::CacheWrite],
+        Op::Check(_) | Op::AbsentSince(_) => &[Verb::CacheRead, Verb::CacheWrite],
         Op::Ttl | Op::Length => &[Verb::CacheRead],
         _ => &[Verb::CacheWrite],
     }
