@@ -37,8 +37,9 @@ use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind, Read, Seek};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use wire::bytes::{put_u32_at, put_u64_at, u32_at, u64_at};
 
 /// Size of the header, in bytes.
@@ -50,6 +51,9 @@ const CHECKED_FROM: usize = 12;
 const PIECE_BYTES: usize = 256 << 10;
 /// What direct I/O counts in, in bytes.
 const PAGE_BYTES: usize = 4096;
+/// How much of a removed file is freed at a time, in bytes, and the pause after that.
+const FREE_STEP_BYTES: u64 = 16 << 20;
+const FREE_PAUSE: Duration = Duration::from_millis(20);
 const SUFFIX: &str = ".snap";
 const SUFFIX_NEW: &str = ".snap.new";
 
@@ -377,13 +381,29 @@ impl File {
 
 /// Removes a snapshot. That it is gone already is no error.
 ///
+/// A large file is freed in steps. Freeing 1 GiB at once can stall every sync on the file system, the WAL's too, for 300 ms.
+///
 /// # Errors
 /// What the system says.
 pub fn remove(engine_dir: &Path, group: GroupId, index: Index) -> io::Result<()> {
-    match fs::remove_file(path(engine_dir, group, index)) {
+    let path = path(engine_dir, group, index);
+    let file = fs::File::options().write(true).open(&path);
+    match fs::remove_file(&path) {
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed,
+        removed => removed.and_then(|()| file.map_or(Ok(()), free_in_steps)),
     }
+}
+
+fn free_in_steps(file: fs::File) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    // A copy of the data directory may be a hard link to it.
+    let mut length = if metadata.nlink() == 0 { metadata.len() } else { 0 };
+    while length > FREE_STEP_BYTES {
+        length -= FREE_STEP_BYTES;
+        file.set_len(length)?;
+        std::thread::sleep(FREE_PAUSE);
+    }
+    Ok(())
 }
 
 fn no_direct_io(e: &io::Error) -> bool {

@@ -113,6 +113,19 @@ fn what_was_not_finished_and_what_no_journal_names_is_removed() {
 }
 
 #[test]
+fn a_large_snapshot_is_freed_in_steps_unless_it_has_another_link() {
+    let temp = engine_dir();
+    let (name, length) = (path(temp.path(), GROUP, Index(1)), 2 * FREE_STEP_BYTES + 1);
+    for (link, left) in [(None, 1), (Some(temp.path().join("copy")), length)] {
+        let file = fs::File::create(&name).unwrap();
+        file.set_len(length).unwrap();
+        link.iter().for_each(|link| fs::hard_link(&name, link).unwrap());
+        remove(temp.path(), GROUP, Index(1)).unwrap();
+        assert_eq!((name.exists(), file.metadata().unwrap().len()), (false, left));
+    }
+}
+
+#[test]
 fn nothing_is_handed_out_of_a_snapshot_whose_last_byte_is_damaged() {
     let temp = engine_dir();
     save(temp.path(), 5, &state(3 * PIECE_BYTES), PIECE_BYTES);
