@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Calibrates the cost model of docs/operate/cluster.md on three local nodes, and checks it against other loads.
 
-tercet-bench offers each load at a fixed rate, and the costs come from the nodes' metrics. The loads take turns, and a
+tercet-bench saturates the nodes with each load, and the costs come from their metrics. The loads take turns, and a
 figure is the median of its rounds. A prediction that is wrong by more than 25 % fails the run.
 """
 
@@ -22,6 +22,7 @@ from statistics import median
 from pair_redis import TIMEOUT, Failure, System, die_with_parent, is_serving
 
 NODES = 3
+CONNECTIONS = 64
 KEYS = 10_000
 # The time that tercet-bench gets to reach its rate after it has written every key once, in seconds.
 RAMP_SECONDS = 0.4
@@ -37,32 +38,47 @@ COUNTERS = {
 
 # The predicted counters, with their titles and the factors to those units.
 FIGURES = {"cpu": ("CPU, µs", 1e6), "syncs": ("WAL syncs", 1), "wal": ("WAL bytes", 1), "sent": ("bytes sent", 1)}
-UNITS = ["sync", "put", "get", "KiB put", "KiB got"]
+# Gets alone cause none of these.
+WAL_FIGURES = ["syncs", "wal"]
+GET_UNITS = ["get", "get / depth", "KiB got"]
+UNITS = ["put", "put / depth", "KiB put", *GET_UNITS, "in a mix", "mix / depth"]
 ERROR_MAX = 0.25
 FIT_PASSES = 5_000
 
 Rates = dict[str, float]
+# The price of each of UNITS, for each of FIGURES.
+Model = dict[str, list[float]]
 
 
 @dataclasses.dataclass(frozen=True)
 class Load:
     scenario: str
-    rate: int
+    depth: int
     value_bytes: int
 
     def __str__(self) -> str:
-        return f"{self.scenario}, {self.rate:,}/s, {self.value_bytes:,} B"
+        return f"{self.scenario}, {CONNECTIONS} x {self.depth}, {self.value_bytes:,} B"
+
+    def units(self, rates: Rates) -> list[float]:
+        """The number of each of UNITS per second. Only the rates of puts and gets are taken from `rates`."""
+        shares = [1, 1 / self.depth, self.value_bytes / 1024]
+        # Puts and gets that share connections make each other's batches smaller.
+        mixed = (rates["puts"] + rates["gets"]) * (self.scenario == "cache-mixed")
+        return [*(rates[kind] * share for kind in ("puts", "gets") for share in shares), mixed, mixed / self.depth]
 
 
 CALIBRATION = [
-    Load("cache-put", 2_000, 128),
-    Load("cache-put", 30_000, 128),
-    Load("cache-put", 6_000, 2_048),
-    Load("cache-get", 20_000, 128),
-    Load("cache-get", 20_000, 2_048),
+    Load(scenario, depth, value_bytes)
+    for scenario in ("cache-put", "cache-get")
+    for depth, value_bytes in [(1, 128), (16, 128), (8, 1_024)]
+] + [Load("cache-mixed", 2, 128), Load("cache-mixed", 16, 128)]
+# The model has seen none of these depths and sizes.
+CHECKS = [
+    Load("cache-put", 4, 512),
+    Load("cache-get", 2, 512),
+    Load("cache-mixed", 12, 256),
+    Load("cache-mixed", 3, 768),
 ]
-# The model has seen none of these rates and sizes, and no mix of puts and gets.
-CHECKS = [Load("cache-put", 12_000, 512), Load("cache-mixed", 15_000, 1_024)]
 
 
 @contextlib.contextmanager
@@ -104,8 +120,8 @@ class Cluster:
         return {name: (after[name] - before[name]) / (ended - began) for name in COUNTERS}
 
     def measure(self, load: Load, seconds: float) -> Rates:
-        shape = f"--scenario {load.scenario} --rate {load.rate} --payload {load.value_bytes} --keys {KEYS}"
-        length = f"--connections 64 --depth 16 --warmup 0 --seconds {seconds + TIMEOUT}"
+        shape = f"--scenario {load.scenario} --depth {load.depth} --payload {load.value_bytes} --keys {KEYS}"
+        length = f"--connections {CONNECTIONS} --warmup 0 --seconds {seconds + TIMEOUT}"
         command = [self.bench, "run", "--servers", ",".join(self.servers), *shape.split(), *length.split()]
         filled = self.counters()[1]["puts"] + KEYS
         with running(command) as process:
@@ -134,27 +150,6 @@ def cluster(options: argparse.Namespace) -> Iterator[Cluster]:
         yield Cluster(str(programs / "tercet-bench"), servers, web)
 
 
-@dataclasses.dataclass
-class Model:
-    """The cost of a load, as the sum of its syncs, requests and value bytes, each at a fixed price."""
-
-    idle: Rates
-    # The puts per sync are `batch_least + batch_seconds * puts per second`, over all nodes.
-    batch_least: float
-    batch_seconds: float
-    prices: dict[str, list[float]]
-
-    def units(self, load: Load, rates: Rates) -> list[float]:
-        """The number of each of UNITS per second. Only the rates of puts and gets are taken from `rates`."""
-        puts, gets, kib = rates["puts"], rates["gets"], load.value_bytes / 1024
-        return [puts / (self.batch_least + self.batch_seconds * puts), puts, gets, puts * kib, gets * kib]
-
-    def predict(self, load: Load, rates: Rates) -> Rates:
-        units = self.units(load, rates)
-        costs = {name: dot(prices, units) for name, prices in self.prices.items()} | {"syncs": units[0]}
-        return {name: self.idle[name] + cost for name, cost in costs.items()}
-
-
 def dot(left: Iterable[float], right: Iterable[float]) -> float:
     return sum(a * b for a, b in zip(left, right, strict=True))
 
@@ -171,29 +166,30 @@ def fit(rows: list[list[float]], totals: list[float]) -> list[float]:
     return prices
 
 
-def calibrate(idle: Rates, measured: dict[Load, Rates]) -> Model:
-    writes = [it for it in measured.values() if it["puts"] > 0]
-    least, seconds = fit([[1, it["puts"]] for it in writes], [it["puts"] / it["syncs"] for it in writes])
-    model = Model(idle, least, seconds, {})
-    rows = [[rates["syncs"], *model.units(load, rates)[1:]] for load, rates in measured.items()]
-    for name in ("cpu", "wal", "sent"):
-        model.prices[name] = fit(rows, [rates[name] - idle[name] for rates in measured.values()])
+def calibrate(measured: dict[Load, Rates]) -> Model:
+    model = {}
+    for name in FIGURES:
+        free = GET_UNITS if name in WAL_FIGURES else []
+        rows = [load.units(rates) for load, rates in measured.items()]
+        rows = [[count * (unit not in free) for unit, count in zip(UNITS, row, strict=True)] for row in rows]
+        model[name] = fit(rows, [rates[name] for rates in measured.values()])
     return model
 
 
 def print_model(model: Model) -> None:
-    print(f"syncs per put = 1 / ({model.batch_least:.2f} + puts per second / {1 / model.batch_seconds:,.0f})\n")
-    print(f"{'':12}" + "".join(f"{unit:>13}" for unit in ["idle second", *UNITS]))
-    for name, prices in model.prices.items():
-        title, scale = FIGURES[name]
-        print(f"{title:12}" + "".join(f"{price * scale:13,.1f}" for price in [model.idle[name], *prices]))
+    print(f"{'':12}" + "".join(f"{unit:>13}" for unit in UNITS))
+    for name, (title, scale) in FIGURES.items():
+        print(f"{title:12}" + "".join(f"{price * scale:13,.3f}" for price in model[name]))
 
 
 def check(model: Model, load: Load, rates: Rates) -> int:
     """Prints the predicted and the measured cost of an operation. Returns the number of misses."""
-    predicted, operations, misses = model.predict(load, rates), rates["puts"] + rates["gets"], 0
+    predicted = {name: dot(prices, load.units(rates)) for name, prices in model.items()}
+    operations, misses = rates["puts"] + rates["gets"], 0
     print(f"\n{load}, per operation:")
     for name, (title, scale) in FIGURES.items():
+        if name in WAL_FIGURES and not rates["puts"]:
+            continue
         error = predicted[name] / rates[name] - 1
         is_missed = abs(error) > ERROR_MAX
         misses += is_missed
@@ -207,8 +203,8 @@ def main() -> int:
     add = parser.add_argument
     add("--programs", type=Path, default="target/release", metavar="DIR", help="the directory with the programs")
     add("--data-dir", type=Path, default="target", metavar="DIR", help="the place for temporary data, on a disk")
-    add("--rounds", type=int, default=3, help="the number of samples of each load")
-    add("--seconds", type=float, default=1.5, help="the length of a sample")
+    add("--rounds", type=int, default=5, help="the number of samples of each load")
+    add("--seconds", type=float, default=1.0, help="the length of a sample")
     options = parser.parse_args()
     if options.rounds < 1 or not 0 < options.seconds < math.inf:
         parser.error("--rounds and --seconds must be positive")
@@ -218,9 +214,8 @@ def main() -> int:
             print(f"round {turn + 1} of {options.rounds}", file=sys.stderr)
             for load, taken in samples.items():
                 taken.append(nodes.measure(load, options.seconds))
-        idle = nodes.rates(options.seconds)
     medians = {load: {name: median(it[name] for it in taken) for name in COUNTERS} for load, taken in samples.items()}
-    model = calibrate(idle, {load: medians[load] for load in CALIBRATION})
+    model = calibrate({load: medians[load] for load in CALIBRATION})
     print_model(model)
     return 1 if sum(check(model, load, medians[load]) for load in CHECKS) else 0
 
