@@ -546,6 +546,11 @@ impl World {
     pub(super) fn calm_down(&mut self) {
         self.blocked.clear();
         self.standing.clear();
+        // A segment is freed by a snapshot of every group. With many groups, their renewals fill the smallest WAL faster than the
+        // slowest snapshots free it, and clients barely get a write in.
+        if self.options.splits {
+            self.temper.save_millis_max = self.temper.save_millis_max.min(150);
+        }
         // Faults that were planned past the end are void, starts are not.
         self.bodies.iter_mut().flatten().for_each(|event| {
             if let Event::Crash { node } | Event::Lose { node } | Event::SyncFails { node } = event
