@@ -25,6 +25,28 @@ def test_writes_before_a_script_error_are_committed(raw, clients, failure):
     assert clients[1].get("key") == b"before"
 
 
+def test_pipelined_scripts_keep_their_order_on_each_key_and_share_commits(raw):
+    keys = [f"key{n % 3}" for n in range(300)]
+    calls = [("EVAL", READ_THEN_WRITE, 1, key) for key in keys]
+    counts = [n // 3 + 1 for n in range(300)]
+    assert raw.pipeline(*calls, ("GET", "key0"), calls[0]) == [*counts, b"100", 101]
+    # TTLs stand still within a commit, and scripts that run in turn are a sync apart.
+    raw("SET", "timed", 1, "EX", 100)
+    touch = "redis.call('append', KEYS[1], 'x'); return redis.call('pttl', KEYS[1])"
+    assert len(set(raw.pipeline(*[("EVAL", touch, 1, "timed")] * 60))) < 5
+
+
+def test_a_pipelined_script_with_a_large_reply_or_an_error_runs_once_and_in_order(raw):
+    count = ("EVAL", READ_THEN_WRITE, 1, "key")
+    large = ("EVAL", f"redis.call('incr', KEYS[1]); return string.rep('x', {MIB})", 1, "key")
+    failing = ("EVAL", "redis.call('incr', KEYS[1]); error('stop')", 1, "key")
+    endless = ("EVAL", "redis.call('incr', KEYS[1]); while true do end", 1, "key")
+    assert raw.pipeline(count, large, count) == [1, b"x" * MIB, 3]
+    replies = raw.pipeline(count, failing, ("EVALSHA", "0" * 40, 1, "key"), endless, count)
+    assert [reply[0] for reply in replies[1:-1]] == ["-"] * 3
+    assert (replies[0], replies[-1]) == (4, 6)
+
+
 def test_a_loaded_script_runs_on_every_node(clients):
     sha = clients[0].script_load(READ_THEN_WRITE)
     assert [client.evalsha(sha, 1, "key") for client in clients] == [1, 2, 3]

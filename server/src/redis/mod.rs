@@ -28,6 +28,7 @@ mod keyspace;
 mod link;
 mod login;
 mod multi;
+mod pipeline;
 mod scripts;
 mod session;
 mod store;

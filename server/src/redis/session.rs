@@ -1,6 +1,6 @@
 //! One connection's commands, in order.
 //!
-//! Consecutive reads, or consecutive blind writes, are collected in a run and sent together. A run ends before any other command,
+//! Consecutive reads, blind writes or scripts are collected in a run and sent together. A run ends before any other command,
 //! so the commands on one key take effect in the order in which they were sent.
 
 use super::batch::Size;
@@ -11,7 +11,7 @@ use super::login::Login;
 use super::multi::{self, Multi, READ_BYTES_MAX, Step};
 use super::store::{Store, size_of_parts};
 use super::transactions::Watched;
-use super::{LOGIN_WITHIN, Port, context, failure, info, keyspace, scripts};
+use super::{LOGIN_WITHIN, Port, context, failure, info, keyspace, pipeline, scripts};
 use crate::gateway::Tenants;
 use crate::http::Stream;
 use bytes::Bytes;
@@ -38,6 +38,8 @@ pub struct Session<'a> {
     replies: Replies,
     database: u8,
     run: Run,
+    /// The scripts that wait to be sent. There are none while `run` has commands.
+    scripts: Vec<Part>,
     multi: Option<Multi>,
     watches: Watches,
     is_closing: bool,
@@ -82,6 +84,7 @@ impl<'a> Session<'a> {
             replies,
             database,
             run,
+            scripts: Vec::new(),
             multi,
             watches,
             is_closing,
@@ -143,6 +146,9 @@ impl<'a> Session<'a> {
                 Ok(Command::Data(data)) if Class::of(&data.parts) != Class::Transaction => {
                     self.add_to_run(data).await?
                 }
+                Ok(Command::Data(data)) if pipeline::may_join(&data.parts) => {
+                    self.add_script(data).await?
+                }
                 other => Box::pin(self.run_alone(other)).await.map(|()| true)?,
             };
             if has_waited {
@@ -189,7 +195,8 @@ impl<'a> Session<'a> {
         let (is_write, size) = (data.parts[0].writes(), size_of_parts(&data.parts));
         // A deletion may release a lock, so it must not overtake a write in another shard.
         let is_apart = is_write != self.run.is_write || (data.deletes() && self.run.has_update);
-        let must_wait = !self.run.parts.is_empty() && (is_apart || !(self.run.size + size).fits());
+        let must_wait = !self.scripts.is_empty()
+            || !self.run.parts.is_empty() && (is_apart || !(self.run.size + size).fits());
         if must_wait {
             self.finish_run().await?;
         }
@@ -201,7 +208,39 @@ impl<'a> Session<'a> {
         Ok(must_wait)
     }
 
+    /// Returns whether an earlier run had to be finished.
+    async fn add_script(&mut self, data: Data) -> io::Result<bool> {
+        let must_wait = !self.run.parts.is_empty() || self.scripts.len() == pipeline::SCRIPTS_MAX;
+        if must_wait {
+            self.finish_run().await?;
+        }
+        self.scripts.extend(data.parts);
+        Ok(must_wait)
+    }
+
+    async fn finish_scripts(&mut self) -> io::Result<()> {
+        let parts = std::mem::take(&mut self.scripts);
+        let replies = match self.store() {
+            Ok(store) if parts.len() > 1 => pipeline::run(&store, &self.login.permit, &parts).await,
+            _ => vec![None; parts.len()],
+        };
+        for (part, reply) in parts.into_iter().zip(replies) {
+            let reply = match reply {
+                Some(reply) => reply,
+                None => {
+                    let alone = Data { parts: vec![part], combine: Combine::Last };
+                    self.execute(Command::Data(alone)).await.unwrap_or_else(|error| error)
+                }
+            };
+            self.reply(&reply).await?;
+        }
+        Ok(())
+    }
+
     async fn finish_run(&mut self) -> io::Result<()> {
+        if !self.scripts.is_empty() {
+            return Box::pin(self.finish_scripts()).await;
+        }
         if self.run.parts.is_empty() {
             return Ok(());
         }
