@@ -102,6 +102,8 @@ pub(super) struct Cache {
     /// [`LINES_MAX`], but for tests.
     lines_max: usize,
     namespaces: Table<Namespace>,
+    /// The slot in which a namespace was last found. It is only a hint, and no state.
+    recent_namespace: Cell<u32>,
     adoption: Option<AdoptionCursor>,
     owners: Table<LineOwner>,
     /// How many lines were written back since the start, and how many lost: no state.
@@ -210,6 +212,7 @@ impl Cache {
             is_doubled: false,
             lines_max: LINES_MAX,
             namespaces: Table::new(secret),
+            recent_namespace: Cell::new(0),
             adoption: None,
             owners: Table::new(secret),
             write_backs: 0,

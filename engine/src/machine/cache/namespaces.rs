@@ -101,9 +101,15 @@ impl Cache {
         if self.namespaces.len() == 0 { None } else { self.find_namespace(key) }
     }
 
+    /// A write asks several times, and consecutive keys mostly share a namespace. So the last one is tried before hashing.
     #[inline(never)]
     fn find_namespace(&self, key: &[u8]) -> Option<&Namespace> {
-        Some(&self.namespaces[self.namespaces.find(name::namespace(key))?])
+        let name = name::namespace(key);
+        let recent = self.namespaces.get(self.recent_namespace.get());
+        recent.filter(|it| it.key() == name).or_else(|| {
+            self.recent_namespace.set(self.namespaces.find(name)?);
+            Some(&self.namespaces[self.recent_namespace.get()])
+        })
     }
 
     /// Sets the policy of a namespace. Without `on_full` that stays as it is: a client that does not know of it must not undo it.

@@ -59,9 +59,11 @@ impl Cache {
             self.removals.start(ledger);
         }
         let (mut results, mut drafts) = (Vec::with_capacity(ops.len()), Vec::new());
+        let probes = self.warm_all(ops.iter().map(|it| it.key));
         for group in ops.chunk_by(|_, next| next.joins) {
             let before = results.len();
-            let evaluated = self.evaluate(ledger, group, &mut drafts, &mut results);
+            let probed = group.iter().zip(&probes[before..]);
+            let evaluated = self.evaluate(ledger, probed, &mut drafts, &mut results);
             match evaluated.and_then(|()| self.find_room(ledger, &drafts)) {
                 Ok(()) => drafts.drain(..).for_each(|draft| self.store(ledger, &draft)),
                 Err(failure) => {
@@ -78,14 +80,14 @@ impl Cache {
     fn evaluate<'a>(
         &mut self,
         ledger: &mut Ledger,
-        group: &[Keyed<'a>],
+        group: impl Iterator<Item = (&'a Keyed<'a>, &'a Probe)>,
         drafts: &mut Vec<Draft<'a>>,
         results: &mut Vec<Receipt>,
     ) -> Result<(), Failure> {
         assert!(drafts.is_empty(), "a group starts from the stored entries");
-        for &Keyed { key, op, .. } in group {
+        for (&Keyed { key, op, .. }, &probe) in group {
             let at = drafts.iter().position(|it| it.key == key).unwrap_or_else(|| {
-                drafts.push(self.draft(ledger, key));
+                drafts.push(self.draft(ledger, probe, key));
                 drafts.len() - 1
             });
             let line = drafts[at].found.map(|slot| &self.lines[slot]);
@@ -103,8 +105,7 @@ impl Cache {
         Ok(())
     }
 
-    fn draft<'a>(&mut self, ledger: &mut Ledger, key: &'a [u8]) -> Draft<'a> {
-        let probe = self.lines.probe(key);
+    fn draft<'a>(&mut self, ledger: &mut Ledger, probe: Probe, key: &'a [u8]) -> Draft<'a> {
         let found = self.live_line(ledger, &probe, key);
         let entry = found.map(|slot| &self.lines[slot]).map_or(Entry::stored(0, 0), |line| {
             Entry::stored(line.value().len(), remaining_ms(line.deadline, ledger.expiry_clock()))
@@ -162,8 +163,7 @@ impl Cache {
             return View::Refused(Code::BatchApart);
         }
         let (mut entries, mut bytes) = (Vec::with_capacity(keys.len()), 0);
-        for key in keys {
-            let probe = self.probe(key);
+        for (probe, key) in self.warm_all(keys.iter().copied()).into_iter().zip(keys) {
             let fetched = match self.view(ledger, probe, key, at.clock) {
                 View::Line { version, value } => {
                     let slot = self.lines.find_at(&probe, key).expect("it was just read");

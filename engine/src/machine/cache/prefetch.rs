@@ -36,6 +36,13 @@ impl Cache {
         }
     }
 
+    /// Prefetches the entries of a request's keys, and returns the probe of each.
+    pub(super) fn warm_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Probe> {
+        let probes: Vec<_> = keys.map(|key| self.lines.probe(key)).collect();
+        probes.chunks(WARM_MAX).filter(|it| it.len() > 2).for_each(|it| self.fetch(it));
+        probes
+    }
+
     /// Each loop is short and waits for nothing that it loads: so all of its loads are under way together.
     fn fetch(&self, probes: &[Probe]) {
         black_box(probes.iter().map(|probe| self.lines.touch_bucket(probe)).sum::<usize>());
