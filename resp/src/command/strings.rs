@@ -18,7 +18,12 @@ pub(super) fn each<T>(
     combine: Combine,
     part: impl FnMut(T) -> Result<Part, Reply>,
 ) -> Parsed {
-    let parts = items.into_iter().map(part).collect::<Result<_, _>>()?;
+    // `collect` would not know the length, and would allocate room for four parts.
+    let items = items.into_iter();
+    let mut parts = Vec::with_capacity(items.size_hint().0);
+    for part in items.map(part) {
+        parts.push(part?);
+    }
     Ok(Command::Data(Data { parts, combine }))
 }
 

@@ -29,6 +29,7 @@ pub enum Flag {
 pub struct Spec {
     /// The name, in lower case.
     pub name: &'static str,
+    sort_key: u128,
     /// The number of arguments with the name; if negative, the least number.
     pub(super) arity: i8,
     pub(super) flags: &'static [Flag],
@@ -39,11 +40,8 @@ impl Spec {
     /// Finds a command by its name, in any case.
     #[inline]
     pub fn find(name: &[u8]) -> Option<&'static Spec> {
-        let lower = || name.iter().map(u8::to_ascii_lowercase);
-        COMMANDS
-            .binary_search_by(|spec| spec.name.bytes().cmp(lower()))
-            .ok()
-            .map(|at| &COMMANDS[at])
+        let at = COMMANDS.binary_search_by_key(&sort_key(name), |spec| spec.sort_key).ok()?;
+        Some(&COMMANDS[at]).filter(|spec| spec.name.len() == name.len())
     }
 
     /// Finds the command of a frame, and checks the number of its arguments.
@@ -82,7 +80,18 @@ const fn spec(
     flags: &'static [Flag],
     parse: fn(&[Bytes], Context) -> Parsed,
 ) -> Spec {
-    Spec { name, arity, flags, parse }
+    assert!(name.len() <= size_of::<u128>(), "a sort key has the whole name");
+    Spec { name, sort_key: sort_key(name.as_bytes()), arity, flags, parse }
+}
+
+/// The first 16 bytes of a name in lower case, as a number that sorts like the name.
+const fn sort_key(name: &[u8]) -> u128 {
+    let (mut key, mut at) = (0, 0);
+    while at < name.len() && at < size_of::<u128>() {
+        key |= (name[at].to_ascii_lowercase() as u128) << (120 - 8 * at);
+        at += 1;
+    }
+    key
 }
 
 const READS: &[Flag] = &[ReadOnly, Keyed(1, 1, 1)];
@@ -174,5 +183,8 @@ fn every_command_is_found_by_its_name() {
     for spec in COMMANDS {
         let found = Spec::find(spec.name.to_uppercase().as_bytes());
         assert_eq!(found.map(|it| it.name), Some(spec.name));
+    }
+    for name in ["", "ge", "get\0", "gett", "incrbyfloatincrbyfloat"] {
+        assert!(Spec::find(name.as_bytes()).is_none(), "{name:?}");
     }
 }

@@ -43,6 +43,9 @@ fn of_failures(replies: &[Reply], failure: fn(&Reply) -> Option<&[u8]>) -> Optio
 
 /// Makes a command's reply of those of its parts, and takes them.
 pub fn combine(rule: Combine, writes: bool, replies: &mut [Reply]) -> Reply {
+    if let (Combine::Last, [only]) = (rule, &mut *replies) {
+        return std::mem::replace(only, Reply::Null);
+    }
     let failure = (writes && replies.len() > 1).then(|| of_writes(replies)).flatten();
     let taken = replies.iter_mut().map(|reply| std::mem::replace(reply, Reply::Null));
     failure.unwrap_or_else(|| rule.of(taken))

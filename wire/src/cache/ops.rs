@@ -353,13 +353,16 @@ impl<'a> Entry<'a> {
 }
 
 /// Parses a 64-bit integer in its shortest decimal form: no plus sign, leading zero or space.
+#[inline]
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
-    match text {
-        [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] if text.len() <= INTEGER_BYTES_MAX => {
-            core::str::from_utf8(text).ok()?.parse().ok()
-        }
-        _ => None,
-    }
+    let (sign, digits) = match text {
+        [b'0'] | [b'1'..=b'9', ..] => (1, text),
+        [b'-', b'1'..=b'9', ..] => (-1, &text[1..]),
+        _ => return None,
+    };
+    digits.iter().try_fold(0_i64, |number, digit| {
+        number.checked_mul(10)?.checked_add(sign * i64::from(char::from(*digit).to_digit(10)?))
+    })
 }
 
 /// A put that needs an absent entry leaves an existing one alone.
@@ -427,6 +430,17 @@ mod tests {
         {
             bad[at] = byte;
             assert!(Keyed::each(&bad).eq([Err(WireError::Malformed)]), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn only_the_shortest_form_of_an_integer_is_parsed() {
+        for number in [i64::MIN, -10, -1, 0, 7, 90, i64::MAX] {
+            assert_eq!(parse_integer(alloc::format!("{number}").as_bytes()), Some(number));
+        }
+        let too_large = ["9223372036854775808", "-9223372036854775809", "100000000000000000000"];
+        for text in ["", "-", "-0", "+1", "01", " 1", "1 ", "1-", "1a"].iter().chain(&too_large) {
+            assert_eq!(parse_integer(text.as_bytes()), None, "{text:?}");
         }
     }
 
