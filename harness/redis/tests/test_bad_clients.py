@@ -83,6 +83,16 @@ def test_an_endless_script_is_stopped_while_others_are_served(cluster, raw):
     assert raw("EVAL", "return 1", 1, "key") == 1
 
 
+def test_a_pipeline_of_endless_scripts_does_not_delay_those_of_others(cluster, raw):
+    with Raw(cluster.nodes[0]) as bad:
+        bad.socket.sendall(b"".join(encode("EVAL", "while true do end", 1, f"busy{n}") for n in range(8)))
+        served = 0
+        while not select.select([bad.socket], [], [], 0.02)[0]:
+            served += raw("EVAL", "return 1", 1, "key")
+        assert served > 20
+        assert all(bad.read().startswith("-") for _ in range(8))
+
+
 @pytest.mark.parametrize(
     "script",
     ["local s = 'x' while true do s = s .. s end", "local function f() return 1 + f() end return f()"],

@@ -1,6 +1,7 @@
 """The Redis port has the same TLS, credentials and permissions as the other ports."""
 
 import contextlib
+import select
 import ssl
 import time
 import uuid
@@ -10,7 +11,7 @@ import redis
 
 from compat.tools.nodes import wait_for
 from harness.redis.cluster import running, token_of
-from harness.redis.tests.support import SHARDS, Raw, connect
+from harness.redis.tests.support import MIB, SHARDS, TIMEOUT, Raw, connect, encode
 
 
 @pytest.fixture(scope="module")
@@ -42,9 +43,13 @@ def log_in(cluster, raw, permissions):
     """Authenticates the connection as a new principal, and returns its name."""
     name = f"app-{uuid.uuid4().hex}"
     cluster.tool(f"auth principal add {name} " + " ".join(f"--allow {it}" for it in permissions))
-    token = token_of(cluster.build.run(f"tercet auth token create {name}").stdout.decode())
-    wait_for("the node to learn of the token", lambda: raw("AUTH", token) == "+OK")
+    authenticate(cluster, [raw], name)
     return name
+
+
+def authenticate(cluster, connections, name):
+    token = token_of(cluster.build.run(f"tercet auth token create {name}").stdout.decode())
+    wait_for("the node to learn of the token", lambda: all(it("AUTH", token) == "+OK" for it in connections))
 
 
 def test_plain_text_is_refused(cluster, admin):
@@ -150,3 +155,44 @@ def test_a_busy_client_must_authenticate_in_time_too(raw):
         while True:
             raw.socket.sendall(b"PING\r\n" * 1000)
     assert time.monotonic() - began < 18
+
+
+@contextlib.contextmanager
+def crowd(cluster, count):
+    """Connections of one new principal."""
+    with contextlib.ExitStack() as stack:
+        connections = [stack.enter_context(open_tls(cluster)) for _ in range(count)]
+        name = log_in(cluster, connections[0], ["cache:read,cache:write", "script:run"])
+        authenticate(cluster, connections, name)
+        yield connections
+
+
+def test_endless_scripts_of_one_principal_do_not_delay_those_of_another(cluster, admin):
+    assert admin("EVAL", "return 1", 1, "key") == 1
+    with crowd(cluster, 24) as busy:
+        for n, connection in enumerate(busy):
+            connection.socket.sendall(encode("EVAL", "while true do end", 1, f"busy{n}"))
+        assert select.select([it.socket for it in busy], [], [], TIMEOUT)[0]
+        assert admin("EVAL", "return 2", 1, "key") == 2
+        # In the order of arrival, 17 of them would have had to end first.
+        assert len(select.select([it.socket for it in busy], [], [], 0)[0]) <= 12
+        assert all(it.read().startswith("-") for it in busy)
+
+
+def test_the_buffers_of_one_principal_do_not_disconnect_another(cluster, admin):
+    value = b"x" * MIB
+    assert admin("SET", "large", value) == "+OK"
+    with crowd(cluster, 12) as greedy:
+
+        def queue_mib(connection, count):
+            """Returns whether the connection has survived."""
+            with contextlib.suppress(ConnectionError, ssl.SSLError):
+                return all(connection("SET", "key", value) == "+QUEUED" for _ in range(count))
+
+        assert all(it("MULTI") == "+OK" for it in greedy)
+        survivors = [it for it in greedy if queue_mib(it, 50)]
+        assert 0 < len(survivors) < len(greedy)
+        assert admin("MULTI") == "+OK"
+        assert queue_mib(admin, 50)
+        assert admin("DISCARD") == "+OK"
+        assert admin("GET", "large") == value

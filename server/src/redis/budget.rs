@@ -1,38 +1,55 @@
-//! The limit on the memory that all connections of the port use together.
+//! The limit on the memory that all connections of the port use together, and each principal's part of it.
+//!
+//! A principal may use three quarters of what the others leave. Anonymous callers are bound only by the node's limit.
 
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+use wire::auth::PrincipalId;
 
 /// The bytes that a [`Share`] may have whatever the others do.
 pub const FREE_BYTES: usize = 128 << 10;
 /// The bytes that all shares may have beyond [`FREE_BYTES`] each.
 const NODE_BYTES_MAX: usize = 512 << 20;
 
-/// The bytes that are in use.
+/// The bytes that are in use, for each principal that uses any.
 #[derive(Default)]
-pub struct Budget(AtomicUsize);
+pub struct Budget(Mutex<HashMap<PrincipalId, usize>>);
 
 /// The bytes of one connection's buffers, or of the values that one command has read so far.
 pub struct Share<'a> {
     budget: &'a Budget,
+    principal: PrincipalId,
     charged: usize,
 }
 
 impl Budget {
-    pub fn share(&self) -> Share<'_> {
-        Share { budget: self, charged: 0 }
+    pub fn share(&self, principal: PrincipalId) -> Share<'_> {
+        Share { budget: self, principal, charged: 0 }
+    }
+
+    /// Replaces one of a principal's charges. Returns whether the principal was within its limit before.
+    fn replace(&self, principal: PrincipalId, old: usize, new: usize) -> bool {
+        let mut used = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = used.remove(&principal).unwrap_or(0);
+        let left = NODE_BYTES_MAX.saturating_sub(used.values().sum());
+        used.extend(Some((principal, own - old + new)).filter(|(_, bytes)| *bytes > 0));
+        own < if principal == PrincipalId::ANONYMOUS { left } else { left / 4 * 3 }
     }
 }
 
 impl Share<'_> {
-    /// Sets its size. Returns false if it has grown although the budget is spent.
+    /// Sets its size. Returns false if it has grown although its principal is at its limit.
     pub fn resize(&mut self, bytes: usize) -> bool {
-        let bytes = bytes.saturating_sub(FREE_BYTES);
-        let before = std::mem::replace(&mut self.charged, bytes);
-        if bytes < before {
-            self.budget.0.fetch_sub(before - bytes, Relaxed);
+        let new = bytes.saturating_sub(FREE_BYTES);
+        let old = std::mem::replace(&mut self.charged, new);
+        new == old || self.budget.replace(self.principal, old, new) || new < old
+    }
+
+    /// Moves its bytes to another principal. The next [`resize`](Self::resize) charges them.
+    pub fn assign(&mut self, principal: PrincipalId) {
+        if principal != self.principal {
+            *self = self.budget.share(principal);
         }
-        bytes <= before || self.budget.0.fetch_add(bytes - before, Relaxed) <= NODE_BYTES_MAX
     }
 
     /// Whether it is over [`FREE_BYTES`].
@@ -47,13 +64,44 @@ impl Drop for Share<'_> {
     }
 }
 
-#[test]
-fn a_spent_budget_refuses_only_growth_beyond_the_free_bytes() {
-    let budget = Budget::default();
-    let (mut large, mut small) = (budget.share(), budget.share());
-    assert!(large.resize(2 * NODE_BYTES_MAX));
-    assert!(small.resize(FREE_BYTES));
-    assert!(!small.resize(FREE_BYTES + 1));
-    drop(large);
-    assert!(small.resize(FREE_BYTES + 2));
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Grows a share until it is refused, and returns its last accepted size in MiB.
+    fn fill(share: &mut Share<'_>) -> usize {
+        let most = (1..).take_while(|mib| share.resize(FREE_BYTES + (mib << 20))).count();
+        assert!(share.resize(FREE_BYTES + (most << 20)), "it may always shrink");
+        most
+    }
+
+    #[test]
+    fn a_spent_budget_refuses_only_growth_beyond_the_free_bytes() {
+        let budget = Budget::default();
+        let [mut large, mut small] = [PrincipalId::ANONYMOUS; 2].map(|it| budget.share(it));
+        assert_eq!(fill(&mut large), 512);
+        assert!(small.resize(FREE_BYTES));
+        assert!(!small.resize(FREE_BYTES + 1));
+        drop(large);
+        assert!(small.resize(FREE_BYTES + 2));
+    }
+
+    #[test]
+    fn a_principal_at_its_limit_leaves_some_to_each_other() {
+        let budget = Budget::default();
+        let mut shares = [2, 2, 3, 4].map(|id| budget.share(PrincipalId(id)));
+        assert_eq!(shares.each_mut().map(fill), [384, 0, 96, 24]);
+        drop(shares);
+        assert!(budget.0.lock().unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_connection_takes_its_bytes_to_its_next_principal() {
+        let budget = Budget::default();
+        let [mut moved, mut other] = [2, 3].map(|id| budget.share(PrincipalId(id)));
+        assert!(moved.resize(FREE_BYTES + (300 << 20)));
+        moved.assign(PrincipalId(3));
+        assert!(moved.resize(FREE_BYTES + (300 << 20)));
+        assert_eq!(fill(&mut other), 84);
+    }
 }

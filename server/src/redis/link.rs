@@ -10,6 +10,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use wire::auth::PrincipalId;
 
 const READ_BYTES_MIN: usize = 2 << 10;
 /// The input that is read ahead while replies wait. Some clients write a whole pipeline before they read.
@@ -30,7 +31,7 @@ pub struct Link<'a> {
     pub login_deadline: Option<Instant>,
     read_bytes: usize,
     has_ended: bool,
-    share: Share<'a>,
+    pub share: Share<'a>,
 }
 
 impl<'a> Link<'a> {
@@ -44,7 +45,7 @@ impl<'a> Link<'a> {
             login_deadline: None,
             read_bytes: READ_BYTES_MIN,
             has_ended,
-            share: budget.share(),
+            share: budget.share(PrincipalId::ANONYMOUS),
         }
     }
 
@@ -125,7 +126,9 @@ impl<'a> Link<'a> {
     fn charge(&mut self) -> io::Result<()> {
         match self.share.resize(self.input.len() + self.output.len() + self.held_bytes) {
             true => Ok(()),
-            false => Err(io::Error::other("the port's connections buffer too much")),
+            false => {
+                Err(io::Error::other("the connections of its principal or node buffer too much"))
+            }
         }
     }
 }

@@ -3,14 +3,15 @@
 //! Engines check every request too. But they refuse a request as a whole, and connections share requests, so a forbidden command
 //! must not get into one.
 
+use super::clients::Registration;
 use super::failure;
+use super::turns::Owner;
 use crate::security::{Caller, Guard, Refusal, Standing, Visitor};
 use resp::{Part, Reply};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use tls::Remote;
 use wire::Code;
-use wire::auth::{Denial, Need, Scope, Verb, Verbs, rules};
+use wire::auth::{Denial, Need, PrincipalId, Scope, Verb, Verbs, rules};
 
 /// The user that clients name when they have only a password.
 const DEFAULT_USER: &[u8] = b"default";
@@ -26,13 +27,15 @@ pub struct Login<'a> {
 #[derive(Clone)]
 pub struct Permit {
     guard: Arc<Guard>,
+    connection: u64,
     pub caller: Caller,
 }
 
 impl<'a> Login<'a> {
-    pub fn new(guard: &'a Arc<Guard>, address: SocketAddr, remote: Option<Remote>) -> Login<'a> {
-        let visitor = Visitor::new(guard, Some(address), remote);
-        let permit = Permit { guard: Arc::clone(guard), caller: Caller::ANONYMOUS };
+    pub fn new(guard: &'a Arc<Guard>, client: &Registration, remote: Option<Remote>) -> Login<'a> {
+        let visitor = Visitor::new(guard, Some(client.address()), remote);
+        let permit =
+            Permit { guard: Arc::clone(guard), connection: client.id(), caller: Caller::ANONYMOUS };
         let mut login = Login { visitor, token: Box::default(), permit };
         login.refresh();
         login
@@ -98,6 +101,12 @@ impl<'a> Login<'a> {
 }
 
 impl Permit {
+    /// The owner of the caller's tasks on the Lua threads.
+    pub fn owner(&self) -> Owner {
+        let principal = self.caller.identity().map_or(PrincipalId::ANONYMOUS, |it| it.principal);
+        Owner { principal, connection: self.connection }
+    }
+
     /// Checks the permissions for a part of a command.
     pub fn part(&self, part: &Part) -> Result<(), Reply> {
         if self.caller.identity().is_none() {

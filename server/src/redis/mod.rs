@@ -8,7 +8,9 @@
 //! | `login` | credentials and permissions |
 //! | `store`, `batch` | reads and blind writes, and the requests that connections share for them |
 //! | `transactions` | commands that read and then write, queued by hash tag |
-//! | `scripts` | the Lua threads, and loaded scripts |
+//! | `pipeline` | consecutive scripts of one connection |
+//! | `scripts` | loaded scripts |
+//! | `workers`, `turns` | the Lua threads, and the order in which they take tasks |
 //! | `keyspace` | `KEYS`, `SCAN`, `DBSIZE` and the flushes |
 //! | `failure` | the replies for failed requests |
 //! | `clients`, `info` | `CLIENT`, `INFO` and `CONFIG` |
@@ -33,6 +35,8 @@ mod scripts;
 mod session;
 mod store;
 mod transactions;
+mod turns;
+mod workers;
 
 use crate::gateway::{self, Tenants};
 use crate::http::{Admit, Handshakes, Site, Stream, sleep};

@@ -1,38 +1,28 @@
-//! The threads that run Lua, and the scripts that are known by their digests.
+//! The scripts that are known by their digests, and the run of one script.
 //!
 //! `SCRIPT LOAD` stores a script in the cluster, so that every node finds it. A node also caches the scripts that it has seen.
 
 use super::keyspace;
 use super::login::Permit;
 use super::store::Store;
+use super::workers::Workers;
 use bytes::Bytes;
-use crossbeam::channel::{Receiver, Sender};
-use lua::{Limits, Outcome, Sandbox, Script};
+use lua::{Outcome, Sandbox, Script};
 use resp::{Eval, Overlay, Part, Protocol, Reply, ScriptCommand, ScriptHost};
 use std::collections::HashMap;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use wire::cache::redis::SCRIPTS;
 
-/// The number of Lua threads. They start when all others are busy.
-const THREADS_MAX: usize = 8;
-/// The stack that the sandbox needs, in bytes.
-const STACK_BYTES: usize = 8 << 20;
 /// The size of the node's cache of scripts, in bytes. A full cache is emptied.
 const CACHE_BYTES_MAX: usize = 16 << 20;
 /// The bytes that a cached script counts for in addition to its source.
 const ENTRY_BYTES: usize = 256;
 const DIGEST_BYTES: usize = 40;
 
-type Work = Box<dyn FnOnce(&mut Sandbox) + Send>;
-
 /// A node's Lua threads and its cache of scripts.
+#[derive(Default)]
 pub struct Scripts {
-    queue: (Sender<Work>, Receiver<Work>),
-    threads: Mutex<usize>,
-    /// The number of tasks that are queued or running.
-    tasks: Arc<AtomicUsize>,
+    pub workers: Arc<Workers>,
     cache: Mutex<Cache>,
 }
 
@@ -42,54 +32,7 @@ struct Cache {
     bytes: usize,
 }
 
-impl Default for Scripts {
-    fn default() -> Scripts {
-        let (threads, tasks, cache) = Default::default();
-        Scripts { queue: crossbeam::channel::unbounded(), threads, tasks, cache }
-    }
-}
-
 impl Scripts {
-    /// Runs a task on a Lua thread.
-    pub async fn work<T: Send + 'static>(
-        &self,
-        task: impl FnOnce(&mut Sandbox) -> T + Send + 'static,
-    ) -> Result<T, Reply> {
-        self.ensure_thread()?;
-        let ((tell, told), tasks) = (async_channel::bounded(1), Arc::clone(&self.tasks));
-        tasks.fetch_add(1, Relaxed);
-        let work = Box::new(move |sandbox: &mut Sandbox| {
-            let result = task(sandbox);
-            tasks.fetch_sub(1, Relaxed);
-            let _connection_closed = tell.try_send(result);
-        });
-        self.queue.0.send(work).expect("this value holds a receiver");
-        Ok(told.recv().await.expect("a panic ends the process"))
-    }
-
-    fn ensure_thread(&self) -> Result<(), Reply> {
-        let mut threads = lock(&self.threads);
-        if self.tasks.load(Relaxed) < *threads || *threads == THREADS_MAX {
-            return Ok(());
-        }
-        let queue = self.queue.1.clone();
-        let serve = move || {
-            let mut sandbox = Sandbox::new(Limits::default()).expect("Lua's libraries load");
-            queue.iter().for_each(|work| work(&mut sandbox));
-        };
-        let builder = std::thread::Builder::new().name("tercet-lua".into()).stack_size(STACK_BYTES);
-        match builder.spawn(serve) {
-            Ok(_) => *threads += 1,
-            Err(why) if *threads == 0 => {
-                return Err(Reply::error(format!(
-                    "TRYAGAIN cannot start a thread for scripts: {why}"
-                )));
-            }
-            Err(_) => {}
-        }
-        Ok(())
-    }
-
     /// Caches a script on this node.
     pub fn remember(&self, source: &[u8]) -> Script {
         // The copy keeps no connection's buffer alive.
@@ -129,12 +72,16 @@ async fn find(store: &Store, digest: &[u8]) -> Result<Option<Script>, Reply> {
 }
 
 /// Runs a subcommand of `SCRIPT`.
-pub async fn command(store: &Store, command: ScriptCommand) -> Result<Reply, Reply> {
+pub async fn command(
+    store: &Store,
+    permit: &Permit,
+    command: ScriptCommand,
+) -> Result<Reply, Reply> {
     match command {
         ScriptCommand::Load(source) => {
             let script = Script::new(source.clone());
             let digest = script.sha().to_owned();
-            store.scripts.work(move |lua| lua.compile(&script)).await??;
+            store.scripts.workers.run(permit.owner(), move |lua| lua.compile(&script)).await??;
             store.scripts.remember(&source);
             let stored = store.run_one(Part::set(key(digest.as_bytes()), source)).await;
             if stored.is_error() { Err(stored) } else { Ok(Reply::bulk(digest)) }

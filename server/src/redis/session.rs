@@ -71,7 +71,7 @@ impl<'a> Session<'a> {
         client: &'a Registration,
         stream: Stream,
     ) -> Self {
-        let login = Login::new(&port.site.guard, client.address(), stream.remote());
+        let login = Login::new(&port.site.guard, client, stream.remote());
         let link = Link::new(stream, &port.budget);
         let (protocol, replies, database, run, multi, watches, is_closing) = Default::default();
         Session {
@@ -162,6 +162,9 @@ impl<'a> Session<'a> {
     /// Returns whether the client may run commands. If not, it has a limited time to authenticate.
     fn note_login(&mut self) -> bool {
         let is_logged_in = self.login.check().is_ok();
+        if let Some(identity) = self.login.permit.caller.identity() {
+            self.link.share.assign(identity.principal);
+        }
         let deadline = || self.link.login_deadline.unwrap_or_else(|| Instant::now() + LOGIN_WITHIN);
         self.link.login_deadline = (!is_logged_in).then(deadline);
         is_logged_in
@@ -245,6 +248,9 @@ impl<'a> Session<'a> {
             return Ok(());
         }
         let run = std::mem::take(&mut self.run);
+        // The next run is likely to be as long. A run has a limited size.
+        self.run.parts.reserve_exact(run.commands.len());
+        self.run.commands.reserve_exact(run.commands.len());
         let limit = if run.commands.len() > 1 { RUN_READ_BYTES_MAX } else { READ_BYTES_MAX };
         if self.send(&run, &run.commands, limit).await? {
             return Ok(());
@@ -336,7 +342,7 @@ impl<'a> Session<'a> {
             }
             Command::Script(command) => {
                 permit.scripts()?;
-                return scripts::command(&*self.store()?, command).await;
+                return scripts::command(&*self.store()?, permit, command).await;
             }
             Command::Watch(_) if self.multi.is_some() => {
                 return Err(Reply::error("ERR WATCH inside MULTI is not allowed"));

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use wire::Code;
 use wire::cache::ops::{Keyed, OP_BYTES, Outcome};
+use wire::limits::APPLY_OPS_MAX;
 
 /// The number of requests that one connection has in flight.
 const UNITS_AT_ONCE: usize = 32;
@@ -23,7 +24,8 @@ const UNITS_AT_ONCE: usize = 32;
 pub const REROUTES_MAX: u32 = 50;
 /// The pause before that, in which the client learns the new layout.
 pub const REROUTE_PAUSE: Duration = Duration::from_millis(20);
-const SHORT_OF_MEMORY: &str = "TRYAGAIN the node's Redis clients are using over 512 MiB of buffers";
+const SHORT_OF_MEMORY: &str =
+    "TRYAGAIN the Redis clients of this principal or node have used up their buffers";
 
 /// The index of a part, and whether it belongs to the atomic group of the one before.
 pub type Member = (usize, bool);
@@ -82,7 +84,7 @@ impl Store {
         };
         let replies = vec![Reply::Null; parts.len()];
         let mut run = Run { parts, replies, due: members, reroutes: 0, read_bytes: 0 };
-        let (mut is_first, mut share) = (false, self.budget.share());
+        let (mut is_first, mut share) = (false, self.budget.share(self.gateway.principal()));
         while !run.due.is_empty() {
             let (reroutes, Some(units)) = (run.reroutes, run.take_units(delegate)) else {
                 return fail(errors::GROUP_TOO_LARGE);
@@ -166,7 +168,8 @@ impl Run<'_> {
     /// Routes the due groups. Returns `None` if one is too large for a request.
     fn take_units(&mut self, delegate: &Delegate) -> Option<Vec<Unit>> {
         let (layout, mut units) = (delegate.layout(), Vec::<Unit>::new());
-        for group in std::mem::take(&mut self.due).chunk_by(|_, next| next.1) {
+        let due = std::mem::take(&mut self.due);
+        for group in due.chunk_by(|_, next| next.1) {
             let size = size_of_parts(group.iter().map(|(at, _)| &self.parts[*at]));
             if !size.fits() {
                 return None;
@@ -179,7 +182,11 @@ impl Run<'_> {
                     unit.members.extend(group);
                 }
                 _ if is_full => self.due.extend(group),
-                _ => units.push(Unit { shard, size, members: group.to_vec() }),
+                _ => {
+                    let mut members = Vec::with_capacity(due.len().min(APPLY_OPS_MAX));
+                    members.extend(group);
+                    units.push(Unit { shard, size, members });
+                }
             }
         }
         Some(units)

@@ -232,7 +232,7 @@ async fn attempt(
         let may_run = !has_lost_absence(delegate, job, mark).await.map_err(Setback::Request)?;
         jobs.push(may_run.then(|| Arc::clone(job)));
     }
-    let needs_lua = waiting.iter().any(|it| !it.job.scripts.is_empty());
+    let first_script = waiting.iter().find(|it| !it.job.scripts.is_empty());
     let run = move |mut sandbox: Option<&mut Sandbox>| {
         let (began, mut results) = (Instant::now(), Vec::new());
         for job in jobs {
@@ -243,9 +243,12 @@ async fn attempt(
         }
         (results, overlay)
     };
-    let (results, overlay) = match needs_lua {
-        true => store.scripts.work(|lua| run(Some(lua))).await.map_err(Setback::OverLimit)?,
-        false => run(None),
+    let (results, overlay) = match first_script.map(|it| it.job.permit.owner()) {
+        Some(owner) => {
+            let ran = store.scripts.workers.run(owner, |lua| run(Some(lua)));
+            ran.await.map_err(Setback::OverLimit)?
+        }
+        None => run(None),
     };
     commit(store, delegate, &overlay.commit(mark)).await.map(|()| results)
 }
