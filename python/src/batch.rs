@@ -2,7 +2,7 @@
 
 use crate::cache::{PutOptions, prepare_delete, prepare_put};
 use crate::call::Call;
-use crate::convert::{Data, Seconds};
+use crate::convert::{Data, Integer, Seconds};
 use crate::local::Local;
 use crate::locks::Guard;
 use crate::queues::{Message, Outgoing};
@@ -34,16 +34,16 @@ impl Batch {
         self.add(|client, batch| Ok(batch.put(prepare_put(&client.cache(), key, value, options)?)))
     }
 
-    fn delete(&mut self, key: Data<'_>, if_version: Option<u64>) -> PyResult<()> {
+    fn delete(&mut self, key: Data<'_>, if_version: Option<Integer<u64>>) -> PyResult<()> {
         self.add(|client, batch| Ok(batch.delete(prepare_delete(&client.cache(), key, if_version))))
     }
 
-    fn check(&mut self, key: Data<'_>, version: Option<u64>) -> PyResult<()> {
-        self.add(|_, batch| Ok(batch.check(key, version)))
+    fn check(&mut self, key: Data<'_>, version: Option<Integer<u64>>) -> PyResult<()> {
+        self.add(|_, batch| Ok(batch.check(key, version.map(|it| it.0))))
     }
 
-    fn increment(&mut self, key: Data<'_>, by: i64, ttl: Option<Seconds>) -> PyResult<()> {
-        self.add(|_, batch| Ok(batch.increment(key, by, ttl.map(|ttl| ttl.0))))
+    fn increment(&mut self, key: Data<'_>, by: Integer<i64>, ttl: Option<Seconds>) -> PyResult<()> {
+        self.add(|_, batch| Ok(batch.increment(key, by.0, ttl.map(|ttl| ttl.0))))
     }
 
     fn push(&mut self, queue: Data<'_>, body: Data<'_>) -> PyResult<()> {

@@ -1,20 +1,20 @@
 //! The cache, with its listings, watches, fills and near caches.
 
 use crate::call::{Call, lock};
-use crate::convert::{Binary, Data, Seconds, Text, error, failure};
+use crate::convert::{Binary, Data, Integer, Seconds, Text, error, failure};
 use crate::local::Local;
 use crate::locks::Guard;
-use client::cache::{ChangeKind, List, Position};
-use client::{Delete, Entry, Filled, Freshness, LostWrites, Put};
+use client::cache::{Change, ChangeKind, List, Position};
+use client::{Delete, Entry, Error, Filled, Freshness, LostWrites, Put};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
-use std::task::Waker;
+use std::task::{Context, Poll, Waker, ready};
 
 /// The TTL, whether the key must be absent, and the version that it must have.
-pub type PutOptions = (Option<Seconds>, bool, Option<u64>);
+pub type PutOptions = (Option<Seconds>, bool, Option<Integer<u64>>);
 
 #[pyclass(frozen, module = "tercet._native")]
 pub struct Cache(pub Local<client::Cache>);
@@ -28,7 +28,16 @@ pub struct Listing(Local<List>);
 pub struct Filler(Local<client::Filler>);
 
 #[pyclass(module = "tercet._native")]
-pub struct Watch(Local<Arc<Mutex<client::cache::Watch>>>);
+pub struct Watch(Local<Arc<Mutex<Watching>>>);
+
+struct Watching {
+    watch: client::cache::Watch,
+    /// A change that Python has not taken yet, and the position before it. It outlasts an interrupted call.
+    next: Option<(Change, Position)>,
+}
+
+/// The result of a call that has found a change. Its conversion takes the change.
+struct Changed(Arc<Mutex<Watching>>);
 
 #[pyclass(frozen, module = "tercet._native")]
 pub struct NearCache(pub Local<client::NearCache>);
@@ -46,16 +55,20 @@ pub fn prepare_put(
     match (if_absent, if_version) {
         (false, None) => Ok(put),
         (true, None) => Ok(put.if_absent()),
-        (false, Some(version)) => Ok(put.if_version(version)),
+        (false, Some(version)) => Ok(put.if_version(version.0)),
         (true, Some(_)) => {
             Err(error("InvalidArgument", "if_absent and if_version conflict. Pass only one"))
         }
     }
 }
 
-pub fn prepare_delete(cache: &client::Cache, key: Data<'_>, if_version: Option<u64>) -> Delete {
+pub fn prepare_delete(
+    cache: &client::Cache,
+    key: Data<'_>,
+    if_version: Option<Integer<u64>>,
+) -> Delete {
     match if_version {
-        Some(version) => cache.delete(key).if_version(version),
+        Some(version) => cache.delete(key).if_version(version.0),
         None => cache.delete(key),
     }
 }
@@ -94,7 +107,7 @@ impl Cache {
     fn delete(
         &self,
         key: Data<'_>,
-        if_version: Option<u64>,
+        if_version: Option<Integer<u64>>,
         under: Option<&Guard>,
     ) -> PyResult<Call> {
         let mut delete = prepare_delete(self.0.get()?, key, if_version);
@@ -104,8 +117,8 @@ impl Cache {
         Ok(Call::new(async { Ok(delete.await?.is_some()) }))
     }
 
-    fn increment(&self, key: Data<'_>, by: i64, ttl: Option<Seconds>) -> PyResult<Call> {
-        Ok(Call::new(self.0.get()?.increment(key, by, ttl.map(|ttl| ttl.0))))
+    fn increment(&self, key: Data<'_>, by: Integer<i64>, ttl: Option<Seconds>) -> PyResult<Call> {
+        Ok(Call::new(self.0.get()?.increment(key, by.0, ttl.map(|ttl| ttl.0))))
     }
 
     fn append(&self, key: Data<'_>, value: Data<'_>) -> PyResult<Call> {
@@ -139,7 +152,10 @@ impl Cache {
             Some(Ok(position)) => self.0.get()?.watch_from(prefix, &position),
             Some(Err(why)) => return Err(failure(why)),
         };
-        Ok(Call::new(async { Ok(Watch(Local::new(Arc::new(Mutex::new(started.await?))))) }))
+        Ok(Call::new(async {
+            let watching = Watching { watch: started.await?, next: None };
+            Ok(Watch(Local::new(Arc::new(Mutex::new(watching)))))
+        }))
     }
 }
 
@@ -181,13 +197,38 @@ impl Filler {
 impl Watch {
     #[getter]
     fn position(&self) -> PyResult<String> {
-        Ok(lock(self.0.get()?).position().to_string())
+        let Watching { watch, next } = &*lock(self.0.get()?);
+        Ok(next.as_ref().map_or_else(|| watch.position().to_string(), |it| it.1.to_string()))
     }
 
     fn next(&self) -> PyResult<Call> {
-        let watch = Arc::clone(self.0.get()?);
+        let watching = Arc::clone(self.0.get()?);
         Ok(Call::new(async move {
-            let change = poll_fn(|context| pin!(lock(&watch).changed()).poll(context)).await?;
+            poll_fn(|context| lock(&watching).poll(context)).await?;
+            Ok(Changed(watching))
+        }))
+    }
+}
+
+impl Watching {
+    /// Waits until `next` has a change.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        if self.next.is_none() {
+            let before = self.watch.position();
+            self.next = Some((ready!(pin!(self.watch.changed()).poll(context))?, before));
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<'py> IntoPyObject<'py> for Changed {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        let next = lock(&self.0).next.take();
+        let fields = next.map(|(change, _)| {
             let kind = match change.became {
                 ChangeKind::Written => "written",
                 ChangeKind::Passed => "superseded",
@@ -198,8 +239,9 @@ impl Watch {
                 _ => "other",
             };
             let value = (change.became == ChangeKind::Written).then_some(Binary(change.value));
-            Ok((Text(change.key), kind, value, change.number))
-        }))
+            (Text(change.key), kind, value, change.number)
+        });
+        fields.into_bound_py_any(py)
     }
 }
 

@@ -84,10 +84,13 @@ impl Call {
         loop {
             let left = deadline.map_or(Duration::MAX, |it| it.duration_since(Instant::now()));
             let steps = self.steps().get_mut()?;
-            match py.detach(|| client::wait_timeout(steps, left.min(SIGNAL_INTERVAL))) {
+            let finish = py.detach(|| client::wait_timeout(steps, left.min(SIGNAL_INTERVAL)));
+            // A pending `KeyboardInterrupt` would discard the result, so it is raised before the result is taken.
+            py.check_signals()?;
+            match finish {
                 Some(finish) => return finish(py),
                 None if left <= SIGNAL_INTERVAL => return Ok(py.None()),
-                None => py.check_signals()?,
+                None => {}
             }
         }
     }

@@ -3,7 +3,7 @@
 use crate::batch::Batch;
 use crate::cache::{Cache, NearCache};
 use crate::call::Call;
-use crate::convert::{Data, Seconds, Text, failure};
+use crate::convert::{Data, Integer, Seconds, Text, failure};
 use crate::local::Local;
 use crate::locks::{Guard, LockOptions, Transaction};
 use crate::queues::Topic;
@@ -79,10 +79,10 @@ impl Connection {
         &self,
         queue: Data<'_>,
         body: Data<'_>,
-        priority: u8,
+        priority: Integer<u8>,
         under: Option<&Guard>,
     ) -> PyResult<Call> {
-        let mut queue = self.client.get()?.queue(queue).priority(priority);
+        let mut queue = self.client.get()?.queue(queue).priority(priority.0);
         if let Some(guard) = under {
             queue = queue.under(guard.held()?);
         }
@@ -99,8 +99,8 @@ impl Connection {
         Ok(Topic(Local::new(self.client.get()?.topic(name))))
     }
 
-    fn near_cache(&self, bytes_max: usize) -> PyResult<NearCache> {
-        Ok(NearCache(Local::new(self.client.get()?.near_cache(bytes_max).map_err(failure)?)))
+    fn near_cache(&self, bytes_max: Integer<usize>) -> PyResult<NearCache> {
+        Ok(NearCache(Local::new(self.client.get()?.near_cache(bytes_max.0).map_err(failure)?)))
     }
 
     fn batch(&self) -> PyResult<Batch> {

@@ -1,7 +1,7 @@
 //! Conversions of arguments, results and errors.
 
 use client::{Detail, Error};
-use pyo3::exceptions::PyTypeError;
+use pyo3::exceptions::{PyOverflowError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyString};
 use std::borrow::Cow;
@@ -16,6 +16,10 @@ pub struct Data<'a>(pub Cow<'a, [u8]>);
 /// A duration, which Python gives in seconds.
 #[derive(Clone, Copy)]
 pub struct Seconds(pub Duration);
+
+/// An integer argument. One that `T` cannot hold raises `InvalidArgument`.
+#[derive(Clone, Copy)]
+pub struct Integer<T>(pub T);
 
 /// A result that becomes `bytes`.
 pub struct Binary<T>(pub T);
@@ -59,6 +63,27 @@ impl FromPyObject<'_, '_> for Seconds {
         Err(error("InvalidArgument", &format!("a duration must be at least 0 s; got {seconds}")))
     }
 }
+
+macro_rules! extract_integers {
+    ($($type:ty),*) => {$(
+        impl FromPyObject<'_, '_> for Integer<$type> {
+            type Error = PyErr;
+
+            fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+                object.extract().map(Integer).map_err(|why: PyErr| {
+                    if !why.is_instance_of::<PyOverflowError>(object.py()) {
+                        return why;
+                    }
+                    let (min, max) = (<$type>::MIN, <$type>::MAX);
+                    let text = format!("expected an integer from {min} to {max}; got {}", &*object);
+                    error("InvalidArgument", &text)
+                })
+            }
+        }
+    )*};
+}
+
+extract_integers!(u8, u32, u64, usize, i64);
 
 impl<'py, T: AsRef<[u8]>> IntoPyObject<'py> for Binary<T> {
     type Target = PyBytes;
@@ -106,10 +131,10 @@ pub fn failure(error: Error) -> PyErr {
     create(class, &error.to_string(), code, version.filter(|version| *version > 0))
 }
 
-/// Like [`failure`], for an error that concerns a guard. The end of its session is then the loss of its lock.
+/// Like [`failure`], for an error that concerns a guard. The end of its session or client is then the loss of its lock.
 pub fn lock_failure(error: Error) -> PyErr {
     match error {
-        Error::SessionLost { .. } => {
+        Error::SessionLost { .. } | Error::Closed { .. } => {
             create("LockLost", &error.to_string(), error.code().map(|code| code.slug()), None)
         }
         error => failure(error),

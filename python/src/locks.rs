@@ -1,7 +1,7 @@
 //! Lock guards and transactions.
 
 use crate::call::Call;
-use crate::convert::{Data, Seconds, lock_failure};
+use crate::convert::{Data, Integer, Seconds, lock_failure};
 use crate::local::Local;
 use async_channel::{Receiver, Sender};
 use client::{Error, Lock, LockGuard};
@@ -10,7 +10,8 @@ use pyo3::prelude::*;
 use std::sync::OnceLock;
 
 /// Whether it is shared, the lease, the minimum hold time, the note, and a semaphore's weight and permits.
-pub type LockOptions = (bool, Option<Seconds>, Seconds, String, Option<(u32, u32)>);
+pub type LockOptions =
+    (bool, Option<Seconds>, Seconds, String, Option<(Integer<u32>, Integer<u32>)>);
 
 #[pyclass(module = "tercet._native")]
 pub struct Guard {
@@ -51,7 +52,7 @@ impl Guard {
         if let Some(lease) = lease {
             lock = lock.lease(lease.0);
         }
-        if let Some((weight, permits)) = permits {
+        if let Some((Integer(weight), Integer(permits))) = permits {
             lock = lock.permits(weight, permits);
         }
         Call::new(async {

@@ -1,13 +1,15 @@
 //! Topics, their messages, and the consumer that keeps extending the visibility timeout of its current message.
 
 use crate::call::{Call, lock};
-use crate::convert::{Binary, Data, Seconds, Text};
+use crate::convert::{Binary, Data, Integer, Seconds, Text};
 use crate::local::Local;
 use client::topic::{AckKind, ConsumerOptions, Policy, Received, SubQueue};
 use pyo3::prelude::*;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use wire::limits::LEASE_MS_MAX;
 
 /// The number of extensions per visibility timeout. A prefetched message may arrive with only half of its timeout left.
 const EXTENSIONS: u32 = 4;
@@ -25,6 +27,8 @@ pub struct Message {
     pub received: Local<Received>,
     /// The consumer's current message, which is this one until it is acked or the next one is requested.
     current: Option<Local<Current>>,
+    /// Whether Python has read it. Otherwise its call was interrupted, and dropping it gives it back.
+    is_read: AtomicBool,
 }
 
 #[pyclass(module = "tercet._native")]
@@ -55,14 +59,14 @@ impl Outgoing {
     #[new]
     fn new(
         body: Data<'_>,
-        priority: u8,
+        priority: Integer<u8>,
         delay: Seconds,
         ttl: Option<Seconds>,
         group: Data<'_>,
         dedup: Data<'_>,
         headers: Headers<'_>,
     ) -> PyResult<Outgoing> {
-        let mut message = client::topic::Outgoing::new(body.0).priority(priority).delay(delay.0);
+        let mut message = client::topic::Outgoing::new(body.0).priority(priority.0).delay(delay.0);
         if let Some(ttl) = ttl {
             message = message.ttl(ttl.0);
         }
@@ -82,11 +86,12 @@ impl Topic {
 
     fn create(
         &self,
-        partitions: u32,
-        deliveries_max: u32,
+        partitions: Integer<u32>,
+        deliveries_max: Integer<u32>,
         backoff: Seconds,
         backoff_max: Seconds,
     ) -> PyResult<Call> {
+        let (partitions, deliveries_max) = (partitions.0, deliveries_max.0);
         let (backoff_ms, backoff_ms_max) = (millis(backoff), millis(backoff_max));
         let policy =
             Policy { partitions, deliveries_max, backoff_ms, backoff_ms_max, ..Policy::DEFAULT };
@@ -108,13 +113,16 @@ impl Topic {
 
     fn pop(&self, visibility: Seconds, wait: Seconds, dead: bool) -> PyResult<Call> {
         let popped = self.0.get()?.pop(options(visibility, 0, dead), wait.0);
-        Ok(Call::new(async {
-            Ok(popped.await?.map(|it| Message { received: Local::new(it), current: None }))
-        }))
+        Ok(Call::new(async { Ok(popped.await?.map(|it| Message::new(it, None))) }))
     }
 
-    fn consumer(&self, visibility: Seconds, prefetch: u32, dead: bool) -> PyResult<Consumer> {
-        let consumer = self.0.get()?.consumer(options(visibility, prefetch, dead));
+    fn consumer(
+        &self,
+        visibility: Seconds,
+        prefetch: Integer<u32>,
+        dead: bool,
+    ) -> PyResult<Consumer> {
+        let consumer = self.0.get()?.consumer(options(visibility, prefetch.0, dead));
         let (current, (_stop, stopped)) = (Current::default(), mpsc::channel());
         let extended = current.clone();
         // A native thread keeps extending while the handler holds the GIL or blocks the event loop.
@@ -149,7 +157,7 @@ impl Consumer {
         Ok(Call::new(async move {
             Ok(next.await?.map(|received| {
                 current.set(Some(received.clone()));
-                Message { received: Local::new(received), current: Some(Local::new(current)) }
+                Message::new(received, Some(current))
             }))
         }))
     }
@@ -163,9 +171,17 @@ impl Consumer {
 }
 
 impl Message {
+    fn new(received: Received, current: Option<Current>) -> Message {
+        let (received, current) = (Local::new(received), current.map(Local::new));
+        Message { received, current, is_read: AtomicBool::new(false) }
+    }
+
     fn end(&self, how: AckKind) -> PyResult<Call> {
         let received = self.received.get()?;
-        if let Some(current) = &self.current {
+        // The client refuses a longer delay, so the delivery continues.
+        let is_refused =
+            matches!(how, AckKind::Nack(it) if it > Duration::from_millis(LEASE_MS_MAX.into()));
+        if let Some(current) = self.current.as_ref().filter(|_| !is_refused) {
             let is_this =
                 |it: &mut Received| (it.id, it.delivery) == (received.id, received.delivery);
             lock(&current.get()?.0).take_if(is_this);
@@ -174,13 +190,24 @@ impl Message {
     }
 }
 
+impl Drop for Message {
+    fn drop(&mut self) {
+        if !*self.is_read.get_mut() && !self.received.is_inherited() {
+            // The client sends it although the call is dropped.
+            drop(self.end(AckKind::GiveBack));
+        }
+    }
+}
+
 #[pymethods]
 impl Message {
     /// Returns the body, id, delivery number, priority, group and headers.
     fn fields<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         let it = self.received.get()?;
+        self.is_read.store(true, Relaxed);
         let headers = it.headers.iter().map(|(name, value)| (Text(name), Binary(value)));
-        let (body, id, headers) = (Binary(&it.payload), it.id.to_string(), Vec::from_iter(headers));
+        let (body, id, headers) =
+            (Binary(&it.payload), it.first.to_string(), Vec::from_iter(headers));
         let fields = (body, id, it.delivery, it.priority, Text(&it.group), headers);
         Ok(fields.into_pyobject(py)?.into_any())
     }

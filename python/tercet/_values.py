@@ -1,9 +1,5 @@
 """The plain values that the blocking and the asyncio API share."""
 
-import datetime
-import decimal
-import enum
-import uuid
 from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
 
 Data: TypeAlias = str | bytes | bytearray
@@ -61,31 +57,3 @@ class Codec(Protocol):
     def dumps(self, value: Any, /) -> Data: ...
 
     def loads(self, data: bytes, /) -> Any: ...
-
-
-# The types whose `repr` identifies a value, and is the same in every process.
-_SCALARS = (
-    str,
-    bytes,
-    int,
-    float,
-    type(None),
-    datetime.date,
-    datetime.timedelta,
-    decimal.Decimal,
-    enum.Enum,
-    uuid.UUID,
-)
-
-
-def canonical(value: object) -> str:
-    """Returns a text that identifies a function's argument in every process."""
-    if isinstance(value, _SCALARS):
-        return repr(value)
-    if isinstance(value, list | tuple):
-        return f"{type(value).__name__}({','.join(map(canonical, value))})"
-    if isinstance(value, set | frozenset):
-        return f"set({','.join(sorted(map(canonical, value)))})"
-    if isinstance(value, dict):
-        return f"dict({','.join(sorted(map(canonical, value.items())))})"
-    raise TypeError(f"an argument of type {type(value).__name__} cannot be part of a cache key. Pass key= to cached()")

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import os
 import random
+import threading
 
 import pytest
 from support import DEADLINE, waiters
@@ -30,6 +31,16 @@ def test_concurrent_first_calls_share_one_connection(client, name):
     before = len(os.listdir("/proc/self/task"))
     asyncio.run(main())
     assert len(os.listdir("/proc/self/task")) <= before + 1
+
+
+def test_event_loops_in_several_threads_can_make_the_first_call(client, name, threads):
+    barrier = threading.Barrier(8)
+
+    async def count():
+        barrier.wait()
+        return await asyncio.wait_for(client.cache.increment(name), DEADLINE)
+
+    assert sorted(threads.map(asyncio.run, [count() for _ in range(8)])) == [*range(1, 9)]
 
 
 def test_finished_event_loops_leave_no_descriptors(client, name):
@@ -111,6 +122,16 @@ def test_a_loss_can_cancel_the_holder(cluster, client, name):
 
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(main())
+
+
+def test_a_loss_callback_can_be_a_coroutine_function(cluster, client, name):
+    async def main():
+        reasons = asyncio.Queue()
+        (await client.lock(name).acquire()).on_lost(reasons.put)
+        await asyncio.to_thread(cluster.tool, f"lock revoke {name} --reason test")
+        assert (await asyncio.wait_for(reasons.get(), TIMEOUT)).code == "taken"
+
+    asyncio.run(main())
 
 
 def test_tasks_compute_once_and_take_over_from_a_cancelled_one(client, name):

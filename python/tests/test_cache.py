@@ -1,3 +1,4 @@
+import functools
 import pickle
 import threading
 import time
@@ -130,6 +131,37 @@ def test_concurrent_callers_compute_once(other, name, threads):
     assert calls == [2, "2"] and report.__name__ == "report"
     with pytest.raises(TypeError, match="key="):
         report(object())
+
+
+def test_different_functions_do_not_share_results(other, name):
+    def loader(tenant):
+        @other.cache.cached(ttl=60)
+        def load(key):
+            return tenant
+
+        return load
+
+    assert [loader(tenant)(name) for tenant in "aba"] == ["a", "b", "a"]
+    for unnamed in lambda: 1, functools.partial(loader, "a"), other.cache.get:
+        with pytest.raises(TypeError, match="key="):
+            other.cache.cached()(unnamed)
+
+
+def test_scripts_do_not_share_results(other, name):
+    def load_in(script):
+        scope = {"__name__": "__main__"}
+        exec(compile(f"def load(key): return {script!r}", script, "exec"), scope)
+        return other.cache.cached(ttl=60)(scope["load"])(name)
+
+    assert [load_in(script) for script in ("a.py", "b.py")] == ["a.py", "b.py"]
+
+
+def test_a_batch_copies_its_buffers(client, name):
+    buffer = bytearray(b"first")
+    batch = client.batch().put(name, buffer).push(name, buffer)
+    buffer[:] = b"second"
+    batch.commit()
+    assert client.cache.get(name) == client.queue(name).pop().body == b"first"
 
 
 def test_a_key_function_and_a_codec_replace_the_defaults(other, name):

@@ -158,3 +158,19 @@ def test_the_installed_package_has_types(tmp_path):
     errors = [line for line in run("mypy", "--strict", "use.py").splitlines() if ": error:" in line]
     assert len(errors) == 1 and errors[0].startswith("use.py:4: error: Incompatible types")
     assert run("mypy.stubtest", "tercet._native").startswith("Success")
+
+
+def test_bad_arguments_name_their_fault(client, name):
+    for call in [
+        lambda: client.queue(name).push("body", priority=256),
+        lambda: client.semaphore(name, -1).acquire(),
+        lambda: next(client.queue(name).consume(prefetch=-1)),
+        lambda: client.cache.put(name, "value", if_version=-1),
+        lambda: client.cache.increment(name, 1 << 63),
+    ]:
+        with pytest.raises(tercet.InvalidArgument, match="expected an integer from"):
+            call()
+    with pytest.raises(TypeError, match="needs the guard"):
+        client.cache.put(name, "value", under=client.lock(name))
+    with pytest.raises(TypeError, match="list of keys"):
+        client.cache.read(name)

@@ -1,3 +1,4 @@
+import contextlib
 import math
 import queue
 import time
@@ -27,7 +28,7 @@ def test_an_endless_wait_ends_with_the_grant(cluster, client, other, name, threa
     with other.lock(name):
         granted = threads.submit(client.lock(name, wait=math.inf).acquire)
         wait_for("the waiter", lambda: waiters(cluster, name) == 1)
-    assert granted.result(TIMEOUT).valid
+    granted.result(TIMEOUT).release()
 
 
 def test_shared_holders_exclude_only_an_exclusive_one(client, other, name):
@@ -50,8 +51,9 @@ def test_a_guard_may_be_released_inside_its_block(client, other, name):
     held.release()
 
 
-def test_a_collected_guard_releases_its_lock(other, name):
-    other.lock(name).acquire()
+def test_a_discarded_guard_releases_its_lock_and_warns(other, name):
+    with pytest.warns(RuntimeWarning, match="Keep the result of acquire"):
+        other.lock(name).acquire()
     other.lock(name, wait=10).acquire().release()
 
 
@@ -103,10 +105,37 @@ def test_a_callback_reports_a_loss_but_no_release(cluster, other, name):
     reasons = queue.Queue()
     with other.lock(name) as released:
         released.on_lost(reasons.put)
-    revoked = other.lock(name).acquire()
-    revoked.on_lost(reasons.put)
+    other.lock(name).acquire().on_lost(reasons.put)
     cluster.tool(f"lock revoke {name} --reason test")
     assert reasons.get(timeout=TIMEOUT).code == "taken" and reasons.empty()
+
+
+def test_a_blocking_client_refuses_a_callback_that_it_cannot_run(other, name):
+    async def stop(reason): ...
+
+    with other.lock(name) as guard, pytest.raises(TypeError, match="cannot await"):
+        guard.on_lost(stop)
+
+
+def test_closing_the_client_is_a_loss(client, name):
+    with pytest.raises(tercet.LockLost), client.lock(name):
+        client.close()
+
+
+def test_a_block_that_ends_in_another_thread_releases_its_own_guard(other, name, threads):
+    request = other.semaphore(name, 3)
+
+    def hold():
+        with request as guard:
+            yield guard
+
+    blocks = [hold(), hold(), hold()]
+    guards = [threads.submit(next, block).result(TIMEOUT) for block in blocks]
+    with contextlib.ExitStack() as stack:
+        for block in blocks:
+            stack.callback(block.close)
+        next(blocks[0], None)
+        assert [guard.valid for guard in guards] == [False, True, True]
 
 
 def test_threads_that_share_a_request_release_their_own_guards(other, name, threads):
@@ -138,6 +167,15 @@ def test_a_transaction_is_reentrant_and_releases_all_at_its_end(client, other, n
         other.lock(name + it, wait=0).acquire().release()
     with pytest.raises(tercet.Closed):
         transaction.lock(name).acquire()
+
+
+def test_a_lock_that_is_granted_after_its_transaction_is_released(cluster, client, other, name, threads):
+    with other.lock(name), client.transaction() as transaction:
+        late = threads.submit(transaction.lock(name, wait=TIMEOUT).acquire)
+        wait_for("the waiter", lambda: waiters(cluster, name) == 1)
+    with pytest.raises(tercet.Closed, match="transaction ended"):
+        late.result(TIMEOUT)
+    other.lock(name, wait=10).acquire().release()
 
 
 def test_the_younger_transaction_of_a_deadlock_fails(cluster, client, other, name, threads):

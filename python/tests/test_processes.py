@@ -2,6 +2,7 @@
 
 import ctypes
 import multiprocessing
+import pickle
 import signal
 import sys
 import time
@@ -22,7 +23,7 @@ def test_a_waiting_thread_lets_others_run(other, name, threads):
             time.sleep(0.001)
         # A waiter that kept the GIL between its checks for signals would add 50 ms to each sleep.
         assert time.monotonic() - begun < 5 and not granted.done()
-    assert granted.result(TIMEOUT).valid
+    granted.result(TIMEOUT).release()
 
 
 def test_a_near_cache_hit_keeps_the_gil(other, name, threads):
@@ -87,6 +88,39 @@ def test_ctrl_c_interrupts_a_wait(cluster, other, name, wait):
         begun = time.monotonic()
         assert process.stdout.readline() == "interrupted None\n" and time.monotonic() - begun < 10
         wait_for("the waiter to leave", lambda: waiters(cluster, name) == 0)
+
+
+def test_ctrl_c_just_before_a_result_loses_no_message_or_change(cluster, name):
+    program = f"""
+        import signal, threading, time
+        name = {name!r}
+        queue, watch = client.queue(name), client.cache.watch(name)
+
+        def interrupt(wait, write):
+            written = threading.Event()
+            def interrupt_and_write():
+                time.sleep(0.31)
+                signal.raise_signal(signal.SIGINT)
+                write()
+                written.set()
+            try:
+                threading.Thread(target=interrupt_and_write).start()
+                wait()
+            except KeyboardInterrupt:
+                written.wait()
+
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        for turn in range(4):
+            interrupt(lambda: queue.pop(wait=600, visibility=600), lambda: queue.push("popped"))
+            queue.pop(wait=10).ack()
+            interrupt(lambda: next(queue.consume(visibility=600)), lambda: queue.push("consumed"))
+            queue.pop(wait=10).ack()
+            interrupt(watch.next, lambda: client.cache.put(name, str(turn)))
+            resumed = client.cache.watch(name, position=watch.position)
+            assert watch.next(10).value == resumed.next(10).value == b"%d" % turn
+    """
+    with script(cluster, program) as process:
+        assert process.wait(TIMEOUT) == 0
 
 
 def test_an_exit_releases_locks_before_the_session_expires(cluster, other, name):
@@ -189,6 +223,18 @@ def test_children_use_the_handles_of_their_parent(other, name, threads):
     assert [child.exitcode for child in children] == [0] * 4 and all(it.result(TIMEOUT) for it in busy)
     assert near.get(name) == b"20" and topic.stats().ready == 4
     message.ack()
+
+
+def test_handles_that_are_in_use_can_be_pickled(other, name):
+    lock, near, topic = other.lock(name, wait=0), other.near_cache(), other.topic(name)
+    topic.send("sent")
+    near.put(name, "cached")
+    with lock:
+        client, lock_copy, near_copy, topic_copy = pickle.loads(pickle.dumps((other, lock, near, topic)))
+        with client:
+            assert (near_copy.get(name), topic_copy.pop().body) == (b"cached", b"sent")
+            with pytest.raises(tercet.LockUnavailable):
+                lock_copy.acquire()
 
 
 def test_an_asyncio_client_works_in_a_child(cluster, name):

@@ -72,6 +72,8 @@ def test_a_worker_extends_visibility_even_while_it_holds_the_gil(source):
     add("slow")
     messages = queue.consume(visibility=2)
     message = next(messages)
+    with pytest.raises(tercet.InvalidArgument):
+        message.nack(86_400)
     # A function of a PyDLL runs with the GIL.
     ctypes.PyDLL(None).sleep(3)
     assert theirs.pop() is None
@@ -111,10 +113,10 @@ def test_a_topic_carries_headers_groups_delays_and_deduplication(client, name):
 def test_failed_and_rejected_messages_become_dead_letters(client, name):
     topic = client.topic(name)
     topic.create(partitions=2, deliveries_max=2, backoff=0.01)
-    topic.send("fails")
+    sent = {topic.send("fails"): b"fails"}
     for _ in range(2):
         topic.pop(wait=TIMEOUT).nack()
-    topic.send("rejected")
+    sent[topic.send("rejected")] = b"rejected"
     topic.pop().reject()
     wait_for("two dead letters", lambda: topic.stats().dead == 2)
-    assert {topic.pop(dead=True).body for _ in range(2)} == {b"fails", b"rejected"}
+    assert {it.id: it.body for it in [topic.pop(dead=True), topic.pop(dead=True)]} == sent

@@ -4,14 +4,16 @@
 """Batches of writes that are applied atomically."""
 
 from collections.abc import Callable
-from typing import Self
+from typing import Any, Self, TypeVarTuple
 
 from .. import _native
 from .._values import PRIORITY, Data
 from ._link import Link
-from ._locks import Guard
+from ._locks import Guard, native_guard
 from ._queues import Message
 from ._runtime import run
+
+Arguments = TypeVarTuple("Arguments")
 
 
 class Batch:
@@ -21,8 +23,10 @@ class Batch:
         self._link = link
         self._writes: list[Callable[[_native.Batch], None]] = []
 
-    def _add(self, write: Callable[[_native.Batch], None]) -> Self:
-        self._writes.append(write)
+    def _add(self, write: Callable[[_native.Batch, *Arguments], None], *arguments: *Arguments) -> Self:
+        # The caller may reuse its buffers before the commit.
+        kept: Any = [bytes(it) if isinstance(it, bytearray) else it for it in arguments]
+        self._writes.append(lambda batch: write(batch, *kept))
         return self
 
     def put(
@@ -35,35 +39,35 @@ class Batch:
         if_version: int | None = None,
     ) -> Self:
         """Adds a put, with the conditions of `Cache.put`."""
-        return self._add(lambda batch: batch.put(key, value, (ttl, if_absent, if_version)))
+        return self._add(_native.Batch.put, key, value, (ttl, if_absent, if_version))
 
     def delete(self, key: Data, *, if_version: int | None = None) -> Self:
         """Adds a deletion. The batch fails if the key is missing."""
-        return self._add(lambda batch: batch.delete(key, if_version))
+        return self._add(_native.Batch.delete, key, if_version)
 
     def check(self, key: Data, version: int | None) -> Self:
         """Makes the batch conditional on a key having this version or, with `None`, being absent."""
-        return self._add(lambda batch: batch.check(key, version))
+        return self._add(_native.Batch.check, key, version)
 
     def increment(self, key: Data, by: int = 1, *, ttl: float | None = None) -> Self:
         """Adds an increment of a counter."""
-        return self._add(lambda batch: batch.increment(key, by, ttl))
+        return self._add(_native.Batch.increment, key, by, ttl)
 
     def push(self, queue: Data, body: Data) -> Self:
         """Adds a push to the plain queue with this name."""
-        return self._add(lambda batch: batch.push(queue, body))
+        return self._add(_native.Batch.push, queue, body)
 
     def send(self, topic: Data, body: Data, *, delay: float = 0, group: Data = "") -> Self:
         """Adds a send to the topic with this name."""
-        return self._add(lambda batch: batch.send(topic, _native.Outgoing(body, PRIORITY, delay, None, group, "", [])))
+        return self._add(_native.Batch.send, topic, _native.Outgoing(body, PRIORITY, delay, None, group, "", []))
 
     def ack(self, message: Message) -> Self:
         """Adds an acknowledgement. The batch fails if the delivery has ended."""
-        return self._add(lambda batch: batch.ack(message._native))
+        return self._add(_native.Batch.ack, message._native)
 
     def commit(self, *, under: Guard | None = None) -> None:
         """Applies all writes or none. With `under`, it raises `LockLost` unless that lock is still held."""
         batch = (self._link.open()).batch()
         for write in self._writes:
             write(batch)
-        run(batch.commit(under._native if under else None))
+        run(batch.commit(native_guard(under)))

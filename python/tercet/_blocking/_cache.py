@@ -5,18 +5,17 @@
 
 import contextlib
 import functools
-import hashlib
-import inspect
 import json
 from collections.abc import Generator, Callable, Iterable
 from typing import ParamSpec, TypeVar
 
 from .. import _native
+from .._keys import default_key
 from .._native import Call
-from .._values import Change, Codec, Data, Entry, NearStats, canonical
+from .._values import Change, Codec, Data, Entry, NearStats
 from ..errors import Closed
 from ._link import Link
-from ._locks import Guard
+from ._locks import Guard, native_guard, run_waiting
 from ._runtime import run
 
 P = ParamSpec("P")
@@ -64,6 +63,8 @@ class Cache:
 
     def read(self, keys: Iterable[Data]) -> list[Entry | None]:
         """Reads up to 64 keys with the same `{tag}` as one snapshot."""
+        if isinstance(keys, Data):
+            raise TypeError("read() needs a list of keys. For one key, use get() or entry()")
         entries = run((self._link.open()).cache.read(list(keys)))
         return [None if entry is None else Entry(*entry) for entry in entries]
 
@@ -82,11 +83,11 @@ class Cache:
         With `under`, it raises `LockLost` unless that lock is still held. The lock and the key need the same `{tag}`.
         """
         cache = (self._link.open()).cache
-        return run(cache.put(key, value, (ttl, if_absent, if_version), under._native if under else None))
+        return run(cache.put(key, value, (ttl, if_absent, if_version), native_guard(under)))
 
     def delete(self, key: Data, *, if_version: int | None = None, under: Guard | None = None) -> bool:
         """Deletes a key, and returns whether it existed. The conditions are those of `put`."""
-        return run((self._link.open()).cache.delete(key, if_version, under._native if under else None))
+        return run((self._link.open()).cache.delete(key, if_version, native_guard(under)))
 
     def increment(self, key: Data, by: int = 1, *, ttl: float | None = None) -> int:
         """Adds to a decimal counter, and returns the sum. A missing key counts as 0, and is created with `ttl`."""
@@ -126,7 +127,8 @@ class Cache:
         If that caller fails, the next one takes over. A caller that waits for longer than `wait` gets
         `LockUnavailable`. `keep_stale` keeps a copy for that many seconds, which callers get instead of waiting.
         """
-        value, filler = run((self._link.open()).cache.get_or_fill(key, wait))
+        cache = (self._link.open()).cache
+        value, filler = run_waiting(lambda wait: cache.get_or_fill(key, wait), wait)
         if value is not None:
             return value
         if filler is None:
@@ -150,11 +152,11 @@ class Cache:
         """Returns a decorator that caches a function's results with `get_or_fill`.
 
         `key` gets the function's arguments, and returns the cache key. The default is `cached/MODULE.NAME/HASH`, which
-        needs arguments that are plain values. Every caller gets the result as `codec` decodes it.
+        needs a named function with plain values as arguments. Every caller gets the result as `codec` decodes it.
         """
 
         def decorate(function: Callable[P, R]) -> Callable[P, R]:
-            key_of = key or _default_key(function)
+            key_of = key or default_key(function)
 
             @functools.wraps(function)
             def cached_function(*args: P.args, **kwargs: P.kwargs) -> R:
@@ -171,18 +173,6 @@ class Cache:
         return decorate
 
 
-def _default_key(function: Callable[..., object]) -> Callable[..., Data]:
-    signature = inspect.signature(function)
-
-    def key_of(*args: object, **kwargs: object) -> str:
-        bound = signature.bind(*args, **kwargs)
-        bound.apply_defaults()
-        digest = hashlib.sha256(canonical(bound.arguments).encode()).hexdigest()[:32]
-        return f"cached/{function.__module__}.{function.__qualname__}/{digest}"
-
-    return key_of
-
-
 class NearCache:
     """An in-process cache that is as fresh as the cluster. Threads and tasks should share one.
 
@@ -192,6 +182,9 @@ class NearCache:
     def __init__(self, link: Link, bytes_max: int) -> None:
         self._link, self._bytes_max = link, bytes_max
         self._native: _native.NearCache | None = None
+
+    def __getstate__(self) -> dict[str, object]:
+        return vars(self) | {"_native": None}
 
     def _open(self) -> _native.NearCache:
         connection = self._link.open()

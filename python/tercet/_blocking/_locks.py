@@ -4,17 +4,34 @@
 """Locks, semaphores and lock transactions."""
 
 import contextlib
+import sys
+import warnings
 from collections.abc import Callable
-from typing import NamedTuple, Self
+from types import FrameType
+from typing import NamedTuple, Self, TypeVar
 
 from .. import _native
+from .._native import Call
 from .._values import Data
 from ..errors import Closed, LockUnavailable, TercetError
 from ._link import Link
-from ._runtime import caller, run, spawn
+from ._runtime import as_callback, caller, run, spawn
+
+T = TypeVar("T")
 
 # The cluster's longest wait in seconds. A longer one joins the wait queue again after each such period.
 _WAIT_MAX = 600
+
+
+def run_waiting(start: Callable[[float], Call[T]], wait: float) -> T:
+    """Runs a call that waits for a lock for up to `wait`, which may exceed the cluster's longest wait."""
+    while True:
+        try:
+            return run(start(min(wait, _WAIT_MAX)))
+        except LockUnavailable as error:
+            wait -= _WAIT_MAX
+            if wait <= 0 or error.code != "lock-timeout":
+                raise
 
 
 class Options(NamedTuple):
@@ -27,7 +44,7 @@ class Options(NamedTuple):
 
 
 class Guard:
-    """A held lock. It is released by `release`, at the end of a `with` block, or when it is garbage collected.
+    """A held lock. It is released by `release`, at the end of a `with` block, or with a warning when it is collected.
 
     A process can pause for any time after it checks `valid`. For safety, pass `fence` to the protected resource, and
     make the resource reject tokens below the highest that it has seen.
@@ -38,6 +55,11 @@ class Guard:
         self.fence = native.fence
         """The fencing token, which is higher than that of any earlier grant of this lock."""
         self._native, self._is_released = native, False
+
+    def __del__(self) -> None:
+        if self.valid:
+            text = f"the lock {self.name!r} is released because its guard was discarded. Keep the result of acquire()"
+            warnings.warn(text, RuntimeWarning, stacklevel=2)
 
     def __repr__(self) -> str:
         return f"<Guard of {self.name!r}, fence {self.fence}>"
@@ -62,12 +84,15 @@ class Guard:
         return None if self._is_released else run(self._native.until_lost(), timeout)
 
     def on_lost(self, callback: Callable[[TercetError], object]) -> None:
-        """Calls `callback` with the reason if the lock is lost, from a new thread or, with asyncio, a new task."""
-        call = self._native.until_lost()
+        """Calls `callback` with the reason if the lock is lost, from a new thread or, with asyncio, a new task.
 
-        def watch() -> None:
+        With asyncio, it may be a coroutine function. The guard is not collected until it is released or lost.
+        """
+        notify, call = as_callback(callback), self._native.until_lost()
+
+        def watch(_kept: Guard = self) -> None:
             if (reason := run(call)) is not None:
-                callback(reason)
+                notify(reason)
 
         spawn(watch)
 
@@ -91,6 +116,21 @@ class Guard:
                 raise
 
 
+def native_guard(under: Guard | None) -> _native.Guard | None:
+    """Checks the argument `under`."""
+    if under is not None and not isinstance(under, Guard):
+        raise TypeError(f"under= needs the guard that `with` or acquire() returns; got {type(under).__name__}")
+    return None if under is None else under._native
+
+
+class _Block(NamedTuple):
+    """An open `with` block of a lock request."""
+
+    frame: FrameType | None
+    caller: object
+    guard: Guard
+
+
 class Lock:
     """A request for a lock or for permits. Threads and tasks may share it, and each acquire has its own guard."""
 
@@ -98,33 +138,31 @@ class Lock:
         self.name = name
         self._link, self._options = link, options
         self._wait = link.deadline if wait is None else wait
-        self._entered: list[tuple[object, Guard]] = []
+        self._blocks: list[_Block] = []
+
+    def __getstate__(self) -> dict[str, object]:
+        return vars(self) | {"_blocks": []}
 
     def acquire(self) -> Guard:
         """Waits for the lock. Raises `LockUnavailable` if it is not granted within the wait time."""
-        owner, wait = self._owner(), self._wait
-        while True:
-            try:
-                return Guard(self.name, run(owner.acquire(self.name, min(wait, _WAIT_MAX), self._options)))
-            except LockUnavailable as error:
-                wait -= _WAIT_MAX
-                if wait <= 0 or error.code != "lock-timeout":
-                    raise
+        owner = self._owner()
+        native = run_waiting(lambda wait: owner.acquire(self.name, wait, self._options), self._wait)
+        return Guard(self.name, native)
 
     def _owner(self) -> _native.Connection | _native.Transaction:
         return self._link.open()
 
     def __enter__(self) -> Guard:
         guard = self.acquire()
-        self._entered.append((caller(), guard))
+        self._blocks.append(_Block(sys._getframe().f_back, caller(), guard))
         return guard
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        # Some frameworks leave a block in another thread or task than the one that entered it.
-        entered, me = self._entered[::-1], caller()
-        entry = next((it for it in entered if it[0] == me), entered[0])
-        self._entered.remove(entry)
-        entry[1].__exit__(kind)
+        # A generator can leave its block in another thread or task, and an exit stack leaves it from another frame.
+        frame, me = sys._getframe().f_back, caller()
+        block = max(self._blocks[::-1], key=lambda it: (it.frame is frame, it.caller == me))
+        self._blocks.remove(block)
+        block.guard.__exit__(kind)
 
 
 class Transaction:
@@ -167,6 +205,10 @@ class _TransactionLock(Lock):
         return self._transaction._native
 
     def acquire(self) -> Guard:
+        owner = self._owner()
         guard = super().acquire()
+        if self._transaction._native is not owner:
+            guard.__exit__(Closed)
+            raise Closed("the transaction ended before the lock was granted")
         self._transaction._guards.append(guard)
         return guard

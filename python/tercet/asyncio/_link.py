@@ -25,6 +25,10 @@ class Link:
         self._failure: TercetError | None = None
         _links.add(self)
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """A copy has the same settings, and opens its own connection."""
+        return Link, self._settings
+
     def current(self) -> Connection | None:
         connection = self._connection
         return None if connection is None or connection.inherited else connection

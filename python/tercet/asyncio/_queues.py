@@ -8,7 +8,7 @@ from .. import _native
 from .._values import PRIORITY, Data, QueueStats
 from ..errors import Closed, TercetError
 from ._link import Link
-from ._locks import Guard
+from ._locks import Guard, native_guard
 from ._runtime import run
 
 # The time in seconds for which an ending worker loop waits for its prefetched messages to be given back.
@@ -23,7 +23,7 @@ class Message:
 
     body: bytes
     id: str
-    """The id, which is the same in every delivery."""
+    """The id that `push` or `send` returned. It is the same in every delivery, and in a dead letter."""
     delivery: int
     """The number of deliveries, including this one."""
     priority: int
@@ -67,6 +67,9 @@ class _Source:
     def __init__(self, link: Link, name: Data) -> None:
         self.name, self._link = name, link
         self._native: _native.Topic | None = None
+
+    def __getstate__(self) -> dict[str, object]:
+        return vars(self) | {"_native": None}
 
     async def _open(self) -> _native.Topic:
         connection = await self._link.open()
@@ -112,7 +115,7 @@ class Queue(_Source):
 
         With `under`, it raises `LockLost` unless that lock is still held. The lock and the queue need the same `{tag}`.
         """
-        return await run((await self._link.open()).push(self.name, body, priority, under._native if under else None))
+        return await run((await self._link.open()).push(self.name, body, priority, native_guard(under)))
 
 
 class Topic(_Source):

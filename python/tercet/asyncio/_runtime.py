@@ -5,9 +5,11 @@ its own call. So a cancelled task either has the result or abandons the call.
 """
 
 import asyncio
+import inspect
 import os
+import threading
 import weakref
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar, cast
 
 from .._native import Call, Wakeups
@@ -15,8 +17,24 @@ from ..errors import InvalidArgument
 
 T = TypeVar("T")
 
-Mutex = asyncio.Lock
+# The interval in seconds at which a task tries a held mutex again.
+_MUTEX_INTERVAL = 0.01
+
 caller = asyncio.current_task
+
+
+class Mutex:
+    """A mutex for rare use by the tasks of several event loops. An `asyncio.Lock` can wake only those of one."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+
+    async def __aenter__(self) -> None:
+        while not self._lock.acquire(blocking=False):
+            await asyncio.sleep(_MUTEX_INTERVAL)
+
+    async def __aexit__(self, *_: object) -> None:
+        self._lock.release()
 
 
 class _Reactor:
@@ -66,6 +84,16 @@ async def _run_within(call: Call[T], timeout: float) -> T | None:
         if not limit.expired():
             raise
         return None
+
+
+def as_callback(function: Callable[[T], object]) -> Callable[[T], Awaitable[None]]:
+    """Accepts a plain function or a coroutine function."""
+
+    async def callback(argument: T) -> None:
+        if inspect.isawaitable(result := function(argument)):
+            await result
+
+    return callback
 
 
 def spawn(function: Callable[[], Coroutine[Any, Any, None]]) -> None:
