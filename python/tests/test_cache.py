@@ -182,6 +182,20 @@ def test_the_next_caller_fills_after_a_failure(other, name):
     assert kept_traceback.tb is not None
 
 
+def test_a_caller_waits_for_a_fill_beyond_the_longest_wait_of_a_lock(other, name, threads, monkeypatch):
+    monkeypatch.setattr("tercet._blocking._locks._WAIT_MAX", 0.1)
+    began = threading.Event()
+
+    def compute():
+        began.set()
+        time.sleep(1)
+        return "slow"
+
+    filled = threads.submit(other.cache.get_or_fill, name, compute)
+    assert began.wait(TIMEOUT)
+    assert other.cache.get_or_fill(name, lambda: "unused", wait=600) == filled.result(TIMEOUT) == b"slow"
+
+
 def test_a_stale_copy_is_served_during_a_fill(other, name, threads):
     other.cache.get_or_fill(name, lambda: "old", keep_stale=60)
     other.cache.delete(name)
