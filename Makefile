@@ -87,7 +87,7 @@ cache-traces: bench-programs ## Hit rates under six traces, beside LRU and the o
 
 .PHONY: pair
 pair: release ## Compare the server with that of an older version, loaded in turns: ratios (OLDER=commit)
-	older="$$(.ci/older "$(TARGET)" "$(OLDER)")" && $(BENCH) pair --before "$$older" --after "$(TARGET)/release/tercetd"
+	older="$$(harness/bench/older "$(TARGET)" "$(OLDER)")" && $(BENCH) pair --before "$$older" --after "$(TARGET)/release/tercetd"
 
 .PHONY: pair-io
 pair-io: bench-programs ## Compare the epoll backend (after) with io_uring (before), loaded in turns: ratios
@@ -109,12 +109,12 @@ pair-tls: bench-programs ## Compare TLS with plain TCP, and a tenant's latency b
 .PHONY: pair-redis
 pair-redis: $(if $(PROGRAMS),,bench-programs) ## Compare the Redis port with Valkey, in turns: ratios (needs valkey-server and valkey-benchmark; PROGRAMS=DIR; ARGS="--rounds 3 --rows set-1")
 	$(call need,python3)
-	.ci/pair_redis.py --programs "$(PACKED)" --data-dir "$(TARGET)" $(ARGS)
+	harness/bench/pair_redis.py --programs "$(PACKED)" --data-dir "$(TARGET)" $(ARGS)
 
 .PHONY: pair-python
 pair-python: $(if $(PROGRAMS),,bench-programs) ## Compare the Python package with redis-py and Valkey, in turns: ratios (needs valkey-server; PROGRAMS=DIR; ARGS="--nodes 3")
 	$(call need,cargo cc python3)
-	.ci/python "$(TARGET)" pair "$(PACKED)" $(ARGS)
+	client/python/run "$(TARGET)" pair "$(PACKED)" $(ARGS)
 
 .PHONY: compare
 compare: $(if $(PROGRAMS),,bench-programs) ## Measure beside etcd, ZooKeeper, Valkey, NATS and RabbitMQ, 6 minutes (PEERS=etcd,nats; ROUNDS=3; SAMPLE=1.5 s; NO_PYTHON=1; KEEP=1; needs protoc)
@@ -146,7 +146,7 @@ split: release ## Split a shard with 1 GiB of state under writes; fails if it pa
 .PHONY: sizing
 sizing: $(if $(PROGRAMS),,bench-programs) ## Calibrate the cost model on three local nodes, and predict other loads; fails at an error over 25 % (PROGRAMS=DIR)
 	$(call need,python3)
-	python3 -B .ci/sizing.py --programs "$(PACKED)" --data-dir "$(TARGET)" $(ARGS)
+	python3 -B harness/bench/sizing.py --programs "$(PACKED)" --data-dir "$(TARGET)" $(ARGS)
 
 .PHONY: restarts
 restarts: release ## Restart three nodes one after the other under load; fails at a gap in writes over 50 ms
@@ -172,19 +172,19 @@ demo-record: ## Run the demo, and write docs/demo.svg of it
 	$(call need,curl)
 	$(CARGO) build --workspace --all-features --bins --examples
 	QUICK=1 docs/demo.sh "$(TARGET)/debug" | tee "$(TARGET)/demo.txt"
-	.ci/record <"$(TARGET)/demo.txt" >docs/demo.svg
+	harness/docs/record <"$(TARGET)/demo.txt" >docs/demo.svg
 
 .PHONY: cost
 cost: ## Count the instructions of each operation in the engine and the library (needs valgrind); fails when one rose by 3 %
 	$(call need,valgrind)
 	$(CARGO) build --release -p simulator -p client --bin tercet-cost --example library_cost
-	.ci/cost
+	harness/bench/cost
 
 .PHONY: cost-scale
 cost-scale: ## Compare those instructions at 1,000 and 10 million keys or locks, and at 10 and 10,000 connections (needs valgrind, 4 GB of memory and about 15 minutes)
 	$(call need,valgrind)
 	$(CARGO) build --release -p simulator --bin tercet-cost
-	.ci/cost-scale
+	harness/bench/cost-scale
 
 .PHONY: micro
 micro: ## Time hits in a near cache, and the pieces of wire and of the pure core, each alone (QUICK=1: coarser, in a minute)
@@ -194,7 +194,7 @@ micro: ## Time hits in a near cache, and the pieces of wire and of the pure core
 
 .PHONY: flamegraph
 flamegraph: ## Draw the CPU time of a leader, a follower and the client (SCENARIO=cache-put VIA=wire DEPTH=16; PROGRAMS=DIR; needs perf)
-	.ci/flamegraph "$(TARGET)" "$(REPORTS)" $(PROGRAMS)
+	harness/bench/flamegraph "$(TARGET)" "$(REPORTS)" $(PROGRAMS)
 
 .PHONY: release
 release: ## Build tercetd, tercet and tercet-bench with optimizations
@@ -235,17 +235,17 @@ compat: ## Check that the programs and the stored data of each release still wor
 	$(call need,python3)
 	$(CARGO) check -p compat --all-targets
 	$(CARGO) build --workspace --all-features --bins --examples
-	TERCET_BIN="$(TARGET)/debug" python3 -B -m unittest discover -s compat/tests -p "test_$(or $(ONLY),*).py"
+	TERCET_BIN="$(TARGET)/debug" python3 -B -m unittest discover -s harness/compat/tests -p "test_$(or $(ONLY),*).py"
 
 .PHONY: golden
-golden: ## Have this build write compat/stored/level-N.tar.xz (PROGRAMS=DIR: the build in DIR does)
+golden: ## Have this build write harness/compat/stored/level-N.tar.xz (PROGRAMS=DIR: the build in DIR does)
 	$(call need,python3)
 	$(if $(PROGRAMS),,$(CARGO) build --workspace --all-features --bins --examples)
-	python3 -B -m compat.tools.stored "$(or $(PROGRAMS),$(TARGET)/debug)"
+	python3 -B -m harness.compat.tools.stored "$(or $(PROGRAMS),$(TARGET)/debug)"
 
 .PHONY: record-release
-record-release: ## Record a release's API, flags, JSON, routes and metrics in compat/releases (RELEASE=commit)
-	.ci/record-release "$(TARGET)" "$(RELEASE)" $(PROGRAMS)
+record-release: ## Record a release's API, flags, JSON, routes and metrics in harness/compat/releases (RELEASE=commit)
+	harness/compat/record-release "$(TARGET)" "$(RELEASE)" $(PROGRAMS)
 
 .PHONY: api-test
 api-test: $(TOOLS)/python/bin/st ## Hold three nodes to their OpenAPI document with schemathesis, and kill leaders meanwhile (EXAMPLES=100 an operation; needs python3-venv)
@@ -263,24 +263,24 @@ REDIS_PROGRAMS = "$(or $(PROGRAMS),$(TARGET)/debug)"
 redis-test: ## Run the test suites of redis-py and Redis against three nodes (PROGRAMS=DIR; needs tcl, apt, and root or user namespaces)
 	$(call need,python3 tclsh ip unshare)
 	$(if $(PROGRAMS),,$(CARGO) build --workspace --all-features --bins --examples)
-	.ci/redis-test "$(TOOLS)" suites $(REDIS_PROGRAMS) $(ARGS)
+	harness/redis/run "$(TOOLS)" suites $(REDIS_PROGRAMS) $(ARGS)
 
 .PHONY: redis-scope
 redis-scope: ## Rewrite the lists of cases that redis-test runs, from what valkey-server on the PATH passes
 	$(call need,python3 tclsh ip unshare valkey-server)
-	.ci/redis-test "$(TOOLS)" scope "$$(command -v valkey-server)"
+	harness/redis/run "$(TOOLS)" scope "$$(command -v valkey-server)"
 
 .PHONY: redis-apps-test
 redis-apps-test: ## Test the Redis port with Django, Flask-Caching, limits and redis-py (PROGRAMS=DIR; ARGS="-k split"; needs haproxy)
 	$(call need,python3 haproxy)
 	$(if $(PROGRAMS),,$(CARGO) build --workspace --all-features --bins --examples)
-	.ci/redis-test "$(TOOLS)" apps $(REDIS_PROGRAMS) $(ARGS)
+	harness/redis/run "$(TOOLS)" apps $(REDIS_PROGRAMS) $(ARGS)
 
 .PHONY: python-test
 python-test: ## Install the Python wheel in a fresh environment, and test it against real nodes (GIT=1: install the last commit with pip; PROGRAMS=DIR; ARGS="-k child")
 	$(call need,cargo cc python3)
 	$(if $(PROGRAMS),,$(CARGO) build --workspace --all-features --bins --examples)
-	.ci/python "$(TARGET)" $(if $(GIT),git,test) "$(or $(PROGRAMS),$(TARGET)/debug)" $(ARGS)
+	client/python/run "$(TARGET)" $(if $(GIT),git,test) "$(or $(PROGRAMS),$(TARGET)/debug)" $(ARGS)
 
 .PHONY: http-limits
 http-limits: ## Open 10,000 connections to a node's HTTP port, and see slow ones end (half a minute)
@@ -304,11 +304,11 @@ pure-proof: ## Plant a clock in each pure module and see `make pure` fail
 
 .PHONY: adding
 adding: ## Add a kind of request to a copy of the tree, as docs/internals/adding-a-request.md does, and see what follows
-	.ci/adding-a-request
+	harness/docs/adding-a-request
 
 .PHONY: tidy
 tidy: ## Check what rustfmt and clippy cannot
-	$(CARGO) test --workspace --all-features --test tidy
+	$(CARGO) test -p tidy
 
 .PHONY: console-test
 console-test: ## Drive the console of three real nodes in headless Chromium (needs chromium-driver)
@@ -336,7 +336,7 @@ networks: ## Real nodes in network namespaces: addresses, silence, distance, res
 
 .PHONY: upgrade
 upgrade: ## Roll a live cluster from an older version to this one under load (OLDER=commit)
-	.ci/upgrade "$(TARGET)" "$(OLDER)"
+	harness/compat/upgrade "$(TARGET)" "$(OLDER)"
 
 .PHONY: sim
 sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways; AUTH=1: with principals; SPLITS=1: with splits)
@@ -368,7 +368,7 @@ model-mutants: ## Plant known bugs in consensus, one by one, and see the model's
 cache-model: ## Visit every state of near caches in a few small scopes: by the code of both sides, and as a protocol (needs rumur)
 	SCOPE="$(SCOPE)" STATES="$(STATES)" $(CARGO) test --release -p engine --lib \
 		no_agent_of_a_larger -- --ignored --nocapture | tee $(TARGET)/near-caches.txt
-	$(if $(SCOPE),,.ci/near-caches "$(TARGET)" "$(TARGET)/near-caches.txt")
+	$(if $(SCOPE),,engine/models/check "$(TARGET)" "$(TARGET)/near-caches.txt")
 
 .PHONY: cache-model-mutants
 cache-model-mutants: ## Plant known bugs in near caches, one by one, and see the model's shortest way to each
@@ -390,7 +390,7 @@ mutants: ## Plant known bugs in the engine, one by one, and see the simulator ca
 
 .PHONY: fuzz
 fuzz: ## Feed each parser with bad bytes, T seconds each (T=60)
-	.ci/fuzz "$(TOOLS)" "$(T)"
+	harness/fuzz/run "$(TOOLS)" "$(T)"
 
 # ---- Keep in order ----
 
@@ -399,14 +399,14 @@ fuzz: ## Feed each parser with bad bytes, T seconds each (T=60)
 .PHONY: verify
 verify: ## Check formatting, lints, tidy, purity, documentation and dependencies; writes nothing
 	$(CARGO) fmt --all --check
-	$(CARGO) fmt --manifest-path fuzz/Cargo.toml --check
+	$(CARGO) fmt --manifest-path harness/fuzz/Cargo.toml --check
 	$(CARGO) fmt --manifest-path harness/compare/Cargo.toml --check
-	$(CARGO) fmt --manifest-path python/Cargo.toml --check
+	$(CARGO) fmt --manifest-path client/python/Cargo.toml --check
 	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
 	$(CARGO) clippy -p wire -p engine -- -D warnings
-	$(CARGO) clippy --manifest-path fuzz/Cargo.toml --target-dir "$(TARGET)" --all-targets -- -D warnings
+	$(CARGO) clippy --manifest-path harness/fuzz/Cargo.toml --target-dir "$(TARGET)" --all-targets -- -D warnings
 	$(CARGO) clippy --release $(COMPARE_CRATE) --all-targets -- -D warnings
-	$(CARGO) clippy --manifest-path python/Cargo.toml --target-dir "$(TARGET)" --locked -- -D warnings
+	$(CARGO) clippy --manifest-path client/python/Cargo.toml --target-dir "$(TARGET)" --locked -- -D warnings
 	$(MAKE) lint-python
 	$(MAKE) tidy
 	$(MAKE) pure-proof
@@ -428,10 +428,10 @@ deny: ## Check the licences, bans and sources of dependencies, and advisories if
 fix: ## Write what can be written: formatting, clippy's own fixes, and what follows from the code (make docs)
 	$(CARGO) clippy --workspace --all-targets --all-features --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
-	$(CARGO) fmt --manifest-path fuzz/Cargo.toml
+	$(CARGO) fmt --manifest-path harness/fuzz/Cargo.toml
 	$(CARGO) fmt --manifest-path harness/compare/Cargo.toml
-	$(CARGO) fmt --manifest-path python/Cargo.toml
-	python/unasync.py
+	$(CARGO) fmt --manifest-path client/python/Cargo.toml
+	client/python/unasync.py
 	$(MAKE) docs
 
 .PHONY: docs
@@ -469,29 +469,29 @@ down: ## Stop the containers; their volumes stay
 
 .PHONY: compose-test
 compose-test: $(if $(PREBUILT),release) ## Build the image and bring compose up from a clean clone, three nodes and nine (PREBUILT=1)
-	.ci/compose $(if $(PREBUILT),"$(TARGET)/release")
+	docker/test.sh $(if $(PREBUILT),"$(TARGET)/release")
 
 .PHONY: deb
 deb: $(if $(PROGRAMS),,release) ## Build the Debian package: programs, unit, manual and completions (PROGRAMS=DIR)
 	$(call need,cargo strip dpkg-shlibdeps)
-	.ci/deb "$(TOOLS)" "$(PACKED)" "$(TARGET)/debian"
+	deploy/package/deb "$(TOOLS)" "$(PACKED)" "$(TARGET)/debian"
 
 .PHONY: wheel
 wheel: ## Build the Python package's wheel in target/wheels (needs python3-venv)
 	$(call need,cargo cc python3)
-	.ci/python "$(TARGET)" wheel
+	client/python/run "$(TARGET)" wheel
 
 .PHONY: dist
 dist: $(if $(PROGRAMS),,release) ## Pack the tarball, the Debian package, the crates and their checksums in target/dist (PROGRAMS=DIR)
 	$(call need,cargo strip dpkg-shlibdeps)
-	.ci/dist "$(TOOLS)" "$(PACKED)" "$(TARGET)/dist"
+	deploy/package/dist "$(TOOLS)" "$(PACKED)" "$(TARGET)/dist"
 
 .PHONY: install-test
 install-test: $(if $(filter-out git,$(or $(ONLY),all)),dist) ## Install and use Tercet in each way (ONLY=git, tarball, deb or library; PROGRAMS=DIR; PROFILE=dev)
 	$(call need,cargo cc git)
-	.ci/install-test "$(TARGET)" "$(or $(PROFILE),release)" $(ONLY)
+	deploy/package/install-test "$(TARGET)" "$(or $(PROFILE),release)" $(ONLY)
 
 .PHONY: deploy-test
 deploy-test: release ## Check Kubernetes' manifests, the Debian package and its unit (needs python3-venv and systemd)
 	$(call need,python3 strip dpkg-shlibdeps systemd-analyze)
-	.ci/deploy "$(TOOLS)" "$(TARGET)/release"
+	deploy/package/deploy-test "$(TOOLS)" "$(TARGET)/release"

@@ -1,4 +1,4 @@
-//! Makes blocking calls one at a time, so that `.ci/cost` can count their instructions and
+//! Makes blocking calls one at a time, so that `harness/bench/cost` can count their instructions and
 //! allocations: `library_cost get`, `put` or `lock`.
 //!
 //! The node is the tests' fake, in a child process that is not counted. It answers late, so the

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from compat.tools.nodes import SMALL, TIMEOUT, Build, build, wait_for
+from harness.compat.tools.nodes import SMALL, TIMEOUT, Build, build, wait_for
 
 # With the default timeouts, unoptimized nodes on a busy machine hold elections that no test asked for.
 PATIENT = "--election-timeout-min-ms 600 --election-timeout-max-ms 1200"

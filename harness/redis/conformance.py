@@ -1,4 +1,4 @@
-"""Counts the cases of other projects' suites that Tercet passes. `.ci/redis-test` installs the suites and runs this.
+"""Counts the cases of other projects' suites that Tercet passes. `harness/redis/run` installs the suites and runs this.
 
 The scope does not depend on Tercet: it is the cases that Valkey passes when an ACL restricts it to Tercet's commands.
 """
@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from compat.tools.nodes import build, wait_for
+from harness.compat.tools.nodes import build, wait_for
 from harness.redis.cluster import port_of, running
 from harness.redis.suites import SUITES
 
@@ -82,7 +82,7 @@ def main() -> None:
     arguments = parser.parse_args()
     routes = Path("/proc/net/route").read_text().splitlines()[1:]
     if routes:
-        sys.exit("The suites dial default ports. Run them with .ci/redis-test, which makes a network namespace.")
+        sys.exit("The suites dial default ports. Run them with harness/redis/run, which makes a network namespace.")
     if arguments.mode == "scope":
         write_scope(arguments.tools, arguments.subject)
     else:

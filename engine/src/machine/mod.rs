@@ -23,7 +23,7 @@
 //! | `meta` | the meta shard's own state machine |
 //!
 //! A service owns its rows, and writes, reads, checks and frees them. It takes the ledger as an argument and sees no other
-//! service, which `engine/tests/tidy` enforces. A new table is listed in [`snapshot::SECTIONS`] and in `inspect.rs`.
+//! service, which `harness/tidy` enforces. A new table is listed in [`snapshot::SECTIONS`] and in `inspect.rs`.
 //!
 //! Code that runs only below some feature level is in the `compat.rs` of its folder. Old logs replay through it, so its
 //! behaviour must not change.

@@ -20,7 +20,7 @@ import redis.asyncio
 from django.conf import settings
 from django.core.cache import CacheHandler
 
-from compat.tools.nodes import wait_for
+from harness.compat.tools.nodes import wait_for
 from harness.redis.cluster import port_of, running
 from harness.redis.conformance import is_listening
 from harness.redis.tests.support import SHARDS, connect, key_in, repeating

@@ -9,7 +9,7 @@ import uuid
 import pytest
 import redis
 
-from compat.tools.nodes import wait_for
+from harness.compat.tools.nodes import wait_for
 from harness.redis.cluster import running, token_of
 from harness.redis.tests.support import MIB, SHARDS, TIMEOUT, Raw, connect, encode
 

@@ -398,7 +398,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Prints the process and the role of each node, which `.ci/flamegraph` reads. Leaders move in a cluster's first seconds,
+    /// Prints the process and the role of each node, which `harness/bench/flamegraph` reads. Leaders move in a cluster's first seconds,
     /// so call it after the load.
     pub fn print_roles(&self) {
         let Some(cluster) = &self.cluster else { return };

@@ -7,16 +7,12 @@ use std::collections::BTreeSet;
 const ROOTS: &[&str] = &[
     "wire/",
     "client/",
-    "tercet/",
     "cli/",
-    "commit/",
+    "tls/",
     "engine/",
     "node/",
-    "resp/",
-    "lua/",
     "server/",
     "harness/",
-    "fuzz/",
     "docker/",
     "deploy/",
     "docs/",
@@ -25,7 +21,7 @@ const ROOTS: &[&str] = &[
 ];
 /// Where sources lie.
 const SOURCES: &[&str] =
-    &["wire", "client", "cli", "engine", "node", "server", "harness", "fuzz/targets"];
+    &["wire", "client", "cli", "engine", "node", "server", "harness", "tls"];
 /// A name with so many words is a test's: a sentence.
 const WORDS_MIN: usize = 5;
 

@@ -212,7 +212,7 @@ impl Node {
         self.answers();
     }
 
-    /// Calls the engine. `.ci/cost-scale` counts only the instructions inside this function.
+    /// Calls the engine. `harness/bench/cost-scale` counts only the instructions inside this function.
     #[inline(never)]
     fn in_engine(&mut self, call: impl FnOnce(&mut Engine, Time, &mut Effects)) {
         call(&mut self.engine, self.now, &mut self.effects);

@@ -272,7 +272,7 @@ const LARGE: &[&str] = &[
     "1100 1000 0010: 2 2 0 0 1 2000",
 ];
 
-/// Visits scopes, and says what `.ci/near-caches` compares.
+/// Visits scopes, and says what `engine/models/check` compares.
 fn prove(scopes: &[&str], states_max: usize) -> Seen {
     let mut seen = Seen::default();
     for scope in scopes {

@@ -1,0 +1,110 @@
+# Generated from tercet/asyncio/_client.py by client/python/unasync.py. Edit that file instead.
+# ruff: noqa: I001, UP028
+# fmt: off
+"""The entry point."""
+
+from collections.abc import Iterable
+from typing import Self
+
+from .._values import Data
+from ._batch import Batch
+from ._cache import Cache, NearCache
+from ._election import Election
+from ._link import Link
+from ._locks import Lock, Options, Transaction
+from ._queues import Queue, Topic
+
+
+class Client:
+    """A client of a cluster. Create one per process, and share it among threads and tasks. Durations are in seconds.
+
+    It connects at its first call, and again in each forked child, which has a session of its own.
+
+    `servers` is a list of `host:port`, a connection string such as `tercets://TOKEN@host:7400?ca=FINGERPRINT`, or
+    `@FILE`. The default is the environment variable `TERCET_SERVERS`. `name` appears in the nodes' lists of
+    connections. If the process crashes, its locks are released after `session_ttl`. A call is retried until its
+    `deadline`, to which the time spent waiting for a lock or a message is added.
+    """
+
+    def __init__(
+        self,
+        servers: str | Iterable[str] | None = None,
+        *,
+        name: str = "python",
+        session_ttl: float = 10,
+        deadline: float = 5,
+    ) -> None:
+        if servers is not None:
+            servers = [servers] if isinstance(servers, str) else list(servers)
+        self._link = Link(servers, name, session_ttl, deadline)
+        self.cache = Cache(self._link)
+
+    def connect(self) -> Self:
+        """Connects now, instead of at the first call. Raises `ConnectError` if no node answers within the deadline."""
+        self._link.open()
+        return self
+
+    def close(self) -> None:
+        """Closes this process's session, which releases its locks and messages. Open and later calls fail."""
+        self._link.close()
+
+    def __enter__(self) -> Self:
+        return self.connect()
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def lock(
+        self,
+        name: Data,
+        *,
+        wait: float | None = None,
+        shared: bool = False,
+        lease: float | None = None,
+        hold_at_least: float = 0,
+        note: str = "",
+    ) -> Lock:
+        """Returns a request for a lock. Use it in a `with` statement, or call `acquire`. It is not reentrant.
+
+        `wait` is the client's deadline by default; 0 tries once, and `math.inf` waits forever. A grant with a `lease`
+        ends after that time. `hold_at_least` keeps the lock closed for that long, even if it is released earlier.
+        `note` is shown to anyone who inspects the lock.
+        """
+        return Lock(self._link, name, wait, Options(shared, lease, hold_at_least, note))
+
+    def semaphore(
+        self,
+        name: Data,
+        permits: int,
+        *,
+        weight: int = 1,
+        wait: float | None = None,
+        lease: float | None = None,
+        note: str = "",
+    ) -> Lock:
+        """Returns a request for `weight` of a semaphore's `permits`. The other arguments are those of `lock`."""
+        return Lock(self._link, name, wait, Options(lease=lease, note=note, permits=(weight, permits)))
+
+    def transaction(self) -> Transaction:
+        """Returns an owner of several locks, for use in a `with` statement."""
+        return Transaction(self._link)
+
+    def election(self, name: Data) -> Election:
+        """Returns the election that uses the lock and the cache key with this name."""
+        return Election(self._link, name)
+
+    def queue(self, name: Data) -> Queue:
+        """Returns the plain queue with this name."""
+        return Queue(self._link, name)
+
+    def topic(self, name: Data) -> Topic:
+        """Returns the topic with this name."""
+        return Topic(self._link, name)
+
+    def near_cache(self, bytes_max: int = 64 << 20) -> NearCache:
+        """Creates a near cache that keeps up to `bytes_max` bytes of entries in this process."""
+        return NearCache(self._link, bytes_max)
+
+    def batch(self) -> Batch:
+        """Begins a batch of writes that are applied atomically."""
+        return Batch(self._link)

@@ -1,0 +1,339 @@
+"""Has a build write a data directory and a backup with every kind of state: python3 -m harness.compat.tools.stored PROGRAMS
+
+The result is harness/compat/stored/level-N.tar.xz, named after the build's feature level. It also holds `written.json`, with
+the fences, versions and ids that were given out. Everything is written twice: the first copy ends up in snapshots, and
+the second stays in the write-ahead log. harness/compat/tests/test_stored.py checks each item.
+"""
+
+import hashlib
+import json
+import struct
+import sys
+import tarfile
+import time
+import tomllib
+from pathlib import Path
+from typing import Any
+
+from harness.compat.tools import nodes
+from harness.compat.tools.nodes import Build
+from harness.compat.tools.session import COUNTED, EXCLUSIVE, LONGEST_MS, SHARED, Session, raw
+
+STORED = nodes.ROOT / "harness/compat/stored"
+BYTES_MAX = 50_000
+COPIES = ["snap", "log"]
+HOUR_MS = 3_600_000
+MONTH_MS = 30 * 24 * HOUR_MS
+"""The longest time to live or delay."""
+CENTURY_MS = 36_525 * 24 * HOUR_MS
+"""The longest time to live in a list of operations."""
+NO_EXPIRY = 2**64 - 1
+EVERY_BYTE = bytes(range(256))
+ANY_WAITERS = 0xFFFFFFFF
+ADMIN = "--servers @admin.tercet"
+
+Facts = dict[str, Any]
+
+
+def address(level: int) -> str:
+    """A data directory remembers its node's address, so each has a fixed one."""
+    return f"127.77.0.{level}:21400"
+
+
+def start(build: Build, level: int) -> nodes.Node:
+    """Starts the node of an archive. From the level of principals on it takes tokens, under a new node secret."""
+    flags = ""
+    if level >= KINDS[principals]:
+        build.rows(f"init --servers {address(level)}")
+        flags = "--security optional --node-secret node-secret.pem"
+    (node,) = build.cluster(1, flags, address(level))
+    return node
+
+
+def large(n: int) -> bytes:
+    """A payload that compresses well. Two of them fill a page."""
+    return bytes([n]) * 600_000
+
+
+def sessions(build: Build, copy: str) -> Facts:
+    Session(build, f"{copy} ended").open().everywhere("SessionClose")
+    return {"remembered": Session(build, f"{copy} retry").open().token("CachePut", f"{copy}/once", value=b"once")}
+
+
+def locks(build: Build, copy: str) -> Facts:
+    holder, reader = Session(build, f"{copy} holder").open(), Session(build, f"{copy} reader").open()
+    fences = {
+        "exclusive": holder.token("LockAcquire", f"{copy}/exclusive", mode=EXCLUSIVE),
+        "leased": holder.token("LockAcquire", f"{copy}/leased", mode=EXCLUSIVE, lease_ms=HOUR_MS),
+        "shared": [it.token("LockAcquire", f"{copy}/shared", mode=SHARED) for it in (holder, reader)],
+    }
+    Session(build, f"{copy} waiter").open().leave_waiting("LockAcquire", f"{copy}/exclusive", mode=EXCLUSIVE)
+    return fences
+
+
+def queues(build: Build, copy: str) -> Facts:
+    worker, name = Session(build, f"{copy} worker").open(), f"{copy}/queue"
+    messages = [("acked", 0), ("flying", 1), ("delayed", 2), ("last", 200), ("first", 3), ("second", 3)]
+    ids = {it: worker.token("QueuePush", name, priority=priority, payload=it.encode()) for it, priority in messages}
+    for _ in range(3):
+        worker.ask("QueuePop", name, visibility_ms=HOUR_MS)
+    worker.ask("QueueAck", name, id=ids["acked"], delivery=1)
+    worker.ask("QueueNack", name, id=ids["delayed"], delivery=1, delay_ms=12 * HOUR_MS)
+    Session(build, f"{copy} idle").open().leave_waiting("QueuePop", f"{copy}/awaited", visibility_ms=HOUR_MS)
+    return ids
+
+
+def cache(build: Build, copy: str) -> Facts:
+    writer = Session(build, f"{copy} writer").open()
+    for key in ["deleted", "bytes"]:
+        writer.ask("CachePut", f"{copy}/{key}", value=b"old")
+    writer.ask("CacheDelete", f"{copy}/deleted")
+    return {
+        "bytes": writer.token("CachePut", f"{copy}/bytes", value=EVERY_BYTE),
+        "empty": writer.token("CachePut", f"{copy}/empty"),
+        "ttl": writer.token("CachePut", f"{copy}/ttl", value=b"ttl", ttl_ms=MONTH_MS),
+    }
+
+
+def transactions(build: Build, copy: str) -> Facts:
+    owner = Session(build, f"{copy} owner").open()
+    common = {"transaction": 7, "begun_ms": 1, "ahead_max": ANY_WAITERS, "mode": EXCLUSIVE, "note": b"a note"}
+
+    def acquire(name: str, **fields: int) -> int:
+        return owner.token("LockAcquireFor", f"{copy}/{name}", **(common | fields))
+
+    fences = {name: acquire(name) for name in ["twice", "twice", "valued", "revoked"]}
+    fences["permits"] = acquire("permits", mode=COUNTED, permits=5, weight=3)
+    owner.ask("LockReleaseWith", f"{copy}/valued", fence=fences["valued"], value=b"a value")
+    owner.ask("LockRelease", f"{copy}/closed", fence=acquire("closed", hold_min_ms=HOUR_MS))
+    build.rows(f"lock break {copy}/revoked --reason 'a reason'")
+    # A transaction that holds and waits sends a cross-shard message to its home shard.
+    other = Session(build, f"{copy} other").open()
+    for n in range(4):
+        other.ask("LockAcquireFor", f"{copy}/held-{n}", **common)
+    other.leave_waiting("LockAcquireFor", f"{copy}/twice", **common)
+    return fences
+
+
+def stable(row: Any) -> Any:
+    """A document of the tool without its times, and with a digest in place of a payload."""
+    if isinstance(row, list):
+        return [stable(it) for it in row]
+    if not isinstance(row, dict):
+        return row
+    digest = {"digest": hashlib.sha256(row["payload_base64"].encode()).hexdigest()} if "payload_base64" in row else {}
+    changing = ("age_ms", "due_ms", "next_ms", "skipped", "payload", "payload_base64", "hits", "misses", "bytes")
+    return {key: stable(value) for key, value in row.items() if key not in changing} | digest
+
+
+def topics(build: Build, copy: str) -> Facts:
+    jobs = f"{copy}/jobs"
+    build.rows(f"queue create {jobs} --partitions 3 --deliveries-max 1 --retain 1d --dedup 1h --backoff 2s")
+    for payload, settle in [("read", "ack"), ("unread", "ack"), ("dead", "nack"), ("flying", None)]:
+        build.rows(f"queue push {jobs} {payload} --group {payload} --header from={copy}")
+        message = build.tool(f"queue pop {jobs} --wait 1m --visibility 560s")
+        if settle:
+            build.rows(f"queue {settle} {jobs} {message['id']} --delivery 1")
+        if payload == "read":
+            build.rows(f"queue replay {jobs} --reader audit")
+    for n in range(3):
+        build.rows(f"queue push {jobs} ordered-{n} --group ordered --priority 9")
+    build.rows(f"queue push {jobs} once --dedup once --tag tagged")
+    build.rows(f"queue create {copy}/timed --partitions 1")
+    build.rows(f"queue push {copy}/timed delayed --delay 30d")
+    build.rows(f"queue push {copy}/timed expiring --ttl 30d")
+    build.rows(f"queue create {copy}/paused --partitions 1")
+    build.rows(f"queue push {copy}/paused waiting")
+    build.rows(f"queue pause {copy}/paused")
+    build.rows(f"queue create {copy}/large --partitions 1")
+    for n in range(3):
+        build.rows(f"queue push {copy}/large -", stdin=large(n))
+    build.rows(f"queue schedule set {copy}/clock zoned go --cron '30 6 29 2 *' --zone Europe/Berlin --missed skip")
+    build.rows(f"queue schedule set {copy}/clock often tick --every 20d --missed skip --priority 7")
+    build.rows(f"queue quota {copy}-quota --messages 1 --deliveries-max 4")
+    build.rows(f"queue push {copy}-quota/full only")
+    views = [f"queue peek {jobs} --side {side}" for side in ("live", "dead", "kept")]
+    views += [f"queue configure {jobs}", f"queue configure {copy}/paused", f"queue peek {copy}/large"]
+    views += [f"queue schedule ls {copy}/clock", f"queue quota {copy}-quota"]
+    return {view: stable(build.rows(view)) for view in views}
+
+
+def namespaces(build: Build, copy: str) -> Facts:
+    build.rows(f"cache namespace set {copy}-lru --ttl 1h --jitter 1m --budget 64KiB --eviction lru")
+    build.rows(f"cache namespace set {copy}-owned --sharing write-back")
+    build.rows(f"cache put {copy}-lru/key budgeted --ttl 30d")
+    build.rows(f"cache incr {copy}/counter --by 41")
+    near = Session(build, f"{copy} near").open()
+    near.ask("CacheFill", f"{copy}/counter", agent=near.id, epoch=1)
+    near.ask("CacheOwn", f"{copy}-owned/key", agent=near.id, value=b"owned")
+    return {"policies": stable(build.rows("cache namespace ls"))}
+
+
+def never_evict(build: Build, copy: str) -> Facts:
+    build.rows(f"cache namespace set {copy}-never --budget 4KiB --eviction never")
+    return {"version": build.tool(f"cache put {copy}-never/{{a}}kept kept")["version"]}
+
+
+def keyed_increment(gateway: Session, copy: str) -> int:
+    name, key = f"{copy}/keyed", f"{copy} increment".encode().ljust(16, b".")
+    request = gateway.enclosed("CacheIncrement", name, by=1)
+    return gateway.token("CacheOnce", name, key=key, kind=raw.MESSAGES["CacheIncrement"][0], request=request)
+
+
+def lease_fields(gateway: Session, copy: str, label: str) -> dict[str, Any]:
+    """The fields of a keyed acquire for the lease named `label`."""
+    owner = f"{copy} {label}".encode().ljust(16, b".")
+    request = gateway.enclosed("LockAcquireFor", f"{copy}/lease", transaction=1, ahead_max=ANY_WAITERS, mode=EXCLUSIVE)
+    return {"owner": owner, "key": owner[::-1], "is_callers_key": 1, "ttl_ms": LONGEST_MS, "request": request}
+
+
+def gateways(build: Build, copy: str) -> Facts:
+    gateway, name = Session(build, f"{copy} gateway").open(), f"{copy}/lease"
+    keyed_increment(gateway, copy)
+    fence = gateway.token("LockAcquireAs", name, **lease_fields(gateway, copy, "first"))
+    gateway.leave_waiting("LockAcquireAs", name, keep_ms=LONGEST_MS, **lease_fields(gateway, copy, "second"))
+    return {"fence": fence}
+
+
+def principals(build: Build, copy: str) -> Facts:
+    name = f"{copy}-app"
+    build.rows(f"{ADMIN} auth role set {copy}-reader --allow cache:read={copy}/")
+    build.rows(f"{ADMIN} auth principal add {name} --role {copy}-reader --allow lock:use={copy}/app/")
+    build.rows(f"{ADMIN} auth quota {name} --connections 70 --requests 7000 --bytes 7MiB --locks 7 --waiters 7")
+    valid, revoked = (build.tool(f"{ADMIN} auth token create {name}") for _ in range(2))
+    build.rows(f"{ADMIN} auth token revoke {revoked['id']}")
+    owner = Session(build, f"{copy} app", token=valid["token"]).open()
+    return {
+        "token": valid["token"],
+        "revoked": revoked["token"],
+        "fence": owner.token("LockAcquire", f"{copy}/app/lock", mode=EXCLUSIVE),
+        "shown": build.rows(f"{ADMIN} auth principal show {name}"),
+    }
+
+
+def redis_key(copy: str, leaf: str) -> str:
+    """A key in the Redis database of a copy. All of them are in one shard."""
+    return f"redis{COPIES.index(copy)}/{{a}}{leaf}"
+
+
+def apply_list(session: Session, copy: str) -> list[list[int]]:
+    """Sends every kind of operation, and returns the result and the failure of each."""
+    check, put, delete, add, append, expire, persist, ttl, length, absent_since = range(1, 11)
+    joins, if_absent, always = 0x80, 1, 15
+    operations = [
+        (check, 0, 0, "century", b""),
+        (put | joins, if_absent, CENTURY_MS, "century", b"long"),
+        (append | joins, 0, 0, "century", b" lived"),
+        (add, 0, 41, "count", b""),
+        (expire, always, HOUR_MS, "count", b""),
+        (persist, 0, 0, "count", b""),
+        (ttl, 0, 0, "count", b""),
+        (add, 0, 1, "century", b""),
+        (put, 0, NO_EXPIRY, "deleted", b"old"),
+        (length, 0, 0, "deleted", b""),
+        (delete, 0, 0, "deleted", b""),
+        (put, 0, NO_EXPIRY, "deleted", b"refused"),
+        (check | joins, 0, 0, "count", b""),
+        (absent_since, 0, 0, "deleted", b""),
+    ]
+    ops = b""
+    for kind, condition, number, leaf, value in operations:
+        key = redis_key(copy, leaf).encode()
+        ops += struct.pack("<BBQH", kind, condition, number, len(key)) + key + struct.pack("<I", len(value)) + value
+    rows = session.ask("CacheApply", redis_key(copy, ""), ops=ops)["rows"]
+    return [list(row) for row in struct.iter_unpack("<QI", rows)]
+
+
+def fetch(session: Session, key: str) -> tuple[int, int, bytes]:
+    """The version, the remaining time to live and the value of a key."""
+    row = session.ask("CacheFetch", key)["rows"]
+    version, _, left_ms = struct.unpack_from("<QIQ", row)
+    return version, left_ms, row[20:]
+
+
+def lists(build: Build, copy: str) -> Facts:
+    session = Session(build, f"{copy} lists").open()
+    results = apply_list(session, copy)
+    build.rows(f"{ADMIN} auth principal add {copy}-scripts --allow script:run")
+    return {
+        "results": results,
+        "version": fetch(session, redis_key(copy, "century"))[0],
+        "token": build.tool(f"{ADMIN} auth token create {copy}-scripts")["token"],
+    }
+
+
+def growth(build: Build, copy: str) -> Facts:
+    """Comes first, so that all other state is written to shards that were split."""
+    build.rows("cluster split --shards 4 --ignore-old-clients")
+    setting, value = {"snap": ("locks-max", 12_345), "log": ("waiters-max", 1)}[copy]
+    build.rows(f"cluster config set {setting} {value}")
+    return {setting: value}
+
+
+KINDS = {
+    growth: 17,
+    sessions: 1,
+    locks: 1,
+    queues: 1,
+    cache: 1,
+    transactions: 6,
+    topics: 12,
+    namespaces: 11,
+    never_evict: 14,
+    gateways: 15,
+    principals: 16,
+    lists: 18,
+}
+"""Each kind of state, and the level from which it exists."""
+
+
+def fill_log(build: Build, data: Path) -> None:
+    """Writes until the log has been reclaimed, so that each shard has a snapshot of all that was written so far."""
+    filler = Session(build, "filler").open()
+    keys = {filler.shard(f"filler-{n}".encode()): f"filler-{n}" for n in range(20)}.values()
+    # A new log is small, so there may be snapshots from before the last write.
+    earlier = set(data.rglob("*.snap"))
+    for _ in range(100):
+        snapshots = set(data.rglob("*.snap"))
+        if len(snapshots) >= 1 + len(keys) and len(snapshots - earlier) >= len(keys) and len(snapshots & earlier) <= 1:
+            break
+        for key in keys:
+            build.rows(f"cache put {key} -", stdin=bytes(1 << 20))
+    else:
+        raise RuntimeError("the node made no snapshots")
+    for key in keys:
+        filler.ask("CacheDelete", key)
+
+
+def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    member.uid, member.gid, member.uname, member.gname, member.mtime = 0, 0, "", "", 0
+    return member
+
+
+def newest_level(build: Build) -> int:
+    return int(tomllib.loads(build.run("tercetd --check-config").stdout.decode())["level-max"])
+
+
+def write(build: Build) -> Path:
+    level = newest_level(build)
+    node = start(build, level)
+    written: Facts = {"level": level, "unix": int(time.time())}
+    for copy in COPIES:
+        written[copy] = {kind.__name__: kind(build, copy) for kind, since in KINDS.items() if since <= level}
+        if copy == "snap":
+            fill_log(build, build.scratch / "node-1")
+    build.rows("cluster backup backup")
+    if node.stop() != 0:
+        raise RuntimeError(node.log.read_text())
+    (build.scratch / "written.json").write_text(json.dumps(written, indent=1))
+
+    file = STORED / f"level-{level}.tar.xz"
+    with tarfile.open(file, "w:xz", preset=6) as archive:
+        for name in ["written.json", "backup", "node-1"]:
+            archive.add(build.scratch / name, name, filter=anonymous)
+    return file
+
+
+if __name__ == "__main__":
+    with nodes.build(Path(sys.argv[1])) as programs:
+        print(file := write(programs), file.stat().st_size, "bytes")

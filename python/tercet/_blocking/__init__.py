@@ -1,1 +1,0 @@
-"""The blocking API. `python/unasync.py` generates all modules but `_runtime` from those in `tercet/asyncio`."""
