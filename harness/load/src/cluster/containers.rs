@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Docker's own profile forbids io_uring.
-const SECCOMP: &str = include_str!("../../../docker/seccomp.json");
+const SECCOMP: &str = include_str!("../../../../docker/seccomp.json");
 /// The server, in the image.
 const TERCETD: &str = "/usr/bin/tercetd";
 /// Addresses of the network that stand before the nodes'.

@@ -1,0 +1,24 @@
+//! The part of the harness that runs while a measurement is taken.
+//!
+//! - [`load`]: the load generator, with closed and open loops, and loads through the library and HTTP.
+//! - [`scenario`]: the requests that each connection sends.
+//! - [`checks`]: the guarantees that the generator verifies while it measures.
+//! - [`cluster`]: real `tercetd` processes on this machine, and plain connections to them.
+//! - [`floor`]: the speed of the loopback network and of the disk without Tercet.
+//! - [`crowds`]: latency when many clients wait for, hold or release something at once.
+//! - [`traces`]: the cache's hit rate under a trace of keys.
+//! - [`zipf`]: a skewed distribution of keys.
+//!
+//! # Invariants
+//!
+//! Release builds optimize this crate, but not `harness`, which calls it. A generic function is compiled in its caller's
+//! crate, so every loop over requests must be behind a function of this crate that is not generic.
+
+pub mod checks;
+pub mod cluster;
+pub mod crowds;
+pub mod floor;
+pub mod load;
+pub mod scenario;
+pub mod traces;
+pub mod zipf;
