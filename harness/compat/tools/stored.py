@@ -1,8 +1,10 @@
-"""Has a build write a data directory and a backup with every kind of state: python3 -m harness.compat.tools.stored PROGRAMS
+"""Has a build write a data directory and a backup with every kind of state.
 
-The result is harness/compat/stored/level-N.tar.xz, named after the build's feature level. It also holds `written.json`, with
-the fences, versions and ids that were given out. Everything is written twice: the first copy ends up in snapshots, and
-the second stays in the write-ahead log. harness/compat/tests/test_stored.py checks each item.
+    python3 -m harness.compat.tools.stored PROGRAMS
+
+The result is harness/compat/stored/level-N.tar.xz, named after the build's feature level. It also holds `written.json`,
+with the fences, versions and ids that were given out. Everything is written twice: the first copy ends up in snapshots,
+and the second stays in the write-ahead log. harness/compat/tests/test_stored.py checks each item.
 """
 
 import hashlib

@@ -1,4 +1,6 @@
-"""Removes from a release's record what it cannot share with another release: python3 -m harness.compat.tools.superseded DIR
+"""Removes from a release's record what it cannot share with another release.
+
+    python3 -m harness.compat.tools.superseded DIR
 
 Each line of DIR/superseded.txt is a comment, or a regular expression for the beginning of recorded lines.
 The lines taken out of api.rs are kept in superseded.rs, where a test sees each of them fail.
