@@ -111,7 +111,7 @@ pub use self::{
     queues::{Message, PRIORITY, Queue},
     runtime::{
         config::Config, connection_string::ConnectionString, driver::Driver, error::Error,
-        net::transport::Transport, operation::Operation, paging::Cursor, park::wait_timeout,
+        io::park::wait_timeout, net::transport::Transport, operation::Operation, paging::Cursor,
         pending::Pending, trace::traced,
     },
 };

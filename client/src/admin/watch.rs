@@ -3,9 +3,10 @@
 use crate::core::{Feed, SubscriptionId};
 use crate::runtime::config::Config;
 use crate::runtime::error::Error;
-use crate::runtime::handle::{Handle, launch};
+use crate::runtime::handle::Handle;
+use crate::runtime::io::state::Told;
 use crate::runtime::net::transport::Transport;
-use crate::runtime::state::Told;
+use crate::runtime::startup::launch;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;

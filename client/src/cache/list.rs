@@ -1,10 +1,10 @@
 //! Listing cache entries, page by page.
 
-use crate::runtime::call::{Given, Op};
+use crate::runtime::call::{Given, Op, Outcome};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::paging::{self, Cursor, Pages};
-use crate::runtime::pending::{Outcome, Pending};
+use crate::runtime::pending::Pending;
 use std::sync::Arc;
 use std::time::Duration;
 use wire::limits::LINE_ROWS_MAX;

@@ -1,9 +1,9 @@
 //! Lists of cache operations, for a front that combines the commands of many callers. Needs feature level 18.
 
 use super::gateway::Delegate;
-use crate::runtime::call::{Given, Op};
+use crate::runtime::call::{Given, Op, Outcome};
 use crate::runtime::error::Error;
-use crate::runtime::pending::{Outcome, Pending};
+use crate::runtime::pending::Pending;
 use bytes::Bytes;
 use std::time::Duration;
 use wire::Call;

@@ -6,13 +6,13 @@
 
 use crate::core::{Failure, Outcome as Came, Reply};
 use crate::limits::{NOTICE_REST, NOTICE_WAIT, NOTICES_MAX};
-use crate::runtime::call::{Answer, Given, Op};
+use crate::runtime::call::session::Tenure;
+use crate::runtime::call::{Answer, Given, Op, Outcome, Slot};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::pending::{Outcome, Pending, Slot};
-use crate::runtime::session::Tenure;
-use crate::runtime::task::{Context, Task};
+use crate::runtime::io::task::{Context, Task};
+use crate::runtime::pending::Pending;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

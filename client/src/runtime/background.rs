@@ -9,13 +9,10 @@
 //! - Waking one runs its code. So a service holds none of its mutexes while it spawns a future,
 //!   wakes one or makes a call, which may complete other calls.
 
-use super::clock::Moment;
-use super::pending::{Pending, Slot};
-use super::shared::Shared;
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::ops::{Deref, DerefMut};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
@@ -27,26 +24,6 @@ thread_local! {
 /// Runs a future to its end. The first poll happens on this thread.
 pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     Arc::new(Job { future: Mutex::new(Some(Box::pin(future))), wakes: AtomicUsize::new(0) }).wake();
-}
-
-/// Returns a future that completes at `until`, or earlier if the client stops.
-pub(crate) fn sleep(shared: &Arc<Shared>, until: Moment) -> Pending<()> {
-    let slot = Arc::<Slot>::default();
-    shared.with(|inner, _| inner.sleep(until, Arc::clone(&slot)));
-    Pending::of_news(Arc::clone(shared), slot, |outcome| outcome.map(drop))
-}
-
-/// Returns the future's output, or `None` if `timer` completes first.
-pub(crate) async fn before<T>(
-    mut timer: Pending<()>,
-    future: impl Future<Output = T>,
-) -> Option<T> {
-    let mut future = pin!(future);
-    poll_fn(|context| match future.as_mut().poll(context) {
-        Poll::Ready(output) => Poll::Ready(Some(output)),
-        Poll::Pending => Pin::new(&mut timer).poll(context).map(|_| None),
-    })
-    .await
 }
 
 /// Returns false while this thread polls or drops one of the library's futures.

@@ -1,8 +1,9 @@
 //! The connection string: a cluster's addresses, the CAs to trust and the client's credential.
 
 use super::error::Error;
+use super::net::files::{read_text, unwrapped};
 use super::net::secure::Files;
-use super::net::transport::{Token, Transport, read_text, unwrapped};
+use super::net::transport::{Token, Transport};
 use std::fmt::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;

@@ -1,12 +1,13 @@
 //! The client's I/O on the application's event loop, in place of the I/O thread.
 
+use super::call::Slot;
 use super::config::Config;
 use super::error::Error;
-use super::handle::{Handle, assemble, no_poller};
+use super::handle::Handle;
+use super::io::shared::{DoingIo, Shared, Step};
+use super::io::state::Inner;
 use super::net::poller::Poller;
-use super::pending::Slot;
-use super::shared::{DoingIo, Shared, Step};
-use super::state::Inner;
+use super::startup::{assemble, no_poller};
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::task::Waker;

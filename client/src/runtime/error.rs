@@ -1,6 +1,5 @@
 //! The client's error type, with a remedy for each error.
 
-use super::call::Op;
 use crate::core::{ConnectionError, Failure, NodeError};
 use crate::limits::CALL_BYTES_MAX;
 use std::fmt;
@@ -195,14 +194,19 @@ impl Error {
     }
 
     /// A call was refused; `by`: the address of the node.
-    pub(crate) fn refused(op: &Op, code: Code, by: &str, said: &NodeError<'_>) -> Error {
+    pub(crate) fn refused(
+        op: &impl fmt::Display,
+        code: Code,
+        by: &str,
+        said: &NodeError<'_>,
+    ) -> Error {
         let node = String::from(by);
         let detail = said.detail.clone().map(Detail::into_owned);
         Error::Refused { code, subject: op.to_string(), node, text: said.to_string(), detail }
     }
 
     /// A call has no answer.
-    pub(crate) fn failed(op: &Op, failure: Failure) -> Error {
+    pub(crate) fn failed(op: &impl fmt::Display, failure: Failure) -> Error {
         let subject = op.to_string();
         match failure {
             Failure::Deadline { waited, last } => {

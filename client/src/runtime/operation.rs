@@ -2,7 +2,7 @@
 
 use super::background::{NonBlocking, NonBlockingDrop};
 use super::error::Error;
-use super::park::block_on;
+use super::io::park::block_on;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};

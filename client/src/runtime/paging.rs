@@ -1,10 +1,10 @@
 //! Requests that visit every shard while shards may split: listings, page by page, and calls that all shards must apply.
 
-use super::call::Op;
+use super::call::{Op, Outcome};
 use super::error::Error;
 use super::handle::Handle;
 use super::operation::Operation;
-use super::pending::{Outcome, Pending};
+use super::pending::Pending;
 use std::collections::HashSet;
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hash};

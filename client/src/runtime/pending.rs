@@ -1,93 +1,17 @@
-//! The future for one call, and the slot in which the runtime leaves its outcome.
+//! The future for one call.
 
 use super::background::NonBlocking;
-use super::call::Answer;
+use super::call::{Outcome, Slot};
 use super::error::Error;
 use super::handle::Handle;
+use super::io::park::{block_on, poll_slot};
+use super::io::shared::Shared;
 use super::operation::Operation;
-use super::park::{block_on, note_awaited};
-use super::shared::Shared;
 use crate::core::CallId;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll, Waker, ready};
-
-/// What a call came to.
-pub(crate) type Outcome = Result<Answer, Error>;
-
-/// Where an answer is left for whoever waits for it.
-#[derive(Default)]
-pub(crate) struct Slot {
-    stage: Mutex<Stage>,
-}
-
-#[allow(clippy::large_enum_variant, reason = "a box would cost each call an allocation")]
-enum Stage {
-    Open(Option<Waker>),
-    Done(Outcome),
-    /// Nobody waits any more.
-    Gone,
-}
-
-impl Default for Stage {
-    fn default() -> Stage {
-        Stage::Open(None)
-    }
-}
-
-impl Slot {
-    /// Leaves the outcome; gives it back when nobody waits for it.
-    pub fn complete(&self, outcome: Outcome) -> Option<Outcome> {
-        let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
-        let waker = match &mut *stage {
-            Stage::Open(waker) => waker.take(),
-            Stage::Done(_) | Stage::Gone => return Some(outcome),
-        };
-        *stage = Stage::Done(outcome);
-        drop(stage);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
-        None
-    }
-
-    /// Whether somebody still waits for the outcome.
-    pub fn is_awaited(&self) -> bool {
-        let stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
-        matches!(*stage, Stage::Open(_))
-    }
-
-    fn poll(&self, shared: &Arc<Shared>, context: &Context<'_>) -> Poll<Outcome> {
-        let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
-        match &mut *stage {
-            Stage::Open(waker) => {
-                if !waker.as_ref().is_some_and(|it| it.will_wake(context.waker())) {
-                    *waker = Some(context.waker().clone());
-                }
-                note_awaited(shared);
-                Poll::Pending
-            }
-            Stage::Done(_) | Stage::Gone => Poll::Ready(take(&mut stage)),
-        }
-    }
-
-    /// Gives the slot up; gives back an outcome that nobody has seen.
-    fn abandon(&self) -> Option<Outcome> {
-        let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
-        match std::mem::replace(&mut *stage, Stage::Gone) {
-            Stage::Done(outcome) => Some(outcome),
-            Stage::Open(_) | Stage::Gone => None,
-        }
-    }
-}
-
-fn take(stage: &mut Stage) -> Outcome {
-    match std::mem::replace(stage, Stage::Gone) {
-        Stage::Done(outcome) => outcome,
-        Stage::Open(_) | Stage::Gone => panic!("a future is not polled after it was ready"),
-    }
-}
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 type FinishNews<T> = Box<dyn FnOnce(Outcome) -> Result<T, Error> + Send>;
 type Finish<T> = Box<dyn FnOnce(Arc<Handle>, Outcome) -> Result<Next<T>, Error> + Send>;
@@ -178,8 +102,10 @@ impl<T> Pending<T> {
         {
             Under::Failed(_) => None,
             Under::Steps(steps) => return Pin::new(steps).poll(context),
-            Under::Way { slot, handle, .. } => Some(ready!(slot.poll(handle.shared(), context))),
-            Under::News { slot, shared, .. } => Some(ready!(slot.poll(shared, context))),
+            Under::Way { slot, handle, .. } => {
+                Some(ready!(poll_slot(slot, handle.shared(), context)))
+            }
+            Under::News { slot, shared, .. } => Some(ready!(poll_slot(slot, shared, context))),
         };
         match (self.stage.take().expect("it was there a moment ago"), outcome) {
             (Under::Failed(error), _) => Poll::Ready(Err(error)),

@@ -3,11 +3,12 @@
 
 use super::Near;
 use crate::core::CachedEntries;
-use crate::runtime::background::{before, sleep, spawn};
+use crate::runtime::background::spawn;
 use crate::runtime::call::{Given, Op};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
-use crate::runtime::shared::Shared;
+use crate::runtime::io::shared::Shared;
+use crate::runtime::io::timer::{before, sleep};
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};

@@ -9,8 +9,7 @@ mod splits;
 
 use super::*;
 use crate::limits::SLOTS_RESERVED;
-use crate::runtime::call::{Errand, Op, To};
-use crate::runtime::pending::Slot;
+use crate::runtime::call::{Errand, Op, Slot, To};
 use wire::limits::{FRAME_BYTES_MAX, WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 use wire::message::*;
 use wire::topology::{Node, Placement, write_node, write_placement};

@@ -12,6 +12,7 @@ use crate::core::MultiLock;
 use crate::limits::LOCKS_AT_ONCE_MAX;
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
+use crate::runtime::io::timer::Sleep;
 use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use std::future::{Future, poll_fn};
@@ -89,7 +90,7 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<Loc
 
 /// The result of an acquire, unless a timer ends first.
 async fn before(
-    timer: &mut Pending<()>,
+    timer: &mut Sleep,
     acquire: &mut Pending<LockGuard>,
 ) -> Option<Result<LockGuard, Error>> {
     poll_fn(|context| match Pin::new(&mut *acquire).poll(context) {

@@ -1,8 +1,8 @@
 //! The recent history of locks: finished grants and waits, activity, deadlocks and revocations.
 
 use super::Locks;
-use crate::runtime::call::{Given, Op};
-use crate::runtime::pending::{Outcome, Pending};
+use crate::runtime::call::{Given, Op, Outcome};
+use crate::runtime::pending::Pending;
 use bytes::Bytes;
 use std::time::Duration;
 use wire::detail::Detail;

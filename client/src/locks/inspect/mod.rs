@@ -9,12 +9,12 @@ pub use self::graph::{Graph, PartyId};
 pub use explain::{Cycle, Explanation, Finding, Hop, Step};
 pub use history::{Activity, Deadlock, History, HistoryRecord, Revocation};
 
-use crate::runtime::call::{Given, Op};
+use crate::runtime::call::{Given, Op, Outcome};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::operation::Operation;
 use crate::runtime::paging::{self, Cursor, Pages};
-use crate::runtime::pending::{Outcome, Pending};
+use crate::runtime::pending::Pending;
 use std::sync::Arc;
 use std::time::Duration;
 use wire::limits::{LOCK_ROWS_MAX, NOTE_BYTES_MAX};

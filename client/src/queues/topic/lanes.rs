@@ -16,6 +16,7 @@ use super::{AckKind, ConsumerOptions, Fill, Received, Topic};
 use crate::limits::{BACKOFF_MAX, OVERFLOW_GRACE, POLICY_READ_EVERY, RECEIVE_WAIT, TAKE_TIMEOUT};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
+use crate::runtime::io::timer::Sleep;
 use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 
@@ -36,7 +37,7 @@ pub(super) struct Lanes {
     tend_at: Moment,
     /// The version of the policy for which nothing is left to do.
     tended: u64,
-    alarm: Option<(Moment, Pending<()>)>,
+    alarm: Option<(Moment, Sleep)>,
     pub trouble: Option<Error>,
 }
 

@@ -2,11 +2,11 @@
 
 use super::{Failure, MessageState, Page, Topic};
 use crate::runtime::call::Op;
+use crate::runtime::call::session::Tenure;
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
-use crate::runtime::session::Tenure;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::fmt;

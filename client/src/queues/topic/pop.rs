@@ -18,6 +18,7 @@ use super::{ConsumerOptions, Policy, Received, Topic};
 use crate::limits::{BACKOFF_MAX, POLICY_READ_EVERY, RECEIVE_WAIT, TAKE_TIMEOUT};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
+use crate::runtime::io::timer::Sleep;
 use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use std::collections::{BTreeMap, VecDeque};
@@ -51,7 +52,7 @@ enum Wake {
 /// A time limit that several calls share.
 enum Timeout {
     Never,
-    At(Pending<()>),
+    At(Sleep),
     Passed,
 }
 

@@ -10,9 +10,11 @@
 //! | `transport` | the choice of plain text or TLS, and the credential |
 //! | `secure` | TLS sessions; `no_tls` replaces it in a build without the feature `tls` |
 //! | `tunnel` | the sending and receiving halves of a TLS session |
+//! | `files` | reading files with a connection string, a token or certificates |
 
 pub(crate) mod blocking;
 pub(crate) mod connections;
+pub(crate) mod files;
 pub(crate) mod handshake;
 pub(crate) mod inbox;
 #[cfg(not(feature = "tls"))]

@@ -1,6 +1,6 @@
 //! The client's use of the crate `tls`: certificate files, and the sessions made from them.
 
-use super::transport::read_text;
+use super::files::read_text;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use tls::{Connector, ErrorKind, Fingerprint, Trust};

@@ -4,14 +4,12 @@
 //! - A credential is only ever handed out together with a TLS session.
 //! - A transport for TLS never falls back to plain text.
 
+use super::files::{read_text, unwrapped};
 use super::secure::{Dialer, Files, Session};
 use std::fmt;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The maximum size of a file with a connection string, a token or certificates, in bytes.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The maximum size of a token or a JWT, in bytes. A node limits the whole hello to 8 KiB.
 const TOKEN_BYTES_MAX: usize = 8_000;
 
@@ -138,24 +136,4 @@ fn check_size(token: &[u8]) -> Result<(), String> {
         return Err(format!("a token has at most {TOKEN_BYTES_MAX} bytes; got {}", token.len()));
     }
     Ok(())
-}
-
-/// Reads a small text file.
-pub(crate) fn read_text(path: &Path) -> Result<String, String> {
-    let failed = |why: &dyn fmt::Display| format!("cannot read {}: {why}", path.display());
-    let mut bytes = Vec::new();
-    let file = std::fs::File::open(path).map_err(|why| failed(&why))?;
-    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|why| failed(&why))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(failed(&"it is larger than 1 MiB"));
-    }
-    String::from_utf8(bytes).map_err(|_| failed(&"it is not UTF-8 text"))
-}
-
-/// Removes what editors and environment files put around a value: a byte order mark, white space
-/// and a pair of quotes.
-pub(crate) fn unwrapped(text: &str) -> &str {
-    let text = text.trim_start_matches('\u{feff}').trim();
-    let inside = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
-    inside('"').or_else(|| inside('\'')).map_or(text, str::trim)
 }

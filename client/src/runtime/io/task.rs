@@ -8,10 +8,9 @@
 //! - A task changes only through [`Tasks`], which caches the earliest wake-up time afterwards.
 //!   Ordinary calls read that time and never enter a task.
 
-use super::call::{Errand, Op, To};
-use super::clock::Moment;
-use super::pending::{Outcome, Slot};
 use crate::core::{self, Caller, Core, SessionKey, Submission};
+use crate::runtime::call::{Errand, Op, Outcome, Slot, To};
+use crate::runtime::clock::Moment;
 use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! The part of a session's state that guards and received messages read without the client's mutex:
 //! whether the session has ended, and how long it certainly lasts in each shard.
 
-use super::clock::Moment;
 use crate::core::SessionId;
+use crate::runtime::clock::Moment;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 

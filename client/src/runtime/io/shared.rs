@@ -10,15 +10,15 @@
 //! - The I/O thread is awake while a connection waits for a flush.
 //! - A thread that does the client's I/O never waits for the client's shutdown.
 
-use super::clock::Moment;
-use super::config::Config;
-use super::net::connections::Read;
-use super::net::handshake::look_up;
-use super::net::poller::{Poller, Reader, Sleeper};
-use super::pending::Outcome;
 use super::state::{Completed, Inner, Todo};
 use crate::core::{CallId, Phase};
 use crate::limits::{DIALS_END_MAX, THREADS_END_MAX};
+use crate::runtime::call::Outcome;
+use crate::runtime::clock::Moment;
+use crate::runtime::config::Config;
+use crate::runtime::net::connections::Read;
+use crate::runtime::net::handshake::look_up;
+use crate::runtime::net::poller::{Poller, Reader, Sleeper};
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::ops::Deref;
@@ -43,7 +43,7 @@ pub(crate) fn does_io() -> bool {
 }
 
 /// Marks this thread as doing I/O until it is dropped.
-pub(super) struct DoingIo(bool);
+pub(in crate::runtime) struct DoingIo(bool);
 
 impl DoingIo {
     pub fn begin() -> DoingIo {
@@ -62,7 +62,7 @@ pub(crate) struct Shared {
     pub config: Config,
     /// The host name and process id, with which the notes of acquires begin.
     pub whoami: String,
-    pub(super) poller: Poller,
+    pub(in crate::runtime) poller: Poller,
     /// The number of threads that are blocked on a call.
     pub(super) blocked: AtomicUsize,
     /// The core's layout, for reading without the mutex: its base in the upper half, and its split in the lower.
@@ -81,7 +81,7 @@ struct Progress {
 }
 
 /// The next step of the I/O loop.
-pub(super) enum Step {
+pub(in crate::runtime) enum Step {
     /// More work is waiting.
     Continue,
     /// Nothing is due for this long. The poller is woken if that changes.
@@ -102,7 +102,12 @@ impl Drop for Counted {
 }
 
 impl Shared {
-    pub(super) fn new(config: Config, whoami: String, poller: Poller, inner: Inner) -> Arc<Shared> {
+    pub(in crate::runtime) fn new(
+        config: Config,
+        whoami: String,
+        poller: Poller,
+        inner: Inner,
+    ) -> Arc<Shared> {
         let (inner, (blocked, progress, progressed)) = (Mutex::new(inner), Default::default());
         let layout = AtomicU64::new(1 << 32);
         Arc::new(Shared { config, whoami, poller, blocked, layout, inner, progress, progressed })
@@ -214,7 +219,7 @@ impl Shared {
     }
 
     /// Starts the I/O thread.
-    pub(super) fn start(self: &Arc<Shared>, sleeper: Sleeper) -> Result<(), String> {
+    pub(in crate::runtime) fn start(self: &Arc<Shared>, sleeper: Sleeper) -> Result<(), String> {
         self.spawn("tercet-io", |it| &mut it.io_threads, |shared| shared.run_io(sleeper))
     }
 
@@ -236,7 +241,7 @@ impl Shared {
     }
 
     /// Writes the waiting requests and runs the timers that are due.
-    pub(super) fn step(self: &Arc<Shared>) -> Step {
+    pub(in crate::runtime) fn step(self: &Arc<Shared>) -> Step {
         self.flush();
         let (mut inner, now) = (self.lock(), Moment::now());
         if inner.core.phase() == Phase::Gone {
@@ -257,12 +262,12 @@ impl Shared {
     }
 
     /// Notes that the sleep of [`Step::Sleep`] is over, so new work needs no wake-up.
-    pub(super) fn on_awake(&self) {
+    pub(in crate::runtime) fn on_awake(&self) {
         self.lock().io_sleeps_until = None;
     }
 
     /// Reads the sockets that are ready, unless a caller does. Returns whether more may be ready.
-    pub(super) fn read_ready(self: &Arc<Shared>) -> bool {
+    pub(in crate::runtime) fn read_ready(self: &Arc<Shared>) -> bool {
         let Some(mut reader) = self.poller.reader() else { return false };
         if !reader.wait(Some(Duration::ZERO)) {
             return false;
@@ -327,7 +332,7 @@ impl Shared {
     }
 
     /// Ends every call, connection and thread.
-    pub(super) fn vanish(self: &Arc<Shared>) {
+    pub(in crate::runtime) fn vanish(self: &Arc<Shared>) {
         self.with(|inner, now| inner.vanish(now));
         self.wait_for(THREADS_END_MAX, |it| it.io_threads == 0);
         // A lookup cannot be interrupted. If it takes longer, its thread ends by itself.

@@ -1,18 +1,42 @@
-//! The client's shutdown as a background future, for callers that must not block. It takes the same
-//! steps as `Handle::close_within`.
+//! The client's shutdown, in a blocking and a non-blocking form.
 
-use super::background::{Promise, sleep};
-use super::clock::Moment;
-use super::handle::WriteBuffer;
-use super::shared::Shared;
+use super::shared::{Shared, does_io};
 use super::state::Inner;
+use super::timer::sleep;
+use crate::runtime::background::Promise;
+use crate::runtime::clock::Moment;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The interval at which the progress of a shutdown is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(1);
 
+/// A holder of writes that have not reached the cluster yet.
+pub(crate) trait WriteBuffer: Send + Sync {
+    /// Starts flushing all writes, and buffers no new ones.
+    fn begin_close(self: Arc<Self>);
+    /// Returns whether the flush is complete.
+    fn is_flushed(&self) -> bool;
+    /// Blocks until the flush is complete, for at most `limit`.
+    fn await_flush(&self, limit: Duration);
+}
+
 /// Flushes the buffers, closes the session and stops the client, all within `limit`.
+pub(crate) fn close_blocking(
+    shared: &Arc<Shared>,
+    buffers: &[Arc<dyn WriteBuffer>],
+    limit: Duration,
+) {
+    // Half of the time is kept for the session, so a silent shard does not keep locks held in others.
+    let (flushed_by, until) = (Moment::now() + limit / 2, Moment::now() + limit);
+    buffers.iter().for_each(|buffer| Arc::clone(buffer).begin_close());
+    if !does_io() {
+        buffers.iter().for_each(|buffer| buffer.await_flush(flushed_by.since(Moment::now())));
+    }
+    shared.end(until.since(Moment::now()));
+}
+
+/// Takes the steps of [`close_blocking`] in a background future, for callers that must not block.
 pub(crate) fn close(
     shared: &Arc<Shared>,
     buffers: Vec<Arc<dyn WriteBuffer>>,

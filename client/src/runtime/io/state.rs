@@ -5,20 +5,19 @@
 //! other code, such as waking a caller, is collected in a `Todo` and done after the mutex is
 //! released.
 
-use super::call::{Answer, Errand, Given, Op, To};
-use super::clock::Moment;
-use super::config::Config;
-use super::error::Error;
-use super::net::connections::{Connections, Read, Write};
-use super::net::inbox::Body;
-use super::pending::{Outcome, Slot};
-use super::session::{Life, Tenure};
 use super::task::{Context, Task, Tasks};
 use crate::core::{
     CallId, Caller, ConnectionError, Core, Event, Feed, Finished, LinkId, Numbering,
     Outcome as Came, Phase, SessionId, SessionKey, SessionLease, Settings, ShardRequest,
     Submission, SubscriptionId,
 };
+use crate::runtime::call::session::{Life, Tenure};
+use crate::runtime::call::{Answer, Errand, Given, Op, Outcome, Slot, To};
+use crate::runtime::clock::Moment;
+use crate::runtime::config::Config;
+use crate::runtime::error::Error;
+use crate::runtime::net::connections::{Connections, Read, Write};
+use crate::runtime::net::inbox::Body;
 use bytes::Bytes;
 use mio::Registry;
 use std::any::Any;

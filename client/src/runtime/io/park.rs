@@ -4,9 +4,10 @@
 //! Its reply then reaches it without a second thread being woken. Further threads are parked: with
 //! many of them, passing the sockets from one to the next costs more than it saves.
 
-use super::clock::Moment;
 use super::shared::Shared;
 use crate::limits::{SPIN_MAX, SPIN_PAUSE};
+use crate::runtime::call::{Outcome, Slot};
+use crate::runtime::clock::Moment;
 use std::cell::Cell;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,8 +30,13 @@ enum Awaited {
     Client(Arc<Shared>),
 }
 
+/// Polls a slot that this client completes. A thread that blocks on it may read the client's sockets.
+pub(crate) fn poll_slot(slot: &Slot, shared: &Arc<Shared>, context: &Context<'_>) -> Poll<Outcome> {
+    slot.poll(context, || note_awaited(shared))
+}
+
 /// Records that the future being polled waits for a call of this client.
-pub(super) fn note_awaited(shared: &Arc<Shared>) {
+fn note_awaited(shared: &Arc<Shared>) {
     // Thread-local values are gone only while the thread exits. It is then parked instead.
     let _exiting = AWAITED.try_with(|awaited| match awaited.replace(Awaited::NotAsked) {
         Awaited::NotAsked => {}

@@ -1,0 +1,79 @@
+//! The place through which a call's outcome passes from the thread that reads it to its caller.
+
+use super::answer::Outcome;
+use std::sync::{Mutex, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+/// Where an answer is left for whoever waits for it.
+#[derive(Default)]
+pub(crate) struct Slot {
+    stage: Mutex<Stage>,
+}
+
+#[allow(clippy::large_enum_variant, reason = "a box would cost each call an allocation")]
+enum Stage {
+    Open(Option<Waker>),
+    Done(Outcome),
+    /// Nobody waits any more.
+    Gone,
+}
+
+impl Default for Stage {
+    fn default() -> Stage {
+        Stage::Open(None)
+    }
+}
+
+impl Slot {
+    /// Leaves the outcome; gives it back when nobody waits for it.
+    pub fn complete(&self, outcome: Outcome) -> Option<Outcome> {
+        let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        let waker = match &mut *stage {
+            Stage::Open(waker) => waker.take(),
+            Stage::Done(_) | Stage::Gone => return Some(outcome),
+        };
+        *stage = Stage::Done(outcome);
+        drop(stage);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+        None
+    }
+
+    /// Whether somebody still waits for the outcome.
+    pub fn is_awaited(&self) -> bool {
+        let stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        matches!(*stage, Stage::Open(_))
+    }
+
+    /// Takes the outcome. If there is none yet, registers the waker and calls `on_pending`.
+    pub fn poll(&self, context: &Context<'_>, on_pending: impl FnOnce()) -> Poll<Outcome> {
+        let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        match &mut *stage {
+            Stage::Open(waker) => {
+                if !waker.as_ref().is_some_and(|it| it.will_wake(context.waker())) {
+                    *waker = Some(context.waker().clone());
+                }
+                on_pending();
+                Poll::Pending
+            }
+            Stage::Done(_) | Stage::Gone => Poll::Ready(take(&mut stage)),
+        }
+    }
+
+    /// Gives the slot up; gives back an outcome that nobody has seen.
+    pub fn abandon(&self) -> Option<Outcome> {
+        let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+        match std::mem::replace(&mut *stage, Stage::Gone) {
+            Stage::Done(outcome) => Some(outcome),
+            Stage::Open(_) | Stage::Gone => None,
+        }
+    }
+}
+
+fn take(stage: &mut Stage) -> Outcome {
+    match std::mem::replace(stage, Stage::Gone) {
+        Stage::Done(outcome) => outcome,
+        Stage::Open(_) | Stage::Gone => panic!("a future is not polled after it was ready"),
+    }
+}

@@ -1,0 +1,28 @@
+//! Small text files that contain a connection string, a token or certificates.
+
+use std::fmt;
+use std::io::Read;
+use std::path::Path;
+
+/// The maximum size of a file with a connection string, a token or certificates, in bytes.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Reads a small text file.
+pub(crate) fn read_text(path: &Path) -> Result<String, String> {
+    let failed = |why: &dyn fmt::Display| format!("cannot read {}: {why}", path.display());
+    let mut bytes = Vec::new();
+    let file = std::fs::File::open(path).map_err(|why| failed(&why))?;
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|why| failed(&why))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(failed(&"it is larger than 1 MiB"));
+    }
+    String::from_utf8(bytes).map_err(|_| failed(&"it is not UTF-8 text"))
+}
+
+/// Removes what editors and environment files put around a value: a byte order mark, white space
+/// and a pair of quotes.
+pub(crate) fn unwrapped(text: &str) -> &str {
+    let text = text.trim_start_matches('\u{feff}').trim();
+    let inside = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
+    inside('"').or_else(|| inside('\'')).map_or(text, str::trim)
+}

@@ -1,0 +1,68 @@
+//! The client's startup: its state, its first handle and its I/O thread.
+
+use super::call::Slot;
+use super::clock::Moment;
+use super::config::Config;
+use super::error::Error;
+use super::handle::Handle;
+use super::io::shared::Shared;
+use super::io::state::{Inner, SESSION, SESSIONS};
+use super::net::poller::Poller;
+use crate::core::{Resume, Settings};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// Starts a client. The slot is completed once the topology is known.
+pub(crate) fn launch(config: Config) -> Result<(Arc<Handle>, Arc<Slot>), Error> {
+    let (poller, sleeper, registry) = Poller::new().map_err(no_poller)?;
+    let (handle, slot) = assemble(config, poller, registry)?;
+    handle.shared().start(sleeper).map_err(|what| Error::Machine { what })?;
+    Ok((handle, slot))
+}
+
+pub(super) fn no_poller(error: std::io::Error) -> Error {
+    Error::Machine { what: format!("could not create a poller: {error}") }
+}
+
+/// Like [`launch`], but nothing does the client's I/O yet.
+pub(super) fn assemble(
+    config: Config,
+    poller: Poller,
+    registry: mio::Registry,
+) -> Result<(Arc<Handle>, Arc<Slot>), Error> {
+    let mut seed = [0u8; 16];
+    if let Err(error) = getrandom::fill(&mut seed) {
+        let what = format!("no randomness for a session's id: {error}");
+        return Err(Error::Machine { what });
+    }
+    let slot = Arc::<Slot>::default();
+    let inner = Inner::new(Moment::now(), settings(&config, seed), &config, registry, &slot);
+    let handle = Handle::new(Shared::new(config, whoami(), poller, inner), SESSION, None, None);
+    Ok((handle, slot))
+}
+
+/// The machine's name and this process' number.
+fn whoami() -> String {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let host = host.trim();
+    format!("{} {}", if host.is_empty() { "?" } else { host }, std::process::id())
+}
+
+fn settings(config: &Config, seed: [u8; 16]) -> Settings {
+    // Microseconds since 1970 are above all that the session's last user reached.
+    let resume = config.resume.map(|session| {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let sequence = u64::try_from(now.as_micros()).unwrap_or(u64::MAX / 2);
+        Resume { session, sequence }
+    });
+    Settings {
+        addresses: config.addresses.iter().map(|address| Arc::from(address.as_str())).collect(),
+        map: None,
+        session_ttl: config.session_ttl,
+        ready_within: config.deadline,
+        lanes: config.connections,
+        sessions: SESSIONS,
+        resume,
+        seed,
+    }
+}
