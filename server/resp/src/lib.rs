@@ -15,14 +15,16 @@ pub mod errors;
 mod glob;
 mod parse;
 mod reply;
+mod script_host;
 #[cfg(test)]
 mod tests;
 
 pub use command::{Command, Context, Flag, Hello, Keyspace, ScriptCommand, Spec};
-pub use data::{Class, Combine, Data, Eval, Overlay, Part, ScriptHost, Stored, group_by_tag};
+pub use data::{Class, Combine, Data, Eval, Overlay, Part, Stored, group_by_tag};
 pub use glob::Pattern;
 pub use parse::{Frame, Parser};
 pub use reply::{Protocol, Reply};
+pub use script_host::ScriptHost;
 
 /// The version of Redis that the port reports. Libraries choose their commands by it.
 pub const VERSION: &str = "7.2.4";

@@ -8,7 +8,7 @@ mod script;
 pub use overlay::{Overlay, Stored};
 pub use part::Part;
 pub(crate) use part::{Condition, Edit, Read, Shape};
-pub use script::{Eval, ScriptHost};
+pub use script::Eval;
 
 pub(crate) use float::Number;
 

@@ -172,7 +172,7 @@ impl Part {
     /// Runs it on an overlay that has its keys.
     ///
     /// # Panics
-    /// If this is a script, which needs an interpreter and a [`ScriptHost`](super::ScriptHost).
+    /// If this is a script, which needs an interpreter and a [`ScriptHost`](crate::ScriptHost).
     pub fn run(&self, overlay: &mut Overlay) -> Reply {
         match self {
             Part::Read(key, _) => self.read(overlay.get(key)),

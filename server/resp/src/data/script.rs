@@ -1,9 +1,6 @@
-//! A call of a script, and the commands that the script runs.
+//! A call of a script.
 
-use super::{Overlay, Part};
-use crate::{Command, Context, Flag, Reply, Spec, errors};
 use bytes::Bytes;
-use wire::limits::VALUE_BYTES_MAX;
 
 /// `EVAL` or one of its variants.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,65 +19,4 @@ pub struct Eval {
     pub stored_keys: Vec<Bytes>,
     /// The other arguments.
     pub args: Vec<Bytes>,
-}
-
-/// Runs the commands of one script on an overlay.
-pub struct ScriptHost<'a> {
-    /// The call.
-    pub eval: &'a Eval,
-    /// The script's database, and the time, which stands still while it runs.
-    pub context: Context,
-    /// Whether the call or the script's own flags forbid writes.
-    pub is_read_only: bool,
-    /// The entries of at least the declared keys.
-    pub overlay: &'a mut Overlay,
-    /// Checks the caller's permissions.
-    pub permit: &'a dyn Fn(&Part) -> Result<(), Reply>,
-}
-
-impl ScriptHost<'_> {
-    /// Runs a command.
-    pub fn call(&mut self, args: &[Bytes]) -> Reply {
-        self.try_call(args).unwrap_or_else(|error| error)
-    }
-
-    fn try_call(&mut self, args: &[Bytes]) -> Result<Reply, Reply> {
-        let unknown = || Reply::error("ERR Unknown Redis command called from script");
-        let forbidden = || Reply::error("ERR This Redis command is not allowed from script");
-        let spec = args.first().and_then(|name| Spec::find(name)).ok_or_else(unknown)?;
-        if !spec.takes(args.len()) {
-            return Err(Reply::error("ERR Wrong number of args calling Redis command from script"));
-        }
-        if args.iter().any(|arg| arg.len() > VALUE_BYTES_MAX) {
-            return Err(errors::VALUE_TOO_LARGE);
-        }
-        if spec.has(Flag::NoScript) {
-            return Err(forbidden());
-        }
-        if self.is_read_only && spec.has(Flag::Write) {
-            return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));
-        }
-        match spec.parse(args, self.context)? {
-            Command::Reply(reply) => Ok(reply),
-            Command::Select(database) => {
-                self.context.database = database;
-                Ok(Reply::OK)
-            }
-            Command::Data(data) => {
-                data.parts.iter().try_for_each(|part| self.check(part))?;
-                Ok(data.combine.of(data.parts.iter().map(|part| part.run(self.overlay))))
-            }
-            _ => Err(forbidden()),
-        }
-    }
-
-    fn check(&self, part: &Part) -> Result<(), Reply> {
-        let Some(key) = part.keys().iter().find(|key| !self.eval.stored_keys.contains(key)) else {
-            return (self.permit)(part);
-        };
-        let key = errors::quote(&key[self.context.prefix().len()..]);
-        Err(Reply::error(format!(
-            "ERR Script attempted to access the undeclared key '{key}'. Pass every key in KEYS"
-        )))
-    }
 }
