@@ -287,3 +287,26 @@ fn an_import_cycle_through_a_folder_is_found() {
     assert_eq!(cycles("use crate::{Root, error::Error};", uses_call), 0, "files of one folder");
     assert_eq!(cycles("#[cfg(test)]\nmod tests { use crate::locks::Guard; }", uses_call), 0);
 }
+
+#[test]
+fn an_import_cycle_between_files_of_a_layered_folder_is_found() {
+    let cycles = |folder: &str, slot: &str| {
+        let files = [
+            ("mod.rs", "pub use pending::Pending; struct Root(Pending);"),
+            ("pending.rs", "use super::handle::Handle;"),
+            ("handle.rs", "use super::slot::Slot;"),
+            ("slot.rs", slot),
+        ];
+        let roots =
+            ["client/src/lib.rs", "client/src/runtime/mod.rs"].map(|it| Source::new(it, ""));
+        let files =
+            files.map(|(name, text)| Source::new(&format!("client/src/{folder}/{name}"), text));
+        import_cycles(&Vec::from_iter(roots.into_iter().chain(files))).len()
+    };
+    assert_eq!(cycles("runtime", "use std::sync::Mutex;"), 0);
+    for upward in ["use super::pending::Pending;", "use super::Pending;", "use super::Root;"] {
+        assert_eq!(cycles("runtime", upward), 1, "{upward}");
+        assert_eq!(cycles("runtime/io", upward), 1, "{upward}");
+        assert_eq!(cycles("locks", upward), 0, "{upward}");
+    }
+}

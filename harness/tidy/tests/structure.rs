@@ -6,6 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The most Rust files directly in one folder.
 pub const FOLDER_FILES_MAX: usize = 21;
 
+/// The folders in which no two files may be in an import cycle, at any depth.
+const LAYERED: &[&str] = &["client/src/runtime"];
+
 /// A path of modules or items. The first segment is the crate's source folder.
 type ItemPath = Vec<String>;
 
@@ -26,21 +29,25 @@ pub fn crowded_folders(sources: &[Source]) -> Vec<String> {
 
 /// Reports import cycles between sibling modules of which at least one is a folder. A folder counts as one module
 /// with everything in it. Files of one folder may import each other, and any module may use the items of its
-/// ancestors. Tests are ignored.
+/// ancestors, except in a [`LAYERED`] folder. Tests are ignored.
 pub fn import_cycles(sources: &[Source]) -> Vec<String> {
     let sources = sources.iter().filter(|source| !source.in_test(0));
     let modules: BTreeMap<_, _> = sources.filter_map(|it| Some((module(&it.path)?, it))).collect();
     let imports = imports(&modules);
     let is_folder = |it: &ItemPath| modules.keys().any(|m| m.len() > it.len() && m.starts_with(it));
     let mut cycles = BTreeSet::new();
-    for folder in imports.keys().filter(|it| is_folder(it)) {
-        cycles.extend(shortest_cycle(&imports, folder).map(|mut steps| {
+    for start in imports.keys().filter(|it| is_folder(it) || is_layered(it)) {
+        cycles.extend(shortest_cycle(&imports, start).map(|mut steps| {
             let first = (0..steps.len()).min_by_key(|at| &steps[*at]).unwrap_or(0);
             steps.rotate_left(first);
             format!("import cycle:\n    {}", steps.join("\n    "))
         }));
     }
     cycles.into_iter().collect()
+}
+
+fn is_layered(path: &[String]) -> bool {
+    LAYERED.iter().filter_map(|folder| module(folder)).any(|folder| path.starts_with(&folder))
 }
 
 /// The module that a file under `src` defines.
@@ -68,8 +75,11 @@ fn imports(modules: &BTreeMap<ItemPath, &Source>) -> Imports {
             }
         }
         let common = from.iter().zip(&to).take_while(|(a, b)| a == b).count();
-        if let (Some(from), Some(to)) = (from.get(..=common), to.get(..=common))
-            && modules.contains_key(to)
+        // In a layered folder, `mod.rs` counts as a sibling of the other files.
+        let parent = Some(&from[..common]).filter(|it| is_layered(it));
+        let to = to.get(..=common).filter(|it| modules.contains_key(*it));
+        if let (Some(from), Some(to)) = (from.get(..=common).or(parent), to.or(parent))
+            && from != to
         {
             let step = format!("{place} imports {}", to[1..].join("::"));
             imports.entry(from.to_vec()).or_default().entry(to.to_vec()).or_insert(step);

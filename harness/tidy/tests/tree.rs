@@ -107,11 +107,16 @@ fn the_tree_names_no_machine() {
     report(&found);
 }
 
-/// An empty script passes, whatever its name claims.
+/// An empty script passes, whatever its name claims. `py.typed` is a marker, which needs no contents.
 #[test]
 fn no_file_is_empty() {
     let empty = files().into_iter().filter(|(_, text)| text.trim().is_empty());
-    report(&empty.map(|(path, _)| path).collect::<Vec<_>>());
+    report(
+        &empty
+            .map(|(path, _)| path)
+            .filter(|path| !path.ends_with("/py.typed"))
+            .collect::<Vec<_>>(),
+    );
 }
 
 /// The crates that a package links without its default features, by cargo itself.
