@@ -8,7 +8,6 @@ figure is the median of its rounds. A prediction that is wrong by more than 25 %
 import argparse
 import contextlib
 import dataclasses
-import http.client
 import math
 import signal
 import subprocess
@@ -19,7 +18,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from statistics import median
 
-from pair_redis import TIMEOUT, Failure, System, die_with_parent, is_serving
+import local_nodes
+from local_nodes import TIMEOUT, Failure, die_with_parent
 
 NODES = 3
 CONNECTIONS = 64
@@ -104,9 +104,7 @@ class Cluster:
         """Returns the time, and the sum of each counter over the nodes."""
         lines, began = [], time.monotonic()
         for address in self.web:
-            with contextlib.closing(http.client.HTTPConnection(address, timeout=TIMEOUT)) as connection:
-                connection.request("GET", "/metrics")
-                lines += connection.getresponse().read().decode().splitlines()
+            lines += local_nodes.get(address, "/metrics")[1].splitlines()
         sums = {
             name: sum(float(line.split()[-1]) for line in lines if line.startswith(start))
             for name, start in COUNTERS.items()
@@ -140,13 +138,7 @@ def cluster(options: argparse.Namespace) -> Iterator[Cluster]:
     options.data_dir.mkdir(parents=True, exist_ok=True)
     with contextlib.ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="sizing-", dir=options.data_dir)))
-        tercet = System("Tercet", None, root / "nodes", stack)
-        servers, web = ([f"127.0.0.1:{tercet.reserve_port()}" for _ in range(NODES)] for _ in range(2))
-        peers = ",".join(f"{node}={address}" for node, address in enumerate(servers, 1))
-        for node in range(1, NODES + 1):
-            identity = f"--node {node} --data-dir node-{node} --listen {servers[node - 1]} --http {web[node - 1]}"
-            tercet.spawn([str(programs / "tercetd"), *f"{identity} --peers {peers} --cores 1 --pin none".split()])
-        tercet.wait_until(lambda: all(map(is_serving, web)))
+        servers, web = local_nodes.start(programs / "tercetd", NODES, root, stack)
         yield Cluster(str(programs / "tercet-bench"), servers, web)
 
 

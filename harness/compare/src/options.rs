@@ -27,7 +27,7 @@ pub struct Options {
     /// Tercet's server.
     #[arg(long, default_value = "target/release/tercetd")]
     pub tercetd: PathBuf,
-    /// A shell command that prints the JSON of `make pair-python`. It runs last, if Valkey was measured.
+    /// A shell command that prints the JSON of `make pair WHAT=python`. It runs last, if Valkey was measured.
     #[arg(long, value_name = "COMMAND")]
     pub python: Option<String>,
     /// The directory in which the servers' temporary data is created. It should be on a disk.

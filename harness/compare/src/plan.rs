@@ -126,11 +126,8 @@ pub fn round(systems: &[System], round: u32) -> Vec<Case> {
     for clients in CLIENTS {
         for operation in Operation::ALL {
             let able = systems.iter().filter(|system| system.operations().contains(&operation));
-            let mut turn: Vec<_> =
-                able.map(|&system| Case { system, operation, clients }).collect();
-            let first = round as usize % turn.len().max(1);
-            turn.rotate_left(first);
-            cases.extend(turn);
+            let turn: Vec<_> = able.map(|&system| Case { system, operation, clients }).collect();
+            cases.extend(paired::order(round as usize, turn.len()).map(|side| turn[side]));
         }
     }
     cases

@@ -4,9 +4,6 @@ mod backlog;
 mod bench;
 mod chaos;
 mod existing;
-mod http;
-mod library;
-mod near;
 mod nodes;
 mod crowds;
 mod pair;
@@ -14,7 +11,6 @@ mod run;
 mod restarts;
 mod split;
 mod suite;
-mod tls;
 mod traces;
 
 use crate::chaos::ChaosError;
@@ -29,6 +25,7 @@ use crate::load::wrk::WrkError;
 use crate::load::{LoadError, Via};
 use crate::scenario::{CONTENDED_NAMES, Scenario};
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use pair::{builds, http, library, near, python, redis, tls};
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -142,7 +139,7 @@ enum Command {
     /// Measure locks, queues and the cache, judge the service-level targets, and write a report.
     Suite(SuiteArguments),
     /// Compare two builds of the server: a cluster of each, loaded in turns.
-    Pair(PairArguments),
+    Pair(builds::PairArguments),
     /// Compare the Rust library with the load generator, in alternating rounds on one cluster.
     Library(library::LibraryArguments),
     /// Compare HTTP, loaded by wrk, with the load generator; or soak locks and keyed writes.
@@ -151,6 +148,12 @@ enum Command {
     Tls(tls::TlsArguments),
     /// Compare throughput and failover with and without near caches, measured in turns.
     Near(near::NearArguments),
+    /// Compare the Redis port with a Valkey that syncs every write; needs valkey-server and valkey-benchmark.
+    #[command(args_override_self = true)]
+    Redis(redis::RedisArguments),
+    /// Compare the Python package with redis-py on a Valkey that syncs every write; needs valkey-server.
+    #[command(args_override_self = true)]
+    Python(python::PythonArguments),
     /// Have very many wait for a lock, hold locks, or fall silent at one moment.
     Crowds(crowds::CrowdsArguments),
     /// Fill queues with far more than the nodes have memory for, restart a node, and drain them.
@@ -313,60 +316,12 @@ struct SuiteArguments {
 }
 
 #[derive(Args, Debug)]
-struct PairArguments {
-    #[command(flatten)]
-    cluster: ClusterArguments,
-    /// The server as it was.
-    #[arg(long, value_name = "PATH")]
-    before: PathBuf,
-    /// The server as it is.
-    #[arg(long, value_name = "PATH")]
-    after: PathBuf,
-    /// A flag for the nodes of the second server only, such as --after-flag=--io=epoll; may be repeated.
-    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
-    after_flag: Vec<String>,
-    /// What to measure.
-    #[arg(
-        long,
-        value_delimiter = ',',
-        default_value = "locks,queue,cache-put,cache-get",
-        value_name = "S[,S...]"
-    )]
-    scenario: Vec<Scenario>,
-    /// Connections and requests under way on each.
-    #[arg(long, value_delimiter = ',', default_value = "64x16,64x1,1x1", value_parser = shape, value_name = "CxD[,CxD...]")]
-    shape: Vec<(usize, usize)>,
-    /// What it costs to look for deadlocks: the second one is asked for locks by transactions that may be in one, the first
-    /// by such as may not. Name the same server twice.
-    #[arg(long)]
-    watched: bool,
-    /// How often both clusters are started anew: one that lives is faster or slower than the next of the same build.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
-    lives: u32,
-    /// Keys of the cache scenarios.
-    #[arg(long, default_value_t = 20_000, value_name = "N")]
-    keys: usize,
-    /// How often each is measured in a life.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
-    rounds: u32,
-    /// How long each time; half as long before that.
-    #[arg(long, default_value_t = 1.0, value_name = "T")]
-    seconds: f64,
-}
-
-#[derive(Args, Debug)]
 struct NodesArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
     /// The nodes' ports for clients begin here, those for HTTP 80 above, and those for Redis 21 below.
     #[arg(long, default_value_t = 7400, value_name = "PORT")]
     port: u16,
-}
-
-/// Reads connections and depth, such as `64x16`.
-fn shape(word: &str) -> Result<(usize, usize), String> {
-    let both = word.split_once('x').and_then(|(c, d)| Some((c.parse().ok()?, d.parse().ok()?)));
-    both.ok_or_else(|| String::from("a shape is connections x depth, such as 64x16"))
 }
 
 /// Why a command failed.
@@ -412,6 +367,9 @@ enum Failure {
     /// A load by `wrk`.
     #[error(transparent)]
     Wrk(#[from] WrkError),
+    /// A server or a client failed in a comparison with Valkey.
+    #[error("{0}")]
+    Compared(String),
     /// The existing cluster was not found.
     #[error("--servers: {0}")]
     Servers(String),
@@ -475,11 +433,13 @@ pub fn main() -> ExitCode {
     let done = match &arguments.command {
         Command::Run(run) => run::run(run, words),
         Command::Suite(suite) => suite::suite(suite, words),
-        Command::Pair(pair) => pair::pair(pair),
+        Command::Pair(arguments) => builds::pair(arguments),
         Command::Library(arguments) => library::library(arguments),
         Command::Http(arguments) => http::http(arguments),
         Command::Tls(arguments) => tls::tls(arguments),
         Command::Near(arguments) => near::near(arguments),
+        Command::Redis(arguments) => redis::redis(arguments),
+        Command::Python(arguments) => python::python(arguments),
         Command::Crowds(arguments) => crowds::crowds(arguments),
         Command::QueueBacklog(arguments) => backlog::queue_backlog(arguments, words),
         Command::Restarts(arguments) => restarts::restarts(arguments),

@@ -137,7 +137,7 @@ fn offered_load(sweep: &sweep::Sweep) -> Grid {
         row
     };
     Grid {
-        head: &["of saturation", "offered/s", "served/s", "p50", "p95", "p99", "errors"],
+        head: vec!["of saturation", "offered/s", "served/s", "p50", "p95", "p99", "errors"],
         numbers: 0..7,
         rows: sweep::SHARES.iter().zip(&sweep.points).map(row).collect(),
     }
@@ -153,7 +153,7 @@ fn floors(report: &Report) -> Grid {
         Some(row)
     };
     Grid {
-        head: &[
+        head: vec![
             "scenario",
             "shape",
             "echoes/s",
@@ -177,7 +177,7 @@ fn costs(report: &Report) -> Grid {
         row
     };
     Grid {
-        head: &[
+        head: vec![
             "scenario",
             "via",
             "shape",
@@ -209,5 +209,5 @@ fn nodes(cluster: &ClusterReport) -> Grid {
         let values: Vec<_> = values.iter().map(|value| format!("{value:.1}")).collect();
         vec![name.into(), values.join(", ")]
     };
-    Grid { head: &["measurement", "values"], numbers: 0..0, rows: rows.map(row).into() }
+    Grid { head: vec!["measurement", "values"], numbers: 0..0, rows: rows.map(row).into() }
 }

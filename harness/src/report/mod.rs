@@ -9,9 +9,9 @@
 pub mod html;
 pub mod machine;
 pub mod picture;
+pub mod ratios;
 mod rounds;
 pub mod service;
-pub mod spread;
 pub mod sweep;
 pub mod table;
 pub mod targets;

@@ -1,9 +1,9 @@
 //! Combining the rounds of one load into one result.
 
-use super::spread::Spread;
 use super::targets::Targets;
 use super::{Latency, ScenarioReport};
 use crate::floor::Floor;
+use paired::Spread;
 use serde::Serialize;
 
 /// The main figures of one round.

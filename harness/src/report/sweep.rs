@@ -3,9 +3,9 @@
 //! Each round offers shares of the saturation rate that the same round measured in a closed loop. Latency counts from the time
 //! at which a request was due, so a stall is charged to every request that it delayed.
 
-use super::spread::Spread;
 use super::targets::Targets;
 use super::{ScenarioReport, time};
+use paired::Spread;
 use serde::Serialize;
 use std::fmt;
 

@@ -1,14 +1,14 @@
 //! The tables of a report, and their rendering on a terminal.
 
-use super::spread::Spread;
 use super::{Latency, Report, ScenarioReport, grouped, short, time};
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{Attribute, Cell, CellAlignment, Color, ContentArrangement, Table};
+use paired::Spread;
 use std::ops::Range;
 
 /// The text of a table, which the terminal and the web page share.
 pub(super) struct Grid {
-    pub head: &'static [&'static str],
+    pub head: Vec<&'static str>,
     /// The columns that are aligned to the right.
     pub numbers: Range<usize>,
     pub rows: Vec<Vec<String>>,
@@ -58,7 +58,7 @@ pub(super) fn summary(report: &Report) -> Grid {
         row
     };
     Grid {
-        head: &[
+        head: vec![
             "scenario", "via", "shape", "ops/s", "spread", "p50", "p95", "p99", "of floor", "goal",
         ],
         numbers: 3..8,
@@ -83,7 +83,7 @@ pub(super) fn details(report: &Report) -> Grid {
         }
     }
     #[rustfmt::skip]
-    let head = &["scenario", "via", "shape", "ops/s", "p50", "p95", "p99", "p99.9", "max", "errors", "of floor", "goal"];
+    let head = vec!["scenario", "via", "shape", "ops/s", "p50", "p95", "p99", "p99.9", "max", "errors", "of floor", "goal"];
     Grid { head, numbers: 3..10, rows }
 }
 
@@ -91,7 +91,11 @@ pub(super) fn service_levels(report: &Report) -> Grid {
     let rows = report.service_levels.iter().map(|it| {
         vec![if it.met { "met" } else { "MISSED" }.into(), it.target.clone(), it.measured.clone()]
     });
-    Grid { head: &["verdict", "target", "worst measurement"], numbers: 0..0, rows: rows.collect() }
+    Grid {
+        head: vec!["verdict", "target", "worst measurement"],
+        numbers: 0..0,
+        rows: rows.collect(),
+    }
 }
 
 /// Returns one line for each violation whose text was kept.
@@ -105,7 +109,7 @@ pub(super) fn violations(report: &Report) -> Vec<String> {
 }
 
 impl Grid {
-    fn render(&self) -> String {
+    pub fn render(&self) -> String {
         let mut table = Table::new();
         table
             .load_preset(UTF8_FULL_CONDENSED)

@@ -1,4 +1,4 @@
-//! The rows of `make pair-python`, which measures the Python package beside redis-py with servers of its own.
+//! The rows of `make pair WHAT=python`, which measures the Python package beside redis-py with servers of its own.
 
 use super::table::{Table, number};
 use anyhow::{Context, Result, ensure};
@@ -16,7 +16,7 @@ pub struct PythonRow {
 }
 
 impl PythonRow {
-    /// Reads the output of `make pair-python ARGS=--json`.
+    /// Reads the output of `make pair WHAT=python ARGS=--json`.
     pub fn parse(output: &[u8]) -> Result<Vec<PythonRow>> {
         #[derive(Deserialize)]
         struct Document {

@@ -33,7 +33,7 @@ pub struct Sample {
     pub measurement: Measurement,
 }
 
-/// The median and the range of a figure.
+/// The median and the range of a figure, with the field names of `compare.json`.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct Spread {
     pub median: f64,
@@ -61,10 +61,10 @@ pub struct Row {
 impl Spread {
     /// Returns `None` if there are no values.
     pub fn of(values: impl IntoIterator<Item = f64>) -> Option<Spread> {
-        let mut values: Vec<f64> = values.into_iter().collect();
-        values.sort_by(f64::total_cmp);
-        let (min, max, count) = (*values.first()?, *values.last()?, values.len());
-        Some(Spread { median: (values[(count - 1) / 2] + values[count / 2]) / 2.0, min, max })
+        let mut values = values.into_iter().peekable();
+        values.peek()?;
+        let paired::Spread { median, low, high } = paired::Spread::of(values);
+        Some(Spread { median, min: low, max: high })
     }
 }
 

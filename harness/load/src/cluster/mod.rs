@@ -35,7 +35,7 @@ pub use config::{ClusterConfig, ClusterError, Home, Keep};
 pub use credentials::{Credentials, Servers};
 pub use secret::Secret;
 pub use socket::Socket;
-pub use system::{CLIENTS_PORT, file_system};
+pub use system::{CLIENTS_PORT, file_system, reserve};
 
 use ask::{Ask, Topology};
 use http::{Answer, Http};

@@ -1,4 +1,4 @@
-//! A minimal client for a node's Redis port: one RESP2 connection, one command at a time, and no arrays.
+//! A minimal client for a node's Redis port: one RESP2 connection, and no array replies.
 
 use super::{Credentials, Socket};
 use std::io::{self, BufRead, BufReader, Write};
@@ -41,10 +41,21 @@ impl Resp {
     /// # Errors
     /// When the connection fails or times out, or the reply is malformed. The connection is then unusable.
     pub fn call(&mut self, command: &[&str]) -> io::Result<Reply> {
-        let mut frame = format!("*{}\r\n", command.len());
-        frame.extend(command.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())));
-        self.socket.get_mut().write_all(frame.as_bytes())?;
-        read_reply(&mut self.socket)
+        Ok(self.pipeline(&[command])?.remove(0))
+    }
+
+    /// Sends all commands, and then reads their replies, which must fit into the socket's buffers.
+    ///
+    /// # Errors
+    /// As for [`Resp::call`].
+    pub fn pipeline(&mut self, commands: &[&[&str]]) -> io::Result<Vec<Reply>> {
+        let mut frames = String::new();
+        for command in commands {
+            frames += &format!("*{}\r\n", command.len());
+            frames.extend(command.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())));
+        }
+        self.socket.get_mut().write_all(frames.as_bytes())?;
+        commands.iter().map(|_| read_reply(&mut self.socket)).collect()
     }
 }
 

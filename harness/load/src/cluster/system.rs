@@ -71,7 +71,11 @@ pub(super) fn resp_address(
     reserve(if config.first_port.is_some() { fixed? } else { 0 }, reserved)
 }
 
-fn reserve(port: u16, reserved: &mut Vec<OwnedFd>) -> io::Result<SocketAddr> {
+/// Binds a loopback port, or any free one for 0, without listening. It stays free for a server while `reserved` has its socket.
+///
+/// # Errors
+/// When the port cannot be bound.
+pub fn reserve(port: u16, reserved: &mut Vec<OwnedFd>) -> io::Result<SocketAddr> {
     let socket =
         net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
     net::sockopt::set_socket_reuseaddr(&socket, true)?;

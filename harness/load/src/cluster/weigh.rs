@@ -13,6 +13,8 @@ pub struct Weight {
     pub rss_anon_bytes: u64,
     /// CPU time of all threads, user and system, in seconds.
     pub cpu_seconds: f64,
+    /// CPU time of the children that it has waited for, in seconds.
+    pub children_cpu_seconds: f64,
     /// Context switches of all threads that waited.
     pub switches_voluntary: u64,
     /// Context switches of all threads that were preempted.
@@ -31,10 +33,11 @@ impl Weight {
         let io = fs::read_to_string(proc.join("io")).unwrap_or_default();
         weight.write_bytes = number_after(&io, "write_bytes:");
         let stat = fs::read_to_string(proc.join("stat")).unwrap_or_default();
-        // After the last ')' the fields are plain: utime and stime are the 12th and 13th.
+        // After the last ')' the fields are plain: utime and stime are the 12th and 13th, and the children's follow.
         let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-        let ticks: u64 = fields.skip(11).take(2).filter_map(|f| f.parse::<u64>().ok()).sum();
-        weight.cpu_seconds = ticks as f64 / TICKS_PER_S;
+        let mut ticks = fields.skip(11).filter_map(|field| field.parse::<u64>().ok());
+        let mut seconds = || ticks.by_ref().take(2).sum::<u64>() as f64 / TICKS_PER_S;
+        (weight.cpu_seconds, weight.children_cpu_seconds) = (seconds(), seconds());
         for task in fs::read_dir(proc.join("task")).into_iter().flatten().flatten() {
             let status = fs::read_to_string(task.path().join("status")).unwrap_or_default();
             weight.switches_voluntary += number_after(&status, "\nvoluntary_ctxt_switches:");
@@ -48,6 +51,8 @@ impl Weight {
         Weight {
             rss_anon_bytes: self.rss_anon_bytes,
             cpu_seconds: (self.cpu_seconds - before.cpu_seconds).max(0.0),
+            children_cpu_seconds: (self.children_cpu_seconds - before.children_cpu_seconds)
+                .max(0.0),
             switches_voluntary: self.switches_voluntary.saturating_sub(before.switches_voluntary),
             switches_involuntary: self
                 .switches_involuntary

@@ -7,16 +7,17 @@
 //! The noisy rows use only the secure cluster. They compare a tenant's latency alone with its latency while another tenant
 //! sends far more than its quota to the same engine.
 
-use super::bench::{cluster_config, data_dir, interrupts};
-use super::library::{Goal, Sample, measure, print_line, print_row};
-use super::{ClusterArguments, Failure};
+use super::{NODES_CPU, Sampler, cpu_seconds, rounds};
+use crate::cli::bench::{cluster_config, data_dir};
+use crate::cli::{ClusterArguments, Failure};
 use crate::cluster::{Cluster, Servers};
 use crate::load::clients::library::write_keys;
 use crate::load::flood::{self, Flood};
 use crate::load::{Access, LoadConfig, LoadError};
-use crate::report::grouped;
+use crate::report::{grouped, ratios};
 use crate::scenario::{PAYLOAD_BYTES, Scenario};
 use clap::{Args, ValueEnum};
+use paired::{Comparison, Goal, Sample};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -29,7 +30,7 @@ const NOISY_RATE: u32 = 100 * NOISY_QUOTA;
 const NOISY_PREFIX: &str = "noisy/";
 
 #[derive(Args, Debug)]
-pub(super) struct TlsArguments {
+pub(in crate::cli) struct TlsArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
     /// The rows to measure [default: all]
@@ -58,7 +59,7 @@ enum Row {
     Noisy,
 }
 
-struct Comparison {
+struct Case {
     row: Row,
     label: &'static str,
     scenario: Scenario,
@@ -67,68 +68,59 @@ struct Comparison {
 }
 
 #[rustfmt::skip]
-const COMPARISONS: [Comparison; 5] = {
+const CASES: [Case; 5] = {
     use {Goal::*, Row::*, Scenario::{CacheGet as Get, CachePut as Put}};
     [
-        Comparison { row: Puts, label: "puts/s, 64 x 16", scenario: Put, shape: (64, 16), goal: RateAtLeast(0.85) },
-        Comparison { row: Gets, label: "gets/s, 64 x 16", scenario: Get, shape: (64, 16), goal: RateAtLeast(0.85) },
-        Comparison { row: PutOne, label: "put, one at a time, p50", scenario: Put, shape: (1, 1), goal: LatencyAtMost(1.1) },
-        Comparison { row: Noisy, label: "put, one at a time, p50", scenario: Put, shape: (1, 1), goal: LatencyAtMost(1.2) },
-        Comparison { row: Noisy, label: "get, one at a time, p50", scenario: Get, shape: (1, 1), goal: LatencyAtMost(1.2) },
+        Case { row: Puts, label: "puts/s, 64 x 16", scenario: Put, shape: (64, 16), goal: RateAtLeast(0.85) },
+        Case { row: Gets, label: "gets/s, 64 x 16", scenario: Get, shape: (64, 16), goal: RateAtLeast(0.85) },
+        Case { row: PutOne, label: "put, one at a time, p50 us", scenario: Put, shape: (1, 1), goal: LatencyAtMost(1.1) },
+        Case { row: Noisy, label: "put, one at a time, p50 us", scenario: Put, shape: (1, 1), goal: LatencyAtMost(1.2) },
+        Case { row: Noisy, label: "get, one at a time, p50 us", scenario: Get, shape: (1, 1), goal: LatencyAtMost(1.2) },
     ]
 };
 
 /// The clusters of one round.
 struct Round<'a> {
     arguments: &'a TlsArguments,
-    interrupted: &'a AtomicBool,
+    sampler: &'a Sampler,
     /// The open cluster and the secure one, each with the servers that the generator loads.
     sides: [(Cluster, Servers); 2],
     noisy: Servers,
 }
 
-/// Prints the tables, and returns the number of violated guarantees. A missed goal is only reported.
-pub(super) fn tls(arguments: &TlsArguments) -> Result<u64, Failure> {
-    let (interrupted, dir) = (interrupts(), data_dir(&arguments.cluster)?);
+pub(in crate::cli) fn tls(arguments: &TlsArguments) -> Result<u64, Failure> {
+    let (sampler, dir) = (Sampler::new(), data_dir(&arguments.cluster)?);
     let is_wanted = |row: Row| arguments.rows.is_empty() || arguments.rows.contains(&row);
-    let rows: Vec<_> = COMPARISONS.iter().filter(|it| is_wanted(it.row)).collect();
-    load_config(arguments, &COMPARISONS[0]).check().map_err(failed)?;
-    let (mut samples, mut floods) = (vec![Vec::new(); rows.len()], Vec::new());
-    for number in 0..arguments.rounds as usize {
-        let round = Round::start(arguments, &dir, &interrupted)?;
-        for (row, samples) in rows.iter().zip(&mut samples) {
-            let mut pair = [Sample::default(); 2];
-            for side in [number % 2, 1 - number % 2] {
-                pair[side] = match (row.row, side) {
-                    (Row::Noisy, 0) => round.measure(row, 1)?,
-                    (Row::Noisy, _) => round.measure_beside_noise(row, &mut floods)?,
-                    _ => round.measure(row, side)?,
-                };
-            }
-            samples.push(pair);
+    let rows: Vec<_> = CASES.iter().filter(|it| is_wanted(it.row)).collect();
+    load_config(arguments, &CASES[0]).check().map_err(failed)?;
+    let new = |row: &&Case| {
+        let [baseline, side] =
+            if row.row == Row::Noisy { ["alone", "noisy"] } else { ["plain", "TLS"] };
+        Comparison::new(row.label, baseline).with(side, Some(row.goal))
+    };
+    let (mut table, mut floods) = (Vec::from_iter(rows.iter().map(new)), Vec::new());
+    for _ in rounds(arguments.rounds) {
+        let round = Round::start(arguments, &dir, &sampler)?;
+        for (row, comparison) in rows.iter().zip(&mut table) {
+            comparison.round(|side| match (row.row, side) {
+                (Row::Noisy, 0) => round.measure(row, 1),
+                (Row::Noisy, _) => round.measure_beside_noise(row, &mut floods),
+                _ => round.measure(row, side),
+            })?;
         }
-        eprintln!("round {} of {}", number + 1, arguments.rounds);
     }
     // This fails, as it should, if --keep has left data there.
     let _ = std::fs::remove_dir(&dir);
-    for (is_noisy, [left, right]) in [(false, ["plain", "TLS"]), (true, ["alone", "noisy"])] {
-        let table = rows.iter().zip(&samples).filter(|(it, _)| (it.row == Row::Noisy) == is_noisy);
-        for (line, (row, samples)) in table.enumerate() {
-            if line == 0 {
-                print_line(["", left, right, "ratio", "range", "nodes' CPU us", "goal"]);
-            }
-            print_row(row.label, row.goal, samples);
-        }
-    }
+    println!("{}", ratios::render(&table, &[NODES_CPU]));
     print_floods(&floods);
-    Ok(samples.iter().flatten().flatten().map(|sample| sample.violations).sum())
+    Ok(sampler.violations())
 }
 
 impl<'a> Round<'a> {
     fn start(
         arguments: &'a TlsArguments,
         dir: &Path,
-        interrupted: &'a AtomicBool,
+        sampler: &'a Sampler,
     ) -> Result<Round<'a>, Failure> {
         let config = |name| cluster_config(&arguments.cluster, &dir.join(name)).0;
         let open = Cluster::start(config("plain"))?;
@@ -147,21 +139,17 @@ impl<'a> Round<'a> {
         for servers in [&plain, &quiet] {
             write_keys(&Access::of(servers), arguments.keys, PAYLOAD_BYTES).map_err(failed)?;
         }
-        Ok(Round { arguments, interrupted, sides: [(open, plain), (secure, quiet)], noisy })
+        Ok(Round { arguments, sampler, sides: [(open, plain), (secure, quiet)], noisy })
     }
 
-    fn measure(&self, row: &Comparison, side: usize) -> Result<Sample, Failure> {
+    fn measure(&self, row: &Case, side: usize) -> Result<Sample, Failure> {
         let (cluster, servers) = &self.sides[side];
-        let cpu = || cluster.weights().iter().map(|weight| weight.cpu_seconds).sum();
+        let cpu = || cpu_seconds(cluster);
         let access = Access { has_keys: true, ..Access::of(servers) };
-        measure(&load_config(self.arguments, row), &access, row.goal, &cpu, self.interrupted)
+        self.sampler.load(&load_config(self.arguments, row), &access, Some(row.goal), &cpu)
     }
 
-    fn measure_beside_noise(
-        &self,
-        row: &Comparison,
-        floods: &mut Vec<Flood>,
-    ) -> Result<Sample, Failure> {
+    fn measure_beside_noise(&self, row: &Case, floods: &mut Vec<Flood>) -> Result<Sample, Failure> {
         let (stop, noisy) = (AtomicBool::new(false), &self.noisy);
         std::thread::scope(|scope| {
             let flood = scope.spawn(|| flood::run(noisy, NOISY_PREFIX, NOISY_RATE, &stop));
@@ -174,7 +162,7 @@ impl<'a> Round<'a> {
     }
 }
 
-fn load_config(arguments: &TlsArguments, row: &Comparison) -> LoadConfig {
+fn load_config(arguments: &TlsArguments, row: &Case) -> LoadConfig {
     let measure = Duration::from_secs_f64(arguments.seconds.clamp(0.01, 1e6));
     let keys = arguments.keys;
     LoadConfig { measure, warmup: measure / 2, keys, ..LoadConfig::new(row.scenario, row.shape) }

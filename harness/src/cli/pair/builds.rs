@@ -1,0 +1,143 @@
+//! `tercet-bench pair`: two builds of the server, each with a cluster of its own.
+//!
+//! Two clusters of one build can differ in speed by 25 % for as long as they run. Both are therefore started several times
+//! (`--lives`), and the medians of each start count as one round of the table.
+
+use super::{NODES_CPU, Sampler, cpu_seconds};
+use crate::cli::bench::{cluster_config, data_dir};
+use crate::cli::{ClusterArguments, Failure};
+use crate::cluster::Cluster;
+use crate::load::{Access, LoadConfig, Owners};
+use crate::report::ratios;
+use crate::scenario::Scenario;
+use clap::Args;
+use client::limits::LEVEL_RISES_WITHIN;
+use paired::Comparison;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// The feature level from which the library acquires every lock on behalf of a transaction.
+const TRANSACTIONS_LEVEL: u64 = 6;
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct PairArguments {
+    #[command(flatten)]
+    cluster: ClusterArguments,
+    /// The server as it was.
+    #[arg(long, value_name = "PATH")]
+    before: PathBuf,
+    /// The server as it is.
+    #[arg(long, value_name = "PATH")]
+    after: PathBuf,
+    /// A flag for the nodes of the second server only, such as --after-flag=--io=epoll; may be repeated.
+    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
+    after_flag: Vec<String>,
+    /// What to measure.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "locks,queue,cache-put,cache-get",
+        value_name = "S[,S...]"
+    )]
+    scenario: Vec<Scenario>,
+    /// Connections and requests under way on each.
+    #[arg(long, value_delimiter = ',', default_value = "64x16,64x1,1x1", value_parser = shape, value_name = "CxD[,CxD...]")]
+    shape: Vec<(usize, usize)>,
+    /// What it costs to look for deadlocks: the second one is asked for locks by transactions that may be in one, the first
+    /// by such as may not. Name the same server twice.
+    #[arg(long)]
+    watched: bool,
+    /// How often both clusters are started anew: one that lives is faster or slower than the next of the same build.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    lives: u32,
+    /// Keys of the cache scenarios.
+    #[arg(long, default_value_t = 20_000, value_name = "N")]
+    keys: usize,
+    /// How often each is measured in a life.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// How long each time; half as long before that.
+    #[arg(long, default_value_t = 1.0, value_name = "T")]
+    seconds: f64,
+}
+
+/// A scenario, its connections, and the requests under way on each.
+type Cell = (Scenario, (usize, usize));
+
+pub(in crate::cli) fn pair(arguments: &PairArguments) -> Result<u64, Failure> {
+    let shapes = arguments.shape.iter();
+    let cells: Vec<Cell> = shapes
+        .flat_map(|shape| arguments.scenario.iter().map(|scenario| (*scenario, *shape)))
+        .collect();
+    let mut table: Vec<_> = cells.iter().map(comparison).collect();
+    let (sampler, dir) = (Sampler::new(), data_dir(&arguments.cluster)?);
+    for life in 0..arguments.lives {
+        let clusters = [start(arguments, &dir, 0)?, start(arguments, &dir, 1)?];
+        // Both get the same requests, so the older build decides.
+        let is_recent = clusters.iter().all(knows_transactions);
+        let owners = if is_recent { Owners::Alone } else { Owners::Sessions };
+        for (cell, lives) in cells.iter().zip(&mut table) {
+            let mut rounds = comparison(cell);
+            let mut config = LoadConfig { owners, ..load_config(arguments, *cell) };
+            for _ in 0..arguments.rounds {
+                rounds.round(|side| {
+                    if arguments.watched {
+                        config.owners = [Owners::Alone, Owners::Watched][side];
+                    }
+                    let (addresses, cpu) =
+                        (clusters[side].addresses(), || cpu_seconds(&clusters[side]));
+                    sampler.load(&config, &Access::new(&addresses), None, &cpu)
+                })?;
+            }
+            lives.record(vec![rounds.medians(0), rounds.medians(1)]);
+        }
+        eprintln!("life {} of {}", life + 1, arguments.lives);
+    }
+    println!("{}", ratios::render(&table, &[NODES_CPU]));
+    Ok(sampler.violations())
+}
+
+fn comparison((scenario, (connections, depth)): &Cell) -> Comparison {
+    Comparison::new(&format!("{scenario} {connections}x{depth}, ops/s"), "before")
+        .with("after", None)
+}
+
+/// Starts the cluster of one of the two builds, on an empty directory.
+fn start(arguments: &PairArguments, dir: &Path, at: usize) -> Result<Cluster, Failure> {
+    let (tercetd, name) = [(&arguments.before, "before"), (&arguments.after, "after")][at];
+    let (mut config, _) = cluster_config(&arguments.cluster, &dir.join(name));
+    config.tercetd = Some(tercetd.clone());
+    if at == 1 {
+        config.flags.extend_from_slice(&arguments.after_flag);
+    }
+    Ok(Cluster::start(config)?)
+}
+
+fn load_config(arguments: &PairArguments, (scenario, shape): Cell) -> LoadConfig {
+    LoadConfig {
+        measure: Duration::from_secs_f64(arguments.seconds),
+        warmup: Duration::from_secs_f64(arguments.seconds / 2.0),
+        keys: arguments.keys,
+        seed: 1,
+        ..LoadConfig::new(scenario, shape)
+    }
+}
+
+/// Returns whether a cluster knows the library's usual acquire, or comes to know it within the time that the library waits.
+fn knows_transactions(cluster: &Cluster) -> bool {
+    let until = Instant::now() + LEVEL_RISES_WITHIN;
+    let level = || cluster.status(1).and_then(|status| status["level"].as_u64());
+    while level().is_none_or(|level| level < TRANSACTIONS_LEVEL) {
+        if Instant::now() > until {
+            return false;
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    true
+}
+
+/// Reads connections and depth, such as `64x16`.
+fn shape(word: &str) -> Result<(usize, usize), String> {
+    let both = word.split_once('x').and_then(|(c, d)| Some((c.parse().ok()?, d.parse().ok()?)));
+    both.ok_or_else(|| String::from("a shape is connections x depth, such as 64x16"))
+}

@@ -1,0 +1,93 @@
+//! The commands that compare by [`paired`] rounds, which `make pair WHAT=...` runs.
+//!
+//! Each prints a table, and returns the number of violated guarantees. A missed goal is only reported.
+
+pub(super) mod builds;
+pub(super) mod http;
+pub(super) mod library;
+pub(super) mod near;
+mod program;
+pub(super) mod python;
+pub(super) mod redis;
+mod systems;
+pub(super) mod tls;
+
+use super::Failure;
+use super::bench::interrupts;
+use crate::cluster::Cluster;
+use crate::load::{self, Access, Go, LoadConfig, Progress};
+use crate::report::Latency;
+use paired::{Goal, Sample};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+const NODES_CPU: &str = "nodes' CPU us/op";
+
+/// The state that the samples of one command share.
+struct Sampler {
+    interrupted: Arc<AtomicBool>,
+    violations: AtomicU64,
+}
+
+impl Sampler {
+    fn new() -> Sampler {
+        Sampler { interrupted: interrupts(), violations: AtomicU64::new(0) }
+    }
+
+    /// Runs one load. The first figure is the rate, or the p50 in microseconds for a latency goal. The second is the CPU time
+    /// per operation in microseconds, of the processes whose total seconds `cpu` returns.
+    fn load(
+        &self,
+        config: &LoadConfig,
+        access: &Access<'_>,
+        goal: Option<Goal>,
+        cpu: &(dyn Fn() -> f64 + Sync),
+    ) -> Result<Sample, Failure> {
+        let (mut cpu_seconds, mut was_measuring) = (Vec::new(), false);
+        let mut listener = |progress: Progress| {
+            if (progress.phase == "measuring") != was_measuring {
+                was_measuring = !was_measuring;
+                cpu_seconds.push(cpu());
+            }
+            if self.interrupted.load(Ordering::Relaxed) { Go::Stop } else { Go::On }
+        };
+        let scenario = config.scenario;
+        let loaded = load::run_with(config, access, &mut listener);
+        let loaded = loaded.map_err(|why| Failure::Load { scenario, why })?;
+        if loaded.record.errors_total() > 0 {
+            eprintln!("warning: {scenario} via {}: errors {:?}", access.via, loaded.record.errors);
+        }
+        loaded.violations.first.iter().for_each(|violation| eprintln!("VIOLATION {violation}"));
+        self.violations.fetch_add(loaded.violations.total, Ordering::Relaxed);
+        let all = loaded.record.all();
+        let figure = match goal {
+            Some(Goal::LatencyAtMost(_)) => Latency::of(&all).p50,
+            _ => loaded.record.ops_per_s(),
+        };
+        let spent = if let [begun, ended] = cpu_seconds[..] { ended - begun } else { 0.0 };
+        Ok(vec![figure, spent * 1e6 / all.len().max(1) as f64])
+    }
+
+    fn violations(&self) -> u64 {
+        self.violations.load(Ordering::Relaxed)
+    }
+
+    fn check_interrupt(&self) -> Result<(), Failure> {
+        if self.interrupted.load(Ordering::Relaxed) { Err(Failure::Interrupted) } else { Ok(()) }
+    }
+}
+
+/// Counts the rounds from 1, and reports the start of each.
+fn rounds(count: u32) -> impl Iterator<Item = u32> {
+    (1..=count).inspect(move |round| eprintln!("round {round} of {count}"))
+}
+
+fn cpu_seconds(cluster: &Cluster) -> f64 {
+    cluster.weights().iter().map(|node| node.cpu_seconds).sum()
+}
+
+/// Parses the length of a sample.
+fn seconds(text: &str) -> Result<f64, &'static str> {
+    let seconds = text.parse().ok().filter(|seconds| *seconds > 0.0 && *seconds <= 1e6);
+    seconds.ok_or("expected more than 0 and at most 1,000,000 seconds")
+}

@@ -1,0 +1,172 @@
+//! One Valkey that syncs every write, beside Tercet clusters. All run throughout, on loopback, with their data in one directory.
+
+use super::program::{Program, find, version};
+use crate::cli::Failure;
+use crate::cli::bench::beneath;
+use crate::cluster::launch::{beside_us, usable_cpus};
+use crate::cluster::resp::{Reply, Resp};
+use crate::cluster::weigh::Weight;
+use crate::cluster::{Cluster, ClusterConfig, ClusterError, Credentials, Keep, reserve};
+use clap::{Args, value_parser};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// The limit for a start, a reply, or a sample beyond its expected length.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The servers are quiet when they use less than this in [`QUIET_INTERVAL`].
+const QUIET_CPU_SECONDS: f64 = 0.025;
+const QUIET_INTERVAL: Duration = Duration::from_millis(80);
+const QUIET_WAIT_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Args, Debug)]
+pub(super) struct SystemsArguments {
+    /// The directory with tercetd [default: that of this program]
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+    /// The place for temporary data, on a disk [default: target/tercet-bench]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// The number of data threads of each Tercet node.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=256))]
+    cores: u32,
+    /// A further flag for every node, such as --node-flag=--shards=1; may be repeated.
+    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
+    node_flag: Vec<String>,
+}
+
+/// The running servers. Side 0 is Valkey, and the clusters follow.
+pub(super) struct Systems {
+    pub clusters: Vec<Cluster>,
+    pub valkey_address: SocketAddr,
+    /// The servers' versions and settings.
+    pub description: String,
+    valkey: Program,
+    // This field is last, so that the servers stop before their directory is removed.
+    dir: TemporaryDir,
+}
+
+/// The port through which Tercet is loaded.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Port {
+    Native,
+    Redis,
+}
+
+struct TemporaryDir(PathBuf);
+
+/// Parses the size of a cluster that has a goal.
+pub(super) fn nodes(text: &str) -> Result<u32, &'static str> {
+    text.parse().ok().filter(|nodes| [1, 3].contains(nodes)).ok_or("expected 1 or 3")
+}
+
+impl Systems {
+    /// Starts Valkey and a cluster of each size, and waits for the clusters' highest feature level.
+    pub fn start(
+        arguments: &SystemsArguments,
+        sizes: &[u32],
+        port: Port,
+    ) -> Result<Systems, Failure> {
+        let SystemsArguments { programs, data_dir, cores, node_flag } = arguments;
+        let tercetd =
+            programs.as_ref().map(|dir| dir.join("tercetd")).or_else(|| beside_us("tercetd"));
+        let missing =
+            "cannot find tercetd. Run `make release`, or name its directory with --programs";
+        let tercetd = tercetd.filter(|it| it.is_file()).ok_or(Failure::Compared(missing.into()))?;
+        let (server, name) = (find("server")?, format!("pair-{}", std::process::id()));
+        let dir = TemporaryDir(beneath(data_dir.as_ref().map(|dir| dir.join(name)))?);
+        let (valkey, valkey_address) = start_valkey(&server, &dir.0)?;
+        let mut clusters = Vec::new();
+        for (number, &nodes) in sizes.iter().enumerate() {
+            let cluster = Cluster::start(ClusterConfig {
+                nodes,
+                cores: *cores,
+                shards: None,
+                tercetd: Some(tercetd.clone()),
+                first_port: None,
+                resp: port == Port::Redis,
+                data_dir: dir.0.join(format!("tercet-{number}")),
+                keep: Keep::Nothing,
+                flags: node_flag.clone(),
+                cpus: Vec::new(),
+                homes: Vec::new(),
+                files_max: None,
+                secret: None,
+            })?;
+            let level = cluster.status(1).and_then(|status| status["level_max"].as_u64());
+            let level =
+                level.ok_or(Failure::Compared("node 1 did not report its feature level".into()))?;
+            cluster.wait_level(level as u32)?;
+            clusters.push(cluster);
+        }
+        let flags = [&[format!("--cores {cores}")], &node_flag[..]].concat().join(" ");
+        let (ours, theirs, cpus) = (version(&tercetd), version(&server), usable_cpus().len());
+        let description = format!(
+            "{ours} ({flags}), {theirs} (appendfsync always) and the client share {cpus} CPUs."
+        );
+        Ok(Systems { clusters, valkey_address, description, valkey, dir })
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.dir.0
+    }
+
+    /// Returns the CPU time of a side's servers. Valkey's includes the children that have rewritten its log.
+    pub fn cpu_seconds(&self, side: usize) -> f64 {
+        if side > 0 {
+            return super::cpu_seconds(&self.clusters[side - 1]);
+        }
+        let valkey = Weight::of(self.valkey.pid());
+        valkey.cpu_seconds + valkey.children_cpu_seconds
+    }
+
+    /// Waits until the background work of the previous sample ends, but no longer than [`QUIET_WAIT_MAX`].
+    pub fn wait_until_quiet(&self) {
+        let total = || (0..=self.clusters.len()).map(|side| self.cpu_seconds(side)).sum::<f64>();
+        let begun = Instant::now();
+        while begun.elapsed() < QUIET_WAIT_MAX {
+            let before = total();
+            sleep(QUIET_INTERVAL);
+            if total() - before < QUIET_CPU_SECONDS {
+                return;
+            }
+        }
+    }
+
+    pub fn check_running(&mut self) -> Result<(), Failure> {
+        for cluster in &mut self.clusters {
+            (1..=cluster.nodes().len() as u32).try_for_each(|node| cluster.check(node))?;
+        }
+        self.valkey
+            .status()
+            .map_or(Ok(()), |it| Err(self.valkey.failure(&format!("ended with {it}"))))
+    }
+}
+
+fn start_valkey(server: &Path, dir: &Path) -> Result<(Program, SocketAddr), Failure> {
+    let mut reserved = Vec::new();
+    let io = |why| ClusterError::Io { what: "binding Valkey's port".into(), why };
+    let address = reserve(0, &mut reserved).map_err(io)?;
+    let (port, data) = (address.port().to_string(), dir.to_string_lossy());
+    let place = ["--bind", "127.0.0.1", "--port", &port, "--dir", &data];
+    let durable = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
+    let mut valkey = Program::start(server, &[place, durable].concat(), dir.join("valkey.log"))?;
+    let ping = || Resp::connect(address, Credentials::none(), TIMEOUT)?.call(&["PING"]);
+    let begun = Instant::now();
+    while !matches!(ping(), Ok(Reply::Text(_))) {
+        if valkey.status().is_some() || begun.elapsed() > TIMEOUT {
+            return Err(valkey.failure("did not become ready"));
+        }
+        sleep(POLL_INTERVAL);
+    }
+    Ok((valkey, address))
+}
+
+impl Drop for TemporaryDir {
+    fn drop(&mut self) {
+        // A leftover directory only takes disk space.
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
