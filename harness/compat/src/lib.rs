@@ -1,4 +1,4 @@
-//! The public API of `wire` and `client` in each release, as code that uses every item.
+//! The public API of `wire`, `client` and `tercet` in each release, as code that uses every item.
 //!
 //! An error in this crate means that a program written against that release no longer compiles. Restore the item, or
 //! keep its old name as an alias. The included files are never edited: see `docs/operate/upgrade.md`.
@@ -7,7 +7,10 @@
 include!("../releases/78570f8/api.rs");
 #[cfg(feature = "since-3e211d3")]
 include!("../releases/3e211d3/api.rs");
+#[cfg(feature = "since-98ed27b6")]
+include!("../releases/98ed27b6/api.rs");
 
-// Real breaks between the two releases. `harness/compat/tests/test_programs.py` compiles them, and expects an error for each.
+// Real breaks between the first two releases. `harness/compat/tests/test_programs.py` compiles them,
+// and expects an error for each.
 #[cfg(superseded)]
 include!("../releases/78570f8/superseded.rs");

@@ -1,9 +1,11 @@
-"""Turns the public API of a release's `wire` and `client` into Rust source that uses all of it.
+"""Turns the public API of a release's `wire`, `client` and `tercet` into Rust source that uses all of it.
 
-    python3 -m harness.compat.tools.api WIRE.json CLIENT.json > api.rs
+    python3 -m harness.compat.tools.api DIRECTORY > api.rs
 
-The inputs are rustdoc's JSON. Each line of the output uses one item with its exact types: it calls a function, builds a
-struct from all its fields, or matches every variant. The compiler then finds any later break, and sees through aliases.
+The directory contains rustdoc's JSON of these crates, and of `tls`, which users reach as `client::tls`.
+
+Each line of the output uses one item with its exact types: it calls a function, builds a struct from all its fields, or
+matches every variant. The compiler then finds any later break, and sees through aliases.
 """
 
 import json
@@ -52,21 +54,24 @@ def is_method(function: Json) -> bool:
 class Crate:
     """One crate's documentation, and the paths by which users reach its items."""
 
-    def __init__(self, file: Path, names: dict[str, str]) -> None:
-        """`names` maps where a type is defined to its public path, and gains this crate's types."""
+    def __init__(self, file: Path, root_path: str, names: dict[str, str], exports: dict[str, list[str]]) -> None:
+        """`names` maps where a type is defined to its public path, and `exports` maps a module to its public names.
+
+        Both describe the crates that this one depends on, and gain this crate's entries.
+        """
         doc = json.loads(file.read_text())
         self.index: dict[int, Json] = {int(key): item for key, item in doc["index"].items()}
         self.defined: dict[int, list[str]] = {int(key): it["path"] for key, it in doc["paths"].items()}
-        self.names = names
+        self.names, self.exports = names, exports
         self.items: dict[int, str] = {}
         self.aliases: list[str] = []
         self.self_type = "Self"
-        root = self.index[doc["root"]]
-        modules = deque([(root["name"], root)])
+        modules = deque([(root_path, self.index[doc["root"]])])
         while modules:
             prefix, module = modules.popleft()
             for name, item in self.members(module):
                 path = f"{prefix}::{name}"
+                exports.setdefault(prefix, []).append(name)
                 if item is None or item["id"] in self.items or "macro" in item["inner"]:
                     self.aliases.append(path)
                 elif "module" in item["inner"]:
@@ -81,15 +86,18 @@ class Crate:
             use = item["inner"].get("use")
             if not use:
                 yield item["name"], item
-            elif use["is_glob"]:
+            elif use["is_glob"] and use["id"] in self.index:
                 yield from self.members(self.index[use["id"]])
+            elif use["is_glob"]:
+                yield from ((name, None) for name in self.exports[use["source"]])
             else:
                 yield use["name"], self.index.get(use["id"])
 
     def path(self, path: Json, constraints: tuple[str, ...] = ()) -> str:
         defined = self.defined.get(path["id"], ["?", path["path"]])
         if defined[0] in ("core", "alloc", "std"):
-            name = defined[-1] if defined[-1] in PRELUDE else f"std::{defined[1]}::{defined[-1]}"
+            module = "::".join(defined[1:3]) if defined[1] == "os" else defined[1]
+            name = defined[-1] if defined[-1] in PRELUDE else f"std::{module}::{defined[-1]}"
             name = "Result" if name == "std::result::Result" else name
         elif defined[0] in ("bytes", "serde_json"):
             name = f"{defined[0]}::{defined[-1]}"
@@ -181,6 +189,8 @@ class Crate:
         parameters = ", ".join(f"a{n}: {it}" for n, it in enumerate(inputs))
         arguments = ", ".join(f"a{n}" for n in range(len(inputs)))
         callee = path + turbofish(self.generics(function["generics"])[1])
+        if function["header"]["is_async"]:
+            return f"async fn f{declared}({parameters}){result}{where} {{ {callee}({arguments}).await }}"
         const = "const " if function["header"]["is_const"] else ""
         return f"{const}fn f{declared}({parameters}){result}{where} {{ {callee}({arguments}) }}"
 
@@ -244,7 +254,9 @@ class Crate:
                     constraints = tuple(f"{name} = {self.type(of['type'])}" for name, of in types if of)
                     declared, names, where = self.generics(it["generics"])
                     key = (self.self_type.replace("'_", "'static"), declared, turbofish(names), where)
-                    traits[key].append(self.path(it["trait"], constraints).replace("'_", "'static"))
+                    bound = self.path(it["trait"], constraints).replace("'_", "'static")
+                    bound, references = re.subn(r"&(?!')", "&'r ", bound)
+                    traits[key].append(f"for<'r> {bound}" if references else bound)
             except Unnameable as hidden:
                 print(f"{path}: an impl is not recorded, it names {hidden}", file=sys.stderr)
         for (of, declared, arguments, where), bounds in traits.items():
@@ -294,14 +306,32 @@ class Crate:
                     raise NotImplementedError(f"{path}: {other[0]}")
 
 
-def main(wire: str, client: str) -> None:
+def reexports(file: Path, exports: dict[str, list[str]]) -> Iterator[Check]:
+    """Checks that each name in `tercet`, which only re-exports, is still the same item as its source."""
+    doc = json.loads(file.read_text())
+    for item in (doc["index"][str(it)] for it in doc["index"][str(doc["root"])]["inner"]["module"]["items"]):
+        use = item["inner"]["use"]
+        sources = {use["name"]: use["source"]}
+        if use["is_glob"]:
+            sources = {name: f"{use['source']}::{name}" for name in exports[use["source"]]}
+        for name, source in sources.items():
+            # A name that two globs import is ambiguous, unless both import the same item.
+            both = f"mod a {{ pub use ::tercet::{name} as It; }} mod b {{ pub use ::{source} as It; }}"
+            yield f"tercet::{name}", f"mod m {{ {both} use self::{{a::*, b::*}}; use self::It as _; }}"
+
+
+def main(directory: Path) -> None:
     names: dict[str, str] = {}
-    crates = [Crate(Path(wire), names), Crate(Path(client), names)]
+    exports: dict[str, list[str]] = {}
+    files = {"wire": "wire.json", "client::tls": "tls.json", "client": "client.json"}
+    crates = [Crate(directory / file, path, names, exports) for path, file in files.items()]
+    checks = [check for crate in crates for check in crate.checks()]
+    checks += reexports(directory / "tercet.json", exports)
     print("// Written by `make record-release`. Each line uses one public item of the release. Do not edit.")
-    for item, source in sorted(check for crate in crates for check in crate.checks()):
+    for item, source in sorted(checks):
         if not item.startswith(NO_API):
             print(f"/* {item} */ const _: () = {{ {source} }};")
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(Path(sys.argv[1]))

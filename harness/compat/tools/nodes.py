@@ -1,6 +1,7 @@
 """Runs the server and the tool of one build, on loopback."""
 
 import contextlib
+import errno
 import http.client
 import json
 import os
@@ -22,6 +23,13 @@ SMALL = f"--cores 1 {LIGHT}"
 
 T = TypeVar("T")
 Finished = subprocess.CompletedProcess[bytes]
+
+
+def records(name: str) -> list[Path]:
+    """The files with this name in the releases that have one."""
+    found = [release / name for release in RELEASES if (release / name).exists()]
+    assert found, f"no release has a record named {name}"
+    return found
 
 
 def wait_for(what: str, look: Callable[[], T | None]) -> T:
@@ -84,6 +92,23 @@ class Build:
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         held.bind(("127.0.0.1", 0))
         return f"127.0.0.1:{held.getsockname()[1]}"
+
+    def reserve(self, address: str) -> str:
+        """Waits until no other build uses a fixed address, and reserves it until this build is closed."""
+        # The name of an abstract socket has the same scope as the address, and is freed when its process ends.
+        lock = self.cleanup.enter_context(socket.socket(socket.AF_UNIX))
+
+        def try_lock() -> bool:
+            try:
+                lock.bind(f"\0tercet-compat-{address}")
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE:
+                    raise
+                return False
+            return True
+
+        wait_for(f"another test to release {address}", try_lock)
+        return address
 
     def cluster(self, count: int, flags: str = "", address: str | None = None) -> list["Node"]:
         """Starts nodes with two shards, and waits until they serve at the highest level that they may reach."""

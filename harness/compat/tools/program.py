@@ -10,7 +10,8 @@ from harness.compat.tools import nodes
 def run(build: nodes.Build, program: Path, flags: str = "") -> None:
     """Raises an error unless the program succeeds. `flags` are the node's."""
     (node,) = build.cluster(1, flags)
-    subprocess.run([program, node.address], check=True, timeout=nodes.TIMEOUT)
+    interpreter = [sys.executable] if program.suffix == ".py" else []
+    subprocess.run([*interpreter, program, node.address], check=True, timeout=nodes.TIMEOUT)
 
 
 if __name__ == "__main__":

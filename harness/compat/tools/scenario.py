@@ -155,6 +155,35 @@ def operations(s: Script, cluster: list[Node]) -> None:
         s.server(f"restore {file}.backup --data-dir {file} --listen %s", s.build.address())
 
 
+def growth(s: Script) -> None:
+    s.steps("cluster config set locks-max 5000", "cluster config get", "cluster config get replicas")
+    s.steps("cluster config set replicas 2", "cluster split --shards 3", "cluster split --shards 4")
+
+
+def access_control(s: Script) -> None:
+    s.steps("auth role set reader --allow cache:read=a/", "auth principal add app --role reader --allow lock:use")
+    s.steps("auth principal set app --role app,reader", "auth quota app --requests 5000")
+    token = s.step("auth token create app --expires 1d")
+    s.steps("auth whoami", "auth can app cache:read a/1", "auth can app cache:write a/1", "auth principal show app")
+    s.steps("auth principal list", "auth role list", "auth token list")
+    s.step("auth token revoke %s", token.get("id"))
+    s.steps("auth principal remove app", "auth role remove reader")
+
+
+def play_secured(build: Build, scrape: Callable[[Node], Iterator[str]]) -> set[str]:
+    """The facts of a single node with a node secret and a Redis port. `build` has no nodes yet."""
+    script, address = Script(build), build.address()
+    script.step("init --servers %s", address)
+    (node,) = build.cluster(1, f"--security optional --node-secret node-secret.pem --resp {build.address()}", address)
+    growth(script)
+    build.servers = ["@admin.tercet"]
+    access_control(script)
+    facts = set(scrape(node))
+    build.servers = [address]
+    script.steps("init --add-ca", "init --promote-ca", "init --retire-ca", "init --reset-admin")
+    return script.facts | facts
+
+
 def play(build: Build, cluster: list[Node], known: set[str], scrape: Callable[[Node], list[str]]) -> set[str]:
     """The facts of the steps that the build has commands for, and those that `scrape` finds on a node in use."""
     script = Script(build)

@@ -48,7 +48,7 @@ def start(build: Build, level: int) -> nodes.Node:
     if level >= KINDS[principals]:
         build.rows(f"init --servers {address(level)}")
         flags = "--security optional --node-secret node-secret.pem"
-    (node,) = build.cluster(1, flags, address(level))
+    (node,) = build.cluster(1, flags, build.reserve(address(level)))
     return node
 
 

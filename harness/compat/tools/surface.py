@@ -20,6 +20,7 @@ from harness.compat.tools.nodes import Build, Node, wait_for
 # A value other than the default for each setting, as TOML. A build that lacks the setting yields no fact for it.
 SETTINGS: list[tuple[str, str | int]] = [
     ("advertise", "a.example:7400"),
+    ("audit-log", "audit.log"),
     ("cache-size", "96MiB"),
     ("cache-size", 100663296),
     ("cores", 77),
@@ -31,6 +32,7 @@ SETTINGS: list[tuple[str, str | int]] = [
     ("heartbeat-ms", 7),
     ("http", "127.0.0.1:7481"),
     ("http-connections", 500),
+    ("io", "epoll"),
     ("level-max", 1),
     ("listen", "127.0.0.1:7401"),
     ("log", "debug"),
@@ -42,13 +44,17 @@ SETTINGS: list[tuple[str, str | int]] = [
     ("queue-disk", "3GiB"),
     ("queue-memory", "96MiB"),
     ("reads", "read-index"),
+    ("resp", "127.0.0.1:7379"),
+    ("resp-connections", 500),
     ("segment-size", "32MiB"),
     ("segments-max", 9),
     ("shards", 1000),
     ("slow-ms", 77),
+    ("state-check-ms", 77000),
     ("trace-one-in", 77),
     ("wal", "direct"),
     ("wal", "mapped"),
+    ("zone", "east"),
 ]
 PAGES = ["/livez", "/readyz", "/status", "/metrics", "/openapi.json", "/docs", "/console/cluster"]
 OPTION = re.compile(r"^ {2,6}(?:(-\w), )?(--[\w-]+)( <.*>)?.*\n((?: {10}.*\n|\n)*)", re.MULTILINE)
@@ -178,6 +184,9 @@ def observe(build: Build) -> set[str]:
     def has_measured_drift() -> bool:
         return all(twin["drift_ppm"] is not None for node in cluster for twin in node.status()["twins"])
 
+    if "command tercet auth" in facts:
+        with nodes.build(build.programs) as secured:
+            facts |= scenario.play_secured(secured, metrics)
     wait_for("the clock drift, which is null at first", has_measured_drift)
     facts |= scenario.play(build, cluster, facts, lambda node: [*routes(node), *metrics(node)])
     return facts
