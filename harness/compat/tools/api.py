@@ -317,7 +317,8 @@ def reexports(file: Path, exports: dict[str, list[str]]) -> Iterator[Check]:
         for name, source in sources.items():
             # A name that two globs import is ambiguous, unless both import the same item.
             both = f"mod a {{ pub use ::tercet::{name} as It; }} mod b {{ pub use ::{source} as It; }}"
-            yield f"tercet::{name}", f"mod m {{ {both} use self::{{a::*, b::*}}; use self::It as _; }}"
+            module = f"mod m {{ {both} use self::{{a::*, b::*}}; use self::It as _; }}"
+            yield f"tercet::{name}", f"#[deny(ambiguous_glob_imports)] {module}"
 
 
 def main(directory: Path) -> None:
