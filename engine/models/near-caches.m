@@ -1,6 +1,6 @@
 -- Near caches as a protocol: a shard's leaders, and agents that keep copies of its lines.
 --
--- What engine/src/shard/leader/cache/near/mod.rs and client/src/core/cache/entries.rs do, told once more without their code. `make cache-model` has
+-- What engine/src/shard/leader/cache/near/mod.rs and client/src/core/cache/entries.rs do, told once more without their code. `make model WHAT=cache` has
 -- rumur visit every state. Time, writes and messages have no limit here: a timer counts down, and of a version it is only kept
 -- whether it is the newest. Limited are leaders, epochs, and how often an agent is told something within one epoch.
 

@@ -657,6 +657,11 @@ impl Engine {
         self.shared.journal.witness()
     }
 
+    /// The shards that have a replica in this engine.
+    pub fn shards(&self) -> &[Shard] {
+        self.shards.as_slice()
+    }
+
     /// The engine's state, for people.
     pub fn status(&self, now: Time) -> EngineStatus {
         EngineStatus {

@@ -20,6 +20,7 @@
 
 use core::fmt;
 use siphasher::sip::SipHasher13;
+use wire::bytes::u64_at;
 
 /// 128 random bits.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,7 +35,8 @@ impl Secret {
     /// The hash of some bytes.
     #[inline]
     pub fn hash(&self, bytes: &[u8]) -> u64 {
-        SipHasher13::new_with_key(&self.0).hash(bytes)
+        // `new_with_key` cannot be inlined from its crate.
+        SipHasher13::new_with_keys(u64_at(&self.0, 0), u64_at(&self.0, 8)).hash(bytes)
     }
 }
 

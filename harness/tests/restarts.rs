@@ -10,7 +10,7 @@ use harness::crowds::restarts::{Patience, restarts};
 use std::thread::sleep;
 use std::time::Duration;
 
-/// Elections take so long here that no busy machine looks like one. `make restarts` measures the milliseconds.
+/// Elections take so long here that no busy machine looks like one. `make measure WHAT=restarts` measures the milliseconds.
 #[test]
 fn a_rolling_restart_waits_for_no_election_fails_no_write_and_loses_no_lock() {
     let flags = ["--election-timeout-min-ms", "3000", "--election-timeout-max-ms", "4000"]

@@ -4,6 +4,7 @@ use crate::limits::NAME_BYTES_MAX;
 
 /// Returns the part of a name that selects its shard: the bytes between the first `{` and the next `}` if there are any,
 /// otherwise the whole name. For example, `a/{order-7}` and `b/{order-7}` share a shard.
+#[inline]
 pub fn tag(name: &[u8]) -> &[u8] {
     let Some(open) = first_brace(name) else {
         return name;
@@ -24,6 +25,7 @@ pub fn namespace(name: &[u8]) -> &[u8] {
 }
 
 /// Returns the hash of the part of a name that selects its shard: XXH64 with seed 0.
+#[inline]
 pub fn hash(name: &[u8]) -> u64 {
     xxhash_rust::xxh64::xxh64(tag(name), 0)
 }
@@ -45,6 +47,7 @@ pub fn is_valid(name: &[u8]) -> bool {
 }
 
 /// Returns the position of the first `{`. Most names have none, so a fast path checks 8 bytes at a time.
+#[inline]
 fn first_brace(name: &[u8]) -> Option<usize> {
     // Without an early end the eight comparisons become one.
     let is_plain = |word: &[u8; 8]| word.iter().fold(true, |plain, b| plain & (*b != b'{'));

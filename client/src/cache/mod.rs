@@ -318,6 +318,7 @@ pub(crate) fn invalid(does: &str, key: &[u8], what: String) -> Error {
 }
 
 /// An answer, or nothing where there is no such line.
+#[inline]
 pub(crate) fn found(outcome: Result<Answer, Error>) -> Result<Option<Answer>, Error> {
     match outcome {
         Ok(answer) => Ok(Some(answer)),

@@ -50,12 +50,14 @@ struct Job {
 }
 
 impl NonBlocking {
+    #[inline]
     pub fn enter() -> NonBlocking {
         NonBlocking { outer: MAY_BLOCK.replace(false) }
     }
 }
 
 impl Drop for NonBlocking {
+    #[inline]
     fn drop(&mut self) {
         MAY_BLOCK.set(self.outer);
     }

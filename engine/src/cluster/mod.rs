@@ -29,7 +29,7 @@ use alloc::vec::Vec;
 use wire::header::VERSION;
 use wire::peer::PeerHello;
 
-/// The planted bugs of this module. Its own simulator catches them, in `make members-mutants`.
+/// The planted bugs of this module. Its own simulator catches them, in `make mutants WHAT=members`.
 #[cfg(tercet_mutants)]
 pub const MUTANTS: &[crate::mutant::Mutant] = {
     use crate::mutant::Mutant::*;

@@ -7,17 +7,11 @@ use crate::ids::{ConnId, GroupId, NodeId};
 use crate::machine::Took;
 use crate::machine::meta::Meta;
 use crate::raft::{ChangeError, MemberChange};
-use crate::shard::Shard;
 use crate::time::Time;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 impl Engine {
-    /// The shards, to look at.
-    pub fn shards(&self) -> &[Shard] {
-        self.shards.as_slice()
-    }
-
     /// Until when the leader of a group may answer by its lease, if it is here and has one.
     pub fn lease_until(&self, group: GroupId) -> Option<Time> {
         self.shards.lease_until(self.place_of(group)?)

@@ -100,7 +100,6 @@ impl Shards {
     }
 
     /// All of them, to look at.
-    #[cfg(any(test, feature = "simulator"))]
     pub fn as_slice(&self) -> &[Shard] {
         &self.shards
     }

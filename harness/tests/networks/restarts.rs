@@ -21,7 +21,7 @@ print(flush=True)
 sys.stdin.read()
 ";
 
-/// Elections take so long here that no busy machine looks like one. `make restarts` measures the milliseconds.
+/// Elections take so long here that no busy machine looks like one. `make measure WHAT=restarts` measures the milliseconds.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
 fn a_rolling_restart_of_three_machines_waits_for_no_election_and_fails_no_write() {

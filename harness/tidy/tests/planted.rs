@@ -310,3 +310,9 @@ fn an_import_cycle_between_files_of_a_layered_folder_is_found() {
         assert_eq!(cycles("locks", upward), 0, "{upward}");
     }
 }
+
+#[test]
+fn a_debug_assertion_is_found_where_it_would_never_run() {
+    assert_eq!(finds(no_dead_debug_assert, "engine/src/a.rs", "debug_assert_eq!(a, b);"), 1);
+    assert_eq!(finds(no_dead_debug_assert, "node/src/a.rs", "debug_assert_eq!(a, b);"), 0);
+}

@@ -67,6 +67,7 @@ pub const RULES: &[Rule] = &[
     ("module-doc", module_doc),
     ("unfinished", unfinished),
     ("unwrap", unwrap_only_in_tests),
+    ("debug-assert", no_dead_debug_assert),
     ("limits", limits_documented),
 ];
 
@@ -440,6 +441,16 @@ pub fn unfinished(source: &Source) -> Vec<String> {
 pub fn unwrap_only_in_tests(source: &Source) -> Vec<String> {
     let hits = source.find(".unwrap()").into_iter().filter(|b| !source.in_test(*b));
     hits.map(|b| at(source, b, "`unwrap` outside tests: say why it holds with `expect`")).collect()
+}
+
+/// These crates are built without debug assertions in every profile.
+pub fn no_dead_debug_assert(source: &Source) -> Vec<String> {
+    if !["engine/", "wire/", "harness/sim/"].iter().any(|it| source.path.starts_with(it)) {
+        return Vec::new();
+    }
+    let hits = source.code.match_indices("debug_assert");
+    hits.map(|(byte, _)| at(source, byte, "this crate has no debug assertions: use `assert!`"))
+        .collect()
 }
 
 /// Every limit says what it limits.

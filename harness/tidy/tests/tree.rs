@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// Directories of the workspace that are read; what is built or measured is not.
 const ROOTS: &[&str] = &[
     "wire", "client", "cli", "engine", "node", "server", "harness", "docs", "docker", "deploy",
-    ".ci", ".cargo", "tls",
+    ".ci", ".cargo", ".config", "tls",
 ];
 /// Directories among them whose contents are generated or recorded.
 const GENERATED: &[&str] = &["harness/compat/releases", "harness/fuzz/corpus"];
@@ -133,9 +133,9 @@ fn links(package: &str) -> String {
 
 #[test]
 fn the_pure_engine_and_the_simulator_link_nothing_of_the_world() {
-    let runtime = &["glommio", "io-uring", "memmap2"][..];
+    let runtime = &["glommio-ng", "io-uring", "memmap2"][..];
     // foldhash is hashbrown's default hasher, which draws its seed from addresses.
-    let world = &["glommio", "io-uring", "memmap2", "crossbeam", "getrandom", "foldhash"][..];
+    let world = &["glommio-ng", "io-uring", "memmap2", "crossbeam", "getrandom", "foldhash"][..];
     for (package, refused) in [("engine", world), ("simulator", runtime)] {
         let tree = links(package);
         assert!(tree.starts_with(package), "{tree}");

@@ -20,8 +20,7 @@ const ROOTS: &[&str] = &[
     ".ci/",
 ];
 /// Where sources lie.
-const SOURCES: &[&str] =
-    &["wire", "client", "cli", "engine", "node", "server", "harness", "tls"];
+const SOURCES: &[&str] = &["wire", "client", "cli", "engine", "node", "server", "harness", "tls"];
 /// A name with so many words is a test's: a sentence.
 const WORDS_MIN: usize = 5;
 

@@ -201,11 +201,13 @@ macro_rules! requests {
             }
 
             /// Returns the name that selects the shard, if the request has one.
+            #[inline]
             pub fn name(&self) -> Option<&'a [u8]> {
                 self.route().name
             }
 
             /// Returns the lowest feature level that supports the request's kind and the values of all its fields.
+            #[inline]
             pub fn level(&self) -> u32 {
                 self.route().level
             }
@@ -223,6 +225,7 @@ macro_rules! requests {
             }
 
             /// Returns the request's maximum wait, in milliseconds, or 0 if its kind cannot wait.
+            #[inline]
             pub fn wait_ms(&self) -> u32 {
                 match self {
                     $($(Request::$family($group::$name($name { $($field,)* })) => {
@@ -297,6 +300,7 @@ macro_rules! message {
             };
 
             /// Appends the encoded body to `out`.
+            #[inline]
             pub fn encode(&self, out: &mut Vec<u8>) {
                 let start = out.len();
                 $(let $field = self.$field.write_out(start, out);)*
@@ -307,7 +311,7 @@ macro_rules! message {
                     self.$field.write_fixed($field, begin + at, place);
                     at += place.len();
                 )*
-                debug_assert_eq!(at, Self::FIXED);
+                assert!(at == Self::FIXED);
                 out.extend_from_slice(&fixed);
             }
 
@@ -361,7 +365,7 @@ macro_rules! message {
             let $field = <$crate::schema::declare::plain!($word) as Field>::read($body, at)?;
             at += <$crate::schema::declare::plain!($word) as Field>::FIXED;
         )*
-        debug_assert_eq!(at, $body.len());
+        assert!(at == $body.len());
     };
     (@archive $name:ident [$($lt:lifetime)?] { $($field:ident: $word:ident,)* }) => {
         #[cfg(feature = "archive")]
@@ -437,6 +441,7 @@ macro_rules! choice {
             fn write_fixed(&self, _: usize, _: usize, place: &mut [u8]) {
                 place.copy_from_slice(&[self.number()]);
             }
+            #[inline]
             fn read(body: &'a [u8], pos: usize) -> Result<Self, WireError> {
                 $name::from_number(u8::read(body, pos)?).ok_or(WireError::Malformed)
             }

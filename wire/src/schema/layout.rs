@@ -69,6 +69,7 @@ impl<'a> Field<'a> for [u8; 16] {
 
 impl<'a> Field<'a> for &'a [u8] {
     const FIXED: usize = 8;
+    #[inline]
     fn write_out(&self, body_start: usize, out: &mut Vec<u8>) -> usize {
         let at = out.len() - body_start;
         out.extend_from_slice(self);

@@ -126,6 +126,7 @@ impl Call {
     ///
     /// # Panics
     /// If the body is shorter than its kind's fixed part, or the kind is not a call.
+    #[inline]
     pub fn stamp(&self, facts: &Facts, body: &mut [u8]) {
         assert!(facts.is_call, "only a call is numbered");
         let at = body.len().checked_sub(facts.message.fixed).expect("a body has its fixed part");

@@ -45,6 +45,7 @@ fn note_awaited(shared: &Arc<Shared>) {
     });
 }
 
+#[inline]
 fn swap_awaited(new: Awaited) -> Awaited {
     AWAITED.try_with(|awaited| awaited.replace(new)).unwrap_or(Awaited::NotAsked)
 }
@@ -105,6 +106,7 @@ pub(crate) fn block_until<T>(
     result
 }
 
+#[inline]
 fn time_until(deadline: Moment) -> Option<Duration> {
     (deadline != Moment::MAX).then(|| deadline.since(Moment::now()))
 }
@@ -157,6 +159,7 @@ impl Parker {
         Box::new(Parker { waker: Waker::from(Arc::clone(&signal)), signal, spin: Spin::default() })
     }
 
+    #[inline]
     fn park(&self, deadline: Moment) {
         while !self.signal.is_set() {
             match time_until(deadline) {

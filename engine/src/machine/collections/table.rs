@@ -223,10 +223,8 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         add: impl FnOnce(&mut S) -> u32,
     ) -> u32 {
         let entry = probe.entry(add(&mut self.rows));
-        debug_assert!(
-            self.find_at(&probe, self[entry.slot].key()).is_none(),
-            "a key is inserted once"
-        );
+        #[cfg(any(test, feature = "simulator"))]
+        assert!(self.find_at(&probe, self[entry.slot].key()).is_none(), "a key is inserted once");
         if let Some(walk) = &mut self.walk
             && hides_new_rows()
         {

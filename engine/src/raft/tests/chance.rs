@@ -330,7 +330,7 @@ fn nothing_committed_is_lost_and_all_is_well_after_the_faults() {
     println!("changes {changes} wiped {wiped}");
 }
 
-/// `make members-mutants`: each planted bug in changes of membership is caught within a few thousand seeds.
+/// `make mutants WHAT=members`: each planted bug in changes of membership is caught within a few thousand seeds.
 #[test]
 #[cfg(tercet_mutants)]
 fn planted_changes_are_caught() {

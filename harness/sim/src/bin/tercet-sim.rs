@@ -293,7 +293,7 @@ mod mutants {
         found.is_some()
     }
 
-    /// Bugs that hardly ever show in a whole cluster. `make members-mutants` catches them.
+    /// Bugs that hardly ever show in a whole cluster. `make mutants WHAT=members` catches them.
     const ELSEWHERE: &[Mutant] =
         &[Mutant::ChangeBeforeOwnCommit, Mutant::ChangesOverlap, Mutant::AnyIncarnationVotes];
 

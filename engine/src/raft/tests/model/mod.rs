@@ -198,7 +198,7 @@ fn no_state_of_a_large_scope_breaks_a_promise() {
     }
 }
 
-/// `make model-mutants`: each planted bug that consensus can have without clocks, snapshots and the journal
+/// `make mutants WHAT=raft`: each planted bug that consensus can have without clocks, snapshots and the journal
 /// is found, with a way to it.
 #[test]
 #[cfg(tercet_mutants)]

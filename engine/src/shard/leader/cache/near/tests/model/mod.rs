@@ -245,7 +245,7 @@ const SMALL: &[&str] = &[
     "1100 0010: 2 1 0 0 0 1000",
     "0010: 1 1 0 0 0 1000 through",
 ];
-/// What `make cache-model` covers.
+/// What `make model WHAT=cache` covers.
 const LARGE: &[&str] = &[
     "3100: 1 2 1 0 3 250",
     "2200: 1 1 2 0 3 250",
@@ -298,9 +298,9 @@ fn no_agent_of_a_small_scope_uses_a_copy_of_what_was_written_since() {
     assert_enough(&prove(SMALL, 2_000_000));
 }
 
-/// `make cache-model`. `SCOPE="2100 0020: 1 2 1 0 2 250"` explores that scope alone. Commas part several.
+/// `make model WHAT=cache`. `SCOPE="2100 0020: 1 2 1 0 2 250"` explores that scope alone. Commas part several.
 #[test]
-#[ignore = "takes minutes: make cache-model"]
+#[ignore = "takes minutes: make model WHAT=cache"]
 fn no_agent_of_a_larger_scope_uses_a_copy_of_what_was_written_since() {
     let states_max = std::env::var("STATES").ok().and_then(|n| n.parse().ok());
     let states_max = states_max.unwrap_or(20_000_000);
@@ -312,7 +312,7 @@ fn no_agent_of_a_larger_scope_uses_a_copy_of_what_was_written_since() {
     }
 }
 
-/// `make cache-model-mutants`: each planted bug of near caches is found, with the shortest way to it.
+/// `make mutants WHAT=cache`: each planted bug of near caches is found, with the shortest way to it.
 #[test]
 #[cfg(tercet_mutants)]
 fn bugs_planted_in_near_caches_are_found() {

@@ -1,10 +1,10 @@
 //! Makes blocking calls one at a time, so that `harness/bench/cost` can count their instructions and
-//! allocations: `library_cost get`, `put` or `lock`.
+//! allocations: `library-cost get`, `put` or `lock`.
 //!
 //! The node is the tests' fake, in a child process that is not counted. It answers late, so the
 //! caller always sleeps first and then reads its own reply.
 
-#[path = "../src/tests/fake.rs"]
+#[path = "../../../../client/src/tests/fake.rs"]
 #[allow(dead_code, clippy::unwrap_used)]
 mod fake;
 
