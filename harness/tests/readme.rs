@@ -1,11 +1,11 @@
 //! Runs the examples of README, the getting-started page and the guides exactly as they are printed.
 
 use crate::common::program;
+use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -145,10 +145,12 @@ fn what_getting_started_shows_works_as_it_stands_there() {
     }
 }
 
-/// What a user's processes may lock in memory they share: nodes of two tests at once may be too many.
-fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+/// Makes these tests take turns, also across processes. They share the limit on locked memory, and without namespaces their ports.
+fn alone() -> File {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("readme.lock");
+    let file = File::create(path).expect("the target directory is writable");
+    file.lock().expect("the file can be locked");
+    file
 }
 
 /// What Ctrl-C does: the whole group is interrupted.

@@ -2,14 +2,31 @@
 
 use simulator::{self as sim, Coverage, Options};
 
-#[test]
-fn two_hundred_seeds_run_clean() {
-    let failures: Vec<String> = (0..200)
-        .filter_map(|seed| {
-            sim::run(Options::small(seed)).err().map(|e| format!("seed {seed}: {e}"))
-        })
-        .collect();
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+/// The seeds are split into several tests, so that they run in parallel.
+mod two_hundred_seeds_run_clean {
+    use super::{Options, sim};
+
+    macro_rules! chunks {
+        ($($name:ident: $seeds:expr,)*) => {$(
+            #[test]
+            fn $name() {
+                let failure = |seed| Some(format!("seed {seed}: {}", sim::run(Options::small(seed)).err()?));
+                let failures: Vec<String> = $seeds.filter_map(failure).collect();
+                assert!(failures.is_empty(), "{}", failures.join("\n"));
+            }
+        )*};
+    }
+
+    chunks! {
+        from_0: 0..25,
+        from_25: 25..50,
+        from_50: 50..75,
+        from_75: 75..100,
+        from_100: 100..125,
+        from_125: 125..150,
+        from_150: 150..175,
+        from_175: 175..200,
+    }
 }
 
 #[test]
