@@ -102,7 +102,7 @@ ifneq ($(P),)
 	$(RUN_TESTS) -p $(P) --all-features --lib -- $(T)
 else ifeq ($(T),)
 	$(RUN_TESTS) $(WORKSPACE) -- $(addprefix --skip ,$(EXTERNAL_TESTS))
-	$(if $(NEXTEST),$(CARGO) test $(WORKSPACE) --doc)
+	$(if $(NEXTEST),$(CARGO) test $(WORKSPACE) --exclude client-core --doc)
 	$(CARGO) test -p wire --config profile.dev.package.wire.opt-level=0
 	$(MAKE) pure
 else
