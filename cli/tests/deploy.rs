@@ -79,10 +79,14 @@ fn kubernetes_gets_a_secret_when_it_is_new_or_when_security_is_asked_for() {
         ("open", "persistentvolumeclaims", "", "open", false, false),
         ("open", "pods", "optional", "optional", true, true),
         ("optional", "pods secret", "required", "required", false, true),
+        ("optional", "pods secret", "open", "open", false, true),
         ("required", "pods secret", "", "required", false, false),
     ] {
         let text = said(&install(before, existing, security));
-        assert!(text.contains(&format!("TERCET_SECURITY={mode} ")), "{text}");
+        let is_default = mode == "open" && security.is_empty();
+        assert!(text.contains(&format!("_SECURITY={mode} ")), "{text}");
+        assert_eq!(text.contains("TERCET_SECURITY="), !is_default, "{text}");
+        assert_eq!(text.contains(",tercet.prod.svc.cluster.local,"), mode != "open", "{text}");
         assert_eq!(
             text.contains("created tercet-1.tercet-nodes.prod.svc:7400,"),
             creates,

@@ -10,7 +10,7 @@ kube() { kubectl ${options[@]+"${options[@]}"} "$@"; }
 fail() { echo "install.sh: $*" >&2; exit 1; }
 
 # These are assignments, so a failure of kubectl stops the script instead of looking like a new cluster.
-before=$(kube get configmap tercet-security --ignore-not-found -o jsonpath='{.data.TERCET_SECURITY}')
+before=$(kube get configmap tercet-security --ignore-not-found -o jsonpath='{.data.TERCET_SECURITY}{.data.DEFAULT_SECURITY}')
 secret=$(kube get secret tercet-security --ignore-not-found -o name)
 claims=$(kube get persistentvolumeclaims -l app.kubernetes.io/name=tercet -o name)
 running=$(kube get pods -l app.kubernetes.io/name=tercet --field-selector status.phase=Running -o name)
@@ -38,7 +38,10 @@ if [ "$mode" != open ] && [ -z "$secret" ]; then
 fi
 
 settings=(TERCET_SECURITY="$mode")
-[ "$mode" = open ] || settings+=(TERCET_NODE_SECRET=$mount/node-secret.pem TERCET_TLS_NAMES="tercet,tercet.$namespace.svc")
+# An explicit `open` would expose secured data. Unless it was asked for, it is recorded under a name that nodes ignore.
+[ "$mode" != open ] || [ -n "${SECURITY:-}" ] || settings=(DEFAULT_SECURITY=open)
+names=$(echo {tercet,tercet-nodes}{,."$namespace"{,.svc{,.cluster.local}}} | tr ' ' ,)
+[ "$mode" = open ] || settings+=(TERCET_NODE_SECRET=$mount/node-secret.pem TERCET_TLS_NAMES="$names")
 # For `kubectl exec`. In optional mode the tool uses plain text, because some pods may still be open.
 [ "$mode" != required ] || settings+=(TERCET_SERVERS=@$mount/admin.tercet)
 kube create configmap tercet-security "${settings[@]/#/--from-literal=}" --dry-run=client -o yaml | kube apply -f -

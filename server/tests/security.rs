@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tls::testing::Cluster;
 
 struct Secure {
-    _node: Node,
+    process: Node,
     cluster: Cluster,
     place: Place,
     listen: SocketAddr,
@@ -24,7 +24,7 @@ impl Secure {
         let flags = ["--cores", "1", "--node-secret", secret, "--audit-log", audit];
         let mut node = Node::start(&place.0.join("data"), listen, http, &flags);
         node.wait_for("/readyz");
-        Secure { _node: node, cluster, place, listen, http }
+        Secure { process: node, cluster, place, listen, http }
     }
 
     /// Changes the policy, and waits until the node enforces the change.
@@ -178,6 +178,32 @@ fn the_console_takes_a_login_and_the_audit_log_names_no_token() {
         ["audit", "data.log"].map(|it| std::fs::read_to_string(node.place.0.join(it)).unwrap());
     let seen = files.concat() + &page + &node.call(&viewer, "GET /status", "").1;
     assert!([&viewer, &tenant, &node.cluster.token].iter().all(|token| !seen.contains(*token)));
+}
+
+#[test]
+fn a_secured_directory_is_opened_only_by_an_explicit_mode() {
+    let node = Secure::start("fail-closed");
+    node.add("app", &[]);
+    let Secure { process, place, listen, http, .. } = node;
+    assert_eq!(process.stop(), Some(0));
+    let (dir, marker) = (place.0.join("data"), place.0.join("data/SECURITY"));
+    let assert_refused = |why: &str| {
+        let mut node = Node::start(&dir, listen, http, &["--cores", "1"]);
+        eventually(|| std::fs::read_to_string(place.0.join("data.log")).unwrap().contains(why));
+        assert_eq!(node.child.wait().unwrap().code(), Some(78));
+    };
+    assert_eq!(std::fs::read_to_string(&marker).unwrap(), "required\n");
+    assert_refused("last used with a node secret");
+    std::fs::write(&marker, [0xff, 0]).unwrap();
+    assert_refused("SECURITY is damaged");
+    // Earlier releases wrote no such file.
+    std::fs::remove_file(&marker).unwrap();
+    assert_refused("its policy has principals");
+    for flags in [&["--cores=1", "--security=open"][..], &["--cores=1"]] {
+        let mut node = Node::start(&dir, listen, http, flags);
+        node.wait_for("/status");
+        assert_eq!(node.stop(), Some(0));
+    }
 }
 
 #[test]

@@ -37,12 +37,17 @@ class Opened:
             flags = f"--identity backup.key --data-dir node-1 --listen {address} {nodes.SMALL}"
             done = cls.build.run(f"tercetd restore backup.age {flags}")
             assert done.returncode == 0, done.stderr.decode()
+        cls.without_secret = cls.build.run(f"tercetd --data-dir node-1 --listen {address} --http 127.0.0.1:0")
         security.start(cls.build, address)
 
     def assert_refused(self, line, code):
         done = self.build.run(f"tercet --json {line}")
         self.assertNotEqual(done.returncode, 0, line)
         self.assertIn(code, done.stderr.decode())
+
+    def test_it_does_not_start_without_its_secret(self):
+        self.assertEqual(self.without_secret.returncode, 78)
+        self.assertIn(b"E145", self.without_secret.stderr)
 
     def test_the_administrator_sees_the_same_policy(self):
         for view, expected in self.written["views"].items():

@@ -11,13 +11,16 @@
 
 mod check;
 mod collector;
+mod error;
 mod filter;
 mod host;
+mod misspelt;
 mod security;
 mod sources;
 mod values;
 
 pub use collector::Collector;
+pub use error::ConfigError;
 pub use host::Host;
 use node::host::interfaces;
 pub use security::SecurityConfig;
@@ -537,53 +540,6 @@ pub struct Config {
     pub trace_one_in: u32,
     /// Notices for the operator about settings that were guessed, ignored or limited.
     pub warnings: Vec<String>,
-}
-
-/// What is wrong with a configuration.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    /// The file can't be read.
-    #[error("E140 the configuration file {path:?} cannot be read: {why}")]
-    Unreadable {
-        /// The file.
-        path: PathBuf,
-        /// What the system says.
-        why: std::io::Error,
-    },
-    /// The file is malformed, or holds a key that is not known.
-    #[error("E141 the configuration file {path:?}, line {line}: {why}")]
-    Malformed {
-        /// The file.
-        path: PathBuf,
-        /// The line, from 1.
-        line: usize,
-        /// What is wrong.
-        why: String,
-    },
-    /// A setting is out of its range or contradicts another.
-    #[error("E142 {why}")]
-    Setting {
-        /// The setting's key.
-        key: &'static str,
-        /// What is wrong.
-        why: String,
-    },
-    /// The settings do not fit the backup or the data directory.
-    #[error("E142 {0}")]
-    Invalid(String),
-    /// A node secret, certificate or key cannot be loaded.
-    #[error("E143 {0}")]
-    Security(tls::Error),
-    /// The audit log cannot be opened.
-    #[error(
-        "E144 the audit log {path:?} cannot be opened: {why}. Create its directory and make it writable, or change --audit-log"
-    )]
-    AuditLog {
-        /// The file.
-        path: PathBuf,
-        /// The operating system's error.
-        why: std::io::Error,
-    },
 }
 
 impl Config {

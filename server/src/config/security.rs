@@ -11,6 +11,8 @@ use wire::text::{self, Address};
 pub struct SecurityConfig {
     /// The mode. In open mode none of the files but the audit log is used.
     pub mode: SecurityMode,
+    /// Whether the mode was given, rather than derived from the presence of a node secret.
+    pub is_explicit: bool,
     /// The node secret. It is set unless the mode is open.
     pub node_secret: Option<PathBuf>,
     /// Further host names and addresses for the node's own certificate.
@@ -30,6 +32,7 @@ impl SecurityConfig {
         let default = s.node_secret.as_ref().map_or(SecurityMode::Open, |_| SecurityMode::Required);
         let config = SecurityConfig {
             mode: s.security.unwrap_or(default),
+            is_explicit: s.security.is_some(),
             node_secret: s.node_secret.clone(),
             names: names(s.tls_names.as_deref().unwrap_or_default())?,
             certificate: s.tls_cert.clone().zip(s.tls_key.clone()),

@@ -83,7 +83,7 @@ impl Config {
             Some(Command::Recover(it)) => ([&it.config, &it.defaults], it.settings.clone()),
             _ => ([&arguments.config, &arguments.defaults], arguments.settings.clone()),
         };
-        let (mut sources, mut warnings) = (arguments.sources.clone(), Vec::new());
+        let (mut sources, mut warnings) = (arguments.sources.clone(), super::misspelt::warnings());
         let defaults = files[1].as_ref();
         for path in files.into_iter().flatten() {
             let text = std::fs::read_to_string(path)

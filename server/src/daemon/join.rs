@@ -68,11 +68,7 @@ pub(super) fn join(
     let redis = config.resp.map(|address| bind("Redis clients", "resp", address)).transpose()?;
     let resp = redis.as_ref().and_then(|it| it.local_addr().ok());
     let (dir, manifest) = existing.map_or_else(take, Ok)?;
-    let manifest = match manifest {
-        Some(manifest) if manifest.is_born() => manifest,
-        Some(manifest) => adjust(&dir, &config, manifest)?,
-        None => make(&dir, &config)?,
-    };
+    let manifest = prepare(&config, &dir, manifest)?;
     let http = asked.local_addr().unwrap_or(config.http);
     startup.say("it is contacting its peers to find its cluster");
     let security = guard.tls().cloned();
@@ -119,6 +115,17 @@ pub(super) fn join(
         stop,
         security,
     }))
+}
+
+/// Creates or adjusts the manifest, and checks that the directory may be served in the configured security mode.
+fn prepare(config: &Config, dir: &DataDir, found: Option<Manifest>) -> Result<Manifest, Failure> {
+    let manifest = match found {
+        Some(manifest) if manifest.is_born() => manifest,
+        Some(manifest) => adjust(dir, config, manifest)?,
+        None => make(dir, config)?,
+    };
+    super::security_mode::enforce(&config.security, dir, &manifest)?;
+    Ok(manifest)
 }
 
 fn watch_signals(stop: &Stop) -> Result<(), Failure> {

@@ -12,6 +12,7 @@ mod manual;
 mod plan;
 mod regroup;
 mod restore;
+mod security_mode;
 mod serve;
 
 use crate::config::{Arguments, Command, Config, Io};

@@ -3,7 +3,7 @@
 use super::LOG_TARGET;
 use super::data_dir::blank;
 use super::failure::Failure;
-use crate::config::{Config, ConfigError, RestoreArguments};
+use crate::config::{Config, ConfigError, RestoreArguments, SecurityMode};
 use crate::manifest::CODEC;
 use crate::restore::Backup;
 use engine::cluster::Origin;
@@ -33,6 +33,9 @@ pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(
     let dir = DataDir::take(&config.data_dir, CODEC)?;
     dir.begin_restore()?;
     dir.write_origin(Origin::Restored { from: ClusterId(backup.head().cluster) })?;
+    if config.security.mode != SecurityMode::Open {
+        super::security_mode::record(config.security.mode, &dir)?;
+    }
     let manifest = Manifest { engines, shards, cache_bytes_max, ..blank(&dir, config)? };
     backup.restore(&dir, manifest, address.clone())?;
     let node = config.node;

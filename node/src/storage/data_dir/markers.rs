@@ -1,10 +1,11 @@
-//! The files `ORIGIN` and `STOPPED` of a data directory.
+//! The files `ORIGIN`, `SECURITY` and `STOPPED` of a data directory.
 //!
 //! They are separate from the manifest because older versions refuse a manifest with unknown keys, and because an operator
 //! removes `STOPPED` by hand. Each is one line of words:
 //!
 //! ```text
 //! ORIGIN    implicit | restored-from CLUSTER
+//! SECURITY  open | optional | required
 //! STOPPED   id-taken CLUSTER CALLER | superseded CLUSTER MEMBER
 //! ```
 
@@ -15,6 +16,7 @@ use engine::ids::{ClusterId, NodeId};
 use std::io::{self, ErrorKind};
 
 pub(super) const ORIGIN: &str = "ORIGIN";
+pub(super) const SECURITY: &str = "SECURITY";
 const STOPPED: &str = "STOPPED";
 
 impl DataDir {
@@ -43,6 +45,26 @@ impl DataDir {
             Origin::Restored { from } => Some(format!("restored-from {from}")),
         };
         self.write_marker(ORIGIN, line)
+    }
+
+    /// The recorded security mode, as text. The caller decides what damaged text means.
+    ///
+    /// # Errors
+    /// [`DirError::Io`] or [`DirError::Permission`] if the file exists and cannot be read.
+    pub fn security(&self) -> Result<Option<String>, DirError> {
+        match std::fs::read(self.path.join(SECURITY)) {
+            Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).trim().to_owned())),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(refuse(&self.path, &error, &format!("reading {SECURITY}"))),
+        }
+    }
+
+    /// Records the security mode durably.
+    ///
+    /// # Errors
+    /// [`DirError::Io`] or [`DirError::Permission`].
+    pub fn write_security(&self, mode: String) -> Result<(), DirError> {
+        self.write_marker(SECURITY, Some(mode))
     }
 
     /// The reason why the node must stay stopped, if there is one.

@@ -4,6 +4,7 @@
 //! DIR/LOCK                  locked while a node runs; contains its process id
 //! DIR/MANIFEST              the node's identity, in the encoding of a `Codec`
 //! DIR/ORIGIN                exists if the cluster was bootstrapped without --peers, or restored (`markers`)
+//! DIR/SECURITY              the last security mode, once the node has been secured (`markers`)
 //! DIR/STOPPED               exists while the node must not start (`markers`)
 //! DIR/RESTORING             exists while a restore creates the directory
 //! DIR/engine-KK/            the WAL, snapshots and pages of engine K
@@ -456,6 +457,7 @@ impl DataDir {
                 NAME_NEW if interrupted => left.push(name),
                 _ if interrupted && name.starts_with(ENGINE) => left.push(name),
                 _ if interrupted && name.starts_with(markers::ORIGIN) => left.push(name),
+                _ if interrupted && name.starts_with(markers::SECURITY) => left.push(name),
                 _ => return Err(DirError::NotEmpty { path: self.path.clone(), what: name }),
             }
         }
