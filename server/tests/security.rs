@@ -167,8 +167,15 @@ fn the_console_takes_a_login_and_the_audit_log_names_no_token() {
     let (cookie, own) = (format!("cookie: {cookie}\r\n"), "origin: https://node\r\n");
     let page = expect(200, node.send("GET /console/cluster", &cookie, ""));
     assert!(page.contains("Log out") && page.contains("Healthy"), "{page}");
-    expect(403, node.send("PUT /v1/cache/key", &cookie, "value"));
-    assert!(node.send("PUT /v1/cache/key", &format!("{cookie}{own}"), "value").0 < 300);
+    assert!(!cookie.contains(&viewer));
+    assert!(node.call(&viewer, "PUT /v1/cache/key", "value").0 < 300);
+    expect(403, node.send("DELETE /v1/cache/key", &cookie, ""));
+    let from_console = |line: &str| node.send(line, &format!("{cookie}{own}"), "");
+    assert!(from_console("DELETE /v1/cache/key").0 < 300);
+    expect(200, from_console("GET /docs"));
+    for line in ["PUT /v1/cache/key", "GET /v1/cluster/backup", "GET /status", "POST /v1/locks/l"] {
+        expect(401, from_console(line));
+    }
     let answer = expect(303, node.send("POST /console/logout", &format!("{cookie}{own}"), ""));
     assert!(answer.contains("Max-Age=0"), "{answer}");
     node.await_audit(["tenant", "http request", "denied"]);

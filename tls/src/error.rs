@@ -92,6 +92,12 @@ fn explain_certificate(error: &CertificateError) -> String {
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "has the wrong extended key usage. A server's needs serverAuth, and a client's needs clientAuth".to_owned()
         }
+        // rustls exposes these causes only by their names.
+        CertificateError::Other(other) => match format!("{:?}", other.0).as_str() {
+            "CaUsedAsEndEntity" => "is marked as a CA's, which `openssl req -x509` does by default. Create it again with `-addext basicConstraints=CA:FALSE`".to_owned(),
+            "UnsupportedCertVersion" => "is not of X.509 version 3. Issue it again with an extension, such as basicConstraints=CA:FALSE".to_owned(),
+            name => format!("failed the check {name}. Issue it again"),
+        },
         error => format!("is invalid: {error}"),
     };
     format!("the other side's certificate {cause}")

@@ -36,6 +36,6 @@ pub use error::{Error, ErrorKind};
 #[cfg(feature = "issue")]
 pub use issue::NodeSecret;
 #[cfg(feature = "node")]
-pub use node::{Expiry, JwtSettings, Security, Settings};
+pub use node::{Anchor, Expiry, Handshake, JwtSettings, Login, Security, Settings, Verified};
 pub use session::{HANDSHAKE_BYTES_MAX, HANDSHAKE_RECORD, Remote, Session, claims_peer};
 pub use stream::Stream;

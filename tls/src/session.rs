@@ -259,6 +259,15 @@ impl Session {
         &self.remote
     }
 
+    /// The other side's certificate chain.
+    #[cfg(feature = "node")]
+    pub(crate) fn chain(&self) -> &[CertificateDer<'static>] {
+        match &self.state {
+            State::Running(connection) => connection.peer_certificates().unwrap_or_default(),
+            _ => &[],
+        }
+    }
+
     #[cfg(feature = "node")]
     pub(crate) fn issuer(&self) -> &[u8] {
         &self.issuer

@@ -115,13 +115,16 @@ pub struct JwtIssuer {
 }
 
 impl JwtIssuer {
-    /// A new key for `RS256`, `ES256` or `EdDSA`, with the id `kid`.
+    /// A new key for an algorithm such as `RS256`, `ES256` or `EdDSA`, with the id `kid`.
     pub fn generate(algorithm: &str, kid: &str) -> JwtIssuer {
         let generate = |algorithm| KeyPair::generate_for(algorithm).expect("it is supported");
         let algorithm: Algorithm = algorithm.parse().expect("it is a JWT algorithm");
         let key = match algorithm {
             Algorithm::ES256 => {
                 EncodingKey::from_ec_der(generate(&rcgen::PKCS_ECDSA_P256_SHA256).serialized_der())
+            }
+            Algorithm::ES384 => {
+                EncodingKey::from_ec_der(generate(&rcgen::PKCS_ECDSA_P384_SHA384).serialized_der())
             }
             Algorithm::EdDSA => {
                 let pair =

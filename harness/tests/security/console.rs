@@ -40,12 +40,16 @@ pub fn has_a_login(secure: &Secure) {
     let cookie = format!("Cookie: {}", cookie.split(';').next().unwrap_or_default());
     secure.is(200, browser, &format!("GET /console/cluster\n{cookie}"), "");
 
-    let write = format!("PUT /v1/cache/viewer/key\n{cookie}");
-    for headers in ["", "\nSec-Fetch-Site: cross-site", &format!("\n{FOREIGN}")] {
-        secure.is(403, browser, &format!("{write}{headers}"), "forged");
+    for key in ["key", "old"] {
+        secure.is(200, &viewer, &format!("PUT /v1/cache/viewer/{key}"), "x");
     }
-    secure.is(404, &viewer, "GET /v1/cache/viewer/key", "");
-    secure.is(200, browser, &format!("{write}\n{OWN}"), "genuine");
+    let write = format!("DELETE /v1/cache/viewer%2Fold\n{cookie}");
+    for headers in ["", "\nSec-Fetch-Site: cross-site", &format!("\n{FOREIGN}")] {
+        secure.is(403, browser, &format!("{write}{headers}"), "");
+    }
+    secure.is(200, &viewer, "GET /v1/cache/viewer/old", "");
+    assert!(secure.ask(browser, &format!("{write}\n{OWN}"), "").status < 300);
+    secure.is(404, &viewer, "GET /v1/cache/viewer/old", "");
 
     secure.is(200, secure.admin(), "PUT /v1/cache/hidden/entry", "x");
     let shown = |credentials, more: &str| {
@@ -59,6 +63,7 @@ pub fn has_a_login(secure: &Secure) {
     let logout = secure.ask(browser, &format!("POST /console/logout\n{cookie}\n{OWN}"), "");
     assert!(logout.header("set-cookie").is_some_and(|it| it.contains("Max-Age=0")), "{logout:?}");
     secure.revoke(&viewer);
-    let is_refused = || secure.ask(browser, &format!("GET /status\n{cookie}"), "").status == 401;
+    let is_refused =
+        || secure.ask(browser, &format!("GET /console/cluster\n{cookie}"), "").status == 401;
     until("the cookie of a revoked token is refused", is_refused);
 }

@@ -1,6 +1,8 @@
 //! Client certificates and JWTs as credentials.
 
-use super::secure::{Secure, credentials, nodes, replace, unix_ms, until, within, write_pair};
+use super::secure::{
+    Secure, code_of, credentials, nodes, replace, unix_ms, until, within, write_pair,
+};
 use harness::cluster::Credentials;
 use serde_json::{Value, json};
 use tls::testing::{Ca, JwtIssuer};
@@ -49,6 +51,18 @@ fn assert_refused(secure: &Secure, credentials: &Credentials, code: Code) {
     );
 }
 
+/// Replaces a file of the node, and checks that connections which were open before are refused on both ports.
+#[track_caller]
+fn assert_withdrawn_by(secure: &Secure, credentials: &Credentials, file: &str, content: &[u8]) {
+    let mut wire = secure.hello(1, credentials).expect("the credential is still valid");
+    let mut http = secure.http(1, credentials);
+    let mut status = || http.ask("GET /v1/cache/app/key", b"").expect("the node answers").status;
+    assert_eq!(status(), 200);
+    replace(&secure.dir.join(file), content);
+    assert_eq!(code_of(wire.hear()), Some(Code::CredentialRevoked));
+    until("the HTTP connection is refused", || status() == 401);
+}
+
 fn a_certificate_names_its_principal(secure: &Secure, ca: &Ca) {
     let trust = secure.servers(&secure.admin().with_token("")).connection_string();
     let presenting = |file: &str, pair| {
@@ -71,6 +85,8 @@ fn a_certificate_names_its_principal(secure: &Secure, ca: &Ca) {
         let failure = secure.hello(1, &presenting(file, pair)).err().expect("it is refused");
         assert!(failure.to_string().contains(cause), "{file}: {failure}");
     }
+    let app = presenting("app", ca.issue("app", &[], 3_600));
+    assert_withdrawn_by(secure, &app, "clients.pem", &Ca::generate().pem());
 }
 
 fn a_jwt_names_its_principal(secure: &Secure, issuer: &JwtIssuer) {
@@ -99,7 +115,7 @@ fn a_jwt_names_its_principal(secure: &Secure, issuer: &JwtIssuer) {
 
     let next = JwtIssuer::generate("EdDSA", "second");
     assert_refused(secure, &signed(&next, None), Code::CredentialRevoked);
-    replace(&secure.dir.join("jwks.json"), next.jwks());
+    assert_withdrawn_by(secure, &signed(issuer, None), "jwks.json", next.jwks().as_bytes());
     until("the new key is loaded", || secure.refusal(&signed(&next, None)).is_none());
     assert_refused(secure, &signed(issuer, None), Code::CredentialRevoked);
 }

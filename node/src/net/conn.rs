@@ -7,7 +7,7 @@ use engine::ids::{ConnId, NodeId};
 use engine::time::Time;
 use std::net::Shutdown;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use wire::auth::TokenHash;
+use tls::Anchor;
 
 /// A send buffer that grew past this is given back to the allocator once it was sent, in bytes.
 const CLIENT_KEPT_BYTES_MAX: usize = 256 << 10;
@@ -61,8 +61,8 @@ pub(super) struct Conn {
     pub fd: Option<OwnedFd>,
     /// `None` for plain text.
     pub tls: Option<Box<Secured>>,
-    /// The initial admin token with which the client authenticated, if it did.
-    pub initial: Option<Box<TokenHash>>,
+    /// The entry in the node's security files on which the client's credential depends.
+    pub anchor: Option<Box<Anchor>>,
     pub splitter: Splitter,
     /// On its way out; not touched while `sending`.
     in_flight: Vec<u8>,
@@ -102,7 +102,7 @@ impl Conn {
             role: Role::Free,
             fd: None,
             tls: None,
-            initial: None,
+            anchor: None,
             splitter: Splitter::default(),
             in_flight: Vec::new(),
             sent: 0,

@@ -17,8 +17,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use tls::{Remote, Security, Session};
-use wire::auth::TokenHash;
+use tls::{Anchor, Remote, Security, Session};
 
 /// A connection on its way to another thread.
 pub struct Socket {
@@ -136,11 +135,11 @@ impl Tls {
         Ok(session.is_closed())
     }
 
-    /// The reason to close a connection whose identity the node secret no longer backs.
+    /// The reason to close a connection whose identity the node's files no longer back.
     pub fn distrusts(&self, conn: &Conn) -> Option<Overdue> {
         let security = self.security.as_ref()?;
-        if conn.initial.as_ref().is_some_and(|hash| !security.is_initial(hash)) {
-            return Some(Overdue::TokenReset);
+        if conn.anchor.as_ref().is_some_and(|anchor| !security.trusts(anchor)) {
+            return Some(Overdue::TrustWithdrawn);
         }
         security.is_retired(&conn.tls.as_ref()?.session).then_some(Overdue::CaRetired)
     }
@@ -172,9 +171,9 @@ impl Net {
         rustix::net::getpeername(self.conns[index as usize].fd.as_ref()?).ok()??.try_into().ok()
     }
 
-    /// Notes that a client used an initial admin token, so that it is closed when the node secret drops that token.
-    pub fn set_initial(&mut self, index: u32, hash: TokenHash) {
-        self.conns[index as usize].initial = Some(Box::new(hash));
+    /// Notes the anchor of a client's credential, so that the client is closed when the node's files drop it.
+    pub fn set_anchor(&mut self, index: u32, anchor: Option<Anchor>) {
+        self.conns[index as usize].anchor = anchor.map(Box::new);
     }
 
     /// The number of handshakes that have completed.

@@ -33,8 +33,8 @@ pub enum Overdue {
     Stuck,
     /// The other side is a node whose CA has been retired since the handshake.
     CaRetired,
-    /// A client's initial admin token is no longer in the node secret.
-    TokenReset,
+    /// A client's initial admin token, JWT key or CA is no longer in the node's files.
+    TrustWithdrawn,
 }
 
 impl Net {

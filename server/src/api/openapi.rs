@@ -113,7 +113,7 @@ fn security_schemes() -> Value {
     json!({
         "bearer": { "type": "http", "scheme": "bearer", "description": "A token from tercet auth token create, or a JWT." },
         "clientCertificate": { "type": "mutualTLS", "description": "A certificate from a CA in --client-ca, whose common name is the principal's name." },
-        "consoleCookie": { "type": "apiKey", "in": "cookie", "name": browser::COOKIE_NAME, "description": "The console's login. Only the console's own pages may write with it." },
+        "consoleCookie": { "type": "apiKey", "in": "cookie", "name": browser::COOKIE_NAME, "description": "The console's login. It is valid only for the calls behind the console's buttons." },
     })
 }
 

@@ -1,9 +1,9 @@
-//! The console's login and logout. A login stores a token in a cookie, and the node keeps no state for it.
+//! The console's login and logout. A login is a signed cookie, and the node keeps no state for it.
 
 use super::{HTML, POLICY};
 use crate::gateway::Problem;
 use crate::http::{Answer, nothing, refused, respond, sleep};
-use crate::security::{Access, Caller, Guard, Refusal, Standing, browser};
+use crate::security::{Access, Caller, Guard, Refusal, Scheme, Standing, browser};
 use askama::Template;
 use futures_lite::future::or;
 use http_body_util::{BodyExt, Limited};
@@ -12,7 +12,7 @@ use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use std::time::Duration;
-use tls::Remote;
+use tls::Handshake;
 use wire::Code;
 
 /// The path of the login page and of its form.
@@ -70,23 +70,22 @@ pub fn refuse(head: &Parts, refusal: &Refusal) -> Answer {
 }
 
 fn log_in(guard: &Guard, caller: &Caller, head: &Parts, token: &str) -> Answer {
-    let cookie = browser::store(token);
-    let standing = match cookie {
-        Some(_) => guard.authenticate(&Remote::Unknown, token.as_bytes()),
-        None => {
-            let why = "this is not a token. Enter a token, a JWT of up to 4,000 characters, or a connection string with a token";
-            Standing::Refused(Refusal::new(Code::CredentialRevoked, why))
-        }
+    let no_token = Refusal::new(
+        Code::CredentialRevoked,
+        "this is not a valid token. Enter a token, a JWT, or a connection string with a token",
+    );
+    let standing = match token {
+        "" => Standing::Refused(no_token.clone()),
+        _ => guard.authenticate(&Handshake::ANONYMOUS, Scheme::Bearer, token.as_bytes()),
     };
     let caller = Caller { address: caller.address, standing };
-    match (guard.permit(&caller, Access::ClusterRead, (&head.method, LOGIN)), cookie) {
-        (Ok(()), Some(cookie)) => {
+    let sign = |()| guard.sign_login(token.as_bytes(), browser::LOGIN_LIFE).ok_or(no_token);
+    match guard.permit(&caller, Access::ClusterRead, (&head.method, LOGIN)).and_then(sign) {
+        Ok(login) => {
             guard.audit.console(&caller, "log in");
-            redirect("cluster", cookie)
+            redirect("cluster", browser::store(&login))
         }
-        (refusal, _) => {
-            refuse(head, &refusal.expect_err("a token that no cookie holds is refused"))
-        }
+        Err(refusal) => refuse(head, &refusal),
     }
 }
 

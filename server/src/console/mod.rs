@@ -133,7 +133,7 @@ pub async fn answer(
 ) -> Result<Answer, Problem> {
     let (path, query) = (relative(head.uri.path()), head.uri.query().unwrap_or_default());
     let viewer = match caller.identity() {
-        Some(it) if browser::token(&head.headers).is_some() => Viewer::LoggedIn(&it.name),
+        Some(it) if browser::login(&head.headers).is_some() => Viewer::LoggedIn(&it.name),
         Some(it) => Viewer::Named(&it.name),
         None if consoles.gateway.guard().tls().is_some() => Viewer::Anonymous,
         None => Viewer::Anybody,

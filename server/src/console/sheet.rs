@@ -41,6 +41,7 @@ pub struct Action {
     pub title: String,
     pub consequence: &'static str,
     pub method: &'static str,
+    /// The cookie counts only for the calls that `security::browser::is_console` lists.
     pub url: String,
     /// What is said to `tercet` for the same, up to its last words.
     pub command: String,

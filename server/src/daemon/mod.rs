@@ -72,12 +72,13 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
         Some(Command::Man { dir }) => return Ok(manual::pages(dir)?),
         _ => {}
     }
-    let config = Config::load(arguments)?;
+    let mut config = Config::load(arguments)?;
     if arguments.check_ready {
         return Ok(health::check(config.http)?);
     }
     if arguments.check_config {
-        config.load_security()?;
+        let security = config.load_security()?;
+        config.warnings.extend(security.iter().flat_map(|it| it.warnings()));
         return Ok(manual::settings(&config)?);
     }
     logs::start(&config);

@@ -53,11 +53,15 @@ pub async fn converse(
     };
     let opened = async { Stream::open(tcp, Some(slot), guard, handshakes).await.ok() };
     let Some(stream) = or(too_late, opened).await else { return };
-    let visitor = &Visitor::new(guard, address, stream.remote());
+    let visitor = &Visitor::new(guard, address, stream.handshake());
     let service = service_fn(|request: Request<Incoming>| {
         slot.on_request();
         Box::pin(async move {
-            let answer = answer(slot, site, front, visitor, request).await;
+            let mut answer = answer(slot, site, front, visitor, request).await;
+            // Only a new connection can present a renewed certificate.
+            if answer.status() == StatusCode::UNAUTHORIZED && visitor.has_certificate() {
+                answer = closing(answer);
+            }
             slot.weigh(answer.body().bytes().map_or(0, Bytes::len));
             Ok::<_, Infallible>(answer.map(|body| Tracked { body, slot: Arc::clone(slot) }))
         })
@@ -107,7 +111,7 @@ async fn answer(
         site.guard.on_plain_text();
         return closing(problem(StatusCode::BAD_REQUEST, Code::CredentialMissing, USE_TLS, []));
     }
-    let caller = match visitor.identify(request.method(), request.headers()) {
+    let caller = match visitor.identify(request.method(), request.uri().path(), request.headers()) {
         Ok(caller) => caller,
         Err(refusal) => return closing(refused(&refusal)),
     };

@@ -12,7 +12,7 @@ use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
-use tls::{Remote, Session};
+use tls::{Handshake, Security, Session};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
@@ -32,6 +32,7 @@ pub struct Stream {
 
 struct Tls {
     session: Session,
+    outcome: Handshake,
     /// Plaintext that has not been read.
     received: Vec<u8>,
     /// Ciphertext, of which `written` bytes are on the socket.
@@ -67,7 +68,7 @@ impl Stream {
     /// Waits for the first byte, and completes the TLS handshake if that byte begins one. The slot's timeouts bound both;
     /// without a slot, the caller must.
     pub async fn open(
-        tcp: TcpStream,
+        mut tcp: TcpStream,
         slot: Option<&Slot>,
         guard: &Guard,
         handshakes: &Handshakes,
@@ -77,12 +78,12 @@ impl Stream {
             return Ok(Stream { tcp, tls: None });
         }
         slot.inspect(|slot| slot.on_read());
-        let (mut tcp, session) = (tcp, guard.tls().map(|it| it.accept_http()));
         let shaken = async {
-            let session = session.ok_or_else(|| io::Error::other(NO_TLS))?;
+            let security = guard.tls().ok_or_else(|| io::Error::other(NO_TLS))?;
+            let (session, outcome) = (security.accept_http(), Handshake::ANONYMOUS);
             let (received, unsent, written) = Default::default();
-            let mut tls = Box::new(Tls { session, received, unsent, written });
-            tls.handshake(&mut tcp, handshakes).await.map(|()| tls)
+            let mut tls = Box::new(Tls { session, outcome, received, unsent, written });
+            tls.handshake(&mut tcp, security, handshakes).await.map(|()| tls)
         };
         match shaken.await {
             Ok(tls) => {
@@ -97,9 +98,9 @@ impl Stream {
         }
     }
 
-    /// The identity in the client's certificate, or `None` without TLS.
-    pub fn remote(&self) -> Option<Remote> {
-        self.tls.as_ref().map(|tls| tls.session.remote().clone())
+    /// The outcome of the handshake, or `None` without TLS.
+    pub fn handshake(&self) -> Option<Handshake> {
+        self.tls.as_ref().map(|tls| tls.outcome.clone())
     }
 
     /// Whether the stream has accepted bytes that are not on the socket yet.
@@ -109,7 +110,12 @@ impl Stream {
 }
 
 impl Tls {
-    async fn handshake(&mut self, tcp: &mut TcpStream, turns: &Handshakes) -> io::Result<()> {
+    async fn handshake(
+        &mut self,
+        tcp: &mut TcpStream,
+        security: &Security,
+        turns: &Handshakes,
+    ) -> io::Result<()> {
         let mut buffer = vec![0; READ_BYTES];
         while self.session.is_handshaking() {
             let count = tcp.read(&mut buffer).await?;
@@ -117,7 +123,12 @@ impl Tls {
                 let why = "the client closed the connection. It may not trust this node's CA";
                 return Err(io::Error::new(ErrorKind::UnexpectedEof, why));
             }
-            let received = turns.run(|| self.receive(&buffer[..count])).await;
+            let step = || {
+                let received = self.receive(&buffer[..count]);
+                self.outcome = security.handshake(&self.session);
+                received
+            };
+            let received = turns.run(step).await;
             // After an error, this sends the alert.
             let sent = poll_fn(|context| self.poll_send(tcp, context)).await;
             received.and(sent)?;

@@ -9,7 +9,7 @@ use super::turns::Owner;
 use crate::security::{Caller, Guard, Refusal, Standing, Visitor};
 use resp::{Part, Reply};
 use std::sync::Arc;
-use tls::Remote;
+use tls::Handshake;
 use wire::Code;
 use wire::auth::{Denial, Need, PrincipalId, Scope, Verb, Verbs, rules};
 
@@ -32,8 +32,12 @@ pub struct Permit {
 }
 
 impl<'a> Login<'a> {
-    pub fn new(guard: &'a Arc<Guard>, client: &Registration, remote: Option<Remote>) -> Login<'a> {
-        let visitor = Visitor::new(guard, Some(client.address()), remote);
+    pub fn new(
+        guard: &'a Arc<Guard>,
+        client: &Registration,
+        handshake: Option<Handshake>,
+    ) -> Login<'a> {
+        let visitor = Visitor::new(guard, Some(client.address()), handshake);
         let permit =
             Permit { guard: Arc::clone(guard), connection: client.id(), caller: Caller::ANONYMOUS };
         let mut login = Login { visitor, token: Box::default(), permit };

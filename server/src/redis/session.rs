@@ -71,7 +71,7 @@ impl<'a> Session<'a> {
         client: &'a Registration,
         stream: Stream,
     ) -> Self {
-        let login = Login::new(&port.site.guard, client, stream.remote());
+        let login = Login::new(&port.site.guard, client, stream.handshake());
         let link = Link::new(stream, &port.budget);
         let (protocol, replies, database, run, multi, watches, is_closing) = Default::default();
         Session {

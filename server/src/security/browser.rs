@@ -1,31 +1,44 @@
 //! The console's cookie, and its protection against cross-site request forgery.
 //!
-//! The cookie contains the token itself. So every node can verify it, and revoking the token ends the login.
+//! A browser sends a cookie to every port of its host. So the cookie contains a signed [`tls::Login`] instead of the token,
+//! and counts only for the requests that the console makes. Revoking the token ends the login.
 
-use hyper::HeaderMap;
 use hyper::header::{COOKIE, HOST, HeaderValue, ORIGIN};
+use hyper::{HeaderMap, Method};
+use std::time::Duration;
 
 /// The cookie's name. With this prefix a browser lets no other host, and no page without TLS, set it.
 pub const COOKIE_NAME: &str = "__Host-tercet";
 const ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Strict";
-/// The longest token that browsers store in a cookie of this name, in bytes.
-const TOKEN_BYTES_MAX: usize = 4_000;
+/// The time after which a login expires.
+pub const LOGIN_LIFE: Duration = Duration::from_secs(12 * 3600);
 
-/// The token in a request's cookie.
-pub fn token(headers: &HeaderMap) -> Option<&[u8]> {
+/// The login in a request's cookie.
+pub fn login(headers: &HeaderMap) -> Option<&[u8]> {
     let cookies = headers.get_all(COOKIE).iter().flat_map(|it| it.as_bytes().split(|b| *b == b';'));
     let mut named = cookies.filter_map(|it| it.trim_ascii().strip_prefix(COOKIE_NAME.as_bytes()));
-    named.find_map(|rest| rest.strip_prefix(b"=")).filter(|token| !token.is_empty())
+    named.find_map(|rest| rest.strip_prefix(b"=")).filter(|login| !login.is_empty())
 }
 
-/// The `Set-Cookie` value that stores a token until the browser closes. `None` if a cookie cannot hold the token.
-pub fn store(token: &str) -> Option<HeaderValue> {
-    let is_plain = token.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.=".contains(&b));
-    let fits = is_plain && (1..=TOKEN_BYTES_MAX).contains(&token.len());
-    let cookie = fits.then(|| format!("{COOKIE_NAME}={token}; {ATTRIBUTES}"))?;
-    let mut value = HeaderValue::try_from(cookie).ok()?;
+/// Whether a request is one of the console's: a page, the API's documentation, or the call behind a button.
+pub fn is_console(method: &Method, path: &str) -> bool {
+    let segments: Vec<&str> = path.split('/').skip(1).collect();
+    match segments[..] {
+        ["console", ..] | ["" | "docs" | "openapi.json"] => true,
+        ["v1", "cache", key] => method == Method::DELETE && !key.is_empty(),
+        ["v1", "cluster", "moves"]
+        | ["v1", "locks", _, "break"]
+        | ["v1", "queues", _, "pause" | "resume" | "purge" | "redrive"] => method == Method::POST,
+        _ => false,
+    }
+}
+
+/// The `Set-Cookie` value that stores a signed login until the browser closes.
+pub fn store(login: &str) -> HeaderValue {
+    let cookie = format!("{COOKIE_NAME}={login}; {ATTRIBUTES}");
+    let mut value = HeaderValue::try_from(cookie).expect("a login is plain ASCII");
     value.set_sensitive(true);
-    Some(value)
+    value
 }
 
 /// The `Set-Cookie` value that deletes the cookie.

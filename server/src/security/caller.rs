@@ -3,7 +3,8 @@
 use super::{Guard, unix_ms};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tls::Remote;
+use std::time::Duration;
+use tls::{Handshake, Login, Remote};
 use wire::Code;
 use wire::auth::{ANONYMOUS, Credential, PrincipalId, Rights};
 
@@ -39,6 +40,15 @@ pub struct Refusal {
     pub detail: String,
 }
 
+/// The way in which a request carries its credential. A value of one scheme is never valid in the other.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scheme {
+    /// A token or a JWT. An empty value stands for the client certificate.
+    Bearer,
+    /// The console's cookie.
+    Cookie,
+}
+
 /// An authenticated principal, as of one version of the policy.
 pub struct Identity {
     /// The principal's number.
@@ -53,8 +63,9 @@ pub struct Identity {
     pub(super) connections_max: u32,
     /// [`u64::MAX`] = never.
     expires_unix_ms: u64,
-    remote: Remote,
-    /// The bearer token or JWT, kept to authenticate again.
+    handshake: Handshake,
+    pub(super) scheme: Scheme,
+    /// The token, JWT or cookie, kept to authenticate again.
     pub(super) presented: Box<[u8]>,
 }
 
@@ -88,10 +99,15 @@ impl Refusal {
 }
 
 impl Guard {
-    /// Verifies a client certificate and a bearer value, either of which may be absent.
-    pub fn authenticate(&self, remote: &Remote, presented: &[u8]) -> Standing {
+    /// Verifies a client certificate and a presented value, either of which may be absent.
+    pub fn authenticate(
+        &self,
+        handshake: &Handshake,
+        scheme: Scheme,
+        presented: &[u8],
+    ) -> Standing {
         let Some(tls) = &self.tls else { return Standing::Anonymous };
-        if presented.is_empty() && *remote == Remote::Unknown {
+        if presented.is_empty() && handshake.remote == Remote::Unknown {
             return match self.is_required() {
                 true => Standing::Refused(Refusal::new(Code::CredentialMissing, MISSING)),
                 false => Standing::Anonymous,
@@ -101,21 +117,28 @@ impl Guard {
         let (generation, now) = (self.generation(), unix_ms());
         let identify = || {
             let policy = self.policy.load_full().ok_or((Code::NotReady, STARTING.to_owned()))?;
-            let credential = tls.credential(remote, presented, now)?;
+            let (credential, login_expires) = match scheme {
+                Scheme::Bearer => (tls.verify(handshake, presented, now)?.credential, u64::MAX),
+                Scheme::Cookie => {
+                    let login = tls.verify_login(presented, now)?;
+                    (login.verified.credential, login.expires_unix_ms)
+                }
+            };
             if matches!(credential, Credential::Anonymous | Credential::Delegated(_)) {
                 return Err((Code::CredentialMissing, MISSING.to_owned()));
             }
             let (principal, expires_unix_ms) = policy
                 .authenticate(&credential, now)
-                .map_err(|code| (code, code.advice().to_owned()))?;
+                .map_err(|code| (code, explain(code, &credential)))?;
             Ok(Identity {
                 principal,
                 name: policy.name_of(principal).unwrap_or_default().to_owned(),
                 rights: policy.rights(principal),
                 generation,
                 connections_max: policy.quota(principal).connections,
-                expires_unix_ms,
-                remote: remote.clone(),
+                expires_unix_ms: expires_unix_ms.min(login_expires),
+                handshake: handshake.clone(),
+                scheme,
                 presented: presented.into(),
             })
         };
@@ -123,6 +146,13 @@ impl Guard {
             Ok(identity) => Standing::Known(Arc::new(identity)),
             Err((code, detail)) => Standing::Refused(Refusal { code, detail }),
         }
+    }
+
+    /// Signs a console login for a token or a JWT. Returns `None` if the node's files do not accept it.
+    pub fn sign_login(&self, token: &[u8], life: Duration) -> Option<String> {
+        let (tls, now) = (self.tls.as_ref()?, unix_ms());
+        let verified = tls.verify(&Handshake::ANONYMOUS, token, now).ok()?;
+        tls.sign_login(&Login { verified, expires_unix_ms: now + life.as_secs() * 1000 })
     }
 
     /// Whether nothing has happened that requires authenticating this identity again.
@@ -136,11 +166,21 @@ impl Guard {
         if self.is_current(identity) {
             return Ok(Arc::clone(identity));
         }
-        match self.authenticate(&identity.remote, &identity.presented) {
+        match self.authenticate(&identity.handshake, identity.scheme, &identity.presented) {
             Standing::Known(now) if now.principal == identity.principal => Ok(now),
             Standing::Refused(refusal) => Err(refusal),
             // The principal was removed, and another one was given its name.
             _ => Err(Refusal::new(Code::CredentialRevoked, Code::CredentialRevoked.advice())),
         }
+    }
+}
+
+/// The text for a credential that the policy refuses.
+fn explain(code: Code, credential: &Credential) -> String {
+    match (code, credential) {
+        (Code::CredentialRevoked, Credential::Named { name, .. }) => format!(
+            "the certificate or JWT is valid, but the policy has no principal {name:?}. Add it with `tercet auth principal add`"
+        ),
+        _ => code.advice().to_owned(),
     }
 }

@@ -21,7 +21,7 @@ mod tests;
 mod visitor;
 
 pub use access::Access;
-pub use caller::{Caller, Identity, Refusal, Standing};
+pub use caller::{Caller, Identity, Refusal, Scheme, Standing};
 pub use visitor::Visitor;
 
 use crate::config::{Config, ConfigError, SecurityMode};
@@ -53,6 +53,8 @@ pub struct Guard {
     connections: Mutex<HashMap<PrincipalId, u32>>,
     /// The error of the last reload, if it failed.
     reload_error: Mutex<Option<String>>,
+    /// The warnings about the files in use, which have been logged.
+    file_warnings: Mutex<Vec<String>>,
     failure_logged: Mutex<Option<Instant>>,
     counts: Counts,
     /// The audit log.
@@ -81,6 +83,7 @@ impl Guard {
             generation: AtomicU64::new(0),
             connections: Mutex::default(),
             reload_error: Mutex::default(),
+            file_warnings: Mutex::default(),
             failure_logged: Mutex::default(),
             counts: Counts::default(),
             audit: Audit::open(config)?,
@@ -133,6 +136,11 @@ impl Guard {
             Ok(true) => info!("reloaded the certificates and keys"),
             Ok(false) if before.is_some() => info!("the security files are valid again"),
             _ => {}
+        }
+        let warnings = tls.warnings();
+        let logged = std::mem::replace(&mut *lock(&self.file_warnings), warnings.clone());
+        for warning in warnings.iter().filter(|it| !logged.contains(it)) {
+            warn!("{warning}");
         }
     }
 

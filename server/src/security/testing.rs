@@ -1,9 +1,9 @@
 //! A guard with a real node secret, for this crate's tests.
 
-use super::{Caller, Guard};
+use super::{Caller, Guard, Scheme};
 use crate::config::{Config, SecurityMode, Settings};
 use std::sync::Arc;
-use tls::Remote;
+use tls::Handshake;
 use tls::testing::Cluster;
 use wire::auth::{Policy, Token, TokenHash};
 
@@ -58,7 +58,11 @@ impl Secured {
     pub fn caller(&self, token: &str) -> Caller {
         Caller {
             address: None,
-            standing: self.guard.authenticate(&Remote::Unknown, token.as_bytes()),
+            standing: self.guard.authenticate(
+                &Handshake::ANONYMOUS,
+                Scheme::Bearer,
+                token.as_bytes(),
+            ),
         }
     }
 }

@@ -2,7 +2,7 @@ use super::testing::{self, Secured};
 use super::*;
 use hyper::header::HeaderName;
 use hyper::{HeaderMap, Method};
-use tls::Remote;
+use tls::Handshake;
 use wire::Code;
 
 fn headers(all: &[(&'static str, &str)]) -> HeaderMap {
@@ -14,12 +14,12 @@ fn bearer(token: &str) -> HeaderMap {
 }
 
 fn visitor(guard: &Guard) -> Visitor<'_> {
-    Visitor::new(guard, None, Some(Remote::Unknown))
+    Visitor::new(guard, None, Some(Handshake::ANONYMOUS))
 }
 
 /// The principal's name, or the code with which the request is refused.
 fn who(visitor: &Visitor<'_>, method: Method, headers: &HeaderMap) -> Result<String, Code> {
-    let caller = visitor.identify(&method, headers).map_err(|it| it.code)?;
+    let caller = visitor.identify(&method, "/console/cluster", headers).map_err(|it| it.code)?;
     match &caller.standing {
         Standing::Refused(refusal) => Err(refusal.code),
         _ => Ok(caller.name().into()),
@@ -67,7 +67,8 @@ fn a_connection_is_authenticated_again_only_after_a_change() {
     let mut node = Secured::new(SecurityMode::Required);
     let (token, guard) = (bearer(&node.add("a", &[])), Arc::clone(&node.guard));
     let visitor = visitor(&guard);
-    let identity = || visitor.identify(&Method::GET, &token).unwrap().identity().cloned().unwrap();
+    let identity =
+        || visitor.identify(&Method::GET, "/", &token).unwrap().identity().cloned().unwrap();
     let first = identity();
     guard.reload();
     assert!(Arc::ptr_eq(&first, &identity()));
@@ -128,7 +129,8 @@ fn the_quota_of_connections_binds_one_principal_until_a_connection_closes() {
 #[test]
 fn the_cookie_writes_only_from_the_consoles_own_origin() {
     let node = Secured::new(SecurityMode::Required);
-    let cookie = format!("theme=dark; {}={}", browser::COOKIE_NAME, node.cluster.token);
+    let login = node.guard.sign_login(node.cluster.token.as_bytes(), browser::LOGIN_LIFE).unwrap();
+    let cookie = format!("theme=dark; {}={login}", browser::COOKIE_NAME);
     for (method, from, is_allowed) in [
         (Method::GET, ("sec-fetch-site", "cross-site"), true),
         (Method::POST, ("sec-fetch-site", "same-origin"), true),
@@ -145,12 +147,27 @@ fn the_cookie_writes_only_from_the_consoles_own_origin() {
 }
 
 #[test]
-fn only_a_plain_token_becomes_a_cookie() {
-    let cookie = browser::store("tercet_a-b").unwrap();
-    assert_eq!(cookie, "__Host-tercet=tercet_a-b; Path=/; Secure; HttpOnly; SameSite=Strict");
-    for token in ["", "a; Domain=example", "a\r\nb", &"a".repeat(4_001)] {
-        assert_eq!(browser::store(token), None);
-    }
+fn a_login_is_no_token_and_a_token_is_no_login_even_on_one_connection() {
+    let node = Secured::new(SecurityMode::Required);
+    let (token, visitor) = (&node.cluster.token, visitor(&node.guard));
+    let login = node.guard.sign_login(token.as_bytes(), browser::LOGIN_LIFE).unwrap();
+    let cookie = |value: &str| headers(&[("cookie", &format!("{}={value}", browser::COOKIE_NAME))]);
+    let requests = [cookie(&login), bearer(&login), bearer(token), cookie(token)];
+    let accepted = requests.map(|it| who(&visitor, Method::GET, &it).is_ok());
+    assert_eq!(accepted, [true, false, true, false]);
+    let expected = format!("__Host-tercet={login}; Path=/; Secure; HttpOnly; SameSite=Strict");
+    assert_eq!(browser::store(&login), expected);
+}
+
+#[test]
+fn a_login_expires_on_an_open_connection() {
+    let (node, life) = (Secured::new(SecurityMode::Required), Duration::from_secs(2));
+    let login = node.guard.sign_login(node.cluster.token.as_bytes(), life).unwrap();
+    let cookie = headers(&[("cookie", &format!("{}={login}", browser::COOKIE_NAME))]);
+    let visitor = visitor(&node.guard);
+    assert_eq!(who(&visitor, Method::GET, &cookie), Ok("admin".into()));
+    std::thread::sleep(life);
+    assert_eq!(who(&visitor, Method::GET, &cookie), Err(Code::CredentialExpired));
 }
 
 #[test]

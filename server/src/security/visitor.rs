@@ -2,7 +2,7 @@
 //!
 //! A proxy may send the requests of several principals over one connection. The connection counts for the latest of them.
 
-use super::{Caller, Guard, Identity, Refusal, Standing, browser, lock};
+use super::{Caller, Guard, Identity, Refusal, Scheme, Standing, browser, lock};
 use hyper::header::AUTHORIZATION;
 use hyper::{HeaderMap, Method};
 use std::cell::{Cell, RefCell};
@@ -10,7 +10,7 @@ use std::collections::hash_map::Entry;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use tls::Remote;
+use tls::{Handshake, Remote};
 use wire::Code;
 use wire::auth::PrincipalId;
 
@@ -21,7 +21,7 @@ pub struct Visitor<'a> {
     guard: &'a Guard,
     address: Option<SocketAddr>,
     /// `None` for a connection without TLS.
-    remote: Option<Remote>,
+    handshake: Option<Handshake>,
     /// The identity of the latest authenticated request.
     last: RefCell<Option<Arc<Identity>>>,
     /// The principal in whose quota the connection counts.
@@ -29,31 +29,46 @@ pub struct Visitor<'a> {
 }
 
 impl<'a> Visitor<'a> {
-    /// A connection from `address`. `remote` is the result of its TLS handshake, if it made one.
-    pub fn new(guard: &'a Guard, address: Option<SocketAddr>, remote: Option<Remote>) -> Self {
-        Visitor { guard, address, remote, last: RefCell::default(), counted: Cell::default() }
+    /// A connection from `address`. It has a handshake if it uses TLS.
+    pub fn new(
+        guard: &'a Guard,
+        address: Option<SocketAddr>,
+        handshake: Option<Handshake>,
+    ) -> Self {
+        Visitor { guard, address, handshake, last: RefCell::default(), counted: Cell::default() }
     }
 
     /// Whether the connection lacks TLS although the node requires it.
     pub fn lacks_tls(&self) -> bool {
-        self.remote.is_none() && self.guard.is_required()
+        self.handshake.is_none() && self.guard.is_required()
+    }
+
+    /// Whether the client presented a certificate.
+    pub fn has_certificate(&self) -> bool {
+        self.handshake.as_ref().is_some_and(|it| it.remote != Remote::Unknown)
     }
 
     /// Authenticates a request.
     ///
     /// # Errors
     /// [`Code::Busy`] if the principal is at its quota of connections.
-    pub fn identify(&self, method: &Method, headers: &HeaderMap) -> Result<Caller, Refusal> {
+    pub fn identify(
+        &self,
+        method: &Method,
+        path: &str,
+        headers: &HeaderMap,
+    ) -> Result<Caller, Refusal> {
         if self.guard.tls.is_none() {
             return Ok(Caller::ANONYMOUS);
         }
         let standing = match bearer(headers) {
-            Some(token) => self.authenticate(token),
-            None => match browser::token(headers) {
+            Some(token) => self.authenticate(Scheme::Bearer, token),
+            None => match browser::login(headers).filter(|_| browser::is_console(method, path)) {
                 Some(_) if !method.is_safe() && !browser::is_same_origin(headers) => {
                     Standing::Refused(Refusal::new(Code::NotAllowed, FORGED))
                 }
-                token => self.authenticate(token.unwrap_or_default()),
+                Some(login) => self.authenticate(Scheme::Cookie, login),
+                None => self.authenticate(Scheme::Bearer, b""),
             },
         };
         if let Standing::Known(identity) = &standing {
@@ -64,7 +79,7 @@ impl<'a> Visitor<'a> {
 
     /// Authenticates a Redis connection by its latest token, which is empty if it has sent none.
     pub fn present(&self, token: &[u8]) -> Caller {
-        let standing = match self.authenticate(token) {
+        let standing = match self.authenticate(Scheme::Bearer, token) {
             Standing::Known(identity) => self
                 .count_for(&identity)
                 .map_or_else(Standing::Refused, |()| Standing::Known(identity)),
@@ -73,16 +88,17 @@ impl<'a> Visitor<'a> {
         Caller { address: self.address, standing }
     }
 
-    fn authenticate(&self, presented: &[u8]) -> Standing {
+    fn authenticate(&self, scheme: Scheme, presented: &[u8]) -> Standing {
         let mut last = self.last.borrow_mut();
         if let Some(identity) = &*last
+            && identity.scheme == scheme
             && is_equal(&identity.presented, presented)
             && self.guard.is_current(identity)
         {
             return Standing::Known(Arc::clone(identity));
         }
-        let remote = self.remote.as_ref().unwrap_or(&Remote::Unknown);
-        let standing = self.guard.authenticate(remote, presented);
+        let handshake = self.handshake.as_ref().unwrap_or(&Handshake::ANONYMOUS);
+        let standing = self.guard.authenticate(handshake, scheme, presented);
         if let Standing::Known(identity) = &standing {
             *last = Some(Arc::clone(identity));
         }

@@ -1,5 +1,6 @@
 //! Turns what a client presents into a [`Credential`]. Whether the policy knows it is the engine's question.
 
+use super::anchor::{Anchor, Handshake, Verified};
 use super::state::State;
 use crate::digest::sha256;
 use crate::session::Remote;
@@ -8,17 +9,19 @@ use wire::auth::{Credential, PrincipalId, TokenHash};
 
 /// The prefix with which a gateway names the principal that it acts for.
 const DELEGATION: &[u8] = b"principal:";
-/// The start of a JSON object in base64, and so of every JWT.
-const JWT_START: &[u8] = b"ey";
+/// The starts of a JSON object in base64, and so of a JWT. The last two have a line ending after the brace.
+const JWT_STARTS: [&[u8]; 3] = [b"ey", b"ewo", b"ew0K"];
+const CA_REMOVED: &str = "the CA of the client certificate is no longer in the node's --client-ca. Get a new certificate";
 const MISSING: &str = "this node requires a credential. Use a connection string with a token, or a client certificate";
 
 pub fn identify(
     state: &State,
     is_required: bool,
-    remote: &Remote,
+    handshake: &Handshake,
     presented: &[u8],
     unix_ms: u64,
-) -> Result<Credential, (Code, String)> {
+) -> Result<Verified, (Code, String)> {
+    let (remote, anchor) = (&handshake.remote, handshake.anchor);
     // A token that was read from a file may bring a byte order mark and a line ending.
     let presented = presented.strip_prefix("\u{feff}".as_bytes()).unwrap_or(presented).trim_ascii();
     if presented.is_empty() {
@@ -27,17 +30,22 @@ pub fn identify(
                 Code::CredentialExpired,
                 "the client certificate has expired. Renew it".into(),
             )),
+            Remote::Client { .. } if anchor.is_some_and(|it| !state.anchors.contains(&it)) => {
+                Err((Code::CredentialRevoked, CA_REMOVED.into()))
+            }
             Remote::Client { name, expires_unix_ms } => {
-                Ok(Credential::Named { name: name.clone(), expires_unix_ms: *expires_unix_ms })
+                let credential =
+                    Credential::Named { name: name.clone(), expires_unix_ms: *expires_unix_ms };
+                Ok(Verified { credential, anchor })
             }
             _ if is_required => Err((Code::CredentialMissing, MISSING.into())),
-            _ => Ok(Credential::Anonymous),
+            _ => Ok(Credential::Anonymous.into()),
         };
     }
     if let Some(number) = presented.strip_prefix(DELEGATION) {
-        return delegated(remote, number);
+        return delegated(remote, number).map(Verified::from);
     }
-    if presented.starts_with(JWT_START) && presented.contains(&b'.') {
+    if JWT_STARTS.iter().any(|it| presented.starts_with(it)) && presented.contains(&b'.') {
         let Some(jwt) = &state.jwt else {
             let text = "this node accepts no JWTs. Use a token, or start the node with --jwt-keys";
             return Err((Code::CredentialRevoked, text.into()));
@@ -46,8 +54,13 @@ pub fn identify(
     }
     // Hashes are compared, so the time of a comparison reveals nothing about a token.
     let hash = TokenHash(sha256(presented));
-    let is_initial = state.admin_hashes.contains(&hash.0);
-    Ok(if is_initial { Credential::Initial(hash) } else { Credential::Token(hash) })
+    if state.admin_hashes.contains(&hash.0) {
+        return Ok(Verified {
+            credential: Credential::Initial(hash),
+            anchor: Some(Anchor(hash.0)),
+        });
+    }
+    Ok(Credential::Token(hash).into())
 }
 
 fn delegated(remote: &Remote, number: &[u8]) -> Result<Credential, (Code, String)> {

@@ -65,16 +65,16 @@ pub struct Files {
 }
 
 impl Files {
-    pub fn load(settings: &Settings) -> Result<Files, Error> {
+    pub fn load(settings: &Settings, unix_ms: u64) -> Result<Files, Error> {
         let secret = read_secret(settings, None, &[])?.expect("there is nothing to equal");
         let mut files =
             Files { secret, certificate: None, client_cas: None, jwt: None, version: 0 };
-        files.refresh(settings)?;
+        files.refresh(settings, unix_ms)?;
         Ok(files)
     }
 
     /// Takes over each file that has changed and is usable. Returns the error of the first that is not usable.
-    pub fn refresh(&mut self, settings: &Settings) -> Result<(), Error> {
+    pub fn refresh(&mut self, settings: &Settings, unix_ms: u64) -> Result<(), Error> {
         let client_cas = self.client_cas.as_ref().map_or(&[][..], |cas| &cas.value);
         let secret = read_secret(settings, Some(&self.secret), client_cas).map(|new| {
             if let Some(new) = new {
@@ -87,7 +87,13 @@ impl Files {
             Parsed::read(files, self.certificate.as_ref(), |it| {
                 let pair = pem::pair(&it[0], &it[1])?;
                 pair.cert.iter().try_for_each(|certificate| parse(certificate).map(drop))?;
-                Ok(Arc::new(pair))
+                // A node still starts with such a certificate, because peers and clients with `ca=` do not use it.
+                match (why_invalid(&pair, unix_ms), &self.certificate) {
+                    (Some(why), Some(old)) if why_invalid(&old.value, unix_ms).is_none() => {
+                        Err(Error::config(why))
+                    }
+                    _ => Ok(Arc::new(pair)),
+                }
             })
         });
         let client_cas = settings.client_ca.as_ref().map_or(Ok(None), |path| {
@@ -109,6 +115,25 @@ impl Files {
         ];
         results.into_iter().collect()
     }
+
+    /// Notices about content that is in use, but locks some clients out.
+    pub fn warnings(&self, unix_ms: u64) -> Vec<String> {
+        let invalid = self.certificate.iter().filter_map(|it| why_invalid(&it.value, unix_ms));
+        let keys = self.jwt.iter().flat_map(|jwt| jwt.value.warnings.clone());
+        invalid.map(|why| format!("--tls-cert: {why}")).chain(keys).collect()
+    }
+}
+
+/// The reason why a certificate is not valid at this time.
+fn why_invalid(pair: &CertifiedKey, unix_ms: u64) -> Option<String> {
+    let certificate = parse(pair.cert.first()?).ok()?;
+    let (from, until) = (certificate.validity().not_before, certificate.validity().not_after);
+    let now = (unix_ms / 1000).cast_signed();
+    if until.timestamp() < now {
+        return Some(format!("the certificate expired on {until}. Renew it"));
+    }
+    (now < from.timestamp())
+        .then(|| format!("the certificate is not valid before {from}. Check this machine's clock"))
 }
 
 fn adopt<T>(

@@ -1,11 +1,11 @@
-//! JWTs: the issuer's keys from a JWKS file, and the check of a token against them.
+//! The check of a JWT against the issuer's keys.
 
 use super::JwtSettings;
+use super::anchor::{Anchor, Verified};
+use super::jwks::{self, Key};
 use crate::error::Error;
-use crate::pem;
+use jsonwebtoken::Validation;
 use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::jwk::Jwk;
-use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use serde_json::Value;
 use wire::Code;
 use wire::auth::Credential;
@@ -15,61 +15,47 @@ const SKEW_MS: u64 = 60_000;
 /// The most keys that are tried for one JWT. It bounds the work for a JWT without a `kid`.
 const TRIED_MAX: usize = 4;
 
-struct Key {
-    id: Option<String>,
-    key: DecodingKey,
-    /// It names the one algorithm of this key, so a JWT cannot choose another.
-    validation: Validation,
-}
-
 pub struct Verifier {
     keys: Vec<Key>,
+    validation: Validation,
+    /// Notices about the keys that are not used.
+    pub warnings: Vec<String>,
 }
 
 impl Verifier {
-    /// Reads a JWKS. Keys for encryption or for other algorithms are skipped: providers publish them in the same set.
+    /// Reads a JWKS.
     pub fn new(file: &[u8], settings: &JwtSettings) -> Result<Verifier, Error> {
-        let set: Value = serde_json::from_str(&pem::text(file)?).map_err(|error| {
-            Error::config(format!(
-                "the file is not JSON ({error}). Save the document at the issuer's jwks_uri"
-            ))
-        })?;
-        let listed = set["keys"].as_array().map_or(std::slice::from_ref(&set), Vec::as_slice);
-        let mut keys = Vec::new();
-        for (number, jwk) in (1..).zip(listed) {
-            let Some(algorithm) = algorithm_of(jwk) else { continue };
-            let key = serde_json::from_value::<Jwk>(jwk.clone()).ok();
-            let key = key.and_then(|key| DecodingKey::from_jwk(&key).ok()).ok_or_else(|| {
-                Error::config(format!("key {number} lacks a field, or one is not base64url"))
-            })?;
-            let mut validation = Validation::new(algorithm);
-            validation.set_issuer(&[&settings.issuer]);
-            validation.set_audience(&[&settings.audience]);
-            validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
-            // The library would read the clock; `named` checks the times against the caller's.
-            validation.validate_exp = false;
-            keys.push(Key { id: jwk["kid"].as_str().map(str::to_owned), key, validation });
-        }
-        if keys.is_empty() {
-            return Err(Error::config(
-                "the file has no signing key for RS256, ES256 or EdDSA. Save the document at the issuer's jwks_uri",
-            ));
-        }
-        Ok(Verifier { keys })
+        let (keys, warnings) = jwks::read(file)?;
+        let mut validation = Validation::default();
+        validation.set_issuer(&[&settings.issuer]);
+        validation.set_audience(&[&settings.audience]);
+        validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
+        // The library would read the clock; `named` checks the times against the caller's.
+        validation.validate_exp = false;
+        Ok(Verifier { keys, validation, warnings })
     }
 
-    pub fn verify(&self, jwt: &[u8], unix_ms: u64) -> Result<Credential, (Code, String)> {
+    pub fn anchors(&self) -> impl Iterator<Item = Anchor> {
+        self.keys.iter().map(|key| key.anchor)
+    }
+
+    pub fn verify(&self, jwt: &[u8], unix_ms: u64) -> Result<Verified, (Code, String)> {
         let header = jsonwebtoken::decode_header(jwt)
             .map_err(|_| invalid("is malformed, or is not signed"))?;
         let fits = |key: &&Key| {
-            key.validation.algorithms == [header.alg]
+            key.algorithms.contains(&header.alg)
                 && (header.kid.is_none() || key.id.is_none() || key.id == header.kid)
         };
         let mut refusal =
             invalid("names a key or an algorithm that is not in the node's --jwt-keys");
         for key in self.keys.iter().filter(fits).take(TRIED_MAX) {
-            match jsonwebtoken::decode::<Value>(jwt, &key.key, &key.validation) {
-                Ok(token) => return named(&token.claims, unix_ms),
+            let mut validation = self.validation.clone();
+            validation.algorithms.clone_from(&key.algorithms);
+            match jsonwebtoken::decode::<Value>(jwt, &key.key, &validation) {
+                Ok(token) => {
+                    let credential = named(&token.claims, unix_ms)?;
+                    return Ok(Verified { credential, anchor: Some(key.anchor) });
+                }
                 Err(error) if *error.kind() == ErrorKind::InvalidSignature => {
                     refusal = invalid("is not signed by a key in the node's --jwt-keys");
                 }
@@ -78,17 +64,6 @@ impl Verifier {
         }
         Err(refusal)
     }
-}
-
-fn algorithm_of(jwk: &Value) -> Option<Algorithm> {
-    let (algorithm, names) = match (jwk["kty"].as_str()?, jwk["crv"].as_str()) {
-        ("RSA", _) => (Algorithm::RS256, &["RS256"][..]),
-        ("EC", Some("P-256")) => (Algorithm::ES256, &["ES256"][..]),
-        ("OKP", Some("Ed25519")) => (Algorithm::EdDSA, &["EdDSA"][..]),
-        _ => return None,
-    };
-    let signs = jwk["use"].as_str().is_none_or(|purpose| purpose == "sig");
-    (signs && jwk["alg"].as_str().is_none_or(|name| names.contains(&name))).then_some(algorithm)
 }
 
 /// Checks the times of verified claims.

@@ -1,13 +1,20 @@
 //! A node's side of security: its files, its certificates, and the credentials that its clients present.
 //!
 //! [`Security`] keeps the last good content of each file, and builds an immutable [`State`] from them. A reload swaps the
-//! state; a connection keeps the one that it started with.
+//! state; a connection keeps the one that it started with. It also keeps the [`Anchor`] of its credential, and must be
+//! closed once that is no longer trusted.
 
+mod anchor;
 mod credential;
 mod files;
 mod identity;
+mod jwks;
 mod jwt;
+mod login;
 mod state;
+
+pub use anchor::{Anchor, Handshake, Verified};
+pub use login::Login;
 
 use crate::connector::Connector;
 use crate::digest::Fingerprint;
@@ -21,7 +28,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use wire::Code;
-use wire::auth::{Credential, TokenHash};
+use wire::auth::Credential;
 
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use state::CERTIFICATE_LIFE_MS;
@@ -65,7 +72,7 @@ pub struct Expiry {
     pub unix_ms: u64,
 }
 
-/// The certificates and keys of a node, shared by all its threads. Only [`Security::reload`] takes a lock.
+/// The certificates and keys of a node, shared by all its threads. Only `reload` and `warnings` take a lock.
 pub struct Security {
     settings: Settings,
     node: u32,
@@ -83,7 +90,7 @@ impl Security {
     }
 
     pub(crate) fn load_at(settings: Settings, node: u32, unix_ms: u64) -> Result<Security, Error> {
-        let files = Files::load(&settings)?;
+        let files = Files::load(&settings, unix_ms)?;
         let state = Arc::new(ArcSwap::from_pointee(State::new(&settings, node, &files, unix_ms)?));
         Ok(Security { settings, node, files: Mutex::new(files), state })
     }
@@ -99,7 +106,7 @@ impl Security {
 
     pub(crate) fn reload_at(&self, unix_ms: u64) -> Result<bool, Error> {
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        let refreshed = files.refresh(&self.settings);
+        let refreshed = files.refresh(&self.settings, unix_ms);
         let is_due = self.state.load().is_outdated(&files, unix_ms);
         if is_due {
             self.state.store(Arc::new(State::new(&self.settings, self.node, &files, unix_ms)?));
@@ -130,18 +137,60 @@ impl Security {
         Connector { config, checks_host: false, identify: Some(identity::node) }
     }
 
+    /// The outcome of a completed handshake.
+    pub fn handshake(&self, session: &Session) -> Handshake {
+        let is_client = matches!(session.remote(), Remote::Client { .. });
+        let anchor = is_client.then(|| self.state.load().anchor_of(session.chain()));
+        Handshake { remote: session.remote().clone(), anchor }
+    }
+
     /// The credential of a client. `presented` is the credential of its hello or its HTTP bearer value, and takes
     /// precedence over its certificate: a token, a JWT, or from a node `principal:NUMBER`.
     ///
     /// # Errors
     /// The code and the text with which to refuse the client. The text never quotes `presented`.
+    pub fn verify(
+        &self,
+        handshake: &Handshake,
+        presented: &[u8],
+        unix_ms: u64,
+    ) -> Result<Verified, (Code, String)> {
+        credential::identify(&self.state.load(), self.is_required(), handshake, presented, unix_ms)
+    }
+
+    /// [`Security::verify`] for a connection that makes one request right after its handshake.
+    ///
+    /// # Errors
+    /// As [`Security::verify`].
     pub fn credential(
         &self,
         remote: &Remote,
         presented: &[u8],
         unix_ms: u64,
     ) -> Result<Credential, (Code, String)> {
-        credential::identify(&self.state.load(), self.is_required(), remote, presented, unix_ms)
+        let handshake = Handshake { remote: remote.clone(), anchor: None };
+        self.verify(&handshake, presented, unix_ms).map(|it| it.credential)
+    }
+
+    /// The text of a console login, or `None` if its credential is not a user's.
+    pub fn sign_login(&self, login: &Login) -> Option<String> {
+        login::sign(&self.state.load().login_keys[0], login)
+    }
+
+    /// Checks a console login that any node of the cluster has signed.
+    ///
+    /// # Errors
+    /// The code and the text with which to refuse the request.
+    pub fn verify_login(&self, text: &[u8], unix_ms: u64) -> Result<Login, (Code, String)> {
+        match login::open(&self.state.load().login_keys, text) {
+            Some(login) if login.expires_unix_ms <= unix_ms => {
+                Err((Code::CredentialExpired, "the login has expired. Log in again".into()))
+            }
+            Some(login) if login.verified.anchor.is_none_or(|it| self.trusts(&it)) => Ok(login),
+            _ => {
+                Err((Code::CredentialRevoked, "the login is no longer valid. Log in again".into()))
+            }
+        }
     }
 
     /// Whether a session is a node's whose CA has been retired since the handshake. It must then be closed.
@@ -150,9 +199,14 @@ impl Security {
             && !self.state.load().ca_names.iter().any(|name| name == session.issuer())
     }
 
-    /// Whether the node secret lists this initial admin token now.
-    pub fn is_initial(&self, hash: &TokenHash) -> bool {
-        self.state.load().admin_hashes.contains(&hash.0)
+    /// Whether the node's files still contain this initial admin token, JWT key or client CA.
+    pub fn trusts(&self, anchor: &Anchor) -> bool {
+        self.state.load().anchors.contains(anchor)
+    }
+
+    /// Notices for the operator about an expired certificate or unusable JWT keys.
+    pub fn warnings(&self) -> Vec<String> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner).warnings(unix_ms())
     }
 
     /// The expiry of every certificate in use.

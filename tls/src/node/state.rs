@@ -1,8 +1,9 @@
 //! The rustls configurations of a node at one moment, built from its files and a new certificate of its own.
 
+use super::anchor::Anchor;
 use super::files::Files;
 use super::jwt::Verifier;
-use super::{Expiry, Settings, identity};
+use super::{Expiry, Settings, identity, login};
 use crate::connector::{client_config, pinned_protocol};
 use crate::digest::Fingerprint;
 use crate::error::Error;
@@ -10,11 +11,12 @@ use crate::issue::authority::{Authority, BACKDATED_MS, DAY_MS, parameters, parse
 use crate::pem;
 use crate::session::{Choose, Identify, PEER_PROTOCOL};
 use crate::verifier::{ByCa, provider};
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The life of a node's certificate.
@@ -31,6 +33,11 @@ pub struct State {
     pub dialing: Arc<ClientConfig>,
     pub jwt: Option<Arc<Verifier>>,
     pub admin_hashes: Vec<[u8; 32]>,
+    /// The initial admin tokens, JWT keys and client CAs that are trusted.
+    pub anchors: BTreeSet<Anchor>,
+    client_cas: Vec<ClientCa>,
+    /// The key of each node CA for console logins, starting with the one that signs.
+    pub login_keys: Vec<aws_lc_rs::hmac::Key>,
     pub fingerprints: Vec<Fingerprint>,
     /// The subjects of the node CAs, in DER.
     pub ca_names: Vec<Vec<u8>>,
@@ -82,6 +89,10 @@ impl State {
         }
         let ca_names = cas.iter().map(|ca| Ok(parse(ca)?.subject().as_raw().to_vec()));
         let by_ca = Arc::new(ByCa { known: roots, pinned: Vec::new() });
+        let client_cas = client_cas.iter().map(ClientCa::new).collect::<Result<Vec<_>, _>>()?;
+        let mut anchors: BTreeSet<_> = client_cas.iter().map(|ca| ca.anchor).collect();
+        anchors.extend(secret.admin_hashes().iter().copied().map(Anchor));
+        anchors.extend(files.jwt.iter().flat_map(|jwt| jwt.value.anchors()));
         Ok(State {
             peers: server_config(own.clone().into(), by_node_ca, Some(PEER_PROTOCOL)),
             pinning_clients,
@@ -89,6 +100,9 @@ impl State {
             dialing: client_config(by_ca, Some(own), vec![PEER_PROTOCOL.to_vec()]),
             jwt: files.jwt.as_ref().map(|jwt| Arc::clone(&jwt.value)),
             admin_hashes: secret.admin_hashes().to_vec(),
+            anchors,
+            client_cas,
+            login_keys: secret.cas.iter().map(login::key).collect(),
             fingerprints: secret.fingerprints(),
             ca_names: ca_names.collect::<Result<_, Error>>()?,
             expiries,
@@ -105,9 +119,34 @@ impl State {
         files.version != self.files_version || !(from..until).contains(&unix_ms)
     }
 
+    /// The client CA that signed a chain. rustls does not report it, and the names in a chain prove nothing, so the chain is
+    /// verified again.
+    pub fn anchor_of(&self, chain: &[CertificateDer<'_>]) -> Anchor {
+        let Some((leaf, rest)) = chain.split_first() else { return Anchor::WITHDRAWN };
+        let now = UnixTime::now();
+        let signed = |ca: &&ClientCa| ca.verifier.verify_client_cert(leaf, rest, now).is_ok();
+        self.client_cas.iter().find(signed).map_or(Anchor::WITHDRAWN, |ca| ca.anchor)
+    }
+
     fn for_client(&self, hello: &ClientHello<'_>) -> (Arc<ServerConfig>, Identify) {
         let pins = offers(hello, &self.pinned_protocol);
         (Arc::clone(if pins { &self.pinning_clients } else { &self.clients }), identity::client)
+    }
+}
+
+/// One client CA, and a verifier that trusts only it.
+struct ClientCa {
+    anchor: Anchor,
+    verifier: Arc<dyn ClientCertVerifier>,
+}
+
+impl ClientCa {
+    fn new(ca: &CertificateDer<'static>) -> Result<ClientCa, Error> {
+        let (parsed, roots) = (parse(ca)?, pem::roots(std::slice::from_ref(ca))?);
+        // A CA that is renewed with the same name and key stays the same anchor.
+        let anchor = Anchor::of(&[parsed.subject().as_raw(), parsed.public_key().raw]);
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider());
+        Ok(ClientCa { anchor, verifier: verifier.build().expect("there is one CA") })
     }
 }
 

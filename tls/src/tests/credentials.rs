@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::testing::JwtIssuer;
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
 use wire::Code;
 use wire::auth::{Credential, PrincipalId, TokenHash};
@@ -117,7 +119,8 @@ fn a_node_ca_never_yields_a_client_and_a_client_ca_never_a_node() {
 
 #[test]
 fn a_jwt_of_each_algorithm_names_its_subject() {
-    let issuers = ["RS256", "ES256", "EdDSA"].map(|name| JwtIssuer::generate(name, name));
+    let issuers = ["RS256", "RS512", "PS256", "ES256", "ES384", "EdDSA"]
+        .map(|name| JwtIssuer::generate(name, name));
     let mut keys = vec![json!({ "kty": "RSA", "use": "enc" }), json!({ "kty": "AKP" })];
     keys.extend(issuers.iter().map(JwtIssuer::jwk));
     let jwks = format!("\u{feff}{}\r\n", json!({ "keys": keys }));
@@ -176,6 +179,108 @@ fn a_jwt_that_no_configured_key_signed_is_refused() {
         Err(Code::CredentialRevoked)
     );
     let symmetric = r#"{"keys": [{"kty": "oct", "k": "AAAA"}]}"#;
-    assert_says(&with_jwks(&cluster, symmetric).unwrap_err(), "no signing key");
+    assert_says(&with_jwks(&cluster, symmetric).unwrap().warnings().concat(), "no signing key");
     assert_says(&with_jwks(&cluster, "<html>").unwrap_err(), "not JSON");
+}
+
+fn verified(node: &Security, presented: &str) -> Verified {
+    node.verify(&Handshake::ANONYMOUS, presented.as_bytes(), NOW_S * 1000).unwrap()
+}
+
+#[test]
+fn an_rsa_key_may_have_a_sign_byte_and_is_limited_only_by_an_algorithm_that_it_names() {
+    let issuer = JwtIssuer::generate("PS256", "one");
+    let mut jwk = issuer.jwk();
+    let modulus = URL_SAFE_NO_PAD.decode(jwk["n"].as_str().unwrap()).unwrap();
+    jwk["n"] = json!(STANDARD.encode([vec![0], modulus].concat()));
+    for (algorithm, is_accepted) in [(Value::Null, true), (json!("RS256"), false)] {
+        jwk["alg"] = algorithm;
+        let node = with_jwks(&Cluster::generate(), &jwk.to_string()).unwrap();
+        let checked = credential(&node, &Remote::Unknown, &issuer.sign(&claims()));
+        assert_eq!(checked.is_ok(), is_accepted, "{jwk}");
+    }
+}
+
+#[test]
+fn any_valid_key_set_replaces_the_old_one_and_nothing_else_does() {
+    let [old, new] = ["old", "new"].map(|kid| JwtIssuer::generate("ES256", kid));
+    for (file, accepted, notice) in [
+        (json!({ "keys": [] }), [false, false], "no signing key"),
+        (json!({ "keys": [{ "kty": "RSA" }, new.jwk()] }), [false, true], "no field `n`"),
+        (json!({ "keys": [new.jwk(), old.jwk(), 7] }), [true, true], "key 3"),
+        (json!({ "error": "try later" }), [true, false], "no array `keys`"),
+    ] {
+        let cluster = Cluster::generate();
+        let node = with_jwks(&cluster, &old.jwks()).unwrap();
+        let anchor = verified(&node, &old.sign(&claims())).anchor.unwrap();
+        cluster.write("jwks.json", file.to_string());
+        let said = node.reload().map_or_else(|it| it.to_string(), |_| node.warnings().concat());
+        assert_says(&said, notice);
+        let jwts = [&old, &new].map(|it| it.sign(&claims()));
+        assert_eq!(jwts.map(|it| credential(&node, &Remote::Unknown, &it).is_ok()), accepted);
+        assert_eq!(node.trusts(&anchor), accepted[0], "{file}");
+    }
+}
+
+#[test]
+fn removing_a_client_ca_withdraws_only_its_own_certificates() {
+    let (cluster, kept, removed) = (Cluster::generate(), Ca::generate(), Ca::generate());
+    let client_ca = Some(cluster.write("clients.pem", [kept.pem(), removed.pem()].concat()));
+    let node = Security::load(Settings { client_ca, ..cluster.settings(true) }, 1).unwrap();
+    let sessions = [&kept, &removed].map(|ca| {
+        // Sending the other CA along must not make it the anchor.
+        let (certificate, key) = ca.issue("billing", &[], 600);
+        let identity = Some(([certificate, kept.pem()].concat(), key));
+        let connector = Connector::new(Trust::Fingerprints(node.fingerprints()), identity);
+        connect(&connector.unwrap(), "localhost", node.accept()).unwrap().1
+    });
+    let handshakes = || sessions.each_ref().map(|it| node.handshake(it));
+    let accepted = |all: [Handshake; 2]| all.map(|it| node.verify(&it, b"", unix_ms()).is_ok());
+    let earlier = handshakes();
+    assert_eq!(accepted(handshakes()), [true, true]);
+    cluster.write("clients.pem", kept.pem());
+    node.reload().unwrap();
+    assert_eq!([accepted(earlier), accepted(handshakes())], [[true, false]; 2]);
+}
+
+#[test]
+fn a_login_works_at_any_node_until_it_expires_and_cannot_be_altered() {
+    let (cluster, now) = (Cluster::generate(), NOW_S * 1000);
+    let (node, other) = (cluster.node(1, true), cluster.node(2, true));
+    for token in [cluster.token.clone(), new_token()] {
+        let login = Login { verified: verified(&node, &token), expires_unix_ms: now + 1 };
+        let text = node.sign_login(&login).unwrap().into_bytes();
+        assert_eq!(other.verify_login(&text, now), Ok(login));
+        assert_eq!(other.verify_login(&text, now + 1).unwrap_err().0, Code::CredentialExpired);
+        assert!(Cluster::generate().node(1, true).verify_login(&text, now).is_err());
+        for at in 0..text.len() {
+            let mut altered = text.clone();
+            altered[at] ^= 1;
+            assert!(other.verify_login(&altered, now).is_err(), "byte {at}");
+        }
+    }
+}
+
+#[test]
+fn a_login_ends_with_its_jwt_its_key_its_admin_token_or_its_ca() {
+    let (mut cluster, issuer) = (Cluster::generate(), JwtIssuer::generate("ES256", "one"));
+    let node = with_jwks(&cluster, &issuer.jwks()).unwrap();
+    let logins = [issuer.sign(&claims()), cluster.token.clone(), new_token()].map(|it| {
+        node.sign_login(&Login { verified: verified(&node, &it), expires_unix_ms: u64::MAX })
+            .unwrap()
+    });
+    let valid = |cluster: &Cluster, unix_s: u64| {
+        cluster.save();
+        node.reload().unwrap();
+        logins.each_ref().map(|it| node.verify_login(it.as_bytes(), unix_s * 1000).is_ok())
+    };
+    cluster.secret.add_ca();
+    cluster.secret.promote_ca().unwrap();
+    assert_eq!(valid(&cluster, NOW_S), [true; 3]);
+    assert_eq!(valid(&cluster, NOW_S + 60), [false, true, true]);
+    cluster.write("jwks.json", r#"{"keys": []}"#);
+    cluster.secret.reset_admin();
+    assert_eq!(valid(&cluster, NOW_S), [false, false, true]);
+    cluster.secret.retire_ca().unwrap();
+    assert_eq!(valid(&cluster, NOW_S), [false; 3]);
 }

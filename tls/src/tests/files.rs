@@ -95,3 +95,29 @@ fn debug_output_has_no_key_and_no_hash() {
     );
     assert_eq!(format!("{:?}", Trust::CaPem(cluster.secret.to_pem().into())), "CaPem(..)");
 }
+
+#[test]
+fn an_expired_certificate_does_not_replace_a_valid_one_and_is_a_warning_at_the_start() {
+    let (cluster, ca) = (Cluster::generate(), Ca::generate());
+    let write = |life_s| {
+        let (chain, key) = ca.issue("node", &["localhost"], life_s);
+        let certificate = Some((cluster.write("chain.pem", chain), cluster.write("key.pem", key)));
+        Settings { certificate, ..cluster.settings(true) }
+    };
+    let node = Security::load(write(600), 1).unwrap();
+    let expired = write(-600);
+    assert_says(&node.reload().unwrap_err(), "the certificate expired on");
+    connect(&by_file(ca.pem()), "localhost", node.accept()).unwrap();
+    assert!(node.warnings().is_empty());
+    assert_says(&Security::load(expired, 1).unwrap().warnings().concat(), "expired on");
+}
+
+#[test]
+fn a_self_signed_certificate_that_is_marked_as_a_ca_is_explained() {
+    let (cluster, ca, mut key) = (Cluster::generate(), Ca::generate(), String::new());
+    crate::pem::write_key(&mut key, &ca.0.key);
+    let certificate = Some((cluster.write("own.pem", ca.pem()), cluster.write("key.pem", key)));
+    let node = Security::load(Settings { certificate, ..cluster.settings(true) }, 1).unwrap();
+    let [client, _] = connect(&by_file(ca.pem()), "localhost", node.accept()).unwrap_err();
+    assert_says(&client, "basicConstraints=CA:FALSE");
+}

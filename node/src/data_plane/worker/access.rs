@@ -7,7 +7,7 @@ use crate::net::gate::{self, Cause, Refusal};
 use engine::engine::Input;
 use engine::time::{Duration, Time};
 use std::io;
-use tls::{ErrorKind, Remote, Security};
+use tls::{ErrorKind, Handshake, Remote, Security, Verified};
 use wire::Code;
 use wire::auth::{Credential, Verb};
 
@@ -106,10 +106,11 @@ impl Worker {
     }
 
     /// The credential of a connection whose hello has `presented`. An open node ignores what is presented.
-    pub(super) fn credential(&self, index: u32, presented: &[u8]) -> Result<Credential, Refusal> {
-        let Some(security) = self.security() else { return Ok(Credential::Anonymous) };
-        let remote = self.net.remote(index).unwrap_or(&Remote::Unknown);
-        let credential = security.credential(remote, presented, clock::unix_ms());
+    pub(super) fn credential(&self, index: u32, presented: &[u8]) -> Result<Verified, Refusal> {
+        let Some(security) = self.security() else { return Ok(Credential::Anonymous.into()) };
+        let session = self.net.session(index);
+        let handshake = session.map_or(Handshake::ANONYMOUS, |it| security.handshake(it));
+        let credential = security.verify(&handshake, presented, clock::unix_ms());
         credential.map_err(|(code, text)| Refusal { code, text })
     }
 
@@ -119,14 +120,12 @@ impl Worker {
         now: Time,
         (index, local): (u32, usize),
         (request, version): (u64, u8),
-        credential: &Credential,
+        verified: &Verified,
     ) {
         self.net.set_role(now, index, Role::Client { local });
-        if let Credential::Initial(hash) = credential {
-            self.net.set_initial(index, *hash);
-        }
+        self.net.set_anchor(index, verified.anchor);
         let conn = self.net.id(index);
-        let input = match credential {
+        let input = match &verified.credential {
             Credential::Anonymous => Input::Opened { conn, request, version },
             credential => Input::OpenedAs { conn, request, version, credential },
         };
@@ -139,7 +138,7 @@ impl Worker {
             return Ok(());
         }
         let (credential, policy) =
-            (self.credential(index, presented)?, self.identity.nodes.policy());
+            (self.credential(index, presented)?.credential, self.identity.nodes.policy());
         let (principal, _) = policy
             .authenticate(&credential, clock::unix_ms())
             .map_err(|code| Refusal { code, text: code.advice().to_owned() })?;

@@ -15,7 +15,7 @@ use engine::time::{Duration, Time};
 use std::io;
 use std::os::fd::OwnedFd;
 use tls::Security;
-use wire::auth::Credential;
+use tls::Verified;
 use wire::frames::Frame;
 use wire::header::{PROTOCOL_MAX, VERSION};
 use wire::message::Hello;
@@ -40,9 +40,8 @@ const UNFINISHED: &str =
 /// Why a client is disconnected whose unfinished frame takes too much.
 const CROWDING: &str =
     "incomplete frames from this node's clients use too much memory; the request was not executed";
-/// The message for a client that is disconnected after `tercet init --reset-admin`.
-const TOKEN_RESET: &str =
-    "the initial admin token has been replaced in the node secret. Use the new one";
+/// The message for a client that is disconnected after a reload of the security files.
+const TRUST_WITHDRAWN: &str = "the node no longer trusts this connection's initial admin token, JWT key or client CA. Get a new credential";
 
 /// A want of something, which is logged once however long it lasts.
 #[derive(Default)]
@@ -69,7 +68,7 @@ enum Greeting {
         version: u8,
         /// The name in its hello. `None` if it asks for the node's status, or administers the cluster.
         name: Option<String>,
-        credential: Credential,
+        credential: Verified,
     },
     /// A client of an engine on this other thread.
     Elsewhere(usize),
@@ -456,9 +455,9 @@ impl Worker {
                 self.net.refuse(now, index, code, text);
                 return Ok(());
             }
-            (Overdue::TokenReset, _) => {
+            (Overdue::TrustWithdrawn, _) => {
                 self.leave(now, index);
-                self.net.refuse(now, index, Code::CredentialRevoked, TOKEN_RESET);
+                self.net.refuse(now, index, Code::CredentialRevoked, TRUST_WITHDRAWN);
                 return Ok(());
             }
             (Overdue::CaRetired, Role::Peer { peer, .. }) => {
