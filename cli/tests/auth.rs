@@ -119,6 +119,11 @@ fn answer(
             Done { token: policy.version, index: 1 }.encode(out);
             Done::KIND
         }
+        wire::message::Topology::KIND => {
+            let code = wire::Code::NotReady.number();
+            wire::message::Error { code, retry_ms: 0, node: 0, engine: 0, text: b"" }.encode(out);
+            wire::message::Error::KIND
+        }
         _ => panic!("{id:?} sent {kind:?}"),
     }
 }

@@ -59,7 +59,7 @@ impl Common {
         ConnectionString::parse(&given.join(",")).map_err(|error| self.invalid(reason(error)))
     }
 
-    /// Sets the addresses and the transport. A file is read only once, so it may be a pipe.
+    /// Sets the addresses and the transport. The file may be a pipe, which is read only once.
     pub fn resolve(&mut self) -> Result<(), String> {
         let connection = self.parse_servers()?;
         self.transport = connection.transport().map_err(|error| self.invalid(reason(error)))?;

@@ -2,7 +2,13 @@
 
 use crate::args::auth::Quota;
 use crate::output::{Failure, exit};
-use wire::auth::{ADMIN, ANONYMOUS, Permission, Policy, Principal, TokenHash, Verb};
+use wire::auth::{
+    ADMIN, ANONYMOUS, POLICY_BYTES_MAX, Permission, Policy, Principal, TokenHash, Verb,
+};
+
+/// The time for which an expired token is kept, so that its users learn why it is refused. It equals the life of a node's
+/// certificate: a tool whose clock is further ahead cannot connect, and so cannot prune valid tokens unless the policy is full.
+const EXPIRED_KEPT_MS: u64 = 90 * 86_400_000;
 
 pub fn refused(why: String) -> Failure {
     Failure::Other(exit::FAILED, why)
@@ -131,6 +137,20 @@ pub fn revoke_initial(policy: &mut Policy, hash: TokenHash) -> Result<(), Failur
     Ok(())
 }
 
+/// Removes the tokens that expired long ago, and all expired tokens if the policy is still too large.
+pub fn prune_tokens(policy: &mut Policy, unix_ms: u64) {
+    for expired_by in [unix_ms.saturating_sub(EXPIRED_KEPT_MS), unix_ms] {
+        for principal in &mut policy.principals {
+            principal
+                .tokens
+                .retain(|it| it.expires_unix_ms == 0 || it.expires_unix_ms > expired_by);
+        }
+        if policy.to_bytes().len() <= POLICY_BYTES_MAX {
+            return;
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -144,6 +164,18 @@ mod tests {
 
     fn status(done: Result<(), Failure>) -> u8 {
         done.unwrap_err().status()
+    }
+
+    #[test]
+    fn expired_tokens_are_pruned_when_they_are_old_or_the_policy_is_full() {
+        let (mut policy, now) = (with("a", Verb::LockUse), 2 * EXPIRED_KEPT_MS);
+        let token = |expires_unix_ms| Token { hash: TokenHash([0; 32]), expires_unix_ms };
+        policy.principals[0].tokens = [0, 1, now, now + 1].map(token).into();
+        prune_tokens(&mut policy, now);
+        assert_eq!(policy.principals[0].tokens, [0, now, now + 1].map(token));
+        policy.principals[0].tokens.resize(7_000, token(now));
+        prune_tokens(&mut policy, now);
+        assert_eq!(policy.principals[0].tokens, [0, now + 1].map(token));
     }
 
     #[test]

@@ -130,6 +130,7 @@ fn change(
 ) -> Result<Policy, Failure> {
     common.auth().update(|policy: &mut Policy| {
         edit(policy)?;
+        edit::prune_tokens(policy, show::unix_ms());
         policy.validate().map_err(edit::refused)?;
         Ok(policy.clone())
     })

@@ -5,10 +5,15 @@ use crate::Done;
 use crate::args::Common;
 use crate::args::auth::Token as Command;
 use crate::output::{Failure, Output};
+use client::survey::statuses;
 use serde_json::json;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use wire::auth::{PrincipalId, Token, TokenHash};
+
+/// The longest wait for a new token to reach every node, and the interval at which the nodes are asked.
+const SPREAD_WITHIN: Duration = Duration::from_secs(5);
+const ASK_EVERY: Duration = Duration::from_millis(20);
 
 pub fn token(common: &Common, command: &Command, output: &Output) -> Done {
     match command {
@@ -43,7 +48,7 @@ fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: 
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let expires_unix_ms = lifetime.map_or(0, |it| show::unix_ms().saturating_add(millis(it)));
     let token = Token { hash: hash(&secret), expires_unix_ms };
-    change(common, |policy| {
+    let written = change(common, |policy| {
         let tokens = &mut edit::find_mut(policy, principal)?.tokens;
         // An earlier attempt may have been applied although its reply was lost.
         if !tokens.contains(&token) {
@@ -51,6 +56,7 @@ fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: 
         }
         Ok(())
     })?;
+    let lagging = await_policy(common, written.version + 1);
     let (mut document, _) = show::token(principal, &token);
     let connection = connection.with_token(secret.clone()).reveal();
     document["token"] = json!(secret);
@@ -65,7 +71,28 @@ fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: 
     }
     let (id, expiry) = (token.hash, show::expiry(&token));
     output.note(&format!("token {id} of {principal} {expiry}. It cannot be shown again"))?;
+    for node in lagging {
+        output.note(&format!("node {node} does not know the token yet. Check `tercet status`"))?;
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Waits until every node that answers enforces this version of the policy. Returns those that still do not.
+fn await_policy(common: &Common, version: u64) -> Vec<u32> {
+    // The token is stored already, so it must be printed whatever fails here.
+    let Ok(topology) = common.transport.topology(&common.servers) else { return Vec::new() };
+    let (mut nodes, until) = (topology.nodes, Instant::now() + SPREAD_WITHIN);
+    loop {
+        let answers = statuses(&common.transport.probe_all(&nodes));
+        let behind = nodes.into_iter().zip(answers).filter_map(|(node, status)| {
+            (status?["security"]["policy_version"].as_u64()? < version).then_some(node)
+        });
+        nodes = behind.collect();
+        if nodes.is_empty() || Instant::now() >= until {
+            return nodes.iter().map(|node| node.id).collect();
+        }
+        std::thread::sleep(ASK_EVERY);
+    }
 }
 
 fn revoke(common: &Common, id: &str) -> Result<String, Failure> {

@@ -88,7 +88,10 @@ fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<St
             return Err(Failure::Other(exit::FAILED, why.into()));
         }
         secret.add_ca();
-        ("added a CA", "When all nodes and clients have it, run `tercet init --promote-ca`")
+        (
+            "added a CA",
+            "Running clients reread @FILE and ca-file. Restart those with a literal string, which needs both fingerprints.\n3. When all nodes and clients have the CA, run `tercet init --promote-ca`",
+        )
     } else if init.promote_ca {
         secret.promote_ca()?;
         (

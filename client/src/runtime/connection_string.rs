@@ -1,9 +1,9 @@
 //! The connection string: a cluster's addresses, the CAs to trust and the client's credential.
 
 use super::error::Error;
-use super::net::files::{read_text, unwrapped};
+use super::net::files::{check_no_pipe, is_pipe, read_text, unwrapped};
 use super::net::secure::Files;
-use super::net::transport::{Token, Transport};
+use super::net::transport::{Access, Reload, Token, Transport};
 use std::fmt::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -26,11 +26,14 @@ const HIDDEN: &str = "***";
 /// |---|---|
 /// | `ca` | the SHA-256 fingerprints of the trusted CAs, separated by commas. Host names are not checked |
 /// | `ca-file` | a PEM file of trusted CAs, in place of `ca`. Host names are checked |
-/// | `token-file` | a file that contains the token, in place of `TOKEN@` |
+/// | `token-file` | a file with the token, or with a connection string that has it, in place of `TOKEN@` |
 /// | `cert`, `key` | the PEM files of a client certificate |
 ///
-/// The parameters' files are read again for each new connection, so they can be replaced while the
-/// client runs. In `@FILE`, relative paths start at that file's directory. Values may be
+/// With TLS, `@FILE` and the parameters' files are read again for each new connection, so CAs and
+/// credentials can be replaced while the client runs. Its addresses stay, and it never drops TLS.
+/// [`Transport::file_error`] reports a file that has become unusable.
+///
+/// In `@FILE`, relative paths start at that file's directory. Values may be
 /// percent-encoded. `Display`, `Debug` and errors never show the token.
 ///
 /// ```
@@ -50,7 +53,20 @@ pub struct ConnectionString {
     ca_file: Option<PathBuf>,
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
+    origin: Origin,
 }
+
+/// The `@FILE` that a string follows, until its CAs or credentials are replaced. Comparisons ignore it.
+#[derive(Clone, Default)]
+struct Origin(Option<PathBuf>);
+
+impl PartialEq for Origin {
+    fn eq(&self, _: &Origin) -> bool {
+        true
+    }
+}
+
+impl Eq for Origin {}
 
 impl ConnectionString {
     /// Parses any of the three forms. It reads `@FILE`, but none of the parameters' files.
@@ -60,7 +76,10 @@ impl ConnectionString {
     pub fn parse(text: &str) -> Result<ConnectionString, Error> {
         let text = unwrapped(text);
         let parsed = match text.strip_prefix('@') {
-            Some(path) => ConnectionString::from_file(path),
+            Some(path) if path.is_empty() || path.contains("://") || has_token(path) => {
+                Err(String::from("@ must be followed by the path of a file"))
+            }
+            Some(path) => ConnectionString::from_file(Path::new(path)),
             None => ConnectionString::from_text(text),
         };
         parsed.map_err(invalid)
@@ -118,7 +137,8 @@ impl ConnectionString {
     /// Removes the token, the token file and the client certificate.
     #[must_use]
     pub fn without_credentials(self) -> ConnectionString {
-        ConnectionString { token: None, token_file: None, cert: None, key: None, ..self }
+        let origin = Origin::default();
+        ConnectionString { token: None, token_file: None, cert: None, key: None, origin, ..self }
     }
 
     /// Turns TLS on, and trusts only the CAs with these fingerprints.
@@ -127,8 +147,8 @@ impl ConnectionString {
         self,
         fingerprints: impl IntoIterator<Item = [u8; 32]>,
     ) -> ConnectionString {
-        let fingerprints = fingerprints.into_iter().collect();
-        ConnectionString { is_tls: true, fingerprints, ca_file: None, ..self }
+        let (fingerprints, origin) = (fingerprints.into_iter().collect(), Origin::default());
+        ConnectionString { is_tls: true, fingerprints, ca_file: None, origin, ..self }
     }
 
     /// Returns the text including the token. Treat it as a secret.
@@ -145,14 +165,55 @@ impl ConnectionString {
         if !self.is_tls {
             return Ok(Transport::plain());
         }
-        self.check_parameters().map_err(invalid)?;
+        Ok(Transport::secure(self.access().map_err(invalid)?, self.reload()))
+    }
+
+    fn access(&self) -> Result<Access, String> {
+        self.check_parameters()?;
         let token = match &self.token_file {
-            Some(path) => Token::from_file(path).map_err(invalid)?,
+            Some(path) => Token::from_file(path, read_token)?,
             None => Token::fixed(self.token.clone().unwrap_or_default().into_bytes()),
         };
         let files =
             Files { ca: self.ca_file.clone(), cert: self.cert.clone(), key: self.key.clone() };
-        Transport::load(&self.fingerprints, files, token).map_err(invalid)
+        Access::load(&self.fingerprints, files, token)
+    }
+
+    fn reload(&self) -> Option<Reload> {
+        let (path, mut last) = (self.origin.0.clone()?, self.clone());
+        Some(Box::new(move || {
+            check_no_pipe(&path)?;
+            let new = ConnectionString::from_file(&path)?;
+            last.check_successor(&new).map_err(|why| {
+                format!("{} {why}. Correct the file, or restart the client", path.display())
+            })?;
+            if new.clone().with_addresses(&last.addresses) == last {
+                return Ok(None);
+            }
+            let access = new.access()?;
+            last = new;
+            Ok(Some(access))
+        }))
+    }
+
+    /// Checks that a running client may take its CAs and credentials from `new`.
+    fn check_successor(&self, new: &ConnectionString) -> Result<(), &'static str> {
+        // An anonymous client would have every right on a node whose security is optional.
+        if !new.is_tls || (self.has_credential() && !new.has_credential()) {
+            return Err("no longer has TLS or a credential, which a running client never drops");
+        }
+        let is_related = new.addresses.iter().any(|it| self.addresses.contains(it))
+            || new.fingerprints.iter().any(|it| self.fingerprints.contains(it));
+        if !is_related {
+            return Err(
+                "has none of the client's addresses or fingerprints, so it may name another cluster",
+            );
+        }
+        Ok(())
+    }
+
+    fn has_credential(&self) -> bool {
+        self.token.is_some() || self.token_file.is_some() || self.cert.is_some()
     }
 
     fn plain(addresses: Vec<String>) -> ConnectionString {
@@ -165,14 +226,11 @@ impl ConnectionString {
             ca_file: None,
             cert: None,
             key: None,
+            origin: Origin::default(),
         }
     }
 
-    fn from_file(path: &str) -> Result<ConnectionString, String> {
-        if path.is_empty() || path.contains("://") || has_token(path) {
-            return Err(String::from("@ must be followed by the path of a file"));
-        }
-        let path = Path::new(path);
+    fn from_file(path: &Path) -> Result<ConnectionString, String> {
         let text = read_text(path)?;
         // The file may be a key or another secret, so no part of it is quoted.
         let parsed = match unwrapped(&text) {
@@ -182,7 +240,9 @@ impl ConnectionString {
             }),
         };
         let mut parsed = parsed.map_err(|why| format!("{}: {why}", path.display()))?;
-        let directory = std::path::absolute(path).unwrap_or_default().with_file_name("");
+        let absolute = std::path::absolute(path).unwrap_or_default();
+        let directory = absolute.with_file_name("");
+        parsed.origin = Origin((!is_pipe(path)).then_some(absolute));
         let ConnectionString { token_file, ca_file, cert, key, .. } = &mut parsed;
         for file in [token_file, ca_file, cert, key].into_iter().flatten() {
             *file = directory.join(&*file);
@@ -306,6 +366,21 @@ pub(super) fn joined<A: Into<String>>(items: impl IntoIterator<Item = A>) -> Str
 
 pub(super) fn invalid(what: String) -> Error {
     Error::Invalid { subject: String::from("connect"), what }
+}
+
+/// Reads a file with a token, or with the connection string that `tercet auth token create` prints.
+fn read_token(path: &Path) -> Result<String, String> {
+    let text = read_text(path)?;
+    let token = match unwrapped(&text) {
+        text if text.contains("://") => {
+            ConnectionString::from_text(text).ok().and_then(|it| it.token)
+        }
+        text if text.is_empty() || text.contains(char::is_whitespace) => None,
+        text => Some(text.to_owned()),
+    };
+    token.ok_or_else(|| {
+        format!("{} must contain one token, or a connection string with a token", path.display())
+    })
 }
 
 fn strip_scheme(text: &str) -> Option<&str> {

@@ -215,6 +215,64 @@ fn a_rotated_token_file_heals_the_client_and_keeps_its_lock() {
 }
 
 #[test]
+fn a_printed_connection_string_rotates_the_token_in_either_kind_of_file() {
+    let cluster = Secured::new(1);
+    let write = |token| cluster.secret.write("app", cluster.servers().with_token(token).reveal());
+    let file = write("old").display().to_string();
+    let whole = ConnectionString::parse(&format!("@{file}")).unwrap();
+    let token_file = ConnectionString::parse(&format!("{}&token-file={file}", cluster.servers()));
+    let strings = [whole.clone(), token_file.unwrap(), whole.with_token("own")];
+    let transports = strings.map(|it| it.transport().unwrap());
+    write("new");
+    for (transport, token) in transports.iter().zip(["new", "new", "own"]) {
+        transport.probe(&cluster.fake.addresses()[0]).unwrap();
+        assert_eq!(cluster.presented().pop().unwrap(), token.as_bytes());
+    }
+}
+
+#[test]
+fn the_trusted_cas_follow_the_file() {
+    let cluster = Secured::new(1);
+    let (right, wrong) = (cluster.servers(), cluster.servers().with_fingerprints([[1; 32]]));
+    let file = format!("@{}", cluster.secret.write("app", wrong.reveal()).display());
+    let transport = ConnectionString::parse(&file).unwrap().transport().unwrap();
+    for (string, is_trusted) in [(&wrong, false), (&right, true), (&wrong, false)] {
+        cluster.secret.write("app", string.reveal());
+        assert_eq!(transport.probe(&cluster.fake.addresses()[0]).is_ok(), is_trusted);
+    }
+}
+
+#[test]
+fn an_unusable_file_is_reported_and_the_client_keeps_tls_and_its_token() {
+    let cluster = Secured::new(1);
+    let write = |text: &str| cluster.secret.write("app", text);
+    let file = write(&cluster.servers().with_token("old").reveal());
+    let config = Config::new([format!("@{}", file.display())]);
+    let client = config.session_ttl(ms(60_000)).deadline(ms(20_000)).connect().unwrap();
+    let address = cluster.fake.addresses()[0].clone();
+    let foreign = ConnectionString::pinned(["other"], [[1; 32]]).with_token("other").reveal();
+    for (text, cause) in [
+        (&*address, "never drops"),
+        (&cluster.servers().reveal(), "never drops"),
+        (&foreign, "another cluster"),
+        ("", "neither"),
+    ] {
+        write(text);
+        assert!(client.transport().file_error().unwrap().contains(cause), "{text}");
+        client.cache().put("k", "v").wait().unwrap();
+        client.transport().probe(&address).unwrap();
+        assert_eq!(cluster.presented().pop().unwrap(), b"old");
+    }
+    cluster.fake.refuse_credential("old", Code::CredentialRevoked);
+    let refused = client.cache().get("k").wait().unwrap_err();
+    assert_eq!(refused.code(), Some(Code::CredentialRevoked));
+    assert!(refused.to_string().contains(&*file.to_string_lossy()), "{refused}");
+    write(&cluster.servers().with_token("new").reveal());
+    eventually("the new token is used", || client.cache().get("k").wait().is_ok());
+    assert_eq!(client.transport().file_error(), None);
+}
+
+#[test]
 fn a_client_certificate_is_read_again_for_each_connection() {
     let ca = Ca::generate();
     let cluster = Secured::with(1, |secret| {

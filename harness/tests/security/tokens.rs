@@ -1,6 +1,6 @@
 //! The rotation, revocation and expiry of tokens, and the ownership of sessions.
 
-use super::secure::{PATIENCE, Secure, code_of, credentials, replace, unix_ms, until};
+use super::secure::{PATIENCE, Secure, code_of, credentials, replace, tercet_ok, unix_ms, until};
 use super::steady::{assert_held, fences};
 use client::Error;
 use harness::cluster::http::Http;
@@ -12,6 +12,7 @@ use wire::auth::{Permission, Verb};
 const TTL: Duration = Duration::from_secs(5);
 
 pub fn are_rotated_and_revoked(secure: &Secure) {
+    a_new_token_works_at_every_node_when_the_tool_returns(secure);
     std::thread::scope(|scope| {
         scope.spawn(|| rotating_a_token_file_loses_no_lock(secure));
         scope.spawn(|| revocation_ends_a_wait_and_a_stream(secure));
@@ -20,6 +21,18 @@ pub fn are_rotated_and_revoked(secure: &Secure) {
         scope.spawn(|| an_expired_token_is_named_as_such(secure));
         scope.spawn(|| a_session_cannot_be_resumed_by_another_principal(secure));
     });
+}
+
+fn a_new_token_works_at_every_node_when_the_tool_returns(secure: &Secure) {
+    secure.tenant("fresh");
+    let admin = secure.servers(secure.admin()).connection_string();
+    for _ in 0..8 {
+        let printed = tercet_ok(&secure.dir, &admin, "auth token create fresh");
+        let fresh = credentials(printed.lines().next().expect("it prints a line"));
+        for node in 1..=3 {
+            assert_eq!(code_of(secure.hello(node, &fresh)), None, "node {node}");
+        }
+    }
 }
 
 fn rotating_a_token_file_loses_no_lock(secure: &Secure) {

@@ -39,8 +39,10 @@ impl Channel {
         let first = |credentials: Option<&[u8]>| {
             frame_of(&Hello { credentials: credentials.unwrap_or_default(), ..hello(engine, name) })
         };
-        let (channel, (header, body)) = Channel::open(transport, address, CONNECT_MAX, first)?;
-        Ok((channel, welcome(&header, &body)?))
+        let explain = |error| transport.explain(error);
+        let (channel, (header, body)) =
+            Channel::open(transport, address, CONNECT_MAX, first).map_err(explain)?;
+        Ok((channel, welcome(&header, &body).map_err(explain)?))
     }
 
     /// Sends one frame of the protocol between nodes on a connection of its own, and returns the

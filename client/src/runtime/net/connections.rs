@@ -242,7 +242,7 @@ impl Connections {
 
     fn fail_with(&mut self, link: LinkId, why: ConnectionError) {
         self.close(link);
-        self.failed.push((link, why));
+        self.failed.push((link, self.transport.explain(why)));
     }
 
     /// Returns a connection that has failed, and the reason.

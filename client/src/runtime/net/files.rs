@@ -19,6 +19,20 @@ pub(crate) fn read_text(path: &Path) -> Result<String, String> {
     String::from_utf8(bytes).map_err(|_| failed(&"it is not UTF-8 text"))
 }
 
+/// Returns whether a path is a pipe or the like. It can be read only once, and opening it again
+/// would block.
+pub(crate) fn is_pipe(path: &Path) -> bool {
+    path.metadata().is_ok_and(|it| !it.is_file())
+}
+
+/// Checks a path before it is read again. One such as `/dev/fd/5` may have become a pipe.
+pub(crate) fn check_no_pipe(path: &Path) -> Result<(), String> {
+    if is_pipe(path) {
+        return Err(format!("{} is no longer a regular file", path.display()));
+    }
+    Ok(())
+}
+
 /// Removes what editors and environment files put around a value: a byte order mark, white space
 /// and a pair of quotes.
 pub(crate) fn unwrapped(text: &str) -> &str {

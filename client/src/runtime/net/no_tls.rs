@@ -25,6 +25,10 @@ impl Dialer {
         ))
     }
 
+    pub fn refresh(&mut self) -> Result<(), String> {
+        match self.0 {}
+    }
+
     pub fn connect(&self, _: &str) -> Result<Session, String> {
         match self.0 {}
     }

@@ -1,13 +1,11 @@
 //! The client's use of the crate `tls`: certificate files, and the sessions made from them.
 
-use super::files::read_text;
+use super::files::{check_no_pipe, is_pipe, read_text};
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use tls::{Connector, ErrorKind, Fingerprint, Trust};
 use wire::text::Address;
 
 /// The PEM files of a connection string.
-#[derive(Default)]
 pub(crate) struct Files {
     pub ca: Option<PathBuf>,
     pub cert: Option<PathBuf>,
@@ -20,8 +18,10 @@ type Contents = [Option<String>; 3];
 /// A source of TLS sessions that follows changes of its files.
 pub(crate) struct Dialer {
     fingerprints: Vec<[u8; 32]>,
-    files: Files,
-    last: Mutex<(Contents, Connector)>,
+    /// `None` if they cannot be read again.
+    files: Option<Files>,
+    contents: Contents,
+    connector: Connector,
 }
 
 /// The TLS state of one connection.
@@ -41,6 +41,11 @@ impl Files {
         Ok([ca?, cert?, key?])
     }
 
+    fn unusable(&self, why: &tls::Error) -> String {
+        let paths = self.paths().into_iter().flatten().map(|it| it.display().to_string());
+        format!("cannot use {}: {why}", paths.collect::<Vec<_>>().join(", "))
+    }
+
     /// Returns paths that stay valid when the process changes its directory.
     fn absolute(self) -> Files {
         let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
@@ -51,40 +56,39 @@ impl Files {
 
 impl Dialer {
     pub fn fixed(connector: Connector) -> Dialer {
-        let last = Mutex::new((Contents::default(), connector));
-        Dialer { fingerprints: Vec::new(), files: Files::default(), last }
+        Dialer { fingerprints: Vec::new(), files: None, contents: Contents::default(), connector }
     }
 
     pub fn load(fingerprints: &[[u8; 32]], files: Files) -> Result<Dialer, String> {
+        let has_pipe = files.paths().into_iter().flatten().any(|path| is_pipe(path));
         let contents = files.read()?;
-        let connector = connector(fingerprints, &contents).map_err(|why| {
-            let paths = files.paths().into_iter().flatten().map(|it| it.display().to_string());
-            format!("cannot use {}: {why}", paths.collect::<Vec<_>>().join(", "))
-        })?;
-        let last = Mutex::new((contents, connector));
-        Ok(Dialer { fingerprints: fingerprints.to_vec(), files: files.absolute(), last })
+        let connector = connector(fingerprints, &contents).map_err(|why| files.unusable(&why))?;
+        let files = (!has_pipe).then(|| files.absolute());
+        Ok(Dialer { fingerprints: fingerprints.to_vec(), files, contents, connector })
     }
 
     /// Begins a session with "host:port".
     pub fn connect(&self, address: &str) -> Result<Session, String> {
         let tls =
-            self.current().connect(Address::parse(address)?.host()).map_err(|e| e.to_string())?;
+            self.connector.connect(Address::parse(address)?.host()).map_err(|e| e.to_string())?;
         Ok(Session { tls, has_answered: false })
     }
 
-    /// Returns the connector for the files, or the last good one while they are unreadable or do not
-    /// match each other.
-    pub fn current(&self) -> Connector {
-        // A pipe can be read only once, and opening it again would block.
-        let can_reread = self.files.paths().into_iter().flatten().all(|path| path.is_file());
-        let contents = can_reread.then(|| self.files.read().ok()).flatten();
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(contents) = contents.filter(|contents| *contents != last.0)
-            && let Ok(connector) = connector(&self.fingerprints, &contents)
-        {
-            *last = (contents, connector);
+    pub fn connector(&self) -> Connector {
+        self.connector.clone()
+    }
+
+    /// Reads the files again. Nothing changes if they are unreadable or do not match each other.
+    pub fn refresh(&mut self) -> Result<(), String> {
+        let Some(files) = &self.files else { return Ok(()) };
+        files.paths().into_iter().flatten().try_for_each(|path| check_no_pipe(path))?;
+        let contents = files.read()?;
+        if contents != self.contents {
+            self.connector =
+                connector(&self.fingerprints, &contents).map_err(|why| files.unusable(&why))?;
+            self.contents = contents;
         }
-        last.1.clone()
+        Ok(())
     }
 }
 

@@ -3,12 +3,14 @@
 //! # Invariants
 //! - A credential is only ever handed out together with a TLS session.
 //! - A transport for TLS never falls back to plain text.
+//! - Files are read again for each connection. While one is unusable, its last good content stays in use.
 
-use super::files::{read_text, unwrapped};
+use super::files::{check_no_pipe, is_pipe};
 use super::secure::{Dialer, Files, Session};
+use crate::core::ConnectionError;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The maximum size of a token or a JWT, in bytes. A node limits the whole hello to 8 KiB.
 const TOKEN_BYTES_MAX: usize = 8_000;
@@ -29,17 +31,31 @@ const TOKEN_BYTES_MAX: usize = 8_000;
 /// # Ok::<(), client::Error>(())
 /// ```
 #[derive(Clone, Default)]
-pub struct Transport(Option<Arc<Secure>>);
+pub struct Transport(Option<Arc<Mutex<Secure>>>);
 
 struct Secure {
+    access: Access,
+    reload: Option<Reload>,
+    /// The reason why a file was unusable when it was last read.
+    file_error: Option<String>,
+}
+
+/// The trusted CAs and the credentials of one connection string.
+pub(crate) struct Access {
     dialer: Dialer,
     token: Token,
 }
 
+/// Reads `@FILE` again, and returns its content if that has changed.
+pub(crate) type Reload = Box<dyn FnMut() -> Result<Option<Access>, String> + Send>;
+
+/// Reads the token in a file.
+type ReadToken = fn(&Path) -> Result<String, String>;
+
 /// The credential in a hello. It is empty for a client certificate or an anonymous client.
 pub(crate) struct Token {
-    file: Option<PathBuf>,
-    last: Mutex<Vec<u8>>,
+    file: Option<(PathBuf, ReadToken)>,
+    last: Vec<u8>,
 }
 
 /// The TLS state of a new connection, and the credential that may be sent through it.
@@ -57,7 +73,8 @@ impl Transport {
     /// Returns a transport for TLS that presents `credentials`, such as a token, in each hello.
     #[cfg(feature = "tls")]
     pub fn tls(connector: tls::Connector, credentials: impl Into<Vec<u8>>) -> Transport {
-        Transport::secure(Dialer::fixed(connector), Token::fixed(credentials.into()))
+        let (dialer, token) = (Dialer::fixed(connector), Token::fixed(credentials.into()));
+        Transport::secure(Access { dialer, token }, None)
     }
 
     /// Returns whether connections use TLS.
@@ -69,28 +86,69 @@ impl Transport {
     /// itself. Returns `None` for plain text.
     #[cfg(feature = "tls")]
     pub fn tls_parts(&self) -> Option<(tls::Connector, Vec<u8>)> {
-        self.0.as_ref().map(|secure| (secure.dialer.current(), secure.token.current()))
+        self.refreshed().map(|it| (it.access.dialer.connector(), it.access.token.last.clone()))
     }
 
-    /// Returns a transport for TLS that trusts the CAs in `files`, or else those with `fingerprints`.
-    pub(crate) fn load(
-        fingerprints: &[[u8; 32]],
-        files: Files,
-        token: Token,
-    ) -> Result<Transport, String> {
-        check_size(&token.current())?;
-        Dialer::load(fingerprints, files).map(|dialer| Transport::secure(dialer, token))
+    /// Reads the connection string's files now, and returns the reason why one is unusable. Its last
+    /// good content stays in use, so check this after a rotation, before the old credential ends.
+    pub fn file_error(&self) -> Option<String> {
+        self.refreshed()?.file_error.clone()
     }
 
-    fn secure(dialer: Dialer, token: Token) -> Transport {
-        Transport(Some(Arc::new(Secure { dialer, token })))
+    pub(crate) fn secure(access: Access, reload: Option<Reload>) -> Transport {
+        Transport(Some(Arc::new(Mutex::new(Secure { access, reload, file_error: None }))))
     }
 
     /// Begins a TLS session with "host:port". Returns `None` for plain text.
     pub(crate) fn begin(&self, address: &str) -> Result<Option<Secured>, String> {
-        let Some(secure) = &self.0 else { return Ok(None) };
-        let session = secure.dialer.connect(address)?;
-        Ok(Some(Secured { session, credentials: secure.token.current() }))
+        let Some(secure) = self.refreshed() else { return Ok(None) };
+        let Access { dialer, token } = &secure.access;
+        Ok(Some(Secured { session: dialer.connect(address)?, credentials: token.last.clone() }))
+    }
+
+    /// Adds an unusable file to the error of a connection, because it may be the cause.
+    pub(crate) fn explain(&self, error: ConnectionError) -> ConnectionError {
+        let Some(why) = self.lock().and_then(|it| it.file_error.clone()) else { return error };
+        let note = format!("(the client still uses a file's earlier content: {why})");
+        match error {
+            ConnectionError::World(text) => ConnectionError::io(&format!("{text} {note}")),
+            ConnectionError::Said(mut said) => {
+                said.text = format!("{said} {note}").into_bytes().into();
+                ConnectionError::Said(said)
+            }
+            other => other,
+        }
+    }
+
+    fn lock(&self) -> Option<MutexGuard<'_, Secure>> {
+        Some(self.0.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn refreshed(&self) -> Option<MutexGuard<'_, Secure>> {
+        let mut secure = self.lock()?;
+        secure.file_error = secure.refresh().err();
+        Some(secure)
+    }
+}
+
+impl Secure {
+    /// Adopts each file that is usable, and returns the error of the first that is not.
+    fn refresh(&mut self) -> Result<(), String> {
+        let reloaded = self.reload.as_mut().map_or(Ok(None), |reload| reload());
+        if let Ok(Some(access)) = reloaded {
+            self.access = access;
+            return Ok(());
+        }
+        let (token, dialer) = (self.access.token.refresh(), self.access.dialer.refresh());
+        reloaded.and(token).and(dialer)
+    }
+}
+
+impl Access {
+    /// Trusts the CAs in `files`, or else those with `fingerprints`.
+    pub fn load(fingerprints: &[[u8; 32]], files: Files, token: Token) -> Result<Access, String> {
+        check_size(&token.last)?;
+        Dialer::load(fingerprints, files).map(|dialer| Access { dialer, token })
     }
 }
 
@@ -102,33 +160,23 @@ impl fmt::Debug for Transport {
 
 impl Token {
     pub fn fixed(token: Vec<u8>) -> Token {
-        Token { file: None, last: Mutex::new(token) }
+        Token { file: None, last: token }
     }
 
-    pub fn from_file(path: &Path) -> Result<Token, String> {
-        let last = Mutex::new(read_token(path)?);
-        Ok(Token { file: std::path::absolute(path).ok(), last })
+    pub fn from_file(path: &Path, read: ReadToken) -> Result<Token, String> {
+        let file = std::path::absolute(path).ok().filter(|path| !is_pipe(path));
+        Ok(Token { file: file.map(|path| (path, read)), last: read(path)?.into() })
     }
 
-    /// Returns the token in the file, or the last good one while the file is missing or empty.
-    fn current(&self) -> Vec<u8> {
-        // A pipe can be read only once, and opening it again would block.
-        let read = self.file.as_deref().filter(|path| path.is_file()).map(read_token);
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(Ok(token)) = read {
-            *last = token;
+    fn refresh(&mut self) -> Result<(), String> {
+        if let Some((path, read)) = &self.file {
+            check_no_pipe(path)?;
+            let token = read(path)?.into_bytes();
+            check_size(&token)?;
+            self.last = token;
         }
-        last.clone()
+        Ok(())
     }
-}
-
-fn read_token(path: &Path) -> Result<Vec<u8>, String> {
-    let text = read_text(path)?;
-    let token = unwrapped(&text);
-    if token.is_empty() || token.contains(char::is_whitespace) || token.contains("://") {
-        return Err(format!("{} must contain one token and nothing else", path.display()));
-    }
-    check_size(token.as_bytes()).map(|()| token.into())
 }
 
 fn check_size(token: &[u8]) -> Result<(), String> {
