@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-/// What is wrong with a configuration.
+/// An error in the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file can't be read.
@@ -10,7 +10,7 @@ pub enum ConfigError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         why: std::io::Error,
     },
     /// The file is malformed, or holds a key that is not known.
@@ -20,7 +20,7 @@ pub enum ConfigError {
         path: PathBuf,
         /// The line, from 1.
         line: usize,
-        /// What is wrong.
+        /// The cause.
         why: String,
     },
     /// A setting is out of its range or contradicts another.
@@ -28,7 +28,7 @@ pub enum ConfigError {
     Setting {
         /// The setting's key.
         key: &'static str,
-        /// What is wrong.
+        /// The cause.
         why: String,
     },
     /// The settings do not fit the backup or the data directory.

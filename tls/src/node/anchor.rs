@@ -1,4 +1,4 @@
-//! The link between an accepted credential and the entry in a node's files that vouches for it.
+//! Trust anchors: the entries in a node's security files on which accepted credentials depend.
 
 use crate::digest::sha256;
 use crate::session::Remote;
