@@ -281,8 +281,8 @@ SIMULATE = $(CARGO) run --release -p simulator --
 MODES = $(if $(GATEWAYS),--gateways) $(if $(AUTH),--auth) $(if $(SPLITS),--splits)
 
 .PHONY: sim
-sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways; AUTH=1: with principals; SPLITS=1: with splits)
-	$(SIMULATE) --seed $(SEED) $(MODES)
+sim: ## Replay one seed of the simulator (SEED=1; GATEWAYS=1: with gateways; AUTH=1: with principals; SPLITS=1: with splits; VERBOSE=1)
+	$(SIMULATE) --seed $(SEED) $(MODES) $(if $(VERBOSE),--verbose)
 
 .PHONY: sims
 sims: ## Run many seeds (N=200; TOPICS=1: only those with topics; the modes of sim)

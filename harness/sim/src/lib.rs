@@ -33,6 +33,7 @@ macro_rules! hold {
 mod checkers;
 mod clients;
 mod clock;
+mod event_log;
 mod fleet;
 mod layout;
 mod model;
@@ -42,6 +43,7 @@ mod scenarios;
 mod workload;
 mod world;
 
+pub use event_log::print_events;
 pub use fleet::{FleetReport, run_fleet};
 pub use options::{Options, Shape};
 pub use report::{Failure, Report};

@@ -25,6 +25,9 @@ struct Args {
     /// Run only this seed.
     #[arg(long)]
     seed: Option<u64>,
+    /// Print the seed's requests, replies, committed entries and crashes.
+    #[arg(long, requires = "seed")]
+    verbose: bool,
     /// The number of seeds to run.
     #[arg(long, default_value_t = 200)]
     count: u64,
@@ -130,6 +133,9 @@ impl Totals {
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    if args.verbose {
+        sim::print_events();
+    }
     if !args.fleet.is_empty() {
         return fleets(&args.fleet);
     }

@@ -18,6 +18,7 @@ use super::heartbeats::Heartbeats;
 use super::outbox::{Letter, Mail};
 use super::splits::Splits;
 use crate::clock::Clock;
+use crate::event_log;
 use crate::layout::{EngineId, FIXED_CLIENT, Layout, NODES_MAX, SHARDS_MAX};
 use crate::model::{Id, Model};
 use crc32c::{crc32c, crc32c_append};
@@ -500,6 +501,7 @@ impl Invariants {
             for next in (auth.index(at).next().0..=shard.raft().commit().0).map(Index) {
                 let entry = shard.raft().log().entry(next);
                 let entry = entry.ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
+                event_log::entry(time, at, &entry);
                 let checked = auth.on_entry(time, at, &entry);
                 let checked = checked.and_then(|()| self.mail.on_entry(at, &entry));
                 checked.map_err(|why| format!("group {at}, {next}: {why}"))?;
@@ -516,6 +518,7 @@ impl Invariants {
         for next in (applied.next().0..=shard.raft().commit().0).map(Index) {
             let entry =
                 log.entry(next).ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
+            event_log::entry(time, at, &entry);
             let stepped = self.on_entry(time, (node, number), &entry);
             stepped.map_err(|why| format!("group {at}, {next}: {why}"))?;
             self.mail.on_entry(at, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;

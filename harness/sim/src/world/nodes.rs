@@ -15,6 +15,7 @@ use crate::checkers::heartbeats::Heartbeats;
 use crate::checkers::invariants::{Did, Invariants};
 use crate::checkers::timings;
 use crate::clients::auth::links::TENANT_CONNECTIONS;
+use crate::event_log;
 use crate::layout::{CLUSTER, EngineId, FOUNDERS};
 use engine::effects::{Effects, News, Note};
 use engine::engine::{Engine, EngineConfig, Founder, Input, OpenError};
@@ -82,6 +83,7 @@ impl World {
             observe_connection(&mut self.watch, self.now, (at, engine), &incoming);
             match &incoming {
                 Incoming::Request(conn, bytes) => {
+                    event_log::frames(self.now, at, "receives", conn.index, bytes);
                     let frame = whole(bytes, FRAME_BYTES_MAX);
                     self.watch.on_request((self.now, now), (at, engine), *conn, &frame);
                     self.reader.on_request(at, *conn, &frame);
@@ -214,6 +216,7 @@ impl World {
         index: u32,
         bytes: &mut Vec<u8>,
     ) -> Result<(), String> {
+        event_log::frames(self.now, at, "answers", index, bytes);
         self.stages.on_answers(index, bytes);
         if let Some(engine) = self.engine(at) {
             Heartbeats::on_answers(at.node, engine, bytes)?;
@@ -266,6 +269,7 @@ impl World {
     /// What an engine tells people and its siblings.
     fn on_notes(&mut self, at: EngineId, notes: &mut Vec<Note>) {
         for note in notes.drain(..) {
+            event_log::line(self.now, format_args!("node {} notes {note:?}", at.node + 1));
             if let Some(news) = News::of(&note) {
                 self.tell_siblings(at, &news);
             }
@@ -372,6 +376,7 @@ impl World {
         if self.is_up(id) {
             return Ok(());
         }
+        event_log::line(self.now, format_args!("node {} starts", id + 1));
         self.choose_build(id);
         self.regroup(id)?;
         let seats: Vec<EngineId> = self.layout.seats_of(id).collect();
@@ -542,6 +547,7 @@ impl World {
                 seat.disk.crash(engine.in_flight());
             }
         }
+        event_log::line(self.now, format_args!("node {} crashes", id + 1));
         self.crashes += 1;
         self.watch.on_crash(id);
         self.outages.on_crash(self.now, id);
