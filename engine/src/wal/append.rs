@@ -32,7 +32,12 @@ pub(super) fn append(journal: &mut Journal, record: Record<'_>) -> Position {
             if !journal.touched.contains(&at) {
                 journal.touched.push(at);
             }
-            journal.freeing |= header.kind == RecordKind::Carry;
+            if header.kind == RecordKind::Carry {
+                (journal.freeing, journal.reclaims) = (true, true);
+            }
+        }
+        RecordKind::Snapshot | RecordKind::Replica => {
+            (journal.freeing, journal.reclaims) = (true, true)
         }
         _ => journal.freeing = true,
     }
@@ -96,6 +101,9 @@ pub(super) fn seal(journal: &mut Journal) -> Option<Write> {
     }
     let marked = journal.records == 0;
     free(journal);
+    if journal.segments.is_in_last_reserve() && !journal.reclaims {
+        return None;
+    }
     let stays = journal.segments.fits(journal.pending.len()) && !journal.segments.should_leave();
     if !stays && !open(journal) {
         return None;
@@ -138,6 +146,7 @@ fn settle(journal: &mut Journal, segment: u64) {
     core::mem::swap(&mut journal.pending, &mut journal.flight);
     begin(journal);
     journal.mark = false;
+    journal.reclaims = false;
     journal.records = 0;
     journal.sealed = journal.next;
     journal.next = Position(journal.next.0 + 1);
@@ -166,6 +175,7 @@ fn free(journal: &mut Journal) {
     }
     assert!(journal.first_live <= current.max(before), "the last segment is not freed");
     if journal.first_live > before {
+        journal.reclaims = true;
         let header = RecordHeader::new(RecordKind::Free, GroupId(0));
         push(journal, &RecordHeader { first: journal.first_live, ..header }, &[]);
     }

@@ -380,6 +380,8 @@ pub struct Journal {
     base_first_live: u64,
     /// Whether the oldest segment may have become free.
     freeing: bool,
+    /// True if the pending unit frees a segment, or replaces older entries.
+    reclaims: bool,
     /// The pending unit: room for a header, then records.
     pending: AlignedVec<PAGE_BYTES>,
     /// How many records the pending unit holds.

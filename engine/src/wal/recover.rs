@@ -73,6 +73,7 @@ pub(super) fn recover(
         first_live,
         base_first_live: first_live,
         freeing: true,
+        reclaims: false,
         pending: AlignedVec::new(),
         records: 0,
         mark: false,

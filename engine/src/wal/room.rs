@@ -7,7 +7,8 @@
 //!   own entries, which so get in even when other entries fill their share in every iteration. The other is for votes, truncations and
 //!   snapshots.
 //! - **In segments.** Entries are accepted only while [`SEGMENTS_RESERVED`] segments stay unused after them. At most one segment's
-//!   contents have to be carried. That uses part of the reserve, and frees a whole segment.
+//!   contents have to be carried. That uses part of the reserve, and frees a whole segment. Votes and the first entries of terms are
+//!   always accepted, and each unit takes a page. So after the start of the last segment they wait for a unit that reclaims space.
 //!
 //! So a WAL that is reclaimed in every loop iteration does not stay full, even at the smallest size and when nothing more commits:
 //!

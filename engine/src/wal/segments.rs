@@ -94,6 +94,11 @@ impl Segments {
         count(self.live.len()) + u32::from(!self.fits(unit_bytes))
     }
 
+    /// Returns true once an eighth of the last possible segment is used. The rest is for units that free a segment.
+    pub fn is_in_last_reserve(&self) -> bool {
+        self.live.len() >= self.max as usize && self.end >= self.bytes / 8
+    }
+
     /// Returns the number of free segments that may be written at once.
     pub fn free(&self) -> usize {
         self.ready.len() + self.sparse.len()

@@ -365,3 +365,22 @@ fn a_number_of_a_torn_unit_is_never_given_again() {
     assert_eq!(world.numbers.len(), 51);
     assert!(open(&world.disk, 5).is_ok());
 }
+
+#[test]
+fn votes_during_a_slow_snapshot_leave_room_for_its_record() {
+    let mut world = World::new();
+    world.entries(0, 1, 100);
+    world.commit(0, 1);
+    for _ in 0..2 * u64::from(SEGMENTS_MAX) * SEGMENT / PAGE_BYTES as u64 {
+        world.vote(1, None);
+        world.prepare();
+        world.seal();
+        world.sync();
+    }
+    assert_eq!(world.journal.status().segments_live, SEGMENTS_MAX);
+    world.snapshot(0, 0);
+    world.seal();
+    world.sync();
+    assert_eq!(world.journal.synced(), world.journal.appended());
+    assert!(world.journal.has_room(100));
+}
