@@ -75,7 +75,11 @@ fn seeds_that_failed_once_run_clean() {
     for seed in small.into_iter().chain([428_925_226, 428_925_872, 428_926_027]) {
         assert!(sim::run(Options::small(seed)).is_ok(), "seed {seed}");
     }
-    for seed in [649, 742] {
+    let auth = [1_618_059_905, 2_618_100_496, 2_618_100_538].map(Options::auth);
+    for options in auth.into_iter().chain([Options::gateways(2_618_115_604)]) {
+        assert!(sim::run(options).is_ok(), "{options:?}");
+    }
+    for seed in [649, 742, 1_618_049_961] {
         assert!(sim::run(Options::splits(seed)).is_ok(), "seed {seed} with splits");
     }
 }

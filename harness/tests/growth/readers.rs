@@ -1,6 +1,6 @@
 //! Readers that span a split: watches, listings, backups, and a session of a client that cannot follow.
 
-use super::{PATIENCE, connect, name_in, start, succeed};
+use super::{PATIENCE, add, connect, name_in, start, succeed};
 use crate::common::servers;
 use client::cache::{Position, Watch};
 use harness::cluster::ask::{Ask, AskError};
@@ -55,6 +55,21 @@ fn a_watch_and_its_stored_position_miss_no_change_of_two_doublings() {
         }
         assert_eq!(changes(watch, 3 * expected.len()), expected);
     }
+}
+
+#[test]
+fn a_watch_goes_on_at_a_replica_that_began_with_a_snapshot() {
+    let mut cluster = start("growth-watch-move", 1, 1);
+    // A child's log begins with a snapshot, so a new replica cannot replay it.
+    succeed(&cluster, "split");
+    let (cache, key) = (connect(&cluster).cache(), name_in(1, 2, "key"));
+    let position = Watch::position(&cache.watch("").wait().unwrap());
+    let version = cache.put(&key, "value").wait().unwrap();
+    add(&mut cluster, &[]);
+    succeed(&cluster, "remove-node 1");
+    cluster.kill(1).unwrap();
+    let mut watch = connect(&cluster).cache().watch_from("", &position).wait().unwrap();
+    assert_eq!(changes(&mut watch, 1), [(key.into_bytes(), vec![version])].into());
 }
 
 #[test]

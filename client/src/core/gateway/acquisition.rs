@@ -182,6 +182,12 @@ impl Acquisition {
         let held_for = (!ttl.is_zero()).then(|| surely(renewed.since(self.begun)) + ttl);
         self.stage = match (self.stage, answer) {
             (Stage::Try, Err(Some(Code::LockHeld))) if self.wait_ms > 0 => Stage::Wait,
+            // The reply with a grant was lost, and its lease expired just as the wait was repeated. The next call creates a new one.
+            (Stage::Wait, Err(Some(Code::OwnerUnknown)))
+                if !ttl.is_zero() && millis(now.since(self.begun)) < self.wait_ms =>
+            {
+                Stage::Wait
+            }
             (Stage::Try | Stage::Wait, Ok(fence))
                 if !ttl.is_zero() && now.since(renewed) > ttl / LATE_DIVISOR =>
             {
@@ -200,5 +206,26 @@ impl Acquisition {
         };
         self.sent = now;
         Progress::Next
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_goes_on_after_the_end_of_its_own_lease_but_not_of_its_session() {
+        #[rustfmt::skip]
+        let acquire = LockAcquireFor {
+            call: Call::NONE, transaction: 0, begun_ms: 0, wait_ms: 5_000, lease_ms: 0, hold_min_ms: 0,
+            ahead_max: u32::MAX, permits: 0, weight: 0, mode: LockMode::Exclusive, name: b"l", note: b"",
+        };
+        let progress = [(1_000, 2), (1_000, 5), (0, 2)].map(|(ttl_ms, seconds)| {
+            let order = LockOrder { owner: [1; 16], ttl_ms, key: None, keep_ms: 0 };
+            let mut it = Acquisition::acquire(Moment(0), order, &acquire, [2; 16]);
+            it.on_answer(Moment(0), Err(Some(Code::LockHeld)));
+            it.on_answer(Moment(0) + Duration::from_secs(seconds), Err(Some(Code::OwnerUnknown)))
+        });
+        assert_eq!(progress, [Progress::Next, Progress::Failed, Progress::Failed]);
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! # How it works
 //!
-//! - Each replica notes it while it applies entries. It is no state, and nothing follows from it. Only the snapshot that seeds a
-//!   new shard has it.
+//! - Each replica notes it while it applies entries. It is no state, and nothing follows from it. Only a snapshot for a
+//!   new shard or a follower has it.
 //! - Each change has a number of the shard's counter, which is the same on every replica. So whoever leads next goes on where
 //!   the one before stopped.
 //! - Recent changes lie one behind the other in pieces of memory. When all are full the oldest one is used again: a change
@@ -47,7 +47,7 @@ pub(super) struct Changes {
     archived: u64,
     /// The last change's number; 0 = there was none.
     last: u64,
-    /// It began with the changes of the shard's parent.
+    /// It began with the changes in a snapshot.
     is_inherited: bool,
 }
 

@@ -501,7 +501,7 @@ impl Cache {
         self.changes.begin(ledger.issued() + 1);
     }
 
-    /// The recent changes, for the snapshot that seeds a child.
+    /// The recent changes, for a snapshot that seeds a child or a follower.
     pub(super) fn recent_changes(&self) -> Vec<u8> {
         self.changes.encode_recent()
     }

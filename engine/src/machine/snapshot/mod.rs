@@ -6,7 +6,7 @@
 //! first:    level u32, from version 3 on | cluster u64 | cache budget u64 | clock u64 | last number u64
 //!             | copies until u64, from version 8 on | the ids of agents, from version 9 on
 //!             | the sum of outages, in ns, u64, from version 12 on
-//!             | the split (`split/codec.rs`) | the recent changes of keys, in a seed only, from version 15 on
+//!             | the split (`split/codec.rs`) | the recent changes of keys, only for a child or a follower, from version 15 on
 //!             | the versions of removed cache entries (`cache/removals.rs`), from version 16 on
 //!             | the number of rows, u32, for each of `SECTIONS` that the version has
 //!             | ended session ids, 16 each, up to version 3
@@ -197,7 +197,7 @@ impl Machine {
         self.begin_with(&[], out);
     }
 
-    /// The same for the snapshot that seeds a child. It also has the recent changes of keys, so that watches go on in the child.
+    /// The same for a snapshot that seeds a child or a follower. It also has the recent changes of keys, so that watches go on there.
     pub fn seed_begin(&mut self, out: &mut Vec<u8>) {
         self.begin_with(&self.cache.recent_changes(), out);
     }

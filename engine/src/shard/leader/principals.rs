@@ -32,8 +32,8 @@ use wire::{Kind, Request, batch};
 pub enum Refusal {
     /// It names another principal's session, lease or delivery.
     Foreign,
-    /// It names an id that another principal has claimed. The state will soon decide.
-    Claimed,
+    /// The owner of a session, lease or delivery that it names depends on entries that are not applied yet.
+    Undecided,
     /// It would exceed a quota.
     Quota(Limit),
 }
@@ -103,8 +103,8 @@ impl Principals {
         if let Some(owner) = owner_of(request).filter(|_| checks_owners()) {
             self.check_session(machine, SessionId(owner), sender.principal)?;
         }
-        if may_settle(proposal.kind) && settles_foreign(machine, request, sender.principal) {
-            return Err(Refusal::Foreign);
+        if may_settle(proposal.kind) {
+            check_deliveries(replica, request, sender.principal)?;
         }
         if is_limited(sender) { self.check_quotas(machine, sender, request) } else { Ok(()) }
     }
@@ -118,7 +118,7 @@ impl Principals {
     ) -> Result<(), Refusal> {
         match self.claimant(id) {
             Some(claimant) if claimant == principal => Ok(()),
-            Some(_) => Err(Refusal::Claimed),
+            Some(_) => Err(Refusal::Undecided),
             None if is_other(machine.principal_of(id), principal) => Err(Refusal::Foreign),
             None => Ok(()),
         }
@@ -261,25 +261,37 @@ fn may_settle(kind: Kind) -> bool {
     )
 }
 
-/// Whether a write ends a delivery to another principal. The check of rights has bounded its nesting.
-fn settles_foreign(machine: &Machine, request: &Request<'_>, principal: PrincipalId) -> bool {
-    let encloses = |kind, body| {
-        may_settle(kind)
-            && Request::read(kind, body).is_ok_and(|it| settles_foreign(machine, &it, principal))
+/// Refuses a write that ends a delivery to another principal. The check of rights has bounded its nesting.
+///
+/// A new leader knows the receipts that its predecessors issued only once it has applied an entry of its own term.
+fn check_deliveries(
+    replica: &Replica,
+    request: &Request<'_>,
+    principal: PrincipalId,
+) -> Result<(), Refusal> {
+    let check_enclosed = |kind, body| {
+        let enclosed = may_settle(kind).then(|| Request::read(kind, body).ok()).flatten();
+        enclosed.map_or(Ok(()), |it| check_deliveries(replica, &it, principal))
     };
     match *request {
         Request::Queue(
             QueueRequest::QueueAck(QueueAck { id, delivery, .. })
             | QueueRequest::QueueNack(QueueNack { id, delivery, .. }),
-        ) => is_other(machine.principal_of_delivery(id, delivery), principal),
+        ) => match replica.state.lines().principal_of_delivery(id, delivery) {
+            None if replica.raft.log().term_at(replica.applied) != Some(replica.raft.term()) => {
+                Err(Refusal::Undecided)
+            }
+            owner if is_other(owner, principal) => Err(Refusal::Foreign),
+            _ => Ok(()),
+        },
         Request::Lock(LockRequest::LockGuarded(LockGuarded { kind, request, .. }))
         | Request::Cache(CacheRequest::CacheOnce(CacheOnce { kind, request, .. })) => {
-            encloses(Kind(kind), request)
+            check_enclosed(Kind(kind), request)
         }
-        Request::Cache(CacheRequest::CacheBatch(it)) => {
-            batch::split(it.writes).flatten().any(|(kind, body)| encloses(kind, body))
-        }
-        _ => false,
+        Request::Cache(CacheRequest::CacheBatch(it)) => batch::split(it.writes)
+            .flatten()
+            .try_for_each(|(kind, body)| check_enclosed(kind, body)),
+        _ => Ok(()),
     }
 }
 

@@ -69,7 +69,7 @@ impl Leader {
         let (mut responder, caller) = (step.responder(), proposal.caller);
         match refusal {
             Refusal::Foreign => responder.deny_foreign(caller),
-            Refusal::Claimed => responder.error(caller, Code::Busy, Hint::retry(5)),
+            Refusal::Undecided => responder.error(caller, Code::Busy, Hint::retry(5)),
             Refusal::Quota(limit) => responder.over_quota(caller, limit, QUOTA_RETRY_MS),
         }
         true

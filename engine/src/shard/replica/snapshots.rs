@@ -381,8 +381,9 @@ impl Replica {
         making.point = Some(point);
         // The members first, then the state.
         self.raft.log().configuration_at(self.applied).encode(&mut making.piece);
-        if making.goal == Goal::Seed {
-            self.state.lines_mut().seed_begin(&mut making.piece);
+        if let (Goal::Seed | Goal::Followers, State::Data(machine)) = (making.goal, &mut self.state)
+        {
+            machine.seed_begin(&mut making.piece);
             return Some((point, SliceProgress::More));
         }
         Some((point, self.state.snapshot_begin(&mut making.piece)))

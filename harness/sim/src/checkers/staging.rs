@@ -22,6 +22,14 @@ struct Seen {
     calls: VecDeque<(Awaited, Caller, CallId)>,
 }
 
+/// The requests that left a shard's stage in this iteration.
+struct Left {
+    /// Those without an answer so far. A refused request may have the call id of a proposed one, so it must not be matched.
+    calls: Vec<(Awaited, Caller, CallId)>,
+    /// The calls that were proposed meanwhile, unless the leader has changed.
+    logged: Vec<CallId>,
+}
+
 /// What waits in all leaders.
 #[derive(Default)]
 pub(crate) struct Staging {
@@ -31,13 +39,14 @@ pub(crate) struct Staging {
     watchers: BTreeMap<(u32, u64, GroupId), Vec<Caller>>,
     /// Requests that have to be answered in the turn that is under way.
     owed: BTreeSet<(u32, u64)>,
+    left: Vec<Left>,
     /// How many waited.
     pub(crate) staged: u64,
 }
 
 impl Staging {
     /// A turn of a node ended; its answers are not sent yet.
-    pub(crate) fn on_turn(&mut self, node: (u32, u64), engine: &Engine) -> Result<(), String> {
+    pub(crate) fn on_turn(&mut self, node: (u32, u64), engine: &Engine) {
         for shard in engine.shards() {
             let (raft, group) = (shard.raft(), shard.group());
             let key = (node.0, node.1, group);
@@ -53,75 +62,63 @@ impl Staging {
             let known = before.as_ref().map_or(0, |before| before.calls.len());
             self.staged += calls.len().saturating_sub(known) as u64;
             if let Some(before) = before {
-                self.on_left(engine, shard, before, &calls)?;
+                let stayed = raft.is_leader() && raft.term() == before.term;
+                let logged = if stayed { entries_behind(shard, before.last) } else { Vec::new() };
+                // No answer is owed on a closed connection.
+                let left = before.calls.into_iter().filter(|(_, caller, _)| {
+                    engine.is_connected(caller.conn) && calls.iter().all(|it| it.1 != *caller)
+                });
+                self.left.push(Left { calls: left.collect(), logged });
             }
             if !calls.is_empty() {
                 let (term, last) = (raft.term(), raft.last_index());
                 self.seen.insert(key, Seen { term, last, calls });
             }
         }
-        Ok(())
-    }
-
-    /// What waited and waits no more is in the log, in order, or is to be answered.
-    fn on_left(
-        &mut self,
-        engine: &Engine,
-        shard: &Shard,
-        before: Seen,
-        now: &VecDeque<(Awaited, Caller, CallId)>,
-    ) -> Result<(), String> {
-        let raft = shard.raft();
-        let stayed = raft.is_leader() && raft.term() == before.term;
-        let (mut logged, mut last) = (Vec::new(), None);
-        for (place, &(awaited, caller, call)) in before.calls.iter().enumerate() {
-            if last.replace(awaited) != Some(awaited) {
-                logged = entries_behind(shard, before.last);
-            }
-            if now.iter().any(|(_, still, _)| *still == caller) {
-                continue;
-            }
-            // Behind one that waited less, it is there because it was refused and asked again.
-            let waited_less = |other: &CallId| {
-                before
-                    .calls
-                    .range(place + 1..)
-                    .any(|(what, _, call)| (*what, call) == (awaited, other))
-            };
-            let at = logged.iter().position(|logged| *logged == call).filter(|_| stayed);
-            let may_wait_again = [CacheApply::KIND, CacheBatch::KIND].contains(&caller.kind);
-            match at.filter(|&at| may_wait_again || !logged[..at].iter().any(waited_less)) {
-                Some(at) if may_wait_again => drop(logged.remove(at)),
-                Some(at) => drop(logged.drain(..=at)),
-                // Nobody is owed an answer over a connection that is gone.
-                None if !engine.is_connected(caller.conn) => {}
-                None => {
-                    self.owed.insert((caller.conn.index, caller.request));
-                }
-            }
-        }
-        Ok(())
     }
 
     /// A node answers a client.
     pub(crate) fn on_answers(&mut self, conn: u32, mut bytes: &[u8]) {
-        while !self.owed.is_empty()
+        while !(self.owed.is_empty() && self.left.is_empty())
             && let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX)
         {
             bytes = &bytes[frame.used..];
-            self.owed.remove(&(conn, frame.header.request));
+            let answered = (conn, frame.header.request);
+            self.owed.remove(&answered);
+            for left in &mut self.left {
+                left.calls.retain(|(_, caller, _)| (caller.conn.index, caller.request) != answered);
+            }
         }
     }
 
     /// A node's answers of a turn were sent.
     pub(crate) fn on_answered(&mut self, node: u32) -> Result<(), String> {
         let node = node + 1;
+        let missing = self.left.drain(..).filter_map(|left| left.first_missing());
+        self.owed.extend(missing.map(|caller| (caller.conn.index, caller.request)));
         match self.owed.pop_first() {
             None => Ok(()),
             Some((conn, request)) => Err(format!(
                 "node {node} neither proposed nor answered request {request} of connection {conn}, which waited"
             )),
         }
+    }
+}
+
+impl Left {
+    /// Returns the first request that is not in the log after those that were staged earlier for the same reason.
+    fn first_missing(&self) -> Option<Caller> {
+        for same_reason in self.calls.chunk_by(|a, b| a.0 == b.0) {
+            let mut logged = self.logged.clone();
+            for (_, caller, call) in same_reason {
+                let Some(at) = logged.iter().position(|it| it == call) else {
+                    return Some(*caller);
+                };
+                let may_wait_again = [CacheApply::KIND, CacheBatch::KIND].contains(&caller.kind);
+                logged.drain(if may_wait_again { at } else { 0 }..=at);
+            }
+        }
+        None
     }
 }
 

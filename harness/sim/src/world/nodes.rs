@@ -153,7 +153,7 @@ impl World {
         }
         self.watch.on_mail(at.node, engine)?;
         self.watch.circles.on_turn(self.now, &mut self.watch.models)?;
-        self.stages.on_turn((at.node, node.life), engine)?;
+        self.stages.on_turn((at.node, node.life), engine);
         self.check_pages(at)?;
         Ok(did)
     }

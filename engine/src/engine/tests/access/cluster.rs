@@ -4,7 +4,7 @@ use super::super::trio::Trio;
 use super::*;
 use crate::ids::SessionId;
 use wire::limits::PEER_FRAME_BYTES_MAX;
-use wire::message::AuthRead;
+use wire::message::{AuthRead, Delivery, QueueAck, QueuePop, QueuePush};
 
 fn connect(trio: &mut Trio, at: usize, client: Client, credential: &Credential) {
     let hello =
@@ -96,6 +96,34 @@ fn a_new_leader_knows_the_owner_of_a_session_that_it_has_not_applied() {
     trio.pass(100);
     trio.answers.retain(|(at, _)| *at == new);
     assert_eq!(codes(&mut trio), [BUSY, None]);
+}
+
+#[test]
+fn a_new_leader_takes_no_ack_before_it_knows_the_owner_of_the_delivery() {
+    let (mut trio, session, name) = (cluster(), [9; 16], &b"a/queue"[..]);
+    let (old, call) =
+        (trio.leader(), |sequence| wire::Call { session, sequence, answered_below: 1 });
+    let others = trio.others(old);
+    send(&mut trio, old, A, SessionOpen { session, ttl_ms: 60_000 });
+    send(&mut trio, old, A, QueuePush { call: call(1), priority: 0, name, payload: b"" });
+    send(&mut trio, old, A, QueuePop { call: call(2), wait_ms: 0, visibility_ms: 60_000, name });
+    // The followers get the entries, but do not hear that they are committed.
+    trio.turn(old);
+    trio.mute.extend(0..3);
+    trio.deliver();
+    let (_, popped) = trio.answers.pop().unwrap();
+    let Delivery { id, delivery, .. } = Delivery::decode(&popped.body).unwrap();
+    trio.isolate(old);
+    trio.until(5000, |trio| others.iter().any(|at| trio.leads(*at)));
+    let new = others.into_iter().find(|at| trio.leads(*at)).unwrap();
+    assert_eq!(machine_of(trio.shard(new)).principal_of_delivery(id, delivery), None);
+    codes(&mut trio);
+    for expected in [BUSY, None] {
+        send(&mut trio, new, A, QueueAck { call: call(3), id, delivery, name });
+        trio.mute.clear();
+        trio.pass(100);
+        assert_eq!(codes(&mut trio), [expected]);
+    }
 }
 
 #[test]

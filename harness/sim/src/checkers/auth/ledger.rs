@@ -36,6 +36,8 @@ struct Session {
     owner: PrincipalId,
     /// The time until which a leader has guaranteed its life.
     promised: Time,
+    /// A lease also ends when it owns nothing, whatever its TTL.
+    is_lease: bool,
 }
 
 /// The state of one shard.
@@ -199,13 +201,16 @@ impl ShardLedger {
         };
         let ended: Vec<Id> = self.live.keys().copied().filter(is_over).collect();
         for id in ended {
-            let Session { owner, promised } = self.live.remove(&id).expect("it was listed");
-            if id[15] != HOLDER_MARK || named.contains(&id) {
+            let Session { owner, promised, is_lease } =
+                self.live.remove(&id).expect("it was listed");
+            let holds_lock = self.held.values().any(|holder| *holder == id);
+            let is_unused_lease = is_lease && !holds_lock && !due.contains(&id);
+            if id[15] != HOLDER_MARK || named.contains(&id) || is_unused_lease {
                 continue;
             }
             let (owner, early) = (owner.0, promised.max(now).since(now));
             hold!(early.is_zero(), "a session of principal {owner} ends {early:?} before its TTL");
-            if self.held.values().any(|holder| *holder == id) {
+            if holds_lock {
                 cells.add("holder's lock", "freed by its session's TTL");
             }
         }
@@ -220,7 +225,8 @@ impl ShardLedger {
         };
         for id in sessions_of(request) {
             if machine.session_ttl(SessionId(id)).is_some() && !self.live.contains_key(&id) {
-                self.live.insert(id, Session { owner, promised: Time(0) });
+                let is_lease = own_session(request) != Some(id);
+                self.live.insert(id, Session { owner, promised: Time(0), is_lease });
                 self.owners.entry(id).or_default().insert(owner);
             }
         }

@@ -177,6 +177,11 @@ impl LockChecker {
         }
     }
 
+    /// Whether the claim of an unfinished attempt has ever had the lock.
+    pub(crate) fn was_granted(&self, at: (u32, u64)) -> bool {
+        self.unfinished.get(&at).is_some_and(|id| self.claims[*id].was_granted)
+    }
+
     /// The shard has answered an attempt's last lock request.
     pub(crate) fn on_answered(&mut self, now: Time, at: (u32, u64)) {
         self.end_attempt(now, at);

@@ -270,9 +270,15 @@ impl Gateway {
         match self.exchanges.remove(&exchange).expect("an open call has an exchange") {
             Exchange::Lock(mut acquisition, waits_until) => {
                 let has_lease = matches!(it.ask.request(), Request::Lock(LockRequest::LockAcquireAs(it)) if it.ttl_ms > 0);
-                let is_ended = has_lease && answer == Answer::Refused(Code::OwnerUnknown);
-                hold!(!is_ended || front.now >= waits_until, "a lease ends while it waits");
-                if self.advance(exchange, &mut acquisition, answer, front) == Progress::Next {
+                let is_early = has_lease
+                    && answer == Answer::Refused(Code::OwnerUnknown)
+                    && front.now < waits_until;
+                let was_granted = front.checker().locks.was_granted((self.id, exchange));
+                hold!(!is_early || was_granted, "a lease ends while it waits");
+                let goes_on =
+                    self.advance(exchange, &mut acquisition, answer, front) == Progress::Next;
+                hold!(!is_early || goes_on, "a wait ends with the lease of an unreported grant");
+                if goes_on {
                     self.exchanges.insert(exchange, Exchange::Lock(acquisition, waits_until));
                 }
             }
