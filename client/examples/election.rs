@@ -1,28 +1,23 @@
 //! One of several processes leads, and all know which: `cargo run -p client --example election -- 10.0.0.1:80` on each
 //! machine, with a node at 127.0.0.1:7400. Without an address it tells who leads, and who comes next.
 
-use client::{Client, Code, Error, LockGuard};
+use client::{Client, Error, LockGuard};
 use std::time::Duration;
 use std::{env, iter, thread};
 
 /// Who holds this lock leads.
 pub const OFFICE: &str = "leader/{billing}";
-/// The longest wait that there is.
-const WAIT: Duration = Duration::from_secs(600);
 
 /// Waits until this process leads. It leads as long as the guard is valid, and resigns by releasing it.
 ///
 /// Others find it at `address`, which has at most 50 bytes and no blank.
 pub fn campaign(client: &Client, address: &str) -> Result<LockGuard, Error> {
     loop {
-        match client.lock(OFFICE).note(address).wait(WAIT).acquire().wait() {
-            Err(error) if error.code() == Some(Code::LockTimeout) => {}
-            Err(error) => return Err(error),
-            Ok(office) => {
-                // A line of the lock's name: whoever observes is told.
-                client.cache().put(OFFICE, []).under(&office).wait()?;
-                return Ok(office);
-            }
+        let office = client.lock(OFFICE).note(address).acquire_within(Duration::MAX).wait()?;
+        // Observers watch the key with the lock's name.
+        match client.cache().put(OFFICE, []).under(&office).wait() {
+            Err(error) if error.is_transient() => {}
+            written => return written.map(|_| office),
         }
     }
 }
@@ -41,7 +36,13 @@ pub fn observe(
     client: &Client,
 ) -> Result<impl Iterator<Item = Result<Option<String>, Error>>, Error> {
     let elections = client.cache().watch(OFFICE).wait()?;
-    Ok(iter::once(leader(client)).chain(elections.map(|told| told.and_then(|_| leader(client)))))
+    let read = move || loop {
+        match leader(client) {
+            Err(error) if error.is_transient() => {}
+            found => return found,
+        }
+    };
+    Ok(iter::once(read()).chain(elections.map(move |change| change.and_then(|_| read()))))
 }
 
 fn main() -> Result<(), Error> {

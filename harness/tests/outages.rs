@@ -1,18 +1,24 @@
-//! TTLs and delays count the time for which all nodes were down; sessions and locks do not.
+//! Outages of the whole cluster: TTLs count that time, and the clients' loops and long waits outlast it.
 
-use crate::common::{servers, three_nodes};
-use client::Client;
+use crate::common::{program, servers, three_nodes};
+use client::topic::{Consumer, ConsumerOptions, Policy};
+use client::{Client, Error};
 use harness::cluster::{Cluster, ClusterConfig};
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
 const TTL: Duration = Duration::from_secs(4);
+const OUTAGE: Duration = Duration::from_secs(30);
+const IDLE: Duration = Duration::from_secs(1);
 
 /// Waits until the cluster is at the level that counts outages, and every node has saved a stamp.
 fn wait_for_stamps(cluster: &Cluster) {
     let until = Instant::now() + Duration::from_secs(60);
     while !cluster.nodes().iter().all(|node| node.data_dir.join("engine-00/stamp").exists()) {
         assert!(Instant::now() < until, "a node writes no stamp");
-        std::thread::sleep(Duration::from_millis(50));
+        sleep(Duration::from_millis(50));
     }
 }
 
@@ -27,7 +33,7 @@ fn a_key_whose_ttl_ended_during_an_outage_is_not_served_after_it() {
         client.cache().put("long", "v").ttl(1_000 * TTL).wait().expect("it is put");
         client.close();
         (1..=nodes).for_each(|node| cluster.kill(node).expect("it is killed"));
-        std::thread::sleep(TTL + Duration::from_secs(2));
+        sleep(TTL + Duration::from_secs(2));
         (1..=nodes).for_each(|node| cluster.spawn(node, &[]).expect("it starts again"));
         cluster.wait_leaders().expect("every shard has a leader");
 
@@ -35,4 +41,88 @@ fn a_key_whose_ttl_ended_during_an_outage_is_not_served_after_it() {
         let has = |key| client.cache().get(key).wait().expect("it is read").is_some();
         assert_eq!((has("short"), has("long")), (false, true), "with {nodes} node(s)");
     }
+}
+
+/// A command of the tool, which is killed when this is dropped.
+struct Tool(Child);
+
+impl Tool {
+    fn start(cluster: &Cluster, line: &str) -> Tool {
+        let mut command = Command::new(program("tercet"));
+        command.args(["--servers", &servers(cluster)[0]]).args(line.split(' '));
+        Tool(command.stdout(Stdio::piped()).spawn().expect("the tool starts"))
+    }
+
+    fn prints(mut self, text: &str) -> bool {
+        let lines = BufReader::new(self.0.stdout.take().expect("it is piped")).lines();
+        lines.map_while(Result::ok).any(|line| line.contains(text))
+    }
+}
+
+impl Drop for Tool {
+    fn drop(&mut self) {
+        let _ended = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+/// Returns a consumer that has taken the first of 5 messages.
+fn busy_consumer(client: &Client, prefetch: u32) -> Result<Consumer, Error> {
+    let queue = client.topic(format!("backlog{prefetch}")).without_creating();
+    queue.send_all(["job"; 5]).wait()?;
+    let mut consumer = queue.consumer(ConsumerOptions { prefetch, ..ConsumerOptions::DEFAULT });
+    consumer.next(IDLE).wait()?.expect("a message is ready").ack().wait()?;
+    Ok(consumer)
+}
+
+/// Consumes until the queue is idle, and counts the acknowledged messages.
+fn consume_all(mut consumer: Consumer) -> Result<usize, Error> {
+    let mut acked = 0;
+    while let Some(message) = consumer.next(IDLE).wait()? {
+        acked += usize::from(message.ack().wait().is_ok());
+    }
+    Ok(acked)
+}
+
+#[test]
+fn the_loops_and_long_waits_of_the_library_and_the_tool_survive_an_outage() -> Result<(), Error> {
+    let mut cluster = Cluster::start(ClusterConfig { nodes: 1, ..three_nodes("waits") }).unwrap();
+    let client = Client::connect(servers(&cluster))?;
+    client.topic("jobs").create(Policy { trace_one_in: 1, ..Policy::DEFAULT }).wait()?;
+    let guard = client.lock("report").acquire().wait()?;
+    let tools = [
+        ("cache watch config/", "config/colour"),
+        ("queue tail jobs", "pushed"),
+        ("queue work jobs --count 1 -- cat", "late"),
+        ("lock run report --wait 1h -- echo granted", "granted"),
+    ];
+    let tools = tools.map(|(line, prints)| (line, Tool::start(&cluster, line), prints));
+    let (acquire, mut watch) = (
+        client.lock("report").acquire_within(Duration::MAX),
+        client.cache().watch("config/").wait()?,
+    );
+    let (granted, changed) = (spawn(|| acquire.wait()), spawn(move || watch.next()));
+    while client.locks().show("report").wait()?.waiters < 2 {
+        sleep(IDLE / 10);
+    }
+    let mut idle = client.topic("quiet").consumer(ConsumerOptions::DEFAULT);
+    assert!(idle.next(IDLE).wait()?.is_none());
+    let consumers = [idle, busy_consumer(&client, 0)?, busy_consumer(&client, 1)?];
+
+    cluster.kill(1).unwrap();
+    let consumed = consumers.map(|consumer| spawn(|| consume_all(consumer)));
+    sleep(OUTAGE);
+    assert!(!consumed.iter().any(|it| it.is_finished()) && !guard.is_valid());
+    cluster.restart(1, &[]).unwrap();
+
+    let [idle, plain, prefetched] = consumed.map(|it| it.join().unwrap().unwrap());
+    // A message that was prefetched by the lost session may still be in flight.
+    assert!(idle == 0 && plain == 4 && prefetched >= 3, "{idle}, {plain}, {prefetched}");
+    client.cache().put("config/colour", "red").wait()?;
+    client.topic("jobs").send("late").wait()?;
+    assert_eq!(changed.join().unwrap().unwrap()?.value, "red");
+    assert!(granted.join().unwrap()?.is_valid() && !guard.is_valid());
+    for (line, tool, text) in tools {
+        assert!(tool.prints(text), "{line}");
+    }
+    Ok(())
 }

@@ -71,7 +71,8 @@ pub struct Topology {
     pub cluster: [u8; 16],
     /// The current number of shards, including those that an unfinished split has added.
     pub shards: u32,
-    /// The nodes, sorted by id.
+    /// The nodes, sorted by id. In a cluster of one node that is unreachable at its advertised
+    /// address, that node has the address at which it answered.
     pub nodes: Vec<Node>,
     /// The placement of each shard, in shard order.
     pub placement: Vec<Placement>,
@@ -131,7 +132,7 @@ impl Transport {
 
     /// Like [`topology`], through this transport.
     pub fn topology(&self, addresses: &[String]) -> Result<Topology, Error> {
-        let maps = self.ask_maps(addresses);
+        let maps = self.ask_maps(addresses, Transport::reachable_map);
         let answers = addresses.iter().zip(&maps);
         match conflict(
             answers.filter_map(|(at, map)| Some((at.as_str(), map.as_ref().ok()?.cluster))),
@@ -141,13 +142,22 @@ impl Transport {
         }
     }
 
+    /// Returns the nodes with their advertised addresses, even if the only one is unreachable there.
+    ///
+    /// # Errors
+    /// [`Error::Connect`] if no node answers.
+    pub fn advertised_nodes(&self, addresses: &[String]) -> Result<Vec<Node>, Error> {
+        let maps = self.ask_maps(addresses, |it, address| open(it, address, 0)?.map());
+        Ok(newest(addresses, maps)?.nodes)
+    }
+
     /// Like [`topology_of`], through this transport.
     pub fn topology_of(
         &self,
         cluster: [u8; 16],
         addresses: &mut Vec<String>,
     ) -> Result<Topology, Error> {
-        let mut maps = self.ask_maps(addresses);
+        let mut maps = self.ask_maps(addresses, Transport::reachable_map);
         let asked = addresses.clone();
         for (address, map) in asked.iter().zip(&mut maps) {
             if map.as_ref().is_ok_and(|map| map.cluster != cluster) {
@@ -238,11 +248,29 @@ impl Transport {
         }
     }
 
+    /// Reads a node's map. A lone node is listed at `address` unless its advertised one leads to it.
+    fn reachable_map(&self, address: &str) -> Result<ClusterMap, ConnectionError> {
+        let mut dialled = open(self, address, 0)?;
+        let (mut map, Welcome { node, cluster, .. }) = (dialled.map()?, dialled.welcome);
+        let is_same = |it: Open| (it.welcome.node, it.welcome.cluster) == (node, cluster);
+        if map.nodes.len() == 1
+            && let Some(only) = map.nodes.get_mut(&node).filter(|it| it.address != address)
+            && !open(self, &only.address, 0).is_ok_and(is_same)
+        {
+            only.address = address.into();
+        }
+        Ok(map)
+    }
+
     /// Asks all nodes for the topology. It asks again for a while if none answers and one refuses the credential.
-    fn ask_maps(&self, addresses: &[String]) -> Vec<Result<ClusterMap, ConnectionError>> {
+    fn ask_maps(
+        &self,
+        addresses: &[String],
+        ask: fn(&Transport, &str) -> Result<ClusterMap, ConnectionError>,
+    ) -> Vec<Result<ClusterMap, ConnectionError>> {
         let begun = Instant::now();
         loop {
-            let maps = at_once(addresses, |address| open(self, address, 0)?.map());
+            let maps = at_once(addresses, |address| ask(self, address));
             let is_denied =
                 maps.iter().any(|it| it.as_ref().is_err_and(|why| why.denial().is_some()));
             if !is_denied || maps.iter().any(Result::is_ok) || begun.elapsed() >= CREDENTIAL_GRACE {

@@ -6,7 +6,7 @@ use crate::runtime::call::{Given, Op};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::io::park::block_until;
+use crate::runtime::io::park::{block_until, wait_timeout};
 use crate::runtime::operation::Operation;
 use crate::runtime::paging::hash_of_prefix;
 use crate::runtime::pending::Pending;
@@ -161,19 +161,35 @@ impl Watch {
         Position { cluster: self.cluster, first, cursors }
     }
 
-    /// Returns a future for the next change. Dropping the future loses no change.
+    /// Returns a future for the next change, which waits through outages. Dropping the future loses
+    /// no change.
     ///
     /// # Errors
     /// The code `ChangesForgotten` if changes were missed. Any other error comes from a request to
     /// a shard, and the call can be retried.
     pub fn changed(&mut self) -> impl Future<Output = Result<Change, Error>> {
+        poll_fn(|context| {
+            loop {
+                match self.poll(context) {
+                    Poll::Ready(Err(Error::Deadline { .. })) => {}
+                    polled => return polled,
+                }
+            }
+        })
+    }
+
+    /// Like [`Watch::changed`], but it reports outages.
+    ///
+    /// # Errors
+    /// Also [`Error::Deadline`] whenever a shard has not answered within the client's deadline.
+    pub fn changed_or_error(&mut self) -> impl Future<Output = Result<Change, Error>> {
         poll_fn(|context| self.poll(context))
     }
 
-    /// Blocks until the next change, or returns `None` if there is none within `timeout`.
+    /// Blocks until the next change, or returns `None` if none arrives within `timeout`.
     ///
     /// # Errors
-    /// See [`Watch::changed`].
+    /// See [`Watch::changed_or_error`].
     pub fn next_within(&mut self, timeout: Duration) -> Result<Option<Change>, Error> {
         block_until(Moment::now() + timeout, |context| self.poll(context)).transpose()
     }
@@ -242,9 +258,9 @@ impl Watched {
 impl Iterator for Watch {
     type Item = Result<Change, Error>;
 
-    /// Blocks until the next change. Returns `None` after an error that ended the watch.
+    /// Blocks until the next change, also through outages. Returns `None` after an error that ended the watch.
     fn next(&mut self) -> Option<Result<Change, Error>> {
-        if self.has_ended { None } else { self.next_within(Duration::MAX).transpose() }
+        if self.has_ended { None } else { wait_timeout(&mut self.changed(), Duration::MAX) }
     }
 }
 

@@ -88,10 +88,17 @@ impl Delegate {
         order: LockOrder,
         acquire: &LockAcquireFor<'_>,
     ) -> Result<Granted, Error> {
-        let note = crate::locks::full_note(
-            &self.handle.shared().whoami,
-            &String::from_utf8_lossy(acquire.note),
-        );
+        self.acquire_for(&self.handle.shared().whoami, order, acquire).await
+    }
+
+    /// Like [`Delegate::acquire`], but the note is prefixed with `holder`.
+    pub async fn acquire_for(
+        &self,
+        holder: &str,
+        order: LockOrder,
+        acquire: &LockAcquireFor<'_>,
+    ) -> Result<Granted, Error> {
+        let note = crate::locks::full_note(holder, &String::from_utf8_lossy(acquire.note));
         let acquire = LockAcquireFor { note: note.as_bytes(), ..*acquire };
         self.run(Acquisition::acquire(Moment::now(), order, &acquire, self.random())).await
     }

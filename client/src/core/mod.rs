@@ -205,6 +205,9 @@ pub struct Core<A> {
     birth_shards: Option<u32>,
     /// By address: the node that last welcomed a connection there, and its number of engines, which is newer than any topology's.
     engine_counts: BTreeMap<Arc<str>, (u32, u32)>,
+    /// In a cluster of one node: its id, and the address at which it answered. That replaces its
+    /// advertised address, which a port mapping or another network can make unreachable.
+    lone_node: Option<(u32, Arc<str>)>,
     /// By shard: the connection to its leader, as far as it was looked up.
     ways: Vec<Option<LinkId>>,
     fetch: Fetch,
@@ -262,6 +265,7 @@ impl<A: ShardRequest> Core<A> {
             layout,
             birth_shards: None,
             engine_counts: BTreeMap::new(),
+            lone_node: None,
             ways: vec![None; layout.count() as usize],
             unready: map.is_none().then(|| (now, now + settings.ready_within)),
             seeds: SeedCheck::of(&settings.addresses).filter(|_| map.is_none()),

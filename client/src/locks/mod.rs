@@ -23,6 +23,7 @@
 mod inspect;
 mod acquire;
 pub(crate) mod text;
+mod revocations;
 mod watch;
 
 pub use acquire::{Lock, LockGuard, Semaphore, Transaction};

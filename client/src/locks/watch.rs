@@ -84,6 +84,27 @@ impl Held {
         Some(Error::SessionLost { subject, why })
     }
 
+    /// Records a node's refusal if it means that the grant is lost, and returns whether it does.
+    pub fn note_loss(&self, error: &Error) -> bool {
+        let is_loss =
+            matches!(error.code(), Some(Code::Taken | Code::NotHolder | Code::SessionUnknown));
+        if is_loss {
+            self.told.get_or_init(|| error.clone());
+        }
+        is_loss
+    }
+
+    /// Returns the request that waits for `news` of this grant, and is refused if the grant is lost.
+    pub fn request(&self, news: News, wait: Duration) -> Op {
+        Op::new(LockWatch {
+            session: self.tenure.life.id,
+            fence: self.fence,
+            waiters_min: news.waiters_min(),
+            wait_ms: millis(wait),
+            name: &self.name,
+        })
+    }
+
     /// Waits for `news` of this grant. The wait does not keep the client alive.
     pub fn watch<T>(
         self: &Arc<Held>,
@@ -190,15 +211,8 @@ impl Notices {
         if let Some(error) = held.lost(cx.now) {
             return self.end(key, &Err(error), cx);
         }
-        let op = Op::new(LockWatch {
-            session: held.tenure.life.id,
-            fence: held.fence,
-            waiters_min: key.1.waiters_min(),
-            wait_ms: millis(NOTICE_WAIT),
-            name: &held.name,
-        });
         let limit = held.until().since(cx.now).min(2 * NOTICE_WAIT);
-        cx.submit(token_of(key), op, limit);
+        cx.submit(token_of(key), held.request(key.1, NOTICE_WAIT), limit);
     }
 
     /// No node is asked for a while, at most until the lease ends.
@@ -237,10 +251,7 @@ impl Task for Notices {
             }
             Came::Refused { code, by, said } => {
                 let error = Error::refused(op, code, &by, &said);
-                if matches!(code, Code::Taken | Code::NotHolder | Code::SessionUnknown) {
-                    // The first reason is the one to tell.
-                    let _known = watch.held.told.set(error.clone());
-                } else if key.1 == News::Loss {
+                if !watch.held.note_loss(&error) && key.1 == News::Loss {
                     // An older cluster can't tell. What the client's clock says holds all the same.
                     let older = matches!(code, Code::LevelTooLow | Code::UnknownKind);
                     let rest = if older { NOTICE_WAIT } else { NOTICE_REST };

@@ -147,6 +147,18 @@ impl Error {
         }
     }
 
+    /// Returns whether an outage or an election can cause this error, so that the same call may
+    /// succeed later. Check [`Error::is_outcome_unknown`] before you repeat a write.
+    pub fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            Error::Deadline { .. }
+                | Error::OutcomeUnknown { .. }
+                | Error::SessionLost { .. }
+                | Error::Connect { .. }
+        )
+    }
+
     /// Returns whether the call may have been applied despite the error.
     pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, Error::OutcomeUnknown { .. })

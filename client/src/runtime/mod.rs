@@ -17,7 +17,7 @@
 //! | `call` | a call as data: its request, its reply and its slot |
 //! | `io` | the running client: its state, I/O thread, timers and shutdown |
 //! | `handle` | the reference that keeps a client alive |
-//! | `operation`, `pending` | the futures that callers receive |
+//! | `operation`, `joint`, `pending` | the futures that callers receive |
 //! | `submit`, `paging` | making calls to one shard or to all |
 //! | `startup`, `driver` | starting a client with or without an I/O thread |
 //!
@@ -34,6 +34,7 @@ pub(crate) mod driver;
 pub(crate) mod error;
 pub(crate) mod handle;
 pub(crate) mod io;
+pub(crate) mod joint;
 pub(crate) mod net;
 pub(crate) mod operation;
 pub(crate) mod paging;

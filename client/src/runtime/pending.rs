@@ -80,6 +80,12 @@ impl<T> Pending<T> {
         }
     }
 
+    /// Returns whether the call has met no redirect and no failed connection so far.
+    pub(crate) fn is_in_first_attempt(&self) -> bool {
+        let Some(Under::Way { handle, call: Some(call), .. }) = &self.stage else { return false };
+        handle.shared().with(|inner, _| inner.core.is_in_first_attempt(*call))
+    }
+
     /// Of what a client tells by itself.
     pub(crate) fn of_news(
         shared: Arc<Shared>,

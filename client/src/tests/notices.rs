@@ -109,3 +109,16 @@ fn who_waits_for_news_keeps_no_client_alive() {
     let why = lost.wait().unwrap();
     assert!(matches!(why, Error::SessionLost { .. } | Error::Refused { .. }), "{why:?}");
 }
+
+#[test]
+fn a_guard_that_nobody_watches_learns_of_a_revocation_and_a_brief_one_costs_no_request() {
+    let fake = Fake::new(1, 1);
+    let client = config(&fake).session_ttl(ms(3_000)).connect().unwrap();
+    fake.rule(|seen| if seen.kind == LockWatch::KIND { refuse(Code::Taken) } else { Act::Serve });
+    let acquire = |_| client.lock("l").shared().acquire().wait().unwrap();
+    let guards: Vec<_> = (0..100).map(acquire).collect();
+    (0..100).map(acquire).for_each(drop);
+    eventually("all are lost", || !guards.iter().any(|it| it.is_valid()));
+    assert!(guards.iter().all(|it| it.lost().unwrap().code() == Some(Code::Taken)));
+    assert_eq!(fake.seen(LockWatch::KIND).len(), 100);
+}

@@ -54,3 +54,16 @@ fn a_new_leader_is_found_soon_after_a_long_time_without_one() {
     put.wait().unwrap();
     assert!(led.elapsed() < ms(900), "{:?}", led.elapsed());
 }
+
+#[test]
+fn a_timeout_names_the_advertised_address_and_why_it_fails() {
+    let fake = Fake::new(3, 1);
+    fake.stop(1, 1);
+    let client = crate::Config::new([&fake.addresses()[1]]).deadline(ms(500)).connect().unwrap();
+    let error = client.cache().get("k").wait().unwrap_err().to_string();
+    assert!(error.contains(&fake.addresses()[0]) && error.contains("--advertise"), "{error}");
+    assert!(
+        error.contains("closed") || error.contains("reset") || error.contains("pipe"),
+        "{error}"
+    );
+}

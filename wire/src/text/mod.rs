@@ -5,8 +5,10 @@
 
 mod address;
 mod amount;
+mod errno;
 mod name;
 
 pub use address::{Address, HTTP_PORT, PORT, address, addresses, items};
 pub use amount::{DURATION_PATTERN, duration, duration_in, size};
+pub use errno::without_errno;
 pub use name::{Readable, is_printable, shell_word};

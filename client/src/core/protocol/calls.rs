@@ -495,6 +495,12 @@ impl<A: ShardRequest> Core<A> {
         self.calls.get(id.0).is_some()
     }
 
+    /// Returns whether a call was sent once, and awaits its reply on a connection that is still open.
+    pub fn is_in_first_attempt(&self, id: CallId) -> bool {
+        let call = self.calls.get(id.0);
+        call.is_some_and(|call| call.attempts == 1 && matches!(call.place, Place::Flying(_)))
+    }
+
     /// Ends the wait of a call by a call of its own, which needs feature level 6. It stays open until it is answered.
     pub fn end_wait(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };

@@ -335,6 +335,7 @@ impl<A: ShardRequest> Core<A> {
             seeds.on_welcome(now, &link.key.address, welcome.cluster);
         }
         let address = Arc::clone(&link.key.address);
+        self.check_lone_node(&address, welcome.node);
         self.on_engine_count(address, welcome);
         if self.seeds.is_none() {
             self.follow_layout(now, id);
@@ -368,7 +369,10 @@ impl<A: ShardRequest> Core<A> {
         let until = now + self.chance.part_of(full);
         let until = denial.as_ref().map_or(until, |denial| until.min(denial.retry_by(now)));
         self.rests.insert(Arc::clone(&address), Rest { failures, until, why: why.clone(), denial });
-        let lost = Obstacle::Lost(Arc::new((Arc::clone(&address), why)));
+        let lost = match link.up {
+            true => Obstacle::Lost(Arc::new((Arc::clone(&address), why))),
+            false => self.unreachable(Arc::clone(&address)),
+        };
         let mut unanswered = link.others;
         for (key, call) in self.calls.iter().filter(|(_, call)| call.flies_on(id)) {
             unanswered

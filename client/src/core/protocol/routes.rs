@@ -9,10 +9,11 @@ use crate::core::types::outcome::{ConnectionError, Event, Obstacle};
 use crate::core::types::request::ShardRequest;
 use crate::core::{Core, LinkId, Tried};
 use crate::limits::{FETCH_PAUSE_MAX, FETCH_PAUSE_MIN, TOPOLOGY_MAX};
+use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wire::message::{TopologyReply, Welcome};
-use wire::topology::engine_of_group;
+use wire::topology::{Node, engine_of_group};
 
 /// An asking for the topology.
 #[derive(Default)]
@@ -56,9 +57,27 @@ impl<A: ShardRequest> Core<A> {
     fn find_way(&mut self, now: Moment, shard: u32) -> Result<LinkId, NoWay> {
         let key = self.route(shard).map_err(|why| (why, None))?;
         let link = self.link_to(now, &key);
-        let link = link.map_err(|until| (Obstacle::Resting(key.address), Some(until)))?;
+        let link = link.map_err(|until| (self.unreachable(key.address), Some(until)))?;
         self.ways[shard as usize] = Some(link);
         Ok(link)
+    }
+
+    /// Describes the last failure of an address, and where the address came from if it is no seed.
+    pub(in crate::core) fn unreachable(&self, address: Arc<str>) -> Obstacle {
+        let Some(why) = self.rests.get(&address).map(|rest| &rest.why) else {
+            return Obstacle::Resting(address);
+        };
+        let why = match why {
+            ConnectionError::World(_) | ConnectionError::OtherCluster
+                if !self.settings.addresses.contains(&address) =>
+            {
+                ConnectionError::io(&format!(
+                    "{why} (a node advertises this address; see tercetd --advertise)"
+                ))
+            }
+            _ => why.clone(),
+        };
+        Obstacle::Lost(Arc::new((address, why)))
     }
 
     /// Where a shard's leader is, or why that is not known.
@@ -73,7 +92,30 @@ impl<A: ShardRequest> Core<A> {
         let node = self.map.as_ref()?.nodes.get(&node)?;
         let engine = engine_of_group(shard + 1, node.engines);
         let lane = shard / node.engines % self.settings.lanes;
-        Some(LinkKey { address: Arc::from(node.address.as_str()), engine, lane })
+        Some(LinkKey { address: self.address_of(node), engine, lane })
+    }
+
+    fn address_of(&self, node: &Node) -> Arc<str> {
+        self.lone_node
+            .as_ref()
+            .map_or_else(|| Arc::from(node.address.as_str()), |it| Arc::clone(&it.1))
+    }
+
+    /// Returns the only node of a map that came over `from`, with an address at which it is connected.
+    fn find_lone_node(&self, map: &ClusterMap, from: LinkId) -> Option<(u32, Arc<str>)> {
+        let id = *map.nodes.keys().next().filter(|_| map.nodes.len() == 1)?;
+        let is_in_use =
+            |link: &&Link| self.lone_node.as_ref().is_some_and(|it| it.1 == link.key.address);
+        let in_use = self.links.iter().map(|(_, link)| link).filter(is_in_use);
+        let link = in_use.chain(self.links.get(from.0)).find(|link| link.up && link.node == id)?;
+        Some((id, Arc::clone(&link.key.address)))
+    }
+
+    /// Returns to advertised addresses if another node answers at the address of the lone node.
+    pub(in crate::core) fn check_lone_node(&mut self, address: &str, node: u32) {
+        if self.lone_node.take_if(|(id, at)| **at == *address && *id != node).is_some() {
+            self.ways.fill(None);
+        }
     }
 
     /// Somebody says who leads a shard; `node` 0: it is not known. From now on its calls go there.
@@ -247,6 +289,7 @@ impl<A: ShardRequest> Core<A> {
         if self.map.as_ref().is_none_or(|old| old.epoch <= map.epoch) {
             self.ways.clear();
             self.ways.resize(self.layout.count() as usize, None);
+            self.lone_node = self.find_lone_node(&map, link);
             self.map = Some(map);
             self.fetch_zone(now, link);
         }

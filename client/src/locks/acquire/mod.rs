@@ -15,8 +15,10 @@ pub use transaction::Transaction;
 
 pub(crate) use transaction::Owner;
 
+use super::revocations;
 use super::watch::{Contention, Held, News};
 use crate::core::{CallId, Mode, SessionId, surely};
+use crate::limits::BACKOFF_MAX;
 use crate::runtime::call::{Answer, Given, Guard, Op};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
@@ -185,6 +187,34 @@ impl Lock {
         Pending::of_steps(Operation::new(guard))
     }
 
+    /// Waits for the lock for up to `wait`, which has no upper limit and replaces [`Lock::wait`].
+    ///
+    /// The wait survives outages: if the session ends, it joins the end of the wait queue under a
+    /// new one. It also does so every 10 min. In a [`Transaction`] it fails instead when the session
+    /// ends, because the transaction's other locks are lost.
+    pub fn acquire_within(self, wait: Duration) -> Operation<LockGuard> {
+        let (until, longest) = (Moment::now() + wait, Duration::from_millis(WAIT_MS_MAX.into()));
+        let may_resume = self.owner.is_none() && !self.handle.is_guest();
+        Operation::new(async move {
+            let mut left = wait;
+            loop {
+                let result = self.clone().wait(left.min(longest)).acquire().await;
+                let goes_on = match &result {
+                    Ok(guard) => may_resume && guard.held.tenure.lost(Moment::now()).is_some(),
+                    Err(error) if error.code() == Some(Code::LockTimeout) => left > longest,
+                    Err(error) => may_resume && error.is_transient(),
+                };
+                let again_at = Moment::now() + BACKOFF_MAX;
+                left = until.since(again_at);
+                if !goes_on || left.is_zero() {
+                    return result;
+                }
+                drop(result);
+                self.handle.sleep(again_at).await?;
+            }
+        })
+    }
+
     /// Sends the acquire.
     fn ask(self, Owner { transaction, begun_ms }: Owner) -> Pending<LockGuard> {
         let Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, .. } = self;
@@ -295,7 +325,7 @@ pub(crate) fn full_note(whoami: &str, what_for: &str) -> String {
 /// The lock can be lost while the guard exists: the session ends, no heartbeat is confirmed within
 /// the session's TTL, or the lease expires. The guard detects expiry by its own clock, never later
 /// than the cluster does. It learns of a [revocation](super::Locks::revoke) immediately if
-/// [`LockGuard::until_lost`] has been called, and otherwise at its release or next guarded write.
+/// [`LockGuard::until_lost`] has been called, and otherwise within one session TTL.
 ///
 /// A process can pause for any time after checking [`LockGuard::is_valid`]. For safety, pass the
 /// [fencing token](LockGuard::fence) to the protected resource, and make the resource reject tokens
@@ -333,6 +363,7 @@ impl LockGuard {
         let tenure = answer.tenure.expect("a grant is stamped");
         let until = lease.map_or(Moment::MAX, |lease| answer.granted_at + surely(lease));
         let held = Held::new(name, fence, tenure, until);
+        revocations::register(&handle, &held);
         LockGuard {
             handle,
             held,
@@ -498,6 +529,7 @@ impl LockGuard {
             if let Some((back, _)) = answer.undo {
                 let Held { name, tenure, .. } = &*self.held;
                 let held = Held::new(name.clone(), fence, Arc::clone(tenure), self.held.until());
+                revocations::register(&self.handle, &held);
                 if let Some(grants) = &self.grants {
                     grants.remove(&self.held);
                     grants.add(&held);

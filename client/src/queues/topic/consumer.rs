@@ -46,7 +46,7 @@ impl ConsumerOptions {
 /// A consumer that receives from all partitions of a topic in turn, including partitions added
 /// later. Created by [`Topic::consumer`].
 ///
-/// It serves one receive at a time, and survives leader elections and session loss. Dropping it
+/// It serves one receive at a time, and survives elections, outages and session loss. Dropping it
 /// gives back its prefetched messages. Call [`Consumer::drain`] to wait for that before you close
 /// the client.
 pub struct Consumer {
@@ -76,26 +76,44 @@ impl Topic {
         most: usize,
         wait: Duration,
     ) -> Operation<Vec<Received>> {
+        let wish = Wish { most, until: Moment::now() + wait };
         if how.side == SubQueue::Live && how.fill == Fill::Spread && !how.overflow {
-            let wish = Wish { most, until: Moment::now() + wait };
             return self.steps(|topic| async move {
                 topic.vet_receive(&how, most)?;
                 pop::run(topic, how, wish).await
             });
         }
-        let mut consumer = self.consumer(ConsumerOptions { prefetch: 0, ..how });
-        Operation::new(async move {
-            let batch = consumer.next_batch(most, wait).await?;
-            consumer.take_error().filter(|_| batch.is_empty()).map_or(Ok(batch), Err)
+        let mut lanes = Lanes::new(self.clone(), ConsumerOptions { prefetch: 0, ..how });
+        self.steps(|topic| async move {
+            loop {
+                match poll_fn(|context| lanes.poll_or_error(context, wish)).await {
+                    Err(error) if topic.is_transient(&error) && Moment::now() < wish.until => {}
+                    Ok(none) if none.is_empty() => {
+                        return lanes.trouble.take().map_or(Ok(none), Err);
+                    }
+                    result => return result,
+                }
+            }
         })
     }
 }
 
 impl Consumer {
-    /// Receives the next message, or returns `None` if none arrives within `wait`. It may take
-    /// longer than `wait` while replies are outstanding.
+    /// Receives the next message, or returns `None` if none arrives within `wait`.
+    ///
+    /// `None` means that every partition is empty, so the call outlasts `wait` for as long as a
+    /// partition does not answer. [`Consumer::next_or_error`] returns during an outage.
     pub fn next(&mut self, wait: Duration) -> Operation<Option<Received>> {
         let batch = self.next_batch(1, wait);
+        Operation::new(async move { Ok(batch.await?.pop()) })
+    }
+
+    /// Like `next`, but also returns the [transient](Error::is_transient) errors that `next` waits
+    /// through. The consumer remains usable after them.
+    pub fn next_or_error(&mut self, wait: Duration) -> Operation<Option<Received>> {
+        let (lanes, wish) =
+            (Arc::clone(&self.lanes), Wish { most: 1, until: Moment::now() + wait });
+        let batch = poll_fn(move |context| lock(&lanes).poll_or_error(context, wish));
         Operation::new(async move { Ok(batch.await?.pop()) })
     }
 

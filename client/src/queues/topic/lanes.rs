@@ -10,6 +10,8 @@
 //! # Invariants
 //! - A taken message is handed out alone or given back, so a suspect never shares a batch.
 //! - A lane pauses after a failure. No lane waits for another for longer than [`TAKE_TIMEOUT`].
+//! - An empty result needs each partition's reply that it is empty. That reply either came after
+//!   the end of the wait, or was followed by a long poll that has not been interrupted.
 
 use super::receive::{Stock, Wish};
 use super::{AckKind, ConsumerOptions, Fill, Received, Topic};
@@ -37,6 +39,8 @@ pub(super) struct Lanes {
     tend_at: Moment,
     /// The version of the policy for which nothing is left to do.
     tended: u64,
+    /// The end of the wait that polled last. A reply that the next wait finds may be old.
+    polled_until: Moment,
     alarm: Option<(Moment, Sleep)>,
     pub trouble: Option<Error>,
 }
@@ -44,6 +48,8 @@ pub(super) struct Lanes {
 enum Lane {
     /// Until then; after that it looks.
     Resting(Moment),
+    /// The same, after the partition did not answer.
+    Unreachable(Moment),
     Asking(Asked, Pending<Stock>),
     Rung,
     Holding(Asked, Stock),
@@ -53,8 +59,10 @@ enum Lane {
 enum Asked {
     /// For its share, without a wait: nobody is told "nothing" before the answer.
     Look,
-    /// For its share, with a wait.
-    Stand,
+    /// For its share, with a wait. `empty_at` is the time of the preceding reply, if that was "empty" and its time is known.
+    Stand { empty_at: Option<Moment> },
+    /// A `Stand` whose wait was cancelled. It may still bring messages.
+    Cancelled,
     /// For what the application waits for. Other lanes wait until then.
     Take { most: usize, until: Moment },
 }
@@ -70,6 +78,7 @@ impl Lanes {
             tending: None,
             tend_at: Moment(0),
             tended: 0,
+            polled_until: Moment(0),
             alarm: None,
             trouble: None,
         }
@@ -84,21 +93,34 @@ impl Lanes {
         loop {
             let now = Moment::now();
             self.tend(now, context)?;
+            let was_waiting = std::mem::replace(&mut self.polled_until, wish.until) == wish.until;
             for at in 0..self.lanes.len() {
-                while self.advance(now, at, context)? {}
+                while self.advance(now, at, was_waiting, context)? {}
             }
-            match self.next_lane(now).map(|at| (at, &self.lanes[at])) {
-                Some((at, Lane::Rung)) => {
+            match self.next_lane(now) {
+                Some(at) if matches!(self.lanes[at], Lane::Rung) => {
                     self.ask(at, Asked::Take { most: wish.most, until: now + TAKE_TIMEOUT });
                     continue;
                 }
-                Some((at, _)) => return Poll::Ready(Ok(self.hand_out(at, wish.most))),
-                None if now >= wish.until && !self.expects_answer(now, wish) => {
-                    self.end_takes();
+                Some(at) => return Poll::Ready(Ok(self.hand_out(at, wish.most))),
+                None if now >= wish.until && self.confirm_empty(wish.until) => {
                     return Poll::Ready(Ok(Vec::new()));
                 }
                 None => std::task::ready!(self.sleep(now, wish, context)),
             }
+        }
+    }
+
+    /// Like [`Lanes::poll`], but returns a transient error instead of waiting on.
+    pub fn poll_or_error(
+        &mut self,
+        context: &mut Context<'_>,
+        wish: Wish,
+    ) -> Poll<Result<Vec<Received>, Error>> {
+        let batch = self.poll(context, wish);
+        match self.trouble.take_if(|it| batch.is_pending() && it.is_transient()) {
+            Some(error) => Poll::Ready(Err(error)),
+            None => batch,
         }
     }
 
@@ -115,7 +137,7 @@ impl Lanes {
                 let stock = match lane {
                     Lane::Asking(_, call) => call.await,
                     Lane::Holding(_, stock) => Ok(stock),
-                    Lane::Resting(_) | Lane::Rung => continue,
+                    Lane::Resting(_) | Lane::Unreachable(_) | Lane::Rung => continue,
                 };
                 // A wait that was cut short ends with an error.
                 if let Ok(mut stock) = stock {
@@ -152,7 +174,7 @@ impl Lanes {
             }
         }
         let partitions = self.topic.memory().known.map_or(1, |known| known.policy.partitions);
-        self.lanes.resize_with(partitions as usize, || Lane::Resting(now));
+        self.lanes.resize_with(partitions as usize, || Lane::Resting(Moment(0)));
         Ok(())
     }
 
@@ -170,10 +192,19 @@ impl Lanes {
         &mut self,
         now: Moment,
         at: usize,
+        was_waiting: bool,
         context: &mut Context<'_>,
     ) -> Result<bool, Error> {
+        // After the wait, only an outage lets a pause end. Refused lanes could otherwise take turns for ever.
+        if matches!(self.lanes[at], Lane::Resting(until) if until > self.polled_until)
+            && !self.lanes.iter().any(|it| matches!(it, Lane::Unreachable(_)))
+        {
+            return Ok(false);
+        }
         match &mut self.lanes[at] {
-            Lane::Resting(until) if *until <= now => self.ask(at, Asked::Look),
+            Lane::Resting(until) | Lane::Unreachable(until) if *until <= now => {
+                self.ask(at, Asked::Look)
+            }
             Lane::Holding(_, stock) if !stock.is_fresh(now) => self.lanes[at] = Lane::Rung,
             Lane::Asking(asked, call) => match (*asked, Pin::new(call).poll(context)) {
                 (_, Poll::Pending) => return Ok(false),
@@ -181,15 +212,20 @@ impl Lanes {
                     self.lanes[at] = Lane::Holding(asked, stock)
                 }
                 // Others rang too, and are about to take.
-                (Asked::Stand, Poll::Ready(Ok(_))) if self.how.overflow => {
+                (Asked::Stand { .. }, Poll::Ready(Ok(_))) if self.how.overflow => {
                     self.lanes[at] = Lane::Resting(now + OVERFLOW_GRACE)
                 }
-                (Asked::Look | Asked::Stand, Poll::Ready(Ok(_))) => self.lanes[at] = Lane::Rung,
+                (Asked::Cancelled, Poll::Ready(_)) => self.ask(at, Asked::Look),
+                (Asked::Look | Asked::Stand { .. }, Poll::Ready(Ok(_))) => {
+                    self.lanes[at] = Lane::Rung
+                }
                 (_, Poll::Ready(Ok(_) | Err(Error::Refused { code: Code::QueueEmpty, .. }))) => {
-                    self.ask(at, Asked::Stand)
+                    self.ask(at, Asked::Stand { empty_at: was_waiting.then_some(now) })
                 }
                 (_, Poll::Ready(Err(error))) => {
-                    self.lanes[at] = Lane::Resting(now + BACKOFF_MAX);
+                    let paused =
+                        if error.is_transient() { Lane::Unreachable } else { Lane::Resting };
+                    self.lanes[at] = paused(now + BACKOFF_MAX);
                     self.bear(error)?;
                 }
             },
@@ -212,9 +248,9 @@ impl Lanes {
         self.lanes[at] = Lane::Rung;
         let (most, ahead) = match asked {
             Asked::Take { most, .. } => (most, false),
-            Asked::Look | Asked::Stand => (self.share(), self.share() > 0),
+            _ => (self.share(), self.share() > 0),
         };
-        let wait = if asked == Asked::Stand { RECEIVE_WAIT } else { Duration::ZERO };
+        let wait = if matches!(asked, Asked::Stand { .. }) { RECEIVE_WAIT } else { Duration::ZERO };
         let call = self.topic.receive(at as u32, &self.how, most, ahead, wait);
         self.lanes[at] = Lane::Asking(asked, call);
     }
@@ -238,14 +274,14 @@ impl Lanes {
                 Lane::Holding(asked, stock) => (*asked, &mut stock.messages),
                 // It is next.
                 Lane::Rung => break,
-                Lane::Resting(_) | Lane::Asking(..) => continue,
+                Lane::Resting(_) | Lane::Unreachable(_) | Lane::Asking(..) => continue,
             };
             batch.extend(stock.drain(..stock.len().min(most - batch.len())));
             let is_taken = matches!(asked, Asked::Take { .. });
             if is_taken || stock.is_empty() {
                 match self.share() {
                     0 => self.lanes[at] = Lane::Rung,
-                    _ => self.ask(at, Asked::Stand),
+                    _ => self.ask(at, Asked::Stand { empty_at: None }),
                 }
             }
             self.turn = at + 1;
@@ -263,26 +299,36 @@ impl Lanes {
             if let Lane::Asking(Asked::Take { .. }, _) | Lane::Holding(Asked::Take { .. }, _) =
                 self.lanes[at]
             {
-                self.ask(at, Asked::Stand);
+                self.ask(at, Asked::Stand { empty_at: None });
             }
         }
     }
 
-    /// Whether it is too early to say that there is nothing. That ends with the first failure, or well after the calls' deadline.
-    fn expects_answer(&self, now: Moment, wish: Wish) -> bool {
-        let is_due = |lane: &Lane| match lane {
-            Lane::Asking(Asked::Look, _) => self.trouble.is_none(),
-            lane => matches!(lane, Lane::Asking(Asked::Take { .. }, _)),
-        };
-        let opens = self.lanes.is_empty() && self.tending.is_some();
-        let is_late = now.since(wish.until) / 2 > self.topic.handle.shared().config.deadline;
-        opens || (!is_late && self.lanes.iter().any(is_due))
+    /// Returns whether no partition has a message for this consumer after a wait that ended at
+    /// `until`. It cancels the long polls that leave this in doubt, so that their lanes ask again.
+    fn confirm_empty(&mut self, until: Moment) -> bool {
+        let mut is_empty = !self.lanes.is_empty();
+        for lane in &mut self.lanes {
+            match lane {
+                Lane::Resting(_) => {}
+                Lane::Asking(Asked::Stand { empty_at: Some(at) }, call)
+                    if *at >= until || call.is_in_first_attempt() => {}
+                Lane::Asking(asked @ Asked::Stand { .. }, call) => {
+                    call.cut_short();
+                    (*asked, is_empty) = (Asked::Cancelled, false);
+                }
+                _ => is_empty = false,
+            }
+        }
+        is_empty
     }
 
     /// Is ready when something may be due. One alarm serves many wishes.
     fn sleep(&mut self, now: Moment, wish: Wish, context: &mut Context<'_>) -> Poll<()> {
         let lanes = self.lanes.iter().filter_map(|lane| match lane {
-            Lane::Resting(until) | Lane::Asking(Asked::Take { until, .. }, _) => Some(*until),
+            Lane::Resting(until)
+            | Lane::Unreachable(until)
+            | Lane::Asking(Asked::Take { until, .. }, _) => Some(*until),
             _ => None,
         });
         let ahead = lanes.chain([wish.until, self.tend_at]).filter(|at| *at > now);

@@ -9,11 +9,13 @@ use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, POLICY_CHANGES_MAX, POLICY_READ_EV
 use crate::runtime::call::Op;
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
+use crate::runtime::joint::Joint;
 use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
+use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::Pin;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use wire::message::{QueueConfigure, QueueShow};
@@ -35,6 +37,8 @@ pub(super) struct Memory {
     read_at: Moment,
     /// Nobody waits for it: a partition 0 without a leader holds no other one up.
     reading: Option<Pending<Page>>,
+    /// The lookup that calls share while the policy is unknown, by whether it may create the topic.
+    lookups: [Weak<Joint<Known>>; 2],
     /// Counts the sends: messages without a key go round.
     pub turn: u64,
     /// Counts the pops, whose partitions take turns. A counter shared with sends would make a
@@ -54,7 +58,8 @@ impl Known {
 
 impl Memory {
     pub fn new(turn: u64) -> Memory {
-        Memory { known: None, read_at: Moment(0), reading: None, turn, pops: turn }
+        let lookups = Default::default();
+        Memory { known: None, read_at: Moment(0), reading: None, lookups, turn, pops: turn }
     }
 }
 
@@ -71,6 +76,16 @@ impl Topic {
             }
             let known = topic.remember(&Page::of(outcome?))?;
             Ok((known.version > 0).then_some(known.policy))
+        })
+    }
+
+    /// Returns whether the name is that of a topic, or of a plain queue with messages, schedules or
+    /// waiting consumers.
+    pub fn exists(&self) -> Operation<bool> {
+        self.steps(|topic| async move {
+            Ok(topic.read().await?.version > 0
+                || !topic.is_unused().await?
+                || !topic.schedules().await?.is_empty())
         })
     }
 
@@ -235,8 +250,22 @@ impl Topic {
     pub(super) async fn known(&self) -> Result<Known, Error> {
         match self.recall().filter(|known| known.version > 0 || !self.creates) {
             Some(known) => Ok(known),
-            None => self.open().await,
+            None => {
+                let lookup = self.lookup();
+                poll_fn(|context| lookup.poll(context)).await
+            }
         }
+    }
+
+    /// Joins the lookup that is in progress, or begins one.
+    fn lookup(&self) -> Arc<Joint<Known>> {
+        let mut memory = self.memory();
+        let current = &mut memory.lookups[usize::from(self.creates)];
+        current.upgrade().filter(|it| !it.is_done()).unwrap_or_else(|| {
+            let new = Arc::new(Joint::new(self.steps(|topic| async move { topic.open().await })));
+            *current = Arc::downgrade(&new);
+            new
+        })
     }
 
     fn recall(&self) -> Option<Known> {

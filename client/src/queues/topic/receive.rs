@@ -44,10 +44,8 @@ impl Topic {
     pub(super) fn is_transient(&self, error: &Error) -> bool {
         match error {
             Error::SessionLost { .. } => !self.handle.is_guest(),
-            Error::Deadline { .. }
-            | Error::OutcomeUnknown { .. }
-            | Error::Refused { code: Code::QueueMemory, .. } => true,
-            _ => false,
+            Error::Refused { code: Code::QueueMemory, .. } => true,
+            _ => error.is_transient(),
         }
     }
 

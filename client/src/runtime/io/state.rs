@@ -17,6 +17,7 @@ use crate::runtime::clock::Moment;
 use crate::runtime::config::Config;
 use crate::runtime::error::Error;
 use crate::runtime::net::connections::{Connections, Read, Write};
+use crate::runtime::net::handshake::WRONG_PORT;
 use crate::runtime::net::inbox::Body;
 use bytes::Bytes;
 use mio::Registry;
@@ -276,9 +277,13 @@ impl Inner {
                     self.on_frame(now, link, header, &body);
                 }
             });
-            if let Err(error) = framed {
-                self.connections.close(link);
-                self.core.on_closed(now, link, ConnectionError::Malformed(error));
+            match framed {
+                Ok(()) => {}
+                Err(_) if is_greeting => self.connections.fail(link, WRONG_PORT.into()),
+                Err(error) => {
+                    self.connections.close(link);
+                    self.core.on_closed(now, link, ConnectionError::Malformed(error));
+                }
             }
             self.connections.on_read(read);
         }

@@ -1,13 +1,15 @@
 //! The blocking connections that administrative calls use.
 
-use super::handshake::{CLOSED, NO_ADDRESS, failed, frame_of, look_up, refusal, welcome};
+use super::handshake::{
+    CLOSED, NO_ADDRESS, WRONG_PORT, failed, frame_of, look_up, refusal, welcome,
+};
 use super::secure::Session;
 use super::transport::Transport;
 use super::tunnel::{self, Decryptor, Encryptor};
 use crate::core::{ConnectionError, hello};
 use crate::limits::{CONNECT_MAX, SILENCE_MAX, TLS_HANDSHAKE_MAX};
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{Error as Refusal, Hello, Welcome};
@@ -78,41 +80,50 @@ impl Channel {
             if header.request == 0 && header.kind == Refusal::KIND {
                 return Err(refusal(&body));
             }
-            (header, body) = self.read_frame()?;
+            (header, body) = self.read_frame(within)?;
         }
         Ok((header.kind, body))
     }
 
     /// Connects, sends the bytes that `first` returns, and reads one frame. `first` receives the
     /// credentials if the connection uses TLS.
+    ///
+    /// It tries the host's addresses until one answers with something other than an error frame.
     fn open(
         transport: &Transport,
         address: &str,
         within: Duration,
         first: impl Fn(Option<&[u8]>) -> Vec<u8>,
     ) -> Result<(Channel, Frame), ConnectionError> {
-        let secured = transport.begin(address).map_err(failed)?;
-        let (session, credentials) = secured.map(|it| (it.session, it.credentials)).unzip();
-        let within = if session.is_some() { within.max(TLS_HANDSHAKE_MAX) } else { within };
-        let mut channel = Channel::dial(address, session)?;
-        let frame = channel.exchange(first(credentials.as_deref()), within)?;
-        Ok((channel, frame))
-    }
-
-    fn dial(address: &str, session: Option<Session>) -> Result<Channel, ConnectionError> {
-        let mut last = failed(NO_ADDRESS);
+        let attempt = |target| -> Result<(Channel, Frame), ConnectionError> {
+            let secured = transport.begin(address).map_err(failed)?;
+            let (session, credentials) = secured.map(|it| (it.session, it.credentials)).unzip();
+            let within = if session.is_some() { within.max(TLS_HANDSHAKE_MAX) } else { within };
+            let mut channel = Channel::dial(target, session).map_err(failed)?;
+            let frame = channel.exchange(first(credentials.as_deref()), within)?;
+            Ok((channel, frame))
+        };
+        let (mut refused, mut errors) = (None, Vec::new());
         for target in look_up(address).map_err(failed)? {
-            match TcpStream::connect_timeout(&target, CONNECT_MAX) {
-                Ok(socket) => {
-                    socket.set_nodelay(true).map_err(failed)?;
-                    socket.set_write_timeout(Some(SILENCE_MAX)).map_err(failed)?;
-                    let tls = session.map(tunnel::split);
-                    return Ok(Channel { socket, tls, input: Vec::new(), request: 0 });
+            match attempt(target) {
+                Ok((channel, frame)) if frame.0.kind != Refusal::KIND => {
+                    return Ok((channel, frame));
                 }
-                Err(error) => last = failed(error),
+                Ok(refusal) => refused = Some(refusal),
+                Err(error) => errors.push(error.to_string()),
             }
         }
-        Err(last)
+        errors.dedup();
+        refused.ok_or_else(|| {
+            if errors.is_empty() { failed(NO_ADDRESS) } else { failed(errors.join("; ")) }
+        })
+    }
+
+    fn dial(target: SocketAddr, session: Option<Session>) -> io::Result<Channel> {
+        let socket = TcpStream::connect_timeout(&target, CONNECT_MAX)?;
+        socket.set_nodelay(true)?;
+        socket.set_write_timeout(Some(SILENCE_MAX))?;
+        Ok(Channel { socket, tls: session.map(tunnel::split), input: Vec::new(), request: 0 })
     }
 
     fn exchange(&mut self, mut bytes: Vec<u8>, within: Duration) -> Result<Frame, ConnectionError> {
@@ -121,19 +132,26 @@ impl Channel {
             encryptor.seal(&mut bytes);
         }
         self.socket.write_all(&bytes).map_err(failed)?;
-        self.read_frame()
+        self.read_frame(within)
     }
 
-    fn read_frame(&mut self) -> Result<Frame, ConnectionError> {
-        let mut read = Ok(());
+    fn read_frame(&mut self, within: Duration) -> Result<Frame, ConnectionError> {
+        let (mut read, is_first) = (io::Result::Ok(()), self.request == 0);
+        let malformed = |error| if is_first { failed(WRONG_PORT) } else { failed(error) };
         loop {
-            if let Some(frame) = wire::split(&self.input, FRAME_BYTES_MAX).map_err(failed)? {
+            if let Some(frame) = wire::split(&self.input, FRAME_BYTES_MAX).map_err(malformed)? {
                 let (header, body, used) = (frame.header, frame.body.to_vec(), frame.used);
                 self.input.drain(..used);
                 return Ok((header, body));
             }
             // A read that fails may still have completed a frame.
-            read.map_err(failed)?;
+            match read {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    return Err(ConnectionError::NoAnswer(within));
+                }
+                Err(error) if error.kind() != ErrorKind::Interrupted => return Err(failed(error)),
+                _ => {}
+            }
             read = self.read();
         }
     }

@@ -31,6 +31,8 @@ use wire::Header;
 use wire::message::Hello;
 
 const BOTH: Interest = Interest::READABLE.add(Interest::WRITABLE);
+/// The number of failed socket addresses that are remembered.
+const UNWELCOMED_MAX: usize = 64;
 
 /// The connections of one client, by the index of their link.
 pub(crate) struct Connections {
@@ -41,6 +43,9 @@ pub(crate) struct Connections {
     unsent: VecDeque<LinkId>,
     /// Connections that have failed, until the core is told.
     failed: Vec<(LinkId, ConnectionError)>,
+    /// The socket addresses whose last attempt ended without a welcome, oldest first. Of a name's
+    /// addresses, these are tried last, so that a node that hangs does not hide the others.
+    unwelcomed: VecDeque<SocketAddr>,
     /// The addresses that are being looked up.
     lookups: Vec<Arc<str>>,
     /// The number of lookup threads, including one that is wanted.
@@ -59,6 +64,8 @@ struct Connection {
     /// The end of the current stage's time.
     deadline: Moment,
     socket: Option<Arc<TcpStream>>,
+    /// The socket's remote address, until its attempt has succeeded or failed.
+    target: Option<SocketAddr>,
     /// `None` while a thread reads.
     inbox: Option<Inbox>,
     /// `None` for plain text, and while a thread reads.
@@ -168,6 +175,7 @@ impl Connections {
             table: Vec::new(),
             unsent: VecDeque::new(),
             failed: Vec::new(),
+            unwelcomed: VecDeque::new(),
             lookups: Vec::new(),
             resolvers: 0,
             wants_resolver: false,
@@ -210,6 +218,7 @@ impl Connections {
             stage: Stage::LookingUp,
             deadline: Moment::MAX,
             socket: None,
+            target: None,
             inbox: Some(Inbox::new()),
             decryptor,
             has_tls_output: false,
@@ -228,6 +237,7 @@ impl Connections {
 
     /// Closes a connection, unless that is done.
     pub fn close(&mut self, link: LinkId) {
+        self.end_attempt(link, false);
         let place = self.table.get_mut(link.0.index());
         let closed = place.and_then(|place| place.take_if(|it| it.link == link));
         if let Some(socket) = closed.and_then(|it| it.socket) {
@@ -236,8 +246,9 @@ impl Connections {
         }
     }
 
-    fn fail(&mut self, link: LinkId, why: String) {
-        self.fail_with(link, ConnectionError::io(&why));
+    /// Closes a connection, and reports it through [`Connections::next_failed`].
+    pub fn fail(&mut self, link: LinkId, why: String) {
+        self.fail_with(link, handshake::failed(why));
     }
 
     fn fail_with(&mut self, link: LinkId, why: ConnectionError) {
@@ -320,7 +331,9 @@ impl Connections {
         for link in self.links_that(waits) {
             match &found {
                 Ok(targets) => {
-                    let targets = targets.iter().rev().copied().collect();
+                    let mut targets = targets.clone();
+                    targets.sort_by_key(|it| self.unwelcomed.iter().position(|bad| bad == it));
+                    targets.reverse();
                     self.connect(now, link, targets, handshake::NO_ADDRESS.into());
                 }
                 Err(why) => self.fail(link, why.clone()),
@@ -341,7 +354,8 @@ impl Connections {
         while let Some(target) = targets.pop() {
             match self.start_socket(link, target) {
                 Ok(socket) => {
-                    self.get(link).expect("the caller found it").socket = Some(Arc::new(socket));
+                    let connection = self.get(link).expect("the caller found it");
+                    (connection.socket, connection.target) = (Some(Arc::new(socket)), Some(target));
                     return self.enter(link, Stage::Connecting(targets), now + CONNECT_MAX);
                 }
                 Err(error) => why = error.to_string(),
@@ -361,7 +375,17 @@ impl Connections {
         let stage = &mut self.get(link).expect("the caller found it").stage;
         let Stage::Connecting(others) = stage else { unreachable!("it is connecting") };
         let others = std::mem::take(others);
+        self.end_attempt(link, false);
         self.connect(now, link, others, why);
+    }
+
+    fn end_attempt(&mut self, link: LinkId, is_welcomed: bool) {
+        let Some(target) = self.get(link).and_then(|it| it.target.take()) else { return };
+        self.unwelcomed.retain(|it| *it != target);
+        self.unwelcomed.extend((!is_welcomed).then_some(target));
+        if self.unwelcomed.len() > UNWELCOMED_MAX {
+            self.unwelcomed.pop_front();
+        }
     }
 
     /// Handles the answer to the hello.
@@ -377,6 +401,7 @@ impl Connections {
         }
         match handshake::welcome(header, body) {
             Ok(welcome) => {
+                self.end_attempt(link, core.map().is_none_or(|it| it.cluster == welcome.cluster));
                 self.enter(link, Stage::Open, Moment::MAX);
                 core.on_connected(now, link, &welcome);
             }
@@ -540,6 +565,24 @@ mod tests {
         }
         assert!(connections.next_lookup().is_none() && !connections.take_wants_resolver());
         assert_eq!(std::iter::from_fn(|| connections.next_failed()).count(), 3);
+    }
+
+    #[test]
+    fn the_addresses_of_a_name_take_turns_until_one_sends_a_welcome() {
+        let listeners = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+        let targets = listeners.each_ref().map(|it| it.local_addr().unwrap());
+        let (mut connections, link) = (opening(&[]), LinkId(Key::first(0)));
+        let tried = [false, false, false, false, true, true].map(|is_welcomed| {
+            connections.open(Moment(0), link, Arc::from("all:1"), &hello(0, ""));
+            connections.on_lookup(Moment(0), "all:1", Ok(targets.to_vec()));
+            let target = connections.get(link).unwrap().target.unwrap();
+            if is_welcomed {
+                connections.end_attempt(link, true);
+            }
+            connections.fail(link, handshake::CLOSED.into());
+            target
+        });
+        assert_eq!(tried, [0, 1, 2, 0, 1, 1].map(|at| targets[at]));
     }
 
     #[test]

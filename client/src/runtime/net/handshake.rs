@@ -9,6 +9,7 @@ use wire::message::{Error as Refusal, Hello, Welcome};
 pub(super) const NO_ADDRESS: &str = "the host name resolves to no address";
 pub(super) const NO_WELCOME: &str = "the connection was accepted, but the handshake timed out";
 pub(super) const CLOSED: &str = "the node closed the connection";
+pub(crate) const WRONG_PORT: &str = "the reply is not in Tercet's native protocol. Use the node's --listen port (7400 by default), not its HTTP or Redis port";
 
 /// Returns the socket addresses of "host:port". It may block for seconds.
 pub(crate) fn look_up(address: &str) -> Result<Vec<SocketAddr>, String> {
@@ -24,7 +25,7 @@ pub(crate) fn frame_of(hello: &Hello<'_>) -> Vec<u8> {
 
 /// Returns a connection error with this text.
 pub(crate) fn failed(why: impl Display) -> ConnectionError {
-    ConnectionError::io(&why.to_string())
+    ConnectionError::io(&wire::text::without_errno(&why.to_string()))
 }
 
 /// Decodes an error frame. Only a denial keeps its code, which reaches the caller.

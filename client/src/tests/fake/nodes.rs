@@ -74,7 +74,11 @@ impl Nodes {
     fn drain(&mut self, node: u32, count: usize) -> (Kind, Vec<u8>) {
         match (self.outside.contains(&node), self.drained.contains(&node)) {
             (true, _) => refusal(Code::NodeUnknown, 0, 0),
-            (_, true) => done(self.epoch),
+            // A repeated command finds the replicas still moving, however slowly its process started.
+            (_, true) => {
+                self.moves_until = Some(Instant::now() + MOVE_TIME);
+                done(self.epoch)
+            }
             _ if count - self.outside.len() - self.drained.len() == 1 => {
                 refusal(Code::LastNode, 0, 0)
             }

@@ -1,0 +1,121 @@
+//! The periodic check of long-held locks, by which a guard learns of a revocation without a watch.
+//!
+//! Heartbeats confirm a session, not its grants. So a background [`Task`] asks for each guard in
+//! [`ROUNDS_PER_TTL`] rounds per session TTL. A guard skips its first round, so a lock that is held
+//! briefly costs no request.
+
+use super::watch::{Held, News};
+use crate::core::Outcome;
+use crate::runtime::call::Op;
+use crate::runtime::clock::Moment;
+use crate::runtime::error::Error;
+use crate::runtime::handle::Handle;
+use crate::runtime::io::task::{Context, Task};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+const ROUNDS_PER_TTL: u32 = 3;
+/// The maximum number of checks in flight.
+const CHECKS_MAX: usize = 64;
+
+/// The guards that were created since the last round. Adding one does not take the client's mutex.
+#[derive(Clone, Default)]
+struct NewGuards(Arc<Mutex<Vec<Weak<Held>>>>);
+
+#[derive(Default)]
+struct Checks {
+    new: NewGuards,
+    /// The guards of the next round.
+    waiting: Vec<Weak<Held>>,
+    /// The guards that this round has yet to ask for.
+    due: VecDeque<Weak<Held>>,
+    /// By the token of their call.
+    in_flight: BTreeMap<u64, Weak<Held>>,
+    last_token: u64,
+    interval: Duration,
+    round_at: Option<Moment>,
+}
+
+/// Includes a new guard in the checks. The first one starts them.
+pub(super) fn register(handle: &Handle, held: &Arc<Held>) {
+    if handle.is_guest() {
+        return;
+    }
+    let first = handle.with_extension(|new: &mut Option<NewGuards>| {
+        let is_first = new.is_none();
+        let new = new.get_or_insert_default();
+        new.push(held);
+        is_first.then(|| new.clone())
+    });
+    let Some(new) = first else { return };
+    let interval = handle.shared().config.session_ttl / ROUNDS_PER_TTL;
+    handle.shared().with(|inner, now| {
+        inner.with_task(now, |it: &mut Checks, _| {
+            (it.new, it.interval, it.round_at) = (new, interval, Some(now + interval));
+        });
+    });
+}
+
+impl NewGuards {
+    fn lock(&self) -> MutexGuard<'_, Vec<Weak<Held>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn push(&self, held: &Arc<Held>) {
+        let mut all = self.lock();
+        if all.len() == all.capacity() {
+            all.retain(|it| it.strong_count() > 0);
+            let live = all.len();
+            all.reserve(live);
+        }
+        all.push(Arc::downgrade(held));
+    }
+}
+
+impl Checks {
+    fn ask(&mut self, cx: &mut Context<'_>) {
+        while self.in_flight.len() < CHECKS_MAX
+            && let Some(next) = self.due.pop_front()
+        {
+            if let Some(held) = next.upgrade().filter(|it| it.lost(cx.now).is_none()) {
+                self.last_token += 1;
+                let op = held.request(News::Loss, Duration::ZERO).at_present_level();
+                cx.submit(self.last_token, op, self.interval);
+                self.in_flight.insert(self.last_token, next);
+            }
+        }
+    }
+}
+
+impl Task for Checks {
+    fn on_outcome(&mut self, token: u64, op: &Op, outcome: Outcome<'_>, cx: &mut Context<'_>) {
+        let asked = self.in_flight.remove(&token).expect("each call has one outcome");
+        if let (Some(held), Outcome::Refused { code, by, said }) = (asked.upgrade(), outcome) {
+            held.note_loss(&Error::refused(op, code, &by, &said));
+        }
+        self.waiting.push(asked);
+        self.ask(cx);
+    }
+
+    /// The session's guards are lost, and leave at their next turn.
+    fn on_session_ended(&mut self, _: &mut Context<'_>) {}
+
+    fn on_shutdown(&mut self, _: &mut Context<'_>) {
+        self.round_at = None;
+        self.due.clear();
+    }
+
+    fn tick(&mut self, cx: &mut Context<'_>) {
+        if self.wake_at() <= cx.now {
+            self.round_at = Some(cx.now + self.interval);
+            self.due.extend(self.waiting.drain(..));
+            self.waiting.append(&mut self.new.lock());
+            self.ask(cx);
+        }
+    }
+
+    fn wake_at(&self) -> Moment {
+        self.round_at.unwrap_or(Moment::MAX)
+    }
+}
