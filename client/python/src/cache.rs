@@ -215,7 +215,7 @@ impl Watching {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         if self.next.is_none() {
             let before = self.watch.position();
-            self.next = Some((ready!(pin!(self.watch.changed()).poll(context))?, before));
+            self.next = Some((ready!(pin!(self.watch.changed_or_error()).poll(context))?, before));
         }
         Poll::Ready(Ok(()))
     }

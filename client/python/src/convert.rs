@@ -5,15 +5,20 @@ use pyo3::exceptions::{PyOverflowError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyString};
 use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 /// The longest duration, about 136 years. Longer ones are cut to it, so that sums of durations cannot overflow.
 const SECONDS_MAX: f64 = u32::MAX as f64;
 
+/// The classes of `tercet.errors` by name, and the subclasses of `Refused` also by error code.
+static CLASSES: OnceLock<BTreeMap<String, Py<PyAny>>> = OnceLock::new();
+
 /// A name or value: `bytes`, `bytearray`, or `str` as UTF-8.
 pub struct Data<'a>(pub Cow<'a, [u8]>);
 
-/// A duration, which Python gives in seconds.
+/// A duration, which Python gives in seconds or as a `timedelta`.
 #[derive(Clone, Copy)]
 pub struct Seconds(pub Duration);
 
@@ -56,7 +61,10 @@ impl FromPyObject<'_, '_> for Seconds {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Seconds> {
-        let seconds: f64 = object.extract()?;
+        let seconds = match object.extract::<f64>() {
+            Ok(seconds) => seconds,
+            Err(why) => object.call_method0("total_seconds").map_err(|_| why)?.extract()?,
+        };
         if seconds >= 0.0 {
             return Ok(Seconds(Duration::from_secs_f64(seconds.min(SECONDS_MAX))));
         }
@@ -141,11 +149,24 @@ pub fn lock_failure(error: Error) -> PyErr {
     }
 }
 
-fn create(class: &str, text: &str, code: Option<&str>, version: Option<u64>) -> PyErr {
-    Python::attach(|py| {
-        let errors = py.import("tercet.errors");
-        let created =
-            errors.and_then(|it| it.call_method1("_create", (class, text, code, version)));
-        created.map_or_else(|error| error, PyErr::from_value)
-    })
+/// Loads the exception classes, so that raising one imports nothing.
+pub fn load_classes(py: Python<'_>) -> PyResult<()> {
+    let classes = py.import("tercet.errors")?.getattr("_CLASSES")?.extract()?;
+    CLASSES.get_or_init(|| classes);
+    Ok(())
+}
+
+fn create(name: &str, text: &str, code: Option<&str>, version: Option<u64>) -> PyErr {
+    let classes = CLASSES.get().expect("the module is initialized");
+    let refusal = code.filter(|_| name == "Refused").and_then(|code| classes.get(code));
+    let class = refusal.unwrap_or(&classes[name]);
+    let created = Python::attach(|py| -> PyResult<PyErr> {
+        let error = class.bind(py).call1((text,))?;
+        error.setattr("code", code)?;
+        if error.hasattr("version")? {
+            error.setattr("version", version)?;
+        }
+        Ok(PyErr::from_value(error))
+    });
+    created.unwrap_or_else(|error| error)
 }

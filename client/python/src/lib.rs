@@ -5,6 +5,8 @@
 //!
 //! # Invariants
 //! - No thread of the client takes the GIL, so busy Python code cannot delay heartbeats.
+//! - This module calls no function that is written in Python. Such a function can release the GIL, and before 3.14 an exiting
+//!   interpreter then ends a daemon thread with `pthread_exit`, which aborts the process if it unwinds Rust frames.
 //! - Every value of the Rust client is in a [`local::Local`], so a forked child neither uses nor drops it.
 
 mod batch;
@@ -20,6 +22,7 @@ use pyo3::prelude::*;
 
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    convert::load_classes(module.py())?;
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<batch::Batch>()?;
     module.add_class::<cache::Cache>()?;

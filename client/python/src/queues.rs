@@ -153,7 +153,7 @@ impl Consumer {
     fn next(&mut self, wait: Seconds) -> PyResult<Call> {
         let Consuming { consumer, current, .. } = self.0.get_mut()?;
         current.set(None);
-        let (next, current) = (consumer.next(wait.0), current.clone());
+        let (next, current) = (consumer.next_or_error(wait.0), current.clone());
         Ok(Call::new(async move {
             Ok(next.await?.map(|received| {
                 current.set(Some(received.clone()));

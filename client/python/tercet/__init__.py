@@ -13,7 +13,7 @@ from ._blocking._election import Election
 from ._blocking._locks import Guard, Lock, Transaction
 from ._blocking._queues import Message, Queue, Topic
 from ._native import VERSION as __version__
-from ._values import Change, Codec, Data, Entry, Leader, NearStats, QueueStats
+from ._values import Change, Codec, Data, Duration, Entry, Leader, NearStats, QueueStats
 from .errors import (
     AccessDenied,
     ChangesForgotten,
@@ -49,6 +49,7 @@ __all__ = [
     "DeadlineExceeded",
     "Deadlock",
     "DeliveryLost",
+    "Duration",
     "Election",
     "Entry",
     "Forked",

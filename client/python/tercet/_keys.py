@@ -10,14 +10,17 @@ import uuid
 from collections.abc import Callable
 from pathlib import Path
 from types import FunctionType
+from typing import Any
 
-# The types whose `repr` identifies a value, and is the same in every process.
+# The types whose `repr` identifies a value, and is the same in every process. A subclass precedes its base.
 _SCALARS = (
     str,
     bytes,
+    bool,
     int,
     float,
     type(None),
+    datetime.datetime,
     datetime.date,
     datetime.timedelta,
     decimal.Decimal,
@@ -56,8 +59,14 @@ def _captured_scalars(function: FunctionType) -> dict[str, object]:
 
 def _canonical(value: object) -> str:
     """Returns a text that identifies a function's argument in every process."""
-    if isinstance(value, _SCALARS):
+    kind = type(value)
+    if kind in _SCALARS:
         return repr(value)
+    if isinstance(value, _SCALARS):
+        # A subclass may mask its value in its own `repr`, as types for secrets do.
+        base: Any = next(it for it in _SCALARS if isinstance(value, it))
+        module = kind.__module__.replace("__mp_main__", "__main__")
+        return f"{module}.{kind.__qualname__}({base.__repr__(value)},{repr(value)!r})"
     if isinstance(value, list | tuple):
         return f"{type(value).__name__}({','.join(map(_canonical, value))})"
     if isinstance(value, set | frozenset):

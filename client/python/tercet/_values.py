@@ -1,14 +1,22 @@
 """The plain values that the blocking and the asyncio API share."""
 
+from datetime import timedelta
 from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
 
 Data: TypeAlias = str | bytes | bytearray
 """A name or a value. A `str` is sent as UTF-8."""
 
+Duration: TypeAlias = float | timedelta
+"""A number of seconds, or a `timedelta`."""
+
 ChangeKind: TypeAlias = Literal["written", "superseded", "deleted", "expired", "evicted", "lost", "other"]
 
 PRIORITY = 128
 """The default priority of a message. Priority 0 is delivered first and 255 last."""
+
+
+def seconds(duration: Duration) -> float:
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
 
 
 class Entry(NamedTuple):

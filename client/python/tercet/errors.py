@@ -89,14 +89,6 @@ _CODES: dict[type[Refused], tuple[str, ...]] = {
     AccessDenied: ("credential-expired", "credential-missing", "credential-revoked", "not-allowed"),
 }
 
-
-def _create(name: str, text: str, code: str | None, version: int | None) -> TercetError:
-    """Creates the exceptions of the native module."""
-    kind: type[TercetError] = globals()[name]
-    if kind is Refused:
-        kind = next((subclass for subclass, codes in _CODES.items() if code in codes), Refused)
-    error = kind(text)
-    error.code = code
-    if isinstance(error, VersionMismatch):
-        error.version = version
-    return error
+# The native module finds its exceptions here, by name or by code.
+_CLASSES = {name: it for name, it in globals().items() if isinstance(it, type)}
+_CLASSES |= {code: subclass for subclass, codes in _CODES.items() for code in codes}

@@ -152,3 +152,13 @@ def test_tasks_compute_once_and_take_over_from_a_cancelled_one(client, name):
         assert await rest == [[2]] * 8
 
     asyncio.run(main())
+
+
+def test_the_first_sends_of_a_topic_share_one_lookup_of_its_policy(cluster, name):
+    async def burst():
+        async with tercet.asyncio.Client(cluster.servers, deadline=TIMEOUT) as client:
+            topic = client.topic(name)
+            # With a lookup each, these would exceed the client's limit of open calls.
+            return await asyncio.gather(*(topic.send("job") for _ in range(4_000)))
+
+    assert len(set(asyncio.run(burst()))) == 4_000

@@ -215,3 +215,28 @@ def test_a_stale_copy_is_served_during_a_fill(other, name, threads):
     assert other.cache.get_or_fill(name, lambda: "unused") == b"old"
     may_end.set()
     assert filled.result(TIMEOUT)
+
+
+def test_a_result_that_cannot_be_stored_is_returned_and_computed_once(other, name, caplog):
+    calls = []
+
+    @other.cache.cached(key=lambda key, size: key)
+    def export(key, size):
+        calls.append(key)
+        return "x" * size if size else other.cache.get("")
+
+    assert len(export(name, 2 << 20)) == 2 << 20 and export("a}b", 1) == "x"
+    with pytest.raises(tercet.InvalidArgument):
+        export(name, 0)
+    assert calls == [name, "a}b", name] and caplog.text.count("is not cached") == 2
+
+
+@pytest.mark.parametrize("base", [str, int, float, bytes])
+def test_arguments_with_a_masked_repr_have_their_own_results(other, name, base):
+    masked, results = type("Masked", (base,), {"__repr__": lambda _: "***"}), iter(range(3))
+
+    @other.cache.cached()
+    def lookup(scope, secret):
+        return next(results)
+
+    assert [lookup(name, masked(it)) for it in (1, 2, 1)] == [0, 1, 0]

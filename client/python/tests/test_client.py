@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import time
+from datetime import timedelta
 
 import pytest
 from support import PATIENT
@@ -174,3 +175,15 @@ def test_bad_arguments_name_their_fault(client, name):
         client.cache.put(name, "value", under=client.lock(name))
     with pytest.raises(TypeError, match="list of keys"):
         client.cache.read(name)
+
+
+def test_a_timedelta_is_a_duration(new_client, cluster, name):
+    minute, moment = timedelta(minutes=1), timedelta(milliseconds=50)
+    client = new_client(cluster.servers, session_ttl=minute, deadline=minute)
+    with client.lock(name, wait=minute, lease=minute / 2) as guard:
+        assert guard.wait_lost(moment) is None and 0 < guard.remaining < 30
+    assert list(client.queue(name).consume(visibility=minute, idle=moment)) == []
+    client.cache.put(name, "brief", ttl=moment)
+    wait_for("the expiry", lambda: client.cache.get(name) is None)
+    with pytest.raises(tercet.InvalidArgument):
+        client.cache.put(name, "", ttl=-minute)

@@ -200,6 +200,23 @@ def test_observers_follow_an_election(cluster, client, other, name, threads):
     with elected.result(TIMEOUT) as second:
         assert next(leaders) == ("10.0.0.2:80", second.fence)
     assert next(leaders) is None
-    for address in ("", "a b", "x" * 51):
+    for address in ("", "a b", "x" * 301, "é" * 26):
         with pytest.raises(tercet.InvalidArgument):
             client.election(name).campaign(address)
+
+
+@pytest.mark.parametrize("length", [50, 51, 300])
+def test_a_leader_can_have_a_long_address(cluster, client, other, name, length):
+    address = ".".join(f"label{it}" for it in range(50))[:length]
+    with client.election(name).campaign(address) as term:
+        assert other.election(name).leader() == (address, term.fence)
+    assert other.election(name).leader() is None
+    other.lock(f"{name}/address/{term.fence}/0", wait=10).acquire().release()
+
+
+def test_a_revocation_shows_without_a_watch(cluster, name):
+    with tercet.Client(cluster.servers, session_ttl=6) as client:
+        guard = client.lock(name).acquire()
+        cluster.tool(f"lock revoke {name} --reason stuck")
+        wait_for("the loss", lambda: not guard.valid)
+        assert guard.lost.code == "taken"

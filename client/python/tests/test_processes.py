@@ -250,3 +250,85 @@ def test_an_asyncio_client_works_in_a_child(cluster, name):
     """
     with script(cluster, program) as process:
         assert process.communicate(timeout=TIMEOUT)[0].split() == ["1", "2", "3"]
+
+
+def test_raising_an_exception_runs_no_python_code_below_the_native_module(other):
+    cache, called = other._link.open().cache, []
+    sys.setprofile(lambda frame, event, _: event == "call" and called.append(frame.f_code.co_name))
+    try:
+        cache.get("").wait()
+    except tercet.InvalidArgument:
+        called.append("raised")
+    finally:
+        sys.setprofile(None)
+    assert called == ["raised"]
+
+
+def test_logging_can_flush_to_a_queue_at_exit(cluster, other, name):
+    program = f"""
+        import logging, logging.handlers
+        class ToQueue(logging.Handler):
+            def emit(self, record):
+                client.queue({name!r}).push(record.getMessage(), under=guard)
+        guard = client.lock({name!r}).acquire()
+        logging.getLogger().addHandler(logging.handlers.MemoryHandler(100, target=ToQueue()))
+        logging.warning("finished")
+    """
+    with script(cluster, program) as process:
+        assert process.wait(TIMEOUT) == 0
+    assert other.queue(name).pop().body == b"finished"
+
+
+@pytest.mark.filterwarnings("ignore:the lock .* was discarded")
+def test_an_exception_at_any_step_of_a_with_statement_frees_the_lock(other, name):
+    lock, interrupted = other.lock(name, wait=10), set()
+
+    def interrupt(frame, event, _):
+        """Raises at the next place where a signal handler could."""
+        place = frame.f_code.co_qualname, frame.f_lasti, event
+        is_ours = frame.f_globals["__name__"].startswith("tercet") and frame.f_code.co_name != "__del__"
+        if is_ours and event in ("call", "c_return") and place not in interrupted:
+            interrupted.add(place)
+            raise InterruptedError
+
+    while True:
+        try:
+            sys.setprofile(interrupt)
+            with lock:
+                pass
+            break
+        except InterruptedError:
+            pass
+        finally:
+            sys.setprofile(None)
+        other.lock(name, wait=10).acquire().release()
+    assert {"Lock.__enter__", "Lock.__exit__", "Guard.release"} <= {it[0] for it in interrupted}
+
+
+def test_greenlets_run_while_a_call_waits(cluster, other, name):
+    program = f"""
+        from gevent import monkey; monkey.patch_all()
+        import gevent, os, time
+        name, lock = {name!r}, client.lock({name!r}, wait=30)
+
+        def request():
+            with lock as guard:
+                guard.on_lost(print)
+                assert guard.wait_lost(0.01) is None
+                return client.cache.increment(name)
+
+        def serve():
+            print(max(it.value for it in gevent.joinall([gevent.spawn(request) for _ in range(10)], raise_error=True)))
+
+        serve()
+        with lock:
+            killed = gevent.spawn(lock.acquire)
+            time.sleep(0.2)
+            killed.kill()
+        if child := os.fork():
+            os.waitpid(child, 0)
+        serve()
+        assert gevent.wait(timeout=30)
+    """
+    with script(cluster, program) as process:
+        assert (process.communicate(timeout=TIMEOUT)[0].split(), process.returncode) == (["10", "20", "30"], 0)

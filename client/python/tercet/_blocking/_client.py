@@ -6,7 +6,7 @@
 from collections.abc import Iterable
 from typing import Self
 
-from .._values import Data
+from .._values import Data, Duration, seconds
 from ._batch import Batch
 from ._cache import Cache, NearCache
 from ._election import Election
@@ -16,9 +16,10 @@ from ._queues import Queue, Topic
 
 
 class Client:
-    """A client of a cluster. Create one per process, and share it among threads and tasks. Durations are in seconds.
+    """A client of a cluster. Create one per process, and share it among threads and tasks.
 
-    It connects at its first call, and again in each forked child, which has a session of its own.
+    It connects at its first call, and again in each forked child, which has a session of its own. A duration is a
+    number of seconds or a `timedelta`.
 
     `servers` is a list of `host:port`, a connection string such as `tercets://TOKEN@host:7400?ca=FINGERPRINT`, or
     `@FILE`. The default is the environment variable `TERCET_SERVERS`. `name` appears in the nodes' lists of
@@ -31,12 +32,12 @@ class Client:
         servers: str | Iterable[str] | None = None,
         *,
         name: str = "python",
-        session_ttl: float = 10,
-        deadline: float = 5,
+        session_ttl: Duration = 10,
+        deadline: Duration = 5,
     ) -> None:
         if servers is not None:
             servers = [servers] if isinstance(servers, str) else list(servers)
-        self._link = Link(servers, name, session_ttl, deadline)
+        self._link = Link(servers, name, seconds(session_ttl), seconds(deadline))
         self.cache = Cache(self._link)
 
     def connect(self) -> Self:
@@ -58,10 +59,10 @@ class Client:
         self,
         name: Data,
         *,
-        wait: float | None = None,
+        wait: Duration | None = None,
         shared: bool = False,
-        lease: float | None = None,
-        hold_at_least: float = 0,
+        lease: Duration | None = None,
+        hold_at_least: Duration = 0,
         note: str = "",
     ) -> Lock:
         """Returns a request for a lock. Use it in a `with` statement, or call `acquire`. It is not reentrant.
@@ -78,8 +79,8 @@ class Client:
         permits: int,
         *,
         weight: int = 1,
-        wait: float | None = None,
-        lease: float | None = None,
+        wait: Duration | None = None,
+        lease: Duration | None = None,
         note: str = "",
     ) -> Lock:
         """Returns a request for `weight` of a semaphore's `permits`. The other arguments are those of `lock`."""

@@ -5,17 +5,18 @@
 
 import contextlib
 import sys
+import time
 import warnings
+import weakref
 from collections.abc import Callable
 from types import FrameType
 from typing import NamedTuple, Self, TypeVar
 
 from .. import _native
-from .._native import Call
-from .._values import Data
-from ..errors import Closed, LockUnavailable, TercetError
-from ._link import Link
-from ._runtime import as_callback, caller, run, spawn
+from .._values import Data, Duration, seconds
+from ..errors import Closed, LockLost, LockUnavailable, TercetError
+from ._link import TRANSIENT, Link
+from ._runtime import as_callback, caller, pending_exit, run, spawn, tracked_exit
 
 T = TypeVar("T")
 
@@ -23,21 +24,30 @@ T = TypeVar("T")
 _WAIT_MAX = 600
 
 
-def run_waiting(start: Callable[[float], Call[T]], wait: float) -> T:
-    """Runs a call that waits for a lock for up to `wait`, which may exceed the cluster's longest wait."""
+def run_waiting(link: Link, attempt: Callable[[float], T], wait: Duration, resumes: bool) -> T:
+    """Waits for a lock for up to `wait`, which may exceed the cluster's longest wait.
+
+    If it `resumes`, an outage ends the wait only when its time is over.
+    """
+    left = seconds(wait)
+    until = time.monotonic() + left
     while True:
         try:
-            return run(start(min(wait, _WAIT_MAX)))
+            return attempt(min(left, _WAIT_MAX))
         except LockUnavailable as error:
-            wait -= _WAIT_MAX
-            if wait <= 0 or error.code != "lock-timeout":
+            if left <= _WAIT_MAX or error.code != "lock-timeout":
                 raise
+        except (*TRANSIENT, LockLost) as error:
+            if not resumes or time.monotonic() >= until:
+                raise
+            link.pause_after(error)
+        left = max(until - time.monotonic(), 0.001)
 
 
 class Options(NamedTuple):
     shared: bool = False
-    lease: float | None = None
-    hold_at_least: float = 0
+    lease: Duration | None = None
+    hold_at_least: Duration = 0
     note: str = ""
     permits: tuple[int, int] | None = None
     """A semaphore's weight and its total number of permits."""
@@ -50,6 +60,11 @@ class Guard:
     make the resource reject tokens below the highest that it has seen.
     """
 
+    # It applies if a signal handler interrupts `__init__`.
+    _is_released = True
+    # Further locks, which are dropped, and thus released, with this one.
+    _companions: tuple[_native.Guard, ...] = ()
+
     def __init__(self, name: Data, native: _native.Guard) -> None:
         self.name = name
         self.fence = native.fence
@@ -57,7 +72,7 @@ class Guard:
         self._native, self._is_released = native, False
 
     def __del__(self) -> None:
-        if self.valid:
+        if not self._is_released and self.valid:
             text = f"the lock {self.name!r} is released because its guard was discarded. Keep the result of acquire()"
             warnings.warn(text, RuntimeWarning, stacklevel=2)
 
@@ -71,7 +86,10 @@ class Guard:
 
     @property
     def valid(self) -> bool:
-        """Whether this process is certain to hold the lock. It does not contact the cluster."""
+        """Whether this process is certain to hold the lock. It does not contact the cluster.
+
+        The exception is a revocation, which shows within one session TTL, or immediately during `wait_lost`.
+        """
         return self._native.remaining > 0
 
     @property
@@ -79,7 +97,7 @@ class Guard:
         """The reason why the lock was lost, or `None` if it is held or was released."""
         return None if self._is_released else self._native.lost
 
-    def wait_lost(self, timeout: float | None = None) -> TercetError | None:
+    def wait_lost(self, timeout: Duration | None = None) -> TercetError | None:
         """Waits until the lock is lost, and returns the reason. Returns `None` on a timeout or a release."""
         return None if self._is_released else run(self._native.until_lost(), timeout)
 
@@ -99,8 +117,11 @@ class Guard:
     def release(self) -> None:
         """Releases the lock, unless that was done before. Raises `LockLost` if it was not held until now."""
         if not self._is_released:
-            call, self._is_released = self._native.release(), True
-            run(call)
+            run(self._begin_release())
+
+    def _begin_release(self) -> _native.Call[object]:
+        call, self._is_released, self._companions = self._native.release(), True, ()
+        return call
 
     def __enter__(self) -> Self:
         return self
@@ -134,35 +155,65 @@ class _Block(NamedTuple):
 class Lock:
     """A request for a lock or for permits. Threads and tasks may share it, and each acquire has its own guard."""
 
-    def __init__(self, link: Link, name: Data, wait: float | None, options: Options) -> None:
+    _resumes = True
+
+    def __init__(self, link: Link, name: Data, wait: Duration | None, options: Options) -> None:
         self.name = name
         self._link, self._options = link, options
         self._wait = link.deadline if wait is None else wait
         self._blocks: list[_Block] = []
+        # For each open block, the weak reference whose callback reports the end of its `with` statement.
+        self._unfinished: dict[_Block, weakref.ref[object]] = {}
 
     def __getstate__(self) -> dict[str, object]:
-        return vars(self) | {"_blocks": []}
+        return vars(self) | {"_blocks": [], "_unfinished": {}}
+
+    def __setstate__(self, state: dict[str, object]) -> None:
+        # A request that version 0.3 pickled lacks this attribute.
+        vars(self).update(state, _unfinished={})
 
     def acquire(self) -> Guard:
-        """Waits for the lock. Raises `LockUnavailable` if it is not granted within the wait time."""
-        owner = self._owner()
-        native = run_waiting(lambda wait: owner.acquire(self.name, wait, self._options), self._wait)
-        return Guard(self.name, native)
+        """Waits for the lock. Raises `LockUnavailable` if it is not granted within the wait time.
+
+        Outside a transaction, the wait goes on after an outage, from the end of the wait queue.
+        """
+        self._owner()
+        return run_waiting(self._link, self._attempt, self._wait, self._resumes)
+
+    def _attempt(self, wait: float) -> Guard:
+        return Guard(self.name, run((self._owner()).acquire(self.name, wait, self._options)))
 
     def _owner(self) -> _native.Connection | _native.Transaction:
         return self._link.open()
 
     def __enter__(self) -> Guard:
-        guard = self.acquire()
-        self._blocks.append(_Block(sys._getframe().f_back, caller(), guard))
-        return guard
+        statement = pending_exit()
+        try:
+            block = _Block(sys._getframe().f_back, caller(), self.acquire())
+            if statement is not None:
+                self._unfinished[block] = weakref.ref(statement, lambda _: self._finish(block))
+        finally:
+            # A traceback would keep it alive.
+            del statement
+        self._blocks.append(block)
+        return block.guard
 
+    @tracked_exit
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         # A generator can leave its block in another thread or task, and an exit stack leaves it from another frame.
         frame, me = sys._getframe().f_back, caller()
         block = max(self._blocks[::-1], key=lambda it: (it.frame is frame, it.caller == me))
         self._blocks.remove(block)
         block.guard.__exit__(kind)
+        self._unfinished.pop(block, None)
+
+    def _finish(self, block: _Block) -> None:
+        """Releases the lock of a block that has ended without a complete exit. The client sends a dropped call."""
+        del self._unfinished[block]
+        with contextlib.suppress(ValueError):
+            self._blocks.remove(block)
+        with contextlib.suppress(TercetError):
+            block.guard._begin_release()
 
 
 class Transaction:
@@ -178,7 +229,13 @@ class Transaction:
         self._guards: list[Guard] = []
 
     def lock(
-        self, name: Data, *, wait: float | None = None, shared: bool = False, lease: float | None = None, note: str = ""
+        self,
+        name: Data,
+        *,
+        wait: Duration | None = None,
+        shared: bool = False,
+        lease: Duration | None = None,
+        note: str = "",
     ) -> Lock:
         """Returns a request for a lock within this transaction. The arguments are those of `Client.lock`."""
         return _TransactionLock(self, name, wait, Options(shared, lease, note=note))
@@ -195,7 +252,10 @@ class Transaction:
 
 
 class _TransactionLock(Lock):
-    def __init__(self, transaction: Transaction, name: Data, wait: float | None, options: Options) -> None:
+    # The end of the session is also the end of the transaction's other locks.
+    _resumes = False
+
+    def __init__(self, transaction: Transaction, name: Data, wait: Duration | None, options: Options) -> None:
         super().__init__(transaction._link, name, wait, options)
         self._transaction = transaction
 

@@ -8,7 +8,7 @@ import math
 from collections.abc import Generator, Callable, Mapping
 
 from .. import _native
-from .._values import PRIORITY, Data, QueueStats
+from .._values import PRIORITY, Data, Duration, QueueStats
 from ..errors import Closed, TercetError
 from ._link import Link
 from ._locks import Guard, native_guard
@@ -45,7 +45,7 @@ class Message:
         """Acknowledges the message as processed."""
         run(self._native.ack())
 
-    def nack(self, delay: float | None = None) -> None:
+    def nack(self, delay: Duration | None = None) -> None:
         """Records a failure. The message is ready again after `delay`, by default the policy's backoff."""
         run(self._native.nack(delay))
 
@@ -57,7 +57,7 @@ class Message:
         """Dead-letters the message. A plain queue has no dead letters."""
         run(self._native.reject())
 
-    def extend(self, visibility: float) -> None:
+    def extend(self, visibility: Duration) -> None:
         """Restarts the visibility timeout: the message stays hidden for `visibility` from now."""
         run(self._native.extend(visibility))
 
@@ -80,23 +80,23 @@ class _Source:
             self._native = self._create(connection, self.name)
         return self._native
 
-    def pop(self, *, wait: float = 0, visibility: float = 30, dead: bool = False) -> Message | None:
+    def pop(self, *, wait: Duration = 0, visibility: Duration = 30, dead: bool = False) -> Message | None:
         """Receives one message, or returns `None` if none arrives within `wait`. `dead` selects dead letters."""
         received = run((self._open()).pop(visibility, wait, dead))
         return None if received is None else Message(received)
 
     def consume(
-        self, *, visibility: float = 30, prefetch: int = 0, idle: float = math.inf, dead: bool = False
+        self, *, visibility: Duration = 30, prefetch: int = 0, idle: Duration = math.inf, dead: bool = False
     ) -> Generator[Message, None]:
         """The worker loop: yields messages until none arrives for `idle` seconds, or the client is closed.
 
         A native thread extends the current message's visibility timeout until the message is acked or nacked, or the
-        loop continues or ends. The loop survives leader elections and the loss of the session.
+        loop continues or ends. It waits through elections and outages, and is idle only if the queue is empty.
         """
         consumer = (self._open()).consumer(visibility, prefetch, dead)
         try:
             with contextlib.suppress(Closed):
-                while (received := run(consumer.next(idle))) is not None:
+                while (received := self._link.through_outages(lambda: run(consumer.next(idle)))) is not None:
                     yield Message(received)
         finally:
             # A message that is not given back is delivered again after its visibility timeout.
@@ -130,7 +130,7 @@ class Topic(_Source):
     _create = staticmethod(_native.Connection.topic)
 
     def create(
-        self, *, partitions: int = 16, deliveries_max: int = 16, backoff: float = 1, backoff_max: float = 300
+        self, *, partitions: int = 16, deliveries_max: int = 16, backoff: Duration = 1, backoff_max: Duration = 300
     ) -> None:
         """Creates the topic. It is refused with the code `topic-changed` if it exists with another policy.
 
@@ -143,8 +143,8 @@ class Topic(_Source):
         body: Data,
         *,
         priority: int = PRIORITY,
-        delay: float = 0,
-        ttl: float | None = None,
+        delay: Duration = 0,
+        ttl: Duration | None = None,
         group: Data = "",
         dedup: Data = "",
         headers: Mapping[str, Data] | None = None,

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any, Self, TypeVarTuple
 
 from .. import _native
-from .._values import PRIORITY, Data
+from .._values import PRIORITY, Data, Duration
 from ._link import Link
 from ._locks import Guard, native_guard
 from ._queues import Message
@@ -31,7 +31,7 @@ class Batch:
         key: Data,
         value: Data,
         *,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         if_absent: bool = False,
         if_version: int | None = None,
     ) -> Self:
@@ -46,7 +46,7 @@ class Batch:
         """Makes the batch conditional on a key having this version or, with `None`, being absent."""
         return self._add(_native.Batch.check, key, version)
 
-    def increment(self, key: Data, by: int = 1, *, ttl: float | None = None) -> Self:
+    def increment(self, key: Data, by: int = 1, *, ttl: Duration | None = None) -> Self:
         """Adds an increment of a counter."""
         return self._add(_native.Batch.increment, key, by, ttl)
 
@@ -54,7 +54,7 @@ class Batch:
         """Adds a push to the plain queue with this name."""
         return self._add(_native.Batch.push, queue, body)
 
-    def send(self, topic: Data, body: Data, *, delay: float = 0, group: Data = "") -> Self:
+    def send(self, topic: Data, body: Data, *, delay: Duration = 0, group: Data = "") -> Self:
         """Adds a send to the topic with this name."""
         return self._add(_native.Batch.send, topic, _native.Outgoing(body, PRIORITY, delay, None, group, "", []))
 

@@ -3,15 +3,16 @@
 import contextlib
 import functools
 import json
+import math
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from typing import ParamSpec, TypeVar
 
 from .. import _native
 from .._keys import default_key
 from .._native import Call
-from .._values import Change, Codec, Data, Entry, NearStats
-from ..errors import Closed
-from ._link import Link
+from .._values import Change, Codec, Data, Duration, Entry, NearStats, seconds
+from ..errors import Closed, InvalidArgument, TercetError
+from ._link import Link, log
 from ._locks import Guard, native_guard, run_waiting
 from ._runtime import run
 
@@ -19,23 +20,34 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
+def _as_bytes(value: Data) -> bytes:
+    return value.encode(errors="surrogateescape") if isinstance(value, str) else bytes(value)
+
+
 class Watch:
     """The changes to the keys with a prefix, for one reader at a time. Those of one `{tag}` arrive in order.
 
-    Iteration ends when the client is closed.
+    Iteration waits through outages, and ends when the client is closed.
     """
 
-    def __init__(self, native: _native.Watch) -> None:
-        self._native = native
+    def __init__(self, link: Link, native: _native.Watch) -> None:
+        self._link, self._native = link, native
 
     @property
     def position(self) -> str:
         """The position after the last change returned, from which any process can resume with `Cache.watch`."""
         return self._native.position
 
-    async def next(self, timeout: float | None = None) -> Change | None:
-        """Returns the next change, or `None` after `timeout`. A timeout or a cancellation loses no change."""
-        change = await run(self._native.next(), timeout)
+    async def next(self, timeout: Duration | None = None) -> Change | None:
+        """Returns the next change, or `None` after `timeout`. A timeout or a cancellation loses no change.
+
+        Without a timeout it waits through outages. With one, it raises `DeadlineExceeded` once an outage has outlasted
+        the client's deadline, and can be retried.
+        """
+        if timeout is None or timeout == math.inf:
+            change = await self._link.through_outages(lambda: run(self._native.next()))
+        else:
+            change = await run(self._native.next(), timeout)
         return None if change is None else Change(*change)
 
     async def __aiter__(self) -> AsyncGenerator[Change, None]:
@@ -70,7 +82,7 @@ class Cache:
         key: Data,
         value: Data,
         *,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         if_absent: bool = False,
         if_version: int | None = None,
         under: Guard | None = None,
@@ -86,7 +98,7 @@ class Cache:
         """Deletes a key, and returns whether it existed. The conditions are those of `put`."""
         return await run((await self._link.open()).cache.delete(key, if_version, native_guard(under)))
 
-    async def increment(self, key: Data, by: int = 1, *, ttl: float | None = None) -> int:
+    async def increment(self, key: Data, by: int = 1, *, ttl: Duration | None = None) -> int:
         """Adds to a decimal counter, and returns the sum. A missing key counts as 0, and is created with `ttl`."""
         return await run((await self._link.open()).cache.increment(key, by, ttl))
 
@@ -94,7 +106,7 @@ class Cache:
         """Appends to a key's value, and returns its new version."""
         return await run((await self._link.open()).cache.append(key, value))
 
-    async def touch(self, key: Data, ttl: float | None) -> bool:
+    async def touch(self, key: Data, ttl: Duration | None) -> bool:
         """Replaces a key's TTL, or removes it with `None`. Returns whether the key exists."""
         return await run((await self._link.open()).cache.touch(key, ttl))
 
@@ -108,16 +120,16 @@ class Cache:
 
     async def watch(self, prefix: Data, *, position: str | None = None) -> Watch:
         """Starts watching the keys with a prefix, from now or from an earlier `Watch.position`."""
-        return Watch(await run((await self._link.open()).cache.watch(prefix, position)))
+        return Watch(self._link, await run((await self._link.open()).cache.watch(prefix, position)))
 
     async def get_or_fill(
         self,
         key: Data,
         compute: Callable[[], Awaitable[Data]],
         *,
-        ttl: float | None = None,
-        wait: float = 60,
-        keep_stale: float | None = None,
+        ttl: Duration | None = None,
+        wait: Duration = 60,
+        keep_stale: Duration | None = None,
     ) -> bytes:
         """Returns a key's value. If it is missing, one caller in the cluster computes it, and the others wait.
 
@@ -125,13 +137,14 @@ class Cache:
         `LockUnavailable`. `keep_stale` keeps a copy for that many seconds, which callers get instead of waiting.
         """
         cache = (await self._link.open()).cache
-        value, filler = await run_waiting(lambda wait: cache.get_or_fill(key, wait), wait)
+        value, filler = await run_waiting(
+            self._link, lambda left: run(cache.get_or_fill(key, left)), wait, resumes=wait == math.inf
+        )
         if value is not None:
             return value
         if filler is None:
             # A client in another language cached a negative result, which this function cannot return.
-            computed = await compute()
-            return computed.encode() if isinstance(computed, str) else bytes(computed)
+            return _as_bytes(await compute())
         try:
             return await run(filler.put(await compute(), ttl, keep_stale))
         finally:
@@ -140,28 +153,45 @@ class Cache:
     def cached(
         self,
         *,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         key: Callable[..., Data] | None = None,
         codec: Codec = json,
-        wait: float = 60,
-        keep_stale: float | None = None,
+        wait: Duration = 60,
+        keep_stale: Duration | None = None,
     ) -> Callable[[Callable[P, Awaitable[R]]], Callable[P, Awaitable[R]]]:
         """Returns a decorator that caches a function's results with `get_or_fill`.
 
         `key` gets the function's arguments, and returns the cache key. The default is `cached/MODULE.NAME/HASH`, which
         needs a named function with plain values as arguments. Every caller gets the result as `codec` decodes it.
+        A result that cannot be stored is returned all the same, with a warning to the logger `tercet`.
         """
+        for duration in (ttl, wait, keep_stale):
+            if duration is not None and not seconds(duration) >= 0:
+                raise InvalidArgument(f"a duration must be at least 0 s; got {duration}")
 
         def decorate(function: Callable[P, Awaitable[R]]) -> Callable[P, Awaitable[R]]:
             key_of = key or default_key(function)
 
             @functools.wraps(function)
             async def cached_function(*args: P.args, **kwargs: P.kwargs) -> R:
+                has_run, computed = False, list[Data]()
+
                 async def compute() -> Data:
-                    return codec.dumps(await function(*args, **kwargs))
+                    nonlocal has_run
+                    has_run = True
+                    computed.append(codec.dumps(await function(*args, **kwargs)))
+                    return computed[0]
 
                 name = key_of(*args, **kwargs)
-                value = await self.get_or_fill(name, compute, ttl=ttl, wait=wait, keep_stale=keep_stale)
+                await self._link.open()
+                try:
+                    value = await self.get_or_fill(name, compute, ttl=ttl, wait=wait, keep_stale=keep_stale)
+                except TercetError as error:
+                    is_unfit_key = isinstance(error, InvalidArgument) and not has_run
+                    if not computed and not is_unfit_key:
+                        raise
+                    log.warning("a result is not cached: %s", error)
+                    value = _as_bytes(computed[0] if computed else await compute())
                 result: R = codec.loads(value)
                 return result
 
@@ -197,7 +227,7 @@ class NearCache:
         found = near.get(key)
         return await run(found) if isinstance(found, Call) else found
 
-    async def put(self, key: Data, value: Data, *, ttl: float | None = None) -> None:
+    async def put(self, key: Data, value: Data, *, ttl: Duration | None = None) -> None:
         """Writes a key. In a write-back namespace, a write without a TTL may stay in memory for up to 0.4 s."""
         await run((await self._open()).put(key, value, ttl))
 

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar, cast
 
 from .._native import Call, Wakeups
+from .._values import Duration, seconds
 from ..errors import InvalidArgument
 
 T = TypeVar("T")
@@ -21,6 +22,7 @@ T = TypeVar("T")
 _MUTEX_INTERVAL = 0.01
 
 caller = asyncio.current_task
+sleep = asyncio.sleep
 
 
 class Mutex:
@@ -35,6 +37,9 @@ class Mutex:
 
     async def __aexit__(self, *_: object) -> None:
         self._lock.release()
+
+
+mutex = Mutex
 
 
 class _Reactor:
@@ -58,10 +63,10 @@ os.register_at_fork(after_in_child=_reactors.clear)
 _tasks: set[asyncio.Task[None]] = set()
 
 
-async def run(call: Call[T], timeout: float | None = None) -> T:
+async def run(call: Call[T], timeout: Duration | None = None) -> T:
     """Returns the call's result. A call with a timeout must have `None` among its results, which a timeout gives."""
     if timeout is not None:
-        return cast(T, await _run_within(call, timeout))
+        return cast(T, await _run_within(call, seconds(timeout)))
     loop, token = asyncio.get_running_loop(), id(call)
     reactor = _reactors.get(loop) or _reactors.setdefault(loop, _Reactor(loop))
     try:
@@ -100,3 +105,12 @@ def spawn(function: Callable[[], Coroutine[Any, Any, None]]) -> None:
     task = asyncio.create_task(function())
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)
+
+
+def tracked_exit(method: T) -> T:
+    """An event loop handles signals between the steps of its tasks, so `async with` never skips its exit."""
+    return method
+
+
+def pending_exit() -> object | None:
+    return None
