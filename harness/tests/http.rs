@@ -9,6 +9,7 @@ mod owners;
 mod partitions;
 mod queues;
 mod schema;
+mod standards;
 mod threads;
 
 use crate::common::three_nodes;
@@ -125,6 +126,7 @@ fn any_node_answers_for_any_name() {
         scope.spawn(|| partitions::are_one_queue(&any));
         scope.spawn(|| cache::keeps_its_promises(&any));
         scope.spawn(|| conditions::follow_rfc_9110(&any));
+        scope.spawn(|| standards::are_followed(&any));
         scope.spawn(|| bad::requests_harm_nobody(&any));
     });
     queues::a_new_topic_takes_the_policy_of_its_namespace(&cluster, &any);
@@ -200,6 +202,9 @@ fn what_a_dead_node_granted_is_good_at_the_others_and_one_alone_says_what_it_kno
         alone.until("GET /v1/cache/count", |answer| answer.text("/detail").contains("node 2 at"));
     assert_eq!((refused.status, refused.header("retry-after")), (503, Some("1")));
     assert_eq!(alone.is(200, "GET /v1/cluster", "").text("/state"), "no-majority");
+    let events = alone.is(200, "GET /v1/cache/-/watch\nAccept: text/event-stream", "");
+    assert_eq!(events.header("content-type"), Some("text/event-stream"));
+    assert!(events.body.starts_with(b"event: problem\ndata: {") && events.body.ends_with(b"}\n\n"));
 }
 
 #[test]

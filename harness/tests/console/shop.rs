@@ -139,7 +139,7 @@ fn work(
 ) -> Result<(), Error> {
     let guard = client.lock(format!("cart/{}", round % 8)).acquire().wait()?;
     orders.send("tea").wait()?;
-    if let Some(order) = consumer.next(Duration::from_secs(1)).wait()? {
+    if let Some(order) = consumer.next_or_error(Duration::from_secs(1)).wait()? {
         order.ack().wait()?;
     }
     client

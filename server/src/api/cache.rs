@@ -186,7 +186,7 @@ impl Reply for Got {
     fn describe(schemas: &mut SchemaGenerator) -> Value {
         let mut replies = Line::describe(schemas);
         replies["200"]["content"][RAW] =
-            json!({ "schema": { "type": "string", "format": "binary" } });
+            json!({ "schema": { "type": "string", "format": "binary" }, "x-default": true });
         replies["200"]["headers"][LEFT_MS] = json!({
             "description": "With with_ttl: the remaining TTL in milliseconds, if the entry has one.",
             "schema": { "type": "string" },

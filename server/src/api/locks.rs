@@ -207,7 +207,10 @@ impl Acquire {
             name: &self.name.0,
             note: note.as_bytes(),
         };
-        match ask.gateway.delegate().await?.acquire(order, &acquire).await {
+        // These take the places of a native client's host name and process id.
+        let holder =
+            ask.from.map_or_else(|| "? -".into(), |it| format!("{} -", it.ip().to_canonical()));
+        match ask.gateway.delegate().await?.acquire_for(&holder, order, &acquire).await {
             Ok(granted) => Ok(granted),
             Err(error) => Err(looks::refusal(ask, &self.name, self.session, error).await),
         }

@@ -112,7 +112,7 @@ impl Apis {
         let method = if head.method == Method::HEAD { &Method::GET } else { &head.method };
         if let Some(route) = self.routes.iter().find(|it| it.method == method && it.matches(path)) {
             guard.permit(caller, route.access, (method, route.path))?;
-            return route.serve(&self.tenants.of(caller)?, head, body).await;
+            return route.serve(&self.tenants.of(caller)?, caller.address, head, body).await;
         }
         // A browser's preflight request never has a credential.
         let access = if method == Method::OPTIONS { Access::Public } else { Access::Authenticated };

@@ -10,6 +10,7 @@ use askama::Template;
 use hyper::body::Bytes;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
+use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 use wire::Code;
 
@@ -23,7 +24,7 @@ const ABOUT: &str = "Distributed locks, durable queues and a coherent cache. Any
     for one that is not among its parameters. A node that requires security takes only HTTPS, \
     with a token or a JWT in the header Authorization: Bearer, or with a client certificate.";
 /// What any operation may fail with.
-const FAILURES: [(&str, &str); 12] = [
+const FAILURES: [(&str, &str); 13] = [
     ("400", "The request does not match its schema."),
     ("401", "The credential is missing, expired or revoked."),
     (
@@ -39,6 +40,7 @@ const FAILURES: [(&str, &str); 12] = [
     ),
     ("412", "A version or a fencing token does not match."),
     ("413", "The body is too large."),
+    ("415", "The body has a Content-Encoding."),
     (
         "422",
         "The request matches its schema, but a value is out of range or conflicts with \
@@ -72,8 +74,21 @@ impl Reference {
     pub fn of(routes: &[Route]) -> Reference {
         let document = document(routes);
         let page = Page::of(routes, &document).render().expect("a string takes all");
-        let document = serde_json::to_vec_pretty(&document).expect("it is JSON already");
+        let document =
+            serde_json::to_vec_pretty(&DefaultFirst(&document)).expect("it is JSON already");
         Reference { document: document.into(), page: page.into() }
+    }
+}
+
+/// Writes a media type that is marked `x-default` before the others. Generated clients send `Accept: */*`, and expect the first.
+struct DefaultFirst<'a>(&'a Value);
+
+impl Serialize for DefaultFirst<'_> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let Value::Object(members) = self.0 else { return self.0.serialize(out) };
+        let mut members = Vec::from_iter(members);
+        members.sort_by_key(|(_, member)| member["x-default"] != true);
+        out.collect_map(members.into_iter().map(|(name, member)| (name, DefaultFirst(member))))
     }
 }
 

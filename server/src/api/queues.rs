@@ -11,8 +11,8 @@ mod steer;
 use super::route::{self, Ask, Document, RAW, RawOr, Reply, Route};
 use super::sessions::{Key, SessionId};
 use super::values::{
-    self, Bytes, Decimal, Encoding, Label, Name, Prefer, Priority, Span, Within, choice, millis,
-    small, textual,
+    self, Decimal, Encoding, Label, Name, Prefer, Priority, Span, Within, choice, millis, small,
+    textual,
 };
 use crate::gateway::Problem;
 use crate::http::{Answer, respond};
@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
-use wire::limits::{HEADERS_BYTES_MAX, RECEIVE_MESSAGES_MAX, SEND_MESSAGES_MAX, VALUE_BYTES_MAX};
+use wire::limits::{RECEIVE_MESSAGES_MAX, SEND_MESSAGES_MAX, VALUE_BYTES_MAX};
 use wire::queues::partition;
 
 pub fn routes() -> Vec<Route> {
@@ -310,7 +310,8 @@ struct Message {
     payload: String,
     /// The encoding of the payload.
     encoding: Encoding,
-    headers: BTreeMap<String, Bytes<0, HEADERS_BYTES_MAX>>,
+    /// The headers as they were sent. A name or value that is not UTF-8 is percent-encoded.
+    headers: BTreeMap<String, String>,
     group: Label,
     tag: Label,
     priority: u8,
@@ -329,8 +330,9 @@ struct Message {
 impl Message {
     fn of(it: &Letter, receipt: Option<Receipt>) -> Message {
         let (payload, encoding) = Encoding::write(&it.payload);
-        let headers =
-            it.headers.iter().map(|(name, value)| (Label::of(name).to_string(), Bytes::of(value)));
+        let text =
+            |it: &[u8]| str::from_utf8(it).map_or_else(|_| Label::of(it).to_string(), String::from);
+        let headers = it.headers.iter().map(|(name, value)| (text(name), text(value)));
         Message {
             id: MessageId(it.id),
             first_id: MessageId(it.first),

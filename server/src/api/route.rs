@@ -8,7 +8,7 @@ use crate::http::{Answer, Later, nothing, respond, sleep};
 use crate::security::Access;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
-use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName};
+use hyper::header::{ACCEPT, CONTENT_ENCODING, CONTENT_RANGE, CONTENT_TYPE, HeaderName};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -68,6 +69,8 @@ pub struct Ask {
     pub gateway: Rc<Gateway>,
     pub api: Rc<Api>,
     pub head: Parts,
+    /// The connection's remote address.
+    pub from: Option<SocketAddr>,
     /// Stands for the request under its `Idempotency-Key`, if it has one.
     pub fingerprint: Option<[u8; 16]>,
 }
@@ -177,15 +180,20 @@ impl Route {
     pub async fn serve(
         &self,
         api: &Rc<Api>,
+        from: Option<SocketAddr>,
         head: Parts,
         body: Incoming,
     ) -> Result<Answer, Problem> {
         let mut share = Share { all: &api.limits.bodies_bytes, bytes: 0 };
         let body = share.read(body).await?;
+        if !body.is_empty() {
+            check_whole_and_plain(&head)?;
+        }
         let undeclared = Undeclared::of(&head, &self.undeclared)?;
         let (trace, fingerprint) =
             (trace_id(&head), fingerprint(api.gateway.principal(), &head, &body));
-        let ask = Ask { gateway: Rc::clone(&api.gateway), api: Rc::clone(api), head, fingerprint };
+        let ask =
+            Ask { gateway: Rc::clone(&api.gateway), api: Rc::clone(api), head, from, fingerprint };
         let mut run = (self.run)(ask, body);
         let answer =
             poll_fn(|context| client::traced(trace, || run.as_mut().poll(context))).await?;
@@ -266,6 +274,19 @@ impl Drop for Share<'_> {
             self.all.fetch_sub(self.bytes, Relaxed);
         }
     }
+}
+
+/// Refuses a body that is a part of its content, or is compressed. It would be stored as if it were neither.
+fn check_whole_and_plain(head: &Parts) -> Result<(), Problem> {
+    if head.headers.contains_key(CONTENT_RANGE) {
+        return Err(Problem::malformed("Content-Range is not supported. Send the whole value"));
+    }
+    let mut codings = head.headers.get_all(CONTENT_ENCODING).iter();
+    if codings.any(|it| !it.is_empty() && !it.as_bytes().eq_ignore_ascii_case(b"identity")) {
+        let why = "Content-Encoding is not supported. Send the body uncompressed, or omit the header to store its bytes as they are";
+        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, Code::BadMessage, why));
+    }
+    Ok(())
 }
 
 /// That of W3C's `traceparent`, if the trace is sampled; else none.

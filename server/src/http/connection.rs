@@ -1,16 +1,18 @@
 //! One HTTP connection, from accept to close.
 
+use super::response::as_last_event;
 use super::revocation::while_valid;
 use super::slots::{HEAD_WITHIN, Ousted, Slot};
-use super::socket::Socket;
+use super::socket::{AtEof, Socket};
 use super::stream::{Handshakes, Stream};
 use super::{Answer, Body, CLOGGED, Front, Site, monitoring, problem, refused, sleep};
 use crate::security::{Access, Caller, Visitor};
 use futures_lite::future::or;
 use hyper::body::{Bytes, Frame, Incoming, SizeHint};
-use hyper::header::{CONNECTION, HeaderValue};
+use hyper::header::{ACCEPT, CONNECTION, HeaderValue};
 use hyper::service::service_fn;
-use hyper::{Request, StatusCode};
+use hyper::{Method, Request, StatusCode};
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
@@ -41,7 +43,7 @@ pub async fn converse(
     // Without it an answer may wait for a delayed acknowledgement; no more depends on it.
     let _ = tcp.set_nodelay(true);
     let guard = &*site.guard;
-    let address = guard.tls().and_then(|_| tcp.peer_addr().ok());
+    let address = tcp.peer_addr().ok();
     let too_late = async {
         if slot.ousted().await == Ousted::Slow {
             guard.on_handshake_failed(
@@ -54,21 +56,22 @@ pub async fn converse(
     let opened = async { Stream::open(tcp, Some(slot), guard, handshakes).await.ok() };
     let Some(stream) = or(too_late, opened).await else { return };
     let visitor = &Visitor::new(guard, address, stream.handshake());
+    let at_eof = &Cell::new(AtEof::Finish);
     let service = service_fn(|request: Request<Incoming>| {
         slot.on_request();
+        at_eof.set(if asks_to_wait(&request) { AtEof::Cancel } else { AtEof::CancelIfLate });
         Box::pin(async move {
-            let mut answer = answer(slot, site, front, visitor, request).await;
-            // Only a new connection can present a renewed certificate.
-            if answer.status() == StatusCode::UNAUTHORIZED && visitor.has_certificate() {
-                answer = closing(answer);
-            }
+            let is_event_source = is_event_source(&request);
+            let answer = answer(slot, site, front, visitor, request).await;
+            let answer = adapt(answer, visitor, is_event_source);
+            at_eof.set(if answer.body().bytes().is_some() { AtEof::Finish } else { AtEof::Cancel });
             slot.weigh(answer.body().bytes().map_or(0, Bytes::len));
             Ok::<_, Infallible>(answer.map(|body| Tracked { body, slot: Arc::clone(slot) }))
         })
     });
     let mut http = hyper::server::conn::http1::Builder::new();
-    http.max_buf_size(HEAD_BYTES_MAX);
-    let mut connection = http.serve_connection(Socket::new(stream, slot), service);
+    http.max_buf_size(HEAD_BYTES_MAX).half_close(true);
+    let mut connection = http.serve_connection(Socket::new(stream, slot, at_eof), service);
     // A connection that was ousted while idle must not start another request.
     let ended = or(async { Err(slot.ousted().await) }, async { Ok((&mut connection).await) }).await;
     let socket = connection.into_parts().io;
@@ -94,6 +97,29 @@ pub async fn converse(
     visitor.uncount();
     let closed = async { drop(close(socket.stream, last).await) };
     or(or(closed, sleep(LINGER)), async { _ = slot.ousted().await }).await;
+}
+
+fn asks_to_wait(request: &Request<Incoming>) -> bool {
+    let has_wait = |query: &str| query.split('&').any(|pair| pair.starts_with("wait="));
+    request.uri().query().is_some_and(has_wait) || request.headers().contains_key("prefer")
+}
+
+/// Whether this is a request to the API as a browser's `EventSource` sends it.
+fn is_event_source(request: &Request<Incoming>) -> bool {
+    request.method() == Method::GET
+        && request.headers().get(ACCEPT).is_some_and(|it| it == "text/event-stream")
+        && request.uri().path().starts_with("/v1/")
+}
+
+/// Changes an error response so that its client can recover.
+fn adapt(answer: Answer, visitor: &Visitor<'_>, is_event_source: bool) -> Answer {
+    match answer.status().as_u16() {
+        // Only a new connection can present a renewed certificate.
+        401 if visitor.has_certificate() => closing(answer),
+        // An EventSource reconnects after the end of a stream, but never after an error status.
+        429 | 503 | 504 if is_event_source => as_last_event(answer),
+        _ => answer,
+    }
 }
 
 async fn answer(

@@ -147,3 +147,13 @@ pub fn refused(Refusal { code, detail }: &Refusal) -> Answer {
     };
     problem(status, *code, detail, [])
 }
+
+/// Turns a problem document into an event stream that has it as its only event.
+pub(super) fn as_last_event(mut problem: Answer) -> Answer {
+    *problem.status_mut() = StatusCode::OK;
+    problem.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    problem.map(|body| {
+        let line = body.bytes().expect("a problem is whole");
+        Body::whole([b"event: problem\ndata: ", &line[..], b"\n"].concat())
+    })
+}

@@ -1,18 +1,40 @@
 //! Adapts a socket to hyper's I/O traits, and reports its traffic to the connection's slot.
+//!
+//! # The end of input
+//!
+//! A client that has hung up looks the same as one that has closed only its sending side, as `nc -N` does (RFC 9112, 9.6).
+//! hyper is told to assume the latter, and then reads nothing during a request. So the socket itself watches for the end,
+//! whenever hyper flushes it, and [`AtEof`] decides.
 
 use super::slots::Slot;
 use super::stream::Stream;
 use hyper::StatusCode;
 use hyper::rt::{Read, ReadBufCursor, Write};
-use std::io::Result;
+use std::cell::Cell;
+use std::io::{ErrorKind, Result};
+use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// How much is read at a time, in bytes.
 const READ_BYTES: usize = 4096;
 /// Where the status stands in the first line of an answer.
-const STATUS_AT: std::ops::Range<usize> = 9..12;
+const STATUS_AT: Range<usize> = 9..12;
+/// The time after a request's last byte within which the end of input counts as a half-close.
+const HALF_CLOSE_WITHIN: Duration = Duration::from_millis(100);
+
+/// The effect of the end of input on the current request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AtEof {
+    /// The response is still sent.
+    Finish,
+    /// The request is cancelled. This applies to waits and streams, which would otherwise outlast their client.
+    Cancel,
+    /// It is cancelled if the end comes later than [`HALF_CLOSE_WITHIN`], as after a client's timeout.
+    CancelIfLate,
+}
 
 /// A socket that hyper can read and write.
 pub struct Socket<'a> {
@@ -22,12 +44,45 @@ pub struct Socket<'a> {
     slot: &'a Slot,
     /// The buffer for reads, since hyper's own buffer is not initialized.
     buffer: Box<[u8; READ_BYTES]>,
+    /// The part of `buffer` that hyper has not taken.
+    unread: Range<usize>,
+    read_at: Instant,
+    at_eof: &'a Cell<AtEof>,
 }
 
-impl Socket<'_> {
+impl<'a> Socket<'a> {
     /// Takes a stream over.
-    pub fn new(stream: Stream, slot: &Slot) -> Socket<'_> {
-        Socket { stream, withheld: None, slot, buffer: Box::new([0; READ_BYTES]) }
+    pub fn new(stream: Stream, slot: &'a Slot, at_eof: &'a Cell<AtEof>) -> Socket<'a> {
+        let (buffer, read_at) = (Box::new([0; READ_BYTES]), Instant::now());
+        Socket { stream, withheld: None, slot, buffer, unread: 0..0, read_at, at_eof }
+    }
+
+    /// Reads into the empty buffer, which stays empty at the end of input.
+    fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        let mut buffer = ReadBuf::new(&mut self.buffer[..]);
+        ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
+        self.unread = 0..buffer.filled().len();
+        if !self.unread.is_empty() {
+            self.read_at = Instant::now();
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Fails if the client has given up its request.
+    fn check_hang_up(&mut self, cx: &mut Context<'_>) -> Result<()> {
+        let at_eof = self.at_eof.get();
+        if at_eof == AtEof::Finish || !self.unread.is_empty() || self.poll_fill(cx)?.is_pending() {
+            return Ok(());
+        }
+        if !self.unread.is_empty() {
+            // hyper may be waiting for these bytes.
+            cx.waker().wake_by_ref();
+        } else if at_eof == AtEof::Cancel || self.read_at.elapsed() > HALF_CLOSE_WITHIN {
+            return Err(ErrorKind::ConnectionAborted.into());
+        } else {
+            self.at_eof.set(AtEof::Finish);
+        }
+        Ok(())
     }
 }
 
@@ -37,10 +92,13 @@ impl Read for Socket<'_> {
         cx: &mut Context<'_>,
         mut out: ReadBufCursor<'_>,
     ) -> Poll<Result<()>> {
-        let Socket { stream, buffer, slot, .. } = &mut *self;
-        let mut buffer = ReadBuf::new(&mut buffer[..out.remaining().min(READ_BYTES)]);
-        ready!(Pin::new(stream).poll_read(cx, &mut buffer))?;
-        out.put_slice(buffer.filled());
+        if self.unread.is_empty() {
+            ready!(self.poll_fill(cx))?;
+        }
+        let Socket { buffer, unread, slot, .. } = &mut *self;
+        let count = unread.len().min(out.remaining());
+        out.put_slice(&buffer[unread.start..][..count]);
+        unread.start += count;
         slot.on_read();
         Poll::Ready(Ok(()))
     }
@@ -69,7 +127,7 @@ impl Write for Socket<'_> {
             ready!(flushed)?;
         }
         self.slot.on_flushed();
-        Poll::Ready(Ok(()))
+        Poll::Ready(self.check_hang_up(cx))
     }
 
     /// The connection's task does that, after its last word.

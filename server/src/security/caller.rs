@@ -14,7 +14,7 @@ const STARTING: &str = "the node is starting, and cannot check credentials yet. 
 /// The sender of one request.
 #[derive(Clone)]
 pub struct Caller {
-    /// The connection's remote address, for the audit log. It is not looked up in open mode.
+    /// The connection's remote address.
     pub address: Option<SocketAddr>,
     /// The result of authentication.
     pub standing: Standing,

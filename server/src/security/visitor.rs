@@ -59,7 +59,7 @@ impl<'a> Visitor<'a> {
         headers: &HeaderMap,
     ) -> Result<Caller, Refusal> {
         if self.guard.tls.is_none() {
-            return Ok(Caller::ANONYMOUS);
+            return Ok(Caller { address: self.address, ..Caller::ANONYMOUS });
         }
         let standing = match bearer(headers) {
             Some(token) => self.authenticate(Scheme::Bearer, token),

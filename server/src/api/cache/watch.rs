@@ -81,7 +81,7 @@ async fn next_event(watch: &mut cache::Watch) -> Result<Bytes, Problem> {
         sleep(POSITION_EVERY).await;
         None
     };
-    let event = match future::or(async { Some(watch.changed().await) }, quiet).await {
+    let event = match future::or(async { Some(watch.changed_or_error().await) }, quiet).await {
         Some(change) => change_event(&change?),
         None => Bytes::from_static(b"\n"),
     };
