@@ -29,7 +29,8 @@ pub fn dir(engine_dir: &Path) -> PathBuf {
     engine_dir.join("pages")
 }
 
-fn path(engine_dir: &Path, group: GroupId, page: u64) -> PathBuf {
+/// A page's file.
+pub fn path(engine_dir: &Path, group: GroupId, page: u64) -> PathBuf {
     dir(engine_dir).join(format!("g{group}-{page}.page"))
 }
 
@@ -122,7 +123,12 @@ pub fn set_aside(engine_dir: &Path, group: GroupId, page: u64) -> io::Result<()>
     }
 }
 
-/// Whether an error of [`load`] means that the file's content is gone: the file does not exist, or the disk or the file system
+/// Whether an error of [`load`] means that the file was removed, and not that its disk is failing or unmounted.
+pub fn is_removed(engine_dir: &Path, error: &io::Error) -> bool {
+    error.kind() == ErrorKind::NotFound && dir(engine_dir).is_dir()
+}
+
+/// Whether `tercetd recover` gives a file up after this error of [`load`]: the file does not exist, or the disk or the file system
 /// reports it as corrupt. After other errors, such as a denied permission, the content may be intact.
 pub fn is_damage(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);

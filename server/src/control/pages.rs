@@ -4,6 +4,7 @@
 use super::{Cores, FULL_REST};
 use crossbeam::channel::{Receiver, Sender};
 use engine::effects::PageJob;
+use engine::ids::GroupId;
 use engine::limits::PAGES_AT_ONCE_MAX;
 use node::fatal::Fatal;
 use node::mailbox::ToCore;
@@ -62,6 +63,7 @@ fn work(
             std::thread::sleep(FULL_REST);
         }
     };
+    let mut failing = BTreeSet::new();
     for first in jobs {
         let mut saved = Vec::new();
         for (engine, job) in [first].into_iter().chain(jobs.try_iter()).take(PAGES_AT_ONCE_MAX) {
@@ -72,11 +74,7 @@ fn work(
                     saved.push((engine, ToCore::PageSaved { engine, group, page }));
                 }
                 PageJob::Load { group, page } => {
-                    let file = pages::load(&dir, group, page).inspect_err(
-                        |why| tracing::debug!(%group, page, "cannot read a page of messages: {why}"),
-                    );
-                    // To the engine an empty file is a damaged one.
-                    let file = file.map_or_else(|why| pages::is_damage(&why).then(Vec::new), Some);
+                    let file = load(&dir, (group, page), &mut failing);
                     tell(engine, ToCore::PageLoaded { engine, group, page, file });
                 }
                 PageJob::SetAside { group, page } => pages::set_aside(&dir, group, page)
@@ -97,10 +95,50 @@ fn work(
     Ok(())
 }
 
+/// Reads a page's file. To the engine, an empty file is a damaged one, and `None` is an error that may pass, after which it
+/// tries again. `failing` has the pages whose error was logged.
+fn load(dir: &Path, id: (GroupId, u64), failing: &mut BTreeSet<(GroupId, u64)>) -> Option<Vec<u8>> {
+    let (group, page) = id;
+    match pages::load(dir, group, page) {
+        Err(why) if !pages::is_removed(dir, &why) => {
+            if failing.insert(id) {
+                let path = pages::path(dir, group, page);
+                tracing::error!(%group, page, ?path, "cannot read a page of messages: {why}. The read is repeated until it succeeds. Repair the disk, or move the file away to give it up");
+            }
+            None
+        }
+        file => {
+            failing.remove(&id);
+            Some(file.unwrap_or_default())
+        }
+    }
+}
+
 fn fatal(data_dir: &Path, why: &io::Error) -> Fatal {
     let text = format!("a page of messages in {}: {why}", data_dir.display());
     match why.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Fatal::DiskFull(text),
         _ => Fatal::PageWrite(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_removed_file_counts_as_damaged() {
+        let dir = std::env::temp_dir().join(format!("tercet-page-errors-{}", std::process::id()));
+        let read = || load(&dir, (GroupId(1), 2), &mut BTreeSet::new());
+        assert_eq!(read(), None, "the disk is not mounted");
+        pages::prepare(&dir).unwrap();
+        // A read at address 0 fails with EIO.
+        let path = pages::path(&dir, GroupId(1), 2);
+        std::os::unix::fs::symlink("/proc/self/mem", &path).unwrap();
+        assert!(pages::is_damage(&std::fs::read(&path).unwrap_err()));
+        assert_eq!(read(), None);
+        std::fs::remove_file(path).unwrap();
+        assert_eq!(read(), Some(Vec::new()));
+        std::fs::remove_dir_all(&dir).unwrap();
     }
 }
