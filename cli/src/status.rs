@@ -40,6 +40,9 @@ pub fn status(common: &Common, status: &Status, output: &Output) -> Done {
     }
     let topology = common.transport.topology(&common.servers)?;
     let probes = probe_all(&common.transport, &topology.nodes)?;
+    if probes.iter().all(Result::is_err) {
+        output.note("tercet: the cluster answers at --servers, but at none of the addresses that its nodes advertise. Check their --advertise or --peers")?;
+    }
     let view = View::new(&topology, &probes);
     let document = document(&topology.nodes, &view, &probes);
     output.result(&document, &table(&topology.nodes, &view, &probes, status, output))?;

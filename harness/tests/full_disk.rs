@@ -116,7 +116,8 @@ fn fill(test: &str, mebibytes: u32, segments_max: &str, overwrites: usize, says:
     assert_eq!(status.code(), Some(EXIT_DISK_FULL));
     let last = tail.lines().last().expect("it said why");
     assert!(last.starts_with("tercetd: E202 the disk is full: "), "{last}");
-    assert!(last.contains(says), "{last}");
+    // A second write may fail before the node has stopped, and be reported last.
+    assert!(tail.contains(says), "{tail}");
 
     // Without room it ends again the same way.
     cluster.spawn(SMALL, &[]).expect("a process starts");

@@ -34,7 +34,8 @@ pub fn the_tool_follows_a_message_from_its_push_to_its_replay(on: &Servers) -> T
     assert_eq!(text(on, "replay t/a --reader r", 0), "");
     text(on, "schedule set t/a sweep go --every 1d", 0);
     assert_eq!(json(on, "schedule ls t/a")["label"], "sweep");
-    text(on, "delete t/a", 0);
+    assert!(text(on, "delete t/b", 0).starts_with("t/b does not exist"));
+    assert_eq!(text(on, "delete t/a", 0), "t/a is deleted");
     assert!(!text(on, "ls t/", 0).contains("partition"));
     Ok(())
 }

@@ -265,7 +265,7 @@ pub enum Lock {
     Run {
         /// Lock name
         name: OsString,
-        /// Maximum time to wait for the lock, up to 10m; 0 tries once
+        /// Maximum time to wait for the lock; 0 tries once
         #[arg(long, default_value = "10m", value_parser = duration)]
         wait: Duration,
         /// Acquire the lock in shared mode instead of exclusive mode
@@ -518,11 +518,11 @@ pub enum Cluster {
     /// the command is interrupted, run it again. To return a drained node to service, use `tercet
     /// cluster add-node`.
     #[command(after_help = "Examples:\n  tercet cluster remove-node 3\n  \
-        tercet cluster remove-node 3 --timeout 1h")]
+        tercet cluster remove-node 3 4 --timeout 1h")]
     RemoveNode {
-        /// Node ID
-        #[arg(value_name = "ID")]
-        node: u32,
+        /// Node ID. Name several to remove them together, such as the nodes of a lost zone
+        #[arg(value_name = "ID", required = true)]
+        nodes: Vec<u32>,
         /// Start draining the node and return; repeat the command without this flag to remove it
         #[arg(long)]
         no_wait: bool,

@@ -64,9 +64,9 @@ pub fn stats(common: &Common, output: &Output) -> Done {
 /// Shows rates, round after round.
 pub fn top(common: &Common, rounds: &Rounds, output: &Output) -> Done {
     let client = common.connect()?;
-    let mut before = Sample::take(&client)?;
+    let mut before = Sample::take(common, &client)?;
     for _ in rounds.each() {
-        let now = Sample::take(&client)?;
+        let now = Sample::take(common, &client)?;
         let (mut all, mut rows) = now.rates_since(&before);
         let document = json!({ "all": all, "namespaces": rows });
         all["namespace"] = json!("(total per second)");
@@ -85,10 +85,15 @@ struct Sample {
 }
 
 impl Sample {
-    fn take(client: &Client) -> Result<Sample, Failure> {
+    fn take(common: &Common, client: &Client) -> Result<Sample, Failure> {
         // The rest is shown also without a shard's leader, and below feature level 11.
         let namespaces = client.cache().namespaces().list().wait().unwrap_or_default();
-        let (at, replicas) = (Instant::now(), replicas(&client.transport(), &client.topology().0)?);
+        let nodes = match client.topology().0 {
+            // A lone node may be unreachable at its advertised address.
+            lone if lone.len() == 1 => common.transport.topology(&common.servers)?.nodes,
+            nodes => nodes,
+        };
+        let (at, replicas) = (Instant::now(), replicas(&client.transport(), &nodes)?);
         if replicas.is_empty() {
             return Err(Failure::Other(exit::UNAVAILABLE, String::from("no node answers")));
         }

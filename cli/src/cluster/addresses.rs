@@ -2,10 +2,11 @@
 
 use super::{Candidate, Outcome, Tool, candidate, known};
 use crate::output::{Failure, exit};
-use client::admin::{Joins, Met, Present};
+use client::admin::{Joins, Met, Present, Topology};
 use client::survey::{self, Group};
 use client::words::ranges;
 use serde_json::json;
+use std::net::ToSocketAddrs;
 use std::time::Duration;
 
 impl Tool<'_> {
@@ -60,6 +61,29 @@ impl Tool<'_> {
             document: json!({ "node": id, "address": address }),
             text: format!("node {id} is at {address}"),
         })
+    }
+
+    /// Fails if the only member is unreachable at its advertised address, which everyone needs once the node at `joiner` is added.
+    pub(super) fn check_lone_member(
+        &self,
+        topology: &Topology,
+        joiner: &str,
+    ) -> Result<(), Failure> {
+        let [member] = &topology.nodes[..] else { return Ok(()) };
+        let advertised = self.transport.advertised_nodes(&self.servers)?.swap_remove(0).address;
+        let is_loopback = |address: &str| {
+            address.to_socket_addrs().is_ok_and(|mut all| all.all(|it| it.ip().is_loopback()))
+        };
+        // A host's own name often resolves to loopback only on that host.
+        let is_local = ["127.", "[::1]", "localhost:"].iter().any(|it| advertised.starts_with(it));
+        if member.address == advertised && (!is_local || is_loopback(joiner)) {
+            return Ok(());
+        }
+        let text = format!(
+            "nothing was done: node {0} advertises {advertised}, which other nodes and clients cannot reach. Restart it with --advertise HOST:PORT, then run `tercet cluster move-node {0} HOST:PORT`",
+            member.id
+        );
+        Err(Failure::Other(exit::UNAVAILABLE, text))
     }
 
     /// Fails if a node does not meet the candidate at `address`. One that can't be asked is named, and stops nothing: it

@@ -3,7 +3,7 @@
 //! The cluster does the work: once a node is registered or drained, each shard's leader moves its own replicas. The tool only requests
 //! the change and polls for its completion. An interrupted change therefore continues, and repeating the command resumes the wait.
 //!
-//! `join` and `addresses` validate a node before it is added or moved, `backup`, `encryption` and `rotation` write backups, and `table` prints the status.
+//! `join` and `addresses` validate a node before it is added or moved, `remove` removes nodes, `backup`, `encryption` and `rotation` write backups, and `table` prints the status.
 
 mod addresses;
 mod backup;
@@ -11,6 +11,7 @@ mod config;
 mod encryption;
 mod join;
 mod plan;
+mod remove;
 mod rotation;
 mod split;
 pub mod table;
@@ -56,8 +57,8 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
         Cluster::AddNode { address, no_wait, timeout } => {
             tool.add(address, Wait::of(*no_wait, *timeout))?
         }
-        Cluster::RemoveNode { node, no_wait, timeout } => {
-            tool.remove(*node, Wait::of(*no_wait, *timeout))?
+        Cluster::RemoveNode { nodes, no_wait, timeout } => {
+            tool.remove(nodes, Wait::of(*no_wait, *timeout))?
         }
         Cluster::ReplaceNode { node, address, timeout } => {
             tool.replace(*node, address, *timeout)?
@@ -174,6 +175,7 @@ impl Tool<'_> {
         let topology = self.topology()?;
         let candidate = candidate(self.transport, address, &topology, &view)?;
         join::check_id(&candidate, &topology)?;
+        self.check_lone_member(&topology, address)?;
         let id = candidate.node;
         let known = topology.nodes.iter().find(|node| node.id == id);
         // Where it is known already, it keeps the address that the cluster knows.
@@ -215,7 +217,14 @@ impl Tool<'_> {
         let error = match done {
             Ok(()) => return Ok(()),
             Err(error @ (Error::Deadline { .. } | Error::OutcomeUnknown { .. })) => error,
-            Err(error) => return Err(error.into()),
+            Err(mut error) => {
+                if let Error::Refused { code: Code::ChangeInProgress, text, .. } = &mut error
+                    && let Ok((view, growth)) = self.survey()
+                {
+                    *text += &remove::blocked_by_dead_nodes(&view, &growth);
+                }
+                return Err(error.into());
+            }
         };
         let Some(why) = self.view().ok().and_then(|view| view.frozen()) else {
             return Err(error.into());
@@ -283,74 +292,6 @@ impl Tool<'_> {
         })
     }
 
-    fn remove(&mut self, id: u32, wait: Wait) -> Result<Outcome, Failure> {
-        let (view, growth) = self.survey()?;
-        known(&view, id)?;
-        able(&view)?;
-        self.warn_of_fewer(&view, &growth, id)?;
-        self.explained(self.transport.node_drain(&self.servers, id))?;
-        let Wait::AtMost(timeout) = wait else {
-            return Ok(Outcome {
-                document: json!({ "node": id, "drained": true, "removed": false }),
-                text: format!(
-                    "node {id} is draining: its replicas are moving away. Leave it running until `tercet cluster remove-node {id}`, run again, has finished"
-                ),
-            });
-        };
-        let what = format!("node {id} is drained");
-        self.watch(
-            &what,
-            timeout,
-            |_| QUIET_FOR,
-            |view, growth| {
-                let left = table::replicas_of(id, view, growth);
-                let unled = view.leaderless();
-                // A leader that has not heard of it yet could still add the node.
-                let sure = view.behind().is_empty() && !view.groups.iter().any(|g| g.changing);
-                match (left.is_empty(), unled.is_empty()) {
-                    (true, true) if sure => Ok(()),
-                    (true, true) => Err("the last changes are not committed yet".to_owned()),
-                    (false, _) => Err(format!(
-                        "{} replicas left on the node: groups {}",
-                        left.len(),
-                        ranges(&left)
-                    )),
-                    (true, false) => Err(no_leader(&unled)),
-                }
-            },
-        )?;
-        self.explained(self.transport.node_forget(&self.servers, id))?;
-        Ok(Outcome {
-            document: json!({ "node": id, "drained": true, "removed": true }),
-            text: format!("node {id} is removed: stop it, and do not use its data directory again"),
-        })
-    }
-
-    /// Says so when without the node fewer are left than a group has replicas.
-    fn warn_of_fewer(&self, view: &View, growth: &Growth, gone: u32) -> Result<(), Failure> {
-        // The cluster's own group has more where there are more nodes.
-        let shards = view.groups.iter().skip(1);
-        let replicas = shards.map(|g| g.those(Vote::Voters).len()).max().unwrap_or(0);
-        let stays =
-            |node: &&survey::Node| node.id != gone && node.standing.as_deref() != Some("drained");
-        let left = view
-            .nodes
-            .iter()
-            .filter(stays)
-            .filter(|it| !growth.non_voting.contains(&it.id))
-            .count();
-        if left == 0 {
-            // Refused by the cluster.
-            return Ok(());
-        }
-        if left >= replicas {
-            return Ok(());
-        }
-        self.output.note(&format!(
-            "with {left} nodes, each shard has {left} replicas instead of {replicas} and tolerates fewer failures. Add a node soon"
-        ))
-    }
-
     fn replace(&mut self, id: u32, address: &str, timeout: Duration) -> Result<Outcome, Failure> {
         let view = self.view()?;
         known(&view, id)?;
@@ -362,7 +303,7 @@ impl Tool<'_> {
             self.output
                 .note(&format!("adding node {new} at {address}, then removing node {id}"))?;
             self.add(address, Wait::AtMost(timeout))?;
-            self.remove(id, Wait::AtMost(timeout))?;
+            self.remove(&[id], Wait::AtMost(timeout))?;
             return Ok(Outcome {
                 document: json!({ "node": new, "address": address, "replaced": id, "settled": true }),
                 text: format!("node {new} at {address} has replaced node {id}. Stop node {id}"),
@@ -419,7 +360,11 @@ impl Tool<'_> {
         loop {
             let looked_at = Instant::now();
             let survey = self.survey().map_err(|error| error.to_string());
-            match survey.and_then(|it| is_done(&it.0, &it.1).map(|()| it)) {
+            let check = |it: (View, Growth)| match is_done(&it.0, &it.1) {
+                Ok(()) => Ok(it),
+                Err(left) => Err(left + &remove::blocked_by_dead_nodes(&it.0, &it.1)),
+            };
+            match survey.and_then(check) {
                 Ok((view, growth)) => {
                     let since = *done_since.get_or_insert(looked_at);
                     if looked_at - since >= quiet(&view) {

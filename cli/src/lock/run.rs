@@ -15,7 +15,7 @@ use crate::args::{Common, OnLost};
 use crate::output::{Failure, Output, exit, name};
 use crate::signals::{CLOSE_MAX, ENDING, heeded};
 use crate::supervisor::{Ended, Moment, Order, Outcome, PASSED_ON, Report, Supervisor, Terms};
-use client::{Client, Code, Error, LockGuard, Pending};
+use client::{Client, Code, Error, LockGuard};
 use serde_json::json;
 use signal_hook::consts::SIGCHLD;
 use signal_hook::iterator::SignalsInfo;
@@ -33,8 +33,6 @@ use wire::text::Readable;
 
 /// How often the lock is looked at while nothing happens.
 const LOOK: Duration = Duration::from_millis(50);
-/// The pause before a wait goes on in a new session.
-const REJOIN_PAUSE: Duration = Duration::from_millis(100);
 /// Events on their way: each of the signals once, the grant, and its loss. More of them wait where they arise.
 const EVENTS_MAX: usize = 9;
 
@@ -70,36 +68,13 @@ impl Under {
         self.grace.min(crate::args::grace_max(self.ttl))
     }
 
-    fn ask(&self, client: &Client, wait: Duration) -> Pending<LockGuard> {
-        let name = self.name.as_bytes();
-        match self.permits {
-            Some(permits) => client.semaphore(name, permits).wait(wait).note(&self.note).acquire(),
-            None => {
-                let lock = self.share.apply(client.lock(name)).hold_at_least(self.min_hold);
-                lock.wait(wait).note(&self.note).acquire()
-            }
-        }
-    }
-
-    /// Waits for the lock. An outage longer than the time to live ends the session, and with it the place in the wait queue:
-    /// then it joins the queue again, for the rest of its time.
     fn acquire(&self, client: &Client) -> Result<LockGuard, Error> {
-        let (until, mut wait) = (Moment::now().after(self.wait), self.wait);
-        loop {
-            let session = client.session();
-            let result = self.ask(client, wait).wait();
-            let is_cut_off = match &result {
-                Ok(guard) => guard.lost().is_some(),
-                Err(Error::Refused { .. }) => false,
-                Err(_) => client.session() != session,
-            };
-            wait = until.since(Moment::now()).saturating_sub(REJOIN_PAUSE);
-            if !is_cut_off || wait.is_zero() {
-                return result;
-            }
-            drop(result);
-            std::thread::sleep(REJOIN_PAUSE);
-        }
+        let lock = client.lock(self.name.as_bytes()).note(&self.note);
+        let lock = match self.permits {
+            Some(permits) => lock.permits(1, permits),
+            None => self.share.apply(lock).hold_at_least(self.min_hold),
+        };
+        lock.acquire_within(self.wait).wait()
     }
 
     fn not_acquired(&self, error: Error) -> Failure {

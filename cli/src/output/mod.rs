@@ -245,7 +245,7 @@ impl Output {
     /// Prints why a command failed, and gives its exit status.
     pub fn failure(&self, failure: &Failure) -> ExitCode {
         let status = failure.status();
-        let message = failure.to_string();
+        let message = wire::text::without_errno(&failure.to_string());
         let error = match failure {
             Failure::Client(error) | Failure::As(_, error) => Some(error),
             Failure::Usage(_) | Failure::Other(..) => None,

@@ -1,7 +1,7 @@
 //! The `tercet queue` commands that inspect queues: `ls`, `stats`, `peek`, `dlq`, `replay`, `tail` and `trace`.
 
 use super::format::{self, HEAD};
-use super::topic;
+use super::{note_if_missing, topic};
 use crate::args::topic::{Inspect, SUB_QUEUES};
 use crate::output::{Failure, Output, exit, name};
 use client::Client;
@@ -19,6 +19,13 @@ const SHARES_MAX: usize = 20;
 
 pub fn inspect(client: &Client, command: Inspect, output: &Output) -> Result<(), Failure> {
     let peek = |topic: Topic, which, count| read(topic.peek(which), count, output, |_| Ok(()));
+    if let Inspect::Stats { name, .. }
+    | Inspect::Peek { name, .. }
+    | Inspect::Dlq { name, .. }
+    | Inspect::Replay { name, .. } = &command
+    {
+        note_if_missing(client, name, output)?;
+    }
     match command {
         Inspect::Ls { prefix } => {
             let all = client.topics().list(prefix.unwrap_or_default().into_vec()).wait()?;
@@ -159,7 +166,13 @@ fn tail(
     }
     let (mut tail, mut left) = (topic.tail(), count.unwrap_or(usize::MAX));
     loop {
-        let mut steps = tail.look().wait()?;
+        let mut steps = match tail.read().wait() {
+            Err(error) if error.is_transient() => {
+                output.note(&format!("tercet: continuing after an error: {error}"))?;
+                continue;
+            }
+            steps => steps?,
+        };
         steps.sort_by_key(|(_, step)| std::cmp::Reverse(step.ago_us));
         let steps = &steps[steps.len().saturating_sub(last)..];
         output

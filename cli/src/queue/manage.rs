@@ -1,7 +1,7 @@
 //! The `tercet queue` commands that change topics: policies, quotas, bulk operations on messages, and schedules.
 
 use super::format::{self, about, fields};
-use super::{payload_of, topic};
+use super::{missing, note_if_missing, payload_of, topic};
 use crate::args::topic::{self as args, Change, Filter, Manage};
 use crate::output::{Failure, Output, exit, name};
 use client::Client;
@@ -35,10 +35,11 @@ pub fn manage(client: &Client, command: Manage, output: &Output) -> Result<(), F
             tell(&name, topic(client, &name).resume().wait()?, " is resumed")
         }
         Manage::Delete { name } => {
+            let missing = missing(client, &name)?;
             topic(client, &name).delete().wait()?;
             output.result(
-                &about(&name, json!({ "deleted": true })),
-                &format!("{} is deleted", name.as_bytes().readable()),
+                &about(&name, json!({ "deleted": true, "existed": missing.is_none() })),
+                &missing.unwrap_or_else(|| format!("{} is deleted", name.as_bytes().readable())),
             )
         }
         Manage::Quota { namespace, messages, bytes, auto_create, reset, policy } => {
@@ -83,6 +84,9 @@ pub fn change(client: &Client, command: Change, output: &Output) -> Result<(), F
         0 => Err(Failure::Other(exit::NOT_THERE, "no ready or delayed message matches".into())),
         count => Ok(count),
     };
+    if let Change::Redrive { name, .. } | Change::Purge { name, .. } = &command {
+        note_if_missing(client, name, output)?;
+    }
     match command {
         Change::Redrive { name, filter, rate } => tell(
             &name,

@@ -80,6 +80,22 @@ fn topic(client: &Client, name: &OsStr) -> Topic {
     client.topic(name.as_bytes()).as_it_is()
 }
 
+/// Returns a message if no queue has this name. It is only advice, so a caller who may not inspect the queue gets none.
+fn missing(client: &Client, name: &OsStr) -> Result<Option<String>, Failure> {
+    match topic(client, name).exists().wait() {
+        Ok(false) => Ok(Some(format!(
+            "{} does not exist, or is an empty plain queue. See `tercet queue ls`",
+            name.as_bytes().readable()
+        ))),
+        Err(error) if error.is_transient() => Err(error.into()),
+        _ => Ok(None),
+    }
+}
+
+fn note_if_missing(client: &Client, name: &OsStr, output: &Output) -> Result<(), Failure> {
+    missing(client, name)?.map_or(Ok(()), |text| output.note(&text))
+}
+
 /// As a plain queue a partition takes any session's word on a delivery.
 fn partition_of(client: &Client, name: &OsStr, id: MessageId) -> client::Queue {
     client.queue(wire::queues::partition::name(name.as_bytes(), id.partition))

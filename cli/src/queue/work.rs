@@ -47,27 +47,31 @@ pub fn work(client: &Client, work: &Work, output: &Output) -> Result<(), Failure
     let mut stops = Stops { signals: Signals::new(heeded(&ENDING)?)?, count: 0 };
     let how = Consume { visibility: work.visibility, overflow: work.overflow, ..Consume::DEFAULT };
     let mut consumer = topic(client, &work.name).consumer(how);
-    let (mut left, mut busy_at, mut trouble) =
-        (work.count.unwrap_or(u64::MAX), Instant::now(), None);
-    let mut unsettled = None;
+    let (mut left, mut busy_at) = (work.count.unwrap_or(u64::MAX), Instant::now());
+    let (mut unsettled, mut refusal) = (None, None);
+    let mut next = consumer.next_or_error(LOOK_EVERY);
     while left > 0 && stops.count() == 0 {
-        let message = consumer.next(LOOK_EVERY).wait()?;
-        if let Some(error) = consumer.take_trouble() {
-            output.note(&format!("tercet: continuing after an error: {error}"))?;
-            trouble = Some(error);
+        let Some(received) = client::wait_timeout(&mut next, LOOK_EVERY) else { continue };
+        let note =
+            |error: &Error| output.note(&format!("tercet: continuing after an error: {error}"));
+        if let Some(error) = consumer.take_error() {
+            note(&error)?;
+            refusal = Some(error).filter(|it| !it.is_transient()).or(refusal);
         }
-        if let Some(message) = message {
-            if stops.count() > 0 {
-                message.give_back().wait()?;
-                break;
+        let is_idle = work.idle.is_some_and(|idle| busy_at.elapsed() >= idle);
+        match received {
+            Ok(Some(message)) if stops.count() > 0 => message.give_back().wait()?,
+            Ok(Some(message)) => {
+                unsettled = handle(work, &message, &mut stops, output)?.or(unsettled);
+                (left, busy_at, refusal) = (left - 1, Instant::now(), None);
             }
-            unsettled = handle(work, &message, &mut stops, output)?.or(unsettled);
-            (left, busy_at, trouble) = (left - 1, Instant::now(), None);
-        } else if work.idle.is_some_and(|idle| busy_at.elapsed() >= idle) {
-            // A queue that did not answer is not known to be empty.
-            trouble.map_or(Ok(()), Err)?;
-            break;
+            // A queue that refused a delivery is not empty.
+            Ok(None) if is_idle => left = refusal.take().map_or(Ok(0), Err)?,
+            Ok(None) => {}
+            Err(error) if error.is_transient() && !is_idle => note(&error)?,
+            Err(error) => return Err(error.into()),
         }
+        next = consumer.next_or_error(LOOK_EVERY);
     }
     consumer.drain().wait()?;
     Ok(unsettled.map_or(Ok(()), Err)?)

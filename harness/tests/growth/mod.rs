@@ -1,6 +1,8 @@
 //! Growth on real processes: more shards, nodes and engines, changed by `tercet cluster`.
 
+mod addresses;
 mod crash;
+mod dead_nodes;
 mod input;
 mod load;
 mod readers;

@@ -34,7 +34,7 @@ use engine::limits::UNIT_BYTES_MAX;
 use engine::raft;
 use engine::timing::{Observed, Traced};
 use serde::Serialize;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 use wire::text::{HTTP_PORT, PORT};
@@ -315,8 +315,8 @@ settings! {
     #[arg(num_args = 0..=1, default_missing_value = "true")]
     non_voting: bool,
     /// The address to listen on for clients and other nodes. With 0.0.0.0, also set --advertise or --peers; otherwise
-    /// the node detects an address to advertise [default: 0.0.0.0:7400 if --advertise or --peers is set, otherwise
-    /// 127.0.0.1:7400]
+    /// the node detects an address to advertise [default: 0.0.0.0:7400 if --advertise or --peers is set, on all IPv6
+    /// addresses too if that names the node by one; otherwise 127.0.0.1:7400]
     #[arg(long, env = "TERCET_LISTEN", value_name = "ADDR:PORT", help_heading = "Network")]
     listen: SocketAddr = values::listen::<PORT>,
     /// The address at which clients and other nodes reach this node [default: this node's entry in --peers, otherwise
@@ -556,13 +556,13 @@ impl Config {
         let cores = s.cores.unwrap_or_else(|| host.cores(s.engines));
         // Each engine keeps at least one shard.
         let engines = s.engines.unwrap_or(cores.min(s.shards.unwrap_or(cores)));
-        let peers = s.peers.unwrap_or_default();
+        let (node, peers) = (NodeId(s.node.unwrap_or(1)), s.peers.unwrap_or_default());
         let founders = u32::try_from(peers.len()).unwrap_or(u32::MAX);
         let shards = || engines.saturating_mul(SHARDS_PER_ENGINE.max(founders)).min(SHARDS_MAX);
         let ms = |set: Option<u32>, default: u32| engine::time::millis(set.unwrap_or(default));
         // A node that is not told how others reach it is for this machine alone.
         let is_local = s.advertise.is_none() && peers.is_empty();
-        let ip = if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+        let ip = default_ip(s.advertise.as_deref().or(peers.address(node)), is_local);
         let listen = s.listen.unwrap_or_else(|| SocketAddr::from((ip, PORT)));
         let port = if listen.port() == 0 { PORT } else { listen.port() };
         let advertise = s.advertise.map(|text| wire::text::address(&text, port)).transpose();
@@ -574,7 +574,7 @@ impl Config {
             "listen is {listen}, and neither advertise nor peers is set, so this node advertises the detected address {ip}, and the cluster stores it. If that address is wrong or can change, set --advertise HOST:{port}"
         )));
         let config = Config {
-            node: NodeId(s.node.unwrap_or(1)),
+            node,
             peers,
             data_dir: s.data_dir.unwrap_or_else(|| PathBuf::from("tercet-data")),
             engines,
@@ -729,6 +729,15 @@ impl Config {
             trace_one_in: Some(self.trace_one_in),
             ..self.security.settings()
         }
+    }
+}
+
+/// The address to listen on without --listen, for a node that is reached at `advertised`.
+fn default_ip(advertised: Option<&str>, is_local: bool) -> IpAddr {
+    match advertised.and_then(|it| wire::text::address(it, PORT).ok()?.parse().ok()) {
+        Some(SocketAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        _ if is_local => Ipv4Addr::LOCALHOST.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
     }
 }
 

@@ -219,3 +219,15 @@ fn a_malformed_value_in_a_file_is_refused_by_key_and_line() {
         assert!(e.contains("line 2") && e.contains(says), "{e}");
     }
 }
+
+#[test]
+fn a_node_with_an_ipv6_address_listens_on_ipv6() {
+    for (flags, listen) in [
+        ("--advertise [fd00::1]", "[::]:7400"),
+        ("--peers 1=[fd00::1]:7400,2=10.0.0.2,3=10.0.0.3", "[::]:7400"),
+        ("--peers 1=[fd00::1]:7400,2=10.0.0.2,3=10.0.0.3 --node 2", "0.0.0.0:7400"),
+    ] {
+        let config = Config::resolve(arguments(&format!("tercetd {flags}")).settings).unwrap();
+        assert_eq!(config.listen.to_string(), listen, "{flags}");
+    }
+}

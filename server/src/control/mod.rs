@@ -66,7 +66,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// The interval at which the node secret, certificates and keys are checked for changes.
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
 
-const PAGE_DAMAGED: &str = "a page of messages is missing or damaged; fetching it from another replica. Check the disk. If no replica has the page, its messages are removed and logged as lost (from feature level 14 on)";
+const PAGE_DAMAGED: &str = "a page of messages cannot be read; fetching it from another replica. Check the disk. If every copy is missing or has a wrong checksum, its messages are removed and logged as lost (from feature level 14 on)";
 const MESSAGES_LOST: &str = "are LOST and were removed: no replica can read their page. Check the disks, then push the messages again or take them from a backup";
 const QUEUES_FULL: &str = "the shard's queues are near their memory limit, and the largest will refuse pushes. Consume messages, or raise --queue-memory";
 const QUEUES_FILL_DISK: &str = "the shard's queues are near their disk limit, and the largest will refuse pushes. Consume messages, or raise --queue-disk";

@@ -40,7 +40,7 @@ pub fn main(version: &'static str) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             // The one line that must be seen, whatever is logged and however.
-            logs::last_line(&format!("tercetd: {failure}"));
+            logs::last_line(&wire::text::without_errno(&format!("tercetd: {failure}")));
             ExitCode::from(failure.exit_code())
         }
     }

@@ -520,8 +520,6 @@ impl Cluster {
         let mut arguments: Vec<String> = vec![
             "--node".into(),
             process.node.to_string(),
-            "--listen".into(),
-            process.address.to_string(),
             "--http".into(),
             process.http.to_string(),
             "--data-dir".into(),
@@ -534,6 +532,7 @@ impl Cluster {
                 arguments.extend([flag.to_string(), value]);
             }
         };
+        set("--listen", process.address.to_string());
         set("--peers", peers);
         set("--cores", self.config.cores.to_string());
         if let Some(resp) = process.resp {

@@ -19,6 +19,8 @@ use std::time::{Duration, Instant};
 const ENTER_GETEVENTS: u32 = 1;
 const ENTER_EXT_ARG: u32 = 1 << 3;
 const ENTER_REGISTERED_RING: u32 = 1 << 4;
+/// From Linux 6.15 on. Without it, an idle thread counts as waiting for I/O.
+const ENTER_NO_IOWAIT: u32 = io_uring::EnterFlags::NO_IOWAIT.bits();
 const REGISTER_RING_FDS: u32 = 20;
 
 /// The target of every read from an eventfd. The count is of no use.
@@ -72,11 +74,14 @@ impl Uring {
             libc::syscall(libc::SYS_io_uring_register, raw, REGISTER_RING_FDS, update, 1u32)
         };
         // A kernel that refuses costs a few nanoseconds a call and nothing else.
-        let (enter_fd, enter_flags) = if registered == 1 {
+        let (enter_fd, mut enter_flags) = if registered == 1 {
             (update.offset.cast_signed(), ENTER_REGISTERED_RING)
         } else {
             (raw, 0)
         };
+        if ring.params().is_feature_no_iowait() {
+            enter_flags |= ENTER_NO_IOWAIT;
+        }
         Ok(Uring { ring, enter_fd, enter_flags, stats: RingStats::default() })
     }
 

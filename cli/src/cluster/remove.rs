@@ -1,0 +1,115 @@
+//! `tercet cluster remove-node`, and the advice to use it when a dead node blocks a change.
+
+use super::{Outcome, QUIET_FOR, Tool, Wait, able, known, no_leader, table};
+use crate::output::{Failure, exit};
+use client::survey::{Group, Growth, MemberKind, Node, View, sorted};
+use client::words::ranges;
+use serde_json::json;
+
+impl Tool<'_> {
+    /// Drains all the nodes before it waits for any, so that none of them is to receive the replicas of another.
+    pub(super) fn remove(&mut self, ids: &[u32], wait: Wait) -> Result<Outcome, Failure> {
+        let ((view, growth), mut ids) = (self.survey()?, sorted(ids.to_vec()));
+        ids.dedup();
+        ids.iter().try_for_each(|id| known(&view, *id))?;
+        able(&view)?;
+        self.check_remaining(&view, &growth, &ids)?;
+        for id in &ids {
+            self.explained(self.transport.node_drain(&self.servers, *id))?;
+        }
+        let outcome = |is_removed: bool, state: &str| Outcome {
+            document: json!({ "node": ids[0], "nodes": ids, "drained": true, "removed": is_removed }),
+            text: Vec::from_iter(ids.iter().map(|id| format!("node {id} is {state}"))).join("\n"),
+        };
+        let Wait::AtMost(timeout) = wait else {
+            let state = format!(
+                "draining: its replicas are moving away. Leave it running until `{}`, run again, has finished",
+                command(&ids)
+            );
+            return Ok(outcome(false, &state));
+        };
+        let what = match ids[..] {
+            [id] => format!("node {id} is drained"),
+            _ => format!("nodes {} are drained", ranges(&ids)),
+        };
+        self.watch(&what, timeout, |_| QUIET_FOR, |view, growth| are_empty(&ids, view, growth))?;
+        for id in &ids {
+            self.explained(self.transport.node_forget(&self.servers, *id))?;
+        }
+        Ok(outcome(true, "removed: stop it, and do not use its data directory again"))
+    }
+
+    /// Warns if fewer voting nodes remain than a shard has replicas.
+    fn check_remaining(&self, view: &View, growth: &Growth, gone: &[u32]) -> Result<(), Failure> {
+        // The meta shard has more replicas in a large cluster.
+        let voters = view.groups.iter().skip(1).map(|it| it.member_ids(MemberKind::Voters).len());
+        let replicas = voters.max().unwrap_or(0);
+        let stays = |it: &&Node| {
+            !gone.contains(&it.id) && !is_drained(it) && !growth.non_voting.contains(&it.id)
+        };
+        match view.nodes.iter().filter(stays).count() {
+            // The cluster would refuse only the last of them.
+            0 if gone.len() > 1 => Err(Failure::Other(
+                exit::FAILED,
+                "nothing was done: no voting node would remain. Add one first".into(),
+            )),
+            left if left == 0 || left >= replicas => Ok(()),
+            left => self.output.note(&format!(
+                "with {left} nodes, each shard has {left} replicas instead of {replicas} and tolerates fewer failures. Add a node soon"
+            )),
+        }
+    }
+}
+
+/// Describes the work that is left until these nodes have no replica, if there is any.
+fn are_empty(ids: &[u32], view: &View, growth: &Growth) -> Result<(), String> {
+    for id in ids {
+        let left = table::replicas_of(*id, view, growth);
+        if !left.is_empty() {
+            return Err(format!(
+                "{} replicas left on node {id}: groups {}",
+                left.len(),
+                ranges(&left)
+            ));
+        }
+    }
+    let leaderless = view.leaderless();
+    if !leaderless.is_empty() {
+        return Err(no_leader(&leaderless));
+    }
+    // A leader that has not learned of the drain could still add the node.
+    if !view.lagging_leaders().is_empty() || view.groups.iter().any(|it| it.changing) {
+        return Err("the last changes are not committed yet".into());
+    }
+    Ok(())
+}
+
+/// Returns a sentence to append to a message if a move or a split waits for nodes that do not answer, and otherwise nothing.
+pub(super) fn blocked_by_dead_nodes(view: &View, growth: &Growth) -> String {
+    let is_awaited = |id: u32| {
+        let awaits = |group: &Group| {
+            group.wanted.as_ref().is_some_and(|it| it.contains(&id))
+                && !group.member(id).is_some_and(|it| it.voter)
+        };
+        view.groups.iter().any(awaits)
+            || growth.split.as_ref().is_some_and(|it| it.waits_for.contains(&id))
+    };
+    let dead = view.nodes.iter().filter(|it| it.error.is_some() && !is_drained(it));
+    let blocking = Vec::from_iter(dead.map(|it| it.id).filter(|id| is_awaited(*id)));
+    if blocking.is_empty() {
+        return String::new();
+    }
+    format!(
+        ". That needs nodes {}, which do not answer. Start them, or if they are lost, run `{}`",
+        ranges(&blocking),
+        command(&blocking)
+    )
+}
+
+fn is_drained(node: &Node) -> bool {
+    node.standing.as_deref() == Some("drained")
+}
+
+fn command(ids: &[u32]) -> String {
+    ids.iter().fold("tercet cluster remove-node".into(), |line, id| format!("{line} {id}"))
+}

@@ -1,0 +1,43 @@
+//! A single node that clients reach at another address than the advertised one, and its way to a second node.
+
+use super::start;
+use crate::common::program;
+use std::process::Command;
+
+/// Runs the tool, checks its exit status, and returns its output.
+#[track_caller]
+fn tool(servers: &str, line: &str, status: i32) -> String {
+    let mut command = Command::new(program("tercet"));
+    let done = command.args(["--servers", servers]).args(line.split(' ')).output();
+    let done = done.expect("the tool starts");
+    let text = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
+    assert_eq!(done.status.code(), Some(status), "{line}: {text}");
+    text
+}
+
+#[test]
+fn a_lone_node_serves_at_any_address_and_grows_only_from_a_reachable_one() {
+    let mut cluster = start("lone", 1, 1);
+    let (advertised, http) = (cluster.addresses()[0], cluster.nodes()[0].http.to_string());
+    let dialled = format!("127.0.0.2:{}", advertised.port());
+    cluster.stop_node(1).unwrap();
+    cluster.restart(1, &["--listen", &dialled]).unwrap();
+    for line in ["cache put a 1", "lock run a -- true", "status", "cache stats", "cluster backup -"]
+    {
+        tool(&dialled, line, 0);
+    }
+    for line in ["status", "cache get a --deadline 2s"] {
+        let said = tool(&http, line, 4);
+        assert!(said.contains("not its HTTP or Redis port"), "{said}");
+        let said = tool(&advertised.to_string(), line, 4);
+        assert!(said.contains("refused") && !said.contains("os error"), "{said}");
+    }
+    cluster.spawn_another().unwrap();
+    let add = format!("cluster add-node {}", cluster.addresses()[1]);
+    let said = tool(&dialled, &add, 4);
+    assert!(said.contains(&format!("advertises {advertised}")), "{said}");
+    tool(&dialled, &format!("cluster move-node 1 {dialled}"), 0);
+    cluster.kill(2).unwrap();
+    cluster.spawn(2, &["--peers", &format!("1={dialled},2={}", cluster.addresses()[1])]).unwrap();
+    tool(&dialled, &add, 0);
+}

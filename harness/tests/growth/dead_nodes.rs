@@ -1,0 +1,44 @@
+//! Changes of the cluster that wait for nodes which are lost for good.
+
+use super::{await_healthy, await_status, connect, fail, rows, start, succeed};
+use crate::common::lines::Lines;
+use serde_json::json;
+
+#[test]
+fn a_removal_names_the_other_dead_node_and_both_are_removed_together() {
+    let mut cluster = start("dead-pair", 5, 1);
+    let lines = Lines::put_many(&connect(&cluster), 20);
+    let voters = await_healthy(&cluster)["groups"][1]["voters"].clone();
+    let voters: Vec<u32> = serde_json::from_value(voters).unwrap();
+    let spares = Vec::from_iter((1..=5).filter(|it| !voters.contains(it)));
+    let (first, second) = (voters[0], spares[0]);
+    fail(&cluster, "remove-node 1 2 3 4 5", 1, "nothing was done");
+    succeed(&cluster, &format!("remove-node {}", spares[1]));
+    cluster.kill(spares[1]).unwrap();
+    await_healthy(&cluster);
+    cluster.kill(second).unwrap();
+    // The only place for the first node's replica is the second node.
+    fail(
+        &cluster,
+        &format!("remove-node {first} --timeout 5s"),
+        6,
+        &format!("remove-node {second}`"),
+    );
+    succeed(&cluster, &format!("remove-node {first} {second} --timeout 60s"));
+    cluster.kill(first).unwrap();
+    assert_eq!(rows(&await_healthy(&cluster), "nodes").len(), 2);
+    lines.assert_there(&connect(&cluster));
+}
+
+#[test]
+fn a_replacement_during_a_split_names_the_way_out() {
+    let mut cluster = start("dead-split", 3, 1);
+    succeed(&cluster, "split --shards 16 --no-wait");
+    cluster.kill(3).unwrap();
+    await_status(&cluster, |it| it["split"]["waits_for"] == json!([3]));
+    cluster.spawn_another().unwrap();
+    let replace = format!("replace-node 3 {}", cluster.addresses()[3]);
+    fail(&cluster, &replace, 1, "`tercet cluster remove-node 3`");
+    succeed(&cluster, "remove-node 3 --timeout 60s");
+    assert_eq!(succeed(&cluster, "split --shards 16")["shards"], 16);
+}
