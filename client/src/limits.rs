@@ -13,6 +13,8 @@ pub const TLS_HANDSHAKE_MAX: Duration = Duration::from_secs(2);
 /// The time for which a node may refuse the client's credential before calls fail. A new token takes
 /// up to a second to reach every node.
 pub const CREDENTIAL_GRACE: Duration = Duration::from_millis(1_500);
+/// The time for which a client reuses its permissions to choose the names of fills and replies.
+pub const GRANTS_TTL: Duration = Duration::from_secs(1);
 /// The timeout for a topology request, after which another node is asked.
 pub const TOPOLOGY_MAX: Duration = Duration::from_secs(1);
 /// The time after which a silent connection with an outstanding request is closed. One third of the

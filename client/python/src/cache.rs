@@ -134,6 +134,11 @@ impl Cache {
         Ok(Listing(Local::new(self.0.get()?.list().prefix(prefix))))
     }
 
+    fn own_key(&self, key: Data<'_>) -> PyResult<Call> {
+        let key = self.0.get()?.own_key(key);
+        Ok(Call::new(async { Ok(Binary(key.await?)) }))
+    }
+
     /// The call's result is the value and the filler, of which at most one is present.
     fn get_or_fill(&self, key: Data<'_>, wait: Seconds) -> PyResult<Call> {
         let filled = self.0.get()?.get_stale_or_fill(key, wait.0);

@@ -145,6 +145,25 @@ def test_tls_and_tokens_are_enforced(new_client, secure):
         new_client(address, deadline=1).connect()
 
 
+def test_cached_results_stay_under_the_prefix_of_their_tenant(secure):
+    cluster, _ = secure
+    calls = []
+
+    def count():
+        calls.append(None)
+        return len(calls)
+
+    for number, tenant in enumerate(["shop", "blog"], 1):
+        allow = f"lock:use,cache:read,cache:write={tenant}/"
+        cluster.run(f"tercet auth principal add {tenant} --allow {allow}").check_returncode()
+        servers = cluster.run(f"tercet auth token create {tenant}").stdout.decode().strip()
+        with tercet.Client(servers, deadline=TIMEOUT) as client:
+            cached = client.cache.cached(keep_stale=60)(count)
+            assert cached() == cached() == number
+            keys = sorted(client.cache.keys())
+            assert [key.split("/")[:3] for key in keys] == [[tenant, ".tercet", it] for it in ("cached", "fill")]
+
+
 def test_the_installed_package_has_types(tmp_path):
     (tmp_path / "use.py").write_text(
         "import tercet, tercet.asyncio\n"

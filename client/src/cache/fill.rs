@@ -14,22 +14,29 @@
 //! A filler may also leave a *note*: an entry in the namespace `fill`, with the same hash tag,
 //! written under the same lock. It is read only if the key is missing. An empty note is a negative
 //! result. Any other note contains the version as a u64, followed by the computed value.
+//!
+//! A principal that may not use `fill/` has both names under its own prefix; see `permitted`.
 
 use super::{Cache, Entry, invalid, lives};
 use crate::locks::{Lock, LockGuard};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
+use crate::runtime::grants::{Grants, RESERVED};
 use crate::runtime::handle::Handle;
 use crate::runtime::operation::Operation;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
+use wire::auth::Verb;
 use wire::bytes::{Reader, u64_bytes};
 use wire::limits::{NAME_BYTES_MAX, WAIT_MS_MAX};
 use wire::{Code, name};
 
 /// How long one wait for a lock lasts at most.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(WAIT_MS_MAX as u64);
+
+/// The verbs that a filler needs.
+const FILL: &[Verb] = &[Verb::LockUse, Verb::CacheRead, Verb::CacheWrite];
 
 /// The result of [`Cache::get_or_fill`]: an entry, or the duty to compute it.
 pub enum Filled {
@@ -131,9 +138,15 @@ pub(crate) fn get_or_fill(
             let what = "a key to fill must have at most 505 bytes, and no } without a { before it";
             return Err(invalid("fill", &key, what.into()));
         };
+        if let Some(entry) = cache.get(&key).await? {
+            return Ok(Filled::Line(entry));
+        }
+        let grants = Grants::of(&handle, &key).await?;
+        let [name, note] = permitted(&grants, &key, [name, note])?;
         let lock = Lock::new(handle, name, None);
+        let mut found = read_note(&cache, &note).await?;
         loop {
-            let stale = match look(&cache, &key, &note).await? {
+            let stale = match found {
                 Some(known @ (Filled::Line(_) | Filled::Absent)) => return Ok(known),
                 stale => stale.filter(|_| meanwhile == Meanwhile::TakesStale),
             };
@@ -165,8 +178,48 @@ pub(crate) fn get_or_fill(
                 }
                 _ => return Err(error),
             }
+            found = look(&cache, &key, &note).await?;
         }
     })
+}
+
+/// Implements [`Cache::own_key`].
+pub(crate) fn own_key(handle: Arc<Handle>, key: Vec<u8>) -> Operation<Vec<u8>> {
+    Operation::new(async move {
+        let grants = Grants::of(&handle, &key).await?;
+        if grants.allow(&[Verb::CacheRead, Verb::CacheWrite], &key) {
+            return Ok(key);
+        }
+        match grants.private_name(FILL, &key, "Choose the key yourself, in Python with key=") {
+            Err(_) if grants.allow(&[Verb::CacheRead], &key) => Ok(key),
+            private => private,
+        }
+    })
+}
+
+/// Returns the names of a key's lock and note: those in `fill/` if the caller may use them, and
+/// otherwise the same names under the shortest prefix of the key on which it may fill.
+fn permitted(grants: &Grants, key: &[u8], shared: [Vec<u8>; 2]) -> Result<[Vec<u8>; 2], Error> {
+    if grants.allow(&[Verb::LockUse], &shared[0])
+        && grants.allow(&[Verb::CacheRead, Verb::CacheWrite], &shared[1])
+    {
+        return Ok(shared);
+    }
+    let mut prefix = grants.prefixes(FILL).into_iter().find(|it| key.starts_with(it));
+    // A caller that may not fill can still read a note.
+    if prefix.is_none() && !grants.allow(&[Verb::CacheRead], &shared[1]) {
+        prefix = grants.prefixes(&[Verb::CacheRead]).into_iter().find(|it| key.starts_with(it));
+    }
+    let Some(prefix) = prefix else { return Ok(shared) };
+    let names = shared.map(|it| [prefix, RESERVED, it.as_slice()].concat());
+    if names.iter().all(|it| name::is_valid(it) && name::tag(it) == name::tag(key)) {
+        return Ok(names);
+    }
+    let most = NAME_BYTES_MAX.saturating_sub(names[1].len() - key.len());
+    let what = format!(
+        "a key to fill under the principal's prefix must have at most {most} bytes, and that prefix must not end inside a hash tag"
+    );
+    Err(invalid("fill", key, what))
 }
 
 /// A line, or else what its note says.
@@ -174,6 +227,10 @@ async fn look(cache: &Cache, key: &[u8], note: &[u8]) -> Result<Option<Filled>, 
     if let Some(line) = cache.get(key).await? {
         return Ok(Some(Filled::Line(line)));
     }
+    read_note(cache, note).await
+}
+
+async fn read_note(cache: &Cache, note: &[u8]) -> Result<Option<Filled>, Error> {
     Ok(cache.get(note).await?.map(|note| match Reader::new(&note.value).u64() {
         Ok(version) => {
             Filled::Stale(Entry { version, value: note.value.slice(size_of::<u64>()..) })

@@ -195,6 +195,16 @@ impl Cache {
         fill::get_or_fill(self.clone(), handle, key, wait, Meanwhile::TakesStale)
     }
 
+    /// Adapts a generated key, such as that of a memoized function, to this client's permissions.
+    /// Returns `key` if the client may read and write it. Otherwise it returns `PREFIX.tercet/KEY`,
+    /// for the one prefix on which the client has `lock:use`, `cache:read` and `cache:write`.
+    ///
+    /// With no such prefix or several, it returns `key` if the client may read it, and otherwise
+    /// fails with the code `NotAllowed`.
+    pub fn own_key(&self, key: impl AsRef<[u8]>) -> Operation<Vec<u8>> {
+        fill::own_key(Arc::clone(&self.handle), key.as_ref().to_vec())
+    }
+
     /// Replaces a key's TTL, counted from now and at most 30 days. With `None`, the key stays until
     /// it is replaced or evicted. Returns the new version, or `None` if the key does not exist.
     pub fn touch(

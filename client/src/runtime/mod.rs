@@ -19,6 +19,7 @@
 //! | `handle` | the reference that keeps a client alive |
 //! | `operation`, `joint`, `pending` | the futures that callers receive |
 //! | `submit`, `paging` | making calls to one shard or to all |
+//! | `grants` | the client's own permissions |
 //! | `startup`, `driver` | starting a client with or without an I/O thread |
 //!
 //! The runtime imports no service. A service that needs more than calls registers a background
@@ -32,6 +33,7 @@ pub(crate) mod config;
 pub(crate) mod connection_string;
 pub(crate) mod driver;
 pub(crate) mod error;
+pub(crate) mod grants;
 pub(crate) mod handle;
 pub(crate) mod io;
 pub(crate) mod joint;

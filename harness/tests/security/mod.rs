@@ -6,6 +6,7 @@ mod console;
 mod external;
 mod identities;
 mod peers;
+mod prefixes;
 mod quotas;
 mod requests;
 mod rotation;

@@ -166,6 +166,7 @@ class Cache:
 
         `key` gets the function's arguments, and returns the cache key. The default is `cached/MODULE.NAME/HASH`, which
         needs a named function with plain values as arguments. Every caller gets the result as `codec` decodes it.
+        A principal that may not write that key gets `PREFIX.tercet/cached/...` under its own prefix.
         A result that cannot be stored is returned all the same, with a warning to the logger `tercet`.
         """
         for duration in (ttl, wait, keep_stale):
@@ -186,7 +187,9 @@ class Cache:
                     return computed[0]
 
                 name = key_of(*args, **kwargs)
-                self._link.open()
+                connection = self._link.open()
+                if key is None:
+                    name = self._own_key(connection.cache, name, wait)
                 try:
                     value = self.get_or_fill(name, compute, ttl=ttl, wait=wait, keep_stale=keep_stale)
                 except TercetError as error:
@@ -201,6 +204,11 @@ class Cache:
             return cached_function
 
         return decorate
+
+    def _own_key(self, cache: _native.Cache, key: Data, wait: Duration) -> bytes:
+        if wait == math.inf:
+            return self._link.through_outages(lambda: run(cache.own_key(key)))
+        return run(cache.own_key(key))
 
 
 class NearCache:

@@ -5,8 +5,8 @@ use crate::core::SessionId;
 use alloc::vec::Vec;
 pub use wire::message::LockMode as Mode;
 use wire::message::{
-    CacheChanges, CacheCopy, CacheLines, CacheNews, CachePolicies, CacheRows, CacheState, Delivery,
-    Done, LockNotice, LockPast, LockRows, LockState, QueueRows, Value,
+    AuthIdentity, CacheChanges, CacheCopy, CacheLines, CacheNews, CachePolicies, CacheRows,
+    CacheState, Delivery, Done, LockNotice, LockPast, LockRows, LockState, QueueRows, Value,
 };
 use wire::request::Facts;
 use wire::{Call, Kind, lines, locks, namespaces, past};
@@ -92,7 +92,7 @@ pub enum Reply<'f> {
         /// What was pushed.
         payload: &'f [u8],
     },
-    /// A line.
+    /// A cache entry. For an [`AuthIdentity`], the principal's number and its encoded policy.
     Value {
         /// Its version.
         version: u64,
@@ -175,7 +175,13 @@ impl<'f> Reply<'f> {
             }
             CacheState::KIND => CacheState::decode(body).ok().map(Reply::Line),
             QueueRows::KIND => QueueRows::decode(body).ok().map(Reply::Queue),
-            _ => None,
+            _ => Reply::read_identity(kind, body),
         }
+    }
+
+    #[cold]
+    fn read_identity(kind: Kind, body: &'f [u8]) -> Option<Reply<'f>> {
+        let identity = AuthIdentity::decode(body).ok().filter(|_| kind == AuthIdentity::KIND)?;
+        Some(Reply::Value { version: identity.principal.into(), value: identity.policy })
     }
 }

@@ -2,10 +2,15 @@
 //! directions.
 
 use super::{ConsumerOptions, NewMessage, Outgoing, Received, Topic, partly};
+use crate::runtime::background::Promise;
 use crate::runtime::clock::Moment;
+use crate::runtime::error::Error;
+use crate::runtime::grants::{Grants, RESERVED};
 use crate::runtime::operation::Operation;
-use std::sync::Arc;
+use crate::runtime::trace;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use wire::auth::Verb;
 
 /// The header that names a request's reply queue.
 pub const REPLY_TO: &str = "reply-to";
@@ -14,7 +19,7 @@ pub const CORRELATION: &str = "correlation-id";
 /// The header with a request's timeout, in milliseconds from when it was sent.
 pub const DEADLINE: &str = "deadline-ms";
 
-/// Where replies go, and nowhere else: a request does not make its consumer push to any queue.
+/// The namespace of reply queues.
 const REPLIES: &str = "replies/";
 
 impl Topic {
@@ -27,12 +32,51 @@ impl Topic {
         within: Duration,
     ) -> Operation<Option<NewMessage>> {
         let correlation = format!("{:016x}{:016x}", self.handle.draw(), self.handle.draw());
-        let (name, within) =
-            (format!("{REPLIES}{correlation}"), within.max(Duration::from_millis(1)));
-        let request = request.into().ttl(within).header(DEADLINE, within.as_millis().to_string());
-        let sent = self.send(request.header(REPLY_TO, &name).header(CORRELATION, correlation));
+        let request: Outgoing = request.into();
+        let (topic, trace_id) = (self.clone(), trace::current());
+        // The send begins even if the caller does not poll while the permissions are looked up.
+        let begun = Promise::of(async move {
+            let name = topic.reply_queue(&correlation).await?;
+            let exchange =
+                trace::traced(trace_id, || topic.exchange(request, &name, correlation, within));
+            Ok::<_, Error>(Arc::new(Mutex::new(Some(exchange))))
+        });
+        Operation::new(async move {
+            let slot = begun.get().await?;
+            let exchange = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+            exchange.expect("only this operation takes it").await
+        })
+    }
+
+    /// Returns a reply queue from which this client may pop. One under the topic's name is within
+    /// the prefix of every responder, so it is preferred to one under the requester's prefix.
+    async fn reply_queue(&self, correlation: &str) -> Result<Vec<u8>, Error> {
+        let shared = format!("{REPLIES}{correlation}").into_bytes();
+        let grants = Grants::of(&self.handle, &shared).await?;
+        if grants.allow(&[Verb::QueuePop], &shared) {
+            return Ok(shared);
+        }
+        let of_topic = [self.name(), b"/".as_slice(), RESERVED, shared.as_slice()].concat();
+        if wire::name::is_valid(&of_topic) && grants.allow(&[Verb::QueuePop], &of_topic) {
+            return Ok(of_topic);
+        }
+        let remedy = "Grant it queue:pop on the topic's name followed by /.tercet/replies/";
+        grants.private_name(&[Verb::QueuePop], &shared, remedy)
+    }
+
+    /// Sends a request, and waits for its reply in the queue `name`.
+    fn exchange(
+        &self,
+        request: Outgoing,
+        name: &[u8],
+        correlation: String,
+        within: Duration,
+    ) -> Operation<Option<NewMessage>> {
+        let within = within.max(Duration::from_millis(1));
+        let request = request.ttl(within).header(DEADLINE, within.as_millis().to_string());
+        let sent = self.send(request.header(REPLY_TO, name).header(CORRELATION, correlation));
         let subject = self.subject("request of queue");
-        let (replies, until) = (self.plain(name.as_bytes()), Moment::now() + within);
+        let (replies, until) = (self.plain(name), Moment::now() + within);
         Operation::new(async move {
             sent.await?;
             let reply = replies.pop(ConsumerOptions::DEFAULT, until.since(Moment::now())).await;
@@ -64,12 +108,12 @@ impl Received {
     pub fn reply(&self, reply: impl Into<Outgoing>) -> Operation<()> {
         let (request, reply) = (self.clone(), reply.into());
         Operation::new(async move {
-            let to = request.header(REPLY_TO).filter(|to| to.starts_with(REPLIES.as_bytes()));
+            let to = request.header(REPLY_TO).filter(|to| is_reply_queue(to));
             let said = (to, request.header(CORRELATION), request.time_left());
             let (Some(to), Some(correlation), Some(left)) = said else {
                 return Err(request.topic.invalid(
                     "reply in queue",
-                    "the message is not a request, or its reply-to queue is outside replies/. Acknowledge it without a reply",
+                    "the message is not a request, or its reply-to queue is under neither replies/ nor PREFIX.tercet/replies/. Acknowledge it without a reply",
                 ));
             };
             if !left.is_zero() {
@@ -81,5 +125,27 @@ impl Received {
             }
             request.ack().await
         })
+    }
+}
+
+/// Returns whether a name is reserved for replies. A request must not make its consumer push to any
+/// other queue.
+fn is_reply_queue(name: &[u8]) -> bool {
+    let private = [RESERVED, REPLIES.as_bytes()].concat();
+    name.starts_with(REPLIES.as_bytes()) || name.windows(private.len()).any(|it| it == private)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_reply_queue;
+
+    #[test]
+    fn only_reserved_names_are_reply_queues() {
+        for name in ["replies/1", "shop/.tercet/replies/1", "shop-.tercet/replies/1"] {
+            assert!(is_reply_queue(name.as_bytes()), "{name}");
+        }
+        for name in ["", "payments", "shop/replies/1", "shop/.tercet/fill/1"] {
+            assert!(!is_reply_queue(name.as_bytes()), "{name}");
+        }
     }
 }

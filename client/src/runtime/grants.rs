@@ -1,0 +1,119 @@
+//! The client's own permissions, which decide where the library puts the names that it makes.
+//!
+//! Such a name is in a shared namespace, like `fill/…`, if the principal may use it there. Otherwise
+//! it is `PREFIX.tercet/fill/…`, under a prefix on which the principal has the necessary verbs.
+
+use super::background::{Promise, spawn};
+use super::call::{Given, Op, Outcome};
+use super::clock::Moment;
+use super::error::Error;
+use super::handle::Handle;
+use crate::limits::GRANTS_TTL;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use wire::Code;
+use wire::auth::{Policy, PrincipalId, Rights, Verb};
+use wire::message::AuthWho;
+use wire::text::Readable;
+
+/// The part of a library-made name that follows the principal's prefix.
+pub(crate) const RESERVED: &[u8] = b".tercet/";
+
+/// A principal's rights, and the prefixes that its permissions name.
+pub(crate) struct Grants {
+    rights: Rights,
+    prefixes: BTreeSet<Vec<u8>>,
+}
+
+type Lookup = Arc<Promise<Result<Arc<Grants>, Error>>>;
+
+/// The latest lookup at each shard's leader, and its expiry. A call depends on no shard but its own.
+#[derive(Default)]
+struct Lookups(BTreeMap<u32, (Moment, Lookup)>);
+
+impl Grants {
+    /// Returns the client's grants, as the leader of `name`'s shard recently reported them.
+    pub async fn of(handle: &Arc<Handle>, name: &[u8]) -> Result<Arc<Grants>, Error> {
+        // A credential needs TLS.
+        if !handle.shared().config.transport.is_tls() {
+            return Ok(Grants::anonymous());
+        }
+        let (shard, now) = (handle.layout().shard(name), Moment::now());
+        let (lookup, is_new) = handle.with_extension(|lookups: &mut Lookups| {
+            if let Some((_, lookup)) = lookups.0.get(&shard).filter(|it| now < it.0) {
+                return (Arc::clone(lookup), false);
+            }
+            let lookup: Lookup = Promise::new();
+            lookups.0.insert(shard, (now + GRANTS_TTL, Arc::clone(&lookup)));
+            (lookup, true)
+        });
+        if is_new {
+            let (op, shared) = (Op::new(AuthWho { reserved: 0 }), Arc::clone(&lookup));
+            let reply = handle.shared().ask_shard(op, shard, Duration::ZERO, Grants::read);
+            spawn(async move {
+                let grants = reply.await;
+                shared.set(grants);
+            });
+        }
+        lookup.get().await
+    }
+
+    /// Returns whether each of the verbs is allowed on `name`.
+    pub fn allow(&self, verbs: &[Verb], name: &[u8]) -> bool {
+        verbs.iter().all(|verb| self.rights.allows(*verb, name))
+    }
+
+    /// Returns the prefixes with all of the verbs, except those that extend another such prefix.
+    pub fn prefixes(&self, verbs: &[Verb]) -> Vec<&[u8]> {
+        let mut widest: Vec<&[u8]> = Vec::new();
+        for prefix in &self.prefixes {
+            if self.allow(verbs, prefix) && widest.last().is_none_or(|it| !prefix.starts_with(it)) {
+                widest.push(prefix);
+            }
+        }
+        widest
+    }
+
+    /// Returns `name` under the only prefix with all of the verbs. It does not choose among several,
+    /// because other tenants may share one of them.
+    pub fn private_name(
+        &self,
+        verbs: &[Verb],
+        name: &[u8],
+        remedy: &str,
+    ) -> Result<Vec<u8>, Error> {
+        let prefixes = self.prefixes(verbs);
+        if prefixes.len() == 1 {
+            return Ok([prefixes[0], RESERVED, name].concat());
+        }
+        let verbs = verbs.iter().map(|verb| verb.slug()).collect::<Vec<_>>().join(",");
+        let count = prefixes.len();
+        Err(Error::Refused {
+            code: Code::NotAllowed,
+            subject: format!("choose a prefix for \"{}\"", name.readable()),
+            node: String::from("this client"),
+            text: format!("the principal has {verbs} on {count} prefixes instead of 1. {remedy}"),
+            detail: None,
+        })
+    }
+
+    fn anonymous() -> Arc<Grants> {
+        Arc::new(Grants { rights: Rights::anonymous(), prefixes: BTreeSet::new() })
+    }
+
+    fn read(outcome: Outcome) -> Result<Arc<Grants>, Error> {
+        // A node without principals can be behind a proxy that terminates TLS.
+        if matches!(outcome, Err(Error::Refused { code: Code::UnknownKind, .. })) {
+            return Ok(Grants::anonymous());
+        }
+        let Given::Value { version: principal, value } = outcome?.given else {
+            unreachable!("the core has checked the answer's kind")
+        };
+        // A later version's policy may be unreadable. The nodes then decide on the shared names.
+        let Ok(policy) = Policy::decode(&value) else { return Ok(Grants::anonymous()) };
+        let permissions = policy.roles.iter().flat_map(|role| &role.permissions);
+        let prefixes = permissions.map(|it| it.prefix.clone()).collect();
+        Ok(Arc::new(Grants { rights: policy.rights(PrincipalId(principal as u32)), prefixes }))
+    }
+}

@@ -1,0 +1,87 @@
+//! The names that the library makes stay under the prefix of a tenant.
+
+use super::secure::{PATIENCE, Secure, everything_under, within};
+use client::topic::ConsumerOptions;
+use client::{Client, Error, Filled, Filler};
+use std::time::Duration;
+use wire::Code;
+use wire::auth::{Permission, Quota, Verb};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[test]
+fn fills_and_requests_need_rights_on_one_prefix_only() {
+    within(|| {
+        let secure = Secure::start("security-prefixes", 1, &[]);
+        for check in [fills, requests, own_keys] {
+            check(&secure).expect("the calls are allowed");
+        }
+    });
+}
+
+fn connect(secure: &Secure, name: &str, permissions: &[Permission]) -> Client {
+    secure.client(&secure.principal(name, permissions, Quota::default()))
+}
+
+fn filler(client: &Client, key: &str) -> Result<Filler, Error> {
+    match client.cache().get_or_fill(key, PATIENCE).wait()? {
+        Filled::Missing(filler) => Ok(filler),
+        _ => panic!("{key} is not missing"),
+    }
+}
+
+fn fills(secure: &Secure) -> Result<(), Error> {
+    let (shop, admin) = (secure.client(&secure.tenant("shop")), secure.client(secure.admin()));
+    for key in ["shop/plain", "shop/{7}/tagged"] {
+        filler(&shop, key)?.keep_stale(HOUR).put("private", HOUR).wait()?;
+        shop.cache().delete(key).wait()?;
+        let _filling = filler(&shop, key)?;
+        let stale = shop.cache().get_stale_or_fill(key, PATIENCE).wait()?;
+        assert!(matches!(stale, Filled::Stale(entry) if entry.value == "private"));
+    }
+    filler(&shop, "shop/none")?.put_absent(HOUR).wait()?;
+    let reader = connect(secure, "reader", &[Permission::new(Verb::CacheRead, "shop/")]);
+    assert!(matches!(reader.cache().get_or_fill("shop/none", PATIENCE).wait()?, Filled::Absent));
+    for entry in admin.cache().list().each() {
+        assert!(entry?.key.starts_with(b"shop/.tercet/fill/"));
+    }
+
+    filler(&admin, "report")?.put_absent(HOUR).wait()?;
+    assert!(admin.cache().get("fill/{report}").wait()?.is_some());
+    Ok(())
+}
+
+fn requests(secure: &Secure) -> Result<(), Error> {
+    let (mail, admin) = (secure.client(&secure.tenant("mail")), secure.client(secure.admin()));
+    let outside =
+        [Permission::new(Verb::QueuePush, "mail/rpc"), Permission::new(Verb::QueuePop, "blog/")];
+    let blog = connect(secure, "blog", &outside);
+    let worker = connect(secure, "worker", &everything_under("mail/rpc"));
+    for (requester, responder, replies) in [
+        (&mail, &worker, "mail/rpc/.tercet/replies/"),
+        (&blog, &admin, "blog/.tercet/replies/"),
+        (&admin, &admin, "replies/"),
+    ] {
+        let topic = requester.topic("mail/rpc");
+        let asked = std::thread::spawn(move || topic.request("ping", PATIENCE).wait());
+        let request = responder.topic("mail/rpc").pop(ConsumerOptions::DEFAULT, PATIENCE).wait()?;
+        let request = request.expect("a request arrives");
+        assert!(request.header("reply-to").is_some_and(|it| it.starts_with(replies.as_bytes())));
+        request.reply("pong").wait()?;
+        let reply = asked.join().expect("the requester does not panic")?;
+        assert_eq!(reply.expect("a reply arrives").payload, "pong");
+    }
+    Ok(())
+}
+
+fn own_keys(secure: &Secure) -> Result<(), Error> {
+    let own_key = |name: &str, prefixes: [&str; 2]| {
+        let client = connect(secure, name, &prefixes.map(everything_under).concat());
+        client.cache().own_key("cached/f").wait()
+    };
+    assert_eq!(own_key("nested", ["a/b/", "a/"])?, b"a/.tercet/cached/f");
+    assert_eq!(own_key("granted", ["a/", "cached/"])?, b"cached/f");
+    let refused = own_key("ambiguous", ["a/", "common/"]).expect_err("either may be shared");
+    assert_eq!(refused.code(), Some(Code::NotAllowed));
+    Ok(())
+}
