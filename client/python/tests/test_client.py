@@ -190,6 +190,9 @@ def test_bad_arguments_name_their_fault(client, name):
     ]:
         with pytest.raises(tercet.InvalidArgument, match="expected an integer from"):
             call()
+    for ttl, shown in [(timedelta(days=60), "60d"), (float("inf"), "more than 136 years")]:
+        with pytest.raises(tercet.InvalidArgument, match=f"1ms to 30d; got {shown}"):
+            client.cache.put(name, "value", ttl=ttl)
     with pytest.raises(TypeError, match="needs the guard"):
         client.cache.put(name, "value", under=client.lock(name))
     with pytest.raises(TypeError, match="list of keys"):

@@ -47,6 +47,7 @@ use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
+use crate::runtime::text::out_of_range;
 use bytes::Bytes;
 use fill::Meanwhile;
 use namespaces::Namespaces;
@@ -318,7 +319,7 @@ impl Cache {
 pub(crate) fn lives(ttl: Option<Duration>) -> Result<u32, String> {
     let ttl_ms = ttl.map_or(0, millis);
     match ttl.is_some_and(|ttl| ttl.is_zero()) || ttl_ms > LINE_TTL_MS_MAX {
-        true => Err(format!("the TTL must be 1 to {LINE_TTL_MS_MAX} ms; got {ttl_ms} ms")),
+        true => Err(out_of_range("the TTL", 1, LINE_TTL_MS_MAX, ttl.unwrap_or_default())),
         false => Ok(ttl_ms),
     }
 }

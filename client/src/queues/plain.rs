@@ -6,6 +6,7 @@ use crate::runtime::clock::millis;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::pending::Pending;
+use crate::runtime::text::out_of_range;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,13 +88,11 @@ impl Queue {
         let (name, guard) = (self.name.clone(), self.guard.clone());
         let subject = || format!("pop from queue \"{}\"", self.name.readable());
         if wait_ms > WAIT_MS_MAX {
-            let what = format!("the wait must be at most {WAIT_MS_MAX} ms; got {wait_ms} ms");
+            let what = out_of_range("the wait", 0, WAIT_MS_MAX, wait);
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
         if visibility_ms == 0 || visibility_ms > LEASE_MS_MAX {
-            let what = format!(
-                "the visibility timeout must be 1 to {LEASE_MS_MAX} ms; got {visibility_ms} ms"
-            );
+            let what = out_of_range("the visibility timeout", 1, LEASE_MS_MAX, visibility);
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
         let call = Call::NONE;
@@ -128,7 +127,7 @@ impl Queue {
         let delay_ms = millis(delay);
         if delay_ms > LEASE_MS_MAX {
             let subject = format!("nack in queue \"{}\"", self.name.readable());
-            let what = format!("the delay must be at most {LEASE_MS_MAX} ms; got {delay_ms} ms");
+            let what = out_of_range("the delay", 0, LEASE_MS_MAX, delay);
             return Pending::failed(Error::Invalid { subject, what });
         }
         let call = Call::NONE;

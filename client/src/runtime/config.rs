@@ -157,7 +157,8 @@ impl Config {
             return wrong(why);
         }
         if ttl < u128::from(SESSION_TTL_MS_MIN) || ttl > u128::from(SESSION_TTL_MS_MAX) {
-            return wrong(format!("the session TTL must be 1 s to 10 min; got {ttl} ms"));
+            let (min, max) = (SESSION_TTL_MS_MIN, SESSION_TTL_MS_MAX);
+            return wrong(super::text::out_of_range("the session TTL", min, max, self.session_ttl));
         }
         if self.deadline.is_zero() {
             return wrong(String::from("the deadline must be greater than 0"));

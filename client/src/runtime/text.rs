@@ -24,6 +24,40 @@ pub fn format_duration(span: Duration) -> String {
     }
 }
 
+/// Returns the message for a duration that is not within `min_ms..=max_ms`.
+#[cold]
+pub(crate) fn out_of_range(what: &str, min_ms: u32, max_ms: u32, got: Duration) -> String {
+    let [min, max] = [min_ms, max_ms].map(|ms| exact_duration(Duration::from_millis(ms.into())));
+    let range = if min_ms == 0 { format!("at most {max}") } else { format!("{min} to {max}") };
+    format!("{what} must be {range}; got {}", exact_duration(got))
+}
+
+/// Formats a duration without rounding, as a user would type it: `60d`, `1h30m`.
+fn exact_duration(span: Duration) -> String {
+    const SECOND: u128 = 1_000_000_000;
+    const UNITS: [(&str, u128); 7] = [
+        ("d", 86_400 * SECOND),
+        ("h", 3_600 * SECOND),
+        ("m", 60 * SECOND),
+        ("s", SECOND),
+        ("ms", 1_000_000),
+        ("us", 1_000),
+        ("ns", 1),
+    ];
+    // The Python package cuts longer durations, including infinity, to this one.
+    if span == Duration::from_secs(u32::MAX.into()) {
+        return String::from("more than 136 years");
+    }
+    let (mut text, mut left) = (String::new(), span.as_nanos());
+    for (unit, nanos) in UNITS {
+        if left >= nanos {
+            text += &format!("{}{unit}", left / nanos);
+            left %= nanos;
+        }
+    }
+    if text.is_empty() { String::from("0s") } else { text }
+}
+
 /// Formats sorted numbers as ranges, such as `0-3, 7`.
 pub fn format_ranges(numbers: &[u32]) -> String {
     let mut runs: Vec<(u32, u32)> = Vec::new();

@@ -355,3 +355,20 @@ fn what_is_out_of_range_is_never_sent() {
     invalid(config(&fake).session_ttl(ms(5)).connect().err().unwrap());
     assert!(fake.seen(CacheGet::KIND).is_empty());
 }
+
+#[test]
+fn an_error_repeats_the_duration_that_was_given() {
+    let fake = Fake::new(1, 1);
+    let (client, long) = (connect(&fake), ms(60 * 86_400_000 + 1));
+    for error in [
+        client.cache().put("k", "v").ttl(long).wait().err(),
+        client.lock("l").wait(long).acquire().wait().err(),
+        client.lock("l").lease(long).acquire().wait().err(),
+        client.queue("q").pop(long, ms(0)).wait().err(),
+        client.queue("q").pop(ms(1), long).wait().err(),
+        client.queue("q").nack(1, 1, long).wait().err(),
+    ] {
+        let text = error.unwrap().to_string();
+        assert!(text.ends_with("; got 60d1ms"), "{text}");
+    }
+}

@@ -25,6 +25,7 @@ use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
+use crate::runtime::text::out_of_range;
 use bytes::Bytes;
 use lease::Grants;
 use std::sync::{Arc, OnceLock};
@@ -223,7 +224,7 @@ impl Lock {
         let note = full_note(&handle.shared().whoami, &self.note);
         let subject = || format!("acquire lock \"{}\"", name.readable());
         if wait_ms > WAIT_MS_MAX {
-            let what = format!("the wait must be at most {WAIT_MS_MAX} ms; got {wait_ms} ms");
+            let what = out_of_range("the wait", 0, WAIT_MS_MAX, wait);
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
         if let Some(what) = wrong_lease(lease) {
@@ -308,7 +309,7 @@ fn by_itself(handle: &Handle) -> Owner {
 
 fn wrong_lease(lease: Option<Duration>) -> Option<String> {
     let wrong = lease.filter(|lease| lease.is_zero() || millis(*lease) > LEASE_MS_MAX)?;
-    Some(format!("the lease must be 1 to {LEASE_MS_MAX} ms; got {} ms", millis(wrong)))
+    Some(out_of_range("the lease", 1, LEASE_MS_MAX, wrong))
 }
 
 /// Who asks, and what for: as much of it as a note takes.
@@ -506,7 +507,7 @@ impl LockGuard {
         let wait_ms = millis(wait);
         if wait_ms > WAIT_MS_MAX {
             let subject = format!("convert lock \"{}\"", self.held.name.readable());
-            let what = format!("the wait must be at most {WAIT_MS_MAX} ms; got {wait_ms} ms");
+            let what = out_of_range("the wait", 0, WAIT_MS_MAX, wait);
             return Pending::failed(Error::Invalid { subject, what });
         }
         let (call, fence, name) = (Call::NONE, self.held.fence, &self.held.name[..]);
