@@ -126,3 +126,20 @@ fn the_loops_and_long_waits_of_the_library_and_the_tool_survive_an_outage() -> R
     }
     Ok(())
 }
+
+#[test]
+fn bounded_waits_report_an_outage_within_the_deadline() -> Result<(), Error> {
+    let mut cluster = Cluster::start(ClusterConfig { nodes: 1, ..three_nodes("bounded") }).unwrap();
+    let client = client::Config::new(servers(&cluster)).session_ttl(10 * OUTAGE).connect()?;
+    let mut consumer = client.topic("quiet").consumer(ConsumerOptions::DEFAULT);
+    assert!(consumer.next(IDLE).wait()?.is_none());
+    let mut watch = client.cache().watch("config/").wait()?;
+    assert_eq!(watch.next_within(IDLE)?, None);
+
+    cluster.kill(1).unwrap();
+    assert!(watch.next_within(IDLE).is_err_and(|it| it.is_transient()));
+    // The read of the policy fails too, and may be reported first.
+    let mut errors = (0..4).filter_map(|_| consumer.next_or_error(IDLE).wait().err());
+    assert!(errors.any(|it| it.to_string().contains("partition 0 does not answer")));
+    Ok(())
+}

@@ -9,7 +9,7 @@ use client::{Delete, Entry, Error, Filled, Freshness, LostWrites, Put};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 
@@ -210,6 +210,20 @@ impl Watch {
         let watching = Arc::clone(self.0.get()?);
         Ok(Call::new(async move {
             poll_fn(|context| lock(&watching).poll(context)).await?;
+            Ok(Changed(watching))
+        }))
+    }
+
+    /// Like `next`, but the result is `None` once all shards are known to be reachable.
+    fn confirm(&self) -> PyResult<Call> {
+        let watching = Arc::clone(self.0.get()?);
+        let mut confirmed = lock(&watching).watch.confirm();
+        Ok(Call::new(async move {
+            poll_fn(|context| {
+                let next = lock(&watching).poll(context);
+                if next.is_ready() { next } else { Pin::new(&mut confirmed).poll(context) }
+            })
+            .await?;
             Ok(Changed(watching))
         }))
     }

@@ -64,3 +64,14 @@ def test_loops_and_long_waits_survive_an_outage(threads, caplog):
         wait_for("the node", Node(cluster, 1, node.address, f"--peers 1={node.address}").is_ready)
         next(steps)
     assert 2 <= caplog.text.count("the cluster is unavailable") <= 6
+
+
+def test_a_watch_with_a_timeout_reports_an_outage(new_client):
+    with build() as cluster:
+        (node,) = cluster.cluster(1)
+        watch = new_client(cluster.servers, deadline=3).cache.watch("config/")
+        assert watch.next(0.1) is None
+        node.process.kill()
+        node.process.wait()
+        with pytest.raises(tercet.DeadlineExceeded):
+            watch.next(1)

@@ -6,7 +6,7 @@ use crate::runtime::call::{Given, Op};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::io::park::{block_until, wait_timeout};
+use crate::runtime::io::park::{block_on, block_until, wait_timeout};
 use crate::runtime::operation::Operation;
 use crate::runtime::paging::hash_of_prefix;
 use crate::runtime::pending::Pending;
@@ -188,10 +188,41 @@ impl Watch {
 
     /// Blocks until the next change, or returns `None` if none arrives within `timeout`.
     ///
+    /// It returns `None` only after [`Watch::confirm`], so during an outage it fails up to one
+    /// deadline after `timeout`.
+    ///
     /// # Errors
     /// See [`Watch::changed_or_error`].
     pub fn next_within(&mut self, timeout: Duration) -> Result<Option<Change>, Error> {
-        block_until(Moment::now() + timeout, |context| self.poll(context)).transpose()
+        if let Some(next) = block_until(Moment::now() + timeout, |context| self.poll(context)) {
+            return next.map(Some);
+        }
+        let mut confirmed = self.confirm();
+        block_on(|context| match self.poll(context) {
+            Poll::Ready(next) => Poll::Ready(next.map(Some)),
+            Poll::Pending => Pin::new(&mut confirmed).poll(context).map_ok(|()| None),
+        })
+    }
+
+    /// Distinguishes a quiet watch from an outage, after a wait for a change has timed out. It asks
+    /// each shard whose long poll was interrupted, and fails with [`Error::Deadline`] if one does
+    /// not answer. It sends nothing while all long polls are open.
+    pub fn confirm(&self) -> Operation<()> {
+        let mut probes = Vec::new();
+        for it in &self.shards {
+            if !it.asked.as_ref().is_some_and(Pending::is_in_first_attempt) {
+                probes.push(ask(&self.handle, (it.range.shard, 0), &self.prefix, Duration::ZERO));
+            }
+        }
+        Operation::new(async move {
+            for probe in probes {
+                // A refusal, such as after a split, is an answer too. The long poll handles its cause.
+                if let Some(outage) = probe.await.err().filter(Error::is_transient) {
+                    return Err(outage);
+                }
+            }
+            Ok(())
+        })
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Change, Error>> {

@@ -44,13 +44,13 @@ class Watch:
     def next(self, timeout: Duration | None = None) -> Change | None:
         """Returns the next change, or `None` after `timeout`. A timeout or a cancellation loses no change.
 
-        Without a timeout it waits through outages. With one, it raises `DeadlineExceeded` once an outage has outlasted
-        the client's deadline, and can be retried.
+        Without a timeout it waits through outages. With one, an outage raises `DeadlineExceeded`, at most the client's
+        deadline after the timeout. The call can then be retried.
         """
         if timeout is None or timeout == math.inf:
             change = self._link.through_outages(lambda: run(self._native.next()))
         else:
-            change = run(self._native.next(), timeout)
+            change = run(self._native.next(), timeout) or run(self._native.confirm())
         return None if change is None else Change(*change)
 
     def __iter__(self) -> Generator[Change, None]:

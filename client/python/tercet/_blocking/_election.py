@@ -73,7 +73,8 @@ class Election:
                         known = [leader]
                         yield leader
                     with contextlib.suppress(*TRANSIENT):
-                        watch.next(_VACANCY_INTERVAL)
+                        # `Watch.next` would delay the check while an unrelated shard is down.
+                        run(watch._native.next(), _VACANCY_INTERVAL)
 
 
 def _part_name(name: Data, fence: int, number: int) -> bytes:

@@ -109,7 +109,7 @@ impl Consumer {
     }
 
     /// Like `next`, but also returns the [transient](Error::is_transient) errors that `next` waits
-    /// through. The consumer remains usable after them.
+    /// through, at most about one deadline after `wait`. The consumer remains usable after them.
     pub fn next_or_error(&mut self, wait: Duration) -> Operation<Option<Received>> {
         let (lanes, wish) =
             (Arc::clone(&self.lanes), Wish { most: 1, until: Moment::now() + wait });

@@ -61,8 +61,8 @@ enum Asked {
     Look,
     /// For its share, with a wait. `empty_at` is the time of the preceding reply, if that was "empty" and its time is known.
     Stand { empty_at: Option<Moment> },
-    /// A `Stand` whose wait was cancelled. It may still bring messages.
-    Cancelled,
+    /// A `Stand` whose wait was cancelled at that time. It may still bring messages.
+    Cancelled(Moment),
     /// For what the application waits for. Other lanes wait until then.
     Take { most: usize, until: Moment },
 }
@@ -103,7 +103,7 @@ impl Lanes {
                     continue;
                 }
                 Some(at) => return Poll::Ready(Ok(self.hand_out(at, wish.most))),
-                None if now >= wish.until && self.confirm_empty(wish.until) => {
+                None if now >= wish.until && self.confirm_empty(now, wish.until) => {
                     return Poll::Ready(Ok(Vec::new()));
                 }
                 None => std::task::ready!(self.sleep(now, wish, context)),
@@ -120,8 +120,26 @@ impl Lanes {
         let batch = self.poll(context, wish);
         match self.trouble.take_if(|it| batch.is_pending() && it.is_transient()) {
             Some(error) => Poll::Ready(Err(error)),
+            None if batch.is_pending() => {
+                self.overdue(wish.until).map_or(Poll::Pending, |error| Poll::Ready(Err(error)))
+            }
             None => batch,
         }
+    }
+
+    /// Returns an error if the wait is over and a cancelled long poll has had no reply for the
+    /// client's deadline. That call's own limit is longer by [`RECEIVE_WAIT`].
+    fn overdue(&self, until: Moment) -> Option<Error> {
+        self.lanes.iter().enumerate().find_map(|(partition, lane)| {
+            let Lane::Asking(Asked::Cancelled(at), _) = lane else { return None };
+            let (now, deadline) = (Moment::now(), self.topic.handle.shared().config.deadline);
+            let waited = now.since(*at);
+            (now >= until && waited >= deadline).then(|| Error::Deadline {
+                subject: self.topic.subject("receive from queue"),
+                waited,
+                last: format!("partition {partition} does not answer"),
+            })
+        })
     }
 
     pub fn drain(&mut self) -> Operation<()> {
@@ -215,7 +233,7 @@ impl Lanes {
                 (Asked::Stand { .. }, Poll::Ready(Ok(_))) if self.how.overflow => {
                     self.lanes[at] = Lane::Resting(now + OVERFLOW_GRACE)
                 }
-                (Asked::Cancelled, Poll::Ready(_)) => self.ask(at, Asked::Look),
+                (Asked::Cancelled(_), Poll::Ready(_)) => self.ask(at, Asked::Look),
                 (Asked::Look | Asked::Stand { .. }, Poll::Ready(Ok(_))) => {
                     self.lanes[at] = Lane::Rung
                 }
@@ -306,7 +324,7 @@ impl Lanes {
 
     /// Returns whether no partition has a message for this consumer after a wait that ended at
     /// `until`. It cancels the long polls that leave this in doubt, so that their lanes ask again.
-    fn confirm_empty(&mut self, until: Moment) -> bool {
+    fn confirm_empty(&mut self, now: Moment, until: Moment) -> bool {
         let mut is_empty = !self.lanes.is_empty();
         for lane in &mut self.lanes {
             match lane {
@@ -315,7 +333,7 @@ impl Lanes {
                     if *at >= until || call.is_in_first_attempt() => {}
                 Lane::Asking(asked @ Asked::Stand { .. }, call) => {
                     call.cut_short();
-                    (*asked, is_empty) = (Asked::Cancelled, false);
+                    (*asked, is_empty) = (Asked::Cancelled(now), false);
                 }
                 _ => is_empty = false,
             }
