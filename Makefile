@@ -39,10 +39,6 @@ OTHER_WORKSPACES := client/python harness/compare harness/fuzz
 # harness/compare is a separate workspace with its own profile, so it has its own target directory.
 COMPARE_TARGET ?= $(TARGET)/compare
 COMPARE_CRATE = $(call need,protoc)--manifest-path harness/compare/Cargo.toml --target-dir "$(COMPARE_TARGET)"
-# The cluster of docker/, by whichever compose this machine has. The old one reads the seccomp
-# profile relative to where it is called, the new one relative to its file: in docker/ both find it.
-COMPOSE = $(call need,docker)cd docker && $$(docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose) \
-	-f compose.yaml
 
 # What a recipe can be told: make bench QUICK=1 KEEP=1, make sim SEED=7, make sims N=500.
 QUICK ?=
@@ -407,11 +403,11 @@ docker: $(if $(PREBUILT),release) ## Build the image (PREBUILT=1: of this machin
 
 .PHONY: up
 up: ## Start three nodes in containers (PROFILE=monitoring; PROFILE=full: nine)
-	$(COMPOSE) $(addprefix --profile ,$(PROFILE)) up -d --no-build
+	$(call need,docker)docker/cluster.sh up $(PROFILE)
 
 .PHONY: down
 down: ## Stop the containers; their volumes stay
-	$(COMPOSE) --profile monitoring --profile full down
+	$(call need,docker)docker/cluster.sh down
 
 .PHONY: wheel
 wheel: ## Build the Python package's wheel in target/wheels (needs python3-venv)

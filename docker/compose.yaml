@@ -1,8 +1,11 @@
 # One cluster, each node with a volume of its own. docs/operate/deploy.md says more. In this directory:
 #
-#   docker compose up -d                          # three nodes
-#   docker compose --profile monitoring up -d     # and Prometheus at 127.0.0.1:9090, Grafana at 127.0.0.1:3000
-#   docker compose --profile full up -d           # and six nodes more, which join while the cluster serves
+#   ./cluster.sh up               # three nodes
+#   ./cluster.sh up monitoring    # and Prometheus at 127.0.0.1:9090, Grafana at 127.0.0.1:3000
+#   ./cluster.sh up full          # and six nodes more, which join while the cluster serves
+#   ./cluster.sh down             # stops them all, and keeps the volumes
+#
+# The script saves the project's name in .env. Run it before you use `docker compose` here, which would otherwise choose `docker`.
 #
 # New volumes get TLS and tokens; volumes from a release without security stay open (docs/operate/security.md). This copies
 # the administrator's connection string:

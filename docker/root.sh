@@ -5,8 +5,8 @@ programs=$1 root=$2/files docker=$(dirname "$0")
 umask 022
 
 mkdir -p "$root"/{usr/bin,etc/tercet} "$2/data/tercet"
-# Its group may write too: nodes on one machine are better run as different users, see compose.yaml.
-chmod 775 "$2/data/tercet"
+# A new volume inherits this mode, so the image runs under any uid.
+chmod 777 "$2/data/tercet"
 # Mount points of compose.yaml's volumes for the node secret and for Prometheus' token.
 mkdir -p -m 750 "$2"/data/tercet-{security,scraper}
 for program in tercetd tercet; do

@@ -7,7 +7,7 @@
 # The project, network, ports and containers are this run's own.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-unset "${!TERCET_@}"
+unset "${!TERCET_@}" COMPOSE_PROJECT_NAME
 # Whatever is awaited comes within so many seconds.
 patience=180
 project=tercet-test-$$ image=tercet-test:$$ net=172.31.75 publish=127.0.74.1
@@ -78,6 +78,8 @@ single_containers() {
     passed "so does a container whose profile denies io_uring"
     serves "64 KiB" --security-opt seccomp=<(no_io_uring) --ulimit memlock=65536 --cap-drop ALL --read-only
     passed "also without capabilities, and with 64 KiB of locked memory"
+    serves io_uring --user 23456:23456
+    passed "the image runs under any uid"
 }
 
 remove_single() {
@@ -105,8 +107,22 @@ clone=$(mktemp -d)
 (umask 022 && git clone --quiet . "$clone")
 cd "$clone/docker"
 trap leave EXIT
+
+# project_with VOLUMES: prints what two runs of cluster.sh save in a new .env, with a stand-in for Docker that has these volumes.
+project_with() (
+    rm -f .env
+    export existing=$1 COMPOSE=true
+    docker() { tr ' ' '\n' <<<"$existing"; }
+    export -f docker
+    ./cluster.sh down && ./cluster.sh down && grep . .env
+)
+[ "$(project_with docker_db)" = COMPOSE_PROJECT_NAME=tercet ]
+[ "$(project_with docker_tercet1)" = COMPOSE_PROJECT_NAME=docker ]
+[ "$(project_with "docker_tercet1 tercet_tercet1")" = COMPOSE_PROJECT_NAME=tercet ]
+passed "a new install is the project tercet, and an existing one keeps its volumes"
+
 cp .env.example .env
-printf '%s\n' "TERCET_IMAGE=$image" "TERCET_NET=$net" "TERCET_PUBLISH=$publish" TERCET_HEARTBEAT_MS=40 >>.env
+printf '%s\n' "COMPOSE_PROJECT_NAME=$project" "TERCET_IMAGE=$image" "TERCET_NET=$net" "TERCET_PUBLISH=$publish" TERCET_HEARTBEAT_MS=40 >>.env
 printf '%s\n' 'heartbeat-ms = 30' 'segment-size = "20MiB"' >>tercet.toml
 
 if [ -n "$programs" ]; then ./prebuilt.sh "$programs" "$image" >/dev/null; else compose build; fi
@@ -114,7 +130,21 @@ passed "the image has $(($(docker image inspect -f '{{.Size}}' "$image") >> 20))
 compose --profile monitoring --profile full config --quiet
 single_containers
 
-compose up -d --no-build 2>/dev/null
+# foreign SERVICE: creates a container as a project of the same name in another directory would.
+foreign() {
+    docker create --name "$project" --label=com.docker.compose.{"project=$project","service=$1",oneoff=False,project.working_dir=/} \
+        "$image" >/dev/null
+}
+foreign tercet1
+for command in up down; do [[ $(./cluster.sh "$command" 2>&1) = *"No container was changed"* ]]; done
+docker rm -v "$project" >/dev/null
+foreign database
+COMPOSE_REMOVE_ORPHANS=true ./cluster.sh down 2>/dev/null
+docker rm -v "$project" >/dev/null
+passed "cluster.sh leaves the containers of another project alone"
+
+[[ $(./cluster.sh up 2>/dev/null) = *"clients $publish:7403"*"https://$publish:7483/"*admin.tercet* ]]
+passed "cluster.sh prints the addresses and how to log in"
 for node in 1 2 3; do await is_healthy "$node"; done
 tercet cache put greeting hello >/dev/null
 passed "three nodes are healthy under the default seccomp profile, and take a write"
@@ -171,8 +201,8 @@ passed "the profile full has nine nodes, all groups are settled, and the write h
 compose --profile full down --volumes 2>/dev/null
 TERCET_SECURITY=open compose up -d --no-build 2>/dev/null
 await tercet cache put greeting hello
-compose down 2>/dev/null
-compose up -d --no-build 2>/dev/null
+./cluster.sh down 2>/dev/null
+[[ $(./cluster.sh up 2>/dev/null) = *"needs no login"* ]]
 for node in 1 2 3; do await is_healthy "$node"; done
 [ "$(tercet --servers 127.0.0.1 cache get greeting)" = hello ]
 passed "volumes with data and no node secret stay open"

@@ -15,6 +15,7 @@ use crate::runtime::handle::Handle;
 use crate::runtime::operation::Operation;
 use crate::runtime::paging;
 use crate::runtime::pending::Pending;
+use crate::runtime::text::out_of_range;
 use crate::{Cache, Client, Lock};
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,7 +74,7 @@ impl ProxiedSession {
     pub fn open(&self, ttl: Duration) -> Operation<()> {
         let (session, ttl_ms) = (self.id, millis(ttl));
         if !(SESSION_TTL_MS_MIN..=SESSION_TTL_MS_MAX).contains(&ttl_ms) {
-            let what = format!("the session TTL must be 1 s to 10 min; got {ttl_ms} ms");
+            let what = out_of_range("the session TTL", SESSION_TTL_MS_MIN, SESSION_TTL_MS_MAX, ttl);
             return Operation::new(Pending::failed(Error::Invalid {
                 subject: "open session".into(),
                 what,
