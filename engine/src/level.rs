@@ -30,6 +30,7 @@
 //! | 16 | the access policy; sessions, leases and idempotency records belong to a principal; snapshots of version 14 |
 //! | 17 | shard splits, cluster settings, node profiles, state checks; snapshots of version 15 |
 //! | 18 | lists of cache operations, reads with TTLs, the permission to run scripts; snapshots of version 16 |
+//! | 19 | provisional grants, cancelled acquires, records of a session's keyed acquires, acks only by the consumer's principal; quotas that an administrator set; several voters in a zone; snapshots of version 17 |
 //!
 //! There is no way back: a build that does not know the cluster's level is refused. Who wants to keep the way back
 //! open holds the level with `--level-max` until the new build has proved itself.
@@ -59,7 +60,7 @@ impl Level {
     /// Every build knows it, and whoever says nothing knows no other.
     pub const OLDEST: Level = Level(1);
     /// The newest that this build knows.
-    pub const NEWEST: Level = Level(18);
+    pub const NEWEST: Level = Level(19);
     /// Before it neither snapshots nor manifests say their level.
     pub const SAID: Level = Level(2);
     /// From it on an entry does bounded work (`machine/unfinished.rs`), and ended sessions are remembered by time.
@@ -118,6 +119,14 @@ impl Level {
 
     /// From this level on, shards apply lists of cache operations, and a policy can name the permission to run scripts.
     pub const REDIS: Level = Level(18);
+
+    /// From this level on, a grant between two polls is provisional, a keyed acquire is granted once and can be cancelled, and the
+    /// state machine refuses an ack or nack of another principal's delivery.
+    pub const CLAIMS: Level = Level(19);
+    /// From this level on, a namespace's quota records whether an administrator set it.
+    pub const QUOTA_OWNERS: Level = Level(19);
+    /// From this level on, a zone may hold several voters of a shard.
+    pub const ZONE_SHARING: Level = Level(19);
 
     /// The payload of an entry that raises the level.
     pub fn encode(self) -> [u8; 4] {

@@ -329,6 +329,8 @@ mutants! {
     WaitOutlivesGateway "A plain wait stays in line after its call or its gateway has ended.",
     TicketLosesPlace "A wait that is to keep its place leaves the line when its poll ends.",
     TicketNeverExpires "A wait that is no longer polled keeps its place.",
+    UnclaimedGrantStays "A grant to a wait that is no longer polled lasts as long as its owner.",
+    ClaimedGrantLapses "A provisional grant lapses although a poll has claimed it.",
     RetryCountsAgain "A retried acquire counts as one more acquire of its grant.",
     WaitedGrantUnrecorded "A transaction's grant after a wait leaves no idempotency record.",
     KeyForgottenEarly "An idempotency record is dropped long before its retention ends.",

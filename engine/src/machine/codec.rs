@@ -42,8 +42,10 @@ pub(super) const VERSION_PRINCIPALS: u32 = 14;
 pub(super) const VERSION_SPLITS: u32 = 15;
 /// Adds the versions of removed cache entries.
 pub(super) const VERSION_REMOVALS: u32 = 16;
+/// Adds provisional grants.
+pub(super) const VERSION_CLAIMS: u32 = 17;
 /// The format at the newest feature level.
-pub(super) const VERSION: u32 = VERSION_REMOVALS;
+pub(super) const VERSION: u32 = VERSION_CLAIMS;
 
 /// Slots that are passed over at the cost of one row.
 const SLOTS_A_ROW: usize = 16;

@@ -139,6 +139,17 @@ class Opened:
             ((fence, *_),) = self.holders(name)
             self.assertEqual(self.visitor.token("LockAcquireAs", name, **second), fence)
 
+    def test_a_provisional_grant_can_be_claimed_unless_restored(self):
+        for copy, facts in self.each("claims"):
+            name, poll = f"{copy}/ticket", stored.lease_fields(self.visitor, copy, "polled", "ticket")
+            if self.is_restored:
+                self.assertEqual(self.holders(name), [])
+                continue
+            ((_, left_ms, *_),) = self.holders(name)
+            self.assertGreater(left_ms, 0)
+            self.assertEqual(self.visitor.token("LockAcquireAs", name, **poll), facts["fence"])
+            self.assertEqual(self.holders(name), [(facts["fence"], 0, 1, 0, b"")])
+
     def test_principals_keep_their_tokens_and_rights_and_their_sessions_unless_restored(self):
         for copy, facts in self.each("principals"):
             self.assert_contains(self.build.rows(f"{stored.ADMIN} auth principal show {copy}-app"), facts["shown"])

@@ -182,10 +182,10 @@ def keyed_increment(gateway: Session, copy: str) -> int:
     return gateway.token("CacheOnce", name, key=key, kind=raw.MESSAGES["CacheIncrement"][0], request=request)
 
 
-def lease_fields(gateway: Session, copy: str, label: str) -> dict[str, Any]:
+def lease_fields(gateway: Session, copy: str, label: str, leaf: str = "lease") -> dict[str, Any]:
     """The fields of a keyed acquire for the lease named `label`."""
     owner = f"{copy} {label}".encode().ljust(16, b".")
-    request = gateway.enclosed("LockAcquireFor", f"{copy}/lease", transaction=1, ahead_max=ANY_WAITERS, mode=EXCLUSIVE)
+    request = gateway.enclosed("LockAcquireFor", f"{copy}/{leaf}", transaction=1, ahead_max=ANY_WAITERS, mode=EXCLUSIVE)
     return {"owner": owner, "key": owner[::-1], "is_callers_key": 1, "ttl_ms": LONGEST_MS, "request": request}
 
 
@@ -195,6 +195,16 @@ def gateways(build: Build, copy: str) -> Facts:
     fence = gateway.token("LockAcquireAs", name, **lease_fields(gateway, copy, "first"))
     gateway.leave_waiting("LockAcquireAs", name, keep_ms=LONGEST_MS, **lease_fields(gateway, copy, "second"))
     return {"fence": fence}
+
+
+def claims(build: Build, copy: str) -> Facts:
+    """Leaves a provisional grant."""
+    gateway, name = Session(build, f"{copy} claims").open(), f"{copy}/ticket"
+    fence = gateway.token("LockAcquire", name, mode=EXCLUSIVE)
+    poll = lease_fields(gateway, copy, "polled", "ticket")
+    gateway.refusal("LockAcquireAs", name, wait_ms=1, keep_ms=LONGEST_MS, **poll)
+    gateway.ask("LockRelease", name, fence=fence)
+    return {"fence": raw.read_parties(gateway.ask("LockShow", name)["held"])[0][2]}
 
 
 def principals(build: Build, copy: str) -> Facts:
@@ -285,6 +295,7 @@ KINDS = {
     gateways: 15,
     principals: 16,
     lists: 18,
+    claims: 19,
 }
 """Each kind of state, and the level from which it exists."""
 

@@ -17,6 +17,7 @@ pub fn keep_their_promises(any: &Balancer) {
     a_session_finds_a_grant_whose_response_was_lost(any);
     a_polled_wait_keeps_its_place(any);
     a_lock_is_upgraded_downgraded_and_released_with_a_value(any);
+    an_abandoned_ticket_gets_no_token_and_strands_no_lock(any);
     a_keyed_batch_is_applied_once(any);
     bad_parameters_are_named(any);
 }
@@ -101,6 +102,20 @@ fn a_lock_is_upgraded_downgraded_and_released_with_a_value(any: &Balancer) {
         any.is(200, &format!("POST /v1/locks/index/upgrade?token={token}"), "").text("/token");
     release(any, "index", &format!("{token}&value=up+to+7"));
     assert_eq!(any.is(200, "GET /v1/locks/index", "").text("/value"), "up to 7");
+}
+
+fn an_abandoned_ticket_gets_no_token_and_strands_no_lock(any: &Balancer) {
+    let token = any.is(200, "POST /v1/locks/abandoned?ttl=5m", "").text("/token");
+    let session = any.session("5m");
+    let acquire = format!("POST /v1/locks/abandoned?session={session}");
+    any.fails(409, "lock-timeout", &format!("{acquire}&keep_place=2s\nIdempotency-Key: 1"), "");
+    release(any, "abandoned", &token);
+    let listed = any.is(200, &format!("GET /v1/sessions/{session}/locks"), "").json();
+    assert!(listed["locks"][0].is_null(), "{listed}");
+    any.until(&acquire, |answer| {
+        assert_eq!(answer.json()["token"].is_string(), answer.status == 200);
+        answer.status == 200
+    });
 }
 
 fn a_keyed_batch_is_applied_once(any: &Balancer) {

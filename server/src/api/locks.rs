@@ -89,7 +89,7 @@ struct Acquire {
     session: Option<SessionId>,
     /// The id of the lock transaction, which owns several locks and takes part in deadlock detection. Requires `session`. Get it from begin_transaction. A plain number also works: it must be unique within the session, and the highest in a deadlock cycle is refused.
     transaction: Option<TransactionId>,
-    /// The time for which the request keeps its place in the wait queue after it has timed out or disconnected, at most 10m. To poll, repeat it with the same `Idempotency-Key`, which is required.
+    /// The time for which the request keeps its place in the wait queue after it has timed out or disconnected, at most 10m. To poll, repeat it with the same `Idempotency-Key`, which is required. If its turn comes between two polls, the lock is reserved for the rest of that time.
     keep_place: Option<Span>,
     /// True for shared mode. The default is exclusive.
     shared: Option<bool>,

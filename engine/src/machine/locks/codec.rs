@@ -4,6 +4,7 @@
 //! lock:  name | mode u8 | what remains, from version 7 on | grants u32 | grants x grant
 //! grant: session 16 | transaction, from version 6 on | fence u64 | count u32 | deadline u64
 //!          | since u64 | held until u64 | permits u32 | note, from version 7 on
+//! count: from version 17 on, 0 = the grant is provisional, and lapses at its deadline
 //! transaction: number u64 | when it began, in ms, u64
 //! what remains: flags u8, then for each that is set
 //!          1 = how many permits there are u32    2 = fence u64 | value    4 = closed until u64 | fence u64
@@ -16,8 +17,8 @@ use super::retained::Remains;
 use super::{Grant, Lock, Locks};
 use crate::level::Level;
 use crate::machine::codec::{
-    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION_MAIL, VERSION_TRANSACTIONS, begin_row,
-    end_row_after, kept, put_bytes, put_count, skipped,
+    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION_CLAIMS, VERSION_MAIL, VERSION_TRANSACTIONS,
+    begin_row, end_row_after, kept, put_bytes, put_count, skipped,
 };
 use crate::machine::collections::slab::Slab;
 use crate::machine::collections::slice::{Slice, SliceProgress, shed_map};
@@ -187,7 +188,8 @@ impl Locks {
         let owner = Owner { session, transaction };
         let (fence, count, deadline) = (from.u64()?, from.u32()?, from.time()?);
         let (count, deadline) = restored(count, deadline);
-        if fence == 0 || self.grant_of(lock, owner).is_some() {
+        let lacks_count = count == 0 && from.version < VERSION_CLAIMS;
+        if fence == 0 || lacks_count || self.grant_of(lock, owner).is_some() {
             return Err(Corrupt::Malformed);
         }
         let (since, held_until, weight, note) = match from.version > VERSION_TRANSACTIONS {

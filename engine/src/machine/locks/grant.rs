@@ -18,11 +18,11 @@ pub(super) struct Grant {
     session: u32,
     transaction: u64,
     fence: NonZeroU64,
-    /// When its lease ends; [`Elapsed::MAX`] without one.
+    /// The end of its lease, or of the time in which a provisional grant can be claimed; [`Elapsed::MAX`] = never.
     pub(super) deadline: Elapsed,
     /// When it was granted; [`Elapsed::ZERO`] if that was below [`Level::LOCKS`](crate::level::Level::LOCKS).
     pub(super) since: Elapsed,
-    /// How many acquires it stands for.
+    /// The number of its acquires; 0 = it is provisional (`proxied.rs`).
     pub(super) count: u32,
     /// How many permits it has.
     pub(super) weight: u32,
@@ -66,6 +66,12 @@ impl Grant {
             extras: (!plain).then(extras),
             links: Links::NONE,
         }
+    }
+
+    /// Whether a call has been answered with it. Until then it is provisional.
+    #[inline]
+    pub(super) fn is_claimed(&self) -> bool {
+        self.count > 0
     }
 
     /// Its fence.

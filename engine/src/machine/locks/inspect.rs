@@ -38,7 +38,8 @@ impl Locks {
                 census.timers += usize::from(grant.deadline != Elapsed::MAX);
                 census.tracked += usize::from(grant.owner().transaction.is_tracked());
                 assert!(grant.fence() > last, "grants are in the order of their fences");
-                assert!(grant.lock == slot && grant.count > 0);
+                assert!(grant.lock == slot);
+                assert!(grant.is_claimed() || grant.deadline != Elapsed::MAX, "it can lapse");
                 let owned = ledger.owned(grant.session(), grant.fence());
                 assert_eq!(owned, Some(Owned::Grant(grant_slot)), "a session knows its grants");
                 assert_eq!(self.grant_of(slot, grant.owner()), Some(grant_slot));

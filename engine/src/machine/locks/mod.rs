@@ -15,6 +15,7 @@
 //! - A value, and a time for which others are kept out, may remain when nobody holds it (`retained.rs`).
 //! - **Deadlock cycles** among transactions are broken by the entry that closes them (`deadlocks.rs`).
 //! - **Lease.** It ends the grant, whatever its count. Without one the grant lasts as long as the session.
+//! - **Provisional grants** (`proxied.rs`) go to waits that are between two polls, and lapse unless a poll claims them.
 //! - **Force** (`take.rs`) takes a lock away from whoever holds it.
 //! - **Resuming** (`resume.rs`) makes a grant another session's, of the same owner.
 //! - **Hand-over** (`hand_over.rs`) releases a lock to one of those who wait, ahead of the line.
@@ -59,8 +60,8 @@ use self::grant::Grant;
 use self::permits::Permits;
 use self::retained::{Remains, held_until};
 use self::rules::{
-    after_release, covers, excludes, given_back, is_any_fence_right, is_next, is_try, keeps_value,
-    lapsed, lease_deadline, longer_lease, most_ahead,
+    after_release, claimed_lease, covers, excludes, given_back, is_any_fence_right, is_next,
+    is_try, keeps_value, lapsed, lease_deadline, longer_lease, most_ahead,
 };
 
 use self::expiry::Settled;
@@ -439,7 +440,7 @@ impl Locks {
         ledger.note_grant(owner);
     }
 
-    /// Grants a lock again to an owner that holds it.
+    /// Grants a lock again to an owner that holds it. This claims a provisional grant.
     fn grant_again(&mut self, ledger: &mut Ledger, slot: u32, claim: Claim) -> Outcome {
         let (owner, &Grant { lock, count, weight, .. }) =
             (self.grants[slot].owner(), &self.grants[slot]);
@@ -457,10 +458,13 @@ impl Locks {
         }
         self.keep_lock(ledger, lock);
         let (grant, now) = (&mut self.grants[slot], ledger.clock());
+        let is_claim = !grant.is_claimed();
         grant.count += 1;
         grant.hold_until(held_until(claim.hold_min_ms, now));
         let (fence, before) = (grant.fence(), grant.deadline);
-        let deadline = longer_lease(lease_deadline(claim.lease_ms, now), before);
+        let asked = lease_deadline(claim.lease_ms, now);
+        let deadline =
+            if is_claim { claimed_lease(asked, before) } else { longer_lease(asked, before) };
         if deadline != before {
             grant.deadline = deadline;
             ledger.disarm(before, fence);
@@ -580,6 +584,9 @@ impl Locks {
     ) {
         let note = ledger.waiter(waiter).wait.note.clone();
         let outcome = self.grant(ledger, lock, owner, claim, &note);
+        if let Some(until) = ledger.provisional_until(waiter) {
+            self.make_provisional(ledger, lock, owner, until);
+        }
         ledger.end_wait(self.waitlist(lock), waiter, outcome, turn);
         // Perhaps it waits for that or another one, too.
         if ledger.session_waits(owner.session) {
@@ -617,7 +624,10 @@ impl Locks {
                 Some(code) => Outcome::refused(code),
                 None => {
                     let grant = self.grant_of(lock, owner).expect("it was just granted");
-                    self.grant_again(ledger, grant, claim)
+                    match ledger.provisional_until(waiter) {
+                        Some(until) => self.await_claim(ledger, grant, until),
+                        None => self.grant_again(ledger, grant, claim),
+                    }
                 }
             };
             ledger.end_wait(self.waitlist(lock), waiter, outcome, turn);
@@ -629,7 +639,7 @@ impl Locks {
         let Some(lock) = self.locks.find(name).map(|lock| &self.locks[lock]) else { return false };
         let grant = lock.grants.first().filter(|_| lock.mode == LockMode::Exclusive);
         let grant = grant.filter(|grant| self.grants[*grant].fence() == fence);
-        grant.is_some_and(|grant| !self.is_grant_over(ledger, grant))
+        grant.is_some_and(|it| self.grants[it].is_claimed() && !self.is_grant_over(ledger, it))
     }
 
     /// The grant that an owner has on a lock.
@@ -641,7 +651,7 @@ impl Locks {
         grants.iter(&self.grants).find(|grant| self.grants[*grant].owner().is(owner))
     }
 
-    /// The grant that a session has on a lock under a fence, whichever transaction's it is.
+    /// The claimed grant that a session has on a lock under a fence, whichever transaction's it is.
     /// The session knows it by its fence, so the name is compared and need not be hashed.
     fn numbered_grant(
         &self,
@@ -651,7 +661,8 @@ impl Locks {
         fence: u64,
     ) -> Option<u32> {
         let Some(Owned::Grant(slot)) = ledger.owned(session, fence) else { return None };
-        (*self.locks[self.grants[slot].lock].name == *name).then_some(slot)
+        let grant = &self.grants[slot];
+        (grant.is_claimed() && *self.locks[grant.lock].name == *name).then_some(slot)
     }
 
     /// A grant that a session has on a lock, if it has one.

@@ -1,10 +1,20 @@
 //! What locks do differently for a gateway's calls, which `apply/proxied.rs` dispatches.
+//!
+//! A wait that keeps its place (a *ticket*) may reach the front of the line between two polls. No call can be told then, and the caller
+//! may never return. So the grant is *provisional*: it excludes others, but counts no acquire and lapses when the ticket would have
+//! expired. The owner's next acquire *claims* it, which starts its lease and its minimum hold time.
+//!
+//! # Invariants
+//!
+//! - A grant that has answered a call is claimed, and never becomes provisional again.
+//! - Nobody can rely on a provisional grant: its owner's listing omits it, and its fencing token releases, confirms and guards nothing.
 
 use super::Locks;
 use crate::machine::context::{SessionCall, Verdict};
-use crate::machine::sessions::{Ledger, Owner, Transaction};
+use crate::machine::sessions::{Ledger, Owner, Timer, Transaction};
 use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
+use crate::time::Elapsed;
 use wire::message::{LockAcquireFor, LockReleaseAs, ReleaseScope};
 
 impl Locks {
@@ -25,6 +35,45 @@ impl Locks {
             grant.count = (grant.count - 1).max(1);
         }
         verdict
+    }
+
+    /// Makes the grant that an owner has just received provisional.
+    #[cold]
+    pub(super) fn make_provisional(
+        &mut self,
+        ledger: &mut Ledger,
+        lock: u32,
+        owner: Owner,
+        until: Elapsed,
+    ) {
+        let slot = self.grant_of(lock, owner).expect("it was just granted");
+        let grant = &mut self.grants[slot];
+        assert!(grant.count == 1, "no call has been answered with it");
+        grant.count = 0;
+        grant.forget_hold();
+        self.lapse_at(ledger, slot, until);
+    }
+
+    /// Serves another ticket of an owner that has just received a grant. The ticket's next poll will count as an acquire.
+    #[cold]
+    pub(super) fn await_claim(
+        &mut self,
+        ledger: &mut Ledger,
+        slot: u32,
+        until: Elapsed,
+    ) -> Outcome {
+        if !self.grants[slot].is_claimed() && self.grants[slot].deadline < until {
+            self.lapse_at(ledger, slot, until);
+        }
+        Outcome::Done { token: self.grants[slot].fence() }
+    }
+
+    fn lapse_at(&mut self, ledger: &mut Ledger, slot: u32, until: Elapsed) {
+        let grant = &mut self.grants[slot];
+        assert!(!grant.is_claimed(), "only a provisional grant lapses with its ticket");
+        ledger.disarm(grant.deadline, grant.fence());
+        grant.deadline = until;
+        ledger.arm(until, grant.fence(), Timer::LockLease(slot));
     }
 
     /// Releases one acquire of an owner's grant, or all of them.

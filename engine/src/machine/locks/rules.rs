@@ -72,6 +72,11 @@ pub(super) fn longer_lease(anew: Elapsed, before: Elapsed) -> Elapsed {
     if mutant::on(Mutant::LockLeaseReplaced) { anew } else { anew.max(before) }
 }
 
+/// A claimed grant has the lease that its acquire asks for, and no longer lapses with its ticket.
+pub(super) fn claimed_lease(asked: Elapsed, provisional: Elapsed) -> Elapsed {
+    if mutant::on(Mutant::ClaimedGrantLapses) { provisional } else { asked }
+}
+
 /// A lease lasts as long as it was asked to, and without one the grant lasts as long as the session.
 pub(super) fn lease_deadline(lease_ms: u32, now: Elapsed) -> Elapsed {
     if lease_ms == 0 || mutant::on(Mutant::LockLeaseForEver) {

@@ -129,7 +129,8 @@ impl Locks {
         for (_, thing) in &owned {
             let Owned::Grant(slot) = *thing else { continue };
             let (grant, lock) = (&self.grants[slot], &self.locks[self.grants[slot].lock]);
-            if ledger.is_foreign_row(&lock.name) {
+            // A caller may rely on a listed grant, and a read cannot claim one.
+            if ledger.is_foreign_row(&lock.name) || !grant.is_claimed() {
                 continue;
             }
             if grant.deadline <= now || ledger.is_session_over(owner, now) {
@@ -187,7 +188,8 @@ fn held_by<'a>(ledger: &Ledger, grant: &'a Grant, mode: LockMode, now: Elapsed) 
         number: grant.fence(),
         since_ms: since_ms(grant.since, now),
         left_ms: left_ms(grant.deadline, now),
-        acquires: grant.count,
+        // A provisional grant is shown as a holder with a lease, because clients take 0 for a waiter.
+        acquires: grant.count.max(1),
         weight: grant.weight,
         mode,
         note: grant.note(),

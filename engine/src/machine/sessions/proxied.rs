@@ -3,6 +3,7 @@
 //! The waiter belongs to its owner, so grants, deadlock detection and the owner's end treat it like any other. The gateway's call is
 //! *attached* to it, and gets its outcome. When that call ends first (by timeout, by cancellation or with the gateway's session), a
 //! plain wait ends too. A wait with `keep_ms` stays in line that long, and a later call with the same key attaches to it.
+//! A grant to a wait without a call is provisional (`locks/proxied.rs`).
 //!
 //! # Invariants
 //!
@@ -13,6 +14,7 @@
 use super::waiters::{Waiter, Waiters};
 use super::{Ledger, Owned, Timer};
 use crate::ids::SessionId;
+use crate::level::Level;
 use crate::machine::context::SessionCall;
 use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
@@ -105,6 +107,19 @@ impl Ledger {
         self.waiters.rows[waiter].wait.proxy.as_ref().is_some_and(|proxy| proxy.keeps_place())
     }
 
+    /// The time at which a grant to this wait would lapse, if the grant would be provisional.
+    #[inline]
+    pub(in crate::machine) fn provisional_until(&self, waiter: u32) -> Option<Elapsed> {
+        let wait = &self.waiters.rows[waiter].wait;
+        self.needs_claim(wait.proxy.as_deref()?).then_some(wait.deadline)
+    }
+
+    fn needs_claim(&self, proxy: &Proxy) -> bool {
+        proxy.caller.is_none()
+            && self.level() >= Level::CLAIMS
+            && !mutant::on(Mutant::UnclaimedGrantStays)
+    }
+
     /// Answers the attached call, if there is one, and leaves the wait in line for its `keep_ms`.
     pub(in crate::machine) fn detach_call(
         &mut self,
@@ -182,7 +197,8 @@ impl Ledger {
         } else if self.sessions.table[owner].lease.is_some() {
             self.renew(owner);
         }
-        let is_granted = matches!(outcome, Outcome::Done { .. });
+        // A provisional grant is recorded by the poll that claims it.
+        let is_granted = matches!(outcome, Outcome::Done { .. }) && !self.needs_claim(proxy);
         if is_granted && proxy.is_recorded && records_waited_grants() {
             self.record(self.principal(owner), proxy.key, &outcome);
         }

@@ -40,10 +40,10 @@ pub(super) mod restore;
 
 use super::Machine;
 use super::codec::{
-    Corrupt, Part, RowReader, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS, VERSION_LOCKS,
-    VERSION_MAIL, VERSION_OLDEST, VERSION_OUTAGES, VERSION_OWNED, VERSION_PRINCIPALS,
-    VERSION_REMOVALS, VERSION_RUNS, VERSION_SAID, VERSION_SPLITS, VERSION_TOPICS,
-    VERSION_TRANSACTIONS, begin_row, end_row, put_bytes, put_count,
+    Corrupt, Part, RowReader, VERSION_CLAIMS, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS,
+    VERSION_LOCKS, VERSION_MAIL, VERSION_OLDEST, VERSION_OUTAGES, VERSION_OWNED,
+    VERSION_PRINCIPALS, VERSION_REMOVALS, VERSION_RUNS, VERSION_SAID, VERSION_SPLITS,
+    VERSION_TOPICS, VERSION_TRANSACTIONS, begin_row, end_row, put_bytes, put_count,
 };
 use super::collections::slice::{Slice, SliceProgress};
 use super::queues::QueueTable;
@@ -256,6 +256,7 @@ impl Machine {
 /// The version of a snapshot at a level.
 fn version(level: Level) -> u32 {
     match level {
+        level if level >= Level::CLAIMS => VERSION_CLAIMS,
         level if level >= Level::REDIS => VERSION_REMOVALS,
         level if level >= Level::GROWTH => VERSION_SPLITS,
         level if level >= Level::PRINCIPALS => VERSION_PRINCIPALS,

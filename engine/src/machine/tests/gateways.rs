@@ -26,12 +26,24 @@ struct Ask {
     keep_ms: u32,
     wait_ms: u32,
     begun_ms: u64,
+    lease_ms: u32,
+    hold_min_ms: u32,
     mode: LockMode,
 }
 
 fn by(owner: u8, key: u8) -> Ask {
-    let mode = LockMode::Exclusive;
-    Ask { owner, key, is_callers_key: 1, ttl_ms: 0, keep_ms: 0, wait_ms: 0, begun_ms: 0, mode }
+    Ask {
+        owner,
+        key,
+        is_callers_key: 1,
+        ttl_ms: 0,
+        keep_ms: 0,
+        wait_ms: 0,
+        begun_ms: 0,
+        lease_ms: 0,
+        hold_min_ms: 0,
+        mode: LockMode::Exclusive,
+    }
 }
 
 fn lease(owner: u8) -> Ask {
@@ -39,7 +51,11 @@ fn lease(owner: u8) -> Ask {
 }
 
 fn kit() -> Kit {
-    let mut kit = Kit::new();
+    kit_at(Level::NEWEST)
+}
+
+fn kit_at(level: Level) -> Kit {
+    let mut kit = Kit::at(level, CONFIG);
     (1..=4).for_each(|n| assert_eq!(kit.open_for(n, 600_000), done(0)));
     kit
 }
@@ -57,7 +73,7 @@ fn acquire(kit: &mut Kit, gateway: u8, ask: Ask) -> Applied {
     let (call, name, owner, key) = (Call::NONE, LOCK, id(ask.owner).0, [ask.key ^ 0x80; 16]);
     let transaction = if begun_ms > 0 { begun_ms } else { ask.key.into() };
     #[rustfmt::skip]
-    let inner = LockAcquireFor { call, transaction, begun_ms, wait_ms, lease_ms: 0, hold_min_ms: 0, ahead_max: 99, permits: 0, weight: 0, mode, name, note: b"" };
+    let inner = LockAcquireFor { call, transaction, begun_ms, wait_ms, lease_ms: ask.lease_ms, hold_min_ms: ask.hold_min_ms, ahead_max: 99, permits: 0, weight: 0, mode, name, note: b"" };
     let request = &body(LockAcquireFor::KIND, |out| inner.encode(out)).1;
     send(
         kit,
@@ -300,4 +316,100 @@ fn a_running_snapshot_shows_its_own_moment_and_a_restore_ends_every_lease() {
         Machine::reborn(CONFIG, CONFIG, Times { taken_us: 1, now_us: 2 }, &bytes).unwrap();
     restored.verify();
     assert_eq!(restored.ledger.session_rows(), 4);
+}
+
+/// A poll of a session, of a transaction and of a lease.
+fn tickets() -> [Ask; 3] {
+    let ticket = Ask { wait_ms: 1_000, keep_ms: 5_000, ..by(4, 2) };
+    [ticket, Ask { begun_ms: 7, ..ticket }, Ask { owner: 9, ttl_ms: 600_000, ..ticket }]
+}
+
+/// Lets a ticket's turn come just after its poll has timed out.
+fn granted_between_polls(level: Level, ticket: Ask) -> Kit {
+    let mut kit = kit_at(level);
+    let fence = token(acquire(&mut kit, 2, by(3, 1)));
+    assert_eq!(acquire(&mut kit, 1, ticket), Applied::Waiting);
+    kit.tick(1_000);
+    assert_eq!(refusal_code(outcomes(&mut kit).remove(0).1), Code::LockTimeout);
+    assert_eq!(release(&mut kit, 3, fence, ReleaseScope::Grant), done(0));
+    restart(&mut kit);
+    assert_eq!(parties(&kit), (1, 0));
+    kit
+}
+
+#[test]
+fn an_unclaimed_grant_lapses_with_its_ticket_and_leaves_no_minimum_hold() {
+    for ticket in tickets() {
+        let ticket = Ask { hold_min_ms: 60_000, ..ticket };
+        let mut kit = granted_between_polls(Level::CLAIMS, ticket);
+        assert_eq!(acquire(&mut kit, 2, Ask { wait_ms: 50_000, ..by(3, 3) }), Applied::Waiting);
+        kit.tick(4_999);
+        assert_eq!(parties(&kit), (1, 1));
+        kit.tick(1);
+        token(outcomes(&mut kit).remove(0).1);
+        assert_eq!(acquire(&mut kit, 1, ticket), Applied::Waiting, "a late poll queues again");
+    }
+}
+
+#[test]
+fn a_claimed_grant_stays_and_counts_as_one_acquire() {
+    for ticket in tickets() {
+        let mut kit = granted_between_polls(Level::CLAIMS, ticket);
+        kit.tick(4_999);
+        let fence = token(acquire(&mut kit, 2, ticket));
+        restart(&mut kit);
+        kit.tick(60_000);
+        assert_eq!(acquire(&mut kit, 1, ticket), done(fence));
+        assert_eq!(release(&mut kit, ticket.owner, fence, ReleaseScope::Acquire), done(0));
+        assert_eq!(parties(&kit), (0, 0));
+    }
+}
+
+#[test]
+fn a_lease_and_a_minimum_hold_count_from_the_claim() {
+    let ticket = Ask { lease_ms: 1_000, hold_min_ms: 2_000, ..tickets()[0] };
+    let mut kit = granted_between_polls(Level::CLAIMS, ticket);
+    kit.tick(3_000);
+    assert_eq!(parties(&kit), (1, 0));
+    token(acquire(&mut kit, 2, ticket));
+    kit.tick(1_000);
+    assert_eq!(parties(&kit), (0, 0));
+    assert_eq!(refusal_code(acquire(&mut kit, 2, by(3, 3))), Code::LockHeld);
+    kit.tick(1_000);
+    token(acquire(&mut kit, 2, by(3, 3)));
+}
+
+#[test]
+fn a_provisional_fence_cannot_be_used() {
+    let ticket = tickets()[0];
+    let fence = token(acquire(&mut granted_between_polls(Level::CLAIMS, ticket), 2, ticket));
+    let mut kit = granted_between_polls(Level::CLAIMS, ticket);
+    assert!(!kit.machine.locks.is_held_under(&kit.machine.ledger, LOCK, fence));
+    assert_eq!(refusal_code(release(&mut kit, 4, fence, ReleaseScope::Grant)), Code::StaleFence);
+    assert_eq!(acquire(&mut kit, 2, ticket), done(fence));
+}
+
+#[test]
+fn of_a_transactions_tickets_only_the_polled_ones_count() {
+    let (mut kit, first) = (kit(), tickets()[1]);
+    let second = Ask { key: 3, keep_ms: 9_000, ..first };
+    let before = token(acquire(&mut kit, 2, by(3, 1)));
+    for ticket in [first, second] {
+        assert_eq!(acquire(&mut kit, 1, ticket), Applied::Waiting);
+    }
+    kit.tick(1_000);
+    release(&mut kit, 3, before, ReleaseScope::Grant);
+    kit.tick(8_000);
+    assert_eq!(parties(&kit), (1, 0), "the grant waits for the later ticket");
+    let fence = token(acquire(&mut kit, 2, second));
+    release(&mut kit, 4, fence, ReleaseScope::Acquire);
+    assert_eq!(parties(&kit), (0, 0));
+}
+
+#[test]
+fn a_grant_from_below_level_19_needs_no_claim() {
+    let mut kit = granted_between_polls(Level::REDIS, tickets()[0]);
+    kit.raise(Level::CLAIMS);
+    kit.tick(60_000);
+    assert_eq!(parties(&kit), (1, 0));
 }

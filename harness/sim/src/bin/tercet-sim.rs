@@ -308,6 +308,8 @@ mod mutants {
         Mutant::WaitOutlivesGateway,
         Mutant::TicketLosesPlace,
         Mutant::TicketNeverExpires,
+        Mutant::UnclaimedGrantStays,
+        Mutant::ClaimedGrantLapses,
         Mutant::RetryCountsAgain,
         Mutant::WaitedGrantUnrecorded,
         Mutant::KeyForgottenEarly,

@@ -172,7 +172,9 @@ impl Session {
     /// Returns the fencing token of the session's grant of a lock, according to the lock.
     fn holds(&self, worker: &mut Worker, name: u32) -> Option<u64> {
         let holder = show(worker, name)?["held"].get(0)?.clone();
+        // No worker asks for a lease, so a grant with a deadline is provisional, and is not listed.
         fence_of(&holder)
+            .filter(|_| holder["left_ms"].is_null())
             .filter(|_| holder["note"].as_str().is_some_and(|it| it.ends_with(&self.note)))
     }
 

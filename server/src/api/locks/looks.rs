@@ -219,23 +219,40 @@ pub async fn refusal(
     if !matches!(problem.code, Code::LockHeld | Code::LockTimeout) {
         return problem;
     }
-    let read = async { ask.gateway.client().await.ok()?.locks().show(&name.0).await.ok() };
+    let read = async {
+        let seen = ask.gateway.client().await.ok()?.locks().show(&name.0).await.ok()?;
+        let own = own_token(ask, name, session, &seen).await;
+        Some((seen, own))
+    };
     let late = async {
         sleep(HOLDER_WITHIN).await;
         None
     };
-    let Some(seen) = future::or(read, late).await else { return problem };
-    // The session may have lost the response to an earlier acquire.
-    let own = session.and_then(|session| {
-        let grant = seen.held.iter().find(|it| it.owner == locks::owner(session.0))?;
-        Some(Token { session, fence: grant.number, holder: Holder::Session })
-    });
+    let Some((seen, own)) = future::or(read, late).await else { return problem };
     let problem = own.into_iter().fold(problem, |it, token| it.and("token", json!(token)));
     match seen.held.iter().find(|it| fence.is_none_or(|fence| it.number == fence)) {
         Some(holder) => problem.and("holder", json!(Party::from(holder))),
         None if seen.closed.is_zero() => problem,
         None => problem.and("closed_ms", millis(seen.closed).into()),
     }
+}
+
+/// The token of the session's own grant, in case the session has lost the response to an earlier acquire.
+async fn own_token(
+    ask: &Ask,
+    name: &Name,
+    session: Option<SessionId>,
+    seen: &Seen,
+) -> Option<Token> {
+    let session = session?;
+    let grant = seen.held.iter().find(|it| it.owner == locks::owner(session.0))?;
+    // A grant with a deadline may be provisional, and then the caller must not rely on it.
+    if grant.left.is_some()
+        && let Some(delegate) = ask.gateway.delegate_if_upgraded().await.ok()?
+    {
+        delegate.holds(session.0, (&name.0[..], grant.number)).await.ok()?;
+    }
+    Some(Token { session, fence: grant.number, holder: Holder::Session })
 }
 
 /// A holder of one lock that waits for another lock.

@@ -6,11 +6,12 @@
 //! - Callers never hold a lock in conflicting modes at once, fencing tokens rise, and a grant lasts as long as promised.
 //! - Retries count as one acquire, and one release ends the grant.
 //! - A wait ends with its last attempt, plus the time for which it keeps its place. It keeps that place while it is polled.
+//! - A grant with which no call was answered ends when its wait would have.
 //! - A live gateway releases an unkeyed grant whose caller has hung up.
 
 use crate::workload::coverage::Coverage;
 use crate::workload::gateways::{PERMITS, lock_names};
-use engine::machine::{Machine, View};
+use engine::machine::{Machine, Outcome, View};
 use engine::time::{Duration, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::locks::{Party, read_parties};
@@ -52,6 +53,8 @@ struct Lock {
     waits: BTreeMap<u64, ClaimId>,
     /// The end of each past grant.
     ended: BTreeMap<u64, Time>,
+    /// The fencing tokens with which its shard has answered a call.
+    announced: BTreeSet<u64>,
 }
 
 struct Claim {
@@ -101,9 +104,9 @@ pub(crate) struct Hold {
 impl LockChecker {
     pub(crate) fn new(shards: u32, grace: Duration) -> LockChecker {
         let lock = |name: Vec<u8>| {
-            let (shard, (grants, waits, ended)) =
+            let (shard, (grants, waits, ended, announced)) =
                 (wire::name::shard(&name, shards), Default::default());
-            Lock { name, shard, is_current: true, grants, waits, ended }
+            Lock { name, shard, is_current: true, grants, waits, ended, announced }
         };
         LockChecker {
             locks: lock_names(shards).into_iter().map(lock).collect(),
@@ -222,6 +225,14 @@ impl LockChecker {
         self.resumed_at = Some(now);
     }
 
+    /// A shard has answered a call that may have been granted a lock.
+    pub(super) fn on_outcome(&mut self, shard: u32, outcome: &Outcome) {
+        let Outcome::Done { token } = outcome else { return };
+        for lock in self.locks.iter_mut().filter(|lock| lock.shard == shard) {
+            lock.announced.insert(*token);
+        }
+    }
+
     /// Reads a shard's locks after an entry.
     pub(super) fn on_state(
         &mut self,
@@ -250,6 +261,9 @@ impl LockChecker {
                 (held.iter().map(numbered).collect(), line.iter().map(numbered).collect());
             grants.values().for_each(|id| self.claims[*id].was_granted = true);
             let ended = lock.grants.keys().filter(|fence| !grants.contains_key(fence));
+            if ended.clone().any(|fence| !lock.announced.contains(fence)) {
+                cells.add("grant", "never claimed");
+            }
             lock.ended.extend(ended.map(|fence| (*fence, now)));
             for (_, id) in lock.waits.iter().filter(|(ticket, _)| !waits.contains_key(ticket)) {
                 let claim = &self.claims[*id];
@@ -298,7 +312,10 @@ impl LockChecker {
                     "the wait of claim {id} outlasts its attempts at {now:?}: {attempts:?}"
                 );
             }
-            for id in lock.grants.values() {
+            for (fence, id) in &lock.grants {
+                let is_abandoned = !lock.announced.contains(fence)
+                    && self.claims[*id].attempts.values().all(is_overdue);
+                hold!(!is_abandoned, "claim {id} holds its lock at {now:?}, and was never told");
                 let is_owed = |it: &&Attempt| it.is_undone && matches!(it.state, State::Dropped(_));
                 let is_late = self.claims[*id].attempts.values().filter(is_owed).any(is_overdue);
                 hold!(

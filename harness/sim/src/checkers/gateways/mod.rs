@@ -9,10 +9,11 @@ pub(crate) mod locks;
 use super::shadows::Shadows;
 use crate::workload::coverage::Coverage;
 use engine::entry::{Entry, kind};
-use engine::machine::{Machine, MachineConfig, View};
+use engine::machine::{Applied, Machine, MachineConfig, View};
 use engine::time::Time;
 use locks::LockChecker;
 use std::collections::BTreeMap;
+use wire::message::{LockAcquireAs, LockConvertAs};
 use wire::queues::Receipt;
 
 /// Everything that gateways and their callers have reported, and the shadows.
@@ -49,7 +50,13 @@ impl GatewayChecker {
         shard: u32,
         entry: &Entry<'_>,
     ) -> Result<(), String> {
-        let (_, wakes) = self.shadows.apply(shard, entry)?;
+        let (applied, wakes) = self.shadows.apply(shard, entry)?;
+        if let Applied::Done(outcome) = &applied
+            && [LockAcquireAs::KIND, LockConvertAs::KIND].contains(&entry.header.kind)
+        {
+            self.locks.on_outcome(shard, outcome);
+        }
+        wakes.iter().for_each(|wake| self.locks.on_outcome(shard, &wake.outcome));
         if entry.header.kind == kind::DEADLOCK && !wakes.is_empty() {
             self.cells.add("cross-shard deadlock", "broken");
         }

@@ -196,7 +196,9 @@ impl Caller {
                     let until =
                         if want.is_lease() { until } else { until.min(self.session_until()) };
                     self.report(|it| it.locks.on_polled(now, want.claim, until))?;
-                    self.sleep(0..keep_ms / 2).await;
+                    // Some polls come too late for their place, or for their provisional grant.
+                    let pause_ms = if self.one_in(8) { keep_ms * 2 } else { keep_ms / 2 };
+                    self.sleep(0..pause_ms).await;
                 }
                 Answer::Refused(Code::OwnerUnknown) => {
                     let lasts = sent + millis(want.order.ttl_ms);
