@@ -18,6 +18,7 @@ pub fn keep_their_promises(any: &Balancer) {
     a_polled_wait_keeps_its_place(any);
     a_lock_is_upgraded_downgraded_and_released_with_a_value(any);
     an_abandoned_ticket_gets_no_token_and_strands_no_lock(any);
+    a_late_copy_of_an_acquire_does_not_lock_again(any);
     a_keyed_batch_is_applied_once(any);
     bad_parameters_are_named(any);
 }
@@ -116,6 +117,13 @@ fn an_abandoned_ticket_gets_no_token_and_strands_no_lock(any: &Balancer) {
         assert_eq!(answer.json()["token"].is_string(), answer.status == 200);
         answer.status == 200
     });
+}
+
+fn a_late_copy_of_an_acquire_does_not_lock_again(any: &Balancer) {
+    let keyed = format!("POST /v1/locks/stalled?session={}\nIdempotency-Key: 1", any.session("5m"));
+    release(any, "stalled", &any.is(200, &keyed, "").text("/token"));
+    any.fails(409, "sequence-stale", &keyed, "");
+    assert_eq!(holders(any, "stalled"), 0);
 }
 
 fn a_keyed_batch_is_applied_once(any: &Balancer) {

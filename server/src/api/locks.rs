@@ -106,7 +106,7 @@ struct Acquire {
     /// An alternative to the `wait` parameter, in seconds: `wait=30`.
     #[serde(rename = "Prefer")]
     prefer: Option<Prefer>,
-    /// A retry with the same key takes over the earlier wait, or returns the same grant as long as that is held. The key must be unique to its caller, such as a UUID: callers that share a key all hold the lock at once.
+    /// A retry with the same key takes over the earlier wait, or returns the same grant as long as that is held. After the release it is refused. The key must be unique to one acquire, such as a UUID: callers that share a key all hold the lock at once.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }

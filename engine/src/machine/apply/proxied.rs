@@ -6,11 +6,12 @@
 //!   A keyed acquire takes over its earlier wait (`sessions/proxied.rs`) or grant.
 //!
 //! A transaction with a single lock finds its earlier grant by its own number. Other acquires, and conversions, find it by a record.
+//! A record also refuses a copy of the request that arrives after the release. For a lease, the record of its id does that.
 
 use crate::ids::SessionId;
 use crate::level::Level;
 use crate::machine::context::{SessionCall, Verdict};
-use crate::machine::sessions::{Lease, Proxy};
+use crate::machine::sessions::{Lease, Owner, Proxy, Transaction};
 use crate::machine::{Applied, Machine, Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use wire::limits::{LEASE_MS_MAX, SESSION_TTL_MS_MIN};
@@ -31,6 +32,8 @@ struct Attempt<'a> {
     name: &'a [u8],
     wait_ms: u32,
     proxy: Proxy,
+    /// Whether it has found its earlier grant without a record.
+    has_grant: bool,
 }
 
 impl Machine {
@@ -125,11 +128,18 @@ impl Machine {
         // A wait that keeps its place joins the line even if its caller does not wait.
         let wait_ms = it.wait_ms.max(u32::from(it.keep_ms > 0));
         let (has_key, is_single) = (it.key != NO_KEY, acquire.begun_ms == 0);
-        let proxy = Proxy::new(it.key, has_key && !is_single, it.keep_ms);
+        let may_come_late = it.is_callers_key > 0 && self.ledger.level() >= Level::CLAIMS;
+        let is_recorded =
+            has_key && (!is_single || (may_come_late && it.ttl_ms == 0 && records_single_locks()));
+        let proxy = Proxy::new(it.key, is_recorded, it.keep_ms);
+        let holder = holder_of(owner, acquire.transaction);
+        let has_grant = is_recorded
+            && is_single
+            && self.locks.live_grant(&self.ledger, it.name, holder).is_some();
         let (asked, acquire) =
             (SessionCall { session: owner, ..call }, LockAcquireFor { wait_ms, ..acquire });
         self.attempt(
-            Attempt { call, owner, name: it.name, wait_ms, proxy },
+            Attempt { call, owner, name: it.name, wait_ms, proxy, has_grant },
             turn,
             |machine, turn| match has_key && is_single {
                 true => machine.locks.acquire_once(&mut machine.ledger, asked, &acquire, turn),
@@ -148,7 +158,8 @@ impl Machine {
         let owner = self.renew_owner(call, it.owner, None, turn)?;
         let convert = LockConvert { call: it.call, fence, wait_ms, mode, name }.into();
         let proxy = Proxy::new(key, key != NO_KEY, 0);
-        self.attempt(Attempt { call, owner, name, wait_ms, proxy }, turn, |machine, turn| {
+        let attempt = Attempt { call, owner, name, wait_ms, proxy, has_grant: false };
+        self.attempt(attempt, turn, |machine, turn| {
             machine.serve(SessionCall { session: owner, ..call }, &convert, turn)
         })
     }
@@ -163,9 +174,9 @@ impl Machine {
         if let Some(verdict) = self.take_over_wait(&attempt, turn)? {
             return Ok(verdict);
         }
-        let Attempt { call, owner, name, wait_ms, proxy } = attempt;
+        let Attempt { call, owner, name, wait_ms, proxy, has_grant } = attempt;
         let principal = self.ledger.principal(owner);
-        if proxy.is_recorded {
+        if proxy.is_recorded && !has_grant {
             match self.ledger.recorded(principal, proxy.key) {
                 Some(Outcome::Done { token })
                     if self.locks.is_held_by(&self.ledger, owner, name, token) =>
@@ -310,6 +321,16 @@ fn enclosed<'a>(kind: Kind, body: &'a [u8], name: &[u8]) -> Result<Request<'a>, 
     request.set_wait_ms(0);
     request.validate()?;
     if request.name() == Some(name) { Ok(request) } else { Err(Code::BadMessage) }
+}
+
+/// The owner by which a transaction's grant is looked up. The transaction's start time plays no part in that.
+fn holder_of(session: u32, id: u64) -> Owner {
+    Owner { session, transaction: Transaction { id, begun_ms: 0 } }
+}
+
+/// A session's keyed acquire is granted once.
+fn records_single_locks() -> bool {
+    !mutant::on(Mutant::LateAcquireLocksAgain)
 }
 
 /// Every call on behalf of an owner renews it.

@@ -103,6 +103,16 @@ impl Locks {
         self.locks.find(name).is_some_and(|lock| self.grant_of(lock, owner).is_some())
     }
 
+    /// The slot of an owner's grant of a lock, claimed or not, unless it is due to end.
+    pub(in crate::machine) fn live_grant(
+        &self,
+        ledger: &Ledger,
+        name: &[u8],
+        owner: Owner,
+    ) -> Option<u32> {
+        self.grant_of(self.locks.find(name)?, owner).filter(|it| !self.is_grant_over(ledger, *it))
+    }
+
     /// Whether an owner holds a lock with this fencing token, and the grant is not due to end.
     pub(in crate::machine) fn is_held_by(
         &self,

@@ -224,7 +224,7 @@ fn a_transaction_counts_each_key_once_also_after_a_wait() {
 
 #[test]
 fn a_retried_upgrade_gets_its_new_fence_and_the_listing_shows_it() {
-    let (mut kit, shared) = (kit(), |owner| Ask { mode: LockMode::Shared, ..by(owner, 1) });
+    let (mut kit, shared) = (kit(), |owner| Ask { mode: LockMode::Shared, ..by(owner, owner) });
     let [other, fence] = [3, 4].map(|owner| token(acquire(&mut kit, 1, shared(owner))));
     let (call, owner, mode) = (Call::NONE, id(4).0, LockMode::Exclusive);
     let upgrade =
@@ -412,4 +412,33 @@ fn a_grant_from_below_level_19_needs_no_claim() {
     kit.raise(Level::CLAIMS);
     kit.tick(60_000);
     assert_eq!(parties(&kit), (1, 0));
+}
+
+#[test]
+fn a_sessions_keyed_acquire_is_not_granted_again_from_level_19_on() {
+    for (level, holders) in [(Level::REDIS, 1), (Level::CLAIMS, 0)] {
+        let (mut kit, waits) = (kit_at(level), Ask { wait_ms: 1_000, ..by(4, 2) });
+        let first = token(acquire(&mut kit, 2, by(3, 1)));
+        assert_eq!(acquire(&mut kit, 2, waits), Applied::Waiting);
+        release(&mut kit, 3, first, ReleaseScope::Grant);
+        let second = token(outcomes(&mut kit).remove(0).1);
+        release(&mut kit, 4, second, ReleaseScope::Grant);
+        restart(&mut kit);
+        for late in [by(3, 1), waits] {
+            assert_eq!(acquire(&mut kit, 1, late) == refused(Code::KeyUsed), holders == 0);
+        }
+        assert_eq!(parties(&kit).0, holders);
+    }
+}
+
+#[test]
+fn a_sessions_retry_extends_its_lease_but_does_not_revive_it() {
+    let (mut kit, leased) = (kit(), Ask { lease_ms: 1_000, ..by(3, 1) });
+    let fence = token(acquire(&mut kit, 1, leased));
+    for _ in 0..2 {
+        kit.tick(900);
+        assert_eq!(acquire(&mut kit, 2, leased), done(fence));
+    }
+    kit.pass(1_000);
+    assert_eq!(acquire(&mut kit, 2, leased), refused(Code::KeyUsed));
 }

@@ -310,6 +310,7 @@ mod mutants {
         Mutant::TicketNeverExpires,
         Mutant::UnclaimedGrantStays,
         Mutant::ClaimedGrantLapses,
+        Mutant::LateAcquireLocksAgain,
         Mutant::RetryCountsAgain,
         Mutant::WaitedGrantUnrecorded,
         Mutant::KeyForgottenEarly,

@@ -323,17 +323,19 @@ impl Caller {
             let is_excused = response.sent > asked || self.now() >= promised;
             hold!(is_excused, "the release of {:?} is refused: {}", held.hold, code.slug());
         }
-        // Only these keys leave a record. A session's single lock would be granted again.
-        let is_recorded = want.order.key.is_some() && (want.is_lease() || !want.is_single());
-        if is_recorded && response.answer == Answer::Done(0) && self.one_in(2) {
-            let answer = self.send(&want.request()).await.answer;
-            self.count_answer("acquire after release", &answer);
-            let is_refused = matches!(
-                answer,
-                Answer::Lost | Answer::Refused(Code::KeyUsed | Code::OwnerUnknown)
-            );
-            hold!(is_refused, "claim {} gets {answer:?} after its release", want.claim);
+        if want.order.key.is_some() && response.answer == Answer::Done(0) && self.one_in(2) {
+            self.acquire_late(want, "acquire after release").await?;
         }
+        Ok(())
+    }
+
+    /// Sends a copy of a finished keyed acquire, as a stalled gateway would. It must be refused.
+    async fn acquire_late(&self, want: &Want, what: &str) -> Result<(), String> {
+        let answer = self.send(&want.request()).await.answer;
+        self.count_answer(what, &answer);
+        let is_refused =
+            matches!(answer, Answer::Lost | Answer::Refused(Code::KeyUsed | Code::OwnerUnknown));
+        hold!(is_refused, "claim {}: an {what} gets {answer:?}", want.claim);
         Ok(())
     }
 
