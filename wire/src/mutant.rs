@@ -332,6 +332,7 @@ mutants! {
     UnclaimedGrantStays "A grant to a wait that is no longer polled lasts as long as its owner.",
     ClaimedGrantLapses "A provisional grant lapses although a poll has claimed it.",
     LateAcquireLocksAgain "A session's keyed acquire is granted again after its release.",
+    CancelledAcquireReturns "A late copy of a cancelled acquire waits for the lock again.",
     RetryCountsAgain "A retried acquire counts as one more acquire of its grant.",
     WaitedGrantUnrecorded "A transaction's grant after a wait leaves no idempotency record.",
     KeyForgottenEarly "An idempotency record is dropped long before its retention ends.",

@@ -5,7 +5,7 @@
 use super::Batch;
 pub use super::ops::{Fetched, Snapshot};
 use crate::core::SessionId;
-use crate::core::gateway::{Acquisition, Behalf, Progress};
+use crate::core::gateway::{Acquisition, Behalf, Progress, cancellation};
 pub use crate::core::gateway::{Fingerprint, Granted, LockOrder};
 use crate::locks::Listed;
 use crate::queues::topic::Topic;
@@ -126,6 +126,22 @@ impl Delegate {
                 Progress::Failed => return Err(answer.expect_err("only an error fails it")),
             }
         }
+    }
+
+    /// Cancels the acquire with this owner, key and transaction. Needs feature level 19.
+    ///
+    /// If the acquire has already succeeded, the lock stays held and the result is its fencing token.
+    pub fn cancel(
+        &self,
+        owner: SessionId,
+        key: Fingerprint,
+        transaction: u64,
+        name: &[u8],
+    ) -> Pending<Option<u64>> {
+        let op = Op::new(cancellation(owner, key, transaction, name));
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| {
+            outcome.map(token).map(|fence| (fence > 0).then_some(fence))
+        })
     }
 
     /// Releases an owner's grant, and stores `value` with the lock if there is one.

@@ -19,6 +19,7 @@ pub fn keep_their_promises(any: &Balancer) {
     a_lock_is_upgraded_downgraded_and_released_with_a_value(any);
     an_abandoned_ticket_gets_no_token_and_strands_no_lock(any);
     a_late_copy_of_an_acquire_does_not_lock_again(any);
+    an_acquire_is_cancelled_unless_it_has_succeeded(any);
     a_keyed_batch_is_applied_once(any);
     bad_parameters_are_named(any);
 }
@@ -124,6 +125,26 @@ fn a_late_copy_of_an_acquire_does_not_lock_again(any: &Balancer) {
     release(any, "stalled", &any.is(200, &keyed, "").text("/token"));
     any.fails(409, "sequence-stale", &keyed, "");
     assert_eq!(holders(any, "stalled"), 0);
+}
+
+fn an_acquire_is_cancelled_unless_it_has_succeeded(any: &Balancer) {
+    any.is(422, "POST /v1/locks/ticket/cancel", "");
+    for owner in ["ttl=5m".into(), format!("session={}", any.session("5m"))] {
+        let line = |action: &str, key: &str| {
+            format!("POST /v1/locks/ticket{action}?{owner}&keep_place=5m\nIdempotency-Key: {key}")
+        };
+        let token = any.is(200, &line("", "holds"), "").text("/token");
+        for key in ["next", "last"] {
+            any.fails(409, "lock-timeout", &line("", key), "");
+        }
+        assert_eq!(any.is(409, &line("/cancel", "holds"), "").text("/token"), token);
+        release(any, "ticket", &token);
+        for key in ["last", "next", "next", "never-sent"] {
+            any.is(204, &line("/cancel", key), "");
+        }
+        any.fails(409, "sequence-stale", &line("", "next"), "");
+        assert_eq!(holders(any, "ticket"), 0);
+    }
 }
 
 fn a_keyed_batch_is_applied_once(any: &Balancer) {

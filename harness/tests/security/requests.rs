@@ -38,7 +38,7 @@ fn expectation(name: &str) -> Expectation {
         "Heartbeat" | "SessionOpen" | "SessionClose" | "CallCancel" | "OwnerRenew" | "LockListOwned" => Owner,
         "SessionOpenFor" => Nobody,
         "LockAcquire" | "LockAcquireIn" | "LockAcquireFor" | "LockAcquireAs" | "LockConvert" | "LockConvertAs" | "LockRelease"
-        | "LockReleaseWith" | "LockReleaseAs" | "LockValue" | "LockWatch" | "LockResume" | "LockHandOver" => Needs(&[LockUse]),
+        | "LockReleaseWith" | "LockReleaseAs" | "LockCancelAs" | "LockValue" | "LockWatch" | "LockResume" | "LockHandOver" => Needs(&[LockUse]),
         "LockGuarded" => Needs(&[LockUse, CacheWrite]),
         "LockShow" | "LockList" | "LockJournal" => Needs(&[LockInspect]),
         "LockTake" => Needs(&[LockForce]),

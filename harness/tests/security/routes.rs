@@ -32,6 +32,7 @@ const OPERATIONS: &[Operation] = {
     use {Access::*, Verb::*};
     &[
         ("POST /v1/locks/{name}", Tenant, "?session={session}", ""),
+        ("POST /v1/locks/{name}/cancel", Tenant, "?session={session}\nIdempotency-Key: 1", ""),
         ("POST /v1/locks/{name}/renew", Tenant, "?token={token}", ""),
         ("POST /v1/locks/{name}/release", Tenant, "?token={token}", ""),
         ("POST /v1/locks/{name}/upgrade", Tenant, "?token={token}", ""),

@@ -6,7 +6,7 @@ mod of_session;
 mod token;
 
 use super::conditions::Guard;
-use super::route::{Ask, Document, Route};
+use super::route::{self, Ask, Document, Route};
 use super::sessions::{self, Key, SessionId};
 use super::values::{self, Bytes, Decimal, Name, Prefer, Span, Within, millis};
 use crate::gateway::Problem;
@@ -14,11 +14,12 @@ use crate::security::Access;
 use client::gateway::{Granted, LockOrder};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use std::time::Duration;
 use token::{Holder, Token, TransactionId};
-use wire::Call;
 use wire::limits::{HOLD_MS_MAX, LEASE_MS_MAX, LOCK_VALUE_BYTES_MAX, WAIT_MS_MAX};
 use wire::message::{LockAcquireFor, LockConvert, LockMode, ReleaseScope};
+use wire::{Call, Code};
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
@@ -33,6 +34,15 @@ pub fn routes() -> Vec<Route> {
         )
         .leads_to(&["renew_lock", "upgrade", "downgrade", "release"], Some(("token", "/token")))
         .leads_to(&["break_lock"], Some(("fence", "/fence"))),
+        Route::new(
+            "POST /v1/locks/{name}/cancel",
+            "cancel_acquire",
+            Access::Engine,
+            "Cancels an acquire that has an Idempotency-Key. Send the same key and exactly the same \
+             query string. A 409 means that the acquire has already succeeded: release the lock \
+             with the `token` in the response.",
+            cancel,
+        ),
         Route::new(
             "POST /v1/locks/{name}/renew",
             "renew_lock",
@@ -181,6 +191,17 @@ impl Acquire {
         format!("http {}", self.note.clone().unwrap_or_default())
     }
 
+    /// The session or lease that is to own the lock, and the kind of its token.
+    async fn owner(&self, ask: &Ask) -> Result<(SessionId, Holder), Problem> {
+        Ok(match self.session {
+            None => (SessionId::for_request(ask).await?, Holder::Lease),
+            Some(session) if ask.fingerprint.is_some() && self.transaction.is_none() => {
+                (session, Holder::Keyed)
+            }
+            Some(session) => (session, Holder::Session),
+        })
+    }
+
     async fn run(&self, ask: &Ask, owner: SessionId) -> Result<Granted, Problem> {
         if self.keep_place.is_none() && ask.gateway.delegate_if_upgraded().await?.is_none() {
             return legacy::acquire(ask, self, owner).await;
@@ -228,17 +249,40 @@ fn span_ms(span: Option<Span>) -> u32 {
 
 async fn acquire(ask: Ask, asked: Acquire, (): ()) -> Result<Grant, Problem> {
     asked.vet(&ask)?;
-    let (session, holder) = match asked.session {
-        None => (SessionId::for_request(&ask).await?, Holder::Lease),
-        Some(session) if ask.fingerprint.is_some() && asked.transaction.is_none() => {
-            (session, Holder::Keyed)
-        }
-        Some(session) => (session, Holder::Session),
-    };
+    let (session, holder) = asked.owner(&ask).await?;
     let Granted { fence, held_for } = ask.gateway.unless_stopping(asked.run(&ask, session)).await?;
     let held_for = held_for.map(|time| asked.lease.map_or(time, |lease| time.min(lease.0)));
     let token = Token { session, fence, holder };
     Ok(Grant { name: asked.name, fence: Decimal(fence), token, held_for_ms: held_for.map(millis) })
+}
+
+/// The fingerprint of the acquire that a cancellation repeats.
+fn cancelled_fingerprint(ask: &Ask) -> Option<[u8; 16]> {
+    let (mut head, uri) = (ask.head.clone(), &ask.head.uri);
+    let path = uri.path().strip_suffix("/cancel")?;
+    let query = uri.query().map(|it| format!("?{it}")).unwrap_or_default();
+    head.uri = format!("{path}{query}").parse().ok()?;
+    route::fingerprint(ask.gateway.principal(), &head, &[])
+}
+
+async fn cancel(mut ask: Ask, asked: Acquire, (): ()) -> Result<(), Problem> {
+    ask.fingerprint = cancelled_fingerprint(&ask);
+    let Some(key) = ask.fingerprint else {
+        return Err(Problem::unfit("cancel requires the Idempotency-Key of the acquire. Add it"));
+    };
+    asked.vet(&ask)?;
+    let (session, holder) = asked.owner(&ask).await?;
+    let transaction = asked.transaction.map_or(0, |it| it.number);
+    let delegate = ask.gateway.delegate().await?;
+    let held = match delegate.cancel(session.owner()?, key, transaction, &asked.name.0).await {
+        // A lease that does not exist has no wait and no grant.
+        Err(error) if asked.session.is_none() && error.code() == Some(Code::OwnerUnknown) => None,
+        answer => answer?,
+    };
+    let Some(fence) = held else { return Ok(()) };
+    let token = Token { session, fence, holder };
+    let why = "the acquire has already succeeded. Release the lock with the token in this response";
+    Err(Problem::of(Code::LockHeld, why).and("token", json!(token)))
 }
 
 /// Declares the parameters of a request on a held lock, with further ones.

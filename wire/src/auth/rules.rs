@@ -111,6 +111,7 @@ impl Checker<'_> {
             | L::LockRelease(LockRelease { name, .. })
             | L::LockReleaseWith(LockReleaseWith { name, .. })
             | L::LockReleaseAs(LockReleaseAs { name, .. })
+            | L::LockCancelAs(LockCancelAs { name, .. })
             | L::LockWatch(LockWatch { name, .. })
             | L::LockResume(LockResume { name, .. })
             | L::LockHandOver(LockHandOver { name, .. }) => self.need(LOCK_USE, Name(name)),

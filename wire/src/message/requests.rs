@@ -433,6 +433,21 @@ super::admin::requests_before! {[
             /// The cursor returned with the previous page; 0 = start at the beginning.
             cursor: u64 = 77,
         }
+
+        /// Cancels a keyed [`LockAcquireAs`]: its wait or provisional grant ends, and its key is used up. Answered with [`Done`],
+        /// whose token is 0. If a call has already claimed the grant, the lock stays held, and the token is its fencing token.
+        0x1b LockCancelAs<'a> "cancel acquire": level 19 -> Done {
+            /// The identity of this call, in the gateway's own session.
+            call: call = call(45, 44),
+            /// The id of the session or lease that the acquire named.
+            owner: session = id(0x20),
+            /// The acquire's idempotency key.
+            key: id = id(0x90),
+            /// The number of the acquire's transaction.
+            transaction: u64 in (1..=u64::MAX) = 13,
+            /// The lock's name.
+            name: name = b"jobs/{nightly}",
+        }
     }
 ] [
     /// A cache request.

@@ -10,7 +10,9 @@ use crate::core::SessionId;
 use crate::core::base::time::{Moment, millis, surely};
 use alloc::vec::Vec;
 use core::time::Duration;
-use wire::message::{LockAcquireAs, LockAcquireFor, LockConvertAs, LockMode, OwnerRenew};
+use wire::message::{
+    LockAcquireAs, LockAcquireFor, LockCancelAs, LockConvertAs, LockMode, OwnerRenew,
+};
 use wire::mutant::{self, Mutant};
 use wire::{Call, Code, Request};
 
@@ -94,9 +96,7 @@ impl Acquisition {
             order.keep_ms == 0 || order.key.is_some(),
             "a later poll finds the wait by its key"
         );
-        // A retry must get the same number, also from a gateway of an earlier release.
-        let own = u128::from_be_bytes(order.key.unwrap_or(random)) as u64 | 1;
-        let transaction = if acquire.transaction == 0 { own } else { acquire.transaction };
+        let transaction = transaction_number(acquire.transaction, order.key.unwrap_or(random));
         let mut body = Vec::new();
         LockAcquireFor { transaction, ..*acquire }.encode(&mut body);
         Acquisition::new(now, order, What::Acquire(body), (acquire.name, acquire.wait_ms), random)
@@ -207,6 +207,22 @@ impl Acquisition {
         self.sent = now;
         Progress::Next
     }
+}
+
+/// Returns the request that cancels a keyed acquire. The arguments are those that [`Acquisition::acquire`] got.
+pub fn cancellation(
+    owner: SessionId,
+    key: Fingerprint,
+    transaction: u64,
+    name: &[u8],
+) -> LockCancelAs<'_> {
+    let transaction = transaction_number(transaction, key);
+    LockCancelAs { call: Call::NONE, owner, key, transaction, name }
+}
+
+/// Numbers a request's own transaction if `given` is 0. A retry must get the same number, also from a gateway of an earlier release.
+fn transaction_number(given: u64, key: Fingerprint) -> u64 {
+    if given == 0 { u128::from_be_bytes(key) as u64 | 1 } else { given }
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@
 
 mod acquisition;
 
-pub use acquisition::{Acquisition, Granted, LockOrder, Progress};
+pub use acquisition::{Acquisition, Granted, LockOrder, Progress, cancellation};
 
 use super::SessionId;
 use super::types::request::Reply;

@@ -16,13 +16,15 @@ use crate::machine::{Applied, Machine, Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use wire::limits::{LEASE_MS_MAX, SESSION_TTL_MS_MIN};
 use wire::message::{
-    CacheOnce, CacheRequest, LockAcquireAs, LockAcquireFor, LockConvert, LockConvertAs,
-    LockReleaseAs, LockRequest, QueueReceive, QueueRequest, QueueSettle, ReleaseScope,
-    SessionRequest,
+    CacheOnce, CacheRequest, LockAcquireAs, LockAcquireFor, LockCancelAs, LockConvert,
+    LockConvertAs, LockReleaseAs, LockRequest, QueueReceive, QueueRequest, QueueSettle,
+    ReleaseScope, SessionRequest,
 };
 use wire::{Call, Code, Kind, Request};
 
 const NO_KEY: [u8; 16] = [0; 16];
+/// The code in the record of a cancelled acquire. It differs from that of a used lease id, because a key may equal that id.
+const CANCELLED: Code = Code::SequenceStale;
 
 /// A lock request that may wait, and that a retry may repeat.
 struct Attempt<'a> {
@@ -56,6 +58,7 @@ impl Machine {
             Request::Lock(LockRequest::LockAcquireAs(it)) => self.acquire_as(call, it, turn),
             Request::Lock(LockRequest::LockConvertAs(it)) => self.convert_as(call, it, turn),
             Request::Lock(LockRequest::LockReleaseAs(it)) => self.release_as(call, it, turn),
+            Request::Lock(LockRequest::LockCancelAs(it)) => self.cancel_as(call, it, turn),
             Request::Queue(QueueRequest::QueueReceiveAs(it)) => {
                 enclosed(QueueReceive::KIND, it.request, it.name)
                     .and_then(|receive| self.serve_as(call, (it.owner, it.leases), &receive, turn))
@@ -131,6 +134,12 @@ impl Machine {
         let may_come_late = it.is_callers_key > 0 && self.ledger.level() >= Level::CLAIMS;
         let is_recorded =
             has_key && (!is_single || (may_come_late && it.ttl_ms == 0 && records_single_locks()));
+        if may_come_late && !is_recorded {
+            let recorded = self.ledger.recorded(self.ledger.principal(owner), it.key);
+            if recorded == Some(Outcome::refused(CANCELLED)) {
+                return Err(Code::KeyUsed);
+            }
+        }
         let proxy = Proxy::new(it.key, is_recorded, it.keep_ms);
         let holder = holder_of(owner, acquire.transaction);
         let has_grant = is_recorded
@@ -233,6 +242,38 @@ impl Machine {
         Ok(Some(Verdict::Later(waiter)))
     }
 
+    /// Ends a keyed acquire, unless it has a claimed grant: the caller may be relying on that.
+    fn cancel_as(
+        &mut self,
+        call: SessionCall,
+        it: &LockCancelAs<'_>,
+        turn: &mut Turn<'_>,
+    ) -> Result<Verdict, Code> {
+        if self.ledger.level() < Level::CLAIMS {
+            return Err(Code::UnknownKind);
+        }
+        if it.key == NO_KEY {
+            return Err(Code::BadMessage);
+        }
+        let owner = self.renew_owner(call, it.owner, None, turn)?;
+        if let Some(waiter) = self.ledger.proxied_wait(owner, it.key) {
+            if *self.ledger.waiter(waiter).wait.name != *it.name {
+                return Err(Code::BadMessage);
+            }
+            let left = self.end_wait(waiter, Outcome::refused(Code::KeyUsed), turn);
+            self.advance(&[left], turn);
+        }
+        let grant = self.locks.live_grant(&self.ledger, it.name, holder_of(owner, it.transaction));
+        let held =
+            grant.and_then(|slot| self.locks.cancel_grant(&mut self.ledger, slot, it.key, turn));
+        let principal = self.ledger.principal(owner);
+        // A full table must not keep a caller from leaving the line.
+        if held.is_none() && !self.ledger.are_records_full() && records_cancellations() {
+            self.ledger.record(principal, it.key, &Outcome::refused(CANCELLED));
+        }
+        Ok(Verdict::Now(Outcome::Done { token: held.unwrap_or(0) }))
+    }
+
     fn release_as(
         &mut self,
         call: SessionCall,
@@ -331,6 +372,11 @@ fn holder_of(session: u32, id: u64) -> Owner {
 /// A session's keyed acquire is granted once.
 fn records_single_locks() -> bool {
     !mutant::on(Mutant::LateAcquireLocksAgain)
+}
+
+/// A late copy of a cancelled acquire is refused.
+fn records_cancellations() -> bool {
+    !mutant::on(Mutant::CancelledAcquireReturns)
 }
 
 /// Every call on behalf of an owner renews it.

@@ -77,7 +77,8 @@ impl Machine {
             | Request::Lock(
                 LockRequest::LockAcquireAs(_)
                 | LockRequest::LockConvertAs(_)
-                | LockRequest::LockReleaseAs(_),
+                | LockRequest::LockReleaseAs(_)
+                | LockRequest::LockCancelAs(_),
             ) => self.operate_proxied(asked, request, turn),
             _ => self.serve(asked, request, turn),
         }

@@ -232,6 +232,7 @@ impl Locks {
             | LockRequest::LockAcquireAs(_)
             | LockRequest::LockConvertAs(_)
             | LockRequest::LockReleaseAs(_)
+            | LockRequest::LockCancelAs(_)
             | LockRequest::LockListOwned(_)
             | LockRequest::LockValue(_)
             | LockRequest::LockShow(_)

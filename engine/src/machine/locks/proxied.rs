@@ -16,6 +16,7 @@ use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use wire::message::{LockAcquireFor, LockReleaseAs, ReleaseScope};
+use wire::past::Ended;
 
 impl Locks {
     /// Acquires a lock. If the transaction already holds it, this is a retry: it extends the grant's lease, but does not count.
@@ -74,6 +75,27 @@ impl Locks {
         ledger.disarm(grant.deadline, grant.fence());
         grant.deadline = until;
         ledger.arm(until, grant.fence(), Timer::LockLease(slot));
+    }
+
+    /// Ends a grant if it is provisional. Otherwise returns its fencing token, if the acquire with this key counts in it.
+    pub(in crate::machine) fn cancel_grant(
+        &mut self,
+        ledger: &mut Ledger,
+        slot: u32,
+        key: [u8; 16],
+        turn: &mut Turn<'_>,
+    ) -> Option<u64> {
+        let grant = &self.grants[slot];
+        if grant.is_claimed() {
+            let (Owner { session, transaction }, token) = (grant.owner(), grant.fence());
+            let recorded = ledger.recorded(ledger.principal(session), key);
+            let counts = !transaction.is_tracked() || recorded == Some(Outcome::Done { token });
+            return counts.then_some(token);
+        }
+        turn.step();
+        let lock = self.drop_grant(ledger, slot, Ended::Released);
+        self.advance(ledger, lock, turn);
+        None
     }
 
     /// Releases one acquire of an owner's grant, or all of them.

@@ -7,9 +7,9 @@ use crate::machine::{Applied, Machine, Outcome, Slice, SliceProgress, Times, Vie
 use alloc::vec::Vec;
 use wire::limits::IDEMPOTENCY_MS;
 use wire::message::{
-    CacheIncrement, CacheOnce, CallCancel, LockAcquireAs, LockAcquireFor, LockConvertAs,
-    LockListOwned, LockMode, LockReleaseAs, LockRows, LockShow, LockState, OwnerRenew,
-    QueueReceive, QueueReceiveAs, ReleaseScope,
+    CacheIncrement, CacheOnce, CallCancel, LockAcquireAs, LockAcquireFor, LockCancelAs,
+    LockConvertAs, LockListOwned, LockMode, LockReleaseAs, LockRows, LockShow, LockState,
+    OwnerRenew, QueueReceive, QueueReceiveAs, ReleaseScope,
 };
 use wire::queues::{Fill, SubQueue};
 use wire::{Call, Code, Request};
@@ -85,6 +85,12 @@ fn acquire(kit: &mut Kit, gateway: u8, ask: Ask) -> Applied {
 fn release(kit: &mut Kit, owner: u8, fence: u64, scope: ReleaseScope) -> Applied {
     let (call, owner) = (Call::NONE, id(owner).0);
     send(kit, 2, LockReleaseAs { call, owner, fence, scope, stores: 0, name: LOCK, value: b"" })
+}
+
+fn cancel(kit: &mut Kit, ask: Ask) -> Applied {
+    let (call, owner, key) = (Call::NONE, id(ask.owner).0, [ask.key ^ 0x80; 16]);
+    let transaction = if ask.begun_ms > 0 { ask.begun_ms } else { ask.key.into() };
+    send(kit, 2, LockCancelAs { call, owner, key, transaction, name: LOCK })
 }
 
 fn increment(kit: &mut Kit, gateway: u8, key: [u8; 16]) -> Applied {
@@ -441,4 +447,31 @@ fn a_sessions_retry_extends_its_lease_but_does_not_revive_it() {
     }
     kit.pass(1_000);
     assert_eq!(acquire(&mut kit, 2, leased), refused(Code::KeyUsed));
+}
+
+#[test]
+fn a_cancelled_wait_leaves_the_line_and_does_not_return() {
+    for ticket in tickets() {
+        let mut kit = kit();
+        token(acquire(&mut kit, 2, by(3, 1)));
+        assert_eq!(acquire(&mut kit, 1, ticket), Applied::Waiting);
+        assert_eq!(cancel(&mut kit, ticket), done(0));
+        assert_eq!(outcomes(&mut kit), [(1, refused(Code::KeyUsed))]);
+        restart(&mut kit);
+        assert_eq!(cancel(&mut kit, ticket), done(0));
+        assert_eq!(acquire(&mut kit, 1, ticket), refused(Code::KeyUsed));
+        assert_eq!(parties(&kit), (1, 0));
+    }
+}
+
+#[test]
+fn cancelling_ends_a_provisional_grant_but_only_reports_a_claimed_one() {
+    for ticket in tickets() {
+        let mut kit = granted_between_polls(Level::CLAIMS, ticket);
+        assert_eq!((cancel(&mut kit, ticket), parties(&kit)), (done(0), (0, 0)));
+        let mut kit = granted_between_polls(Level::CLAIMS, ticket);
+        let fence = token(acquire(&mut kit, 1, ticket));
+        assert_eq!((cancel(&mut kit, ticket), parties(&kit)), (done(fence), (1, 0)));
+        assert_eq!(cancel(&mut kit_at(Level::REDIS), ticket), refused(Code::UnknownKind));
+    }
 }

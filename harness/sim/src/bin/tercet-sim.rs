@@ -311,6 +311,7 @@ mod mutants {
         Mutant::UnclaimedGrantStays,
         Mutant::ClaimedGrantLapses,
         Mutant::LateAcquireLocksAgain,
+        Mutant::CancelledAcquireReturns,
         Mutant::RetryCountsAgain,
         Mutant::WaitedGrantUnrecorded,
         Mutant::KeyForgottenEarly,

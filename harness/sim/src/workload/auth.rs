@@ -84,6 +84,7 @@ pub(crate) fn sessions_of(request: &Request<'_>) -> Vec<Id> {
         Request::Lock(LockRequest::LockAcquireAs(it)) => Some(it.owner),
         Request::Lock(LockRequest::LockConvertAs(it)) => Some(it.owner),
         Request::Lock(LockRequest::LockReleaseAs(it)) => Some(it.owner),
+        Request::Lock(LockRequest::LockCancelAs(it)) => Some(it.owner),
         Request::Lock(LockRequest::LockListOwned(it)) => Some(it.owner),
         Request::Queue(QueueRequest::QueueReceiveAs(it)) => Some(it.owner),
         Request::Queue(QueueRequest::QueueSettleAs(it)) => Some(it.owner),

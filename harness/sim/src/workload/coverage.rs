@@ -161,6 +161,8 @@ const GATEWAYS: &[(&str, &[&str])] = &[
     ("wait", &["given up", "ended with its gateway", "no longer polled"]),
     ("repeated acquire", &["same grant"]),
     ("acquire after release", &["key-used"]),
+    ("cancel acquire", &["done"]),
+    ("acquire after cancel", &["key-used"]),
     ("grant", &["left to expire", "found by listing", "never claimed"]),
     ("upgrade", &["done", "lost", "lock-timeout", "deadlock"]),
     ("release", &["done", "not-holder", "owner-unknown"]),

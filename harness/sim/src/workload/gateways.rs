@@ -3,8 +3,8 @@
 use std::ops::Range;
 use wire::Kind;
 use wire::message::{
-    CacheOnce, LockAcquireAs, LockConvertAs, LockListOwned, LockReleaseAs, OwnerRenew,
-    QueueReceiveAs, QueueSettleAs,
+    CacheOnce, LockAcquireAs, LockCancelAs, LockConvertAs, LockListOwned, LockReleaseAs,
+    OwnerRenew, QueueReceiveAs, QueueSettleAs,
 };
 
 /// The lock that is a semaphore. Those before it are shared or exclusive.
@@ -16,11 +16,12 @@ pub(crate) const TRANSACTION_LOCKS: Range<usize> = 3..6;
 pub(crate) const QUEUE: &[u8] = b"jobs";
 
 /// The requests that only a gateway sends.
-pub(crate) const KINDS: [Kind; 8] = [
+pub(crate) const KINDS: [Kind; 9] = [
     OwnerRenew::KIND,
     LockAcquireAs::KIND,
     LockConvertAs::KIND,
     LockReleaseAs::KIND,
+    LockCancelAs::KIND,
     LockListOwned::KIND,
     QueueReceiveAs::KIND,
     QueueSettleAs::KIND,

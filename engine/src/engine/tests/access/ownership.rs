@@ -4,8 +4,8 @@ use super::*;
 use crate::ids::SessionId;
 use wire::message::{
     CacheAnnounce, CacheBatch, CacheFill, CacheFollow, CacheIncrement, CacheOnce, Delivery,
-    LockConvertAs, LockListOwned, LockReleaseAs, LockResume, LockWatch, OwnerRenew, QueueAck,
-    QueuePop, QueuePush, QueueSettle, QueueSettleAs, ReleaseScope,
+    LockCancelAs, LockConvertAs, LockListOwned, LockReleaseAs, LockResume, LockWatch, OwnerRenew,
+    QueueAck, QueuePop, QueuePush, QueueSettle, QueueSettleAs, ReleaseScope,
 };
 use wire::queues::Settlement;
 
@@ -20,7 +20,7 @@ fn no_request_may_name_another_principals_session() {
     let settle = QueueSettle { call, time_ms: 0, how: Settlement::Ack, name, receipts: &[] };
     let (settle, scope) = (encoded(settle), ReleaseScope::Owner);
     #[rustfmt::skip]
-    let requests: [Request<'_>; 11] = [
+    let requests: [Request<'_>; 12] = [
         Heartbeat { session }.into(),
         SessionOpen { session, ttl_ms: 10_000 }.into(),
         SessionClose { session }.into(),
@@ -31,6 +31,7 @@ fn no_request_may_name_another_principals_session() {
         acquire_as(A, name, &inner).into(),
         LockConvertAs { call, owner: session, key: [0; 16], fence, wait_ms: 0, mode, name }.into(),
         LockReleaseAs { call, owner: session, fence, scope, stores: 0, name, value: b"" }.into(),
+        LockCancelAs { call, owner: session, key: [1; 16], transaction: 1, name }.into(),
         QueueSettleAs { call, owner: session, leases: 0, name, request: &settle }.into(),
     ];
     site.node.pass(Duration::from_secs(2));

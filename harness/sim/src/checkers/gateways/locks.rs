@@ -159,6 +159,15 @@ impl LockChecker {
         self.claims[id].keeps_place_until = Time(0);
     }
 
+    /// A cancellation was confirmed.
+    pub(crate) fn on_cancelled(&self, id: ClaimId) -> Result<(), String> {
+        let lock = &self.locks[self.claims[id].lock];
+        let mut parties = lock.waits.values().chain(lock.grants.values());
+        let remains = lock.is_current && parties.any(|it| *it == id);
+        hold!(!remains, "claim {id} waits or holds after it was cancelled");
+        Ok(())
+    }
+
     // ---- What gateways report ----
 
     pub(crate) fn on_attempt(

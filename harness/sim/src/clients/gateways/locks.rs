@@ -5,7 +5,7 @@ use super::front::{Answer, Order};
 use crate::checkers::gateways::locks::{ClaimId, Hold};
 use crate::clients::encoded::Encoded;
 use crate::workload::gateways::{PERMITS, SEMAPHORE, TRANSACTION_LOCKS, lock_names};
-use client::core::gateway::{Granted, LockOrder};
+use client::core::gateway::{Granted, LockOrder, cancellation};
 use engine::time::Time;
 use wire::locks::read_rows;
 use wire::message::{
@@ -18,6 +18,7 @@ use wire::{Call, Code};
 const CRASHES_ONE_IN: u32 = 12;
 
 /// An acquire, which is the same in each retry.
+#[derive(Clone)]
 struct Want {
     claim: ClaimId,
     lock: usize,
@@ -132,10 +133,8 @@ impl Caller {
     async fn use_lock(&self, owner: [u8; 16], ttl_ms: u32) -> Result<(), String> {
         let lock = self.draw(0..SEMAPHORE as u32 + 1) as usize;
         let want = self.want(lock, owner, ttl_ms, (0, 0));
-        let claim = want.claim;
-        let Some(mut held) = self.acquire(want).await? else {
-            self.report(|it| it.locks.give_up_place(claim));
-            return Ok(());
+        let Some(mut held) = self.acquire(want.clone()).await? else {
+            return self.give_up(&want).await;
         };
         if self.one_in(CRASHES_ONE_IN) {
             self.end_hold(&held, Time::MAX);
@@ -160,7 +159,9 @@ impl Caller {
         let (mut locks, mut all) = (Vec::from_iter(TRANSACTION_LOCKS), Vec::new());
         self.front.borrow_mut().chance.shuffle(&mut locks);
         for lock in locks.into_iter().take(2) {
-            let Some(held) = self.acquire(self.want(lock, owner, 0, transaction)).await? else {
+            let want = self.want(lock, owner, 0, transaction);
+            let Some(held) = self.acquire(want.clone()).await? else {
+                self.give_up(&want).await?;
                 break;
             };
             self.acquire_again(&held).await?;
@@ -220,6 +221,27 @@ impl Caller {
             if !self.works() || self.one_in(8) {
                 return Ok(None);
             }
+        }
+    }
+
+    /// Abandons an acquire that has not succeeded, or sometimes cancels it.
+    async fn give_up(&self, want: &Want) -> Result<(), String> {
+        self.report(|it| it.locks.give_up_place(want.claim));
+        let Some(key) = want.order.key.filter(|_| self.one_in(3)) else { return Ok(()) };
+        let cancel = cancellation(want.order.owner, key, want.transaction.0, &want.name);
+        let answer = self.insist(&self.call(&want.name, None, cancel)).await.answer;
+        self.count_answer("cancel acquire", &answer);
+        match answer {
+            Answer::Done(0) => {
+                self.report(|it| it.locks.on_cancelled(want.claim))?;
+                self.acquire_late(want, "acquire after cancel").await
+            }
+            Answer::Done(fence) => {
+                self.count("grant", "found by cancelling");
+                let scope = if want.is_lease() { ReleaseScope::Owner } else { ReleaseScope::Grant };
+                self.release_grant(want.order.owner, (want.lock, fence), scope).await.map(drop)
+            }
+            _ => Ok(()),
         }
     }
 
