@@ -80,7 +80,7 @@ impl Machine {
                     let is_new = message_of(&write).is_none_or(|id| !messages.contains(&id));
                     messages.extend(message_of(&write));
                     match is_new {
-                        true => self.vet_in_queue(write, &mut pushed, turn),
+                        true => self.vet_in_queue(asked.session, write, &mut pushed, turn),
                         false => Err(Code::BadMessage),
                     }
                     .and_then(|()| vet_unique(write, &mut groups))
@@ -98,12 +98,13 @@ impl Machine {
     /// Looks at a write to a queue, beside what is pushed to each queue before it. Below [`Level::TOPICS`] all count as one.
     fn vet_in_queue<'a>(
         &mut self,
+        by: u32,
         write: QueueRequest<'a>,
         pushed: &mut BTreeMap<Option<&'a [u8]>, Pushed>,
         turn: &mut Turn<'_>,
     ) -> Result<(), Code> {
         let name = Request::Queue(write).name().filter(|_| self.ledger.level() >= Level::TOPICS);
-        self.queues.vet(&mut self.ledger, &write, pushed.entry(name).or_default(), turn)?;
+        self.queues.vet(&mut self.ledger, by, &write, pushed.entry(name).or_default(), turn)?;
         let count: usize = pushed.values().map(|it| it.count).sum();
         if count > SEND_MESSAGES_MAX { Err(Code::TooLarge) } else { Ok(()) }
     }

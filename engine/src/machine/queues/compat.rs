@@ -89,7 +89,7 @@ impl Queues {
         ack: &QueueAck<'_>,
         turn: &mut Turn<'_>,
     ) -> Result<(), Code> {
-        let message = self.delivered(ledger, ack.name, ack.id, ack.delivery, turn)?;
+        let message = self.delivered(ledger, None, ack.name, ack.id, ack.delivery, turn)?;
         self.finish(ledger, message);
         self.prune_queue(message.queue);
         Ok(())
@@ -103,7 +103,7 @@ impl Queues {
         nack: &QueueNack<'_>,
         turn: &mut Turn<'_>,
     ) -> Result<(), Code> {
-        let message = self.delivered(ledger, nack.name, nack.id, nack.delivery, turn)?;
+        let message = self.delivered(ledger, None, nack.name, nack.id, nack.delivery, turn)?;
         self.fail(ledger, message, Event::Nacked, nack.delay_ms);
         if nack.delay_ms == 0 {
             self.advance(ledger, message.queue, turn);

@@ -319,8 +319,12 @@ impl Queues {
                 return self.receive(ledger, asked, (it.name, it.wait_ms), ask, turn);
             }
             QueueRequest::QueuePush(it) => self.push(ledger, it, turn).map(done),
-            QueueRequest::QueueAck(it) => self.ack(ledger, it, turn).map(|()| done(0)),
-            QueueRequest::QueueNack(it) => self.nack(ledger, it, turn).map(|()| done(0)),
+            QueueRequest::QueueAck(it) => {
+                self.ack(ledger, asked.session, it, turn).map(|()| done(0))
+            }
+            QueueRequest::QueueNack(it) => {
+                self.nack(ledger, asked.session, it, turn).map(|()| done(0))
+            }
             _ if ledger.level() < Level::TOPICS => Err(Code::UnknownKind),
             QueueRequest::QueueReceive(it) => {
                 if ledger.level() >= Level::INCARNATIONS {
@@ -364,6 +368,7 @@ impl Queues {
     pub(super) fn vet(
         &mut self,
         ledger: &mut Ledger,
+        by: u32,
         write: &QueueRequest<'_>,
         pushed: &mut Pushed,
         turn: &mut Turn<'_>,
@@ -374,10 +379,10 @@ impl Queues {
             }
             QueueRequest::QueueSend(it) => self.vet_send_in_batch(ledger, it, pushed),
             QueueRequest::QueueAck(it) => {
-                self.delivered(ledger, it.name, it.id, it.delivery, turn).map(drop)
+                self.delivered(ledger, Some(by), it.name, it.id, it.delivery, turn).map(drop)
             }
             QueueRequest::QueueNack(it) => {
-                self.delivered(ledger, it.name, it.id, it.delivery, turn).map(drop)
+                self.delivered(ledger, Some(by), it.name, it.id, it.delivery, turn).map(drop)
             }
             _ => Err(Code::UnknownKind),
         }

@@ -8,7 +8,7 @@ use crate::status::MachineStatus;
 use alloc::boxed::Box;
 use wire::message::{
     CacheBatch, CacheCheck, CacheDelete, CacheIncrement, CachePut, CacheTouch, Expect, LockGuarded,
-    LockMode, QueueAck, QueueNack, QueuePush,
+    LockMode, QueueAck, QueueNack, QueuePush, SessionOpenFor,
 };
 use wire::random::Random;
 use wire::{Call, Code, Detail, Request, batch};
@@ -212,4 +212,28 @@ fn a_batch_does_what_its_writes_would_do_alone_or_nothing() {
         done_times += u32::from(is_done);
     }
     assert!((50..350).contains(&done_times), "{done_times} of 400 were done");
+}
+
+#[test]
+fn another_principals_delivery_is_not_ended_alone_or_in_a_batch_from_level_19_on() {
+    let mut kit = Kit::at(Level::REDIS, CONFIG);
+    for (n, principal) in [(1, 2), (2, 3), (3, 3)] {
+        let open = SessionOpenFor { session: id(n).0, ttl_ms: 60_000, principal };
+        let (kind, open) = body(SessionOpenFor::KIND, |out| open.encode(out));
+        assert_eq!(kit.apply(kind, &open), done(0));
+    }
+    assert_eq!(kit.open(4), done(0));
+    let [old, first, second, unowned] = [2, 2, 2, 4].map(|consumer| {
+        kit.push(2, "q", 0, b"job");
+        delivered(kit.pop(consumer, "q", 0, 5_000))
+    });
+    assert_eq!(kit.ack(1, "q", old), done(0));
+    kit.raise(Level::CLAIMS);
+    assert_eq!(kit.ack(1, "q", first), refused(Code::NotConsumer));
+    assert_eq!(kit.nack(1, "q", first, 0), refused(Code::NotConsumer));
+    let ack = QueueAck { call: CALL, id: first.0, delivery: first.1, name: b"q" };
+    assert_eq!(refusal_code(together(&mut kit, "q", [Request::from(ack)])), Code::NotConsumer);
+    for (session, receipt) in [(3, first), (4, second), (1, unowned)] {
+        assert_eq!(kit.ack(session, "q", receipt), done(0));
+    }
 }

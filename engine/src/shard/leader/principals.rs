@@ -222,6 +222,7 @@ fn owner_of(request: &Request<'_>) -> Option<[u8; 16]> {
         Request::Lock(LockRequest::LockAcquireAs(it)) => Some(it.owner),
         Request::Lock(LockRequest::LockConvertAs(it)) => Some(it.owner),
         Request::Lock(LockRequest::LockReleaseAs(it)) => Some(it.owner),
+        Request::Lock(LockRequest::LockCancelAs(it)) => Some(it.owner),
         Request::Queue(QueueRequest::QueueReceiveAs(it)) => Some(it.owner),
         Request::Queue(QueueRequest::QueueSettleAs(it)) => Some(it.owner),
         _ => None,
@@ -263,7 +264,8 @@ fn may_settle(kind: Kind) -> bool {
 
 /// Refuses a write that ends a delivery to another principal. The check of rights has bounded its nesting.
 ///
-/// A new leader knows the receipts that its predecessors issued only once it has applied an entry of its own term.
+/// A new leader knows the receipts that its predecessors issued only once it has applied an entry of its own term. A receipt that is
+/// not issued yet passes, and the state machine checks it.
 fn check_deliveries(
     replica: &Replica,
     request: &Request<'_>,

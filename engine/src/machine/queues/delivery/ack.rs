@@ -11,6 +11,7 @@ use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use crate::time::{Elapsed, millis};
 use wire::Code;
+use wire::auth::PrincipalId;
 use wire::limits::RECEIVE_MESSAGES_MAX;
 use wire::message::{QueueAck, QueueNack, QueueSettle};
 use wire::queues::{Event, Failure, OnFailure, Receipt, Row, Settlement, Side};
@@ -19,13 +20,14 @@ impl Queues {
     pub(in crate::machine::queues) fn ack(
         &mut self,
         ledger: &mut Ledger,
+        by: u32,
         ack: &QueueAck<'_>,
         turn: &mut Turn<'_>,
     ) -> Result<(), Code> {
         if ledger.level() < Level::TOPICS {
             return self.ack_inline(ledger, ack, turn);
         }
-        let message = self.delivered(ledger, ack.name, ack.id, ack.delivery, turn)?;
+        let message = self.delivered(ledger, Some(by), ack.name, ack.id, ack.delivery, turn)?;
         self.finish(ledger, message);
         self.advance(ledger, message.queue, turn);
         Ok(())
@@ -34,13 +36,14 @@ impl Queues {
     pub(in crate::machine::queues) fn nack(
         &mut self,
         ledger: &mut Ledger,
+        by: u32,
         nack: &QueueNack<'_>,
         turn: &mut Turn<'_>,
     ) -> Result<(), Code> {
         if ledger.level() < Level::TOPICS {
             return self.nack_inline(ledger, nack, turn);
         }
-        let message = self.delivered(ledger, nack.name, nack.id, nack.delivery, turn)?;
+        let message = self.delivered(ledger, Some(by), nack.name, nack.id, nack.delivery, turn)?;
         self.fail(ledger, message, Event::Nacked, nack.delay_ms);
         self.advance(ledger, message.queue, turn);
         Ok(())
@@ -63,7 +66,7 @@ impl Queues {
         }
         let receipts = self.gather(|queues, receipts| {
             for Receipt { id, number } in Receipt::each(settle.receipts).flatten() {
-                let message = queues.delivered(ledger, settle.name, id, number, turn);
+                let message = queues.delivered(ledger, None, settle.name, id, number, turn);
                 let done = message.and_then(|it| queues.settle_one(ledger, session, it, settle));
                 let number = done.err().map_or(0, |code| code.number().into());
                 receipts.push(Receipt { id, number });
@@ -113,11 +116,12 @@ impl Queues {
     }
 
     /// The message whose delivery in flight is `delivery`. One whose visibility, or whose session, ran out without its timer having
-    /// fired fails here, and is refused.
+    /// fired fails here, and is refused. If the calling session `by` is given, another principal's delivery is refused too.
     #[inline(always)]
     pub(in crate::machine::queues) fn delivered(
         &mut self,
         ledger: &mut Ledger,
+        by: Option<u32>,
         name: &[u8],
         id: u64,
         delivery: u32,
@@ -142,12 +146,12 @@ impl Queues {
         } else if ledger.is_session_over(session, turn.now) {
             assert!(ledger.level() >= Level::BOUNDED, "below, that session ended at once");
             self.orphan(ledger, id);
+        } else if !proves(delivery, dossier.delivery) {
+            return Err(Code::StaleDelivery);
+        } else if by.is_some_and(|by| by != session && is_foreign(ledger, by, session)) {
+            return Err(Code::NotConsumer);
         } else {
-            return if proves(delivery, dossier.delivery) {
-                Ok(message)
-            } else {
-                Err(Code::StaleDelivery)
-            };
+            return Ok(message);
         }
         self.advance(ledger, message.queue, turn);
         Err(Code::StaleDelivery)
@@ -330,6 +334,16 @@ impl Queues {
             self.append(ledger, dead, MessageHandle { group: NIL, ..message.handle }, Some(rare));
         self.note(ledger, message, Event::Buried, id);
     }
+}
+
+/// Whether two sessions belong to different principals. The leader cannot check this for a receipt that a client has guessed,
+/// because the entry that issues it may not be applied yet.
+#[inline(never)]
+fn is_foreign(ledger: &Ledger, by: u32, consumer: u32) -> bool {
+    let (by, consumer) = (ledger.principal(by), ledger.principal(consumer));
+    by != consumer
+        && ![by, consumer].contains(&PrincipalId::ANONYMOUS)
+        && ledger.level() >= Level::CLAIMS
 }
 
 // ---- The rules, each of which a bug may be planted in ----
