@@ -86,7 +86,7 @@ fn the_loss_of_the_largest_zone_loses_no_majority_and_leaders_keep_to_their_zone
         let node = cluster.spawn_another_with(&["--zone", zone]).unwrap();
         succeed(&cluster, &format!("add-node {}", cluster.addresses()[node as usize - 1]));
     }
-    refuse(&cluster, "config set replicas 5", "5 replicas need 5 zones");
+    refuse(&cluster, "config set replicas 5", "at most 2 in each zone");
     succeed(&cluster, "config set leader-zone b");
     let state = await_placed(&cluster);
     assert!(state.groups.iter().all(|it| it.voters[1..] == [4, 5] && it.leader == 4), "{state:?}");

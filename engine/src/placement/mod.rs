@@ -95,6 +95,12 @@ pub fn zone_count(nodes: &[Candidate<'_>]) -> usize {
     voting.map(|node| (&node.1.zone, zone(node))).collect::<BTreeSet<_>>().len()
 }
 
+/// Whether a shard with this many voters keeps its majority after the loss of any one zone.
+pub fn survives_a_zone(nodes: &[Candidate<'_>], replicas: usize) -> bool {
+    let voting: Vec<_> = nodes.iter().copied().filter(|(_, profile)| profile.is_voting).collect();
+    !voting.is_empty() && Rules::new(&voting, replicas, "").survives_a_zone()
+}
+
 /// The meta shard has more voters in a large cluster, unless that would put their majority into one zone.
 fn meta_rules<'a>(voting: &'a [Candidate<'a>], replicas: usize, home: &str) -> Rules<'a> {
     let most = meta_voters(Level::GROWTH, voting.len(), replicas.max(META_VOTERS_MIN));

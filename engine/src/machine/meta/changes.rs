@@ -5,6 +5,7 @@
 
 use super::{Meta, MetaChange};
 use crate::ids::NodeId;
+use crate::level::Level;
 use crate::limits::{CACHE_BYTES_MAX, CACHE_BYTES_MIN, CACHE_MEMORY_PERCENT_MAX};
 use crate::limits::{LOCKS_SETTING_MAX, QUEUES_SETTING_MAX, WAITERS_SETTING_MAX};
 use crate::placement::{self, Replicas};
@@ -167,7 +168,7 @@ impl Meta {
         self.placement().ok_or_else(|| Refusal::new(Code::Busy, text.into()))
     }
 
-    /// More replicas need as many voting nodes and zones. Fewer are always possible.
+    /// More replicas need as many voting nodes, and no zone may get their majority. Fewer are always possible.
     fn check_zones(&self, new: &Settings) -> Result<(), Refusal> {
         let (nodes, wanted, zone) = (self.candidates(), new.replicas as usize, &new.leader_zone);
         let voting = || nodes.iter().filter(|(_, profile)| profile.is_voting);
@@ -178,9 +179,15 @@ impl Meta {
             format!(
                 "{wanted} replicas need {wanted} voting nodes, and the cluster has {count}. Add nodes first"
             )
-        } else if grows && zones < wanted {
+        } else if grows && !placement::survives_a_zone(&nodes, wanted) {
             format!(
-                "{wanted} replicas need {wanted} zones, and the voting nodes are in {zones}. Add nodes in other zones, or restart nodes with another --zone"
+                "{wanted} replicas need {wanted} voting nodes with at most {} in each zone, so that the loss of a zone leaves a majority. The {zones} zones do not have them. Add nodes in smaller or new zones, or restart nodes with another --zone",
+                wanted / 2
+            )
+        } else if grows && zones < wanted && self.level < Level::ZONE_SHARING {
+            format!(
+                "below feature level {}, {wanted} replicas need {wanted} zones, and the voting nodes are in {zones}. Upgrade all nodes, and start them without --level-max",
+                Level::ZONE_SHARING.0
             )
         } else if is_new_zone && !voting().any(|(_, profile)| profile.zone == *zone) {
             format!("no voting node is in zone {zone}. Start one with --zone {zone} first")

@@ -223,6 +223,36 @@ fn more_replicas_need_as_many_nodes_and_zones() {
     );
 }
 
+/// A cluster with one node for each letter, which is its zone.
+fn zoned(zones: &str, level: Level) -> Meta {
+    let mut meta = grown(zones.len() as u32);
+    meta.apply(kind::LEVEL, &level.encode());
+    for at in 0..zones.len() {
+        announce(&mut meta, at as u32 + 1, &in_zone(&zones[at..=at]));
+    }
+    meta
+}
+
+#[test]
+fn five_replicas_fit_in_three_zones_if_no_zone_gets_a_majority() {
+    let five = [Change::Replicas(5)];
+    assert_eq!(set(&mut zoned("aabbc", Level::REDIS), &five), Some(Code::TooFewZones));
+    for zones in ["aaabc", "aaabbb"] {
+        assert_eq!(set(&mut zoned(zones, Level::ZONE_SHARING), &five), Some(Code::TooFewZones));
+    }
+    for zones in ["aabbc", "aaaabbc", "aaabcd"] {
+        let mut meta = zoned(zones, Level::ZONE_SHARING);
+        assert_eq!(set(&mut meta, &five), None);
+        for group in meta.placement().unwrap() {
+            assert_eq!(group.nodes.len(), 5);
+            for lost in ["a", "b", "c"] {
+                let left = group.nodes.iter().filter(|it| meta.profile(**it).unwrap().zone != lost);
+                assert!(left.count() >= 3, "{zones} without {lost}: {group:?}");
+            }
+        }
+    }
+}
+
 #[test]
 fn a_cache_that_a_node_cannot_afford_is_refused_and_shrinking_never_is() {
     let mut meta = grown(3);

@@ -58,7 +58,7 @@ impl Growth {
             changes_settings,
             has_zones,
             has_observer,
-            wants_five_replicas: changes_settings && !has_zones && !has_observer,
+            wants_five_replicas: changes_settings && !has_observer,
             change: None,
             chance,
         }
