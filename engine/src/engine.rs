@@ -51,7 +51,7 @@ pub use pushes::LOOK_EVERY;
 use pushes::Pushes;
 use replicas::Ending;
 pub use settings::Headroom;
-use settings::Survey;
+use settings::{Liveness, Survey};
 use shards::Shards;
 use wire::Header;
 use wire::auth::Credential;
@@ -98,6 +98,7 @@ pub struct EngineConfig {
     /// How often an idle leader is heard.
     pub heartbeat: Duration,
     /// How long a preferred leader has kept up before leadership is handed over to it.
+    /// A move waits twice as long for a node that is down.
     pub balance_after: Duration,
     /// The time between two checks in which the replicas of a shard compare their state.
     pub check_every: Duration,
@@ -380,6 +381,7 @@ pub struct Engine {
     askers: Vec<Caller>,
     pushes: Pushes,
     survey: Survey,
+    liveness: Liveness,
     /// Whether people were told that the journal is full.
     full: Full,
     wake_at: Time,
@@ -454,6 +456,7 @@ impl Engine {
             askers: Vec::new(),
             pushes,
             survey: Survey::NONE,
+            liveness: Liveness::default(),
             full: Full::No,
             wake_at: now,
             mark_at: Time::MAX,

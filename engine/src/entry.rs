@@ -80,6 +80,10 @@ pub mod kind {
     pub const META_PROFILE: Kind = Kind(0x801b);
     /// The settings of the bootstrap, in the meta group.
     pub const META_SETTINGS: Kind = Kind(0x801c);
+    /// Gives a move another target because its node is down, in the meta group.
+    pub const META_REDIRECT: Kind = Kind(0x801d);
+    /// Balances the placement after redirected moves, in the meta group. It has no payload.
+    pub const META_REBALANCE: Kind = Kind(0x801e);
     /// Records the shard's names, once: u32 shard, u32 number of shards at the cluster's birth.
     pub const SHARD_RANGE: Kind = Kind(0x8012);
     /// The cluster's settings: [`ShardSettings`](crate::machine::ShardSettings).

@@ -417,6 +417,15 @@ messages! { PEERS:
         disk_bytes: u64 = 8 << 30,
     }
 
+    /// A leader's report that it cannot reach a node which is to get a voter of its group, repeated to the leader of the meta shard.
+    /// It is used from feature level 19 on.
+    0x164 MoveBlocked<'a> {
+        /// The group's number.
+        group: u32 = 4,
+        /// The nodes that have a voter now: a u32 id for each.
+        voters: bytes = b"\x01\0\0\0\x03\0\0\0",
+    }
+
     /// A replica's hash of its state, sent to the other members of the group. It is used from feature level 17 on.
     0x168 StateHash {
         /// The index of the log entry that asked for the hash.

@@ -189,6 +189,8 @@ impl Engine {
         }
         let has_new_policy = nodes.policy().version != self.nodes.policy().version;
         let has_new_aims = nodes.placement().is_none_or(|it| it != self.placement);
+        // Only a change of the policy alone cannot affect the balance.
+        self.liveness.is_balanced &= has_new_policy && nodes.epoch() == self.nodes.epoch() + 1;
         (self.nodes, self.nodes_at) = (nodes, Time::ZERO);
         if has_new_policy {
             self.on_policy(effects);

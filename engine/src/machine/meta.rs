@@ -28,9 +28,11 @@ mod changes;
 mod growth;
 #[cfg(test)]
 mod growth_tests;
+mod redirects;
 
 pub use changes::{Configured, Refusal, sum_by_node};
 pub use growth::{write_profile, write_split};
+pub use redirects::{read_node_ids, write_redirect};
 
 use super::codec::Corrupt;
 use crate::entry::kind;
@@ -196,6 +198,8 @@ impl Meta {
             kind::META_SETTINGS => Ok(self.record_settings(payload)?),
             kind::META_PROFILE => Ok(self.record_profile(payload)?),
             kind::META_SPLIT => Ok(self.record_split(payload)?),
+            kind::META_REDIRECT => Ok(self.record_redirect(payload)?),
+            kind::META_REBALANCE => Ok(self.record_rebalance(payload)?),
             ClusterConfigure::KIND => match ClusterConfigure::view(payload) {
                 Ok(configure) => self.configure(configure.changes),
                 Err(_) => Err(Code::BadMessage),

@@ -3,6 +3,7 @@
 //! A new cluster is placed on a hash [`ring`](place), which every node computes from the node list. From
 //! [`Level::GROWTH`](crate::level::Level::GROWTH) on, the meta shard stores the placement, and [`rebalance`] derives the next one from
 //! it whenever nodes, shards or settings change. That moves far fewer replicas than computing it anew.
+//! If the target of a move is down, [`redirect()`] chooses another.
 //!
 //! # Invariants
 //!
@@ -12,11 +13,13 @@
 
 mod leaders;
 mod loads;
+mod redirect;
 mod ring;
 mod spread;
 #[cfg(test)]
 mod tests;
 
+pub use redirect::{Blocked, redirect};
 pub use ring::{meta_voters, place};
 
 use crate::ids::NodeId;

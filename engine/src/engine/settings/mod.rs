@@ -6,9 +6,11 @@
 //! - The meta leader records the settings of the bootstrap, the profiles that nodes announce, and each finished split.
 //! - A shard's leader proposes the shard's range once, and the settings whenever the meta shard has newer ones.
 
+mod liveness;
 mod requests;
 mod survey;
 
+pub(super) use liveness::Liveness;
 pub use survey::Headroom;
 pub(super) use survey::Survey;
 
@@ -98,6 +100,7 @@ impl Engine {
             self.send_parcels(now, effects);
             self.leads_at = self.leads_at.min(now + ANNOUNCE_RETRY);
         }
+        self.keep_liveness(now, effects);
     }
 
     fn due_in_meta(&self, meta: &Meta) -> Option<(Kind, Vec<u8>)> {

@@ -97,13 +97,12 @@ impl Engine {
         request: AdminRequest<'_>,
         effects: &mut Effects,
     ) {
-        let is_up = |node| node == self.config.node || self.is_reachable(node);
         let waits = self.led_meta().and_then(|meta| match request {
             AdminRequest::NodeAdd(add) if meta.node(NodeId(add.node)).is_none() => {
                 meta.check_not_splitting("adding a node").err()
             }
             AdminRequest::NodeDrain(drain) => {
-                let node = meta.keepers().find(|node| node.0 == drain.node && is_up(*node));
+                let node = meta.keepers().find(|node| node.0 == drain.node && self.is_up(*node));
                 node.and_then(|_| meta.check_not_splitting("draining a running node").err())
                     .or_else(|| meta.check_drain(NodeId(drain.node)).err())
             }
@@ -113,10 +112,6 @@ impl Engine {
             Some(it) => self.shared.responder(effects).explain(frame.caller, it.code, &it.text),
             None => self.propose_to_meta(now, frame, request, effects),
         }
-    }
-
-    fn is_reachable(&self, node: NodeId) -> bool {
-        self.shared.peers.linked.contains(&node) && !self.shared.peers.suspected.contains(&node)
     }
 
     /// Reviews a `ClusterConfigure` or `ClusterSplit`, and proposes it.

@@ -11,7 +11,7 @@ use crate::placement::Replicas;
 use crate::time::{Duration, Time};
 use alloc::collections::BTreeMap;
 use alloc::format;
-use wire::peer::{NodeHeadroom, NodeProfile, ShardUsage, UsageAsk};
+use wire::peer::{MoveBlocked, NodeHeadroom, NodeProfile, ShardUsage, UsageAsk};
 use wire::{Code, Header, Kind, WireError};
 
 /// The time for which a survey waits for missing replies.
@@ -191,10 +191,17 @@ impl Engine {
 
     /// Whether [`Engine::on_settings_message`] handles this kind.
     pub(in crate::engine) fn is_settings_message(kind: Kind) -> bool {
-        matches!(kind, NodeProfile::KIND | UsageAsk::KIND | ShardUsage::KIND | NodeHeadroom::KIND)
+        matches!(
+            kind,
+            NodeProfile::KIND
+                | UsageAsk::KIND
+                | ShardUsage::KIND
+                | NodeHeadroom::KIND
+                | MoveBlocked::KIND
+        )
     }
 
-    /// Handles a profile or a message of a survey, from a peer or from this node.
+    /// Handles a profile, a blocked move or a message of a survey, from a peer or from this node.
     ///
     /// # Errors
     /// [`WireError::Malformed`] when the body is no such message.
@@ -206,6 +213,7 @@ impl Engine {
     ) -> Result<(), WireError> {
         match (header.kind, GroupId(header.shard).shard()) {
             (NodeProfile::KIND, _) => self.on_profile(now, body, effects)?,
+            (MoveBlocked::KIND, _) => self.on_move_blocked(now, &MoveBlocked::view(body)?, effects),
             (UsageAsk::KIND, Some(shard)) => {
                 self.report_usage(now, shard, UsageAsk::view(body)?, effects);
             }

@@ -146,6 +146,49 @@ fn a_drain_waits_for_the_new_node_that_is_to_take_over() {
     assert_eq!(members(&trio, Suffrage::Voter), [1, 2, 3]);
 }
 
+/// Six nodes in three zones. Returns also the shard's voter in a zone that leads nothing, and the other node of that zone.
+fn three_zones() -> (Trio, u32, u32) {
+    let trio = cluster(&["a", "a", "b", "b", "c", "c"]);
+    let leading = [meta_leader(&trio) / 2, trio.leader() / 2];
+    let mut voters = members(&trio, Suffrage::Voter).into_iter();
+    let voter = voters.find(|node| !leading.contains(&((*node as usize - 1) / 2))).unwrap();
+    (trio, voter, ((voter - 1) ^ 1) + 1)
+}
+
+#[test]
+fn a_drain_in_a_lost_zone_is_redirected_and_the_replica_returns_with_the_zone() {
+    let (mut trio, node, spare) = three_zones();
+    let epoch = |trio: &Trio| trio.engines[meta_leader(trio)].nodes.epoch();
+    let before = epoch(&trio);
+    trio.isolate(node as usize - 1);
+    trio.isolate(spare as usize - 1);
+    trio.pass(4_000);
+    assert_eq!(epoch(&trio), before, "an outage alone moves nothing");
+    assert_eq!(ask(&mut trio, NodeDrain::KIND, |b| NodeDrain { node }.encode(b)).code, None);
+    trio.pass(4_000);
+    settle(&mut trio);
+    let voters = members(&trio, Suffrage::Voter);
+    assert!(voters.len() == 3 && !voters.contains(&node) && !voters.contains(&spare), "{voters:?}");
+
+    trio.cut.clear();
+    trio.pass(4_000);
+    settle(&mut trio);
+    assert!(members(&trio, Suffrage::Voter).contains(&spare));
+}
+
+#[test]
+fn a_move_is_not_redirected_while_its_target_is_down_briefly() {
+    let (mut trio, node, spare) = three_zones();
+    trio.engines.iter_mut().for_each(|it| it.config.balance_after = Duration::from_secs(5));
+    let before = members(&trio, Suffrage::Voter);
+    trio.isolate(spare as usize - 1);
+    assert_eq!(ask(&mut trio, NodeDrain::KIND, |b| NodeDrain { node }.encode(b)).code, None);
+    trio.pass(8_000);
+    assert_eq!(members(&trio, Suffrage::Voter), before);
+    trio.pass(8_000);
+    assert!(!members(&trio, Suffrage::Voter).contains(&node), "a longer outage ends the wait");
+}
+
 #[test]
 fn founders_move_their_replicas_apart_and_the_leader_into_its_zone() {
     let mut trio = cluster(&["a", "a", "a", "b", "c"]);

@@ -17,7 +17,7 @@
 //!
 //! - Only nodes with a profile are placed, and at least one node that is not drained has one.
 //! - The layout advances one split at a time, up to the target.
-//! - While shards split, the placement changes only if a node is drained. It is balanced after the last split.
+//! - While shards split, the placement changes only if a node is drained or a move is redirected. It is balanced after the last split.
 
 use super::{Corrupt, Meta, MetaChange, Node, Standing};
 use crate::ids::NodeId;

@@ -1,7 +1,8 @@
 //! Tests of settings, profiles and split progress.
 
 use super::*;
-use crate::placement::place;
+use crate::ids::GroupId;
+use crate::placement::{Blocked, place};
 use wire::cluster::{Change, Profile};
 use wire::layout::Layout;
 
@@ -250,6 +251,56 @@ fn five_replicas_fit_in_three_zones_if_no_zone_gets_a_majority() {
                 assert!(left.count() >= 3, "{zones} without {lost}: {group:?}");
             }
         }
+    }
+}
+
+/// Reports each group as blocked by a node, with the voters that `before` places.
+fn redirect_all(meta: &mut Meta, before: &Meta, down: u32) {
+    for (group, had) in (0..).map(GroupId).zip(before.placement().unwrap()) {
+        let blocked = Blocked { group, voters: had.nodes.clone(), down: [NodeId(down)].into() };
+        apply(meta, kind::META_REDIRECT, |out| write_redirect(&blocked, out));
+    }
+}
+
+#[test]
+fn a_redirect_leaves_a_dead_node_no_new_replica_and_a_rebalance_restores_the_zones() {
+    for (drained, down) in [(1, 2), (2, 1), (3, 4), (4, 3), (5, 6), (6, 5)] {
+        let before = zoned("aabbcc", Level::ZONE_SHARING);
+        let mut meta = before.clone();
+        redirect_all(&mut meta, &before, down);
+        assert_eq!(meta, before, "an outage alone moves nothing");
+        drain(&mut meta, drained);
+        redirect_all(&mut meta, &before, down);
+        for (has, had) in meta.placement().unwrap().iter().zip(before.placement().unwrap()) {
+            assert_eq!(has.nodes.contains(&NodeId(down)), had.nodes.contains(&NodeId(down)));
+            assert!(has.nodes.len() >= 3 && !has.nodes.contains(&NodeId(drained)));
+        }
+        apply(&mut meta, kind::META_REBALANCE, |_| {});
+        assert!(meta.placement().unwrap().iter().all(|it| it.nodes.contains(&NodeId(down))));
+        assert_eq!(meta.rebalanced(), None);
+    }
+}
+
+#[test]
+fn a_redirect_needs_its_level_and_a_node_that_can_take_over() {
+    for before in [zoned("aabbcc", Level::REDIS), zoned("aabc", Level::ZONE_SHARING)] {
+        let mut meta = before.clone();
+        drain(&mut meta, 1);
+        let epoch = meta.epoch();
+        redirect_all(&mut meta, &before, 2);
+        for length in 0..20 {
+            apply(&mut meta, kind::META_REDIRECT, |out| out.resize(length, 0xff));
+        }
+        assert_eq!(meta.epoch(), epoch);
+    }
+}
+
+#[test]
+fn a_cluster_without_a_redirect_stays_on_its_ring() {
+    for count in [1, 3, 4, 9] {
+        let mut meta = grown(count);
+        meta.apply(kind::LEVEL, &Level::ZONE_SHARING.encode());
+        assert_eq!(meta.rebalanced(), None);
     }
 }
 

@@ -31,6 +31,7 @@ impl World {
             && self.watch.mail.is_delivered()
             && self.groups().all(|group| self.is_whole(group) && self.is_balanced(group))
             && self.ignorance().is_none()
+            && self.newest_nodes().is_none_or(|meta| meta.rebalanced().is_none())
     }
 
     /// What an engine of the cluster's nodes does not know: who the nodes are, or who leads a group. Others of its node

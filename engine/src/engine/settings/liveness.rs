@@ -1,0 +1,108 @@
+//! Keeps moves from waiting for nodes that are down.
+//!
+//! 1. A group's leader that cannot reach the target of a move sends [`MoveBlocked`] to the meta leader, about once a second.
+//! 2. If the meta leader has not reached that node for twice `balance_after` either, it proposes META_REDIRECT.
+//! 3. Once it reaches all voting nodes again, it proposes META_REBALANCE, which restores the spread over zones and the loads.
+//!
+//! This covers every cause of a move, and a target that fails during the move. A new meta leader starts its timers again.
+
+use crate::effects::Effects;
+use crate::engine::Engine;
+use crate::entry::kind;
+use crate::ids::{GroupId, NodeId};
+use crate::level::Level;
+use crate::limits::VOTERS_MAX;
+use crate::machine::meta::{read_node_ids, write_redirect};
+use crate::placement::Blocked;
+use crate::time::Time;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use wire::bytes::Put;
+use wire::peer::MoveBlocked;
+
+/// The meta leader's knowledge of the nodes that are down.
+#[derive(Default)]
+pub struct Liveness {
+    /// The voting nodes that are unreachable, and the time at which that was first seen.
+    down_since: BTreeMap<NodeId, Time>,
+    /// Whether the current placement is known to need no rebalancing. The check is too expensive to repeat every second.
+    pub is_balanced: bool,
+}
+
+impl Engine {
+    /// Sends the reports and proposes the rebalancing that are due.
+    pub(super) fn keep_liveness(&mut self, now: Time, effects: &mut Effects) {
+        if self.nodes.level() < Level::ZONE_SHARING {
+            return;
+        }
+        if self.leads_group(GroupId::META) {
+            let votes = |node: &NodeId| self.nodes.profile(*node).is_some_and(|it| it.is_voting);
+            let since = |node: NodeId| self.liveness.down_since.get(&node).copied().unwrap_or(now);
+            let down = self.nodes.keepers().filter(|node| votes(node) && !self.is_up(*node));
+            let down_since = down.map(|node| (node, since(node))).collect();
+            self.liveness.down_since = down_since;
+            self.restore_balance(now, effects);
+        } else {
+            self.liveness.down_since.clear();
+        }
+        self.report_blocked_moves(now, effects);
+    }
+
+    /// Redirects a group's move, if this engine leads the meta shard and the target has been down for long enough.
+    pub(super) fn on_move_blocked(
+        &mut self,
+        now: Time,
+        report: &MoveBlocked<'_>,
+        effects: &mut Effects,
+    ) {
+        let Some(voters) = read_node_ids(report.voters).filter(|it| it.len() <= VOTERS_MAX) else {
+            return;
+        };
+        let patience = self.config.balance_after * 2;
+        let overdue = self.liveness.down_since.iter().filter(|(_, at)| now.since(**at) >= patience);
+        let down = overdue.map(|(node, _)| *node).filter(|node| !self.is_up(*node)).collect();
+        let blocked = Blocked { group: GroupId(report.group), voters, down };
+        if self.led_meta().is_some_and(|meta| meta.redirected(&blocked).is_some()) {
+            let mut payload = Vec::new();
+            write_redirect(&blocked, &mut payload);
+            self.with_shard(now, GroupId::META, effects, |it, step| {
+                it.propose_report(step, kind::META_REDIRECT, &payload);
+            });
+        }
+    }
+
+    /// Whether a node is this one, or is linked and not suspected.
+    pub(super) fn is_up(&self, node: NodeId) -> bool {
+        let peers = &self.shared.peers;
+        node == self.config.node || peers.linked.contains(&node) && !peers.suspected.contains(&node)
+    }
+
+    fn report_blocked_moves(&mut self, now: Time, effects: &mut Effects) {
+        for shard in self.shards.iter().filter(|shard| shard.raft().is_leader()) {
+            let (group, members) = (shard.group().0, shard.raft().configuration());
+            let blocks =
+                |node: &NodeId| members.voters().all(|it| it.node != *node) && !self.is_up(*node);
+            if self.placement.get(group as usize).is_some_and(|it| it.nodes.iter().any(blocks)) {
+                let mut voters: Vec<u8> = Vec::new();
+                members.voters().for_each(|voter| voters.put_u32(voter.node.0));
+                let report = MoveBlocked { group, voters: &voters };
+                self.shared.parcels.put(GroupId::META, MoveBlocked::KIND, |b| report.encode(b));
+            }
+        }
+        self.send_parcels(now, effects);
+    }
+
+    fn restore_balance(&mut self, now: Time, effects: &mut Effects) {
+        let waits = !self.liveness.down_since.is_empty() || self.nodes.splitting().is_some();
+        if waits || self.liveness.is_balanced {
+            return;
+        }
+        if self.nodes.rebalanced().is_none() {
+            self.liveness.is_balanced = true;
+        } else {
+            self.with_shard(now, GroupId::META, effects, |it, step| {
+                it.propose_setting(step, kind::META_REBALANCE, &[]);
+            });
+        }
+    }
+}

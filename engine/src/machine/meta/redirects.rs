@@ -1,0 +1,74 @@
+//! The entries that redirect a move away from a node that is down, and that restore the balance afterwards.
+//!
+//! ```text
+//! META_REDIRECT   group u32 | voters u32 | voters x node u32 | to the end: node u32 of each node that is down
+//! META_REBALANCE  no payload
+//! ```
+//!
+//! Both exist from [`Level::ZONE_SHARING`] on, and change only the placement. The state does not record which nodes are down.
+
+use super::{Meta, MetaChange};
+use crate::ids::{GroupId, NodeId};
+use crate::level::Level;
+use crate::placement::{self, Blocked, Replicas};
+use alloc::vec::Vec;
+use wire::bytes::{Put, Reader};
+
+impl Meta {
+    /// The placement that META_REDIRECT would give the group, if it differs from the current one.
+    pub fn redirected(&self, blocked: &Blocked) -> Option<Replicas> {
+        let before = self.placement().filter(|_| self.level >= Level::ZONE_SHARING)?;
+        placement::redirect(before, &self.candidates(), &self.settings, blocked)
+    }
+
+    /// The placement that META_REBALANCE would store, if it differs from the current one. A cluster that is still placed on the ring
+    /// has had no redirect, and stays as it is.
+    pub fn rebalanced(&self) -> Option<Vec<Replicas>> {
+        let is_allowed = self.level >= Level::ZONE_SHARING && self.splitting().is_none();
+        let (before, nodes) = (self.placement().filter(|_| is_allowed)?, self.candidates());
+        let after = placement::rebalance(before, &nodes, &self.settings);
+        let ring = || {
+            let ids: Vec<NodeId> = nodes.iter().map(|(id, _)| *id).collect();
+            placement::place(self.groups(), &ids, self.settings.replicas as usize, self.level)
+        };
+        (after != before && ring() != before).then_some(after)
+    }
+
+    /// Applies META_REDIRECT.
+    pub(super) fn record_redirect(&mut self, payload: &[u8]) -> Option<MetaChange> {
+        let mut from = Reader::new(payload);
+        let (group, count) = (GroupId(from.u32().ok()?), from.u32().ok()?);
+        let ids = read_node_ids(from.rest())?;
+        let (voters, down) = ids.split_at_checked(count as usize)?;
+        let blocked = Blocked { group, voters: voters.to_vec(), down: down.to_vec() };
+        let replicas = self.redirected(&blocked)?;
+        let growth = self.growth.as_mut()?;
+        let mut after = growth.placement.to_vec();
+        after[group.0 as usize] = replicas;
+        growth.placement = after.into();
+        Some(MetaChange::Made)
+    }
+
+    /// Applies META_REBALANCE.
+    pub(super) fn record_rebalance(&mut self, payload: &[u8]) -> Option<MetaChange> {
+        let after = self.rebalanced().filter(|_| payload.is_empty())?;
+        self.growth.as_mut()?.placement = after.into();
+        Some(MetaChange::Made)
+    }
+}
+
+/// Appends the payload of a [`META_REDIRECT`](crate::entry::kind::META_REDIRECT) entry.
+pub fn write_redirect(blocked: &Blocked, out: &mut Vec<u8>) {
+    out.put_u32(blocked.group.0);
+    out.put_u32(u32::try_from(blocked.voters.len()).expect("a group has few voters"));
+    blocked.voters.iter().chain(&blocked.down).for_each(|node| out.put_u32(node.0));
+}
+
+/// Reads bytes that consist of u32 node ids.
+pub fn read_node_ids(bytes: &[u8]) -> Option<Vec<NodeId>> {
+    let (mut from, mut ids) = (Reader::new(bytes), Vec::new());
+    while !from.is_empty() {
+        ids.push(NodeId(from.u32().ok()?));
+    }
+    Some(ids)
+}
