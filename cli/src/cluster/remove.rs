@@ -11,7 +11,15 @@ impl Tool<'_> {
     pub(super) fn remove(&mut self, ids: &[u32], wait: Wait) -> Result<Outcome, Failure> {
         let ((view, growth), mut ids) = (self.survey()?, sorted(ids.to_vec()));
         ids.dedup();
-        ids.iter().try_for_each(|id| known(&view, *id))?;
+        // An earlier command may have removed some of the nodes.
+        let (ids, gone): (Vec<u32>, Vec<u32>) =
+            ids.into_iter().partition(|id| view.node(*id).is_some());
+        if ids.is_empty() {
+            gone.iter().try_for_each(|id| known(&view, *id))?;
+        }
+        for id in gone {
+            self.output.note(&format!("the cluster has no node {id}; removing the others"))?;
+        }
         able(&view)?;
         self.check_remaining(&view, &growth, &ids)?;
         for id in &ids {

@@ -24,7 +24,8 @@ fn a_removal_names_the_other_dead_node_and_both_are_removed_together() {
         6,
         &format!("remove-node {second}`"),
     );
-    succeed(&cluster, &format!("remove-node {first} {second} --timeout 60s"));
+    // A node that is gone already does not stop the removal of the others.
+    succeed(&cluster, &format!("remove-node {first} {second} {} --timeout 60s", spares[1]));
     cluster.kill(first).unwrap();
     assert_eq!(rows(&await_healthy(&cluster), "nodes").len(), 2);
     lines.assert_there(&connect(&cluster));
