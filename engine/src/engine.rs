@@ -673,6 +673,7 @@ impl Engine {
             lacking: self.lacking(),
             journal: self.shared.journal.status(),
             connections: self.shared.conns.open_count(),
+            sheds_clients: self.sheds_clients(now),
             peers: self.shared.peers.status(now).collect(),
             reads: self.shared.reads(now),
             latencies: self.shared.conns.latencies.status(),

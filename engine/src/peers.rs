@@ -9,6 +9,7 @@
 //!   timeouts.
 //! - A peer whose client connection slots are almost all taken says so. It is handed a group only if the leader must give it
 //!   up and nobody else can take it: the group's clients could not connect, and would lose their sessions.
+//! - An engine that has run out of those slots hands its groups to peers with room.
 //! - Leases count on clocks that run at nearly the same rate (see [`raft`](crate::raft)). Once one is seen to differ by
 //!   nearly what a lease bears, reads ask a majority instead, for [`DISTRUST`] at least.
 
@@ -57,6 +58,8 @@ pub(crate) struct Peers {
     pub suspected: BTreeSet<NodeId>,
     /// Whether this engine has almost no free slot for client connections.
     pub is_full: bool,
+    /// Whether its last slot was taken. That holds until the first pulse without `is_full`, so one closed connection does not end it.
+    pub is_exhausted: bool,
     twins: BTreeMap<NodeId, Twin>,
     /// When they are told something next.
     pulse_at: Option<Time>,
@@ -190,6 +193,7 @@ impl Peers {
         if self.pulse_at.is_none_or(|at| now < at) {
             return;
         }
+        self.is_exhausted &= self.is_full;
         // All nodes' groups beat on such multiples too: then one turn does for both.
         let next = Time((period_of(now.0) + 1) * PULSE_EVERY_NS);
         self.pulse_at = Some(next).filter(|_| !self.twins.is_empty());

@@ -270,6 +270,20 @@ impl Engine {
         self.shared.peers.is_full = is_full;
     }
 
+    /// Reports that the last slot for client connections is taken. The engine hands its leaderships over until it is no longer
+    /// [almost full](Engine::set_clients_full).
+    pub fn on_clients_exhausted(&mut self) {
+        self.shared.peers.is_exhausted = true;
+    }
+
+    /// Whether this engine has run out of slots for clients, while a running peer that may lead has room for them.
+    pub(super) fn sheds_clients(&self, now: Time) -> bool {
+        let peers = &self.shared.peers;
+        let votes = |node: NodeId| self.nodes.profile(node).is_none_or(|it| it.is_voting);
+        let mut running = peers.linked.difference(&peers.suspected);
+        peers.is_exhausted && running.any(|node| votes(*node) && peers.has_room(now, *node))
+    }
+
     // ---- Who leads what ----
 
     /// Tells every node which groups are led here of which it keeps no replica, who the cluster's nodes are, and, as

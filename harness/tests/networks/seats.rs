@@ -30,7 +30,7 @@ fn clients_that_want_all_descriptors_keep_no_peer_and_no_probe_out_and_are_logge
     cluster.spawn(3, &[]).expect("it starts");
     wait("its link is back", PATIENCE, || links(&cluster, 1).contains(&3));
     wait_answer(&cluster, 1, "/livez", 200, "");
-    wait_answer(&cluster, 1, "/readyz", 200, "");
+    wait_answer(&cluster, 1, "/readyz", 503, "no free client connections");
     let log = log(&cluster, 1);
     assert_eq!(log.matches("the client connection limit is reached").count(), 1, "{log}");
     // The kernel may accept a whole burst before the node has closed the first of it.

@@ -48,3 +48,48 @@ fn a_stopping_leader_prefers_a_node_with_room_and_takes_a_full_one_if_it_must() 
         assert_eq!(chose_full, full == [true, true]);
     }
 }
+
+fn exhaust(trio: &mut Trio, at: usize) {
+    trio.engines[at].set_clients_full(true);
+    trio.engines[at].on_clients_exhausted();
+}
+
+#[test]
+fn a_leader_without_free_connections_hands_over_only_to_a_node_with_room() {
+    let mut trio = Trio::new(60_000);
+    let leader = trio.leader();
+    let sheds = |trio: &Trio| trio.engines[leader].status(trio.now).sheds_clients;
+    let term = trio.shard(leader).raft().term();
+    (0..3).for_each(|at| fill(&mut trio, at, true));
+    (0..3).for_each(|at| exhaust(&mut trio, at));
+    trio.pass(5_000);
+    assert_eq!((trio.leader(), trio.shard(leader).raft().term()), (leader, term));
+    assert!(!sheds(&trio), "no other node could serve its clients");
+
+    let [other, _] = trio.others(leader);
+    fill(&mut trio, other, false);
+    trio.until(1_000, |trio| trio.leads(other));
+    assert!(sheds(&trio));
+    fill(&mut trio, leader, false);
+    assert!(!sheds(&trio));
+}
+
+#[test]
+fn clients_that_fill_every_leader_cause_ever_fewer_transfers() {
+    let mut trio = Trio::new(600_000);
+    let mut transfers_within = |seconds: u32| {
+        let before = trio.shard(0).raft().term().0;
+        for _ in 0..seconds * 10 {
+            for at in 0..3 {
+                trio.engines[at].set_clients_full(false);
+                if trio.leads(at) {
+                    exhaust(&mut trio, at);
+                }
+            }
+            trio.pass(100);
+        }
+        trio.shard(0).raft().term().0 - before
+    };
+    assert!(transfers_within(40) > 3);
+    assert!(transfers_within(15) <= 3);
+}

@@ -14,6 +14,8 @@
 //!   [`LAG_BYTES_MAX`]. A lapse shorter than [`LAPSE`] is tolerated. A reordered message causes such a lapse, because
 //!   its entries are requested again.
 //! - A node at its connection limit is skipped. It is the last choice of a leader that must transfer.
+//! - A leader with no free client connection transfers to a follower that keeps up and has room, and otherwise keeps leading.
+//!   The clients may fill that node in turn, so the pause between such transfers doubles from [`SHED_PAUSE_MIN`] to [`SHED_PAUSE_MAX`].
 //! - The delay doubles each time that this replica transfers the shard, up to 8 times the initial delay, so that a
 //!   flapping node does not take the shard with it each time.
 //! - A requested transfer goes to the named node if that node is able to lead. Any client may ask repeatedly, so a
@@ -45,6 +47,10 @@ const DISK_STILL: Duration = Duration::from_secs(1);
 const ASKED_EVERY: Duration = Duration::from_secs(1);
 /// The wait doubles so often.
 const DOUBLINGS_MAX: u32 = 3;
+/// The first pause after a transfer for lack of client connections.
+const SHED_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The longest such pause. The doubling starts again after twice this time without such a transfer.
+const SHED_PAUSE_MAX: Duration = Duration::from_secs(64);
 
 /// Where a group's leadership is to be, as its leader sees it.
 #[derive(Debug)]
@@ -59,6 +65,8 @@ pub struct Balance {
     durable: (Index, Time),
     /// When this replica began to lead, or last handed over.
     led_since: Time,
+    /// The time of the last transfer for lack of client connections, and the pause that follows it.
+    shed: (Time, Duration),
 }
 
 impl Balance {
@@ -71,6 +79,7 @@ impl Balance {
             kept_up: None,
             durable: (Index::ZERO, Time::ZERO),
             led_since: Time::ZERO,
+            shed: (Time::ZERO, Duration::ZERO),
         }
     }
 
@@ -159,7 +168,10 @@ impl Balance {
         }
         let able = |it: &&Progress| !suspected.contains(&it.node);
         let has_room = |it: &&Progress| able(it) && peers.has_room(now, it.node);
-        let to = self.away_from_disk(now, raft, able, has_room);
+        let mut to = self.away_from_disk(now, raft, able, has_room);
+        if peers.is_exhausted && to.is_none() {
+            to = self.away_from_clients(now, raft, peers);
+        }
         let to = to.or_else(|| self.back(now, node, raft, has_room))?;
         assert!(to != node, "nobody hands over to itself");
         assert!(!suspected.contains(&to), "nor to one that is taken for dead");
@@ -187,6 +199,21 @@ impl Balance {
         self.kept_up = Some((since, now));
         let wait = self.after * (1 << self.handed_over.min(DOUBLINGS_MAX));
         (now >= since + wait).then_some(self.preferred)
+    }
+
+    #[cold]
+    fn away_from_clients(&mut self, now: Time, raft: &Raft, peers: &Peers) -> Option<NodeId> {
+        let (passed, pause) = (now.since(self.shed.0), self.shed.1);
+        if passed < pause {
+            return None;
+        }
+        let to = self.heir(now, raft, None, peers)?;
+        if !peers.has_room(now, to) || !self.is_able(now, raft, to, &peers.suspected) {
+            return None;
+        }
+        let next = if passed < SHED_PAUSE_MAX * 2 { pause * 2 } else { Duration::ZERO };
+        self.shed = (now, next.clamp(SHED_PAUSE_MIN, SHED_PAUSE_MAX));
+        Some(to)
     }
 
     fn away_from_disk(

@@ -289,6 +289,9 @@ impl Worker {
         for hosted in &mut self.engines {
             hosted.tell_calendar(now);
             hosted.engine.set_clients_full(self.net.is_nearly_full());
+            if self.net.is_full() {
+                hosted.engine.on_clients_exhausted();
+            }
             if hosted.engine.wake_at() <= now {
                 hosted.on(now, Input::Tick);
             }
