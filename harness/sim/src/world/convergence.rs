@@ -320,6 +320,8 @@ impl World {
         match (group, keepers, self.newest_nodes().map_or(0, |it| it.settings().replicas)) {
             (GroupId::META, 9.., _) => 7,
             (GroupId::META, 5.., _) => 5,
+            // A fourth voter would give one zone half of them.
+            (GroupId::META, 4, _) if self.has_three_zones() => 3,
             (GroupId::META, _, ..=FOUNDERS) | (.., 0) => keepers.min(FOUNDERS as usize),
             (.., replicas) => keepers.min(replicas as usize),
         }

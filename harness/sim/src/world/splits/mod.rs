@@ -196,6 +196,12 @@ impl World {
         keepers.filter(|node| self.growth.votes(*node))
     }
 
+    /// Whether the voting nodes are in three named zones.
+    pub(super) fn has_three_zones(&self) -> bool {
+        let zones = self.voting_nodes().map(|node| ZONES[node.0 as usize - 1]);
+        self.growth.has_zones && BTreeSet::from_iter(zones).len() == 3
+    }
+
     /// A shard's voters are in as many zones as they can be.
     fn check_zones(&self, group: GroupId) -> Result<(), String> {
         let zone = |node: NodeId| ZONES[node.0 as usize - 1];
