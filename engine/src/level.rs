@@ -125,7 +125,7 @@ impl Level {
     pub const CLAIMS: Level = Level(19);
     /// From this level on, a namespace's quota records whether an administrator set it.
     pub const QUOTA_OWNERS: Level = Level(19);
-    /// From this level on, a zone may hold several voters of a shard.
+    /// From this level on, a zone may hold several voters of a shard, and a move to a node that is down is redirected.
     pub const ZONE_SHARING: Level = Level(19);
 
     /// The payload of an entry that raises the level.
@@ -225,6 +225,7 @@ fn since(kind: Kind) -> Option<Level> {
         kind::PAGE_LOST => Level::SALVAGE,
         kind::META_SPLIT | kind::META_PROFILE | kind::META_SETTINGS => Level::GROWTH,
         kind::STATE_CHECK => Level::GROWTH,
+        kind::META_REDIRECT | kind::META_REBALANCE => Level::ZONE_SHARING,
         kind::SHARD_RANGE | kind::SHARD_SETTINGS | kind::SPLIT | kind::SPLIT_TAKE => Level::GROWTH,
         kind::SPLIT_DROP | kind::SPLIT_RESUME | kind::SPLIT_END => Level::GROWTH,
         #[cfg(any(test, feature = "simulator"))]

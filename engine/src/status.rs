@@ -19,6 +19,8 @@ pub struct EngineStatus {
     pub journal: JournalStatus,
     /// Client connections.
     pub connections: u32,
+    /// Whether it has run out of client connections, while another voting node has room.
+    pub sheds_clients: bool,
     /// Its twins on the other nodes.
     pub peers: Vec<TwinStatus>,
     /// How reads are made just now: by index while clocks drift, whatever is configured.

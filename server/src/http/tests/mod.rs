@@ -103,6 +103,7 @@ fn gathered(leader: Option<u32>) -> Gathered {
         lacking: 0,
         journal: JournalStatus::default(),
         connections: 0,
+        sheds_clients: false,
         peers: vec![TwinStatus {
             node: NodeId(2),
             linked: true,

@@ -127,7 +127,7 @@ pub struct NoteCounts {
 }
 
 impl Gathered {
-    /// Why the node is not ready, or `None` when it is: each engine answered, each group that the node keeps knows its
+    /// Why the node is not ready, or `None` when it is: each engine answered and takes clients, each group that the node keeps knows its
     /// leader, and since its start it has once kept all groups that it is to keep, with all that they had committed.
     pub fn unready(&self, facts: &Facts) -> Option<String> {
         if self.phase == Phase::Stopping {
@@ -147,6 +147,9 @@ impl Gathered {
         }
         // A node whose disk was lost, or an engine that was begun anew, has nothing at first.
         let lacking = self.lacking;
+        }
+        if self.engines.iter().any(|engine| engine.sheds_clients) {
+            return Some("no free client connections. Raise ulimit -n, or close clients".into());
         (lacking > 0).then(|| {
             format!("{lacking} shards placed on this node are still being copied or catching up")
         })
