@@ -1,28 +1,26 @@
 //! Changes of membership: one replica at a time.
 //!
-//! A change appends a configuration that differs from the one before by one replica, so that any majority
-//! of the one meets any majority of the other: there is one quorum to count, and one argument for safety.
-//! (Joint consensus changes any number at once, and counts two majorities in every place that counts one.)
-//! A replica first joins as a learner, catches up, and is promoted then, so that it never lessens what may fail.
-//! Replacing a node is three entries: add, promote, remove.
+//! A change appends a configuration that differs from the previous one by one replica, so any majority of the old one overlaps any majority
+//! of the new one. That leaves one quorum to count and one safety argument. (Joint consensus can change many replicas at once, but needs
+//! two majorities for every decision.) A replica joins as a learner and is promoted only after it has caught up, so it never reduces fault
+//! tolerance. Replacing a node takes three entries: add, promote, remove.
 //!
-//! Majorities meet only between neighbours, hence the rules of [`Raft::change`]:
+//! Only consecutive configurations are sure to have overlapping majorities, so [`Raft::change`] enforces two rules:
 //!
 //! - One change at a time: the next one waits until the one before is committed.
 //! - A leader changes nothing before it has committed an entry of its own term. Otherwise:
 //!
 //! 1. Nodes 1 to 4 vote. Node 1 leads term 1 and adds node 5; only node 1 and node 5 have the entry.
-//! 2. Node 2 leads term 2, elected by 2, 3 and 4. It never heard of that, removes node 4, and commits it on
-//!    nodes 2 and 3, a majority of three.
-//! 3. Node 1 leads term 3, elected by 1, 5 and 4 of its five, and cuts what was committed.
+//! 2. Node 2 leads term 2, elected by 2, 3 and 4. Unaware of node 5, it removes node 4 and commits that on nodes 2 and 3, a majority of its
+//!    three voters.
+//! 3. Node 1 leads term 3, elected by 1, 4 and 5, a majority of its five voters. It overwrites the committed entry.
 //!
-//!    An entry of term 2 that is committed on three of the four comes first: node 1 then lacks it, and is
-//!    not elected.
+//! With the rule, node 2 first commits an entry of term 2 on three of the four nodes. Node 1 lacks that entry, and cannot be elected.
 //!
-//! A change after which too few of the voters answer is refused: it could neither be committed nor taken back.
+//! A change that would leave no majority of reachable voters is refused, because it could be neither committed nor undone.
 //!
-//! A leader may remove itself. Until that is committed it leads a group in which it does not count; then it
-//! steps down, and asks the member that has most to campaign at once.
+//! A leader may remove itself. Until the removal is committed, it leads without counting towards the quorum. It then steps down and asks
+//! the most up-to-date voter to campaign immediately.
 //!
 //! # Sources
 //!
@@ -42,39 +40,39 @@ use crate::time::Time;
 use alloc::vec::Vec;
 use wire::peer;
 
-/// One replica more, one less, or one that counts from now on.
+/// A membership change that affects one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemberChange {
-    /// A replica joins: it gets everything and counts for nothing.
+    /// Adds a learner, which receives the log but is not part of any quorum.
     AddLearner {
         /// Its node.
         node: NodeId,
-        /// Its life.
+        /// Its incarnation.
         incarnation: Incarnation,
     },
-    /// A learner that caught up votes.
+    /// Promotes a learner that has caught up to voter.
     Promote {
         /// Its node.
         node: NodeId,
-        /// Its life.
+        /// Its incarnation.
         incarnation: Incarnation,
     },
-    /// A replica belongs to the group no more.
+    /// Removes a replica from the group.
     Remove {
         /// Its node.
         node: NodeId,
-        /// Its life.
+        /// Its incarnation.
         incarnation: Incarnation,
     },
 }
 
-/// Why the members stay as they are.
+/// The reason why a membership change was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// Another replica leads, or none.
+    /// This replica is not the leader.
     #[error("this replica is not the shard's leader")]
     NotLeader,
-    /// Too much is uncommitted, or leadership is being handed over.
+    /// The limit on uncommitted bytes is reached, or a leadership transfer is in progress.
     #[error("the shard cannot accept more entries right now; try again")]
     Busy,
     /// The leader has not committed an entry of its own term.
@@ -83,10 +81,10 @@ pub enum ChangeError {
     /// An earlier change is not committed.
     #[error("the membership change at index {index} is not committed yet; try again")]
     InFlight {
-        /// Where it stands in the log.
+        /// The log index of that change.
         index: Index,
     },
-    /// The node is a member, or votes, already; perhaps in another life.
+    /// The node to add is already a member, possibly under another incarnation, or the node to promote is already a voter.
     #[error("node {node} already has that role, or is a member under another incarnation")]
     Known {
         /// The node.
@@ -98,27 +96,27 @@ pub enum ChangeError {
         /// The node.
         node: NodeId,
     },
-    /// The learner lacks too much, or is silent.
+    /// The learner is too far behind, or has not replied recently.
     #[error(
         "node {node} has not caught up: its log ends at index {matched}, the leader's at {last}; try again"
     )]
     Behind {
         /// The node.
         node: NodeId,
-        /// Up to where it has the log.
+        /// The learner's match index.
         matched: Index,
-        /// Where the leader's log ends.
+        /// The leader's last index.
         last: Index,
     },
-    /// The group has as many members, or voters, as it may have.
+    /// The group already has the maximum number of members or voters.
     #[error("a shard has at most {VOTERS_MAX} voters and {MEMBERS_MAX} members")]
     TooMany,
-    /// Of those who would vote then, so few were heard that nothing could be committed any more.
+    /// Too few voters of the new configuration have replied recently for it to commit anything.
     #[error(
         "too few voters would be reachable after the change; restart or remove the unreachable ones first"
     )]
     Silent,
-    /// Nobody would be left to vote.
+    /// The change would remove the last voter.
     #[error("node {node} is the shard's last voter")]
     LastVoter {
         /// The node.
@@ -127,11 +125,11 @@ pub enum ChangeError {
 }
 
 impl Raft {
-    /// Changes who belongs to the group, from the append on; it leaves with the next [`Raft::flush`]. When
-    /// [`Raft::commit`] has reached the index it can't be taken back.
+    /// Appends a membership change and returns its index. The change takes effect immediately and is sent by the next [`Raft::flush`]. It
+    /// is final once [`Raft::commit`] reaches the index.
     ///
     /// # Errors
-    /// [`ChangeError`]; nothing is changed then.
+    /// Returns a [`ChangeError`] and leaves the membership unchanged.
     pub fn change(&mut self, change: MemberChange) -> Result<Index, ChangeError> {
         let Role::Leader(leader) = &self.role else { return Err(ChangeError::NotLeader) };
         self.check_own_room().map_err(|_| ChangeError::Busy)?;
@@ -153,7 +151,7 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role
             && alone
         {
-            // Until now it was the majority that it heard.
+            // The leader was a majority by itself until now, so the quorum timeout starts here.
             leader.since = self.now;
         }
         Ok(index)
@@ -164,7 +162,7 @@ impl Raft {
         self.has_committed_in_term(leader) || mutant::on(Mutant::ChangeBeforeOwnCommit)
     }
 
-    /// One change at a time: the one before, unless it is committed.
+    /// The index of an uncommitted earlier change. Only one change may be in flight.
     fn change_to_wait_for(&self, leader: &Leader) -> Option<Index> {
         let overlaps = mutant::on(Mutant::ChangesOverlap);
         let early =
@@ -172,18 +170,18 @@ impl Raft {
         if overlaps || early { None } else { self.change_in_flight() }
     }
 
-    /// Whether this leader has yet to agree with the others for how long they are loyal to it, and may now.
+    /// Whether the replicated stickiness period differs from this leader's minimum election timeout, and the leader may update it now.
     pub fn is_to_agree(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let agreed = self.configuration().loyalty() == self.election_timeout_min;
         !agreed && self.is_settled(leader)
     }
 
-    /// Agrees with them: an entry with the same members says so. What they echoed before they have it counts for no
-    /// lease of the new length.
+    /// Appends a configuration with the same members and this leader's stickiness period. A follower's echoes count towards a lease of the
+    /// new length only once the follower has that entry.
     ///
     /// # Errors
-    /// [`Refused`]: it is to be tried again.
+    /// [`Refused`] if the entry cannot be proposed now. The caller should retry.
     pub fn agree(&mut self) -> Result<Index, Refused> {
         self.check_own_room()?;
         let next = self.configuration().clone().with_loyalty(self.election_timeout_min);
@@ -229,7 +227,7 @@ impl Raft {
         }
     }
 
-    /// How many voters of a configuration were heard a short while ago, this replica included.
+    /// The number of voters in `configuration` that have replied recently, including this replica.
     fn heard(&self, configuration: &Configuration) -> usize {
         let (now, patience) = (self.now, self.election_timeout_max);
         let heard = |member: &&Member| {
@@ -242,8 +240,8 @@ impl Raft {
         configuration.voters().filter(heard).count()
     }
 
-    /// A learner has caught up when it is sent entries as they come, lacks few of them, and answered within
-    /// the last two heartbeats.
+    /// A learner has caught up if it is in the `Replicate` state, lacks at most `learner_lag` entries, and has replied within two heartbeat
+    /// intervals.
     fn check_caught_up(&self, node: NodeId) -> Result<(), ChangeError> {
         let (last, patience) = (self.log.last_index(), self.heartbeat * 2);
         let follower = self.progress().iter().find(|f| f.node == node);
@@ -264,7 +262,7 @@ impl Raft {
         self.append_own(kind::MEMBERS, &payload)
     }
 
-    /// Follows those who belong to the group now, and nobody else.
+    /// Rebuilds the list of followers from the current configuration, keeping the progress of existing members.
     fn follow_members(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let next = self.log.last_index();
@@ -282,7 +280,7 @@ impl Raft {
             .collect();
     }
 
-    /// A node says that it keeps no replica of the group; `sent_at` is the stamp that it answers.
+    /// Handles a "no such replica" reply from `node`. `sent_at` is the timestamp that the reply echoes.
     pub fn on_absent(&mut self, node: NodeId, sent_at: Time) {
         if let Role::Leader(leader) = &mut self.role
             && let Some(follower) = leader.followers.iter_mut().find(|f| f.node == node)
@@ -291,8 +289,9 @@ impl Raft {
         }
     }
 
-    /// A replica that hears no leader asks whether it belongs to the group. If it does not, by what is committed,
-    /// it is told. One that knows of a higher term would not believe it: that term is gone past first.
+    /// Handles a leaderless replica's question whether it is still a member. If the committed configuration excludes it, the leader sends
+    /// `Leave`. A replica with a higher term would ignore that message, so the leader adopts that term instead, and the leader of a later
+    /// term dismisses the replica.
     pub fn on_stray(&mut self, now: Time, from: NodeId, m: &peer::Stray, out: &mut Output) {
         self.advance(now);
         let (life, term) = (Incarnation(m.incarnation), Term(m.term));
@@ -303,7 +302,7 @@ impl Raft {
         }
     }
 
-    /// Tells a replica that it does not belong to the group, if that is so.
+    /// Sends `Leave` to a replica if the committed configuration excludes it.
     pub(super) fn dismiss(&self, node: NodeId, incarnation: Incarnation, out: &mut Output) {
         if self.is_outside(node, incarnation) {
             let leave = peer::Leave { term: self.term.0, incarnation: incarnation.0 };
@@ -311,13 +310,13 @@ impl Raft {
         }
     }
 
-    /// Whether this leader knows, by what is committed, that the replica does not belong to the group.
+    /// Whether this replica is the leader, and its configuration is committed and excludes the given replica.
     fn is_outside(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         self.may_dismiss(leader) && !self.configuration().has_replica(node, incarnation)
     }
 
-    /// Nobody is told to leave before it is committed who belongs to the group.
+    /// A leader sends `Leave` only when its configuration is committed.
     fn may_dismiss(&self, leader: &Leader) -> bool {
         self.is_settled(leader) || mutant::on(Mutant::LeaveBeforeCommit)
     }
@@ -327,8 +326,8 @@ impl Raft {
         self.has_committed_in_term(leader) && self.change_in_flight().is_none()
     }
 
-    /// A leader that does not vote by what is committed, a removed one or a learner, steps down and asks the voter that
-    /// has most to campaign: this leader's lease ends with its leadership.
+    /// Steps down if the committed configuration has removed this leader or lists it as a learner. The most up-to-date voter is asked to
+    /// campaign immediately, which is safe because stepping down ends the lease.
     pub(super) fn leave_if_removed(&mut self, out: &mut Output) {
         let Role::Leader(leader) = &self.role else { return };
         if self.is_voter() || self.change_in_flight().is_some() {

@@ -1,52 +1,51 @@
-//! A group's replicated clock, as one replica keeps it between entries.
+//! One replica's estimate of its group's replicated clock between entries.
 //!
-//! The clock is elapsed time, never the wall. A replica continues from the highest time that it has
-//! heard in an entry by its own monotonic clock; so a new leader's clock neither jumps back nor
-//! stands still because nothing was written for an hour.
+//! The clock measures elapsed time, not wall-clock time. A replica extrapolates from the newest entry's time with its own monotonic clock.
+//! So a new leader's clock neither jumps back nor loses time, even if nothing was written for an hour.
 //!
-//! Every entry that a leader makes carries what its clock shows, the one that opens its term included: whoever follows
-//! goes by the newest entry, so an entry of an earlier time would set all clocks of the group back.
+//! Every entry carries its leader's current clock reading, including the first entry of a term. Followers set their clocks from the newest
+//! entry, so an entry with a stale time would set all of them back.
 
 use crate::time::{Elapsed, Time};
 
 /// The clock of one group on one replica.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// The highest time heard.
+    /// The replicated time to which the clock was last set.
     base: Elapsed,
-    /// When it was heard, by this node's own clock.
+    /// The local time at which `base` was set.
     at: Time,
 }
 
 impl Clock {
-    /// A clock that stands at `base` at the moment `now`.
+    /// Creates a clock that reads `base` at local time `now`.
     pub fn new(base: Elapsed, now: Time) -> Clock {
         Clock { base, at: now }
     }
 
-    /// What the clock shows.
+    /// The replicated time at local time `now`.
     pub fn read(&self, now: Time) -> Elapsed {
         self.base + now.since(self.at)
     }
 
-    /// An entry said `elapsed`: the clock never stands behind it. (A planted bug goes by it.)
+    /// Sets the clock to `elapsed` only if that moves it forward. Used by a planted bug in place of `follow`.
     pub fn hear(&mut self, now: Time, elapsed: Elapsed) {
         if elapsed > self.read(now) {
             *self = Clock::new(elapsed, now);
         }
     }
 
-    /// A leader's entry said `elapsed`: whoever follows goes by it, even where that is behind its own. So
-    /// no replica that has an entry runs ahead of whoever proposed it:
+    /// Sets the clock to the time of a leader's entry, even if that moves it back. So a replica that has an entry never runs ahead of the
+    /// leader that proposed it. Otherwise:
     ///
-    /// 1. Node 1 leads, then is cut off. Node 2 restarts, its clock stands a second behind, and it leads.
-    /// 2. Node 2 vouches for a session for a time to live by its clock.
-    /// 3. Node 1 leads again. By a clock of its own it would end that session a second early.
+    /// 1. Node 1 leads, then is partitioned. Node 2 restarts with its clock 1 s behind, and becomes leader.
+    /// 2. Node 2 confirms a session for one time to live, measured by its clock.
+    /// 3. Node 1 leads again. Having kept its own clock, it expires the session 1 s early.
     pub fn follow(&mut self, now: Time, elapsed: Elapsed) {
         *self = Clock::new(elapsed, now);
     }
 
-    /// The moment of this node's clock at which this one will show `elapsed`.
+    /// The local time at which this clock reaches `elapsed`.
     pub fn moment(&self, elapsed: Elapsed) -> Time {
         self.at + elapsed.since(self.base)
     }

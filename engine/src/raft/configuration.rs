@@ -1,17 +1,16 @@
-//! Who belongs to the group, and who of them votes.
+//! A group's configuration: its voters and learners.
 //!
-//! A configuration is an entry of the log ([`kind::MEMBERS`](crate::entry::kind::MEMBERS)). It holds from the
-//! moment at which it is appended, committed or not; a cut that takes it away restores the one before. So
-//! the [`Log`](super::Log) keeps them, beside their entries, and nobody else keeps any.
+//! A configuration is a log entry ([`kind::MEMBERS`](crate::entry::kind::MEMBERS)). It takes effect when it is appended, committed or not,
+//! and truncating it restores the previous one. So configurations are stored only in the [`Log`](super::Log), beside their entries.
 //!
 //! ```text
 //!  at  size  field
-//!   0     4  members     how many; the highest bit: the loyalty follows them
-//!   4    24  a member, by ascending node:
+//!   0     4  members     count; the highest bit is set if `loyalty` follows the members
+//!   4    24  each member, in order of node id:
 //!            0  4  node
 //!            4  4  suffrage   1 = voter, 2 = learner
 //!            8 16  incarnation
-//!         8  loyalty     in nanoseconds; from [`Level::LOYALTY`](crate::level::Level) on
+//!         8  loyalty     the stickiness period, in nanoseconds; from [`Level::LOYALTY`](crate::level::Level) on
 //! ```
 
 use crate::ids::{Incarnation, Index, NodeId};
@@ -24,9 +23,9 @@ use wire::bytes::{Put, Reader};
 const COUNT_BYTES: usize = 4;
 const MEMBER_BYTES: usize = 24;
 const LOYALTY_BYTES: usize = 8;
-/// In the count: the loyalty follows the members.
+/// The bit of the member count that is set if the stickiness period follows the members.
 const LOYALTY_FOLLOWS: u32 = 1 << 31;
-/// The longest payload of an entry that names the members, in bytes.
+/// The maximum payload of a configuration entry, in bytes.
 pub const MEMBERS_BYTES_MAX: usize = COUNT_BYTES + MEMBERS_MAX * MEMBER_BYTES + LOYALTY_BYTES;
 
 /// A replica of the group.
@@ -34,40 +33,40 @@ pub const MEMBERS_BYTES_MAX: usize = COUNT_BYTES + MEMBERS_MAX * MEMBER_BYTES + 
 pub struct Member {
     /// The node.
     pub node: NodeId,
-    /// The replica's life with which it was admitted: one that lost its disk comes back as another.
+    /// The incarnation with which the replica joined. A replica that loses its disk returns with a different one.
     pub incarnation: Incarnation,
-    /// Whether it counts.
+    /// Voter or learner.
     pub suffrage: Suffrage,
 }
 
-/// Whether a member counts.
+/// A member's voting status.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Suffrage {
-    /// It votes, and counts for commit.
+    /// Counts towards election and commit quorums.
     Voter,
-    /// It gets everything and counts for nothing.
+    /// Receives the log, but is not part of any quorum.
     Learner,
 }
 
-/// The members of a group, in the order of their ids. Empty: not known.
+/// The members of a group, sorted by node id. An empty configuration means that they are unknown.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug)]
 pub struct Configuration {
     all: Vec<Member>,
-    /// How many of them vote: asked for with every read.
+    /// The number of voters, precomputed because every read needs it.
     voters: usize,
-    /// So long after a leader's sign of life nobody votes for another who has this. Zero: nothing is agreed.
+    /// The stickiness period: a replica with this configuration grants no vote for this long after a leader's message. Zero if unset.
     loyalty: Duration,
 }
 
 impl Configuration {
-    /// Nobody is known: what a replica has that was made to join.
+    /// The empty configuration, with which a joining replica starts.
     pub const UNKNOWN: Configuration =
         Configuration { all: Vec::new(), voters: 0, loyalty: Duration::ZERO };
 
-    /// These members, each node once.
+    /// Creates a configuration with the given members.
     ///
     /// # Panics
-    /// When they are none, too many, or none of them votes.
+    /// If there is no voter, there are too many voters or members, or a node appears twice.
     pub fn new(mut all: Vec<Member>) -> Configuration {
         all.sort_by_key(|m| m.node);
         let made = Configuration::unchecked(all);
@@ -75,7 +74,7 @@ impl Configuration {
         made
     }
 
-    /// These voters and nobody else.
+    /// Creates a configuration with the given voters and no learners.
     ///
     /// # Panics
     /// As [`Configuration::new`].
@@ -91,12 +90,12 @@ impl Configuration {
         Configuration { all, voters, loyalty: Duration::ZERO }
     }
 
-    /// The same members, who are loyal for so long.
+    /// Returns this configuration with the given stickiness period.
     pub fn with_loyalty(self, loyalty: Duration) -> Configuration {
         Configuration { loyalty, ..self }
     }
 
-    /// So long after a leader's sign of life nobody votes for another who has this. Zero: nothing is agreed.
+    /// The stickiness period: a replica with this configuration grants no vote for this long after a leader's message. Zero if unset.
     pub fn loyalty(&self) -> Duration {
         self.loyalty
     }
@@ -106,7 +105,7 @@ impl Configuration {
         once && (1..=VOTERS_MAX).contains(&self.voters) && self.all.len() <= MEMBERS_MAX
     }
 
-    /// Appends the payload of its entry.
+    /// Appends the configuration to `out`, encoded as an entry's payload.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let count = u32::try_from(self.all.len()).expect("a group has few members");
         let follows = if self.loyalty > Duration::ZERO { LOYALTY_FOLLOWS } else { 0 };
@@ -121,8 +120,7 @@ impl Configuration {
         }
     }
 
-    /// Reads the configuration at the front of `bytes`, which may be [`Configuration::UNKNOWN`], and gives
-    /// what follows.
+    /// Decodes the configuration at the start of `bytes`, which may be [`Configuration::UNKNOWN`]. Returns it with the remaining bytes.
     pub fn split(bytes: &[u8]) -> Option<(Configuration, &[u8])> {
         let mut bytes = Reader::new(bytes);
         let said = bytes.u32().ok()?;
@@ -142,23 +140,23 @@ impl Configuration {
         (rest.is_empty() && !read.all.is_empty()).then_some(read)
     }
 
-    /// Everybody, by node.
+    /// All members, sorted by node id.
     pub fn members(&self) -> &[Member] {
         &self.all
     }
 
-    /// Who votes, by node.
+    /// The voters, sorted by node id.
     pub fn voters(&self) -> impl Iterator<Item = &Member> {
         self.all.iter().filter(|m| m.suffrage == Suffrage::Voter)
     }
 
-    /// The member of this node, in whatever life.
+    /// The member on `node`, whatever its incarnation.
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.all.iter().find(|m| m.node == node)
     }
 
-    /// Whether the node votes, if it is still the one that was admitted: a wiped disk comes back as another
-    /// incarnation and must not vote as if it remembered.
+    /// Whether this incarnation of `node` is a voter. A node whose disk was wiped has a new incarnation, and must not count as the old
+    /// voter because it has lost its log and its vote.
     pub fn is_voter(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.voters().any(|m| m.node == node && m.incarnation == incarnation)
     }
@@ -167,14 +165,14 @@ impl Configuration {
         self.member(node).is_some_and(|m| m.incarnation == incarnation)
     }
 
-    /// Where the node stands among the members, if it votes and is still the one that was admitted.
+    /// The position of `node` in the member list, if this incarnation of it is a voter.
     pub(super) fn seat_of(&self, node: NodeId, incarnation: Incarnation) -> Option<usize> {
         let at = self.all.iter().position(|m| m.node == node && m.incarnation == incarnation)?;
         assert!(at < MEMBERS_MAX, "a set of seats has a place for each");
         (self.all[at].suffrage == Suffrage::Voter).then_some(at)
     }
 
-    /// How many votes decide.
+    /// The quorum size.
     pub fn majority(&self) -> usize {
         self.voters / 2 + 1
     }
@@ -227,19 +225,19 @@ fn read_member(bytes: &[u8]) -> Option<Member> {
 /// Invariant: indexes ascend, and none is above the log's last.
 #[derive(Clone, Debug)]
 pub(super) struct Configurations {
-    /// What held at the log's base, and where it was said at the latest.
+    /// The configuration in effect at the log's base, with an upper bound on its entry's index.
     base: (Index, Configuration),
-    /// What entries in memory say.
+    /// The configurations of the entries in memory.
     later: Vec<(Index, Configuration)>,
 }
 
 impl Configurations {
-    /// Nothing is known.
+    /// Starts with an unknown configuration.
     pub fn new() -> Configurations {
         Configurations { base: (Index::ZERO, Configuration::UNKNOWN), later: Vec::new() }
     }
 
-    /// The one that holds at `index`.
+    /// The configuration in effect at `index`.
     pub fn at(&self, index: Index) -> &(Index, Configuration) {
         self.later.iter().rev().find(|(at, _)| *at <= index).unwrap_or(&self.base)
     }
@@ -248,7 +246,6 @@ impl Configurations {
         self.later.last().unwrap_or(&self.base)
     }
 
-    /// The one that the newest took the place of.
     pub fn before_newest(&self) -> &Configuration {
         let before = self.later.len().checked_sub(2).map(|at| &self.later[at]);
         &before.unwrap_or(&self.base).1
@@ -259,14 +256,14 @@ impl Configurations {
         self.later.push((index, configuration));
     }
 
-    /// The log is cut.
+    /// Removes the configurations at or after `from`.
     pub fn truncate(&mut self, from: Index) {
         if !mutant::on(Mutant::CutKeepsMembers) {
             self.later.retain(|(at, _)| *at < from);
         }
     }
 
-    /// The log's entries up to `upto` leave memory.
+    /// Moves the base to the last configuration at or before `upto`, when those entries are dropped from memory.
     pub fn drop_to(&mut self, upto: Index) {
         let gone = self.later.partition_point(|(at, _)| *at <= upto);
         if let Some(last) = self.later.drain(..gone).next_back() {
@@ -274,22 +271,22 @@ impl Configurations {
         }
     }
 
-    /// The log goes on after `index`, where this one holds.
+    /// Replaces all configurations with the one in effect at `index`, the log's new base.
     pub fn reset(&mut self, index: Index, configuration: Configuration) {
         self.later.clear();
         self.base = (index, configuration);
     }
 
-    /// What holds at the log's base is known now.
+    /// Sets the base configuration if it is unknown.
     pub fn found(&mut self, index: Index, configuration: Configuration) {
         if self.base.1 == Configuration::UNKNOWN {
             self.base = (index, configuration);
         }
-        // Where the log knows already, both say the same.
+        // A base that is already known equals `configuration`.
     }
 }
 
-/// A set of voters, by seat.
+/// A set of voters, with one bit for each position in the member list.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(super) struct Seats(u32);
 

@@ -1,27 +1,25 @@
-//! What of the log, and of the vote, is on the disk.
+//! Tracks how much of the log is durable, and whether the term and vote are.
 //!
-//! Each append of the group is remembered as a mark: (journal position, last index). When the journal
-//! says that all up to a position is synced, the marks up to it are taken off, and the log is
-//! durable up to their index. A position never repeats, an index does:
+//! Each append is recorded as a pair (WAL position, last index). When the WAL is synced up to a position, the pairs up to it are removed,
+//! and the log is durable up to their index. Syncs are identified by position because an index can be reused:
 //!
 //! 1. Follower A appends 5..9 at position 70, and the sync of 70 is slow.
-//! 2. A new leader cuts 7..9 and writes another 7 at position 71.
-//! 3. The sync of 70 ends late. It says nothing about the new 7: the cut took the mark of 70 back to
-//!    index 6. Had A remembered "index 9 is durable once this sync ends", it would have acknowledged a
-//!    7 that a power failure then takes away.
+//! 2. A new leader truncates 7..9 and writes another 7 at position 71.
+//! 3. The sync of 70 completes. It does not cover the new entry 7, so the truncation lowered the pair for 70 to index 6. Had A kept "index
+//!    9 is durable after this sync", it would acknowledge an entry 7 that a power failure could still lose.
 
 use crate::ids::{Index, Position};
 use crate::mutant::{self, Mutant};
 use alloc::collections::VecDeque;
 
-/// What is emitted, appended and durable.
+/// Tracks entries and votes through three stages: emitted to the caller, appended to the WAL, and durable.
 #[cfg_attr(test, derive(Clone, Debug))]
 pub(super) struct Durability {
-    /// Up to here entries were handed out to be journaled.
+    /// The last index emitted for the caller to append to the WAL.
     emitted: Index,
-    /// Handed out, with no position yet.
+    /// The last emitted index, while its WAL position is not yet known.
     waiting: Option<Index>,
-    /// Appended and not durable, oldest first. Positions rise.
+    /// The WAL position and last index of each unsynced append, in order of position.
     marks: VecDeque<(Position, Index)>,
     durable: Index,
     vote: VoteState,
@@ -55,12 +53,12 @@ impl Durability {
         self.durable
     }
 
-    /// Whether the term and the vote of this moment are durable.
+    /// Whether the current term and vote are durable.
     pub fn vote_is_durable(&self) -> bool {
         self.vote == VoteState::Durable
     }
 
-    /// Whether something was handed out that is not durable.
+    /// Whether any emitted record is not durable yet.
     pub fn awaits_sync(&self) -> bool {
         self.waiting.is_some() || !self.marks.is_empty() || !self.vote_is_durable()
     }
@@ -76,7 +74,7 @@ impl Durability {
         self.vote = VoteState::Emitted;
     }
 
-    /// The log was cut from `from` on: no position vouches for anything there any more.
+    /// Reports that the entries at and after `from` were truncated. Pending syncs no longer make those indexes durable.
     pub fn on_truncated(&mut self, from: Index) {
         let last = from.prev();
         self.emitted = self.emitted.min(last);
@@ -86,7 +84,7 @@ impl Durability {
         assert!(self.durable <= self.emitted, "what is durable was handed out");
     }
 
-    /// A sync that ends late says nothing of what was cut and written again.
+    /// Caps the pending appends at `last`, so that a late sync does not count for entries that were truncated and rewritten.
     fn take_marks_back_to(&mut self, last: Index) {
         if mutant::on(Mutant::LateSyncVouches) {
             return;
@@ -96,9 +94,8 @@ impl Durability {
         }
     }
 
-    /// An installed snapshot stands for the log up to `index`; its record was handed out. Until that
-    /// is durable only `commit` is known to agree with the leader: above it the disk may hold
-    /// entries that the snapshot overrules.
+    /// Reports that the record of a snapshot installed at `index` was emitted. Until that record is durable, the disk is known to match the
+    /// leader only up to `commit`. Later entries on the disk may conflict with the snapshot.
     pub fn on_snapshot(&mut self, index: Index, commit: Index) {
         assert!(commit < index, "a snapshot is installed to get ahead");
         self.marks.clear();
@@ -107,7 +104,7 @@ impl Durability {
         self.waiting = Some(index);
     }
 
-    /// Everything handed out so far is in the unit `position` or an earlier one.
+    /// Reports that all records emitted so far are in WAL batches up to `position`.
     pub fn on_appended(&mut self, position: Position) {
         assert!(position > self.synced, "a synced unit takes no more records");
         if let Some(last) = self.waiting.take() {
@@ -141,7 +138,7 @@ impl Durability {
         assert!(self.durable <= self.emitted, "what is durable was handed out");
     }
 
-    /// Counts positions from the last sync on: histories that left the same behind become the same.
+    /// Makes positions relative to the last sync, so that equivalent states reached by different histories compare equal.
     #[cfg(test)]
     pub fn rebase(&mut self) {
         let by = core::mem::replace(&mut self.synced, Position::ZERO).0;

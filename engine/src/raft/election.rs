@@ -1,4 +1,4 @@
-//! Elections: who asks, who grants, who wins.
+//! Leader election: pre-votes, votes and vote counting.
 
 use super::output::{Body, Event, Hold, Output, Persist};
 use super::role::{Candidate, Follower, Role, Tally};
@@ -12,22 +12,22 @@ use wire::random::Random;
 /// Whether a campaign was asked for by the leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Asked {
-    /// It was not: the leader is silent.
+    /// An ordinary campaign, started because no leader is heard.
     No,
-    /// It was: the leader gave its lease up.
+    /// A leadership transfer, for which the leader has given up its lease.
     ByLeader,
 }
 
 impl Raft {
-    /// Asks first whether this node would be elected.
+    /// Starts a pre-vote.
     pub(super) fn campaign_first(&mut self, out: &mut Output) {
         assert!(self.installing.is_none(), "what is being installed is not interrupted");
         assert!(self.may_campaign() || self.is_learner(), "only who may be elected asks");
         assert!(!self.is_leader(), "a leader does not campaign");
         self.draw_timeout();
         if self.preference == Preference::Preferred && self.never_led() {
-            // At a birth links come up one side first: what was sent may have met a closed door. It is
-            // sent again before anybody else loses patience.
+            // At bootstrap, one end of a connection comes up before the other, so the request may be dropped. Retry before another node's
+            // election timeout expires.
             self.campaign_at = self.now + self.heartbeat;
         }
         self.role = Role::PreCandidate(Tally { granted: self.own_seat() });
@@ -46,7 +46,7 @@ impl Raft {
     fn campaign(&mut self, asked: Asked, out: &mut Output) {
         self.draw_timeout();
         self.set_vote(self.term.next(), Some(self.node), out);
-        // Its own vote counts once it is durable, like any other's.
+        // The candidate's own vote, like any other, counts only once it is durable.
         self.role = Role::Candidate(Candidate { tally: Tally::default() });
         out.events.push(Event::Campaign { term: self.term });
         self.ask_for_votes(self.term, 0, asked, out);
@@ -68,11 +68,12 @@ impl Raft {
     }
 
     pub(super) fn on_vote(&mut self, from: NodeId, m: &peer::Vote, out: &mut Output) {
-        // Whoever is not known, or only by another life, may have been added while this replica lagged, and may
-        // be the only one left who has all. Who is counted is the candidate's affair; a vote only promises that
-        // no other is given. It names a node, though: another life of that one does not get it a second time, as
-        // far as this replica knows of it. It need not know: a life campaigns only once the entry that added it is
-        // committed, so the log of the one before it is behind.
+        // An unknown node or incarnation may get a vote: it may have been added while this replica lagged, and may be the only survivor
+        // with the full log. The candidate decides which votes count; a vote only promises that no other is granted in the term.
+        //
+        // The stored vote names only the node, so it is not repeated for an incarnation that differs from the known one. Safety does not
+        // depend on detecting this: an incarnation campaigns only after the entry that added it is committed, so its predecessor's log is
+        // out of date.
         let known = self.configuration().member(from);
         let other_life =
             known.is_some_and(|member| member.incarnation != Incarnation(m.incarnation));
@@ -82,8 +83,8 @@ impl Raft {
             self.refuse_vote(from, m.pre, out);
             return;
         }
-        // A leader that may still count on this node keeps it, unless it asked for the campaign
-        // itself: then it gave its lease up for the whole of its term.
+        // Ignore the request while a leader's lease may depend on this node. A transfer is exempt, because the leader has then given up its
+        // lease for the rest of its term.
         if m.transfer == 0 && self.is_loyal() {
             return;
         }
@@ -115,7 +116,7 @@ impl Raft {
             self.refuse_vote(from, 0, out);
             return;
         }
-        // Who votes waits for the one it voted for.
+        // Restart the election timer, to give the candidate time to win.
         self.campaign_at = self.now + self.timeout;
         let body = self.vote_reply(term, 0, 1);
         out.send(from, hold_of_vote(), Body::VoteReply(body));
@@ -134,7 +135,7 @@ impl Raft {
     /// 1. Nodes 1, 2 and 3 vote. Node 2 leads term 1 and appends the promotion of node 4. Nobody else gets it.
     /// 2. Node 3 leads term 2. Only node 4 gets its first entry. Then node 3 is lost for good.
     /// 3. Node 2 needs node 4's vote, and node 1 needs node 2's. Each is refused by a newer log.
-    /// 4. Node 4 is elected by nodes 1 and 2. It commits an entry, which cuts the promotion, and steps down.
+    /// 4. Node 4 is elected by nodes 1 and 2. It commits an entry, which overwrites the promotion, and steps down.
     ///
     /// This is safe like any election: it takes a majority of the voters in the candidate's own log, and the learner
     /// does not count itself. A voter needs no knowledge of this rule.
@@ -161,12 +162,12 @@ impl Raft {
         self.configuration().has_replica(self.node, self.incarnation) && !self.is_voter()
     }
 
-    /// One vote a term.
+    /// Whether `candidate` has this replica's single vote of the current term.
     fn has_vote(&self, candidate: NodeId) -> bool {
         self.vote == Some(candidate) || mutant::on(Mutant::VoteTwice)
     }
 
-    /// Whether a leader may count on this node not to vote for another.
+    /// Whether the stickiness period is running, so that a leader's lease may depend on this node not voting.
     fn is_loyal(&self) -> bool {
         match &self.role {
             _ if mutant::on(Mutant::Disloyal) => false,
@@ -217,7 +218,8 @@ impl Raft {
         }
     }
 
-    /// A vote counts only from the life of the voter that was admitted: another one may have voted before.
+    /// The voter's position in the member list. Only the configured incarnation counts, because the node may already have voted under
+    /// another one.
     fn seat_of_vote(&self, from: NodeId, incarnation: Incarnation) -> Option<usize> {
         let incarnation = match self.configuration().member(from) {
             Some(member) if mutant::on(Mutant::AnyIncarnationVotes) => member.incarnation,
@@ -226,7 +228,7 @@ impl Raft {
         self.configuration().seat_of(from, incarnation)
     }
 
-    /// Something became durable: perhaps this candidate's own vote.
+    /// Counts the candidate's own vote if a sync has made it durable.
     pub(super) fn count_own_vote(&mut self, out: &mut Output) {
         let own = self.own_seat();
         let durable = self.durability.vote_is_durable();
@@ -242,8 +244,8 @@ impl Raft {
         let Role::Candidate(candidate) = &self.role else { return };
         let votes = candidate.tally.granted.count();
         assert!(votes <= self.configuration().voters().count(), "who does not vote has no seat");
-        // A majority of others would do to be elected, but what a leader says of its term must not
-        // be forgotten by itself: its own vote is durable first.
+        // Even with a majority of other votes, wait until the candidate's own vote is durable. A leader must not forget its term in a
+        // crash.
         if votes >= self.configuration().majority() && self.durability.vote_is_durable() {
             self.become_leader();
         }
@@ -257,7 +259,7 @@ impl Raft {
         }
     }
 
-    /// A higher term is about: whoever leads it is not known yet.
+    /// Becomes a follower in a higher term whose leader is not yet known.
     pub(super) fn adopt_term(&mut self, term: Term, out: &mut Output) {
         assert!(term > self.term, "a term is adopted once");
         self.become_follower(term, None);
@@ -268,7 +270,7 @@ impl Raft {
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         assert!(term >= self.term, "terms never fall");
         if let Role::Leader(_) = self.role {
-            // What was proposed and never left this node is gone; nobody has heard of it.
+            // Discard unflushed proposals. They have reached neither the WAL nor a follower.
             let emitted = self.durability.emitted();
             if emitted < self.log.last_index() {
                 self.log.truncate(emitted.next());
@@ -300,14 +302,14 @@ impl Raft {
         seats
     }
 
-    /// Whether this replica may ask to be elected: it votes, or did before a change that may still be cut.
-    /// The latter, because it may be the only one that has the change:
+    /// Whether this replica may campaign: it is a voter, or was one before a change that is still uncommitted. The second case is needed
+    /// because it may be the only replica with that change:
     ///
-    /// 1. Nodes 1 and 2 vote. Node 1 leads, appends that it is removed, and falls before node 2 hears of it.
+    /// 1. Nodes 1 and 2 are voters. Node 1 leads, appends its own removal, and crashes before node 2 receives the entry.
     /// 2. Node 2 asks node 1 for a vote, and does not get it: node 1's log is longer.
-    /// 3. So node 1 must ask node 2, whose vote alone counts by now.
+    /// 3. So node 1 must campaign. In its configuration, only node 2's vote counts.
     ///
-    /// A learner never asks after a timeout of its own: see [`Raft::must_campaign_as_learner`].
+    /// A learner never campaigns because of its election timeout: see [`Raft::must_campaign_as_learner`].
     pub(super) fn may_campaign(&self) -> bool {
         let open = self.log.configuration_index() > self.commit;
         let (node, incarnation) = (self.node, self.incarnation);
@@ -315,12 +317,12 @@ impl Raft {
     }
 }
 
-/// A vote leaves once it is durable.
+/// A vote is sent only after it is durable.
 fn hold_of_vote() -> Hold {
     if mutant::on(Mutant::VoteBeforeSync) { Hold::Now } else { Hold::AfterSync }
 }
 
-/// A duration from `min` to `max`, both included.
+/// A random duration in `min..=max`.
 pub(super) fn draw_timeout(random: &mut Random, min: Duration, max: Duration) -> Duration {
     assert!(min <= max, "a range of durations is not empty");
     let span = u64::try_from((max - min).as_nanos()).expect("timeouts are far below 584 years");

@@ -1,4 +1,4 @@
-//! Following: what a leader's entries do to a follower's log.
+//! The follower's side of log replication.
 
 use super::output::{Body, Hold, Output, Persist};
 use super::role::{Answer, Role};
@@ -20,7 +20,7 @@ impl Raft {
         }
         self.hear_leader(from, Term(m.term), m.sent_at, out);
         if self.installing.is_some() {
-            // The log is about to be replaced: a heartbeat is all that this can be.
+            // A snapshot is about to replace the log, so treat the message as a heartbeat.
             self.follower().due.acknowledge = true;
             return;
         }
@@ -39,13 +39,13 @@ impl Raft {
         assert!(self.commit <= self.log.last_index(), "what is committed is here");
     }
 
-    /// A follower commits no more than agrees with the leader's log: what it has behind that may be cut.
+    /// A follower commits only entries known to match the leader's log. Later ones may still be truncated.
     fn may_commit_to(&self, agreed: Index) -> Index {
         if mutant::on(Mutant::CommitUnagreed) { self.log.last_index() } else { agreed }
     }
 
-    /// Whether a message's entries are whole, undamaged, of this group, in order, and none raises the group's
-    /// level past what this build knows.
+    /// Validates a message's entries. They must be complete, intact, in order and of this group, and must not raise the feature level above
+    /// what this build supports.
     fn vet(&self, m: &peer::Append<'_>) -> bool {
         let Some(last) = m.prev_index.checked_add(u64::from(m.count)) else { return false };
         let (mut bytes, mut index, mut term) = (m.entries, m.prev_index, Term(m.prev_term));
@@ -66,7 +66,7 @@ impl Raft {
         index == last && term <= Term(m.term)
     }
 
-    /// A leader of this term or a higher one spoke.
+    /// Follows the sender of a message from a leader of the current term or a higher one.
     pub(super) fn hear_leader(&mut self, from: NodeId, term: Term, stamp: u64, out: &mut Output) {
         assert!(term >= self.term, "a deposed leader is not followed");
         if term > self.term {
@@ -87,13 +87,14 @@ impl Raft {
         follower.echo = follower.echo.max(stamp);
     }
 
-    /// A leader gave a sign of life, or agreed with this replica for how long those count.
+    /// Restarts the stickiness period and the election timer. Called for each message from the leader, and again after appending entries,
+    /// which may have changed the period.
     fn stay_loyal(&mut self) {
         self.loyal_until = self.now + self.loyalty();
         self.campaign_at = self.now + self.waits();
     }
 
-    /// Where the leader should probe instead, if the log does not agree at `prev`.
+    /// The index and term that the leader should probe next, if the log does not match at `prev`.
     fn disagreement(&self, prev: Index, prev_term: Term) -> Option<(Index, Term)> {
         if self.agrees_at(prev, prev_term) {
             return None;
@@ -105,7 +106,7 @@ impl Raft {
         Some((probe, term))
     }
 
-    /// Entries are appended only where the entry before them is the leader's. Every leader has what is committed.
+    /// Raft's consistency check: whether the entry at `prev` matches the leader's. Committed entries always do.
     fn agrees_at(&self, prev: Index, prev_term: Term) -> bool {
         if mutant::on(Mutant::AppendUnchecked) && prev <= self.log.last_index() {
             return true;
@@ -113,7 +114,8 @@ impl Raft {
         prev <= self.commit || self.log.term_at(prev) == Some(prev_term)
     }
 
-    /// Appends what is new of a vetted run that agrees at its start; cuts what contradicts it.
+    /// Appends the new entries of `run`, truncating any that conflict. `run` must have passed validation and the consistency check. Returns
+    /// true if anything was appended.
     fn take_entries(&mut self, mut run: &[u8], out: &mut Output) -> bool {
         while !run.is_empty() {
             let e = entry::read_unchecked(run).expect("the run was verified");
@@ -139,12 +141,12 @@ impl Raft {
         true
     }
 
-    /// Only an entry that contradicts cuts: what a late message does not speak of stays.
+    /// Only a conflict truncates the log. Entries beyond the end of a delayed message are kept.
     fn keeps_behind(&self, index: Index) -> bool {
         index >= self.log.last_index() || !mutant::on(Mutant::CutWithoutConflict)
     }
 
-    /// Who does not lead goes by the time in the newest entry, from the moment at which it came.
+    /// Sets the follower's replicated clock to the time of the newest entry, which has just arrived.
     pub(super) fn follow_newest_time(&mut self) {
         let newest = self.log.last_time();
         if mutant::on(Mutant::ClockOfItsOwn) {
@@ -163,7 +165,7 @@ impl Raft {
         out.persist.push(Persist::Truncate { from });
     }
 
-    /// Hands out to the journal what was appended, run by run.
+    /// Emits the new entries to the WAL, with one record for each contiguous run.
     pub(super) fn emit_entries(&mut self, out: &mut Output) {
         let last = self.log.last_index();
         while self.durability.emitted() < last {
@@ -177,7 +179,7 @@ impl Raft {
 
     pub(super) fn flush_follower(&mut self, out: &mut Output) {
         let durable = self.may_acknowledge_to();
-        // Nobody hears of a term that this node could forget.
+        // A reply must not reveal a term that this node could lose in a crash.
         let hold = if self.durability.vote_is_durable() { Hold::Now } else { Hold::AfterSync };
         let Role::Follower(follower) = &mut self.role else { return };
         let Some(leader) = follower.leader else { return };
@@ -212,7 +214,7 @@ impl Raft {
         }
     }
 
-    /// A follower acknowledges nothing that its disk could forget.
+    /// A follower acknowledges only durable entries.
     fn may_acknowledge_to(&self) -> Index {
         let early = mutant::on(Mutant::AckBeforeSync);
         if early { self.durability.emitted() } else { self.durability.durable() }
@@ -240,7 +242,7 @@ impl Raft {
     }
 }
 
-/// New entries are acknowledged when they are durable; a heartbeat, or what was here already, at once.
+/// Heartbeats and duplicate entries are acknowledged immediately, and new entries once they are durable.
 fn is_acknowledged_at_once(appended: bool) -> bool {
     !appended || mutant::on(Mutant::AckBeforeSync)
 }

@@ -1,7 +1,8 @@
 //! A log that begins as a copy of another group's: the Raft side of a shard split.
 //!
-//! The child's replica *adopts* a snapshot and entries that its parent has committed, with their indexes, terms and times. It is no
-//! member of any configuration in them, so it never campaigns. After the cut it appends one entry that names the child's members.
+//! The child's replica *adopts* a snapshot and entries that its parent has committed, with their indexes, terms and times. It is not a
+//! member of any configuration in them, so it never campaigns. After the *cut*, the parent's `SPLIT` entry, it appends one entry that names
+//! the child's members.
 //!
 //! # Safety
 //!
@@ -23,12 +24,12 @@ impl Raft {
         self.configuration().has_replica(self.node, self.incarnation)
     }
 
-    /// Whether a snapshot has arrived whole, and is not installed yet. The log takes no entries meanwhile.
+    /// Whether a snapshot is fully received but not yet installed. The log accepts no entries meanwhile.
     pub fn is_installing(&self) -> bool {
         self.installing.is_some()
     }
 
-    /// The number of bytes that have arrived of the snapshot that [`Raft::receiving`] names, until it is whole.
+    /// The bytes received so far of the snapshot that [`Raft::receiving`] names, while it is incomplete.
     pub fn received(&self) -> u64 {
         match &self.role {
             Role::Follower(follower) => follower.receiving.map_or(0, |it| it.received),
@@ -105,7 +106,7 @@ impl Raft {
         }
     }
 
-    /// Ends this leader's term, and campaigns for the next one at once. It has no lease from here on, so nobody has to stay loyal.
+    /// Steps down and immediately campaigns for the next term. That ends the lease, so voters may ignore leader stickiness.
     pub fn renew_term(&mut self, now: Time, out: &mut Output) {
         self.advance(now);
         assert!(self.is_leader(), "only a leader can give its lease up");

@@ -1,4 +1,4 @@
-//! Leading: proposals, answers, commit, hand-over.
+//! The leader's logic: proposals, append replies, commit and leadership transfer.
 
 use super::output::Output;
 use super::progress::{Due, Progress, ProgressState, Sending};
@@ -15,12 +15,11 @@ use wire::{Kind, peer};
 const LOG_SLACK_DIVISOR: usize = 16;
 
 impl Raft {
-    /// Appends an entry to the log in memory; it leaves with the next [`Raft::flush`]. `time` is the
-    /// group's replicated clock, which never goes back: a lower one is raised to the last entry's.
+    /// Appends an entry to the in-memory log, to be sent by the next [`Raft::flush`]. `time` is a reading of the group's replicated clock.
+    /// It is raised to the last entry's time if it is lower, so entry times never decrease.
     ///
     /// # Errors
-    /// [`Refused::NotLeader`], or [`Refused::Busy`] while too much is uncommitted or leadership is being
-    /// handed over.
+    /// [`Refused::NotLeader`], or [`Refused::Busy`] at the limit on uncommitted bytes or during a leadership transfer.
     #[inline]
     pub fn propose(
         &mut self,
@@ -33,8 +32,8 @@ impl Raft {
         Ok(self.append(kind, principal, time, payload))
     }
 
-    /// The same for an entry of the leader's own, at what the group's clock shows: there is room for it when clients
-    /// have used up theirs.
+    /// Proposes an internal entry at the current replicated time. Internal entries have reserved space, so they are accepted when client
+    /// entries are at their limit.
     ///
     /// # Errors
     /// As [`Raft::propose`].
@@ -43,7 +42,7 @@ impl Raft {
         Ok(self.append(kind, 0, self.clock.read(now), payload))
     }
 
-    /// Whether clients' entries fill their limit.
+    /// Whether client proposals are refused as busy: the limit on uncommitted bytes is reached, or a transfer is in progress.
     pub fn is_full(&self) -> bool {
         self.check_room(ENTRY_HEADER_BYTES, self.limits.uncommitted) == Err(Refused::Busy)
     }
@@ -52,8 +51,8 @@ impl Raft {
         self.check_room(0, self.limits.uncommitted + self.limits.uncommitted_own)
     }
 
-    /// Whether there is room for an entry of so many bytes. One alone may be larger than the limit, but none goes past
-    /// it beside others: it would take the leader's own room.
+    /// Checks that an entry of size `bytes` may be proposed. It may exceed `limit` only if no other entry is uncommitted. Otherwise it
+    /// would use the space reserved for internal entries.
     fn check_room(&self, bytes: usize, limit: usize) -> Result<(), Refused> {
         let Role::Leader(leader) = &self.role else { return Err(Refused::NotLeader) };
         let held = self.log.bytes_after(self.commit);
@@ -76,12 +75,12 @@ impl Raft {
         header.index
     }
 
-    /// Appends an entry that consensus itself makes, at what the group's clock shows here.
+    /// Appends an entry that Raft itself generates, at the current replicated time.
     pub(super) fn append_own(&mut self, kind: Kind, payload: &[u8]) -> Index {
         self.append(kind, 0, self.own_entry_time(), payload)
     }
 
-    /// Every entry carries what its leader's clock shows, a term's first one too.
+    /// Every entry carries the leader's current clock reading, including the first entry of a term.
     fn own_entry_time(&self) -> Elapsed {
         let past = mutant::on(Mutant::TermOpensInThePast);
         if past { Elapsed::ZERO } else { self.clock.read(self.now) }
@@ -110,7 +109,7 @@ impl Raft {
             making: None,
         });
         if next == Index::ZERO.next() {
-            // Whoever joins later learns from the log alone who founded the group.
+            // Record the initial members, so that replicas that join later learn them from the log.
             self.append_members(&self.configuration().clone());
         } else {
             self.append_own(kind::NOOP, &[]);
@@ -125,7 +124,7 @@ impl Raft {
         let (now, next_beat) = (self.now, self.next_beat());
         let Role::Leader(leader) = &self.role else { return };
         if !self.is_alone() && now >= self.quorum_lost_at(leader) {
-            // Cut off: a new leader may be elected any time now. Clients look for it.
+            // The quorum is lost, and a new leader may be elected. Step down so that clients look for it.
             self.become_follower(self.term, None);
             self.tell(out);
             return;
@@ -160,7 +159,7 @@ impl Raft {
         out: &mut Output,
     ) {
         if !self.configuration().has_replica(from, Incarnation(m.incarnation)) {
-            // A node keeps one replica of a group: if it is another one, the member is not there.
+            // A node has at most one replica per group, so a reply from another incarnation means that the member is gone.
             self.on_absent(from, Time(m.sent_at));
             return self.dismiss(from, Incarnation(m.incarnation), out);
         }
@@ -199,7 +198,7 @@ impl Raft {
         self.confirm();
     }
 
-    /// Commits what a majority has durably, if it is of this term; that takes all before it along.
+    /// Commits up to the highest index that is durable on a majority, if that entry is of the current term.
     pub(super) fn advance_commit(&mut self, out: &mut Output) {
         let Role::Leader(leader) = &self.role else { return };
         let index = self.majority_matched(leader);
@@ -222,7 +221,7 @@ impl Raft {
         self.is_voter() || mutant::on(Mutant::RemovedLeaderCounts)
     }
 
-    /// A leader's own log counts as far as its disk has it, like a follower's.
+    /// The leader's own match index. As for a follower, only durable entries count.
     fn own_matched(&self) -> Index {
         let early = mutant::on(Mutant::OwnAckBeforeSync);
         if early { self.durability.emitted() } else { self.durability.durable() }
@@ -238,13 +237,12 @@ impl Raft {
         own
     }
 
-    /// Whether this leader has committed an entry of its own term: then it knows what is committed.
+    /// Whether this leader has committed an entry of its own term. Only then is its commit index known to be current.
     pub(super) fn has_committed_in_term(&self, leader: &Leader) -> bool {
         self.commit >= leader.opened
     }
 
-    /// The caller applied everything up to `index`: what lies below may leave memory, but for what
-    /// followers that lag a little may still need.
+    /// Reports that the entries up to `index` are applied. They may be dropped from memory, except for a tail kept for lagging followers.
     pub fn on_applied(&mut self, index: Index) {
         assert!(index <= self.commit, "only what is committed is applied");
         if index <= self.applied {
@@ -267,7 +265,7 @@ impl Raft {
         self.log.drop_to(upto);
     }
 
-    /// What followers that are being caught up still need begins after this index.
+    /// The index after which responsive followers still need entries to catch up.
     fn pinned_from(&self) -> Index {
         let Role::Leader(leader) = &self.role else { return self.applied };
         let patience = self.election_timeout_max;
@@ -280,8 +278,8 @@ impl Raft {
         leader.followers.iter().filter_map(needs).min().unwrap_or(self.applied)
     }
 
-    /// Hands leadership over to `to`: once it has everything, it is asked to campaign at once. Until then, or
-    /// until the longest election timeout has passed, nothing is proposed.
+    /// Starts a leadership transfer. Once `to` has the whole log, it is sent `TimeoutNow`. Proposals are refused until this leader steps
+    /// down or the maximum election timeout has passed.
     pub fn transfer(&mut self, now: Time, to: NodeId, out: &mut Output) {
         self.advance(now);
         let until = now + self.election_timeout_max;
@@ -294,13 +292,13 @@ impl Raft {
         self.tell(out);
     }
 
-    /// Whether leadership is being handed over.
+    /// Whether a leadership transfer is in progress.
     pub fn is_handing_over(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.transfer.is_some())
     }
 
-    /// Who could lead at once: the voters that are heard and replicate, and lack at most `lag_max` bytes of
-    /// entries.
+    /// The possible targets of a leadership transfer: voters in the `Replicate` state that have replied recently and lag by at most
+    /// `lag_max` bytes.
     pub fn successors(&self, now: Time, lag_max: u64) -> impl Iterator<Item = &Progress> {
         self.progress().iter().filter(move |follower| {
             follower.counts()
@@ -311,8 +309,8 @@ impl Raft {
     }
 }
 
-/// Heartbeats fall on multiples of their interval, so that the groups of an engine beat together and their
-/// messages share a send.
+/// The time of the next heartbeat. It is a multiple of the interval, so that the heartbeats of all groups of an engine share one network
+/// write.
 pub(super) fn next_beat(now: Time, heartbeat: Duration) -> Time {
     let every = u64::try_from(heartbeat.as_nanos()).expect("a heartbeat is short");
     assert!(every > 0, "a heartbeat comes now and then, and not all the time");
@@ -320,7 +318,7 @@ pub(super) fn next_beat(now: Time, heartbeat: Duration) -> Time {
 }
 
 impl Progress {
-    /// A learner's log counts for nothing.
+    /// A learner does not count towards the commit quorum.
     fn counts_for_commit(&self) -> bool {
         self.counts() || mutant::on(Mutant::LearnerCounts)
     }
@@ -328,7 +326,7 @@ impl Progress {
     fn on_agreed(&mut self, index: Index, echo: Time, first: Index) {
         self.on_matched(index);
         match self.state {
-            // An answer to an older question says nothing about this one.
+            // A reply to a message sent before this probe does not answer it.
             ProgressState::Probe(_) if echo >= self.floor => self.replicate(),
             ProgressState::Snapshot(_) if self.matched.next() >= first => {
                 self.probe(self.matched.next(), Due::Now);
@@ -337,8 +335,8 @@ impl Progress {
         }
     }
 
-    /// A snapshot that does not come further is sent again from where it stood; one that is all there and
-    /// not installed is asked after by its last piece.
+    /// Resumes a stalled snapshot transfer from the last acknowledged byte. If the follower has all of it but has not reported installing
+    /// it, resends the last byte to prompt a reply.
     fn retry_snapshot(&mut self, now: Time, patience: Duration, total: u64) {
         if let ProgressState::Snapshot(Sending::Pieces { received, sent, moved_at, .. }) =
             &mut self.state

@@ -1,4 +1,4 @@
-//! The log in memory: entries as they are on wire and disk, side by side in pooled chunks.
+//! The in-memory log. Entries are stored back to back in pooled chunks, in their wire and disk format.
 //!
 //! ```text
 //!  base            first                        last
@@ -7,16 +7,15 @@
 //!  [ gone           ][ chunk 7      ][ chunk 8      ][ chunk 9 ..... free ]
 //! ```
 //!
-//! `places` says for each index in which chunk and where it begins, so that any entry is one look-up
-//! away, and any range that lies in one chunk (a run) is one slice: a message and a journal record are
-//! copied from it as they are. What was applied is dropped from the front, and its chunks are
-//! used again, so that the steady state allocates nothing.
+//! `places` maps each index to a chunk and an offset, so finding an entry takes one lookup. A *run* is a range of entries within one chunk.
+//! It is a single slice, which is copied unchanged into messages and WAL records. Applied entries are dropped from the front and their
+//! chunks are reused, so the steady state allocates nothing.
 //!
 //! # Invariants
 //!
-//! - Indexes have no gap; terms never fall; the base is the entry just before the first.
+//! - Indexes are consecutive, and terms never decrease. The *base* is the entry just before the first one in memory.
 //! - An entry never straddles two chunks. One larger than a chunk gets a chunk of its own.
-//! - The configurations are those of the entries in memory, and the one that held at the base.
+//! - The configurations are those of the entries in memory, and the one in effect at the base.
 
 use super::configuration::{Configuration, Configurations};
 use crate::entry::{self, ENTRY_HEADER_BYTES, Entry, EntryHeader, kind};
@@ -27,10 +26,10 @@ use alloc::vec::Vec;
 
 /// The size of a chunk, in bytes.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// Empty chunks that a log keeps for later.
+/// The maximum number of empty chunks kept for reuse.
 const CHUNKS_SPARE_MAX: usize = 4;
 
-/// A group's log, as far as it is in memory.
+/// The in-memory part of a group's log.
 #[cfg_attr(test, derive(Clone))]
 pub struct Log {
     chunk_bytes: usize,
@@ -40,7 +39,8 @@ pub struct Log {
     places: VecDeque<Location>,
     base: Mark,
     last: Mark,
-    /// Bytes of all entries ever, up to the base and up to the last: distances are differences.
+    /// The cumulative size of all entries up to the base, in bytes. `last_end` is the same up to the last entry, so the size of a range is
+    /// a subtraction.
     base_end: u64,
     last_end: u64,
     spare: Vec<Vec<u8>>,
@@ -55,13 +55,13 @@ struct Chunk {
 
 #[derive(Clone, Copy)]
 struct Location {
-    /// Where the entry begins, counted over all entries ever.
+    /// The cumulative size of all earlier entries, including dropped ones, in bytes.
     begin: u64,
     chunk: u32,
     offset: u32,
 }
 
-/// What is known of an entry that may be gone.
+/// An entry's metadata, which is kept even if the entry is dropped from memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Mark {
     index: Index,
@@ -113,38 +113,37 @@ impl Log {
         self.last.term
     }
 
-    /// The group's clock at the last entry. After a snapshot it is what
-    /// [`Raft::raise_time`](super::Raft::raise_time) was told.
+    /// The replicated time of the last entry. After a snapshot is restored, [`Raft::raise_time`](super::Raft::raise_time) supplies it.
     pub fn last_time(&self) -> Elapsed {
         self.last.time
     }
 
-    /// Who belongs to the group by the newest entry that says so, committed or not.
+    /// The newest configuration, committed or not.
     pub fn configuration(&self) -> &Configuration {
         &self.configurations.newest().1
     }
 
-    /// Where [`Log::configuration`] was said, or an index after it up to which nothing else was.
+    /// The index of the entry that set [`Log::configuration`], or of a snapshot that includes that entry.
     pub fn configuration_index(&self) -> Index {
         self.configurations.newest().0
     }
 
-    /// Who belonged to the group at `index`, which is in memory or just before.
+    /// The configuration in effect at `index`, which must be in memory or be the base.
     pub fn configuration_at(&self, index: Index) -> &Configuration {
         &self.configurations.at(index).1
     }
 
-    /// Who belonged to the group before [`Log::configuration`].
+    /// The configuration that preceded [`Log::configuration`].
     pub(super) fn configuration_before(&self) -> &Configuration {
         self.configurations.before_newest()
     }
 
-    /// Says who belongs to the group where the log begins.
+    /// Sets the configuration at the log's base, if it is unknown.
     pub(super) fn found(&mut self, configuration: Configuration) {
         self.configurations.found(self.base.index, configuration);
     }
 
-    /// A planted bug: nothing is left but what a base at zero is told anew.
+    /// Discards every configuration after the base. Used only by a planted bug.
     pub(super) fn forget_configurations(&mut self) {
         let base = self.configurations.at(self.base.index).1.clone();
         self.configurations.reset(self.base.index, base);
@@ -182,8 +181,8 @@ impl Log {
         &self.chunk(a.chunk).bytes[start..start + length]
     }
 
-    /// The last index of the run that begins at `first`, is at most `bytes_max` long (but has an
-    /// entry) and goes up to `last` at most.
+    /// The last index of the longest run that starts at `first`, ends at or before `last`, and fits in `bytes_max`. A run always has at
+    /// least one entry.
     pub fn run_end(&self, first: Index, last: Index, bytes_max: usize) -> Index {
         let start = self.place(first).expect("a run begins in memory");
         assert!(first <= last && last <= self.last.index, "a run ends in memory");
@@ -203,7 +202,7 @@ impl Log {
         Index(low)
     }
 
-    /// Bytes of the entries after `after`, as far as they are in memory.
+    /// The size of the in-memory entries after `after`, in bytes.
     pub fn bytes_after(&self, after: Index) -> u64 {
         if after < self.base.index {
             return self.last_end - self.base_end;
@@ -211,12 +210,12 @@ impl Log {
         self.last_end - self.end(after.min(self.last.index))
     }
 
-    /// Bytes of the entries after `after` up to `upto`, as far as they are in memory.
+    /// The size of the in-memory entries after `after` and up to `upto`, in bytes.
     pub fn bytes_between(&self, after: Index, upto: Index) -> u64 {
         self.bytes_after(after).saturating_sub(self.bytes_after(upto))
     }
 
-    /// The highest index that can be dropped such that at least `bytes` are kept, if there are as many.
+    /// The highest index that can be dropped while keeping at least `bytes`. Returns the base if the log is smaller than that.
     pub(super) fn kept_from(&self, bytes: usize) -> Index {
         let keep = self.last_end.saturating_sub(bytes as u64);
         let count = self.places.partition_point(|p| p.begin <= keep);
@@ -224,25 +223,25 @@ impl Log {
         Index(self.base.index.0 + (count as u64).saturating_sub(1))
     }
 
-    /// `append` alone, for `cargo bench`.
+    /// Exposes `append` to `cargo bench`.
     #[cfg(feature = "simulator")]
     pub fn append_one(&mut self, header: &EntryHeader, payload: &[u8]) {
         self.append(header, payload);
     }
 
-    /// `drop_to` alone, for `cargo bench`.
+    /// Exposes `drop_to` to `cargo bench`.
     #[cfg(feature = "simulator")]
     pub fn drop_upto(&mut self, upto: Index) {
         self.drop_to(upto);
     }
 
-    /// The last index up to `index` whose term is at most `term`, unless it is gone.
+    /// The last index up to `index` whose term is at most `term`, unless it is before the base.
     pub(super) fn last_with_term_at_most(&self, index: Index, term: Term) -> Option<Index> {
         let index = index.min(self.last.index);
         if index < self.base.index || self.base.term > term {
             return None;
         }
-        // Terms never fall: `low` is at most `term`, `high` is not.
+        // Terms never decrease. The term at `low` is at most `term`; `high` has a higher term or is past `index`.
         let (mut low, mut high) = (self.base.index.0, index.0 + 1);
         while high - low > 1 {
             let middle = low + (high - low) / 2;
@@ -252,7 +251,6 @@ impl Log {
         Some(Index(low))
     }
 
-    /// Appends an entry.
     #[inline(always)]
     pub(super) fn append(&mut self, header: &EntryHeader, payload: &[u8]) {
         assert_eq!(header.index, self.last.index.next(), "the log has no gap");
@@ -296,7 +294,7 @@ impl Log {
         }
     }
 
-    /// Cuts the entries from `from` on.
+    /// Removes the entries at and after `from`.
     pub(super) fn truncate(&mut self, from: Index) {
         assert!(from > self.base.index, "what is gone can't be cut");
         let Some(place) = self.place(from) else { return };
@@ -326,7 +324,7 @@ impl Log {
         let live = self.places.front().map(|p| p.chunk);
         while !self.chunks.is_empty() && live != Some(self.chunk_first) {
             if live.is_none() && self.chunks.len() == 1 {
-                // Nothing points into it: it is as good as new.
+                // No entry is left in the last chunk, so reuse it in place.
                 self.chunks[0].bytes.clear();
                 break;
             }
@@ -336,7 +334,7 @@ impl Log {
         }
     }
 
-    /// Forgets everything: the log continues after (`index`, `term`), where `configuration` holds.
+    /// Discards all entries. The new base is (`index`, `term`), with `configuration` in effect.
     pub(super) fn reset(&mut self, index: Index, term: Term, configuration: Configuration) {
         let time = self.last.time;
         self.places.clear();
@@ -349,7 +347,7 @@ impl Log {
         self.configurations.reset(index, configuration);
     }
 
-    /// What comes next is not before `time`.
+    /// Makes `time` a lower bound for the times of later entries.
     pub(super) fn raise_time(&mut self, time: Elapsed) {
         self.base.time = self.base.time.max(time);
         self.last.time = self.last.time.max(time);
@@ -420,7 +418,7 @@ impl Log {
         self.places.get(self.slot(index)).copied()
     }
 
-    /// Where the entry at `index` ends, counted over all entries ever.
+    /// The cumulative size of all entries up to and including `index`, in bytes.
     fn end(&self, index: Index) -> u64 {
         if index == self.base.index {
             return self.base_end;

@@ -1,70 +1,65 @@
 //! Raft for one group: messages in, outputs out. Commands are opaque bytes.
 //!
-//! [`Raft`] keeps the term, the vote, the log and the role, and decides. It sends nothing and writes
-//! nothing: each call leaves in an [`Output`] what the caller is to journal and to send. It has no
-//! clock: `now` comes with every call, [`Raft::deadline`] says when the next one is wanted. One seed
-//! decides everything that is left to chance.
+//! [`Raft`] owns the term, the vote, the log and the role. It does no I/O: each call fills an [`Output`] with records for the caller to
+//! append to the write-ahead log (WAL) and messages to send. It reads no clock: the caller passes `now`, and [`Raft::deadline`] says when
+//! the next tick is due. All randomness derives from one seed.
 //!
 //! # How it works
 //!
-//! *A turn.* The caller hands in what has arrived ([`Raft::on_message`], [`Raft::propose`], ...) and ends
-//! the turn with [`Raft::flush`]: all that was proposed becomes one journal record and one message to
-//! each follower. The leader's disk works beside the followers': its own log counts for commit
-//! only as far as it is durable.
+//! *Batching.* In each event loop iteration, the caller passes in its inputs ([`Raft::on_message`], [`Raft::propose`], ...) and then calls
+//! [`Raft::flush`], which batches the proposals into one WAL record and one message per follower. The leader writes to its disk in parallel
+//! with the followers, so only the durable part of its own log counts towards a commit.
 //!
-//! *Election.* A follower that hears no leader for a random time asks first whether it would be elected
-//! (pre-vote), so that a node which was cut off does not depose a leader when it returns. Nobody votes
-//! within its loyalty of a leader's last sign of life, nor within it after a restart (it may have
-//! forgotten one); itself it campaigns no sooner. A leader that hears no majority for the longest election
-//! timeout steps down. A term and a vote are durable before anybody hears of them.
+//! *Election.* A follower whose randomized election timeout expires first runs a pre-vote, so that a partitioned node does not depose the
+//! leader when it returns. A replica neither votes nor campaigns during the *stickiness period* after a leader's last message. The same
+//! period follows a restart, because the replica may have forgotten such a message. A leader that does not hear from a majority for the
+//! maximum election timeout steps down. A term and a vote are durable before they are announced.
 //!
-//! *Replication.* Each follower is probed, replicated to, or sent a snapshot: see [`progress`]. Messages
-//! may be lost, doubled and reordered: a heartbeat carries the index before what the leader would send
-//! next, so that whatever was lost shows with the next heartbeat. A refusal names index and term, and
-//! both sides skip what can't agree.
+//! *Replication.* The leader probes each follower, streams entries to it, or sends it a snapshot: see [`progress`]. Messages may be lost,
+//! duplicated and reordered. A heartbeat carries the index before the next entry to send, so the next heartbeat reveals any loss. A
+//! rejection includes an index and a term, which let both sides skip entries that cannot match.
 //!
-//! *Commit.* Only an entry of the leader's own term is committed by counting; it takes all before it
-//! along (figure 8 of the paper). So a new leader opens its term with an empty entry.
+//! *Commit.* A leader commits by counting replicas only for entries of its own term. Earlier entries are committed with them (figure 8 of
+//! the paper), so a new leader starts its term with an empty entry.
 //!
-//! *Membership.* Who belongs to the group is an entry of the log and holds from its append on, see
-//! [`configuration`]; one replica a change, see [`change`]. A learner gets everything and counts for
-//! nothing. Any replica answers a candidate, since it may lag behind the change that added it: what is counted is
-//! decided by the candidate, by node and incarnation. A learner campaigns only when its newer log blocks a candidate that
-//! takes it for a voter, and leads only until its first entry is committed.
+//! *Membership.* A configuration is a log entry that takes effect when it is appended ([`configuration`]). Each change affects one replica
+//! ([`change`]). A learner receives the log but is not part of any quorum. Every replica answers a candidate, even an unknown one, because
+//! it may lack the change that added the candidate. The candidate decides which votes count, by node and incarnation. A learner campaigns
+//! only when its newer log blocks a candidate that considers it a voter, and leads only until its first entry is committed.
 //!
-//! *Reads.* Every message of a leader carries a stamp of its own clock, every answer echoes the newest.
-//! The stamp that a majority has echoed is the last moment at which it still led:
-//! [`Raft::confirmed_at`]. It serves both the lease (that moment plus the loyalty, less a margin for drift)
-//! and ReadIndex (that moment is not before the read). See [`Raft::read`].
+//! *Reads.* A leader's messages carry a timestamp from its own clock, and each reply echoes the newest one. The newest timestamp that a
+//! majority has echoed, [`Raft::confirmed_at`], is the last time at which the leader is known to have led. The lease lasts from then for
+//! the stickiness period, less a margin for clock drift. ReadIndex waits until that timestamp reaches the read's arrival time. See
+//! [`Raft::read`].
 //!
-//! *Loyalty* is agreed, since each node's election timeouts are its own: it stands in the entry that names the
-//! members, and is the shortest election timeout of the leader that wrote it. Who has the entry keeps to it, after a
-//! restart too; a lease counts those alone who are known to have it. See [`reads`].
+//! *Leader stickiness* (`loyalty` in the code). Nodes may have different election timeouts, so the stickiness period is replicated in the
+//! configuration entry. It is the minimum election timeout of the leader that set it. A replica with that entry honours the period, even
+//! after a restart, and only replicas known to have the entry count towards a lease. See [`reads`].
 //!
-//! *Durability* is counted in journal positions: see `durability.rs`.
+//! *Durability* is tracked by WAL position: see `durability.rs`.
 //!
 //! # Invariants
 //!
-//! - Election safety: one leader a term at most. Log matching, leader completeness.
-//! - What is committed is never cut; an index is acknowledged only when durable and agreed.
-//! - A leader that asked another to campaign never again answers by lease in that term.
-//! - State of a role lives in the role: a follower has no follower progress.
-//! - Nothing waits without a timer that ends the wait.
-//! - Who belongs to the group is what the log says; no other copy is kept.
+//! - Election safety (at most one leader per term), log matching and leader completeness hold.
+//! - Committed entries are never truncated. A follower acknowledges an index only when it is durable and matches the leader's log.
+//! - A leader that has sent `TimeoutNow` serves no more lease reads in that term.
+//! - Each role owns its state: for example, only a leader has follower progress.
+//! - Every wait has a timeout.
+//! - The log is the only record of the group's membership.
 //!
-//! # Left out, and what it costs
+//! # Not implemented
 //!
-//! - Reading old entries back from the journal: a follower that lags further than the log in memory
-//!   gets a snapshot. Costs a snapshot where a few megabytes of log would have done.
-//! - Telling followers at once that something was committed: they learn it with the next entries or
-//!   heartbeat. Costs them that long in applying; saves a message per write.
-//! - Drift between clocks is bounded by assumption (a tenth), not observed.
+//! - Reading old entries back from the WAL. A follower that needs entries which are no longer in memory gets a snapshot, even if a few
+//!   megabytes of log would be enough.
+//! - Announcing a commit immediately. Followers learn the commit index from the next append or heartbeat. They apply entries later, but
+//!   each write saves a message.
+//! - Measuring clock drift. This module assumes that it is at most 10 %.
 //!
 //! # Sources
 //!
 //! Ongaro and Ousterhout, In Search of an Understandable Consensus Algorithm, 2014. Ongaro, Consensus:
 //! Bridging Theory and Practice, 2014: 3.10 (transfer), 4 (membership), 6.4 (reads), 9.6 (pre-vote).
-//! etcd-io/raft for the shape of the cut and of follower progress.
+//! etcd-io/raft for the design of the interface and of follower progress.
 
 pub mod change;
 mod clock;
@@ -111,43 +106,43 @@ use role::{Follower, Role};
 use wire::peer;
 use wire::random::Random;
 
-/// What a replica is told at its start and never again.
+/// A replica's startup settings.
 #[derive(Clone, Debug)]
 pub struct RaftConfig {
     /// The group.
     pub group: GroupId,
     /// This node.
     pub node: NodeId,
-    /// This replica's life: its data directory's, or another one if it was made to join.
+    /// This replica's incarnation: that of the data directory, or a new one if the replica was created to join an existing group.
     pub incarnation: Incarnation,
-    /// Who founded the group. [`Configuration::UNKNOWN`] where it isn't known: a replica that joins.
+    /// The group's initial members, or [`Configuration::UNKNOWN`] for a replica that joins later.
     pub founders: Configuration,
     /// The shortest time without a leader after which a follower campaigns.
     pub election_timeout_min: Duration,
     /// The longest time without a leader after which a follower campaigns.
     pub election_timeout_max: Duration,
-    /// How often an idle leader is heard; several times within the shortest election timeout.
+    /// The heartbeat interval. It is at most half of the minimum election timeout.
     pub heartbeat: Duration,
     /// How reads are made linearizable.
     pub reads: ReadMode,
-    /// Whether this node is to lead a group that was never led.
+    /// Whether this node is the group's preferred first leader.
     pub preference: Preference,
-    /// Entries in one message, at most, in bytes: what every journal of the group takes at once.
+    /// The maximum bytes of entries in one message. Every member's WAL must accept that much in one append.
     pub append_bytes_max: usize,
-    /// Entries that are not committed yet, at most, in bytes (one alone may go past it).
+    /// The maximum bytes of uncommitted entries. A single entry may exceed it.
     pub uncommitted_bytes_max: usize,
-    /// The newest feature level that this build knows: an entry that raises the group past it is not taken.
+    /// The highest feature level that this build supports. The replica ignores an append that raises the group's level above it.
     pub level_max: Level,
-    /// The seed of everything that is drawn by chance. Another one at each start.
+    /// The random seed, which must differ at each start.
     pub seed: u64,
 }
 
-/// Whether a node is to lead a group that was never led.
+/// Whether a node is the preferred leader of a group that has never had one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Preference {
     /// It campaigns as soon as a majority is connected.
     Preferred,
-    /// It waits its time.
+    /// It waits for its election timeout.
     Ordinary,
 }
 
@@ -156,26 +151,26 @@ pub enum Preference {
 pub enum Message<'a> {
     /// Asks for a vote.
     Vote(peer::Vote),
-    /// Answers a vote.
+    /// The reply to a vote request.
     VoteReply(peer::VoteReply),
     /// Entries, or a heartbeat.
     Append(peer::Append<'a>),
-    /// Answers entries.
+    /// The reply to an append.
     AppendReply(peer::AppendReply),
     /// A piece of a snapshot.
     Snapshot(peer::Snapshot<'a>),
-    /// Answers a piece of a snapshot.
+    /// The reply to a snapshot piece.
     SnapshotReply(peer::SnapshotReply),
     /// Asks this node to campaign.
     TimeoutNow(peer::TimeoutNow),
 }
 
-/// What a replica is to its group.
+/// A replica's Raft role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RoleName {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether it would be elected.
+    /// Runs a pre-vote.
     PreCandidate,
     /// Asks for votes.
     Candidate,
@@ -184,7 +179,7 @@ pub enum RoleName {
 }
 
 impl RoleName {
-    /// The role's name, for people.
+    /// The role's display name.
     pub fn as_str(self) -> &'static str {
         match self {
             RoleName::Follower => "follower",
@@ -195,13 +190,13 @@ impl RoleName {
     }
 }
 
-/// Why something was not proposed.
+/// The reason why a proposal was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refused {
-    /// Another replica leads, or none.
+    /// This replica is not the leader.
     #[error("this replica is not the shard's leader")]
     NotLeader,
-    /// Too much is uncommitted, or leadership is being handed over.
+    /// The limit on uncommitted bytes is reached, or a leadership transfer is in progress.
     #[error("the shard cannot accept more entries right now; try again")]
     Busy,
 }
@@ -225,35 +220,35 @@ pub struct Raft {
     log: Log,
     commit: Index,
     applied: Index,
-    /// The newest snapshot of this replica stands for this index.
+    /// The last index included in this replica's newest snapshot.
     snapshot: Index,
     durability: Durability,
     role: Role,
-    /// No vote before this moment: a leader was heard a short while ago, or may have been.
+    /// The end of the stickiness period. Until then a leader's lease may depend on this replica not voting.
     loyal_until: Time,
-    /// This replica's present election timeout, drawn anew for each campaign.
+    /// The current election timeout, randomized again for each campaign.
     timeout: Duration,
     campaign_at: Time,
-    /// A snapshot has come in whole and is being saved and restored.
+    /// The index and term of a fully received snapshot that is being saved and restored.
     installing: Option<(Index, Term)>,
     /// The entries after this index stay in memory, for a split.
     pinned: Option<Index>,
-    /// The nodes to which a link stands.
+    /// The connected peers.
     links: Vec<NodeId>,
-    /// The leader that was told last.
+    /// The term and leader last reported in an `Event::Leader`.
     told: (Term, Option<NodeId>),
     /// The newest `now`.
     now: Time,
     limits: Limits,
 }
 
-/// A replica is as loyal as was agreed, and never less than its own shortest election timeout.
+/// The stickiness period: the one in the configuration, but at least the replica's own minimum election timeout.
 fn loyalty(own: Duration, agreed: &Configuration) -> Duration {
     let trusted = mutant::on(Mutant::UnequalTimeoutsTrusted);
     if trusted { own } else { own.max(agreed.loyalty()) }
 }
 
-/// The log goes on as it was, with the members that it names.
+/// Returns the restored log with its configurations. A log that starts at index 1 gets the initial members as its base.
 fn remembered_log(restored: PersistentState, founders: Configuration) -> Log {
     let mut log = restored.log;
     if mutant::on(Mutant::RestartForgetsMembers) {
@@ -265,21 +260,21 @@ fn remembered_log(restored: PersistentState, founders: Configuration) -> Log {
     log
 }
 
-/// A restart remembers whom this node voted for.
+/// A node's vote survives a restart.
 fn remembers_vote() -> bool {
     !mutant::on(Mutant::ForgetVote)
 }
 
-/// A restarted node may have forgotten a leader that counts on it, unless its group was never led.
+/// A restarted node may vote immediately only if its group has never had a leader. Otherwise a lease may still depend on it.
 fn may_vote_at_once(term: Term, last: Index) -> bool {
     let never_led = term == Term::ZERO && last == Index::ZERO;
     never_led || mutant::on(Mutant::RestartVotesAtOnce)
 }
 
-/// The limits of [`crate::limits`] that concern a group, in bytes; a test has smaller ones.
+/// The per-group limits from [`crate::limits`], in bytes except for `learner_lag`, which counts entries. Tests use smaller values.
 #[derive(Clone, Copy)]
 struct Limits {
-    /// By clients' entries, and by the leader's own beside them.
+    /// The limit on uncommitted client entries. The leader's internal entries may use `uncommitted_own` in addition.
     uncommitted: usize,
     uncommitted_own: usize,
     log_kept: usize,
@@ -291,7 +286,7 @@ struct Limits {
     learner_lag: u64,
 }
 
-/// Of what may be uncommitted, one part in so many is the leader's own at most.
+/// The reserve for the leader's internal entries is at most the total limit on uncommitted bytes divided by this.
 const OWN_SHARE_DIVISOR: usize = 8;
 
 const LIMITS: Limits = Limits {
@@ -307,7 +302,7 @@ const LIMITS: Limits = Limits {
 };
 
 impl Limits {
-    /// Those of a group whose journals take so much at once, and hold so much that is uncommitted. In bytes.
+    /// The limits for a group whose WALs accept `append_max` bytes per append and `uncommitted_max` uncommitted bytes.
     fn of(append_max: usize, uncommitted_max: usize) -> Limits {
         let most = (LIMITS.uncommitted + LIMITS.uncommitted_own).min(uncommitted_max);
         let own = LIMITS.uncommitted_own.min(most / OWN_SHARE_DIVISOR);
@@ -321,10 +316,10 @@ impl Limits {
 }
 
 impl Raft {
-    /// A replica that remembers what `restored` holds.
+    /// Creates a replica from its restored state.
     ///
-    /// A group that was never led (term zero, no entry) may be led at once; otherwise nobody gets a vote
-    /// within the shortest election timeout, since a leader may count on what was forgotten.
+    /// A group that has never had a leader (term zero, empty log) may elect one immediately. Otherwise the replica grants no vote for one
+    /// stickiness period, because a leader's lease may depend on a reply sent before the restart.
     pub fn new(config: RaftConfig, restored: PersistentState, now: Time) -> Raft {
         assert!(config.election_timeout_min <= config.election_timeout_max);
         assert!(config.heartbeat > Duration::ZERO);
@@ -350,7 +345,7 @@ impl Raft {
         let last = log.last_index();
         let clock = Clock::new(log.last_time(), now);
         let term = restored_term.max(log.last_term());
-        // A term learned from an entry alone was not voted in.
+        // The stored vote does not apply to a later term that is known only from an entry.
         let vote = restored_vote.filter(|_| term == restored_term && remembers_vote());
         let loyalty = loyalty(config.election_timeout_min, configuration);
         let silence = if may_vote_at_once(term, last) { Duration::ZERO } else { loyalty };
@@ -377,7 +372,7 @@ impl Raft {
             role: Role::Follower(Follower::new(None, commit)),
             loyal_until: now + silence,
             timeout,
-            // Even alone: a leader that removed itself may have led until a moment ago.
+            // Even a sole voter waits: a leader that removed itself may have led until just now.
             campaign_at: now + if alone { silence } else { patience },
             installing: None,
             pinned: None,
@@ -393,8 +388,7 @@ impl Raft {
         self.limits = Limits::of(append_bytes_max, uncommitted_bytes_max);
     }
 
-    /// Time passed: due at [`Raft::deadline`] at the latest. What it leads to leaves with the next
-    /// [`Raft::flush`].
+    /// Handles expired timers. Call it no later than [`Raft::deadline`], and then call [`Raft::flush`] to send the resulting messages.
     pub fn on_tick(&mut self, now: Time, out: &mut Output) {
         self.advance(now);
         match &self.role {
@@ -408,7 +402,7 @@ impl Raft {
                     _ => self.become_follower(self.term, None),
                 }
             }
-            // What is being installed can't be interrupted by leading.
+            // A replica must not become leader while it installs a snapshot.
             _ if self.installing.is_some() => self.campaign_at = now + self.timeout,
             _ => self.campaign_first(out),
         }
@@ -416,7 +410,7 @@ impl Raft {
         self.check();
     }
 
-    /// When [`Raft::on_tick`] is wanted, at the latest.
+    /// The time by which [`Raft::on_tick`] must be called.
     pub fn deadline(&self) -> Time {
         match &self.role {
             Role::Leader(leader) => self.deadline_leader(leader),
@@ -424,7 +418,7 @@ impl Raft {
         }
     }
 
-    /// A message came in. It may be late, lost, doubled; it may not be forged.
+    /// Handles a peer's message. Messages may be delayed, lost or duplicated, but must be authentic.
     pub fn on_message(&mut self, now: Time, from: NodeId, message: Message<'_>, out: &mut Output) {
         self.advance(now);
         assert!(from != self.node, "nobody sends to itself");
@@ -441,7 +435,7 @@ impl Raft {
         self.check();
     }
 
-    /// The link to a peer stands (anew): whatever was on its way may be lost.
+    /// Reports that a peer has connected or reconnected. Messages in flight may have been lost.
     pub fn on_peer_up(&mut self, now: Time, peer: NodeId, out: &mut Output) {
         self.advance(now);
         self.links.retain(|node| *node != peer);
@@ -460,31 +454,31 @@ impl Raft {
         self.check();
     }
 
-    /// The link to a peer is gone.
+    /// Reports that a peer has disconnected.
     pub fn on_peer_down(&mut self, now: Time, peer: NodeId) {
         self.advance(now);
         self.links.retain(|node| *node != peer);
         self.reprobe(peer);
     }
 
-    /// So long after a leader's sign of life this replica votes for no other: what was agreed, and never less than
-    /// its own shortest election timeout.
+    /// The stickiness period, for which this replica grants no vote after a leader's message. It comes from the configuration, but is at
+    /// least this replica's minimum election timeout.
     fn loyalty(&self) -> Duration {
         loyalty(self.election_timeout_min, self.configuration())
     }
 
-    /// How long it waits for a leader's sign of life before it campaigns.
+    /// The time from a leader's last message until this replica campaigns.
     fn waits(&self) -> Duration {
         self.timeout + (self.loyalty() - self.election_timeout_min)
     }
 
-    /// It campaigns no sooner than it would vote for another.
+    /// The time of the next campaign, which is never within the stickiness period.
     fn campaigns_at(&self) -> Time {
         self.campaign_at.max(self.loyal_until)
     }
 
-    /// Ends a turn: emits what was proposed since the last one, to the journal and to each follower
-    /// that can take it, or the answer that is due to the leader.
+    /// Ends a loop iteration. A leader emits new entries to the WAL and to each follower that can accept them. A follower emits its pending
+    /// replies.
     pub fn flush(&mut self, now: Time, out: &mut Output) {
         self.advance(now);
         match self.role {
@@ -502,13 +496,13 @@ impl Raft {
         self.check();
     }
 
-    /// All of the last [`Output::persist`] is in the journal, in the unit `position` or before.
+    /// Reports that all records of the last [`Output::persist`] are in WAL batches up to `position`.
     pub fn on_appended(&mut self, position: Position) {
         assert!(position > Position::ZERO, "what is appended is in a unit");
         self.durability.on_appended(position);
     }
 
-    /// All units up to `position` are durable.
+    /// Reports that all WAL batches up to `position` are durable.
     pub fn on_synced(&mut self, now: Time, position: Position, out: &mut Output) {
         self.advance(now);
         self.durability.on_synced(position);
@@ -525,13 +519,12 @@ impl Raft {
         self.check();
     }
 
-    /// Whether something of it is journaled and not durable yet.
+    /// Whether this replica has emitted WAL records that are not durable yet.
     pub fn awaits_sync(&self) -> bool {
         self.durability.awaits_sync()
     }
 
-    /// A snapshot of this replica at `index` is durable, as its record in the journal is: the journal no
-    /// longer needs what lies up to there.
+    /// Reports that a local snapshot at `index` and its WAL record are durable. The WAL no longer needs the entries up to `index`.
     pub fn snapshot_made(&mut self, index: Index, term: Term) {
         assert!(index <= self.applied, "a snapshot stands for what was applied");
         if let Some(there) = self.log.term_at(index) {
@@ -540,18 +533,18 @@ impl Raft {
         self.snapshot = self.snapshot.max(index);
     }
 
-    /// The group's replicated clock reads at least `time`, as the snapshot says that was just restored.
+    /// Raises the group's replicated clock to at least `time`, which comes from the snapshot just restored.
     pub fn raise_time(&mut self, time: Elapsed) {
         self.log.raise_time(time);
         self.clock.follow(self.now, self.log.last_time());
     }
 
-    /// What the group's replicated clock shows here.
+    /// This replica's reading of the group's replicated clock.
     pub fn clock(&self, now: Time) -> Elapsed {
         self.clock.read(now)
     }
 
-    /// When it will show `elapsed`, by this node's clock.
+    /// The local time at which the replicated clock reaches `elapsed`.
     pub fn clock_moment(&self, elapsed: Elapsed) -> Time {
         self.clock.moment(elapsed)
     }
@@ -566,7 +559,7 @@ impl Raft {
         self.term
     }
 
-    /// The newest feature level that this replica takes part in.
+    /// The highest feature level that this replica supports.
     pub fn level_max(&self) -> Level {
         self.level_max
     }
@@ -576,18 +569,17 @@ impl Raft {
         self.group
     }
 
-    /// This replica's life.
+    /// This replica's incarnation.
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// Who belongs to the group by the newest entry that says so; [`Raft::change_in_flight`] says whether it
-    /// is committed.
+    /// The newest configuration in the log. [`Raft::change_in_flight`] says whether it is committed.
     pub fn configuration(&self) -> &Configuration {
         self.log.configuration()
     }
 
-    /// The change of members that is appended and not known to be committed.
+    /// The index of the newest configuration, unless it is known to be committed.
     pub fn change_in_flight(&self) -> Option<Index> {
         Some(self.log.configuration_index()).filter(|index| *index > self.commit)
     }
@@ -602,7 +594,7 @@ impl Raft {
         }
     }
 
-    /// Who leads, as far as this replica knows.
+    /// The current leader, if known.
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Leader(_) => Some(self.node),
@@ -626,8 +618,7 @@ impl Raft {
         self.log.first_index()
     }
 
-    /// The last index of the log. It falls when a leader loses its role before what was proposed
-    /// was flushed, and when a follower's log is cut.
+    /// The last index of the log. It decreases when a leader steps down with unflushed proposals, and when a follower truncates its log.
     pub fn last_index(&self) -> Index {
         self.log.last_index()
     }
@@ -648,7 +639,7 @@ impl Raft {
         self.snapshot
     }
 
-    /// The followers as the leader sees them; empty elsewhere.
+    /// The replication progress of each follower. Empty unless this replica is the leader.
     pub fn progress(&self) -> &[Progress] {
         match &self.role {
             Role::Leader(leader) => &leader.followers,
@@ -656,7 +647,7 @@ impl Raft {
         }
     }
 
-    /// What holds between any two inputs.
+    /// Asserts the invariants that hold between any two inputs.
     fn check(&self) {
         let last = self.log.last_index();
         assert!(self.snapshot <= self.applied, "a snapshot stands for what was applied");
@@ -683,7 +674,7 @@ impl Raft {
         self.configuration().is_voter(self.node, self.incarnation)
     }
 
-    /// Whether nobody but this replica votes.
+    /// Whether this replica is the only voter.
     fn is_alone(&self) -> bool {
         self.configuration().majority() == 1 && self.is_voter()
     }

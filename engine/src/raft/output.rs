@@ -1,32 +1,32 @@
-//! What a step asks of its caller, as data.
+//! The effects of a call into Raft, as data.
 
 use super::Log;
 use crate::ids::{Index, NodeId, Term};
 use alloc::vec::Vec;
 use wire::peer;
 
-/// What a step asks of its caller, who empties it after **every** call into Raft: ranges of the log
-/// in here are only good until the next call.
+/// The effects for the caller to carry out. The caller must drain them after **every** call into Raft, because their log ranges are valid
+/// only until the next call.
 ///
-/// **Order**: `persist` first, each into the journal in its order, then one
-/// [`Raft::on_appended`](super::Raft::on_appended) with the position of the last; then the rest.
+/// **Order**: append the `persist` records to the WAL in order, call [`Raft::on_appended`](super::Raft::on_appended) once with the position
+/// of the last, then handle the other fields.
 #[derive(Default)]
 pub struct Output {
-    /// What goes into the journal.
+    /// Records to append to the WAL.
     pub persist: Vec<Persist>,
-    /// What goes to peers.
+    /// Messages to send to peers.
     pub messages: Vec<Outgoing>,
-    /// A piece of a snapshot came in with this message: keep its bytes.
+    /// A snapshot piece from the message just handled. The caller must store its bytes.
     pub install: Option<Install>,
-    /// A follower lags behind the log: make a snapshot and call
-    /// [`Raft::on_snapshot_ready`](super::Raft::on_snapshot_ready). Asked again if that takes long.
+    /// A follower that needs entries which are no longer in memory. The caller must create a snapshot and call
+    /// [`Raft::on_snapshot_ready`](super::Raft::on_snapshot_ready). The request is repeated after a timeout.
     pub snapshot_wanted: Option<NodeId>,
-    /// Things worth telling.
+    /// Events to report.
     pub events: Vec<Event>,
 }
 
 impl Output {
-    /// Whether nothing is asked.
+    /// Whether there are no effects.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.persist.is_empty()
@@ -51,14 +51,14 @@ impl Output {
     }
 }
 
-/// Something worth telling of this replica.
+/// An event that a replica reports to its caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Event {
     /// The leader changed, as far as this replica knows.
     Leader {
         /// The term of that leader.
         term: Term,
-        /// Who leads. `None`: not known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// This replica begins to campaign.
@@ -73,73 +73,73 @@ pub enum Event {
     },
 }
 
-/// A record for the journal.
+/// A record for the WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Persist {
-    /// Entries of the log, one run: [`Log::bytes`] gives their bytes.
+    /// A contiguous run of log entries. [`Log::bytes`] returns their bytes.
     Entries {
-        /// The first.
+        /// The first entry's index.
         first: Index,
-        /// The last.
+        /// The last entry's index.
         last: Index,
-        /// The term of the last.
+        /// The last entry's term.
         last_term: Term,
     },
-    /// The log is cut: nothing at or after `from` counts any more.
+    /// Removes the entries at and after `from`.
     Truncate {
-        /// The first index that is cut.
+        /// The first index to remove.
         from: Index,
     },
-    /// The term, and who has this node's vote in it.
+    /// The current term and this node's vote in it.
     Vote {
         /// The term.
         term: Term,
-        /// Who was voted for.
+        /// The candidate voted for, if any.
         vote: Option<NodeId>,
     },
     /// An installed snapshot, whose file is durable, replaces the log up to `index`.
     Snapshot {
-        /// The index that it stands for.
+        /// The last index included in the snapshot.
         index: Index,
         /// The term of the entry at that index.
         term: Term,
     },
 }
 
-/// When a message may leave.
+/// The condition for sending a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hold {
     /// At once.
     Now,
-    /// When everything persisted so far, this step included, is synced.
+    /// After all WAL records emitted so far, including those of this call, are synced.
     AfterSync,
 }
 
 /// A message to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Outgoing {
-    /// To whom.
+    /// The recipient.
     pub to: NodeId,
-    /// When it may leave.
+    /// The condition for sending it.
     pub hold: Hold,
-    /// What it says.
+    /// The content.
     pub body: Body,
 }
 
-/// What a message says: the wire's message, or where its bytes are.
+/// A message's content: either the wire message, or a reference to bytes in the log or a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Body {
     /// Asks for a vote.
     Vote(peer::Vote),
-    /// Answers a vote.
+    /// The reply to a vote request.
     VoteReply(peer::VoteReply),
     /// Entries of the log, or a heartbeat.
     Append(AppendRange),
-    /// Answers entries.
+    /// The reply to an append.
     AppendReply(peer::AppendReply),
     /// A piece of a snapshot.
     Snapshot(SnapshotPiece),
-    /// Answers a piece of a snapshot.
+    /// The reply to a snapshot piece.
     SnapshotReply(peer::SnapshotReply),
     /// Asks the follower to campaign.
     TimeoutNow(peer::TimeoutNow),
@@ -147,7 +147,7 @@ pub enum Body {
     Leave(peer::Leave),
 }
 
-/// An `Append` whose entries still lie in the log: those after `prev_index` up to `last`, one run.
+/// An `Append` that refers to its entries in the log: one contiguous run, after `prev_index` and up to `last`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AppendRange {
     /// The leader's term.
@@ -160,12 +160,12 @@ pub struct AppendRange {
     pub last: Index,
     /// The leader's commit index.
     pub commit: Index,
-    /// The leader's stamp.
+    /// The leader's timestamp, which the reply echoes.
     pub sent_at: u64,
 }
 
 impl AppendRange {
-    /// The wire's message, its entries in the log's own memory.
+    /// Builds the wire message, which borrows its entries from `log`.
     pub fn message<'a>(&self, log: &'a Log) -> peer::Append<'a> {
         let count = self.last.0 - self.prev_index.0;
         let entries =
@@ -187,28 +187,28 @@ impl AppendRange {
 pub struct SnapshotPiece {
     /// The leader's term.
     pub term: Term,
-    /// The index that the snapshot stands for.
+    /// The last index included in the snapshot.
     pub index: Index,
     /// The term of the entry at that index.
     pub index_term: Term,
-    /// The leader's stamp.
+    /// The leader's timestamp, which the reply echoes.
     pub sent_at: u64,
     /// Where the piece begins, in bytes.
     pub offset: u64,
     /// How long the piece is, in bytes.
     pub length: usize,
-    /// The whole snapshot, in bytes.
+    /// The size of the whole snapshot, in bytes.
     pub total: u64,
 }
 
 impl SnapshotPiece {
-    /// Where the piece's bytes lie in the snapshot.
+    /// The piece's byte range in the snapshot.
     pub fn range(&self) -> core::ops::Range<usize> {
         let start = usize::try_from(self.offset).expect("a snapshot lies in memory");
         start..start + self.length
     }
 
-    /// The wire's message. `bytes` are the snapshot's at [`SnapshotPiece::range`].
+    /// Builds the wire message. `bytes` must be the part of the snapshot at [`SnapshotPiece::range`].
     pub fn message<'a>(&self, bytes: &'a [u8]) -> peer::Snapshot<'a> {
         assert_eq!(bytes.len(), self.length, "the bytes are those of the piece");
         peer::Snapshot {
@@ -223,19 +223,18 @@ impl SnapshotPiece {
     }
 }
 
-/// A piece of a snapshot to keep: the bytes of the message that was just handed in.
+/// A request to store the snapshot piece in the message just handled.
 ///
-/// With `offset` 0 a new snapshot begins and what was kept before is thrown away. The piece that
-/// ends at `total` is the last: the caller then makes the whole durable, restores its state from it
-/// and calls [`Raft::on_snapshot_installed`](super::Raft::on_snapshot_installed).
+/// A piece at `offset` 0 starts a new snapshot, and earlier pieces are discarded. After the piece that ends at `total`, the caller makes
+/// the snapshot durable, restores its state from it, and calls [`Raft::on_snapshot_installed`](super::Raft::on_snapshot_installed).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Install {
-    /// The index that the snapshot stands for.
+    /// The last index included in the snapshot.
     pub index: Index,
     /// The term of the entry at that index.
     pub term: Term,
-    /// Where the piece begins, in bytes: all before it was kept already.
+    /// The piece's offset, in bytes. All earlier bytes are already stored.
     pub offset: u64,
-    /// The whole snapshot, in bytes.
+    /// The size of the whole snapshot, in bytes.
     pub total: u64,
 }

@@ -1,12 +1,12 @@
-//! What a group's replica remembers, put together by replaying the journal in its own order.
+//! A replica's persistent state, rebuilt by replaying the WAL.
 
 use super::{Configuration, Log};
 use crate::entry::{Entry, kind};
 use crate::ids::{Index, NodeId, Term};
 
-/// What the journal holds of one group. Feed it every record of the group, oldest first.
+/// One group's state as recovered from the WAL. Pass it every record of the group, oldest first.
 ///
-/// The journal must have synced what it replays: all of it is taken to be durable.
+/// The WAL must be synced before the replay, because every replayed record is treated as durable.
 pub struct PersistentState {
     pub(super) log: Log,
     pub(super) term: Term,
@@ -27,7 +27,7 @@ impl Default for PersistentState {
     }
 }
 
-/// Why the records of a journal don't make a log. The journal is damaged, or a bug wrote it.
+/// An inconsistency in the replayed records, caused by WAL damage or a bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RestoreError {
     /// Entries are missing before this one.
@@ -35,10 +35,10 @@ pub enum RestoreError {
     Gap {
         /// The entry.
         index: Index,
-        /// The one before it in the journal.
+        /// The one before it in the WAL.
         last: Index,
     },
-    /// Another entry has this index already, and no truncation cut it.
+    /// A different entry already has this index, and was not truncated.
     #[error("entry {index} is in the WAL twice, with different contents")]
     Conflict {
         /// The entry.
@@ -50,13 +50,13 @@ pub enum RestoreError {
         /// The entry.
         index: Index,
     },
-    /// The entry says who belongs to the group, and can't be read.
+    /// A configuration entry cannot be decoded.
     #[error("entry {index} holds a membership that this version cannot read")]
     Members {
         /// The entry.
         index: Index,
     },
-    /// Something is said of a group that has no replica here.
+    /// The WAL has records for a group that has no replica on this node.
     #[error("the WAL has records for this shard, but lists no replica of it on this node")]
     NoReplica,
     /// The term went back, or the vote changed within a term.
@@ -65,18 +65,18 @@ pub enum RestoreError {
         /// The term.
         term: Term,
     },
-    /// What is committed is not there.
+    /// The log ends before the commit index.
     #[error("entry {commit} is committed, but the log ends at entry {last}")]
     Short {
-        /// What is committed.
+        /// The commit index.
         commit: Index,
-        /// Where the log ends.
+        /// The log's last index.
         last: Index,
     },
 }
 
 impl PersistentState {
-    /// An entry. One that is stated again (carried into a newer segment) is ignored.
+    /// Replays an entry. A duplicate, which was copied into a newer segment, is ignored.
     ///
     /// # Errors
     /// [`RestoreError::Gap`], [`RestoreError::Conflict`], [`RestoreError::TermFell`] or
@@ -104,7 +104,7 @@ impl PersistentState {
         Ok(())
     }
 
-    /// The term, and who had the vote in it.
+    /// Replays a term and the vote in it.
     ///
     /// # Errors
     /// [`RestoreError::Vote`].
@@ -117,7 +117,7 @@ impl PersistentState {
         Ok(())
     }
 
-    /// A durable snapshot stands for the log up to `index`.
+    /// Replays the record of a durable snapshot, which replaces the log up to `index`.
     pub fn on_snapshot(&mut self, index: Index, term: Term) {
         if index <= self.snapshot {
             return;
@@ -127,28 +127,28 @@ impl PersistentState {
         if self.log.term_at(index) == Some(term) {
             self.log.drop_to(index);
         } else if index >= self.log.first_index() {
-            // What the log holds at and after this index contradicts what is committed.
+            // Any entries at or after this index conflict with the snapshot, which is committed.
             self.log.reset(index, term, Configuration::UNKNOWN);
         }
     }
 
-    /// What the newest snapshot says of who belongs to the group.
+    /// Sets the configuration stored in the newest snapshot.
     pub fn on_configuration(&mut self, configuration: Configuration) {
         self.log.found(configuration);
     }
 
-    /// Something was known to be committed. It may lie before or after the entries it speaks of.
+    /// Replays a commit index. It may be replayed before or after the entries that it covers.
     pub fn on_commit(&mut self, commit: Index) {
         self.commit = self.commit.max(commit);
     }
 
-    /// The index that the newest snapshot stands for; zero if there is none.
+    /// The last index included in the newest snapshot; zero if there is none.
     #[cfg(test)]
     pub fn snapshot_index(&self) -> Index {
         self.snapshot
     }
 
-    /// Checks the whole, after the last record.
+    /// Validates the state after the last record is replayed.
     ///
     /// # Errors
     /// [`RestoreError::Short`].

@@ -1,4 +1,4 @@
-//! A follower, as its leader sees it.
+//! The leader's record of each follower's replication progress.
 //!
 //! ```text
 //!              agrees                     rejects, link down
@@ -9,54 +9,54 @@
 //!                      +----------------------------------------+
 //! ```
 //!
-//! A new leader is hopeful: each follower starts in Replicate. One that was just added starts in Probe.
+//! A new leader optimistically starts each follower in `Replicate`. A newly added member starts in `Probe`.
 
 use super::configuration::{Member, Suffrage};
 use crate::ids::{Incarnation, Index, NodeId};
 use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Time};
 
-/// So often in a row is it said that a replica is gone before it is believed: a first question may overtake what
-/// made it.
+/// The number of consecutive "no such replica" replies after which the leader believes them. The first probe can arrive before the replica
+/// is created.
 const ABSENT_AFTER: u8 = 3;
 
-/// What the leader knows of one follower.
+/// The replication progress of one follower.
 ///
 /// Invariant: `matched < next`, and `matched` never falls.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
     /// The follower.
     pub node: NodeId,
-    /// With which life it was admitted.
+    /// The incarnation with which this follower joined.
     pub(super) incarnation: Incarnation,
-    /// Whether it counts.
+    /// Voter or learner.
     pub suffrage: Suffrage,
-    /// Up to here its log is durable and agrees with the leader's.
+    /// The match index: up to here, the follower's log is durable and matches the leader's.
     pub matched: Index,
-    /// What to send next.
+    /// The index of the next entry to send.
     pub next: Index,
-    /// How it is sent to.
+    /// The replication state.
     pub state: ProgressState,
-    /// In Replicate: what is on its way begins after this index, or after `matched`.
+    /// In `Replicate`, the entries in flight start after this index or `matched`, whichever is higher.
     pub(super) sent_after: Index,
-    /// The newest stamp of the leader that it echoed.
+    /// The newest leader timestamp that the follower has echoed.
     pub echoed: Option<Time>,
-    /// When it was last heard.
+    /// The time of the follower's last reply.
     pub heard_at: Option<Time>,
-    /// A refusal that answers an older stamp than this is stale: it was acted on already.
+    /// Rejections that echo a timestamp below this one are stale: the leader has already reacted to their cause.
     pub(super) floor: Time,
-    /// How often in a row its node said that it keeps no such replica.
+    /// The number of consecutive "no such replica" replies from the follower's node.
     pub(super) absences: u8,
 }
 
-/// How a follower is sent to.
+/// A follower's replication state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProgressState {
-    /// Where the logs agree is not known: heartbeats ask, one at a time.
+    /// The last matching index is unknown. The leader searches for it with one empty append at a time.
     Probe(Due),
-    /// Entries are sent as they come, without waiting for answers.
+    /// New entries are pipelined, without waiting for replies.
     Replicate,
-    /// What it needs is gone from the log: it gets a snapshot.
+    /// The follower needs entries that are no longer in memory, so it gets a snapshot.
     Snapshot(Sending),
 }
 
@@ -69,20 +69,20 @@ pub enum Due {
     Later,
 }
 
-/// How far a snapshot has come.
+/// The progress of a snapshot transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sending {
-    /// It is being made.
+    /// The follower is waiting for a snapshot to be created.
     Wanted,
     /// It is being sent.
     Pieces {
-        /// The index that it stands for.
+        /// The last index included in the snapshot.
         index: Index,
         /// Bytes that the follower has.
         received: u64,
         /// Bytes that were sent.
         sent: u64,
-        /// When it last came further.
+        /// The time of the last progress or retry.
         moved_at: Time,
     },
 }
@@ -104,25 +104,26 @@ impl Progress {
         }
     }
 
-    /// One that was just added: what it has is asked first. What answers a stamp up to `stamp` is about another.
+    /// The progress of a newly added member, which is probed first. Replies that echo a timestamp up to `stamp` concern an earlier replica
+    /// on its node.
     pub(super) fn joining(member: &Member, next: Index, stamp: Time) -> Progress {
         let floor = stamp + Duration::from_nanos(1);
         Progress { state: ProgressState::Probe(Due::Now), floor, ..Progress::new(member, next) }
     }
 
-    /// Its node says that it keeps no such replica.
+    /// Counts a "no such replica" reply, unless it is stale.
     pub(super) fn on_absent(&mut self, sent_at: Time) {
         if sent_at >= self.floor {
             self.absences = self.absences.saturating_add(1);
         }
     }
 
-    /// Whether it is gone for good: its node has said so more than once, and what it had told is void.
+    /// Whether the node has repeatedly replied that the replica does not exist. Its earlier replies are then no longer valid.
     pub fn is_absent(&self) -> bool {
         self.absences >= ABSENT_AFTER
     }
 
-    /// The state's name, for people.
+    /// The state's display name.
     pub fn state_name(&self) -> &'static str {
         match self.state {
             _ if self.is_absent() => "absent",
@@ -132,35 +133,35 @@ impl Progress {
         }
     }
 
-    /// Whether it votes.
+    /// True for a voter, false for a learner.
     pub(super) fn counts(&self) -> bool {
         self.suffrage == Suffrage::Voter
     }
 
-    /// How long it was not heard, since it was added at the earliest.
+    /// The time since the follower's last reply. If it has never replied, the time since `floor`, which is set when it is added.
     pub fn silence(&self, now: Time) -> Duration {
         now.since(self.heard_at.unwrap_or(self.floor))
     }
 
-    /// Whether it was heard within `patience`.
+    /// Whether the follower has replied within the last `patience`.
     pub(super) fn is_heard(&self, now: Time, patience: Duration) -> bool {
         self.heard_at.is_some_and(|at| at + patience >= now)
     }
 
-    /// Asks again where the logs agree, just before `next`.
+    /// Starts probing whether the logs match at the index before `next`.
     pub(super) fn probe(&mut self, next: Index, due: Due) {
         self.next = next.max(self.matched.next());
         self.state = ProgressState::Probe(due);
     }
 
-    /// The logs agree just before `next`: from there on entries are sent as they come.
+    /// Starts pipelining entries, once the logs are known to match at the index before `next`.
     pub(super) fn replicate(&mut self) {
         assert!(self.matched < self.next, "what is matched is not sent again");
         self.sent_after = self.next.prev();
         self.state = ProgressState::Replicate;
     }
 
-    /// The follower echoed a stamp, which is at most the last one given out.
+    /// Records a reply. Its echoed timestamp is ignored if it is later than `stamp_last`, the last one issued.
     pub(super) fn on_echo(&mut self, now: Time, echo: u64, stamp_last: Time) {
         self.absences = 0;
         let echo = counts_from(Time(echo), stamp_last);
@@ -178,7 +179,7 @@ impl Progress {
     }
 }
 
-/// An echo counts from when the leader asked, and not from when the answer came.
+/// A reply confirms leadership as of the time when the request was sent, not when the reply arrived.
 fn counts_from(asked_at: Time, stamp_last: Time) -> Time {
     if mutant::on(Mutant::LeaseFromReply) { stamp_last } else { asked_at }
 }

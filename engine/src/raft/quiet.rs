@@ -1,14 +1,14 @@
-//! A replica to which nothing happens: only heartbeats come and go.
+//! A fast path for idle replicas, which exchange only heartbeats.
 //!
-//! A thousand idle groups are not worth looking at twenty times a second each. What it takes to send their
-//! heartbeats, to answer them and to count the answers is little, and lies beside the others' in one place: a
-//! [`Quiet`]. The replica itself is left alone. Before anything else happens to it, it is told what came meanwhile, by
-//! [`Raft::wake`]: the last heartbeat, the newest echoes. To it that is as if those before had been lost on the way.
+//! Visiting 1,000 idle groups 20 times per second each is expensive. A [`Quiet`] contains the little state needed to send heartbeats,
+//! answer them and count the replies, and is stored next to those of the other groups. The replica itself is suspended. Before it gets any
+//! other input, [`Raft::wake`] passes it the last heartbeat or the newest echoes. To the replica, that is as if the earlier messages had
+//! been lost.
 //!
 //! # Invariants
 //!
-//! - Nothing is asked of a replica, and nothing is told to it, between [`Raft::quiet`] and [`Raft::wake`].
-//! - What is answered here is what the replica would answer: all of its log is durable, committed and applied.
+//! - The replica gets no requests or inputs between [`Raft::quiet`] and [`Raft::wake`].
+//! - The fast path replies exactly as the replica would, because the whole log is durable, committed and applied.
 
 use super::Raft;
 use super::progress::ProgressState;
@@ -20,21 +20,21 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use wire::peer::{Append, AppendReply};
 
-/// What goes on beside a replica that is left alone.
+/// The heartbeat state of a suspended replica.
 pub enum Quiet {
-    /// It follows.
+    /// The replica is a follower.
     Follows(QuietFollower),
-    /// It leads.
+    /// The replica is the leader.
     Leads(QuietLeader),
 }
 
 /// Answers heartbeats.
 pub struct QuietFollower {
     leader: NodeId,
-    /// The last entry, the leader's last as well.
+    /// The end of the log, which is the same on the leader.
     log: End,
     incarnation: Incarnation,
-    /// The newest stamp heard.
+    /// The newest timestamp received from the leader.
     echo: u64,
     heard_at: Option<Time>,
     timeout: Duration,
@@ -44,17 +44,17 @@ pub struct QuietFollower {
 /// Sends heartbeats, and counts the answers.
 pub struct QuietLeader {
     log: End,
-    /// The newest stamp given out.
+    /// The newest timestamp issued.
     stamp: Time,
     beat_at: Time,
     heartbeat: Duration,
     followers: Vec<Echo>,
-    /// So many of them make a majority with the leader.
+    /// The number of followers that form a majority together with the leader.
     needed: usize,
-    /// How long a majority may be silent.
+    /// The time without replies from a majority after which the leader steps down.
     patience: Duration,
     lost_at: Time,
-    /// The newest stamp that a majority echoed meanwhile.
+    /// The newest timestamp that a majority has echoed during the suspension.
     pub(super) confirmed: Time,
 }
 
@@ -77,7 +77,7 @@ struct Echo {
 }
 
 impl Quiet {
-    /// When the replica has to be woken, at the latest: then the others were silent for too long.
+    /// The time by which the replica must be woken, because its election timeout or quorum timeout expires.
     pub fn deadline(&self) -> Time {
         match self {
             Quiet::Follows(quiet) => quiet.campaign_at,
@@ -87,7 +87,7 @@ impl Quiet {
 }
 
 impl QuietFollower {
-    /// Answers a heartbeat; `None`: it is something else, and the replica has to see it.
+    /// Answers a heartbeat. Returns `None` for any other append, which the replica itself must handle.
     pub fn on_append(&mut self, now: Time, from: NodeId, m: &Append<'_>) -> Option<AppendReply> {
         let End { term, index, index_term, .. } = self.log;
         let same = Term(m.term) == term
@@ -117,7 +117,7 @@ impl QuietLeader {
         self.log.group
     }
 
-    /// When a follower was heard last, if it was since the leader is left alone.
+    /// The time of a follower's last reply, if it has replied during the suspension.
     pub fn heard_at(&self, node: NodeId) -> Option<Time> {
         self.followers.iter().find(|it| it.node == node)?.heard_at
     }
@@ -127,7 +127,7 @@ impl QuietLeader {
         self.beat_at
     }
 
-    /// The heartbeat that is due, and for whom.
+    /// Returns the next heartbeat and its recipients.
     pub fn beat(&mut self, now: Time) -> (Append<'static>, impl Iterator<Item = NodeId>) {
         self.stamp = now.max(self.stamp + Duration::from_nanos(1));
         self.beat_at = super::lead::next_beat(now, self.heartbeat);
@@ -144,7 +144,7 @@ impl QuietLeader {
         (heartbeat, self.followers.iter().map(|follower| follower.node))
     }
 
-    /// Counts an answer. False: it is something else, and the replica has to see it.
+    /// Counts a heartbeat reply. Returns false for any other reply, which the replica itself must handle.
     pub fn on_reply(&mut self, now: Time, from: NodeId, m: &AppendReply) -> bool {
         let same = Term(m.term) == self.log.term && Index(m.index) == self.log.index;
         let Some(follower) = self.followers.iter_mut().find(|it| it.node == from) else {
@@ -173,13 +173,13 @@ impl QuietLeader {
     }
 }
 
-/// When a leader steps down whom a majority followed at `confirmed`.
+/// The time at which a leader steps down, if a majority last confirmed it at `confirmed`.
 pub(super) fn quorum_lost_at(confirmed: Time, patience: Duration) -> Time {
     confirmed + patience + Duration::from_nanos(1)
 }
 
 impl Raft {
-    /// What can go on beside this replica while it is left alone; nothing while something is under way.
+    /// Returns the heartbeat state with which this replica can be suspended, or `None` if it has work in progress.
     pub fn quiet(&self) -> Option<Quiet> {
         let index = self.log.last_index();
         let log =
@@ -240,13 +240,13 @@ impl Raft {
         }
     }
 
-    /// [`Raft::lease_until`] of a leader that is left alone.
+    /// [`Raft::lease_until`] for a suspended leader.
     #[cfg(any(test, feature = "simulator"))]
     pub fn quiet_lease_until(&self, quiet: &QuietLeader) -> Option<Time> {
         self.lease_from(self.leased_at().map(|at| at.max(quiet.confirmed)))
     }
 
-    /// Tells the replica what came while it was left alone.
+    /// Resumes the replica, updating it with the heartbeats or replies received during the suspension.
     pub fn wake(&mut self, quiet: Quiet) {
         match (quiet, &mut self.role) {
             (Quiet::Follows(quiet), Role::Follower(it)) => {

@@ -1,20 +1,20 @@
 //! Reads: the lease, and ReadIndex.
 //!
-//! A follower that echoes stamp `s` received that message at or after the leader's moment `s`, and
-//! votes for nobody within its loyalty of then. So once a majority echoed `s`, no other leader is elected
-//! before `s + loyalty`, as long as clocks run at nearly the same rate: the lease ends a tenth earlier.
+//! A follower that echoes timestamp `s` received that message at or after the leader's time `s`, and then grants no vote for the stickiness
+//! period (`loyalty`). So once a majority has echoed `s`, no other leader is elected before `s + loyalty`, provided that clocks run at
+//! nearly the same rate. The lease is 10 % shorter, to allow for drift.
 //!
-//! For how long the others are loyal is nothing that the leader's own settings say:
+//! The leader cannot derive its followers' stickiness period from its own settings:
 //!
 //! 1. Node 1 has election timeouts of 3 s, nodes 2 and 3 the default. Node 1 leads, and is cut off.
 //! 2. After 0.3 s node 2 is elected, and acknowledges a write.
-//! 3. By its own setting node 1 would answer from its state for 2 s more.
+//! 3. Going by its own setting, node 1 would serve stale reads for another 2 s.
 //!
-//! So the loyalty is agreed, in the log ([`Configuration::loyalty`](super::Configuration)), by each leader that finds
-//! another one there than its own shortest election timeout. A follower is counted for the lease only if it has that
-//! entry durably: then it keeps to it, now and after a restart with whatever settings. One that lags, that joins, or
-//! that runs a build which does not know of it has not, and if a majority has not there is no lease: reads ask.
-//! A later leader may agree on less, since there is none before the lease of the one before has ended.
+//! So the period is replicated in the log ([`Configuration::loyalty`](super::Configuration)). Each leader sets it to its own minimum
+//! election timeout, if it differs. A follower counts towards the lease only once it has that entry durably, because it then honours the
+//! period even after a restart with other settings. A follower may lack the entry because it lags, is joining, or runs a build without the
+//! feature. Unless a majority has it, there is no lease and reads use ReadIndex. A later leader may safely shorten the period, because it
+//! is elected only after the previous lease has ended.
 
 use super::Raft;
 use super::quiet::{QuietLeader, quorum_lost_at};
@@ -22,7 +22,7 @@ use super::role::{Leader, Role};
 use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Time};
 
-/// The part of the lease that is given away to clocks that drift: one in so many.
+/// The lease's margin for clock drift is the stickiness period divided by this.
 const LEASE_DRIFT_DIVISOR: u32 = 10;
 
 /// How reads are made linearizable.
@@ -34,21 +34,20 @@ pub enum ReadMode {
     ReadIndex,
 }
 
-/// How a read is to be made linearizable.
+/// The condition under which a read is linearizable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Read {
-    /// At once, from what is applied, which must be at least [`Raft::commit`].
+    /// Serve the read now, from state that is applied at least up to [`Raft::commit`].
     Ready,
-    /// As soon as [`Raft::confirmed_at`] is at least this moment; then as for `Ready`.
+    /// Wait until [`Raft::confirmed_at`] reaches this time, then proceed as for `Ready`.
     After(Time),
-    /// Not here.
+    /// This replica is not the leader, and cannot serve the read.
     NotLeader,
 }
 
 impl Raft {
-    /// The newest moment of this leader's clock at which a majority is known to have still followed it.
-    /// It only grows within a term. Nothing before an entry of the term is committed, since until
-    /// then the leader does not know what is.
+    /// The latest local time at which a majority is known to have followed this leader. It never decreases within a term. It is `None`
+    /// until an entry of the term is committed, because the leader's commit index may be stale until then.
     pub fn confirmed_at(&self) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
         if !self.has_committed_in_term(leader) {
@@ -57,31 +56,30 @@ impl Raft {
         if self.is_alone() { Some(self.now) } else { leader.confirmed }
     }
 
-    /// How long ago [`Raft::confirmed_at`] was, also while the leader is left alone.
+    /// The time since [`Raft::confirmed_at`], taking into account replies received while the leader is suspended.
     pub fn confirmed_ago(&self, now: Time, quiet: Option<&QuietLeader>) -> Option<Duration> {
         let meanwhile = quiet.map_or(Time::ZERO, |quiet| quiet.confirmed);
         let at = self.confirmed_at()?.max(meanwhile);
         Some(if self.is_alone() { Duration::ZERO } else { now.since(at) })
     }
 
-    /// How long a majority may be silent before this replica, if it leads, gives up.
+    /// The time without replies from a majority after which a leader steps down.
     pub fn patience(&self) -> Duration {
         self.election_timeout_max
     }
 
-    /// Until when this leader may answer by its lease; nothing if it has none.
+    /// The time at which this leader's lease expires, if it has one.
     pub fn lease_until(&self) -> Option<Time> {
         self.lease_from(self.leased_at())
     }
 
-    /// Whether this leader has committed an entry of its term, and a majority followed it a short while ago: within
-    /// the shortest election timeout.
+    /// Whether this leader has committed an entry of its term, and a majority has confirmed it within the minimum election timeout.
     pub fn is_confirmed(&self, now: Time) -> bool {
         let recent = |at: Time| self.is_alone() || now < at + self.election_timeout_min;
         self.confirmed_at().is_some_and(recent)
     }
 
-    /// [`Raft::confirmed_at`] by those alone who are known to have what was agreed about loyalty.
+    /// Like [`Raft::confirmed_at`], but counts only voters known to have the entry that set the stickiness period.
     pub(super) fn leased_at(&self) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
         if self.is_sure_of_loyalty() {
@@ -90,7 +88,7 @@ impl Raft {
         leader.leased.filter(|_| self.has_committed_in_term(leader))
     }
 
-    /// Whether it need not be counted who has what was agreed about loyalty: there is nobody else who votes.
+    /// Only a sole voter may skip checking which followers know the stickiness period.
     fn is_sure_of_loyalty(&self) -> bool {
         self.is_alone() || mutant::on(Mutant::UnequalTimeoutsTrusted)
     }
@@ -104,7 +102,7 @@ impl Raft {
         confirmed.map(|at| at + lasts)
     }
 
-    /// A lease ends, and before the loyalty that it rests on: there is none where none was agreed.
+    /// The lease duration: the stickiness period less the drift margin. There is no lease if the log sets no period.
     fn lease_lasts(&self) -> Option<Duration> {
         if mutant::on(Mutant::LeaseForEver) {
             return Some(Duration::MAX);
@@ -115,14 +113,14 @@ impl Raft {
         (loyalty > Duration::ZERO).then(|| loyalty - margin)
     }
 
-    /// A lease rests on what was agreed in the log, and not on this leader's own election timeout.
+    /// A lease depends on the stickiness period in the log, not on this leader's own election timeout.
     fn loyalty_of_others(&self) -> Duration {
         let own = mutant::on(Mutant::UnequalTimeoutsTrusted);
         if own { self.election_timeout_min } else { self.configuration().loyalty() }
     }
 
-    /// How a read that arrived at `now` is to be made: by the lease at most if `reads` says so. [`Read::After`] sends a round of heartbeats with
-    /// the next [`Raft::flush`]; all reads of a turn share it.
+    /// Decides when a read that arrived at `now` may be served. The lease is used only if `reads` allows it. [`Read::After`] schedules a
+    /// round of heartbeats for the next [`Raft::flush`], which all reads of the loop iteration share.
     pub fn read(&mut self, now: Time, reads: ReadMode) -> Read {
         self.advance(now);
         let valid = reads == ReadMode::Lease && self.lease_until().is_some_and(|until| now < until);
@@ -132,18 +130,18 @@ impl Raft {
         let alone = self.is_alone();
         let Role::Leader(leader) = &mut self.role else { return Read::NotLeader };
         leader.beat |= !alone;
-        // Alone, the clock itself confirms; with others, an answer to a message yet to be sent.
+        // A sole voter confirms itself. Any other leader needs replies to a message sent after the read arrived.
         Read::After(if alone { now } else { confirms_read(leader, now) })
     }
 
-    /// Without a lease only a leader that is alone, and knows what is committed, asks nobody.
+    /// Without a lease, only a sole voter that has committed an entry of its term may read without a round of heartbeats.
     fn reads_unasked(&self) -> bool {
         let alone = self.is_alone() || mutant::on(Mutant::ReadUnconfirmed);
         let Role::Leader(leader) = &self.role else { return false };
         alone && self.has_committed_in_term(leader)
     }
 
-    /// When a majority was last known to follow this leader; its election counts.
+    /// The last time at which a majority is known to have followed this leader, or the time of its election if that is later.
     pub(super) fn heard_majority_at(&self, leader: &Leader) -> Time {
         if self.is_alone() {
             self.now
@@ -152,10 +150,10 @@ impl Raft {
         }
     }
 
-    /// A follower echoed something: a majority may have echoed more.
+    /// Recomputes the newest timestamps that a majority has echoed, for ReadIndex and for the lease.
     pub(super) fn confirm(&mut self) {
         if self.is_alone() {
-            // It needs no echo, and what it confirms to itself must not outlast its being alone.
+            // A sole voter needs no echo. Storing its own `Time::MAX` would keep it confirmed after another voter is added.
             return;
         }
         let own = self.is_voter().then_some(Some(Time::MAX));
@@ -176,12 +174,12 @@ impl Raft {
     }
 }
 
-/// A leader that asked another to campaign answers by no lease any more.
+/// A leader that has sent `TimeoutNow` serves no more lease reads.
 fn has_given_lease_up(leader: &Leader) -> bool {
     leader.lease_given_up && !mutant::on(Mutant::LeaseOutlivesHandOver)
 }
 
-/// What of a lease is given away to clocks that drift.
+/// The amount by which the lease is shortened to allow for clock drift.
 fn drift_margin(loyalty: Duration) -> Duration {
     if mutant::on(Mutant::LeaseWithoutMargin) {
         return Duration::ZERO;
@@ -189,7 +187,7 @@ fn drift_margin(loyalty: Duration) -> Duration {
     loyalty / LEASE_DRIFT_DIVISOR
 }
 
-/// A read that came at `now` is confirmed by the echo of a stamp that is given out after it.
+/// The timestamp that a majority must echo to confirm a read that arrived at `now`. It must be issued after the read.
 fn confirms_read(leader: &Leader, now: Time) -> Time {
     let older = mutant::on(Mutant::ReadIndexByOlderStamp);
     if older { leader.stamp } else { leader.next_stamp(now) }

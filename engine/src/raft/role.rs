@@ -1,4 +1,4 @@
-//! The roles, each owning what exists only in it.
+//! The Raft roles, and the state that is specific to each.
 
 use super::configuration::Seats;
 use super::progress::Progress;
@@ -6,11 +6,10 @@ use crate::ids::{Index, NodeId, Term};
 use crate::time::Time;
 use alloc::vec::Vec;
 
-/// What this replica is to the group right now.
 #[cfg_attr(test, derive(Clone))]
 pub(super) enum Role {
     Follower(Follower),
-    /// Asks whether it would be elected, without a new term.
+    /// Runs a pre-vote, without incrementing the term.
     PreCandidate(Tally),
     /// Asks for votes in its term.
     Candidate(Candidate),
@@ -21,9 +20,9 @@ pub(super) enum Role {
 #[cfg_attr(test, derive(Clone))]
 pub(super) struct Follower {
     pub leader: Option<NodeId>,
-    /// Up to here the log agrees with the leader's; at least the commit index, which every leader has.
+    /// The last index known to match the leader's log. It is at least the commit index, because every leader has the committed entries.
     pub agreed: Index,
-    /// The newest stamp heard from this leader.
+    /// The newest timestamp heard from this leader.
     pub echo: u64,
     /// The last index that was acknowledged to this leader.
     pub acknowledged: Index,
@@ -31,13 +30,13 @@ pub(super) struct Follower {
     pub receiving: Option<Receiving>,
 }
 
-/// What is owed to the leader at the end of the turn.
+/// The replies to send to the leader at the next flush.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Answer {
     pub acknowledge: bool,
-    /// The leader should probe at this index, of this term.
+    /// A rejection, with the index and term that the leader should probe next.
     pub reject: Option<(Index, Term)>,
-    /// How much of the snapshot at this index is here.
+    /// A snapshot's index, and the number of its bytes received so far.
     pub received: Option<(Index, u64)>,
 }
 
@@ -54,7 +53,7 @@ pub(super) struct Receiving {
     pub term: Term,
     pub total: u64,
     pub received: u64,
-    /// When its last piece came.
+    /// The arrival time of the most recent piece.
     pub at: Time,
 }
 
@@ -70,7 +69,7 @@ impl Follower {
         }
     }
 
-    /// What holds of whoever follows, with a log that ends at `last`.
+    /// Asserts the follower's invariants. `last` is the log's last index.
     pub fn check(&self, last: Index) {
         assert!(self.agreed <= last, "what agrees with the leader's log is here");
         assert!(self.acknowledged <= self.agreed, "nothing else is acknowledged");
@@ -80,19 +79,17 @@ impl Follower {
     }
 }
 
-/// Votes for and against, by seat.
+/// The votes granted so far.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Tally {
     pub granted: Seats,
 }
 
-/// Campaigns in its term.
 #[cfg_attr(test, derive(Clone))]
 pub(super) struct Candidate {
     pub tally: Tally,
 }
 
-/// Leads its term.
 #[cfg_attr(test, derive(Clone))]
 pub(super) struct Leader {
     /// The other members, in the order of their ids.
@@ -100,29 +97,29 @@ pub(super) struct Leader {
     /// The entry that opened the term: once it is committed, so is everything before it.
     pub opened: Index,
     pub since: Time,
-    /// The newest stamp that a majority echoed.
+    /// The newest timestamp that a majority echoed.
     pub confirmed: Option<Time>,
-    /// Who has the log up to here has what was agreed about loyalty: it can be counted for a lease.
+    /// A follower whose match index reaches this one knows the stickiness period, and counts towards the lease.
     pub agreed: Index,
-    /// The newest stamp that a majority of those echoed.
+    /// Like `confirmed`, but counting only followers that have reached `agreed`.
     pub leased: Option<Time>,
-    /// The newest stamp given out. Stamps are this node's clock, and strictly rise.
+    /// The newest timestamp issued. Timestamps come from this node's clock, and strictly increase.
     pub stamp: Time,
     pub beat_at: Time,
-    /// A round of heartbeats leaves with the next flush.
+    /// True if the next flush must send a round of heartbeats.
     pub beat: bool,
-    /// The lease was given up: once another was asked to campaign, its voters need not wait for this
-    /// leader's silence any more, at whatever time they hear of it.
+    /// True once this leader has sent `TimeoutNow`. The target's vote requests bypass leader stickiness and may arrive at any later time,
+    /// so the lease is unsafe for the rest of the term.
     pub lease_given_up: bool,
     pub transfer: Option<Transfer>,
     pub offer: Option<Offer>,
-    /// When a snapshot was asked for that did not come yet.
+    /// The time of the outstanding request to the caller for a snapshot.
     pub asked_at: Option<Time>,
-    /// The index of the one that is being made: its followers will need the log from there on.
+    /// The index of the snapshot being created. Its recipients will need the entries after that index.
     pub making: Option<Index>,
 }
 
-/// Leadership is to go to another.
+/// A leadership transfer in progress.
 #[derive(Clone, Copy)]
 pub(super) struct Transfer {
     pub to: NodeId,
@@ -141,7 +138,7 @@ pub(super) struct Offer {
 }
 
 impl Leader {
-    /// A new stamp.
+    /// Issues a timestamp that is greater than all earlier ones.
     pub fn take_stamp(&mut self, now: Time) -> Time {
         let stamp = self.next_stamp(now);
         assert!(stamp > self.stamp, "no stamp is given out twice");
@@ -149,7 +146,7 @@ impl Leader {
         stamp
     }
 
-    /// What holds of whoever leads, with a log that ends at `last`.
+    /// Asserts the leader's invariants. `last` is the log's last index.
     pub fn check(&self, last: Index) {
         assert!(self.opened <= last, "a term begins with an entry");
         assert!(self.agreed <= last, "what was agreed stands in the log");
@@ -160,7 +157,7 @@ impl Leader {
         }
     }
 
-    /// What the next stamp will be at least.
+    /// A lower bound on the next timestamp.
     pub fn next_stamp(&self, now: Time) -> Time {
         now.max(Time(self.stamp.0 + 1))
     }

@@ -1,4 +1,4 @@
-//! Sending: the end of a leader's turn.
+//! The leader's flush, which sends entries, heartbeats and snapshot pieces at the end of a loop iteration.
 
 use super::log::Log;
 use super::output::{AppendRange, Body, Event, Hold, Output, SnapshotPiece};
@@ -9,13 +9,13 @@ use crate::ids::{Index, Term};
 use crate::time::Time;
 use wire::peer;
 
-/// What all messages of a flush have in common.
+/// The state shared by all messages of one flush.
 struct Round<'a> {
     log: &'a Log,
     term: Term,
     commit: Index,
     stamp: Time,
-    /// Everybody gets a heartbeat.
+    /// True if every follower gets a heartbeat.
     beat: bool,
     offer: Option<Offer>,
     limits: Limits,
@@ -38,7 +38,7 @@ impl Raft {
         let mut wanted = None;
         for follower in &mut leader.followers {
             round.send(follower, out);
-            // A snapshot costs work and memory: none is made for one that is silent.
+            // A snapshot costs CPU and memory, so none is created for an unresponsive follower.
             if matches!(follower.state, ProgressState::Snapshot(_))
                 && follower.is_heard(now, patience)
             {
@@ -57,7 +57,7 @@ impl Raft {
         self.ask_successor(out);
     }
 
-    /// Asks the one that leadership goes to, once it has everything.
+    /// Sends `TimeoutNow` to the target of a leadership transfer, once it has the whole log.
     fn ask_successor(&mut self, out: &mut Output) {
         let last = self.log.last_index();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -65,7 +65,7 @@ impl Raft {
         let ready = leader.followers.iter().any(|f| f.node == transfer.to && f.matched == last);
         if ready && !transfer.asked {
             transfer.asked = true;
-            // Before the message leaves, and for good: it may arrive, and win, at any later time.
+            // Give up the lease first, and for the whole term: the target may get the message and win at any later time.
             leader.lease_given_up = true;
             let body = Body::TimeoutNow(peer::TimeoutNow { term: self.term.0 });
             out.send(transfer.to, Hold::Now, body);
@@ -132,7 +132,7 @@ impl Round<'_> {
         self.range(follower, prev_index, prev_term, last, out);
     }
 
-    /// A heartbeat that says nothing about the log.
+    /// Sends a heartbeat at index zero, which matches any log.
     fn heartbeat(&self, follower: &Progress, out: &mut Output) {
         self.range(follower, Index::ZERO, Term::ZERO, Index::ZERO, out);
     }
@@ -156,7 +156,7 @@ impl Round<'_> {
         out.send(to.node, Hold::Now, Body::Append(range));
     }
 
-    /// Whether the log goes on from a snapshot at `index`.
+    /// Whether all entries after a snapshot at `index` are still in memory.
     fn continues(&self, index: Index) -> bool {
         index >= self.log.first_index().prev()
     }

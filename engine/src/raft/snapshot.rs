@@ -10,12 +10,12 @@ use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Time};
 use wire::peer;
 
-/// How long a snapshot is kept that does not go on.
+/// The time after which an unused snapshot or a stalled incoming transfer is discarded.
 const IDLE_MAX: Duration = Duration::from_millis(SNAPSHOT_IDLE_MS_MAX);
 
 impl Raft {
-    /// The snapshot that was asked for is being made, at `index`: the log behind it is kept, within its
-    /// limit, since followers go on from there.
+    /// Reports that the requested snapshot is being created at `index`. Later entries stay in memory, up to a limit, because followers will
+    /// need them after the snapshot.
     pub fn on_snapshot_begun(&mut self, index: Index) {
         assert!(index <= self.applied, "a snapshot holds what was applied");
         if let Role::Leader(leader) = &mut self.role {
@@ -23,8 +23,8 @@ impl Raft {
         }
     }
 
-    /// The snapshot that was asked for is there: at `index`, of `total` bytes. The caller keeps it as
-    /// long as it is [`Raft::offered`], and takes the pieces from it.
+    /// Reports that the requested snapshot is ready, at `index` and with `total` bytes. The caller must keep it while [`Raft::offered`]
+    /// names it, to supply the bytes of each piece.
     pub fn on_snapshot_ready(&mut self, now: Time, index: Index, term: Term, total: u64) {
         self.advance(now);
         assert!(index <= self.applied, "a snapshot holds what was applied");
@@ -37,14 +37,14 @@ impl Raft {
         leader.asked_at = None;
         leader.making = None;
         for follower in &mut leader.followers {
-            // One that is on its way is not worth more than the new one: its bytes are gone.
+            // Restart transfers of the previous snapshot, whose bytes the caller no longer has.
             if matches!(follower.state, ProgressState::Snapshot(Sending::Pieces { .. })) {
                 follower.state = ProgressState::Snapshot(Sending::Wanted);
             }
         }
     }
 
-    /// The snapshot that pieces may still be taken from, if this replica leads and has one.
+    /// The index of the snapshot from which this leader may still send pieces, if any.
     pub fn offered(&self) -> Option<Index> {
         match &self.role {
             Role::Leader(leader) => leader.offer.map(|o| o.index),
@@ -52,7 +52,7 @@ impl Raft {
         }
     }
 
-    /// What the snapshot stands for whose pieces come from the leader, or that is being installed.
+    /// The index and term of the snapshot that is being received or installed.
     pub fn receiving(&self) -> Option<(Index, Term)> {
         let receiving = match &self.role {
             Role::Follower(follower) => follower.receiving.map(|it| (it.index, it.term)),
@@ -61,8 +61,7 @@ impl Raft {
         self.installing.or(receiving)
     }
 
-    /// Forgets the snapshot that is offered once no follower that answers has needed it for a while. Whoever needs
-    /// one later has another made.
+    /// Drops the offered snapshot once no responsive follower has needed it for `IDLE_MAX`. A new one is requested if it is needed later.
     pub(super) fn keep_offer(&mut self) {
         let (now, patience) = (self.now, self.election_timeout_max);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -79,7 +78,7 @@ impl Raft {
         }
     }
 
-    /// Forgets the pieces that came once no other has come for a while.
+    /// Abandons an incoming snapshot once no piece has arrived for `IDLE_MAX`.
     pub(super) fn keep_received(&mut self) {
         let now = self.now;
         if let Role::Follower(follower) = &mut self.role
@@ -106,8 +105,8 @@ impl Raft {
         }
         let stamp = leader.stamp;
         let Some(follower) = leader.followers.iter_mut().find(|f| f.node == from) else { return };
-        // What it echoes is not counted, since it doesn't say which life of the node answers. Heartbeats go on,
-        // and their answers do.
+        // This reply has no incarnation, so its echo does not confirm leadership. Heartbeats continue during the transfer, and their
+        // replies do confirm it.
         let floor = follower.floor;
         let total = leader.offer.map_or(0, |o| o.total);
         if let ProgressState::Snapshot(Sending::Pieces { index, received, sent, moved_at }) =
@@ -120,8 +119,8 @@ impl Raft {
                 *sent = (*sent).max(m.received);
                 *moved_at = now;
             } else if m.received < *sent && Time(m.sent_at) >= floor {
-                // A piece was lost, or the follower forgot: go back to what it has. Answers to what is
-                // still on its way say the same again and are stale.
+                // A piece was lost, or the follower discarded its pieces: resume from its offset. Replies to pieces still in flight will
+                // repeat that offset, so mark them as stale.
                 *received = m.received;
                 *sent = m.received;
                 follower.floor = stamp + core::time::Duration::from_nanos(1);
@@ -146,7 +145,7 @@ impl Raft {
             return;
         }
         if index <= self.commit || self.log.term_at(index) == Some(term) {
-            // All that it stands for is here: the log goes on from there.
+            // This replica already has every entry that the snapshot includes, so it keeps its log.
             self.commit = self.commit.max(index);
             let commit = self.commit;
             let follower = self.follower();
@@ -165,8 +164,7 @@ impl Raft {
         }
     }
 
-    /// The snapshot whose last piece was handed out can't be used: the log stays as it is, and the leader
-    /// begins anew.
+    /// Reports that the fully received snapshot is unusable. The log is unchanged, and the leader will restart the transfer.
     pub fn on_snapshot_refused(&mut self) {
         self.installing = None;
         if let Role::Follower(follower) = &mut self.role {
@@ -174,8 +172,7 @@ impl Raft {
         }
     }
 
-    /// The snapshot whose last piece was handed out is durable and restored. The log goes on from there,
-    /// with the members that the snapshot names.
+    /// Reports that the fully received snapshot is durable and restored. The log continues after it, with the snapshot's configuration.
     pub fn on_snapshot_installed(
         &mut self,
         now: Time,
@@ -189,7 +186,7 @@ impl Raft {
         assert!(index > self.commit, "nothing was committed meanwhile");
         assert!(!self.is_leader(), "who installs follows");
         if index < self.log.last_index() {
-            // The log does not hold (index, term): what follows contradicts what is committed.
+            // The entry at `index` conflicts with the committed snapshot, so all later entries do too.
             self.cut(index.next(), out);
         }
         self.durability.on_snapshot(index, self.commit);
@@ -204,13 +201,13 @@ impl Raft {
         self.tell(out);
     }
 
-    /// After an installed snapshot the members are those that it names.
+    /// An installed snapshot's configuration replaces the replica's.
     fn installed_members(&self, named: Configuration) -> Configuration {
         if mutant::on(Mutant::InstallKeepsMembers) { self.configuration().clone() } else { named }
     }
 }
 
-/// A snapshot that was sent is kept while a follower that answers needs it.
+/// The offered snapshot is kept while a responsive follower needs it.
 fn is_offer_needed(followers: &[Progress], now: Time, patience: Duration) -> bool {
     let needs =
         |f: &Progress| matches!(f.state, ProgressState::Snapshot(_)) && f.is_heard(now, patience);
@@ -218,7 +215,7 @@ fn is_offer_needed(followers: &[Progress], now: Time, patience: Duration) -> boo
 }
 
 impl Follower {
-    /// Takes a piece if it is the next one, and notes what to answer.
+    /// Accepts a piece if it is the next in order, and schedules the reply.
     pub(super) fn take_piece(&mut self, now: Time, m: &peer::Snapshot<'_>) -> Option<Install> {
         let (index, term) = (Index(m.index), Term(m.index_term));
         let length = m.bytes.len() as u64;
@@ -244,7 +241,7 @@ impl Follower {
 }
 
 impl Raft {
-    /// The link to a follower was broken or stands anew: whatever was on its way may be lost.
+    /// Probes a follower again after a disconnect or reconnect, because messages in flight may have been lost.
     pub(super) fn reprobe(&mut self, node: NodeId) {
         let Role::Leader(leader) = &mut self.role else { return };
         let stamp = leader.stamp;
