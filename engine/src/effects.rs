@@ -1,8 +1,7 @@
-//! What the world is to do, as data.
+//! The I/O that the engine requests from its caller, as data.
 //!
-//! The engine fills an [`Effects`]; its caller carries it out once a turn, in the order of the
-//! fields, and hands back the same value, emptied. Whatever must wait for a sync is kept by the
-//! engine itself: nothing in here may leave too early.
+//! The engine fills an [`Effects`]. Once per event loop iteration, the caller carries it out in field order and passes the emptied value
+//! back. The engine itself holds back anything that must wait for a sync, so everything here may be sent immediately.
 
 use crate::audit;
 use crate::ids::{ConnId, GroupId, Index, NodeId, Term};
@@ -15,13 +14,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 
-/// What the world is to do. **Order**: `write` first (so that the disk works while the rest is
-/// done), then `peers`, `clients`, `closes`, and the rest in any order.
+/// The actions for the engine's caller to carry out. **Order**: `write` first, so that the disk works in parallel with the rest, then
+/// `peers`, `clients`, `closes`, and the others in any order.
 #[derive(Default)]
 pub struct Effects {
-    /// Write [`Engine::in_flight`](crate::engine::Engine::in_flight) and sync it, then keep its witness if it
-    /// has one, then report `Input::Synced`. At most one is under way: none is asked for before the last was
-    /// reported.
+    /// A WAL write. Write and sync [`Engine::in_flight`](crate::engine::Engine::in_flight), store the high-water mark if the write has one,
+    /// then report `Input::Synced`. The engine requests no other write until then.
     pub write: Option<Write>,
     /// Bytes for peers, by node id.
     pub peers: PeerOutbox,
@@ -32,40 +30,39 @@ pub struct Effects {
     pub closes: Vec<ConnId>,
     /// Events for the audit log.
     pub audit: Vec<audit::Event>,
-    /// Segments to make or make anew, by slot: filled with zeros and synced, then
-    /// `Input::SegmentReady`.
+    /// The slots of WAL segments to create or recreate. Zero-fill and sync each file, then report `Input::SegmentReady`.
     pub segments: Vec<u32>,
-    /// Parts of snapshots to write to disk, in their order: once the last is, whole and synced,
-    /// `Input::SnapshotSaved`.
+    /// Snapshot parts to write to disk, in order. Report `Input::SnapshotSaved` once a whole snapshot is written and synced.
     pub saves: Vec<SnapshotPart>,
-    /// Snapshots that nobody needs any more.
+    /// Obsolete snapshots to delete.
     pub drops: Vec<(GroupId, Index)>,
-    /// What to do with the files of pages of bodies. Writes and removals are done in their order.
+    /// Operations on the page files that store message bodies. Writes and removals must be done in order.
     pub pages: Vec<PageJob>,
-    /// The cluster's nodes have changed: tell the other engines of this node ([`News::Nodes`]), keep it in the
-    /// manifest, and speak with those nodes from now on.
+    /// The cluster's new node list. Pass it to this node's other engines ([`News::Nodes`]), store it in the manifest, and use those nodes
+    /// as peers from now on.
     pub nodes: Option<Vec<u8>>,
-    /// The engine's stamp, to be saved in place of the last one. It comes back in `Input::Started`, and may be lost.
+    /// The engine's clock readings for measuring an outage, to be saved in place of the previous ones. Pass them back in `Input::Started`.
+    /// Losing them is tolerated.
     pub stamp: Option<Vec<u8>>,
     /// The cluster is at a feature level that this node does not know: it must stop.
     pub outdated: Option<Outdated>,
-    /// Frames for other engines of this node, by number: each `Input::Across` there. One may be lost.
+    /// Frames for this node's other engines, by engine number. Deliver each as `Input::Across`. Losing one is tolerated.
     pub across: Vec<(u32, Vec<u8>)>,
-    /// Things worth telling people, and the other engines of this node ([`News::of`]).
+    /// Events to report to operators. Some also go to this node's other engines ([`News::of`]).
     pub notes: Vec<Note>,
-    /// Where the time went of requests that were answered, and are traced or were slow.
+    /// The latency breakdowns of answered requests that were traced or slow.
     pub timings: Vec<Timing>,
-    /// Clients want the node's state: gather it, then `Input::Report`. Asked for once at a time.
+    /// Clients have requested the node's status. Collect it, then pass it in `Input::Report`. At most one request is outstanding.
     pub report: Option<ReportWanted>,
 }
 
-/// A cluster that is at a feature level which a node does not know.
+/// The error for a cluster feature level that this node does not support.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("E206 the cluster's feature level is {}, but this node supports only levels up to {known}. Start the newer version, without --level-max", Shown(*.level))]
 pub struct Outdated {
-    /// The cluster's level; `None`: it can't even be read.
+    /// The cluster's level, or `None` if it cannot be decoded.
     pub level: Option<Level>,
-    /// The newest that the node knows.
+    /// The highest level that the node supports.
     pub known: Level,
 }
 
@@ -80,7 +77,7 @@ impl fmt::Display for Shown {
     }
 }
 
-/// The node's state is wanted, as it is told by `GET /status`.
+/// A request for the node's status, as returned by `GET /status`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReportWanted;
 
@@ -90,11 +87,11 @@ pub struct ReportWanted;
 pub struct SnapshotPart {
     /// The group.
     pub group: GroupId,
-    /// The index that the snapshot stands for.
+    /// The last index included in the snapshot.
     pub index: Index,
     /// The term of the entry at that index.
     pub term: Term,
-    /// Where the part lies in the state, in bytes.
+    /// The part's offset in the serialized state, in bytes.
     pub offset: u64,
     /// The part of the state.
     pub bytes: Vec<u8>,
@@ -102,10 +99,10 @@ pub struct SnapshotPart {
     pub last: bool,
 }
 
-/// What to do with the file of a page of bodies.
+/// An operation on a page file, which stores message bodies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PageJob {
-    /// Write it, whole or not at all, in place of the one before; once it is durable, `Input::PageSaved`.
+    /// Create or replace the file atomically. Report `Input::PageSaved` once it is durable.
     Save {
         /// The group.
         group: GroupId,
@@ -114,21 +111,21 @@ pub enum PageJob {
         /// Its bytes.
         file: Vec<u8>,
     },
-    /// Read it, then `Input::PageLoaded`.
+    /// Read the file, then report `Input::PageLoaded`.
     Load {
         /// The group.
         group: GroupId,
         /// The page.
         page: u64,
     },
-    /// Keep it under another name, for an operator: it is damaged, and its messages were removed.
+    /// Rename the file so that an operator can inspect it. It is damaged, and its messages were removed.
     SetAside {
         /// The group.
         group: GroupId,
         /// The page.
         page: u64,
     },
-    /// Remove it.
+    /// Delete the file.
     Remove {
         /// The group.
         group: GroupId,
@@ -137,16 +134,16 @@ pub enum PageJob {
     },
 }
 
-/// Something worth telling.
+/// An event to report to operators.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Note {
-    /// A group's leader changed, as far as this node knows. `None`: not known.
+    /// This node's view of a group's leader changed.
     Leader {
         /// The group.
         group: GroupId,
         /// The term of that leader.
         term: Term,
-        /// Who leads.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// This node begins to campaign.
@@ -156,38 +153,38 @@ pub enum Note {
         /// The term it campaigns for.
         term: Term,
     },
-    /// Another node's clock is seen to go at another rate: leases are not trusted for a while.
+    /// A peer's clock rate differs too much from this node's, so lease reads are disabled for a while.
     ClockDrift {
         /// The node.
         node: NodeId,
-        /// By how much it is faster than ours, in millionths.
+        /// The rate by which the peer's clock is faster, in parts per million.
         ppm: i64,
     },
-    /// A word to another node and back takes so long that followers may miss their leader.
+    /// The round-trip time to a peer is so long that followers' election timeouts may expire.
     LongWay {
         /// The node.
         node: NodeId,
-        /// How long.
+        /// The round-trip time.
         round_trip: Duration,
-        /// The shortest time after which a follower misses its leader.
+        /// The minimum election timeout.
         timeout_min: Duration,
     },
-    /// A snapshot was made, slice by slice.
+    /// A local snapshot was completed.
     SnapshotMade {
         /// The group.
         group: GroupId,
-        /// The index that it stands for.
+        /// The last index included in the snapshot.
         index: Index,
-        /// Its size.
+        /// The snapshot's size, in bytes.
         bytes: u64,
     },
     /// A snapshot from the leader replaced this group's state.
     SnapshotInstalled {
         /// The group.
         group: GroupId,
-        /// The index that it stands for.
+        /// The last index included in the snapshot.
         index: Index,
-        /// Its size.
+        /// The snapshot's size, in bytes.
         bytes: u64,
     },
     /// A state check found that a replica's hash is not that of a majority.
@@ -210,9 +207,9 @@ pub enum Note {
     BackupMade {
         /// The group.
         group: GroupId,
-        /// The index that it stands for.
+        /// The last index included in the snapshot.
         index: Index,
-        /// Its size.
+        /// The snapshot's size, in bytes.
         bytes: u64,
     },
     /// The group was down, and its leader counts that time for TTLs and delays.
@@ -222,40 +219,40 @@ pub enum Note {
         /// The time that is counted.
         lasted: Duration,
     },
-    /// Sessions ended without being closed, in one turn.
+    /// Sessions expired in this loop iteration.
     SessionsExpired {
         /// The group.
         group: GroupId,
-        /// How many.
+        /// The number of sessions.
         sessions: u64,
     },
-    /// What came of a change of members that was asked for.
+    /// The result of a requested membership change.
     ChangeAnswered {
         /// The group.
         group: GroupId,
-        /// What was asked for.
+        /// The requested change.
         change: MemberChange,
-        /// Where it stands in the log. It is done once that is committed: [`Note::Members`].
+        /// The change's log index, or why it was refused. [`Note::Members`] follows once the change is committed.
         answer: Result<Index, ChangeError>,
     },
     /// A change of a group's members was applied here, or came with a snapshot.
     Members {
         /// The group.
         group: GroupId,
-        /// Where it stands in the log at the latest.
+        /// An upper bound on the change's log index.
         index: Index,
     },
-    /// A replica of the group is kept here from now on, or was already, because a leader asked for it.
+    /// A leader asked this node to create a replica of the group. The replica was created, or already existed.
     ReplicaMade {
         /// The group.
         group: GroupId,
     },
-    /// No replica of the group is kept here any more, and nothing of it is left.
+    /// The group's local replica and all its data were removed.
     ReplicaRemoved {
         /// The group.
         group: GroupId,
     },
-    /// A page's file is missing or damaged: it is asked of other replicas.
+    /// A page file is missing or damaged, and is being requested from other replicas.
     PageDamaged {
         /// The group.
         group: GroupId,
@@ -271,28 +268,28 @@ pub enum Note {
         /// The messages.
         messages: alloc::boxed::Box<crate::machine::LostMessages>,
     },
-    /// A group's queues have nearly all of their memory: the largest take no more.
+    /// A group's queues have nearly used up their memory budget, so the largest ones refuse new messages.
     QueuesFull {
         /// The group.
         group: GroupId,
-        /// What their rows take.
+        /// The memory used by the queues' rows, in bytes.
         bytes: u64,
     },
-    /// They have nearly all of their share of the disk.
+    /// A group's queues have nearly used up their disk budget.
     QueuesFillDisk {
         /// The group.
         group: GroupId,
-        /// What their bodies take.
+        /// The size of the message bodies, in bytes.
         bytes: u64,
     },
-    /// Partitions deliver nothing, for their breaker or their dead letters.
+    /// Partitions have stopped delivering because of their circuit breaker or their dead letters.
     QueuesHalted {
         /// The group.
         group: GroupId,
-        /// How many.
+        /// The number of partitions.
         partitions: u64,
     },
-    /// The journal has no free segment: nothing more is acknowledged until one is freed.
+    /// The WAL has no free segment: nothing more is acknowledged until one is freed.
     JournalFull {
         /// Segments in use.
         segments: u32,
@@ -300,7 +297,7 @@ pub enum Note {
 }
 
 impl Note {
-    /// What a replica of `group` tells.
+    /// Converts a Raft event of `group`.
     pub fn of_raft(group: GroupId, event: raft::Event) -> Note {
         match event {
             raft::Event::Leader { term, leader } => Note::Leader { group, term, leader },
@@ -310,23 +307,22 @@ impl Note {
     }
 }
 
-/// What one engine learned and the others of its node must know. Each is told all of it, in the order in which it was
-/// learned: `Input::of`.
+/// An update from one engine for the other engines of its node. Each receives every update, in order, through `Input::of`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum News {
-    /// Who leads a group.
+    /// A group's leader changed.
     Leader {
         /// The group.
         group: GroupId,
-        /// Who leads it. `None`: not known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// Who the cluster's nodes are: a snapshot of the meta group's state.
+    /// The cluster's node list, as a snapshot of the meta group's state.
     Nodes(Arc<[u8]>),
 }
 
 impl News {
-    /// What is news of a note for the other engines.
+    /// The update that the other engines need for `note`, if any.
     pub fn of(note: &Note) -> Option<News> {
         match *note {
             Note::Leader { group, leader, .. } => Some(News::Leader { group, leader }),
@@ -335,15 +331,15 @@ impl News {
     }
 }
 
-/// Bytes for peers, by node id. Ids are any number, so they are looked up and index nothing.
+/// Output buffers for peers. Node ids can be arbitrarily large, so they are mapped to dense buffer indexes.
 #[derive(Default)]
 pub struct PeerOutbox {
-    /// Every peer that there were bytes for, by id.
+    /// The sorted ids of all peers that have a buffer.
     peers: Vec<u32>,
     outbox: Outbox,
-    /// In the same order: each one's place in the outbox.
+    /// The buffer index in `outbox` for each element of `peers`.
     places: Vec<u32>,
-    /// By that place: whose it is.
+    /// The node id for each buffer index.
     met: Vec<u32>,
 }
 
@@ -381,12 +377,11 @@ impl PeerOutbox {
     }
 }
 
-/// Bytes by destination. A destination's buffer is taken whole and given back empty, so that the
-/// steady state allocates nothing.
+/// Output buffers by destination. Each buffer is drained as a whole and reused, so the steady state allocates nothing.
 #[derive(Default)]
 pub struct Outbox {
     buffers: Vec<Vec<u8>>,
-    /// Destinations with bytes, each once.
+    /// The destinations with pending bytes, without duplicates.
     dirty: Vec<u32>,
 }
 
@@ -399,25 +394,24 @@ impl Outbox {
             self.buffers.resize_with(at + 1, Vec::new);
         }
         let buffer = &mut self.buffers[at];
-        // A buffer that is empty is not listed: list it. The caller appends at least a byte.
+        // An empty buffer is not in `dirty` yet. The caller appends at least one byte, so it is added only once.
         if buffer.is_empty() {
             self.dirty.push(to);
         }
         buffer
     }
 
-    /// How many bytes wait for `to`.
+    /// The number of bytes pending for `to`.
     pub fn waiting(&self, to: u32) -> usize {
         self.buffers.get(to as usize).map_or(0, Vec::len)
     }
 
-    /// Whether nothing waits for anybody.
+    /// Whether all buffers are empty.
     pub fn is_empty(&self) -> bool {
         self.dirty.is_empty()
     }
 
-    /// Hands every destination's bytes to `each`, which leaves the buffer empty (or swaps it for an
-    /// empty one); what it leaves is thrown away.
+    /// Passes each non-empty buffer to `each`, which may drain it or swap it for an empty one. Any remaining bytes are discarded.
     pub fn drain(&mut self, mut each: impl FnMut(u32, &mut Vec<u8>)) {
         for to in self.dirty.drain(..) {
             let buffer = &mut self.buffers[to as usize];

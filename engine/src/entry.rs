@@ -1,4 +1,4 @@
-//! The entry: the same bytes in a leader's memory, on the wire and on disk.
+//! The format of a log entry, which is the same in memory, on the wire and on disk.
 //!
 //! ```text
 //!  at  size  field
@@ -11,7 +11,7 @@
 //!  16     8  term
 //!  24     8  index
 //!  32     8  time       the group's replicated clock, in nanoseconds
-//!  40     4  principal  who asked: 0 = nobody in particular
+//!  40     4  principal  the requester, 0 = none
 //!  44     4  zero
 //!  48        payload    a client's body verbatim, serialized once, by the client
 //! ```
@@ -32,47 +32,47 @@ pub mod kind {
     use wire::Kind;
     /// Opens a leader's term. No payload.
     pub const NOOP: Kind = Kind(0x8000);
-    /// Moves the group's clock on, so that what is due fires. No payload.
+    /// Advances the group's clock, so that due timers fire. No payload.
     pub const TICK: Kind = Kind(0x8001);
-    /// Signs of life, batched: 16 bytes of session id each.
+    /// A batch of session heartbeats. Payload: a 16-byte session id for each.
     pub const RENEW: Kind = Kind(0x8002);
-    /// Who belongs to the group from here on: `raft/configuration.rs` draws the payload.
+    /// Sets the group's membership. `raft/configuration.rs` documents the payload.
     pub const MEMBERS: Kind = Kind(0x8003);
-    /// The group is at a feature level from here on ([`Level`](crate::level::Level)): u32 level.
+    /// Sets the group's feature level ([`Level`](crate::level::Level)). Payload: u32 level.
     pub const LEVEL: Kind = Kind(0x8004);
-    /// Mail of another group, which is taken here: u32 group, u64 number of the first, then each as u32 length and so
-    /// many bytes. It takes a client's room: others decide how much of it there is.
+    /// Delivers cross-shard messages. Payload: u32 source group, u64 sequence number of the first message, then each message as a u32
+    /// length and its bytes. It counts against the limit for client entries, because the leader does not control the volume.
     pub const MAIL: Kind = Kind(0x7f00);
-    /// Writes mail: u32 group that it is for, then the mail. Only tests propose it.
+    /// Sends a cross-shard message. Payload: u32 destination group, then the message. Only tests propose it.
     #[cfg(any(test, feature = "simulator"))]
     pub const MAIL_WRITE: Kind = Kind(0x7f01);
-    /// Ends a wait of a circle that goes over several shards: [`Deadlock`](crate::machine::Deadlock). It takes a client's
-    /// room, as clients decide how many there are.
+    /// Aborts one wait in a cross-shard deadlock cycle: [`Deadlock`](crate::machine::Deadlock). It counts against the limit for client
+    /// entries, because clients determine how many there are.
     pub const DEADLOCK: Kind = Kind(0x7f02);
-    /// Another group has taken mail of this one: u32 group, u64 number of the last.
+    /// Records that another group has received this group's cross-shard messages. Payload: u32 group, u64 last sequence number.
     pub const MAIL_TAKEN: Kind = Kind(0x8005);
-    /// Agents may keep copies of lines up to a moment of the group's clock: u64. From level 11 on their ids follow, in order, 16
-    /// bytes each; none = anybody may.
+    /// Grants near caches a lease on cached entries. Payload: u64 expiry time on the group's clock. From level 11 on, the holders' 16-byte
+    /// ids follow in order. An empty list means that any near cache may hold the lease.
     pub const COPIES: Kind = Kind(0x8006);
-    /// Lines that are evicted, as the leader chose them: u64 the last entry that it had applied, then of each line u64 version,
-    /// u16 length of its key, key.
+    /// Evicts the cache entries that the leader chose. Payload: u64 applied index of the leader, then for each cache entry u64 version, u16
+    /// key length, key.
     pub const EVICT: Kind = Kind(0x8007);
-    /// Lines that move into their namespace's budget: u64 the last entry that the leader had applied, then an
-    /// [`Adoption`](crate::machine::Adoption): u64 version, u16 length of the namespace, namespace, lines as in [`EVICT`].
+    /// Moves cache entries into their namespace's budget. Payload: u64 applied index of the leader, then an
+    /// [`Adoption`](crate::machine::Adoption): u64 version, u16 namespace length, namespace, cache entries as in [`EVICT`].
     pub const ADOPT: Kind = Kind(0x800e);
-    /// What the shard's queues may take from here on: [`QueueRoom`](crate::machine::QueueRoom).
+    /// Sets the memory and disk budgets of the shard's queues: [`QueueRoom`](crate::machine::QueueRoom).
     pub const QUEUE_ROOM: Kind = Kind(0x8008);
-    /// A schedule's tick has come: [`Strike`](crate::machine::Strike).
+    /// Fires a schedule that is due: [`Strike`](crate::machine::Strike).
     pub const STRIKE: Kind = Kind(0x8009);
-    /// The group was down: its expiry clock ([`outage`](crate::outage)) shows at least this time from here on, u64.
+    /// Advances the group's expiry clock ([`outage`](crate::outage)) after downtime. Payload: u64 minimum time of that clock.
     pub const OUTAGE: Kind = Kind(0x800a);
     /// Removes messages whose page no replica can read: [`PageLoss`](crate::machine::PageLoss).
     pub const PAGE_LOST: Kind = Kind(0x800d);
-    /// Topics write the mail that is due: u32 number of the cluster's shards.
+    /// Makes topics send the cross-shard messages that are due. Payload: u32 number of shards in the cluster.
     pub const TOPICS: Kind = Kind(0x800b);
     /// A node of the cluster, in the meta group.
     pub const META_NODE: Kind = Kind(0x8010);
-    /// The cluster's birth, in the meta group.
+    /// The cluster's bootstrap, in the meta group.
     pub const META_BIRTH: Kind = Kind(0x8011);
     /// The layout after a split, in the meta group.
     pub const META_SPLIT: Kind = Kind(0x801a);
@@ -84,15 +84,15 @@ pub mod kind {
     pub const META_REDIRECT: Kind = Kind(0x801d);
     /// Balances the placement after redirected moves, in the meta group. It has no payload.
     pub const META_REBALANCE: Kind = Kind(0x801e);
-    /// Records the shard's names, once: u32 shard, u32 number of shards at the cluster's birth.
+    /// Records the range of names that the shard owns, once. Payload: u32 shard, u32 number of shards at bootstrap.
     pub const SHARD_RANGE: Kind = Kind(0x8012);
     /// The cluster's settings: [`ShardSettings`](crate::machine::ShardSettings).
     pub const SHARD_SETTINGS: Kind = Kind(0x8013);
     /// Freezes the shard, for a split: [`Cut`](crate::machine::Cut).
     pub const SPLIT: Kind = Kind(0x8014);
-    /// A frozen shard takes one half of its names: u32 number of that half's shard.
+    /// Makes a frozen shard the owner of one half of its range. Payload: u32 shard number of that half.
     pub const SPLIT_TAKE: Kind = Kind(0x8015);
-    /// Drops rows of the other half: `machine/split/drops.rs` draws the payload.
+    /// Drops rows of the other half: `machine/split/drops.rs` documents the payload.
     pub const SPLIT_DROP: Kind = Kind(0x8016);
     /// Ends the pause of a split, and renews the sessions. No payload.
     pub const SPLIT_RESUME: Kind = Kind(0x8017);
@@ -102,12 +102,12 @@ pub mod kind {
     pub const STATE_CHECK: Kind = Kind(0x8019);
 }
 
-/// Whether leaders make entries of this kind by themselves, and not for a client.
+/// Whether this kind is internal: the leader generates it, and it may use the space reserved beyond the limit for client entries.
 pub const fn is_own(kind: Kind) -> bool {
     kind.0 >= kind::NOOP.0
 }
 
-/// What stands in front of a payload.
+/// An entry's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EntryHeader {
     /// The group whose log this is.
@@ -116,11 +116,11 @@ pub struct EntryHeader {
     pub kind: Kind,
     /// The term in which a leader proposed it.
     pub term: Term,
-    /// Where it stands in the group's log.
+    /// The entry's index in the group's log.
     pub index: Index,
     /// The group's clock when it was proposed.
     pub time: Elapsed,
-    /// Who asked; 0 = nobody in particular.
+    /// The principal that made the request, or 0 for none.
     pub principal: u32,
 }
 
@@ -135,7 +135,7 @@ pub struct Entry<'a> {
     pub bytes: &'a [u8],
 }
 
-/// Why some bytes are no entry.
+/// The reason why an entry cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EntryError {
     /// The bytes end before the entry does.
@@ -175,7 +175,7 @@ pub fn write(header: &EntryHeader, payload: &[u8], out: &mut Vec<u8>) {
 /// Reads the entry at the front of `bytes`, its checksum verified.
 ///
 /// # Errors
-/// [`EntryError`] when the bytes are no whole, undamaged entry.
+/// [`EntryError`] if the entry is incomplete, damaged or of an unknown version.
 pub fn read(bytes: &[u8]) -> Result<Entry<'_>, EntryError> {
     let entry = read_unchecked(bytes)?;
     if crc32c::crc32c(&entry.bytes[4..]) != u32_at(entry.bytes, 0) {
@@ -184,7 +184,7 @@ pub fn read(bytes: &[u8]) -> Result<Entry<'_>, EntryError> {
     Ok(entry)
 }
 
-/// Reads an entry whose checksum was verified when it came in: one out of this process's memory.
+/// Reads an entry without verifying its checksum. Use it for entries in memory that were verified on arrival.
 ///
 /// # Errors
 /// [`EntryError::Short`] or [`EntryError::Version`].
@@ -207,7 +207,7 @@ pub fn read_unchecked(bytes: &[u8]) -> Result<Entry<'_>, EntryError> {
     Ok(Entry { header, payload: &bytes[ENTRY_HEADER_BYTES..], bytes })
 }
 
-/// Whether all of these are entries, and leaders' own. Their checksums are not looked at.
+/// Whether `entries` consists only of well-formed internal entries. Checksums are not verified.
 pub fn are_own(mut entries: &[u8]) -> bool {
     while !entries.is_empty() {
         match read_unchecked(entries) {

@@ -1,4 +1,4 @@
-//! Ids, each a type of its own, so that none is taken for another.
+//! Identifiers, as newtypes so that they cannot be mixed up.
 
 use core::fmt;
 
@@ -19,7 +19,7 @@ impl GroupId {
         GroupId(shard + 1)
     }
 
-    /// The shard that this group keeps, unless it is the meta group.
+    /// This group's shard number, or `None` for the meta group.
     pub const fn shard(self) -> Option<u32> {
         self.0.checked_sub(1)
     }
@@ -39,7 +39,7 @@ impl Term {
     }
 }
 
-/// An index of a group's log, from 1; [`Index::ZERO`] stands before the first entry.
+/// An index of a group's log, from 1; [`Index::ZERO`] precedes the first entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Index(pub u64);
 
@@ -52,33 +52,32 @@ impl Index {
         Index(self.0 + 1)
     }
 
-    /// The index before this one; the one before zero is a bug.
+    /// The index before this one. Panics at zero.
     pub const fn prev(self) -> Index {
         assert!(self.0 > 0, "nothing stands before index zero");
         Index(self.0 - 1)
     }
 }
 
-/// A journal position: the number of a sync unit, from 1. It never repeats. A record is durable once
-/// the unit that holds it is synced.
+/// A WAL position: the number of a batch, from 1. It never repeats. A record is durable once its batch is synced.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Position(pub u64);
 
 impl Position {
-    /// Before the first unit: durable from the start.
+    /// The position before the first batch, which always counts as durable.
     pub const ZERO: Position = Position(0);
 }
 
-/// A data directory's incarnation: random, made once. A wiped node comes back as another.
+/// The random id that a data directory or a joining replica gets when it is created. A wiped node returns with a different one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub [u8; 16]);
 
 impl Incarnation {
-    /// No directory's, and no replica's life.
+    /// A placeholder that no directory or replica has.
     pub const NOBODY: Incarnation = Incarnation([0; 16]);
 }
 
-/// A cluster's id: random, made at its birth; all zero before.
+/// A cluster's random id, generated at bootstrap. It is all zeros until then.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub [u8; 16]);
 
@@ -91,13 +90,12 @@ impl ClusterId {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub [u8; 16]);
 
-/// A client's connection to this engine. The index is used again after a close, the generation
-/// is not.
+/// A client's connection to this engine. After a close, the index is reused with a new generation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConnId {
-    /// Where the connection stands in tables.
+    /// The connection's slot in per-connection tables.
     pub index: u32,
-    /// How many connections stood there before.
+    /// The number of earlier connections in that slot.
     pub generation: u32,
 }
 

@@ -1,17 +1,17 @@
-//! The secret of one process's life: what makes its tables unpredictable to whoever chooses their keys.
+//! The per-process secret that protects hash tables against hash flooding.
 //!
-//! Whoever can compute hashes makes keys that share one, and each operation on such a table costs as much as all
-//! of them together. So keys are hashed with SipHash-1-3, which was made for this, under 128 random bits.
+//! An attacker who can predict hashes can choose colliding keys, which makes each table operation linear in their number. So keys are
+//! hashed with SipHash-1-3, which was designed to prevent this, under a random 128-bit secret.
 //!
 //! # Invariants
 //!
-//! - It is drawn anew at each start, told to nobody, and written nowhere.
-//! - Nothing that a replica answers, orders or has in common with others depends on it: only where rows lie.
+//! - The secret is generated at each start, and is never sent or stored.
+//! - It affects only where rows are placed in tables. No reply, ordering or replicated state depends on it.
 //!
-//! # Left out
+//! # Not implemented
 //!
-//! A secret that all nodes of a cluster share. It would have to be told to nodes that join, kept in manifests and
-//! backups, changed by a restore, and come with a feature level; whoever learned it once would have it for ever.
+//! A cluster-wide secret. It would have to be sent to joining nodes, stored in manifests and backups, changed by a restore, and gated by a
+//! feature level. A single leak would compromise it permanently.
 //!
 //! # Sources
 //!
@@ -27,7 +27,7 @@ use wire::bytes::u64_at;
 pub struct Secret([u8; 16]);
 
 impl Secret {
-    /// Of these bits, which are random.
+    /// Creates a secret from `bits`, which must be random.
     pub const fn new(bits: [u8; 16]) -> Secret {
         Secret(bits)
     }

@@ -1,8 +1,8 @@
 //! Two kinds of time, which never mix.
 //!
-//! [`Time`] is a node's own monotonic clock (BOOTTIME in production, virtual in the simulator) and
-//! means nothing elsewhere. [`Elapsed`] is a group's replicated clock: it stands in its entries, only
-//! grows, and is all that the machine knows of time. Neither is a wall clock.
+//! [`Time`] is a node's monotonic clock (`BOOTTIME` in production, virtual in the simulator), and is meaningless on other nodes.
+//! [`Elapsed`] is a group's replicated clock. It is stored in log entries, never decreases, and is the state machine's only source of time.
+//! Neither is a wall clock.
 
 use core::ops::Add;
 pub use core::time::Duration;
@@ -11,7 +11,7 @@ pub use core::time::Duration;
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Time(pub u64);
 
-/// A moment of a group's replicated clock, in nanoseconds since the group's birth.
+/// A moment of a group's replicated clock, in nanoseconds since the group's bootstrap.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Elapsed(pub u64);
 
@@ -39,7 +39,7 @@ macro_rules! moment {
 moment!(Time Elapsed);
 
 impl Elapsed {
-    /// The moment that is earlier by `span`, or the first one. "Never" stays "never".
+    /// Subtracts `span`, stopping at zero. `MAX`, which means "never", is unchanged.
     #[inline]
     #[must_use]
     pub fn saturating_sub(self, span: Duration) -> Elapsed {
@@ -48,7 +48,7 @@ impl Elapsed {
     }
 }
 
-/// Milliseconds of the wire as a duration.
+/// Converts a wire value in milliseconds to a duration.
 pub const fn millis(ms: u32) -> Duration {
     Duration::from_millis(ms as u64)
 }

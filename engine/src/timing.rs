@@ -1,7 +1,7 @@
-//! Where one request's time went: plain data, for the requests that are traced or slow.
+//! The latency breakdown of a traced or slow request.
 //!
-//! Its moments are those of turns, because a thread reads its clock once a turn. So a part that begins and ends in one turn
-//! took nothing here, and the work of the last turn counts as [`TimePart::Reply`].
+//! A thread reads its clock once per event loop iteration. So a phase that begins and ends in one iteration has zero duration, and the work
+//! of the last iteration counts as [`TimePart::Reply`].
 
 use crate::ids::{GroupId, Index};
 use crate::time::{Duration, Time};
@@ -9,50 +9,50 @@ use core::fmt;
 use wire::Code;
 use wire::request::Facts;
 
-/// Which requests an engine tells of.
+/// Selects the requests whose timings an engine reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Observed {
-    /// Those that take so long, apart from the wait that they ask for. `None`: none for that.
+    /// The latency from which a request is reported as slow, excluding any wait that it asked for. `None` disables these reports.
     pub slow_after: Option<Duration>,
-    /// Those that are traced.
+    /// The requests to trace.
     pub traced: Traced,
 }
 
 impl Observed {
-    /// None at all.
+    /// Reports no requests.
     pub const NOTHING: Observed = Observed { slow_after: None, traced: Traced::None };
 }
 
 /// Which requests are traced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Traced {
-    /// None, whatever they carry.
+    /// No requests, even if they carry a trace id.
     None,
-    /// Those that carry a trace id.
+    /// Requests that carry a trace id.
     Carriers,
-    /// Those, and by chance one in so many of the others.
+    /// Requests that carry a trace id, and a random sample of one in this many of the others.
     CarriersAndOneIn(u32),
 }
 
-/// A part of a request's time. They follow each other in this order, without a gap.
+/// A phase of a request. The phases follow each other in this order, without gaps.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum TimePart {
-    /// From the turn that saw its first byte to the one that saw its last.
+    /// From the loop iteration that received the request's first byte to the one that received its last.
     Edge,
-    /// Of a read: until it may be answered. A watch waits here for its news.
+    /// Until a read may be answered. A watch waits here for an update.
     Read,
-    /// Of a write: until it is in the leader's log. It waits here for near caches, or for the end of a hand-over.
+    /// Until a write is in the leader's log. It waits here for near caches, or for a leadership transfer to end.
     Propose,
-    /// Until a majority has it on disk, and the leader knows.
+    /// Until the leader knows that the entry is durable on a majority.
     Commit,
-    /// Until the state has its outcome. It waits here for a lock or for a message.
+    /// Until the state machine produces the result. A request waits here for a lock or a message.
     Apply,
-    /// Until its answer is ready to be sent. It waits here for pages of messages, or for a client that does not read.
+    /// Until the reply is ready to send. It waits here for message pages to load, or for a client that is not reading.
     Reply,
 }
 
 impl TimePart {
-    /// All, in their order.
+    /// All phases, in order.
     pub const ALL: [TimePart; 6] = [
         TimePart::Edge,
         TimePart::Read,
@@ -78,35 +78,35 @@ impl TimePart {
 /// The trace that a request belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Trace {
-    /// None: it is told of because it was slow.
+    /// The request is not traced, and is reported because it was slow.
     None,
-    /// The one that its header names.
+    /// The trace id from the request's header.
     Given([u8; 16]),
-    /// One of its own, which has no id yet: it was chosen by chance.
+    /// The request was sampled at random, and starts a new trace that has no id yet.
     Sampled,
 }
 
 /// The times of one request.
 #[derive(Clone, Copy)]
 pub struct Timing {
-    /// What is known of its kind.
+    /// The static properties of the request's kind.
     pub facts: &'static Facts,
     /// Its trace.
     pub trace: Trace,
-    /// Its entry, if that was applied and noted.
+    /// The request's log entry, if it was applied and its index was recorded.
     pub entry: Option<(GroupId, Index)>,
     /// Why it was refused, if it was.
     pub refusal: Option<Code>,
     /// Whether it took as long as [`Observed::slow_after`].
     pub is_slow: bool,
-    /// When it was answered. Who carries the turn's effects out may say so more exactly.
+    /// The time of the reply. The caller that carries out the effects may replace it with a more precise time.
     pub ended: Time,
-    /// By part; [`Time::MAX`]: it did not come there.
+    /// The start time of each phase, or [`Time::MAX`] if the request did not enter it.
     begins: [Time; TimePart::ALL.len()],
 }
 
 impl Timing {
-    /// Of a request whose first byte was seen at `since`, and its last at `whole`.
+    /// Starts timing a request whose first byte arrived at `since`, and its last at `whole`.
     pub fn new(facts: &'static Facts, since: Time, whole: Time) -> Timing {
         let mut timing = Timing {
             facts,
@@ -122,7 +122,7 @@ impl Timing {
         timing
     }
 
-    /// It has come to a part, unless it was there already.
+    /// Records that the request is in phase `part`. Entering a phase again keeps its first start time.
     pub fn enter(&mut self, now: Time, part: TimePart) {
         let begin = &mut self.begins[part as usize];
         (*begin, self.ended) = (now.min(*begin), now);
@@ -133,19 +133,19 @@ impl Timing {
         self.begins[TimePart::Edge as usize]
     }
 
-    /// The parts that it came to, each with its begin and its end.
+    /// The phases that the request entered, each with its start and end time.
     pub fn parts(&self) -> impl Iterator<Item = (TimePart, Time, Time)> {
         let entered = TimePart::ALL.into_iter().zip(self.begins).filter(|(_, at)| *at != Time::MAX);
         let ends = entered.clone().skip(1).map(|(_, at)| at).chain([self.ended]);
         entered.zip(ends).map(|((part, begin), end)| (part, begin, end))
     }
 
-    /// How long it was in a part, if it came there.
+    /// The time spent in a phase, if the request entered it.
     pub fn spent(&self, part: TimePart) -> Option<Duration> {
         self.parts().find(|(it, ..)| *it == part).map(|(_, begin, end)| end.since(begin))
     }
 
-    /// How long it took, apart from the wait that it asked for: for a lock, a message or news.
+    /// The request's latency, excluding the wait that it asked for: for a lock, a message or a watch update.
     pub fn unasked(&self) -> Duration {
         let is_watch = self.facts.reads && self.facts.apart;
         let asked = self.spent(if is_watch { TimePart::Read } else { TimePart::Apply });

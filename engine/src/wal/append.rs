@@ -1,4 +1,4 @@
-//! The write path: appends records to the pending unit, and places units in segments.
+//! The write path: appends records to the pending batch, and places batches in segments.
 
 use super::record::{self, RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use super::room::Room;
@@ -131,12 +131,12 @@ pub(super) fn seal(journal: &mut Journal) -> Option<Write> {
     assert!(position > journal.synced, "positions only grow");
     settle(journal, current.number);
     journal.marked = marked;
-    // The unit that opens a segment: what the segment will hold must not be lost with it unnoticed.
+    // Opening a segment raises the high-water mark, so that recovery detects the loss of that segment.
     let witness = (offset == 0).then_some(Witness { journal: journal.id, position });
     Some(Write { slot: current.slot, offset, length: padded, position, witness })
 }
 
-/// Hands the pending unit over and begins the next one.
+/// Makes the pending batch the one in flight, and starts the next.
 fn settle(journal: &mut Journal, segment: u64) {
     for at in journal.touched.drain(..) {
         journal.groups.spans[at].rename(PENDING, segment);
@@ -152,18 +152,18 @@ fn settle(journal: &mut Journal, segment: u64) {
     journal.next = Position(journal.next.0 + 1);
 }
 
-/// Makes the pending unit empty, and what holds now the base of its checkpoint.
+/// Starts an empty pending batch, and saves the current state in case that batch needs a checkpoint.
 pub(super) fn begin(journal: &mut Journal) {
     journal.pending.clear();
     journal.pending.resize(UNIT_HEADER_BYTES, 0);
     journal.base.clear();
-    // A commit index may be of an entry that is still to be appended.
+    // The commit index may be ahead of the entries appended so far.
     let rows = journal.groups.rows.iter();
     journal.base.extend(rows.map(|row| GroupRow { commit: row.commit.min(row.last), ..*row }));
     journal.base_first_live = journal.first_live;
 }
 
-/// Adds a record that frees the oldest segments, if nothing lives in them.
+/// Adds a record that frees the oldest segments, if they contain no live entries.
 fn free(journal: &mut Journal) {
     if !core::mem::take(&mut journal.freeing) {
         return;
@@ -181,20 +181,20 @@ fn free(journal: &mut Journal) {
     }
 }
 
-/// A segment in which entries live is not freed.
+/// Whether the segment contains live entries, and so must not be freed.
 fn is_needed(journal: &Journal, segment: u64) -> bool {
     let lives = |spans: &Spans<u64>| spans.iter().any(|span| span.place == segment);
     journal.groups.spans.iter().any(lives) && !mutant::on(Mutant::FreeWithoutCarry)
 }
 
-/// Opens the next segment, with a checkpoint at the front of the pending unit.
+/// Opens the next segment, with a checkpoint at the front of the pending batch.
 fn open(journal: &mut Journal) -> bool {
     let mut chance = journal.chance.clone();
     if !journal.segments.open(chance.draw()) {
         return false;
     }
     journal.chance = chance;
-    // The segment before it may hold nothing but votes.
+    // The previous segment may contain only votes, in which case the checkpoint lets it be freed.
     journal.freeing = true;
     let groups = journal.base.len();
     let bytes = record::checkpoint_bytes(groups);
@@ -217,7 +217,7 @@ fn open(journal: &mut Journal) -> bool {
     true
 }
 
-/// A checkpoint says all that held of a group, its vote too: what said it before may be freed.
+/// A checkpoint includes a group's whole row, with its vote, because the original records may be freed.
 fn checkpointed(row: &GroupRow) -> GroupRow {
     if mutant::on(Mutant::CheckpointForgetsVotes) { GroupRow { vote: None, ..*row } } else { *row }
 }

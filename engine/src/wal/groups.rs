@@ -7,18 +7,18 @@ use super::spans::Spans;
 use crate::ids::{GroupId, Incarnation, Index, NodeId, Term};
 use alloc::vec::Vec;
 
-/// What holds of a group.
+/// A group's state in the WAL, apart from its entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GroupRow {
-    /// The life of the replica that is kept here, if one is.
+    /// The incarnation of the local replica, if there is one.
     pub replica: Option<Incarnation>,
     /// The term.
     pub term: Term,
-    /// Who got this node's vote in that term.
+    /// This node's vote in that term.
     pub vote: Option<NodeId>,
     /// The highest index that was known to be committed.
     pub commit: Index,
-    /// What the durable snapshot stands for. The log begins after it.
+    /// The last index included in the durable snapshot. The log begins after it.
     pub snapshot_index: Index,
     /// The term of the entry at that index.
     pub snapshot_term: Term,
@@ -27,7 +27,7 @@ pub struct GroupRow {
 }
 
 impl GroupRow {
-    /// A group that nothing has happened to.
+    /// The state of a group without records.
     pub const NEW: GroupRow = GroupRow {
         replica: None,
         term: Term::ZERO,
@@ -49,7 +49,7 @@ impl GroupRow {
 /// Invariant: the spans of a group cover exactly `row.first()..=row.last`.
 #[derive(Clone, Debug)]
 pub(super) struct Groups<T> {
-    /// Ascending.
+    /// The group ids in ascending order. `rows` and `spans` have the same order.
     pub ids: Vec<GroupId>,
     pub rows: Vec<GroupRow>,
     pub spans: Vec<Spans<T>>,
@@ -65,7 +65,7 @@ impl<T: Copy + PartialEq> Groups<T> {
         Groups { ids, rows, spans }
     }
 
-    /// Where a group stands in the tables.
+    /// The group's position in `ids`, `rows` and `spans`.
     pub fn find(&self, group: GroupId) -> Option<usize> {
         self.ids.binary_search(&group).ok()
     }
@@ -83,10 +83,10 @@ impl<T: Copy + PartialEq> Groups<T> {
         })
     }
 
-    /// Changes the group at `at` as a record says whose entries are at `place`.
+    /// Applies a record to the group at position `at`. `place` is the location of the record's entries.
     ///
     /// # Errors
-    /// What is wrong with the record, in words; nothing is changed then.
+    /// Returns a description of why the record is invalid, and changes nothing.
     pub fn apply(
         &mut self,
         at: usize,

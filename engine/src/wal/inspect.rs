@@ -2,22 +2,21 @@
 
 use super::unit::{self, PAGE_BYTES, Unit, UnitError};
 
-/// What was found in a segment.
+/// A batch found in a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Found<'a> {
-    /// A whole unit, of this use of the segment or a former one: the seed tells.
+    /// An intact batch. Its seed shows whether it is from the current use of the file or an earlier one.
     Unit(Unit<'a>),
-    /// The begin of a unit that can't be read.
+    /// The start of an unreadable batch.
     Bad {
-        /// Where, in bytes.
+        /// The offset in the segment, in bytes.
         offset: usize,
-        /// Why.
+        /// The reason why it is unreadable.
         error: UnitError,
     },
 }
 
-/// Everything that can be told from a segment's bytes alone, in the order of its pages. Pages at
-/// which no unit begins are passed over.
+/// Lists the batches in a segment's bytes, in page order. Pages on which no batch starts are skipped.
 ///
 /// ```
 /// assert_eq!(engine::wal::inspect(&[0; 65536]).count(), 0);

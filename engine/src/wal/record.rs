@@ -1,11 +1,11 @@
-//! The format of WAL records. A record is covered by its unit's checksum.
+//! The format of WAL records. A record is covered by its batch's checksum.
 //!
 //! ```text
 //!  at  size  field
 //!   0     4  kind    one of the table below
-//!   4     4  group   0 where a record is of no group
+//!   4     4  group   0 if the record belongs to no group
 //!   8     4  length  of the body, in bytes
-//!  12     4  extra   vote: who got it, 0 = nobody; entries: see below
+//!  12     4  extra   vote: the candidate, 0 = none; entries: see below
 //!  16     8  first   the first index that the record is about
 //!  24     8  last    the last index that the record is about
 //!  32     8  term
@@ -13,7 +13,7 @@
 //!
 //!  kind           first          last         term               body
 //!  1 entries      first index    last index   of the last entry  the entries, verbatim
-//!  2 truncate     first one cut
+//!  2 truncate     first removed
 //!  3 vote                                     the term
 //!  4 snapshot     its index                   of that entry
 //!  5 carry        first index    last index   of the last entry  the entries, verbatim
@@ -22,16 +22,16 @@
 //!  7 free         first live
 //!                 segment
 //!  8 replica      bytes 0..8     bytes 8..16
-//!                 of its life    of its life
+//!                 of the replica's incarnation
 //! ```
 //!
 //! In a record of entries, `extra` is one more than the number of entries at the log's end, including these, that were not known to be
 //! committed. 0 means unknown. Older builds neither write nor read it.
 //!
-//! A replica record starts a new incarnation ("life") of the group's replica, and voids all earlier records of that group. An incarnation
+//! A replica record starts a new incarnation of the group's replica, and voids all earlier records of that group. An incarnation
 //! of zero means that this engine has no replica of the group.
 //!
-//! A checkpoint row holds a group's state before the unit that contains it. A group's first live index is the one after its snapshot.
+//! A checkpoint row holds a group's state before the batch that contains it. A group's first live index is the one after its snapshot.
 //!
 //! ```text
 //!  at  size  field
@@ -42,7 +42,7 @@
 //!  24     8  snapshot_index
 //!  32     8  snapshot_term
 //!  40     8  last            the last index of the log
-//!  48    16  replica         its life, 0 = none is kept here
+//!  48    16  replica         its incarnation, 0 = no local replica
 //!  64
 //! ```
 
@@ -75,25 +75,25 @@ const ROW_LAST: usize = ROW_SNAPSHOT_TERM + 8;
 const ROW_REPLICA: usize = ROW_LAST + 8;
 const _: () = assert!(ROW_REPLICA + 16 == ROW_BYTES);
 
-/// What a record is.
+/// The type of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u32)]
 pub enum RecordKind {
     /// Entries that follow the last one of their group.
     Entries = 1,
-    /// A group's entries from `first` on are cut.
+    /// Removes a group's entries at and after `first`.
     Truncate = 2,
     /// A group's term and vote.
     Vote = 3,
-    /// A group's snapshot is durable and stands for everything up to `first`.
+    /// A durable snapshot replaces a group's log up to `first`.
     Snapshot = 4,
-    /// Entries that are in the log already, said again so that their segment can be freed.
+    /// A copy of existing entries, written so that their old segment can be freed.
     Carry = 5,
-    /// What held of every group when the segment was opened.
+    /// The state of every group when the segment was opened.
     Checkpoint = 6,
     /// The segments below `first` are not needed any more.
     Free = 7,
-    /// The group's replica begins anew, or is gone.
+    /// Creates or removes the group's replica.
     Replica = 8,
 }
 
@@ -106,16 +106,16 @@ impl RecordKind {
     }
 }
 
-/// What stands in front of a record's body. What a field means depends on the kind.
+/// A record's header. The meaning of each field depends on the kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordHeader {
-    /// What the record is.
+    /// The record's type.
     pub kind: RecordKind,
     /// The group.
     pub group: GroupId,
-    /// Of the body, in bytes.
+    /// The length of the body, in bytes.
     pub length: u32,
-    /// Who got the vote, or how far the log was committed.
+    /// The candidate in a vote record, or the encoded commit index in a record of entries.
     pub extra: u32,
     /// The first index (or segment) that the record is about.
     pub first: u64,
@@ -131,32 +131,32 @@ impl RecordHeader {
         RecordHeader { kind, group, length: 0, extra: 0, first: 0, last: 0, term: Term::ZERO }
     }
 
-    /// Who got the vote, in a vote's record.
+    /// The candidate in a vote record.
     pub fn vote(&self) -> Option<NodeId> {
         assert!(self.kind == RecordKind::Vote, "a vote has a candidate");
         node_from_number(self.extra)
     }
 
-    /// The same header, of a vote for `node`.
+    /// Returns this header with a vote for `node`.
     pub fn with_vote(self, node: Option<NodeId>) -> RecordHeader {
         RecordHeader { extra: node_to_number(node), ..self }
     }
 
-    /// Up to where the log was known to be committed when these entries were appended; zero where that is not said.
+    /// The commit index when these entries were appended, or zero if it was not recorded.
     pub fn commit(&self) -> Index {
         assert!(self.kind == RecordKind::Entries, "a record of entries says it");
         let said = |open: u64| Index((self.last + 1).saturating_sub(open));
         if self.extra == 0 { Index::ZERO } else { said(self.extra.into()) }
     }
 
-    /// The same header, of entries of a log that is known to be committed up to `commit`, or farther than these go.
+    /// Returns this header with the commit index `commit`, capped at the record's last index.
     pub fn with_commit(self, commit: Index) -> RecordHeader {
         assert!(self.kind == RecordKind::Entries, "a record of entries says it");
         let open = self.last.saturating_sub(commit.0) + 1;
         RecordHeader { extra: u32::try_from(open).unwrap_or(0), ..self }
     }
 
-    /// That a group's replica is this life from here on, or that none is kept.
+    /// The header of a replica record, which sets the group's incarnation. `None` removes the replica.
     pub fn of_replica(group: GroupId, replica: Option<Incarnation>) -> RecordHeader {
         let bytes = replica_to_bytes(replica);
         RecordHeader {
@@ -166,7 +166,7 @@ impl RecordHeader {
         }
     }
 
-    /// The life that a replica record names.
+    /// The incarnation that a replica record names.
     pub fn incarnation(&self) -> Option<Incarnation> {
         let mut bytes = [0; 16];
         put_u64_at(&mut bytes, 0, self.first);
@@ -188,8 +188,7 @@ impl RecordHeader {
     }
 }
 
-/// Splits the first record off a unit's body: its header, its body, and what follows. `None` when
-/// the bytes are no record.
+/// Parses the first record of a batch's body. Returns its header, its body and the remaining bytes, or `None` if it is malformed.
 pub fn split(bytes: &[u8]) -> Option<(RecordHeader, &[u8], &[u8])> {
     let (head, rest) = bytes.split_first_chunk::<RECORD_HEADER_BYTES>()?;
     let header = RecordHeader {
@@ -202,13 +201,13 @@ pub fn split(bytes: &[u8]) -> Option<(RecordHeader, &[u8], &[u8])> {
         term: Term(u64_at(head, AT_TERM)),
     };
     let (body, rest) = rest.split_at_checked(header.length as usize)?;
-    // A life's halves are drawn, not counted.
+    // In a replica record, `first` and `last` are the halves of a random incarnation, so any value is valid.
     let counts = header.kind != RecordKind::Replica;
     let counted = header.first.max(header.last) <= COUNTED_MAX;
     (counted || !counts).then_some((header, body, rest))
 }
 
-/// A checkpoint's size for some groups, in bytes.
+/// The size of a checkpoint with `groups` rows, in bytes.
 pub const fn checkpoint_bytes(groups: usize) -> usize {
     RECORD_HEADER_BYTES + groups * ROW_BYTES
 }

@@ -14,11 +14,11 @@ use alloc::vec::Vec;
 use rkyv::util::AlignedVec;
 use wire::random::Random;
 
-/// How far a run may begin ahead of the one before it in unit numbers. That far, that the number of
-/// a torn unit of which nothing is left is not drawn again.
+/// The range of the random gap in batch numbers at each start. It is large enough to make it very unlikely that the number of a torn batch
+/// that left no trace is reused.
 pub(super) const GAP_MAX: u64 = 1 << 32;
 
-/// A segment whose first unit is whole.
+/// A segment whose first batch is intact.
 #[derive(Clone, Copy)]
 pub(super) struct Head<'a> {
     pub slot: u32,
@@ -106,7 +106,7 @@ fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, JournalE
     if let Some(head) = heads.iter().find(|h| h.unit.header.journal != newest.unit.header.journal) {
         return Err(head.damaged(0, "the segment belongs to another WAL"));
     }
-    // Units of the newest segment have the last word on what is free.
+    // The last checkpoint or free record in the newest segment determines which segments are free.
     let mut first_live = 0;
     for unit in chain(&newest) {
         for (header, _) in unit?.records() {
@@ -131,7 +131,7 @@ fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, JournalE
     Ok(heads)
 }
 
-/// The units of a segment, one after the other, as far as they go.
+/// Iterates over a segment's consecutive valid batches, from its start.
 pub(super) fn chain<'a>(
     head: &Head<'a>,
 ) -> impl Iterator<Item = Result<Unit<'a>, JournalError>> + use<'a> {
@@ -148,7 +148,7 @@ pub(super) fn chain<'a>(
     })
 }
 
-/// The unit behind `unit`, if the journal goes on there.
+/// The batch directly after `unit`, if the WAL continues there.
 fn follows<'a>(bytes: &'a [u8], unit: &Unit<'a>) -> Result<Option<Unit<'a>>, JournalError> {
     let here = unit.end();
     if here >= bytes.len() {
@@ -176,8 +176,8 @@ fn newer(got: u32) -> JournalError {
     JournalError::NewerFormat { got, known: unit::VERSION }
 }
 
-/// The torn units that a later write could complete. They are all that was written after the last unit: a whole one
-/// does not stand anywhere else, neither behind an unreadable first unit nor where the disk put it by mistake.
+/// Finds the torn batches that a later write could complete. Every batch newer than the last replayed one must be torn. An intact one is
+/// damage, whether it follows an unreadable first batch or the disk misdirected it.
 fn find_torn(
     segments: &[(u32, &[u8])],
     live: &[Head<'_>],
@@ -192,7 +192,7 @@ fn find_torn(
         for page in (end..bytes.len()).step_by(PAGE_BYTES) {
             let Some(claim) = unit::claim(bytes, page) else { continue };
             let ours = live.is_empty() || claim.journal == id;
-            // An opener of the next segment is older than the last unit where a former version did not erase it.
+            // A torn first batch of the next segment can be older than the last batch, if an older build did not zero it.
             let is_later = claim.number > replayed.last || claim.segment > newest;
             if !ours || !is_later {
                 continue;
@@ -216,7 +216,7 @@ fn find_torn(
     Ok(torn)
 }
 
-/// The journal goes as far as its witness says.
+/// Checks that the recovered WAL reaches its high-water mark.
 fn check_witness(
     witness: Option<Witness>,
     live: &[Head<'_>],
@@ -232,7 +232,7 @@ fn check_witness(
     Ok(())
 }
 
-/// A witness that names a unit is believed, whatever the segments say.
+/// A nonzero high-water mark is enforced even if the segments look like a new WAL.
 fn vouches(witness: &Witness) -> bool {
     witness.position > Position::ZERO && !mutant::on(Mutant::FreshTwice)
 }

@@ -12,12 +12,12 @@ use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;
 use wire::layout::SHARDS_MAX;
 
-/// Where entries are.
+/// The location of a range of entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Extent {
-    /// In a segment that was freed: they must turn out to be cut, covered or carried.
+    /// In a freed segment. A later record must truncate the entries, replace them with a snapshot, or carry them.
     Freed,
-    /// In the record whose body this is.
+    /// In the record body at this location.
     At {
         /// The live segment, counted from the oldest.
         segment: usize,
@@ -28,16 +28,16 @@ enum Extent {
     },
 }
 
-/// What the live segments say, up to some unit.
+/// The state rebuilt from the batches replayed so far.
 pub(super) struct Replayed {
     groups: Groups<Extent>,
-    /// The last whole unit.
+    /// The last intact batch.
     pub last: Position,
-    /// Where the units of each segment end, in bytes: the oldest segment's first.
+    /// The end offset of each segment's last batch, in bytes, oldest segment first.
     pub ends: Vec<usize>,
-    /// The highest number that a torn unit behind it claims.
+    /// The highest number in the header of a torn batch after `last`.
     pub torn: Position,
-    /// Whether the last unit holds nothing of a group.
+    /// True if the last batch contains no record of any group.
     pub marked: bool,
 }
 
@@ -76,7 +76,7 @@ impl Replayed {
         self.check_rest(head, end)
     }
 
-    /// Behind the last unit, nothing may claim that something was synced there.
+    /// Scans the segment after its last valid batch. An intact batch there that proves a missing one was synced is damage.
     fn check_rest(&mut self, head: &Head<'_>, end: usize) -> Result<(), JournalError> {
         for page in (end..head.bytes.len()).step_by(PAGE_BYTES) {
             let Some(claim) = unit::claim(head.bytes, page) else { continue };
@@ -86,7 +86,7 @@ impl Replayed {
             if self.lacks(&claim) && unit::is_whole(head.bytes, page) {
                 return Err(head.damaged(end, "a synced unit is unreadable"));
             }
-            // A torn header may hold anything: believe it within reason.
+            // A torn header may contain garbage, so accept only a plausible number.
             if claim.number.0 < self.last.0.saturating_add(2 * GAP_MAX) {
                 self.torn = self.torn.max(claim.number);
             }
@@ -94,13 +94,13 @@ impl Replayed {
         Ok(())
     }
 
-    /// A unit that claims more to be synced than was found stands behind damage, not behind what is torn.
+    /// Whether `claim` says that a batch after the last replayed one was synced. That batch is then damaged, not torn.
     pub fn lacks(&self, claim: &UnitHeader) -> bool {
         claim.durable_below.0 > self.last.0 + 1 && !mutant::on(Mutant::DamageIsTorn)
     }
 
-    /// A whole unit with a higher number than the last one's was written behind it, since one unit is in flight at a
-    /// time. So it is neither stale nor torn: the journal should have reached it.
+    /// Whether replay should have reached the intact batch with header `claim`. Only one batch is in flight at a time, so a higher number
+    /// than `last` means that it was written after `last`, and is neither stale nor torn.
     pub fn misses(&self, claim: &UnitHeader) -> bool {
         let counted = self.last < claim.number && claim.number.0 <= COUNTED_MAX;
         counted && (self.lacks(claim) || counts_wherever_it_stands())
@@ -152,12 +152,12 @@ impl Replayed {
         self.groups.apply(at.ok_or("a record is of an unknown group")?, header, place)
     }
 
-    /// Adds a group that a split has created, unless no cluster can have it.
+    /// Adds a group that a split has created, unless its id is out of range.
     fn admit(&mut self, group: GroupId) -> Option<usize> {
         if group.0 <= SHARDS_MAX { Some(self.groups.admit(group)) } else { self.groups.find(group) }
     }
 
-    /// The oldest checkpoint is the start of everything; the others must agree with the replay.
+    /// The oldest checkpoint initializes the state. Later ones must match the replayed state.
     fn checkpoint(&mut self, oldest: bool, body: &[u8]) -> Result<(), &'static str> {
         if !body.len().is_multiple_of(ROW_BYTES) {
             return Err("a checkpoint is no table of rows");
@@ -187,7 +187,7 @@ impl Replayed {
         Ok(())
     }
 
-    /// Hands out what is alive.
+    /// Passes each group's state and live entries to `visit`.
     pub fn visit(
         &self,
         live: &[Head<'_>],
@@ -238,17 +238,17 @@ impl Replayed {
     }
 }
 
-/// A unit counts as written wherever it stands, also if it claims no more to be synced than was found.
+/// An intact newer batch is evidence of damage at any location, even if its `durable_below` reveals no missing batch.
 fn counts_wherever_it_stands() -> bool {
     !mutant::on(Mutant::DamageIsTorn) && !mutant::on(Mutant::StrayIsTorn)
 }
 
-/// Every record of a group counts, cuts too.
+/// Every record of a group is replayed, including truncations.
 fn is_replayed(kind: RecordKind) -> bool {
     kind != RecordKind::Truncate || !mutant::on(Mutant::CutComesBack)
 }
 
-/// Hands out the entries `first..=last` of a record whose body lies at `at..end`.
+/// Passes the entries `first..=last` of the record body at `at..end` to `visit`.
 fn visit_entries(
     head: &Head<'_>,
     mut at: usize,

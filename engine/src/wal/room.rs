@@ -1,14 +1,14 @@
-//! Space reservations: how much a unit may hold, and how many segments are kept in reserve.
+//! Space reservations: how much a batch may hold, and how many segments are kept in reserve.
 //!
 //! Freeing a segment itself writes to the WAL: snapshot records, and entries carried out of the oldest segment. Space for that is
 //! reserved in two places:
 //!
-//! - **In the unit.** Clients' entries fill at most half of it, and carried entries all but two final parts. One part is for a leader's
-//!   own entries, which so get in even when other entries fill their share in every iteration. The other is for votes, truncations and
-//!   snapshots.
+//! - **In the batch.** Client entries may fill half of it, and carried entries all of it except two reserves. One reserve is for leaders'
+//!   internal entries, so that they fit even if other entries use their full share in every iteration. The other is for votes, truncations
+//!   and snapshots.
 //! - **In segments.** Entries are accepted only while [`SEGMENTS_RESERVED`] segments stay unused after them. At most one segment's
 //!   contents have to be carried. That uses part of the reserve, and frees a whole segment. Votes and the first entries of terms are
-//!   always accepted, and each unit takes a page. So after the start of the last segment they wait for a unit that reclaims space.
+//!   always accepted, and each batch takes a page. So after the start of the last segment they wait for a batch that reclaims space.
 //!
 //! So a WAL that is reclaimed in every loop iteration does not stay full, even at the smallest size and when nothing more commits:
 //!
@@ -29,39 +29,39 @@ use crate::limits::{
 pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 /// The largest segment, in bytes.
 pub const SEGMENT_BYTES_MAX: u64 = 4 << 30;
-/// The fewest segments that a journal needs: one to write, one to come, and those kept back.
+/// The minimum number of segments: the current one, the next one, and the reserve.
 pub const SEGMENTS_MIN: u32 = 2 + SEGMENTS_RESERVED;
-/// Segments that no entries go to, so that what frees a segment always finds a place.
+/// The number of segments that client entries may not use, so that the records needed to free a segment always fit.
 pub const SEGMENTS_RESERVED: u32 = 2;
-/// The part of a unit that is kept for votes, cuts and snapshots, at most, in bytes.
+/// The maximum bytes of a batch reserved for votes, truncations and snapshots.
 const URGENT_BYTES_MAX: usize = 256 << 10;
 
-/// The part of a unit that is kept for a leader's own entries, at most, in bytes: those of all groups.
+/// The maximum bytes of a batch reserved for leaders' internal entries, shared by all groups.
 const OWN_BYTES_MAX: usize = UNCOMMITTED_OWN_BYTES_MAX;
 
 const _: () = assert!(UNIT_BYTES_MAX.is_multiple_of(PAGE_BYTES));
-// Any entry fits a unit of the usual size, and so does what one group may have to carry.
+// Any entry fits a batch of the usual size, and so does what one group may have to carry.
 const _: () =
     assert!(ENTRY_HEADER_BYTES + ENTRY_PAYLOAD_BYTES_MAX < UNIT_BYTES_MAX / 2 - (1 << 20));
 const _: () = assert!(
     UNCOMMITTED_BYTES_MAX + 2 * OWN_BYTES_MAX + (1 << 20) + URGENT_BYTES_MAX < UNIT_BYTES_MAX
 );
 
-/// How far a pending unit may grow, header included, by what it takes in. In bytes.
+/// The size limits of the pending batch, by the type of record being appended. They are in bytes, and include the header.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Room {
-    /// With entries.
+    /// The limit for client entries.
     pub entries: usize,
-    /// With entries that are carried.
+    /// The limit for carried entries.
     pub carry: usize,
-    /// With entries that a leader makes by itself.
+    /// The limit for a leader's internal entries.
     pub own: usize,
-    /// With anything.
+    /// The limit for any record.
     pub all: usize,
 }
 
 impl Room {
-    /// Whether a segment is much larger than a checkpoint of so many groups.
+    /// Whether a checkpoint with `groups` rows takes at most 25 % of a segment.
     pub fn fits(segment_bytes: u64, groups: usize) -> bool {
         (checkpoint_bytes(groups) + RECORD_HEADER_BYTES) as u64 <= segment_bytes / 4
     }
@@ -71,7 +71,7 @@ impl Room {
         assert!(segment_bytes >= SEGMENT_BYTES_MIN, "a segment holds a few units");
         assert!(segment_bytes <= SEGMENT_BYTES_MAX, "a segment is at most 4 GiB");
         let segment = usize::try_from(segment_bytes).expect("a segment can be mapped");
-        // A checkpoint before the records and a record that frees a segment behind them.
+        // Sealing may add a checkpoint before the records, and a free record after them.
         let overhead = checkpoint_bytes(groups) + RECORD_HEADER_BYTES;
         assert!(Room::fits(segment_bytes, groups), "a segment is much larger than its checkpoint");
         let all = UNIT_BYTES_MAX.min(segment) - overhead;

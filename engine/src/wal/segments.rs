@@ -1,7 +1,7 @@
 //! The assignment of segments to slots: each slot is in use, ready, or being prepared.
 //!
 //! A new WAL starts with two *sparse* segments. A sparse file has the full length, but the disk allocates its blocks only when they
-//! are written. It accepts any unit, so no write waits for the WAL to grow, but its syncs are slower than those of a zero-filled file.
+//! are written. It accepts any batch, so no write waits for the WAL to grow, but its syncs are slower than those of a zero-filled file.
 //!
 //! 1. The caller zero-fills only the start of the first segment ([`start_bytes`]). No other segment is requested.
 //! 2. Once half of that part is used, the WAL requests zero-filled segments as usual.
@@ -32,35 +32,34 @@ pub fn start_bytes(segment_bytes: u64) -> u64 {
 /// A segment in use.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Live {
-    /// Its number. They follow each other without a gap.
+    /// The segment's number. Live segments are numbered consecutively.
     pub number: u64,
-    /// Its slot.
     pub slot: u32,
     /// Its size, in bytes.
     pub bytes: u64,
-    /// The seed of this use of it.
+    /// The random seed that distinguishes this segment's batches from stale ones in the same file.
     pub seed: u64,
     /// True if its file is sparse.
     pub is_sparse: bool,
 }
 
-/// Every slot, each in exactly one of five places.
+/// All slots. Each is in exactly one of the five lists.
 #[derive(Debug)]
 pub(super) struct Segments {
-    /// The size of a segment that is made now, in bytes.
+    /// The size of new segments, in bytes.
     bytes: u64,
     max: u32,
-    /// In use, oldest first. Units are written to the last one.
+    /// In use, oldest first. Batches are written to the last one.
     pub live: VecDeque<Live>,
-    /// May be written at once, in this order.
+    /// Free slots that may be written immediately, in order of use.
     pub ready: VecDeque<u32>,
     /// Free and sparse. These may be written at once too, but only when none is ready.
     pub sparse: VecDeque<u32>,
-    /// Asked for, and not there yet.
+    /// Slots that the caller has been asked to prepare.
     preparing: Vec<u32>,
-    /// Of another size: to be made anew.
+    /// Free slots whose files have the wrong size, and must be recreated.
     pub idle: Vec<u32>,
-    /// Where the next unit goes in the last live segment, in bytes.
+    /// Where the next batch goes in the last live segment, in bytes.
     pub end: u64,
 }
 
@@ -78,23 +77,23 @@ impl Segments {
         }
     }
 
-    /// The size of a segment that is made now, in bytes.
+    /// The size of new segments, in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Whether a unit of so many bytes goes into the last live segment.
+    /// Whether a batch of `unit_bytes` fits in the last live segment.
     pub fn fits(&self, unit_bytes: usize) -> bool {
         let room = self.live.back().map_or(0, |last| last.bytes - self.end);
         (pages(unit_bytes) * PAGE_BYTES) as u64 <= room
     }
 
-    /// How many segments are in use once a unit of so many bytes is written.
+    /// The number of live segments after a batch of `unit_bytes` is written.
     pub fn live_with(&self, unit_bytes: usize) -> u32 {
         count(self.live.len()) + u32::from(!self.fits(unit_bytes))
     }
 
-    /// Returns true once an eighth of the last possible segment is used. The rest is for units that free a segment.
+    /// Returns true once an eighth of the last possible segment is used. The rest is for batches that free a segment.
     pub fn is_in_last_reserve(&self) -> bool {
         self.live.len() >= self.max as usize && self.end >= self.bytes / 8
     }
@@ -127,8 +126,7 @@ impl Segments {
         true
     }
 
-    /// Takes the segments below `first_live` out of use: they may be written again at once, since
-    /// what is left in them carries another seed.
+    /// Frees the segments below `first_live`. Their files need no zeroing before reuse, because the stale batches have a different seed.
     pub fn release(&mut self, first_live: u64) {
         while let Some(segment) = self.live.front().copied().filter(|s| s.number < first_live) {
             assert!(self.live.len() > 1, "the last segment stays in use");
@@ -173,7 +171,7 @@ impl Segments {
         }
     }
 
-    /// Returns true while the WAL is too short to grow. A free segment must exist, because the next unit may need a whole one.
+    /// Returns true while the WAL is too short to grow. A free segment must exist, because the next batch may need a whole one.
     fn is_starting(&self) -> bool {
         let is_short = |last: &Live| {
             last.number == 1 && last.is_sparse && self.end < start_bytes(self.bytes) / 2
@@ -186,7 +184,7 @@ impl Segments {
         if self.free() > 1 { self.sparse.pop_back() } else { None }
     }
 
-    /// The lowest slot that does not exist, unless there are as many as there may be.
+    /// The lowest unused slot number, or `None` if the maximum number of slots exists.
     fn new_slot(&self) -> Option<u32> {
         let total = self.live.len() + self.free() + self.preparing.len() + self.idle.len();
         (count(total) < self.max).then(|| {
@@ -202,12 +200,11 @@ impl Segments {
     }
 }
 
-/// A sparse segment that the WAL has left still contains entries, so it stays live until a unit frees it.
+/// A sparse segment that the WAL has left still contains entries, so it stays live until a batch frees it.
 fn stays_live_when_left() -> bool {
     !mutant::on(Mutant::SparseFilledInUse)
 }
 
-/// A number of segments.
 pub(super) fn count(segments: usize) -> u32 {
     u32::try_from(segments).expect("there are few segments")
 }

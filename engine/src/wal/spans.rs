@@ -3,21 +3,20 @@
 use crate::ids::Index;
 use alloc::vec::Vec;
 
-/// Consecutive indexes at one place.
+/// A range of consecutive entries with the same location.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Span<T> {
     /// The first index.
     pub first: Index,
     /// The last index.
     pub last: Index,
-    /// Where they are.
+    /// The entries' location.
     pub place: T,
 }
 
-/// The places of a log's entries.
+/// The locations of a log's entries.
 ///
-/// Invariant: the spans are not empty, ascend, and leave no gap between them. Neighbours at equal
-/// places are one span.
+/// Invariant: the spans are non-empty, ascending and contiguous. Adjacent spans with the same location are merged.
 #[derive(Clone, Debug)]
 pub(super) struct Spans<T> {
     spans: Vec<Span<T>>,
@@ -37,7 +36,7 @@ impl<T: Copy + PartialEq> Spans<T> {
         Some((self.spans.first()?.first, self.spans.last()?.last))
     }
 
-    /// Adds what follows the last index.
+    /// Appends a range that directly follows the last index.
     pub fn push(&mut self, first: Index, last: Index, place: T) {
         assert!(first <= last, "a span is not empty");
         if let Some(end) = self.spans.last_mut() {
@@ -50,7 +49,7 @@ impl<T: Copy + PartialEq> Spans<T> {
         self.spans.push(Span { first, last, place });
     }
 
-    /// Takes away everything from `from` on.
+    /// Removes the indexes at and after `from`.
     pub fn truncate(&mut self, from: Index) {
         while let Some(end) = self.spans.last_mut() {
             if end.last < from {
@@ -65,7 +64,7 @@ impl<T: Copy + PartialEq> Spans<T> {
         }
     }
 
-    /// Takes away everything up to `upto`.
+    /// Removes the indexes up to and including `upto`.
     pub fn release(&mut self, upto: Index) {
         let gone = self.spans.partition_point(|s| s.last <= upto);
         self.spans.drain(..gone);
@@ -75,7 +74,7 @@ impl<T: Copy + PartialEq> Spans<T> {
         }
     }
 
-    /// Says that what is at `first..=last` is at `place` now.
+    /// Moves the existing range `first..=last` to `place`.
     pub fn assign(&mut self, first: Index, last: Index, place: T) {
         let from = self.spans.partition_point(|s| s.last < first);
         let to = self.spans.partition_point(|s| s.first <= last);
@@ -89,7 +88,7 @@ impl<T: Copy + PartialEq> Spans<T> {
         self.merge();
     }
 
-    /// Puts everything that is at `from` to `to`.
+    /// Moves all spans at location `from` to location `to`.
     pub fn rename(&mut self, from: T, to: T) {
         self.spans.iter_mut().filter(|s| s.place == from).for_each(|s| s.place = to);
         self.merge();

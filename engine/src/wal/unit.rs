@@ -1,6 +1,6 @@
-//! The format of a unit: the batch of records that one write carries and one sync makes durable.
+//! The format of a WAL batch (`Unit`): the records that one write carries and one sync makes durable.
 //!
-//! A unit starts on a page boundary, and is padded with zeros to whole pages:
+//! A batch starts on a page boundary, and is padded with zeros to whole pages:
 //!
 //! ```text
 //!  at  size  field
@@ -8,33 +8,33 @@
 //!   4     4  magic          "TCWU"
 //!   8     4  version        2
 //!  12     4  length         of header and records, in bytes
-//!  16     8  journal        random, the same in every unit of a journal
-//!  24     8  seed           random, another one at each use of a segment
+//!  16     8  journal        random, the same in every batch of a WAL
+//!  24     8  seed           random, different for each use of a segment
 //!  32     8  segment        the segment's number, from 1
-//!  40     8  number         the unit's number; it only grows, with gaps
-//!  48     8  durable_below  every unit below was known to be synced when this one was written
-//!  56     4  page           where in the segment the unit begins, in pages
-//!  60     4  records        how many
+//!  40     8  number         the batch's number; it only grows, with gaps
+//!  48     8  durable_below  every batch below was known to be synced when this one was written
+//!  56     4  page           where in the segment the batch begins, in pages
+//!  60     4  records        the number of records
 //!  64        records, one after the other, see [`super::record`]
 //! ```
 //!
-//! The first 16 bytes are the same in every version, so that a unit of a newer version can be distinguished from a damaged one.
+//! The first 16 bytes are the same in every version, so that a batch of a newer version can be distinguished from a damaged one.
 
 use super::record::{self, RecordHeader};
 use crate::ids::Position;
 use wire::bytes::{put_u32_at, put_u64_at, u32_at, u64_at};
 
-/// The page that a write consists of, in bytes.
+/// The page size, in bytes. Every write consists of whole pages.
 pub const PAGE_BYTES: usize = 4096;
-/// The version of the journal's format.
+/// The version of the WAL's format.
 pub const VERSION: u32 = 2;
-/// Size of a unit's header, in bytes.
+/// Size of a batch's header, in bytes.
 pub const UNIT_HEADER_BYTES: usize = 64;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"TCWU");
 
-/// No index, segment or unit of a journal that was written by counting comes near this number: what is
-/// beyond is no number of ours, whatever its checksum, and numbers can be added without overflow.
+/// An upper bound that no real index, segment number or batch number approaches. A larger value is invalid even if its checksum matches, so
+/// valid values can be added without overflow.
 pub(super) const COUNTED_MAX: u64 = 1 << 62;
 
 const AT_CHECKSUM: usize = 0;
@@ -51,40 +51,40 @@ const AT_RECORDS: usize = AT_PAGE + 4;
 const _: () = assert!(AT_RECORDS + 4 == UNIT_HEADER_BYTES);
 const _: () = assert!(UNIT_HEADER_BYTES < PAGE_BYTES);
 
-/// What opens a unit.
+/// A batch's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UnitHeader {
-    /// Of header and records, in bytes.
+    /// The length of the header and the records, in bytes.
     pub length: u32,
-    /// The journal that the unit belongs to.
+    /// The WAL that the batch belongs to.
     pub journal: u64,
-    /// The use of the segment that the unit belongs to.
+    /// The segment's random seed, which changes each time its file is reused.
     pub seed: u64,
     /// The segment's number, from 1.
     pub segment: u64,
-    /// The unit's number.
+    /// The batch's number.
     pub number: Position,
-    /// Every unit below was known to be synced.
+    /// All batches with a number below this were known to be synced when this batch was written.
     pub durable_below: Position,
-    /// Where in the segment the unit begins, in pages.
+    /// Where in the segment the batch begins, in pages.
     pub page: u32,
-    /// How many records the unit holds.
+    /// How many records the batch holds.
     pub records: u32,
 }
 
-/// A unit, read in place, its checksum verified.
+/// A batch, read in place, its checksum verified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unit<'a> {
     /// The header.
     pub header: UnitHeader,
-    /// Where in the segment the unit begins, in bytes.
+    /// Where in the segment the batch begins, in bytes.
     pub offset: usize,
     /// The records.
     pub body: &'a [u8],
 }
 
 impl<'a> Unit<'a> {
-    /// The unit's records and their bodies. Ends early at bytes that are no record.
+    /// Iterates over the headers and bodies of the batch's records. Stops at a malformed record.
     pub fn records(&self) -> impl Iterator<Item = (RecordHeader, &'a [u8])> + use<'a> {
         let mut rest = self.body;
         core::iter::from_fn(move || {
@@ -94,25 +94,25 @@ impl<'a> Unit<'a> {
         })
     }
 
-    /// Where in the segment the unit's last page ends, in bytes.
+    /// Where in the segment the batch's last page ends, in bytes.
     pub fn end(&self) -> usize {
         self.offset + pages(self.header.length as usize) * PAGE_BYTES
     }
 }
 
-/// Why there is no unit at some place.
+/// The reason why no batch can be read at an offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UnitError {
-    /// No unit begins here.
+    /// No batch begins here.
     #[error("no unit begins here")]
     Absent,
-    /// A unit begins here, but not all of it is there.
+    /// A batch begins here, but not all of it is there.
     #[error("the unit is torn")]
     Torn,
-    /// The unit is whole, but not of this place.
+    /// The checksum matches, but the header names another page or has a number that is out of range.
     #[error("the unit belongs to another place")]
     Misplaced,
-    /// The unit is whole, but of a newer version.
+    /// The batch is intact, but has a newer format version.
     #[error("the unit has format version {got}")]
     Newer {
         /// The version that it names.
@@ -120,12 +120,12 @@ pub enum UnitError {
     },
 }
 
-/// How many pages some bytes take.
+/// The number of pages needed for `bytes`.
 pub const fn pages(bytes: usize) -> usize {
     bytes.div_ceil(PAGE_BYTES)
 }
 
-/// Fills in the header of a unit that is padded to whole pages, and its checksum.
+/// Fills in the header of a batch that is padded to whole pages, and its checksum.
 pub fn seal(unit: &mut [u8], header: &UnitHeader) {
     assert!(unit.len() == pages(header.length as usize) * PAGE_BYTES, "a unit is whole pages");
     assert!(header.length as usize >= UNIT_HEADER_BYTES, "a unit has a header");
@@ -145,7 +145,7 @@ pub fn seal(unit: &mut [u8], header: &UnitHeader) {
     put_u32_at(unit, AT_CHECKSUM, sum);
 }
 
-/// What a page claims to open, nothing of it verified but the magic.
+/// Parses the batch header at `offset`, verifying only its magic number.
 pub fn claim(segment: &[u8], offset: usize) -> Option<UnitHeader> {
     let head = segment.get(offset..offset + UNIT_HEADER_BYTES)?;
     (u32_at(head, AT_MAGIC) == MAGIC).then(|| UnitHeader {
@@ -160,10 +160,10 @@ pub fn claim(segment: &[u8], offset: usize) -> Option<UnitHeader> {
     })
 }
 
-/// Reads the unit that begins at `offset` of a segment.
+/// Reads the batch that begins at `offset` of a segment.
 ///
 /// # Errors
-/// [`UnitError`] when no whole unit of this version and place begins there.
+/// [`UnitError`] unless an intact batch of this version starts there, and its header names that page.
 pub fn read(segment: &[u8], offset: usize) -> Result<Unit<'_>, UnitError> {
     assert!(offset.is_multiple_of(PAGE_BYTES), "units begin on pages");
     let header = claim(segment, offset).ok_or(UnitError::Absent)?;
@@ -187,7 +187,7 @@ pub fn read(segment: &[u8], offset: usize) -> Result<Unit<'_>, UnitError> {
     Ok(Unit { header, offset, body: &bytes[UNIT_HEADER_BYTES..length] })
 }
 
-/// Whether all of a unit is there, of this place or another one, of this version or a newer one.
+/// Whether a batch with a valid checksum starts at `offset`, even if it is misplaced or has a newer version.
 pub fn is_whole(segment: &[u8], offset: usize) -> bool {
     !matches!(read(segment, offset), Err(UnitError::Absent | UnitError::Torn))
 }

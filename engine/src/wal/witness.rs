@@ -1,4 +1,4 @@
-//! The format of the WAL's high-water mark, the *witness*.
+//! The format of the WAL's high-water mark (`Witness`).
 //!
 //! ```text
 //!  at  size  field
@@ -6,8 +6,8 @@
 //!   4     4  magic     "TCWT"
 //!   8     4  version   1
 //!  12     4  zero
-//!  16     8  journal   as in every unit
-//!  24     8  position  every unit up to this one was synced
+//!  16     8  journal   the WAL's id, as in every batch
+//!  24     8  position  every batch up to this one was synced
 //! ```
 //!
 //! The caller keeps two copies, in files beside the segments. See [`super`] for the protocol.
@@ -16,9 +16,9 @@ use super::JournalError;
 use crate::ids::Position;
 use wire::bytes::{put_u32_at, put_u64_at, u32_at, u64_at};
 
-/// Size of a witness, in bytes.
+/// Size of a high-water mark, in bytes.
 pub const WITNESS_BYTES: usize = 32;
-/// How many copies of it are kept.
+/// The number of copies of the high-water mark.
 pub const WITNESSES: usize = 2;
 /// The version of its format.
 const VERSION: u32 = 1;
@@ -32,16 +32,16 @@ const AT_JOURNAL: usize = AT_ZERO + 4;
 const AT_POSITION: usize = AT_JOURNAL + 8;
 const _: () = assert!(AT_POSITION + 8 == WITNESS_BYTES);
 
-/// How far a journal goes at least.
+/// The high-water mark: a position that recovery must reach.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Witness {
-    /// The journal.
+    /// The WAL's id.
     pub journal: u64,
-    /// A unit that was synced; [`Position::ZERO`]: nothing was yet.
+    /// A batch that was synced, or [`Position::ZERO`] if there is none yet.
     pub position: Position,
 }
 
-/// The copies of a witness as they are on the disk; `None`: there is no such file.
+/// The contents of the high-water mark's files, with `None` for a missing file.
 pub type Copies<'a> = [Option<&'a [u8]>; WITNESSES];
 
 impl Witness {
@@ -57,7 +57,7 @@ impl Witness {
         bytes
     }
 
-    /// Reads one copy: `None` if it is not whole.
+    /// Decodes one copy. Returns `None` if it is damaged.
     fn from_bytes(bytes: &[u8]) -> Result<Option<Witness>, JournalError> {
         let whole = bytes.len() == WITNESS_BYTES
             && u32_at(bytes, AT_MAGIC) == MAGIC
@@ -74,11 +74,11 @@ impl Witness {
     }
 }
 
-/// Reads what the copies say together. One of them may be torn or older, since they are written one after the
-/// other. `None`: there are none, as in a directory of before there were witnesses.
+/// Returns the newest intact copy. The copies are written one after the other, so one may be torn or stale. Returns `None` if neither file
+/// exists, as in a directory from a build without a high-water mark.
 ///
 /// # Errors
-/// [`JournalError::Unwitnessed`] when no copy that is there is whole, and [`JournalError::NewerFormat`].
+/// [`JournalError::Unwitnessed`] if every existing copy is damaged, or [`JournalError::NewerFormat`].
 pub fn read(copies: Copies<'_>) -> Result<Option<Witness>, JournalError> {
     let mut newest: Option<Witness> = None;
     for bytes in copies.iter().flatten() {
