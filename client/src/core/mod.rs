@@ -104,96 +104,100 @@ use types::outcome::Out;
 use wire::layout::Layout;
 use wire::message::Hello;
 
-/// A session's 128 random bits.
+/// A session's id: 128 random bits.
 pub type SessionId = [u8; 16];
 
-/// Numbers a call.
+/// The id of a call.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CallId(pub Key);
 
-/// Numbers a connection; none is used twice.
+/// The id of a connection. It is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LinkId(pub Key);
 
-/// Numbers a session of a core, from 0. What takes the place of one that ended has its key.
+/// The index of a session within a core, from 0. When a session ends, its replacement has the same
+/// key and a new id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SessionKey(pub u32);
 
-/// Numbers a subscription of a core.
+/// The id of a subscription within a core.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct SubscriptionId(usize);
 
-/// How a core is set up.
+/// The configuration of a core.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Some of the cluster's nodes: "host:port".
+    /// The seed addresses: some of the cluster's nodes, as `host:port`.
     pub addresses: Vec<Arc<str>>,
-    /// Where everything is, if that was told already: to another core, say. Calls can be made at once then.
+    /// The cluster map, if it is already known, for example from another core. With a map, calls
+    /// can be submitted immediately.
     pub map: Option<ClusterMap>,
-    /// How long sessions outlive the client's last sign of life.
+    /// The time for which a session survives after the client's last heartbeat.
     pub session_ttl: Duration,
-    /// How long it may take until somebody tells where everything is.
+    /// The timeout for obtaining the first cluster map.
     pub ready_within: Duration,
-    /// How many connections to make to each engine that is used.
+    /// The number of connections to each engine that is used.
     pub lanes: u32,
-    /// How many sessions there are.
+    /// The number of sessions.
     pub sessions: u32,
-    /// The first of them was left behind by another process.
+    /// Another process's session, to be resumed as this core's first session.
     pub resume: Option<Resume>,
-    /// Random: chance and the sessions' ids follow from it.
+    /// The random seed from which backoff jitter and session ids are derived.
     pub seed: [u8; 16],
 }
 
 /// A session that another process left behind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Resume {
-    /// Its id.
+    /// The session's id.
     pub session: SessionId,
-    /// Above all sequences that were used.
+    /// The next sequence number. It must exceed every number that the session has used.
     pub sequence: u64,
 }
 
-/// How far the core's life has come.
+/// The lifecycle phase of a core.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
-    /// Calls are taken.
+    /// The core accepts calls.
     Running,
-    /// Nothing new is taken; the sessions are being closed.
+    /// The core refuses new calls and is closing its sessions.
     Leaving,
-    /// Nothing is left.
+    /// The core has stopped, and has no calls or connections.
     Gone,
 }
 
-/// Whether somebody is told what a call came to.
+/// The recipient of a call's outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Caller {
-    /// Somebody waits for it.
+    /// A caller waits for the outcome.
     Waits,
-    /// Nobody does: what it brings is given back.
+    /// No caller waits. If the call obtains a lock or a message, the core releases it.
     Nobody,
 }
 
 /// A call to be made.
 #[derive(Clone, Debug)]
 pub struct Submission<A> {
-    /// What is asked.
+    /// The request.
     pub ask: A,
-    /// By which session.
+    /// The session in which the call is made.
     pub session: SessionKey,
-    /// Of which shard; none: the one that its name leads to.
+    /// The target shard, or `None` to route by the request's name.
     pub shard: Option<u32>,
-    /// How long it may take in all.
+    /// The timeout of the whole call, including retries.
     pub limit: Duration,
-    /// The only session under which it makes sense.
+    /// The session id to which the call is bound, if any. If that session has ended, the call fails
+    /// instead of running in its replacement.
     pub bound: Option<SessionId>,
-    /// Who waits for it.
+    /// The recipient of the outcome.
     pub caller: Caller,
 }
 
 /// The client's side of the protocol.
 pub struct Core<A> {
     settings: Settings,
-    /// How long what a session holds is held for sure after a sign of life was sent.
+    /// The duration of a session's lease, counted from when a heartbeat was sent: the session's TTL
+    /// minus a margin for clock drift.
     tenure: Duration,
     /// How long a connection may be silent while an answer is due.
     silence: Duration,
@@ -208,7 +212,7 @@ pub struct Core<A> {
     /// In a cluster of one node: its id, and the address at which it answered. That replaces its
     /// advertised address, which a port mapping or another network can make unreachable.
     lone_node: Option<(u32, Arc<str>)>,
-    /// By shard: the connection to its leader, as far as it was looked up.
+    /// The cached connection to each shard's leader, indexed by shard.
     ways: Vec<Option<LinkId>>,
     fetch: Fetch,
     zone: Option<Zone>,
@@ -217,30 +221,30 @@ pub struct Core<A> {
     links: Slab<Link>,
     by_key: BTreeMap<LinkKey, LinkId>,
     rests: BTreeMap<Arc<str>, Rest>,
-    /// Its own, then those of guests.
+    /// The core's own sessions, followed by the proxied sessions.
     sessions: Vec<Session>,
     guests: Guests,
     waits: WaitSessions,
-    /// No heartbeat and no session's end is due before.
+    /// The earliest time at which a heartbeat can be due or a session can expire.
     sessions_due: Moment,
     calls: Slab<Call<A>>,
     timers: Timers,
     pushes: Pushes,
     out: Out<A>,
-    /// When something other than a call's timer is due, at the latest.
+    /// The time of the next tick for work other than call timers.
     due_at: Moment,
-    /// Since when, and until when, the first topology is waited for.
+    /// The start and the deadline of the wait for the first topology, while that wait lasts.
     unready: Option<(Moment, Moment)>,
     call_bytes: usize,
-    /// How many calls there were.
+    /// The number of calls accepted so far.
     taken: u64,
-    /// How many frames there were.
+    /// The number of request frames written so far.
     requests: u64,
     chance: Chance,
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// A core that knows nothing yet: it asks where everything is.
+    /// Creates a core. Unless `settings` contains a cluster map, the core starts to fetch one.
     pub fn new(now: Moment, mut settings: Settings) -> Core<A> {
         assert!(settings.sessions > 0 && settings.lanes > 0 && !settings.addresses.is_empty());
         let map = settings.map.take();
@@ -297,12 +301,12 @@ impl<A: ShardRequest> Core<A> {
         core
     }
 
-    /// How far its life has come.
+    /// Returns the core's lifecycle phase.
     pub fn phase(&self) -> Phase {
         self.phase
     }
 
-    /// Where everything is, as last told.
+    /// Returns the latest known cluster map.
     pub fn map(&self) -> Option<&ClusterMap> {
         self.map.as_ref()
     }
@@ -312,25 +316,25 @@ impl<A: ShardRequest> Core<A> {
         self.sessions[session.0 as usize].id
     }
 
-    /// The moment up to which a session surely lives in a shard, and in the shards that inherited it from there; none if it was
-    /// never used there.
+    /// Returns the time until which a session is guaranteed to be alive in a shard, and in the
+    /// shards that inherited it from there. Returns `None` if the session never used the shard.
     pub fn until(&self, session: SessionKey, shard: u32) -> Option<Moment> {
         let of = &self.sessions[session.0 as usize];
         let seat = of.seat(shard)?;
         Some(of.with_heirs(seat, seat.until, self.tenure_of(session)))
     }
 
-    /// What is asked by a call that is open.
+    /// Returns the request of an open call.
     pub fn request(&self, call: CallId) -> Option<&A> {
         Some(&self.calls.get(call.0)?.ask)
     }
 
-    /// What all open calls ask, in no order that means something.
+    /// Returns the requests of all open calls, in no particular order.
     pub fn open_requests(&self) -> impl Iterator<Item = &A> {
         self.calls.iter().map(|(_, call)| &call.ask)
     }
 
-    /// The call that a request on a connection is a try of, as long as the request is unanswered.
+    /// Returns the call that sent `request` on a connection, while that request is unanswered.
     pub fn call_of(&self, link: LinkId, request: u64) -> Option<CallId> {
         let link_of_it = self.links.get(link.0)?;
         match link_of_it.others.get(&request) {
@@ -344,7 +348,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// A number for a transaction, by chance: a session may have been another process' before.
+    /// Returns a nonzero transaction id. It is random, because a counter could repeat the ids that
+    /// another process used in a resumed session.
     pub fn new_transaction(&mut self) -> u64 {
         self.chance.number().max(1)
     }
@@ -354,12 +359,12 @@ impl<A: ShardRequest> Core<A> {
         self.chance.session_id()
     }
 
-    /// How many calls are open.
+    /// Returns the number of open calls.
     pub fn calls(&self) -> usize {
         self.calls.len()
     }
 
-    /// What is to be said first on a connection. `name` is for people.
+    /// Returns the first message to send on a connection. `name` is the client's display name.
     pub fn hello<'a>(&self, engine: u32, name: &'a str) -> Hello<'a> {
         Hello {
             cluster: self.map.as_ref().map_or([0; 16], |map| map.cluster),
@@ -369,7 +374,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Time passed.
+    /// Runs the timers that are due at `now`.
     pub fn tick(&mut self, now: Moment) {
         if self.phase == Phase::Gone {
             return;
@@ -393,17 +398,17 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Something is due at `at`.
+    /// Schedules a tick no later than `at`.
     fn due(&mut self, at: Moment) {
         self.due_at = self.due_at.min(at);
     }
 
-    /// The next thing that is to be done or known. Comes before what calls came to.
+    /// Returns the next event for the driver. Handle events before finished calls.
     pub fn next_event(&mut self) -> Option<Event> {
         self.out.events.pop_front()
     }
 
-    /// The next call that ended without a frame of its own.
+    /// Returns the next finished call that `on_frame` did not return, such as one that timed out.
     pub fn next_finished(&mut self) -> Option<Finished<'static, A>> {
         self.out.finished.pop_front()
     }
@@ -419,7 +424,8 @@ impl<A: ShardRequest> Core<A> {
         None
     }
 
-    /// The bytes that wait to be sent on a connection, to be taken by whoever sends them; none: it is gone.
+    /// Returns a connection's output buffer, or `None` if the connection is closed. The driver
+    /// removes the bytes that it sends.
     pub fn bytes_of(&mut self, link: LinkId) -> Option<&mut Vec<u8>> {
         Some(&mut self.links.get_mut(link.0)?.out)
     }
@@ -429,7 +435,8 @@ impl<A: ShardRequest> Core<A> {
     }
 }
 
-/// What whoever has no session says first, to any cluster. `name` is for people.
+/// Returns the hello of a client that has no session and accepts any cluster. `name` is the
+/// client's display name.
 pub(crate) fn hello(engine: u32, name: &str) -> Hello<'_> {
     Hello {
         cluster: [0; 16],
@@ -443,5 +450,5 @@ pub(crate) fn hello(engine: u32, name: &str) -> Hello<'_> {
     }
 }
 
-/// Each address, and what happened there.
+/// The addresses that were tried, each with its error.
 type Tried = Box<[(Arc<str>, ConnectionError)]>;

@@ -9,18 +9,18 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use wire::mutant::{self, Mutant};
 
-/// The locks that are acquired together, and what is held of them so far. `G` is a grant.
+/// The progress of acquiring several locks together. `G` is the type of a grant.
 #[derive(Debug)]
 pub struct MultiLock<G> {
-    /// Places in the caller's list, as they are acquired.
+    /// Indexes into the caller's list of names, in acquisition order.
     order: Vec<usize>,
-    /// In that order.
+    /// The grants obtained so far, in acquisition order.
     held: Vec<G>,
     until: Moment,
 }
 
 impl<G> MultiLock<G> {
-    /// Locks that are to be had until a moment.
+    /// Plans the acquisition of the locks in `names`, with `until` as their common deadline.
     pub fn new<N: AsRef<[u8]>>(names: &[N], until: Moment) -> MultiLock<G> {
         let mut order: Vec<usize> = (0..names.len()).collect();
         if is_ordered() {
@@ -29,24 +29,25 @@ impl<G> MultiLock<G> {
         MultiLock { order, held: Vec::new(), until }
     }
 
-    /// The lock to acquire next, by its place in the caller's list, and for how long to wait for it; none: all are held.
+    /// Returns the next lock's index in the caller's list and the time left to wait for it, or
+    /// `None` if all locks are held.
     pub fn next(&self, now: Moment) -> Option<(usize, Duration)> {
         let at = *self.order.get(self.held.len())?;
         Some((at, self.until.since(now)))
     }
 
-    /// That one was granted.
+    /// Records the grant of the lock that `next` returned.
     pub fn on_granted(&mut self, grant: G) {
         assert!(self.held.len() < self.order.len(), "each lock is acquired once");
         self.held.push(grant);
     }
 
-    /// What is held so far, in the order in which it was acquired.
+    /// Returns the grants obtained so far, in acquisition order.
     pub fn held(&self) -> &[G] {
         &self.held
     }
 
-    /// One can't be had, or nobody wants them any more: what is held is to be released.
+    /// Abandons the acquisition after a failure or a cancellation. Returns the grants to release.
     pub fn give_back(mut self) -> Vec<G> {
         if keeps_one() {
             self.held.pop();
@@ -54,7 +55,7 @@ impl<G> MultiLock<G> {
         self.held
     }
 
-    /// All are held: the grants, in the order of the caller's list.
+    /// Returns the grants in the order of the caller's list. All locks must be held.
     pub fn finish(self) -> Vec<G> {
         assert_eq!(self.held.len(), self.order.len(), "nothing is given before all is held");
         let mut grants: Vec<(usize, G)> = self.order.into_iter().zip(self.held).collect();
@@ -63,12 +64,12 @@ impl<G> MultiLock<G> {
     }
 }
 
-/// All who want the same locks go the same way.
+/// True except under a planted bug: all callers must lock in the same order to avoid deadlock.
 fn is_ordered() -> bool {
     !mutant::on(Mutant::SetInAnyOrder)
 }
 
-/// Whoever does not get all keeps nothing.
+/// False except under a planted bug: a failed acquisition must release every lock.
 fn keeps_one() -> bool {
     mutant::on(Mutant::SetKeepsHalf)
 }

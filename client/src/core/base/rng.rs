@@ -5,10 +5,10 @@ use core::time::Duration;
 use siphasher::sip128::{Hasher128, SipHasher24};
 use wire::random::Random;
 
-/// All that is drawn by chance.
+/// The core's only source of randomness.
 pub(in crate::core) struct Chance {
     seed: [u8; 16],
-    /// How many ids were made.
+    /// The number of ids generated so far.
     ids: u64,
     pauses: Random,
 }
@@ -19,7 +19,7 @@ impl Chance {
         Chance { seed, ids: 0, pauses: Random::new(u64::from_le_bytes(*half)) }
     }
 
-    /// The id of a session that never was. Who knows one, and not the seed, learns nothing of the next.
+    /// Returns a new session id. Without the seed, one id reveals nothing about the next.
     pub fn session_id(&mut self) -> SessionId {
         self.ids += 1;
         let mut hasher = SipHasher24::new_with_key(&self.seed);
@@ -27,7 +27,7 @@ impl Chance {
         hasher.finish128().as_u128().to_le_bytes()
     }
 
-    /// A number that nobody guesses.
+    /// Returns an unpredictable number.
     pub fn number(&mut self) -> u64 {
         let id = self.session_id();
         u64::from_le_bytes(*id.first_chunk().expect("an id has 16 bytes"))

@@ -7,7 +7,7 @@
 
 use alloc::vec::Vec;
 
-/// The number of a row: its place and which use of the place it is.
+/// The key of a row: a slot's index, and a generation that distinguishes reuses of the slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Key {
     index: u32,
@@ -15,7 +15,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// Names no row, ever.
+    /// A key that never matches a row.
     pub(in crate::core) const NONE: Key = Key { index: u32::MAX, generation: 0 };
 
     /// Returns the first key of an index.
@@ -24,7 +24,7 @@ impl Key {
         Key { index, generation: 0 }
     }
 
-    /// Its place. Two rows that are there at one time have two places.
+    /// Returns the slot's index, which is unique among the rows that exist at the same time.
     #[inline]
     pub fn index(self) -> usize {
         self.index as usize
@@ -38,7 +38,7 @@ struct Row<T> {
 
 pub(in crate::core) struct Slab<T> {
     rows: Vec<Row<T>>,
-    /// Places without a value; the one that was left last is taken first.
+    /// The indexes of free slots. The most recently freed slot is reused first.
     free: Vec<u32>,
 }
 
@@ -64,7 +64,7 @@ impl<T> Slab<T> {
         self.insert_with(|| value)
     }
 
-    /// The same; a large row is made where it is to be.
+    /// Like `insert`, but lets a large value be constructed in place.
     #[inline]
     pub fn insert_with(&mut self, value: impl FnOnce() -> T) -> Key {
         let index = self.free.pop().unwrap_or_else(|| {
@@ -84,7 +84,7 @@ impl<T> Slab<T> {
         self.remove_with(key, |value| value)
     }
 
-    /// Removes a row, and gives what is made of it: of a large row little may be wanted.
+    /// Removes a row and maps it through `wanted`, so that a large row need not be copied whole.
     #[inline]
     pub fn remove_with<U>(&mut self, key: Key, wanted: impl FnOnce(T) -> U) -> Option<U> {
         let row = self.rows.get_mut(key.index as usize)?;
@@ -112,20 +112,20 @@ impl<T> Slab<T> {
         self.get(key).is_some()
     }
 
-    /// The row that is at a place, if there is one.
+    /// Returns the key and the value at `index`, if that slot is occupied.
     #[inline]
     pub fn at_mut(&mut self, index: u32) -> Option<(Key, &mut T)> {
         let row = self.rows.get_mut(index as usize)?;
         Some((Key { index, generation: row.generation }, row.value.as_mut()?))
     }
 
-    /// The key of the row that is at a place, if there is one.
+    /// Returns the key at `index`, if that slot is occupied.
     pub fn key_at(&self, index: u32) -> Option<Key> {
         let row = self.rows.get(index as usize)?;
         row.value.as_ref().map(|_| Key { index, generation: row.generation })
     }
 
-    /// All rows, by place.
+    /// Iterates over all rows in index order.
     pub fn iter(&self) -> impl Iterator<Item = (Key, &T)> {
         (0u32..).zip(&self.rows).filter_map(|(index, row)| {
             let value = row.value.as_ref()?;

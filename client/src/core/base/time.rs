@@ -3,7 +3,7 @@
 use core::ops::{Add, Sub};
 use core::time::Duration;
 
-/// A moment of the clock of whoever drives the core, in nanoseconds. Means nothing elsewhere.
+/// An instant on the driver's clock, in nanoseconds. It is not comparable with any other clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Moment(pub u64);
 
@@ -16,7 +16,7 @@ impl Moment {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// The same in the wire's milliseconds, rounded up, and at least one.
+    /// Like `since`, but in the protocol's milliseconds: rounded up, and at least 1.
     pub(crate) fn millis_since(self, earlier: Moment) -> u32 {
         let nanos = self.0.saturating_sub(earlier.0);
         u32::try_from(nanos.saturating_add(999_999) / 1_000_000).unwrap_or(u32::MAX).max(1)
@@ -40,13 +40,14 @@ impl Sub<Duration> for Moment {
     }
 }
 
-/// A duration as the wire's milliseconds, rounded up, so that a short one is never "none".
+/// Converts a duration to the protocol's milliseconds. It rounds up, so that a short duration does
+/// not become 0, which means "none".
 pub(crate) fn millis(d: Duration) -> u32 {
     u32::try_from(d.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }
 
-/// How long what is held for `time` by a server's clock is held for sure by the client's: a twentieth less, by
-/// which the server's may be faster.
+/// Returns how long the client may rely on a lease that a server grants for `time`. The result is 5
+/// % shorter, because the server's clock may run that much faster.
 pub(crate) fn surely(time: Duration) -> Duration {
     time - time / 20
 }

@@ -17,12 +17,12 @@ use core::cmp::Reverse;
 #[derive(Default)]
 pub(in crate::core) struct Timers {
     heap: BinaryHeap<Reverse<(Moment, u32)>>,
-    /// By place: the moment that counts. An earlier entry of the heap that is not it is void.
+    /// The time of each index's valid heap entry. A heap entry with any other time is stale.
     rings: Vec<Moment>,
 }
 
 impl Timers {
-    /// The timer of the call at a place rings at `at`.
+    /// Ensures that `index` fires no later than `at`.
     #[inline]
     pub fn set(&mut self, index: u32, at: Moment) {
         if self.rings.get(index as usize).is_none_or(|ring| at < *ring) {
@@ -39,7 +39,7 @@ impl Timers {
         self.heap.push(Reverse((at, index)));
     }
 
-    /// A place to look at now.
+    /// Returns the next index that has fired. The caller must check whether its call is due.
     pub fn pop(&mut self, now: Moment) -> Option<u32> {
         while let Some(Reverse((at, index))) = self.heap.peek().copied() {
             if at > now {
@@ -55,12 +55,12 @@ impl Timers {
         None
     }
 
-    /// When a place is to be looked at next.
+    /// Returns the time of the earliest heap entry, which may be stale.
     pub fn next(&self) -> Moment {
         self.heap.peek().map_or(Moment::MAX, |Reverse((at, _))| *at)
     }
 
-    /// How many entries there are, void ones too.
+    /// Returns the number of heap entries, including stale ones.
     #[cfg(test)]
     pub fn len(&self) -> usize {
         self.heap.len()

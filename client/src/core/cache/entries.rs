@@ -47,36 +47,37 @@ use wire::lines::read_keys;
 use wire::message::{CacheAnnounce, CacheFill, CacheFollow, CacheNews};
 use wire::mutant::{self, Mutant};
 
-/// How long a request waits for news at most, and which part of what is left of the lease: that has to last until the next one
-/// is answered.
+/// The maximum wait of a poll for invalidations. A poll also waits for at most `1 / FOLLOW_PART` of
+/// the remaining lease, which must last until the next poll is answered.
 const FOLLOW_MS: u32 = 150;
 const FOLLOW_PART: u32 = 3;
-/// What a copy takes beside its key and its value, about, in bytes, with the table in which threads find it.
+/// The approximate memory use of an entry beyond its key and value, including the readers' index.
 const COPY_OVERHEAD_BYTES: usize = 416;
-/// How long a shard is followed of which there is no copy any more.
+/// The time after its last use for which a shard without cached entries is still polled.
 const FOLLOWED_IDLE: Duration = Duration::from_secs(60);
-/// Copies that were given up, beside four times as many as there are, of which a shard is not told.
+/// The number of discarded entries that a shard may still track, in addition to 4 per cached entry.
+/// Beyond that, a new epoch makes the shard forget them.
 const UNTOLD_MAX: usize = 1024;
-/// Copies that the hand passes for one that goes. Meanwhile no lease is renewed.
+/// The maximum number of entries that one eviction scans. No lease is renewed during the scan.
 const SPARED_MAX: usize = 1024;
 
-/// All copies of one agent. `V` is a value.
+/// The entries of one near cache. `V` is the type of a value.
 pub struct CachedEntries<V> {
     agent: SessionId,
     /// The layout by which entries are assigned to shards, once the driver has given one.
     layout: Option<Layout>,
     shards: BTreeMap<u32, Followed>,
     lines: BTreeMap<Arc<[u8]>, Arc<CachedEntry<V>>>,
-    /// The keys of all copies by their numbers.
+    /// The keys of all entries by entry number, which is insertion order.
     order: BTreeMap<u64, Arc<[u8]>>,
-    /// From which number on a copy is looked for that makes room.
+    /// The SIEVE hand: the entry number at which the next eviction scan starts.
     hand: u64,
     fills: BTreeMap<FillId, Fill>,
-    /// The lines that are on their way.
+    /// The keys that have fills in flight.
     coming: BTreeMap<Arc<[u8]>, Coming>,
-    /// What came and went since somebody looked.
+    /// The entries added or dropped since the last `drain_changes`.
     changes: Vec<Arc<CachedEntry<V>>>,
-    /// The last number.
+    /// The last number assigned to a fill or an entry.
     number: u64,
     bytes: usize,
     bytes_max: usize,
@@ -84,7 +85,7 @@ pub struct CachedEntries<V> {
     is_closed: bool,
 }
 
-/// Numbers a fill.
+/// The id of a fill, which is a read whose result may be cached.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct FillId(u64);
 
@@ -92,30 +93,33 @@ pub struct FillId(u64);
 #[derive(Clone, Copy, Debug)]
 pub struct Miss(u64);
 
-/// How things stand with a shard.
+/// The near cache's state for one shard.
 struct Followed {
     epoch: u64,
-    /// Which leader told the last news; 0 = none did.
+    /// The id of the leadership that last answered a poll, or 0 if none has.
     tenure: u64,
-    /// Which one was last told that there are no copies of those before it.
+    /// The last `tenure` whose leader was notified that no entries from earlier leaders remain.
     announced: u64,
-    /// That of the epoch.
+    /// The lease of the current epoch.
     lease: Arc<Lease>,
-    /// The last of the epoch's news.
+    /// The number of the last invalidation applied in this epoch.
     dropped: u64,
-    /// The copies of its lines, by their numbers.
+    /// The numbers of the entries cached from this shard.
     copies: BTreeSet<u64>,
-    /// How many copies of the epoch made room for others: the shard does not know that.
+    /// The number of entries that were evicted or discarded in this epoch. The shard still believes
+    /// that they are cached.
     untold: usize,
-    /// When a line was last asked for.
+    /// The time of the last `begin_fill` or `listen` for this shard.
     used_at: Moment,
 }
 
-/// When the lease on a shard's copies is over, in an epoch; 0 = there is none yet, or never will be again.
+/// The expiry time of the lease on a shard's entries in one epoch. It is 0 before the first grant
+/// and after the epoch has ended.
 #[derive(Default)]
 struct Lease(AtomicU64);
 
-/// A copy of a line, as any thread may read it at any time. It can't be used any more once it was dropped, whoever still has it.
+/// A cached entry, which any thread may read at any time. Once the near cache drops the entry,
+/// reads miss even through references that still exist.
 pub struct CachedEntry<V> {
     key: Arc<[u8]>,
     shard: u32,
@@ -123,9 +127,9 @@ pub struct CachedEntry<V> {
     version: u64,
     value: V,
     lease: Arc<Lease>,
-    /// When it may not be used any more, whatever the lease says; 0 = it was dropped.
+    /// The entry's own expiry time, independent of the lease, or 0 once the entry is dropped.
     until: AtomicU64,
-    /// Somebody read it since the hand came by.
+    /// SIEVE's visited bit: true if the entry was read since the hand last passed it.
     is_read: AtomicBool,
 }
 
@@ -135,17 +139,17 @@ struct Fill {
     epoch: u64,
     key: Arc<[u8]>,
     asked: Moment,
-    /// There was no lease when it was asked for.
+    /// True if the result must not be cached, for example because the fill began without a lease.
     is_void: bool,
 }
 
-/// A line that is on its way.
+/// The fills in flight for one key.
 #[derive(Clone, Default)]
 struct Coming {
     fills: usize,
     /// The number of the fill that began last.
     newest: u64,
-    /// It was to be dropped since all fills up to this one were asked for.
+    /// Fills up to this number began before the key's last invalidation, so they are not cached.
     void_to: u64,
 }
 
@@ -171,7 +175,8 @@ impl Lease {
         self.until().is_some_and(|until| until <= now) && !mutant::on(Mutant::FlushMissed)
     }
 
-    /// What was dropped before is seen as dropped by whoever sees this.
+    /// Extends the lease. With release ordering, a thread that sees the extension also sees every
+    /// earlier drop of an entry.
     fn extend(&self, until: Moment) {
         self.0.fetch_max(until.0, Ordering::Release);
     }
@@ -182,27 +187,32 @@ impl Lease {
 }
 
 impl<V> CachedEntry<V> {
-    /// The line's key.
+    /// Returns the entry's key.
     pub fn key(&self) -> &Arc<[u8]> {
         &self.key
     }
 
-    /// Whether it can't be used any more, because it was dropped.
+    /// Returns whether the near cache has dropped the entry, which makes it unusable.
     pub fn is_dropped(&self) -> bool {
         self.until.load(Ordering::Acquire) == 0
     }
 
-    /// The line's version and value, if it may be used now. Takes no lock, and writes to memory only the first time.
+    /// Returns the version and the value if the entry is valid now. It takes no lock, and writes to
+    /// memory only to set the visited bit when that is clear.
     ///
-    /// Why that is right while others drop copies: a read is linearizable if the line had this value at one moment between the
-    /// read's begin and its end. That moment is the second look below.
-    /// 1. The lease says: until then the shard writes no line of whose copy it was not told that it is dropped.
-    /// 2. The copy is not dropped. So the shard was not told so.
-    /// 3. The clock, asked last, says that the lease is not over. So it was not over at 2, and the line stood as it is here.
+    /// This is safe while another thread drops entries. A read is linearizable if the key had the
+    /// returned value at some instant during the read. That instant is step 2:
     ///
-    /// A thread that stands still after 2 may come back with it when the line was written long since. It began before that, and
-    /// so may answer what was there before. One that begins after a shard was told of the drop sees the drop at 2. A thread that stood
-    /// still before 3 sees at 3 how late it is.
+    /// 1. Load the lease. Until it expires, the shard does not write a cached key before this near
+    ///    cache has acknowledged the invalidation.
+    /// 2. Load `until`. The entry is not dropped, so no invalidation of it was acknowledged.
+    /// 3. Read the clock last. The lease has not expired, so it was also valid at step 2, and the
+    ///    cached value was current then.
+    ///
+    /// A thread that stalls after step 2 may return a value that has since been overwritten. That
+    /// is allowed, because the read began before the write. A read that begins after the
+    /// acknowledgement sees the drop at step 2. A thread that stalls past the lease before step 3
+    /// detects the expiry there.
     #[inline]
     pub fn read(&self, clock: impl FnOnce() -> Moment) -> Option<(u64, &V)> {
         if !self.is_read.load(Ordering::Relaxed) {
@@ -215,7 +225,8 @@ impl<V> CachedEntry<V> {
 }
 
 impl<V: Clone> Clone for CachedEntries<V> {
-    /// Copies that go on by themselves from here, for models that try each next step. What came and went is not among them.
+    /// Makes an independent deep copy, for model checks that explore every next step. Undrained
+    /// changes are not copied.
     fn clone(&self) -> CachedEntries<V> {
         let lease = |followed: &Followed| {
             Arc::new(Lease(AtomicU64::new(followed.lease.0.load(Ordering::Acquire))))
@@ -261,7 +272,8 @@ impl<V: Clone> Clone for CachedEntries<V> {
 }
 
 impl<V: AsRef<[u8]>> CachedEntries<V> {
-    /// No copies, which may take so many bytes. `agent` is random, and nobody else's.
+    /// Creates an empty near cache of at most `bytes_max` bytes. `agent` is its id, which must be
+    /// random and unique.
     pub fn new(agent: SessionId, bytes_max: usize) -> CachedEntries<V> {
         let (shards, lines, order) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let (fills, coming, changes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
@@ -310,17 +322,19 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         children
     }
 
-    /// A line's version and value, if there is a copy that may be used now. Threads find it without this.
+    /// Returns a key's version and value if a valid entry is cached. Concurrent readers use the
+    /// driver's index instead.
     pub fn get(&self, now: Moment, key: &[u8]) -> Option<(u64, &V)> {
         self.lines.get(key)?.read(|| now)
     }
 
-    /// The copies that came and went since this was last asked. It must be asked after each change, since they take room until then.
+    /// Returns the entries added or dropped since the last call. Call it after every change,
+    /// because dropped entries occupy memory until then.
     pub fn drain_changes(&mut self) -> Drain<'_, Arc<CachedEntry<V>>> {
         self.changes.drain(..)
     }
 
-    /// The shards that are to be followed: of each there are copies, or may be some soon.
+    /// Returns the shards to poll: those that have cached entries or were used recently.
     pub fn followed(&self, now: Moment) -> impl Iterator<Item = u32> {
         self.shards.keys().copied().filter(move |shard| self.is_followed(now, *shard))
     }
@@ -364,32 +378,35 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         !self.is_closed && self.admission.admits(hits)
     }
 
-    /// The agent.
+    /// Returns the near cache's id.
     pub fn id(&self) -> SessionId {
         self.agent
     }
 
-    /// A shard is followed for a while although there is no copy of it: it may want a line back that the agent owns.
+    /// Keeps a shard polled for a while even without cached entries, because it may recall a key
+    /// that this near cache owns.
     pub fn listen(&mut self, now: Moment, shard: u32) {
         self.shard(shard).used_at = now;
     }
 
-    /// What a shard's new leader is to be told, once: it may be waiting for that. If it never hears it, it waits for a lease.
+    /// Returns, once per new leader, the announcement that no entries from earlier leaders remain.
+    /// The leader may be waiting for it. If it is lost, the leader waits for a lease period
+    /// instead.
     pub fn take_announcement(&mut self, shard: u32) -> Option<CacheAnnounce> {
         let Followed { tenure, announced, .. } = self.shards.get_mut(&shard)?;
-        // What was dropped is so for every thread before there is a request that says it.
+        // Every thread sees the entries as dropped before a request reports it.
         fence(Ordering::SeqCst);
         let is_new = core::mem::replace(announced, *tenure) != *tenure;
         is_new.then_some(CacheAnnounce { agent: self.agent, tenure: *tenure })
     }
 
-    /// Whether what comes of a shard now may be kept.
+    /// Returns whether a shard's lease is valid, so that a fill that begins now may be cached.
     pub fn has_lease(&self, now: Moment, shard: u32) -> bool {
         let until = self.shards.get(&shard).and_then(|followed| followed.lease.until());
         until.is_some_and(|until| now < until)
     }
 
-    /// A line is asked for, to be kept.
+    /// Begins a fill of `key`. Returns the fill's id and the request to send.
     pub fn begin_fill<'k>(
         &mut self,
         now: Moment,
@@ -400,7 +417,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         let id = FillId(self.number);
         let followed = self.shard(shard);
         followed.used_at = now;
-        // Without a lease nobody knows whether the leader that gives the copy out is the one that gives the lease.
+        // Without a lease, the fill and the next lease could come from different leaders.
         let is_void = followed.lease.until().is_none_or(|until| until <= now);
         let (epoch, line) = (followed.epoch, Arc::<[u8]>::from(key));
         let coming = self.coming.entry(Arc::clone(&line)).or_default();
@@ -409,7 +426,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         (id, CacheFill { agent: self.agent, epoch, key })
     }
 
-    /// A line came. `keep_ms`: as the answer says.
+    /// Completes a fill, and caches its result if that is allowed. `keep_ms` is the reply's limit
+    /// on the entry's lifetime: 0 forbids caching, and `u64::MAX` means no limit.
     pub fn on_filled(&mut self, id: FillId, version: u64, keep_ms: u64, value: V) {
         let Some(Fill { shard, key, asked, is_void, .. }) = self.take_fill(id) else { return };
         let until = match keep_ms {
@@ -419,7 +437,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         };
         let cost = cost_of(&key, &value);
         if is_void || keep_ms == 0 || cost > self.bytes_max {
-            // The shard believes that there is a copy.
+            // If the shard allowed caching, it now believes that the entry is cached.
             self.shard(shard).untold += usize::from(keep_ms > 0);
             return;
         }
@@ -441,12 +459,12 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         self.lines.insert(line, copy);
     }
 
-    /// Nothing came of a fill.
+    /// Ends a fill that returned no result.
     pub fn end_fill(&mut self, id: FillId) {
         self.take_fill(id);
     }
 
-    /// Ends a fill, and says whether what it brings is void.
+    /// Removes a fill. Sets its `is_void` if an invalidation or a new epoch came after it began.
     fn take_fill(&mut self, id: FillId) -> Option<Fill> {
         let mut fill = self.fills.remove(&id)?;
         let line = self.coming.get_mut(&fill.key).expect("it has a fill");
@@ -459,7 +477,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         Some(fill)
     }
 
-    /// What a shard is asked next, so that its copies stay good.
+    /// Returns a shard's next poll, which acknowledges invalidations and renews the lease.
     pub fn follow(&mut self, now: Moment, shard: u32) -> CacheFollow {
         let agent = self.agent;
         if self.shard(shard).lease.is_over(now) {
@@ -467,10 +485,10 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         }
         let followed = self.shard(shard);
         if followed.untold > 4 * followed.copies.len() + UNTOLD_MAX {
-            // A new epoch is how the shard hears of it.
+            // A new epoch makes the shard stop tracking the discarded entries.
             self.drop_all(shard);
         }
-        // What was dropped is so for every thread before there is a request that says it.
+        // Every thread sees the entries as dropped before a request reports it.
         fence(Ordering::SeqCst);
         let Followed { epoch, dropped, lease, .. } = self.shard(shard);
         let (epoch, dropped) = (*epoch, *dropped);
@@ -479,10 +497,11 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         CacheFollow { agent, epoch, dropped, wait_ms }
     }
 
-    /// The answer to a request that was sent at `sent`, in this epoch.
+    /// Handles the reply to a poll that was sent to `shard` at time `sent` in `epoch`: drops the
+    /// invalidated entries and extends the lease.
     ///
     /// # Errors
-    /// What it says makes no sense: nothing was done.
+    /// Fails without changing anything if the list of keys is malformed.
     pub fn on_invalidations(
         &mut self,
         now: Moment,
@@ -514,10 +533,10 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         Ok(())
     }
 
-    /// Forgets all copies of a shard, and what is on its way.
+    /// Starts a new epoch for a shard, which drops its entries and voids its fills in flight.
     fn drop_all(&mut self, shard: u32) {
         let followed = self.shard(shard);
-        // None of them can be used from here on.
+        // Ending the shared lease makes all of the entries unreadable at once.
         followed.lease.end();
         followed.lease = Arc::default();
         followed.epoch += 1;
@@ -560,7 +579,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         });
         let copy = unread.unwrap_or(first);
         let (key, shard) = (Arc::clone(&copy.key), copy.shard);
-        // At the newest one its lap ends: what comes now has its time to be read.
+        // Wrap around after the newest entry, so that the next insertion has time to be read.
         if self.order.range(self.hand..).next().is_none() {
             self.hand = 0;
         }
@@ -569,28 +588,29 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     }
 }
 
-/// What a copy takes, in bytes.
+/// Returns the approximate memory use of an entry, in bytes.
 fn cost_of(key: &[u8], value: &impl AsRef<[u8]>) -> usize {
     key.len() + value.as_ref().len() + COPY_OVERHEAD_BYTES
 }
 
-/// How long something surely lasts that a shard says to last so long.
+/// Shortens a duration that a shard has granted by the margin for clock drift.
 fn lasts(ms: u64) -> Duration {
     let time = surely(Duration::from_millis(ms));
     if mutant::on(Mutant::CopyUsedTooLong) { time * 2 } else { time }
 }
 
-/// What is to be dropped is not kept when it comes.
+/// False except under a planted bug: a key invalidated during its fill must not be cached.
 fn keeps_late_fills() -> bool {
     mutant::on(Mutant::CopyFilledLate)
 }
 
-/// A copy ends with its line's time to live.
+/// False except under a planted bug: a cached entry must expire with its key's TTL.
 fn outlives_line() -> bool {
     mutant::on(Mutant::CopyOutlivesLine)
 }
 
-/// Who leads knows nothing of the copies that the one before gave out.
+/// False except under a planted bug: a change of leader must drop the shard's entries, because the
+/// new leader does not know that they are cached.
 fn outlive_tenure() -> bool {
     mutant::on(Mutant::CopiesOutliveTenure)
 }
@@ -609,7 +629,7 @@ mod tests {
         CacheNews { tenure, lease_ms: 500, last, keys }
     }
 
-    /// Copies of "a" and "b", followed at 0 ms.
+    /// Returns a near cache that contains "a" and "b", under a lease requested at 0 ms.
     fn two() -> CachedEntries<&'static [u8]> {
         let mut copies = CachedEntries::new([1; 16], 4 * COPY_OVERHEAD_BYTES);
         let asked = copies.follow(at(0), 0);
@@ -630,7 +650,7 @@ mod tests {
         let mut copies = two();
         assert_eq!(copies.get(at(474), b"a"), Some((9, &&b"1"[..])));
         assert_eq!(copies.get(at(475), b"a"), None);
-        // Once it is over, all that was there is void.
+        // A new lease does not revive the entries of an expired one.
         assert_eq!(copies.follow(at(475), 0).epoch, 2);
         copies.on_invalidations(at(480), (0, 2, at(475)), &news(7, 0, b"")).unwrap();
         assert_eq!(copies.get(at(481), b"a"), None);

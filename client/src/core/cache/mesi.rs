@@ -9,62 +9,63 @@
 use wire::message::Back;
 use wire::mutant::{self, Mutant};
 
-/// What a line is to an agent.
+/// The ownership state of a key in a near cache.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum State {
     /// Invalid or Shared.
     Unowned,
-    /// Its first write is on its way.
+    /// The first write, which requests ownership, is in flight.
     Claimed,
-    /// It is owned, and the shard has its value.
+    /// The key is owned, and the shard has its current value.
     Exclusive,
-    /// It is owned, and only the agent has its value.
+    /// The key is owned, and only the near cache has its current value.
     Modified,
-    /// Exclusive, once the write-back is answered that is on its way.
+    /// A write-back that renews the lease is in flight. Its success makes the key `Exclusive`.
     Renewing,
-    /// Modified again since that was sent.
+    /// Like `Renewing`, but the key was written again after the write-back was sent.
     RenewingModified,
-    /// It was Exclusive, and is being given up.
+    /// The key was `Exclusive`, and is being released.
     Leaving,
-    /// It was Modified, and is being written back and given up.
+    /// The key was `Modified`, and is being written back and released.
     LeavingModified,
 }
 
-/// What happens to it.
+/// An input to a key's state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// The agent's user writes it.
+    /// The application writes the key.
     Write,
     /// It is time to renew the lease.
     Due,
-    /// Somebody else wants it, or its room is needed, or all is flushed.
+    /// The key must be released: another client wants it, memory is short, or a flush has begun.
     Wanted,
-    /// The shard says that it is owned.
+    /// The shard granted or renewed ownership.
     Owned,
-    /// The shard did as it was asked, and it is not owned.
+    /// The shard applied the request, and the near cache does not own the key.
     Released,
-    /// The shard refused, or nobody waits for its answer any more.
+    /// The shard refused the request, or the near cache has stopped waiting for a reply.
     Refused,
     /// No answer came.
     Unanswered,
 }
 
-/// What the agent does then.
+/// The action that the near cache takes on a transition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     /// Nothing.
     Nothing,
-    /// It keeps the value in its memory.
+    /// Buffer the value in memory.
     Keep,
-    /// It sends [`CacheOwn`](wire::message::CacheOwn).
+    /// Send [`CacheOwn`](wire::message::CacheOwn).
     Claim,
-    /// It sends [`CacheWriteBack`](wire::message::CacheWriteBack).
+    /// Send [`CacheWriteBack`](wire::message::CacheWriteBack).
     Send(Back),
-    /// It tells its user that writes may be lost.
+    /// Report to the application that writes may be lost.
     Mourn,
 }
 
-/// Every transition. A write that has no row goes through to the shard like anybody's; another event that has none changes nothing.
+/// The transition table: state, event, next state and action. A write without a matching row is
+/// sent to the shard as an ordinary write. Any other event without a row changes nothing.
 #[rustfmt::skip]
 pub const TRANSITIONS: &[(State, Event, State, Action)] = {
     use {Action::*, Event::*, State::*};
@@ -98,13 +99,13 @@ pub const TRANSITIONS: &[(State, Event, State, Action)] = {
 };
 
 impl State {
-    /// What follows from an event, if something does.
+    /// Returns the next state and the action for an event, or `None` if the table has no such row.
     pub fn on(self, event: Event) -> Option<(State, Action)> {
         let row = TRANSITIONS.iter().find(|row| (row.0, row.1) == (self, event))?;
         Some((remembered(row.2), row.3))
     }
 
-    /// Whether the line is read and written in the agent's memory, as long as the lease lasts.
+    /// Returns whether the key may be read and written in local memory while its lease lasts.
     pub fn is_usable(self) -> bool {
         matches!(
             self,
@@ -113,7 +114,7 @@ impl State {
     }
 }
 
-/// A write-back does not stand for what was written after it.
+/// Returns `next`, except under a planted bug that forgets a write made during a write-back.
 fn remembered(next: State) -> State {
     let forgets =
         next == State::RenewingModified && mutant::on(Mutant::WriteBesideRenewalForgotten);

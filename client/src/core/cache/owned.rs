@@ -26,18 +26,20 @@ use wire::message::{Back, CacheWriteBack};
 use wire::mutant::{self, Mutant};
 use wire::text::Readable;
 
-/// How long after its last write to the shard a line is written back, or given up.
+/// The time from an entry's last write to the shard until it is written back or released.
 const RENEW: Duration = Duration::from_millis(400);
-/// How long a line is written through after somebody else wanted it: that one is to get its turn.
+/// The time after a recall during which a key is written through instead of claimed, so that the
+/// other client can use it.
 const REST: Duration = Duration::from_secs(1);
 const LEASE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
-/// Lines that are owned, and bytes of their values: all of it has to get to the shards well within a lease.
+/// The maximum number of owned entries. With `BYTES_MAX`, the limit on their values, it ensures
+/// that all of them can be written back well within a lease.
 const LINES_MAX: usize = 1024;
 const BYTES_MAX: usize = 8 << 20;
-/// With so many losses that no call has met, nothing more is claimed.
+/// The number of unreported losses at which the near cache stops claiming keys.
 const UNREPORTED_MAX: usize = 64 * LINES_MAX;
 
-/// All lines that one agent owns. `V` is a value.
+/// The entries that one near cache owns. `V` is the type of a value.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct OwnedEntries<V> {
     lines: BTreeMap<Arc<[u8]>, OwnedLine<V>>,
@@ -45,11 +47,11 @@ pub struct OwnedEntries<V> {
     bytes_max: usize,
     sends: Vec<WriteBack<V>>,
     lost: LostWrites,
-    /// The keys of lost lines, and whether a read has failed for that.
+    /// The keys whose writes may be lost, each with whether a read has already reported the loss.
     unreported: BTreeMap<Arc<[u8]>, bool>,
 }
 
-/// A call of the agent's user for one key.
+/// The kind of access that the application makes to a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
     /// It reads the value.
@@ -63,61 +65,62 @@ pub enum Access {
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct OwnedLine<V> {
     state: State,
-    /// Under which it is owned.
+    /// The version at which the shard granted or last renewed ownership.
     version: u64,
     value: V,
-    /// When the last request for it was made.
+    /// The time of the last claim or write-back.
     asked: Moment,
-    /// When its lease is over.
+    /// The expiry time of the ownership lease.
     until: Moment,
-    /// It is to be given up as soon as no request is on its way.
+    /// True if the entry must be released as soon as it has no request in flight.
     is_wanted: bool,
-    /// It is not claimed again before then.
+    /// The earliest time at which the key may be claimed again.
     rests_until: Moment,
     /// It was claimed by an update, so its write-backs keep its TTL.
     keeps_ttl: bool,
 }
 
-/// What became of a write.
+/// The way in which a write is carried out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WriteOutcome {
-    /// It is done, in memory.
+    /// The write was buffered in memory, and is complete.
     Here,
-    /// It is to be sent as [`CacheOwn`](wire::message::CacheOwn), and [`OwnedEntries::on_answer`]
-    /// told what came of it.
+    /// The caller must send the write as [`CacheOwn`](wire::message::CacheOwn), and pass the result
+    /// to [`OwnedEntries::on_answer`].
     Claims,
-    /// It is to be sent as anybody's write.
+    /// The caller must send the write to the shard as an ordinary write.
     Through,
 }
 
-/// What came of a claim or a write-back.
+/// The result of a claim or a write-back.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum WriteBackOutcome {
-    /// It was done: the answer's token.
+    /// The request succeeded with this token: the owned version, or 0 if the key is not owned.
     Done(u64),
-    /// It was refused, or can't be asked any more.
+    /// The request was refused, or can no longer be sent.
     Refused,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unanswered,
 }
 
-/// What is to be sent. [`OwnedEntries::on_answer`] is to be told what came of it, once.
+/// A write-back to send. Pass its result to [`OwnedEntries::on_answer`] exactly once.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct WriteBack<V> {
-    /// The line's key.
+    /// The entry's key.
     pub key: Arc<[u8]>,
-    /// Under which version it is owned.
+    /// The version under which the entry is owned.
     pub version: u64,
-    /// What is done with it.
+    /// The kind of write-back: whether it writes the value, and whether it keeps ownership.
     pub back: Back,
-    /// Its value.
+    /// The entry's value.
     pub value: V,
 }
 
-/// Lines that were not written back or given up in time, as far as their owner knows. The cluster removes such a line.
+/// The owned entries that, as far as their owner knows, were not written back or released in time.
+/// The cluster removes such entries.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
 pub struct LostWrites {
-    /// How many.
+    /// The number of affected entries.
     pub lines: u64,
     /// The keys of the first 1,024.
     pub keys: Vec<Arc<[u8]>>,
@@ -136,7 +139,7 @@ impl core::fmt::Display for LostWrites {
 impl core::error::Error for LostWrites {}
 
 impl<V: AsRef<[u8]>> WriteBack<V> {
-    /// Its request.
+    /// Returns the request to send.
     pub fn request(&self) -> CacheWriteBack<'_> {
         let WriteBack { ref key, version, back, ref value } = *self;
         let value = if back == Back::Unchanged { &[] } else { value.as_ref() };
@@ -145,26 +148,28 @@ impl<V: AsRef<[u8]>> WriteBack<V> {
 }
 
 impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
-    /// No lines, whose values may take so many bytes.
+    /// Creates an empty set, whose values may occupy at most `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> OwnedEntries<V> {
         let (lines, sends, lost) = (BTreeMap::new(), Vec::new(), LostWrites::default());
         let (bytes_max, unreported) = (bytes_max.min(BYTES_MAX), BTreeMap::new());
         OwnedEntries { lines, bytes: 0, bytes_max, sends, lost, unreported }
     }
 
-    /// What a line is to this agent.
+    /// Returns a key's ownership state.
     pub fn state(&self, key: &[u8]) -> State {
         self.lines.get(key).map_or(State::Unowned, |line| line.state)
     }
 
-    /// A line's value, if it is owned now; and the last version that its shard is known to have.
+    /// Returns the last version that the shard confirmed and the local value, if the key is owned
+    /// and its lease is valid.
     pub fn get(&self, now: Moment, key: &[u8]) -> Option<(u64, &V)> {
         let line = self.lines.get(key).filter(|line| line.state.is_usable() && now < line.until)?;
         Some((line.version, &line.value))
     }
 
-    /// Whether a call has to wait until the line is given up or renewed. Before that it is not known whether the line is lost.
-    /// A put also waits for a line that would keep its TTL. [`OwnedEntries::want`] hastens both.
+    /// Returns whether a call must wait until the key is released or renewed, because only then is
+    /// it known whether writes were lost. A put also waits for the release of an entry whose
+    /// write-backs would keep its TTL. [`OwnedEntries::want`] shortens both waits.
     pub fn must_wait(&self, now: Moment, key: &[u8], access: Access) -> bool {
         self.lines.get(key).is_some_and(|line| match line.state {
             State::Unowned | State::Claimed => false,
@@ -175,8 +180,9 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         })
     }
 
-    /// Whether a call has to fail because its line was lost: the first one for the key does. The first update does so even after a
-    /// read, which may have been another thread's: it would go on from a value that is gone.
+    /// Returns whether a call must fail to report its key's lost writes. The first call for the key
+    /// fails. The first update fails even if a read has reported the loss: that read may have been
+    /// another thread's, and the update would build on a lost value.
     pub fn take_loss(&mut self, key: &[u8], access: Access) -> bool {
         let Some(was_read) = self.unreported.get_mut(key) else { return false };
         let fails = !core::mem::replace(was_read, true) || access == Access::Update;
@@ -211,7 +217,7 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         !matches!(self.state(key), State::Unowned | State::Claimed)
     }
 
-    /// The agent's user writes a line.
+    /// Handles a write by the application: buffers it, claims the key or writes through.
     pub fn write(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
         let before = self.lines.get(key).map_or(0, |line| line.value.as_ref().len());
         let bytes = self.bytes - before + value.as_ref().len();
@@ -220,7 +226,7 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         if has_room && !self.lines.contains_key(key) && may_claim {
             self.lines.insert(key.into(), OwnedLine::new(now, value.clone()));
         } else if !has_room || self.get(now, key).is_none() {
-            // The write waits in its shard until the line is given up.
+            // The shard delays the write until the key is released.
             self.want(key);
             return WriteOutcome::Through;
         }
@@ -235,32 +241,32 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         }
     }
 
-    /// A shard's news named a line.
+    /// Handles an invalidation of `key`, by which the shard recalls an owned entry.
     pub fn on_recalled(&mut self, now: Moment, key: &[u8]) {
-        // Of a line that is claimed it is the agent's own copy that has to go.
+        // During a claim, the invalidation concerns this near cache's own read-only entry.
         if let Some(line) = self.lines.get_mut(key).filter(|line| line.state.is_usable()) {
             (line.is_wanted, line.rests_until) = (true, now + REST);
         }
     }
 
-    /// A line is to be given up.
+    /// Marks an entry for release.
     pub fn want(&mut self, key: &[u8]) {
         if let Some(line) = self.lines.get_mut(key) {
             line.is_wanted = true;
         }
     }
 
-    /// All are.
+    /// Marks all entries for release.
     pub fn want_all(&mut self) {
         self.lines.values_mut().for_each(|line| line.is_wanted = true);
     }
 
-    /// Whether all that was to be given up is.
+    /// Returns whether every entry that was marked for release is no longer owned.
     pub fn is_flushed(&self) -> bool {
         self.lines.values().all(|line| !line.is_wanted || line.state == State::Unowned)
     }
 
-    /// The request for a line came to its end.
+    /// Handles the result of a key's claim or write-back.
     pub fn on_answer(&mut self, now: Moment, key: &[u8], answer: WriteBackOutcome) {
         let line = self.lines.get_mut(key).expect("a line stays while it is asked for");
         let event = match answer {
@@ -276,12 +282,12 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
             }
             WriteBackOutcome::Unanswered | WriteBackOutcome::Refused => Event::Refused,
         };
-        // An answer that does not fit its request says nothing good.
+        // A reply that is not valid in this state is treated as a refusal.
         let event = if line.state.on(event).is_some() { event } else { Event::Refused };
         self.step(now, key, event);
     }
 
-    /// What is to be sent now.
+    /// Returns the write-backs that are due.
     pub fn take_sends(&mut self, now: Moment) -> Vec<WriteBack<V>> {
         let due = self.lines.iter().filter(|(_, line)| line.due_at() <= now);
         let due: Vec<_> = due.map(|(key, line)| (Arc::clone(key), line.is_wanted)).collect();
@@ -303,13 +309,13 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         if self.sends.is_empty() { due } else { Moment(0) }
     }
 
-    /// What may have been lost since this was last asked.
+    /// Returns the writes that may have been lost since the last call.
     pub fn take_lost(&mut self) -> Option<LostWrites> {
         self.unreported.clear();
         (self.lost.lines > 0).then(|| core::mem::take(&mut self.lost))
     }
 
-    /// Does what the table says.
+    /// Applies an event to an entry according to the transition table.
     fn step(&mut self, now: Moment, key: &[u8], event: Event) -> Action {
         let line = self.lines.get_mut(key).expect("the caller found it");
         let (next, action) = line.state.on(event).unwrap_or((line.state, Action::Nothing));
@@ -342,7 +348,7 @@ impl<V> OwnedLine<V> {
         OwnedLine { state, version: 0, value, asked, until, is_wanted, rests_until, keeps_ttl }
     }
 
-    /// When something happens to it by itself.
+    /// Returns when the entry is next due to be written back, released or forgotten.
     fn due_at(&self) -> Moment {
         match self.state {
             State::Unowned => self.rests_until,
@@ -353,12 +359,12 @@ impl<V> OwnedLine<V> {
     }
 }
 
-/// A lease ends here before it does in the shard.
+/// Returns the duration of an ownership lease, shortened so that it expires on the client first.
 fn lease() -> Duration {
     if mutant::on(Mutant::OwnedTooLong) { LEASE * 2 } else { surely(LEASE) }
 }
 
-/// The next read sees a write.
+/// True except under a planted bug: a buffered write must be visible to the next read.
 fn keeps_write(state: State) -> bool {
     state != State::Modified || !mutant::on(Mutant::OwnWriteUnseen)
 }
@@ -371,7 +377,7 @@ mod tests {
         Moment(ms * 1_000_000)
     }
 
-    /// The line "k" is Modified, claimed at 0 ms.
+    /// Returns a set in which "k" was claimed at 0 ms and is `Modified`.
     fn modified() -> OwnedEntries<&'static str> {
         let mut owned = OwnedEntries::new(10);
         assert_eq!(owned.write(at(0), b"k", &"one"), WriteOutcome::Claims);
@@ -401,7 +407,7 @@ mod tests {
         assert_eq!((owned.lines.len(), owned.bytes), (0, 0));
     }
 
-    /// The process stood still for longer than the lease of "k".
+    /// Returns the set after the process has stalled for longer than the lease of "k".
     fn paused() -> OwnedEntries<&'static str> {
         let mut owned = modified();
         assert!(owned.must_wait(at(2_800), b"k", Access::Update), "it may be lost");

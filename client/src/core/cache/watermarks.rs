@@ -11,31 +11,34 @@ use core::time::Duration;
 use wire::layout::Layout;
 use wire::mutant::{self, Mutant};
 
-/// How old what is read may be.
+/// The staleness that a read tolerates.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Freshness {
-    /// Nobody can have seen something newer before. The leader answers.
+    /// The result is at least as new as anything observed before the read. The leader answers.
     #[default]
     Linearizable,
-    /// Not from before the write that gave this version, to the line or to another one of its `{tag}`. Any replica answers.
+    /// The result reflects the write that returned this version, whether to this key or to another
+    /// with the same `{tag}`. Any replica may answer.
     AtLeast(u64),
-    /// It misses no write that was acknowledged so long ago. Any replica answers, and the leader once in that time.
+    /// The result reflects every write that was acknowledged at least this long ago. Any replica
+    /// may answer, but once per period the leader does, to refresh the watermark.
     AtMost(Duration),
 }
 
-/// The newest mark of each shard, and when it was asked for.
+/// The newest watermark of each shard, with the time at which its read was sent.
 #[derive(Default)]
 pub struct Watermarks(BTreeMap<u32, (Moment, u64)>);
 
 impl Watermarks {
-    /// The number to pass as `shard` for a name. It changes when the name's shard splits, because the halves then count apart. A mark
-    /// may be recorded only if this number was the same before the read and after it.
+    /// Returns the number to pass as `shard` for a name. It changes when the name's shard splits,
+    /// because the halves' watermarks then advance independently. A watermark may be recorded only
+    /// if this number was the same before and after the read.
     pub fn key(layout: Layout, name: &[u8]) -> u32 {
         let range = layout.range(layout.shard(name));
         range.modulus + range.shard
     }
 
-    /// How far a replica must have come to answer; 0 = the leader has to.
+    /// Returns the watermark that a replica must have reached, or 0 if the leader must answer.
     pub fn at_least(&self, now: Moment, shard: u32, freshness: Freshness) -> u64 {
         match (freshness, self.0.get(&shard)) {
             (Freshness::AtLeast(version), _) => version,
@@ -46,14 +49,14 @@ impl Watermarks {
         }
     }
 
-    /// A linearizable read that was asked for at that moment gave a mark.
+    /// Records the watermark from a linearizable read that was sent at `asked`.
     pub fn on_watermark(&mut self, asked: Moment, shard: u32, mark: u64) {
         let newest = self.0.entry(shard).or_insert((asked, mark));
         *newest = (asked, mark).max(*newest);
     }
 }
 
-/// A mark is as old as its question.
+/// Returns whether a watermark is recent enough. Its age counts from when its read was sent.
 fn is_young(age: Duration, age_max: Duration) -> bool {
     age < surely(age_max) || mutant::on(Mutant::MarkNeverAges)
 }

@@ -22,81 +22,83 @@ use core::time::Duration;
 use wire::Kind;
 use wire::message::{CacheAnnounce, CacheFollow, CacheWriteBack, QueuePop, SessionClose};
 
-/// Where a call is.
+/// The dispatch state of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::core) enum Place {
-    /// Waits until the window of its shard has room.
+    /// Waiting for a slot in its session's window for the shard.
     Window,
-    /// Tried again at that moment, or when the topology is known.
+    /// Waiting to be retried at this time. A call without a route is also retried when a topology
+    /// arrives.
     Backoff(Moment),
-    /// Waits for credit on a connection.
+    /// Waiting for credit on this connection.
     Queued(LinkId),
-    /// Sent there.
+    /// In flight on this connection.
     Flying(LinkId),
 }
 
-/// A sequence of a call, and of which life of its session.
+/// A call's sequence number, and the incarnation of the session that assigned it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::core) struct Seated {
     pub life: u32,
     pub sequence: u64,
 }
 
-/// Whether a call's place in the window was given away while it waits: it must not be sent again as it is.
+/// The reason, if any, why a waiting call's window slot was freed early. Such a call must not be
+/// resent with its old sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::core) enum Aside {
     No,
-    /// So that it does not hold the window back: it is asked anew if need be.
+    /// The call was blocking the window. If necessary, it is resent with a new sequence number.
     Moved,
-    /// It was given up.
+    /// The call was cancelled.
     Cancelled,
 }
 
-/// Whether a call has nowhere to go.
+/// The result of the last attempt to route a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::core) enum Routed {
     Yes,
-    /// It is tried again as soon as the topology is known.
+    /// There was no route. The call is retried as soon as a topology arrives.
     No,
 }
 
-/// A call that is open.
+/// An open call: one that was accepted and is still tracked.
 pub(in crate::core) struct Call<A> {
     pub ask: A,
     pub session: SessionKey,
     pub shard: u32,
-    /// For a nameless request: the hash of the name that it is made for.
+    /// For a request that contains no name: the hash of the name by which it is routed.
     pub anchor: Option<u64>,
     pub caller: Caller,
-    /// Counts all calls of the core, in the order in which they were made.
+    /// The call's position in the core's submission order.
     pub number: u64,
     pub begun: Moment,
     pub deadline: Moment,
     pub place: Place,
-    /// Its last try; none: it was answered, or there was none.
+    /// The latest attempt, or `None` if it was answered or nothing was sent yet.
     pub sent: Option<Sent>,
-    /// When its timer rings.
+    /// The time at which the call's timer fires.
     pub timer: Moment,
     pub seated: Option<Seated>,
-    /// The only session under which it makes sense.
+    /// The session id to which the call is bound, if any. See `Submission::bound`.
     pub bound: Option<SessionId>,
     pub aside: Aside,
     pub routed: Routed,
-    /// A frame was sent whose answer will never come.
+    /// True if an earlier attempt may have been applied, and its result will never be known.
     pub ambiguous: bool,
     pub attempts: u32,
-    /// How often it had to pause: each pause is longer than the last.
+    /// The number of backoffs so far, which determines the length of the next one.
     pub pauses: u32,
-    /// What is left of its time to wait beyond that for which it is asked now, in milliseconds.
+    /// The remaining wait beyond that of the current request, in milliseconds. See `cut_wait`.
     pub rest_ms: u32,
     pub first_sent: Option<Moment>,
-    /// What stood in its way last, unless it was sent since.
+    /// The most recent reason why the call could not complete. Sending the call clears it.
     pub last: Option<Obstacle>,
 }
 
 impl<A: ShardRequest> Call<A> {
-    /// Makes a pop that gave its place away a new one, for what is left of its wait. If the old one took
-    /// a message, that comes back when its visibility runs out.
+    /// Turns a pop that has given up its window slot into a new call, for the rest of its wait. If
+    /// the old call received a message, that is redelivered after its visibility timeout.
     pub fn renew_wait(&mut self, now: Moment) {
         self.aside = Aside::No;
         self.seated = None;
@@ -108,7 +110,7 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// It has a number from now on.
+    /// Assigns a sequence number to the call.
     #[inline]
     pub fn sit(&mut self, life: u32, sequence: u64, asks: Asks) {
         self.seated = Some(Seated { life, sequence });
@@ -117,7 +119,8 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// It waits under a number as others have: not for long, since it holds them back. Then it is asked anew.
+    /// Caps the wait of a call that overflowed from the wait window into the ordinary window, where
+    /// it would block other calls. The rest of the wait is requested later, under a new number.
     #[cold]
     fn cut_wait(&mut self) {
         let all_ms = self.ask.wait_ms() + self.rest_ms;
@@ -127,7 +130,7 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// Whether its wait was cut, and goes on.
+    /// Returns whether the wait was capped by `cut_wait`, and should continue when it times out.
     pub fn waits_on(&self) -> bool {
         self.rest_ms > 0 && self.aside == Aside::No
     }
@@ -137,7 +140,7 @@ impl<A: ShardRequest> Call<A> {
         self.seated.is_some() && (self.ambiguous || matches!(self.place, Place::Flying(..)))
     }
 
-    /// Whether its last try was sent on a connection, and nothing came of that yet.
+    /// Returns whether the latest attempt is in flight on `link`.
     pub fn flies_on(&self, link: LinkId) -> bool {
         self.place == Place::Flying(link)
     }
@@ -150,7 +153,7 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// What stands in its way.
+    /// Returns the reason why the call has not completed.
     pub fn obstacle(&self) -> Obstacle {
         match &self.last {
             Some(last) => last.clone(),
@@ -170,15 +173,16 @@ impl<A: ShardRequest> Call<A> {
     }
 }
 
-/// Whether the calls that take all room may be waiting for one of this kind. A near cache has one open for each shard, and one
-/// for each line that it owns: so they are bounded.
+/// Returns whether a kind is exempt from the limits on open calls, because the calls that fill
+/// those limits may be waiting for it. Exempt calls are still bounded: a near cache has one open
+/// per shard and one per owned entry.
 fn is_awaited(kind: Kind) -> bool {
     matches!(kind, CacheWriteBack::KIND | CacheFollow::KIND | CacheAnnounce::KIND)
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// Takes a call. It is finished once, whatever happens, if somebody waits for it. Where everything is must be
-    /// known: see [`crate::core::Event::Ready`].
+    /// Submits a call. If a caller waits for it, it is reported as finished exactly once, whatever
+    /// happens. The topology must be known: see [`crate::core::Event::Ready`].
     #[inline]
     pub fn submit(&mut self, now: Moment, mut order: Submission<A>) -> CallId {
         let refused = match self.phase {
@@ -202,11 +206,11 @@ impl<A: ShardRequest> Core<A> {
         self.take(now, shard, order)
     }
 
-    /// What there is too much of for a call.
+    /// Returns the failure for a call that would exceed the limit on open calls or on their bytes.
     #[inline]
     fn excess(&self, order: &Submission<A>) -> Option<Failure> {
-        // The client's own calls give things back, and are few: one for each that was granted. Those that a caller
-        // waits for find room when nothing else does.
+        // The client's own releases are exempt, since there is at most one per grant. Other
+        // releases have extra capacity, so that they are accepted when ordinary calls are not.
         if order.caller == Caller::Nobody || (order.ask.is_owed() && order.bound.is_some()) {
             return None;
         }
@@ -219,7 +223,7 @@ impl<A: ShardRequest> Core<A> {
         heavy.then_some(Failure::TooManyBytes)
     }
 
-    /// Takes a call to a shard.
+    /// Registers a call for `shard` and dispatches it, without checking the limits.
     #[inline]
     pub(in crate::core) fn take(
         &mut self,
@@ -264,7 +268,7 @@ impl<A: ShardRequest> Core<A> {
         id
     }
 
-    /// Brings a call as far as it goes.
+    /// Advances a call as far as possible: into the window, to a connection, and onto the wire.
     pub(in crate::core) fn dispatch(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         call.routed = Routed::Yes;
@@ -298,10 +302,10 @@ impl<A: ShardRequest> Core<A> {
             exact = seat.exact(of, sequence);
             is_open = seat.opening.is_known();
         }
-        // After a replica that did not answer comes the leader.
+        // Only the first attempt may go to any replica. Retries go to the leader.
         let is_first = call.attempts == 0 && call.last.is_none();
         let to_any = is_first && call.ask.is_for_any_replica();
-        // The straight way, which nearly every call goes: nothing has to be made or waited for.
+        // The fast path: the session is open, and the leader's connection is up and has credit.
         if is_open
             && !to_any
             && let Some(Some(to)) = self.ways.get(shard as usize).copied()
@@ -344,7 +348,7 @@ impl<A: ShardRequest> Core<A> {
     ) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         if call.caller == Caller::Nobody && call.ask.facts().grants && !call.ambiguous {
-            // It was not done, and nobody wants it any more.
+            // The call was not applied, and its caller has abandoned it.
             return self.fail(now, id, Failure::Closed);
         }
         match call.aside {
@@ -353,7 +357,7 @@ impl<A: ShardRequest> Core<A> {
                 return self.fail(now, id, Failure::Unknown(UnknownReason::Told(why)));
             }
             Aside::Moved if call.caller == Caller::Nobody => {
-                // Nobody wants a message any more; one that it took comes back by itself.
+                // The pop was abandoned. Any message that it received will be redelivered.
                 return self.fail(now, id, Failure::Closed);
             }
             Aside::Moved => {
@@ -369,7 +373,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Tries a call again at a moment, or once the topology is known.
+    /// Retries a call that has no route at `at`, or earlier if a topology arrives.
     fn park(&mut self, now: Moment, id: CallId, at: Moment, why: Obstacle) {
         if let Some(call) = self.calls.get_mut(id.0) {
             call.routed = Routed::No;
@@ -385,7 +389,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Open calls, in the order in which they were made.
+    /// Returns the open calls that satisfy `holds`, in submission order.
     pub(in crate::core) fn calls_that(&self, holds: impl Fn(&Call<A>) -> bool) -> Vec<CallId> {
         let found = self.calls.iter().filter(|(_, call)| holds(call));
         let mut found: Vec<(u64, CallId)> =
@@ -394,14 +398,14 @@ impl<A: ShardRequest> Core<A> {
         found.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// How long a call waits before its next try: doubling, with chance, within limits.
+    /// Returns the delay before a call's next attempt: capped exponential backoff with jitter.
     pub(in crate::core) fn pause(&mut self, id: CallId) -> Duration {
         let tries = self.calls.get(id.0).map_or(0, |c| c.pauses).min(8);
         let full = (BACKOFF_MIN * (1 << tries)).min(BACKOFF_MAX);
         self.chance.part_of(full)
     }
 
-    /// Puts a call into a place and sets its timer.
+    /// Sets a call's dispatch state and its timer.
     #[inline]
     pub(in crate::core) fn place(&mut self, id: CallId, place: Place) {
         let call = self.calls.get_mut(id.0).expect("a call is placed while it is open");
@@ -432,7 +436,7 @@ impl<A: ShardRequest> Core<A> {
         Some(call)
     }
 
-    /// A call with so many bytes was taken out of the table.
+    /// Accounts for the removal of a call of size `bytes`. The last removal completes a shutdown.
     #[inline]
     pub(in crate::core) fn forget(&mut self, bytes: usize) {
         self.call_bytes -= bytes;
@@ -441,14 +445,15 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Tells whoever waits for a call what it came to.
+    /// Reports a call's outcome, if a caller waits for it.
     fn tell(&mut self, call: CallId, ask: A, caller: Caller, outcome: Outcome<'static>) {
         if caller == Caller::Waits {
             self.out.finished.push_back(Finished { call, ask, outcome });
         }
     }
 
-    /// The caller has given a call up.
+    /// Records that the caller no longer waits for a call. The call continues if it releases
+    /// something or may already have been applied.
     pub fn abandon(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         call.caller = Caller::Nobody;
@@ -464,9 +469,10 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// A call that waits in a shard is given up: later ones say that it was answered, and the shard then ends its wait. One
-    /// that is numbered apart is given up by a call of its own. It is finished when it is answered, since it may have been
-    /// served before.
+    /// Cancels a call that waits in a shard. Its window slot is freed, so later calls report it as
+    /// answered and the shard ends the wait. A call in the wait window is cancelled by an explicit
+    /// request instead. The call stays open until its reply arrives, because it may already have
+    /// been served.
     pub fn cancel(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         let Some(Seated { sequence, .. }) = call.seated else { return };
@@ -482,7 +488,7 @@ impl<A: ShardRequest> Core<A> {
         seat.window.free(sequence);
     }
 
-    /// Gives up a call that waits, if it is numbered apart. Should it have to be sent again, it does not wait.
+    /// Cancels a call if it is in the wait window. If it has to be resent, it no longer waits.
     fn cancel_apart(&mut self, now: Moment, id: CallId) {
         let seated = self.calls.get(id.0).and_then(|call| call.seated);
         if seated.is_some_and(|seated| wire::Call::is_apart(seated.sequence)) {
@@ -490,7 +496,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Whether a call is still tried, perhaps for nobody.
+    /// Returns whether a call is still open, with or without a waiting caller.
     pub fn is_open(&self, id: CallId) -> bool {
         self.calls.get(id.0).is_some()
     }
@@ -501,7 +507,8 @@ impl<A: ShardRequest> Core<A> {
         call.is_some_and(|call| call.attempts == 1 && matches!(call.place, Place::Flying(_)))
     }
 
-    /// Ends the wait of a call by a call of its own, which needs feature level 6. It stays open until it is answered.
+    /// Ends a call's wait with an explicit cancel request, which needs feature level 6. The call
+    /// stays open until it is answered.
     pub fn end_wait(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         let Some(Seated { sequence, life }) = call.seated else { return };
@@ -509,7 +516,8 @@ impl<A: ShardRequest> Core<A> {
         if call.ask.wait_ms() == 0 || is_over {
             return;
         }
-        // A gateway's call may repeat a wait of a lost session, which it takes over and ends only if it still waits.
+        // A gateway's call may be repeating a wait from a lost session. Only a waiting call can
+        // take that wait over and end it, so such a call keeps a wait of 1 ms.
         call.ask.set_wait_ms(self.waits.contains(call.session).into());
         let (session, shard, hash) = (call.session, call.shard, wire::name::hash(call.ask.name()));
         let order = Submission {
@@ -526,7 +534,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Sends a call once more, as another request, while an earlier one may still be answered: a shard must bear it.
+    /// Resends a call under a new request id, while the earlier attempt may still be answered. The
+    /// shard must tolerate the duplicate.
     pub fn resend(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         if call.aside == Aside::No && matches!(call.place, Place::Flying(..)) {
@@ -537,8 +546,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Keeps a call until it is answered, for nobody: what it brings must be given back, or it gives something back
-    /// itself.
+    /// Keeps a call open without a caller or a deadline until it is answered. Either the call is a
+    /// release, or whatever it obtains must be released.
     fn orphan(&mut self, id: CallId) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         call.caller = Caller::Nobody;
@@ -547,7 +556,7 @@ impl<A: ShardRequest> Core<A> {
         self.place(id, place);
     }
 
-    /// The timer of a place in the table of calls may have rung.
+    /// Handles a fired index of the call table. If its call is not due yet, sets the timer again.
     pub(in crate::core) fn on_ring(&mut self, now: Moment, index: u32) {
         let Some(key) = self.calls.key_at(index) else { return };
         let call = self.calls.get_mut(key).expect("it was just found");

@@ -52,7 +52,7 @@ impl NodeError<'_> {
 }
 
 impl ConnectionError {
-    /// Returns the code and the node's words if the node denied access.
+    /// Returns the code and the node's error if the node denied access.
     pub(crate) fn denial(&self) -> Option<(Code, &NodeError<'static>)> {
         let ConnectionError::Said(said) = self else { return None };
         Some((said.denial()?, said))
@@ -70,7 +70,8 @@ pub(crate) fn is_denial(code: Code) -> bool {
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// Fails what depends on an address that has just refused a connection, if its grace is over.
+    /// Fails the calls, and any startup, that depend on an address that has just refused the
+    /// credential, if the grace period is over.
     pub(in crate::core) fn on_denied(&mut self, now: Moment, address: &Arc<str>) {
         let denial = self.rests.get(address).and_then(|rest| rest.denial.as_ref());
         if denial.is_none_or(|denial| now < denial.since + CREDENTIAL_GRACE) {
@@ -94,7 +95,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Returns the address that keeps a call from being sent by refusing the credential, and its words.
+    /// Returns the address that blocks a call by refusing the credential, and its error.
     pub(in crate::core) fn denial_of(
         &self,
         now: Moment,
@@ -111,12 +112,12 @@ impl<A: ShardRequest> Core<A> {
             Ok(key) if self.by_key.get(&key).is_some_and(|link| self.links[link.0].up) => None,
             Ok(key) => denial_at(&key.address),
             Err(_) if self.has_open_link() => None,
-            // No node will say who leads.
+            // Without any connection, the client cannot learn the leader.
             Err(_) => self.rests.keys().find_map(denial_at),
         }
     }
 
-    /// Returns a shard's words if it does not allow this client to open a call's session.
+    /// Returns the shard's error if it does not allow this client to open a call's session.
     pub(in crate::core) fn denied_opening(&mut self, id: CallId) -> Option<NodeError<'static>> {
         let call = &self.calls[id.0];
         let seat = self.sessions[call.session.0 as usize].seat_mut(call.shard)?;

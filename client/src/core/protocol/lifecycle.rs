@@ -18,25 +18,26 @@ use core::time::Duration;
 use wire::Header;
 use wire::message::{Heartbeat, SessionOpen};
 
-/// How long the client goes on trying to close an ended session, which then ends by itself.
+/// The timeout for closing an ended session. After that, the session is left to expire.
 const CLOSE_MAX: Duration = Duration::from_secs(10);
-/// How long a heartbeat waits for a connection or a route, of all the time that a session lives: one in so many.
+/// A heartbeat that could not be sent or was not confirmed is retried after the lease duration
+/// divided by this number.
 const BEAT_AGAIN_DIVISOR: u32 = 20;
 
-/// What has to happen to a call when its session ends.
+/// The handling of an open call when its session ends.
 enum Fate {
-    /// It may have been applied.
+    /// The call may have been applied, so it fails with an unknown outcome.
     Unknown,
-    /// It is as good under the new session, unless it was about the old one.
+    /// The call is dispatched again in the new session. It fails if it is bound to the old one.
     Anew,
     /// It is a gateway's wait, which can be sent again whether or not it was applied.
     Repeated,
-    /// Nothing.
+    /// The call is unaffected.
     Stays,
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// A call found no room in its window: it waits in line.
+    /// Queues a call whose window is full.
     pub(in crate::core) fn stand(&mut self, now: Moment, id: CallId) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         call.last = Some(Obstacle::WindowFull);
@@ -48,9 +49,9 @@ impl<A: ShardRequest> Core<A> {
         self.fill_window(now, key, shard);
     }
 
-    /// A pop that waits must not hold the window back: it gives its place away. The shard then ends
-    /// its wait, unless it was just served; the answer says which, and it pops anew if need be.
-    /// (An acquire would lose its turn by that: it is numbered apart.)
+    /// Frees the slots of waiting pops that block the window. The shard then ends each wait, unless
+    /// it has just served the pop. The reply shows which happened, and the pop is repeated if
+    /// necessary. An acquire would lose its queue position this way, so it uses the wait window.
     fn move_aside(&mut self, session: SessionKey, shard: u32) {
         let Some(seat) = self.sessions[session.0 as usize].seat_mut(shard) else { return };
         while let Some((sequence, index)) = seat.window.oldest() {
@@ -65,7 +66,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// A call is finished: its place in the window goes to who waits for it.
+    /// Frees a finished call's window slot, and admits queued calls.
     #[inline]
     pub(in crate::core) fn leave_seat(
         &mut self,
@@ -84,7 +85,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Gives the window's room to the calls that wait for it.
+    /// Assigns free window slots to queued calls, releases first.
     pub(in crate::core) fn fill_window(&mut self, now: Moment, session: SessionKey, shard: u32) {
         for asks in [Asks::GiveBack, Asks::Call, Asks::Apart] {
             self.fill_window_with(now, session, shard, asks);
@@ -108,7 +109,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Opens a session in a shard ahead of a call on a connection, unless that is done.
+    /// Sends `SessionOpen` ahead of a call, unless the shard knows the session or the request is
+    /// already in flight on this connection.
     pub(in crate::core) fn open_ahead(
         &mut self,
         now: Moment,
@@ -135,18 +137,18 @@ impl<A: ShardRequest> Core<A> {
         self.session_due(since + self.tenure_of(key));
     }
 
-    /// A heartbeat or a session's end is due.
+    /// Schedules a check for due heartbeats and expired sessions no later than `at`.
     pub(in crate::core) fn session_due(&mut self, at: Moment) {
         self.sessions_due = self.sessions_due.min(at);
         self.due(at);
     }
 
-    /// A session as it was when something was sent for it.
+    /// Returns a session if it is still in incarnation `life`, so that late replies are ignored.
     fn of_life(&mut self, (key, life): (SessionKey, u32)) -> Option<&mut Session> {
         Some(&mut self.sessions[key.0 as usize]).filter(|session| session.life == life)
     }
 
-    /// A shard answered the opening.
+    /// Handles a successful reply to `SessionOpen`.
     pub(in crate::core) fn on_opened(
         &mut self,
         now: Moment,
@@ -181,7 +183,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// The opening in a shard failed or was lost: it goes ahead of the next call again.
+    /// Handles a refused or lost `SessionOpen`. It is sent again ahead of the next call.
     pub(in crate::core) fn on_unopened(
         &mut self,
         link: LinkId,
@@ -198,7 +200,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Heartbeats that are due, and the end of a session that was not confirmed in time.
+    /// Ends the sessions whose leases have expired, and sends the heartbeats that are due.
     pub(in crate::core) fn tick_sessions(&mut self, now: Moment) {
         if self.phase != Phase::Running {
             return;
@@ -224,7 +226,7 @@ impl<A: ShardRequest> Core<A> {
         &self.sessions[..self.settings.sessions as usize]
     }
 
-    /// Those of its own sessions.
+    /// Returns the keys of the core's own sessions, without the proxied ones.
     pub(in crate::core) fn session_keys(&self) -> impl Iterator<Item = SessionKey> + use<A> {
         (0..self.settings.sessions).map(SessionKey)
     }
@@ -253,7 +255,7 @@ impl<A: ShardRequest> Core<A> {
                     by_link.entry(link).or_default().push(shard);
                     now + tenure / HEARTBEATS_PER_TTL
                 }
-                // `on_connected` beats at once.
+                // Still connecting. `on_connected` makes the heartbeat due immediately.
                 Ok(_) => now + tenure / BEAT_AGAIN_DIVISOR,
                 Err((_, until)) => {
                     self.want_map(now);
@@ -284,7 +286,8 @@ impl<A: ShardRequest> Core<A> {
         self.send_prompt(now, link, header, what, |out| Heartbeat { session }.encode(out));
     }
 
-    /// A heartbeat that was sent at `sent` confirmed `alive`, of the `expected`.
+    /// Handles the reply to a heartbeat that was sent at `sent`. Renews the leases in the `alive`
+    /// shards, and schedules a retry for `expected` shards that are missing from the reply.
     pub(in crate::core) fn on_alive(
         &mut self,
         now: Moment,
@@ -329,14 +332,15 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Whether every shard of every session confirmed a sign of life that was sent after `since`.
+    /// Returns whether each shard of each session has confirmed a heartbeat sent at or after
+    /// `since`.
     pub fn is_confirmed_since(&self, since: Moment) -> bool {
         let until = since + self.tenure;
         let mut seats = self.own_sessions().iter().flat_map(|session| session.seats());
         seats.all(|(_, seat)| seat.until >= until)
     }
 
-    /// All heartbeats go out again at `at`.
+    /// Makes all heartbeats due no later than `at`.
     pub fn schedule_heartbeats(&mut self, at: Moment) {
         for session in &mut self.sessions[..self.settings.sessions as usize] {
             for (_, seat) in session.seats_mut() {
@@ -348,12 +352,12 @@ impl<A: ShardRequest> Core<A> {
         self.session_due(at);
     }
 
-    /// A session is ended by choice, with all that it holds, and a new one begins.
+    /// Closes a session, which releases everything that it holds, and starts a new one.
     pub fn renew_session(&mut self, now: Moment, key: SessionKey) {
         self.end_session(now, key, SessionEnd::Closed);
     }
 
-    /// A session ended in some shard: it ends everywhere, and a new one begins.
+    /// Ends a session in all shards and starts a new one. Its loss in one shard is enough for this.
     pub(in crate::core) fn end_session(&mut self, now: Moment, key: SessionKey, why: SessionEnd) {
         let Session { id, life, .. } = self.sessions[key.0 as usize];
         let shards = self.sessions[key.0 as usize].shards_taken();
@@ -381,7 +385,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// What has to happen to a call whose session has just ended.
+    /// Decides how to handle a call whose session has just ended.
     fn fate(&self, id: CallId) -> Fate {
         let Some(call) = self.calls.get(id.0) else { return Fate::Stays };
         let life = self.sessions[call.session.0 as usize].life;
@@ -392,13 +396,13 @@ impl<A: ShardRequest> Core<A> {
         if begun && call.may_be_applied() {
             return Fate::Unknown;
         }
-        // It waited for a place in a window that is no more, or was never sent.
+        // Restart a call that was queued for the old session's window, or numbered but not applied.
         let waits = call.place == Place::Window && call.seated.is_none();
         if call.ask.facts().is_call && (begun || waits) { Fate::Anew } else { Fate::Stays }
     }
 }
 
-/// The order to end a session.
+/// Returns the submission for a request that closes a session.
 pub(in crate::core) fn close<A>(ask: A, session: SessionKey, limit: Duration) -> Submission<A> {
     Submission { ask, session, shard: None, limit, bound: None, caller: Caller::Nobody }
 }

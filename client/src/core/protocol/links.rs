@@ -22,22 +22,23 @@ use wire::limits::{CREDIT_NEAR_BYTES, CREDIT_NEAR_FRAMES, NAME_BYTES_MAX, WINDOW
 use wire::lines::renews_lease;
 use wire::message::{QueueSettle, Topology, Welcome};
 
-/// What a connection is to.
+/// The destination of a connection.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(in crate::core) struct LinkKey {
     /// "host:port".
     pub address: Arc<str>,
     pub engine: u32,
-    /// Which of the connections to that engine.
+    /// The index among the parallel connections to that engine.
     pub lane: u32,
 }
 
-/// A request is numbered by what was sent before it, and below that by the place of its call in the table.
+/// The number of low bits of a request id that contain the call's index in the call table. The high
+/// bits contain the frame counter.
 const PLACE_BITS: u32 = 24;
-/// The place of what is no call.
+/// The index in the id of a request that belongs to no call, such as a heartbeat.
 const NO_PLACE: u64 = (1 << PLACE_BITS) - 1;
 
-/// The place of the call that a request is a try of.
+/// Extracts the call's table index from a request id.
 #[inline]
 pub(in crate::core) fn place_of(request: u64) -> u32 {
     (request & NO_PLACE) as u32
@@ -49,15 +50,15 @@ pub(in crate::core) struct Sent {
     pub request: u64,
     pub at: Moment,
     bytes: u32,
-    /// The answer is due at once: its absence is a sign of trouble.
+    /// True if the reply is due at once, so that its absence suggests a broken connection.
     prompt: bool,
-    /// It takes nothing of the connection's credit, since it may wait for long.
+    /// True if the request may wait for long, and so is counted separately from ordinary credit.
     apart: bool,
 }
 
-/// What a frame was that is not the last try of an open call.
+/// The purpose of an unanswered frame, other than the latest attempt of an open call.
 pub(in crate::core) enum What {
-    /// An earlier try, or one of a call that is over.
+    /// A superseded attempt, or an attempt of a call that has finished.
     Call(CallId),
     Open {
         session: SessionKey,
@@ -82,41 +83,45 @@ pub(in crate::core) struct Beat {
 /// A connection.
 pub(in crate::core) struct Link {
     pub key: LinkKey,
-    /// It was welcomed.
+    /// True once the node's welcome has completed the handshake.
     pub up: bool,
-    /// By the node of this id.
+    /// The id of the node that sent the welcome.
     pub node: u32,
-    /// Something was subscribed to on it: it must not be silent for long.
+    /// True if the connection carries a subscription, so that it is probed even when idle.
     pub tells: bool,
-    /// Calls that wait for credit.
+    /// Ordinary calls that wait for credit.
     pub queue: VecDeque<CallId>,
-    /// Those of them that may wait for long.
+    /// Long-waiting calls, such as acquires, that wait for credit.
     pub queue_apart: VecDeque<CallId>,
-    /// Those that keep a near cache's leases: they have credit of their own, and pass the waits for locks.
+    /// Queued calls that renew a near cache's leases. They have extra credit, and overtake the
+    /// calls in `queue_apart`.
     pub queue_near: VecDeque<CallId>,
-    /// Those of them that give something back: they go first, past the credit.
+    /// Queued calls that release something. They are sent first, and may exceed ordinary credit.
     pub owed: VecDeque<CallId>,
-    /// How many frames are unanswered. The last try of each open call is in the call's row.
+    /// The number of unanswered frames that use ordinary credit.
     pub unanswered: usize,
-    /// The others, by request: in the order in which they were sent.
+    /// Unanswered frames by request id, which is sending order. The latest attempt of an open call
+    /// is stored in `Call::sent` instead.
     pub others: BTreeMap<u64, (What, Sent)>,
-    /// How many of all are answered at once, and how many are heartbeats.
+    /// The number of unanswered frames whose reply is due at once. `beats` counts the heartbeats.
     prompts: u32,
     beats: u32,
-    /// When anything was heard on it last.
+    /// The time at which the last frame was received.
     pub heard: Moment,
-    /// The shortest time in which one of the core's own requests was answered.
+    /// The shortest round-trip time of a request in `others`.
     pub round_trip: Option<Duration>,
-    /// What a node said about the connection before it closed it.
+    /// The last error from a topology request or a subscription on this connection. If the
+    /// connection closes, this is reported as the cause, unless the credential was refused.
     pub complaint: Option<ConnectionError>,
-    /// Bytes that its driver is to send.
+    /// The output buffer, which the driver sends.
     pub out: Vec<u8>,
-    /// Whether its driver knows that there are some.
+    /// True while the connection is listed in `Out::dirty`.
     pub is_dirty: bool,
     credit_frames: usize,
     credit_bytes: usize,
     bytes: usize,
-    /// Unanswered frames that take nothing of the credit, and their bytes.
+    /// The number of unanswered long-waiting frames, which use no ordinary credit. `apart_bytes` is
+    /// their total size.
     apart: usize,
     apart_bytes: usize,
 }
@@ -151,7 +156,7 @@ impl Link {
 
     #[inline]
     fn has_credit(&self, ask: &impl ShardRequest) -> bool {
-        // The room past the credit is for small frames: many receipts at once are none.
+        // The extra credit is for small frames, which excludes a large batch of acks or nacks.
         let is_large = || ask.kind() == QueueSettle::KIND && ask.bytes() > NAME_BYTES_MAX;
         if ask.facts().gives_back && !is_large() {
             return self.unanswered < self.credit_frames + CREDIT_GIVE_BACK;
@@ -167,7 +172,7 @@ impl Link {
         self.unanswered == 0 || (self.unanswered < self.credit_frames && bytes <= self.credit_bytes)
     }
 
-    /// Whether a call may be sent now, and nothing waits that goes before it.
+    /// Returns whether a call can be sent now: the connection is up, has credit and has no queue.
     #[inline]
     pub fn takes_at_once(&self, ask: &impl ShardRequest) -> bool {
         self.up && !self.has_line() && self.has_credit(ask)
@@ -182,7 +187,7 @@ impl Link {
             && self.queue_near.is_empty())
     }
 
-    /// The line of calls in which one waits for credit.
+    /// Returns the queue in which a request waits for credit.
     pub fn line(&mut self, ask: &impl ShardRequest) -> &mut VecDeque<CallId> {
         match Asks::of(ask) {
             Asks::Call => &mut self.queue,
@@ -192,7 +197,7 @@ impl Link {
         }
     }
 
-    /// Writes a frame: when, whether its answer is due at once, and whether it takes nothing of the credit.
+    /// Appends a frame to the output buffer and accounts for it. See `Sent` for the tuple's fields.
     #[inline]
     fn send(
         &mut self,
@@ -211,7 +216,7 @@ impl Link {
         Sent { request: header.request, at, bytes, prompt, apart }
     }
 
-    /// Unanswered frames and their bytes: those that take credit, or the others.
+    /// Returns the counters of unanswered frames and bytes, for long-waiting or ordinary requests.
     #[inline]
     fn taken_by(&mut self, apart: bool) -> (&mut usize, &mut usize) {
         match apart {
@@ -220,13 +225,14 @@ impl Link {
         }
     }
 
-    /// Whether what was just sent on it is the first that its driver has to send, or the first whose answer is due.
+    /// Returns whether the frame just written requires `Core::is_sent`: either the driver does not
+    /// know of the output yet, or the silence timer may have to start.
     #[inline]
     pub fn has_news(&self) -> bool {
         !self.is_dirty || self.prompts == 1
     }
 
-    /// A frame was answered.
+    /// Frees the credit of an answered frame.
     #[inline]
     fn answered(&mut self, sent: Sent) {
         let (frames, bytes) = self.taken_by(sent.apart);
@@ -235,7 +241,7 @@ impl Link {
         self.prompts -= u32::from(sent.prompt);
     }
 
-    /// The open call whose last try is answered by `request`.
+    /// If `request` is the latest attempt of an open call, frees its credit and returns the call.
     #[inline]
     pub fn answers<A: ShardRequest>(
         &mut self,
@@ -255,8 +261,8 @@ impl Link {
         Some(CallId(key))
     }
 
-    /// A try of a call was answered. What was tried before it is answered, too, or never will be: of a call that waits a
-    /// shard answers the last try only. So its credit is free.
+    /// Frees the credit of a call's attempts before the `answered` one. No reply to them can still
+    /// come, because a shard answers only the latest attempt of a waiting call.
     fn end_tries(&mut self, of: CallId, answered: u64) {
         let is_of = |what: &What| matches!(what, What::Call(call) if *call == of);
         let before = self.others.range(..answered).filter(|(_, (what, _))| is_of(what));
@@ -266,7 +272,7 @@ impl Link {
         }
     }
 
-    /// What was answered by `request`, and when it was sent, unless it was the last try of an open call.
+    /// Removes `request` from `others` and frees its credit. Returns its purpose and sending time.
     pub fn other_answered(&mut self, request: u64) -> Option<(What, Moment)> {
         let (what, sent) = self.others.remove(&request)?;
         self.answered(sent);
@@ -275,18 +281,19 @@ impl Link {
     }
 }
 
-/// An address that failed, and rests.
+/// The reconnection backoff of an address that has failed.
 pub(in crate::core) struct Rest {
     failures: u32,
     until: Moment,
-    /// What happened there.
+    /// The most recent error.
     pub why: ConnectionError,
     /// Set while the address refuses the client's credential.
     pub denial: Option<Denial>,
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// The connection to `key`, made if there is none; or the moment up to which the address rests.
+    /// Returns the connection to `key`, and opens one if necessary. If the address is in backoff,
+    /// the error is the time at which the backoff ends.
     pub(in crate::core) fn link_to(
         &mut self,
         now: Moment,
@@ -313,7 +320,7 @@ impl<A: ShardRequest> Core<A> {
         self.links.get(link.0).map_or(0, |link| link.prompts)
     }
 
-    /// A connection was welcomed.
+    /// Handles a node's welcome, which completes a connection's handshake.
     pub fn on_connected(&mut self, now: Moment, id: LinkId, welcome: &Welcome) {
         let cluster = self.map.as_ref().map(|map| map.cluster);
         let Some(link) = self.links.get_mut(id.0) else { return };
@@ -349,7 +356,7 @@ impl<A: ShardRequest> Core<A> {
         self.tick_seeds(now);
     }
 
-    /// A connection is gone, or was never made.
+    /// Handles a connection that has closed or could not be established, and retries its calls.
     pub fn on_closed(&mut self, now: Moment, id: LinkId, why: ConnectionError) {
         let Some(link) = self.links.remove(id.0) else { return };
         self.by_key.remove(&link.key);
@@ -404,7 +411,7 @@ impl<A: ShardRequest> Core<A> {
         self.want_map(now);
     }
 
-    /// The core gives a connection up.
+    /// Closes a connection on the core's initiative.
     pub(in crate::core) fn break_off(&mut self, now: Moment, id: LinkId, why: ConnectionError) {
         self.event(Event::Close { link: id });
         self.on_closed(now, id, why);
@@ -426,7 +433,7 @@ impl<A: ShardRequest> Core<A> {
         self.retry(now, id, pause, why.clone());
     }
 
-    /// Sends what waits on a connection, as far as its credit goes.
+    /// Sends a connection's queued calls while its credit lasts.
     pub(in crate::core) fn pump(&mut self, now: Moment, id: LinkId) {
         self.pump_line(now, id, |link| &mut link.owed);
         self.pump_line(now, id, |link| &mut link.queue);
@@ -449,7 +456,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Sends a call; ahead of it its session is opened in its shard, unless that is done.
+    /// Sends a call, preceded by `SessionOpen` if the shard may not know the session yet.
     fn send_call(&mut self, now: Moment, to: LinkId, id: CallId) {
         let call = self.calls.get(id.0).expect("the caller found it");
         let (key, shard) = (call.session, call.shard);
@@ -471,19 +478,20 @@ impl<A: ShardRequest> Core<A> {
         self.is_sent(now, to);
     }
 
-    /// Something was written that is to be sent on a connection.
+    /// Notifies the driver of new output on a connection, and starts the silence timer if needed.
     pub(in crate::core) fn is_sent(&mut self, now: Moment, id: LinkId) {
         let link = self.links.get_mut(id.0).expect("the caller found it");
         if !core::mem::replace(&mut link.is_dirty, true) {
             self.out.dirty.push(id);
         }
         if link.prompts == 1 {
-            // While there are some, `tick_links` looks after them.
+            // `tick_links` then sets the timer again for as long as replies are due.
             self.due(now + self.half_silence);
         }
     }
 
-    /// The last try of a call is none any more, or the call is over: until it is answered it takes credit.
+    /// Moves an attempt in flight to `Link::others` when it is superseded or its call ends. The
+    /// attempt uses credit until it is answered.
     pub(in crate::core) fn put_aside(&mut self, id: CallId, place: Place, sent: Option<Sent>) {
         if let (Place::Flying(link), Some(sent)) = (place, sent)
             && let Some(link) = self.links.get_mut(link.0)
@@ -518,7 +526,7 @@ impl<A: ShardRequest> Core<A> {
         self.send_prompt(now, id, header, What::Map, |out| Topology { known }.encode(out));
     }
 
-    /// Since when an answer is overdue on a connection.
+    /// Returns the time since which a connection has been silent while a reply was due.
     fn waits_since(&self, id: LinkId) -> Option<Moment> {
         let link = self.links.get(id.0)?;
         let tries = self.calls.iter().filter(|(_, call)| call.flies_on(id));
@@ -541,7 +549,7 @@ impl<A: ShardRequest> Core<A> {
                 self.due(look_at);
                 continue;
             }
-            // Whoever tells and has nothing to tell is asked for a sign of life.
+            // No reply is due, so this is an idle subscription. Probe it with a heartbeat.
             let Some(since) = self.waits_since(id) else {
                 self.send_heartbeat(now, id, SessionKey(0), Vec::new());
                 continue;
@@ -562,7 +570,8 @@ impl<A: ShardRequest> Core<A> {
 }
 
 impl<A: ShardRequest> Call<A> {
-    /// Writes it to a connection. `number`: how many frames there were, and which call it is.
+    /// Writes an attempt to a connection. The frame counter `number` and the call's `id` form the
+    /// request id.
     #[inline]
     pub(in crate::core) fn fly(
         &mut self,
@@ -572,7 +581,7 @@ impl<A: ShardRequest> Call<A> {
         epoch: u64,
         exact: wire::Call,
     ) {
-        // Its timer stays what it is in the line: the deadline.
+        // The timer is already set to the deadline, and needs no update.
         debug_assert!(self.timer == self.deadline);
         let deadline_ms = match self.deadline {
             Moment::MAX => 0,

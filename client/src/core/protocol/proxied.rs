@@ -35,62 +35,66 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// Calls of a run.
+/// The number of sequence numbers in a run.
 pub(in crate::core) const RUN_CALLS: u64 = 1 << 15;
-/// Nodes whose runs are told apart.
+/// The number of node ids that a sequence number can distinguish.
 const NODES: u64 = wire::topology::NODE_ID_SPAN as u64;
-/// From a node's run to its next one.
+/// The distance between the first sequence numbers of a node's runs in consecutive milliseconds.
 pub(in crate::core) const RUN_STEP: u64 = RUN_CALLS * NODES;
-/// The milliseconds of runs count from here: the begin of 2025. They last until 2094.
+/// The epoch of run timestamps: the start of 2025, in Unix milliseconds. They suffice until 2094.
 const EPOCH_MS: u64 = 1_735_689_600_000;
-/// The last one that fits.
+/// The highest run timestamp that fits in a sequence number.
 const MS_MAX: u64 = wire::Call::APART / RUN_STEP - 1;
-/// How long a guest stays after its last use, at least. So its next run begins in another millisecond.
+/// The minimum time for which a proxied session is kept after its last use. This ensures that its
+/// next run starts in a different millisecond.
 const STAYS: Duration = Duration::from_millis(10);
-/// With fewer guests nobody looks for those that are gone.
+/// The number of proxied sessions below which unused ones are not swept.
 const SWEEP_MIN: usize = 64;
 
-/// How a guest's calls are numbered.
+/// The scheme by which a proxied session's calls get their sequence numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Numbering {
-    /// In runs: each call is another one. For locks and deliveries: after the session's end a call fails for that, done or not.
+    /// Calls are numbered in runs, so each call is distinct. This is for locks and deliveries. Once
+    /// the session has ended, a call fails with a lost session, whether or not it was applied.
     Runs,
-    /// From 1 on: whoever makes the same call in the same session has the same answer. Not for a call that waits, or
-    /// that brings what is given back: another caller may have that.
+    /// Calls are numbered from 1, so any caller that repeats a call in the same session gets the
+    /// same reply. This is unsuitable for a call that waits, or that obtains something the core
+    /// might release, because another caller may be using the same grant.
     Repeated,
 }
 
-/// Who this gateway is, and what its calendar said when.
+/// The gateway's node id, and a reading of its wall clock that was taken at `at`.
 #[derive(Clone, Copy, Debug)]
 struct Calendar {
     node: u32,
     at: Moment,
-    /// Since 1970.
+    /// The Unix time in milliseconds.
     ms: u64,
 }
 
-/// A session's stay.
+/// The numbering and the usage of one proxied session.
 struct Stay {
     numbering: Numbering,
     users: u32,
     used_at: Moment,
 }
 
-/// All guests of a core.
+/// The proxied sessions of a core.
 #[derive(Default)]
 pub(in crate::core) struct Guests {
-    /// None: the core is no gateway's.
+    /// The wall clock, or `None` if the core does not belong to a gateway.
     calendar: Option<Calendar>,
     stays: BTreeMap<SessionKey, Stay>,
-    /// Those that are numbered in runs.
+    /// The sessions that use `Numbering::Runs`, by id.
     by_id: BTreeMap<SessionId, SessionKey>,
     free: Vec<SessionKey>,
-    /// With so many stays those are forgotten that are over.
+    /// The size of `stays` that triggers the next sweep of unused sessions.
     sweep_at: usize,
 }
 
 impl Guests {
-    /// The first sequence of a run that a session begins now; none if it is not numbered so.
+    /// Returns the first sequence number of a run that starts now, or `None` if the session is not
+    /// numbered in runs.
     #[inline]
     pub fn run(&self, now: Moment, key: SessionKey) -> Option<u64> {
         let Calendar { node, at, ms } = self.calendar?;
@@ -103,7 +107,8 @@ impl Guests {
         self.stays.contains_key(&key)
     }
 
-    /// Whether its calls are only about what the session holds. Once that has ended, it is no matter whether one was done.
+    /// Returns whether a session's calls concern only the locks and messages that it holds. Once
+    /// such a session has ended, it does not matter whether a call was applied.
     pub fn only_holds(&self, key: SessionKey) -> bool {
         self.stays.get(&key).is_some_and(|stay| stay.numbering == Numbering::Runs)
     }
@@ -114,17 +119,19 @@ impl Guests {
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// The core is that of a node's gateway, whose calendar says so many milliseconds since 1970. It may be told again.
+    /// Marks the core as the gateway of `node`, and sets its wall clock to the Unix time `ms`, in
+    /// milliseconds. Call it again to update the clock.
     pub fn on_wall_clock(&mut self, now: Moment, node: u32, ms: u64) {
         self.guests.calendar = Some(Calendar { node, at: now, ms });
     }
 
-    /// Whether it was told that.
+    /// Returns whether `on_wall_clock` has marked the core as a gateway.
     pub fn is_gateway(&self) -> bool {
         self.guests.calendar.is_some()
     }
 
-    /// The key by which calls are made in a session, until it is [detached](Core::detach_session).
+    /// Returns the key for making calls in session `id`. The key is valid until it is
+    /// [detached](Core::detach_session).
     pub fn attach_session(
         &mut self,
         now: Moment,
@@ -141,7 +148,7 @@ impl<A: ShardRequest> Core<A> {
         key
     }
 
-    /// Whoever had a guest hosted makes no more calls in it. Those that are open go on.
+    /// Ends one use of an attached session. Its open calls continue.
     pub fn detach_session(&mut self, now: Moment, key: SessionKey) {
         if let Some(stay) = self.guests.stays.get_mut(&key) {
             (stay.users, stay.used_at) = (stay.users - 1, now);
@@ -164,7 +171,7 @@ impl<A: ShardRequest> Core<A> {
         key
     }
 
-    /// Forgets the guests that have neither a user nor a call.
+    /// Removes the proxied sessions that have had no user and no open call for `STAYS`.
     fn sweep(&mut self, now: Moment) {
         let calling: BTreeSet<SessionKey> = self.calls.iter().map(|(_, it)| it.session).collect();
         let Guests { stays, by_id, free, sweep_at, .. } = &mut self.guests;
@@ -180,7 +187,8 @@ impl<A: ShardRequest> Core<A> {
         *sweep_at = SWEEP_MIN.max(2 * stays.len());
     }
 
-    /// Whether a call that was refused as stale was passed by another run, and certainly not done.
+    /// Returns whether a call that was refused as stale was superseded by a later run, and was
+    /// certainly not applied.
     pub(in crate::core) fn was_passed(&self, now: Moment, id: CallId) -> bool {
         let call = &self.calls[id.0];
         let life = self.sessions[call.session.0 as usize].life;
@@ -188,7 +196,7 @@ impl<A: ShardRequest> Core<A> {
         is_seated && !call.ambiguous && self.guests.run(now, call.session).is_some()
     }
 
-    /// Such a call goes on under another number, for what is left of its wait.
+    /// Retries a superseded call under a new sequence number, for the rest of its wait.
     pub(in crate::core) fn number_anew(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let (key, shard) = (call.session, call.shard);

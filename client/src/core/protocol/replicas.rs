@@ -41,7 +41,8 @@ impl<A: ShardRequest> Core<A> {
         Ok(())
     }
 
-    /// The connection to some replica of a shard. One that is not made yet is made for the next time: its node may be dead.
+    /// Returns the connection to a random eligible replica of a shard. A missing connection is
+    /// opened for later calls, but this call does not wait for it, because the node may be down.
     pub(in crate::core) fn way_to_replica(&mut self, now: Moment, shard: u32) -> Option<LinkId> {
         let replicas = &self.map.as_ref()?.placement.get(&shard)?.replicas;
         let is_local = |node: &u32| self.zone.as_ref().is_some_and(|it| it.nodes.contains(node));

@@ -20,7 +20,7 @@ use wire::message::{
 use wire::{Code, Header, WireError};
 
 impl<A: ShardRequest> Core<A> {
-    /// A frame came. Gives the call that it ended, if it ended one that somebody waits for.
+    /// Handles a received frame. Returns the call that it completes, if a caller waits for one.
     #[inline]
     pub fn on_frame<'f>(
         &mut self,
@@ -61,7 +61,7 @@ impl<A: ShardRequest> Core<A> {
         finished
     }
 
-    /// A frame came that ends no call.
+    /// Handles a frame that does not answer the latest attempt of an open call.
     fn on_other_frame(
         &mut self,
         now: Moment,
@@ -80,7 +80,7 @@ impl<A: ShardRequest> Core<A> {
                 }
             }
             (None, Some(refusal)) if header.request == 0 => {
-                // About the connection itself.
+                // An error with request id 0 concerns the connection itself.
                 self.break_off(
                     now,
                     link_id,
@@ -96,7 +96,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// What the core itself asked was answered.
+    /// Handles the reply to one of the core's own requests, or to a superseded attempt.
     fn on_other_answer(
         &mut self,
         now: Moment,
@@ -106,7 +106,7 @@ impl<A: ShardRequest> Core<A> {
         body: &[u8],
     ) -> Result<(), WireError> {
         match (what, refusal) {
-            // It is over, or was asked again since.
+            // The call has finished, or was resent since.
             (What::Call(_), _) => {}
             (What::Open { session, life, shard }, Some(refusal)) => {
                 self.on_open_refused(now, link_id, (session, life), shard, &refusal);
@@ -129,7 +129,7 @@ impl<A: ShardRequest> Core<A> {
             }
             (What::Zone, None) => self.on_zone(body)?,
             (What::Layout, None) => self.on_layout(now, link_id, body)?,
-            // A node that does not know the request keeps the cluster below the level of splits.
+            // A node too old for this request keeps the feature level too low for splits.
             (What::Layout, Some(refusal)) if refusal.code == Code::UnknownKind.number() => {}
             (What::Layout, Some(refusal)) => {
                 let said = NodeError::of(&refusal).into_owned();
@@ -147,7 +147,7 @@ impl<A: ShardRequest> Core<A> {
         Ok(())
     }
 
-    /// A call was answered.
+    /// Handles a successful reply to a call.
     #[inline]
     fn on_answer<'f>(
         &mut self,
@@ -159,7 +159,7 @@ impl<A: ShardRequest> Core<A> {
     ) -> Option<Finished<'f, A>> {
         let call = &self.calls[id.0];
         let Some(reply) = call.ask.answer(header.kind, body) else {
-            // It may have been done all the same: the call is sent again, like any whose connection broke.
+            // The call may still have been applied. Retry it as after any broken connection.
             let why = ConnectionError::NoSuchAnswer(header.kind);
             let address = Arc::clone(&self.links[link.0].key.address);
             self.break_off(now, link, why.clone());
@@ -167,8 +167,8 @@ impl<A: ShardRequest> Core<A> {
             return None;
         };
         let Call { session, shard, caller, seated, aside, .. } = *call;
-        // When it was granted the answer does not say, and when it is read says nothing: the client may have
-        // stood still since it came. Only what the client did itself bounds it.
+        // The reply has no grant time, and `now` is unsafe because the client may have stalled
+        // since the reply arrived. The first send is the only reliable lower bound.
         let granted_at = call.first_sent.unwrap_or(call.begun);
         let ask = self.calls.remove_with(id.0, |call| call.ask).expect("it was just found");
         self.forget(ask.bytes());
@@ -198,9 +198,10 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Gives back what an answer brought and nobody took, unless its session has ended.
+    /// Submits `ask` to release a lock or a message that no caller received, unless the session
+    /// that held it has ended.
     pub fn give_back(&mut self, now: Moment, session: SessionKey, ask: A, standing: SessionLease) {
-        // What a gateway obtains is an owner's, so the end of its own session would not give it back.
+        // A gateway's grants belong to an owner, so the end of its session would not release them.
         let (session, bound) = match self.waits.are_used() {
             true => (SessionKey(0), None),
             false => (session, Some(standing.session)),
@@ -218,7 +219,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// A call was refused: for good, or to be tried again.
+    /// Handles an error reply to a call, by either retrying or finishing the call.
     fn on_refusal<'f>(
         &mut self,
         now: Moment,
@@ -228,7 +229,7 @@ impl<A: ShardRequest> Core<A> {
     ) -> Option<Finished<'f, A>> {
         let address = Arc::clone(&self.links[link.0].key.address);
         let Some(code) = Code::from_number(refusal.code) else {
-            // A later version's reason: not one to try again by itself.
+            // An unknown code comes from a later version, and is not retried automatically.
             let said = NodeError::of(&refusal);
             return self.on_final_refusal(now, id, Code::UnknownKind, address, said);
         };
@@ -245,13 +246,13 @@ impl<A: ShardRequest> Core<A> {
                 self.retry(now, id, pause, why());
             }
             Code::WrongShard | Code::Unavailable | Code::NotReady | Code::Stopping => {
-                // A leader that is deposed says so of calls that it had already begun.
+                // A deposed leader returns `Unavailable` for calls that it had already begun.
                 call.ambiguous |= code == Code::Unavailable;
                 self.back_off(now, id, asked_pause, why());
                 self.want_map(now);
             }
             Code::Busy => self.back_off(now, id, asked_pause, why()),
-            // A cluster that was just born goes up in a moment, and so does one whose last node was just upgraded.
+            // The feature level rises shortly after bootstrap, or after the last node's upgrade.
             Code::LevelTooLow if call.ask.awaits_level() && waited < LEVEL_RISES_WITHIN => {
                 self.back_off(now, id, Duration::ZERO, why());
             }
@@ -262,7 +263,7 @@ impl<A: ShardRequest> Core<A> {
             _ if is_denial(code) => {
                 return self.on_call_denied(now, id, address, NodeError::of(&refusal));
             }
-            // Whatever it says of this try, what is owed is not given up.
+            // A release is retried whatever happened to this attempt.
             Code::DeadlineExceeded | Code::OutcomeUnknown if call.ask.is_owed() => {
                 self.back_off(now, id, Duration::ZERO, why());
             }
@@ -270,8 +271,8 @@ impl<A: ShardRequest> Core<A> {
                 self.fail(now, id, Failure::Deadline { waited, last: why() });
             }
             Code::DeadlineExceeded => {
-                // This try was not begun; an earlier one may have been. The call's own deadline, which is
-                // as close, decides; one that has none left goes on.
+                // This attempt was not started, but an earlier one may have been. The call's own
+                // deadline is about to end it. A call without a deadline keeps retrying.
                 self.back_off(now, id, Duration::ZERO, why());
             }
             Code::MessageUnknown if call.is_pop() => self.pop_anew(now, id, why()),
@@ -313,7 +314,7 @@ impl<A: ShardRequest> Core<A> {
         self.on_final_refusal(now, id, code, by, said)
     }
 
-    /// A call was refused for good.
+    /// Finishes a call with an error that is not retried.
     pub(in crate::core) fn on_final_refusal<'f>(
         &mut self,
         now: Moment,
@@ -331,7 +332,8 @@ impl<A: ShardRequest> Core<A> {
         waits.then_some(Finished { call: id, ask: call.ask, outcome })
     }
 
-    /// What a pop once took was shown to others before its answer came through: it took nothing.
+    /// Repeats a pop as a new call. Its message became visible to other consumers before the reply
+    /// reached this client, so in effect the pop received nothing.
     fn pop_anew(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         if call.aside == Aside::Cancelled {
@@ -347,7 +349,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// A wait that was cut short goes on, under another number.
+    /// Continues a wait that `cut_wait` has capped, under a new sequence number.
     fn wait_on(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let (session, shard, seated) = (call.session, call.shard, call.seated.take());
@@ -357,14 +359,14 @@ impl<A: ShardRequest> Core<A> {
         self.leave_seat(now, session, shard, seated.expect("it waited under a number"));
     }
 
-    /// A shard does not know the session of a call.
+    /// Handles a shard's reply that it does not know a call's session.
     fn on_session_unknown(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = &self.calls[id.0];
         let session = call.session;
         let seat = self.sessions[session.0 as usize].seat_mut(call.shard);
         let seat = seat.expect("the call has a sequence of it");
         if !seat.opening.is_known() {
-            // The opening ahead of it did not get through. It goes again with the next try.
+            // The preceding `SessionOpen` did not succeed. It is resent with the next attempt.
             if let Opening::Sent { since, .. } = seat.opening {
                 seat.opening = Opening::Due { since: Some(since) };
             }
@@ -385,7 +387,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// A shard did not open a session.
+    /// Handles an error reply to `SessionOpen`.
     fn on_open_refused(
         &mut self,
         now: Moment,

@@ -15,19 +15,19 @@ use alloc::vec::Vec;
 use wire::message::{TopologyReply, Welcome};
 use wire::topology::{Node, engine_of_group};
 
-/// An asking for the topology.
+/// The state of fetching the topology.
 #[derive(Default)]
 pub(in crate::core) struct Fetch {
     wanted: bool,
-    /// Whom it was asked of, and when.
+    /// The connection and the start time of the fetch in progress.
     asked: Option<(LinkId, Moment)>,
     not_before: Option<Moment>,
-    /// How many askings in a row told nothing new.
+    /// The number of consecutive fetches that returned nothing new.
     vain: u32,
     cursor: usize,
 }
 
-/// What an asking told.
+/// The result of a fetch: a changed topology, or nothing new.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Told {
     News,
@@ -35,17 +35,17 @@ enum Told {
 }
 
 impl Fetch {
-    /// Whether the connection is the one that is asked.
+    /// Returns whether the fetch in progress uses `link`.
     pub fn is_from(&self, link: LinkId) -> bool {
         self.asked.is_some_and(|(id, _)| id == link)
     }
 }
 
-/// Why there is no way to a shard, and the moment up to which that stays so, if it is known.
+/// The reason why a shard has no route, and the earliest time to retry, if that is known.
 pub(in crate::core) type NoWay = (Obstacle, Option<Moment>);
 
 impl<A: ShardRequest> Core<A> {
-    /// The connection that leads to a shard's leader, made if there is none.
+    /// Returns the connection to a shard's leader, and opens one if necessary.
     #[inline]
     pub(in crate::core) fn way(&mut self, now: Moment, shard: u32) -> Result<LinkId, NoWay> {
         match self.ways.get(shard as usize) {
@@ -87,7 +87,7 @@ impl<A: ShardRequest> Core<A> {
         self.route_at(leader, shard).ok_or(Obstacle::NoLeader { shard })
     }
 
-    /// Where a node keeps a shard.
+    /// Returns the address, the engine and the lane for reaching a shard's replica on `node`.
     pub(in crate::core) fn route_at(&self, node: u32, shard: u32) -> Option<LinkKey> {
         let node = self.map.as_ref()?.nodes.get(&node)?;
         let engine = engine_of_group(shard + 1, node.engines);
@@ -118,7 +118,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Somebody says who leads a shard; `node` 0: it is not known. From now on its calls go there.
+    /// Routes a shard's calls to `node` from now on. A `node` of 0 means that the leader is
+    /// unknown.
     pub fn set_leader(&mut self, now: Moment, shard: u32, node: u32) {
         let Some(map) = &mut self.map else { return };
         let known = map.nodes.contains_key(&node);
@@ -141,7 +142,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// The topology is to be asked for, unless that is under way.
+    /// Schedules a topology fetch, unless one is in progress.
     pub(in crate::core) fn want_map(&mut self, now: Moment) {
         self.fetch.wanted = true;
         self.tick_fetch(now);
@@ -167,7 +168,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Asks the next node: in turn one that is connected, and any that is known.
+    /// Fetches the topology from the next node, alternating between open connections and all known
+    /// addresses.
     fn fetch(&mut self, now: Moment) {
         let up = self.links.iter().filter(|(_, link)| link.up);
         let up: Vec<LinkId> = up.map(|(key, _)| LinkId(key)).collect();
@@ -190,7 +192,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// The connection to an engine of any node, made if there is none: in turn of each that does not rest.
+    /// Returns a connection to `engine` on any node, and opens one if necessary. Addresses are
+    /// tried round-robin from index `turn`, skipping those in backoff.
     pub(in crate::core) fn any_link(
         &mut self,
         now: Moment,
@@ -205,7 +208,7 @@ impl<A: ShardRequest> Core<A> {
             .find_map(|address| self.link_to(now, &LinkKey { address, engine, lane: 0 }).ok())
     }
 
-    /// The addresses of all nodes that are known or were named.
+    /// Returns the addresses in the cluster map, followed by the remaining seed addresses.
     pub(in crate::core) fn addresses(&self) -> Vec<Arc<str>> {
         let known = self.map.iter().flat_map(|m| m.nodes.values());
         let mut addresses: Vec<Arc<str>> =
@@ -218,9 +221,9 @@ impl<A: ShardRequest> Core<A> {
         addresses
     }
 
-    /// The next asking waits: the longer, the more of them in a row told nothing new.
+    /// Delays the next fetch. The delay grows with each consecutive fetch that returns nothing new.
     fn rest_fetch(&mut self, now: Moment, told: Told) {
-        // What was in vain long ago says nothing of now.
+        // The backoff starts over after a quiet period.
         let calm = self.fetch.not_before.is_none_or(|at| now > at + FETCH_PAUSE_MAX);
         let is_urgent =
             |call: &Call<A>| matches!(call.place, Place::Backoff(_)) && call.is_urgent(now);
@@ -236,7 +239,7 @@ impl<A: ShardRequest> Core<A> {
         self.due(at);
     }
 
-    /// The connection that was asked is gone.
+    /// Restarts the fetch in progress if it was using the lost connection.
     pub(in crate::core) fn on_fetch_lost(&mut self, now: Moment, link: LinkId) {
         if self.fetch.is_from(link) {
             self.fetch.asked = None;
@@ -244,7 +247,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// A node can't say where everything is: the next one is asked.
+    /// Handles a node's failure to supply the topology. The next node is tried after a backoff.
     pub(in crate::core) fn on_fetch_refused(
         &mut self,
         now: Moment,
@@ -260,7 +263,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// A node said where everything is.
+    /// Handles a topology reply.
     pub(in crate::core) fn on_map(&mut self, now: Moment, link: LinkId, reply: &TopologyReply<'_>) {
         let mut map = match ClusterMap::read(reply) {
             Ok(map) if map.shards > 0 && !map.nodes.is_empty() => map,
@@ -310,7 +313,7 @@ impl<A: ShardRequest> Core<A> {
         self.event(Event::Unreached { tried });
     }
 
-    /// What happened at each address that was named.
+    /// Returns the latest error of each seed address.
     pub(in crate::core) fn tried(&self, now: Moment, since: Moment) -> Tried {
         let tried = self.settings.addresses.iter().map(|address| {
             let complaint = |(_, link): (_, &Link)| {

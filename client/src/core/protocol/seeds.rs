@@ -1,8 +1,9 @@
 //! The check of the seeds: before a client uses any configured address, all that answer must belong to one cluster.
 //!
-//! Two clusters behind one address list would each grant the same lock. So the client greets all seeds at once, and asks
-//! for the topology only when each has answered, has failed, or has had its time. A seed that is silent then is not
-//! compared, but is refused later if it belongs to another cluster than the topology.
+//! Two clusters behind one address list would each grant the same lock. So the client connects to
+//! all seeds at once, and fetches the topology only when each has answered, failed or timed out. A
+//! seed that has not answered by then is not compared, but is refused later if its cluster differs
+//! from the topology's.
 
 use super::links::LinkKey;
 use crate::core::base::time::Moment;
@@ -19,7 +20,7 @@ use wire::Code;
 
 /// How long the other seeds may take after the first has answered.
 pub(in crate::core) const WAIT: Duration = Duration::from_secs(1);
-/// The same, once most seeds have answered: one dead host must not slow every start.
+/// Replaces `WAIT` once a majority has answered, so that one dead host does not slow every start.
 pub(in crate::core) const WAIT_AFTER_MAJORITY: Duration = Duration::from_millis(100);
 
 /// The state of the check.
@@ -27,7 +28,8 @@ pub(in crate::core) struct SeedCheck {
     /// Each seed, with its cluster once it has answered.
     seeds: BTreeMap<Arc<str>, Option<[u8; 16]>>,
     first_answer_at: Option<Moment>,
-    /// Set when the answers are being judged. After a conflict it stays set, and nothing is asked any more.
+    /// Set when the answers are compared. After a conflict it stays set, and no topology is
+    /// fetched.
     is_over: bool,
 }
 
@@ -38,7 +40,7 @@ impl SeedCheck {
         (seeds.len() > 1).then_some(SeedCheck { seeds, first_answer_at: None, is_over: false })
     }
 
-    /// Takes the cluster that an address has answered for.
+    /// Records the cluster id that a seed has reported.
     pub fn on_welcome(&mut self, now: Moment, address: &str, cluster: [u8; 16]) {
         if let Some(seed) = self.seeds.get_mut(address) {
             *seed = Some(cluster);

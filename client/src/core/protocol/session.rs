@@ -21,19 +21,21 @@ use core::time::Duration;
 use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 use wire::mutant::{self, Mutant};
 
-/// Whether the shard knows the session.
+/// The progress of opening a session in a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::core) enum Opening {
-    /// To be sent ahead of the next call; `since`: when it was first sent, if ever.
+    /// `SessionOpen` must be sent ahead of the next call. `since` is when it was first sent, if
+    /// ever.
     Due {
         since: Option<Moment>,
     },
-    /// Sent on a connection ahead of the calls there.
+    /// `SessionOpen` is in flight on connection `on`, ahead of the session's calls.
     Sent {
         since: Moment,
         on: LinkId,
     },
-    /// Another process opened it: it is used at once, and believed in once a heartbeat was confirmed.
+    /// Another process opened the session. Calls may use it immediately, but it has no lease until
+    /// a heartbeat is confirmed.
     Resumed {
         since: Moment,
     },
@@ -41,20 +43,21 @@ pub(in crate::core) enum Opening {
 }
 
 impl Opening {
-    /// Whether the shard knows the session, by all that was heard.
+    /// Returns whether the shard is believed to know the session.
     pub fn is_known(self) -> bool {
         matches!(self, Opening::Confirmed | Opening::Resumed { .. })
     }
 }
 
-/// Who asks for a place in the window.
+/// The class of a call, which determines its window and its queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::core) enum Asks {
-    /// Any call.
+    /// An ordinary call.
     Call,
-    /// One that gives something back.
+    /// A call that releases something, such as a lock or a message.
     GiveBack,
-    /// One that may wait for long: it has a window of its own, so that it holds nobody back.
+    /// A call that may wait for long. It uses the separate *wait window*, so that it does not block
+    /// ordinary calls.
     Apart,
 }
 
@@ -76,36 +79,36 @@ impl Asks {
     }
 }
 
-/// What a seat becomes when it is told.
+/// The result of renewing a session's lease in a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::core) enum Renewal {
     Renewed,
-    /// It had run out already.
+    /// The lease had already expired.
     TooLate,
 }
 
-/// The session in one shard.
+/// A session's state in one shard: its lease, its windows and its queued calls.
 #[derive(Clone)]
 pub(in crate::core) struct Seat {
     pub opening: Opening,
-    /// The moment up to which the session surely lives in the shard.
+    /// The end of the lease, until which the session is guaranteed to be alive in the shard.
     pub until: Moment,
-    /// What the shard said when it did not open the session.
+    /// The error with which the shard last refused to open the session.
     pub complaint: Option<Arc<NodeError<'static>>>,
     /// When the next heartbeat is due.
     pub beat_at: Moment,
     pub window: Window,
-    /// That of the calls that are numbered apart, once there was one.
+    /// The wait window, which is created for the first long-waiting call.
     apart: Option<Window>,
-    /// The first sequence, or what it was resumed at.
+    /// The first sequence number: 1, the resume point, or the start of the latest run.
     first: u64,
-    /// Where a run began when it last looked, if it is numbered in runs.
+    /// The start of a run as of the last `catch_up`, if the session is numbered in runs.
     run: Option<u64>,
-    /// Calls that wait for room in the window, in their order.
+    /// Ordinary calls that are queued for a window slot, oldest first.
     pub waiting: VecDeque<CallId>,
-    /// The same of those that are numbered apart.
+    /// Long-waiting calls that are queued for a window slot.
     pub waiting_apart: VecDeque<CallId>,
-    /// Those of them that give something back: they go first, and have places of their own.
+    /// Releases that are queued for a window slot. They go first, and have reserved slots.
     pub owed: VecDeque<CallId>,
     /// The parent shard from which a split copied this state.
     pub parent: Option<u32>,
@@ -116,9 +119,9 @@ pub(in crate::core) struct Seat {
 impl Seat {
     fn new(origin: Origin, now: Moment) -> Seat {
         let (opening, until, beat_at, first) = match origin {
-            // What it holds is held while it is being opened.
+            // Grants are valid while the session is being opened. `holds_until` bounds them.
             Origin::Own => (Opening::Due { since: None }, Moment::MAX, Moment::MAX, 1),
-            // Who knows how long an old one lives.
+            // The remaining lease of a resumed session is unknown, so a heartbeat is due now.
             Origin::Resumed(first) => (Opening::Resumed { since: now }, Moment(0), now, first),
             Origin::Guest => (Opening::Confirmed, Moment::MAX, Moment::MAX, 1),
         };
@@ -139,7 +142,8 @@ impl Seat {
         }
     }
 
-    /// A run would begin at this sequence now: it does in each window that has no use for the one before.
+    /// Starts a run at sequence number `run` in each window whose current run is idle or
+    /// superseded.
     pub fn catch_up(&mut self, run: u64) {
         (self.run, self.first) = (Some(run), run);
         self.window.catch_up(run);
@@ -163,7 +167,7 @@ impl Seat {
         self.window.is_empty() && self.apart.as_ref().is_none_or(Window::is_empty)
     }
 
-    /// The calls of a kind that wait for room.
+    /// Returns the queue in which calls of a class wait for a window slot.
     #[inline]
     pub fn line(&mut self, asks: Asks) -> &mut VecDeque<CallId> {
         match asks {
@@ -173,13 +177,13 @@ impl Seat {
         }
     }
 
-    /// The next sequence, for `call`, if the window has room for it and nobody waits for that.
+    /// Like `reserve`, but returns `None` if other calls of the same class are queued.
     #[inline]
     pub fn sit(&mut self, call: CallId, asks: Asks) -> Option<u64> {
         if self.line(asks).is_empty() { self.reserve(call, asks) } else { None }
     }
 
-    /// The next sequence, for `call`, if the window has room for it.
+    /// Assigns the next sequence number to `call`, if the window has room.
     #[inline]
     pub fn reserve(&mut self, call: CallId, asks: Asks) -> Option<u64> {
         let index = u32::try_from(call.0.index()).expect("a key's place has 32 bits");
@@ -190,7 +194,7 @@ impl Seat {
         if asks == Asks::Apart {
             let first = wire::Call::APART | self.first;
             let apart = self.apart.get_or_insert_with(|| Window::new(first));
-            // Behind a wait that lasts and lasts there may be no room: then it has a number as others do.
+            // One very long wait can block the wait window. Then use the ordinary window.
             return match apart.take(index, asks.room()) {
                 None => self.window.take(index, Asks::Call.room()),
                 sequence => sequence,
@@ -199,7 +203,7 @@ impl Seat {
         self.window.take(index, asks.room())
     }
 
-    /// The window in which a call has its number.
+    /// Returns the window to which a sequence number belongs.
     #[inline]
     fn window_of(&mut self, sequence: u64) -> &mut Window {
         match wire::Call::is_apart(sequence) {
@@ -208,23 +212,23 @@ impl Seat {
         }
     }
 
-    /// What makes a call of this session exactly-once.
+    /// Returns the call identity by which the shard applies a call exactly once.
     #[inline]
     pub fn exact(&mut self, session: SessionId, sequence: u64) -> wire::Call {
-        // It may be of an earlier run.
+        // A sequence number from an earlier run is below the window's `answered_below`.
         let answered_below = self.window_of(sequence).answered_below().min(sequence);
         wire::Call { session, sequence, answered_below }
     }
 
-    /// A call is over, or will not be asked again. Gives whether others wait for its place.
+    /// Frees a sequence number that will not be sent again. Returns whether any calls are queued.
     #[inline]
     pub fn leave(&mut self, sequence: u64) -> bool {
         self.window_of(sequence).free(sequence);
         !(self.waiting.is_empty() && self.owed.is_empty() && self.waiting_apart.is_empty())
     }
 
-    /// Until when that is surely held which a call was just given. As long as the opening is not confirmed, it may be as old as
-    /// its first sending.
+    /// Returns the time until which a grant that has just arrived is guaranteed to be valid. Until
+    /// `SessionOpen` is confirmed, the lease counts from when that request was first sent.
     pub fn holds_until(&self, tenure: Duration) -> Moment {
         match self.opening {
             Opening::Due { since: Some(since) } | Opening::Sent { since, .. } => {
@@ -234,7 +238,8 @@ impl Seat {
         }
     }
 
-    /// Moves the standing on: the shard's leader confirmed a sign of life that was sent at `sent`.
+    /// Extends the lease after the shard's leader has confirmed a heartbeat that was sent at
+    /// `sent`.
     pub fn renew(&mut self, now: Moment, sent: Moment, tenure: Duration) -> Renewal {
         if let Opening::Resumed { .. } = self.opening {
             self.confirm(sent, tenure);
@@ -246,7 +251,7 @@ impl Seat {
         Renewal::Renewed
     }
 
-    /// The shard confirmed the opening that was sent at `sent`.
+    /// Marks the session as open, with a lease that counts from `sent`.
     pub fn confirm(&mut self, sent: Moment, tenure: Duration) {
         self.opening = Opening::Confirmed;
         self.until = sent + tenure;
@@ -257,20 +262,21 @@ impl Seat {
 /// A session.
 pub(in crate::core) struct Session {
     pub id: SessionId,
-    /// Counts the sessions that had this one's key.
+    /// The incarnation: the number of earlier sessions that had the same `SessionKey`.
     pub life: u32,
-    /// By shard: where it has a seat.
+    /// The state in each shard that the session has used, indexed by shard.
     seats: Vec<Option<Box<Seat>>>,
     origin: Origin,
 }
 
-/// Who opens a session.
+/// The party that opens a session.
 #[derive(Clone, Copy)]
 enum Origin {
     Own,
-    /// Another process did: it is used, never opened, and its sequences go on from here.
+    /// An earlier process opened the session. This core never opens it, and continues from this
+    /// sequence number.
     Resumed(u64),
-    /// Somebody else does, and keeps it alive.
+    /// The session is proxied: its owner opens and renews it.
     Guest,
 }
 
@@ -286,24 +292,23 @@ impl Session {
         Session { origin: Origin::Resumed(sequence), ..Session::new(id, 0) }
     }
 
-    /// A session that somebody else keeps.
+    /// Creates a proxied session, which its owner opens and renews.
     pub fn guest(id: SessionId, life: u32) -> Session {
         Session { origin: Origin::Guest, ..Session::new(id, life) }
     }
 
-    /// The session's seat in a shard, if it has one.
+    /// Returns the session's state in a shard, if it has any.
     #[inline]
     pub fn seat(&self, shard: u32) -> Option<&Seat> {
         self.seats.get(shard as usize)?.as_deref()
     }
 
-    /// The same, to be changed.
     #[inline]
     pub fn seat_mut(&mut self, shard: u32) -> Option<&mut Seat> {
         self.seats.get_mut(shard as usize)?.as_deref_mut()
     }
 
-    /// The session's seat in a shard, which is made if there is none.
+    /// Returns the session's state in a shard, and creates it if necessary.
     #[inline]
     pub fn take_seat(&mut self, shard: u32, now: Moment) -> &mut Seat {
         let at = shard as usize;
@@ -313,12 +318,11 @@ impl Session {
         self.seats[at].get_or_insert_with(|| Box::new(Seat::new(self.origin, now)))
     }
 
-    /// Every seat, by shard.
+    /// Iterates over the shards that the session has used, each with its state.
     pub fn seats(&self) -> impl Iterator<Item = (u32, &Seat)> {
         (0u32..).zip(&self.seats).filter_map(|(shard, seat)| Some((shard, seat.as_deref()?)))
     }
 
-    /// The same, to be changed.
     pub fn seats_mut(&mut self) -> impl Iterator<Item = (u32, &mut Seat)> {
         let seats = (0u32..).zip(&mut self.seats);
         seats.filter_map(|(shard, seat)| Some((shard, seat.as_deref_mut()?)))
@@ -341,7 +345,7 @@ impl Session {
         *self.take_seat(child, now) = heir;
     }
 
-    /// Leaves each call that waits for room in the line of one half of a split.
+    /// After a split has copied the window queues, keeps each queued call only in its own shard's.
     pub fn divide_lines(&mut self, parent: u32, child: u32, has_moved: impl Fn(&CallId) -> bool) {
         for shard in [parent, child] {
             let Some(seat) = self.seat_mut(shard) else { return };
@@ -367,11 +371,11 @@ impl Session {
         self.seats().filter(|(_, seat)| taken(seat.opening)).map(|(shard, _)| shard).collect()
     }
 
-    /// A shard in which the session has run out: nothing confirmed it for its time to live.
+    /// Returns a shard in which the session's lease has expired, if there is one.
     pub fn run_out(&self, now: Moment, tenure: Duration) -> Option<u32> {
         let out = |seat: &Seat| match seat.opening {
             Opening::Confirmed => now >= seat.until,
-            // An opening that was sent that long ago may have been applied and have run out.
+            // An unconfirmed `SessionOpen` may have been applied, and its lease may have expired.
             Opening::Due { since: Some(since) }
             | Opening::Sent { since, .. }
             | Opening::Resumed { since } => now >= since + tenure,
@@ -380,7 +384,7 @@ impl Session {
         self.seats().find(|(_, seat)| out(seat)).map(|(shard, _)| shard)
     }
 
-    /// When something is due: a heartbeat, or the session's end.
+    /// Returns the time of the next heartbeat or lease expiry.
     pub fn wake_at(&self, tenure: Duration) -> Moment {
         let of = |seat: &Seat| match seat.opening {
             Opening::Confirmed => seat.beat_at.min(seat.until),

@@ -10,8 +10,8 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 impl<A: ShardRequest> Core<A> {
-    /// Takes nothing new, gives every open call up, and closes the sessions wherever they are open. When that is
-    /// done, or `limit` has passed, it says [`Event::Left`].
+    /// Refuses new calls, fails all open calls, and closes the sessions in every shard where they
+    /// may be open. Emits [`Event::Left`] when that is done or `limit` has passed.
     pub fn begin_shutdown(&mut self, now: Moment, limit: Duration) {
         if self.phase != Phase::Running {
             return;
@@ -31,7 +31,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Ends it all: every call, every connection.
+    /// Stops the core immediately: fails all calls and closes all connections.
     pub fn abort(&mut self, now: Moment) {
         if self.phase == Phase::Gone {
             return;
@@ -49,7 +49,7 @@ impl<A: ShardRequest> Core<A> {
         self.ways.fill(None);
     }
 
-    /// What sessions hold is lost from now on to whoever holds it by them.
+    /// Reports each session as ended, so that the driver treats its grants as lost.
     fn end_sessions(&mut self) {
         for key in self.session_keys() {
             let id = self.session_id(key);
@@ -58,7 +58,7 @@ impl<A: ShardRequest> Core<A> {
     }
 
     fn stop_calls(&mut self, now: Moment) {
-        // Nothing that is freed here may be dispatched again.
+        // Clear the queues first, so that the slots freed below do not dispatch queued calls.
         for session in &mut self.sessions {
             for (_, seat) in session.seats_mut() {
                 seat.waiting.clear();

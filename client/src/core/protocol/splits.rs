@@ -6,7 +6,8 @@
 //! - Each session's state in the parent is copied to the child, with its lease and its numbering.
 //! - Open calls move by name, and keep their sequence numbers. The child remembers the parent's replies, so they are applied once.
 //! - An attempt that is in flight stays valid, because the parent either answered it before the split or refuses it.
-//! - A nameless call that is made for a name would succeed in the parent without effect, so it is sent again.
+//! - A call that is routed by a name but does not contain it would succeed in the parent without
+//!   effect, so it is sent again.
 //!
 //! # Invariants
 //! - The layout only grows, and the map has a placement row for each of its shards.

@@ -29,12 +29,12 @@ use wire::message::{DetailedError as Refusal, PushesRead, TopologyPush, Watch};
 use wire::topology::{read_nodes, read_placement};
 use wire::{Header, Kind, WireError};
 
-/// What can be subscribed to.
+/// A stream of notifications to which a client can subscribe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Feed {
-    /// Where everything is, as an engine knows it: [`TopologyPush`].
+    /// The topology as one engine knows it, sent as [`TopologyPush`].
     Topology {
-        /// Which engine, of whichever node.
+        /// The engine's index, on whichever node serves the subscription.
         engine: u32,
     },
 }
@@ -46,7 +46,7 @@ impl Feed {
         }
     }
 
-    /// The kind of what subscribes to it.
+    /// Returns the message kind of the subscription request.
     fn kind(self) -> Kind {
         match self {
             Feed::Topology { .. } => Watch::KIND,
@@ -59,7 +59,7 @@ impl Feed {
         }
     }
 
-    /// Vets a push, and gives its cursor; none: it is of no kind that this feed pushes.
+    /// Validates a notification and returns its cursor, or `None` if its kind is not this feed's.
     fn cursor(self, kind: Kind, body: &[u8]) -> Result<Option<u64>, WireError> {
         match self {
             Feed::Topology { .. } if kind == TopologyPush::KIND => {
@@ -77,37 +77,37 @@ impl Feed {
 struct Flow {
     feed: Feed,
     credit: u32,
-    /// Of the last push that was given out.
+    /// The cursor of the last delivered notification.
     cursor: u64,
-    /// The cursors of those that were given out and not read yet, all by one node.
+    /// The cursors of delivered but unacknowledged notifications. All come from the same node.
     unread: VecDeque<u64>,
     place: Place,
-    /// Whose turn it is to be asked.
+    /// The round-robin position of the next address to try.
     turn: usize,
-    /// How many were asked in vain, in a row.
+    /// The number of consecutive failed attempts to subscribe.
     vain: usize,
     untold: Untold,
 }
 
-/// Where a subscription is.
+/// The connection state of a subscription.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
-    /// Nobody is asked before that moment.
+    /// Backing off until this time.
     Nowhere(Moment),
-    /// Nobody tells any more. Somebody is asked again once all that was given out is read.
+    /// Interrupted. The core subscribes again once all delivered notifications are acknowledged.
     Unread,
     /// The connection is being made.
     Waits(LinkId),
-    /// It was asked for by that request, whose id its pushes have.
+    /// Requested on this connection with this request id, which the notifications also carry.
     On(LinkId, u64),
 }
 
-/// Whether somebody tells.
+/// The outage state of a subscription. An outage is a period in which no node serves it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Untold {
     No,
     Since(Moment),
-    /// And whoever subscribed knows.
+    /// The outage has been reported to the subscriber.
     Known,
 }
 
@@ -129,8 +129,9 @@ impl Pushes {
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// Subscribes to a feed, from the last push on that was read, by this core or another; 0: from what there is now.
-    /// So many pushes may be unread.
+    /// Subscribes to a feed. `cursor` identifies the last notification read, by this core or
+    /// another, or is 0 to start from the current state. `credit` is the maximum number of
+    /// unacknowledged notifications.
     pub fn subscribe(
         &mut self,
         now: Moment,
@@ -153,10 +154,10 @@ impl<A: ShardRequest> Core<A> {
         id
     }
 
-    /// Whoever subscribed has read the pushes up to a cursor: there is room for as many more.
+    /// Acknowledges the notifications up to and including `cursor`, which frees their credit.
     pub fn ack_notifications(&mut self, now: Moment, id: SubscriptionId, cursor: u64) {
         let flow = &mut self.pushes.flows[id.0];
-        // What was read already gives nothing back.
+        // A repeated acknowledgement frees no credit.
         let read = flow.unread.iter().position(|unread| *unread == cursor);
         let Some(last) = read else { return };
         flow.unread.drain(..=last);
@@ -166,7 +167,7 @@ impl<A: ShardRequest> Core<A> {
         self.send_prompt(now, link, header, What::PushesRead, |out| read.encode(out));
     }
 
-    /// Asks again for what nobody tells, if it is time.
+    /// Retries the subscriptions whose backoff has ended.
     pub(in crate::core) fn tick_pushes(&mut self, now: Moment) {
         for id in (0..self.pushes.flows.len()).map(SubscriptionId) {
             match self.pushes.flows[id.0].place {
@@ -177,7 +178,7 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Asks the next node. Once each was asked in vain, or rests, it pauses.
+    /// Subscribes at the next node. Backs off once every address has failed or is in backoff.
     fn find_teller(&mut self, now: Moment, id: SubscriptionId) {
         if self.phase != Phase::Running {
             return;
@@ -199,7 +200,7 @@ impl<A: ShardRequest> Core<A> {
         self.due(again);
         let flow = &mut self.pushes.flows[id.0];
         flow.place = Place::Nowhere(again);
-        // Whoever told a moment ago may only rest.
+        // Report an outage only after a failed attempt: the last node may merely be in backoff.
         let vain = core::mem::take(&mut flow.vain) > 0;
         if let Untold::Since(since) = flow.untold
             && vain
@@ -221,14 +222,14 @@ impl<A: ShardRequest> Core<A> {
         flow.place = Place::On(on, request);
     }
 
-    /// A connection was welcomed: what waits for it is asked for.
+    /// Requests the subscriptions that were waiting for a connection's handshake.
     pub(in crate::core) fn subscribe_on(&mut self, now: Moment, link: LinkId) {
         for id in self.pushes.on(link) {
             self.ask_for(now, link, id);
         }
     }
 
-    /// A node tells from now on.
+    /// Handles a node's acceptance of a subscription.
     pub(in crate::core) fn on_subscribed(&mut self, link: LinkId, id: SubscriptionId) {
         let flow = &mut self.pushes.flows[id.0];
         (flow.vain, flow.untold) = (0, Untold::No);
@@ -237,7 +238,8 @@ impl<A: ShardRequest> Core<A> {
         self.event(Event::Subscribed { subscription: id, node, address });
     }
 
-    /// A frame came that answers nothing: a push, the end of a subscription, or something that is too late.
+    /// Handles a frame that matches no unanswered request: a notification, the end of a
+    /// subscription, or a late frame, which is ignored.
     pub(in crate::core) fn on_unasked(
         &mut self,
         now: Moment,
@@ -258,7 +260,7 @@ impl<A: ShardRequest> Core<A> {
         let flow = &mut self.pushes.flows[id.0];
         let cursor = match flow.feed.cursor(header.kind, body) {
             Ok(Some(cursor)) => cursor,
-            // Of a kind that a later version pushes.
+            // Ignore a kind of notification from a later version.
             Ok(None) => return,
             Err(error) => return self.break_off(now, link, ConnectionError::Malformed(error)),
         };
@@ -270,7 +272,7 @@ impl<A: ShardRequest> Core<A> {
         self.event(Event::Pushed { subscription: id, cursor, body: Box::from(body) });
     }
 
-    /// A node does not tell, or not any more.
+    /// Handles a node's refusal or termination of a subscription.
     pub(in crate::core) fn on_cut_off(
         &mut self,
         now: Moment,
@@ -287,14 +289,14 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// A connection is gone, with what was told on it.
+    /// Moves the subscriptions of a lost connection to other nodes.
     pub(in crate::core) fn on_teller_lost(&mut self, now: Moment, link: LinkId) {
         for id in self.pushes.on(link) {
             self.go_on_elsewhere(now, id);
         }
     }
 
-    /// Nobody tells any more: the next node is asked, once all is read.
+    /// Subscribes at the next node, once all delivered notifications are acknowledged.
     fn go_on_elsewhere(&mut self, now: Moment, id: SubscriptionId) {
         let flow = &mut self.pushes.flows[id.0];
         if !flow.unread.is_empty() {

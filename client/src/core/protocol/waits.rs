@@ -1,8 +1,9 @@
 //! A gateway's wait sessions.
 //!
-//! A gateway's calls live in a long session, so that they survive an election. Its waits must end soon after its death, so they go
-//! into sessions with a TTL of [`WAIT_SESSION_TTL`]. Those own nothing. If one is lost, its waits are sent again in the next, and take
-//! over what their idempotency keys have left.
+//! A gateway's calls use a session with a long TTL, so that they survive an election. Its waits
+//! must end soon after the gateway dies, so they use sessions with a TTL of [`WAIT_SESSION_TTL`].
+//! These sessions own nothing. If one is lost, its waits are resent in its replacement, and take
+//! over the state recorded under their idempotency keys.
 //!
 //! One long wait holds its session's wait window back, so there are several such sessions. Each is opened on first use, and closed
 //! when idle.
@@ -21,9 +22,9 @@ use wire::mutant::{self, Mutant};
 /// The wait sessions of a core. There are none unless it is a gateway's.
 #[derive(Default)]
 pub(in crate::core) struct WaitSessions {
-    /// The key of the first.
+    /// The key of the first wait session. The others follow consecutively.
     first: u32,
-    /// The time at which each last took a wait.
+    /// The time at which each wait session was last assigned a call.
     used_at: Vec<Moment>,
 }
 
@@ -115,7 +116,7 @@ impl<A: ShardRequest> Core<A> {
         if call.ask.wait_ms() > 0 {
             let waited = millis(now.since(core::mem::replace(&mut call.begun, now)));
             let all = call.ask.wait_ms() + core::mem::take(&mut call.rest_ms);
-            // Only a call that waits takes the earlier wait over, and so ends it.
+            // Wait at least 1 ms: only a waiting call takes over the earlier wait, and so ends it.
             call.ask.set_wait_ms(all.saturating_sub(waited).max(1));
         }
         call.seated = None;

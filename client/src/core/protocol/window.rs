@@ -6,14 +6,15 @@ use alloc::vec;
 use alloc::vec::Vec;
 use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 
-/// Places of a new window. It has more once its sequences run further ahead.
+/// The initial number of slots. The ring grows when the open sequence numbers span more.
 const PLACES: usize = WINDOW_REPLIES_MAX as usize;
-/// Of a place whose sequence is free. No call has this index.
+/// The marker of a free slot. No call has this index.
 const FREE: u32 = u32::MAX;
 
 const _: () = assert!(PLACES.is_power_of_two() && WINDOW_WAITS_MAX.is_power_of_two());
 
-/// Gives out sequences and never runs further ahead of the oldest open one than a group remembers replies.
+/// An allocator of sequence numbers. It limits how far they run ahead of the oldest open call,
+/// because a shard remembers only a limited number of replies.
 #[derive(Clone)]
 pub struct Window {
     /// The first sequence, or that of the present run.
@@ -23,7 +24,8 @@ pub struct Window {
     /// The oldest open sequence, or the next one when none is open.
     answered_below: u64,
     next: u64,
-    /// The index of each open call, at its sequence's remainder. Their number is a power of two.
+    /// The table index of each open call, stored at its sequence number modulo the ring's length.
+    /// The length is a power of two.
     open: Vec<u32>,
 }
 
@@ -44,21 +46,22 @@ impl Window {
         self.is_passed |= sequence >= self.first;
     }
 
-    /// A run begins at `first`, unless calls are open that may still be done in this one.
+    /// Starts a run at `first`, unless open calls can still succeed in the current run.
     pub(in crate::core) fn catch_up(&mut self, first: u64) {
         if first > self.next && (self.is_passed || self.answered_below == self.next) {
             self.begin_run(first);
         }
     }
 
-    /// A run that has used all its sequences ends: the next one begins at `first`, or as soon as it can.
+    /// Starts a new run if the current one is exhausted: at `first`, or at this node's next
+    /// possible run if that is later.
     pub(in crate::core) fn keep_within_run(&mut self, first: u64) {
         if self.next - self.first >= RUN_CALLS {
             self.begin_run(first.max(self.first + RUN_STEP));
         }
     }
 
-    /// The calls that are open have no place any more.
+    /// Starts a run at `first`. Open calls of the previous run lose their slots.
     fn begin_run(&mut self, first: u64) {
         for sequence in self.answered_below..self.next {
             let at = self.place(sequence);
@@ -67,7 +70,7 @@ impl Window {
         (self.first, self.answered_below, self.next, self.is_passed) = (first, first, first, false);
     }
 
-    /// All calls below were answered, or will never be asked again.
+    /// Returns the sequence number below which every call is answered or will never be resent.
     #[inline]
     pub fn answered_below(&self) -> u64 {
         self.answered_below
@@ -84,7 +87,8 @@ impl Window {
         self.answered_below == self.next
     }
 
-    /// The next sequence, for a call, unless the oldest open one is `room` or more behind it.
+    /// Assigns the next sequence number to `call`, unless that number would be `room` or more ahead
+    /// of the oldest open one.
     #[inline]
     pub fn take(&mut self, call: u32, room: u64) -> Option<u64> {
         assert!(room <= WINDOW_WAITS_MAX && call != FREE);
@@ -102,7 +106,7 @@ impl Window {
         Some(sequence)
     }
 
-    /// The call of this sequence will never be asked again.
+    /// Frees a sequence number, which must never be sent again.
     #[inline]
     pub fn free(&mut self, sequence: u64) {
         if sequence < self.first {
@@ -118,7 +122,7 @@ impl Window {
         }
     }
 
-    /// The open call that holds the window back: its sequence and its index.
+    /// Returns the sequence number and the table index of the oldest open call.
     pub fn oldest(&self) -> Option<(u64, u32)> {
         let call = self.open[self.place(self.answered_below)];
         (self.answered_below < self.next).then_some((self.answered_below, call))
@@ -129,7 +133,7 @@ impl Window {
         sequence as usize & (self.open.len() - 1)
     }
 
-    /// Twice as many places.
+    /// Doubles the number of slots.
     #[cold]
     fn widen(&mut self) {
         let before = core::mem::take(&mut self.open);

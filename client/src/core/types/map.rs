@@ -6,7 +6,7 @@ use wire::layout::Layout;
 use wire::message::TopologyReply;
 use wire::topology::{Node, Placement, read_nodes, read_placement};
 
-/// Where everything is, as some node told.
+/// The cluster's nodes and the placement of its shards, as reported by one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterMap {
     /// Rises whenever the cluster's nodes change.
@@ -17,7 +17,7 @@ pub struct ClusterMap {
     pub shards: u32,
     /// The nodes, by id.
     pub nodes: BTreeMap<u32, Node>,
-    /// Where each shard is.
+    /// The leader and the replicas of each shard.
     pub placement: BTreeMap<u32, Placement>,
 }
 
@@ -29,10 +29,10 @@ impl ClusterMap {
         Layout::new(self.shards, count.saturating_sub(self.shards)).unwrap_or(even)
     }
 
-    /// Reads what a node told.
+    /// Decodes a topology reply.
     ///
     /// # Errors
-    /// [`WireError::Malformed`] when the rows are no such rows, or a node has no engine.
+    /// [`WireError::Malformed`] if the rows cannot be decoded, or a node has no engine.
     pub fn read(reply: &TopologyReply<'_>) -> Result<ClusterMap, WireError> {
         let nodes = read_nodes(reply.nodes)?;
         if nodes.iter().any(|n| n.engines == 0) {

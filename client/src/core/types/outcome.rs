@@ -12,104 +12,104 @@ use core::time::Duration;
 use wire::message::DetailedError as Refusal;
 use wire::{Code, Detail, Kind, WireError};
 
-/// A call has ended for whoever made it.
+/// A call that has finished from its caller's point of view.
 #[derive(Clone, Debug)]
 pub struct Finished<'f, A> {
-    /// Which one.
+    /// The call's id.
     pub call: CallId,
-    /// What was asked.
+    /// The call's request.
     pub ask: A,
-    /// What it came to.
+    /// The call's result.
     pub outcome: Outcome<'f>,
 }
 
-/// What a call came to.
+/// The result of a call.
 #[derive(Clone, Debug)]
 pub enum Outcome<'f> {
-    /// It was done.
+    /// The call succeeded.
     Done {
         /// The answer.
         reply: Reply<'f>,
-        /// The session's standing in the shard, for a call that was stamped.
+        /// The session's lease in the shard, if the call had a sequence number.
         standing: Option<SessionLease>,
-        /// The earliest that what was granted can have been granted.
+        /// A lower bound on the time of any grant in the reply: when the call was first sent.
         granted_at: Moment,
     },
-    /// A node refused it.
+    /// A node refused the call.
     Refused {
-        /// Why; [`Code::UnknownKind`] for a reason that only a later version knows.
+        /// The error code, or [`Code::UnknownKind`] if this version does not know the code.
         code: Code,
         /// The address of the node.
         by: Arc<str>,
-        /// What the node said.
+        /// The node's error.
         said: NodeError<'f>,
     },
-    /// It has no answer.
+    /// The call ended without a definite reply.
     Failed(Failure),
 }
 
-/// A session's standing in a shard.
+/// A session's lease in a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionLease {
     /// The session.
     pub session: SessionId,
     /// The shard.
     pub shard: u32,
-    /// The moment up to which the session surely lives there.
+    /// The time until which the session is guaranteed to be alive in the shard.
     pub until: Moment,
 }
 
-/// Why a call has no answer.
+/// The reason why a call ended without a definite reply.
 #[derive(Clone, Debug)]
 pub enum Failure {
-    /// Its time was up, and it was certainly not applied.
+    /// The deadline passed, and the call was certainly not applied.
     Deadline {
-        /// How long it was tried.
+        /// The time spent on the call.
         waited: Duration,
-        /// What stood in its way last.
+        /// The most recent reason why the call could not complete.
         last: Obstacle,
     },
-    /// It may have been applied.
+    /// The call may or may not have been applied.
     Unknown(UnknownReason),
-    /// Its session ended, and it was not applied.
+    /// The session ended, and the call was not applied.
     SessionLost(SessionLoss),
-    /// So many calls are open that it was not taken.
+    /// The call was rejected because too many calls are open.
     TooManyCalls {
-        /// How many may be open.
+        /// The maximum number of open calls.
         calls_max: usize,
     },
-    /// The open calls have so many bytes that it was not taken.
+    /// The call was rejected because the total size of the open calls would exceed the limit.
     TooManyBytes,
-    /// The client was closed, or the caller gave it up.
+    /// The client was closed, or the caller abandoned the call.
     Closed,
 }
 
 /// Why it is not known whether a call was applied.
 #[derive(Clone, Debug)]
 pub enum UnknownReason {
-    /// It was not answered in time.
+    /// No reply arrived in time.
     NoAnswer {
-        /// How long it was tried.
+        /// The time spent on the call.
         waited: Duration,
-        /// What stood in its way last.
+        /// The most recent reason why the call could not complete.
         last: Obstacle,
-        /// Whether it is tried on.
+        /// The core's further handling of the call.
         after: AfterDeadline,
     },
-    /// The session ended before it was answered.
+    /// The session ended before the call was answered.
     SessionEnded(SessionEnd),
-    /// A node says that it does not know.
+    /// A node's error leaves the outcome unknown.
     Told(Obstacle),
     /// The client was closed.
     Closed,
 }
 
-/// What becomes of a call whose time is up.
+/// The handling of a call after its deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AfterDeadline {
-    /// Nothing more.
+    /// The core no longer tries to make the call take effect.
     Nothing,
-    /// It is tried until the session ends.
+    /// The core retries the call until it is answered or the session ends.
     GoesOn,
 }
 
@@ -118,196 +118,199 @@ pub enum AfterDeadline {
 pub enum SessionLoss {
     /// The session ended before the call was sent.
     Before,
-    /// A shard said so.
+    /// A shard reported that it does not know the session.
     Told(Obstacle),
 }
 
 /// Why a session ended.
 #[derive(Clone, Debug)]
 pub enum SessionEnd {
-    /// A shard confirmed no sign of life for too long.
+    /// The lease expired because a shard confirmed no heartbeat in time.
     Silent {
         /// The shard.
         shard: u32,
-        /// How long that was.
+        /// The duration of the lease.
         tenure: Duration,
     },
-    /// A node says so.
+    /// A node reported that it does not know the session.
     Told(Obstacle),
     /// The client was closed.
     Closed,
 }
 
-/// What stands in a call's way.
+/// The reason why a call has not completed.
 #[derive(Clone, Debug)]
 pub enum Obstacle {
-    /// It was not sent yet.
+    /// The call has not been sent yet.
     Unsent,
-    /// Nothing: it was sent.
+    /// There is no known obstacle: the call was sent and awaits its reply.
     Nothing,
-    /// The window of its shard has no room.
+    /// The session's call window in the shard is full.
     WindowFull,
-    /// Where everything is was not told yet.
+    /// The topology is not known yet.
     NoMap,
-    /// Nobody knows who leads its shard.
+    /// The shard's leader is not known.
     NoLeader {
         /// The shard.
         shard: u32,
     },
-    /// The leader's address failed a moment ago.
+    /// The leader's address failed recently, and reconnection is backing off.
     Resting(Arc<str>),
     /// The connection to an address was lost.
     Lost(Arc<(Arc<str>, ConnectionError)>),
-    /// The node at an address refused it.
+    /// The node at this address refused the call.
     Refused(Arc<(Arc<str>, NodeError<'static>)>),
     /// A node did not open the session.
     Unopened(Arc<NodeError<'static>>),
 }
 
 impl Obstacle {
-    /// The node at `address` said so.
+    /// Creates the obstacle for a refusal by the node at `address`.
     pub(in crate::core) fn refused(address: &Arc<str>, refusal: &Refusal<'_>) -> Obstacle {
         let said = NodeError::of(refusal).into_owned();
         Obstacle::Refused(Arc::new((Arc::clone(address), said)))
     }
 }
 
-/// What is wrong with a connection.
+/// The reason why a connection failed or was closed.
 #[derive(Clone, Debug)]
 pub enum ConnectionError {
-    /// What the world says, in the driver's words.
+    /// An I/O error, as described by the driver.
     World(Arc<str>),
     /// A node refused the connection.
     Said(NodeError<'static>),
-    /// Nothing was heard for so long.
+    /// Nothing was received for this long while a reply was due.
     Silent(Duration),
-    /// Nothing came within so long.
+    /// The address did not answer within this time.
     NoAnswer(Duration),
     /// The node belongs to another cluster.
     OtherCluster,
-    /// The node knows no cluster yet.
+    /// The node does not know its cluster's topology yet.
     NoCluster,
-    /// Another engine than the one that was asked for answered.
+    /// The connection reached a different engine than the requested one.
     OtherEngine {
-        /// The one that was asked for.
+        /// The requested engine.
         wanted: u32,
-        /// The one that answered.
+        /// The engine that answered.
         got: u32,
     },
-    /// The bytes can't be followed.
+    /// The received bytes could not be decoded.
     Malformed(WireError),
-    /// It pushed more than there was credit for.
+    /// The node sent more notifications than the subscription's credit allows.
     PushedTooMuch,
-    /// An answer of this kind answers nothing that was asked.
+    /// A reply of this kind is not a valid answer to its request.
     NoSuchAnswer(Kind),
-    /// Nobody needs the connection.
+    /// The connection is no longer needed.
     Unwanted,
 }
 
 impl ConnectionError {
-    /// What the world says.
+    /// Creates an I/O error from its description.
     pub fn io(what: &str) -> ConnectionError {
         ConnectionError::World(Arc::from(what))
     }
 }
 
-/// What a node said, or at least its code.
+/// An error that a node reported.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeError<'f> {
     /// The number of a [`Code`].
     pub code: u16,
-    /// Words for people, UTF-8; maybe none.
+    /// The human-readable message, in UTF-8. It may be empty.
     pub text: Cow<'f, [u8]>,
-    /// How things stood that it refused the call for, if it says so.
+    /// The state that caused the refusal, if the node reported it.
     pub detail: Option<Detail<'f>>,
 }
 
 impl<'f> NodeError<'f> {
-    /// What a refusal says.
+    /// Converts an error reply, borrowing its bytes.
     pub fn of(refusal: &Refusal<'f>) -> NodeError<'f> {
-        // One that can't be read is as good as none.
+        // A detail that cannot be decoded is treated as absent.
         let detail = Detail::decode(refusal.detail).unwrap_or_default();
         NodeError { code: refusal.code, text: Cow::Borrowed(refusal.text), detail }
     }
 
-    /// The same, with bytes of its own.
+    /// Copies any borrowed bytes, so that the error can outlive its frame.
     pub fn into_owned(self) -> NodeError<'static> {
         let text = Cow::Owned(self.text.into_owned());
         NodeError { code: self.code, text, detail: self.detail.map(Detail::into_owned) }
     }
 }
 
-/// What is to be done, or to be known, beside the ends of calls.
+/// A command or a notification for the driver. Finished calls are reported separately.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A connection is to be made, and a hello to be said on it.
+    /// The driver must open a connection and send a hello on it.
     Connect {
-        /// Its number from now on.
+        /// The id of the new connection.
         link: LinkId,
-        /// Where to: "host:port".
+        /// The node's address, as `host:port`.
         address: Arc<str>,
-        /// The engine that is wanted there.
+        /// The engine to request in the hello.
         engine: u32,
     },
-    /// A connection is given up: nothing that comes of it is wanted any more.
+    /// The driver must close a connection. The core ignores any further input from it.
     Close {
-        /// Which one.
+        /// The connection to close.
         link: LinkId,
     },
-    /// Where everything is was told: calls can be made.
+    /// The first topology has arrived, so calls can be submitted.
     Ready,
-    /// Nobody told where everything is in time.
+    /// Startup failed: no topology arrived in time, the credential was refused, or the seed
+    /// addresses belong to different clusters.
     Unreached {
-        /// Each address, and what happened there.
+        /// The seed addresses, each with its error.
         tried: Tried,
     },
-    /// A node pushes from now on what was subscribed to.
+    /// A node has accepted a subscription, and sends its notifications from now on.
     Subscribed {
-        /// Which subscription.
+        /// The subscription's id.
         subscription: SubscriptionId,
         /// The node's id.
         node: u32,
         /// Its address.
         address: Arc<str>,
     },
-    /// Something was pushed.
+    /// A notification has arrived.
     Pushed {
-        /// To which subscription.
+        /// The subscription's id.
         subscription: SubscriptionId,
-        /// What to name to [`Core::ack_notifications`](crate::core::Core::ack_notifications) once
-        /// it was read.
+        /// The cursor to pass to [`Core::ack_notifications`](crate::core::Core::ack_notifications)
+        /// after reading the notification.
         cursor: u64,
-        /// The push's body, of the feed's kind.
+        /// The encoded notification. The feed determines its message type.
         body: Box<[u8]>,
     },
-    /// No node pushes what was subscribed to. They are asked again and again; this is said once.
+    /// No node serves a subscription. The core keeps retrying, and reports this once per outage.
     Untold {
-        /// Which subscription.
+        /// The subscription's id.
         subscription: SubscriptionId,
-        /// Each address, and what happened there.
+        /// The seed addresses, each with its error.
         tried: Tried,
     },
-    /// A session surely lives until then in a shard.
+    /// A session's lease in a shard was confirmed or extended.
     Renewed {
         /// The session's key.
         session: SessionKey,
-        /// Its standing.
+        /// The current lease.
         standing: SessionLease,
     },
-    /// A session ended, and with it all that it held. Another took its place.
+    /// A session has ended, and everything that it held is lost. A new session replaces it, unless
+    /// the core is shutting down.
     Ended {
         /// The session's key.
         session: SessionKey,
-        /// The id of the one that ended.
+        /// The id of the ended session.
         id: SessionId,
-        /// Why.
+        /// The reason why the session ended.
         why: SessionEnd,
     },
-    /// Every session is closed, or was tried to be for long enough: the client may vanish.
+    /// Shutdown is complete: each session was closed, or the attempt failed or timed out. The
+    /// driver may now stop the core.
     Left,
 }
 
-/// What is to be done once the core is let go.
+/// The outputs that the driver has yet to collect.
 pub(in crate::core) struct Out<A> {
     pub finished: alloc::collections::VecDeque<Finished<'static, A>>,
     pub events: alloc::collections::VecDeque<Event>,
