@@ -148,6 +148,7 @@ MESSAGES = {
     "LockConvertAs": (0x15, CALL + "owner:id key:id fence:u64 wait_ms:u32 mode:u8 name:bytes"),
     "LockReleaseAs": (0x16, CALL + "owner:id fence:u64 scope:u8 stores:u8 name:bytes value:bytes"),
     "LockListOwned": (0x17, "owner:id cursor:u64"),
+    "LockCancelAs": (0x1B, CALL + "owner:id key:id transaction:u64 name:bytes"),
     "QueuePush": (0x30, CALL + "priority:u8 name:bytes payload:bytes"),
     "QueuePop": (0x31, CALL + "wait_ms:u32 visibility_ms:u32 name:bytes"),
     "QueueAck": (0x32, CALL + "id:u64 delivery:u32 name:bytes"),
