@@ -191,14 +191,16 @@ impl Ledger {
         assert!(listed == Some(waiter), "a proxied wait is found by its key");
         self.sessions.table.row_mut(owner).waits -= 1;
         self.disown(owner, ticket, Owned::Waiter(waiter));
+        // The lease of a provisional grant keeps the deadline of its wait, so that it lasts until the next poll.
+        let is_provisional = matches!(outcome, Outcome::Done { .. }) && self.needs_claim(proxy);
         if self.is_session_over(owner, turn.now) {
             // `SessionUnknown` would tell the gateway that its own session has ended.
             outcome = Outcome::refused(Code::OwnerUnknown);
-        } else if self.sessions.table[owner].lease.is_some() {
+        } else if self.sessions.table[owner].lease.is_some() && !is_provisional {
             self.renew(owner);
         }
         // A provisional grant is recorded by the poll that claims it.
-        let is_granted = matches!(outcome, Outcome::Done { .. }) && !self.needs_claim(proxy);
+        let is_granted = matches!(outcome, Outcome::Done { .. }) && !is_provisional;
         if is_granted && proxy.is_recorded && records_waited_grants() {
             self.record(self.principal(owner), proxy.key, &outcome);
         }

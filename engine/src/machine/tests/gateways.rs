@@ -386,6 +386,16 @@ fn a_lease_and_a_minimum_hold_count_from_the_claim() {
 }
 
 #[test]
+fn a_provisional_grant_outlasts_a_ttl_that_is_shorter_than_its_ticket() {
+    let ticket = Ask { ttl_ms: 1_000, ..tickets()[2] };
+    let mut kit = granted_between_polls(Level::CLAIMS, ticket);
+    kit.tick(4_999);
+    token(acquire(&mut kit, 2, ticket));
+    kit.tick(1_250);
+    assert_eq!(parties(&kit), (0, 0), "the TTL counts from the claim");
+}
+
+#[test]
 fn a_provisional_fence_cannot_be_used() {
     let ticket = tickets()[0];
     let fence = token(acquire(&mut granted_between_polls(Level::CLAIMS, ticket), 2, ticket));
