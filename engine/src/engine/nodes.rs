@@ -54,6 +54,10 @@ impl Engine {
             Pulse::KIND => {
                 let timeout_min = self.timeout_towards(peer);
                 self.shared.peers.on_pulse(now, peer, &Pulse::view(body)?, timeout_min, effects);
+                if self.sheds_clients(now) {
+                    // An idle shard is suspended, and would keep its leadership.
+                    self.shards.touch_all().for_each(|_| {});
+                }
             }
             ClientsFull::KIND => self.shared.peers.on_full(now, peer, &ClientsFull::view(body)?),
             Nodes::KIND => self.on_nodes(Nodes::view(body)?.nodes, effects),
