@@ -10,6 +10,7 @@ use client::survey::{Group, Growth, View, messages_lost, statuses};
 use client::words::ranges;
 use client::{Error, Node, Placement, Probe, Transport};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -219,6 +220,7 @@ fn table(
             let _ = writeln!(out, "{}", output.paint(&text, 33));
         }
     }
+    out.push_str(&anonymous_clients(&statuses));
     out.push_str(&table::troubles(view, output));
     out.push_str(&table::notices(view, &Growth::new(&statuses), output));
     out.push_str(&page_troubles(view, probes, output));
@@ -234,6 +236,27 @@ fn table(
         }
     }
     out.truncate(out.trim_end().len());
+    out
+}
+
+/// A line for each recent client that would be refused if security were required.
+fn anonymous_clients(statuses: &[Option<Value>]) -> String {
+    let lists = statuses.iter().flatten().map(|it| &it["security"]["anonymous_clients"]);
+    let mut clients = BTreeMap::new();
+    for client in lists.filter_map(Value::as_array).flatten() {
+        let label =
+            ["name", "address"].map(|key| client[key].as_str().unwrap_or_default().readable());
+        let absent_ms = clients.entry(label).or_insert(u64::MAX);
+        *absent_ms = client["absent_ms"].as_u64().unwrap_or(0).min(*absent_ms);
+    }
+    let mut out = String::new();
+    for ([name, address], absent_ms) in clients {
+        let seen = match absent_ms {
+            0 => String::from("connected"),
+            _ => format!("last seen {} s ago", absent_ms / 1000),
+        };
+        let _ = writeln!(out, "client without a credential: \"{name}\" at {address}, {seen}");
+    }
     out
 }
 

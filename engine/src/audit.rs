@@ -1,16 +1,19 @@
-//! Audit events: who administered the cluster, forced a lock, took a backup, or was denied.
+//! Audit events: who administered the cluster, forced a lock, changed or purged a queue, took a backup, or was denied.
 //!
-//! The engine that answers a request reports it in [`Effects::audit`](crate::effects::Effects::audit). An event contains no token,
-//! token hash or session id.
+//! The engine that answers a request reports it in [`Effects::audit`](crate::effects::Effects::audit). An event contains no token
+//! and no session id.
 
 use alloc::string::String;
 use wire::Code;
+use wire::auth::TokenHash;
 
 /// One line of the audit log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Event {
     /// The principal's name: `anonymous` without a credential, and empty if the credential was not accepted.
     pub principal: String,
+    /// The token that the client presented. Only its id is logged.
+    pub token: Option<TokenHash>,
     /// The action: `connect`, or the request's phrase, such as `revoke lock` or `drain node`.
     pub action: &'static str,
     /// The object of the action, as text. For a policy change, the list of differences.
@@ -32,16 +35,19 @@ pub enum Outcome {
     Denied(Code),
     /// The request may or may not have taken effect, because the leader changed or the request was never answered.
     Unknown,
+    /// The HTTP or Redis port took the request. The engines record what they did for it.
+    Received,
 }
 
 impl Outcome {
-    /// A stable word for logs: `done`, `failed`, `denied` or `unknown`.
+    /// A stable word for logs.
     pub fn as_str(self) -> &'static str {
         match self {
             Outcome::Done => "done",
             Outcome::Failed(_) => "failed",
             Outcome::Denied(_) => "denied",
             Outcome::Unknown => "unknown",
+            Outcome::Received => "received",
         }
     }
 
@@ -49,7 +55,7 @@ impl Outcome {
     pub fn code(self) -> Option<Code> {
         match self {
             Outcome::Failed(code) | Outcome::Denied(code) => Some(code),
-            Outcome::Done | Outcome::Unknown => None,
+            Outcome::Done | Outcome::Unknown | Outcome::Received => None,
         }
     }
 }

@@ -2,8 +2,10 @@
 //! drive.
 
 mod access;
+mod audited;
 mod clients;
 mod groups;
+mod input;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 mod layouts;
@@ -22,13 +24,12 @@ mod splits;
 #[cfg(test)]
 mod tests;
 
-use crate::effects::{Effects, News, Note, PageJob};
+use crate::effects::{Effects, Note, PageJob};
 use crate::entry;
-use crate::ids::{ClusterId, ConnId, GroupId, Incarnation, Index, NodeId, Position};
+use crate::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Position};
 use crate::level::{Kinds, Level};
 use crate::machine::Slice;
 use crate::machine::meta::Meta;
-use crate::outage::BootId;
 use crate::placement::{Replicas, place};
 use crate::raft::{Message, ReadMode};
 use crate::secret::Secret;
@@ -41,11 +42,13 @@ use crate::time::{Duration, Time};
 use crate::timing::Observed;
 use crate::wal::witness::{Copies, Witness};
 use crate::wal::{Pin, Torn};
+use access::Greeting;
 use alloc::vec::Vec;
 use groups::Known;
 use open::Placements;
 
 pub use crate::shard::step::QueueBudget;
+pub use input::Input;
 pub use open::{OpenError, machine_config};
 pub use pushes::LOOK_EVERY;
 use pushes::Pushes;
@@ -54,7 +57,6 @@ pub use settings::Headroom;
 use settings::{Liveness, Survey};
 use shards::Shards;
 use wire::Header;
-use wire::auth::Credential;
 use wire::layout::Layout;
 use wire::peer::{Join, Vote};
 
@@ -148,183 +150,6 @@ impl EngineConfig {
         let remembered = Meta::restore(&self.nodes).ok();
         let nodes = remembered.filter(|nodes| nodes.keepers().next().is_some());
         nodes.unwrap_or_else(|| Meta::founded(self.cluster, self.shards, open::founders(self)))
-    }
-}
-
-/// What an engine can be told.
-#[derive(Clone, Copy, Debug)]
-pub enum Input<'a> {
-    /// A client without a credential said hello and wants this engine.
-    Opened {
-        /// Its connection.
-        conn: ConnId,
-        /// The request id of its hello, for the welcome.
-        request: u64,
-        /// The version of the protocol that both speak.
-        version: u8,
-    },
-    /// The same with a credential. If that is not valid, the hello is answered with an error, and the connection is listed in
-    /// `Effects::closes`.
-    OpenedAs {
-        /// Its connection.
-        conn: ConnId,
-        /// The request id of its hello.
-        request: u64,
-        /// The version of the protocol that both speak.
-        version: u8,
-        /// The client's credential, which the node has verified.
-        credential: &'a Credential,
-    },
-    /// The identity of an open connection's client, for the list of clients that cannot follow a split.
-    Named {
-        /// Its connection.
-        conn: ConnId,
-        /// The name in its hello.
-        name: &'a str,
-        /// Its IP address; empty = unknown.
-        host: &'a str,
-    },
-    /// A client's connection is gone. Nothing more may be sent to it.
-    Closed {
-        /// The connection.
-        conn: ConnId,
-    },
-    /// So much waits for a client that it gets nothing large any more, until [`Input::Drained`].
-    Filled {
-        /// Its connection.
-        conn: ConnId,
-    },
-    /// It has read half of that.
-    Drained {
-        /// Its connection.
-        conn: ConnId,
-    },
-    /// So much waits for all clients together that nobody gets anything large any more, until [`Input::Eased`].
-    Crowded,
-    /// Less waits for them.
-    Eased,
-    /// A client's frame, checked by [`wire::split`].
-    Frame {
-        /// The connection.
-        conn: ConnId,
-        /// The frame's header.
-        header: Header,
-        /// The frame's body.
-        body: &'a [u8],
-    },
-    /// The same of a frame that took more than one turn to arrive.
-    SlowFrame {
-        /// The connection.
-        conn: ConnId,
-        /// When its first byte was seen: its deadline counts from then.
-        since: Time,
-        /// The frame's header.
-        header: Header,
-        /// The frame's body.
-        body: &'a [u8],
-    },
-    /// The node's state, which `Effects::report` asked for.
-    Report {
-        /// The document of `GET /status`.
-        json: &'a [u8],
-    },
-    /// The link to this engine's twin on another node stands.
-    PeerUp {
-        /// The node.
-        peer: NodeId,
-    },
-    /// The link is gone. What was sent may or may not have arrived.
-    PeerDown {
-        /// The node.
-        peer: NodeId,
-    },
-    /// A peer's frame, checked by [`wire::split`].
-    Peer {
-        /// The node.
-        peer: NodeId,
-        /// The frame's header.
-        header: Header,
-        /// The frame's body.
-        body: &'a [u8],
-    },
-    /// The write that was asked for is on the disk.
-    Synced {
-        /// Its position.
-        position: Position,
-    },
-    /// A segment is on the disk, all zeros, and may be written.
-    SegmentReady {
-        /// Its slot.
-        slot: u32,
-    },
-    /// A snapshot is on the disk.
-    SnapshotSaved {
-        /// The group.
-        group: GroupId,
-        /// The index that it stands for.
-        index: Index,
-    },
-    /// A page's file is on the disk.
-    PageSaved {
-        /// The group.
-        group: GroupId,
-        /// The page.
-        page: u64,
-    },
-    /// A page's file was read.
-    PageLoaded {
-        /// The group.
-        group: GroupId,
-        /// The page.
-        page: u64,
-        /// Its bytes; none: it could not be read.
-        file: Option<&'a [u8]>,
-    },
-    /// The engine has just been opened. It follows the first [`Input::Calendar`], and precedes all else.
-    Started {
-        /// This boot of the host, if that is known.
-        boot: Option<BootId>,
-        /// The last `Effects::stamp` that was saved; empty if there is none.
-        stamp: &'a [u8],
-    },
-    /// The wall clock. Schedules use it, the measure of an outage over a reboot, and the expiry of credentials.
-    Calendar {
-        /// Milliseconds since 1970.
-        unix_ms: u64,
-    },
-    /// Another engine of this node learned who leads a group.
-    LeaderHint {
-        /// The group.
-        group: GroupId,
-        /// Who leads it.
-        leader: Option<NodeId>,
-    },
-    /// Another engine of this node learned who the cluster's nodes are: its `Effects::nodes`.
-    Nodes {
-        /// A snapshot of the meta group's state.
-        nodes: &'a [u8],
-    },
-    /// Another engine of this node sends something for the leader of a group that this engine keeps: its
-    /// `Effects::across`.
-    Across {
-        /// The frame's header.
-        header: Header,
-        /// The frame's body.
-        body: &'a [u8],
-    },
-    /// The node is about to stop: each group that is led here is handed over, where somebody can take it.
-    Resign,
-    /// Time passed: at the latest at [`Engine::wake_at`].
-    Tick,
-}
-
-impl<'a> Input<'a> {
-    /// What another engine of this node learned.
-    pub fn of(news: &'a News) -> Input<'a> {
-        match news {
-            News::Leader { group, leader } => Input::LeaderHint { group: *group, leader: *leader },
-            News::Nodes(nodes) => Input::Nodes { nodes },
-        }
     }
 }
 
@@ -507,12 +332,11 @@ impl Engine {
                 self.shared.conns.open(conn, version);
                 self.welcome(Caller::of(conn, request), version, effects);
             }
-            Input::OpenedAs { conn, request, version, credential } => {
-                self.on_opened_as(now, Caller::of(conn, request), version, credential, effects);
+            Input::OpenedAs { conn, request, version, credential, session } => {
+                let hello = Caller::of(conn, request);
+                self.on_opened_as(now, &Greeting { hello, version, credential, session }, effects);
             }
-            Input::Named { conn, name, host } => {
-                self.shared.conns.followers.on_named(conn, name, host);
-            }
+            Input::Named { conn, name, host } => self.shared.conns.on_named(conn, name, host),
             Input::Closed { conn } => self.on_closed(conn),
             Input::Filled { conn } => self.shared.conns.fill(conn),
             Input::Drained { conn } => self.on_drained(conn),
@@ -593,6 +417,9 @@ impl Engine {
             if self.shards.commits(at) {
                 self.shared.journal.on_commit(shard.group(), shard.raft().commit());
             }
+        }
+        if self.shared.conns.access.policy_wait > 0 {
+            self.review_policy_wait();
         }
         if self.shared.layout.count() as usize >= self.known.len() {
             self.know_up_to(GroupId(self.shared.layout.count()));

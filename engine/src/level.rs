@@ -30,7 +30,7 @@
 //! | 16 | the access policy; sessions, leases and idempotency records belong to a principal; snapshots of version 14 |
 //! | 17 | shard splits, cluster settings, node profiles, state checks; snapshots of version 15 |
 //! | 18 | lists of cache operations, reads with TTLs, the permission to run scripts; snapshots of version 16 |
-//! | 19 | provisional grants, cancelled acquires, records of a session's keyed acquires, acks only by the consumer's principal; quotas that an administrator set; several voters in a zone; snapshots of version 17 |
+//! | 19 | provisional grants, cancelled acquires, records of a session's keyed acquires, acks only by the consumer's principal; the setters of quotas; several voters in a zone, redirected moves; snapshots of version 17 |
 //!
 //! There is no way back: a build that does not know the cluster's level is refused. Who wants to keep the way back
 //! open holds the level with `--level-max` until the new build has proved itself.
@@ -123,7 +123,7 @@ impl Level {
     /// From this level on, a grant between two polls is provisional, a keyed acquire is granted once and can be cancelled, and the
     /// state machine refuses an ack or nack of another principal's delivery.
     pub const CLAIMS: Level = Level(19);
-    /// From this level on, a namespace's quota records whether an administrator set it.
+    /// From this level on, a namespace's quota or budget records the principal that may raise it.
     pub const QUOTA_OWNERS: Level = Level(19);
     /// From this level on, a zone may hold several voters of a shard, and a move to a node that is down is redirected.
     pub const ZONE_SHARING: Level = Level(19);

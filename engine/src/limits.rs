@@ -300,6 +300,8 @@ pub const QUOTA_RESERVE_FACTOR: u64 = 4;
 pub const QUOTA_RESERVE_REQUESTS: u64 = 1_000;
 /// The longest delay that a refusal at a rate quota suggests, in milliseconds.
 pub const QUOTA_RETRY_MS_MAX: u32 = 1_000;
+/// The slots of a table that one request inspects to count its principal's rows.
+pub const SHARE_SLOTS_MAX: u32 = 4096;
 /// The denials a second that an engine reports to the audit log. Further ones are only counted.
 pub const AUDIT_DENIALS_PER_SECOND_MAX: u32 = 10;
 /// The bytes a second with which the meta shard's leader repeats its state to each peer. A larger state is repeated less often.

@@ -47,13 +47,17 @@ pub struct FixedClient {
 }
 
 /// An engine's access control. The counters start at 0 when the engine is opened.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct AccessStatus {
     /// The version of the policy that the engine enforces.
     pub policy_version: u64,
     /// The time since the meta shard's leader was last heard, or since the start if it never was. Only the engine that is
     /// responsible for the meta shard reports it.
     pub policy_silence: Option<Duration>,
+    /// Whether the engine has just started, and admits no credential until it has the current policy.
+    pub awaits_policy: bool,
+    /// The recent clients without a credential.
+    pub anonymous: Vec<crate::anonymous::AnonymousClient>,
     /// Open connections with a credential.
     pub authenticated: u32,
     /// Connections that were refused or closed because their credential was not valid.
@@ -77,6 +81,8 @@ pub struct QuotaRefusals {
     pub locks: u64,
     /// At the quota of waiters.
     pub waiters: u64,
+    /// At the share of a table.
+    pub shares: u64,
 }
 
 /// How long requests took from the turn that brought them to the one that answered them, in microseconds.

@@ -5,13 +5,15 @@
 
 use super::Engine;
 use crate::effects::Effects;
-use crate::ids::{ConnId, GroupId};
+use crate::ids::{ConnId, GroupId, SessionId};
 use crate::mutant::{self, Mutant};
-use crate::shard::clients::access::{Lapsed, Sender, TenantId};
+use crate::shard::clients::access::{Applicant, Lapsed, Rejection, Sender, TenantId};
 use crate::shard::clients::caller::Marks;
 use crate::shard::clients::rates::Exceeded;
 use crate::shard::clients::responder::{Hint, Limit};
+use crate::shard::state::State;
 use crate::shard::{Caller, Step};
+use crate::share::Fill;
 use crate::status::AccessStatus;
 use crate::time::Time;
 use alloc::vec::Vec;
@@ -21,34 +23,78 @@ use wire::{Code, Request};
 /// The time after which a client at its quota of connections may try again, in milliseconds.
 const CONNECTION_RETRY_MS: u32 = 500;
 
+const AWAITS_POLICY: &str = "the node has just started, and is fetching the current access policy. Try another node, or retry";
+
+/// A client's hello with a credential.
+pub(super) struct Greeting<'a> {
+    pub hello: Caller,
+    pub version: u8,
+    pub credential: &'a Credential,
+    pub session: SessionId,
+}
+
 impl Engine {
+    /// Sets the use of the thread's slots for client connections, before a connection opens.
+    pub fn set_client_slots(&mut self, slots: Fill) {
+        self.shared.conns.access.slots = slots;
+    }
+
     /// Welcomes a client with a credential, or refuses it and closes its connection.
     pub(super) fn on_opened_as(
         &mut self,
         now: Time,
-        hello: Caller,
-        version: u8,
-        credential: &Credential,
+        greeting: &Greeting<'_>,
         effects: &mut Effects,
     ) {
+        let &Greeting { hello, version, credential, session } = greeting;
+        self.review_policy_wait();
         let unix_ms = self.shared.unix_ms(now).unwrap_or(0);
-        let conns = &mut self.shared.conns;
+        let session_owner = self.shards.iter().find_map(|shard| match shard.state() {
+            State::Data(machine) => machine.principal_of(session),
+            _ => None,
+        });
+        let (conns, policy) = (&mut self.shared.conns, self.nodes.policy());
         conns.open(hello.conn, version);
-        let Err(code) = conns.log_in(hello.conn, credential, self.nodes.policy(), unix_ms) else {
+        let applicant = Applicant { credential, session, session_owner };
+        let Err(rejection) = conns.log_in(hello.conn, applicant, policy, unix_ms) else {
             return self.welcome(hello, version, effects);
         };
         conns.admit(hello, None);
         let mut responder = self.shared.responder(effects);
-        match (code, credential) {
-            (Code::Busy, _) => responder.over_quota(hello, Limit::Connections, CONNECTION_RETRY_MS),
+        match (rejection, credential) {
+            (Rejection::AwaitsPolicy, _) => responder.explain(hello, Code::NotReady, AWAITS_POLICY),
+            (Rejection::Quota, _) => {
+                responder.over_quota(hello, Limit::Connections, CONNECTION_RETRY_MS)
+            }
+            (Rejection::Share, _) => {
+                responder.over_share(hello, "connections", CONNECTION_RETRY_MS)
+            }
             // The gateway has a newer policy than this engine.
-            (_, Credential::Delegated(id)) if *id > self.nodes.policy().last_id => {
+            (_, Credential::Delegated(id)) if *id > policy.last_id => {
                 responder.error(hello, Code::Unavailable, Hint::retry(20));
             }
-            (_, Credential::Named { name, .. }) => responder.refuse_credential(hello, name, code),
-            _ => responder.refuse_credential(hello, "", code),
+            (Rejection::Credential(code), _) => {
+                responder.refuse_credential(hello, credential, code)
+            }
         }
         self.disconnect(hello.conn, effects);
+    }
+
+    /// Whether the stored policy may lack a revocation from while this node was down. A peer sends its policy first on each new link,
+    /// so a node that has heard the meta shard's leader has the current one.
+    fn awaits_policy(&self) -> bool {
+        self.shared.conns.access.policy_wait > 0
+            && self.nodes.nodes().nth(1).is_some()
+            && self.known[GroupId::META.0 as usize].leader.is_none()
+            && !self.follows_meta_leader()
+    }
+
+    /// Ends the wait for good once it is over, so that a later election refuses nobody.
+    #[cold]
+    pub(super) fn review_policy_wait(&mut self) {
+        if !self.awaits_policy() {
+            self.shared.conns.access.policy_wait = 0;
+        }
     }
 
     /// Checks an authenticated request against its principal's rates and rights. `None` if it was refused.
@@ -85,6 +131,8 @@ impl Engine {
         if self.follows_meta_leader() {
             self.meta_heard_at = now;
         }
+        let wait = &mut self.shared.conns.access.policy_wait;
+        *wait = wait.saturating_sub(1);
         self.shared.conns.trail.flush(now);
         let expired = self.shared.conns.access.expired(unix_ms);
         self.close_lapsed(expired, effects);
@@ -100,11 +148,10 @@ impl Engine {
     fn close_lapsed(&mut self, lapsed: Vec<Lapsed>, effects: &mut Effects) {
         for Lapsed { conn, code } in lapsed {
             if let Some(code) = code {
-                let tenant = self.shared.conns.tenant_of(conn);
-                let (principal, name) = (tenant.principal, tenant.name.clone());
+                let principal = self.shared.conns.tenant_of(conn).principal;
                 let whole = Caller::of(conn, 0);
                 self.shared.conns.admit(whole, None);
-                self.shared.responder(effects).refuse_credential(whole, &name, code);
+                self.shared.responder(effects).end_credential(whole, code);
                 if ends_sessions() {
                     self.end_sessions_of(principal, effects);
                 }
@@ -137,6 +184,8 @@ impl Engine {
         AccessStatus {
             policy_version: self.nodes.policy().version,
             policy_silence: self.is_ours(GroupId::META).then(|| now.since(heard_at)),
+            awaits_policy: self.awaits_policy(),
+            anonymous: access.anonymous.list(now),
             authenticated: access.logins(),
             ..access.counts
         }

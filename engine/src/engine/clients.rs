@@ -1,6 +1,7 @@
 //! What clients ask of an engine: where a frame goes, and what is answered on the spot.
 
 use super::Engine;
+use super::audited::{may_be_audited, target_of, target_of_write};
 use crate::effects::{Effects, ReportWanted};
 use crate::ids::{ConnId, GroupId, NodeId, SessionId};
 use crate::level::Level;
@@ -14,20 +15,17 @@ use crate::shard::clients::responder::{Hint, Responder};
 use crate::shard::clients::timings::Course;
 use crate::shard::{CallId, Caller};
 use crate::shard::{Proposal, Query, Shard, Shared, Step};
+use crate::share::Fill;
 use crate::time::{Time, millis};
-use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 use wire::auth::PrincipalId;
 use wire::bytes::Put;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{
-    AdminRequest, BackupBegin, BackupRead, ConnectionRequest, Heartbeat, LeaderMove, LockRequest,
-    LockTake, SessionClose, SessionOpen, SessionOpenFor, SessionRequest, StatusReply,
-    TopologyReply, Welcome,
+    AdminRequest, BackupBegin, BackupRead, ConnectionRequest, Heartbeat, LeaderMove, SessionClose,
+    SessionOpen, SessionOpenFor, SessionRequest, StatusReply, TopologyReply, Welcome,
 };
 use wire::request::Route;
-use wire::text::Readable;
 use wire::topology::engine_of_group;
 use wire::{Code, HEADER_BYTES, Header, Kind};
 
@@ -220,15 +218,11 @@ impl Engine {
             (None, wire::Request::Session(it)) => return on_session(shard, step, *frame, *it),
             (None, _) => unreachable!("what changes a shard is a call"),
         };
-        if let wire::Request::Lock(LockRequest::LockTake(take)) = request
+        if may_be_audited(kind)
             && shard.raft().is_leader()
+            && let Some(target) = target_of_write(request)
         {
-            let Some(audited) =
-                step.shared.responder(step.effects).audited(caller, revocation_of(take))
-            else {
-                return;
-            };
-            caller = audited;
+            caller = step.shared.responder(step.effects).audited(caller, target);
         }
         let proposal = Proposal { caller, sender, kind, level, call, deadline, body };
         shard.on_write(step, &proposal, request);
@@ -249,10 +243,7 @@ impl Engine {
             return self.shared.responder(effects).deny(frame.caller, &denial);
         }
         if let Some((_, target)) = target_of(request).filter(|(group, _)| self.leads_here(*group)) {
-            let Some(caller) = self.shared.responder(effects).audited(frame.caller, target) else {
-                return;
-            };
-            frame.caller = caller;
+            frame.caller = self.shared.responder(effects).audited(frame.caller, target);
         }
         let caller = frame.caller;
         match request {
@@ -348,6 +339,14 @@ impl Engine {
     fn on_status(&mut self, caller: Caller, effects: &mut Effects) {
         if !self.takes(caller, self.shared.layout.count() as usize * ROW_BYTES, effects) {
             return;
+        }
+        let rows = self.askers.iter().map(|asker| (asker.conn, 1));
+        if !self.shared.conns.is_within_share(
+            caller.conn,
+            Fill::of(rows.len(), REPORT_ASKERS_MAX),
+            rows,
+        ) {
+            return self.shared.responder(effects).over_share(caller, "status requests", 20);
         }
         let mut responder = self.shared.responder(effects);
         if self.askers.len() >= REPORT_ASKERS_MAX {
@@ -541,45 +540,6 @@ fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, request:
         }
     }
     shard.on_write(step, &proposal, &wire::Request::Session(request));
-}
-
-/// The group that carries out an audited request, and the request's target for the audit log.
-fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> {
-    let name = |group| match GroupId(group).shard() {
-        Some(shard) => format!("shard {shard}"),
-        None => "the meta shard".into(),
-    };
-    Some(match request {
-        AdminRequest::NodeAdd(it) => {
-            (GroupId::META, format!("node {} at {}", it.node, it.address.readable()))
-        }
-        AdminRequest::NodeDrain(it) => (GroupId::META, format!("node {}", it.node)),
-        AdminRequest::NodeForget(it) => (GroupId::META, format!("node {}", it.node)),
-        AdminRequest::LeaderMove(it) => {
-            (GroupId(it.group), format!("{} to node {}", name(it.group), it.node))
-        }
-        AdminRequest::BackupBegin(it) => (GroupId(it.group), name(it.group)),
-        // A change of the policy, the settings or the shards is audited once it is validated.
-        AdminRequest::AuthWrite(_)
-        | AdminRequest::ClusterConfigure(_)
-        | AdminRequest::ClusterSplit(_)
-        | AdminRequest::ClusterRead(_)
-        | AdminRequest::ZoneNodes(_)
-        | AdminRequest::AuthRead(_)
-        | AdminRequest::AuthWho(_)
-        | AdminRequest::Status(_)
-        | AdminRequest::BackupRead(_) => return None,
-    })
-}
-
-/// The target of a forced release, for the audit log.
-#[cold]
-fn revocation_of(take: &LockTake<'_>) -> String {
-    let (name, reason) = (take.name.readable(), take.reason.readable());
-    match take.fence {
-        0 => format!("\"{name}\", the oldest grant: {reason}"),
-        fence => format!("\"{name}\", fencing token {fence}: {reason}"),
-    }
 }
 
 /// A heartbeat renews only a session that its principal may use.

@@ -13,7 +13,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use wire::auth::{Policy, Principal, PrincipalId, Quota, Verb};
+use wire::auth::{Policy, Principal, PrincipalId, Quota, Token, Verb};
 use wire::message::{AdminRequest, AuthIdentity, AuthRead, AuthWrite};
 use wire::{Code, Request};
 
@@ -60,9 +60,7 @@ impl Engine {
             Ok(changes) => (changes, None),
             Err(problem) => (format!("an invalid policy: {problem}"), Some(problem)),
         };
-        let Some(caller) = self.shared.responder(effects).audited(frame.caller, target) else {
-            return;
-        };
+        let caller = self.shared.responder(effects).audited(frame.caller, target);
         match problem {
             Some(text) => self.shared.responder(effects).explain(caller, Code::BadMessage, &text),
             None => {
@@ -109,10 +107,8 @@ fn review(old: &Policy, document: &[u8], level: Level) -> Result<String, String>
     let mut changes = role_changes(old, &new);
     changes.extend(principal_changes(old, &new));
     for (verb, from, to) in [("revoke", old, &new), ("reinstate", &new, old)] {
-        let hashes = to.revoked_initial.iter();
-        if let count @ 1.. = hashes.filter(|it| !from.revoked_initial.contains(it)).count() {
-            changes.push(format!("{verb} {count} initial admin token(s)"));
-        }
+        let hashes = to.revoked_initial.iter().filter(|it| !from.revoked_initial.contains(it));
+        changes.extend(hashes.map(|hash| format!("{verb} initial admin token {hash}")));
     }
     let changes = if changes.is_empty() { "no change".into() } else { changes.join("; ") };
     Ok(format!("version {}: {changes}", old.version + 1))
@@ -145,7 +141,6 @@ fn principal_changes(old: &Policy, new: &Policy) -> Vec<String> {
     changes
 }
 
-/// Tokens are only counted, because their ids are parts of their hashes.
 fn describe_principal(old: Option<&Principal>, new: &Principal, changes: &mut Vec<String>) {
     let name = &new.name;
     if old.map_or(&[][..], |it| &it.roles) != new.roles {
@@ -153,17 +148,14 @@ fn describe_principal(old: Option<&Principal>, new: &Principal, changes: &mut Ve
     }
     let tokens = old.iter().flat_map(|it| &it.tokens);
     let mut before: BTreeMap<_, _> = tokens.map(|it| (it.hash, it.expires_unix_ms)).collect();
-    let (mut added, mut changed) = (0, 0);
-    for token in &new.tokens {
-        match before.remove(&token.hash) {
-            None => added += 1,
-            Some(expiry) => changed += usize::from(expiry != token.expires_unix_ms),
+    for Token { hash, expires_unix_ms } in &new.tokens {
+        match before.remove(hash) {
+            None => changes.push(format!("add token {hash} of {name}")),
+            Some(expiry) if expiry == *expires_unix_ms => {}
+            Some(_) => changes.push(format!("change the expiry of token {hash} of {name}")),
         }
     }
-    let counts = [("add", added), ("revoke", before.len()), ("change the expiry of", changed)];
-    for (verb, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
-        changes.push(format!("{verb} {count} token(s) of {name}"));
-    }
+    changes.extend(before.keys().map(|hash| format!("revoke token {hash} of {name}")));
     if old.map(|it| it.quota).unwrap_or_default() != new.quota {
         let Quota { connections, requests_per_second, bytes_per_second, locks, waiters } =
             new.quota;

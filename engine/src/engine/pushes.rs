@@ -28,6 +28,7 @@ use crate::machine::meta;
 use crate::mutant::{self, Mutant};
 use crate::shard::Caller;
 use crate::shard::clients::responder::{Hint, Responder};
+use crate::share::Fill;
 use crate::time::{Duration, Time, millis};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -191,6 +192,14 @@ impl Engine {
         ask: Watch,
         effects: &mut Effects,
     ) {
+        let rows = self.pushes.flows.iter().map(|flow| (flow.caller.conn, 1));
+        if !self.shared.conns.is_within_share(
+            caller.conn,
+            Fill::of(rows.len(), SUBSCRIPTIONS_MAX),
+            rows,
+        ) {
+            return self.shared.responder(effects).over_share(caller, "topology watches", 1_000);
+        }
         let responder = &mut self.shared.responder(effects);
         if self.pushes.flows.len() >= SUBSCRIPTIONS_MAX {
             return responder.error(caller, Code::Busy, Hint::retry(1_000));

@@ -20,8 +20,8 @@ mod time;
 mod trio;
 
 use super::*;
-use crate::effects::ReportWanted;
-use crate::ids::{Incarnation, Term};
+use crate::effects::{News, ReportWanted};
+use crate::ids::{ConnId, Incarnation, Term};
 use crate::limits::{CREDIT_FRAMES, REPORT_ASKERS_MAX};
 use crate::machine::Machine;
 use crate::raft::{ChangeError, Configuration, MemberChange};

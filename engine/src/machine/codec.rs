@@ -42,7 +42,7 @@ pub(super) const VERSION_PRINCIPALS: u32 = 14;
 pub(super) const VERSION_SPLITS: u32 = 15;
 /// Adds the versions of removed cache entries.
 pub(super) const VERSION_REMOVALS: u32 = 16;
-/// Adds provisional grants.
+/// Adds provisional grants, and the setters of quotas and budgets.
 pub(super) const VERSION_CLAIMS: u32 = 17;
 /// The format at the newest feature level.
 pub(super) const VERSION: u32 = VERSION_CLAIMS;

@@ -56,6 +56,8 @@ mod queue_access;
 pub mod cache;
 mod outbox;
 mod ownership;
+mod shares;
+mod tenancy;
 #[cfg(feature = "simulator")]
 pub mod measure;
 #[cfg(any(test, feature = "simulator"))]
@@ -93,6 +95,7 @@ pub use snapshot::backup::{TOKENS_SKIPPED, Times};
 pub use snapshot::digest::Digest;
 pub use snapshot::restore::{Checksum, Restore, Restored};
 pub use split::{Cut, Phase, ShardSettings, SplitCursor, range_payload};
+pub use tenancy::{Holder, SharedTable, Tally};
 
 use self::cache::Cache;
 use self::context::Turn;

@@ -58,6 +58,9 @@ impl Machine {
                 self.awaits(it.owner, it.key) || LockAcquireFor::decode(it.request).is_ok_and(holds)
             }
             LockRequest::LockConvertAs(it) => self.awaits(it.owner, it.key),
+            LockRequest::LockCancelAs(it) => {
+                self.awaits(it.owner, it.key) || self.holds(it.owner, (it.transaction, 0), it.name)
+            }
             _ => false,
         }
     }

@@ -168,6 +168,13 @@ class Opened:
             self.assertEqual(refused.exception.error["code"], NOT_ALLOWED)
             self.assertIsNone(owner.refusal("LockRelease", name, fence=facts["fence"]))
 
+    def test_a_tenant_raises_its_own_budget_and_not_the_administrators_quota(self):
+        for copy, facts in self.each("setters"):
+            manager = Session(self.build, f"{copy} raiser", version=3, token=facts["token"]).open()
+            # It ends with the stored budget, which another test reads.
+            for size in (2_000, 1_000):
+                self.assertEqual(stored.set_limits(manager, f"{copy}-managed", size), [None, NOT_ALLOWED])
+
     def test_queues_deliver_each_message_once_and_in_order(self):
         for copy, ids in self.each("queues"):
             name = f"{copy}/queue"

@@ -223,6 +223,25 @@ def principals(build: Build, copy: str) -> Facts:
     }
 
 
+def set_limits(manager: Session, namespace: str, size: int) -> list[int | None]:
+    """Sets a namespace's cache budget, and then removes its queue quota. Returns the code of each refusal."""
+    name = f"{namespace}/x"
+    return [
+        manager.refusal("CacheConfigure", name, namespace=namespace.encode(), bytes_max=size),
+        manager.refusal("QueueQuota", name, namespace=namespace.encode()),
+    ]
+
+
+def setters(build: Build, copy: str) -> Facts:
+    """Leaves a budget that only a tenant has set, and a quota that the administrator has set."""
+    name = f"{copy}-managed"
+    build.rows(f"{ADMIN} auth principal add {name} --allow queue:manage,cache:manage={name}/")
+    token = build.tool(f"{ADMIN} auth token create {name}")["token"]
+    build.rows(f"{ADMIN} queue quota {name} --bytes 1MiB")
+    set_limits(Session(build, f"{copy} setter", token=token).open(), name, 1_000)
+    return {"token": token}
+
+
 def redis_key(copy: str, leaf: str) -> str:
     """A key in the Redis database of a copy. All of them are in one shard."""
     return f"redis{COPIES.index(copy)}/{{a}}{leaf}"
@@ -296,6 +315,7 @@ KINDS = {
     principals: 16,
     lists: 18,
     claims: 19,
+    setters: 19,
 }
 """Each kind of state, and the level from which it exists."""
 

@@ -1,6 +1,6 @@
 //! The records of the audit log, and the absence of secrets from all output.
 
-use super::secure::{Secure, said, tercet, until};
+use super::secure::{Secure, hash, said, tercet, until};
 use crate::common::program;
 use serde_json::Value;
 use std::fs;
@@ -39,6 +39,19 @@ pub fn records_what_matters(secure: &Secure) {
     let _guard = admin.lock("audit/lock").acquire().wait().expect("the lock is free");
     secure.is(200, &operator, "POST /v1/locks/audit%2Flock/break?reason=stuck", "");
     await_record(secure, ["operator", "revoke lock", "audit/lock", "done"]);
+    await_record(secure, ["operator", "http request", "audit%2Flock/break", "received"]);
+    assert!(audit_log(secure).contains(&format!("\"token\":\"{}\"", hash(operator.token()))));
+
+    secure.tool("queue create audit/topic");
+    for (line, action, object) in [
+        ("queue purge audit/topic", "modify messages in queue", "\"audit/topic\": remove"),
+        ("queue delete audit/topic", "configure topic", "\"audit/topic\": delete"),
+        ("queue quota audit --bytes 1GiB", "set queue quota", "\"audit\": unlimited messages"),
+        ("cache namespace set audit --ttl 1s", "configure namespace", "ttl_ms: 1000"),
+    ] {
+        secure.tool(line);
+        await_record(secure, ["admin", action, object, "done"]);
+    }
 
     secure.is(200, &operator, "GET /v1/cluster/backup", "");
     await_record(secure, ["operator", "begin backup", "", "done"]);

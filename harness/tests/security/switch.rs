@@ -30,6 +30,17 @@ fn a_cluster_goes_from_open_to_required_with_no_failed_call_and_no_lost_lock() {
         secure.cluster.secure_with(secret);
         let app = secure.tenant("app");
         let mut authenticated = Steady::begin(&secure.servers(&app), "authenticated");
+        let status = secure.tool("status");
+        let listed: Vec<_> = status
+            .lines()
+            .filter_map(|it| it.strip_prefix("client without a credential: "))
+            .collect();
+        assert!(listed.iter().any(|it| it.starts_with("\"HTTP\" at 127.")), "{status}");
+        assert!(
+            listed.iter().any(|it| !it.contains("HTTP") && it.ends_with("connected")),
+            "{status}"
+        );
+        assert!(!status.contains("http of node"), "{status}");
         anonymous.end();
         let (session, fence) = (holder.session(), guard.fence());
         guard.detach();

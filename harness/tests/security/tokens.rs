@@ -4,6 +4,7 @@ use super::secure::{PATIENCE, Secure, code_of, credentials, replace, tercet_ok, 
 use super::steady::{assert_held, fences};
 use client::Error;
 use harness::cluster::http::Http;
+use rustix::process::Signal;
 use std::time::{Duration, Instant};
 use wire::Code;
 use wire::auth::{Permission, Verb};
@@ -159,4 +160,33 @@ fn a_session_cannot_be_resumed_by_another_principal(secure: &Secure) {
     let taken = secure.client(&other).lock("owner/lock").resume(guard.resume_token()).wait();
     assert_eq!(taken.expect_err("the grant is not the colleague's").code(), Some(Code::NotAllowed));
     assert_held(&owner, &guard);
+}
+
+#[test]
+fn a_restarted_node_waits_for_the_policy_before_it_accepts_a_token() {
+    super::secure::within(|| {
+        let mut secure = Secure::start("security-restart", 3, &[]);
+        let tenant = secure.tenant("app");
+        secure.cluster.stop_node(3).expect("the node stops");
+        secure.tool(&format!("auth token revoke {}", super::secure::hash(tenant.token())));
+        let signal = |secure: &Secure, signal| {
+            [1, 2].map(|node| secure.cluster.signal(node, signal).expect("it runs"))
+        };
+        signal(&secure, Signal::STOP);
+        secure.cluster.spawn(3, &[]).expect("the node starts");
+        until("it waits for the policy", || {
+            let refusal =
+                secure.hello(3, &tenant).err().expect("the revoked token is not accepted");
+            refusal.to_string().contains("current access policy")
+        });
+        let status =
+            || secure.http(3, &tenant).ask("GET /openapi.json", b"").expect("it answers").status;
+        assert_eq!(status(), 503);
+        signal(&secure, Signal::CONT);
+        until("it has the policy", || status() != 503);
+        assert_eq!(
+            (status(), code_of(secure.hello(3, &tenant))),
+            (401, Some(Code::CredentialRevoked))
+        );
+    });
 }

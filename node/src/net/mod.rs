@@ -240,6 +240,11 @@ impl Net {
         self.conns.len() - self.free.len() - self.released.len()
     }
 
+    /// The use of the slots for clients.
+    pub fn client_slots(&self) -> engine::share::Fill {
+        engine::share::Fill::of(self.clients, self.seats.clients)
+    }
+
     /// Whether one more client has no seat.
     pub fn is_full(&self) -> bool {
         self.clients >= self.seats.clients

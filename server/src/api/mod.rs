@@ -32,7 +32,9 @@ pub use values::wait_applied;
 
 use crate::gateway::{self, Gateway, Problem, Tenants};
 use crate::http::{Answer, Site, nothing, respond};
+use crate::security::audit::Audit;
 use crate::security::{Access, Caller};
+use engine::audit::Outcome;
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CONTENT_SECURITY_POLICY, HeaderValue};
 use hyper::http::request::Parts;
@@ -48,6 +50,26 @@ use wire::Code;
 const PAGE_ROWS: usize = 1_000;
 /// The paths of the API's documentation.
 const REFERENCE_PATHS: [&str; 2] = ["/openapi.json", "/docs"];
+
+/// The routes that the audit log records with their caller's token and address.
+const AUDITED: [&str; 16] = [
+    "backup",
+    "break_lock",
+    "cancel",
+    "configure",
+    "configure_namespace",
+    "delete_prefix",
+    "delete_schedule",
+    "delete_topic",
+    "pause",
+    "purge",
+    "redrive",
+    "reschedule",
+    "reset_namespace",
+    "resume",
+    "set_schedule",
+    "transfer_leader",
+];
 
 /// The limits that the APIs of all gateway threads share.
 #[derive(Default)]
@@ -72,6 +94,21 @@ pub struct Api {
     events: events::Events,
 }
 
+/// Records a request when it is dropped, so that a caller cannot avoid the record by disconnecting.
+struct AuditRecord<'a> {
+    audit: &'a Audit,
+    caller: &'a Caller,
+    target: Option<String>,
+}
+
+impl Drop for AuditRecord<'_> {
+    fn drop(&mut self) {
+        if let Some(target) = &self.target {
+            self.audit.action(self.caller, "http request", target, Outcome::Received);
+        }
+    }
+}
+
 fn routes() -> Vec<Route> {
     let routes = [
         locks::routes(),
@@ -81,7 +118,12 @@ fn routes() -> Vec<Route> {
         namespaces::routes(),
         cluster::routes(),
     ];
-    routes.into_iter().flatten().collect()
+    let mut routes: Vec<Route> = routes.into_iter().flatten().collect();
+    for id in AUDITED {
+        routes.iter_mut().find(|it| it.id == id).expect("an audited route exists").is_audited =
+            true;
+    }
+    routes
 }
 
 impl Apis {
@@ -112,7 +154,17 @@ impl Apis {
         let method = if head.method == Method::HEAD { &Method::GET } else { &head.method };
         if let Some(route) = self.routes.iter().find(|it| it.method == method && it.matches(path)) {
             guard.permit(caller, route.access, (method, route.path))?;
-            return route.serve(&self.tenants.of(caller)?, caller.address, head, body).await;
+            let (api, target) = (
+                self.tenants.of(caller)?,
+                route.is_audited.then(|| format!("{method} {}", head.uri)),
+            );
+            let mut record = AuditRecord { audit: &guard.audit, caller, target };
+            let answer = route.serve(&api, caller.address, head, body).await;
+            // Anybody can cause these at any rate, and a malformed query may contain a secret. Engines sample their own denials.
+            if matches!(answer, Err(Problem { code: Code::NotAllowed | Code::BadMessage, .. })) {
+                record.target = None;
+            }
+            return answer;
         }
         // A browser's preflight request never has a credential.
         let access = if method == Method::OPTIONS { Access::Public } else { Access::Authenticated };

@@ -44,6 +44,8 @@ pub struct Route {
     pub id: &'static str,
     /// The requirement on its callers.
     pub access: Access,
+    /// Whether the audit log records its requests.
+    pub is_audited: bool,
     /// What it does: a sentence, and perhaps more.
     pub about: &'static str,
     /// The operations that may follow it.
@@ -145,6 +147,7 @@ impl Route {
             path,
             id,
             access,
+            is_audited: false,
             about,
             links: Vec::new(),
             params: P::json_schema,

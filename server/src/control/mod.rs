@@ -207,6 +207,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let (jobs, snapshots) = writers.start_snapshots(Rc::clone(&state));
     let (facts, gather) = (Arc::clone(&state.facts), gather(&state));
     site.serving.get_or_init(|| Serving { facts, gather, gateway_threads, principals_max });
+    http::spawn(await_policy(Rc::clone(&state)));
     let observer = timings::observe(&state);
     http::spawn(headroom::measure(cores.clone(), dir.path().to_owned()));
 
@@ -257,6 +258,21 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let _ = keeper.join();
     pagers.join();
     state.fatal.take().map_or(Ok(()), Err)
+}
+
+/// Gives the HTTP and Redis ports their first policy, once the engines have the current one or have stopped waiting for it.
+async fn await_policy(state: Rc<State>) {
+    while state.guard.awaits_policy() {
+        let engines = state.queries.ask_anew(&state.cores, state.facts.engines).await;
+        let known = state.nodes.borrow().policy().version;
+        let is_ready =
+            |it: &&EngineStatus| !it.access.awaits_policy && it.access.policy_version <= known;
+        if engines.iter().filter(is_ready).count() == state.facts.engines as usize {
+            break;
+        }
+        executor::sleep(LOOK_EVERY).await;
+    }
+    state.guard.set_policy(state.nodes.borrow().policy());
 }
 
 /// Registers the doorbell with the executor. That makes it non-blocking, which is safe because it has no other reader.
@@ -425,7 +441,6 @@ struct State {
 
 impl State {
     fn new(facts: Facts, cores: Cores, nodes: Meta, guard: Arc<Guard>) -> State {
-        guard.set_policy(nodes.policy());
         State {
             facts: Arc::new(facts),
             cores,
@@ -457,7 +472,9 @@ impl State {
         if newer.policy().version == nodes.policy().version || !newer.nodes().eq(nodes.nodes()) {
             info!(epoch = newer.epoch(), "the cluster's nodes are {}", rows.join(", "));
         }
-        self.guard.set_policy(newer.policy());
+        if !self.guard.awaits_policy() {
+            self.guard.set_policy(newer.policy());
+        }
         *nodes = newer;
         true
     }

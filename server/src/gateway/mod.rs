@@ -27,6 +27,7 @@ pub use tenants::Tenants;
 
 use crate::http::{self, Serving, Site};
 use crate::security::Guard;
+use crate::telemetry::status::GATEWAY_NAME;
 use async_lock::OnceCell;
 use client::gateway::Delegate;
 use client::topic::Topic;
@@ -81,8 +82,8 @@ impl Gateway {
     /// A gateway that connects to its cluster on the first request.
     fn new(site: Arc<Site>, shared: Arc<Shared>, principal: PrincipalId) -> Gateway {
         Gateway {
+            share: shared.shares.of(Some(principal).filter(|it| site.guard.is_tenant(*it))),
             site,
-            share: shared.shares.of(principal),
             shared,
             principal,
             near: OnceCell::new(),
@@ -198,7 +199,7 @@ impl Gateway {
         let facts = &self.serving()?.facts;
         Ok(client::Config::new([&facts.listen, &facts.advertise])
             .transport(self.transport_for(principal))
-            .name(format!("http of node {}", facts.node))
+            .name(format!("{GATEWAY_NAME}{}", facts.node))
             .session_ttl(Duration::from_millis(SESSION_TTL_MS_MAX.into())))
     }
 

@@ -1,9 +1,10 @@
 //! The node's limits on event streams, blocking calls and new sessions, and each principal's share of them.
 //!
-//! A principal gets at most three quarters of each, so it cannot lock the others out. Anonymous callers have no share, and
+//! A principal gets at most three quarters of each, so it cannot lock the others out. Administrators and anonymous callers
 //! are bound only by the node's limits.
 
 use async_lock::{Semaphore, SemaphoreGuardArc};
+use engine::share::Fill;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -80,9 +81,9 @@ impl Default for Shares {
 }
 
 impl Shares {
-    /// The limits for a principal's gateways on all threads.
-    pub fn of(&self, principal: PrincipalId) -> Share {
-        let own = (principal != PrincipalId::ANONYMOUS).then(|| {
+    /// The limits for a tenant's gateways on all threads, or for a caller without a share.
+    pub fn of(&self, tenant: Option<PrincipalId>) -> Share {
+        let own = tenant.map(|principal| {
             let mut all = self.principals.lock().unwrap_or_else(PoisonError::into_inner);
             all.retain(|_, usage| Arc::strong_count(usage) > 1 || !usage.is_rested());
             Arc::clone(all.entry(principal).or_insert_with(|| Usage::new(SHARE)))
@@ -97,9 +98,8 @@ impl Share {
         let all = self.node.streams.fetch_add(1, Relaxed);
         let own = self.own.as_ref().map(|own| own.streams.fetch_add(1, Relaxed));
         let permit = StreamPermit(self.clone());
-        let left = |own: usize| STREAMS_MAX.saturating_sub(all.saturating_sub(own)) as f64;
-        (all < STREAMS_MAX && own.is_none_or(|own| (own as f64) < left(own) * SHARE))
-            .then_some(permit)
+        let fill = Fill::of(all, STREAMS_MAX);
+        (all < STREAMS_MAX && own.is_none_or(|own| fill.room(own as u64) > 0)).then_some(permit)
     }
 
     /// Waits for the right to run a blocking call.
@@ -136,17 +136,18 @@ mod tests {
     #[test]
     fn a_principal_at_its_limit_of_streams_leaves_some_to_each_other() {
         let shares = Shares::default();
-        let held = [2, 3, 4].map(|id| all_streams(&shares.of(PrincipalId(id))));
-        assert_eq!(held.each_ref().map(Vec::len), [1_536, 384, 96]);
+        let held = [2, 3, 4, 5].map(|id| all_streams(&shares.of(Some(PrincipalId(id)))));
+        assert_eq!(held.each_ref().map(Vec::len), [1_536, 384, 96, 0]);
+        assert_eq!(all_streams(&shares.of(None)).len(), 32);
         drop(held);
-        assert_eq!(all_streams(&shares.of(PrincipalId::ANONYMOUS)).len(), STREAMS_MAX);
+        assert_eq!(all_streams(&shares.of(None)).len(), STREAMS_MAX);
     }
 
     #[test]
     fn a_principal_that_opens_too_many_sessions_stays_refused_and_others_are_not() {
         let (shares, nodes) = (Shares::default(), engine::limits::NODES_MAX);
         let opened = |id| {
-            let share = shares.of(PrincipalId(id));
+            let share = shares.of(Some(PrincipalId(id)));
             std::iter::repeat_with(|| share.session(nodes)).take_while(|it| *it).count()
         };
         assert!((3_750..3_800).contains(&opened(2)));

@@ -7,6 +7,7 @@ use super::socket::{AtEof, Socket};
 use super::stream::{Handshakes, Stream};
 use super::{Answer, Body, CLOGGED, Front, Site, monitoring, problem, refused, sleep};
 use crate::security::{Access, Caller, Visitor};
+use engine::share::Fill;
 use futures_lite::future::or;
 use hyper::body::{Bytes, Frame, Incoming, SizeHint};
 use hyper::header::{ACCEPT, CONNECTION, HeaderValue};
@@ -137,10 +138,13 @@ async fn answer(
         site.guard.on_plain_text();
         return closing(problem(StatusCode::BAD_REQUEST, Code::CredentialMissing, USE_TLS, []));
     }
-    let caller = match visitor.identify(request.method(), request.uri().path(), request.headers()) {
-        Ok(caller) => caller,
-        Err(refusal) => return closing(refused(&refusal)),
-    };
+    // Monitoring occupies no slot.
+    let slots = || if watched.is_some() { Fill::UNLIMITED } else { site.usage.fill() };
+    let caller =
+        match visitor.identify(request.method(), request.uri().path(), request.headers(), slots) {
+            Ok(caller) => caller,
+            Err(refusal) => return closing(refused(&refusal)),
+        };
     if let Some(access) = watched {
         return match site.guard.permit(&caller, access, (request.method(), request.uri().path())) {
             Ok(()) => site.forward(request.into_parts().0, caller).await,

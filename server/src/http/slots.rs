@@ -8,6 +8,7 @@
 //! and the counters in [`Usage`], so requests on different threads share no lock.
 
 use crate::descriptors::SLOTS_RESERVED;
+use engine::share::Fill;
 use event_listener::Event;
 use node::io::executor::sleep;
 use std::cell::RefCell;
@@ -100,6 +101,11 @@ impl Usage {
     /// How many the front owes an answer.
     pub fn busy(&self) -> usize {
         self.busy.load(SeqCst)
+    }
+
+    /// The use of the slots that may be busy.
+    pub fn fill(&self) -> Fill {
+        Fill::of(self.busy(), self.most - SLOTS_RESERVED)
     }
 
     /// Whether too much of answers waits to be written.

@@ -4,6 +4,7 @@ use super::login::Permit;
 use crate::security::Caller;
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
+use engine::share::Fill;
 use resp::{Protocol, Reply, errors};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -116,6 +117,11 @@ impl Clients {
 }
 
 impl Registration {
+    /// The use of the port by all other connections.
+    pub fn others(&self) -> Fill {
+        Fill::of(lock(&self.clients.state).open.len().saturating_sub(1), self.clients.most)
+    }
+
     pub fn id(&self) -> u64 {
         self.client.id
     }

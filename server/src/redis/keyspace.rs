@@ -39,10 +39,12 @@ pub async fn run(
         }
         Keyspace::Flush => {
             permit.flush(prefix)?;
+            permit.audit(&format!("FLUSHDB of database {database}"));
             delete(store, prefix, |_| true).await
         }
         Keyspace::FlushAll => {
             (0..DATABASES).try_for_each(|database| permit.flush(redis::prefix(database)))?;
+            permit.audit("FLUSHALL");
             delete(store, ALL_DATABASES, |key| redis::is_database(wire::name::namespace(key))).await
         }
     }

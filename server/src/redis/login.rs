@@ -7,6 +7,7 @@ use super::clients::Registration;
 use super::failure;
 use super::turns::Owner;
 use crate::security::{Caller, Guard, Refusal, Standing, Visitor};
+use engine::audit::Outcome;
 use resp::{Part, Reply};
 use std::sync::Arc;
 use tls::Handshake;
@@ -19,6 +20,7 @@ const DEFAULT_USER: &[u8] = b"default";
 /// One connection's authentication.
 pub struct Login<'a> {
     visitor: Visitor<'a>,
+    client: &'a Registration,
     token: Box<[u8]>,
     pub permit: Permit,
 }
@@ -34,13 +36,13 @@ pub struct Permit {
 impl<'a> Login<'a> {
     pub fn new(
         guard: &'a Arc<Guard>,
-        client: &Registration,
+        client: &'a Registration,
         handshake: Option<Handshake>,
     ) -> Login<'a> {
         let visitor = Visitor::new(guard, Some(client.address()), handshake);
         let permit =
             Permit { guard: Arc::clone(guard), connection: client.id(), caller: Caller::ANONYMOUS };
-        let mut login = Login { visitor, token: Box::default(), permit };
+        let mut login = Login { visitor, client, token: Box::default(), permit };
         login.refresh();
         login
     }
@@ -52,7 +54,7 @@ impl<'a> Login<'a> {
 
     /// Follows revocations, expiry and changed permissions.
     pub fn refresh(&mut self) {
-        self.permit.caller = self.visitor.present(&self.token);
+        self.permit.caller = self.visitor.present(&self.token, || self.client.others());
     }
 
     /// Forgets the token.
@@ -72,6 +74,12 @@ impl<'a> Login<'a> {
         }
     }
 
+    /// As [`Login::check`], before a command that would need a credential if the node required one.
+    pub fn check_command(&self) -> Result<(), Reply> {
+        self.visitor.note_if_anonymous(&self.permit.caller.standing, "Redis");
+        self.check()
+    }
+
     /// Runs `AUTH`. After an error, the earlier credential stays in use.
     pub fn authenticate(&mut self, user: Option<&[u8]>, token: &[u8]) -> Result<(), Reply> {
         if self.permit.guard.tls().is_none() && user.is_none() {
@@ -79,7 +87,7 @@ impl<'a> Login<'a> {
                 "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
             ));
         }
-        let caller = self.visitor.present(token);
+        let caller = self.visitor.present(token, || self.client.others());
         let is_named = user.is_none_or(|it| it == DEFAULT_USER || it == caller.name().as_bytes());
         let refused = match &caller.standing {
             Standing::Refused(refusal) if matches!(refusal.code, Code::NotReady | Code::Busy) => {
@@ -130,6 +138,11 @@ impl Permit {
     /// Checks the permissions to list and delete all keys with a prefix.
     pub fn flush(&self, prefix: &[u8]) -> Result<(), Reply> {
         self.key(rules::CACHE_READ, prefix).and_then(|()| self.key(Verb::CacheWrite.into(), prefix))
+    }
+
+    /// Records a command in the audit log.
+    pub fn audit(&self, command: &str) {
+        self.guard.audit.action(&self.caller, "redis command", command, Outcome::Received);
     }
 
     /// Checks that the caller has one of the verbs on a stored key.

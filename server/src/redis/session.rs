@@ -179,7 +179,7 @@ impl<'a> Session<'a> {
         })?;
         self.client.count();
         if !spec.has(Flag::NoAuth) {
-            self.login.check()?;
+            self.login.check_command()?;
         }
         if let Some(multi) = self.multi.as_mut().filter(|_| !spec.has(Flag::NoMulti)) {
             return multi.queue(spec, args).map(Command::Reply);

@@ -55,6 +55,8 @@ struct Record<'a> {
     node: u32,
     principal: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     address: Option<SocketAddr>,
     action: &'a str,
     object: &'a str,
@@ -63,6 +65,11 @@ struct Record<'a> {
     error: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     skipped: Option<u64>,
+}
+
+fn event_of(caller: &Caller, action: &'static str, target: &str, outcome: Outcome) -> Event {
+    let (principal, token) = (caller.name().into(), caller.identity().and_then(|it| it.token));
+    Event { principal, token, action, target: target.into(), outcome, skipped: 0 }
 }
 
 impl Audit {
@@ -86,9 +93,12 @@ impl Audit {
 
     /// Records a login or a logout at the console.
     pub fn console(&self, caller: &Caller, action: &'static str) {
-        let (principal, target) = (caller.name().into(), "console".into());
-        let event = Event { principal, action, target, outcome: Outcome::Done, skipped: 0 };
-        self.write(&event, caller.address);
+        self.action(caller, action, "console", Outcome::Done);
+    }
+
+    /// Records an action at the HTTP or Redis port, whose token and address no engine knows.
+    pub fn action(&self, caller: &Caller, action: &'static str, target: &str, outcome: Outcome) {
+        self.write(&event_of(caller, action, target, outcome), caller.address);
     }
 
     /// Records a refused HTTP request, unless too many were refused in this second.
@@ -104,8 +114,7 @@ impl Audit {
         code: Code,
     ) {
         let Some(skipped) = lock(&self.denials).take(Instant::now()) else { return };
-        let (principal, outcome) = (caller.name().into(), Outcome::Denied(code));
-        let event = Event { principal, action, target: target.into(), outcome, skipped };
+        let event = Event { skipped, ..event_of(caller, action, target, Outcome::Denied(code)) };
         self.write(&event, caller.address);
     }
 
@@ -128,12 +137,13 @@ impl Audit {
         let (principal, action, object) = (&*event.principal, event.action, &*event.target);
         let (outcome, error) = (event.outcome.as_str(), event.outcome.code().map(Code::slug));
         let skipped = Some(event.skipped).filter(|it| *it > 0);
+        let token = event.token.map(|hash| hash.to_string());
         match &self.sink {
             Sink::Off => {}
             // Both log formats quote and escape a field that is a `str`.
             Sink::Log => {
                 let address = address.map(tracing::field::display);
-                info!(target: LOG_TARGET, principal, address, action, object, outcome, error, skipped, "audit");
+                info!(target: LOG_TARGET, principal, token, address, action, object, outcome, error, skipped, "audit");
             }
             Sink::File(jobs) => {
                 let (time, node) = (timestamp(unix_ms()), self.node);
@@ -141,6 +151,7 @@ impl Audit {
                     time,
                     node,
                     principal,
+                    token,
                     address,
                     action,
                     object,
@@ -253,7 +264,14 @@ mod tests {
     fn record(audit: &Audit, target: &str) {
         let (principal, target) = ("ops".into(), target.into());
         let outcome = Outcome::Failed(Code::StaleFence);
-        audit.record(&Event { principal, action: "revoke lock", target, outcome, skipped: 0 });
+        audit.record(&Event {
+            principal,
+            token: None,
+            action: "revoke lock",
+            target,
+            outcome,
+            skipped: 0,
+        });
         audit.flush();
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tls::{Handshake, Login, Remote};
 use wire::Code;
-use wire::auth::{ANONYMOUS, Credential, PrincipalId, Rights};
+use wire::auth::{ANONYMOUS, Credential, PrincipalId, Rights, TokenHash};
 
 const MISSING: &str = "this node requires a credential. Send the header Authorization: Bearer TOKEN, or a client certificate. `tercet auth token create` makes a token";
 const STARTING: &str = "the node is starting, and cannot check credentials yet. See /readyz";
@@ -55,6 +55,8 @@ pub struct Identity {
     pub principal: PrincipalId,
     /// The principal's name.
     pub name: String,
+    /// The token that it presented, or with which it logged in.
+    pub(super) token: Option<TokenHash>,
     /// The principal's rights.
     pub rights: Rights,
     /// The guard's generation at the time of authentication. Identities with the same principal and generation have the same rights.
@@ -129,10 +131,11 @@ impl Guard {
             }
             let (principal, expires_unix_ms) = policy
                 .authenticate(&credential, now)
-                .map_err(|code| (code, explain(code, &credential)))?;
+                .map_err(|code| (code, credential.explain(code)))?;
             Ok(Identity {
                 principal,
                 name: policy.name_of(principal).unwrap_or_default().to_owned(),
+                token: credential.token(),
                 rights: policy.rights(principal),
                 generation,
                 connections_max: policy.quota(principal).connections,
@@ -172,15 +175,5 @@ impl Guard {
             // The principal was removed, and another one was given its name.
             _ => Err(Refusal::new(Code::CredentialRevoked, Code::CredentialRevoked.advice())),
         }
-    }
-}
-
-/// The text for a credential that the policy refuses.
-fn explain(code: Code, credential: &Credential) -> String {
-    match (code, credential) {
-        (Code::CredentialRevoked, Credential::Named { name, .. }) => format!(
-            "the certificate or JWT is valid, but the policy has no principal {name:?}. Add it with `tercet auth principal add`"
-        ),
-        _ => code.advice().to_owned(),
     }
 }

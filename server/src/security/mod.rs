@@ -28,13 +28,14 @@ use crate::config::{Config, ConfigError, SecurityMode};
 use crate::telemetry::status::{Certificate, HttpCounts, SecurityStatus};
 use arc_swap::ArcSwapOption;
 use audit::Audit;
+use engine::anonymous::AnonymousClients;
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tracing::{info, warn};
-use wire::auth::{Policy, PrincipalId};
+use wire::auth::{Policy, PrincipalId, Verb};
 
 /// The least interval between two log lines about failed handshakes.
 const FAILURES_LOGGED_EVERY: Duration = Duration::from_secs(10);
@@ -45,12 +46,14 @@ pub struct Guard {
     tls: Option<Arc<tls::Security>>,
     mode: SecurityMode,
     warning: Option<String>,
-    /// `None` until the node has started.
+    /// `None` until the node has started, and has tried to fetch the current policy.
     policy: ArcSwapOption<Policy>,
     /// Increases with each change that can invalidate a credential.
     generation: AtomicU64,
     /// The number of HTTP connections of each principal that has any.
     connections: Mutex<HashMap<PrincipalId, u32>>,
+    /// The recent HTTP and Redis clients without a credential, in optional mode.
+    anonymous: Mutex<AnonymousClients>,
     /// The error of the last reload, if it failed.
     reload_error: Mutex<Option<String>>,
     /// The warnings about the files in use, which have been logged.
@@ -82,6 +85,7 @@ impl Guard {
             policy: ArcSwapOption::empty(),
             generation: AtomicU64::new(0),
             connections: Mutex::default(),
+            anonymous: Mutex::default(),
             reload_error: Mutex::default(),
             file_warnings: Mutex::default(),
             failure_logged: Mutex::default(),
@@ -111,6 +115,19 @@ impl Guard {
             self.policy.store(Some(Arc::new(policy.clone())));
             self.generation.fetch_add(1, Release);
         }
+    }
+
+    /// Whether the node is secured, but cannot check credentials yet.
+    pub fn awaits_policy(&self) -> bool {
+        self.tls.is_some() && self.policy.load().is_none()
+    }
+
+    /// Whether a principal is held to a share of the node's limits.
+    pub fn is_tenant(&self, principal: PrincipalId) -> bool {
+        self.policy
+            .load()
+            .as_ref()
+            .is_some_and(|it| !it.rights(principal).allows_all(Verb::ClusterAdmin))
     }
 
     /// Whether the policy has this principal.
@@ -190,6 +207,8 @@ impl Guard {
                 denials: counts.denials.load(Relaxed),
                 quota_refusals: counts.quota_refusals.load(Relaxed),
             },
+            awaits_policy: self.awaits_policy(),
+            anonymous: lock(&self.anonymous).list(node::host::clock::now()),
             audit_lost: self.audit.lost(),
         }
     }

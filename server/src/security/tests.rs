@@ -1,5 +1,6 @@
 use super::testing::{self, Secured};
 use super::*;
+use engine::share::Fill;
 use hyper::header::HeaderName;
 use hyper::{HeaderMap, Method};
 use tls::Handshake;
@@ -19,7 +20,9 @@ fn visitor(guard: &Guard) -> Visitor<'_> {
 
 /// The principal's name, or the code with which the request is refused.
 fn who(visitor: &Visitor<'_>, method: Method, headers: &HeaderMap) -> Result<String, Code> {
-    let caller = visitor.identify(&method, "/console/cluster", headers).map_err(|it| it.code)?;
+    let caller = visitor
+        .identify(&method, "/console/cluster", headers, || Fill::UNLIMITED)
+        .map_err(|it| it.code)?;
     match &caller.standing {
         Standing::Refused(refusal) => Err(refusal.code),
         _ => Ok(caller.name().into()),
@@ -67,8 +70,14 @@ fn a_connection_is_authenticated_again_only_after_a_change() {
     let mut node = Secured::new(SecurityMode::Required);
     let (token, guard) = (bearer(&node.add("a", &[])), Arc::clone(&node.guard));
     let visitor = visitor(&guard);
-    let identity =
-        || visitor.identify(&Method::GET, "/", &token).unwrap().identity().cloned().unwrap();
+    let identity = || {
+        visitor
+            .identify(&Method::GET, "/", &token, || Fill::UNLIMITED)
+            .unwrap()
+            .identity()
+            .cloned()
+            .unwrap()
+    };
     let first = identity();
     guard.reload();
     assert!(Arc::ptr_eq(&first, &identity()));
@@ -120,10 +129,40 @@ fn the_quota_of_connections_binds_one_principal_until_a_connection_closes() {
     let [first, second, third] = [(); 3].map(|()| visitor(&node.guard));
     assert!(who(&first, Method::GET, &a).is_ok() && who(&first, Method::GET, &a).is_ok());
     assert_eq!(who(&second, Method::GET, &a), Err(Code::Busy));
+    for path in
+        ["/v1/locks/x/renew", "/v1/locks/x/release", "/v1/sessions/1/renew", "/v1/queues/x/ack"]
+    {
+        assert!(second.identify(&Method::POST, path, &a, || Fill::UNLIMITED).is_ok(), "{path}");
+    }
+    assert!(second.identify(&Method::POST, "/v1/locks/renew", &a, || Fill::UNLIMITED).is_err());
     assert!(who(&third, Method::GET, &b).is_ok());
     drop(first);
     assert!(who(&second, Method::GET, &a).is_ok());
-    assert_eq!(node.guard.status().http.quota_refusals, 1);
+    assert_eq!(node.guard.status().http.quota_refusals, 2);
+}
+
+#[test]
+fn a_tenant_leaves_http_and_redis_connections_to_the_others() {
+    let mut node = Secured::new(SecurityMode::Required);
+    let tokens = [node.add("a", &[]), node.add("b", &[]), node.cluster.token.clone()];
+    for is_http in [true, false] {
+        let mut open = Vec::new();
+        let totals = tokens.each_ref().map(|token| {
+            while open.len() < 64 {
+                let (next, slots) = (visitor(&node.guard), || Fill::of(open.len(), 64));
+                let caller = match is_http {
+                    true => next.identify(&Method::GET, "/", &bearer(token), slots).ok(),
+                    false => Some(next.present(token.as_bytes(), slots)),
+                };
+                if caller.is_none_or(|it| it.identity().is_none()) {
+                    break;
+                }
+                open.push(next);
+            }
+            open.len()
+        });
+        assert_eq!(totals, [48, 60, 64]);
+    }
 }
 
 #[test]

@@ -3,16 +3,20 @@
 //! A proxy may send the requests of several principals over one connection. The connection counts for the latest of them.
 
 use super::{Caller, Guard, Identity, Refusal, Scheme, Standing, browser, lock};
+use crate::config::SecurityMode;
+use engine::anonymous::Label;
+use engine::share::Fill;
 use hyper::header::AUTHORIZATION;
 use hyper::{HeaderMap, Method};
-use std::cell::{Cell, RefCell};
+use node::host::clock;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::hash_map::Entry;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use tls::{Handshake, Remote};
 use wire::Code;
-use wire::auth::PrincipalId;
+use wire::auth::{PrincipalId, Verb};
 
 const FORGED: &str = "a write with the console's cookie must come from the console's own page. Send the token as Authorization: Bearer instead";
 
@@ -26,6 +30,10 @@ pub struct Visitor<'a> {
     last: RefCell<Option<Arc<Identity>>>,
     /// The principal in whose quota the connection counts.
     counted: Cell<Option<PrincipalId>>,
+    /// Whether it was admitted beyond that quota, only to renew or release.
+    exceeds_quota: Cell<bool>,
+    /// Set by the first request without a credential: its place in the list of such clients, unless that was full.
+    listed: OnceCell<Option<Label>>,
 }
 
 impl<'a> Visitor<'a> {
@@ -35,7 +43,8 @@ impl<'a> Visitor<'a> {
         address: Option<SocketAddr>,
         handshake: Option<Handshake>,
     ) -> Self {
-        Visitor { guard, address, handshake, last: RefCell::default(), counted: Cell::default() }
+        let (last, counted, exceeds_quota, listed) = Default::default();
+        Visitor { guard, address, handshake, last, counted, exceeds_quota, listed }
     }
 
     /// Whether the connection lacks TLS although the node requires it.
@@ -48,15 +57,16 @@ impl<'a> Visitor<'a> {
         self.handshake.as_ref().is_some_and(|it| it.remote != Remote::Unknown)
     }
 
-    /// Authenticates a request.
+    /// Authenticates a request. `slots` is the use of the port by other requests.
     ///
     /// # Errors
-    /// [`Code::Busy`] if the principal is at its quota of connections.
+    /// [`Code::Busy`] if the principal is at its quota or share of connections, unless the request renews or releases something.
     pub fn identify(
         &self,
         method: &Method,
         path: &str,
         headers: &HeaderMap,
+        slots: impl FnOnce() -> Fill,
     ) -> Result<Caller, Refusal> {
         if self.guard.tls.is_none() {
             return Ok(Caller { address: self.address, ..Caller::ANONYMOUS });
@@ -71,21 +81,57 @@ impl<'a> Visitor<'a> {
                 None => self.authenticate(Scheme::Bearer, b""),
             },
         };
+        self.note_if_anonymous(&standing, "HTTP");
         if let Standing::Known(identity) = &standing {
-            self.count_for(identity)?;
+            self.admit(identity, slots(), || renews_or_releases(method, path))?;
         }
         Ok(Caller { address: self.address, standing })
     }
 
     /// Authenticates a Redis connection by its latest token, which is empty if it has sent none.
-    pub fn present(&self, token: &[u8]) -> Caller {
+    pub fn present(&self, token: &[u8], slots: impl FnOnce() -> Fill) -> Caller {
         let standing = match self.authenticate(Scheme::Bearer, token) {
-            Standing::Known(identity) => self
-                .count_for(&identity)
+            Standing::Known(identity) if self.counted.get() != Some(identity.principal) => self
+                .admit(&identity, slots(), || false)
                 .map_or_else(Standing::Refused, |()| Standing::Known(identity)),
             other => other,
         };
         Caller { address: self.address, standing }
+    }
+
+    /// Lists the connection's client if it would be refused once security is required.
+    pub fn note_if_anonymous(&self, standing: &Standing, protocol: &str) {
+        if self.guard.mode == SecurityMode::Optional && matches!(standing, Standing::Anonymous) {
+            self.listed.get_or_init(|| {
+                let address = self.address.map(|it| it.ip().to_string()).unwrap_or_default();
+                let label = Label { name: protocol.into(), address };
+                lock(&self.guard.anonymous).open(&label).then_some(label)
+            });
+        }
+    }
+
+    /// Applies the share and the quota of connections. All of a principal's HTTP and Redis connections count as its part of `slots`.
+    fn admit(
+        &self,
+        identity: &Identity,
+        slots: Fill,
+        renews: impl Fn() -> bool,
+    ) -> Result<(), Refusal> {
+        let own = || {
+            lock(&self.guard.connections).get(&identity.principal).map_or(0, |it| u64::from(*it))
+        };
+        if identity.rights.allows_all(Verb::ClusterAdmin)
+            || slots.admits(1, own)
+            || (renews() && slots.admits_renewal(own()))
+        {
+            return self.count_for(identity, renews);
+        }
+        self.guard.counts.quota_refusals.fetch_add(1, Relaxed);
+        let why = format!(
+            "\"{}\" has used its share of this port's connections: three quarters of what the others leave",
+            identity.name
+        );
+        Err(Refusal::new(Code::Busy, why))
     }
 
     fn authenticate(&self, scheme: Scheme, presented: &[u8]) -> Standing {
@@ -105,14 +151,15 @@ impl<'a> Visitor<'a> {
         standing
     }
 
-    fn count_for(&self, identity: &Identity) -> Result<(), Refusal> {
-        if self.counted.get() == Some(identity.principal) {
+    fn count_for(&self, identity: &Identity, renews: impl Fn() -> bool) -> Result<(), Refusal> {
+        if self.counted.get() == Some(identity.principal) && !self.exceeds_quota.get() {
             return Ok(());
         }
         self.uncount();
         let (mut all, most) = (lock(&self.guard.connections), identity.connections_max);
         let open = all.entry(identity.principal).or_default();
-        if most != 0 && *open >= most {
+        self.exceeds_quota.set(most != 0 && *open >= most);
+        if self.exceeds_quota.get() && !renews() {
             self.guard.counts.quota_refusals.fetch_add(1, Relaxed);
             let name = &identity.name;
             let why = format!(
@@ -140,7 +187,29 @@ impl<'a> Visitor<'a> {
 impl Drop for Visitor<'_> {
     fn drop(&mut self) {
         self.uncount();
+        if let Some(Some(label)) = self.listed.get() {
+            lock(&self.guard.anonymous).close(clock::now(), label);
+        }
     }
+}
+
+/// Whether an HTTP request keeps or gives back a session, a lock or a delivery. None of these waits.
+fn renews_or_releases(method: &Method, path: &str) -> bool {
+    let mut parts = path.strip_prefix("/v1/").unwrap_or_default().splitn(3, '/');
+    matches!(
+        (method.as_str(), parts.next(), parts.nth(1)),
+        ("DELETE", Some("sessions"), None)
+            | (
+                "POST",
+                Some("sessions" | "locks"),
+                Some("renew" | "release" | "downgrade" | "cancel")
+            )
+            | (
+                "POST",
+                Some("queues"),
+                Some("ack" | "ack-batch" | "nack" | "give-back" | "extend" | "reject")
+            )
+    )
 }
 
 /// The value of `Authorization: Bearer`. Other schemes are meant for a proxy, and are ignored.

@@ -114,6 +114,26 @@ pub enum Credential {
     Delegated(PrincipalId),
 }
 
+impl Credential {
+    /// The hash of the token, if this is one.
+    pub fn token(&self) -> Option<TokenHash> {
+        match self {
+            Credential::Token(hash) | Credential::Initial(hash) => Some(*hash),
+            _ => None,
+        }
+    }
+
+    /// The message for a client whose credential [`Policy::authenticate`] has refused with `code`.
+    pub fn explain(&self, code: Code) -> String {
+        match (code, self) {
+            (Code::CredentialRevoked, Credential::Named { name, .. }) => format!(
+                "the certificate or JWT is valid, but the policy has no principal {name:?}. Add it with `tercet auth principal add`"
+            ),
+            _ => code.advice().into(),
+        }
+    }
+}
+
 /// The principals and roles of a cluster. The default is the empty policy of a new cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Policy {

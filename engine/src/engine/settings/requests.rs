@@ -147,7 +147,7 @@ impl Engine {
         };
         self.survey.end();
         let mut responder = self.shared.responder(effects);
-        let Some(caller) = responder.audited(frame.caller, describe(request)) else { return };
+        let caller = responder.audited(frame.caller, describe(request));
         match refusal {
             Some(refusal) => responder.explain(caller, refusal.code, &refusal.text),
             None => self.propose_to_meta(now, &Frame { caller, ..*frame }, request, effects),

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! line:       version u64 | deadline u64 | key | value [ | charge u8 ]
-//! namespace:  policy | since u64 | pool u8 | pooled above u64 | name [ | on full u8 | adopts u8 ]
+//! namespace:  policy | since u64 | pool u8 | pooled above u64 | name [ | on full u8 | adopts u8 [ | the principal that set the budget u32 ] ]
 //! owner:      agent 16 | version u64 | number u64 | deadline u64 | key [ | the line's deadline u64 ]
 //! ```
 //!
-//! A row has the fields in brackets only if they say something, which none does below level 14.
+//! A row has the fields in brackets only if they say something, which none does below level 14. A principal is stored from level 19 on.
 
 use super::entry::cost::Charge;
 use super::namespaces::Namespace;
@@ -16,7 +16,9 @@ use crate::machine::codec::{Corrupt, Part, RowReader, kept, put_bytes, put_owed,
 use crate::machine::collections::slice::{Slice, SliceProgress};
 use crate::machine::collections::table::Row;
 use crate::machine::sessions::Ledger;
+use crate::machine::tenancy::Setter;
 use alloc::vec::Vec;
+use wire::auth::PrincipalId;
 use wire::bytes::Put;
 use wire::message::OnFull;
 
@@ -124,9 +126,12 @@ impl Cache {
         let (on_full, adopts) =
             if from.left() > 0 { (from.u8()?, from.u8()? > 0) } else { (0, false) };
         let on_full = OnFull::from_number(on_full).ok_or(Corrupt::Malformed)?;
+        let setter =
+            if from.left() > 0 { Setter(PrincipalId(from.u32()?)) } else { Setter::OTHERS };
         self.add_namespace(Namespace {
             name,
             policy,
+            setter,
             on_full,
             since,
             pool,
@@ -144,8 +149,12 @@ pub(super) fn put_namespace(out: &mut Vec<u8>, namespace: &Namespace) {
     out.put_u8(u8::try_from(namespace.pool).expect("namespaces are few"));
     out.put_u64(namespace.pooled_above);
     put_bytes(out, &namespace.name);
-    if namespace.on_full != OnFull::Evict || namespace.adopts {
+    let has_setter = namespace.setter != Setter::OTHERS;
+    if namespace.on_full != OnFull::Evict || namespace.adopts || has_setter {
         out.put(&[namespace.on_full.number(), namespace.adopts.into()]);
+    }
+    if has_setter {
+        out.put_u32(namespace.setter.0.0);
     }
 }
 

@@ -304,10 +304,12 @@ impl Cache {
             CacheRequest::CacheWriteBack(it) => self.write_back(ledger, &it),
             CacheRequest::CacheUpdate(it) => self.update(ledger, &it),
             CacheRequest::CacheConfigure(it) => {
-                self.configure(ledger, it.namespace, Policy::of(&it), None)
+                let setter = ledger.setter(it.call);
+self.configure(ledger, it.namespace, Policy::of(&it), None, setter)
             }
             CacheRequest::CacheSetPolicy(it) => {
-                self.configure(ledger, it.namespace, Policy::set_by(&it), Some(it.on_full))
+                let setter = ledger.setter(it.call);
+self.configure(ledger, it.namespace, Policy::set_by(&it), Some(it.on_full), setter)
             }
             CacheRequest::CacheCheck(it) => {
                 let found = self.live_line(ledger, &self.lines.probe(it.key), it.key);

@@ -16,11 +16,14 @@ use crate::limits::NAMESPACES_MAX;
 use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::collections::table::{Row, Table};
 use crate::machine::sessions::Ledger;
+use crate::machine::tenancy::Setter;
 use crate::machine::{Outcome, View};
 use crate::mutant::{self, Mutant};
+use crate::share::Fill;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use core::cell::Cell;
+use wire::auth::{Need, Rights, Scope, Verb};
 use wire::cache::redis;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::message::{CachePolicies, Eviction, OnFull, Sharing};
@@ -34,6 +37,8 @@ pub(super) const COMMON_PART: u64 = 8;
 pub(super) struct Namespace {
     pub name: SmallBytes,
     pub policy: Policy,
+    /// Who set its budget, if it has one.
+    pub setter: Setter,
     pub on_full: OnFull,
     /// When that was set.
     pub since: Elapsed,
@@ -120,6 +125,7 @@ impl Cache {
         name: &[u8],
         policy: Policy,
         on_full: Option<OnFull>,
+        setter: Setter,
     ) -> Outcome {
         let found = self.namespaces.find(name);
         let on_full = on_full.or(found.map(|slot| self.namespaces[slot].on_full));
@@ -139,12 +145,18 @@ impl Cache {
         assert_eq!(pool == COMMON, policy.bytes_max == 0, "a budget is a pool");
         if policy != Policy::DEFAULT {
             let (name, since) = (name.into(), ledger.clock());
+            let earlier = before
+                .as_ref()
+                .filter(|it| it.pool != COMMON)
+                .map_or(Setter::NOBODY, |it| it.setter);
+            let setter = earlier.followed_by(setter, ledger.level());
             let reads = before.map(|before| before.reads).unwrap_or_default();
             let adopts =
                 ledger.level() >= Level::EVICTION && pooled_above > 0 && covers_older_lines();
             self.add_namespace(Namespace {
                 name,
                 policy,
+                setter,
                 on_full,
                 since,
                 pool,
@@ -181,7 +193,7 @@ impl Cache {
         let policy = Policy { bytes_max, ..before.unwrap_or(Policy::DEFAULT) };
         assert!(before.is_none_or(|it| it.bytes_max == 0), "an operator's budget stays");
         bytes_max > 0
-            && self.configure(ledger, name, policy, Some(database_on_full()))
+            && self.configure(ledger, name, policy, Some(database_on_full()), Setter::NOBODY)
                 == Outcome::Done { token: 0 }
     }
 
@@ -218,6 +230,28 @@ impl Cache {
         (self.pools[pool].evicts, self.pools[pool].adopts) = (evicts(on_full), adopts);
         self.pools[pool].replacement.go_by(policy.eviction);
         self.size_pools();
+    }
+
+    pub(in crate::machine) fn namespaces_fill(&self) -> Fill {
+        Fill::of(self.namespaces.len(), NAMESPACES_MAX)
+    }
+
+    pub(in crate::machine) fn budgets_fill(&self) -> Fill {
+        Fill { used: self.assigned(), capacity: self.assignable() }
+    }
+
+    /// The budget of a namespace that has a policy (0 = none), and who set it.
+    pub(in crate::machine) fn namespace_budget(&self, name: &[u8]) -> Option<(u64, Setter)> {
+        let namespace = &self.namespaces[self.namespaces.find(name)?];
+        Some((namespace.policy.bytes_max, namespace.setter))
+    }
+
+    /// The budget of each namespace whose policy a tenant may set.
+    pub(in crate::machine) fn managed_budgets(&self, rights: &Rights) -> impl Iterator<Item = u64> {
+        self.namespaces.iter().filter_map(move |(_, it)| {
+            let need = Need { verbs: Verb::CacheManage.into(), scope: Scope::Namespace(&it.name) };
+            rights.meets(need).then_some(it.policy.bytes_max)
+        })
     }
 
     /// The bytes that namespaces may have together.

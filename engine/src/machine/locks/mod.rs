@@ -47,6 +47,7 @@ mod resume;
 mod rules;
 mod expiry;
 mod foreign;
+mod shares;
 mod show;
 mod notice;
 mod take;

@@ -7,6 +7,8 @@ use super::{Queue, Queues};
 use crate::limits::{
     DELIVERY_SHARE_OF_FREE, NAMESPACES_MAX, PAGE_BYTES_MAX, QUEUE_FLIGHTS_MIN, QUEUE_SHARE_OF_FREE,
 };
+use crate::machine::sessions::Ledger;
+use crate::machine::tenancy::Setter;
 use crate::mutant::{self, Mutant};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -64,6 +66,7 @@ impl QueueRoom {
 pub(super) struct QuotaRow {
     pub(super) name: Box<[u8]>,
     pub(super) quota: Quota,
+    pub(super) setter: Setter,
     pub(super) messages: u64,
     pub(super) bytes: u64,
 }
@@ -182,7 +185,7 @@ impl Queues {
         if self.quotas.is_empty() { None } else { self.find_quota(name::namespace(name)).ok() }
     }
 
-    fn find_quota(&self, namespace: &[u8]) -> Result<usize, usize> {
+    pub(super) fn find_quota(&self, namespace: &[u8]) -> Result<usize, usize> {
         self.quotas.binary_search_by_key(&namespace, |row| &row.name)
     }
 
@@ -190,20 +193,31 @@ impl Queues {
         self.quota_of(name).map_or(&Quota::NONE, |at| &self.quotas[at].quota)
     }
 
-    pub(super) fn set_quota(&mut self, it: &QueueQuota<'_>) -> Result<(), Code> {
+    /// The setter of the quota that a request would raise or remove.
+    pub(in crate::machine) fn setter_of_raised(&self, it: &QueueQuota<'_>) -> Option<Setter> {
+        let QuotaRow { quota: old, setter, .. } =
+            &self.quotas[self.find_quota(it.namespace).ok()?];
+        let new = Quota::only(it.quota).unwrap_or(Quota::NONE);
+        let is_higher = new.messages_max > old.messages_max || new.bytes_max > old.bytes_max;
+        (is_higher || (new.creates && !old.creates)).then_some(*setter)
+    }
+
+    pub(super) fn set_quota(&mut self, ledger: &Ledger, it: &QueueQuota<'_>) -> Result<(), Code> {
+        let after = |before: Setter| before.followed_by(ledger.setter(it.call), ledger.level());
         let said = (!it.quota.is_empty())
             .then(|| Quota::only(it.quota).ok().filter(|it| it.policy.is_fit()));
         match (self.find_quota(it.namespace), said) {
             _ if it.namespace.contains(&b'/') => return Err(Code::BadMessage),
             (_, Some(None)) => return Err(Code::PolicyUnfit),
             (Err(_), None) => {}
-            (Ok(at), Some(Some(quota))) => self.quotas[at].quota = quota,
+            (Ok(at), Some(Some(quota))) => {
+                let row = &mut self.quotas[at];
+                (row.quota, row.setter) = (quota, after(row.setter));
+            }
             (Err(_), _) if self.quotas.len() >= NAMESPACES_MAX => return Err(Code::StateFull),
             (Err(at), Some(Some(quota))) => {
-                self.quotas.insert(
-                    at,
-                    QuotaRow { name: it.namespace.into(), quota, messages: 0, bytes: 0 },
-                );
+                let (name, setter) = (it.namespace.into(), after(Setter::NOBODY));
+                self.quotas.insert(at, QuotaRow { name, quota, setter, messages: 0, bytes: 0 });
                 self.recount_quotas();
             }
             (Ok(at), None) => {

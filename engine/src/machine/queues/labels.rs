@@ -71,6 +71,15 @@ impl Queues {
         }
     }
 
+    /// Whether a reader's position has a row.
+    pub(super) fn has_mark(&self, name: &[u8], reader: &[u8]) -> bool {
+        let key = self
+            .queues
+            .find(name)
+            .map(|queue| LabelKey::new(queue, MemoKind::Position as u8, reader));
+        key.is_some_and(|key| self.memos.find(key.get()).is_some())
+    }
+
     /// Keeps a reader's position.
     pub(super) fn mark(&mut self, ledger: &mut Ledger, mark: &QueueMark<'_>) -> Result<(), Code> {
         let found = self.queues.find(mark.name);

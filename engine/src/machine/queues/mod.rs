@@ -38,6 +38,7 @@ pub(super) mod capacity;
 mod labels;
 pub(super) mod schedules;
 mod change;
+mod shares;
 pub(super) mod show;
 mod trace;
 mod prefetch;
@@ -346,7 +347,7 @@ impl Queues {
             QueueRequest::QueueSchedule(it) if self.is_held(it.name) => Err(Code::Busy),
             QueueRequest::QueueSchedule(it) => self.schedule(ledger, it).map(|()| done(0)),
             QueueRequest::QueueMark(it) => self.mark(ledger, it).map(|()| done(0)),
-            QueueRequest::QueueQuota(it) => self.set_quota(it).map(|()| done(0)),
+            QueueRequest::QueueQuota(it) => self.set_quota(ledger, it).map(|()| done(0)),
             // `apply/proxied.rs` unwraps these two.
             QueueRequest::QueueReceiveAs(_)
             | QueueRequest::QueueSettleAs(_)
@@ -447,8 +448,12 @@ impl Queues {
     /// Whether there is room for so many more queues. Managed partitions have a limit of their own.
     #[inline]
     fn vet_queues(&self, more: usize) -> Result<(), Code> {
-        let others = self.queues.len() - Side::ALL.len() * self.managed;
-        if others + more <= self.queues_max { Ok(()) } else { Err(Code::StateFull) }
+        if self.plain_queues() + more <= self.queues_max { Ok(()) } else { Err(Code::StateFull) }
+    }
+
+    #[inline]
+    fn plain_queues(&self) -> usize {
+        self.queues.len() - Side::ALL.len() * self.managed
     }
 
     /// Whether there is room for another partition. Changes in progress may pass the limit by what they reserved.

@@ -23,9 +23,11 @@ use crate::limits::IDEMPOTENCY_RECORDS_MAX;
 use crate::machine::codec::{Corrupt, Part, RowReader, kept, put_count, put_owed, walk};
 use crate::machine::collections::slice::{Slice, SliceProgress};
 use crate::machine::collections::table::{Row, Table};
+use crate::machine::tenancy::Tally;
 use crate::machine::{Outcome, Turn};
 use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
+use crate::share::Fill;
 use crate::time::{Elapsed, millis};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -170,6 +172,18 @@ impl Ledger {
     /// Whether new keys must be refused. Waits that have already begun may still add their records.
     pub(in crate::machine) fn are_records_full(&self) -> bool {
         self.records.len >= IDEMPOTENCY_RECORDS_MAX
+    }
+
+    pub(in crate::machine) fn records_fill(&self) -> Fill {
+        Fill::of(self.records.len, IDEMPOTENCY_RECORDS_MAX)
+    }
+
+    /// Continues to count a principal's records.
+    pub(in crate::machine) fn count_records(&self, principal: PrincipalId, tally: Tally) -> Tally {
+        tally.step(self.records.batches.slots(), |slot| {
+            let batch = self.records.batches.get(slot).filter(|it| it.principal == principal)?;
+            Some(batch.records.len() as u64)
+        })
     }
 
     /// Records an outcome under a key, unless the key has one.

@@ -3,8 +3,13 @@
 //! A leader uses both to admit or refuse a request before it proposes it. Applying an entry checks no right and no quota, so replicas
 //! with different copies of the policy stay equal. The counts are derived, and are in no snapshot.
 
+use super::rows::SessionState;
 use super::{Ask, Ledger};
 use crate::ids::SessionId;
+use crate::limits::{CALLS_APART_MAX, LEASES_MAX, SESSIONS_MAX, SESSIONS_REMEMBERED_MAX};
+use crate::machine::tenancy::{Setter, SharedTable, Tally};
+use crate::share::Fill;
+use wire::Call;
 use wire::auth::PrincipalId;
 
 /// The counts that a principal's quota limits in one shard.
@@ -65,6 +70,52 @@ impl Ledger {
     /// The locks and waits of a principal's sessions and leases.
     pub(in crate::machine) fn usage(&self, principal: PrincipalId) -> Usage {
         self.usage.get(&principal).copied().unwrap_or_default()
+    }
+
+    /// The principal of a call that sets a quota or a budget.
+    pub(in crate::machine) fn setter(&self, call: Call) -> Setter {
+        self.principal_of(SessionId(call.session)).map_or(Setter::OTHERS, Setter)
+    }
+
+    /// Whether a call lets its session forget an earlier one in the same window.
+    pub(in crate::machine) fn frees_call(&self, call: Call) -> bool {
+        let session =
+            self.find_caller(SessionId(call.session)).map(|slot| &self.sessions.table[slot]);
+        let oldest = session.and_then(|it| it.window_of(call.sequence)?.calls.front());
+        oldest.is_some_and(|(sequence, _)| *sequence < call.answered_below)
+    }
+
+    /// The use of one of the limits of the session table.
+    pub(in crate::machine) fn fill_of(&self, table: SharedTable) -> Fill {
+        let (rows, leases) = (self.sessions.table.len(), self.sessions.leases);
+        match table {
+            SharedTable::Sessions => Fill::of(self.living(), SESSIONS_MAX),
+            SharedTable::RecentSessions => Fill::of(rows - leases, SESSIONS_REMEMBERED_MAX),
+            SharedTable::Leases => Fill::of(leases, LEASES_MAX),
+            SharedTable::WaitingCalls => Fill::of(self.sessions.apart, CALLS_APART_MAX),
+            _ => unreachable!("{table:?} is not about sessions"),
+        }
+    }
+
+    /// Continues to count a principal's part of that.
+    pub(in crate::machine) fn count(
+        &self,
+        table: SharedTable,
+        principal: PrincipalId,
+        tally: Tally,
+    ) -> Tally {
+        tally.step(self.sessions.table.slots(), |slot| {
+            let row = self.sessions.table.get(slot).filter(|row| row.principal == principal)?;
+            Some(match table {
+                SharedTable::Sessions => {
+                    (row.lease.is_none() && row.state == SessionState::Lives).into()
+                }
+                SharedTable::RecentSessions => row.lease.is_none().into(),
+                SharedTable::Leases => row.lease.is_some().into(),
+                SharedTable::WaitingCalls => row.apart_count() as u64,
+                _ => unreachable!("{table:?} is not about sessions"),
+            })
+        })
     }
 
     #[inline(never)]

@@ -10,17 +10,26 @@
 //! - A tenant stays as long as the policy has its principal, so reconnecting does not refill its buckets.
 
 use super::rates::{Exceeded, Rates};
-use crate::ids::ConnId;
+use crate::anonymous::{AnonymousClients, Label};
+use crate::ids::{ConnId, SessionId};
 use crate::mutant::{self, Mutant};
+use crate::share::Fill;
 use crate::status::AccessStatus;
 use crate::time::Time;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
-use wire::auth::{ANONYMOUS, Credential, Denial, Policy, PrincipalId, Quota, Rights};
+use wire::auth::{
+    ANONYMOUS, Credential, Denial, Policy, PrincipalId, Quota, Rights, TokenHash, Verb,
+};
 use wire::message::{CacheRequest, LockRequest};
 use wire::request::Facts;
 use wire::{Code, Kind, Request};
+
+/// The connections that a session may have beyond its principal's quota. Two, because a broken one is not noticed at once.
+const SESSION_CONNECTIONS: usize = 2;
+/// The readings of the wall clock after which an engine trusts its stored policy: 3 s, because a node reads it twice at its start.
+const POLICY_WAIT_READINGS: u32 = 5;
 
 /// The position of a tenant in its engine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -31,11 +40,46 @@ impl TenantId {
     pub const ANONYMOUS: TenantId = TenantId(0);
 }
 
+/// Whether a principal is held to [shares](crate::share), and to the limits that others have set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Standing {
+    /// It is.
+    Tenant,
+    /// It is an administrator, or has no credential.
+    Unrestricted,
+}
+
+/// A client's request to open a connection with a credential.
+#[derive(Clone, Copy)]
+pub struct Applicant<'a> {
+    /// Its credential.
+    pub credential: &'a Credential,
+    /// The session that its hello names.
+    pub session: SessionId,
+    /// The owner of that session, if a shard of this engine has it.
+    pub session_owner: Option<PrincipalId>,
+}
+
+/// The reason why a connection is not opened.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Rejection {
+    /// The engine's policy may be out of date.
+    AwaitsPolicy,
+    /// The credential is not valid.
+    Credential(Code),
+    /// The principal is at its quota of connections.
+    Quota,
+    /// It is at its share of them.
+    Share,
+}
+
 /// The principal of a write, with the quotas that a shard enforces; 0 = unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sender {
     /// The principal.
     pub principal: PrincipalId,
+    /// Its standing.
+    pub standing: Standing,
     /// Its quota of locks.
     pub locks_max: u32,
     /// Its quota of waiting calls.
@@ -44,8 +88,12 @@ pub struct Sender {
 
 impl Sender {
     /// A client without a credential, for which a shard checks nothing.
-    pub const ANONYMOUS: Sender =
-        Sender { principal: PrincipalId::ANONYMOUS, locks_max: 0, waiters_max: 0 };
+    pub const ANONYMOUS: Sender = Sender {
+        principal: PrincipalId::ANONYMOUS,
+        standing: Standing::Unrestricted,
+        locks_max: 0,
+        waiters_max: 0,
+    };
 
     /// Whether the client has a credential.
     #[inline]
@@ -71,6 +119,7 @@ pub struct Tenant {
 /// An open connection with a credential.
 struct Login {
     credential: Credential,
+    session: SessionId,
     tenant: TenantId,
     expires_unix_ms: u64,
 }
@@ -95,6 +144,17 @@ pub struct Access {
     expiry_unix_ms: u64,
     /// The counters of refusals.
     pub counts: AccessStatus,
+    /// The slots for client connections of this engine's thread.
+    pub slots: Fill,
+    /// The readings of the wall clock for which the engine still waits for the current policy.
+    pub policy_wait: u32,
+    /// The recent clients without a credential.
+    pub anonymous: AnonymousClients,
+    /// The connections that count there.
+    labels: BTreeMap<ConnId, Label>,
+    /// A table whose shares are computed for a capacity that a test can fill.
+    #[cfg(test)]
+    pub small_table: Option<(crate::machine::SharedTable, u64)>,
 }
 
 impl Default for Access {
@@ -106,6 +166,12 @@ impl Default for Access {
             logins: BTreeMap::new(),
             expiry_unix_ms: u64::MAX,
             counts: AccessStatus::default(),
+            slots: Fill::UNLIMITED,
+            policy_wait: POLICY_WAIT_READINGS,
+            anonymous: AnonymousClients::default(),
+            labels: BTreeMap::new(),
+            #[cfg(test)]
+            small_table: None,
         }
     }
 }
@@ -135,7 +201,22 @@ impl Tenant {
     #[inline]
     pub fn sender(&self) -> Sender {
         let Quota { locks, waiters, .. } = self.quota;
-        Sender { principal: self.principal, locks_max: locks, waiters_max: waiters }
+        Sender {
+            principal: self.principal,
+            standing: self.standing(),
+            locks_max: locks,
+            waiters_max: waiters,
+        }
+    }
+
+    /// Its standing.
+    #[inline]
+    pub fn standing(&self) -> Standing {
+        if self.rights.allows_all(Verb::ClusterAdmin) {
+            Standing::Unrestricted
+        } else {
+            Standing::Tenant
+        }
     }
 
     /// Checks a request, and all that it encloses, against the principal's rights.
@@ -171,32 +252,70 @@ impl Access {
         u32::try_from(self.logins.len()).expect("connections are numbered by a u32")
     }
 
+    /// The token with which a connection was opened.
+    pub fn token_of(&self, conn: ConnId) -> Option<TokenHash> {
+        self.logins.get(&conn)?.credential.token()
+    }
+
+    /// Whether a connection is a gateway's, and this is the session in which that gateway makes its own calls.
+    pub fn is_gateway_session(&self, conn: ConnId, session: SessionId) -> bool {
+        self.logins
+            .get(&conn)
+            .is_some_and(|it| it.session == session && !is_counted(&it.credential))
+    }
+
+    /// Whether a connected principal is held to shares.
+    pub fn is_tenant(&self, principal: PrincipalId) -> bool {
+        self.by_principal
+            .get(&principal)
+            .is_some_and(|id| self.tenant(*id).standing() == Standing::Tenant)
+    }
+
+    /// Lists the client of an open connection, if it has no credential.
+    pub(super) fn on_named(&mut self, conn: ConnId, label: Label) {
+        if !self.logins.contains_key(&conn) && self.anonymous.open(&label) {
+            self.labels.insert(conn, label);
+        }
+    }
+
     /// Authenticates a new connection.
-    ///
-    /// # Errors
-    /// The reason why the credential is not valid, or [`Code::Busy`] at the quota of connections.
     pub(super) fn log_in(
         &mut self,
         conn: ConnId,
-        credential: &Credential,
+        applicant: Applicant<'_>,
         policy: &Policy,
         unix_ms: u64,
-    ) -> Result<TenantId, Code> {
-        let (principal, expires_unix_ms) = policy.authenticate(credential, unix_ms)?;
-        if principal == PrincipalId::ANONYMOUS {
+    ) -> Result<TenantId, Rejection> {
+        let Applicant { credential, session, session_owner } = applicant;
+        if *credential == Credential::Anonymous {
             return Ok(TenantId::ANONYMOUS);
         }
+        if self.policy_wait > 0 {
+            return Err(Rejection::AwaitsPolicy);
+        }
+        let (principal, expires_unix_ms) =
+            policy.authenticate(credential, unix_ms).map_err(Rejection::Credential)?;
         let id = self.find_or_add(policy, principal);
         let tenant = &mut self.tenants[id.0 as usize];
         assert!(tenant.principal == principal, "a connection gets its own principal's rights");
         if is_counted(credential) {
-            if (1..=tenant.connections).contains(&tenant.quota.connections) {
-                return Err(Code::Busy);
+            // A failover moves clients to an engine at which their quota may be used up, and they must still renew their locks.
+            let of_session =
+                || self.logins.values().filter(|it| (it.tenant, it.session) == (id, session));
+            let renews =
+                || session_owner == Some(principal) && of_session().count() < SESSION_CONNECTIONS;
+            if (1..=tenant.connections).contains(&tenant.quota.connections) && !renews() {
+                return Err(Rejection::Quota);
+            }
+            let own = tenant.connections.into();
+            let has_room = self.slots.room(own) > 0 || (self.slots.admits_renewal(own) && renews());
+            if tenant.standing() == Standing::Tenant && !has_room {
+                return Err(Rejection::Share);
             }
             tenant.connections += 1;
         }
         self.expiry_unix_ms = self.expiry_unix_ms.min(expires_unix_ms);
-        let login = Login { credential: credential.clone(), tenant: id, expires_unix_ms };
+        let login = Login { credential: credential.clone(), session, tenant: id, expires_unix_ms };
         assert!(self.logins.insert(conn, login).is_none(), "a connection logs in once");
         Ok(id)
     }
@@ -219,7 +338,10 @@ impl Access {
     }
 
     /// Forgets a closed connection.
-    pub(super) fn log_out(&mut self, conn: ConnId) {
+    pub(super) fn log_out(&mut self, now: Time, conn: ConnId) {
+        if let Some(label) = self.labels.remove(&conn) {
+            self.anonymous.close(now, &label);
+        }
         if let Some(login) = self.logins.remove(&conn).filter(|it| is_counted(&it.credential)) {
             let tenant = &mut self.tenants[login.tenant.0 as usize];
             assert!(tenant.connections > 0, "the connection was counted");

@@ -4,22 +4,24 @@
 //! separate credit, and those that release something have a reserve. A large reply is admitted only while its client
 //! keeps reading and the engine's output budgets allow it.
 
-use super::access::{Access, Tenant, TenantId};
+use super::access::{Access, Applicant, Rejection, Standing, Tenant, TenantId};
 use super::caller::{Caller, Marks};
 use super::followers::Followers;
 use super::latencies::Latencies;
 use super::timings::Timings;
 use super::trail::Trail;
+use crate::anonymous::Label;
 use crate::ids::{ConnId, GroupId, SessionId};
 use crate::limits::{
     ANSWER_SMALL_BYTES_MAX, ANSWERS_CLIENT_BYTES_MAX, ANSWERS_TURN_BYTES_MAX, CREDIT_BYTES,
     CREDIT_BYTES_RESERVED, CREDIT_FRAMES, CREDIT_FRAMES_RESERVED,
 };
+use crate::share::Fill;
 use crate::time::{Duration, Time};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::Code;
-use wire::auth::{Credential, Policy};
+use wire::auth::Policy;
 use wire::bytes::u32_at;
 use wire::limits::{CREDIT_NEAR_BYTES, CREDIT_NEAR_FRAMES, WINDOW_WAITS_MAX};
 use wire::request::Facts;
@@ -141,7 +143,7 @@ impl Conns {
             self.conns[id.index as usize].open = Open::Closed;
             self.open -= 1;
             self.timings.on_closed(id);
-            self.access.log_out(id);
+            self.access.log_out(self.latencies.now, id);
             self.followers.on_closed(id);
         }
     }
@@ -149,17 +151,17 @@ impl Conns {
     /// Authenticates a connection that has just been opened.
     ///
     /// # Errors
-    /// The reason why the credential is not valid, or [`Code::Busy`] at the quota of connections.
+    /// The reason why it must be closed.
     pub fn log_in(
         &mut self,
         id: ConnId,
-        credential: &Credential,
+        applicant: Applicant<'_>,
         policy: &Policy,
         unix_ms: u64,
-    ) -> Result<(), Code> {
+    ) -> Result<(), Rejection> {
         assert!(self.is_open(id), "a closed connection would never log out");
         self.conns[id.index as usize].tenant =
-            self.access.log_in(id, credential, policy, unix_ms)?;
+            self.access.log_in(id, applicant, policy, unix_ms)?;
         Ok(())
     }
 
@@ -167,6 +169,27 @@ impl Conns {
     pub fn tenant_of(&self, id: ConnId) -> &Tenant {
         let conn = self.conns.get(id.index as usize).filter(|_| self.is_open(id));
         self.access.tenant(conn.map_or(TenantId::ANONYMOUS, |conn| conn.tenant))
+    }
+
+    /// Records the name and host of a connection's client.
+    pub fn on_named(&mut self, id: ConnId, name: &str, host: &str) {
+        if self.is_open(id) {
+            self.followers.on_named(id, name, host);
+            self.access.on_named(id, Label { name: name.into(), address: host.into() });
+        }
+    }
+
+    /// Whether a connection's principal may add a row to a table. `rows` has the number of rows of each connection.
+    pub fn is_within_share(
+        &self,
+        id: ConnId,
+        fill: Fill,
+        rows: impl Iterator<Item = (ConnId, usize)>,
+    ) -> bool {
+        let tenant = self.tenant_of(id);
+        let own = rows.filter(|(conn, _)| self.tenant_of(*conn).principal == tenant.principal);
+        tenant.standing() == Standing::Unrestricted
+            || fill.admits(1, || own.map(|(_, count)| count as u64).sum())
     }
 
     /// Charges and audits the reply to a request with one of [`Marks::OBSERVED`].

@@ -14,7 +14,7 @@ use wire::cache::ops::Keyed;
 use wire::cache::read_keys;
 use wire::message::{
     CacheAnnounce, CacheFollow, CacheRequest, CacheWriteBack, Heartbeat, LayoutFollow,
-    LockHandOver, OwnerRenew, PushesRead, Topology,
+    LockCancelAs, LockHandOver, LockWatch, OwnerRenew, PushesRead, Topology,
 };
 use wire::request::Facts;
 use wire::{Kind, Request};
@@ -142,6 +142,9 @@ fn renews(kind: Kind) -> bool {
         Heartbeat::KIND
             | OwnerRenew::KIND
             | LockHandOver::KIND
+| LockCancelAs::KIND
+// A gateway confirms a renewed lock with it.
+| LockWatch::KIND
             | CacheFollow::KIND
             | CacheAnnounce::KIND
             | CacheWriteBack::KIND

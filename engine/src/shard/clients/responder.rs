@@ -14,7 +14,7 @@ use crate::mutant::{self, Mutant};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use wire::auth::{Denial, Need, Scope};
+use wire::auth::{Credential, Denial, Need, Scope};
 use wire::cache::Fetched;
 use wire::limits::{DETAIL_BYTES_MAX, ERROR_TEXT_BYTES_MAX};
 use wire::lines::put_value;
@@ -258,6 +258,24 @@ impl Responder<'_> {
         self.error_with(to, Code::Busy, Hint::retry(retry_ms), text);
     }
 
+    /// Refuses a request or a hello at its principal's [share](crate::share) of a table.
+    #[cold]
+    pub fn over_share(&mut self, to: Caller, table: &str, retry_ms: u32) {
+        self.conns.access.counts.quota_refusals.shares += 1;
+        let text = format!(
+            "this principal has used its share of the {table}: three quarters of what the others leave"
+        );
+        self.error_with(to, Code::Busy, Hint::retry(retry_ms), &text);
+    }
+
+    /// Refuses a tenant's request to raise a limit that somebody else has set.
+    #[cold]
+    pub fn deny_raise(&mut self, to: Caller) {
+        let text = "not allowed: raising or removing a quota or budget that another principal has set needs the permission cluster:admin";
+        self.conns.access.counts.denials += 1;
+        self.explain(to, Code::NotAllowed, text);
+    }
+
     /// Refuses a request that its principal's rights do not allow.
     #[cold]
     pub fn deny(&mut self, to: Caller, denial: &Denial<'_>) {
@@ -288,33 +306,51 @@ impl Responder<'_> {
         self.conns.trail.deny(self.conns.latencies.now, event);
     }
 
-    /// Refuses a connection's credential. `name` is the principal's, if it is known.
+    /// Refuses the credential in a hello.
     #[cold]
-    pub fn refuse_credential(&mut self, to: Caller, name: &str, code: Code) {
-        assert!(to.bytes == 0, "a credential is refused for the connection, not for a request");
+    pub fn refuse_credential(&mut self, to: Caller, credential: &Credential, code: Code) {
+        let principal = match credential {
+            Credential::Named { name, .. } => name.readable(),
+            _ => String::new(),
+        };
         let event = self.event(to, String::new(), Outcome::Denied(code));
-        let event = Event { principal: name.readable(), ..event };
-        self.conns.access.counts.credentials_refused += 1;
-        self.conns.trail.deny(self.conns.latencies.now, event);
+        self.note_refused_credential(to, Event { principal, token: credential.token(), ..event });
+        self.explain(to, code, &credential.explain(code));
+    }
+
+    /// Tells an open connection that its credential is no longer valid.
+    #[cold]
+    pub fn end_credential(&mut self, to: Caller, code: Code) {
+        self.note_refused_credential(to, self.event(to, String::new(), Outcome::Denied(code)));
         self.error(to, code, Hint::NONE);
     }
 
-    /// Returns the caller, marked so that its reply is audited. `None` if it was refused for reusing a request id.
+    fn note_refused_credential(&mut self, to: Caller, event: Event) {
+        assert!(to.bytes == 0, "a credential is refused for the connection, not for a request");
+        self.conns.access.counts.credentials_refused += 1;
+        self.conns.trail.deny(self.conns.latencies.now, event);
+    }
+
+    /// Audits a request. Returns the caller to answer, whose reply becomes the outcome.
     #[cold]
-    pub fn audited(&mut self, to: Caller, target: String) -> Option<Caller> {
+    #[must_use]
+    pub fn audited(&mut self, to: Caller, target: String) -> Caller {
         assert!(!to.has(Marks::AUDITED), "a request is audited once");
         let event = self.event(to, target, Outcome::Unknown);
-        if self.conns.trail.begin(to, event) {
-            return Some(to.with(Marks::AUDITED));
-        }
-        self.explain(to, Code::BadMessage, "an unanswered request on this connection has this id");
-        None
+        self.conns.trail.begin(to, event)
     }
 
     fn event(&self, to: Caller, target: String, outcome: Outcome) -> Event {
         let principal = self.conns.tenant_of(to.conn).name.clone();
         let action = Request::facts_of(to.kind).map_or("connect", |facts| facts.phrase);
-        Event { principal, action, target, outcome, skipped: 0 }
+        Event {
+            principal,
+            token: self.conns.access.token_of(to.conn),
+            action,
+            target,
+            outcome,
+            skipped: 0,
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use crate::audit::{Event, Outcome};
 use crate::ids::ConnId;
 use crate::limits::AUDIT_DENIALS_PER_SECOND_MAX;
 use crate::time::{Duration, Time};
-use alloc::collections::BTreeMap;
+use alloc::collections::btree_map::{BTreeMap, Entry};
 use alloc::vec::Vec;
 use wire::Code;
 
@@ -24,11 +24,16 @@ pub struct Trail {
 }
 
 impl Trail {
-    /// Notes a request. False if its connection has an unanswered one with the same id, whose outcome it could be mistaken for.
-    pub fn begin(&mut self, caller: Caller, event: Event) -> bool {
+    /// Notes a request, and returns its caller with the mark for that. If an unanswered request has the same id, their outcomes could
+    /// be confused, so this one is reported at once with an unknown outcome.
+    pub fn begin(&mut self, caller: Caller, event: Event) -> Caller {
         assert!(event.outcome == Outcome::Unknown, "the request has not been answered");
-        let key = (caller.conn, caller.request);
-        !self.unanswered.contains_key(&key) && self.unanswered.insert(key, event).is_none()
+        let Entry::Vacant(place) = self.unanswered.entry((caller.conn, caller.request)) else {
+            self.ready.push(event);
+            return caller;
+        };
+        place.insert(event);
+        caller.with(Marks::AUDITED)
     }
 
     /// Reports a noted request with its reply. One that did nothing and will be sent again is not reported.
@@ -39,6 +44,7 @@ impl Trail {
             None => Outcome::Done,
             Some(Code::Busy | Code::NotLeader) => return,
             Some(Code::Unavailable) => Outcome::Unknown,
+            Some(code @ Code::NotAllowed) => Outcome::Denied(code),
             Some(code) => Outcome::Failed(code),
         };
         self.ready.push(Event { outcome, ..event });

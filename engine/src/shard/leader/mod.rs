@@ -20,6 +20,7 @@ mod principals;
 mod queues;
 mod reads;
 mod services;
+mod shares;
 pub(super) mod watches;
 mod writes;
 
@@ -32,6 +33,7 @@ use base::Base;
 use outbox::Outbox;
 use principals::Principals;
 use services::Services;
+use shares::Shares;
 use watches::Watches;
 
 /// All state of one term of leadership.
@@ -41,6 +43,7 @@ pub(super) struct Leader {
     pub watches: Watches,
     pub services: Services,
     principals: Principals,
+    shares: Shares,
 }
 
 impl Leader {
@@ -54,6 +57,7 @@ impl Leader {
             watches: Watches::new(replica.machine.secret),
             services: Services::new(replica, step.now, counters),
             principals: Principals::new(replica),
+            shares: Shares::default(),
         }
     }
 

@@ -12,18 +12,19 @@
 //! never reports a live session as unknown.
 
 use super::base::stage::Proposal;
+use crate::entry::Entry;
 use crate::ids::{Index, SessionId};
-use crate::machine::{Machine, Usage};
+use crate::machine::{Machine, SharedTable, Usage};
 use crate::mutant::{self, Mutant};
-use crate::shard::clients::access::Sender;
+use crate::shard::clients::access::{Sender, Standing};
 use crate::shard::clients::responder::Limit;
 use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
 use alloc::collections::{BTreeMap, VecDeque};
 use wire::auth::PrincipalId;
 use wire::message::{
-    CacheBatch, CacheOnce, CacheRequest, LockGuarded, LockRequest, QueueAck, QueueNack,
-    QueueRequest, QueueSettleAs, SessionOpenFor, SessionRequest,
+    CacheBatch, CacheConfigure, CacheOnce, CacheRequest, CacheSetPolicy, LockGuarded, LockRequest,
+    QueueAck, QueueNack, QueueQuota, QueueRequest, QueueSettleAs, SessionOpenFor, SessionRequest,
 };
 use wire::{Kind, Request, batch};
 
@@ -32,10 +33,14 @@ use wire::{Kind, Request, batch};
 pub enum Refusal {
     /// It names another principal's session, lease or delivery.
     Foreign,
-    /// The owner of a session, lease or delivery that it names depends on entries that are not applied yet.
+    /// The answer depends on entries that are not applied yet.
     Undecided,
     /// It would exceed a quota.
     Quota(Limit),
+    /// It would exceed the principal's share of a table.
+    Share(SharedTable),
+    /// It would raise a queue quota or a cache budget that somebody else has set.
+    ForeignLimit,
 }
 
 /// The effects on principals of the entries that are not applied yet.
@@ -61,10 +66,7 @@ impl Principals {
     pub fn new(replica: &Replica) -> Principals {
         let mut principals = Principals::default();
         let State::Data(machine) = &replica.state else { return principals };
-        let (log, last) = (replica.raft.log(), replica.raft.last_index());
-        assert!(replica.applied <= last, "the log reaches the applied state");
-        let entries = (replica.applied.0 + 1..=last.0).filter_map(|at| log.entry(Index(at)));
-        for entry in entries.filter(|entry| may_add(entry.header.kind)) {
+        for entry in unapplied(replica).filter(|entry| may_add(entry.header.kind)) {
             let Ok(request) = Request::view(entry.header.kind, entry.payload) else { continue };
             let principal = match request {
                 Request::Session(SessionRequest::SessionOpenFor(it)) => {
@@ -105,6 +107,9 @@ impl Principals {
         }
         if may_settle(proposal.kind) {
             check_deliveries(replica, request, sender.principal)?;
+        }
+        if sets_limit(proposal.kind) && sender.standing != Standing::Unrestricted {
+            check_limit(replica, request, sender.principal)?;
         }
         if is_limited(sender) { self.check_quotas(machine, sender, request) } else { Ok(()) }
     }
@@ -295,6 +300,45 @@ fn check_deliveries(
             .try_for_each(|(kind, body)| check_enclosed(kind, body)),
         _ => Ok(()),
     }
+}
+
+#[inline]
+fn sets_limit(kind: Kind) -> bool {
+    matches!(kind, QueueQuota::KIND | CacheConfigure::KIND | CacheSetPolicy::KIND)
+}
+
+/// Refuses a tenant's write that raises somebody else's limit. An unapplied entry may be about to lower that limit.
+#[cold]
+fn check_limit(
+    replica: &Replica,
+    request: &Request<'_>,
+    tenant: PrincipalId,
+) -> Result<(), Refusal> {
+    let entries = unapplied(replica).filter(|entry| sets_limit(entry.header.kind));
+    let mut earlier =
+        entries.filter_map(|entry| Request::read(entry.header.kind, entry.payload).ok());
+    if earlier.any(|it| namespace_of(&it) == namespace_of(request)) {
+        Err(Refusal::Undecided)
+    } else if replica.state.lines().raises_foreign_limit(tenant, request) {
+        Err(Refusal::ForeignLimit)
+    } else {
+        Ok(())
+    }
+}
+
+fn namespace_of<'a>(request: &Request<'a>) -> Option<&'a [u8]> {
+    match request {
+        Request::Queue(QueueRequest::QueueQuota(it)) => Some(it.namespace),
+        Request::Cache(CacheRequest::CacheConfigure(it)) => Some(it.namespace),
+        Request::Cache(CacheRequest::CacheSetPolicy(it)) => Some(it.namespace),
+        _ => None,
+    }
+}
+
+fn unapplied(replica: &Replica) -> impl Iterator<Item = Entry<'_>> {
+    let (log, last) = (replica.raft.log(), replica.raft.last_index());
+    assert!(replica.applied <= last, "the log reaches the applied state");
+    (replica.applied.0 + 1..=last.0).filter_map(move |at| log.entry(Index(at)))
 }
 
 // ---- The rules, in each of which a bug may be planted ----

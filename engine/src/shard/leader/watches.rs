@@ -36,6 +36,7 @@ use crate::shard::clients::responder::Hint;
 use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
+use crate::share::Fill;
 use crate::time::{Time, millis};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -132,6 +133,17 @@ impl Watches {
         }
         if self.all.len() >= WATCHES_MAX || of_client >= WATCHES_CLIENT_MAX {
             return step.responder().error(caller, Code::Busy, Hint::retry(1_000));
+        }
+        let rows = self
+            .conns
+            .iter()
+            .map(|(&(index, generation), all)| (ConnId { index, generation }, all.len()));
+        if !step.shared.conns.is_within_share(
+            caller.conn,
+            Fill::of(self.all.len(), WATCHES_MAX),
+            rows,
+        ) {
+            return step.responder().over_share(caller, "watches", 1_000);
         }
         // It may have gone while it waited to be read.
         if !step.shared.conns.is_open(caller.conn) {

@@ -4,13 +4,16 @@ use super::Leader;
 use super::base::deferred::Wanted;
 use super::base::stage::{Awaited, Proposal};
 use super::principals::Refusal;
-use crate::machine::{Applied, Outcome, Wake};
+use super::shares::Write;
+use crate::machine::{Applied, Holder, Outcome, SharedTable, Wake};
 use crate::mutant::{self, Mutant};
+use crate::shard::clients::access::Standing;
 use crate::shard::clients::caller::{CallId, Caller};
 use crate::shard::clients::responder::Hint;
 use crate::shard::clients::timings::Timings;
 use crate::shard::replica::Replica;
 use crate::shard::step::Step;
+use wire::message::SessionOpenFor;
 use wire::{Code, Request};
 
 /// The time after which a principal at its quota of locks or waiters may try again, in milliseconds.
@@ -50,7 +53,7 @@ impl Leader {
         step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
     }
 
-    /// Refuses an authenticated write that names what another principal owns, or that exceeds a quota. True if it did.
+    /// Refuses an authenticated write that names what another principal owns, or that exceeds a quota or a share. True if it did.
     #[inline(never)]
     fn refuses(
         &mut self,
@@ -64,15 +67,47 @@ impl Leader {
             Ok(()) if self.services.is_foreign(request, proposal.sender.principal) => {
                 Refusal::Foreign
             }
-            Ok(()) => return false,
+            Ok(()) if proposal.sender.standing == Standing::Unrestricted => return false,
+            Ok(()) => match self.check_shares(replica, step, proposal, request) {
+                Ok(()) => return false,
+                Err(table) => Refusal::Share(table),
+            },
         };
         let (mut responder, caller) = (step.responder(), proposal.caller);
         match refusal {
             Refusal::Foreign => responder.deny_foreign(caller),
             Refusal::Undecided => responder.error(caller, Code::Busy, Hint::retry(5)),
             Refusal::Quota(limit) => responder.over_quota(caller, limit, QUOTA_RETRY_MS),
+            Refusal::Share(table) => responder.over_share(caller, table.name(), QUOTA_RETRY_MS),
+            Refusal::ForeignLimit => responder.deny_raise(caller),
         }
         true
+    }
+
+    fn check_shares(
+        &mut self,
+        replica: &Replica,
+        step: &Step<'_>,
+        proposal: &Proposal<'_>,
+        request: &Request<'_>,
+    ) -> Result<(), SharedTable> {
+        let (conns, sender) = (&step.shared.conns, proposal.sender);
+        let rights = &conns.tenant_of(proposal.caller.conn).rights;
+        let holder = Holder { principal: sender.principal, rights };
+        // Without its session, a gateway could renew and release nothing. Each thread has one for each principal.
+        if proposal.kind == SessionOpenFor::KIND
+            && conns.access.is_gateway_session(proposal.caller.conn, proposal.call.session)
+        {
+            return Ok(());
+        }
+        self.shares.admit(step.now, replica, &Write { holder, request }, |table| {
+            let fill = replica.state.lines().fill_of(table);
+            #[cfg(test)]
+            if let Some((_, capacity)) = conns.access.small_table.filter(|it| it.0 == table) {
+                return crate::share::Fill { capacity, ..fill };
+            }
+            fill
+        })
     }
 
     /// Proposes a write. False if Raft or the WAL does not accept it; the caller has not been answered then.

@@ -260,7 +260,13 @@ impl Node {
         principal.tokens.push(Token { hash, expires_unix_ms: 0 });
         principal.quota = quota;
         let (conn, credential) = (self.conn(0), &Credential::Initial(TokenHash([1; 32])));
-        self.on(Input::OpenedAs { conn, request: 0, version: PROTOCOL_MAX, credential });
+        self.on(Input::OpenedAs {
+            conn,
+            request: 0,
+            version: PROTOCOL_MAX,
+            credential,
+            session: engine::ids::SessionId([0; 16]),
+        });
         let write = AuthWrite { policy: &policy.to_bytes() };
         self.send_to(0, 1, AuthWrite::KIND, |b| write.encode(b));
         assert_eq!(self.answers().len(), 2, "the hello and the write are answered");
@@ -274,7 +280,13 @@ impl Node {
             let number = client * DEPTH;
             let (conn, request, version) = (self.conn(number), 0, PROTOCOL_MAX);
             self.on(match credential {
-                Some(credential) => Input::OpenedAs { conn, request, version, credential },
+                Some(credential) => Input::OpenedAs {
+                    conn,
+                    request,
+                    version,
+                    credential,
+                    session: engine::ids::SessionId([0; 16]),
+                },
                 None => Input::Opened { conn, request, version },
             });
             let open = SessionOpen { session: session(client), ttl_ms: 600_000 };

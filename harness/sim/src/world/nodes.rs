@@ -583,9 +583,13 @@ fn observe_connection(
 fn input_of(incoming: &Incoming) -> Input<'_> {
     match *incoming {
         Incoming::Opened(conn) => Input::Opened { conn, request: 0, version: PROTOCOL_MAX },
-        Incoming::OpenedAs { conn, request, ref credential } => {
-            Input::OpenedAs { conn, request, version: PROTOCOL_MAX, credential }
-        }
+        Incoming::OpenedAs { conn, request, ref credential } => Input::OpenedAs {
+            conn,
+            request,
+            version: PROTOCOL_MAX,
+            credential,
+            session: engine::ids::SessionId([0; 16]),
+        },
         Incoming::Closed(conn) => Input::Closed { conn },
         Incoming::PeerUp(node) => Input::PeerUp { peer: NodeId(node + 1) },
         Incoming::PeerDown(node) => Input::PeerDown { peer: NodeId(node + 1) },

@@ -1,5 +1,6 @@
 //! A thread's security decisions: the time for handshakes, failures of TLS, and the credentials of clients.
 
+use super::sockets::ClientHello;
 use super::{Broken, Worker};
 use crate::host::clock;
 use crate::net::Role;
@@ -114,22 +115,21 @@ impl Worker {
         credential.map_err(|(code, text)| Refusal { code, text })
     }
 
-    /// Gives a client to the engine at a local index.
-    pub(super) fn open_client(
-        &mut self,
-        now: Time,
-        (index, local): (u32, usize),
-        (request, version): (u64, u8),
-        verified: &Verified,
-    ) {
+    /// Gives a client to its engine.
+    pub(super) fn open_client(&mut self, now: Time, index: u32, hello: &ClientHello) {
+        let &ClientHello { engine, request, version, session, .. } = hello;
+        let (local, conn) = (self.local_index(engine), self.net.id(index));
+        self.engines[local].engine.set_client_slots(self.net.client_slots());
         self.net.set_role(now, index, Role::Client { local });
-        self.net.set_anchor(index, verified.anchor);
-        let conn = self.net.id(index);
-        let input = match &verified.credential {
+        self.net.set_anchor(index, hello.credential.anchor);
+        let input = match &hello.credential.credential {
             Credential::Anonymous => Input::Opened { conn, request, version },
-            credential => Input::OpenedAs { conn, request, version, credential },
+            credential => Input::OpenedAs { conn, request, version, credential, session },
         };
         self.engines[local].on(now, input);
+        if let Some(name) = &hello.name {
+            self.engines[local].on(now, Input::Named { conn, name, host: &self.net.host(index) });
+        }
     }
 
     /// Checks that a connection may make this node connect to an address: it is a node's, or an administrator's.

@@ -10,7 +10,7 @@ use crate::net::gate::{self, Cause, Refusal};
 use crate::net::splitter::Whole;
 use crate::net::{self, Group, Overdue, Received, Role, Socket};
 use engine::engine::Input;
-use engine::ids::{ClusterId, ConnId};
+use engine::ids::{ClusterId, ConnId, SessionId};
 use engine::time::{Duration, Time};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -59,17 +59,21 @@ impl Want {
 /// The bytes of a client's name that the status shows.
 const NAME_SHOWN_MAX: usize = 64;
 
+/// The hello of a client whose credential the node has verified.
+pub(super) struct ClientHello {
+    pub engine: u32,
+    pub request: u64,
+    /// The version of the protocol that both speak.
+    pub version: u8,
+    /// The name in its hello. `None` if it asks for the node's status, or administers the cluster.
+    pub name: Option<String>,
+    pub credential: Verified,
+    pub session: SessionId,
+}
+
 /// What a connection's first frame says.
 enum Greeting {
-    Client {
-        engine: u32,
-        request: u64,
-        /// The version of the protocol that both speak.
-        version: u8,
-        /// The name in its hello. `None` if it asks for the node's status, or administers the cluster.
-        name: Option<String>,
-        credential: Verified,
-    },
+    Client(ClientHello),
     /// A client of an engine on this other thread.
     Elsewhere(usize),
     /// A hello whose [`Reach`] has not arrived yet.
@@ -213,16 +217,11 @@ impl Worker {
             }
         };
         match greeting {
-            Greeting::Client { engine, request, version, name, credential } => {
-                if !self.find_seat(now, index, name.is_none()) {
+            Greeting::Client(hello) => {
+                if !self.find_seat(now, index, hello.name.is_none()) {
                     return Ok(());
                 }
-                let local = self.local_index(engine);
-                self.open_client(now, (index, local), (request, version), &credential);
-                if let Some(name) = &name {
-                    let (conn, host) = (self.net.id(index), &self.net.host(index));
-                    self.engines[local].on(now, Input::Named { conn, name, host });
-                }
+                self.open_client(now, index, &hello);
                 self.resume(now, index, used)
             }
             Greeting::Elsewhere(thread) => {
@@ -371,7 +370,8 @@ impl Worker {
         let is_operator = matches!(hello.name, b"probe" | b"admin");
         let name =
             (!is_operator).then(|| hello.name[..hello.name.len().min(NAME_SHOWN_MAX)].readable());
-        Ok(Greeting::Client { engine: hello.engine, request, version, name, credential })
+        let (engine, session) = (hello.engine, SessionId(hello.client));
+        Ok(Greeting::Client(ClientHello { engine, request, version, name, credential, session }))
     }
 
     /// Hands a socket over to the thread that serves the engine it wants.

@@ -107,6 +107,7 @@ fn counters(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
         ("bytes", engines(|it| it.quota_refusals.bytes)),
         ("locks", engines(|it| it.quota_refusals.locks)),
         ("waiters", engines(|it| it.quota_refusals.waiters)),
+        ("share", engines(|it| it.quota_refusals.shares)),
     ];
     let rows = quotas.map(|(quota, count)| ([("quota", quota)], count as f64));
     out.counter(

@@ -7,7 +7,7 @@ mod brief;
 mod growth;
 mod security;
 
-pub use security::{Certificate, HttpCounts, SecurityStatus};
+pub use security::{Certificate, GATEWAY_NAME, HttpCounts, SecurityStatus};
 
 use crate::config::Settings;
 use engine::ids::{ClusterId, Incarnation, NodeId};
@@ -145,11 +145,14 @@ impl Gathered {
                 self.unheard(facts.node)
             ));
         }
-        // A node whose disk was lost, or an engine that was begun anew, has nothing at first.
-        let lacking = self.lacking;
+        if self.security.awaits_policy {
+            return Some("the node is fetching the current access policy".into());
         }
         if self.engines.iter().any(|engine| engine.sheds_clients) {
             return Some("no free client connections. Raise ulimit -n, or close clients".into());
+        }
+        // A node whose disk was lost, or an engine that was begun anew, has nothing at first.
+        let lacking = self.lacking;
         (lacking > 0).then(|| {
             format!("{lacking} shards placed on this node are still being copied or catching up")
         })

@@ -2,8 +2,12 @@
 
 use super::Gathered;
 use crate::config::SecurityMode;
+use engine::anonymous::AnonymousClient;
 use serde::Serialize;
 use std::time::Duration;
+
+/// The start of the name in a gateway's hello.
+pub const GATEWAY_NAME: &str = "http of node ";
 
 /// The security state that the control plane keeps.
 #[derive(Clone, Default, Debug, Serialize)]
@@ -24,6 +28,12 @@ pub struct SecurityStatus {
     /// The number of audit records that could not be written.
     #[serde(skip)]
     pub audit_lost: u64,
+    /// Whether the node cannot check credentials yet.
+    #[serde(skip)]
+    pub awaits_policy: bool,
+    /// The recent HTTP and Redis clients without a credential.
+    #[serde(skip)]
+    pub anonymous: Vec<AnonymousClient>,
 }
 
 /// A certificate in use.
@@ -60,11 +70,35 @@ pub(super) struct SecurityRow {
     status: SecurityStatus,
     policy_version: u64,
     policy_stale_ms: u64,
+    /// Empty unless the mode is optional.
+    anonymous_clients: Vec<AnonymousRow>,
+}
+
+#[derive(Serialize, Debug)]
+struct AnonymousRow {
+    name: String,
+    address: String,
+    absent_ms: u64,
 }
 
 impl SecurityRow {
     pub(super) fn of(gathered: &Gathered) -> SecurityRow {
+        let of_engines = gathered.engines.iter().flat_map(|engine| &engine.access.anonymous);
+        let mut clients: Vec<_> = of_engines.chain(&gathered.security.anonymous).collect();
+        // A gateway's own connections stand for HTTP and Redis clients, which are listed themselves.
+        clients.retain(|it| {
+            gathered.security.mode == SecurityMode::Optional
+                && !it.label.name.starts_with(GATEWAY_NAME)
+        });
+        clients.sort_by_key(|it| (&it.label, it.absent_for));
+        clients.dedup_by(|later, first| later.label == first.label);
+        let row = |it: &AnonymousClient| AnonymousRow {
+            name: it.label.name.clone(),
+            address: it.label.address.clone(),
+            absent_ms: super::millis(it.absent_for),
+        };
         SecurityRow {
+            anonymous_clients: clients.into_iter().map(row).collect(),
             status: gathered.security.clone(),
             policy_version: gathered.policy_version(),
             policy_stale_ms: super::millis(gathered.policy_staleness()),

@@ -40,7 +40,7 @@ fn administration_is_reported_with_its_outcome_and_ordinary_requests_are_not() {
 }
 
 #[test]
-fn a_policy_change_is_described_without_any_hash() {
+fn a_policy_change_is_described_with_the_ids_of_its_tokens() {
     let mut site = Site::new();
     site.change(|policy| {
         policy.set_role("a", vec![Permission::new(Verb::CacheRead, "a/")]);
@@ -51,13 +51,14 @@ fn a_policy_change_is_described_without_any_hash() {
     });
     let event = events(&mut site).remove(0);
     assert_eq!((&event.principal[..], event.outcome), ("admin", Outcome::Done));
+    assert_eq!(event.token, Some(TokenHash([ADMIN; 32])));
     assert_eq!(
         event.target.split("; ").collect::<Vec<_>>(),
         [
             "version 2: set role a to [cache:read=a/]",
             "remove role b",
-            "add 1 token(s) of a",
-            "revoke 1 token(s) of a",
+            "add token abababababab of a",
+            "revoke token 020202020202 of a",
             "add principal c",
             "set the quota of c to 0 connections, 0 requests/s, 0 bytes/s, 5 locks, 0 waiters",
             "remove principal b",
@@ -74,7 +75,11 @@ fn neither_a_reused_request_id_nor_hanging_up_hides_a_forced_release() {
     site.node.request -= 1;
     site.send(A, take);
     site.input(Input::Closed { conn: conn(A) });
-    assert_eq!(lines(&mut site), ["a|revoke lock|\"a/lock\", the oldest grant: test|Done"]);
+    assert_eq!(
+        lines(&mut site),
+        ["Unknown", "Done"]
+            .map(|it| format!("a|revoke lock|\"a/lock\", the oldest grant: test|{it}"))
+    );
 }
 
 #[test]

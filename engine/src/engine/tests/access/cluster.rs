@@ -2,16 +2,22 @@
 
 use super::super::trio::Trio;
 use super::*;
-use crate::ids::SessionId;
 use wire::limits::PEER_FRAME_BYTES_MAX;
 use wire::message::{AuthRead, Delivery, QueueAck, QueuePop, QueuePush};
 
 fn connect(trio: &mut Trio, at: usize, client: Client, credential: &Credential) {
-    let hello =
-        Input::OpenedAs { conn: conn(client), request: 1, version: PROTOCOL_MAX, credential };
-    trio.engines[at].on(trio.now, hello, &mut trio.effects[at]);
+    assert_eq!(try_connect(trio, at, client, credential), None);
+}
+
+fn try_connect(
+    trio: &mut Trio,
+    at: usize,
+    client: Client,
+    credential: &Credential,
+) -> Option<Code> {
+    trio.engines[at].on(trio.now, hello(client, client, credential), &mut trio.effects[at]);
     trio.turn(at);
-    assert_eq!(codes(trio).pop(), Some(None));
+    codes(trio).pop().expect("the hello is answered")
 }
 
 fn send<'a>(trio: &mut Trio, at: usize, client: Client, request: impl Into<Request<'a>>) {
@@ -143,4 +149,21 @@ fn a_large_policy_is_not_repeated_every_second() {
     assert_eq!(repetitions(&mut site), 10);
     site.change(|policy| (0..3000).for_each(|n| _ = policy.add_principal(&format!("user-{n}"))));
     assert_eq!(repetitions(&mut site), 1);
+}
+
+#[test]
+fn a_started_node_admits_no_credential_until_it_hears_the_meta_leader_or_has_waited() {
+    let mut trio = Trio::started(|config| config);
+    trio.isolate(2);
+    let hellos =
+        |trio: &mut Trio, client| [0, 1, 2].map(|at| try_connect(trio, at, client, &initial()));
+    assert_eq!(hellos(&mut trio, 10), [Some(Code::NotReady); 3]);
+    trio.pass(4_000);
+    assert_eq!(hellos(&mut trio, 11), [None, None, Some(Code::NotReady)]);
+    (0..5).for_each(|_| {
+        trio.engines[2].on(trio.now, Input::Calendar { unix_ms: UNIX_MS }, &mut trio.effects[2])
+    });
+    trio.isolate(0);
+    trio.pass(4_000);
+    assert_eq!(hellos(&mut trio, 12), [None; 3], "losing the leader later refuses nobody");
 }

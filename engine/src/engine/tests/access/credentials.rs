@@ -127,3 +127,12 @@ fn a_principal_learns_its_own_roles_and_no_token() {
     assert_eq!((policy.roles.len(), policy.principals.len()), (1, 1));
     assert_eq!(policy.principals[0].tokens, []);
 }
+
+#[test]
+fn an_unknown_subject_is_named_and_not_called_revoked() {
+    let stranger = Credential::Named { name: "stranger".into(), expires_unix_ms: u64::MAX };
+    let refusal = Site::new().connect(10, &stranger);
+    assert!(
+        refusal.text().contains("no principal \"stranger\"") && !refusal.text().contains("revoked")
+    );
+}

@@ -7,10 +7,12 @@ mod listings;
 mod ownership;
 mod quotas;
 mod rights;
+mod shares;
 
 use super::*;
+use crate::ids::SessionId;
 use wire::Request;
-use wire::auth::{Permission, Policy, PrincipalId, Quota, Token, TokenHash, Verb};
+use wire::auth::{Credential, Permission, Policy, PrincipalId, Quota, Token, TokenHash, Verb};
 use wire::message::{AuthWrite, LockAcquireAs, LockAcquireFor, LockRelease, Welcome};
 
 /// A connection. Its number is also every byte of its session id, and of its principal's token hash.
@@ -32,6 +34,11 @@ struct Site {
 
 fn conn(client: Client) -> ConnId {
     ConnId { index: client.into(), generation: 1 }
+}
+
+fn hello(client: Client, session: u8, credential: &Credential) -> Input<'_> {
+    let (conn, session) = (conn(client), SessionId([session; 16]));
+    Input::OpenedAs { conn, request: 1, version: PROTOCOL_MAX, credential, session }
 }
 
 fn token(client: Client) -> Credential {
@@ -151,8 +158,12 @@ impl Site {
     }
 
     fn connect(&mut self, client: Client, credential: &Credential) -> Answer {
-        let (conn, version) = (conn(client), PROTOCOL_MAX);
-        self.input(Input::OpenedAs { conn, request: 1, version, credential });
+        self.connect_in(client, client, credential)
+    }
+
+    /// Connects with a hello that names `session`.
+    fn connect_in(&mut self, client: Client, session: u8, credential: &Credential) -> Answer {
+        self.input(hello(client, session, credential));
         self.only_answer()
     }
 

@@ -122,3 +122,14 @@ fn waits_for_locks_and_messages_share_the_quota_of_waiters() {
     assert_eq!((site.node.codes(), site.status().quota_refusals.waiters), (vec![], 2));
     site.machine().verify();
 }
+
+#[test]
+fn a_client_with_a_live_session_connects_beyond_the_quota() {
+    let mut site = Site::new();
+    site.limit("a", Quota { connections: 1, ..Quota::default() });
+    site.ask(A, SessionOpen { session: [9; 16], ttl_ms: 10_000 }).token();
+    let hellos = [(10, 8), (11, B), (12, 9), (13, 9), (14, 9)];
+    let codes = hellos.map(|(client, session)| site.connect_in(client, session, &token(A)).code);
+    assert_eq!(codes, [BUSY, BUSY, None, None, BUSY]);
+    assert_eq!(site.ask(12, Heartbeat { session: [9; 16] }).code, None);
+}

@@ -1,7 +1,8 @@
 //! The queues' rows in a snapshot. Version 10 adds the fields in brackets, and all rows other than queues and messages.
 //!
 //! ```text
-//! common:    room | sealed pages u64 {| lost messages u64} | the open page {| count u32 | count x change} | ( namespace | `Quota` )...
+//! common:    room | sealed pages u64 {| lost messages u64} | the open page {| count u32 | count x change} | quota...
+//! quota:     namespace | `Quota` | the principal that set it u32, from version 17 on
 //! change:    topic | attempt u64 | deletes u8 | first place u32 | end u32 | phase u8 | missing votes or code u32 | due u64
 //! phase:     0 = unsent, 1 = voting, 2 = refused, 3 = ended
 //! queue:     name [| side u8 | count u32 | count x ( priority u8 | turn u64 ) {| held u8 | voided u64} | partition, if it is one]
@@ -35,20 +36,22 @@ use super::topics::{Breaker, Partition, PolicyId};
 use super::{Counts, LabelKey, Queue, Queues};
 use crate::level::Level;
 use crate::machine::codec::{
-    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION_OUTAGES, VERSION_TOPICS, begin_row, end_row,
-    kept, put_bytes, put_count, put_owed, walk,
+    Corrupt, LENGTH_BYTES, Part, RowReader, VERSION_CLAIMS, VERSION_OUTAGES, VERSION_TOPICS,
+    begin_row, end_row, kept, put_bytes, put_count, put_owed, walk,
 };
 use crate::machine::collections::slab::NIL;
 use crate::machine::collections::slice::{Slice, SliceProgress, shed_bytes, shed_map};
 use crate::machine::collections::table;
 use crate::machine::collections::table::Table;
 use crate::machine::sessions::{Ledger, Resource, Wait};
+use crate::machine::tenancy::Setter;
 use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::Code;
+use wire::auth::PrincipalId;
 use wire::bytes::{Put, put_u32_at, u32_at};
 use wire::queues::{Body, Row, Side};
 
@@ -294,6 +297,9 @@ impl Queues {
         for row in &self.quotas {
             put_bytes(&mut out, &row.name);
             row.quota.write(&mut out);
+            if ledger.level() >= Level::QUOTA_OWNERS {
+                out.put_u32(row.setter.0.0);
+            }
         }
         (ledger.level() >= Level::TOPICS).then_some(out)
     }
@@ -485,6 +491,10 @@ impl Queues {
             self.quotas.push(QuotaRow {
                 name: from.bytes()?.into(),
                 quota: from.row()?,
+                setter: match from.version >= VERSION_CLAIMS {
+                    true => Setter(PrincipalId(from.u32()?)),
+                    false => Setter::OTHERS,
+                },
                 messages: 0,
                 bytes: 0,
             });

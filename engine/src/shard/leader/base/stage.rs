@@ -21,8 +21,9 @@
 use crate::level::Level;
 use crate::limits::{STAGED_BYTES_MAX, STAGED_MAX, STAGED_RESERVED};
 use crate::mutant::{self, Mutant};
-use crate::shard::clients::access::Sender;
+use crate::shard::clients::access::{Sender, Standing};
 use crate::shard::clients::caller::{CallId, Caller};
+use crate::share::Fill;
 use crate::time::Time;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -125,7 +126,7 @@ impl Stage {
         let places = STAGED_MAX + if gives_back { STAGED_RESERVED } else { 0 };
         // A request that gives something back is small.
         let full = self.bytes + request.body.len() > STAGED_BYTES_MAX && !gives_back;
-        if full || self.waiting.len() >= places {
+        if full || self.waiting.len() >= places || !(gives_back || self.is_within_share(request)) {
             return Err(StageFull);
         }
         let ticket = self.ticket;
@@ -137,6 +138,16 @@ impl Stage {
         let before = self.waiting.insert((awaited, ticket), Staged::of(request));
         assert!(before.is_none(), "each ticket is given once");
         Ok(())
+    }
+
+    fn is_within_share(&self, request: &Proposal<'_>) -> bool {
+        let own =
+            || self.waiting.values().filter(|it| it.sender.principal == request.sender.principal);
+        let own_bytes = || own().map(|it| it.body.len() as u64).sum();
+        request.sender.standing == Standing::Unrestricted
+            || (Fill::of(self.waiting.len(), STAGED_MAX).admits(1, || own().count() as u64)
+                && Fill::of(self.bytes, STAGED_BYTES_MAX)
+                    .admits(request.body.len() as u64, own_bytes))
     }
 
     /// Takes the request that has waited longest for this.
@@ -263,5 +274,25 @@ mod tests {
         assert_eq!(put(&mut stage), Err(StageFull));
         stage.take(Awaited::HandOver).expect("something waits");
         assert_eq!(put(&mut stage), Ok(()));
+    }
+
+    #[test]
+    fn a_tenant_leaves_slots_and_bytes_to_the_others() {
+        let large = alloc::vec![0; STAGED_BYTES_MAX / 64];
+        for (body, unit) in [(&b"small"[..], STAGED_MAX / 64), (&large[..], 1)] {
+            let mut stage = Stage::default();
+            let senders =
+                [(2, Standing::Tenant), (3, Standing::Tenant), (1, Standing::Unrestricted)];
+            let staged = senders.map(|(id, standing)| {
+                let sender = Sender {
+                    principal: wire::auth::PrincipalId(id),
+                    standing,
+                    ..Sender::ANONYMOUS
+                };
+                let write = Proposal { sender, ..request(0, Time::MAX, CachePut::KIND, body) };
+                core::iter::from_fn(|| stage.put(Awaited::Room, &write).ok()).count()
+            });
+            assert_eq!(staged, [48, 12, 4].map(|units| units * unit));
+        }
     }
 }

@@ -27,6 +27,8 @@ struct Hello {
     request: u64,
     /// The credentials of the connections that were open when it arrived.
     beside: Vec<Credential>,
+    /// Whether the engine had judged no credential before it arrived.
+    may_wait: bool,
 }
 
 impl AuthChecker {
@@ -38,9 +40,14 @@ impl AuthChecker {
         (id, request): (ConnId, u64),
         credential: &Credential,
     ) {
-        let connections = &mut self.scope(now, at).engine.connections;
+        let observed = self.scope(now, at).engine;
+        let (may_wait, connections) = (!observed.has_judged, &mut observed.connections);
         let open = connections.values().filter(|it| engine.is_connected(it.id));
-        let hello = Some(Hello { request, beside: open.map(|it| it.credential.clone()).collect() });
+        let hello = Some(Hello {
+            request,
+            may_wait,
+            beside: open.map(|it| it.credential.clone()).collect(),
+        });
         let (credential, principal) = (credential.clone(), None);
         let connection =
             Connection { id, credential, principal, opened: now, hello, is_refused: false };
@@ -78,7 +85,12 @@ impl Scope<'_> {
         let (credential, principal) = (connection.credential.clone(), connection.principal);
         let outcomes = self.policies.outcomes(&credential, &self.engine.window);
         let what = if hello.is_some() { "hello" } else { "open connection" };
+        if credential != Credential::Anonymous {
+            self.engine.has_judged |= refusal.is_none_or(|it| it.code != Code::NotReady);
+        }
         match (refusal, hello, principal) {
+            (Some(Refusal { code: Code::NotReady, .. }), Some(Hello { may_wait: true, .. }), _) => {
+            }
             (Some(Refusal { code, .. }), ..) if outcomes.contains(&Err(code)) => {
                 self.cells.add(what, code.slug());
             }

@@ -71,6 +71,8 @@ struct Observed {
     searched: BTreeMap<GroupId, (Term, Index)>,
     /// A committed version that it lacks, and since when it could have learned it.
     lacks: Option<(u64, Time)>,
+    /// Whether it has judged a credential. Until then it may be waiting for the current policy.
+    has_judged: bool,
 }
 
 /// The state that the checks of one engine work on.
@@ -121,6 +123,7 @@ impl AuthChecker {
             renewals: BTreeMap::new(),
             searched: BTreeMap::new(),
             lacks: None,
+            has_judged: false,
         };
         self.engines.insert(at, observed);
         Ok(())

@@ -5,7 +5,8 @@ use engine::time::Time;
 use wire::Request;
 use wire::auth::Quota;
 use wire::message::{
-    CacheAnnounce, CacheFollow, CacheRequest, CacheWriteBack, LockHandOver, OwnerRenew,
+    CacheAnnounce, CacheFollow, CacheRequest, CacheWriteBack, LockCancelAs, LockHandOver,
+    LockWatch, OwnerRenew,
 };
 use wire::request::{Facts, Family};
 
@@ -18,7 +19,7 @@ const STEP: f64 = 0.02;
 pub(super) fn is_reserved(facts: &Facts) -> bool {
     let renewals = [OwnerRenew::KIND, CacheFollow::KIND, CacheWriteBack::KIND, CacheAnnounce::KIND];
     facts.gives_back
-        || facts.kind() == LockHandOver::KIND
+        || [LockHandOver::KIND, LockCancelAs::KIND, LockWatch::KIND].contains(&facts.kind())
         || facts.family == Family::Connection
         || renewals.contains(&facts.kind())
 }

@@ -9,6 +9,7 @@ use super::{
 use crate::entry::kind;
 use crate::ids::{Index, SessionId};
 use crate::level::Level;
+use crate::limits::COPIES_AGENTS_MAX;
 use crate::limits::{COPIES_LEASE_MS, COPIES_SAID_MS};
 use crate::machine::{Probe, ReadAsk, View, read_roll};
 use crate::shard::clients::caller::Caller;
@@ -20,6 +21,7 @@ use crate::shard::leader::cache::keys::keys_written;
 use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
+use crate::share::Fill;
 use crate::status::CopiesStatus;
 use crate::time::{Duration, Elapsed, Time, millis};
 use alloc::boxed::Box;
@@ -221,6 +223,9 @@ impl NearCaches {
         said: &CacheFollow,
         principal: PrincipalId,
     ) {
+        if step.shared.conns.access.is_tenant(principal) && !self.is_within_share(said, principal) {
+            return;
+        }
         self.copies.on_said(step.now, said, cx.replica.raft.last_index());
         if principal != PrincipalId::ANONYMOUS
             && let Some(agent) = self.copies.agents.get_mut(&SessionId(said.agent))
@@ -228,6 +233,14 @@ impl NearCaches {
             agent.principal = principal;
         }
         self.say_until(cx, step);
+    }
+
+    /// Whether a tenant's near cache is known, or may be added. One that is not added caches nothing.
+    fn is_within_share(&self, said: &CacheFollow, tenant: PrincipalId) -> bool {
+        let agents = &self.copies.agents;
+        let own = || agents.values().filter(|it| it.principal == tenant).count() as u64;
+        agents.contains_key(&SessionId(said.agent))
+            || Fill::of(agents.len(), COPIES_AGENTS_MAX).admits(1, own)
     }
 
     /// Whether a near cache polls this leader as another principal.

@@ -1,0 +1,118 @@
+//! The requests that the audit log records, and the descriptions of their targets. `policy.rs` describes changes of the policy.
+
+use crate::ids::GroupId;
+use alloc::format;
+use alloc::string::{String, ToString};
+use wire::message::{
+    AdminRequest, CacheConfigure, CacheRequest, CacheSetPolicy, LockRequest, LockTake, QueueChange,
+    QueueConfigure, QueueQuota, QueueRequest, QueueSchedule,
+};
+use wire::queues::{Action, Policy, PolicyAction, Quota, Row, SubQueue};
+use wire::text::Readable;
+use wire::{Kind, Request, namespaces};
+
+/// The group that carries out an audited request, and the request's target for the audit log.
+pub(super) fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> {
+    let name = |group| match GroupId(group).shard() {
+        Some(shard) => format!("shard {shard}"),
+        None => "the meta shard".into(),
+    };
+    Some(match request {
+        AdminRequest::NodeAdd(it) => {
+            (GroupId::META, format!("node {} at {}", it.node, it.address.readable()))
+        }
+        AdminRequest::NodeDrain(it) => (GroupId::META, format!("node {}", it.node)),
+        AdminRequest::NodeForget(it) => (GroupId::META, format!("node {}", it.node)),
+        AdminRequest::LeaderMove(it) => {
+            (GroupId(it.group), format!("{} to node {}", name(it.group), it.node))
+        }
+        AdminRequest::BackupBegin(it) => (GroupId(it.group), name(it.group)),
+        // A change of the policy, the settings or the shards is audited once it is validated.
+        AdminRequest::AuthWrite(_)
+        | AdminRequest::ClusterConfigure(_)
+        | AdminRequest::ClusterSplit(_)
+        | AdminRequest::ClusterRead(_)
+        | AdminRequest::ZoneNodes(_)
+        | AdminRequest::AuthRead(_)
+        | AdminRequest::AuthWho(_)
+        | AdminRequest::Status(_)
+        | AdminRequest::BackupRead(_) => return None,
+    })
+}
+
+/// Whether [`target_of_write`] may describe a request of this kind.
+#[inline]
+pub(super) fn may_be_audited(kind: Kind) -> bool {
+    matches!(
+        kind,
+        LockTake::KIND
+            | QueueChange::KIND
+            | QueueConfigure::KIND
+            | QueueSchedule::KIND
+            | QueueQuota::KIND
+            | CacheConfigure::KIND
+            | CacheSetPolicy::KIND
+    )
+}
+
+/// The target of a write to a shard, if the write is audited.
+#[cold]
+pub(super) fn target_of_write(request: &Request<'_>) -> Option<String> {
+    let (name, change) = match request {
+        Request::Lock(LockRequest::LockTake(it)) => return Some(revocation_of(it)),
+        Request::Queue(QueueRequest::QueueChange(it)) => (it.name, change_of(it)),
+        Request::Queue(QueueRequest::QueueConfigure(it)) => match it.how {
+            PolicyAction::Set => (it.name, format!("set {:?}", Policy::only(it.policy).ok()?)),
+            PolicyAction::Delete => (it.name, "delete".into()),
+            PolicyAction::Open | PolicyAction::Adopt => return None,
+        },
+        Request::Queue(QueueRequest::QueueSchedule(it)) => match it.when {
+            [] => (it.name, format!("remove \"{}\"", it.label.readable())),
+            when => (it.name, format!("set \"{}\" to {}", it.label.readable(), when.readable())),
+        },
+        Request::Queue(QueueRequest::QueueQuota(it)) => match it.quota {
+            [] => (it.namespace, "remove".into()),
+            row => (it.namespace, limits_of(&Quota::only(row).ok()?)),
+        },
+        Request::Cache(CacheRequest::CacheConfigure(it)) => {
+            (it.namespace, format!("set {:?}", namespaces::Policy::of(it)))
+        }
+        Request::Cache(CacheRequest::CacheSetPolicy(it)) => (
+            it.namespace,
+            format!("set {:?}, when full: {:?}", namespaces::Policy::set_by(it), it.on_full),
+        ),
+        _ => return None,
+    };
+    Some(format!("\"{}\": {change}", name.readable()))
+}
+
+fn change_of(change: &QueueChange<'_>) -> String {
+    let verb = match change.action {
+        Action::Remove => "remove",
+        Action::Redrive => "redrive",
+        Action::Delay => "delay",
+        Action::Prioritize => "reprioritize",
+    };
+    let messages = match change.side {
+        SubQueue::Live => "messages",
+        SubQueue::Dead => "dead letters",
+        SubQueue::Kept => "retained messages",
+    };
+    let most = change.to.saturating_sub(change.from).saturating_add(1).min(change.most.into());
+    format!("{verb} up to {most} {messages} from id {}", change.from)
+}
+
+fn limits_of(quota: &Quota) -> String {
+    let [messages, bytes] = [quota.messages_max, quota.bytes_max]
+        .map(|most| if most == u64::MAX { "unlimited".into() } else { most.to_string() });
+    let creation = if quota.creates { "on" } else { "off" };
+    format!("{messages} messages and {bytes} bytes in one shard, creation on first use {creation}")
+}
+
+fn revocation_of(take: &LockTake<'_>) -> String {
+    let (name, reason) = (take.name.readable(), take.reason.readable());
+    match take.fence {
+        0 => format!("\"{name}\", the oldest grant: {reason}"),
+        fence => format!("\"{name}\", fencing token {fence}: {reason}"),
+    }
+}

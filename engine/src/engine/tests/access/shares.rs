@@ -1,0 +1,319 @@
+//! One tenant fills each shared table, and another tenant and the administrator are still served.
+
+use super::*;
+use crate::limits::*;
+use crate::machine::SharedTable::{self, *};
+use crate::share::Fill;
+use wire::message::*;
+use wire::queues::{Missed, PolicyAction, Row};
+
+/// Each tenant may use every namespace that starts with its letter.
+fn site() -> Site {
+    let mut site = Site::new();
+    site.change(|policy| {
+        for name in ["a", "b"] {
+            let verbs = Verb::ALL
+                .iter()
+                .filter(|it| it.takes_prefix())
+                .map(|it| Permission::new(*it, name));
+            policy.set_role(name, verbs.chain([Permission::new(Verb::ClusterRead, "")]).collect());
+        }
+    });
+    site
+}
+
+fn bytes_of<'a>(row: &impl Row<'a>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    row.write(&mut bytes);
+    bytes
+}
+
+fn id(client: Client, nth: usize) -> [u8; 16] {
+    wire::bytes::array_at(format!("{client}{nth:x<15}").as_bytes(), 0)
+}
+
+fn name(client: Client, nth: usize) -> Vec<u8> {
+    format!("{}{nth}", ["x", "a", "b"][usize::from(client - ADMIN)]).into_bytes()
+}
+
+fn budget(namespace: &[u8], bytes_max: u64) -> CacheConfigure<'_> {
+    wire::namespaces::Policy { bytes_max, ttl_ms: 1, ..wire::namespaces::Policy::DEFAULT }
+        .request(CALL, namespace)
+}
+
+impl Site {
+    /// Sends a request that adds to a table.
+    fn grow(&mut self, table: SharedTable, client: Client, nth: usize) {
+        let (name, id, call) = (&name(client, nth)[..], id(client, nth), CALL);
+        match table {
+            Sessions => self.send(client, SessionOpen { session: id, ttl_ms: 60_000 }),
+            RecentSessions => {
+                self.grow(Sessions, client, nth);
+                self.send(client, SessionClose { session: id });
+            }
+            Leases => {
+                let inner = encoded(acquire_in(name, 0, 0));
+                self.send(client, LockAcquireAs { owner: id, ..acquire_as(9, name, &inner) });
+            }
+            Records => {
+                let (kind, request) = (CachePut::KIND.0, &encoded(put(name))[..]);
+                self.send(client, CacheOnce { call, key: id, kind, name, request });
+            }
+            WaitingCalls => {
+                let (sequence, answered_below) = (Call::APART + 1 + nth as u64, Call::APART + 1);
+                let call = Call { session: [client; 16], sequence, answered_below };
+                self.send_raw(client, LockAcquireFor { call, ..acquire_in(name, 0, 1_000) }.into());
+            }
+            Locks | Grants => self.send(client, acquire(name, 0)),
+            Queues | QueueMemory | QueueDisk => {
+                self.send(client, QueuePush { call, priority: 0, name, payload: &[0; 100] })
+            }
+            Partitions | TopicChanges => {
+                let partitions = if table == Partitions { 1 } else { 2 };
+                let policy = &bytes_of(&wire::queues::Policy {
+                    partitions,
+                    settled: 1,
+                    ..wire::queues::Policy::DEFAULT
+                });
+                self.send(
+                    client,
+                    QueueConfigure {
+                        call,
+                        version: 0,
+                        partition: 0,
+                        how: PolicyAction::Set,
+                        name,
+                        policy,
+                    },
+                );
+            }
+            Schedules => {
+                let (missed, when, zone, payload) = (Missed::Once, b"@daily", b"", b"");
+                self.send(
+                    client,
+                    QueueSchedule {
+                        call,
+                        priority: 0,
+                        missed,
+                        name,
+                        label: name,
+                        when,
+                        zone,
+                        payload,
+                    },
+                );
+            }
+            QueueNamespaces => self.set_quota(client, name, 10),
+            CacheNamespaces => self.send(client, budget(name, 0)),
+            CacheBudgets => self.send(client, budget(name, 100)),
+        }
+    }
+
+    fn set_quota(&mut self, client: Client, namespace: &[u8], bytes_max: u64) {
+        let quota = &bytes_of(&wire::queues::Quota { bytes_max, ..wire::queues::Quota::NONE });
+        self.send(client, QueueQuota { call: CALL, namespace, quota });
+    }
+
+    fn used(&self, table: SharedTable) -> u64 {
+        self.machine().fill_of(table).used
+    }
+
+    fn shrink(&mut self, table: SharedTable, capacity: u64) {
+        self.node.engine.shared.conns.access.small_table = Some((table, capacity));
+    }
+
+    /// Ends the turn, and returns the number of refusals at a share.
+    fn refusals(&mut self) -> usize {
+        self.node
+            .answers()
+            .iter()
+            .filter(|it| it.code == BUSY && it.text().contains("its share"))
+            .count()
+    }
+}
+
+#[test]
+fn a_tenant_gets_three_quarters_of_what_the_others_leave_of_each_table_of_a_shard() {
+    #[rustfmt::skip]
+    let tables: [_; SharedTable::COUNT] = [
+        Sessions, RecentSessions, Leases, Records, WaitingCalls, Locks, Grants, Queues, Partitions, TopicChanges, Schedules, QueueMemory,
+        QueueDisk, QueueNamespaces, CacheNamespaces, CacheBudgets,
+    ];
+    for table in tables {
+        let mut site = site();
+        let before = site.used(table);
+        site.grow(table, ADMIN, 0);
+        site.node.answers();
+        let unit = site.used(table) - before;
+        assert!(unit > 0, "{table:?} grows");
+        site.shrink(table, site.used(table) + 32 * unit);
+        let added = [(A, 40), (B, 40), (ADMIN, 2)].map(|(client, tries)| {
+            let before = site.used(table);
+            for nth in 1..=tries {
+                site.grow(table, client, nth);
+                site.node.answers();
+            }
+            (site.used(table) - before) / unit
+        });
+        // Each tenant has one session already.
+        assert_eq!(added, if before > 0 { [23, 6, 2] } else { [24, 6, 2] }, "{table:?}");
+    }
+}
+
+#[test]
+fn a_flood_of_sessions_leaves_room_for_others_and_for_the_tenants_own_gateway() {
+    let mut site = site();
+    for burst in 0..SESSIONS_MAX / 1000 {
+        (0..1000).for_each(|nth| site.grow(Sessions, A, burst * 1000 + nth));
+        site.node.answers();
+        site.node.pass(Duration::from_millis(10));
+    }
+    let share = SESSIONS_MAX as u64 / 4 * 3;
+    assert!(site.used(Sessions).abs_diff(share) <= share / u64::from(SHARE_SLOTS_MAX) + 1);
+    (0..1000).for_each(|nth| site.grow(Sessions, B, nth));
+    assert_eq!(site.refusals(), 0);
+    site.connect(10, &Credential::Delegated(PrincipalId(2)));
+    for (client, session, code) in
+        [(A, 20, BUSY), (ADMIN, 21, None), (10, 22, BUSY), (10, 10, None)]
+    {
+        let open = SessionOpen { session: [session; 16], ttl_ms: 1000 };
+        assert_eq!(site.ask(client, open).code, code, "{session}");
+    }
+    site.sequence = 0;
+    site.ask(A, put(b"a/key")).token();
+}
+
+#[test]
+fn a_tenant_at_its_share_repeats_and_releases_and_then_has_room_again() {
+    let mut site = site();
+    site.shrink(Locks, 8);
+    let fence = site.ask(A, acquire(b"a", 0)).token();
+    (0..20).for_each(|nth| site.grow(Locks, A, nth));
+    assert_eq!(site.refusals(), 15, "unapplied writes count");
+    site.ask(B, acquire(b"b", 0)).token();
+    assert_eq!(site.ask(A, acquire(b"a", 0)).token(), fence);
+    assert_eq!(site.ask(A, release(b"a", fence)).code, None);
+    site.ask(A, SessionClose { session: [A; 16] }).token();
+    (0..20).for_each(|nth| site.grow(Locks, B, nth));
+    assert_eq!(site.refusals(), 15);
+}
+
+#[test]
+fn locks_that_only_keep_a_value_count_for_the_tenant_that_may_use_them() {
+    let mut site = site();
+    site.shrink(Locks, 8);
+    for name in &Vec::from_iter((0..6).map(|nth| name(A, nth))) {
+        let fence = site.ask(A, acquire(name, 0)).token();
+        site.ask(A, LockReleaseWith { call: CALL, fence, name, value: b"kept" }).token();
+    }
+    assert_eq!(
+        [(A, b"a"), (B, b"b")].map(|(client, name)| site.ask(client, acquire(name, 0)).code),
+        [BUSY, None]
+    );
+}
+
+#[test]
+fn watches_subscriptions_and_status_requests_are_shared_over_all_connections() {
+    let watch = CacheWatch { cursor: 0, wait_ms: 60_000, prefix: b"" };
+    let mut first = site();
+    let cursor = CacheChanges::decode(&first.ask(A, watch).body).unwrap().cursor;
+    let tables: [(Request<'_>, _); 3] = [
+        (CacheWatch { cursor, ..watch }.into(), WATCHES_MAX),
+        (Watch { cursor: 0, credit: 1 }.into(), SUBSCRIPTIONS_MAX),
+        (Status { reserved: 0 }.into(), REPORT_ASKERS_MAX),
+    ];
+    for (request, capacity) in tables {
+        let mut site = site();
+        (10..74).for_each(|client| _ = site.connect(client, &token(A)));
+        let round = |_| {
+            (10..74).for_each(|client| site.send_raw(client, request));
+            site.refusals()
+        };
+        assert_eq!((0..capacity / 64).map(round).sum::<usize>(), capacity / 4, "{request}");
+        [B, ADMIN].into_iter().for_each(|client| site.send_raw(client, request));
+        assert!(site.node.codes().iter().all(Option::is_none), "{request}");
+    }
+}
+
+#[test]
+fn near_caches_are_shared() {
+    let mut site = site();
+    let mut has_lease = |client, nth| {
+        let poll = CacheFollow { agent: id(client, nth), epoch: 1, dropped: 0, wait_ms: 0 };
+        // The first poll has the leader log the near cache.
+        let [_, news] = [(); 2].map(|()| site.ask(client, poll));
+        CacheNews::decode(&news.body).unwrap().lease_ms > 0
+    };
+    (0..COPIES_AGENTS_MAX).for_each(|nth| _ = has_lease(A, nth));
+    let last = COPIES_AGENTS_MAX / 4 * 3 - 1;
+    let polls = [(A, last), (A, last + 1), (B, 0), (ADMIN, 0)];
+    assert_eq!(polls.map(|(client, nth)| has_lease(client, nth)), [true, false, true, true]);
+}
+
+#[test]
+fn connections_are_shared() {
+    let (mut site, mut open) = (site(), 4);
+    let totals = [token(A), token(B), initial()].map(|credential| {
+        while open < 67 {
+            site.node.engine.set_client_slots(Fill::of(open.into(), 67));
+            if site.connect(open + 1, &credential).code == BUSY {
+                break;
+            }
+            open += 1;
+        }
+        open
+    });
+    assert_eq!(totals, [51, 62, 67]);
+    site.node.engine.set_client_slots(Fill::of(62, 67));
+    let codes = [(80, 9), (81, A)]
+        .map(|(client, session)| site.connect_in(client, session, &token(A)).code);
+    assert_eq!(codes, [BUSY, None], "a live session can still be renewed");
+}
+
+#[test]
+fn a_tenant_raises_only_a_quota_or_budget_that_nobody_else_has_set() {
+    type Set = fn(&mut Site, Client, &[u8], u64);
+    let setters: [Set; 2] =
+        [Site::set_quota, |site, client, name, bytes| site.send(client, budget(name, bytes))];
+    for set in setters {
+        let mut site = site();
+        for (client, bytes, code) in [
+            (A, 100, None),
+            (A, 900, None),
+            (ADMIN, 500, None),
+            (A, 501, DENIED),
+            (A, 400, None),
+            (A, 900, DENIED),
+            (ADMIN, 900, None),
+        ] {
+            set(&mut site, client, b"a", bytes);
+            assert_eq!(site.node.codes(), [code], "{client} sets {bytes}");
+        }
+        set(&mut site, ADMIN, b"a", 100);
+        set(&mut site, A, b"a", 900);
+        assert_eq!(site.node.codes(), [BUSY, None], "the lower limit is not applied yet");
+    }
+}
+
+#[test]
+fn a_snapshot_keeps_who_may_raise_or_remove_a_limit() {
+    let (mut site, mut snapshot) = (site(), Vec::new());
+    let names = [(A, b"a1"), (ADMIN, b"a2")].map(|(client, name)| {
+        site.set_quota(client, name, 100);
+        site.only_answer().token();
+        site.ask(client, budget(name, 100)).token();
+        name
+    });
+    site.machine().snapshot(&mut snapshot);
+    let EngineConfig { cluster, cache_bytes_max, secret, .. } = config();
+    let restored =
+        Machine::restore(machine_config(cluster, cache_bytes_max, secret), &snapshot).unwrap();
+    let denied = names.map(|namespace| {
+        let raises: [Request<'_>; 2] = [
+            QueueQuota { call: CALL, namespace, quota: b"" }.into(),
+            budget(namespace, 200).into(),
+        ];
+        raises.map(|it| restored.raises_foreign_limit(PrincipalId(2), &it))
+    });
+    assert_eq!(denied, [[false; 2], [true; 2]]);
+}

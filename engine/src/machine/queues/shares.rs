@@ -1,0 +1,127 @@
+//! The use of the queue tables, by everybody and by one tenant, and what a request adds to them.
+
+use super::capacity::{HANDLE_BYTES, MEMO_BYTES, SCHEDULE_BYTES};
+use super::{LabelKey, Queue, Queues};
+use crate::limits::{NAMESPACES_MAX, SCHEDULES_MAX, SHARD_PARTITIONS_MAX, TOPIC_CHANGES_MAX};
+use crate::machine::tenancy::{SharedTable, Tally};
+use crate::share::Fill;
+use wire::auth::{Need, Rights, Scope, Verb, Verbs};
+use wire::message::{
+    QueueConfigure, QueuePop, QueuePush, QueueReceive, QueueRequest, QueueSend, QueueSendKeyed,
+};
+use wire::queues::{PolicyAction, Side};
+
+/// The verbs with which a tenant can make a queue take room.
+const FILLING: Verbs = Verbs::of(&[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage]);
+
+impl Queues {
+    pub(in crate::machine) fn fill_of(&self, table: SharedTable) -> Fill {
+        match table {
+            SharedTable::Queues => Fill::of(self.plain_queues(), self.queues_max),
+            SharedTable::Partitions => Fill::of(self.partitions, SHARD_PARTITIONS_MAX),
+            SharedTable::TopicChanges => Fill::of(self.changes.len(), TOPIC_CHANGES_MAX),
+            SharedTable::Schedules => Fill::of(self.schedules.table.len(), SCHEDULES_MAX),
+            SharedTable::QueueMemory => Fill { used: self.memory, capacity: self.room.rows_bytes },
+            SharedTable::QueueDisk => {
+                Fill { used: self.bodies_bytes(), capacity: self.room.bodies_bytes }
+            }
+            SharedTable::QueueNamespaces => Fill::of(self.quotas.len(), NAMESPACES_MAX),
+            _ => unreachable!("{table:?} is not about queues"),
+        }
+    }
+
+    /// Continues to count the part of a table whose names a tenant may use.
+    pub(in crate::machine) fn count_of(
+        &self,
+        table: SharedTable,
+        rights: &Rights,
+        tally: Tally,
+    ) -> Tally {
+        let is_own = |name: &[u8]| rights.allows(FILLING, name);
+        let sum = |weigh: fn(&Queue) -> u64| {
+            let own = |slot| self.queues.get(slot).filter(|it| is_own(&it.name));
+            tally.step(self.queues.slots(), |slot| own(slot).map(|it| weigh(it)))
+        };
+        match table {
+            SharedTable::Queues => sum(|it| it.sides.is_none().into()),
+            SharedTable::Partitions => sum(|it| it.partition.is_some().into()),
+            SharedTable::QueueMemory => sum(|it| it.memory),
+            SharedTable::QueueDisk => sum(|it| it.counts.bytes),
+            SharedTable::TopicChanges => {
+                Tally::complete(self.changes.keys().filter(|it| is_own(it)).count() as u64)
+            }
+            SharedTable::Schedules => tally.step(self.schedules.table.slots(), |slot| {
+                Some(is_own(&self.queues[self.schedules.table.get(slot)?.queue].name).into())
+            }),
+            SharedTable::QueueNamespaces => {
+                let verbs = Verb::QueueManage.into();
+                let needs =
+                    self.quotas.iter().map(|it| Need { verbs, scope: Scope::Namespace(&it.name) });
+                Tally::complete(needs.filter(|need| rights.meets(*need)).count() as u64)
+            }
+            _ => unreachable!("{table:?} is not about queues"),
+        }
+    }
+
+    /// Reports what a request would add. Its memory is a minimum, because messages are not decoded here.
+    pub(in crate::machine) fn growth(
+        &self,
+        request: &QueueRequest<'_>,
+        add: &mut dyn FnMut(SharedTable, u64),
+    ) {
+        use QueueRequest as Q;
+        let new_queues = |name| u64::from(self.queues.find(name).is_none());
+        match *request {
+            Q::QueuePush(QueuePush { name, payload: bytes, .. })
+            | Q::QueueSend(QueueSend { name, drafts: bytes, .. })
+            | Q::QueueSendKeyed(QueueSendKeyed { name, drafts: bytes, .. }) => {
+                add(SharedTable::Queues, new_queues(name));
+                add(SharedTable::QueueMemory, HANDLE_BYTES as u64);
+                add(SharedTable::QueueDisk, bytes.len() as u64);
+            }
+            Q::QueuePop(QueuePop { name, wait_ms: 1.., .. }) => {
+                add(SharedTable::Queues, new_queues(name))
+            }
+            Q::QueueReceive(QueueReceive { name, wait_ms: 1.., side, .. }) => {
+                add(SharedTable::Queues, self.find(name, side).is_none().into());
+            }
+            Q::QueueSchedule(it) if !it.when.is_empty() => {
+                let key =
+                    self.find(it.name, Side::Live).map(|queue| LabelKey::new(queue, 0, it.label));
+                if key.is_none_or(|key| self.schedules.table.find(key.get()).is_none()) {
+                    add(SharedTable::Schedules, 1);
+                    add(SharedTable::Queues, new_queues(it.name));
+                    add(SharedTable::QueueMemory, SCHEDULE_BYTES as u64);
+                }
+            }
+            Q::QueueMark(it) if !self.has_mark(it.name, it.reader) => {
+                add(SharedTable::QueueMemory, MEMO_BYTES as u64);
+            }
+            Q::QueueConfigure(it) => self.topic_growth(&it, add),
+            Q::QueueQuota(it) if !it.quota.is_empty() => {
+                add(SharedTable::QueueNamespaces, self.find_quota(it.namespace).is_err().into());
+            }
+            _ => {}
+        }
+    }
+
+    /// All new partitions count in the coordinator's shard, because the other shards do not know the principal.
+    fn topic_growth(&self, it: &QueueConfigure<'_>, add: &mut dyn FnMut(SharedTable, u64)) {
+        if self.changes.contains_key(it.name) {
+            return;
+        }
+        let found = self.queues.find(it.name);
+        let topic = found.and_then(|queue| self.queues[queue].partition.as_ref());
+        let before = topic.map_or(0, |it| it.policy.partitions);
+        match it.how {
+            PolicyAction::Adopt => {}
+            PolicyAction::Open if before > 0 => {}
+            PolicyAction::Delete => add(SharedTable::TopicChanges, (before > 1).into()),
+            PolicyAction::Open | PolicyAction::Set => {
+                let after = self.requested_policy(it, found).map_or(0, |it| it.partitions);
+                add(SharedTable::Partitions, after.saturating_sub(before).into());
+                add(SharedTable::TopicChanges, (after > before.max(1)).into());
+            }
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! The queries with which a leader holds each tenant to its [share](crate::share) of the shard's tables. None changes the state.
+
+use super::Machine;
+use super::tenancy::{Holder, SharedTable, Tally};
+use crate::ids::SessionId;
+use crate::share::Fill;
+use SharedTable::*;
+use wire::auth::PrincipalId;
+use wire::message::{
+    CacheBatch, CacheConfigure, CacheRequest, CacheSetPolicy, LockAcquire, LockAcquireFor,
+    LockAcquireIn, LockGuarded, LockMode, LockRequest, QueuePush, QueueRequest, QueueSend,
+    SessionRequest,
+};
+use wire::{Call, Kind, Request, batch};
+
+/// Takes the amount that a request may add to a table.
+type Add<'a> = &'a mut dyn FnMut(SharedTable, u64);
+
+impl Machine {
+    /// The use of a table by everybody.
+    pub fn fill_of(&self, table: SharedTable) -> Fill {
+        match table {
+            Sessions | RecentSessions | Leases | WaitingCalls => self.ledger.fill_of(table),
+            Records => self.ledger.records_fill(),
+            Locks => self.locks.fill(),
+            Grants => self.locks.grants_fill(&self.ledger),
+            Queues | Partitions | TopicChanges | Schedules | QueueMemory | QueueDisk
+            | QueueNamespaces => self.queues.fill_of(table),
+            CacheNamespaces => self.cache.namespaces_fill(),
+            CacheBudgets => self.cache.budgets_fill(),
+        }
+    }
+
+    /// Takes one more step in counting a tenant's part of a table.
+    pub fn count(&self, table: SharedTable, holder: Holder<'_>, tally: Tally) -> Tally {
+        let (ledger, Holder { principal, rights }) = (&self.ledger, holder);
+        match table {
+            Sessions | RecentSessions | Leases | WaitingCalls => {
+                ledger.count(table, principal, tally)
+            }
+            Records => ledger.count_records(principal, tally),
+            Locks => self.locks.count_of(ledger, holder, tally),
+            Grants => Tally::complete(ledger.usage(principal).locks.into()),
+            Queues | Partitions | TopicChanges | Schedules | QueueMemory | QueueDisk
+            | QueueNamespaces => self.queues.count_of(table, rights, tally),
+            CacheNamespaces => Tally::complete(self.cache.managed_budgets(rights).count() as u64),
+            CacheBudgets => Tally::complete(self.cache.managed_budgets(rights).sum()),
+        }
+    }
+
+    /// Reports what a principal's write would add to each table. The check of rights has bounded its nesting.
+    pub fn growth(&self, principal: PrincipalId, request: &Request<'_>, add: Add<'_>) {
+        if request
+            .call()
+            .is_some_and(|call| Call::is_apart(call.sequence) && !self.ledger.frees_call(call))
+        {
+            add(WaitingCalls, 1);
+        }
+        match *request {
+            Request::Session(SessionRequest::SessionOpenFor(it))
+                if self.lacks_owner(it.session) =>
+            {
+                add(Sessions, 1);
+                add(RecentSessions, 1);
+            }
+            Request::Lock(request) => self.lock_growth(principal, &request, add),
+            Request::Queue(QueueRequest::QueueReceiveAs(it)) => {
+                add(Leases, (it.leases > 0 && self.lacks_owner(it.owner)).into());
+            }
+            Request::Queue(request) => self.queues.growth(&request, add),
+            Request::Cache(CacheRequest::CacheOnce(it)) if self.lacks_record(principal, it.key) => {
+                add(Records, 1);
+                self.enclosed_growth(principal, Kind(it.kind), it.request, add);
+            }
+            Request::Cache(CacheRequest::CacheBatch(it)) => {
+                for (kind, body) in batch::split(it.writes).flatten() {
+                    self.enclosed_growth(principal, kind, body, add);
+                }
+            }
+            _ => {
+                if let Some((namespace, bytes_max)) = budget_in(request) {
+                    let before = self.cache.namespace_budget(namespace).map(|(bytes, _)| bytes);
+                    add(CacheNamespaces, before.is_none().into());
+                    // A budget that could never fit gets the state machine's final error.
+                    if bytes_max <= self.cache.budgets_fill().capacity {
+                        add(CacheBudgets, bytes_max.saturating_sub(before.unwrap_or(0)));
+                    }
+                }
+            }
+        }
+    }
+
+    fn lock_growth(&self, principal: PrincipalId, request: &LockRequest<'_>, add: Add<'_>) {
+        let is_new_key = |key| key != [0; 16] && self.lacks_record(principal, key);
+        let name = match *request {
+            LockRequest::LockAcquire(LockAcquire { name, .. })
+            | LockRequest::LockAcquireIn(LockAcquireIn { name, .. })
+            | LockRequest::LockAcquireFor(LockAcquireFor { name, .. }) => name,
+            LockRequest::LockAcquireAs(it) => {
+                let has_several =
+                    LockAcquireFor::decode(it.request).is_ok_and(|it| it.begun_ms > 0);
+                add(Leases, (it.ttl_ms > 0 && self.lacks_owner(it.owner)).into());
+                add(Records, ((it.is_callers_key > 0 || has_several) && is_new_key(it.key)).into());
+                it.name
+            }
+            LockRequest::LockConvertAs(it) if it.mode != LockMode::Shared => {
+                return add(Records, is_new_key(it.key).into());
+            }
+            LockRequest::LockCancelAs(it) => return add(Records, is_new_key(it.key).into()),
+            LockRequest::LockGuarded(it) => {
+                return self.enclosed_growth(principal, Kind(it.kind), it.request, add);
+            }
+            _ => return,
+        };
+        add(Locks, self.locks.lacks(name).into());
+        add(Grants, 1);
+    }
+
+    /// Of the writes that can be enclosed, only pushes add to a shared table.
+    fn enclosed_growth(&self, principal: PrincipalId, kind: Kind, body: &[u8], add: Add<'_>) {
+        let may_push =
+            [QueuePush::KIND, QueueSend::KIND, LockGuarded::KIND, CacheBatch::KIND].contains(&kind);
+        if may_push && let Ok(request) = Request::read(kind, body) {
+            self.growth(principal, &request, add);
+        }
+    }
+
+    fn lacks_owner(&self, id: [u8; 16]) -> bool {
+        self.ledger.find_session(SessionId(id)).is_none()
+    }
+
+    fn lacks_record(&self, principal: PrincipalId, key: [u8; 16]) -> bool {
+        self.ledger.recorded(principal, key).is_none()
+    }
+
+    /// Whether a write raises or removes a queue quota or a cache budget that somebody else than `tenant` has set.
+    pub fn raises_foreign_limit(&self, tenant: PrincipalId, request: &Request<'_>) -> bool {
+        let setter = match request {
+            Request::Queue(QueueRequest::QueueQuota(it)) => self.queues.setter_of_raised(it),
+            _ => budget_in(request).and_then(|(namespace, bytes_max)| {
+                let (before, setter) = self.cache.namespace_budget(namespace)?;
+                (1..bytes_max).contains(&before).then_some(setter)
+            }),
+        };
+        setter.is_some_and(|it| !it.lets_raise(tenant))
+    }
+}
+
+/// The cache namespace that a request configures, and its new budget.
+fn budget_in<'a>(request: &Request<'a>) -> Option<(&'a [u8], u64)> {
+    match *request {
+        Request::Cache(
+            CacheRequest::CacheConfigure(CacheConfigure { namespace, bytes_max, .. })
+            | CacheRequest::CacheSetPolicy(CacheSetPolicy { namespace, bytes_max, .. }),
+        ) => Some((namespace, bytes_max)),
+        _ => None,
+    }
+}
