@@ -169,18 +169,6 @@ fn a_bug_is_planted_behind_a_rule() {
 }
 
 #[test]
-fn a_part_states_what_it_relies_on() {
-    let text = "fn a() { assert!(b); assert_eq!(c, d); }\nfn e() {}\nfn f() {}\nfn g() {}\n";
-    let sources = [
-        Source::new("engine/src/raft/mod.rs", text),
-        Source::new("engine/src/raft/tests/mod.rs", "fn t() { assert!(a); assert!(b); }"),
-        Source::new("engine/src/shard/mod.rs", "fn s() { assert!(a); }"),
-    ];
-    assert_eq!(assertions(&sources, "raft", 50).len(), 0);
-    assert_eq!(assertions(&sources, "raft", 51).len(), 1);
-}
-
-#[test]
 fn a_module_opens_with_what_it_is() {
     assert_eq!(finds(module_doc, "engine/src/raft/mod.rs", "use core::fmt;"), 1);
     assert_eq!(finds(module_doc, "engine/src/raft/mod.rs", "//! Raft."), 0);

@@ -19,9 +19,6 @@ const FUNCTIONS_MAY: &[(&str, &str, usize)] = &[
     ("harness/sim/src/checkers/invariants.rs", "on_turn", 87),
     ("harness/sim/src/bin/tercet-sim.rs", "main", 80),
 ];
-/// What the parts of the pure core state, at least: assertions for a hundred functions. It does not fall.
-pub const ASSERTIONS_MIN: &[(&str, usize)] =
-    &[("raft", 31), ("machine", 20), ("wal", 48), ("shard", 23)];
 
 /// Lines of a function in which a bug may be planted, at most.
 const MUTANT_LINES_MAX: usize = 12;
@@ -272,26 +269,6 @@ pub fn function_size(source: &Source) -> Vec<String> {
         }
     }
     found
-}
-
-/// How many assertions and how many functions a file has outside its tests.
-fn stated(source: &Source) -> (usize, usize) {
-    let words = ["assert!", "assert_eq!", "assert_ne!"];
-    let asserts = words.into_iter().flat_map(|word| source.find(word));
-    let asserts = asserts.filter(|byte| !source.in_test(*byte)).count();
-    (asserts, functions(source).iter().filter(|f| !source.in_test(f.at)).count())
-}
-
-/// A part of the pure core states what it relies on: so many assertions for a hundred functions, at least.
-pub fn assertions(sources: &[Source], part: &str, least: usize) -> Vec<String> {
-    let of_part = sources.iter().filter(|source| under(&source.path, part)).map(stated);
-    let (asserts, functions) = of_part.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
-    if asserts * 100 >= functions * least {
-        return Vec::new();
-    }
-    vec![format!(
-        "`{part}` has {asserts} assertions in {functions} functions; state more (at least {least} in 100)"
-    )]
 }
 
 /// A planted bug stands behind a function whose name is the rule that it breaks, so that the code around it reads

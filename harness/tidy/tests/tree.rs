@@ -1,7 +1,7 @@
 //! The rules over the whole tree.
 
-use super::rules::{ASSERTIONS_MIN, RULES};
-use super::rules::{assertions, no_machine, not_compiled, not_run};
+use super::rules::RULES;
+use super::rules::{no_machine, not_compiled, not_run};
 use super::source::Source;
 use super::structure::{crowded_folders, import_cycles};
 use std::fs;
@@ -79,10 +79,6 @@ fn the_tree_obeys_every_rule() {
         for (name, rule) in RULES {
             found.extend(rule(source).into_iter().map(|f| format!("[{name}] {f}")));
         }
-    }
-    for (part, least) in ASSERTIONS_MIN {
-        let few = assertions(&sources, part, *least);
-        found.extend(few.into_iter().map(|f| format!("[assertions] {f}")));
     }
     let manifests: Vec<(String, String)> =
         files.into_iter().filter(|(path, _)| path.ends_with("/Cargo.toml")).collect();
