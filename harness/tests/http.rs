@@ -153,7 +153,8 @@ fn each_example_of_the_reference_fits_its_operation(any: &Balancer) {
     for example in examples {
         let parts: Vec<&str> = example[..example.find('<').expect("it ends")].split('\'').collect();
         let target = parts[1].trim_start_matches("localhost:7480");
-        let line = format!("{}{target}\nContent-Type: application/json", parts[0]);
+        let header = parts[2].split('"').nth(1).map(|it| format!("\n{it}")).unwrap_or_default();
+        let line = format!("{}{target}\nContent-Type: application/json{header}", parts[0]);
         let mut http = any.connect();
         http.send(&line, parts.get(3).unwrap_or(&"").as_bytes()).expect("the node reads");
         let status = http.head().expect("the node answers").status;

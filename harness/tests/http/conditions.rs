@@ -114,7 +114,7 @@ fn parameters(operation: &Value) -> impl Iterator<Item = &Value> {
 fn target(path: &str, operation: &Value) -> String {
     let (mut path, mut query) = (path.to_string(), Vec::new());
     let is_needed = |it: &&Value| it["required"] == true || it["schema"]["x-in-example"] == true;
-    for parameter in parameters(operation).filter(is_needed) {
+    for parameter in parameters(operation).filter(|it| it["in"] != "header").filter(is_needed) {
         let name = parameter["name"].as_str().expect("it has a name");
         let value = match &parameter["schema"]["examples"][0] {
             _ if ["name", "topic", "key"].contains(&name) => NAME.into(),

@@ -42,7 +42,7 @@ pub fn routes() -> Vec<Route> {
              query string. A 409 means that the acquire has already succeeded: release the lock \
              with the `token` in the response.",
             cancel,
-        ),
+        ).keyed(),
         Route::new(
             "POST /v1/locks/{name}/renew",
             "renew_lock",

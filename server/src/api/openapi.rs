@@ -202,7 +202,7 @@ fn parameters(route: &Route, schemas: &mut SchemaGenerator) -> Vec<Value> {
             Place::Header => "header",
             Place::Query => "query",
         };
-        let required = is_required(&all, name);
+        let required = is_required(&all, name) || (route.needs_key && name == "Idempotency-Key");
         json!({ "name": name, "in": place, "required": required, "description": description, "schema": schema })
     };
     let mut parameters: Vec<Value> = fields(&all["properties"]).map(parameter).collect();
@@ -307,7 +307,7 @@ impl Operation {
         let (mut url, mut joint) = (route.path.to_string(), '?');
         // An operation that needs one of several optional parameters marks the one for its example.
         let is_shown = |it: &&Value| it["required"] == true || it["schema"]["x-in-example"] == true;
-        for param in params().filter(is_shown) {
+        for param in params().filter(is_shown).filter(|it| it["in"] != "header") {
             let (name, example) = (text(&param["name"]), text(&param["schema"]["examples"][0]));
             match param["in"] == "path" {
                 true => url = url.replace(&format!("{{{name}}}"), &example),
@@ -315,6 +315,7 @@ impl Operation {
             }
         }
         let data = body["examples"].get(0).map(|it| format!(" --json '{it}'")).unwrap_or_default();
+        let key = if route.needs_key { " -H \"Idempotency-Key: $key\"" } else { "" };
         Operation {
             id: route.id,
             tag: tag(route),
@@ -322,7 +323,7 @@ impl Operation {
             path: route.path,
             about: route.about,
             permission: route.access.verb().map(|verb| verb.slug()),
-            curl: format!("curl -X {} 'localhost:7480{url}'{data}", route.method),
+            curl: format!("curl -X {} 'localhost:7480{url}'{key}{data}", route.method),
             tables: tables.map(|(title, rows)| Table { title: title.into(), rows }).collect(),
         }
     }

@@ -46,6 +46,8 @@ pub struct Route {
     pub access: Access,
     /// Whether the audit log records its requests.
     pub is_audited: bool,
+    /// Whether it requires an `Idempotency-Key`.
+    pub needs_key: bool,
     /// What it does: a sentence, and perhaps more.
     pub about: &'static str,
     /// The operations that may follow it.
@@ -148,6 +150,7 @@ impl Route {
             id,
             access,
             is_audited: false,
+            needs_key: false,
             about,
             links: Vec::new(),
             params: P::json_schema,
@@ -164,6 +167,11 @@ impl Route {
     pub fn leads_to(mut self, ids: &[&'static str], member: Option<Member>) -> Route {
         self.links.extend(ids.iter().map(|id| (*id, member)));
         self
+    }
+
+    /// Documents its `Idempotency-Key` as required.
+    pub fn keyed(self) -> Route {
+        Route { needs_key: true, ..self }
     }
 
     /// Whether a request's path is its own.
