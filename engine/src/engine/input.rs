@@ -154,7 +154,7 @@ pub enum Input<'a> {
     LeaderHint {
         /// The group.
         group: GroupId,
-        /// Who leads it.
+        /// Its leader, if known.
         leader: Option<NodeId>,
     },
     /// Another engine of this node learned who the cluster's nodes are: its `Effects::nodes`.

@@ -37,7 +37,7 @@ pub(super) const COMMON_PART: u64 = 8;
 pub(super) struct Namespace {
     pub name: SmallBytes,
     pub policy: Policy,
-    /// Who set its budget, if it has one.
+    /// The principal that set its budget, if it has one.
     pub setter: Setter,
     pub on_full: OnFull,
     /// When that was set.

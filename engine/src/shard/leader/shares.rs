@@ -27,7 +27,7 @@ pub struct Write<'a> {
 
 #[derive(Default)]
 pub struct Shares {
-    /// What the admitted writes that are not applied yet may add, in the order of the log.
+    /// The amounts that admitted but unapplied writes may add, in the order of the log.
     unapplied: VecDeque<(Index, SharedTable, u64)>,
     tables: [Accounts; SharedTable::COUNT],
 }
@@ -46,7 +46,7 @@ struct Account {
     tally: Tally,
     /// The use of the whole table at the last step of the count.
     used_before: u64,
-    /// What was unapplied when the count began, and what the tenant has been admitted since.
+    /// The amount that was unapplied when the count began, plus the amount admitted for the tenant since.
     added: u64,
     /// Set while the tenant is at its share: the time from which it is counted again.
     refused_until: Option<Time>,
@@ -95,7 +95,7 @@ impl Shares {
     }
 }
 
-/// What a write wants of one table.
+/// The amount that a write would add to one table.
 #[derive(Clone, Copy)]
 struct Demand {
     table: SharedTable,
