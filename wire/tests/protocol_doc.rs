@@ -1,8 +1,11 @@
-//! `docs/reference/protocol.md` says what the code does: the messages' tables are written from the declarations (`make fix`), the
-//! others are read and held to the crate.
+//! The protocol pages match the code. `make docs` generates the message sections and the worked examples, and the other tables
+//! are parsed and compared with the crate.
 
-use crate::common::{hex, render};
-use wire::{Code, catalog, limits};
+mod examples;
+mod render;
+
+use crate::common::hex;
+use wire::{Code, Request, limits, request::Facts};
 
 const DOC: &str = include_str!("../../docs/reference/protocol.md");
 const VECTORS: &str = include_str!("vectors.txt");
@@ -36,12 +39,21 @@ fn hold(path: &str, must: impl FnOnce(&str) -> String) {
     }
     let differs = is.lines().zip(must.lines()).position(|(is, must)| is != must);
     let at = differs.unwrap_or_else(|| is.lines().count().min(must.lines().count()));
-    assert!(is == must, "{path} line {}: make fix writes it as it must be", at + 1);
+    assert!(is == must, "{path} line {}: make docs writes it as it must be", at + 1);
 }
 
 #[test]
 fn every_message_stands_in_the_document_as_it_is_declared() {
-    hold(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/protocol.md"), render::protocol);
+    hold(
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/protocol-messages.md"),
+        render::messages,
+    );
+    hold(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/peer-protocol.md"), render::peers);
+}
+
+#[test]
+fn the_worked_examples_match_the_codec() {
+    hold(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/protocol.md"), examples::page);
 }
 
 #[test]
@@ -72,18 +84,33 @@ fn every_message_stands_in_the_python_client_as_it_is_declared() {
 }
 
 #[test]
-fn every_message_of_the_document_is_in_the_code() {
-    let headings = DOC.lines().filter_map(|l| l.strip_prefix("### 0x"));
-    for heading in headings {
-        let (kind, name) = heading.split_once(' ').expect("a kind and a name");
-        let kind = u16::from_str_radix(kind, 16).expect("a kind is hex");
-        assert!(catalog::all().any(|m| m.kind.0 == kind && m.name == name), "{heading}");
+fn a_successor_has_the_fields_and_the_reply_of_the_kind_that_it_supersedes() {
+    for (old, new, _) in render::SUPERSEDED {
+        let name = old.message.name;
+        assert!(old.level <= new.level && old.answer == new.answer, "{name}");
+        for field in old.message.fields {
+            assert!(
+                new.message.fields.iter().any(|it| it.name == field.name),
+                "{name}.{}",
+                field.name
+            );
+        }
+    }
+}
+
+#[test]
+fn the_rules_name_every_request_with_extra_credit() {
+    let named =
+        |heading, facts: &Facts| section(heading).contains(&format!("`{}`", facts.message.name));
+    for facts in wire::catalog::all().filter_map(|message| Request::facts_of(message.kind)) {
+        assert!(!facts.gives_back || named("### Flow control", facts), "{}", facts.message.name);
+        assert!(!facts.apart || named("### Long waits", facts), "{}", facts.message.name);
     }
 }
 
 #[test]
 fn the_codes_are_the_documents() {
-    let written: Vec<_> = rows(section("## Error codes"));
+    let written: Vec<_> = rows(section("### Error codes"));
     let expected: Vec<_> = Code::ALL
         .iter()
         .map(|c| vec![c.number().to_string(), c.slug().to_string(), c.advice().to_string()])
@@ -133,7 +160,7 @@ fn the_limits_are_the_documents() {
         ("ERROR_TEXT_BYTES_MAX", limits::ERROR_TEXT_BYTES_MAX as u64),
         ("DETAIL_BYTES_MAX", limits::DETAIL_BYTES_MAX as u64),
     ];
-    let written: Vec<_> = rows(section("## Limits")).iter().map(|r| r[..2].to_vec()).collect();
+    let written: Vec<_> = rows(section("### Limits")).iter().map(|r| r[..2].to_vec()).collect();
     assert_eq!(written, expected.map(|(name, value)| vec![name.to_string(), value.to_string()]));
     let named = include_str!("../src/limits.rs").matches("pub const ").count();
     assert_eq!(named, expected.len(), "a limit is missing in this test and in the document");
@@ -144,7 +171,7 @@ fn the_limits_are_the_documents() {
 
 #[test]
 fn the_headers_fields_follow_each_other() {
-    let rows = rows(section("## Frames"));
+    let rows = rows(section("### Frames"));
     let mut at = 0;
     for row in &rows {
         assert_eq!(row[0], at.to_string(), "{}", row[2]);
@@ -163,8 +190,8 @@ fn the_headers_fields_follow_each_other() {
 }
 
 #[test]
-fn the_worked_example_is_a_golden_frame() {
-    let rows = rows(section("## A worked example"));
+fn the_annotated_frame_is_a_golden_frame() {
+    let rows = rows(section("### An annotated frame"));
     let mut bytes = Vec::new();
     for row in &rows {
         assert_eq!(row[0], bytes.len().to_string(), "{}", row[2]);

@@ -190,7 +190,7 @@ macro_rules! requests_around { ([$($before:tt)*] [$($after:tt)*]) => { requests!
             /// The cursor returned with the previous page of consumers, groups, schedules or transitions; 0 = start at the
             /// beginning. Add up a consumer's tallies across pages. A tally of 0 messages means that the leader has changed:
             /// discard the tallies before it. For priorities, a cursor above 0 counts only the messages that can be delivered now,
-            /// up to that many per priority. Release 3e211d3 ignores that.
+            /// up to that many per priority and at most 256. Release 0.2.0 ignores the cursor for priorities.
             cursor: u64 = 0,
             /// The report: 0 = the queue's `QueueState`, 1 = a `Tally` per priority, 2 = a `Tally` per consumer, 3 = a `Tally` per
             /// group, 4 = each `Schedule`, 5 = each `Transition`, 6 = the namespace's `Quota`.

@@ -96,7 +96,7 @@ messages! { REPLIES:
     }
 
     /// An [`Error`] with a machine-readable detail about the state that caused it. It is sent only on connections with protocol
-    /// version 2, and only if there is a detail.
+    /// version 2 or higher, and only if there is a detail.
     0x8e DetailedError<'a> {
         /// The error number: see [`crate::Code`].
         code: u16 = 41,

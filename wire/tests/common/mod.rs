@@ -2,8 +2,6 @@
 //! `docs/reference/protocol.md` alone: the oracle that the crate's own encoding is held to.
 #![allow(dead_code, reason = "each test binary uses its part")]
 
-pub mod render;
-
 use wire::catalog::{self, Message, Reader};
 use wire::message::{Alive, CachePut, Expect, Hello, QueuePush};
 use wire::peer::Append;
