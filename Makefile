@@ -286,21 +286,17 @@ sims: ## Run many seeds (N=200; TOPICS=1: only those with topics; the modes of s
 
 ENGINE_TESTS = SCOPE="$(SCOPE)" STATES="$(STATES)" $(CARGO) test --release -p engine --lib -- --nocapture
 model.raft = $(ENGINE_TESTS) --ignored no_state_of_a_large
-model.cache = $(ENGINE_TESTS) --ignored no_agent_of_a_larger | tee "$(TARGET)/near-caches.txt" \
+model.cache = $(ENGINE_TESTS) --ignored no_near_cache_of_a_larger | tee "$(TARGET)/near-caches.txt" \
 	$(if $(SCOPE),,&& engine/models/check "$(TARGET)" "$(TARGET)/near-caches.txt")
 
 .PHONY: model
 model: ## Visit every state of small scopes (WHAT=raft, or cache with rumur; SCOPE="2 0 1 0 slow" STATES=40000000)
 	$(call choose,raft)
 
-mutants.sim = $(SIMULATE) --mutants --count $(SEEDS) $(if $(AUTH),--auth) $(if $(SPLITS),--splits)
-mutants.raft = $(ENGINE_TESTS) planted_bugs
-mutants.cache = $(ENGINE_TESTS) planted_in_near_caches
-mutants.members = $(ENGINE_TESTS) planted_changes && $(ENGINE_TESTS) planted_in_bootstrap
-
 .PHONY: mutants
-mutants: ## Plant known bugs, and see each caught (WHAT=sim, raft, cache or members; SEEDS=10000; AUTH=1; SPLITS=1)
-	export RUSTFLAGS="--cfg tercet_mutants" CARGO_TARGET_DIR="$(TARGET)/mutants"; $(call choose,sim)
+mutants: ## Plant known bugs in a copy of the tree, and see each caught (WHAT=sim,raft: some detectors; BUGS=VoteTwice; SEEDS=10000)
+	$(call need,git)
+	$(CARGO) run -p mutants -- --dir "$(TARGET)/mutants" --seeds $(SEEDS) $(addprefix --detectors=,$(WHAT)) $(BUGS)
 
 .PHONY: chaos
 chaos: $(if $(PROGRAMS),,release) ## Real nodes under faults and load, 3 then 5 of them, 14 minutes (SEED=1; KEEP=1; TLS=1; TERCET_IO=epoll; as root)

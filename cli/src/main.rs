@@ -54,5 +54,5 @@ fn run(Args { mut common, command, .. }: Args, output: &Output) -> Done {
     }
 }
 
-/// What a command came to: its exit status, or why it failed.
+/// The result of a command: its exit status, or its failure.
 type Done = Result<ExitCode, Failure>;

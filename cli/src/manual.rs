@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 pub fn completions(shell: Shell) -> Done {
-    // Into memory first: the generator panics where it can't write.
+    // Generate into a buffer, because the generator panics on a write error.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Args::command(), "tercet", &mut script);
     io::stdout().write_all(&script)?;

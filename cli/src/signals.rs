@@ -8,19 +8,19 @@ use signal_hook::low_level::emulate_default_handler;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The signals that end a process, and can be heard before.
+/// The termination signals that this process handles.
 pub const ENDING: [i32; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
 
-/// How long the end waits for the session to be closed. The cluster ends it by itself after its time to live.
+/// The time allowed for closing the session before exit. An unclosed session expires after its TTL.
 pub const CLOSE_MAX: Duration = Duration::from_secs(2);
 
-/// A signal came that ends this process.
+/// Set once a termination signal has arrived.
 static IS_ENDING: AtomicBool = AtomicBool::new(false);
 
-/// From now on a signal that ends this process closes the client first: its place in a line is given up, and what it
-/// was granted meanwhile goes back. A second signal does not wait for that.
+/// Makes a termination signal close the client before the process exits. That cancels its waits and releases anything
+/// that was granted meanwhile. A second signal exits immediately.
 pub fn close_client(client: &Client) -> Result<(), Failure> {
-    let mut signals = Signals::new(heeded(&ENDING)?)?;
+    let mut signals = Signals::new(not_ignored(&ENDING)?)?;
     let mut open = Some(client.clone());
     std::thread::spawn(move || {
         for signal in signals.forever() {
@@ -35,8 +35,8 @@ pub fn close_client(client: &Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// If a signal is ending this process, lets it: what the calls came to meanwhile is nobody's any more.
-pub fn let_end() {
+/// Blocks forever if a signal is terminating the process, so that the results of interrupted calls are not reported.
+pub fn park_if_terminating() {
     while IS_ENDING.load(Ordering::SeqCst) {
         std::thread::park();
     }
@@ -49,9 +49,9 @@ pub fn end_by(signal: i32) -> ! {
     std::process::exit(128 + signal)
 }
 
-/// Those of the signals that this process was not told to ignore when it began, as `nohup` tells it, or a shell that
-/// puts it into the background.
-pub fn heeded(signals: &[i32]) -> Result<Vec<i32>, Failure> {
+/// Returns those of `signals` that were not ignored at startup. `nohup` and background jobs of a shell start with some
+/// ignored.
+pub fn not_ignored(signals: &[i32]) -> Result<Vec<i32>, Failure> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);

@@ -7,7 +7,7 @@ use crate::output::{Failure, Output, exit};
 use crate::probes::probe_all;
 use client::admin::Change;
 use client::survey::{Group, Growth, View, messages_lost, statuses};
-use client::words::ranges;
+use client::text::format_ranges;
 use client::{Error, Node, Placement, Probe, Transport};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -18,11 +18,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use wire::text::Readable;
 
-/// A document of a node's state is never larger, in bytes.
+/// The maximum size of a node's status document, in bytes.
 const STATUS_BYTES_MAX: u64 = 16 << 20;
-/// How long one look at what changes takes.
-const WATCH_LOOK: Duration = Duration::from_secs(60);
-/// How long it waits before it asks nodes again of which none answered.
+/// The duration of one long poll for changes.
+const WATCH_WAIT: Duration = Duration::from_secs(60);
+/// The pause before a retry when no node has answered.
 const WATCH_PAUSE: Duration = Duration::from_millis(500);
 
 pub fn status(common: &Common, status: &Status, output: &Output) -> Done {
@@ -50,22 +50,22 @@ pub fn status(common: &Common, status: &Status, output: &Output) -> Done {
     Ok(ExitCode::from(exit::of_state(view.state())))
 }
 
-/// Tells what changes, until interrupted.
+/// Prints the cluster's changes until interrupted.
 fn watch(common: &Common, output: &Output) -> Done {
     let begun = Instant::now();
     let mut watch = common.transport.watch(common.servers.clone());
     let mut lost = false;
-    // Whoever is not reached at first is named wrongly, most likely.
-    let mut changes = watch.next(WATCH_LOOK)?;
+    // The first failure is not retried, because the addresses are probably wrong.
+    let mut changes = watch.next(WATCH_WAIT)?;
     loop {
         for change in &changes {
             let after = begun.elapsed();
             let seconds = after.as_secs_f64();
             let document =
-                json!({ "after_ms": after.as_millis() as u64, "change": described(change) });
-            output.result(&document, &format!("{seconds:9.3}  {}", told(change)))?;
+                json!({ "after_ms": after.as_millis() as u64, "change": change_json(change) });
+            output.result(&document, &format!("{seconds:9.3}  {}", change_text(change)))?;
         }
-        changes = match watch.next(WATCH_LOOK) {
+        changes = match watch.next(WATCH_WAIT) {
             Ok(changes) => {
                 lost = false;
                 changes
@@ -82,8 +82,8 @@ fn watch(common: &Common, output: &Output) -> Done {
     }
 }
 
-/// A change, for scripts.
-fn described(change: &Change) -> Value {
+/// A change as JSON.
+fn change_json(change: &Change) -> Value {
     match change {
         Change::Told { node, address } => {
             json!({ "kind": "told-by", "node": node, "address": address })
@@ -106,8 +106,8 @@ fn described(change: &Change) -> Value {
     }
 }
 
-/// A change, for people.
-fn told(change: &Change) -> String {
+/// A change as text.
+fn change_text(change: &Change) -> String {
     let by = |leader: u32| match leader {
         0 => String::from("no leader"),
         leader => format!("leader {leader}"),
@@ -201,7 +201,7 @@ fn table(
         let seen = view.node(node.id);
         let between = ms(seen.and_then(|seen| seen.round_trip_us));
         let phi = show_phi(seen.and_then(|seen| seen.phi));
-        let leads = ranges(&led_by(node.id, view));
+        let leads = format_ranges(&led_by(node.id, view));
         let (id, address, engines) = (node.id, &node.address, node.engines);
         let _ = writeln!(
             out,
@@ -221,9 +221,9 @@ fn table(
         }
     }
     out.push_str(&anonymous_clients(&statuses));
-    out.push_str(&table::troubles(view, output));
+    out.push_str(&table::problems(view, output));
     out.push_str(&table::notices(view, &Growth::new(&statuses), output));
-    out.push_str(&page_troubles(view, probes, output));
+    out.push_str(&page_problems(view, probes, output));
     if status.shards {
         for group in view.groups.iter().skip(1) {
             let leader = group.leader.map_or(String::from("-"), |leader| leader.to_string());
@@ -266,7 +266,7 @@ fn security_mode(status: &Value) -> &str {
 }
 
 /// A line for each shard that can't read a page of messages, and for each that has lost messages.
-fn page_troubles(view: &View, probes: &[Result<Probe, Error>], output: &Output) -> String {
+fn page_problems(view: &View, probes: &[Result<Probe, Error>], output: &Output) -> String {
     let lacking = view.groups(Group::lacks_pages).into_iter().map(|group| {
         (group, String::from("its leader can't read a page of messages, and no other replica has sent it. Start every replica, and read the leader's log"))
     });

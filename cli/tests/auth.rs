@@ -1,6 +1,6 @@
 //! `tercet auth`, `tercet provision scraper` and `tercet status --http`, against a TLS server that stores only a policy.
 
-use crate::init::{said, tool};
+use crate::init::{printed, tool};
 use crate::rotation::Dir;
 use crate::tool::{code, json};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -135,7 +135,7 @@ fn a_created_token_is_printed_once_and_identifies_its_principal() {
     let created = cluster.admin("auth token create app --expires 1h");
     let string = String::from_utf8(created.stdout.clone()).unwrap();
     let token = client::ConnectionString::parse(&string).unwrap().token().unwrap().to_owned();
-    assert_eq!(said(&created).matches(&token).count(), 1);
+    assert_eq!(printed(&created).matches(&token).count(), 1);
     let app = |line: &str| cluster.command(&string, line).output().unwrap();
     let who = json(&app("auth whoami --json"));
     assert!(who["principal"] == "app" && who["permissions"][1]["verb"] == "queue:push", "{who}");
@@ -143,11 +143,11 @@ fn a_created_token_is_printed_once_and_identifies_its_principal() {
     let denied = app("auth can app lock:use b/1 --json");
     assert_eq!((code(&denied), &json(&denied)["allowed"]), (1, &false.into()));
     for line in ["auth token list", "auth principal show app --json", "auth principal list"] {
-        let text = said(&cluster.admin(line));
+        let text = printed(&cluster.admin(line));
         assert!(text.contains("app") && !text.contains(&token), "{text}");
     }
     let mistaken = cluster.admin(&format!("auth token revoke {token}"));
-    assert!(code(&mistaken) == 2 && !said(&mistaken).contains(&token));
+    assert!(code(&mistaken) == 2 && !printed(&mistaken).contains(&token));
     let listed = json(&cluster.admin("auth token list app --json"));
     assert!(listed["expires_unix_ms"].is_u64());
     let revoke = format!("auth token revoke {}", listed["id"].as_str().unwrap());

@@ -1,6 +1,6 @@
 //! The install scripts that call `tercet init`: a new install is secure, and an existing one keeps its mode.
 
-use crate::init::{mode, said};
+use crate::init::{mode, printed};
 use crate::rotation::Dir;
 use crate::tool::code;
 use std::fs;
@@ -82,7 +82,7 @@ fn kubernetes_gets_a_secret_when_it_is_new_or_when_security_is_asked_for() {
         ("optional", "pods secret", "open", "open", false, true),
         ("required", "pods secret", "", "required", false, false),
     ] {
-        let text = said(&install(before, existing, security));
+        let text = printed(&install(before, existing, security));
         let is_default = mode == "open" && security.is_empty();
         assert!(text.contains(&format!("_SECURITY={mode} ")), "{text}");
         assert_eq!(text.contains("TERCET_SECURITY="), !is_default, "{text}");

@@ -1,7 +1,7 @@
 //! `tercet cluster backup --encrypt-to` and `--verify --identity`.
 
 use crate::fake::{Fake, refuse};
-use crate::init::{mode, said};
+use crate::init::{mode, printed};
 use crate::rotation::{Dir, OURS};
 use crate::tool::{code, json, run};
 use age::secrecy::ExposeSecret;
@@ -32,8 +32,8 @@ fn an_encrypted_backup_is_verified_with_any_of_its_keys_and_with_no_other() {
     for name in ["a", "b"] {
         assert_eq!(json(&verify(&["--identity", &dir.path(name)]))["bytes"], taken["bytes"]);
     }
-    assert!(said(&verify(&["--identity", &dir.path("c")])).contains("cannot decrypt"));
-    assert!(said(&verify(&[])).contains("is encrypted. Pass its key as --identity"));
+    assert!(printed(&verify(&["--identity", &dir.path("c")])).contains("cannot decrypt"));
+    assert!(printed(&verify(&[])).contains("is encrypted. Pass its key as --identity"));
     let bytes = fs::read(&file).unwrap();
     fs::write(&file, &bytes[..bytes.len() - 1]).unwrap();
     assert_eq!(code(&verify(&["--identity", &dir.path("a")])), 1);
@@ -50,7 +50,7 @@ fn an_encrypted_stream_decrypts_to_a_plain_backup() {
     key(&dir, "key");
     let refused =
         run(&fake, &["cluster", "backup", "--verify", &file, "--identity", &dir.path("key")]);
-    assert!(code(&refused) == 1 && said(&refused).contains("not encrypted"), "{refused:?}");
+    assert!(code(&refused) == 1 && printed(&refused).contains("not encrypted"), "{refused:?}");
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn a_secret_key_as_recipient_is_refused_and_not_repeated() {
     let secret = Identity::generate().to_string();
     let secret = secret.expose_secret();
     let refused = run(&fake, &["cluster", "backup", &dir.path("out"), "--encrypt-to", secret]);
-    assert!(code(&refused) == 2 && !said(&refused).contains(secret), "{refused:?}");
+    assert!(code(&refused) == 2 && !printed(&refused).contains(secret), "{refused:?}");
     assert!(dir.names().is_empty());
 }
 

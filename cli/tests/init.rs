@@ -16,7 +16,7 @@ pub fn tool(dir: &Dir, args: &[&str]) -> Command {
 }
 
 /// Both outputs of a command.
-pub fn said(output: &Output) -> String {
+pub fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into()
 }
 
@@ -46,7 +46,7 @@ fn consistent(dir: &Dir) -> ConnectionString {
 fn init_writes_three_files_and_prints_the_next_steps_without_the_token() {
     let dir = Dir::new("init");
     let done = run(&dir, &["init", "--servers", "a,b:7401"]);
-    let (text, admin) = (said(&done), consistent(&dir));
+    let (text, admin) = (printed(&done), consistent(&dir));
     assert_eq!(admin.addresses(), ["a:7400", "b:7401"]);
     assert_eq!(dir.names(), ["admin.tercet", "ca.pem", "node-secret.pem"]);
     assert_eq!(Vec::from_iter(dir.names().iter().map(|it| mode(&dir, it))), [0o600, 0o644, 0o600]);
@@ -61,7 +61,7 @@ fn init_writes_nothing_if_any_of_its_files_exists() {
         let dir = Dir::new("init-exists");
         fs::write(dir.path(name), "mine").unwrap();
         let refused = run(&dir, &["init"]);
-        assert!(code(&refused) == 1 && said(&refused).contains(name), "{refused:?}");
+        assert!(code(&refused) == 1 && printed(&refused).contains(name), "{refused:?}");
         assert_eq!((dir.names(), read(&dir, name)), (vec![name.into()], "mine".into()));
     }
 }
@@ -107,7 +107,7 @@ fn a_lost_admin_token_is_replaced_under_the_same_ca() {
     fs::remove_file(dir.path("admin.tercet")).unwrap();
     let mut reset = tool(&dir, &["init", "--reset-admin"]);
     let refused = reset.env("TERCET_SERVERS", "@admin.tercet").output().unwrap();
-    assert!(code(&refused) == 2 && said(&refused).contains("--servers HOST"), "{refused:?}");
+    assert!(code(&refused) == 2 && printed(&refused).contains("--servers HOST"), "{refused:?}");
     assert_eq!(code(&reset.args(["--servers", "b"]).output().unwrap()), 0);
     assert_eq!(consistent(&dir).fingerprints(), first.fingerprints());
 }

@@ -48,8 +48,8 @@ fn a_malformed_server_is_refused_with_its_source() {
     let fake = Fake::new(1, 1);
     let list = format!("{},http://a:1", fake.addresses()[0]);
     let refused = tercet(&fake, &["status"]).env("TERCET_SERVERS", &list).output().unwrap();
-    let said = String::from_utf8_lossy(&refused.stderr);
-    assert!(said.contains("TERCET_SERVERS") && said.contains("is a URL"), "{said}");
+    let printed = String::from_utf8_lossy(&refused.stderr);
+    assert!(printed.contains("TERCET_SERVERS") && printed.contains("is a URL"), "{printed}");
     assert_eq!(code(&refused), 2);
     assert!(matches!(client::Client::connect([list]), Err(client::Error::Invalid { .. })));
 }
@@ -76,8 +76,8 @@ fn an_argument_that_is_cut_says_so() {
     ] {
         let ran =
             run(&fake, &[&["lock", "run", "l", "--ttl", "1m"], options, &["--", "true"]].concat());
-        let said = String::from_utf8_lossy(&ran.stderr);
-        assert!(said.contains(says) && said.is_empty() == says.is_empty(), "{said}");
+        let printed = String::from_utf8_lossy(&ran.stderr);
+        assert!(printed.contains(says) && printed.is_empty() == says.is_empty(), "{printed}");
     }
 }
 
@@ -86,8 +86,8 @@ fn a_name_is_one_line_of_readable_text_in_results_and_errors() {
     let (fake, name) = (Fake::new(1, 1), "größe\x1b[31m\nb");
     for command in [["cache", "get"], ["cache", "del"], ["queue", "pop"], ["lock", "acquire"]] {
         let ended = run(&fake, &[&command[..], &[name]].concat());
-        let said = String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap();
-        assert!(said.contains(r"größe\x1b[31m\nb") && !said.contains('\x1b'), "{said}");
+        let printed = String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap();
+        assert!(printed.contains(r"größe\x1b[31m\nb") && !printed.contains('\x1b'), "{printed}");
     }
 }
 
@@ -95,8 +95,9 @@ fn a_name_is_one_line_of_readable_text_in_results_and_errors() {
 fn the_suggested_release_works_when_pasted() {
     let fake = Fake::new(1, 1);
     for name in ["monthly report", "it's $HOME; exit 9", "-n", "a\nb"] {
-        let said = String::from_utf8(run(&fake, &["lock", "acquire", "--", name]).stdout).unwrap();
-        let (_, arguments) = said.trim_end().split_once("release it with: tercet").unwrap();
+        let printed =
+            String::from_utf8(run(&fake, &["lock", "acquire", "--", name]).stdout).unwrap();
+        let (_, arguments) = printed.trim_end().split_once("release it with: tercet").unwrap();
         let script = format!("\"$0\" --json{arguments}");
         let mut shell = Command::new("bash");
         shell.args(["-c", &script, env!("CARGO_BIN_EXE_tercet")]);

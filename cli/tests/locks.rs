@@ -1,4 +1,4 @@
-//! `tercet lock ls`, `show`, `why` and `graph`: what is said of locks.
+//! The output of `tercet lock ls`, `show`, `why` and `graph`.
 
 use crate::fake::Fake;
 use crate::fake::locks::party;
@@ -7,7 +7,7 @@ use std::process::Output;
 use std::sync::Arc;
 
 /// Two transactions wait for each other, a third one waits behind them, and one holds a lock that nobody wants.
-fn caught() -> Arc<Fake> {
+fn deadlocked() -> Arc<Fake> {
     let fake = Fake::new(1, 4);
     let mut memory = fake.memory.lock().unwrap();
     let [first, second, third] = [0xa, 0xb, 0xc];
@@ -26,7 +26,7 @@ fn text(output: &Output) -> String {
 
 #[test]
 fn locks_are_listed_with_who_holds_them_and_how_many_wait() {
-    let fake = caught();
+    let fake = deadlocked();
     let all = text(&run(&fake, &["lock", "ls"]));
     assert_eq!(all.lines().count(), 4, "{all}");
     assert!(all.contains("000000000000000a  a  web-3 4711"), "{all}");
@@ -43,7 +43,7 @@ fn locks_are_listed_with_who_holds_them_and_how_many_wait() {
 
 #[test]
 fn a_lock_is_shown_and_a_free_one_has_its_own_exit_status() {
-    let fake = caught();
+    let fake = deadlocked();
     let shown = text(&run(&fake, &["lock", "show", "a"]));
     let lines: Vec<&str> = shown.lines().collect();
     assert_eq!(lines[0], "a is held");
@@ -57,8 +57,8 @@ fn a_lock_is_shown_and_a_free_one_has_its_own_exit_status() {
 }
 
 #[test]
-fn a_wait_is_followed_until_it_comes_back() {
-    let fake = caught();
+fn a_chain_of_waits_is_followed_to_its_cycle() {
+    let fake = deadlocked();
     let why = text(&run(&fake, &["lock", "why", "a"]));
     assert!(why.contains("a is held, with 2 waiters, the first waiting for 1.5s"), "{why}");
     assert!(why.contains("which waits for b, for 1.5s"), "{why}");
@@ -67,7 +67,7 @@ fn a_wait_is_followed_until_it_comes_back() {
         "{why}"
     );
     let why = json(&run(&fake, &["lock", "why", "c", "--json"]));
-    // The holder of c waits by another transaction: its client may be caught.
+    // The holder of c waits in another transaction of its session, so its client may be deadlocked.
     assert_eq!(why["waits"][0]["same_transaction"], false);
     assert_eq!(why["circles"][0].as_array().unwrap().len(), 2);
     assert_eq!(why["locks"].as_array().unwrap().len(), 3);
@@ -76,7 +76,7 @@ fn a_wait_is_followed_until_it_comes_back() {
 
 #[test]
 fn the_graph_is_text_a_document_graphviz_or_a_picture() {
-    let fake = caught();
+    let fake = deadlocked();
     let plain = text(&run(&fake, &["lock", "graph"]));
     assert!(plain.contains("3 waiter(s) on 2 lock(s)"), "{plain}");
     assert_eq!(plain.matches("in a deadlock cycle").count(), 2, "{plain}");

@@ -1,4 +1,4 @@
-//! `tercet cluster backup --keep --every`, against a small cluster that speaks the real wire.
+//! `tercet cluster backup --keep --every`, against a fake cluster that speaks the real protocol.
 
 use crate::fake::{Act, Fake, refuse};
 use crate::tool::{code, json, run, tercet};
@@ -10,10 +10,10 @@ use std::time::SystemTime;
 use wire::Code;
 use wire::message::BackupBegin;
 
-/// How the backups of the fake's cluster begin.
+/// The file name prefix of the fake cluster's backups.
 pub const OURS: &str = "tercet-07070707070707070707070707070707";
 
-/// A directory of the test's own.
+/// A temporary directory for one test.
 pub struct Dir(pub PathBuf);
 
 impl Dir {
@@ -29,7 +29,7 @@ impl Dir {
         self.0.join(name).to_str().unwrap().into()
     }
 
-    /// Puts a file there that was written long ago.
+    /// Creates a file with a very old modification time.
     pub fn plant(&self, name: &str) {
         File::create(self.0.join(name)).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
     }
@@ -53,7 +53,7 @@ impl Drop for Dir {
     }
 }
 
-/// A schedule that runs, and ends with the test.
+/// A running periodic backup, which is killed on drop.
 struct Schedule(Child);
 
 impl Schedule {
@@ -143,6 +143,6 @@ fn a_schedule_that_is_started_again_waits_until_the_next_backup_is_due() {
     let (fake, dir) = (Fake::new(3, 2), Dir::new("again"));
     assert_eq!(code(&run(&fake, &dir.backup(&["--keep", "1"]))), 0);
     let mut schedule = Schedule::start(&fake, &dir.backup(&["--keep", "1", "--every", "1h"]));
-    let said = lines(schedule.0.stderr.take()).next().unwrap();
-    assert!(said.starts_with("the next backup is due in 3"), "{said}");
+    let printed = lines(schedule.0.stderr.take()).next().unwrap();
+    assert!(printed.starts_with("the next backup is due in 3"), "{printed}");
 }

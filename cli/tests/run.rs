@@ -1,4 +1,4 @@
-//! `tercet lock run` with real commands: what runs under a lock is gone before the lock can be granted again.
+//! `tercet lock run` with real commands: every process under a lock has exited before the lock can be granted again.
 
 use crate::fake::{Act, Fake, refuse};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
@@ -13,14 +13,14 @@ use wire::message::{Heartbeat, LockAcquireFor, LockRelease, LockWatch};
 /// The time to live of the tests' sessions.
 const TTL: Duration = Duration::from_secs(3);
 
-/// A directory of a test's own, where a command says what it does.
-struct Place(PathBuf);
+/// A temporary directory in which the test's command records its progress.
+struct TestDir(PathBuf);
 
-impl Place {
-    fn new(test: &str) -> Place {
+impl TestDir {
+    fn new(test: &str) -> TestDir {
         let path = std::env::temp_dir().join(format!("tercet-run-{test}-{}", std::process::id()));
         std::fs::create_dir_all(&path).unwrap();
-        Place(path)
+        TestDir(path)
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -41,25 +41,25 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for TestDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
-/// `tercet lock run` of a shell's script, which finds itself in the place.
-fn lock_run(fake: &Fake, place: &Place, options: &[&str], script: &str) -> Command {
+/// Builds a `tercet lock run` of a shell script that runs in the test's directory.
+fn lock_run(fake: &Fake, dir: &TestDir, options: &[&str], script: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tercet"));
     command.args(["lock", "run", "demo"]).args(options);
     if !options.contains(&"--ttl") {
         command.args(["--ttl", "3s"]);
     }
-    under(command, fake, place, script)
+    under(command, fake, dir, script)
 }
 
-fn under(mut command: Command, fake: &Fake, place: &Place, script: &str) -> Command {
+fn under(mut command: Command, fake: &Fake, dir: &TestDir, script: &str) -> Command {
     unignore_signals();
-    command.args(["--", "sh", "-c", script]).current_dir(&place.0);
+    command.args(["--", "sh", "-c", script]).current_dir(&dir.0);
     command.env("TERCET_SERVERS", fake.addresses().join(","));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
     command
@@ -80,7 +80,7 @@ pub fn unignore_signals() {
     });
 }
 
-/// Nothing else is heard of the cluster. Says when the last sign of life was taken.
+/// Makes the cluster stop responding. Returns a time after which it accepts no heartbeat.
 fn cut_off(fake: &Fake) -> SystemTime {
     fake.rule(|_| Act::Swallow);
     SystemTime::now()
@@ -114,8 +114,8 @@ fn send(pid: Pid, signal: Signal) {
     kill_process(pid, signal).unwrap();
 }
 
-fn pid(place: &Place, file: &str) -> Pid {
-    Pid::from_raw(place.text(file).trim().parse().unwrap()).unwrap()
+fn pid(dir: &TestDir, file: &str) -> Pid {
+    Pid::from_raw(dir.text(file).trim().parse().unwrap()).unwrap()
 }
 
 /// Whether a process runs; one that has ended and was not reaped does not.
@@ -133,44 +133,44 @@ const STUBBORN: &str = "trap '' TERM
     write zero";
 const WRITERS: [&str; 4] = ["zero", "one", "two", "three"];
 
-fn all_write(place: &Place) {
-    eventually("all write", || WRITERS.iter().all(|file| place.lines(file) > 0));
+fn all_write(dir: &TestDir) {
+    eventually("all write", || WRITERS.iter().all(|file| dir.lines(file) > 0));
 }
 
-/// Nothing was written later than this.
-fn written_by(place: &Place, limit: SystemTime) {
+/// Asserts that no process wrote after `limit`.
+fn written_by(dir: &TestDir, limit: SystemTime) {
     std::thread::sleep(Duration::from_millis(100));
     for file in WRITERS {
-        let written = place.written(file);
+        let written = dir.written(file);
         let late = written.duration_since(limit).unwrap_or_default();
         assert!(late.is_zero(), "{file} wrote {late:?} after the lock may have been free");
     }
 }
 
 #[test]
-fn what_ignores_its_end_is_gone_before_a_lock_that_is_cut_off_is_free() {
-    let (fake, place) = (Fake::new(1, 1), Place::new("cut"));
-    let child = lock_run(&fake, &place, &["--grace", "1s", "--json"], STUBBORN).spawn().unwrap();
-    all_write(&place);
+fn processes_that_ignore_sigterm_are_killed_before_an_unrenewed_lock_expires() {
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("cut"));
+    let child = lock_run(&fake, &dir, &["--grace", "1s", "--json"], STUBBORN).spawn().unwrap();
+    all_write(&dir);
     let cut = cut_off(&fake);
     let ended = output(child);
     assert_eq!(ended.status.code(), Some(124));
-    written_by(&place, cut + TTL);
-    let told: serde_json::Value = serde_json::from_slice(&ended.stderr).unwrap();
-    assert_eq!((&told["lost"], &told["exit"]), (&true.into(), &124.into()), "{told}");
-    assert!(told["why"].as_str().unwrap().contains("confirmed"), "{told}");
+    written_by(&dir, cut + TTL);
+    let reported: serde_json::Value = serde_json::from_slice(&ended.stderr).unwrap();
+    assert_eq!((&reported["lost"], &reported["exit"]), (&true.into(), &124.into()), "{reported}");
+    assert!(reported["why"].as_str().unwrap().contains("confirmed"), "{reported}");
 }
 
 #[test]
 fn a_command_has_its_grace_before_the_lock_is_free() {
-    let (fake, place) = (Fake::new(1, 1), Place::new("grace"));
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("grace"));
     let script =
         "trap 'sleep 0.5; date > cleaned; exit 3' TERM; echo up > up; while :; do sleep 0.02; done";
-    let child = lock_run(&fake, &place, &["--grace", "900ms"], script).spawn().unwrap();
-    eventually("it runs", || place.lines("up") == 1);
+    let child = lock_run(&fake, &dir, &["--grace", "900ms"], script).spawn().unwrap();
+    eventually("it runs", || dir.lines("up") == 1);
     let cut = cut_off(&fake);
     assert_eq!(output(child).status.code(), Some(124));
-    assert!(place.written("cleaned") < cut + TTL, "it cleaned up while the lock was held");
+    assert!(dir.written("cleaned") < cut + TTL, "it cleaned up while the lock was held");
 }
 
 #[test]
@@ -178,60 +178,60 @@ fn a_command_is_ended_at_once_when_somebody_takes_its_lock_away() {
     let script =
         "trap 'sleep 0.3; date > cleaned; exit 3' TERM; echo up > up; while :; do sleep 0.02; done";
     for (how, cleans) in [("term", true), ("kill", false)] {
-        let (fake, place) = (Fake::new(1, 1), Place::new(how));
-        // A time to live in which nothing ends by itself.
+        let (fake, dir) = (Fake::new(1, 1), TestDir::new(how));
+        // The TTL is so long that nothing expires during the test.
         let options = ["--ttl", "10m", "--grace", "3m", "--on-lost", how, "--json"];
-        let child = lock_run(&fake, &place, &options, script).spawn().unwrap();
-        eventually("it runs", || place.lines("up") == 1);
+        let child = lock_run(&fake, &dir, &options, script).spawn().unwrap();
+        eventually("it runs", || dir.lines("up") == 1);
         eventually("it wants to be told", || !fake.seen(LockWatch::KIND).is_empty());
         fake.take_locks();
         let ended = output(child);
         assert_eq!(ended.status.code(), Some(124), "{ended:?}");
-        assert_eq!(place.file("cleaned").exists(), cleans, "{how}");
-        // The shell says that its `sleep` was ended, too.
-        let said = String::from_utf8(ended.stderr).unwrap();
-        let told: serde_json::Value = serde_json::from_str(said.lines().last().unwrap()).unwrap();
-        assert_eq!(told["lost"], true, "{told}");
-        assert!(told["why"].as_str().unwrap().contains("taken"), "{told}");
+        assert_eq!(dir.file("cleaned").exists(), cleans, "{how}");
+        // The shell also reports its killed `sleep`, so parse only the last line.
+        let printed = String::from_utf8(ended.stderr).unwrap();
+        let reported: serde_json::Value =
+            serde_json::from_str(printed.lines().last().unwrap()).unwrap();
+        assert_eq!(reported["lost"], true, "{reported}");
+        assert!(reported["why"].as_str().unwrap().contains("taken"), "{reported}");
     }
 }
 
 #[test]
-fn what_runs_under_a_wrapper_that_stands_still_is_gone_in_time() {
-    let (fake, place) = (Fake::new(1, 1), Place::new("stopped"));
-    let child = lock_run(&fake, &place, &["--json"], STUBBORN).spawn().unwrap();
-    all_write(&place);
+fn a_command_ends_in_time_when_the_tool_is_stopped() {
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("stopped"));
+    let child = lock_run(&fake, &dir, &["--json"], STUBBORN).spawn().unwrap();
+    all_write(&dir);
     send(Pid::from_child(&child), Signal::STOP);
     let stopped = SystemTime::now();
     std::thread::sleep(TTL + Duration::from_millis(300));
-    written_by(&place, stopped + TTL);
+    written_by(&dir, stopped + TTL);
     send(Pid::from_child(&child), Signal::CONT);
     let ended = output(child);
     assert_eq!(ended.status.code(), Some(124));
-    let told: serde_json::Value = serde_json::from_slice(&ended.stderr).unwrap();
-    assert_eq!(told["lost"], true, "{told}");
+    let reported: serde_json::Value = serde_json::from_slice(&ended.stderr).unwrap();
+    assert_eq!(reported["lost"], true, "{reported}");
 }
 
 #[test]
-fn what_runs_under_a_wrapper_that_is_killed_is_gone_in_time() {
-    let (fake, place) = (Fake::new(1, 1), Place::new("killed"));
-    let mut child = lock_run(&fake, &place, &[], STUBBORN).spawn().unwrap();
-    all_write(&place);
+fn a_command_ends_in_time_when_the_tool_is_killed() {
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("killed"));
+    let mut child = lock_run(&fake, &dir, &[], STUBBORN).spawn().unwrap();
+    all_write(&dir);
     child.kill().unwrap();
     let killed = SystemTime::now();
     child.wait().unwrap();
     std::thread::sleep(TTL + Duration::from_millis(100));
-    written_by(&place, killed + TTL);
-    assert!(["one.pid", "two.pid", "three.pid"].iter().all(|file| !runs(pid(&place, file))));
+    written_by(&dir, killed + TTL);
+    assert!(["one.pid", "two.pid", "three.pid"].iter().all(|file| !runs(pid(&dir, file))));
 }
 
 #[test]
-fn what_loses_its_keeper_is_killed() {
-    let (fake, place) = (Fake::new(1, 1), Place::new("keeper"));
-    let child =
-        lock_run(&fake, &place, &[], "echo $PPID > keeper; exec sleep 600").spawn().unwrap();
-    eventually("it runs", || place.lines("keeper") == 1);
-    send(pid(&place, "keeper"), Signal::KILL);
+fn a_command_is_killed_when_its_supervisor_dies() {
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("keeper"));
+    let child = lock_run(&fake, &dir, &[], "echo $PPID > keeper; exec sleep 600").spawn().unwrap();
+    eventually("it runs", || dir.lines("keeper") == 1);
+    send(pid(&dir, "keeper"), Signal::KILL);
     let ended = output(child);
     assert_eq!(ended.status.code(), Some(124), "{ended:?}");
     assert_eq!(fake.seen(LockRelease::KIND).len(), 1, "and then the lock is released");
@@ -239,10 +239,10 @@ fn what_loses_its_keeper_is_killed() {
 
 #[test]
 fn what_a_command_leaves_running_is_ended_before_the_release() {
-    let (fake, place) = (Fake::new(1, 1), Place::new("left"));
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("left"));
     let script = "setsid sh -c 'echo $$ > left; sleep 600' & while [ ! -s left ]; do sleep 0.01; done; exit 5";
     let left = Arc::new(Mutex::new(None));
-    let (at, file) = (Arc::clone(&left), place.file("left"));
+    let (at, file) = (Arc::clone(&left), dir.file("left"));
     fake.rule(move |seen| {
         if seen.kind == LockRelease::KIND {
             let pid = std::fs::read_to_string(&file).unwrap().trim().parse().unwrap();
@@ -250,7 +250,7 @@ fn what_a_command_leaves_running_is_ended_before_the_release() {
         }
         Act::Serve
     });
-    let ended = output(lock_run(&fake, &place, &["--linger", "100ms"], script).spawn().unwrap());
+    let ended = output(lock_run(&fake, &dir, &["--linger", "100ms"], script).spawn().unwrap());
     assert_eq!(ended.status.code(), Some(5));
     assert_eq!(*left.lock().unwrap(), Some(false), "it is gone when the lock is released");
     assert!(String::from_utf8_lossy(&ended.stderr).contains("--linger"), "{ended:?}");
@@ -258,9 +258,9 @@ fn what_a_command_leaves_running_is_ended_before_the_release() {
 
 #[test]
 fn a_process_substitution_finishes_under_the_lock() {
-    let (fake, place) = (Fake::new(1, 1), Place::new("substitution"));
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("substitution"));
     let lines = Arc::new(Mutex::new(None));
-    let (at, file) = (Arc::clone(&lines), place.file("copy"));
+    let (at, file) = (Arc::clone(&lines), dir.file("copy"));
     fake.rule(move |seen| {
         if seen.kind == LockRelease::KIND {
             *at.lock().unwrap() = std::fs::read_to_string(&file).ok().map(|it| it.lines().count());
@@ -268,28 +268,32 @@ fn a_process_substitution_finishes_under_the_lock() {
         Act::Serve
     });
     let script = "exec bash -c 'seq 1000 > >(sleep 0.5; cat > copy)'";
-    let ended = output(lock_run(&fake, &place, &["--ttl", "1m"], script).spawn().unwrap());
+    let ended = output(lock_run(&fake, &dir, &["--ttl", "1m"], script).spawn().unwrap());
     assert_eq!((ended.status.code(), &ended.stderr[..]), (Some(0), &b""[..]));
     assert_eq!(*lines.lock().unwrap(), Some(1_000), "all is written when the lock is released");
 }
 
 #[test]
 fn a_signal_does_not_wait_for_what_a_command_leaves_running() {
-    let (fake, place) = (Fake::new(1, 1), Place::new("linger"));
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("linger"));
     let options = ["--ttl", "1m", "--linger", "10m", "--grace", "10ms", "--json"];
     let script = "trap '' TERM; sleep 600 & echo $$ > command";
-    let child = lock_run(&fake, &place, &options, script).spawn().unwrap();
-    eventually("the command ends", || place.lines("command") == 1 && !runs(pid(&place, "command")));
+    let child = lock_run(&fake, &dir, &options, script).spawn().unwrap();
+    eventually("the command ends", || dir.lines("command") == 1 && !runs(pid(&dir, "command")));
     send(Pid::from_child(&child), Signal::TERM);
-    let told: serde_json::Value = serde_json::from_slice(&output(child).stderr).unwrap();
-    assert_eq!((&told["leftovers_ended"], &told["exit"]), (&true.into(), &0.into()), "{told}");
+    let reported: serde_json::Value = serde_json::from_slice(&output(child).stderr).unwrap();
+    assert_eq!(
+        (&reported["leftovers_ended"], &reported["exit"]),
+        (&true.into(), &0.into()),
+        "{reported}"
+    );
 }
 
 #[test]
 fn a_standby_waits_on_after_an_outage_that_ends_its_session() {
-    let (fake, place) = (Fake::new(1, 1), Place::new("standby"));
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("standby"));
     fake.rule(|seen| if seen.kind == LockAcquireFor::KIND { Act::Swallow } else { Act::Serve });
-    let child = lock_run(&fake, &place, &[], "exit 6").spawn().unwrap();
+    let child = lock_run(&fake, &dir, &[], "exit 6").spawn().unwrap();
     eventually("it waits", || !fake.seen(LockAcquireFor::KIND).is_empty());
     cut_off(&fake);
     std::thread::sleep(TTL + Duration::from_millis(300));
@@ -301,56 +305,55 @@ fn a_standby_waits_on_after_an_outage_that_ends_its_session() {
 
 #[test]
 fn a_lock_that_was_taken_away_meanwhile_is_no_success() {
-    let (fake, place) = (Fake::new(1, 1), Place::new("taken"));
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("taken"));
     let script = "echo up > up; while [ ! -e go ]; do sleep 0.01; done";
-    let child = lock_run(&fake, &place, &["--json"], script).spawn().unwrap();
-    eventually("it runs", || place.lines("up") == 1);
+    let child = lock_run(&fake, &dir, &["--json"], script).spawn().unwrap();
+    eventually("it runs", || dir.lines("up") == 1);
     fake.once(LockRelease::KIND, refuse(wire::Code::NotHolder));
-    File::create(place.file("go")).unwrap();
+    File::create(dir.file("go")).unwrap();
     let ended = output(child);
     assert_eq!(ended.status.code(), Some(124), "{ended:?}");
-    let told: serde_json::Value = serde_json::from_slice(&ended.stderr).unwrap();
-    assert_eq!((&told["lost"], &told["status"]), (&true.into(), &0.into()), "{told}");
+    let reported: serde_json::Value = serde_json::from_slice(&ended.stderr).unwrap();
+    assert_eq!((&reported["lost"], &reported["status"]), (&true.into(), &0.into()), "{reported}");
 }
 
 #[test]
 fn a_document_says_how_a_command_ended() {
-    let (fake, place) = (Fake::new(1, 1), Place::new("document"));
-    let told = |script: &str| -> (Option<i32>, serde_json::Value) {
-        let ended = output(lock_run(&fake, &place, &["--json"], script).spawn().unwrap());
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("document"));
+    let reported = |script: &str| -> (Option<i32>, serde_json::Value) {
+        let ended = output(lock_run(&fake, &dir, &["--json"], script).spawn().unwrap());
         (ended.status.code(), serde_json::from_slice(&ended.stderr).unwrap())
     };
-    let (code, document) = told("exit 7");
+    let (code, document) = reported("exit 7");
     assert_eq!((code, &document["status"], &document["lost"]), (Some(7), &7.into(), &false.into()));
-    let (code, document) = told("kill -USR1 $$");
+    let (code, document) = reported("kill -USR1 $$");
     assert_eq!((code, &document["signal"]), (Some(128 + 10), &10.into()), "{document}");
 }
 
 #[test]
-fn what_was_started_with_nohup_outlives_its_terminal() {
-    let (fake, place) = (Fake::new(1, 1), Place::new("nohup"));
+fn a_command_under_nohup_outlives_its_terminal() {
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("nohup"));
     let mut command = Command::new("nohup");
     command.args([env!("CARGO_BIN_EXE_tercet"), "lock", "run", "demo"]);
     let script =
         "kill -HUP $$ $PPID; echo alive > alive; echo > up; while [ ! -e go ]; do sleep 0.01; done";
-    let child = under(command, &fake, &place, script).spawn().unwrap();
-    eventually("it lives on", || place.lines("up") == 1);
+    let child = under(command, &fake, &dir, script).spawn().unwrap();
+    eventually("it lives on", || dir.lines("up") == 1);
     send(Pid::from_child(&child), Signal::HUP);
-    File::create(place.file("go")).unwrap();
+    File::create(dir.file("go")).unwrap();
     assert_eq!(output(child).status.code(), Some(0));
-    assert_eq!(place.text("alive"), "alive\n");
+    assert_eq!(dir.text("alive"), "alive\n");
 }
 
-/// Counts the interrupts that it gets, until it is told to go.
-/// It never sleeps, so that no two of them become one.
+/// A script that counts SIGINTs until the file `go` exists. It never sleeps, so that two signals do not coalesce.
 const COUNTER: &str = "trap 'echo x >> got' INT; echo $$ > up; while [ ! -e go ]; do :; done";
 
-/// Ends what counts, and says how many interrupts it got.
-fn interrupts(place: &Place) -> usize {
-    eventually("it got one", || place.lines("got") > 0);
+/// Stops the [`COUNTER`] script, and returns its count.
+fn interrupts(dir: &TestDir) -> usize {
+    eventually("it got one", || dir.lines("got") > 0);
     std::thread::sleep(Duration::from_millis(200));
-    File::create(place.file("go")).unwrap();
-    place.lines("got")
+    File::create(dir.file("go")).unwrap();
+    dir.lines("got")
 }
 
 /// A pseudo-terminal: its keyboard, and the path that a process opens.
@@ -367,7 +370,7 @@ fn terminal() -> (File, PathBuf) {
 fn job_control_does_not_keep_a_command_running_without_its_lock() {
     // Ctrl-Z, `kill -STOP %1` and `kill -9 %1`.
     for (round, signal) in [None, Some(Signal::STOP), Some(Signal::KILL)].into_iter().enumerate() {
-        let (fake, place) = (Fake::new(1, 1), Place::new(&format!("job-{round}")));
+        let (fake, dir) = (Fake::new(1, 1), TestDir::new(&format!("job-{round}")));
         let (mut keys, path) = terminal();
         let side = || File::options().read(true).write(true).open(&path).unwrap();
         // A shell with job control gives the tool a process group and the terminal, and stays when that stops.
@@ -375,10 +378,10 @@ fn job_control_does_not_keep_a_command_running_without_its_lock() {
         let mut command = Command::new("setsid");
         command.args(["--ctty", "--wait", "bash", "-c", shell, "bash"]);
         command.args([env!("CARGO_BIN_EXE_tercet"), "lock", "run", "demo", "--ttl", "3s"]);
-        let mut command = under(command, &fake, &place, STUBBORN);
+        let mut command = under(command, &fake, &dir, STUBBORN);
         let mut child = command.stdin(side()).stdout(side()).stderr(side()).spawn().unwrap();
-        all_write(&place);
-        let tool = pid(&place, "tool");
+        all_write(&dir);
+        let tool = pid(&dir, "tool");
         match signal {
             None => keys.write_all(b"\x1a").unwrap(),
             Some(signal) => kill_process_group(tool, signal).unwrap(),
@@ -386,10 +389,10 @@ fn job_control_does_not_keep_a_command_running_without_its_lock() {
         let stopped = SystemTime::now();
         // The third has a session of its own, and none of these signals reaches it.
         let all = ["one.pid", "two.pid", "three.pid"];
-        eventually("all are gone", || all.iter().all(|file| !runs(pid(&place, file))));
-        written_by(&place, stopped + TTL);
+        eventually("all are gone", || all.iter().all(|file| !runs(pid(&dir, file))));
+        written_by(&dir, stopped + TTL);
         let _killed = kill_process_group(tool, Signal::KILL);
-        std::fs::remove_file(place.file("tool")).unwrap();
+        std::fs::remove_file(dir.file("tool")).unwrap();
         status(&mut child);
     }
 }
@@ -398,21 +401,21 @@ fn job_control_does_not_keep_a_command_running_without_its_lock() {
 fn an_interrupt_reaches_a_command_in_a_terminal_once() {
     let (mut keys, path) = terminal();
     let side = || File::options().read(true).write(true).open(&path).unwrap();
-    // Ctrl-C, while the standard input is the terminal and while it is not; and another process.
+    // Three cases: Ctrl-C with and without the terminal as standard input, and SIGINT from another process.
     for (round, from) in ["<&0", "</dev/null", "<&0"].into_iter().enumerate() {
-        let (fake, place) = (Fake::new(1, 1), Place::new(&format!("terminal-{round}")));
+        let (fake, dir) = (Fake::new(1, 1), TestDir::new(&format!("terminal-{round}")));
         let mut command = Command::new("setsid");
         let script = format!("echo $$ > tool; exec \"$@\" {from}");
         command.args(["--ctty", "--wait", "sh", "-c", &script, "sh"]);
         command.args([env!("CARGO_BIN_EXE_tercet"), "lock", "run", "demo"]);
-        let mut command = under(command, &fake, &place, COUNTER);
+        let mut command = under(command, &fake, &dir, COUNTER);
         let mut child = command.stdin(side()).stdout(side()).stderr(side()).spawn().unwrap();
-        eventually("it runs", || place.lines("up") == 1);
+        eventually("it runs", || dir.lines("up") == 1);
         match round {
-            2 => send(pid(&place, "tool"), Signal::INT),
+            2 => send(pid(&dir, "tool"), Signal::INT),
             _ => keys.write_all(b"\x03").unwrap(),
         }
-        assert_eq!(interrupts(&place), 1, "round {round}");
+        assert_eq!(interrupts(&dir), 1, "round {round}");
         assert_eq!(status(&mut child).code(), Some(0));
     }
 }
@@ -420,38 +423,38 @@ fn an_interrupt_reaches_a_command_in_a_terminal_once() {
 #[test]
 fn an_interrupt_to_the_tool_or_its_group_reaches_the_command_once() {
     for to_group in [false, true] {
-        let (fake, place) = (Fake::new(1, 1), Place::new(&format!("interrupt-{to_group}")));
+        let (fake, dir) = (Fake::new(1, 1), TestDir::new(&format!("interrupt-{to_group}")));
         let mut command = Command::new("setsid");
         command.args(["--wait", "sh", "-c", "echo $$ > tool; exec \"$@\"", "sh"]);
         command.args([env!("CARGO_BIN_EXE_tercet"), "lock", "run", "demo"]);
-        let mut child = under(command, &fake, &place, COUNTER).spawn().unwrap();
-        eventually("it runs", || place.lines("up") == 1);
-        let tool = pid(&place, "tool");
+        let mut child = under(command, &fake, &dir, COUNTER).spawn().unwrap();
+        eventually("it runs", || dir.lines("up") == 1);
+        let tool = pid(&dir, "tool");
         match to_group {
             true => kill_process_group(tool, Signal::INT).unwrap(),
             false => send(tool, Signal::INT),
         }
-        assert_eq!(interrupts(&place), 1, "to its group: {to_group}");
+        assert_eq!(interrupts(&dir), 1, "to its group: {to_group}");
         assert_eq!(status(&mut child).code(), Some(0));
     }
 }
 
 #[test]
 fn a_signal_reaches_what_the_command_began() {
-    let (fake, place) = (Fake::new(1, 1), Place::new("all"));
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("all"));
     // The shell waits for its child and passes nothing on.
     let script = "trap : TERM; sh -c 'trap \"echo x > got; exit\" TERM; echo > up; while :; do sleep 0.01; done'; exit 4";
-    let child = lock_run(&fake, &place, &[], script).spawn().unwrap();
-    eventually("it runs", || place.lines("up") == 1);
+    let child = lock_run(&fake, &dir, &[], script).spawn().unwrap();
+    eventually("it runs", || dir.lines("up") == 1);
     send(Pid::from_child(&child), Signal::TERM);
     assert_eq!(output(child).status.code(), Some(4));
-    assert_eq!(place.text("got"), "x\n");
+    assert_eq!(dir.text("got"), "x\n");
 }
 
 #[test]
 fn a_lock_that_is_confirmed_is_held_for_as_long_as_the_command_runs() {
-    let (fake, place) = (Fake::new(1, 1), Place::new("long"));
-    let child = lock_run(&fake, &place, &[], "sleep 5; exit 6").spawn().unwrap();
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("long"));
+    let child = lock_run(&fake, &dir, &[], "sleep 5; exit 6").spawn().unwrap();
     assert_eq!(output(child).status.code(), Some(6));
     assert!(fake.seen(Heartbeat::KIND).len() > 5);
 }

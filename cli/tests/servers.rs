@@ -1,7 +1,7 @@
 //! `--servers` and `TERCET_SERVERS`: files, and keeping tokens out of output and child processes.
 
 use crate::fake::{Act, Fake, refuse};
-use crate::init::{said, tool};
+use crate::init::{printed, tool};
 use crate::rotation::Dir;
 use crate::tool::{code, run};
 use std::fs;
@@ -19,7 +19,7 @@ fn a_token_on_the_command_line_is_refused_and_not_repeated() {
         [&["-s", &string, "status"][..], &["cache", "get", "k", &joined], &["init", &joined]]
     {
         let refused = tool(&dir, args).output().unwrap();
-        let text = said(&refused);
+        let text = printed(&refused);
         assert!(text.contains("@FILE") && text.contains("TERCET_SERVERS"), "{text}");
         assert!(code(&refused) == 2 && !text.contains(TOKEN), "{text}");
     }
@@ -34,7 +34,7 @@ fn help_and_errors_do_not_show_the_variable() {
         [(&["--help"][..], 0), (&["lock", "run", "-h"], 0), (&["status"], 2), (&["nothing"], 2)]
     {
         let ended = tool(&dir, args).env("TERCET_SERVERS", &malformed).output().unwrap();
-        assert!(code(&ended) == status && !said(&ended).contains(TOKEN), "{ended:?}");
+        assert!(code(&ended) == status && !printed(&ended).contains(TOKEN), "{ended:?}");
     }
 }
 
@@ -55,7 +55,7 @@ fn every_command_reads_its_servers_from_a_file() {
         assert_eq!(code(&ended), 0, "{line}: {ended:?}");
     }
     let mixed = tool(&dir, &["-s", "@servers", "-s", "127.0.0.1:1", "status"]).output().unwrap();
-    assert!(code(&mixed) == 2 && said(&mixed).contains("the only --servers"), "{mixed:?}");
+    assert!(code(&mixed) == 2 && printed(&mixed).contains("the only --servers"), "{mixed:?}");
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn a_missing_file_stops_only_commands_that_need_a_cluster() {
     let dir = Dir::new("servers-missing");
     let run = |args: &[&str]| tool(&dir, args).env("TERCET_SERVERS", "@gone").output().unwrap();
     let refused = run(&["status"]);
-    assert!(code(&refused) == 2 && said(&refused).contains("cannot read gone"), "{refused:?}");
+    assert!(code(&refused) == 2 && printed(&refused).contains("cannot read gone"), "{refused:?}");
     assert_eq!(code(&run(&["completions", "bash"])), 0);
 }
 
@@ -74,7 +74,7 @@ fn a_child_command_does_not_receive_the_content_of_the_file() {
     fs::write(dir.path("servers"), address).unwrap();
     let mut command = tool(&dir, &["-s", "@servers", "lock", "run", "l", "--", "/usr/bin/env"]);
     // The supervisor is this tool too, and must not read the variable's file.
-    let text = said(&command.env("TERCET_SERVERS", "@gone").output().unwrap());
+    let text = printed(&command.env("TERCET_SERVERS", "@gone").output().unwrap());
     assert!(text.contains("TERCET_SERVERS=@gone") && !text.contains(address), "{text}");
 }
 
@@ -86,6 +86,6 @@ fn a_caller_that_may_not_read_the_status_is_told_so_instead_of_an_outage() {
         [&["status"][..], &["cluster", "status"], &["top", "--once"], &["cache", "stats"]]
     {
         let refused = run(&fake, command);
-        assert!(code(&refused) == 1 && said(&refused).contains("not-allowed"), "{refused:?}");
+        assert!(code(&refused) == 1 && printed(&refused).contains("not-allowed"), "{refused:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! The tool `tercet` as a process, against a small cluster that speaks the real wire.
+//! The tool `tercet` as a process, against a fake cluster that speaks the real protocol.
 
 use crate::fake::{Act, Fake, refuse};
 use rustix::process::Signal;
@@ -13,7 +13,7 @@ use wire::message::{
     QueuePop, SessionClose, SessionOpen,
 };
 
-/// The tool. It heeds signals even where whoever runs the tests was told to ignore them, as by `nohup`.
+/// Builds a `tercet` command with default signal handling, even if the tests run under `nohup`.
 pub fn tercet(fake: &Fake, args: &[&str]) -> Command {
     let mut command = Command::new("env");
     command.args(["--default-signal=HUP,INT,QUIT,TERM", env!("CARGO_BIN_EXE_tercet")]);
@@ -112,7 +112,7 @@ fn a_message_whose_reader_has_gone_is_not_acknowledged() {
         assert_eq!(code(&pop.args(json).stdout(full).output().unwrap()), 7);
         assert!(fake.seen(QueueAck::KIND).is_empty());
     }
-    // Without --ack its numbers are lost with it: it goes back, too.
+    // Without --ack the message is returned too, because nobody has read its ID and delivery number.
     assert_eq!(code(&run(&fake, &["queue", "push", "q", "three"])), 0);
     let closed = fake.seen(SessionClose::KIND).len();
     let popped = tercet(&fake, &["queue", "pop", "q"]).stdout(closed_pipe()).output().unwrap();
@@ -147,7 +147,7 @@ fn a_result_that_nobody_could_read_is_no_success() {
 }
 
 #[test]
-fn a_signal_takes_a_waiting_call_out_of_its_line() {
+fn a_signal_takes_a_waiting_call_out_of_its_wait_queue() {
     crate::run::unignore_signals();
     let waits: [(&[&str], _); 2] = [
         (&["lock", "acquire", "l", "--wait", "10m", "--ttl", "10m"], LockAcquireFor::KIND),
@@ -183,7 +183,7 @@ fn a_second_signal_does_not_wait_for_a_cluster_that_is_silent() {
 }
 
 #[test]
-fn what_is_told_to_ignore_the_end_of_a_terminal_ignores_it() {
+fn an_inherited_ignored_sighup_stays_ignored() {
     let fake = Fake::new(1, 1);
     fake.rule(|s| if s.kind == LockAcquireFor::KIND { Act::Swallow } else { Act::Serve });
     let mut command = Command::new("nohup");
@@ -193,7 +193,7 @@ fn what_is_told_to_ignore_the_end_of_a_terminal_ignores_it() {
     let mut child = command.stdin(nowhere()).stdout(nowhere()).stderr(nowhere()).spawn().unwrap();
     eventually("it waits", || !fake.seen(LockAcquireFor::KIND).is_empty());
     send(&child, Signal::HUP);
-    // The next signal ends it, so the first did not.
+    // SIGTERM terminates the process, which shows that it survived the first signal.
     send(&child, Signal::TERM);
     assert_eq!(ended_by(&mut child), Some(Signal::TERM.as_raw()));
 }
@@ -314,7 +314,7 @@ fn status_over_http_stops_connecting_at_the_deadline() {
 }
 
 #[test]
-fn a_group_without_a_majority_is_not_shown_as_led_and_the_cluster_s_own_group_stops_changes() {
+fn a_shard_without_a_majority_shows_no_leader_and_such_a_meta_shard_blocks_changes() {
     let fake = Fake::new(3, 3);
     fake.memory.lock().unwrap().nodes.mute.extend([0, 2]);
     fake.stop(2, 1);
@@ -339,7 +339,7 @@ fn a_group_without_a_majority_is_not_shown_as_led_and_the_cluster_s_own_group_st
 }
 
 #[test]
-fn a_backup_is_taken_checked_and_told_for_scripts() {
+fn a_backup_is_taken_verified_and_reported_as_json() {
     let fake = Fake::new(3, 2);
     let file = std::env::temp_dir().join(format!("tercet-tool-backup-{}", std::process::id()));
     let path = file.to_str().unwrap();
@@ -348,10 +348,10 @@ fn a_backup_is_taken_checked_and_told_for_scripts() {
     let text = String::from_utf8_lossy(&taken.stdout).into_owned();
     assert!(text.contains("contains 2 shards of cluster 0707"), "{text}");
     assert!(taken.stderr.is_empty(), "no bar where nobody looks");
-    let told = json(&run(&fake, &["cluster", "backup", path, "--json"]));
-    assert_eq!((&told["shards"], &told["groups"]), (&2.into(), &3.into()));
+    let reported = json(&run(&fake, &["cluster", "backup", path, "--json"]));
+    assert_eq!((&reported["shards"], &reported["groups"]), (&2.into(), &3.into()));
     let checked = json(&run(&fake, &["cluster", "backup", "--verify", path, "--json"]));
-    assert_eq!(checked["bytes"], told["bytes"]);
+    assert_eq!(checked["bytes"], reported["bytes"]);
     let mut bytes = std::fs::read(&file).unwrap();
     bytes.pop();
     std::fs::write(&file, bytes).unwrap();
@@ -367,7 +367,7 @@ fn a_backup_is_taken_checked_and_told_for_scripts() {
     assert!(!file.exists());
 }
 
-/// Three nodes of a cluster, and a fourth that is none of it yet.
+/// A cluster of three nodes, and a fourth node that has not joined.
 fn three_of_four() -> std::sync::Arc<Fake> {
     let fake = Fake::new(4, 3);
     let mut memory = fake.memory.lock().unwrap();
@@ -402,7 +402,7 @@ fn a_node_is_added_then_removed_and_both_are_waited_for() {
 }
 
 #[test]
-fn what_does_not_end_in_time_says_so() {
+fn an_unfinished_change_is_reported_at_its_timeout() {
     let fake = three_of_four();
     let fourth = fake.addresses()[3].clone();
     let late = run(&fake, &["cluster", "add-node", &fourth, "--timeout", "100ms"]);

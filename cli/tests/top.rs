@@ -41,7 +41,7 @@ fn the_terminal_is_given_back_after_q_and_after_a_signal() {
     }
 }
 
-/// It fails if the tool ends before.
+/// Reads the terminal's output up to `end`. Panics if the tool exits first.
 fn read_until(terminal: &mut File, end: &str) -> String {
     let mut shown = String::new();
     while !shown.ends_with(end) {

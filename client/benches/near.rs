@@ -1,7 +1,7 @@
-//! What a hit in a near cache costs, in a few seconds and without a cluster:
+//! Measures near-cache hits, in a few seconds and without a cluster:
 //! `cargo bench -p client --no-default-features --features edge --bench near`
 //!
-//! Each figure is the best of several rounds, since others may run on the machine.
+//! Each figure is the best of several rounds, since other processes may share the host.
 
 use client::cache::EntryTable;
 use client::core::Moment;
@@ -9,28 +9,28 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 use wire::message::CacheNews;
 
-/// Lines of which there are copies, each with so many bytes. A thread reads them in turn.
-const LINES: usize = 1024;
+/// The number of cached keys, which a thread reads in rotation.
+const KEYS: usize = 1024;
 const VALUE_BYTES: usize = 100;
 const LEASE_MS: u32 = 3_600_000;
 
 const ROUNDS: u32 = 20;
 const ROUND: Duration = Duration::from_millis(30);
-/// Hits between two looks at the clock.
+/// The number of hits between two clock reads.
 const BATCH: usize = 4096;
 const TIMED: usize = 2_000_000;
 
 fn main() {
-    let keys: Vec<Vec<u8>> = (0..LINES).map(|n| format!("config/{n:04}").into_bytes()).collect();
-    let shelf = filled(&keys);
-    println!("hits in a near cache, {LINES} lines of {VALUE_BYTES} bytes");
+    let keys: Vec<Vec<u8>> = (0..KEYS).map(|n| format!("config/{n:04}").into_bytes()).collect();
+    let table = filled(&keys);
+    println!("hits in a near cache, {KEYS} lines of {VALUE_BYTES} bytes");
     let all = [&keys[..]];
-    print("1 thread, one line", rate(&shelf, &[&keys[..1]]));
-    print("1 thread, all lines", rate(&shelf, &all));
-    let (left, right) = keys.split_at(LINES / 2);
-    print("2 threads, each its own lines", rate(&shelf, &[left, right]));
-    print("2 threads, one line", rate(&shelf, &[&keys[..1], &keys[..1]]));
-    let (clock, hit) = (timed(|_| {}), timed(|n| look(&shelf, &keys[n % LINES])));
+    print("1 thread, one line", rate(&table, &[&keys[..1]]));
+    print("1 thread, all lines", rate(&table, &all));
+    let (left, right) = keys.split_at(KEYS / 2);
+    print("2 threads, each its own lines", rate(&table, &[left, right]));
+    print("2 threads, one line", rate(&table, &[&keys[..1], &keys[..1]]));
+    let (clock, hit) = (timed(|_| {}), timed(|n| read_cached(&table, &keys[n % KEYS])));
     let [half, most, nearly_all] = hit;
     println!("  a hit takes {half} ns in the median, p99 {most} ns, p99.9 {nearly_all} ns");
     println!("  ({} ns of each are what it takes to time it)", clock[0]);
@@ -40,34 +40,34 @@ fn print(what: &str, rate: f64) {
     println!("  {what:<30} {:>6.1} million a second", rate / 1e6);
 }
 
-/// Copies of all lines.
+/// Returns a table in which all keys are cached.
 fn filled(keys: &[Vec<u8>]) -> EntryTable {
-    let (shelf, now) = (EntryTable::new([1; 16], 64 << 20), Moment::now());
-    shelf.with(|copies| {
-        let news = CacheNews { tenure: 1, lease_ms: LEASE_MS, last: 0, keys: b"" };
-        copies.on_invalidations(now, (0, 1, now), &news).expect("it names no keys");
+    let (table, now) = (EntryTable::new([1; 16], 64 << 20), Moment::now());
+    table.with(|entries| {
+        let invalidations = CacheNews { tenure: 1, lease_ms: LEASE_MS, last: 0, keys: b"" };
+        entries.on_invalidations(now, (0, 1, now), &invalidations).expect("it names no keys");
         for key in keys {
-            let (fill, _) = copies.begin_fill(now, 0, key);
-            copies.on_filled(fill, 1, u64::MAX, vec![7; VALUE_BYTES].into());
+            let (fill, _) = entries.begin_fill(now, 0, key);
+            entries.on_filled(fill, 1, u64::MAX, vec![7; VALUE_BYTES].into());
         }
     });
-    shelf
+    table
 }
 
 #[inline]
-fn look(shelf: &EntryTable, key: &[u8]) {
-    let line = shelf.get(key);
-    assert!(black_box(&line).is_some(), "there is a copy of each line");
+fn read_cached(table: &EntryTable, key: &[u8]) {
+    let entry = table.get(key);
+    assert!(black_box(&entry).is_some(), "every key is cached");
 }
 
-/// Hits a second, of threads that read these lines.
-fn rate(shelf: &EntryTable, threads: &[&[Vec<u8>]]) -> f64 {
+/// Returns the total hits per second, with one thread for each list of keys.
+fn rate(table: &EntryTable, threads: &[&[Vec<u8>]]) -> f64 {
     let round = || {
         std::thread::scope(|scope| {
             let reads = |keys: &[Vec<u8>]| {
                 let (begun, mut hits) = (Instant::now(), 0);
                 while begun.elapsed() < ROUND {
-                    keys.iter().cycle().take(BATCH).for_each(|key| look(shelf, key));
+                    keys.iter().cycle().take(BATCH).for_each(|key| read_cached(table, key));
                     hits += BATCH;
                 }
                 hits as f64 / begun.elapsed().as_secs_f64()
@@ -80,7 +80,7 @@ fn rate(shelf: &EntryTable, threads: &[&[Vec<u8>]]) -> f64 {
     (0..ROUNDS).map(|_| round()).fold(0.0, f64::max)
 }
 
-/// What something takes, in nanoseconds: the median, and what 99 and 99.9 of a hundred take at most.
+/// Returns the p50, p99 and p99.9 latency of `run`, in nanoseconds.
 fn timed(run: impl Fn(usize)) -> [u64; 3] {
     let mut took: Vec<u64> = (0..TIMED)
         .map(|n| {

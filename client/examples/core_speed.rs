@@ -1,7 +1,7 @@
-//! What one call costs in the core, without a socket: `cargo run --release -p client --example core_speed`.
+//! Measures one call in the core, without a socket: `cargo run --release -p client --example core_speed`.
 //!
-//! One session keeps a number of puts under way on one connection. Each is answered at once by hand, so the figure is
-//! that of [`Core::submit`], of encoding the frame with its checksum, and of [`Core::on_frame`].
+//! One session keeps several puts in flight on one connection. Each gets a canned reply at once, so the figure covers
+//! [`Core::submit`], encoding the frame with its checksum, and [`Core::on_frame`].
 
 use client::core::{
     Caller, Core, Event, LinkId, Moment, Outcome, Reply, SessionId, SessionKey, Settings,
@@ -18,23 +18,23 @@ use wire::{Call, HEADER_BYTES, Header};
 
 const VALUE: [u8; 128] = [7; 128];
 
-/// A put of a line out of a table, or a session's end.
+/// A put of a static key, or the closing of a session.
 #[derive(Clone, Copy)]
 enum Put {
-    Line(&'static [u8]),
+    Entry(&'static [u8]),
     Close(SessionId),
 }
 
 impl ShardRequest for Put {
     fn facts(&self) -> &'static Facts {
         match self {
-            Put::Line(_) => CachePut::FACTS,
+            Put::Entry(_) => CachePut::FACTS,
             Put::Close(_) => SessionClose::FACTS,
         }
     }
     fn name(&self) -> &[u8] {
         match self {
-            Put::Line(key) => key,
+            Put::Entry(key) => key,
             Put::Close(_) => &[],
         }
     }
@@ -47,7 +47,7 @@ impl ShardRequest for Put {
     }
     fn encode(&self, call: Call, out: &mut Vec<u8>) {
         match self {
-            Put::Line(key) => {
+            Put::Entry(key) => {
                 let (version, ttl_ms, expect) = (0, 0, Expect::Any);
                 CachePut { call, version, ttl_ms, expect, key, value: &VALUE }.encode(out);
             }
@@ -98,7 +98,7 @@ fn connected() -> (Core<Put>, LinkId) {
     (core, link)
 }
 
-/// Answers all that was sent.
+/// Answers every frame that the core has sent.
 fn answer(core: &mut Core<Put>, now: Moment, link: LinkId, sent: &mut Vec<u8>, done: &[u8]) {
     sent.clear();
     while let Some(dirty) = core.next_to_send() {
@@ -151,7 +151,7 @@ fn main() {
                 core.submit(
                     now,
                     Submission {
-                        ask: Put::Line(b"bench/line-0000001"),
+                        ask: Put::Entry(b"bench/line-0000001"),
                         session: SessionKey(0),
                         shard: Some(0),
                         limit: Duration::from_secs(5),

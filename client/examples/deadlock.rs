@@ -1,7 +1,7 @@
-//! Two transfers that lock the same accounts in opposite order: `cargo run -p client --example deadlock`, with a node at
-//! 127.0.0.1:7400 or where `TERCET_SERVERS` says.
+//! Two transfers that lock the same accounts in opposite order: `cargo run -p client --example deadlock`, with a node
+//! at 127.0.0.1:7400 or at `TERCET_SERVERS`.
 //!
-//! They would wait for each other for ever. The cluster refuses the younger one, which lets go and begins anew.
+//! They deadlock. The cluster refuses the younger transaction, which releases its lock and retries.
 
 use client::{Client, Code, Error};
 use std::sync::Barrier;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const WAIT: Duration = Duration::from_secs(60);
 
-/// Locks both accounts. `between` is called while it has the first one only.
+/// Locks both accounts, and calls `between` while only the first is locked.
 fn transfer(client: &Client, [from, to]: [&str; 2], between: impl FnOnce()) -> Result<(), Error> {
     let transaction = client.transaction();
     let _from = transaction.lock(from).wait(WAIT).acquire().wait()?;

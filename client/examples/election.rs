@@ -1,16 +1,16 @@
-//! One of several processes leads, and all know which: `cargo run -p client --example election -- 10.0.0.1:80` on each
-//! machine, with a node at 127.0.0.1:7400. Without an address it tells who leads, and who comes next.
+//! Leader election: run `cargo run -p client --example election -- 10.0.0.1:80` on each host, with a node at
+//! 127.0.0.1:7400. Without an address, the program prints the current leader and each later one.
 
 use client::{Client, Error, LockGuard};
 use std::time::Duration;
 use std::{env, iter, thread};
 
-/// Who holds this lock leads.
+/// The lock whose holder is the leader.
 pub const OFFICE: &str = "leader/{billing}";
 
-/// Waits until this process leads. It leads as long as the guard is valid, and resigns by releasing it.
+/// Waits until this process is the leader. It leads while the guard is valid, and resigns by releasing it.
 ///
-/// Others find it at `address`, which has at most 50 bytes and no blank.
+/// `address` is published to observers. It must have at most 50 bytes and no spaces.
 pub fn campaign(client: &Client, address: &str) -> Result<LockGuard, Error> {
     loop {
         let office = client.lock(OFFICE).note(address).acquire_within(Duration::MAX).wait()?;
@@ -22,16 +22,16 @@ pub fn campaign(client: &Client, address: &str) -> Result<LockGuard, Error> {
     }
 }
 
-/// Where the leader is. None: nobody leads now.
+/// Returns the leader's address, or `None` if there is no leader.
 pub fn leader(client: &Client) -> Result<Option<String>, Error> {
     let office = client.locks().show(OFFICE).wait()?;
     let Some(leader) = office.held.first() else { return Ok(None) };
-    // Its client wrote the machine and the process before the address.
+    // The note has the host name and the process id before the address.
     let note = String::from_utf8_lossy(&leader.note);
     Ok(note.rsplit(' ').next().map(String::from))
 }
 
-/// Who leads now, and then who does after each election. It waits for those, and the cluster tells of them.
+/// Returns a blocking iterator over the current leader and the winner of each later election.
 pub fn observe(
     client: &Client,
 ) -> Result<impl Iterator<Item = Result<Option<String>, Error>>, Error> {
@@ -56,7 +56,7 @@ fn main() -> Result<(), Error> {
     let office = campaign(&client, &address)?;
     println!("{address} leads under fence {}", office.fence());
     for round in 0..60 {
-        // Nothing is written for a leader that was replaced. It hears of that here, and ends.
+        // A deposed leader's write is refused, which ends this process.
         client.cache().put("round/{billing}", round.to_string()).under(&office).wait()?;
         thread::sleep(Duration::from_secs(1));
     }

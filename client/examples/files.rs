@@ -1,9 +1,9 @@
-//! A file that many read and one changes, over several machines: `cargo run -p client --example files -- rates.txt`, with a
+//! A file with many readers or one writer, across hosts: `cargo run -p client --example files -- rates.txt`, with a
 //! node at 127.0.0.1:7400.
 //!
-//! A program may sleep past the end of its lock, and write then. So the file knows the highest fence that came to it, and
-//! refuses who comes with a lower one to write. That takes a *door*: another file beside it, which has the fence. The file system
-//! locks it for the moment of a single step, and unlocks it when a program is killed there.
+//! A process may pause beyond the end of its lock and then write. So a companion file records the highest fencing token
+//! seen, and a write with a lower token is refused. The companion file is locked with `flock` for each single step, and
+//! the operating system unlocks it if the process is killed.
 
 use client::Client;
 use rustix::fs::{FlockOperation, flock};
@@ -18,7 +18,7 @@ pub fn read(client: &Client, path: &Path) -> Result<String, Box<dyn Error>> {
     let guard = client.lock(lock_of(path)).shared().acquire().wait()?;
     enter(path, guard.fence())?;
     let text = fs::read_to_string(path)?;
-    // What is held now was held all the while.
+    // If the lock is still held, it was held during the whole read.
     guard.lost().map_or(Ok(text), |lost| Err(lost.into()))
 }
 
@@ -29,15 +29,15 @@ pub fn change(
     change: impl FnOnce(String) -> String,
 ) -> Result<(), Box<dyn Error>> {
     let guard = client.lock(lock_of(path)).acquire().wait()?;
-    // From here on nobody writes who held the lock before.
+    // Fence off all earlier holders of the lock.
     enter(path, guard.fence())?;
     let text = change(fs::read_to_string(path)?);
     Ok(write(path, guard.fence(), &text)?)
 }
 
-/// Replaces the file, unless somebody came to it with a higher fence. A crash leaves the old text or the new one.
+/// Replaces the file, unless a higher fencing token has been recorded. A crash leaves either the old or the new text.
 pub fn write(path: &Path, fence: u64, text: &str) -> io::Result<()> {
-    let (_door, highest) = enter(path, fence)?;
+    let (_fence_file, highest) = enter(path, fence)?;
     if fence < highest {
         let why = format!("fence {fence} comes too late: {highest} was here");
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
@@ -49,20 +49,21 @@ pub fn write(path: &Path, fence: u64, text: &str) -> io::Result<()> {
     fs::rename(new, path)
 }
 
-/// Goes through the door of a file, alone until it is dropped. Gives the highest fence that came there, this one included.
+/// Locks the companion file until the result is dropped, and records `fence`. Returns the highest token seen, including
+/// this one.
 fn enter(path: &Path, fence: u64) -> io::Result<(File, u64)> {
-    let mut door = File::options();
-    door.read(true).write(true).create(true).truncate(false);
-    let door = door.open(beside(path, ".fence"))?;
-    flock(&door, FlockOperation::LockExclusive)?;
+    let mut fence_file = File::options();
+    fence_file.read(true).write(true).create(true).truncate(false);
+    let fence_file = fence_file.open(beside(path, ".fence"))?;
+    flock(&fence_file, FlockOperation::LockExclusive)?;
     let mut highest = [0; 8];
-    if door.metadata()?.len() > 0 {
-        door.read_exact_at(&mut highest, 0)?;
+    if fence_file.metadata()?.len() > 0 {
+        fence_file.read_exact_at(&mut highest, 0)?;
     }
     let highest = fence.max(u64::from_be_bytes(highest));
-    door.write_all_at(&highest.to_be_bytes(), 0)?;
-    door.sync_data()?;
-    Ok((door, highest))
+    fence_file.write_all_at(&highest.to_be_bytes(), 0)?;
+    fence_file.sync_data()?;
+    Ok((fence_file, highest))
 }
 
 fn beside(path: &Path, end: &str) -> PathBuf {
@@ -71,7 +72,7 @@ fn beside(path: &Path, end: &str) -> PathBuf {
     name.into()
 }
 
-/// The file has the same path on all machines.
+/// Returns the lock's name. The file must have the same path on all hosts.
 fn lock_of(path: &Path) -> &[u8] {
     path.as_os_str().as_encoded_bytes()
 }

@@ -1,21 +1,22 @@
-//! A count-down latch: who waits goes on once each part of some work is done. `cargo run -p client --example latch` waits, and
-//! `cargo run -p client --example latch -- eu` says that a part is done, with a node at 127.0.0.1:7400.
+//! A countdown latch: waiters continue once every part of a job is done. `cargo run -p client --example latch` waits,
+//! and `cargo run -p client --example latch -- eu` marks a part as done, with a node at 127.0.0.1:7400.
 //!
-//! The parts that are done stand by their names in the value of a lock. So it does no harm to count one down twice, and
-//! what was counted outlives whoever did it.
+//! A lock's value stores the names of the finished parts. Counting a part down twice is therefore harmless, and
+//! progress survives crashes.
 
 use client::{Client, Error};
 use std::env;
 use std::time::Duration;
 
-/// The lock that keeps the latch. A latch opens once: give each run of the work one of its own. By its tag one shard is watched, and not all.
+/// The lock that stores the latch. A latch opens once, so use a new name for each run. Its `{tag}` limits the watch to
+/// one shard.
 pub const LATCH: &str = "import/{2026-12-22}";
-/// The parts. Their names have at most 256 bytes together, with a blank between two.
+/// The parts of the job. Their names, separated by spaces, must fit in 256 bytes.
 pub const PARTS: [&str; 3] = ["asia", "eu", "us"];
-/// Longer than a dead process holds the lock.
+/// The wait for the lock, which is longer than a crashed process can hold it.
 const WAIT: Duration = Duration::from_secs(60);
 
-/// Says that a part is done. After an error, say it again.
+/// Marks a part as done. Retry after an error.
 pub fn count_down(client: &Client, part: &str) -> Result<(), Error> {
     let guard = client.lock(LATCH).wait(WAIT).acquire().wait()?;
     let value = guard.value().wait()?;
@@ -24,7 +25,7 @@ pub fn count_down(client: &Client, part: &str) -> Result<(), Error> {
     if !done.contains(&part) {
         done.push(part);
     }
-    // Wakes whoever waits. They read under the lock, and so after the release.
+    // Wake the waiters. They read under the lock, so they see the value that the release stores.
     client.cache().put(LATCH, []).ttl(WAIT).under(&guard).wait()?;
     guard.release_with(done.join(" ")).wait()
 }

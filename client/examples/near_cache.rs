@@ -1,7 +1,7 @@
-//! Prices in memory, by a near cache and by a map that is invalidated by hand: `cargo run -p client --example near_cache`, with a node at
-//! 127.0.0.1:7400.
+//! Compares a near cache with a map that a watch invalidates: `cargo run -p client --example near_cache`, with a node
+//! at 127.0.0.1:7400.
 //!
-//! It changes a price a thousand times, and counts how often each of them shows the old one after that.
+//! The program changes a price 1,000 times, and counts how often each of them then returns the old price.
 
 use client::cache::Change;
 use client::{Cache, Client, Entry, Error};
@@ -9,46 +9,46 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
-/// The line that changes.
+/// The key that changes.
 pub const TEA: &str = "price/tea";
 
-/// A map in front of the cache. Somebody has to tell it what changed.
+/// A local map in front of the cache, which the application must invalidate.
 pub struct ByHand {
     cache: Cache,
-    copies: Mutex<HashMap<Vec<u8>, Entry>>,
+    entries: Mutex<HashMap<Vec<u8>, Entry>>,
 }
 
 impl ByHand {
-    /// An empty one.
+    /// Creates an empty map.
     pub fn new(client: &Client) -> ByHand {
-        ByHand { cache: client.cache(), copies: Mutex::default() }
+        ByHand { cache: client.cache(), entries: Mutex::default() }
     }
 
-    /// Reads a line: from the map, if it is there.
+    /// Reads a key from the map, or from the cluster on a miss.
     pub fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
-        if let Some(line) = self.copies().get(key.as_bytes()) {
-            return Ok(Some(line.clone()));
+        if let Some(entry) = self.entries().get(key.as_bytes()) {
+            return Ok(Some(entry.clone()));
         }
-        let line = self.cache.get(key).wait()?;
-        if let Some(line) = &line {
-            self.copies().insert(key.into(), line.clone());
+        let entry = self.cache.get(key).wait()?;
+        if let Some(entry) = &entry {
+            self.entries().insert(key.into(), entry.clone());
         }
-        Ok(line)
+        Ok(entry)
     }
 
-    /// Drops what changed, as long as there is somebody who tells it.
+    /// Invalidates each changed key until `changes` ends.
     pub fn follow(&self, changes: impl Iterator<Item = Result<Change, Error>>) {
         for change in changes {
             match change {
-                Ok(change) => drop(self.copies().remove(&change.key)),
+                Ok(change) => drop(self.entries().remove(&change.key)),
                 // Anything may have changed meanwhile.
-                Err(_) => self.copies().clear(),
+                Err(_) => self.entries().clear(),
             }
         }
     }
 
-    fn copies(&self) -> MutexGuard<'_, HashMap<Vec<u8>, Entry>> {
-        self.copies.lock().unwrap_or_else(PoisonError::into_inner)
+    fn entries(&self) -> MutexGuard<'_, HashMap<Vec<u8>, Entry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -62,10 +62,10 @@ fn main() -> Result<(), Error> {
     let mut old = [0, 0];
     for price in 0..1000 {
         let written = office.cache().put(TEA, price.to_string()).wait()?;
-        // Whoever shows another price from here on shows an old one.
+        // The write is acknowledged, so any other price is stale.
         let shown = [near.get(TEA)?, by_hand.get(TEA)?];
-        for (old, line) in old.iter_mut().zip(shown) {
-            *old += u32::from(line.is_none_or(|line| line.version < written));
+        for (old, entry) in old.iter_mut().zip(shown) {
+            *old += u32::from(entry.is_none_or(|entry| entry.version < written));
         }
     }
     println!("old prices after 1000 changes: {} by the near cache, {} by hand", old[0], old[1]);

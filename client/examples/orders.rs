@@ -1,20 +1,21 @@
 //! An outbox, a worker and a redrive. With a node at 127.0.0.1:7400: `cargo run -p client --example orders`.
 //!
-//! An order and its announcement are one entry of one shard. A relay carries announcements to a topic that spans all shards. A worker
-//! mails them. What it can't mail becomes a dead letter, and is redriven once the cause is gone.
+//! An order and its announcement are written atomically in one shard. A relay moves announcements to a topic that spans
+//! all shards, and a worker emails them. A message that keeps failing is dead-lettered, and is redriven once the cause
+//! is fixed.
 
 use client::topic::{ConsumerOptions, NewMessage, Outgoing, Policy, Selection, SubQueue};
 use client::{Client, Error};
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-/// It has the orders' tag.
+/// The outbox queue. It has the same `{tag}` as the orders, so one batch can write both.
 const OUTBOX: &str = "outbox/{shop}";
 const MAIL: &str = "shop/mail";
-/// The relay and the worker end when nothing came for so long.
+/// The idle time after which the relay and the worker stop.
 const IDLE: Duration = Duration::from_millis(300);
 
-/// Makes the topic. Doing it again does no harm.
+/// Creates the topic. This is idempotent.
 pub fn set_up(client: &Client) -> Result<(), Error> {
     let policy = Policy { partitions: 4, deliveries_max: 3, backoff_ms: 10, ..Policy::DEFAULT };
     client.topic(MAIL).create(policy).wait()
@@ -27,8 +28,8 @@ pub fn place(client: &Client, customer: &str, order: &str) -> Result<(), Error> 
     client.batch().put(store).publish(&outbox, Outgoing::new(order).group(customer)).wait()
 }
 
-/// Empties the outbox. If it dies between send and acknowledgement, the next relay's send is a duplicate, and is not queued
-/// if it comes within the policy's `dedup_ms`.
+/// Moves the outbox's messages to the topic. If the relay crashes between a send and its ack, the next relay sends a
+/// duplicate, which is dropped within the policy's `dedup_ms`.
 pub fn relay(client: &Client) -> Result<(), Error> {
     let mail = client.topic(MAIL);
     let mut outbox = client.topic(OUTBOX).without_creating().consumer(ConsumerOptions::DEFAULT);
@@ -40,18 +41,18 @@ pub fn relay(client: &Client) -> Result<(), Error> {
     outbox.drain().wait()
 }
 
-/// The worker. `mail` says whether it succeeded.
+/// Processes the topic's messages. `mail` returns whether it succeeded.
 pub fn work(client: &Client, mut mail: impl FnMut(&NewMessage) -> bool) -> Result<(), Error> {
     let mut consumer =
         client.topic(MAIL).consumer(ConsumerOptions { prefetch: 16, ..ConsumerOptions::DEFAULT });
     while let Some(message) = consumer.next(IDLE).wait()? {
-        let settled = if mail(&message) { message.ack() } else { message.backoff() };
-        settled.wait()?;
+        let acked = if mail(&message) { message.ack() } else { message.backoff() };
+        acked.wait()?;
     }
     consumer.drain().wait()
 }
 
-/// The redrive: a customer's dead letters are tried again, gently. Says how many.
+/// Redrives a customer's dead letters at a limited rate, and returns their number.
 pub fn redrive(client: &Client, customer: &str) -> Result<u64, Error> {
     let theirs = Selection::of(SubQueue::Dead).group(customer);
     client.topic(MAIL).redrive(theirs, NonZeroU32::new(100)).wait()
@@ -64,8 +65,8 @@ fn main() -> Result<(), Error> {
     relay(&client)?;
     work(&client, |_| false)?;
     println!("{} redriven", redrive(&client, "ada")?);
-    work(&client, |letter| {
-        println!("mailed {}", letter.payload.escape_ascii());
+    work(&client, |message| {
+        println!("mailed {}", message.payload.escape_ascii());
         true
     })
 }

@@ -6,8 +6,8 @@ use std::collections::HashMap;
 
 const TEA: &str = "price/tea";
 
-fn shown(line: Option<&Entry>) -> String {
-    line.map_or("nothing".into(), |line| line.value.escape_ascii().to_string())
+fn shown(entry: Option<&Entry>) -> String {
+    entry.map_or("nothing".into(), |entry| entry.value.escape_ascii().to_string())
 }
 
 fn main() -> Result<(), Error> {
@@ -18,7 +18,7 @@ fn main() -> Result<(), Error> {
     for price in ["3", "4"] {
         office.cache().put(TEA, price).wait()?;
         if !map.contains_key(TEA) {
-            map.extend(shop.cache().get(TEA).wait()?.map(|line| (TEA, line)));
+            map.extend(shop.cache().get(TEA).wait()?.map(|entry| (TEA, entry)));
         }
         let (by_map, by_near) = (shown(map.get(TEA)), shown(near.get(TEA)?.as_ref()));
         println!("the office writes {price}: the map says {by_map}, the near cache says {by_near}");

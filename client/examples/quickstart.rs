@@ -1,5 +1,4 @@
-//! A lock, a cache line and a queue in one go: `cargo run -p client --example quickstart`, with a
-//! node at 127.0.0.1:7400.
+//! A lock, a cache entry and a queue: `cargo run -p client --example quickstart`, with a node at 127.0.0.1:7400.
 
 use std::time::Duration;
 

@@ -1,20 +1,20 @@
 //! Threads of one client exclude each other, as clients do: `cargo run -p client --example threads`, with a node at
 //! 127.0.0.1:7400.
 //!
-//! They draw numbers, say for invoices. No number is drawn twice, whoever dies. One that was drawn by a thread that failed
-//! before it heard of it is skipped.
+//! The threads allocate invoice numbers. No number is issued twice, even after a crash. A number is skipped if its
+//! thread fails before it receives the reply.
 
 use client::{Client, Error};
 use std::thread;
 
-/// The lock, with which the last number stays.
+/// The lock whose value is the last number issued.
 pub const NUMBERS: &str = "invoices/number";
 
-/// Draws the next number.
+/// Allocates the next number.
 pub fn draw(client: &Client) -> Result<u64, Error> {
     let guard = client.lock(NUMBERS).acquire().wait()?;
     let last = number(&guard.value().wait()?);
-    // Whoever lost the lock meanwhile leaves nothing, and is told so.
+    // If the lock was lost meanwhile, this stores nothing and fails.
     guard.release_with((last + 1).to_string()).wait()?;
     Ok(last + 1)
 }

@@ -123,7 +123,7 @@ pub use self::{admin::auth, admin::backup, aliases::*, cache::namespaces, queues
 #[cfg(feature = "tls")]
 pub use tls;
 
-/// What README.md, docs/guide/rust-client.md, docs/guide/locks.md, docs/guide/recipes.md, docs/guide/queues.md, docs/guide/near-cache.md and docs/operate/monitoring.md show compiles.
+/// Compiles the Rust examples of these pages as doctests.
 #[cfg(all(doctest, feature = "edge"))]
 #[doc = include_str!("../../README.md")]
 #[doc = include_str!("../../docs/guide/rust-client.md")]

@@ -125,7 +125,7 @@ const _: () = assert!(HEARTBEATS_PER_TTL > 4);
 const _: () = assert!(wire::HEADER_BYTES + wire::message::CachePut::FIXED <= CALL_FRAME_BYTES_MAX);
 const _: () = assert!(wire::HEADER_BYTES + wire::message::QueuePush::FIXED <= CALL_FRAME_BYTES_MAX);
 const _: () = assert!(SLOTS_RESERVED < wire::limits::WINDOW_REPLIES_MAX);
-// The largest of them, a release, an acknowledgement or a negative one with the longest name, fits 64 KiB.
+// That many releases, acks or nacks fit in 64 KiB, even with the longest name.
 const _: () =
     assert!(CREDIT_GIVE_BACK * (CALL_FRAME_BYTES_MAX + wire::limits::NAME_BYTES_MAX) <= 64 << 10);
 const _: () = assert!(FETCH_PAUSE_MIN.as_nanos() < FETCH_PAUSE_MAX.as_nanos());

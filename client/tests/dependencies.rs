@@ -1,4 +1,4 @@
-//! What linking the library brings along.
+//! The dependencies that the library adds to an application.
 #![allow(clippy::unwrap_used)] // Every function here is part of a test.
 
 use std::process::Command;
@@ -23,7 +23,7 @@ fn linking_the_client_brings_no_rkyv() {
     }
 }
 
-/// The library alone is a handful of small crates, and no runtime.
+/// The library depends on a few small crates, and on no async runtime.
 #[test]
 fn the_library_alone_forces_no_runtime() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");

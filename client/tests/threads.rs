@@ -1,4 +1,4 @@
-//! A client that is gone leaves nothing behind: no thread, no socket. One that lives has one thread.
+//! A running client has one thread. A stopped client leaves no thread or socket behind.
 #![allow(clippy::unwrap_used)] // Every function here is part of a test.
 
 #[path = "../src/tests/fake.rs"]
@@ -35,13 +35,13 @@ fn no_thread_is_left() {
     }
 }
 
-/// One test, so that no other client of this process is counted.
+/// All cases are in one test, so that no concurrent test's client is counted.
 #[test]
 fn nothing_is_left_of_a_client() {
     let fake = Fake::new(12, 12);
     fake.memory.lock().unwrap().leaders = (1..=12).collect();
 
-    // Used with many connections, and closed.
+    // A client with many connections is closed.
     let client = Config::new(fake.addresses()).connections_per_engine(4).connect().unwrap();
     for n in 0..100 {
         client.cache().put(format!("k{n}"), "v").wait().unwrap();
@@ -54,7 +54,7 @@ fn nothing_is_left_of_a_client() {
     client.close();
     no_thread_is_left();
 
-    // Used and dropped, with guards and calls still about.
+    // A client is dropped while a guard and a call still exist.
     let client = Client::connect(fake.addresses()).unwrap();
     let guard = client.lock("l").acquire().wait().unwrap();
     let put = client.cache().put("k", "v").send();
@@ -63,7 +63,7 @@ fn nothing_is_left_of_a_client() {
     drop((guard, put));
     no_thread_is_left();
 
-    // Dropped while nobody answers, while connecting, while waiting.
+    // A client is dropped while it connects to or waits for silent nodes.
     for round in 0..20u64 {
         fake.rule(|_| Act::Swallow);
         let begun = Instant::now();
@@ -80,7 +80,7 @@ fn nothing_is_left_of_a_client() {
     }
     no_thread_is_left();
 
-    // Nobody there at all.
+    // No node listens at the address.
     assert!(Config::new(["127.0.0.1:1"]).deadline(Duration::from_millis(50)).connect().is_err());
     no_thread_is_left();
 }

@@ -34,7 +34,7 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "Group {{ $labels.group }} has no leader that can commit."
+          summary: "Raft group {{ $labels.group }} has no leader that can commit."
           description: Run tercet status, and bring a majority back.
 
       - alert: TercetSplitStuck
@@ -43,14 +43,14 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "Group {{ $labels.group }} is paused by a split that does not finish."
+          summary: "Raft group {{ $labels.group }} is paused by a split that does not finish."
           description: Run tercet cluster status, and start the nodes of that shard.
 
       - alert: TercetReplicaDiverged
         expr: max by (group, replica) (tercet_raft_diverged) == 1
         labels: { severity: critical }
         annotations:
-          summary: "The replica of group {{ $labels.group }} on node {{ $labels.replica }} has a different state than the others."
+          summary: "The replica of Raft group {{ $labels.group }} on node {{ $labels.replica }} has a different state than the others."
           description: Take a backup, then replace that node. See "A replica has diverged" in the troubleshooting guide.
 
       - alert: TercetPeerSuspected
@@ -66,14 +66,14 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Group {{ $labels.group }} keeps changing its leader."
+          summary: "Raft group {{ $labels.group }} keeps changing its leader."
           description: Look for a warning about round trips in the logs, and at the syncs.
 
       - alert: TercetJournalFull
         expr: increase(tercet_node_events_total{event="journal_full"}[5m]) > 0 or max_over_time(tercet_journal_free_segments[1m]) == 0
         labels: { severity: warning }
         annotations:
-          summary: "The journal of {{ $labels.instance }} was full, and took no writes."
+          summary: "The WAL of {{ $labels.instance }} was full, and took no writes."
           description: Use a faster disk, or raise --segments-max.
 
       - alert: TercetDiskSlow
@@ -96,8 +96,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "A partition of group {{ $labels.group }} delivers nothing."
-          description: tercet queue ls says which. Mend its consumers, then redrive its dead letters.
+          summary: "A partition of Raft group {{ $labels.group }} delivers nothing."
+          description: tercet queue ls says which. Fix its consumers, then redrive its dead letters.
 
       - alert: TercetPagesLacking
         expr: tercet_queue_pages_lacking > 0 and delta(tercet_queue_pages_lacking[2m]) >= 0
@@ -112,7 +112,7 @@ groups:
         expr: min by (group) (increase(tercet_cache_lines_lost_total[5m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "Lines of group {{ $labels.group }} are gone with their owner."
+          summary: "Cache entries of Raft group {{ $labels.group }} were lost with the near cache that owned them."
           description: A client died or was cut off. What it had not written back is lost.
 
       - alert: TercetCertificateExpiring

@@ -7,7 +7,7 @@ use alloc::string::String;
 use wire::Code;
 use wire::auth::TokenHash;
 
-/// One line of the audit log.
+/// One record of the audit log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Event {
     /// The principal's name: `anonymous` without a credential, and empty if the credential was not accepted.

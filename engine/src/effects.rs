@@ -38,7 +38,7 @@ pub struct Effects {
     pub drops: Vec<(GroupId, Index)>,
     /// Operations on the page files that store message bodies. Writes and removals must be done in order.
     pub pages: Vec<PageJob>,
-    /// The cluster's new node list. Pass it to this node's other engines ([`News::Nodes`]), store it in the manifest, and use those nodes
+    /// The cluster's new node list. Pass it to this node's other engines ([`EngineUpdate::Nodes`]), store it in the manifest, and use those nodes
     /// as peers from now on.
     pub nodes: Option<Vec<u8>>,
     /// The engine's clock readings for measuring an outage, to be saved in place of the previous ones. Pass them back in `Input::Started`.
@@ -48,7 +48,7 @@ pub struct Effects {
     pub outdated: Option<Outdated>,
     /// Frames for this node's other engines, by engine number. Deliver each as `Input::Across`. Losing one is tolerated.
     pub across: Vec<(u32, Vec<u8>)>,
-    /// Events to report to operators. Some also go to this node's other engines ([`News::of`]).
+    /// Events to report to operators. Some also go to this node's other engines ([`EngineUpdate::of`]).
     pub notes: Vec<Note>,
     /// The latency breakdowns of answered requests that were traced or slow.
     pub timings: Vec<Timing>,
@@ -58,7 +58,7 @@ pub struct Effects {
 
 /// The error for a cluster feature level that this node does not support.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("E206 the cluster's feature level is {}, but this node supports only levels up to {known}. Start the newer version, without --level-max", Shown(*.level))]
+#[error("E206 the cluster's feature level is {}, but this node supports only levels up to {known}. Start the newer version, without --level-max", LevelDisplay(*.level))]
 pub struct Outdated {
     /// The cluster's level, or `None` if it cannot be decoded.
     pub level: Option<Level>,
@@ -66,9 +66,9 @@ pub struct Outdated {
     pub known: Level,
 }
 
-struct Shown(Option<Level>);
+struct LevelDisplay(Option<Level>);
 
-impl fmt::Display for Shown {
+impl fmt::Display for LevelDisplay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(level) => level.fmt(f),
@@ -161,7 +161,7 @@ pub enum Note {
         ppm: i64,
     },
     /// The round-trip time to a peer is so long that followers' election timeouts may expire.
-    LongWay {
+    SlowLink {
         /// The node.
         node: NodeId,
         /// The round-trip time.
@@ -290,7 +290,7 @@ pub enum Note {
         partitions: u64,
     },
     /// The WAL has no free segment: nothing more is acknowledged until one is freed.
-    JournalFull {
+    WalFull {
         /// Segments in use.
         segments: u32,
     },
@@ -309,7 +309,7 @@ impl Note {
 
 /// An update from one engine for the other engines of its node. Each receives every update, in order, through `Input::of`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum News {
+pub enum EngineUpdate {
     /// A group's leader changed.
     Leader {
         /// The group.
@@ -321,11 +321,11 @@ pub enum News {
     Nodes(Arc<[u8]>),
 }
 
-impl News {
+impl EngineUpdate {
     /// The update that the other engines need for `note`, if any.
-    pub fn of(note: &Note) -> Option<News> {
+    pub fn of(note: &Note) -> Option<EngineUpdate> {
         match *note {
-            Note::Leader { group, leader, .. } => Some(News::Leader { group, leader }),
+            Note::Leader { group, leader, .. } => Some(EngineUpdate::Leader { group, leader }),
             _ => None,
         }
     }
@@ -340,7 +340,7 @@ pub struct PeerOutbox {
     /// The buffer index in `outbox` for each element of `peers`.
     places: Vec<u32>,
     /// The node id for each buffer index.
-    met: Vec<u32>,
+    node_ids: Vec<u32>,
 }
 
 impl PeerOutbox {
@@ -349,8 +349,8 @@ impl PeerOutbox {
         let at = match self.peers.binary_search(&node) {
             Ok(at) => at,
             Err(at) => {
-                let place = u32::try_from(self.met.len()).expect("nodes are few");
-                self.met.push(node);
+                let place = u32::try_from(self.node_ids.len()).expect("nodes are few");
+                self.node_ids.push(node);
                 self.peers.insert(at, node);
                 self.places.insert(at, place);
                 at
@@ -372,8 +372,8 @@ impl PeerOutbox {
 
     /// As [`Outbox::drain`].
     pub fn drain(&mut self, mut each: impl FnMut(u32, &mut Vec<u8>)) {
-        let met = &self.met;
-        self.outbox.drain(|place, bytes| each(met[place as usize], bytes));
+        let node_ids = &self.node_ids;
+        self.outbox.drain(|place, bytes| each(node_ids[place as usize], bytes));
     }
 }
 
@@ -428,7 +428,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_of_any_id_takes_no_more_than_another() {
+    fn buffer_count_does_not_depend_on_node_ids() {
         let mut outbox = PeerOutbox::default();
         for node in [3, u32::MAX, 1, 100_000_000] {
             outbox.to(node).push(1);

@@ -1,5 +1,4 @@
-//! `Engine`: one journal and the shards on it. The seam: what the server's loop and the simulator
-//! drive.
+//! [`Engine`]: one WAL and the shards that share it. A node's event loop and the simulator both drive this type.
 
 mod access;
 mod audited;
@@ -13,9 +12,9 @@ mod levels;
 mod nodes;
 mod open;
 mod outages;
-mod parcels;
+mod envelopes;
 mod policy;
-mod pushes;
+mod notifications;
 mod replicas;
 mod salvage;
 mod settings;
@@ -40,19 +39,19 @@ use crate::shard::{Shard, Shared, Step};
 use crate::status::EngineStatus;
 use crate::time::{Duration, Time};
 use crate::timing::Observed;
-use crate::wal::witness::{Copies, Witness};
+use crate::wal::high_water_mark::{Copies, HighWaterMark};
 use crate::wal::{Pin, Torn};
 use access::Greeting;
 use alloc::vec::Vec;
-use groups::Known;
+use groups::KnownGroup;
 use open::Placements;
 
 pub use crate::shard::step::QueueBudget;
 pub use input::Input;
+use notifications::Notifications;
+pub use notifications::POLL_EVERY;
 pub use open::{OpenError, machine_config};
-pub use pushes::LOOK_EVERY;
-use pushes::Pushes;
-use replicas::Ending;
+use replicas::Removal;
 pub use settings::Headroom;
 use settings::{Liveness, Survey};
 use shards::Shards;
@@ -60,19 +59,19 @@ use wire::Header;
 use wire::layout::Layout;
 use wire::peer::{Join, Vote};
 
-/// How long nothing is written before the last unit is vouched for.
+/// The idle time after which an empty WAL batch is written, to prove to recovery that the previous batch was synced.
 const MARK_AFTER: Duration = Duration::from_millis(200);
-/// Snapshots of one engine that are on their way to the disk at once.
+/// The maximum number of snapshots that one engine writes concurrently.
 const SNAPSHOTS_MAX: usize = 4;
 
-/// What an engine is told at its start and never again.
+/// An engine's startup settings, which do not change while it runs.
 #[derive(Clone, Debug)]
 pub struct EngineConfig {
     /// The cluster.
     pub cluster: ClusterId,
     /// This node.
     pub node: NodeId,
-    /// This engine of the node, from 0.
+    /// This engine's number within the node, from 0.
     pub engine: u32,
     /// How many engines this node has.
     pub engines: u32,
@@ -82,49 +81,50 @@ pub struct EngineConfig {
     pub replication: usize,
     /// The profile that this node announces. Its number of engines is taken from [`EngineConfig::engines`].
     pub profile: wire::cluster::Profile,
-    /// The cluster's founders.
-    pub founders: Vec<Founder>,
-    /// The cluster's nodes as this data directory remembers them: a snapshot of the meta group's state. Empty:
-    /// the founders.
+    /// The cluster's initial members.
+    pub initial_members: Vec<InitialMember>,
+    /// The member list saved in this data directory, as a snapshot of the meta group's state. If it is empty, the
+    /// members are the initial ones.
     pub nodes: Vec<u8>,
-    /// This node's data directory; [`Incarnation::NOBODY`] for an engine that was damaged and begun anew.
+    /// The incarnation of this node's data directory; [`Incarnation::NONE`] for an engine that was rebuilt after
+    /// damage.
     pub incarnation: Incarnation,
-    /// The seed of everything that is drawn by chance here. Another one at each start.
+    /// The seed of all of the engine's randomness. It must differ at each start.
     pub seed: u64,
-    /// What nobody knows who chooses names, keys and ids. Another one at each start.
+    /// The key with which client-chosen names, keys and ids are hashed. It must differ at each start.
     pub secret: Secret,
     /// The shortest time without a leader after which a follower campaigns.
     pub election_timeout_min: Duration,
     /// The longest time without a leader after which a follower campaigns.
     pub election_timeout_max: Duration,
-    /// How often an idle leader is heard.
+    /// The interval between an idle leader's heartbeats.
     pub heartbeat: Duration,
-    /// How long a preferred leader has kept up before leadership is handed over to it.
-    /// A move waits twice as long for a node that is down.
+    /// The time for which a preferred leader must keep up before leadership is transferred to it. A move waits twice as
+    /// long for a node that is down.
     pub balance_after: Duration,
     /// The time between two checks in which the replicas of a shard compare their state.
     pub check_every: Duration,
-    /// The newest feature level that this node takes part in: what its build knows, or less.
+    /// The highest feature level that this node accepts, at most that of its build.
     pub level_max: Level,
-    /// What the build knows.
+    /// The kinds of requests and entries that the build supports.
     pub kinds: Kinds,
     /// How reads are made linearizable.
     pub reads: ReadMode,
-    /// The journal's segment, in bytes.
+    /// The size of a WAL segment, in bytes.
     pub segment_bytes: u64,
-    /// The journal's segments, at most.
+    /// The maximum number of WAL segments.
     pub segments_max: u32,
-    /// What the cache lines of one shard may take, in bytes.
+    /// The cache budget of one shard, in bytes.
     pub cache_bytes_max: u64,
-    /// What the queues of all its shards may take.
+    /// The memory and disk budget for the queues of all of the engine's shards.
     pub queue_budget: QueueBudget,
-    /// Which requests it tells of, by `Effects::timings`.
+    /// Selects the requests that are reported in `Effects::timings`.
     pub observed: Observed,
 }
 
-/// A founder of the cluster.
+/// A node with which the cluster was bootstrapped.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Founder {
+pub struct InitialMember {
     /// Its id.
     pub node: NodeId,
     /// Its data directory's incarnation.
@@ -134,40 +134,42 @@ pub struct Founder {
 }
 
 impl EngineConfig {
-    /// This data directory's incarnation, if it is a founder's: one of [`EngineConfig::founders`]. A node that came
-    /// later founded no group, nor did one whose directory was lost, nor an engine that was begun anew.
-    pub fn founder(&self) -> Option<Incarnation> {
-        self.founding_life().filter(|founded| *founded == self.incarnation)
+    /// This data directory's incarnation, if it is one of [`EngineConfig::initial_members`]. `None` for a node that
+    /// joined later or lost its directory, and for a rebuilt engine: none of them may found a group.
+    pub fn initial_member_incarnation(&self) -> Option<Incarnation> {
+        self.bootstrap_incarnation().filter(|founded| *founded == self.incarnation)
     }
 
-    /// The life of the replicas that this node founded, if it is a founder: also while they are here no more.
-    pub fn founding_life(&self) -> Option<Incarnation> {
-        self.founders.iter().find(|m| m.node == self.node).map(|m| m.incarnation)
+    /// The incarnation that this node had at bootstrap, if it was an initial member, even if those replicas are gone.
+    pub fn bootstrap_incarnation(&self) -> Option<Incarnation> {
+        self.initial_members.iter().find(|m| m.node == self.node).map(|m| m.incarnation)
     }
 
-    /// The cluster's nodes as this data directory remembers them; the founders if it remembers none.
+    /// The member list saved in this data directory, or the initial members if none was saved.
     pub fn known_nodes(&self) -> Meta {
         let remembered = Meta::restore(&self.nodes).ok();
-        let nodes = remembered.filter(|nodes| nodes.keepers().next().is_some());
-        nodes.unwrap_or_else(|| Meta::founded(self.cluster, self.shards, open::founders(self)))
+        let nodes = remembered.filter(|nodes| nodes.members().next().is_some());
+        nodes.unwrap_or_else(|| {
+            Meta::with_initial_members(self.cluster, self.shards, open::initial_members(self))
+        })
     }
 }
 
-/// What a data directory holds of this engine.
+/// An engine's files in the data directory.
 pub struct Disk<'a> {
     /// Every segment file: its slot and its bytes. A fresh directory has at least two, all zeros.
     pub segments: &'a [(u32, &'a [u8])],
     /// The slots whose files are sparse, in ascending order. This affects only when segments are zero-filled.
     pub sparse: &'a [u32],
-    /// The copies of the journal's witness.
-    pub witness: Copies<'a>,
-    /// Reads a snapshot that the journal names.
+    /// The copies of the WAL's high-water mark.
+    pub high_water_mark: Copies<'a>,
+    /// Reads a snapshot that the WAL refers to.
     pub snapshot: &'a mut ReadSnapshot<'a>,
-    /// Every file of a page of bodies.
+    /// All page files.
     pub pages: &'a [PageFile],
 }
 
-/// The file of a page of bodies.
+/// A page file, which stores message bodies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageFile {
     /// The group.
@@ -178,70 +180,71 @@ pub struct PageFile {
     pub bytes: u32,
 }
 
-/// Hands out the bytes of all parts that `Effects::saves` once gave, piece by piece, so that no second copy of a state
-/// is made of them, and only once all of them were found undamaged. False: it is missing or damaged.
+/// Reads a snapshot that was saved through `Effects::saves`. It verifies all parts first, then passes the bytes on in
+/// pieces, to avoid a second copy of the state in memory. Returns false if the snapshot is missing or damaged.
 pub type ReadSnapshot<'a> = dyn FnMut(GroupId, Index, &mut dyn FnMut(&[u8])) -> bool + 'a;
 
-/// One journal and the shards on it.
+/// One WAL and the shards that share it.
 pub struct Engine {
     config: EngineConfig,
-    /// What the shards share: the journal, the clients, the twins.
+    /// The state that the shards share, such as the WAL, the client connections and the peers.
     shared: Shared,
     shards: Shards,
-    /// Who leads and who keeps each group, as far as this node knows, by group id.
-    known: Vec<Known>,
+    /// The leader and members of each group as far as this engine knows them, by group id.
+    known: Vec<KnownGroup>,
     /// The cluster's nodes.
     nodes: Meta,
-    /// Where the groups' replicas are to be, by group id.
+    /// The target placement of each group's replicas, by group id.
     placement: Vec<Replicas>,
-    /// When it is told next which groups are led here.
-    leads_at: Time,
+    /// The next time at which the peers are sent the groups that this engine leads.
+    broadcast_at: Time,
     /// The earliest time at which the meta shard's leader repeats its state to the peers.
     nodes_at: Time,
-    /// The next time at which the split in progress is looked after.
+    /// The next time at which the split in progress is advanced.
     split_at: Time,
     /// The last time at which the meta shard was known to have a leader.
     meta_heard_at: Time,
-    /// Who waits for the node's state.
-    askers: Vec<Caller>,
-    pushes: Pushes,
+    /// The callers that wait for the node's status.
+    status_waiters: Vec<Caller>,
+    notifications: Notifications,
     survey: Survey,
     liveness: Liveness,
-    /// Whether people were told that the journal is full.
-    full: Full,
+    /// Records that a full WAL was reported, so that it is reported only once.
+    full: WalFull,
     wake_at: Time,
-    /// When the last unit is to be vouched for; [`Time::MAX`] when it is.
+    /// The time at which an empty batch confirms the last WAL batch; [`Time::MAX`] once that is done.
     mark_at: Time,
     pins: Vec<Pin>,
-    /// Replicas that are to end, or have.
-    endings: Vec<Ending>,
-    /// The shard that did the last slice.
-    worked: usize,
+    /// Replicas that are being removed.
+    removals: Vec<Removal>,
+    /// The position of the shard that did the last slice of background work.
+    last_worked: usize,
 }
 
-/// Where the groups are to be when these nodes keep them.
+/// The target placement of all groups: the one that `nodes` stores, or else one computed from its members.
 fn placements(config: &EngineConfig, nodes: &Meta) -> Vec<Replicas> {
     if let Some(stored) = nodes.placement() {
         return stored.to_vec();
     }
-    let keepers: Vec<NodeId> = nodes.keepers().collect();
-    place(config.shards + 1, &keepers, config.replication, nodes.level())
+    let members: Vec<NodeId> = nodes.members().collect();
+    place(config.shards + 1, &members, config.replication, nodes.level())
 }
 
-/// Where the founders put them: every build, and every level, says the same.
-fn founding(config: &EngineConfig) -> Vec<Replicas> {
-    let founders: Vec<NodeId> = config.founders.iter().map(|founder| founder.node).collect();
-    place(config.shards + 1, &founders, config.replication, Level::OLDEST)
+/// The placement at bootstrap. It must be the same in every build and at every feature level.
+fn initial_placement(config: &EngineConfig) -> Vec<Replicas> {
+    let initial_members: Vec<NodeId> =
+        config.initial_members.iter().map(|initial_member| initial_member.node).collect();
+    place(config.shards + 1, &initial_members, config.replication, Level::OLDEST)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Full {
+enum WalFull {
     No,
-    Told,
+    Reported,
 }
 
 impl Engine {
-    /// Opens what is on the disk. The first effects are due at once.
+    /// Opens an engine from its files. The caller must carry out the first effects immediately.
     ///
     /// # Errors
     /// [`OpenError`], which names what is wrong and what to do.
@@ -256,15 +259,15 @@ impl Engine {
             let (level, known) = (nodes.level(), config.level_max);
             return Err(OpenError::NewerLevel { level, known });
         }
-        let founding = founding(&config);
+        let initial_placement = initial_placement(&config);
         let placement = placements(&config, &nodes);
-        let places = Placements { founding: &founding, wanted: &placement };
+        let places = Placements { initial: &initial_placement, wanted: &placement };
         let pages = disk.pages;
         let opened = open::open(&config, &places, now, disk)?;
-        let pushes = Pushes::new(config.seed);
-        let shared = Shared::new(config.engine, config.kinds, config.reads, opened.journal);
-        let (birth_shards, layout) = (config.shards, Layout::even(config.shards));
-        let mut shared = Shared { birth_shards, layout, ..shared };
+        let notifications = Notifications::new(config.seed);
+        let shared = Shared::new(config.engine, config.kinds, config.reads, opened.wal);
+        let (bootstrap_shards, layout) = (config.shards, Layout::even(config.shards));
+        let mut shared = Shared { bootstrap_shards, layout, ..shared };
         shared.check_every = config.check_every;
         shared.conns.timings = Timings::new(config.observed, config.seed, config.secret);
         let mut engine = Engine {
@@ -274,23 +277,23 @@ impl Engine {
             known: Vec::new(),
             nodes,
             placement,
-            leads_at: Time::MAX,
+            broadcast_at: Time::MAX,
             nodes_at: now,
             split_at: now,
             meta_heard_at: now,
-            askers: Vec::new(),
-            pushes,
+            status_waiters: Vec::new(),
+            notifications,
             survey: Survey::NONE,
             liveness: Liveness::default(),
-            full: Full::No,
+            full: WalFull::No,
             wake_at: now,
             mark_at: Time::MAX,
             pins: Vec::new(),
-            endings: Vec::new(),
-            worked: 0,
+            removals: Vec::new(),
+            last_worked: 0,
         };
         engine.learn_groups(effects);
-        engine.share_memory();
+        engine.divide_queue_budget();
         engine.find_pages(now, pages, effects);
         engine.end_turn(now, effects);
         Ok(engine)
@@ -305,22 +308,22 @@ impl Engine {
                 files.iter().filter(|it| it.group == group).map(|it| (it.page, it.bytes)),
             );
         }
-        let left = files.iter().filter(|it| self.place_of(it.group).is_none());
+        let left = files.iter().filter(|it| self.position_of(it.group).is_none());
         effects
             .pages
             .extend(left.map(|&PageFile { group, page, .. }| PageJob::Remove { group, page }));
     }
 
-    /// Something happens to a group's replica, if one is kept here.
+    /// Calls `action` with a group's replica, if this engine has one.
     fn with_shard(
         &mut self,
         now: Time,
         group: GroupId,
         effects: &mut Effects,
-        what: impl FnOnce(&mut Shard, &mut Step<'_>),
+        action: impl FnOnce(&mut Shard, &mut Step<'_>),
     ) {
-        if let Some(at) = self.place_of(group) {
-            what(self.shards.touch(at), &mut Step { now, shared: &mut self.shared, effects });
+        if let Some(at) = self.position_of(group) {
+            action(self.shards.touch(at), &mut Step { now, shared: &mut self.shared, effects });
         }
     }
 
@@ -338,9 +341,9 @@ impl Engine {
             }
             Input::Named { conn, name, host } => self.shared.conns.on_named(conn, name, host),
             Input::Closed { conn } => self.on_closed(conn),
-            Input::Filled { conn } => self.shared.conns.fill(conn),
+            Input::Filled { conn } => self.shared.conns.mark_full(conn),
             Input::Drained { conn } => self.on_drained(conn),
-            Input::Crowded => self.shared.conns.crowd(true),
+            Input::Crowded => self.shared.conns.set_congested(true),
             Input::Eased => self.on_eased(now, effects),
             Input::Frame { conn, header, body } => {
                 self.on_frame(now, now, conn, &header, body, effects);
@@ -353,17 +356,17 @@ impl Engine {
                 self.on_peer(now, peer, &header, body, effects);
             }
             Input::PeerUp { peer } => {
-                self.greet(now, peer, effects);
+                self.on_link_up(now, peer, effects);
                 let step = &mut Step { now, shared: &mut self.shared, effects };
                 self.shards.touch_all().for_each(|shard| shard.on_peer_up(step, peer));
             }
             Input::PeerDown { peer } => {
-                self.part(peer, effects);
+                self.on_link_down(peer, effects);
                 let step = &mut Step { now, shared: &mut self.shared, effects };
                 self.shards.touch_all().for_each(|shard| shard.on_peer_down(step, peer));
             }
             Input::Synced { position } => self.on_synced(now, position, effects),
-            Input::SegmentReady { slot } => self.shared.journal.on_segment_ready(slot),
+            Input::SegmentReady { slot } => self.shared.wal.on_segment_ready(slot),
             Input::SnapshotSaved { group, index } => {
                 self.with_shard(now, group, effects, |shard, step| {
                     shard.replica.on_saved(step, index)
@@ -380,7 +383,7 @@ impl Engine {
             Input::Calendar { unix_ms } => self.on_calendar(now, unix_ms, effects),
             Input::Started { boot, stamp } => self.on_started(now, boot, stamp),
             Input::LeaderHint { group, leader } => self.on_hint(group, leader),
-            Input::Nodes { nodes } => self.on_siblings_nodes(nodes, effects),
+            Input::Nodes { nodes } => self.on_nodes(nodes, effects),
             Input::Across { header, body } => self.on_across(now, &header, body, effects),
             Input::Resign => self.shards.touch_all().for_each(|shard| shard.replica.resign()),
             Input::Tick => {
@@ -390,83 +393,85 @@ impl Engine {
         }
     }
 
-    /// Ends a turn: everything that came in since the last one becomes one batch, one message per
-    /// peer, and at most one write.
+    /// Ends a loop iteration. All inputs since the previous one are batched into one message per peer and at most one
+    /// WAL write.
     pub fn end_turn(&mut self, now: Time, effects: &mut Effects) {
         self.shared.conns.latencies.now = now;
         if now >= self.split_at {
-            self.keep_split(now, effects);
+            self.drive_split(now, effects);
         }
-        self.shared.may_add = !self.shards.anyone_teaches();
+        self.shared.may_add = !self.shards.has_catch_up();
         for at in 0..self.shards.len() {
             if !self.shards.is_due(at, now) {
                 continue;
             }
             self.shards.touch(at).end_turn(&mut Step { now, shared: &mut self.shared, effects });
-            self.shards.rest(at, now);
+            self.shards.reschedule(at, now);
             let shard = &self.shards[at];
             let known = &mut self.known[shard.group().0 as usize];
             let leader = shard.raft().leader();
             if known.leader != leader && shard.raft().is_leader() {
-                self.leads_at = now;
+                self.broadcast_at = now;
             }
-            // A child that is no member hears of its leader as a node without a replica does.
+            // A split's child that is not a member yet learns its leader from `Leads` messages, so keep what they
+            // reported.
             if leader.is_some() || !shard.is_forming() {
                 (known.leader, known.term) = (leader, shard.raft().term());
             }
-            if self.shards.commits(at) {
-                self.shared.journal.on_commit(shard.group(), shard.raft().commit());
+            if self.shards.has_new_commit(at) {
+                self.shared.wal.on_commit(shard.group(), shard.raft().commit());
             }
         }
         if self.shared.conns.access.policy_wait > 0 {
             self.review_policy_wait();
         }
         if self.shared.layout.count() as usize >= self.known.len() {
-            self.know_up_to(GroupId(self.shared.layout.count()));
+            self.add_groups_up_to(GroupId(self.shared.layout.count()));
         }
         self.shared.proposed = 0;
         self.shared.conns.end_turn();
         self.shared.conns.timings.drain_into(&mut effects.timings);
-        self.send_parcels(now, effects);
-        self.shards.beat_quietly(now, &mut effects.peers);
+        self.send_envelopes(now, effects);
+        self.shards.send_quiet_heartbeats(now, &mut effects.peers);
         self.learn_nodes(effects);
         self.shared.conns.trail.drain_into(&mut effects.audit);
-        self.tell_leads(now, effects);
-        self.end_replicas(now, effects);
-        self.push(now, effects);
+        self.broadcast(now, effects);
+        self.log_removals(now, effects);
+        self.notify_subscribers(now, effects);
         self.shared.peers.pulse(now, effects);
-        self.wake_at = self.shards.wake_at().min(self.leads_at).min(self.shared.peers.wake_at());
-        self.wake_at = self.wake_at.min(self.pushes.wake_at()).min(self.split_at);
+        self.wake_at =
+            self.shards.wake_at().min(self.broadcast_at).min(self.shared.peers.wake_at());
+        self.wake_at = self.wake_at.min(self.notifications.wake_at()).min(self.split_at);
         self.reclaim(now, effects);
         if effects.write.is_none() {
-            effects.write = self.shared.journal.seal();
+            effects.write = self.shared.wal.seal();
         }
-        self.vouch(now, effects);
-        self.shared.journal.take_wanted_segments(&mut |slot| effects.segments.push(slot));
+        self.mark_idle_wal(now, effects);
+        self.shared.wal.take_wanted_segments(&mut |slot| effects.segments.push(slot));
     }
 
-    /// Whether there is something to do in slices.
+    /// True if [`Engine::work`] has background work to do.
     pub fn has_work(&self) -> bool {
         self.shards.has_work()
     }
 
-    /// Does one slice of what takes long: of a snapshot that is made or installed, of what is freed. To be
-    /// called once a turn, after its end, and its effects are carried out like a turn's. The shards take
-    /// turns, so that each is done within as many turns as all have slices.
+    /// Does one slice of background work: creating or installing a snapshot, or freeing memory. Call it once after each
+    /// [`Engine::end_turn`], and carry out its effects in the same way. The shards are served round-robin, so none
+    /// starves.
     pub fn work(&mut self, now: Time, slice: Slice, effects: &mut Effects) {
         let count = self.shards.len();
-        let mut order = (1..=count).map(|after| (self.worked + after) % count);
+        let mut order = (1..=count).map(|after| (self.last_worked + after) % count);
         let Some(at) = order.find(|at| self.shards[*at].replica.has_work()) else { return };
-        self.worked = at;
+        self.last_worked = at;
         self.shards
             .touch(at)
             .replica
             .work(&mut Step { now, shared: &mut self.shared, effects }, slice);
-        // The next turn comes at once: it has another slice, or sends what came of this one.
+        // Run the next iteration immediately, to do another slice or to send the result of this one.
         self.wake_at = now;
     }
 
-    /// When the engine wants a [`Input::Tick`], at the latest.
+    /// The time by which the engine needs an [`Input::Tick`].
     pub fn wake_at(&self) -> Time {
         self.wake_at
     }
@@ -474,17 +479,17 @@ impl Engine {
     /// The bytes of the write under way. They stay where they are, unchanged, from the moment
     /// `Effects::write` asks for them until `Input::Synced` reports them.
     pub fn in_flight(&self) -> &[u8] {
-        self.shared.journal.in_flight()
+        self.shared.wal.in_flight()
     }
 
-    /// The pages of the journal to fill with zeros, and to sync, before the first write is carried out.
+    /// The pages of the WAL to fill with zeros, and to sync, before the first write is carried out.
     pub fn torn(&self) -> &[Torn] {
-        self.shared.journal.torn()
+        self.shared.wal.torn()
     }
 
-    /// What is to be kept beside the journal, in both copies, before the first write is carried out.
-    pub fn witness(&self) -> Witness {
-        self.shared.journal.witness()
+    /// The WAL's high-water mark, to be stored in both copies before the first write is carried out.
+    pub fn high_water_mark(&self) -> HighWaterMark {
+        self.shared.wal.high_water_mark()
     }
 
     /// The shards that have a replica in this engine.
@@ -492,15 +497,15 @@ impl Engine {
         self.shards.as_slice()
     }
 
-    /// The engine's state, for people.
+    /// The engine's state, for status reports and metrics.
     pub fn status(&self, now: Time) -> EngineStatus {
         EngineStatus {
             engine: self.config.engine,
             groups: self.shards.status(now),
             lacking: self.lacking(),
-            journal: self.shared.journal.status(),
+            wal: self.shared.wal.status(),
             connections: self.shared.conns.open_count(),
-            sheds_clients: self.sheds_clients(now),
+            should_offload_clients: self.should_offload_clients(now),
             peers: self.shared.peers.status(now).collect(),
             reads: self.shared.reads(now),
             latencies: self.shared.conns.latencies.status(),
@@ -521,24 +526,23 @@ impl Engine {
         effects: &mut Effects,
     ) {
         if header.kind.0 >= Join::KIND.0 || header.kind.0 < Vote::KIND.0 {
-            // One that can't be read is as good as lost.
-            let _ = self.on_word(now, peer, header, body, effects);
+            // A malformed message is treated as lost.
+            let _ = self.on_control_message(now, peer, header, body, effects);
             return;
         }
         let group = GroupId(header.shard);
-        let Some(at) = self.place_of(group) else {
+        let Some(at) = self.position_of(group) else {
             return self.answer_absent(peer, header, body, effects);
         };
-        // A message that can't be read, or whose entries the journal has no room for, is as good as
-        // lost: consensus sends it again. A heartbeat is heard all the same, or a full journal would look
-        // like a dead leader.
+        // Drop a message that is malformed, or whose entries do not fit the WAL: Raft sends it again. Heartbeats still
+        // get through, or a full WAL would look like a dead leader.
         let Ok(Some(message)) = codec::decode(header, body) else { return };
         if let Message::Append(append) = &message
-            && (!self.has_room(append.entries) || self.is_swamped(at, append.entries))
+            && (!self.has_room(append.entries) || self.has_page_backlog(at, append.entries))
         {
             return;
         }
-        if self.shards.hear_quietly((group, at), now, peer, &message, &mut effects.peers) {
+        if self.shards.on_quiet_message(group, at, now, peer, &message, &mut effects.peers) {
             return;
         }
         self.shards.touch(at).on_message(
@@ -548,43 +552,43 @@ impl Engine {
         );
     }
 
-    /// Whether the journal takes a leader's entries. What the leader made by itself has room when nothing else has: a term
-    /// that is not opened here commits nothing, and a journal that is full of what is not committed is never freed.
+    /// True if the WAL has room for these entries from a leader. Internal entries may use the reserve: nothing commits
+    /// without a term's first entry, and a WAL that is full of uncommitted entries is never freed.
     fn has_room(&self, entries: &[u8]) -> bool {
         let bytes = self.shared.proposed + entries.len();
         entries.is_empty()
-            || self.shared.journal.has_room(bytes)
-            || self.shared.journal.has_own_room(bytes) && entry::are_own(entries)
+            || self.shared.wal.has_room(bytes)
+            || self.shared.wal.has_internal_room(bytes) && entry::are_internal(entries)
     }
 
-    /// A replica whose pages are far ahead of its disk takes no entries of clients.
+    /// True if `entries` include client entries, and the replica has too many unsaved pages to accept those.
     #[inline]
-    fn is_swamped(&self, at: usize, entries: &[u8]) -> bool {
-        // Its leader stops sooner.
-        self.shards[at].replica.is_swamped(2 * self.shared.queue_share.pages_bytes)
-            && !entry::are_own(entries)
+    fn has_page_backlog(&self, at: usize, entries: &[u8]) -> bool {
+        // The leader throttles at a lower threshold, so a follower rarely reaches this one.
+        self.shards[at].replica.is_backlogged(2 * self.shared.queue_share.pages_bytes)
+            && !entry::are_internal(entries)
     }
 
     fn on_synced(&mut self, now: Time, position: Position, effects: &mut Effects) {
-        self.shared.journal.on_synced(position);
-        self.on_ended(effects);
+        self.shared.wal.on_synced(position);
+        self.finish_removals(effects);
         self.shared.held.release(position, &mut effects.peers);
         let step = &mut Step { now, shared: &mut self.shared, effects };
         self.shards.touch_awaiting().for_each(|shard| shard.on_synced(step, position));
     }
 
-    /// Frees old segments: the groups that pin the oldest make a snapshot, one a turn and a few at
-    /// once, or say again what no snapshot covers.
+    /// Frees old WAL segments. Each group that pins the oldest segment makes a snapshot, or rewrites the entries that
+    /// no snapshot can cover. At most one snapshot starts per iteration, and at most [`SNAPSHOTS_MAX`] run at a time.
     fn reclaim(&mut self, now: Time, effects: &mut Effects) {
-        let full = if self.shared.journal.has_room(0) { Full::No } else { Full::Told };
-        if full == Full::Told && self.full == Full::No {
-            let segments = self.shared.journal.status().segments_live;
-            effects.notes.push(Note::JournalFull { segments });
+        let full = if self.shared.wal.has_room(0) { WalFull::No } else { WalFull::Reported };
+        if full == WalFull::Reported && self.full == WalFull::No {
+            let segments = self.shared.wal.status().segments_live;
+            effects.notes.push(Note::WalFull { segments });
         }
         self.full = full;
         self.pins.clear();
         let pins = &mut self.pins;
-        self.shared.journal.reclaim(&mut |pin| pins.push(pin));
+        self.shared.wal.reclaim(&mut |pin| pins.push(pin));
         if self.pins.is_empty()
             || self.shards.iter().filter(|shard| shard.replica.is_snapshotting()).count()
                 >= SNAPSHOTS_MAX
@@ -593,7 +597,7 @@ impl Engine {
         }
         for at in 0..self.pins.len() {
             let pin = self.pins[at];
-            let Some(place) = self.place_of(pin.group) else { continue };
+            let Some(place) = self.position_of(pin.group) else { continue };
             let shard = self.shards.touch(place);
             if shard.replica.unpin(
                 &mut Step { now, shared: &mut self.shared, effects },
@@ -605,21 +609,20 @@ impl Engine {
         }
     }
 
-    /// Once nothing was written for a while, one mark is: it vouches for the unit before it, which
-    /// damage would otherwise make look torn.
-    fn vouch(&mut self, now: Time, effects: &mut Effects) {
-        if effects.write.is_some() || self.shared.journal.appended() > self.shared.journal.synced()
-        {
+    /// Writes one empty batch once the WAL has been idle for [`MARK_AFTER`]. It proves that the previous batch was
+    /// synced, so that recovery does not mistake damage to that batch for a torn write.
+    fn mark_idle_wal(&mut self, now: Time, effects: &mut Effects) {
+        if effects.write.is_some() || self.shared.wal.appended() > self.shared.wal.synced() {
             self.mark_at = now + MARK_AFTER;
         } else if now >= self.mark_at {
             self.mark_at = Time::MAX;
-            self.shared.journal.mark();
-            effects.write = self.shared.journal.seal();
+            self.shared.wal.mark();
+            effects.write = self.shared.wal.seal();
         }
         self.wake_at = self.wake_at.min(self.mark_at);
     }
 
-    fn place_of(&self, group: GroupId) -> Option<usize> {
-        self.shards.place_of(group)
+    fn position_of(&self, group: GroupId) -> Option<usize> {
+        self.shards.position_of(group)
     }
 }

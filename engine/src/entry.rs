@@ -42,18 +42,18 @@ pub mod kind {
     pub const LEVEL: Kind = Kind(0x8004);
     /// Delivers cross-shard messages. Payload: u32 source group, u64 sequence number of the first message, then each message as a u32
     /// length and its bytes. It counts against the limit for client entries, because the leader does not control the volume.
-    pub const MAIL: Kind = Kind(0x7f00);
+    pub const OUTBOX_DELIVER: Kind = Kind(0x7f00);
     /// Sends a cross-shard message. Payload: u32 destination group, then the message. Only tests propose it.
     #[cfg(any(test, feature = "simulator"))]
-    pub const MAIL_WRITE: Kind = Kind(0x7f01);
+    pub const OUTBOX_SEND: Kind = Kind(0x7f01);
     /// Aborts one wait in a cross-shard deadlock cycle: [`Deadlock`](crate::machine::Deadlock). It counts against the limit for client
     /// entries, because clients determine how many there are.
     pub const DEADLOCK: Kind = Kind(0x7f02);
     /// Records that another group has received this group's cross-shard messages. Payload: u32 group, u64 last sequence number.
-    pub const MAIL_TAKEN: Kind = Kind(0x8005);
+    pub const OUTBOX_ACK: Kind = Kind(0x8005);
     /// Grants near caches a lease on cached entries. Payload: u64 expiry time on the group's clock. From level 11 on, the holders' 16-byte
     /// ids follow in order. An empty list means that any near cache may hold the lease.
-    pub const COPIES: Kind = Kind(0x8006);
+    pub const NEAR_CACHE_LEASE: Kind = Kind(0x8006);
     /// Evicts the cache entries that the leader chose. Payload: u64 applied index of the leader, then for each cache entry u64 version, u16
     /// key length, key.
     pub const EVICT: Kind = Kind(0x8007);
@@ -62,8 +62,8 @@ pub mod kind {
     pub const ADOPT: Kind = Kind(0x800e);
     /// Sets the memory and disk budgets of the shard's queues: [`QueueRoom`](crate::machine::QueueRoom).
     pub const QUEUE_ROOM: Kind = Kind(0x8008);
-    /// Fires a schedule that is due: [`Strike`](crate::machine::Strike).
-    pub const STRIKE: Kind = Kind(0x8009);
+    /// Fires a schedule that is due: [`ScheduleTick`](crate::machine::ScheduleTick).
+    pub const SCHEDULE_FIRE: Kind = Kind(0x8009);
     /// Advances the group's expiry clock ([`outage`](crate::outage)) after downtime. Payload: u64 minimum time of that clock.
     pub const OUTAGE: Kind = Kind(0x800a);
     /// Removes messages whose page no replica can read: [`PageLoss`](crate::machine::PageLoss).
@@ -73,7 +73,7 @@ pub mod kind {
     /// A node of the cluster, in the meta group.
     pub const META_NODE: Kind = Kind(0x8010);
     /// The cluster's bootstrap, in the meta group.
-    pub const META_BIRTH: Kind = Kind(0x8011);
+    pub const META_BOOTSTRAP: Kind = Kind(0x8011);
     /// The layout after a split, in the meta group.
     pub const META_SPLIT: Kind = Kind(0x801a);
     /// A node's profile, in the meta group.
@@ -103,7 +103,7 @@ pub mod kind {
 }
 
 /// Whether this kind is internal: the leader generates it, and it may use the space reserved beyond the limit for client entries.
-pub const fn is_own(kind: Kind) -> bool {
+pub const fn is_internal(kind: Kind) -> bool {
     kind.0 >= kind::NOOP.0
 }
 
@@ -208,10 +208,10 @@ pub fn read_unchecked(bytes: &[u8]) -> Result<Entry<'_>, EntryError> {
 }
 
 /// Whether `entries` consists only of well-formed internal entries. Checksums are not verified.
-pub fn are_own(mut entries: &[u8]) -> bool {
+pub fn are_internal(mut entries: &[u8]) -> bool {
     while !entries.is_empty() {
         match read_unchecked(entries) {
-            Ok(entry) if is_own(entry.header.kind) => entries = &entries[entry.bytes.len()..],
+            Ok(entry) if is_internal(entry.header.kind) => entries = &entries[entry.bytes.len()..],
             _ => return false,
         }
     }
@@ -234,12 +234,12 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_own_when_each_can_be_read_and_is() {
+    fn entries_are_internal_only_if_all_are_readable_and_internal() {
         let own = written(&[kind::NOOP, kind::TICK]);
-        assert!(are_own(&own));
-        assert!(are_own(&[]));
-        assert!(!are_own(&written(&[kind::NOOP, Kind(1)])));
-        assert!(!are_own(&own[..own.len() - 1]), "the last is cut short");
-        assert!(!are_own(&[&own[..], &[0; ENTRY_HEADER_BYTES]].concat()), "no entry follows");
+        assert!(are_internal(&own));
+        assert!(are_internal(&[]));
+        assert!(!are_internal(&written(&[kind::NOOP, Kind(1)])));
+        assert!(!are_internal(&own[..own.len() - 1]), "the last is cut short");
+        assert!(!are_internal(&[&own[..], &[0; ENTRY_HEADER_BYTES]].concat()), "no entry follows");
     }
 }

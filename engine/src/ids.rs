@@ -23,6 +23,17 @@ impl GroupId {
     pub const fn shard(self) -> Option<u32> {
         self.0.checked_sub(1)
     }
+
+    /// The value of the log field `shard`: the shard number, or `meta`.
+    pub fn label(self) -> alloc::string::String {
+        self.shard().map_or_else(|| "meta".into(), |shard| alloc::format!("{shard}"))
+    }
+
+    /// The shard's name in a sentence: `shard 3`, or `the meta shard`.
+    pub fn shard_name(self) -> alloc::string::String {
+        self.shard()
+            .map_or_else(|| "the meta shard".into(), |shard| alloc::format!("shard {shard}"))
+    }
 }
 
 /// A term of a group, from 1; [`Term::ZERO`] before the first election.
@@ -74,7 +85,7 @@ pub struct Incarnation(pub [u8; 16]);
 
 impl Incarnation {
     /// A placeholder that no directory or replica has.
-    pub const NOBODY: Incarnation = Incarnation([0; 16]);
+    pub const NONE: Incarnation = Incarnation([0; 16]);
 }
 
 /// A cluster's random id, generated at bootstrap. It is all zeros until then.

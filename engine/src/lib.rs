@@ -39,4 +39,3 @@ pub mod cluster;
 pub mod restore;
 
 pub use peers::{Pairing, SUSPECTED};
-pub use wire::mutant;

@@ -81,7 +81,7 @@ impl Stamp {
         out.put(&self.boot);
         out.put_u64(self.at.0);
         out.put_u64(self.unix_ms);
-        self.rows.iter().for_each(|row| put_row(&mut out, *row));
+        self.rows.iter().for_each(|&(group, term, time)| put_row(&mut out, group, term, time));
         out.put_u32(crc32c::crc32c(&out));
         out
     }
@@ -125,7 +125,9 @@ impl Stamp {
 pub fn regroup_stamps(
     stamps: &[Vec<u8>],
     cluster: ClusterId,
-    (boot, now, unix_ms): (Option<BootId>, Time, u64),
+    boot: Option<BootId>,
+    now: Time,
+    unix_ms: u64,
     engines: u32,
 ) -> Vec<Vec<u8>> {
     let empty = Stamp { boot: boot.unwrap_or_default(), at: now, unix_ms, rows: Vec::new() };
@@ -140,7 +142,7 @@ pub fn regroup_stamps(
 }
 
 /// Appends a row of a stamp, or of a [`wire::peer::ExpiryClocks`].
-pub(crate) fn put_row(out: &mut Vec<u8>, (group, term, time): (GroupId, Term, Elapsed)) {
+pub(crate) fn put_row(out: &mut Vec<u8>, group: GroupId, term: Term, time: Elapsed) {
     out.put_u32(group.0);
     out.put_u64(term.0);
     out.put_u64(time.0);
@@ -162,15 +164,18 @@ pub(crate) struct Readings {
     /// The stamp that this process wrote last.
     written: Option<Stamp>,
     /// True if a leader here has begun to serve, and the other nodes are to get its clock now.
-    pub has_news: bool,
+    pub is_report_due: bool,
 }
 
 impl Readings {
     /// Continues the readings of a stamp, for the groups and terms that `is_current` accepts.
     pub fn resume(
         &mut self,
-        (boot, now, unix_ms): (Option<BootId>, Time, u64),
-        (stamp, cluster): (&[u8], ClusterId),
+        boot: Option<BootId>,
+        now: Time,
+        unix_ms: u64,
+        stamp: &[u8],
+        cluster: ClusterId,
         is_current: impl Fn(GroupId, Term) -> bool,
     ) {
         assert!(self.by_group.is_empty(), "a stamp is read before any leader reports");
@@ -190,7 +195,7 @@ impl Readings {
     }
 
     /// A leader reports its expiry clock. The report of a deposed leader is ignored.
-    pub fn on_report(&mut self, now: Time, (group, term, time): (GroupId, Term, Elapsed)) {
+    pub fn on_report(&mut self, now: Time, group: GroupId, term: Term, time: Elapsed) {
         if self.get(group).is_none_or(|known| known.term <= term) {
             self.by_group.insert(group, Reading { term, time, at: now, is_from_stamp: false });
         }
@@ -230,7 +235,7 @@ mod tests {
     /// Readings with an expiry clock of 100 s at a boot time of 10 s, and their stamp, taken at noon.
     fn stamped() -> (Readings, Vec<u8>) {
         let mut readings = Readings { boot: BOOT, ..Readings::default() };
-        readings.on_report(Time(10 * SECOND), (GROUP, Term(2), Elapsed(100 * SECOND)));
+        readings.on_report(Time(10 * SECOND), GROUP, Term(2), Elapsed(100 * SECOND));
         let stamp = readings.take_stamp(Time(10 * SECOND), NOON_MS, CLUSTER).unwrap();
         (readings, stamp)
     }
@@ -238,7 +243,7 @@ mod tests {
     /// The clock, in seconds, that a node restarted with these clocks continues from a stamp.
     fn resumed(stamp: &[u8], boot: Option<BootId>, boot_s: u64, unix_ms: u64) -> Option<u64> {
         let mut readings = Readings::default();
-        readings.resume((boot, Time(boot_s * SECOND), unix_ms), (stamp, CLUSTER), |_, _| true);
+        readings.resume(boot, Time(boot_s * SECOND), unix_ms, stamp, CLUSTER, |_, _| true);
         readings.get(GROUP).map(|reading| reading.time.0 / SECOND)
     }
 
@@ -260,8 +265,8 @@ mod tests {
 
     #[test]
     fn an_outage_during_which_the_engines_change_is_measured_whole() {
-        let clocks = (Some([2; 16]), Time(5 * SECOND), NOON_MS + 30_000);
-        let new = regroup_stamps(&[Vec::new(), stamped().1], CLUSTER, clocks, 3);
+        let (boot, now, unix_ms) = (Some([2; 16]), Time(5 * SECOND), NOON_MS + 30_000);
+        let new = regroup_stamps(&[Vec::new(), stamped().1], CLUSTER, boot, now, unix_ms, 3);
         let resumed = new.iter().map(|stamp| resumed(stamp, Some([2; 16]), 7, 0));
         assert_eq!(Vec::from_iter(resumed), [Some(132), None, None]);
     }
@@ -282,7 +287,7 @@ mod tests {
     fn a_stamp_is_written_again_only_when_a_clock_steps_or_the_term_changes() {
         let is_written = |term, clock_s, unix_ms| {
             let (mut readings, now) = (stamped().0, Time(70 * SECOND));
-            readings.on_report(now, (GROUP, Term(term), Elapsed(clock_s * SECOND)));
+            readings.on_report(now, GROUP, Term(term), Elapsed(clock_s * SECOND));
             readings.take_stamp(now, unix_ms, CLUSTER).is_some()
         };
         assert!(!is_written(2, 160, NOON_MS + 60_000), "a minute has passed on every clock");

@@ -1,7 +1,7 @@
 //! The rule by which tenants share a limited table: each may take three quarters of what the others leave, and 1/64 of the table is
 //! reserved for administrators. Administrators and clients without a credential are bound only by the table's capacity.
 
-/// One part in so many of a table is reserved.
+/// The reserve is a table's capacity divided by this.
 const RESERVE_PART: u64 = 64;
 
 /// The use of a table by all principals together.

@@ -1,9 +1,9 @@
-//! The state of an engine for people to look at: plain data, made on request.
+//! An engine's status for operators and metrics: plain data, collected on request.
 
 use crate::ids::{GroupId, Index, NodeId, Term};
 use crate::raft::{Member, ReadMode};
 use crate::time::{Duration, Elapsed};
-pub use crate::wal::JournalStatus;
+pub use crate::wal::WalStatus;
 use alloc::vec::Vec;
 
 /// The state of one engine.
@@ -13,19 +13,19 @@ pub struct EngineStatus {
     pub engine: u32,
     /// Its groups.
     pub groups: Vec<GroupStatus>,
-    /// How many groups it is to keep and does not vote in yet.
+    /// The number of groups in which this engine should have a replica, but has none yet or does not vote yet.
     pub lacking: usize,
-    /// Its journal.
-    pub journal: JournalStatus,
+    /// The state of the WAL.
+    pub wal: WalStatus,
     /// Client connections.
     pub connections: u32,
     /// Whether it has run out of client connections, while another voting node has room.
-    pub sheds_clients: bool,
-    /// Its twins on the other nodes.
-    pub peers: Vec<TwinStatus>,
-    /// How reads are made just now: by index while clocks drift, whatever is configured.
+    pub should_offload_clients: bool,
+    /// The links to the other nodes.
+    pub peers: Vec<LinkStatus>,
+    /// The read mode in effect. It is ReadIndex while clocks drift, whatever is configured.
     pub reads: ReadMode,
-    /// Of each kind of request that was answered: how long that took.
+    /// The latency of each kind of request that was answered.
     pub latencies: Vec<(wire::Kind, Latency)>,
     /// Its access control.
     pub access: AccessStatus,
@@ -85,27 +85,28 @@ pub struct QuotaRefusals {
     pub shares: u64,
 }
 
-/// How long requests took from the turn that brought them to the one that answered them, in microseconds.
+/// A histogram of the time from the iteration that received a request to the one that answered it, in microseconds.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Latency {
-    /// Step `i` counts those below `2^i` and not below `2^(i-1)`; the last one is open.
-    pub steps: [u64; 32],
-    /// All together.
+    /// Bucket `i` counts latencies from `2^(i-1)` to below `2^i`. The last bucket has no upper bound.
+    pub buckets: [u64; 32],
+    /// The sum of all latencies.
     pub sum: u64,
 }
 
-/// An engine's twin on another node.
+/// An engine's view of another node.
 #[derive(Clone, PartialEq, Debug)]
-pub struct TwinStatus {
+pub struct LinkStatus {
     /// The node.
     pub node: NodeId,
-    /// Whether a link to it stands.
+    /// True if the link to the node is established.
     pub linked: bool,
-    /// How surely it is dead: the negative decimal logarithm of the chance that it is not.
+    /// The failure detector's suspicion: the negative decimal logarithm of the probability that a live node is silent
+    /// for this long.
     pub phi: f64,
-    /// How long the last word to it and back took.
+    /// The last measured round-trip time.
     pub round_trip: Option<Duration>,
-    /// By how much its clock is faster than ours, in millionths.
+    /// The rate by which the node's clock is faster than this one's, in parts per million.
     pub drift_ppm: Option<i64>,
 }
 
@@ -118,19 +119,19 @@ pub struct GroupStatus {
     pub role: &'static str,
     /// The term.
     pub term: Term,
-    /// Who leads, as far as this replica knows.
+    /// The leader, as far as this replica knows.
     pub leader: Option<NodeId>,
-    /// Who leads when nothing speaks against it.
+    /// The preferred leader.
     pub preferred: NodeId,
-    /// When a majority was last known to follow this leader, so long ago; nothing unless it leads and has committed
-    /// in its term.
+    /// The time since a majority last confirmed this leader. `None` unless it leads and has committed an entry in its
+    /// term.
     pub confirmed: Option<Duration>,
-    /// How long a majority may be silent before its leader gives up.
-    pub patience: Duration,
-    /// Whether it has once had all that its group had committed, since it was opened.
+    /// The time without replies from a majority after which a leader steps down.
+    pub quorum_timeout: Duration,
+    /// True if the replica has caught up with its group's commit index at least once since it was opened.
     pub has_caught_up: bool,
-    /// Whether it is to hand over, does, or has and knows no new leader yet.
-    pub awaits_heir: bool,
+    /// True from the decision to give up leadership until the next leader is known.
+    pub awaits_new_leader: bool,
     /// True for a child's replica that its parent is still feeding. Its shard may not exist yet, and it has no leader to miss.
     pub is_forming: bool,
     /// The phase of a split: "serving", "frozen", "clearing" or "sweeping".
@@ -149,7 +150,7 @@ pub struct GroupStatus {
     pub last_index: Index,
     /// The highest index durable here.
     pub durable: Index,
-    /// Who belongs to the group, as far as this replica knows.
+    /// The group's members, as far as this replica knows.
     pub members: Vec<Member>,
     /// Whether the newest of [`GroupStatus::members`] is not committed yet.
     pub changing: bool,
@@ -163,25 +164,25 @@ pub struct GroupStatus {
     pub diverged: Vec<NodeId>,
     /// The other replicas, as the leader sees them; empty elsewhere.
     pub peers: Vec<PeerStatus>,
-    /// What it did about transactions that wait for each other over several shards.
-    pub circles: CircleCounts,
-    /// Copies of its lines that near caches have, as the leader knows them; none elsewhere.
-    pub copies: CopiesStatus,
-    /// Where the bodies of its messages are.
+    /// The counters of cross-shard deadlock detection.
+    pub deadlocks: DeadlockCounts,
+    /// The near caches of this shard. Only the leader tracks them.
+    pub near_cache: NearCacheStatus,
+    /// The pages of message bodies.
     pub pages: PagesStatus,
-    /// What the machine holds.
+    /// The contents of the state machine.
     pub machine: MachineStatus,
 }
 
 impl GroupStatus {
-    /// Whether it leads and can serve: it has committed in its term, and a majority followed it just now.
+    /// True if the replica leads and can serve: it has committed in its term, and a majority has confirmed it recently.
     pub fn serves(&self) -> bool {
-        self.confirmed.is_some_and(|ago| ago <= self.patience)
+        self.confirmed.is_some_and(|ago| ago <= self.quorum_timeout)
     }
 
-    /// Whether a follower is there: it is heard, and takes the entries as they come.
-    pub fn has(&self, peer: &PeerStatus) -> bool {
-        let heard = peer.silent.is_some_and(|silent| silent <= self.patience * 2);
+    /// True if a follower is healthy: it has replied recently, and is in the `Replicate` state.
+    pub fn is_follower_healthy(&self, peer: &PeerStatus) -> bool {
+        let heard = peer.silent.is_some_and(|silent| silent <= self.quorum_timeout * 2);
         heard && peer.state == "replicate"
     }
 }
@@ -195,93 +196,93 @@ pub struct PeerStatus {
     pub match_index: Index,
     /// The next index to send.
     pub next_index: Index,
-    /// "probe", "replicate" or "snapshot"; "absent": its node says that it keeps no such replica.
+    /// "probe", "replicate", "snapshot", or "absent" if the node reports that it has no such replica.
     pub state: &'static str,
-    /// How long ago it was heard.
+    /// The time since the follower's last reply.
     pub silent: Option<Duration>,
 }
 
-/// What a replica did about transactions that wait for each other over several shards, since it was made.
+/// A replica's counters of cross-shard deadlock detection, since it was created.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct CircleCounts {
+pub struct DeadlockCounts {
     /// Probes that it sent.
     pub probes: u64,
-    /// Waits that it proposed to end.
+    /// Waits that the replica proposed to abort.
     pub broken: u64,
 }
 
-/// Grants of locks that are over, or waits for them.
+/// The number and total duration of ended lock grants, or of ended waits.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Stays {
-    /// How many there were.
+pub struct DurationTotals {
+    /// The number that have ended.
     pub count: u64,
-    /// How long they lasted, all together.
+    /// Their total duration.
     pub lasted: Duration,
 }
 
-impl Stays {
-    /// There were none.
-    pub const NONE: Stays = Stays { count: 0, lasted: Duration::ZERO };
+impl DurationTotals {
+    /// The totals before any has ended.
+    pub const NONE: DurationTotals = DurationTotals { count: 0, lasted: Duration::ZERO };
 
-    /// One is over. One of which nobody knows when it began counts as if it had begun just now.
+    /// Counts one that has ended. If its start is unknown (zero), it adds no duration.
     pub fn add(&mut self, since: Elapsed, until: Elapsed) {
         self.count += 1;
         self.lasted += if since == Elapsed::ZERO { Duration::ZERO } else { until.since(since) };
     }
 }
 
-/// Copies of a shard's lines that near caches have.
+/// The state and counters of a shard's near caches.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct CopiesStatus {
-    /// Near caches that follow their copies.
-    pub agents: u64,
-    /// Copies that they have.
-    pub copies: u64,
-    /// Times that lines were written once their copies were dropped, since the replica was made.
+pub struct NearCacheStatus {
+    /// The registered near caches.
+    pub near_caches: u64,
+    /// The entries that near caches hold.
+    pub cached_entries: u64,
+    /// Writes that went ahead after waiting for invalidations, since the replica was created.
     pub drops: u64,
-    /// How long writes waited for that, all together.
+    /// The total time that writes waited for invalidations.
     pub waited: Duration,
-    /// The longest that one did.
+    /// The longest time that a write waited for invalidations.
     pub waited_max: Duration,
-    /// Copies that were given out.
+    /// Entries that near caches were allowed to keep.
     pub granted: u64,
-    /// Copies that were not, since their lines were written more often than asked for.
+    /// Entries that near caches were not allowed to keep, because they are written more often than read.
     pub withheld: u64,
-    /// Times that an agent was to drop a copy.
+    /// Invalidations for near caches.
     pub invalidations: u64,
-    /// Those that it carried out.
+    /// Invalidations that were acknowledged.
     pub acknowledged: u64,
-    /// Those that its lease did not outlast.
+    /// Invalidations that were not acknowledged before the near cache's lease expired.
     pub timed_out: u64,
-    /// The last agent for which writers waited so long, by its number.
-    pub late_agent: Option<u64>,
-    /// Times that an owner was told to give a line up.
+    /// The number of the last near cache whose invalidation timed out.
+    pub late_near_cache: Option<u64>,
+    /// Requests to a near cache to give up an entry that it owns.
     pub recalls: u64,
-    /// How long no line was written after this replica was elected, all together.
+    /// The total time for which cache writes were blocked after this replica's elections.
     pub closed: Duration,
 }
 
 /// A replica's sealed pages of bodies.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct PagesStatus {
-    /// What those take that are in memory, in bytes.
+    /// The size of the pages in memory, in bytes.
     pub memory_bytes: u64,
-    /// What their files take, in bytes.
+    /// The size of the page files, in bytes.
     pub file_bytes: u64,
-    /// Those that are in use and neither here nor there.
+    /// Pages that are in use, but are neither in memory nor on the disk.
     pub lacking: u64,
-    /// Messages that were removed because no replica could read their page, in the whole life of the shard.
+    /// Messages that were removed because no replica could read their page, since the shard was created.
     pub messages_lost: u64,
     /// Times that a file was read, since the start.
     pub loads: u64,
 }
 
-/// What a machine holds.
+/// The sizes and counters of a state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct MachineStatus {
     /// Live sessions.
     pub sessions: u64,
-    /// Locks that are held, or of which something remains.
+    /// Locks that are held, or that still have other state.
     pub locks: u64,
     /// Grants of locks.
     pub lock_grants: u64,
@@ -291,10 +292,10 @@ pub struct MachineStatus {
     pub lock_leases_expired: u64,
     /// Acquires that were refused as a deadlock, since the start.
     pub lock_deadlocks: u64,
-    /// Grants that are over, since the start.
-    pub lock_holds: Stays,
-    /// Waits for locks that are over, since the start.
-    pub lock_waits: Stays,
+    /// Grants that have ended since the start.
+    pub lock_holds: DurationTotals,
+    /// Waits for locks that have ended since the start.
+    pub lock_waits: DurationTotals,
     /// Queues.
     pub queues: u64,
     /// Messages that are ready.
@@ -305,43 +306,43 @@ pub struct MachineStatus {
     pub messages_delayed: u64,
     /// Dead letters.
     pub messages_dead: u64,
-    /// Acknowledged messages that are kept.
-    pub messages_kept: u64,
-    /// What the bodies of all messages take, in bytes.
+    /// Acknowledged messages that are retained.
+    pub messages_retained: u64,
+    /// The size of all message bodies, in bytes.
     pub message_bytes: u64,
-    /// What happened to messages, since the start.
+    /// The counters of message events since the start.
     pub message_totals: wire::queues::Totals,
-    /// What the rows of queues are counted as, in bytes.
+    /// The accounted memory of the queues' rows, in bytes.
     pub queue_memory: u64,
-    /// Partitions that deliver nothing for their breaker or their dead letters.
+    /// Partitions that have stopped delivering because of their circuit breaker or their dead letters.
     pub queues_halted: u64,
-    /// Cache lines.
-    pub lines: u64,
-    /// What the lines take, in bytes.
-    pub line_bytes: u64,
-    /// Lines that were evicted since the start.
+    /// Cache entries.
+    pub cache_entries: u64,
+    /// The size of the cache entries, in bytes.
+    pub cache_bytes: u64,
+    /// Cache entries evicted since the start.
     pub evictions: u64,
-    /// Reads of a line that was there, since the start.
-    pub line_hits: u64,
-    /// Reads of one that was not.
-    pub line_misses: u64,
-    /// Lines that agents own.
-    pub lines_owned: u64,
-    /// Times that an owner wrote a line back, since the start.
+    /// Cache hits since the start.
+    pub cache_hits: u64,
+    /// Cache misses since the start.
+    pub cache_misses: u64,
+    /// Cache entries that near caches own.
+    pub entries_owned: u64,
+    /// Write-backs of owned entries since the start.
     pub write_backs: u64,
-    /// Lines whose owners did not give them up in time, since the start.
-    pub lines_lost: u64,
-    /// What the other policy of eviction would have served.
+    /// Owned entries that their owners did not give up in time, since the start.
+    pub entries_lost: u64,
+    /// A comparison with the eviction policy that is not in use.
     pub shadow: ShadowStatus,
 }
 
-/// Reads since room ran out under this leader, estimated from a sample of the keys.
+/// Cache reads since the cache became full under this leader, estimated from a sample of the keys.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ShadowStatus {
-    /// All of them.
+    /// All reads.
     pub reads: u64,
-    /// Those that found their line.
+    /// The hits under the current eviction policy.
     pub hits: u64,
-    /// Those that would have under the other policy.
+    /// The hits that the other eviction policy would have had.
     pub other_hits: u64,
 }

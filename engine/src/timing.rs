@@ -146,7 +146,7 @@ impl Timing {
     }
 
     /// The request's latency, excluding the wait that it asked for: for a lock, a message or a watch update.
-    pub fn unasked(&self) -> Duration {
+    pub fn latency_without_wait(&self) -> Duration {
         let is_watch = self.facts.reads && self.facts.apart;
         let asked = self.spent(if is_watch { TimePart::Read } else { TimePart::Apply });
         self.ended.since(self.began()).saturating_sub(asked.unwrap_or_default())

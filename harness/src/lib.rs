@@ -9,8 +9,8 @@
 //!
 //! # Invariants
 //!
-//! - There is no second implementation of what is tested here, only oracles.
-//! - A run whose checks fail fails, whatever its speed.
+//! - The harness has checkers, but no second implementation of the product.
+//! - A run with a failed check is a failure, whatever its speed.
 
 pub mod chaos;
 pub mod cli;

@@ -1,4 +1,4 @@
-//! A backup of a cluster that serves, and the cluster that is made of it: real processes.
+//! Backs up a cluster under load and restores it, with real processes.
 
 use crate::common::{program, servers, three_nodes};
 use client::{Client, Code, Error};
@@ -30,16 +30,17 @@ fn a_cluster_made_of_a_backup_has_what_was_acknowledged_and_gives_no_number_twic
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
     let before = Before::make(&cluster, &client);
     let load = Load::start(&cluster);
-    load.wait_lines(200);
+    load.wait_for_keys(200);
 
     let file = cluster.data_dir().join("tercet.backup");
-    let acknowledged = load.lines();
+    let acknowledged = load.versions();
     let taken = tercet(&cluster, &["backup", &text(&file), "--json"]);
     assert!(taken.status.success(), "{taken:?}");
     let told: serde_json::Value = serde_json::from_slice(&taken.stdout).expect("JSON");
     assert_eq!((&told["shards"], &told["groups"]), (&4.into(), &5.into()));
-    // The old cluster goes on after the backup: what it gives out then is forgotten, and must not come again.
-    load.wait_lines(acknowledged.len() + 100);
+    // The old cluster keeps running after the backup. The numbers that it issues now are not in the backup, but must
+    // not be reused.
+    load.wait_for_keys(acknowledged.len() + 100);
     let issued = load.end();
     assert!(issued > before.newest(), "fences and versions went on");
     damaged_copies_are_refused(&cluster, &file);
@@ -47,7 +48,7 @@ fn a_cluster_made_of_a_backup_has_what_was_acknowledged_and_gives_no_number_twic
     let mut restored = restored("restored", &file);
     let client = Client::connect(servers(&restored)).expect("the new cluster answers");
     before.check(&restored, &client, issued);
-    check_lines(&client, &acknowledged, issued);
+    check_keys(&client, &acknowledged, issued);
 
     let second = restored.spawn_another().expect("a node starts");
     let address = restored.nodes()[second as usize - 1].address.to_string();
@@ -57,18 +58,18 @@ fn a_cluster_made_of_a_backup_has_what_was_acknowledged_and_gives_no_number_twic
     wait_members(&restored, &BTreeSet::from([second]));
     restored.kill(1).expect("a node dies");
     let client = Client::connect(servers(&restored)).expect("the second node answers");
-    check_lines(&client, &acknowledged, issued);
+    check_keys(&client, &acknowledged, issued);
     cluster.stop().expect("the nodes stop");
     restored.stop().expect("the node stops");
 }
 
-/// What was there before the load.
+/// The state that was created before the load.
 struct Before {
-    /// The fence under which a lock is held that nobody releases.
+    /// The fencing token of a lock that is never released.
     held: u64,
     /// The ids of the jobs, by their payload.
     jobs: BTreeMap<Vec<u8>, u64>,
-    /// The session that pushed the last job, by hand.
+    /// The session that pushed the last job, over a raw connection.
     session: [u8; 16],
 }
 
@@ -96,12 +97,12 @@ impl Before {
         self.jobs.values().copied().chain([self.held]).max().expect("there are jobs")
     }
 
-    /// The new cluster has all of it, nobody's session, and goes on above what was `issued`.
+    /// Checks that the restored cluster has this state but no sessions, and issues only numbers above `issued`.
     fn check(&self, restored: &Cluster, client: &Client, issued: u64) {
         let guard = client.lock("held").acquire().wait().expect("nobody holds the lock any more");
         assert!(guard.fence() > issued, "{} after {issued}", guard.fence());
 
-        // Its answer was lost, say: the call is sent again, and neither done nor taken for done.
+        // Resend the call as if its reply had been lost. It must be neither applied again nor reported as successful.
         let again = push(restored, self.session, Opens::Nothing);
         assert_eq!(again, Err(Some(Code::SessionUnknown)));
         let again = push(restored, self.session, Opens::Session);
@@ -120,7 +121,7 @@ impl Before {
     }
 }
 
-/// Whether a connection by hand opens its session first.
+/// The choice of whether a raw connection opens its session first.
 #[derive(PartialEq, Eq)]
 enum Opens {
     Session,
@@ -149,7 +150,7 @@ fn push(cluster: &Cluster, session: [u8; 16], opens: Opens) -> Result<u64, Optio
     Ok(Done::decode(&pushed.1).expect("a push is done").token)
 }
 
-/// Clients that write all the time, and note what was acknowledged.
+/// Clients that write continuously, and record the acknowledged writes.
 struct Load {
     over: Arc<AtomicBool>,
     noted: Arc<Mutex<Noted>>,
@@ -158,8 +159,8 @@ struct Load {
 
 #[derive(Default)]
 struct Noted {
-    /// Lines, each written once, with their versions.
-    lines: BTreeMap<String, u64>,
+    /// The version of each key. Each key is written once.
+    versions: BTreeMap<String, u64>,
     /// The highest fence, version or id.
     issued: u64,
 }
@@ -175,19 +176,19 @@ impl Load {
         Load { over, noted, threads }
     }
 
-    fn lines(&self) -> BTreeMap<String, u64> {
-        self.noted.lock().expect("nobody panics with it").lines.clone()
+    fn versions(&self) -> BTreeMap<String, u64> {
+        self.noted.lock().expect("nobody panics with it").versions.clone()
     }
 
-    fn wait_lines(&self, count: usize) {
+    fn wait_for_keys(&self, count: usize) {
         let since = Instant::now();
-        while self.lines().len() < count {
+        while self.versions().len() < count {
             assert!(since.elapsed() < CHANGED_WITHIN, "the load goes on");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    /// Ends the load; gives the highest number that was given out.
+    /// Ends the load, and returns the highest number that the cluster issued.
     fn end(self) -> u64 {
         self.over.store(true, Ordering::Release);
         self.threads.into_iter().for_each(|thread| thread.join().expect("no writer fails"));
@@ -212,7 +213,7 @@ fn write_on(writer: u32, servers: Vec<String>, over: &AtomicBool, noted: &Mutex<
             message.ack().wait().expect("it is acknowledged");
         }
         let mut noted = noted.lock().expect("nobody panics with it");
-        noted.lines.insert(key, version);
+        noted.versions.insert(key, version);
         noted.issued = noted.issued.max(highest);
     }
 }
@@ -224,7 +225,7 @@ fn a_restore_caps_the_engines_at_the_shards_unless_engines_is_set() {
     let (file, dir) = (cluster.data_dir().join("backup"), cluster.data_dir().join("restored"));
     done(&cluster, &["backup", &text(&file)]);
     let refused = restore(&file, &dir, &["--engines", "2"]);
-    assert!(said(&refused).contains("E142 --engines is 2"), "{refused:?}");
+    assert!(printed(&refused).contains("E142 --engines is 2"), "{refused:?}");
     for flags in [&[][..], &["--cores", "2"]] {
         let restored = restore(&file, &dir, flags);
         assert!(restored.status.success(), "{restored:?}");
@@ -234,14 +235,14 @@ fn a_restore_caps_the_engines_at_the_shards_unless_engines_is_set() {
     cluster.stop().expect("the node stops");
 }
 
-/// Every line is there under its version, and the next version is above all.
-fn check_lines(client: &Client, lines: &BTreeMap<String, u64>, issued: u64) {
-    for (key, version) in lines {
-        let line = client.cache().get(key).wait().expect("a get is answered");
-        let line = line.unwrap_or_else(|| panic!("{key} was acknowledged and is gone"));
-        assert_eq!((line.version, &line.value[..]), (*version, key.as_bytes()));
+/// Checks that every key has its recorded version, and that the next version is above `issued`.
+fn check_keys(client: &Client, versions: &BTreeMap<String, u64>, issued: u64) {
+    for (key, version) in versions {
+        let entry = client.cache().get(key).wait().expect("a get is answered");
+        let entry = entry.unwrap_or_else(|| panic!("{key} was acknowledged and is gone"));
+        assert_eq!((entry.version, &entry.value[..]), (*version, key.as_bytes()));
     }
-    let key = lines.keys().next().expect("there are lines");
+    let key = versions.keys().next().expect("there are lines");
     let stale = client.cache().put(key, "stale").if_version(issued).wait();
     assert!(matches!(stale, Err(Error::Refused { code: Code::VersionMismatch, .. })), "{stale:?}");
     let version = client.cache().put("another", "line").wait().expect("a put is acknowledged");
@@ -260,7 +261,7 @@ fn damaged_copies_are_refused(cluster: &Cluster, file: &Path) {
         assert_eq!(verified.status.code(), Some(1), "{verified:?}");
         let refused = restore(&copy, &dir, &[]);
         assert_eq!(refused.status.code(), Some(65), "{refused:?}");
-        assert!(said(&refused).contains("E125 "), "{refused:?}");
+        assert!(printed(&refused).contains("E125 "), "{refused:?}");
         assert!(!dir.exists(), "nothing is written before the file is read");
     }
     let verified = tercet(cluster, &["backup", "--verify", &text(file)]);
@@ -268,17 +269,17 @@ fn damaged_copies_are_refused(cluster: &Cluster, file: &Path) {
     let taken = &cluster.nodes()[0].data_dir;
     let refused = restore(file, taken, &[]);
     assert_eq!(refused.status.code(), Some(73), "a node runs there: {refused:?}");
-    assert!(said(&refused).contains("E112 "), "{refused:?}");
+    assert!(printed(&refused).contains("E112 "), "{refused:?}");
 }
 
-/// A cluster of one node that was made of the backup.
+/// Restores a backup into a cluster of one node.
 pub fn restored(test: &str, file: &Path) -> Cluster {
     let alone = ClusterConfig { nodes: 1, shards: Some(SHARDS), ..three_nodes(test) };
     let mut cluster = Cluster::start(alone).expect("a node starts, which finds its ports");
     cluster.stop_node(1).expect("it stops");
     let (dir, address) = (cluster.nodes()[0].data_dir.clone(), cluster.nodes()[0].address);
     let refused = restore(file, &dir, &[]);
-    assert!(said(&refused).contains("E122 "), "there is a node in it: {refused:?}");
+    assert!(printed(&refused).contains("E122 "), "there is a node in it: {refused:?}");
     cluster.lose_disk(1).expect("its disk is lost");
     let restored = restore(file, &dir, &["--cores", "1", "--listen", &address.to_string()]);
     assert!(restored.status.success(), "{restored:?}");
@@ -293,7 +294,7 @@ fn restore(file: &Path, dir: &Path, flags: &[&str]) -> Output {
     command.output().expect("tercetd starts")
 }
 
-fn said(output: &Output) -> String {
+fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -313,7 +314,7 @@ fn text(path: &Path) -> String {
     PathBuf::from(path).into_os_string().into_string().expect("a path of this test is text")
 }
 
-/// Waits until exactly these vote in every group.
+/// Waits until every Raft group has exactly these voters.
 fn wait_members(cluster: &Cluster, right: &BTreeSet<u32>) {
     let since = Instant::now();
     loop {
@@ -326,7 +327,7 @@ fn wait_members(cluster: &Cluster, right: &BTreeSet<u32>) {
     }
 }
 
-/// The members of each group that has a leader, by its word.
+/// Returns the members of each Raft group, as reported by its leader.
 fn members(cluster: &Cluster) -> Vec<BTreeSet<u32>> {
     let mut all = Vec::new();
     for node in cluster.nodes().iter().filter(|node| cluster.pid(node.node).is_some()) {

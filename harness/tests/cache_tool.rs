@@ -1,7 +1,7 @@
 //! `tercet cache`, on real nodes.
 
 use crate::common::{program, servers, three_nodes};
-use crate::near::keep;
+use crate::near::await_cached;
 use client::{Client, Code};
 use harness::cluster::{Cluster, ClusterConfig};
 use serde_json::Value;
@@ -15,8 +15,8 @@ fn the_tool_reads_explains_and_checks_the_cache() {
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
     let tool = Tool(servers(&cluster).join(","));
     a_policy_changes_only_in_what_is_named(&tool);
-    lines_are_appended_to_and_read_together(&tool);
-    who_has_a_line_is_explained_and_counted(&tool, &client);
+    keys_are_appended_to_and_read_together(&tool);
+    the_holders_of_a_key_are_explained_and_counted(&tool, &client);
     let rounds = tool.json("check --count 5 --every 50ms");
     assert!(rounds.len() == 5 && rounds.iter().all(|it| it["reads"] == 30), "{rounds:?}");
     assert!(rounds.iter().any(|it| it["copies"] != 0), "{rounds:?}");
@@ -59,7 +59,7 @@ fn a_namespace_that_never_evicts_keeps_its_older_keys_and_refuses_new_ones(
     cache.put("kept/{k}3", "1").wait().expect("it evicts again");
 }
 
-fn lines_are_appended_to_and_read_together(tool: &Tool) {
+fn keys_are_appended_to_and_read_together(tool: &Tool) {
     let [.., version] =
         ["a{1} x", "b{1} y", "a{1} z"].map(|it| tool.text(&format!("append {it}"), 0));
     let both = tool.json(&format!("get a{{1}} b{{1}} --min-version {version}"));
@@ -70,16 +70,16 @@ fn lines_are_appended_to_and_read_together(tool: &Tool) {
     assert_eq!(tool.json("scan b")[0]["key"], "b{1}");
 }
 
-fn who_has_a_line_is_explained_and_counted(tool: &Tool, client: &Client) {
+fn the_holders_of_a_key_are_explained_and_counted(tool: &Tool, client: &Client) {
     let near = client.near_cache(1 << 20).expect("there is a thread for it");
-    let agent = format!("near cache {:016x}", near.agent());
+    let near_cache = format!("near cache {:016x}", near.agent());
     assert!(tool.text("why nothing", 3).contains("Not cached"));
-    keep(&near, "a{1}");
-    assert!(tool.text("why a{1}", 0).contains(&format!("Shared: {agent}")));
+    await_cached(&near, "a{1}");
+    assert!(tool.text("why a{1}", 0).contains(&format!("Shared: {near_cache}")));
     near.put("back/a", "x").expect("it is written");
     std::thread::scope(|scope| {
         let looks = scope.spawn(|| {
-            assert!(tool.text("why back/a", 0).contains(&format!("{agent} owns it")));
+            assert!(tool.text("why back/a", 0).contains(&format!("{near_cache} owns it")));
             let top = &tool.json("top --count 1 --every 300ms")[0];
             for rates in [&top["all"], &top["namespaces"][0]] {
                 assert!(rates["misses"].as_f64() > Some(0.0) && rates["hit_percent"] == 0.0);
@@ -106,7 +106,7 @@ fn who_has_a_line_is_explained_and_counted(tool: &Tool, client: &Client) {
 struct Tool(String);
 
 impl Tool {
-    /// What `tercet cache` prints. It has to end with this status.
+    /// Runs `tercet cache`, checks its exit status, and returns its output.
     fn text(&self, words: &str, status: i32) -> String {
         let mut command = Command::new(program("tercet"));
         command.args(["--servers", &self.0, "cache"]).args(words.split_whitespace());

@@ -22,7 +22,7 @@ fn measure(cluster: &Cluster, scenario: Scenario, connections: usize) -> LoadRep
         rate: (scenario == Scenario::Watch).then_some(200.0),
         cpus: Vec::new(),
         seed: 7,
-        patience: Default::default(),
+        timeouts: Default::default(),
     };
     let report = load::run(&config, &cluster.addresses(), &mut |_| Go::On);
     let report = report.expect("the load runs to its end");
@@ -42,7 +42,7 @@ fn near_caches_and_watchers_are_measured_on_real_nodes() {
     let shared = measure(&cluster, Scenario::Invalidation, 20).record;
     assert_eq!(shared.of_span(Span::AllRead).len(), shared.step(Step::Put).len());
     let watched = measure(&cluster, Scenario::Watch, WATCHERS).record;
-    let told = watched.of_span(Span::Told).len();
+    let told = watched.of_span(Span::Notified).len();
     assert_eq!(told, WATCHERS as u64 * watched.step(Step::Put).len());
     assert!(!measure(&cluster, Scenario::Http, 4).record.step(Step::Ack).is_empty());
     cluster.stop().expect("the nodes stop");

@@ -1,9 +1,9 @@
-//! Lines that agents own, reads from followers, and what a new leader waits for: on real nodes, with one shard.
+//! Write-back ownership, follower reads, and a new leader's wait for leases, on real nodes with one shard.
 
 use crate::common::{servers, three_nodes};
-use crate::near::keep;
-use client::lines::Became;
-use client::namespaces::{Policy, Sharing};
+use crate::near::await_cached;
+use client::cache::ChangeKind;
+use client::namespaces::{NearCacheMode, Policy};
 use client::{Cache, Client, Code, Freshness, NearCache};
 use harness::cluster::{Cluster, ClusterConfig};
 use rustix::process::Signal;
@@ -13,11 +13,12 @@ use wire::limits::WINDOW_WAITS_MAX;
 const LONG: Duration = Duration::from_secs(20);
 
 #[test]
-fn lines_stay_coherent_between_owners_followers_and_new_leaders() {
+fn keys_stay_coherent_between_owners_followers_and_new_leaders() {
     let mut cluster = Cluster::start(three_nodes("coherence")).expect("three nodes start");
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
     let cache = client.cache();
-    for (name, sharing) in [("back", Sharing::WriteBack), ("plain", Sharing::Uncopied)] {
+    for (name, sharing) in [("back", NearCacheMode::WriteBack), ("plain", NearCacheMode::Uncopied)]
+    {
         let policy = Policy { sharing, ..Policy::DEFAULT };
         cache.namespaces().set(name, policy).wait().expect("it is set");
     }
@@ -25,18 +26,19 @@ fn lines_stay_coherent_between_owners_followers_and_new_leaders() {
     threads_of_two_near_caches_count_exactly(&cluster, &cache);
     an_owner_gives_up_what_another_one_wants(&cluster, &cache);
     a_write_back_passes_the_calls_that_wait_for_it(&cluster, &cache);
-    a_restless_line_gets_no_copy_until_it_is_read_often(&cluster, &cache);
-    // That takes two seconds. After them `plain` has long had no copies, and the agents of before are forgotten.
-    the_line_of_a_dead_owner_is_lost_and_watchers_are_told(&cluster, &cache);
+    a_write_hot_key_is_not_cached_until_it_is_read_often(&cluster, &cache);
+    // The next step takes two seconds. By then `plain` has long been uncached, and the earlier lease holders are
+    // forgotten.
+    the_key_of_a_dead_owner_is_lost_and_watchers_are_notified(&cluster, &cache);
     an_update_keeps_the_ttl_and_a_put_replaces_it(&cluster, &cache);
-    followers_show_several_lines_as_of_one_moment(&cluster, &client);
-    a_new_leader_waits_only_for_dead_agents(&cluster, &cache);
+    followers_show_several_keys_as_of_one_moment(&cluster, &client);
+    a_new_leader_waits_only_for_dead_near_caches(&cluster, &cache);
     client.close();
     cluster.stop().expect("the nodes stop");
 }
 
 fn few_writes_of_an_owner_reach_the_cluster(cluster: &Cluster, cache: &Cache) {
-    let ((_client, near), begun) = (agent(cluster), Instant::now());
+    let ((_client, near), begun) = (connect_near_cache(cluster), Instant::now());
     let first = cache.put("back/alone", "0").wait().expect("it is written");
     count(&[&near; 4], "back/alone", 10_000);
     println!("{:.0} owned writes a second", 40_000.0 / begun.elapsed().as_secs_f64());
@@ -54,14 +56,15 @@ fn few_writes_of_an_owner_reach_the_cluster(cluster: &Cluster, cache: &Cache) {
     count(&[&near], "back/alone", 5);
     drop(near);
     assert_eq!(value(cache, "back/alone"), "40005");
-    let (client, near) = agent(cluster);
+    let (client, near) = connect_near_cache(cluster);
     count(&[&near], "back/alone", 5);
     client.close();
     assert_eq!((near.flush(), value(cache, "back/alone").as_str()), (Ok(()), "40010"));
 }
 
 fn threads_of_two_near_caches_count_exactly(cluster: &Cluster, cache: &Cache) {
-    let ((_first, one), (_second, two)) = (agent(cluster), agent(cluster));
+    let ((_first, one), (_second, two)) =
+        (connect_near_cache(cluster), connect_near_cache(cluster));
     for _ in 0..5 {
         count(&[&one, &two, &one, &two, &one, &two], "back/both", 10);
     }
@@ -70,7 +73,7 @@ fn threads_of_two_near_caches_count_exactly(cluster: &Cluster, cache: &Cache) {
 }
 
 fn an_owner_gives_up_what_another_one_wants(cluster: &Cluster, cache: &Cache) {
-    let (_client, near) = agent(cluster);
+    let (_client, near) = connect_near_cache(cluster);
     let recall = |number| {
         let (read, written) = (format!("back/read/{number}"), format!("back/written/{number}"));
         [&read, &written].iter().for_each(|key| count(&[&near], key, 2));
@@ -81,15 +84,15 @@ fn an_owner_gives_up_what_another_one_wants(cluster: &Cluster, cache: &Cache) {
         assert_eq!(near.get(&written).expect("it answers").expect("it is there").value, "7");
         took
     };
-    // Unasked, it would keep them for 800 ms. A busy machine may slow some of the tries.
+    // Without a recall, the owner would keep the keys for 800 ms. A busy host may slow some of the attempts.
     let took = [0, 1, 2, 3, 4].map(recall);
     println!("two recalls took {took:?}");
     assert!(took.iter().any(|took| *took < Duration::from_millis(200)), "{took:?}");
 }
 
 fn a_write_back_passes_the_calls_that_wait_for_it(cluster: &Cluster, cache: &Cache) {
-    let (client, near) = agent(cluster);
-    // A wait that lasts, and behind it as many calls as may be numbered apart.
+    let (client, near) = connect_near_cache(cluster);
+    // Block the wait window: one long wait, followed by as many calls as the window has sequence numbers.
     let _held = client.lock("long").acquire().wait().expect("it is free");
     let _waits = client.lock("long").wait(10 * LONG).acquire();
     for _ in 0..WINDOW_WAITS_MAX / 128 {
@@ -97,40 +100,40 @@ fn a_write_back_passes_the_calls_that_wait_for_it(cluster: &Cluster, cache: &Cac
         tries.into_iter().for_each(|tried| _ = tried.wait().expect_err("it is held"));
     }
     count(&[&near], "back/window", 2);
-    // More than a window has places.
+    // More calls than fit in a window.
     let more: Vec<_> = (0..300).map(|_| client.cache().increment("back/window", 1, None)).collect();
     more.into_iter().for_each(|sum| assert!(sum.wait().expect("it is counted") > 2));
     assert_eq!((near.flush(), value(cache, "back/window").as_str()), (Ok(()), "302"));
 }
 
-fn a_restless_line_gets_no_copy_until_it_is_read_often(cluster: &Cluster, cache: &Cache) {
-    let (_client, near) = agent(cluster);
+fn a_write_hot_key_is_not_cached_until_it_is_read_often(cluster: &Cluster, cache: &Cache) {
+    let (_client, near) = connect_near_cache(cluster);
     let write = || _ = cache.put("busy", "x").wait().expect("it is written");
-    let restless = || cache.show("busy").wait().expect("it answers").restless;
+    let write_hot = || cache.show("busy").wait().expect("it answers").restless;
     write();
-    keep(&near, "busy");
+    await_cached(&near, "busy");
     (0..10).for_each(|_| write());
     near.get("busy").expect("it answers").expect("it is there");
-    assert_eq!((near.copy("busy"), restless()), (None, 1));
-    keep(&near, "busy");
-    assert_eq!(restless(), 0);
+    assert_eq!((near.copy("busy"), write_hot()), (None, 1));
+    await_cached(&near, "busy");
+    assert_eq!(write_hot(), 0);
     assert!(near.stats().hits_shared >= 2, "it had a copy twice");
 }
 
-fn the_line_of_a_dead_owner_is_lost_and_watchers_are_told(cluster: &Cluster, cache: &Cache) {
-    let (dead, near) = agent(cluster);
+fn the_key_of_a_dead_owner_is_lost_and_watchers_are_notified(cluster: &Cluster, cache: &Cache) {
+    let (dead, near) = connect_near_cache(cluster);
     let changes = cache.watch("back/dead").wait().expect("it answers");
     count(&[&near], "back/dead", 2);
     dead.detach();
     assert_eq!(near.flush().expect_err("its client is gone").keys, [b"back/dead"[..].into()]);
     assert_eq!(cache.get("back/dead").wait().expect("it answers after the lease"), None);
     let mut told = changes.map(|change| change.expect("nothing is forgotten").became);
-    assert_eq!(told.find(|became| !became.is_there()), Some(Became::Lost));
+    assert_eq!(told.find(|became| !became.is_there()), Some(ChangeKind::Lost));
     until("it is counted", || counted(cluster, 1, "/machine/lines_lost") == 1);
 }
 
 fn an_update_keeps_the_ttl_and_a_put_replaces_it(cluster: &Cluster, cache: &Cache) {
-    let (_client, near) = agent(cluster);
+    let (_client, near) = connect_near_cache(cluster);
     let left_ms = |key| {
         near.flush().expect("nothing is lost");
         cache.show(key).wait().expect("it answers").left_ms
@@ -149,8 +152,8 @@ fn an_update_keeps_the_ttl_and_a_put_replaces_it(cluster: &Cluster, cache: &Cach
 fn an_owner_whose_counter_was_lost_gets_an_error_before_it_counts_on() {
     let config = ClusterConfig { nodes: 1, ..three_nodes("lost-counter") };
     let mut cluster = Cluster::start(config).expect("a node starts");
-    let (client, near) = agent(&cluster);
-    let policy = Policy { sharing: Sharing::WriteBack, ..Policy::DEFAULT };
+    let (client, near) = connect_near_cache(&cluster);
+    let policy = Policy { sharing: NearCacheMode::WriteBack, ..Policy::DEFAULT };
     client.cache().namespaces().set("back", policy).wait().expect("it is set");
     let update = || near.update("back/n", |before| [before.unwrap_or_default(), b"x"].concat());
     until("the key is lost while its node stands still", || {
@@ -170,7 +173,7 @@ fn an_owner_whose_counter_was_lost_gets_an_error_before_it_counts_on() {
     cluster.stop().expect("the node stops");
 }
 
-fn followers_show_several_lines_as_of_one_moment(cluster: &Cluster, client: &Client) {
+fn followers_show_several_keys_as_of_one_moment(cluster: &Cluster, client: &Client) {
     let (cache, keys) = (client.cache(), ["left/{1}", "right/{1}"]);
     let hits = || [1, 2, 3].map(|node| counted(cluster, node, "/machine/line_hits"));
     let write = |number: u32| {
@@ -178,8 +181,8 @@ fn followers_show_several_lines_as_of_one_moment(cluster: &Cluster, client: &Cli
         client.batch().put(put(keys[0])).put(put(keys[1])).send()
     };
     let read = |freshness| {
-        let lines = cache.read(keys, freshness).wait().expect("it answers");
-        let [Some(left), Some(right)] = &lines[..] else { panic!("{lines:?}") };
+        let entries = cache.read(keys, freshness).wait().expect("it answers");
+        let [Some(left), Some(right)] = &entries[..] else { panic!("{entries:?}") };
         assert_eq!(left.value, right.value);
         right.version
     };
@@ -196,32 +199,32 @@ fn followers_show_several_lines_as_of_one_moment(cluster: &Cluster, client: &Cli
     });
 }
 
-/// A lease is waited out in 550 ms. A busy machine may take as long, so what is to be quick has several tries.
-fn a_new_leader_waits_only_for_dead_agents(cluster: &Cluster, cache: &Cache) {
+/// Waiting for a lease to expire takes 550 ms. A busy host may be as slow, so the fast case gets several attempts.
+fn a_new_leader_waits_only_for_dead_near_caches(cluster: &Cluster, cache: &Cache) {
     let write = |key| _ = cache.put(key, "x").wait().expect("it is written");
     let closed = || (1..=3).map(|node| counted(cluster, node, "/copies/closed_ms")).sum::<u64>();
     let closed_beyond = |before| {
         let begun = Instant::now();
-        // Less than a millisecond never shows.
+        // A wait of under a millisecond never appears in the status.
         until("the status is new", || closed() > before || begun.elapsed().as_secs() > 0);
         closed() - before
     };
-    let agents = [agent(cluster), agent(cluster)];
+    let near_caches = [connect_near_cache(cluster), connect_near_cache(cluster)];
     write("copied");
     until("writes go on before the leases are over", || {
-        agents.iter().for_each(|(_, near)| keep(near, "copied"));
+        near_caches.iter().for_each(|(_, near)| await_cached(near, "copied"));
         let before = closed();
         move_leader(cluster);
         write("copied");
-        assert!(agents.iter().all(|(_, near)| near.copy("copied").is_none()));
+        assert!(near_caches.iter().all(|(_, near)| near.copy("copied").is_none()));
         let closed_ms = closed_beyond(before);
         println!("closed for {closed_ms} ms beside living agents");
         closed_ms < 250
     });
     until("an uncopied line is written while others wait", || {
         let dies = || {
-            let (client, near) = agent(cluster);
-            keep(&near, "copied");
+            let (client, near) = connect_near_cache(cluster);
+            await_cached(&near, "copied");
             client.detach();
         };
         let before = closed();
@@ -232,7 +235,8 @@ fn a_new_leader_waits_only_for_dead_agents(cluster: &Cluster, cache: &Cache) {
                 write("plain/a");
                 cache.show("copied").wait().expect("it answers").closed_ms > 0
             });
-            // A leader that is new hands over only after a second. One dead agent would be forgotten by then.
+            // A new leader transfers leadership only after a second. One dead near cache would be forgotten by then, so
+            // keep adding them.
             while !moves.is_finished() {
                 dies();
             }
@@ -245,13 +249,13 @@ fn a_new_leader_waits_only_for_dead_agents(cluster: &Cluster, cache: &Cache) {
     });
 }
 
-fn agent(cluster: &Cluster) -> (Client, NearCache) {
+fn connect_near_cache(cluster: &Cluster) -> (Client, NearCache) {
     let client = Client::connect(servers(cluster)).expect("the cluster answers");
     let near = client.near_cache(1 << 20).expect("there is randomness");
     (client, near)
 }
 
-/// A thread for each of the near caches adds 1 to a line, so many times.
+/// Increments a key `times` times through each near cache, with one thread each.
 fn count(nears: &[&NearCache], key: &str, times: u32) {
     let next = |before: Option<&[u8]>| {
         let before = String::from_utf8_lossy(before.unwrap_or(b"0")).parse::<u64>();
@@ -265,11 +269,11 @@ fn count(nears: &[&NearCache], key: &str, times: u32) {
 }
 
 fn value(cache: &Cache, key: &str) -> String {
-    let line = cache.get(key).wait().expect("it answers").expect("it is there");
-    String::from_utf8_lossy(&line.value).into_owned()
+    let entry = cache.get(key).wait().expect("it answers").expect("it is there");
+    String::from_utf8_lossy(&entry.value).into_owned()
 }
 
-/// A number of the shard, in a node's status. It may be a few milliseconds old.
+/// Returns a counter of the shard from a node's status. It may be a few milliseconds old.
 fn counted(cluster: &Cluster, node: u32, path: &str) -> u64 {
     let status = cluster.status(node).expect("the node answers");
     let shard = status["groups"].as_array().into_iter().flatten().find(|it| it["shard"] == 0);

@@ -1,10 +1,10 @@
-//! A disk that changes what was written: the node sets it aside, and its groups come from the others.
+//! Disk corruption: the node quarantines the damaged directory, and recovers its replicas from the other nodes.
 
-use crate::common::lines::Lines;
+use crate::common::written::WrittenKeys;
 use crate::common::{servers, three_nodes};
 use client::Client;
-use engine::wal::unit;
-use engine::wal::unit::UNIT_HEADER_BYTES;
+use engine::wal::batch;
+use engine::wal::batch::BATCH_HEADER_BYTES;
 use harness::cluster::{Cluster, ClusterConfig};
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,77 +15,77 @@ use std::time::{Duration, Instant};
 const SHARDS: u32 = 4;
 /// How long healing may take on a busy machine.
 const HEALED_WITHIN: Duration = Duration::from_secs(120);
-/// How long until the first snapshot of a journal that fills up.
+/// The time limit for the first snapshot while the WAL fills up.
 const SNAPSHOT_WITHIN: Duration = Duration::from_secs(60);
 /// The node whose disk is damaged.
 const DAMAGED: u32 = 2;
 
-/// A group, and the life of the damaged node's replica in it, by the leader's word.
-type Lives = BTreeMap<u64, String>;
+/// For each Raft group, the incarnation of the damaged node's replica, as reported by the leader.
+type Incarnations = BTreeMap<u64, String>;
 
 #[test]
-fn a_journal_with_a_flipped_bit_is_set_aside_and_its_groups_come_from_the_others() {
+fn a_wal_with_a_flipped_bit_is_quarantined_and_recovered_from_peers() {
     let mut cluster = start("damaged-journal", &[]);
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
-    let lines = Lines::put_many(&client, 300);
-    let before = wait_lives(&cluster, |_| true);
+    let written_keys = WrittenKeys::put_many(&client, 300);
+    let before = wait_for_incarnations(&cluster, |_| true);
 
     cluster.stop_node(DAMAGED).expect("a node stops");
     flip_in_the_middle(&engine_dir(&cluster).join("wal/0000.seg"));
     cluster.restart(DAMAGED, &[]).expect("it starts all the same");
     assert_named(&cluster, "E101");
-    wait_lives(&cluster, |lives| is_another(lives, &before));
+    wait_for_incarnations(&cluster, |incarnations| is_another(incarnations, &before));
 
-    // Again from what is on its disk now: what was damaged then is so no more.
+    // Restart from the repaired disk, which must show no more damage.
     cluster.stop_node(DAMAGED).expect("a node stops");
     cluster.restart(DAMAGED, &[]).expect("it starts");
-    assert!(!aside(&cluster, 2).exists(), "nothing else was set aside");
+    assert!(!quarantine_dir(&cluster, 2).exists(), "nothing else was set aside");
 
     // A majority needs the healed node now.
     cluster.kill(1).expect("a node dies");
     cluster.wait_leaders().expect("the healed node and the third go on");
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
     cluster.stop().expect("the nodes stop");
 }
 
 #[test]
-fn a_snapshot_with_a_flipped_bit_is_set_aside_and_its_groups_come_from_the_others() {
+fn a_snapshot_with_a_flipped_bit_is_quarantined_and_recovered_from_peers() {
     let mut cluster =
         start("damaged-snapshot", &["--segment-size", "20MiB", "--segments-max", "4"]);
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
     let since = Instant::now();
-    let mut lines = Lines::default();
+    let mut written_keys = WrittenKeys::default();
     for key in 0.. {
-        lines.put(&client, key % 100, vec![key as u8; 200_000]);
+        written_keys.put(&client, key % 100, vec![key as u8; 200_000]);
         if key % 100 == 99 && !snapshots(&cluster).is_empty() {
             break;
         }
         assert!(since.elapsed() < SNAPSHOT_WITHIN, "{}", cluster.log_tail(DAMAGED));
     }
-    let before = wait_lives(&cluster, |_| true);
+    let before = wait_for_incarnations(&cluster, |_| true);
 
     cluster.stop_node(DAMAGED).expect("a node stops");
-    // One of them may be replaced already, its file not yet removed.
+    // Damage all snapshots, because one may be obsolete but not yet removed.
     snapshots(&cluster).iter().for_each(|path| flip_in_the_middle(path));
     cluster.restart(DAMAGED, &[]).expect("it starts all the same");
     assert_named(&cluster, "E102");
-    wait_lives(&cluster, |lives| is_another(lives, &before));
+    wait_for_incarnations(&cluster, |incarnations| is_another(incarnations, &before));
 
     cluster.kill(1).expect("a node dies");
     cluster.wait_leaders().expect("the healed node and the third go on");
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
     cluster.stop().expect("the nodes stop");
 }
 
 #[test]
-fn a_journal_whose_newest_segment_is_gone_is_set_aside_and_its_groups_come_from_the_others() {
+fn a_wal_whose_newest_segment_is_gone_is_quarantined_and_recovered_from_peers() {
     without_the_newest_segment("segment-gone", |path| {
         fs::remove_file(path).expect("a file is removed");
     });
 }
 
 #[test]
-fn a_journal_whose_newest_segment_is_zeroed_is_set_aside_and_its_groups_come_from_the_others() {
+fn a_wal_whose_newest_segment_is_zeroed_is_quarantined_and_recovered_from_peers() {
     without_the_newest_segment("segment-zeroed", |path| {
         let bytes = fs::metadata(path).expect("the file is there").len();
         let file = fs::File::create(path).expect("a file is emptied");
@@ -97,15 +97,15 @@ fn a_journal_whose_newest_segment_is_zeroed_is_set_aside_and_its_groups_come_fro
 fn without_the_newest_segment(test: &str, lose: impl Fn(&Path)) {
     let mut cluster = start(test, &["--segment-size", "20MiB"]);
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
-    let (since, mut lines) = (Instant::now(), Lines::default());
+    let (since, mut written_keys) = (Instant::now(), WrittenKeys::default());
     for key in 0.. {
-        lines.put(&client, key % 100, vec![key as u8; 200_000]);
+        written_keys.put(&client, key % 100, vec![key as u8; 200_000]);
         if key % 20 == 19 && newest_segment(&cluster).0 > 1 {
             break;
         }
         assert!(since.elapsed() < SNAPSHOT_WITHIN, "{}", cluster.log_tail(DAMAGED));
     }
-    let before = wait_lives(&cluster, |_| true);
+    let before = wait_for_incarnations(&cluster, |_| true);
 
     cluster.stop_node(DAMAGED).expect("a node stops");
     let (number, path) = newest_segment(&cluster);
@@ -113,18 +113,18 @@ fn without_the_newest_segment(test: &str, lose: impl Fn(&Path)) {
     lose(&path);
     cluster.restart(DAMAGED, &[]).expect("it starts all the same");
     assert_named(&cluster, "E109");
-    wait_lives(&cluster, |lives| is_another(lives, &before));
+    wait_for_incarnations(&cluster, |incarnations| is_another(incarnations, &before));
 
     cluster.kill(1).expect("a node dies");
     cluster.wait_leaders().expect("the healed node and the third go on");
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
     cluster.stop().expect("the nodes stop");
 }
 
 #[test]
-fn an_engine_whose_directory_is_gone_is_refused_instead_of_founded_again() {
+fn an_engine_whose_directory_is_gone_is_refused_instead_of_bootstrapped_again() {
     let mut cluster = start("engine-gone", &[]);
-    // From then on its manifest says that it has served.
+    // Once the manifest lists the nodes, it proves that the node has served.
     let manifest = engine_dir(&cluster).with_file_name("MANIFEST");
     let since = Instant::now();
     while !fs::read_to_string(&manifest).is_ok_and(|text| text.contains("\nnodes = ")) {
@@ -149,8 +149,8 @@ fn engine_dir(cluster: &Cluster) -> PathBuf {
     cluster.nodes()[DAMAGED as usize - 1].data_dir.join("engine-00")
 }
 
-/// Where the damaged directory is put.
-fn aside(cluster: &Cluster, number: u32) -> PathBuf {
+/// Returns the path to which the damaged directory is moved.
+fn quarantine_dir(cluster: &Cluster, number: u32) -> PathBuf {
     engine_dir(cluster).with_file_name(format!("engine-00.damaged-{number}"))
 }
 
@@ -167,9 +167,9 @@ fn newest_segment(cluster: &Cluster) -> (u64, PathBuf) {
     let segments = rows.flatten().map(|row| row.path());
     let segments = segments.filter(|path| path.extension().is_some_and(|it| it == "seg"));
     let begun = segments.filter_map(|path| {
-        let mut head = [0; UNIT_HEADER_BYTES];
+        let mut head = [0; BATCH_HEADER_BYTES];
         fs::File::open(&path).and_then(|file| file.read_exact_at(&mut head, 0)).ok()?;
-        Some((unit::claim(&head, 0)?.segment, path))
+        Some((batch::claim(&head, 0)?.segment, path))
     });
     begun.max().expect("a node that served has a segment")
 }
@@ -184,38 +184,38 @@ fn flip_in_the_middle(path: &Path) {
     file.sync_all().expect("it is on the disk");
 }
 
-/// The node's log and its status name the damage, and the old directory is kept.
+/// Asserts that the node's log and status report the damage, and that the old directory is kept.
 fn assert_named(cluster: &Cluster, code: &str) {
     let node = &cluster.nodes()[DAMAGED as usize - 1];
     let log = fs::read_to_string(&node.log).expect("the node has a log");
     let named = log.lines().find(|line| line.contains("E105 "));
     let named = named.unwrap_or_else(|| panic!("{log}"));
     assert!(named.contains(code) && named.contains("engine-00.damaged-1"), "{named}");
-    assert!(aside(cluster, 1).join("wal/0000.seg").exists(), "what was damaged is kept");
+    assert!(quarantine_dir(cluster, 1).join("wal/0000.seg").exists(), "what was damaged is kept");
     assert_eq!(cluster.status(DAMAGED).expect("it answers")["renewed_engines"][0], 0);
 }
 
-/// Whether each group has another replica of the damaged node than it had.
-fn is_another(now: &Lives, before: &Lives) -> bool {
-    now.iter().all(|(group, life)| before[group] != *life)
+/// Returns true if the damaged node has a new incarnation in every Raft group.
+fn is_another(now: &Incarnations, before: &Incarnations) -> bool {
+    now.iter().all(|(group, incarnation)| before[group] != *incarnation)
 }
 
-/// Waits until every group's leader counts three voters, the damaged node among them, with the right lives.
-fn wait_lives(cluster: &Cluster, right: impl Fn(&Lives) -> bool) -> Lives {
+/// Waits until every Raft group has three voters, and the damaged node's incarnations satisfy `right`.
+fn wait_for_incarnations(cluster: &Cluster, right: impl Fn(&Incarnations) -> bool) -> Incarnations {
     let since = Instant::now();
     loop {
-        let lives = lives(cluster);
-        if lives.len() == SHARDS as usize + 1 && right(&lives) {
-            return lives;
+        let incarnations = incarnations(cluster);
+        if incarnations.len() == SHARDS as usize + 1 && right(&incarnations) {
+            return incarnations;
         }
-        assert!(since.elapsed() < HEALED_WITHIN, "{lives:?}\n{}", cluster.log_tail(DAMAGED));
+        assert!(since.elapsed() < HEALED_WITHIN, "{incarnations:?}\n{}", cluster.log_tail(DAMAGED));
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// The lives in those groups that have three voters.
-fn lives(cluster: &Cluster) -> Lives {
-    let mut lives = Lives::new();
+/// Returns the damaged node's incarnations in the Raft groups that have three voters.
+fn incarnations(cluster: &Cluster) -> Incarnations {
+    let mut incarnations = Incarnations::new();
     for status in (1..=3).filter_map(|node| cluster.status(node)) {
         let groups = status["groups"].as_array().into_iter().flatten();
         for group in groups.filter(|group| group["role"] == "leader") {
@@ -223,10 +223,11 @@ fn lives(cluster: &Cluster) -> Lives {
             let all_vote = members.iter().all(|member| member["standing"] == "voter");
             let damaged = members.iter().find(|member| member["node"] == DAMAGED);
             if let (Some(member), 3, true) = (damaged, members.len(), all_vote) {
-                let life = member["incarnation"].as_str().expect("a life is a text");
-                lives.insert(group["group"].as_u64().expect("a number"), life.to_owned());
+                let incarnation = member["incarnation"].as_str().expect("a life is a text");
+                incarnations
+                    .insert(group["group"].as_u64().expect("a number"), incarnation.to_owned());
             }
         }
     }
-    lives
+    incarnations
 }

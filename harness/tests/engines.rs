@@ -1,7 +1,7 @@
 //! Nodes that change their number of engines, and clusters whose nodes have unequal numbers.
 
-use crate::common::beside::Beside;
-use crate::common::lines::Lines;
+use crate::common::background::BackgroundLoad;
+use crate::common::written::WrittenKeys;
 use crate::common::{program, servers, three_nodes};
 use client::{Client, Code};
 use engine::level::Level;
@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const SHARDS: u32 = 6;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// A backlog of this many messages has pages in files.
 const MESSAGES: u32 = 150;
 
@@ -26,7 +26,7 @@ fn start(test: &str, nodes: u32, more: &[&str]) -> (Cluster, Client) {
 fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
     let since = Instant::now();
     while !is_so() {
-        assert!(since.elapsed() < PATIENCE, "{what}");
+        assert!(since.elapsed() < TIMEOUT, "{what}");
         std::thread::sleep(Duration::from_millis(1));
     }
 }
@@ -40,7 +40,7 @@ fn wait_level(cluster: &Cluster) {
             let bytes =
                 table.and_then(|it| node::storage::data_dir::unhex_all(it.trim_matches('"')));
             let members = engine::machine::meta::Meta::restore(&bytes.unwrap_or_default());
-            members.is_ok_and(|members| members.level() >= Level::GROWTH)
+            members.is_ok_and(|members| members.level() >= Level::SCALING)
         });
     }
 }
@@ -78,7 +78,7 @@ fn one_node_uses_a_second_core_and_keeps_its_keys_locks_and_messages() {
         let put = || client.cache().put(format!("filler-{}", key % 8), vec![0; 1_000_000]).wait();
         wait("the log moves on", || put().is_ok());
     }
-    let lines = Lines::put_many(&client, 100);
+    let written_keys = WrittenKeys::put_many(&client, 100);
     let names = Vec::from_iter((0..8).map(|lock| format!("lock-{lock}")));
     let lock = |name: &String| client.lock(name.clone()).acquire().wait().expect("it is free");
     let guards = Vec::from_iter(names.iter().map(lock));
@@ -90,7 +90,7 @@ fn one_node_uses_a_second_core_and_keeps_its_keys_locks_and_messages() {
     for moved in ["snapshots", "pages"] {
         assert!(second.join(moved).read_dir().expect("it exists").next().is_some(), "{moved}");
     }
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
     let other = Client::connect(servers(&cluster)).expect("the node answers");
     for (name, guard) in names.iter().zip(guards) {
         let take = || other.lock(name.clone()).try_once().acquire().wait();
@@ -102,9 +102,9 @@ fn one_node_uses_a_second_core_and_keeps_its_keys_locks_and_messages() {
 
     assert_eq!(restart(&mut cluster, 1, &["--cores", "1"]), 2, "fewer cores keep the engines");
     assert_eq!(restart(&mut cluster, 1, &["--cores", "2", "--engines", "1"]), 1);
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
     for (queue, number) in queues.iter().flat_map(|it| (0..MESSAGES).map(move |n| (*it, n))) {
-        let message = other.queue(queue).pop(PATIENCE, PATIENCE).wait().expect("it is answered");
+        let message = other.queue(queue).pop(TIMEOUT, TIMEOUT).wait().expect("it is answered");
         assert!(message.expect("no message is lost").payload == payload(number));
     }
     cluster.stop().expect("the node stops");
@@ -114,20 +114,20 @@ fn one_node_uses_a_second_core_and_keeps_its_keys_locks_and_messages() {
 fn a_rolling_restart_under_load_leads_to_unequal_nodes_that_another_can_join() {
     let (mut cluster, client) = start("engines-three", 3, &[]);
     wait_level(&cluster);
-    let mut lines = Lines::put_many(&client, 100);
-    let load = Beside::begin(&cluster);
+    let mut written_keys = WrittenKeys::put_many(&client, 100);
+    let load = BackgroundLoad::begin(&cluster);
     // Node 3 dials the others. Its count is coprime to node 1's, and shares a factor with node 2's.
     for (node, cores) in [(1, 3), (3, 4), (2, 2)] {
         assert_eq!(restart(&mut cluster, node, &["--cores", &cores.to_string()]), cores);
-        (0..30).for_each(|key| lines.put(&client, key, vec![node as u8]));
+        (0..30).for_each(|key| written_keys.put(&client, key, vec![node as u8]));
     }
-    // Any two of them are a majority.
+    // Any two nodes are a majority.
     for node in 1..=3 {
         cluster.kill(node).expect("a node dies");
-        (0..30).for_each(|key| lines.put(&client, key, vec![node as u8; 2]));
+        (0..30).for_each(|key| written_keys.put(&client, key, vec![node as u8; 2]));
         cluster.restart(node, &[]).expect("it starts");
     }
-    load.assert_kept();
+    load.assert_no_violation();
 
     let joiner = cluster.spawn_another().expect("a node starts");
     let address = cluster.nodes()[joiner as usize - 1].address.to_string();
@@ -141,7 +141,7 @@ fn a_rolling_restart_under_load_leads_to_unequal_nodes_that_another_can_join() {
         let topology = cluster.topology_of(joiner).expect("the node answers");
         topology.nodes.iter().map(|node| node.engines).eq([3, 2, 4, 1])
     });
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
     cluster.stop().expect("the nodes stop");
 }
 
@@ -149,8 +149,8 @@ fn a_rolling_restart_under_load_leads_to_unequal_nodes_that_another_can_join() {
 fn a_node_that_is_killed_while_it_regroups_loses_nothing() {
     let (mut cluster, client) = start("engines-kill", 1, &[]);
     wait_level(&cluster);
-    let mut lines = Lines::put_many(&client, 100);
-    (100..200).for_each(|key| lines.put(&client, key, vec![key as u8; 100_000]));
+    let mut written_keys = WrittenKeys::put_many(&client, 100);
+    (100..200).for_each(|key| written_keys.put(&client, key, vec![key as u8; 100_000]));
     let dir = cluster.nodes()[0].data_dir.clone();
     let mut interrupted = 0;
     // The kill follows the start of staging, the end of its WALs, its last file, and the first engine's replacement.
@@ -161,15 +161,15 @@ fn a_node_that_is_killed_while_it_regroups_loses_nothing() {
         cluster.spawn(1, &["--engines", &count.to_string()]).expect("the node starts");
         let since = Instant::now();
         while !staging.join(step).exists() && !log(&cluster, 1)[before..].contains("regrouped") {
-            assert!(since.elapsed() < PATIENCE, "{}", cluster.log_tail(1));
+            assert!(since.elapsed() < TIMEOUT, "{}", cluster.log_tail(1));
             std::thread::yield_now();
         }
         cluster.kill(1).expect("the node dies");
         interrupted += u32::from(staging.exists());
         let kept = restart(&mut cluster, 1, &[]);
         assert!(!staging.exists());
-        lines.assert_there(&client);
-        lines.put(&client, 0, vec![count as u8]);
+        written_keys.assert_present(&client);
+        written_keys.put(&client, 0, vec![count as u8]);
         if kept == count {
             assert_eq!(restart(&mut cluster, 1, &["--engines", "1"]), 1);
         }
@@ -181,21 +181,21 @@ fn a_node_that_is_killed_while_it_regroups_loses_nothing() {
 #[test]
 fn a_node_says_why_it_keeps_its_engines() {
     let (mut cluster, client) = start("engines-kept", 1, &["--level-max", "16"]);
-    let lines = Lines::put_many(&client, 20);
-    let assert_kept = |cluster: &mut Cluster, level: &str, why: &str| {
+    let written_keys = WrittenKeys::put_many(&client, 20);
+    let assert_no_violation = |cluster: &mut Cluster, level: &str, why: &str| {
         assert_eq!(restart(cluster, 1, &["--cores", "2", "--level-max", level]), 1);
         let log = log(cluster, 1);
         let warning = log.lines().rfind(|line| line.contains("keeping 1 engines instead of 2"));
         assert!(warning.is_some_and(|it| it.contains("WARN") && it.contains(why)), "{log}");
     };
-    assert_kept(&mut cluster, "16", "Upgrade every node");
+    assert_no_violation(&mut cluster, "16", "Upgrade every node");
     restart(&mut cluster, 1, &["--level-max", "17"]);
     wait_level(&cluster);
     let wal = cluster.nodes()[0].data_dir.join("engine-00/wal");
     cluster.stop_node(1).expect("the node stops");
     std::fs::rename(&wal, wal.with_extension("moved")).expect("the WAL moves");
     std::os::unix::fs::symlink("wal.moved", &wal).expect("a link leads there");
-    assert_kept(&mut cluster, "17", "is a symbolic link");
-    lines.assert_there(&client);
+    assert_no_violation(&mut cluster, "17", "is a symbolic link");
+    written_keys.assert_present(&client);
     cluster.stop().expect("the node stops");
 }

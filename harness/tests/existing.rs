@@ -57,9 +57,9 @@ fn a_run_on_an_existing_cluster_leaves_it_as_it_was() {
         "--scenario mixed,cache-get --via http",
     ] {
         let ran = bench(&cluster, &format!("{flags} --seconds 0.2")).output().expect("it runs");
-        let said = String::from_utf8_lossy(&ran.stderr);
-        assert!(ran.status.success() && said.contains("deleted 200 keys"), "{flags}: {said}");
-        assert!(!said.contains("errors"), "{flags}: {said}");
+        let printed = String::from_utf8_lossy(&ran.stderr);
+        assert!(ran.status.success() && printed.contains("deleted 200 keys"), "{flags}: {printed}");
+        assert!(!printed.contains("errors"), "{flags}: {printed}");
         assert_eq!(contents(&client), before, "{flags}");
     }
 

@@ -13,15 +13,15 @@ use std::time::{Duration, Instant};
 
 /// The node whose disk is small.
 const SMALL: u32 = 2;
-/// What a node ends with whose disk is full.
+/// The exit code of a node whose disk is full.
 const EXIT_DISK_FULL: i32 = 28;
 const VALUE_BYTES: usize = 200_000;
 
-/// A file system in memory with a mount namespace of its own, which lives as long as this.
+/// A tmpfs in its own mount namespace, which is removed on drop.
 struct SmallDisk {
     at: PathBuf,
     holder: Child,
-    /// How to get into the namespace.
+    /// The command prefix that enters the namespace.
     enter: Vec<String>,
 }
 
@@ -36,11 +36,11 @@ impl SmallDisk {
         command.args(if is_root { &["-m"][..] } else { &["-r", "-m"][..] });
         command.args(["sh", "-c", &script]).arg(at).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut holder = command.spawn().expect("unshare (util-linux) is installed");
-        let mut said = String::new();
+        let mut printed = String::new();
         let out = holder.stdout.take().expect("it was piped");
-        BufReader::new(out).read_line(&mut said).expect("the mount says how it went");
+        BufReader::new(out).read_line(&mut printed).expect("the mount says how it went");
         assert_eq!(
-            said, "mounted\n",
+            printed, "mounted\n",
             "NOT TESTED: no small file system can be mounted here. Run this as root, or allow user namespaces"
         );
         let pid = holder.id().to_string();
@@ -51,7 +51,7 @@ impl SmallDisk {
         SmallDisk { at: at.to_owned(), holder, enter }
     }
 
-    /// Makes it larger.
+    /// Enlarges the file system.
     fn grow(&self, mebibytes: u32) {
         let size = format!("remount,size={mebibytes}m");
         let mut command = Command::new(&self.enter[0]);
@@ -59,7 +59,7 @@ impl SmallDisk {
         assert!(command.status().expect("mount is installed").success(), "it is made larger");
     }
 
-    /// A program that is `tercetd`, but on this disk for the node that it belongs to.
+    /// Writes a wrapper for `tercetd` that runs node [`SMALL`] in this mount namespace.
     fn tercetd(&self, script: &Path) -> PathBuf {
         let (enter, tercetd) = (self.enter.join(" "), program("tercetd"));
         let tercetd = tercetd.display();
@@ -82,7 +82,8 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Three nodes under load until the small one ends; then the others alone, room, and all of them.
+/// Writes until the node with the small disk exits. Checks that the others continue, and that it rejoins once it has
+/// space.
 ///
 /// The first `overwrites` puts go to one key. They fill the WAL, but keep snapshots small.
 fn fill(test: &str, mebibytes: u32, segments_max: &str, overwrites: usize, says: &str) {
@@ -119,7 +120,7 @@ fn fill(test: &str, mebibytes: u32, segments_max: &str, overwrites: usize, says:
     // A second write may fail before the node has stopped, and be reported last.
     assert!(tail.contains(says), "{tail}");
 
-    // Without room it ends again the same way.
+    // Without free space, the node exits again with the same code.
     cluster.spawn(SMALL, &[]).expect("a process starts");
     let (status, tail) = wait_end(&mut cluster);
     assert_eq!(status.code(), Some(EXIT_DISK_FULL), "{tail}");
@@ -130,12 +131,12 @@ fn fill(test: &str, mebibytes: u32, segments_max: &str, overwrites: usize, says:
     disk.grow(4 * mebibytes);
     let took = cluster.restart(SMALL, &[]).expect("with room the node starts again");
     println!("ready again after {took:?}");
-    // Without the first node, what is acknowledged and read needs the one that was full.
+    // With node 1 stopped, every read and write needs the node whose disk was full.
     cluster.stop_node(1).expect("a node stops");
     cluster.wait_leaders().expect("two of three are a majority");
     for (key, version) in (puts..last).zip(versions) {
-        let line = client.cache().get(format!("key/{}", key % 100)).wait();
-        let line = line.expect("a get is answered").expect("an acknowledged line is there");
+        let entry = client.cache().get(format!("key/{}", key % 100)).wait();
+        let line = entry.expect("a get is answered").expect("an acknowledged line is there");
         assert_eq!((line.version, &line.value[..]), (version, &vec![key as u8; VALUE_BYTES][..]));
     }
     put(last);
@@ -143,7 +144,7 @@ fn fill(test: &str, mebibytes: u32, segments_max: &str, overwrites: usize, says:
     cluster.stop().expect("the nodes stop");
 }
 
-/// How the small node ended, if it did: its status and the end of its log.
+/// Returns the exit status and the log tail of the node with the small disk, if it has exited.
 fn ended(cluster: &mut Cluster) -> Option<(ExitStatus, String)> {
     match cluster.check(SMALL) {
         Ok(()) => None,
@@ -171,5 +172,5 @@ fn a_disk_without_room_for_a_segment_stops_its_node_alone_until_there_is_room() 
 #[test]
 fn a_disk_without_room_for_a_snapshot_stops_its_node_alone_until_there_is_room() {
     // All 4 segments must exist before a snapshot is large. Otherwise either may be the first to find no room.
-    fill("full-snapshot", 4 * 20 + 8, "4", (60 << 20) / VALUE_BYTES, "the snapshot of group 1 in ");
+    fill("full-snapshot", 4 * 20 + 8, "4", (60 << 20) / VALUE_BYTES, "the snapshot of shard 0 in ");
 }

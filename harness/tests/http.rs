@@ -20,16 +20,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long anything may take here.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Some nodes, asked in turn.
+/// A round robin over some nodes.
 struct Balancer {
     ports: Vec<SocketAddr>,
     turn: AtomicUsize,
 }
 
 impl Balancer {
-    /// Of the nodes that run.
+    /// Creates a round robin over the running nodes.
     fn of(cluster: &Cluster) -> Balancer {
         let running = cluster.nodes().iter().filter(|it| cluster.pid(it.node).is_some());
         Balancer { ports: running.map(|it| it.http).collect(), turn: AtomicUsize::new(0) }
@@ -37,14 +37,14 @@ impl Balancer {
 
     fn connect(&self) -> Http {
         let port = self.ports[self.turn.fetch_add(1, Ordering::Relaxed) % self.ports.len()];
-        Http::connect(port, PATIENCE).expect("the node listens")
+        Http::connect(port, TIMEOUT).expect("the node listens")
     }
 
     fn ask(&self, line: &str, body: &str) -> Answer {
         self.connect().ask(line, body.as_bytes()).expect("the node answers")
     }
 
-    /// The answer has this status.
+    /// Sends a request, and asserts the response's status.
     #[track_caller]
     fn is(&self, status: u16, line: &str, body: &str) -> Answer {
         let answer = self.ask(line, body);
@@ -52,7 +52,7 @@ impl Balancer {
         answer
     }
 
-    /// The answer is a problem of this status and this code.
+    /// Sends a request, and asserts that the response is a problem document with this status and code.
     #[track_caller]
     fn fails(&self, status: u16, code: &str, line: &str, body: &str) -> Answer {
         let answer = self.is(status, line, body);
@@ -61,10 +61,10 @@ impl Balancer {
         answer
     }
 
-    /// Asks until the answer is as it is to be.
+    /// Repeats a request until its response satisfies `holds`.
     #[track_caller]
     fn until(&self, line: &str, holds: impl Fn(&Answer) -> bool) -> Answer {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let answer = self.ask(line, "");
             if holds(&answer) {
@@ -119,12 +119,12 @@ fn event(stream: &mut Http) -> String {
 fn any_node_answers_for_any_name() {
     let (cluster, any) = start("http", &["--cors-origins", "https://app.example"]);
     std::thread::scope(|scope| {
-        scope.spawn(|| locks::keep_their_promises(&any));
-        scope.spawn(|| owners::keep_their_promises(&any));
-        scope.spawn(|| queues::keep_their_promises(&any));
+        scope.spawn(|| locks::check_guarantees(&any));
+        scope.spawn(|| owners::check_guarantees(&any));
+        scope.spawn(|| queues::check_guarantees(&any));
         scope.spawn(|| messages::are_managed(&any));
         scope.spawn(|| partitions::are_one_queue(&any));
-        scope.spawn(|| cache::keeps_its_promises(&any));
+        scope.spawn(|| cache::check_guarantees(&any));
         scope.spawn(|| conditions::follow_rfc_9110(&any));
         scope.spawn(|| standards::are_followed(&any));
         scope.spawn(|| bad::requests_harm_nobody(&any));
@@ -163,7 +163,7 @@ fn each_example_of_the_reference_fits_its_operation(any: &Balancer) {
 }
 
 #[test]
-fn what_a_dead_node_granted_is_good_at_the_others_and_one_alone_says_what_it_knows() {
+fn grants_of_a_dead_node_stay_valid_and_a_lone_node_reports_its_state() {
     let (mut cluster, any) = start("http-failover", &[]);
     let first = Balancer { ports: any.ports[..1].to_vec(), turn: AtomicUsize::new(0) };
     let token = first.is(200, "POST /v1/locks/kept?ttl=5m", "").text("/token");
@@ -172,7 +172,7 @@ fn what_a_dead_node_granted_is_good_at_the_others_and_one_alone_says_what_it_kno
     first.is(200, "POST /v1/queues/kept/push", "work");
     let receipt =
         first.is(200, "POST /v1/queues/kept/pop?visibility=5m", "").text("/messages/0/receipt");
-    let mut events = Http::connect(any.ports[1], PATIENCE).expect("the node listens");
+    let mut events = Http::connect(any.ports[1], TIMEOUT).expect("the node listens");
     events.send("GET /v1/cluster/events", b"").expect("the node reads");
     assert_eq!(
         events.head().expect("it answers").header("content-type"),
@@ -191,7 +191,7 @@ fn what_a_dead_node_granted_is_good_at_the_others_and_one_alone_says_what_it_kno
     rest.is(204, &format!("POST /v1/queues/kept/ack?receipt={receipt}"), "");
     rest.until("GET /v1/cluster", |answer| answer.text("/state") == "degraded");
 
-    let mut polls = Http::connect(any.ports[1], PATIENCE).expect("the node listens");
+    let mut polls = Http::connect(any.ports[1], TIMEOUT).expect("the node listens");
     polls.send("POST /v1/queues/quiet/pop?wait=50s", b"").expect("the node reads");
     rest.until("GET /v1/queues/quiet", |answer| answer.json()["waiters"] == 1);
     cluster.stop_node(2).expect("it ends");

@@ -1,7 +1,7 @@
-//! What the client's locks promise, and what `tercet lock` says of them, on real nodes.
+//! The guarantees of the client's locks, and the output of `tercet lock`, on real nodes.
 
 use crate::common::{program, servers, three_nodes};
-use client::locks::Ended;
+use client::locks::EndReason;
 use client::{Client, Code, Detail, Error, LockGuard, Transaction};
 use harness::cluster::{Cluster, ClusterConfig};
 use serde_json::Value;
@@ -22,11 +22,11 @@ fn locks_semaphores_values_and_sets_of_locks_do_what_their_pages_say() {
     a_lock_held_at_least_keeps_others_out_after_its_release(&one, &two);
     all_or_none_of_several_locks_are_acquired(&one, &two);
     any_lock_that_is_free_or_becomes_so_is_acquired(&one, &two);
-    ten_thousand_waits_hold_nothing_back_and_leave_the_line_when_they_are_dropped(&one, &two);
-    who_lost_a_lock_by_force_is_told_why(&one, &two);
-    who_is_restarted_goes_on_with_its_lock_and_nobody_gets_between(&one, connect());
-    a_lock_is_handed_over_to_who_is_named_and_kept_if_that_one_does_not_wait(&one, &two);
-    the_journal_tells_of_a_deadlock_and_of_the_busiest_lock(&one, &two);
+    ten_thousand_waits_block_no_call_and_leave_the_wait_queue_when_dropped(&one, &two);
+    a_holder_learns_the_reason_for_a_forced_release(&one, &two);
+    a_restarted_holder_keeps_its_lock_without_a_gap(&one, connect());
+    a_lock_is_handed_over_only_if_the_named_successor_waits(&one, &two);
+    the_history_shows_a_deadlock_and_the_busiest_lock(&one, &two);
     a_holder_hears_that_somebody_waits_and_that_its_lock_was_taken(&one, &two);
     a_downgrade_that_is_given_up_releases_one_guard_and_not_the_other(&one);
     one.close();
@@ -40,7 +40,7 @@ fn leases_and_minimum_holds_last_as_long_as_their_pages_say() {
     let mut cluster = Cluster::start(config).expect("a node starts");
     let connect = || Client::connect(servers(&cluster)).expect("the node answers");
     let (one, two) = (connect(), connect());
-    an_upgrade_that_is_given_up_leaves_the_line_and_releases_the_lock(&one, &two);
+    an_abandoned_upgrade_leaves_the_wait_queue_and_releases_the_lock(&one, &two);
     a_lease_that_its_transaction_extends_lasts_for_all_its_guards(&one);
     a_lease_begins_with_its_grant_however_long_that_was_waited_for(&one, &two);
     a_lock_that_is_closed_for_days_is_reopened_by_the_tool(&one, &servers(&cluster));
@@ -92,17 +92,17 @@ fn a_lock_held_at_least_keeps_others_out_after_its_release(one: &Client, two: &C
 fn all_or_none_of_several_locks_are_acquired(one: &Client, two: &Client) {
     let set = |client: &Client| ["c", "a", "b"].map(|name| client.lock(name));
     let taken = two.lock("b").acquire().wait().expect("it is free");
-    // On a busy machine the time is over before it comes to "b", which is only tried then.
+    // On a busy host the timeout passes before the call reaches "b", which is then tried without waiting.
     let refused = code(one.acquire_all(set(one), SHORT).wait());
     assert!(matches!(refused, Some(Code::LockTimeout | Code::LockHeld)), "{refused:?}");
-    // What it had acquired went back.
+    // The failed call has released the locks that it had acquired.
     two.lock("a").wait(LONG).acquire().wait().expect("it is free").release().wait().expect("held");
     drop(taken);
     let names =
         |guards: &[LockGuard]| guards.iter().map(|it| it.name().to_vec()).collect::<Vec<_>>();
     let guards = one.acquire_all(set(one), LONG).wait().expect("they are free");
     assert_eq!(names(&guards), [b"c", b"a", b"b"]);
-    // Whoever wants the same in another order waits, and gets them.
+    // A client that requests the same locks in another order waits, and gets them.
     std::thread::scope(|scope| {
         let mut other = set(two);
         other.reverse();
@@ -128,7 +128,7 @@ fn any_lock_that_is_free_or_becomes_so_is_acquired(one: &Client, two: &Client) {
     });
 }
 
-fn ten_thousand_waits_hold_nothing_back_and_leave_the_line_when_they_are_dropped(
+fn ten_thousand_waits_block_no_call_and_leave_the_wait_queue_when_dropped(
     one: &Client,
     two: &Client,
 ) {
@@ -147,7 +147,7 @@ fn ten_thousand_waits_hold_nothing_back_and_leave_the_line_when_they_are_dropped
         assert!(guard.fence() > fence, "who came first is served first");
         fence = guard.fence();
     }
-    // Nobody is left in line.
+    // The wait queue is empty.
     two.lock("crowd/{x}")
         .wait(LONG)
         .acquire()
@@ -158,7 +158,7 @@ fn ten_thousand_waits_hold_nothing_back_and_leave_the_line_when_they_are_dropped
         .expect("it was held");
 }
 
-fn who_lost_a_lock_by_force_is_told_why(one: &Client, two: &Client) {
+fn a_holder_learns_the_reason_for_a_forced_release(one: &Client, two: &Client) {
     let held = one.lock("stuck/{x}").acquire().wait().expect("it is free");
     let next = two.lock("stuck/{x}").wait(LONG).acquire();
     let take = |reason| two.locks().take("stuck/{x}", Some(held.fence()), reason).wait();
@@ -174,7 +174,7 @@ fn who_lost_a_lock_by_force_is_told_why(one: &Client, two: &Client) {
     next.release().wait().expect("it was held");
 }
 
-fn who_is_restarted_goes_on_with_its_lock_and_nobody_gets_between(one: &Client, dies: Client) {
+fn a_restarted_holder_keeps_its_lock_without_a_gap(one: &Client, dies: Client) {
     let old = dies.lock("migration/{y}").acquire().wait().expect("it is free");
     let (token, fence) = (old.resume_token(), old.fence());
     let next = one.lock("migration/{y}").wait(LONG).acquire();
@@ -190,10 +190,7 @@ fn who_is_restarted_goes_on_with_its_lock_and_nobody_gets_between(one: &Client, 
     next.wait().expect("it is next").release().wait().expect("it was held");
 }
 
-fn a_lock_is_handed_over_to_who_is_named_and_kept_if_that_one_does_not_wait(
-    one: &Client,
-    two: &Client,
-) {
+fn a_lock_is_handed_over_only_if_the_named_successor_waits(one: &Client, two: &Client) {
     let until_waiting = |count: u32| {
         let waiting = || one.locks().show("baton").wait().expect("the cluster answers").waiters;
         while waiting() < count {}
@@ -211,13 +208,13 @@ fn a_lock_is_handed_over_to_who_is_named_and_kept_if_that_one_does_not_wait(
     first.wait().expect("it is next").release().wait().expect("it was held");
 }
 
-fn the_journal_tells_of_a_deadlock_and_of_the_busiest_lock(one: &Client, two: &Client) {
+fn the_history_shows_a_deadlock_and_the_busiest_lock(one: &Client, two: &Client) {
     let (first, second) = (one.transaction(), two.transaction());
     let acquire = |by: &Transaction, name: &str| by.lock(name).wait(LONG).acquire();
     let a = acquire(&first, "a/{z}").wait().expect("it is free");
     let b = acquire(&second, "b/{z}").wait().expect("it is free");
     let waits = [(a, acquire(&first, "b/{z}")), (b, acquire(&second, "a/{z}"))];
-    // Who is refused gives back what it has, and the other one goes on.
+    // The victim releases its lock, so that the other transaction can proceed.
     let each = waits.map(|(held, wait)| {
         std::thread::spawn(move || {
             let error = wait.wait().err();
@@ -245,9 +242,9 @@ fn the_journal_tells_of_a_deadlock_and_of_the_busiest_lock(one: &Client, two: &C
     let busiest = one.locks().busiest().into_iter().flat_map(|it| it.wait().expect("it answers"));
     let busiest = busiest.max_by(|a, b| a.rate().total_cmp(&b.rate())).expect("there are some");
     assert_eq!(busiest.name, b"busy");
-    let journal = one.locks().journal("busy").wait().expect("the cluster answers");
-    assert!(journal.stays.iter().all(|stay| stay.end == Ended::Released), "{journal:?}");
-    assert_eq!(journal.stays.len(), 32);
+    let history = one.locks().journal("busy").wait().expect("the cluster answers");
+    assert!(history.stays.iter().all(|stay| stay.end == EndReason::Released), "{history:?}");
+    assert_eq!(history.stays.len(), 32);
 }
 
 fn a_holder_hears_that_somebody_waits_and_that_its_lock_was_taken(one: &Client, two: &Client) {
@@ -261,7 +258,7 @@ fn a_holder_hears_that_somebody_waits_and_that_its_lock_was_taken(one: &Client, 
     assert_eq!(why.detail(), Some(&Detail::Reason(b"one does not yield".into())));
     assert_eq!(held.lost(), Some(why));
     let (next, begun) = (next.wait().expect("it is next"), Instant::now());
-    // Whoever releases a lock waits for no news of it any more.
+    // A release also ends a wait for the loss of the lock.
     let over = next.until_lost();
     next.release().wait().expect("it was held");
     assert_eq!(over.wait().map(|why| why.code()), Ok(Some(Code::NotHolder)));
@@ -277,7 +274,7 @@ fn a_downgrade_that_is_given_up_releases_one_guard_and_not_the_other(one: &Clien
     let acquires =
         || one.locks().show("pages").wait().expect("the cluster answers").held[0].acquires;
     while acquires() > 1 {}
-    // Whatever else was sent with that release has come by now.
+    // After this round trip, any other request that was sent with that release has arrived.
     one.lock("pages")
         .shared()
         .acquire()
@@ -290,7 +287,7 @@ fn a_downgrade_that_is_given_up_releases_one_guard_and_not_the_other(one: &Clien
     second.release().wait().expect("it was held to the end");
 }
 
-fn an_upgrade_that_is_given_up_leaves_the_line_and_releases_the_lock(one: &Client, two: &Client) {
+fn an_abandoned_upgrade_leaves_the_wait_queue_and_releases_the_lock(one: &Client, two: &Client) {
     let theirs = two.lock("draft").shared().acquire().wait().expect("it is free");
     let ours = one.transaction().lock("draft").shared().acquire().wait().expect("it is shared");
     let upgrade = ours.upgrade(LONG * 20);
@@ -321,7 +318,7 @@ fn a_lease_that_its_transaction_extends_lasts_for_all_its_guards(one: &Client) {
 fn a_lease_begins_with_its_grant_however_long_that_was_waited_for(one: &Client, two: &Client) {
     let lease = Duration::from_secs(3);
     let held = two.lock("late").acquire().wait().expect("it is free");
-    // More than a look at the lock shows.
+    // More waiters than an inspection of the lock lists.
     let waits = (0..70).map(|_| one.lock("late").shared().lease(lease).wait(LONG).acquire());
     let waits: Vec<_> = waits.collect();
     std::thread::sleep(lease);
@@ -344,8 +341,8 @@ fn a_lock_that_is_closed_for_days_is_reopened_by_the_tool(one: &Client, nodes: &
     let mut acquire = Command::new(program("tercet"));
     acquire.args(["--servers", &nodes.join(","), "lock", "acquire", "weekly"]);
     let refused = acquire.output().expect("the tool starts");
-    let said = String::from_utf8_lossy(&refused.stderr);
-    assert!(refused.status.code() == Some(3) && said.contains("minimum hold"), "{refused:?}");
+    let printed = String::from_utf8_lossy(&refused.stderr);
+    assert!(refused.status.code() == Some(3) && printed.contains("minimum hold"), "{refused:?}");
     let wrong = tercet(nodes, &["revoke", "weekly", "--reason", "rerun", "--fence", "1"]);
     assert_eq!(wrong.status.code(), Some(3), "{wrong:?}");
     let broken = tercet(nodes, &["revoke", "weekly", "--reason", "rerun"]);
@@ -365,15 +362,15 @@ fn the_arguments_of_a_command_are_not_published(nodes: &[String]) {
         let show = ["--", &tool, "--servers", &servers, "--json", "lock", "show", "noted"];
         let shown = documents(&tercet(nodes, &[&["run", "noted"], options, &show].concat()));
         let note = shown[0]["held"][0]["note"].as_str().expect("it is held");
-        // It begins with the host and the process.
+        // The note begins with the host name and the process id.
         note.splitn(3, ' ').last().map(String::from)
     };
     assert_eq!(note(&[]).as_deref(), Some("tercet"));
     assert_eq!(note(&["--note", "a report"]).as_deref(), Some("a report"));
 }
 
-/// A name for a lock of each of two shards.
-fn apart(shards: u32) -> (String, String) {
+/// Returns two lock names that are in different shards.
+fn names_in_two_shards(shards: u32) -> (String, String) {
     let shard = |name: &String| wire::name::shard(name.as_bytes(), shards);
     let (first, mut names) = (String::from("money/0"), (1..).map(|n| format!("money/{n}")));
     let second = names.find(|name| shard(name) != shard(&first)).expect("shards differ");
@@ -393,11 +390,11 @@ fn documents(output: &Output) -> Vec<Value> {
 }
 
 #[test]
-fn who_waits_for_each_other_over_two_shards_is_told_also_after_their_leader_died() {
+fn a_cross_shard_deadlock_is_reported_even_after_a_leader_died() {
     let shards = 4;
     let config = ClusterConfig { shards: Some(shards), ..three_nodes("looks") };
     let mut cluster = Cluster::start(config).expect("three nodes start");
-    let (a, b) = apart(shards);
+    let (a, b) = names_in_two_shards(shards);
     let [one, other] = [(); 2].map(|()| Client::connect(servers(&cluster)).expect("it answers"));
     let first = one.lock(&a).note("first").acquire().wait().expect("it is free");
     let second = other.lock(&b).acquire().wait().expect("it is free");
@@ -413,10 +410,10 @@ fn who_waits_for_each_other_over_two_shards_is_told_also_after_their_leader_died
         let begun = Instant::now();
         let why = loop {
             let why = documents(&tercet(&living, &["why", &a])).remove(0);
-            if why["circles"].as_array().is_some_and(|circles| !circles.is_empty()) {
+            if why["circles"].as_array().is_some_and(|cycles| !cycles.is_empty()) {
                 break why;
             }
-            assert!(begun.elapsed() < LONG, "no circle is found: {why}");
+            assert!(begun.elapsed() < LONG, "no cycle is found: {why}");
         };
         assert_eq!(why["circles"][0].as_array().map(Vec::len), Some(2), "{why}");
         let held = &why["locks"][0]["held"][0];
@@ -435,8 +432,8 @@ fn who_waits_for_each_other_over_two_shards_is_told_also_after_their_leader_died
     assert_eq!(code(permits.release().wait()), Some(Code::Taken));
     let taken = documents(&tercet(&servers(&cluster)[1..], &["history", "--revoked"])).remove(0);
     assert_eq!((&taken["lock"], &taken["reason"]), (&"pool".into(), &"a test".into()), "{taken}");
-    let journal = documents(&tercet(&servers(&cluster)[1..], &["history", "pool"])).remove(0);
-    assert_eq!(journal["past"][0]["end"], "taken", "{journal}");
+    let history = documents(&tercet(&servers(&cluster)[1..], &["history", "pool"])).remove(0);
+    assert_eq!(history["past"][0]["end"], "taken", "{history}");
     drop(second);
     let held = waits.0.wait().expect("the other one gave it back");
     drop((first, held));

@@ -12,7 +12,7 @@ mod existing;
 mod full_disk;
 mod growth;
 mod http;
-mod lines;
+mod cache;
 mod locks;
 mod monitoring;
 mod near;

@@ -1,4 +1,4 @@
-//! What docker/monitoring has, held against a real Prometheus that scrapes three nodes.
+//! Tests the files in docker/monitoring with a real Prometheus that scrapes three nodes.
 
 use crate::common::{servers, three_nodes};
 use client::{Client, Error};
@@ -49,7 +49,8 @@ fn prometheus_has_data_for_each_panel_and_each_rule_and_likes_the_names() {
     cluster.stop().expect("the nodes stop");
 }
 
-/// What must have data: each panel's queries, each metric that a rule names, and some that hold of these nodes.
+/// Returns the queries that must have data: those of each panel, each metric in a rule, and some known facts about
+/// these nodes.
 fn queries() -> Vec<String> {
     let dashboard: Value =
         serde_json::from_str(&read("grafana/dashboards/tercet.json")).expect("it is JSON");
@@ -79,7 +80,7 @@ fn load(client: &Client) -> Result<(), Error> {
     client.cache().get("a").wait().map(drop)
 }
 
-/// It ends with the test.
+/// A Prometheus process, which is killed on drop.
 struct Prometheus {
     child: Child,
     url: String,
@@ -114,14 +115,14 @@ impl Prometheus {
 
     /// Whether a query gives a number.
     fn has(&self, query: &str) -> bool {
-        let said = promtool(&["query", "instant", &self.url, query], Stdio::null());
-        said.is_ok_and(|rows| rows.lines().any(|row| row.contains("=>") && !row.contains("NaN")))
+        let printed = promtool(&["query", "instant", &self.url, query], Stdio::null());
+        printed.is_ok_and(|rows| rows.lines().any(|row| row.contains("=>") && !row.contains("NaN")))
     }
 }
 
 impl Drop for Prometheus {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited.
         let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }
@@ -130,7 +131,7 @@ fn read(file: &str) -> String {
     fs::read_to_string(format!("{FILES}/{file}")).expect("it is there")
 }
 
-/// What it prints.
+/// Runs `promtool`, and returns its output.
 fn promtool(words: &[&str], input: Stdio) -> Result<String, String> {
     let output = Command::new("promtool")
         .args(words)

@@ -1,4 +1,4 @@
-//! What near caches promise, on real nodes.
+//! The guarantees of near caches, on real nodes.
 
 #[allow(dead_code)] // A test has no use for an example's `main`.
 #[path = "../../client/examples/near_cache.rs"]
@@ -6,7 +6,7 @@ mod near_cache;
 
 use crate::common::fork::holds_in_child;
 use crate::common::{servers, three_nodes};
-use client::{Client, Error, Line, NearCache};
+use client::{Client, Entry, Error, NearCache};
 use harness::cluster::{Cluster, ClusterConfig};
 use near_cache::{ByHand, TEA};
 use std::sync::Arc;
@@ -23,8 +23,8 @@ fn near_caches_read_from_memory_what_the_cluster_would_answer() {
     let connect = || Client::connect(servers(&cluster)).expect("the cluster answers");
     let (one, two) = (connect(), connect());
     let near = one.near_cache(1 << 20).expect("there is randomness");
-    a_copy_is_dropped_before_its_line_is_written(&near, &two);
-    lines_that_are_written_together_are_read_so(&near, &two);
+    a_cached_key_is_invalidated_before_it_is_written(&near, &two);
+    a_batch_is_atomic_for_near_caches(&near, &two);
     a_dead_near_cache_delays_a_write_for_its_lease_and_no_longer(&two, connect());
     no_thread_ever_reads_less_than_what_somebody_else_has_read(&near, &two);
     the_child_of_a_fork_uses_no_copy(&near, &two);
@@ -34,8 +34,8 @@ fn near_caches_read_from_memory_what_the_cluster_would_answer() {
     cluster.stop().expect("the nodes stop");
 }
 
-/// Reads a line until there is a copy of it.
-pub fn keep(near: &NearCache, key: &str) {
+/// Reads a key until the near cache holds it.
+pub fn await_cached(near: &NearCache, key: &str) {
     let begun = Instant::now();
     while near.copy(key).is_none() {
         near.get(key).expect("the cluster answers").expect("it was written");
@@ -43,13 +43,13 @@ pub fn keep(near: &NearCache, key: &str) {
     }
 }
 
-fn a_copy_is_dropped_before_its_line_is_written(near: &NearCache, other: &Client) {
+fn a_cached_key_is_invalidated_before_it_is_written(near: &NearCache, other: &Client) {
     for number in 0..50 {
         let version =
             other.cache().put("colour", number.to_string()).wait().expect("it is written");
-        let line = near.get("colour").expect("the cluster answers").expect("it is there");
-        assert_eq!((line.version, &line.value[..]), (version, number.to_string().as_bytes()));
-        keep(near, "colour");
+        let entry = near.get("colour").expect("the cluster answers").expect("it is there");
+        assert_eq!((entry.version, &entry.value[..]), (version, number.to_string().as_bytes()));
+        await_cached(near, "colour");
     }
     other.cache().delete("colour").wait().expect("it was there");
     assert_eq!(near.get("colour").expect("the cluster answers"), None);
@@ -57,31 +57,31 @@ fn a_copy_is_dropped_before_its_line_is_written(near: &NearCache, other: &Client
 
 fn the_child_of_a_fork_uses_no_copy(near: &NearCache, other: &Client) {
     other.cache().put("forked", "x").wait().expect("it is written");
-    keep(near, "forked");
+    await_cached(near, "forked");
     assert!(holds_in_child(|| matches!(near.get("forked"), Err(Error::Machine { .. }))));
     assert!(near.get("forked").expect("the parent goes on").is_some());
 }
 
-/// Copies of both lines are dropped before either is written.
-fn lines_that_are_written_together_are_read_so(near: &NearCache, other: &Client) {
+/// Both keys are invalidated before either is written.
+fn a_batch_is_atomic_for_near_caches(near: &NearCache, other: &Client) {
     let keys = ["pair/{1}/a", "pair/{1}/b"];
     for number in 0..20 {
         let put = |key| other.cache().put(key, number.to_string());
         other.batch().put(put(keys[0])).put(put(keys[1])).wait().expect("both are written");
         for key in keys {
-            let line = near.get(key).expect("the cluster answers").expect("it is there");
-            assert_eq!(line.value, number.to_string());
-            keep(near, key);
+            let entry = near.get(key).expect("the cluster answers").expect("it is there");
+            assert_eq!(entry.value, number.to_string());
+            await_cached(near, key);
         }
     }
 }
 
 fn a_dead_near_cache_delays_a_write_for_its_lease_and_no_longer(other: &Client, dead: Client) {
     let near = dead.near_cache(1 << 20).expect("there is randomness");
-    // Nobody else keeps a copy of this shard's lines.
+    // No other near cache holds a key of this shard.
     other.cache().put("a", "1").wait().expect("it is written");
-    keep(&near, "a");
-    // It says nothing any more, as if its process had stopped.
+    await_cached(&near, "a");
+    // The client goes silent, as if its process had stopped.
     dead.detach();
     drop(near);
     let begun = Instant::now();
@@ -89,7 +89,7 @@ fn a_dead_near_cache_delays_a_write_for_its_lease_and_no_longer(other: &Client, 
     assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
 }
 
-/// One writes ever higher numbers, and says how far it is. Others read from memory, and compare.
+/// One thread writes increasing numbers and publishes its progress. The others read from memory, and compare.
 fn no_thread_ever_reads_less_than_what_somebody_else_has_read(near: &NearCache, writer: &Client) {
     let (highest, stops) = (std::sync::atomic::AtomicU64::new(0), AtomicBool::new(false));
     writer.cache().put("count", "0").wait().expect("it is written");
@@ -98,9 +98,9 @@ fn no_thread_ever_reads_less_than_what_somebody_else_has_read(near: &NearCache, 
             scope.spawn(|| {
                 while !stops.load(Ordering::SeqCst) {
                     let before = highest.load(Ordering::SeqCst);
-                    let line =
+                    let entry =
                         near.get("count").expect("the cluster answers").expect("it is there");
-                    let read = String::from_utf8_lossy(&line.value).parse().expect("a number");
+                    let read = String::from_utf8_lossy(&entry.value).parse().expect("a number");
                     assert!(read >= before, "{read} was read after {before}");
                     highest.fetch_max(read, Ordering::SeqCst);
                 }
@@ -125,30 +125,30 @@ fn a_near_cache_shows_no_old_price_where_a_map_invalidated_by_hand_does() {
     let (lets_go, held) = channel::<()>();
     let follower = Arc::clone(&by_hand);
     let follower = std::thread::spawn(move || {
-        // It stands still before it is told of the first change, until nobody holds it any more.
+        // The follower blocks before its first change, until the test drops the channel's sender.
         follower.follow(changes.inspect(|_| {
             let _ = held.recv();
         }));
     });
     let change = |price: &str| office.cache().put(TEA, price).wait().expect("it is written");
-    let price = |line: Result<Option<Line>, Error>| {
-        let line = line.expect("the cluster answers").expect("it was written");
-        String::from_utf8_lossy(&line.value).into_owned()
+    let price = |entry: Result<Option<Entry>, Error>| {
+        let entry = entry.expect("the cluster answers").expect("it was written");
+        String::from_utf8_lossy(&entry.value).into_owned()
     };
 
     change("3");
-    keep(&near, TEA);
+    await_cached(&near, TEA);
     assert_eq!([price(near.get(TEA)), price(by_hand.get(TEA))], ["3", "3"]);
-    // Who is to tell the map stands still.
+    // The thread that should invalidate the map is blocked.
     change("4");
     assert_eq!([price(near.get(TEA)), price(by_hand.get(TEA))], ["4", "3"]);
-    // The shop is cut off. Its near cache says so, and shows nothing.
-    keep(&near, TEA);
+    // The shop's client is disconnected, so its near cache returns an error instead of a stale price.
+    await_cached(&near, TEA);
     shop.detach();
     change("5");
     near.get(TEA).expect_err("nobody can tell it the price");
     assert_eq!(price(by_hand.get(TEA)), "3");
-    // The map is told at last.
+    // Let the follower invalidate the map.
     drop(lets_go);
     follower.join().expect("it does not panic");
     by_hand.get(TEA).expect_err("the map is empty, and the client has ended");

@@ -1,7 +1,7 @@
 //! Async calls, shared fetches, cached misses, TTLs and closing of near caches, on real nodes.
 
 use crate::common::{servers, three_nodes};
-use crate::near::keep;
+use crate::near::await_cached;
 use client::namespaces::{NearCacheMode, Policy};
 use client::{Client, Config, Error, NearCache};
 use harness::cluster::{Cluster, ClusterConfig};
@@ -68,7 +68,7 @@ fn start(test: &str) -> (Cluster, Client, NearCache) {
     client.cache().namespaces().set("back", policy).wait().expect("it is set");
     let near = client.near_cache(1 << 20).expect("there is randomness");
     client.cache().put("leased", "x").wait().expect("it is written");
-    keep(&near, "leased");
+    await_cached(&near, "leased");
     (cluster, client, near)
 }
 
@@ -145,7 +145,7 @@ fn concurrent_misses_share_a_fetch_that_outlives_the_read_that_began_it() {
         step(&mut first);
         step(&mut others);
         assert_eq!(near.stats().misses, misses + 1);
-        // Otherwise it stays, and is never polled again.
+        // If the first task is not dropped, it stays alive but is never polled again.
         first.retain(|_| !is_dropped);
         signal(&cluster, Signal::CONT);
         run(others);
@@ -223,7 +223,7 @@ fn no_write_waits_for_a_near_cache_that_has_closed() {
     for close in closes {
         let client = Client::connect(servers(&cluster)).expect("it answers");
         let near = client.near_cache(1 << 20).expect("there is randomness");
-        keep(&near, "leased");
+        await_cached(&near, "leased");
         close(client, near);
         assert_eq!(writer.cache().show("leased").wait().expect("it answers").copies, 0);
     }

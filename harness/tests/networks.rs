@@ -7,7 +7,7 @@ mod addresses;
 mod distance;
 mod regions;
 mod restarts;
-mod seats;
+mod connection_limit;
 mod silence;
 
 use crate::common::{program, servers, three_nodes};
@@ -19,17 +19,17 @@ use serde_json::Value;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// How long anything may take on a busy machine for which nothing is promised.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two looks at something that is awaited.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The time limit, on a busy host, for steps that have no guaranteed bound.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A network for so many nodes, which this thread is in from now on.
+/// Creates a network for `nodes` nodes, and moves this thread into it.
 fn network(nodes: u32) -> Network {
-    Network::make_apart(nodes).expect("namespaces are made: it takes root, ip and nft")
+    Network::make_isolated(nodes).expect("namespaces are made: it takes root, ip and nft")
 }
 
-/// Three nodes, at the network's first homes. Their journals are small: many clusters start at once.
+/// Configures three nodes in the network's first namespaces. Their WALs are small, because many clusters start at once.
 fn three_in(network: &Network, test: &str) -> ClusterConfig {
     let flags = ["--segment-size", "20MiB", "--wal", "mapped"].map(String::from).into();
     ClusterConfig { homes: network.homes()[..3].into(), flags, ..three_nodes(test) }
@@ -39,13 +39,13 @@ fn connect(cluster: &Cluster) -> Client {
     Client::connect(servers(cluster)).expect("the cluster answers")
 }
 
-/// Waits until something holds, and gives how long that took.
+/// Waits until a condition holds, and returns the elapsed time.
 #[track_caller]
 fn wait(what: &str, within: Duration, mut holds: impl FnMut() -> bool) -> Duration {
     let begun = Instant::now();
     while !holds() {
         assert!(begun.elapsed() < within, "not within {within:?}: {what}");
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     begun.elapsed()
 }
@@ -54,8 +54,8 @@ fn wait(what: &str, within: Duration, mut holds: impl FnMut() -> bool) -> Durati
 #[track_caller]
 fn wait_answer(cluster: &Cluster, node: u32, path: &str, status: u16, says: &str) {
     let http = cluster.nodes()[node as usize - 1].http;
-    wait(&format!("node {node} answers {path} with {status} {says}"), PATIENCE, || {
-        let answer = http_get(http, path, PATIENCE);
+    wait(&format!("node {node} answers {path} with {status} {says}"), TIMEOUT, || {
+        let answer = http_get(http, path, TIMEOUT);
         answer.is_ok_and(|it| it.0 == status && String::from_utf8_lossy(&it.1).contains(says))
     });
 }
@@ -63,30 +63,30 @@ fn wait_answer(cluster: &Cluster, node: u32, path: &str, status: u16, says: &str
 /// The rows of a table of a node's status, once it answers.
 fn rows(cluster: &Cluster, node: u32, table: &str) -> Vec<Value> {
     let mut rows = None;
-    wait(&format!("node {node} tells its {table}"), PATIENCE, || {
+    wait(&format!("node {node} tells its {table}"), TIMEOUT, || {
         rows = cluster.status(node).and_then(|status| status[table].as_array().cloned());
         rows.as_ref().is_some_and(|rows| !rows.is_empty())
     });
     rows.expect("it was waited for")
 }
 
-/// To which nodes a node has a link.
+/// Returns the nodes to which `node` has a link.
 fn links(cluster: &Cluster, node: u32) -> Vec<u64> {
-    let twins = rows(cluster, node, "twins").into_iter().filter(|twin| twin["linked"] == true);
-    twins.filter_map(|twin| twin["node"].as_u64()).collect()
+    let peers = rows(cluster, node, "twins").into_iter().filter(|peer| peer["linked"] == true);
+    peers.filter_map(|peer| peer["node"].as_u64()).collect()
 }
 
 /// Waits until each of three nodes has a link to both others.
 #[track_caller]
 fn wait_linked(cluster: &Cluster) {
-    wait("all are linked", PATIENCE, || (1..=3).all(|node| links(cluster, node).len() == 2));
+    wait("all are linked", TIMEOUT, || (1..=3).all(|node| links(cluster, node).len() == 2));
 }
 
 fn log(cluster: &Cluster, node: u32) -> String {
     std::fs::read_to_string(&cluster.nodes()[node as usize - 1].log).expect("a node has a log")
 }
 
-/// Kills all nodes, and empties their disks: they are founders again.
+/// Kills all nodes and empties their disks, so that they bootstrap a new cluster.
 fn wipe(cluster: &mut Cluster) {
     for node in 1..=3 {
         cluster.kill(node).expect("a node dies");
@@ -94,18 +94,18 @@ fn wipe(cluster: &mut Cluster) {
     }
 }
 
-/// Runs `tercet cluster`. Gives its exit status, and all that it said.
+/// Runs `tercet cluster`. Returns its exit status and all its output.
 fn tercet(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
     let mut command = Command::new(program("tercet"));
     command.args(["--servers", &servers(cluster).join(","), "cluster"]).args(arguments);
     let done = command.output().expect("the tool starts");
-    let said = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
-    (done.status.code().expect("it ends by itself"), said)
+    let printed = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
+    (done.status.code().expect("it ends by itself"), printed)
 }
 
-/// The same, which must succeed.
+/// Runs `tercet cluster`, which must succeed.
 #[track_caller]
 fn done(cluster: &Cluster, arguments: &[&str]) {
-    let (status, said) = tercet(cluster, arguments);
-    assert_eq!(status, 0, "tercet cluster {arguments:?}: {said}");
+    let (status, printed) = tercet(cluster, arguments);
+    assert_eq!(status, 0, "tercet cluster {arguments:?}: {printed}");
 }

@@ -1,7 +1,7 @@
-//! Nodes that come and go: real processes, changed by `tercet cluster`, while a load is checked.
+//! Adding, removing and replacing real nodes with `tercet cluster`, under a checked load.
 
-use crate::common::beside::Beside;
-use crate::common::lines::Lines;
+use crate::common::background::BackgroundLoad;
+use crate::common::written::WrittenKeys;
 use crate::common::{program, servers, three_nodes};
 use client::Client;
 use harness::cluster::{Cluster, ClusterConfig};
@@ -18,13 +18,13 @@ fn a_cluster_grows_replaces_a_dead_node_and_a_lost_disk_and_forgets_no_write() {
     let config = ClusterConfig { shards: Some(SHARDS), ..three_nodes("nodes") };
     let mut cluster = Cluster::start(config).expect("three nodes start");
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
-    let lines = Lines::put_many(&client, 100);
-    let load = Beside::begin(&cluster);
+    let written_keys = WrittenKeys::put_many(&client, 100);
+    let load = BackgroundLoad::begin(&cluster);
 
     let fourth = cluster.spawn_another().expect("a node starts");
     tercet(&cluster, &["add-node", &address(&cluster, fourth)]);
     wait_members(&cluster, |members| members.len() == 3);
-    assert!(keepers(&cluster).contains(&fourth), "the new node keeps something");
+    assert!(all_voters(&cluster).contains(&fourth), "the new node keeps something");
 
     cluster.kill(2).expect("a node dies");
     tercet(&cluster, &["remove-node", "2"]);
@@ -36,11 +36,11 @@ fn a_cluster_grows_replaces_a_dead_node_and_a_lost_disk_and_forgets_no_write() {
     tercet(&cluster, &["replace-node", "3", &address(&cluster, 3)]);
     wait_members(&cluster, |members| *members == BTreeSet::from([1, 3, 4]));
 
-    // None of the founders' disks is left but node 1's: without it everything comes from those that joined.
+    // Node 1 has the last disk of the initial members. Without it, all data must come from the nodes that joined.
     cluster.kill(1).expect("a node dies");
     cluster.wait_leaders().expect("those that joined go on");
-    load.assert_kept();
-    lines.assert_there(&client);
+    load.assert_no_violation();
+    written_keys.assert_present(&client);
     cluster.stop().expect("the nodes stop");
 }
 
@@ -60,12 +60,12 @@ fn address(cluster: &Cluster, node: u32) -> String {
     cluster.nodes()[node as usize - 1].address.to_string()
 }
 
-/// Who keeps anything, by the leaders' own word.
-fn keepers(cluster: &Cluster) -> BTreeSet<u32> {
+/// Returns the nodes that vote in any Raft group, as reported by the leaders.
+fn all_voters(cluster: &Cluster) -> BTreeSet<u32> {
     members(cluster).into_iter().flatten().collect()
 }
 
-/// The voters of each group that has a leader, by its word; a group with learners has none here.
+/// Returns the voters of each Raft group, as reported by its leader. A group with learners counts as having none.
 fn members(cluster: &Cluster) -> Vec<BTreeSet<u32>> {
     let mut all = Vec::new();
     for node in cluster.nodes().iter().filter(|node| cluster.pid(node.node).is_some()) {
@@ -82,7 +82,7 @@ fn members(cluster: &Cluster) -> Vec<BTreeSet<u32>> {
     all
 }
 
-/// Waits until every group is led, and its voters are as they should be.
+/// Waits until every Raft group has a leader, and voters that satisfy `right`.
 fn wait_members(cluster: &Cluster, right: impl Fn(&BTreeSet<u32>) -> bool) {
     let since = Instant::now();
     loop {

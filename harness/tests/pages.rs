@@ -10,7 +10,7 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 const MESSAGES: u32 = 120;
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 fn payload(number: u32) -> Vec<u8> {
     format!("{number:07};").repeat(1_000).into_bytes()
@@ -19,7 +19,7 @@ fn payload(number: u32) -> Vec<u8> {
 fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
     let since = Instant::now();
     while !is_so() {
-        assert!(since.elapsed() < PATIENCE, "{what}");
+        assert!(since.elapsed() < TIMEOUT, "{what}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -86,7 +86,7 @@ fn undelivered(servers: &[String]) -> BTreeSet<u32> {
     let client = Client::connect(servers.to_vec()).expect("the cluster answers");
     let mut left: BTreeSet<u32> = (0..MESSAGES).collect();
     loop {
-        match client.queue("jobs").pop(PATIENCE, Duration::ZERO).wait() {
+        match client.queue("jobs").pop(TIMEOUT, Duration::ZERO).wait() {
             Ok(Some(message)) => {
                 let number = text(&message.payload[..7]).parse().expect("it is a number");
                 assert!(message.payload == payload(number) && left.remove(&number));

@@ -1,7 +1,6 @@
-//! Real processes: killed, restarted, and asked what they remember. The nodes are the `tercetd` that was
-//! built beside this test.
+//! Kills and restarts real nodes, and checks that they keep their data and guarantees.
 
-use crate::common::lines::Lines;
+use crate::common::written::WrittenKeys;
 use crate::common::{program, servers, three_nodes};
 use client::Client;
 use client::admin::{Change, Watch};
@@ -15,11 +14,11 @@ use std::time::{Duration, Instant};
 
 /// Leaders move after five quiet seconds; other tests on the same few CPUs may keep them from being quiet.
 const BALANCED_WITHIN: Duration = Duration::from_secs(120);
-/// How long it may take until whoever watches knows of a leader's fall, on a busy machine.
+/// The time limit for a watch to report a leader's failure, on a busy host.
 const WATCHED_WITHIN: Duration = Duration::from_secs(30);
-/// How often a scenario is loaded again until enough was done.
+/// The maximum number of runs of a scenario to reach enough operations.
 const LOADS_MAX: u32 = 20;
-/// Who holds a lock is stopped every few seconds; some of them write just then.
+/// The time limit for a late write. Holders are paused every few seconds, and only some pauses cause one.
 const LATE_WITHIN: Duration = Duration::from_secs(120);
 
 fn start(test: &str, cores: u32) -> Cluster {
@@ -41,7 +40,7 @@ fn load_config(seconds: u64) -> LoadConfig {
         rate: None,
         cpus: Vec::new(),
         seed: 7,
-        patience: Default::default(),
+        timeouts: Default::default(),
     }
 }
 
@@ -81,35 +80,32 @@ fn locks_keep_their_promises_when_everybody_wants_them() {
             warmup: Duration::from_secs(1),
             ..load_config(1)
         };
-        let circles_wanted = if scenario == Scenario::Deadlock { 10 } else { 0 };
-        let (mut operations, mut circles) = (0, 0);
-        // A machine that has much else to do takes longer.
+        let cycles_wanted = if scenario == Scenario::Deadlock { 10 } else { 0 };
+        let (mut operations, mut cycles) = (0, 0);
+        // A busy host needs more runs.
         for _ in 0..LOADS_MAX {
             let report = load::run(&config, &cluster.addresses(), &mut |_| Go::On);
             let report = report.expect("the load runs to its end");
             assert_eq!(report.violations.total, 0, "{scenario}: {:?}", report.violations.first);
             assert_eq!(report.record.errors_total(), 0, "{scenario}: {:?}", report.record.errors);
-            assert_eq!(report.circles, report.victims, "{scenario}: one victim a circle");
+            assert_eq!(report.cycles, report.victims, "{scenario}: one victim per cycle");
             let told = Span::ALL.iter().any(|span| !report.record.of_span(*span).is_empty());
             let shares = matches!(scenario, Scenario::LocksShared | Scenario::Semaphore);
             assert!(told || shares, "{scenario}");
             operations += report.record.all().len();
-            circles += report.circles;
-            if operations > 100 && circles >= circles_wanted {
+            cycles += report.cycles;
+            if operations > 100 && cycles >= cycles_wanted {
                 break;
             }
         }
-        assert!(
-            operations > 100 && circles >= circles_wanted,
-            "{scenario}: {operations}, {circles}"
-        );
-        assert!(circles == 0 || scenario == Scenario::Deadlock, "{scenario}");
+        assert!(operations > 100 && cycles >= cycles_wanted, "{scenario}: {operations}, {cycles}");
+        assert!(cycles == 0 || scenario == Scenario::Deadlock, "{scenario}");
     }
     cluster.stop().expect("the nodes stop");
 }
 
 #[test]
-fn who_trusts_a_lock_past_its_session_writes_too_late_and_then_knows_it() {
+fn a_holder_whose_session_expired_is_fenced_and_then_knows_it() {
     let mut cluster = start("fenced", 1);
     let holders = Holders::start(&cluster.servers(), cluster.data_dir()).expect("they start");
     let begun = Instant::now();
@@ -139,7 +135,7 @@ fn a_node_that_came_back_leads_again_what_the_placement_prefers_it_for() {
     cluster.stop().expect("the nodes stop");
 }
 
-/// Waits until every node says that every group is led by whom the placement prefers.
+/// Waits until every node reports that each Raft group has its preferred leader.
 fn wait_balanced(cluster: &Cluster) -> Duration {
     let since = Instant::now();
     loop {
@@ -159,13 +155,13 @@ fn wait_balanced(cluster: &Cluster) -> Duration {
 fn all_nodes_killed_at_once_remember_every_acknowledged_write() {
     let mut cluster = start("blackout", 1);
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
-    let lines = Lines::put_many(&client, 200);
+    let written_keys = WrittenKeys::put_many(&client, 200);
     let guard = client.lock("held").exclusive().acquire().wait().expect("the lock is free");
     let fence = guard.fence();
     (1..=3).for_each(|node| cluster.kill(node).expect("a node dies"));
     (1..=3).for_each(|node| cluster.spawn(node, &[]).expect("a node starts"));
     cluster.wait_leaders().expect("the cluster comes back");
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
     let other = Client::connect(servers(&cluster)).expect("the cluster answers");
     let taken = other.lock("held").exclusive().try_once().acquire().wait();
     assert!(taken.is_err(), "the lock is still held after the blackout");
@@ -204,7 +200,7 @@ fn a_node_whose_data_directory_is_a_relative_path_makes_snapshots() {
     config.data_dir = up.join(config.data_dir.strip_prefix("/").expect("an absolute path"));
     let mut cluster = Cluster::start(config).expect("three nodes start");
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
-    // The journal holds 80 MiB.
+    // The WAL holds 80 MiB.
     for key in 0..600 {
         let put = client.cache().put(format!("key/{}", key % 100), vec![key as u8; 200_000]);
         put.wait().expect("a put is acknowledged");
@@ -212,7 +208,7 @@ fn a_node_whose_data_directory_is_a_relative_path_makes_snapshots() {
     for node in 1..=3 {
         cluster.check(node).expect("it still runs");
         let log = cluster.log_tail(node);
-        assert!(log.contains("created a snapshot group=1"), "{log}");
+        assert!(log.contains("created a snapshot shard=0"), "{log}");
     }
     cluster.stop().expect("the nodes stop");
 }
@@ -237,7 +233,7 @@ fn lock_run_in_two_shells_runs_one_after_the_other() {
 }
 
 #[test]
-fn whoever_watches_is_told_that_a_leader_fell_and_by_another_node_when_its_own_fell() {
+fn a_cluster_watch_reports_a_failed_leader_and_survives_the_loss_of_its_node() {
     let mut cluster = start("watch", 1);
     let addresses = servers(&cluster);
     let mut watch = Watch::new(addresses.clone());

@@ -1,11 +1,11 @@
 //! `tercet queue`, on the real nodes of `queues.rs`.
 
 use crate::common::program;
-use crate::queues::{Servers, Told};
+use crate::queues::{Servers, TestResult};
 use serde_json::Value;
 use std::process::Command;
 
-pub fn the_tool_follows_a_message_from_its_push_to_its_replay(on: &Servers) -> Told {
+pub fn the_tool_follows_a_message_from_its_push_to_its_replay(on: &Servers) -> TestResult {
     text(on, "create t/a --partitions 3 --deliveries-max 1 --retain 1h", 0);
     text(on, "create t/a --partitions 4", 1);
     let id = text(on, "push t/a hello --group g --header k=v --delay 1h --tag soon", 0);
@@ -40,7 +40,7 @@ pub fn the_tool_follows_a_message_from_its_push_to_its_replay(on: &Servers) -> T
     Ok(())
 }
 
-pub fn the_tool_pushes_and_removes_nothing_by_an_oversight(on: &Servers) -> Told {
+pub fn the_tool_pushes_and_removes_nothing_by_an_oversight(on: &Servers) -> TestResult {
     text(on, "pause slip", 3);
     // An empty message comes from an empty standard input, and from an empty last argument.
     text(on, "push slip", 0);
@@ -58,7 +58,7 @@ pub fn the_tool_pushes_and_removes_nothing_by_an_oversight(on: &Servers) -> Told
     Ok(())
 }
 
-pub fn work_acknowledges_on_success_and_extends_while_its_command_runs(on: &Servers) -> Told {
+pub fn work_acknowledges_on_success_and_extends_while_its_command_runs(on: &Servers) -> TestResult {
     text(on, "create work --partitions 1 --deliveries-max 1", 0);
     on.client().topic("work").send_all(["exit 1", "sleep 2.2; echo $TERCET_QUEUE"]).wait()?;
     text(on, "work work -- ./no-such-command", 127);
@@ -70,7 +70,7 @@ pub fn work_acknowledges_on_success_and_extends_while_its_command_runs(on: &Serv
     Ok(())
 }
 
-pub fn work_kills_all_of_a_command_whose_message_is_gone_and_fails(on: &Servers) -> Told {
+pub fn work_kills_all_of_a_command_whose_message_is_gone_and_fails(on: &Servers) -> TestResult {
     let (tool, servers) = (program("tercet"), on.0.join(","));
     let script = format!(
         "(sleep 40; echo survived) & {tool:?} --servers {servers} queue purge gone >&2; wait"
@@ -80,7 +80,7 @@ pub fn work_kills_all_of_a_command_whose_message_is_gone_and_fails(on: &Servers)
     Ok(())
 }
 
-pub fn work_lets_its_command_finish_after_a_signal(on: &Servers) -> Told {
+pub fn work_lets_its_command_finish_after_a_signal(on: &Servers) -> TestResult {
     let topic = on.client().topic("ended").as_it_is();
     topic.send_all(["kill $PPID; sleep 0.3; echo finished", "echo begun"]).wait()?;
     assert_eq!(text(on, "work ended -- sh", 0), "finished");
@@ -88,7 +88,7 @@ pub fn work_lets_its_command_finish_after_a_signal(on: &Servers) -> Told {
     Ok(())
 }
 
-/// What `tercet queue` prints. It has to end with this status.
+/// Runs `tercet queue`, checks its exit status, and returns its output.
 fn text(on: &Servers, words: &str, status: i32) -> String {
     let mut command = Command::new(program("tercet"));
     command.args(["--servers", &on.0.join(","), "queue"]).args(words.split(' '));

@@ -7,11 +7,11 @@ mod orders;
 use crate::common::{servers, three_nodes};
 use crate::{backup, queue_tool};
 use client::topic::{
-    Consume, Event, Fate, Fill, Outgoing, Policy, Received, Schedule, Selection, Side, Topic,
-    Unique, Verdict,
+    AckKind, ConsumerOptions, Event, Fill, Outgoing, Policy, Received, Schedule, Selection,
+    SendStatus, SubQueue, Topic, Unique,
 };
 use client::{Client, Code, Config, Error};
-use harness::cluster::weigh::disk_bytes;
+use harness::cluster::usage::disk_bytes;
 use harness::cluster::{Cluster, ClusterConfig};
 use std::sync::Mutex;
 use std::thread::scope;
@@ -20,14 +20,14 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const SHORT: Duration = Duration::from_millis(50);
 const LONG: Duration = Duration::from_secs(60);
 const FEW: Policy = Policy { partitions: 2, ..Policy::DEFAULT };
-const ONE: Consume = Consume::DEFAULT;
-const AHEAD: Consume = Consume { prefetch: 256, ..ONE };
+const ONE: ConsumerOptions = ConsumerOptions::DEFAULT;
+const AHEAD: ConsumerOptions = ConsumerOptions { prefetch: 256, ..ONE };
 /// Messages of 1 KiB in the backlog: three times `--queue-memory`.
 const BACKLOG: u32 = 24_000;
 
-pub type Told = Result<(), Error>;
+pub type TestResult = Result<(), Error>;
 
-/// Where the nodes are.
+/// The nodes' addresses.
 pub struct Servers(pub Vec<String>);
 
 #[test]
@@ -38,7 +38,7 @@ fn topics_keep_their_promises_through_the_library_and_the_tool() {
     scope(|scope| {
         for claim in [
             a_topic_grows_under_load_and_no_group_is_reordered,
-            each_message_of_a_send_has_its_own_fate,
+            each_message_of_a_send_has_its_own_status,
             a_topic_is_made_by_its_first_use_also_after_it_was_deleted,
             a_poison_message_takes_no_prefetched_neighbour_with_it,
             what_a_consumer_has_not_handed_out_goes_back_uncounted,
@@ -68,7 +68,7 @@ fn topics_keep_their_promises_through_the_library_and_the_tool() {
 }
 
 #[test]
-fn a_backlog_beyond_memory_outlives_restart_and_restore_and_gives_its_files_back() -> Told {
+fn a_backlog_beyond_memory_outlives_restart_and_restore_and_gives_its_files_back() -> TestResult {
     let flags = vec!["--queue-memory".into(), (8 << 20).to_string()];
     let config = ClusterConfig { shards: Some(backup::SHARDS), flags, ..three_nodes("backlog") };
     let mut cluster = Cluster::start(config).expect("three nodes start");
@@ -83,7 +83,7 @@ fn a_backlog_beyond_memory_outlives_restart_and_restore_and_gives_its_files_back
     let dir = cluster.data_dir().to_owned();
     until(|| Ok(disk_bytes(&dir, "/pages/") > 3 * (12 << 20)));
 
-    // A consumer outlasts the nodes, and its own session.
+    // A consumer survives a restart of all nodes, and the loss of its session.
     let mortal = Config::new(on.0.clone()).session_ttl(Duration::from_secs(1)).connect()?;
     let (session, mut idle) = (mortal.session(), mortal.topic("idle").as_it_is().consumer(AHEAD));
     assert!(idle.next(SHORT).wait()?.is_none());
@@ -109,7 +109,7 @@ fn a_backlog_beyond_memory_outlives_restart_and_restore_and_gives_its_files_back
 }
 
 #[test]
-fn a_backlog_ends_at_its_share_of_the_disk_and_rot_is_mended_that_nobody_reads() -> Told {
+fn a_backlog_stops_at_its_disk_share_and_unread_damage_is_repaired() -> TestResult {
     let flags = ["--queue-memory", "1MiB", "--queue-disk", "6MiB"].map(String::from).into();
     let config = ClusterConfig { shards: Some(1), flags, ..three_nodes("rot") };
     let mut cluster = Cluster::start(config).expect("three nodes start");
@@ -133,7 +133,7 @@ fn a_backlog_ends_at_its_share_of_the_disk_and_rot_is_mended_that_nobody_reads()
 }
 
 #[test]
-fn a_node_warns_of_its_memory_before_it_refuses_a_push() -> Told {
+fn a_node_warns_of_its_memory_before_it_refuses_a_push() -> TestResult {
     let flags = ["--queue-memory", "1MiB"].map(String::from).into();
     let config = ClusterConfig { shards: Some(1), flags, ..three_nodes("tight") };
     let mut cluster = Cluster::start(config).expect("three nodes start");
@@ -141,7 +141,7 @@ fn a_node_warns_of_its_memory_before_it_refuses_a_push() -> Told {
     let send = || topic.send_all(["x"; 900]).wait()?.remove(0);
     let has_warned = || (1..=3).any(|node| cluster.log_tail(node).contains("raise --queue-memory"));
     assert!(!has_warned());
-    // 82 in 100 of what rows may take.
+    // This fills 82 % of the memory budget for message rows.
     (0..15).try_for_each(|_| send().map(drop))?;
     until(|| Ok(has_warned()));
     assert_eq!((0..3).find_map(|_| code(send())), Some(Code::QueueMemory));
@@ -153,31 +153,35 @@ fn payload(number: u32) -> Vec<u8> {
     format!("{number:08}").repeat(128).into_bytes()
 }
 
-/// All but its oldest message.
-fn consume_backlog(cluster: &Cluster) -> Told {
+/// Consumes the backlog, except its oldest message.
+fn consume_backlog(cluster: &Cluster) -> TestResult {
     let topic = Servers(servers(cluster)).client().topic("backlog");
-    let (mut consumer, mut all) = (topic.consumer(Consume { prefetch: 4_096, ..ONE }), Vec::new());
+    let (mut consumer, mut all) =
+        (topic.consumer(ConsumerOptions { prefetch: 4_096, ..ONE }), Vec::new());
     while all.len() < BACKLOG as usize {
         let batch = consumer.next_batch(4_096, LONG).wait()?;
         assert!(!batch.is_empty(), "only {} came", all.len());
-        Received::settle_all(&batch, Verdict::Ack).wait()?.into_iter().collect::<Told>()?;
+        Received::settle_all(&batch, AckKind::Ack).wait()?.into_iter().collect::<TestResult>()?;
         all.extend(batch.iter().map(|it| it.payload.clone()));
     }
     all.sort();
     assert!(all.into_iter().eq((0..BACKLOG).map(payload)));
-    assert_eq!(topic.peek(Selection::of(Side::Live)).next(1).wait()?[0].payload, "oldest");
-    assert_eq!(topic.send(Outgoing::new("again").dedup("once")).wait()?.fate, Fate::Duplicate);
+    assert_eq!(topic.peek(Selection::of(SubQueue::Live)).next(1).wait()?[0].payload, "oldest");
+    assert_eq!(
+        topic.send(Outgoing::new("again").dedup("once")).wait()?.fate,
+        SendStatus::Duplicate
+    );
     Ok(())
 }
 
-fn a_topic_grows_under_load_and_no_group_is_reordered(on: &Servers) -> Told {
+fn a_topic_grows_under_load_and_no_group_is_reordered(on: &Servers) -> TestResult {
     const GROUPS: u8 = 24;
     const EACH: u8 = 20;
     let topic = on.topic("grow", FEW)?;
     let handled = Mutex::new(vec![0; GROUPS.into()]);
     let handled = || handled.lock().expect("nobody panics");
     let consume = |prefetch| {
-        let mut consumer = on.client().topic("grow").consumer(Consume { prefetch, ..ONE });
+        let mut consumer = on.client().topic("grow").consumer(ConsumerOptions { prefetch, ..ONE });
         until(|| {
             let batch = consumer.next_batch(8, SHORT).wait()?;
             for message in &batch {
@@ -185,7 +189,7 @@ fn a_topic_grows_under_load_and_no_group_is_reordered(on: &Servers) -> Told {
                 assert_eq!(message.payload[0], *next);
                 *next += 1;
             }
-            assert!(Received::settle_all(&batch, Verdict::Ack).wait()?.iter().all(Result::is_ok));
+            assert!(Received::settle_all(&batch, AckKind::Ack).wait()?.iter().all(Result::is_ok));
             Ok(handled().iter().all(|it| *it == EACH)
                 && topic.stats().wait()?.total.policy.settled == 7)
         });
@@ -208,7 +212,7 @@ fn a_topic_grows_under_load_and_no_group_is_reordered(on: &Servers) -> Told {
     })
 }
 
-fn each_message_of_a_send_has_its_own_fate(on: &Servers) -> Told {
+fn each_message_of_a_send_has_its_own_status(on: &Servers) -> TestResult {
     let topic = on.topic("fates", Policy { messages_max: 4, ..FEW })?;
     let [full, free] = [0, 1].map(|partition| Outgoing::new("x").group(key_of(partition, 2)));
     let unique = |how| free.clone().unique(how);
@@ -216,13 +220,16 @@ fn each_message_of_a_send_has_its_own_fate(on: &Servers) -> Told {
         vec![free.clone().sequence("me", 1), unique(Unique::Refuse), unique(Unique::Coalesce)];
     messages.extend(vec![full; 5]);
     let sent = topic.send_all(messages).wait()?;
-    let fates: Vec<_> =
+    let statuses: Vec<_> =
         sent.iter().map(|it| it.as_ref().map(|it| it.fate).map_err(Error::code)).collect();
-    assert_eq!(fates[..3], [Ok(Fate::Queued), Err(Some(Code::NotUnique)), Ok(Fate::Coalesced)]);
-    assert_eq!(fates[3..], [Err(Some(Code::QueueFull)); 5]);
-    assert_eq!(topic.purge(Selection::of(Side::Live)).wait()?, 1);
+    assert_eq!(
+        statuses[..3],
+        [Ok(SendStatus::Queued), Err(Some(Code::NotUnique)), Ok(SendStatus::Coalesced)]
+    );
+    assert_eq!(statuses[3..], [Err(Some(Code::QueueFull)); 5]);
+    assert_eq!(topic.purge(Selection::of(SubQueue::Live)).wait()?, 1);
     let again = topic.send(free.sequence("me", 1)).wait()?;
-    assert_eq!((again.id, again.fate), (sent[0].clone()?.id, Fate::Duplicate));
+    assert_eq!((again.id, again.fate), (sent[0].clone()?.id, SendStatus::Duplicate));
     let largest = Outgoing::new(vec![7; 1 << 20]).group([1; 128]).dedup([2; 128]).tag([3; 128]);
     assert!(matches!(
         topic.send(largest.clone().header("a", "b")).wait(),
@@ -233,7 +240,7 @@ fn each_message_of_a_send_has_its_own_fate(on: &Servers) -> Told {
     Ok(())
 }
 
-fn a_topic_is_made_by_its_first_use_also_after_it_was_deleted(on: &Servers) -> Told {
+fn a_topic_is_made_by_its_first_use_also_after_it_was_deleted(on: &Servers) -> TestResult {
     let (topic, other) = (on.client().topic("made"), on.client().topic("made"));
     for _ in 0..2 {
         assert_eq!(other.policy().wait()?, None);
@@ -245,7 +252,7 @@ fn a_topic_is_made_by_its_first_use_also_after_it_was_deleted(on: &Servers) -> T
     Ok(())
 }
 
-fn a_poison_message_takes_no_prefetched_neighbour_with_it(on: &Servers) -> Told {
+fn a_poison_message_takes_no_prefetched_neighbour_with_it(on: &Servers) -> TestResult {
     let topic = on.topic("poison", Policy { partitions: 1, deliveries_max: 2, ..FEW })?;
     topic.send_all(["a", "poison", "b", "c"]).wait()?;
     let mut handled = Vec::new();
@@ -256,17 +263,17 @@ fn a_poison_message_takes_no_prefetched_neighbour_with_it(on: &Servers) -> Told 
             message.ack().wait()?;
             handled.push(message.payload.clone());
         }
-        // The session ends with all that it has.
+        // Close the session while it still has unacked messages.
         client.close();
         Ok(handled.len() == 3)
     });
     assert_eq!(handled, ["a", "b", "c"]);
-    let dead = topic.peek(Selection::of(Side::Dead)).next(9).wait()?;
+    let dead = topic.peek(Selection::of(SubQueue::Dead)).next(9).wait()?;
     assert_eq!((dead.len(), dead[0].failures, dead[0].history[1].event), (1, 2, Event::Orphaned));
     Ok(())
 }
 
-fn what_a_consumer_has_not_handed_out_goes_back_uncounted(on: &Servers) -> Told {
+fn what_a_consumer_has_not_handed_out_goes_back_uncounted(on: &Servers) -> TestResult {
     let topic = on.topic("drain", FEW)?;
     topic.send_all(["a", "b", "c"]).wait()?;
     for left in [2, 1] {
@@ -284,7 +291,7 @@ fn what_a_consumer_has_not_handed_out_goes_back_uncounted(on: &Servers) -> Told 
     Ok(())
 }
 
-fn all_groups_and_consumers_are_seen_behind_a_backlog(on: &Servers) -> Told {
+fn all_groups_and_consumers_are_seen_behind_a_backlog(on: &Servers) -> TestResult {
     let topic = on.topic("behind", Policy { partitions: 1, ..FEW })?;
     for _ in 0..5 {
         topic.send_all((0..900).map(|_| Outgoing::new("old").priority(255))).wait()?;
@@ -301,10 +308,10 @@ fn all_groups_and_consumers_are_seen_behind_a_backlog(on: &Servers) -> Told {
     Ok(())
 }
 
-fn a_prefetched_message_is_not_handed_out_after_its_visibility(on: &Servers) -> Told {
+fn a_prefetched_message_is_not_handed_out_after_its_visibility(on: &Servers) -> TestResult {
     let topic = on.topic("stale", FEW)?;
     topic.send_all(["a", "b"]).wait()?;
-    let mut consumer = topic.consumer(Consume { visibility: SHORT * 10, ..AHEAD });
+    let mut consumer = topic.consumer(ConsumerOptions { visibility: SHORT * 10, ..AHEAD });
     let first = consumer.next(LONG).wait()?.expect("there is one");
     until(|| Ok(topic.stats().wait()?.total.in_flight == 0));
     assert_eq!(code(first.ack().wait()), Some(Code::StaleDelivery));
@@ -312,7 +319,7 @@ fn a_prefetched_message_is_not_handed_out_after_its_visibility(on: &Servers) -> 
     Ok(())
 }
 
-fn an_effect_and_its_acknowledgement_are_one_entry_under_a_lock(on: &Servers) -> Told {
+fn an_effect_and_its_acknowledgement_are_one_entry_under_a_lock(on: &Servers) -> TestResult {
     let client = on.client();
     let (from, to) = (on.topic("from/{t}", FEW)?, on.topic("to/{t}", FEW)?);
     on.client().topic("to/{t}").grow(8).wait()?;
@@ -340,22 +347,22 @@ fn an_effect_and_its_acknowledgement_are_one_entry_under_a_lock(on: &Servers) ->
     Ok(())
 }
 
-fn a_request_gets_its_own_reply_or_expires(on: &Servers) -> Told {
+fn a_request_gets_its_own_reply_or_expires(on: &Servers) -> TestResult {
     let (asks, serves) = (on.topic("rpc", FEW)?, on.client().topic("rpc"));
     let asked = ["a", "b"].map(|it| (it, asks.request(it, LONG)));
     for _ in &asked {
         let request = take(&serves)?;
         request.reply(request.payload.repeat(2)).wait()?;
     }
-    for (said, reply) in asked {
-        assert_eq!(reply.wait()?.expect("it was answered").payload, said.repeat(2));
+    for (printed, reply) in asked {
+        assert_eq!(reply.wait()?.expect("it was answered").payload, printed.repeat(2));
     }
     assert_eq!(asks.request("late", SHORT).wait()?, None);
     until(|| Ok(asks.stats().wait()?.total.dead == 1));
     Ok(())
 }
 
-fn a_request_makes_its_consumer_push_to_no_other_queue(on: &Servers) -> Told {
+fn a_request_makes_its_consumer_push_to_no_other_queue(on: &Servers) -> TestResult {
     let topic = on.topic("forged", FEW)?;
     let forged = Outgoing::new("x").header("reply-to", "payments").header("correlation-id", "1");
     topic.send(forged.header("deadline-ms", "60000")).wait()?;
@@ -365,7 +372,7 @@ fn a_request_makes_its_consumer_push_to_no_other_queue(on: &Servers) -> Told {
 
 fn a_message_waits_for_its_time_in_the_partition_of_its_key_and_may_be_rejected(
     on: &Servers,
-) -> Told {
+) -> TestResult {
     let (topic, now) = (on.topic("keyed", FEW)?, SystemTime::now());
     for (payload, time) in [("later", now + LONG * 60), ("due", now - LONG)] {
         let sent = topic.send(Outgoing::new(payload).key(key_of(1, 2)).not_before(time)).wait()?;
@@ -373,14 +380,14 @@ fn a_message_waits_for_its_time_in_the_partition_of_its_key_and_may_be_rejected(
     }
     take(&topic)?.reject().wait()?;
     let first = |side| topic.peek(Selection::of(side)).next(1).wait().map(|mut it| it.remove(0));
-    assert_eq!(first(Side::Dead)?.payload, "due");
-    assert!((LONG * 59..=LONG * 60).contains(&first(Side::Live)?.due));
+    assert_eq!(first(SubQueue::Dead)?.payload, "due");
+    assert!((LONG * 59..=LONG * 60).contains(&first(SubQueue::Live)?.due));
     Ok(())
 }
 
-fn an_overflow_consumer_leaves_a_new_message_to_others_first(on: &Servers) -> Told {
+fn an_overflow_consumer_leaves_a_new_message_to_others_first(on: &Servers) -> TestResult {
     let topic = on.topic("spare", Policy { partitions: 1, ..FEW })?;
-    let mut spare = topic.consumer(Consume { overflow: true, ..AHEAD });
+    let mut spare = topic.consumer(ConsumerOptions { overflow: true, ..AHEAD });
     until(|| Ok(spare.next(SHORT).wait()?.is_none() && topic.stats().wait()?.total.waiters == 1));
     topic.send("x").wait()?;
     let age = spare.next(LONG).wait()?.expect("nobody else took it").age;
@@ -388,7 +395,9 @@ fn an_overflow_consumer_leaves_a_new_message_to_others_first(on: &Servers) -> To
     Ok(())
 }
 
-fn a_consumer_knows_that_its_session_is_over_before_another_has_its_message(on: &Servers) -> Told {
+fn a_consumer_knows_that_its_session_is_over_before_another_has_its_message(
+    on: &Servers,
+) -> TestResult {
     let (topic, client) = (on.topic("orphan", FEW)?, on.client());
     topic.send("x").wait()?;
     let held = take(&client.topic("orphan"))?;
@@ -399,7 +408,7 @@ fn a_consumer_knows_that_its_session_is_over_before_another_has_its_message(on: 
     Ok(())
 }
 
-fn a_delete_beside_a_producer_leaves_no_message_without_its_topic(on: &Servers) -> Told {
+fn a_delete_beside_a_producer_leaves_no_message_without_its_topic(on: &Servers) -> TestResult {
     let (topic, client) = (on.client().topic("raced"), on.client());
     let send = || topic.send(Outgoing::new("x").key(key_of(5, 16))).wait();
     for _ in 0..5 {
@@ -418,7 +427,7 @@ fn a_delete_beside_a_producer_leaves_no_message_without_its_topic(on: &Servers) 
     Ok(())
 }
 
-fn a_topic_leaves_a_queue_with_a_partition_s_name_alone(on: &Servers) -> Told {
+fn a_topic_leaves_a_queue_with_a_partition_s_name_alone(on: &Servers) -> TestResult {
     let client = on.client();
     let (topic, third) = (client.topic("build"), client.topic("build#3").as_it_is());
     third.send("mine").wait()?;
@@ -438,11 +447,12 @@ fn a_topic_leaves_a_queue_with_a_partition_s_name_alone(on: &Servers) -> Told {
     Ok(())
 }
 
-fn a_replay_goes_on_behind_its_committed_position(on: &Servers) -> Told {
+fn a_replay_goes_on_behind_its_committed_position(on: &Servers) -> TestResult {
     let topic = on.topic("kept", Policy { retain_ms: 600_000, ..FEW })?;
     topic.send_all(["a", "b", "c"].map(|it| Outgoing::new(it).group("g"))).wait()?;
-    let batch = topic.consumer(Consume { fill: Fill::Group, ..ONE }).next_batch(9, LONG).wait()?;
-    assert_eq!(Received::settle_all(&batch, Verdict::Ack).wait()?, vec![Ok(()); 3]);
+    let batch =
+        topic.consumer(ConsumerOptions { fill: Fill::Group, ..ONE }).next_batch(9, LONG).wait()?;
+    assert_eq!(Received::settle_all(&batch, AckKind::Ack).wait()?, vec![Ok(()); 3]);
     let mut reader = topic.replay().named("audit");
     assert_eq!(reader.next(1).wait()?[0].payload, "a");
     reader.commit().wait()?;
@@ -453,7 +463,7 @@ fn a_replay_goes_on_behind_its_committed_position(on: &Servers) -> Told {
     Ok(())
 }
 
-fn schedules_tick_by_interval_and_by_cron_in_a_zone(on: &Servers) -> Told {
+fn schedules_tick_by_interval_and_by_cron_in_a_zone(on: &Servers) -> TestResult {
     let topic = on.topic("ticks", FEW)?;
     assert_eq!(
         code(topic.schedule("bad", Schedule::cron("61 * * * *", "")).wait()),
@@ -470,7 +480,7 @@ fn schedules_tick_by_interval_and_by_cron_in_a_zone(on: &Servers) -> Told {
     topic.delete().wait()
 }
 
-fn the_outbox_the_worker_and_the_redrive_mail_each_order_once(on: &Servers) -> Told {
+fn the_outbox_the_worker_and_the_redrive_mail_each_order_once(on: &Servers) -> TestResult {
     let (client, mut mailed, mut redriven) = (on.client(), Vec::new(), 0);
     orders::set_up(&client)?;
     orders::place(&client, "bob", "tea")?;
@@ -478,9 +488,9 @@ fn the_outbox_the_worker_and_the_redrive_mail_each_order_once(on: &Servers) -> T
     assert!(orders::place(&client, "ada", "ink").is_err());
     orders::relay(&client)?;
     until(|| {
-        orders::work(&client, |letter| {
-            let works = letter.group == "ada" || redriven > 0;
-            mailed.extend(works.then(|| letter.payload.clone()));
+        orders::work(&client, |message| {
+            let works = message.group == "ada" || redriven > 0;
+            mailed.extend(works.then(|| message.payload.clone()));
             works
         })?;
         redriven += orders::redrive(&client, "bob")?;
@@ -509,7 +519,7 @@ fn code<T>(result: Result<T, Error>) -> Option<Code> {
     result.err()?.code()
 }
 
-/// A key that belongs to a partition, of so many.
+/// Returns a key that selects `partition` out of `partitions`.
 fn key_of(partition: u32, partitions: u32) -> [u8; 1] {
     let belongs = |key: &[u8; 1]| wire::queues::partition::of(key, partitions) == partition;
     (0..=255).map(|it| [it]).find(belongs).expect("one of so many does")

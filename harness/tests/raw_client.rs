@@ -1,5 +1,5 @@
-//! `docs/examples/raw_client.py`, a client made from the document alone, against real nodes: what it can
-//! do is what the document says. It takes a python3; without one this test fails and says so.
+//! Runs `docs/examples/raw_client.py` against real nodes. That client is written only from the protocol reference, so
+//! this tests the reference. The test fails if python3 is missing.
 
 use crate::common::{servers, three_nodes};
 use client::Client;
@@ -7,7 +7,7 @@ use harness::cluster::{Cluster, ClusterConfig};
 use std::path::Path;
 use std::process::Command;
 
-/// Runs the script and gives what it prints; an error is what it says to stderr.
+/// Runs the script. Returns its standard output, or its standard error on failure.
 fn python(arguments: &[&str]) -> Result<String, String> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples/raw_client.py");
     let ran = Command::new("python3").arg(script).args(arguments).output();
@@ -28,7 +28,7 @@ fn a_client_made_from_the_document_alone_is_served_by_every_node() {
     let config = ClusterConfig { cores: 2, shards: Some(6), ..three_nodes("raw-client") };
     let mut cluster = Cluster::start(config).expect("three nodes start");
     let servers = servers(&cluster);
-    // Whichever node it begins at, it finds the leader of each key.
+    // The script finds each key's leader from any starting node.
     let mut fence = 0;
     for (at, server) in servers.iter().enumerate() {
         for key in 0..6 {
@@ -43,10 +43,10 @@ fn a_client_made_from_the_document_alone_is_served_by_every_node() {
         assert!(next > fence, "fences rise: {fence}, {next}");
         fence = next;
     }
-    // The Rust client sees the same, and the script sees what that one does.
+    // The Rust client and the script read each other's writes.
     let client = Client::connect(servers.clone()).expect("the cluster answers");
-    let line = client.cache().get("raw/2/5").wait().expect("a get is answered");
-    assert_eq!(line.expect("the script wrote it").value, "value 2 5");
+    let entry = client.cache().get("raw/2/5").wait().expect("a get is answered");
+    assert_eq!(entry.expect("the script wrote it").value, "value 2 5");
     client.cache().put("from-rust", "seen").wait().expect("a put is done");
     assert_eq!(python(&[&servers[0], "get", "from-rust"]), Ok("seen".into()));
     let refused =

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
-/// The commands of the first console block under a heading of a page, as they stand there.
+/// Returns the commands of the first console block under a heading of a page, verbatim.
 fn console(page: &str, heading: &str) -> Vec<String> {
     let page = std::fs::read_to_string(Path::new(ROOT).join(page)).expect("the page is there");
     let (_, under) = page.split_once(&format!("\n## {heading}\n")).expect("the heading is there");
@@ -19,10 +19,10 @@ fn console(page: &str, heading: &str) -> Vec<String> {
     block.lines().filter_map(|line| line.strip_prefix("$ ").map(String::from)).collect()
 }
 
-/// A directory that looks like a clone in which everything is built: what is built is this test's own build.
+/// Creates a directory that looks like a fully built clone, with links to this test's build.
 fn clone(name: &str) -> PathBuf {
     let clone = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
-    // It is there only after a run that failed.
+    // The directory exists only after a failed run.
     let _ = std::fs::remove_dir_all(&clone);
     std::fs::create_dir_all(clone.join("target")).expect("a directory");
     let built = program("tercet").parent().expect("a program is somewhere").to_owned();
@@ -34,7 +34,7 @@ fn clone(name: &str) -> PathBuf {
     clone
 }
 
-/// A shell in the clone. In the network of its own, if there may be one: README names ports that others may use.
+/// Returns a shell in the clone. It gets its own network namespace if possible, because README's ports may be in use.
 fn shell(clone: &Path, inside: Option<&Child>, script: &str) -> Command {
     let own = Command::new("unshare").args(["-rn", "ip", "link", "set", "lo", "up"]).output();
     let own = own.is_ok_and(|tried| tried.status.success());
@@ -53,7 +53,7 @@ fn shell(clone: &Path, inside: Option<&Child>, script: &str) -> Command {
         }
     };
     command.args(["-euo", "pipefail", "-c", script]).current_dir(clone);
-    // Everything is built: what would build it has nothing to do.
+    // Everything is already built, so replace cargo with a no-op.
     command.env("CARGO", "true").env_remove("CARGO_TARGET_DIR").env_remove("TERCET_SERVERS");
     command.env_remove("MAKEFLAGS").env_remove("MAKELEVEL");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -61,7 +61,7 @@ fn shell(clone: &Path, inside: Option<&Child>, script: &str) -> Command {
 }
 
 #[test]
-fn what_readme_says_to_try_works_as_it_stands_there() {
+fn the_readme_commands_work_verbatim() {
     let lines = console("README.md", "Try it");
     let (run, rest) = lines.split_first().expect("there is something to try");
     assert!(run.starts_with("make run "), "the first line starts nodes: {run}");
@@ -71,7 +71,7 @@ fn what_readme_says_to_try_works_as_it_stands_there() {
 }
 
 #[test]
-fn what_the_page_on_http_shows_works_as_it_stands_there() {
+fn the_http_guide_commands_work_verbatim() {
     let out = beside_nodes("page-http", &console("docs/guide/http.md", "Try it"));
     assert!(out.contains("21.50event: cluster"), "{out}");
 }
@@ -90,15 +90,16 @@ fn the_first_example_of_each_guide_works() {
     }
 }
 
-/// What some lines print in a shell beside `make run`.
+/// Runs commands in a shell while `make run` is running, and returns their output.
 fn beside_nodes(name: &str, lines: &[String]) -> String {
-    let _alone = alone();
+    let _serialized = serialize_tests();
     let clone = clone(name);
     let mut nodes =
         shell(&clone, None, "make run").process_group(0).spawn().expect("a shell starts");
-    let said = BufReader::new(nodes.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
-    let mut said = said.inspect(|line| println!("{line}"));
-    assert!(said.any(|line| line.starts_with("Try, in another shell")), "the nodes are up");
+    let output_text =
+        BufReader::new(nodes.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+    let mut output_text = output_text.inspect(|line| println!("{line}"));
+    assert!(output_text.any(|line| line.starts_with("Try, in another shell")), "the nodes are up");
     let tried = shell(&clone, Some(&nodes), &lines.join("\n")).output().expect("a shell starts");
     let (out, err) =
         (String::from_utf8_lossy(&tried.stdout), String::from_utf8_lossy(&tried.stderr));
@@ -113,12 +114,12 @@ fn beside_nodes(name: &str, lines: &[String]) -> String {
 }
 
 #[test]
-fn what_getting_started_shows_works_as_it_stands_there() {
+fn the_getting_started_commands_work_verbatim() {
     const HEADINGS: [&str; 6] =
         ["Build", "Start three nodes", "Use it", "Kill a node", "Take a backup", "Stop"];
-    let _alone = alone();
+    let _serialized = serialize_tests();
     let lines = HEADINGS.map(|heading| console("docs/start.md", heading)).concat();
-    // An interactive shell counts its jobs. Whatever happens, no node outlives this one.
+    // Turn on job control, as in an interactive shell. The traps ensure that no node outlives the shell.
     let script = format!(
         "set -m; trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT; trap 'exit 9' TERM\n{}",
         lines.join("\n")
@@ -140,20 +141,20 @@ fn what_getting_started_shows_works_as_it_stands_there() {
     let logs = std::fs::read_dir(clone.join("data")).into_iter().flatten().flatten();
     let logs = logs.filter_map(|entry| std::fs::read_to_string(entry.path()).ok());
     assert!(tried.status.success(), "{out}{err}{}", logs.collect::<String>());
-    for said in ["hello", "sweep the floor", "I hold nightly under fence"] {
-        assert!(out.contains(said), "no {said:?} in: {out}{err}");
+    for output_text in ["hello", "sweep the floor", "I hold nightly under fence"] {
+        assert!(out.contains(output_text), "no {output_text:?} in: {out}{err}");
     }
 }
 
 /// Makes these tests take turns, also across processes. They share the limit on locked memory, and without namespaces their ports.
-fn alone() -> File {
+fn serialize_tests() -> File {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("readme.lock");
     let file = File::create(path).expect("the target directory is writable");
     file.lock().expect("the file can be locked");
     file
 }
 
-/// What Ctrl-C does: the whole group is interrupted.
+/// Sends SIGINT to the whole process group, as Ctrl-C does.
 fn interrupt(nodes: &Child) {
     let group = rustix::process::Pid::from_child(nodes);
     let interrupted = rustix::process::kill_process_group(group, rustix::process::Signal::INT);

@@ -1,4 +1,4 @@
-//! The examples of docs/guide/recipes.md do what that page says, on real nodes, also when somebody dies.
+//! The examples of docs/guide/recipes.md work as that page says, on real nodes, even when a client dies.
 #![allow(dead_code)] // A test has no use for an example's `main`.
 
 #[path = "../../client/examples/barrier.rs"]
@@ -48,7 +48,7 @@ fn the_recipes_keep_their_promises_also_when_somebody_dies() {
     cluster.stop().expect("the nodes stop");
 }
 
-/// Where the nodes are.
+/// The nodes' addresses.
 struct Servers(Vec<String>);
 
 impl Servers {
@@ -56,14 +56,14 @@ impl Servers {
         Client::connect(self.0.clone()).expect("the cluster answers")
     }
 
-    /// A client that is to die: the cluster notices that soon.
+    /// Returns a client with a short session TTL, so that the cluster notices its death soon.
     fn mortal(&self) -> Client {
         let config = Config::new(self.0.clone()).session_ttl(Duration::from_secs(1));
         config.connect().expect("the cluster answers")
     }
 }
 
-/// What a process leaves that is killed: its session, and what that holds, for as long as it lives without a sign.
+/// Simulates a killed process: the session and its locks remain until the TTL expires.
 fn dies(client: &Client) {
     client.clone().detach();
 }
@@ -195,7 +195,7 @@ fn nobody_begins_a_round_before_all_have_finished_the_one_before(servers: &Serve
 
 fn a_file_refuses_whoever_lost_its_lock(servers: &Servers) {
     let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("recipes-files");
-    // It is there only after another run, whose fences were another cluster's.
+    // Remove the files of an earlier run, which have another cluster's fencing tokens.
     let _ = fs::remove_dir_all(&dir);
     fs::create_dir_all(&dir).expect("a directory is made");
     let path = dir.join("rates.txt");

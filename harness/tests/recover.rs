@@ -1,4 +1,4 @@
-//! A cluster loses two of its three nodes for good, and another begins from what the last has: real processes.
+//! A cluster permanently loses two of its three nodes, and a new cluster is recovered from the survivor's data.
 
 use crate::common::{program, servers, three_nodes};
 use client::Client;
@@ -9,31 +9,34 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 const SHARDS: u32 = 4;
-const LINES: u32 = 300;
+const KEYS: u32 = 300;
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn what_the_last_survivor_has_becomes_a_new_cluster_and_the_old_nodes_are_none_of_it() {
+fn the_last_survivor_becomes_a_new_cluster_that_excludes_the_old_nodes() {
     let config = ClusterConfig { shards: Some(SHARDS), ..three_nodes("recover") };
     let mut cluster = Cluster::start(config).expect("three nodes start");
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
-    let (lines, issued) = write(&client);
+    let (versions, issued) = write(&client);
     drop(client);
     let (file, survivor) = (cluster.data_dir().join("left"), cluster.nodes()[0].data_dir.clone());
 
     let running = recover(&file, &survivor, &["--accept-loss"]);
-    assert!(said(&running).contains("E112 "), "it runs: {running:?}");
+    assert!(printed(&running).contains("E112 "), "it runs: {running:?}");
     cluster.stop_node(1).expect("it stops");
     let others = recover(&file, &survivor, &["--accept-loss"]);
-    assert!(said(&others).contains("E151 ") && said(&others).contains("nodes 2, 3"), "{others:?}");
+    assert!(
+        printed(&others).contains("E151 ") && printed(&others).contains("nodes 2, 3"),
+        "{others:?}"
+    );
     cluster.kill(3).expect("it dies");
     let one_more = recover(&file, &survivor, &["--accept-loss"]);
-    assert!(said(&one_more).contains("E151 "), "two of three can go on: {one_more:?}");
+    assert!(printed(&one_more).contains("E151 "), "two of three can go on: {one_more:?}");
     cluster.kill(2).expect("it dies");
 
     let shown = recover(&file, &survivor, &[]);
     assert_eq!(shown.status.code(), Some(73), "{shown:?}");
-    assert!(said(&shown).contains("--accept-loss") && !file.exists(), "{shown:?}");
+    assert!(printed(&shown).contains("--accept-loss") && !file.exists(), "{shown:?}");
     let table = String::from_utf8_lossy(&shown.stdout).into_owned();
     assert_eq!(table.matches("1, 2, 3").count(), SHARDS as usize + 1, "{table}");
     let before = images(&survivor);
@@ -44,16 +47,16 @@ fn what_the_last_survivor_has_becomes_a_new_cluster_and_the_old_nodes_are_none_o
     begin_from(&file, &mut cluster);
     let client = Client::connect([cluster.nodes()[0].address.to_string()]);
     let client = client.expect("the new cluster answers");
-    for (key, version) in &lines {
-        let line = client.cache().get(key).wait().expect("a get is answered");
-        let line = line.unwrap_or_else(|| panic!("{key} was acknowledged and is gone"));
-        assert_eq!((line.version, &line.value[..]), (*version, key.as_bytes()));
+    for (key, version) in &versions {
+        let entry = client.cache().get(key).wait().expect("a get is answered");
+        let entry = entry.unwrap_or_else(|| panic!("{key} was acknowledged and is gone"));
+        assert_eq!((entry.version, &entry.value[..]), (*version, key.as_bytes()));
     }
     let guard = client.lock("held").acquire().wait().expect("nobody holds it any more");
     assert!(guard.fence() > issued, "{} after {issued}", guard.fence());
     drop(guard);
 
-    // One of the dead comes back. It stops, or gets no link if the new cluster was too slow to answer its question.
+    // A node of the old cluster returns. It must exit, or get no link if the new cluster answered it too slowly.
     cluster.spawn(3, &[]).expect("it starts");
     let since = Instant::now();
     while !["E137 ", "no link"].iter().any(|it| cluster.log_tail(3).contains(it)) {
@@ -69,21 +72,21 @@ fn what_the_last_survivor_has_becomes_a_new_cluster_and_the_old_nodes_are_none_o
     cluster.stop().expect("they stop");
 }
 
-/// Lines with their versions, and the highest number that was given out; a lock is left held.
+/// Writes keys and leaves a lock held. Returns the keys' versions, and the highest number that the cluster issued.
 fn write(client: &Client) -> (BTreeMap<String, u64>, u64) {
-    let mut lines = BTreeMap::new();
-    for n in 0..LINES {
+    let mut versions = BTreeMap::new();
+    for n in 0..KEYS {
         let key = format!("line/{n}");
         let version = client.cache().put(&key, key.clone()).wait().expect("a put is acknowledged");
-        lines.insert(key, version);
+        versions.insert(key, version);
     }
     let guard = client.lock("held").acquire().wait().expect("the lock is free");
-    let issued = lines.values().copied().max().unwrap_or(0).max(guard.fence());
+    let issued = versions.values().copied().max().unwrap_or(0).max(guard.fence());
     guard.leave();
-    (lines, issued)
+    (versions, issued)
 }
 
-/// A cluster of the first node alone is made of the file, where the old one's first node was.
+/// Restores the file into a single-node cluster, at the address and directory of the old node 1.
 fn begin_from(file: &Path, cluster: &mut Cluster) {
     let (dir, address) = (cluster.nodes()[0].data_dir.clone(), cluster.nodes()[0].address);
     cluster.lose_disk(1).expect("it makes room");
@@ -101,11 +104,11 @@ fn recover(file: &Path, dir: &Path, flags: &[&str]) -> Output {
     command.output().expect("tercetd starts")
 }
 
-fn said(output: &Output) -> String {
+fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// The sum of each file of a data directory, but for the lock's, which holds a process id.
+/// Returns the checksum of each file in a data directory, except the lock file, which holds a process id.
 fn images(dir: &Path) -> BTreeMap<String, u64> {
     let mut sums = BTreeMap::new();
     let mut dirs = vec![dir.to_owned()];

@@ -1,16 +1,17 @@
 //! A planned restart is no outage, and a restart during a chaos run succeeds.
 
 use crate::common::three_nodes;
-use harness::chaos::faults::Hands;
+use harness::chaos::faults::Injector;
 use harness::chaos::schedule::{Event, Fault};
 use harness::chaos::splits::Splits;
 use harness::cluster::{Cluster, ClusterConfig};
 use harness::crowds::Figure;
-use harness::crowds::restarts::{Patience, restarts};
+use harness::crowds::restarts::{RestartLimits, restarts};
 use std::thread::sleep;
 use std::time::Duration;
 
-/// Elections take so long here that no busy machine looks like one. `make measure WHAT=restarts` measures the milliseconds.
+/// Election timeouts are so long here that a busy host cannot be mistaken for an election. `make measure WHAT=restarts`
+/// measures the real pause.
 #[test]
 fn a_rolling_restart_waits_for_no_election_fails_no_write_and_loses_no_lock() {
     let flags = ["--election-timeout-min-ms", "3000", "--election-timeout-max-ms", "4000"]
@@ -19,9 +20,11 @@ fn a_rolling_restart_waits_for_no_election_fails_no_write_and_loses_no_lock() {
     let mut cluster =
         Cluster::start(ClusterConfig { shards: Some(3), flags, ..three_nodes("restarts") })
             .expect("three nodes start");
-    let figures =
-        restarts(&mut cluster, Patience { deadline: Duration::from_secs(10), gap_ms: 2_500.0 })
-            .expect("they are restarted");
+    let figures = restarts(
+        &mut cluster,
+        RestartLimits { deadline: Duration::from_secs(10), gap_ms: 2_500.0 },
+    )
+    .expect("they are restarted");
     assert!(figures.iter().all(Figure::holds), "{figures:#?}");
     cluster.stop().expect("the nodes stop");
 }
@@ -31,9 +34,9 @@ fn the_take_files_fault_spares_a_starting_node_and_hits_a_serving_one() {
     let config = ClusterConfig { nodes: 1, ..three_nodes("restarts-files") };
     let mut cluster = Cluster::start(config).expect("the node starts");
     let splits = Splits::start(&cluster.servers()).unwrap();
-    let mut hands = Hands::new(&mut cluster, None, None, splits);
+    let mut hands = Injector::new(&mut cluster, None, None, splits);
     let event =
-        |fault| Event { fault, begins: Duration::ZERO, ends: Duration::ZERO, shard: 0, chance: 0 };
+        |fault| Event { fault, begins: Duration::ZERO, ends: Duration::ZERO, shard: 0, random: 0 };
     let (kill, take_files) = (event(Fault::KillAll), event(Fault::TakeFiles));
     for delay_ms in [2, 5, 10, 20, 40, 80] {
         hands.begin(0, &kill).unwrap();

@@ -1,7 +1,7 @@
 //! Cluster settings and zones on real processes, changed by `tercet cluster` while clients are connected.
 
-use crate::common::beside::Beside;
-use crate::common::lines::Lines;
+use crate::common::background::BackgroundLoad;
+use crate::common::written::WrittenKeys;
 use crate::common::{program, servers, three_nodes};
 use client::{Client, Config, admin};
 use harness::cluster::{Cluster, ClusterConfig};
@@ -12,7 +12,7 @@ use wire::Code;
 use wire::cluster::State;
 
 /// How long a step may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn the_cache_and_the_limits_change_live_and_outlast_a_restart_with_the_old_flags() {
@@ -66,22 +66,23 @@ fn the_cache_and_the_limits_change_live_and_outlast_a_restart_with_the_old_flags
 fn five_replicas_survive_two_dead_nodes_and_shrink_to_one_under_load() {
     let mut cluster = start("settings-replicas", 5, &[]);
     let client = connect(&cluster);
-    let (lines, load) = (Lines::put_many(&client, 50), Beside::begin(&cluster));
+    let (written_keys, load) =
+        (WrittenKeys::put_many(&client, 50), BackgroundLoad::begin(&cluster));
     for replicas in [1, 5] {
         succeed(&cluster, &format!("config set replicas {replicas}"));
         let state = await_placed(&cluster);
         assert!(state.groups[1..].iter().all(|group| group.voters.len() == replicas));
     }
-    load.assert_kept();
+    load.assert_no_violation();
     [1, 2].into_iter().for_each(|node| cluster.kill(node).unwrap());
-    lines.assert_there(&client);
-    Lines::put_many(&client, 10).assert_there(&client);
+    written_keys.assert_present(&client);
+    WrittenKeys::put_many(&client, 10).assert_present(&client);
 }
 
 #[test]
 fn the_loss_of_the_largest_zone_loses_no_majority_and_leaders_keep_to_their_zone() {
     let mut cluster = start("settings-zones", 3, &["--zone", "a"]);
-    let lines = Lines::put_many(&connect(&cluster), 50);
+    let written_keys = WrittenKeys::put_many(&connect(&cluster), 50);
     for zone in ["b", "c"] {
         let node = cluster.spawn_another_with(&["--zone", zone]).unwrap();
         succeed(&cluster, &format!("add-node {}", cluster.addresses()[node as usize - 1]));
@@ -94,13 +95,13 @@ fn the_loss_of_the_largest_zone_loses_no_majority_and_leaders_keep_to_their_zone
 
     let client = connect(&cluster);
     (1..=3).for_each(|node| cluster.kill(node).unwrap());
-    lines.assert_there(&client);
-    Lines::put_many(&client, 10).assert_there(&client);
+    written_keys.assert_present(&client);
+    WrittenKeys::put_many(&client, 10).assert_present(&client);
     succeed(&cluster, "config set leader-zone c");
 }
 
 #[test]
-fn founders_with_different_cache_sizes_agree_on_that_of_the_lowest_id() {
+fn initial_members_with_different_cache_sizes_agree_on_that_of_the_lowest_id() {
     let mut cluster = start("settings-founders", 3, &[]);
     for node in 1..=3 {
         cluster.kill(node).unwrap();
@@ -130,7 +131,7 @@ fn start(test: &str, nodes: u32, flags: &[&str]) -> Cluster {
 }
 
 fn connect(cluster: &Cluster) -> Client {
-    let config = Config::new(servers(cluster)).deadline(PATIENCE / 2).session_ttl(PATIENCE / 2);
+    let config = Config::new(servers(cluster)).deadline(TIMEOUT / 2).session_ttl(TIMEOUT / 2);
     config.connect().expect("the cluster answers")
 }
 
@@ -161,7 +162,7 @@ fn await_placed(cluster: &Cluster) -> State {
 fn wait(what: &str, mut holds: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
+        assert!(begun.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }

@@ -1,4 +1,4 @@
-//! Spans and slow requests, of real nodes.
+//! Trace spans and the slow request log, on real nodes.
 
 use crate::common::{servers, three_nodes};
 use client::Client;
@@ -38,7 +38,7 @@ fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
     guard.release().wait().unwrap();
     drop(waiter.wait().unwrap());
 
-    // A try that met an election has spans too.
+    // An attempt that an election interrupted has spans too.
     let is_last = |it: &Value| it["name"] == "LockAcquireFor" && has(it, "tercet.index");
     let spans = collector.spans_until(|spans| spans.iter().any(is_last));
     let traces: BTreeSet<_> = spans.iter().map(|it| it["traceId"].as_str().unwrap()).collect();
@@ -47,7 +47,7 @@ fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
     let (put, parts) = last_try(&spans, "CachePut");
     assert_eq!(names(&parts), ["edge", "propose", "commit", "apply", "reply"]);
     assert!(took(parts[2]) > Duration::ZERO, "a commit takes more than one turn");
-    // The node reads two clocks, one after the other, to learn the calendar.
+    // The node derives wall time from two consecutive clock readings, so allow some error.
     let slack = Duration::from_secs(1).as_nanos();
     assert!(begun - slack < times(put).0 && times(put).1 < ended + slack, "{put}");
     let (get, parts) = last_try(&spans, "CacheGet");
@@ -124,7 +124,7 @@ fn slow_requests_are_all_counted_and_one_in_a_second_is_logged_with_its_parts() 
     let put = |_| client::traced([7; 16], || client.cache().put("a", "x").send());
     let puts: Vec<_> = (0..PUTS).map(put).collect();
     eventually("they are proposed", || last_index() >= Some(index_before + PUTS));
-    // The fault itself: no majority for so long.
+    // Keep the majority paused long enough to make the requests slow.
     std::thread::sleep(2 * SLOW);
     followers(Signal::CONT);
     assert!(puts.into_iter().all(|put| put.wait().is_ok()));
@@ -136,7 +136,13 @@ fn slow_requests_are_all_counted_and_one_in_a_second_is_logged_with_its_parts() 
     let line = lines.iter().find(|line| line["trace"] == "07".repeat(16));
     let line = line.unwrap_or_else(|| panic!("no put is logged: {lines:?}"));
     let ms = |part: &str| line[format!("{part}_ms")].as_f64().expect(part);
-    assert!(line["kind"] == "CachePut" && line["group"] == 1 && ms("commit") >= 300.0, "{line}");
+    assert!(
+        line["kind"] == "CachePut"
+            && line["group"] == 1
+            && line["shard"] == "0"
+            && ms("commit") >= 300.0,
+        "{line}"
+    );
     let parts: f64 = ["edge", "propose", "commit", "apply", "reply"].map(ms).iter().sum();
     assert!((parts - ms("total")).abs() < 0.01, "{line}");
     assert!(counted() >= PUTS);
@@ -158,7 +164,7 @@ fn start_as(config: ClusterConfig, flags: &[&str]) -> (Cluster, Client) {
     (cluster, client)
 }
 
-/// Takes posts, and leaves their answers to the test.
+/// A mock trace collector. It accepts POST requests, and lets the test answer them.
 struct Collector {
     url: String,
     posts: Receiver<(Value, TcpStream)>,
@@ -173,7 +179,7 @@ impl Collector {
         Collector { url, posts }
     }
 
-    /// Accepts spans until it has those that are awaited.
+    /// Collects spans until they satisfy `are_there`.
     fn spans_until(&self, are_there: impl Fn(&[Value]) -> bool) -> Vec<Value> {
         let mut spans = Vec::new();
         while !are_there(&spans) {
@@ -186,7 +192,7 @@ impl Collector {
     }
 }
 
-/// Reads one post. None: the test or the node is gone.
+/// Reads one POST request. Returns `None` if the test or the node has ended.
 fn take(stream: TcpStream, to: &Sender<(Value, TcpStream)>) -> Option<()> {
     let mut reader = BufReader::new(stream);
     let lines = reader.by_ref().lines().map_while(Result::ok);
@@ -235,7 +241,7 @@ fn unix_ns() -> u128 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_nanos()
 }
 
-/// The sum of these nodes' metrics that begin so.
+/// Sums the metrics whose name starts with `metric`, over these nodes.
 fn sum(nodes: &[Process], metric: &str) -> f64 {
     let scrape = |node: &Process| http_get(node.http, "/metrics", LONG);
     let all = nodes.iter().flat_map(|it| scrape(it).expect("it answers").1);

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 const LONG: Duration = Duration::from_secs(60);
 
 #[test]
-fn top_shows_what_is_asked_of_whom_and_goes_on_when_nodes_die() {
+fn top_shows_the_load_and_continues_when_nodes_die() {
     let mut cluster = Cluster::start(three_nodes("top")).expect("three nodes start");
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
     let policy = Policy { ttl_ms: 60_000, ..Policy::DEFAULT };

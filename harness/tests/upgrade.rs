@@ -1,7 +1,7 @@
 //! A live cluster gets a new version, node by node.
 
-use crate::common::beside::Beside;
-use crate::common::lines::Lines;
+use crate::common::background::BackgroundLoad;
+use crate::common::written::WrittenKeys;
 use crate::common::{program, servers, three_nodes};
 use client::Client;
 use engine::level::Level;
@@ -12,17 +12,17 @@ use std::time::{Duration, Instant};
 const SHARDS: u32 = 4;
 /// How long the cluster may take to go to another level on a busy machine.
 const RAISED_WITHIN: Duration = Duration::from_secs(60);
-/// Names an older server for the test that is not run by itself.
+/// The environment variable that names the older server binary for the ignored upgrade test.
 const OLDER: &str = "TERCET_OLDER";
 
 #[test]
-fn a_held_level_is_passed_once_no_node_holds_it_and_who_holds_it_then_is_refused() {
+fn the_level_rises_once_no_node_caps_it_and_a_capped_node_is_then_refused() {
     let mut config = ClusterConfig { shards: Some(SHARDS), ..three_nodes("held-level") };
     config.flags = ["--level-max", "1"].map(String::from).into();
     let mut cluster = Cluster::start(config).expect("three nodes start");
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
-    let lines = Lines::put_many(&client, 100);
-    let load = Beside::begin(&cluster);
+    let written_keys = WrittenKeys::put_many(&client, 100);
+    let load = BackgroundLoad::begin(&cluster);
     for node in 1..=3 {
         assert_eq!(levels(&cluster), [Some(1); 3], "node {node} still holds it");
         cluster.stop_node(node).expect("a node stops");
@@ -30,14 +30,14 @@ fn a_held_level_is_passed_once_no_node_holds_it_and_who_holds_it_then_is_refused
         cluster.wait_leaders().expect("every shard is led");
     }
     wait_level(&cluster, 2);
-    load.assert_kept();
-    lines.assert_there(&client);
+    load.assert_no_violation();
+    written_keys.assert_present(&client);
 
     cluster.stop_node(2).expect("a node stops");
     let refused = cluster.restart(2, &[]).expect_err("there is no way back").to_string();
     assert!(refused.contains("E108"), "{refused}");
     cluster.restart(2, &["--level-max", "2"]).expect("it starts");
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
     cluster.stop().expect("the nodes stop");
 }
 
@@ -50,18 +50,18 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
     let mut cluster = Cluster::start(ClusterConfig { tercetd: Some(older.clone()), ..config })
         .expect("three older nodes start");
     let client = Client::connect(servers(&cluster)).expect("the cluster answers");
-    let lines = Lines::put_many(&client, 200);
-    let load = Beside::begin(&cluster);
+    let written_keys = WrittenKeys::put_many(&client, 200);
+    let load = BackgroundLoad::begin(&cluster);
     let mut older_level = None;
     for node in 1..=3 {
-        // Node 3 has the older version to the last.
+        // Node 3 is upgraded last, so it still has the older version.
         older_level = levels(&cluster)[2];
         cluster.serve_with(program("tercetd"));
         cluster.stop_node(node).expect("a node stops");
         cluster.restart(node, &[]).expect("it starts with this version");
         cluster.wait_leaders().expect("every shard is led");
         if node == 2 {
-            // Not all have it yet: there is a way back.
+            // A rollback is possible until all nodes are upgraded.
             cluster.serve_with(older.clone());
             cluster.stop_node(node).expect("a node stops");
             cluster.restart(node, &[]).expect("it starts with the older version again");
@@ -70,17 +70,17 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
             cluster.stop_node(node).expect("a node stops");
             cluster.restart(node, &[]).expect("it starts with this version");
         }
-        // With versions mixed, each of them leads in turn.
+        // With mixed versions, each version must be able to lead.
         cluster.kill(1).expect("a node dies");
         cluster.wait_leaders().expect("the others go on");
-        lines.assert_there(&client);
+        written_keys.assert_present(&client);
         cluster.restart(1, &[]).expect("it comes back");
     }
     wait_level(&cluster, Level::NEWEST.0.into());
-    load.assert_kept();
-    lines.assert_there(&client);
+    load.assert_no_violation();
+    written_keys.assert_present(&client);
 
-    // Who comes back with the older version now is refused, and loses nothing by it. Unless no level came between them.
+    // If the feature level has risen, a node with the older version is now refused, and keeps its data.
     cluster.serve_with(older);
     cluster.stop_node(3).expect("a node stops");
     if older_level == Some(Level::NEWEST.0.into()) {
@@ -88,14 +88,14 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
         cluster.stop_node(3).expect("a node stops");
     } else {
         let refused = cluster.restart(3, &[]).expect_err("there is no way back").to_string();
-        // By the level, or by a format that came with it.
+        // The cause is the feature level, or a file format that it introduced.
         assert!(refused.contains("E108") || refused.contains("E113"), "{refused}");
     }
     cluster.serve_with(program("tercetd"));
     cluster.restart(3, &[]).expect("it starts with this version");
     cluster.kill(1).expect("a node dies");
     cluster.wait_leaders().expect("the others go on");
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
     cluster.stop().expect("the nodes stop");
 }
 

@@ -1,7 +1,7 @@
 //! Watches that are slow, resumed or cut off, in the library and in the tool, on a real node.
 
 use crate::common::{program, servers, three_nodes};
-use client::lines::{Position, Watch};
+use client::cache::{Position, Watch};
 use client::{Client, Code, Config, Error};
 use harness::cluster::{Cluster, ClusterConfig};
 use serde_json::Value;

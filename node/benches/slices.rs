@@ -1,19 +1,22 @@
-//! What a snapshot in slices costs the thread that does it, with a large state.
+//! Measures the CPU time that each slice of an incremental snapshot of a large state costs its thread.
 //!
 //! ```text
 //! cargo bench -p node --bench slices -- MIB [STATE...]
 //! ```
 //!
-//! It takes minutes: without a number of MiB it does nothing, so that `cargo bench` goes on to what is short. 1024 shows
-//! what a large state does. A state is a number of bytes, for that much in lines of such values and a tenth
-//! as many messages, or `locks`: sessions that hold locks. Each is filled into a shard's machine, of which a
-//! snapshot is made, restored beside it, put in its place, and freed: in a process of its own, several times.
+//! A run takes minutes, so without `MIB` the benchmark does nothing and a plain `cargo bench` stays short. Use 1024 for
+//! a large state. A `STATE` is a value size in bytes (cache entries of that size, and a tenth as many messages), or
+//! `locks` (sessions that hold locks). Each run is a separate process. It fills a state machine, takes a snapshot,
+//! restores it, swaps the restored copy in, and frees the old one.
 //!
-//! Every time is CPU time of the one thread. That holds what interrupts it, and what the kernel and the
-//! hypervisor do to give it memory. So the table has the longest of all steps of all runs; then, since the runs
-//! are equal step by step, the longest of the least that each step took in any run; and, as its own, the same
-//! among those runs in which it had no page fault. `nothing` is a loop that touches no memory: what is long there
-//! was not its own. The page faults are those of one run.
+//! All times are the thread's CPU time, which includes interrupts and page faults. The runs are identical step by step,
+//! so the table can filter that noise out:
+//!
+//! - `longest` is the longest step of all runs.
+//! - `of least` takes each step's minimum over the runs, and shows the longest of those.
+//! - `own` does the same, but ignores samples that had a page fault.
+//!
+//! The row `nothing` is a loop that touches no memory, and shows the noise alone. Page faults are counted in one run.
 
 use engine::entry::kind;
 use engine::machine::{Checksum, Machine, MachineConfig, Restore, Restored, Slice, SliceProgress};
@@ -32,19 +35,19 @@ use wire::message::{CachePut, Expect, LockAcquire, LockMode, QueuePush, SessionO
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Puts between two slices: about a turn's, at depth.
-const PUTS_A_TURN: u64 = 64;
-/// The pieces in which a snapshot is kept, as a shard does.
+/// The number of puts between two slices: about one loop iteration's worth under load.
+const PUTS_PER_ITERATION: u64 = 64;
+/// The size of the pieces in which a shard stores a snapshot.
 const PIECE_BYTES: usize = engine::limits::SNAPSHOT_PIECE_BYTES_MAX;
-/// Pieces that are freed at a time, as a shard does.
+/// The number of pieces that a shard frees at a time.
 const PIECES_FREED: usize = 2;
-/// Runs that are to be equal.
+/// The number of identical runs.
 const RUNS: usize = 5;
 const CONFIG: MachineConfig =
     MachineConfig { cluster: 1, cache_bytes_max: 64 << 30, secret: Secret::new([1; 16]) };
 const SHORT: Duration = Duration::from_millis(1);
 
-/// A machine and what is done to it.
+/// A state machine and the workload that is applied to it.
 struct Load {
     machine: Box<Machine>,
     sequence: u64,
@@ -113,9 +116,9 @@ impl Load {
         self.apply(LockAcquire::KIND);
     }
 
-    /// Lines and messages of about so many MiB. Says how many lines.
+    /// Adds about `mib` MiB of cache entries and messages. Returns the number of entries.
     fn fill(&mut self, mib: u64, report: bool) -> u64 {
-        let cost = self.value.len() as u64 + 16 + engine::machine::cache::LINE_OVERHEAD_BYTES;
+        let cost = self.value.len() as u64 + 16 + engine::machine::cache::ENTRY_OVERHEAD_BYTES;
         let rows = (mib << 20) / cost;
         let mut laps = Laps::default();
         for n in 0..rows {
@@ -138,7 +141,7 @@ impl Load {
             self.open(n);
             (0..10).for_each(|at| self.acquire(n, &format!("lock-{n}-{at}"), LockMode::Exclusive));
         }
-        // One that many share, if so many are to.
+        // `SHARED_GRANTS` adds one lock with that many shared holders.
         let shared = std::env::var("SHARED_GRANTS").ok().and_then(|n| n.parse().ok());
         (0..shared.unwrap_or(0)).for_each(|n| self.acquire(n + 1, "shared", LockMode::Shared));
         if report {
@@ -146,12 +149,12 @@ impl Load {
         }
     }
 
-    /// What turns cost beside a snapshot: only in the first run, since they change what comes after.
-    fn beside_puts(&mut self, rows: u64) {
+    /// Measures puts with and without a concurrent snapshot. This changes the state, so only the first run does it.
+    fn measure_with_puts(&mut self, rows: u64) {
         let (mut turns, mut n) = (Laps::default(), 0);
         for _ in 0..2_000 {
-            turns.time(|| (0..PUTS_A_TURN).for_each(|at| self.put(draw(n + at, rows))));
-            n += PUTS_A_TURN;
+            turns.time(|| (0..PUTS_PER_ITERATION).for_each(|at| self.put(draw(n + at, rows))));
+            n += PUTS_PER_ITERATION;
         }
         turns.print("turn of 64 puts, no snapshot");
         let (mut slices, mut turns, mut out) = (Laps::default(), Laps::default(), Vec::new());
@@ -160,8 +163,8 @@ impl Load {
             == SliceProgress::More
         {
             out.clear();
-            turns.time(|| (0..PUTS_A_TURN).for_each(|at| self.put(draw(n + at, rows))));
-            n += PUTS_A_TURN;
+            turns.time(|| (0..PUTS_PER_ITERATION).for_each(|at| self.put(draw(n + at, rows))));
+            n += PUTS_PER_ITERATION;
         }
         slices.print("slice of a snapshot between puts");
         turns.print("turn of 64 puts between slices");
@@ -174,12 +177,12 @@ fn session(n: u64) -> [u8; 16] {
     id
 }
 
-/// A number that looks drawn, for the `n`th time.
+/// The `n`th pseudo-random number below `below`.
 fn draw(n: u64, below: u64) -> u64 {
     (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20) % below
 }
 
-/// How long each of equal things took.
+/// The durations of the repetitions of one operation.
 #[derive(Default)]
 struct Laps(Vec<Duration>);
 
@@ -210,7 +213,7 @@ fn us(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e6
 }
 
-/// What one run did, step by step: how long each step took, and how many page faults.
+/// The duration and the page faults of each step of one run.
 struct Run {
     stat: File,
     steps: BTreeMap<String, Vec<(Duration, u64)>>,
@@ -235,7 +238,7 @@ impl Run {
         result
     }
 
-    /// Page faults of this thread so far that needed no disk.
+    /// The number of minor page faults of this thread so far.
     fn faults(&self) -> u64 {
         let mut text = [0; 512];
         let length = self.stat.read_at(&mut text, 0).expect("it is there as long as the thread is");
@@ -288,7 +291,7 @@ fn run(mib: u64, state: &str, first: bool) {
         run.step("5 feed a piece", || restore.feed(piece));
         while run.step("6 restore", || restore.slice(Slice::SHORT)) == Ok(Restored::More) {}
     }
-    assert!(sum.is_right(), "the checksum is right");
+    assert!(sum.is_valid(), "the checksum is right");
     let mut replaced = run.step("7 swap", || {
         let restored = Box::new(restore.finish().expect("the snapshot is whole"));
         std::mem::replace(&mut load.machine, restored)
@@ -297,17 +300,17 @@ fn run(mib: u64, state: &str, first: bool) {
         let left = pieces.len().saturating_sub(PIECES_FREED);
         run.step("8 free pieces", || pieces.truncate(left));
     }
-    while run.step("9 free", || replaced.shed(Slice::SHORT)) == SliceProgress::More {}
+    while run.step("9 free", || replaced.free_slice(Slice::SHORT)) == SliceProgress::More {}
     run.step("9 free", || drop(replaced));
     load.machine.apply(Elapsed::ZERO, kind::TICK, &[], &mut Vec::new());
-    assert_eq!(load.machine.status().lines, rows);
+    assert_eq!(load.machine.status().cache_entries, rows);
     run.print();
     if first && rows > 0 {
-        load.beside_puts(rows);
+        load.measure_with_puts(rows);
     }
 }
 
-/// Runs a state several times, and prints what each step took, in all runs and in its shortest.
+/// Runs the benchmark of one state several times, and prints the table.
 fn compare(mib: &str, state: &str) {
     let mut all: BTreeMap<String, Vec<Vec<(Duration, u64)>>> = BTreeMap::new();
     for n in 0..RUNS {

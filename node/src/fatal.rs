@@ -5,14 +5,14 @@
 use engine::effects::Outdated;
 use std::sync::OnceLock;
 
-/// Why a node stops by itself. Each has a number that is also the end of its message.
+/// An error that stops a running node. Each message starts with its error number.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Fatal {
-    /// A write or a sync of the journal failed.
+    /// A write or a sync of the WAL failed.
     #[error(
         "E201 writing the WAL failed: {0}. The node acknowledges no further writes. Check the disk, then restart the node"
     )]
-    JournalWrite(String),
+    WalWrite(String),
     /// The disk is full.
     #[error(
         "E202 the disk is full: {0}. The node acknowledges no further writes. Free space, then restart the node"
@@ -29,28 +29,28 @@ pub enum Fatal {
         "E205 writing the MANIFEST failed: {0}. The previous copy is intact. Check the disk, then restart the node"
     )]
     ManifestWrite(String),
-    /// A page of bodies could not be written.
+    /// A page of message bodies could not be written.
     #[error(
         "E207 writing a page of message bodies failed: {0}. Check the disk, then restart the node"
     )]
     PageWrite(String),
-    /// The cluster went where this node can't follow.
+    /// The cluster has moved to a feature level that this node does not support.
     #[error(transparent)]
     Outdated(Outdated),
 }
 
-/// Why the node can't go on: set once, by whoever finds out first. No mailbox can be too full for it.
+/// The node's first fatal error, with its engine. Any thread may set it.
 #[derive(Default)]
 pub struct Latch(OnceLock<(u32, Fatal)>);
 
 impl Latch {
-    /// An engine can't go on. The first reason counts.
+    /// Records an engine's fatal error, unless one is recorded already.
     pub fn set(&self, engine: u32, reason: Fatal) {
         // A later reason is most likely a consequence of the first.
         let _ = self.0.set((engine, reason));
     }
 
-    /// Which engine can't go on, and why.
+    /// The failed engine and its error, if any.
     pub fn get(&self) -> Option<&(u32, Fatal)> {
         self.0.get()
     }

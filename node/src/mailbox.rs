@@ -6,7 +6,7 @@
 
 use crate::net::Socket;
 use crossbeam::queue::ArrayQueue;
-use engine::effects::{News, Note, PageJob, SnapshotPart};
+use engine::effects::{EngineUpdate, Note, PageJob, SnapshotPart};
 use engine::ids::{GroupId, Index};
 use engine::status::EngineStatus;
 use std::io;
@@ -14,15 +14,15 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Messages that wait for one data thread.
+/// The capacity of a data thread's mailbox.
 pub const CORE_MAILBOX_MAX: usize = 4096;
-/// Messages that wait for the control plane.
+/// The capacity of the control plane's mailbox.
 pub const CONTROL_MAILBOX_MAX: usize = 4096;
-/// Timings of requests that wait for the control plane, apart from those messages.
+/// The capacity of the control plane's separate queue of request timings.
 pub const TIMINGS_MAX: usize = 2048;
-/// The bytes of [`ToCore::Across`] frames that wait for one data thread.
+/// The maximum bytes of [`ToCore::Across`] frames in one mailbox.
 const ACROSS_BYTES_MAX: usize = 64 << 20;
-/// The least that such a frame counts, so that frames leave half of the mailbox to messages that must not be lost.
+/// The minimum charge for such a frame, which leaves half of the mailbox to messages that must not be lost.
 const ACROSS_CHARGE_MIN: usize = ACROSS_BYTES_MAX / (CORE_MAILBOX_MAX / 2);
 
 /// The limit on the [`ToCore::Across`] frames in one mailbox. A split sends a shard's whole state that way.
@@ -30,7 +30,7 @@ const ACROSS_CHARGE_MIN: usize = ACROSS_BYTES_MAX / (CORE_MAILBOX_MAX / 2);
 pub struct AcrossAllowance(AtomicUsize);
 
 impl AcrossAllowance {
-    /// Reserves room for a frame of so many bytes, or returns false.
+    /// Reserves room for a frame of size `bytes`, or returns false.
     pub fn take(&self, bytes: usize) -> bool {
         let add = |used: usize| {
             Some(used + bytes.max(ACROSS_CHARGE_MIN)).filter(|used| *used <= ACROSS_BYTES_MAX)
@@ -49,10 +49,10 @@ struct Shared<T> {
     bell: OwnedFd,
 }
 
-/// Where messages are put. Cheap to clone.
+/// The sending end of a mailbox. Cheap to clone.
 pub struct Post<T>(Arc<Shared<T>>);
 
-/// Where messages are taken out.
+/// The receiving end of a mailbox.
 pub struct Inbox<T>(Arc<Shared<T>>);
 
 /// Makes a mailbox for at most `messages_max` messages.
@@ -93,7 +93,7 @@ impl<T> Post<T> {
         let one = 1u64.to_ne_bytes();
         // SAFETY: `one` holds the eight bytes that are written, for the length of the call.
         let wrote = unsafe { libc::write(self.0.bell.as_raw_fd(), one.as_ptr().cast(), one.len()) };
-        // A counter that is full has rung; nothing else can go wrong with an eventfd.
+        // A write to an eventfd fails only if its counter is full, and then the receiver wakes anyway.
         debug_assert!(wrote == 8 || wrote == -1);
     }
 }
@@ -104,51 +104,49 @@ impl<T> Inbox<T> {
         self.0.queue.pop()
     }
 
-    /// The doorbell: an eventfd in blocking mode. Whoever reads 8 bytes from it waits for a ring.
+    /// The doorbell: a blocking eventfd. A read of 8 bytes waits until it rings.
     pub fn bell(&self) -> BorrowedFd<'_> {
         self.0.bell.as_fd()
     }
 }
 
-/// From an engine's thread to the control plane. Sending never blocks: a full queue keeps the message
-/// for the next turn.
+/// A message from a data thread to the control plane. If the mailbox is full, the sender retries in its next iteration.
 pub enum ToControl {
-    /// Make a segment, or make it anew: zeros, synced (`wal::prepare`), then answer
-    /// [`ToCore::SegmentReady`].
+    /// Create or recycle a zero-filled WAL segment (`segments::prepare`), then answer [`ToCore::SegmentReady`].
     MakeSegment {
-        /// Whose it is.
+        /// The engine that owns the segment.
         engine: u32,
-        /// Its slot.
+        /// The segment's slot.
         slot: u32,
     },
-    /// Write a part of a snapshot; after the last, synced, answer [`ToCore::SnapshotSaved`].
+    /// Write a part of a snapshot. After the last part, sync the file and answer [`ToCore::SnapshotSaved`].
     SaveSnapshot {
-        /// Whose it is.
+        /// The engine that owns the snapshot.
         engine: u32,
         /// The part.
         part: SnapshotPart,
     },
     /// Remove a snapshot's file.
     DropSnapshot {
-        /// Whose it is.
+        /// The engine that owns the snapshot.
         engine: u32,
         /// The group.
         group: GroupId,
-        /// The index that it stands for.
+        /// The last log index that the snapshot covers.
         index: Index,
     },
-    /// Do something with a page's file.
+    /// Run an operation on a page file.
     Page {
-        /// Whose it is.
+        /// The engine that owns the page.
         engine: u32,
-        /// What.
+        /// The operation.
         job: PageJob,
     },
-    /// Something worth telling. The data plane itself passes leaders on between its engines.
+    /// An event for logs and telemetry. The data plane itself forwards leader changes between its engines.
     Note {
-        /// Who tells it.
+        /// The reporting engine.
         engine: u32,
-        /// What.
+        /// The event.
         note: Note,
     },
     /// An event for the audit log.
@@ -160,31 +158,30 @@ pub enum ToControl {
     },
     /// An engine's clients want the node's state: answer [`ToCore::Report`].
     Report {
-        /// Which engine.
+        /// The requesting engine.
         engine: u32,
     },
-    /// Somebody asks whom this node meets at an address: look, and answer.
+    /// Find out which node listens at an address, and answer the client.
     Reach {
-        /// Its connection, of which the data plane knows no more.
+        /// The client's connection, which the data plane has released.
         asker: Socket,
-        /// What it asks.
+        /// The request.
         question: Question,
-        /// Counts it among the questions of its thread that are on their way.
-        turn: Arc<()>,
+        /// Counts against the sending thread's limit on queued probes and roll calls, until it is dropped.
+        permit: Arc<()>,
     },
-    /// A member of some cluster calls this node: decide, and answer.
+    /// Answer a roll call, which may come from a member of any cluster.
     RollCall {
         /// The caller's connection, which the data plane has let go of.
         caller: Socket,
         /// The call.
         call: wire::peer::RollCall,
-        /// Counts it among the questions of its thread that are on their way.
-        turn: Arc<()>,
+        /// Counts against the sending thread's limit on queued probes and roll calls, until it is dropped.
+        permit: Arc<()>,
     },
     /// The peers that engine 0 is linked to, whenever that changes.
     Linked(std::collections::BTreeSet<engine::ids::NodeId>),
-    /// The cluster's nodes have changed: keep them in the manifest. The data plane itself passes them on between
-    /// its engines.
+    /// Save a changed member list in the manifest. The data plane itself forwards it between its engines.
     Nodes {
         /// A snapshot of the meta group's state.
         nodes: Arc<[u8]>,
@@ -198,37 +195,37 @@ pub enum ToControl {
     },
 }
 
-/// What a [`wire::peer::Reach`] asks.
+/// A parsed [`wire::peer::Reach`] request.
 pub struct Question {
     /// The request's id, for the answer.
     pub request: u64,
-    /// Where to look.
+    /// The address to probe.
     pub address: String,
 }
 
-/// To an engine's thread, followed by a ring of its doorbell.
+/// A message to a data thread.
 pub enum ToCore {
     /// The node's free memory and disk space, for engine 0.
     Headroom(engine::engine::Headroom),
-    /// The segment is there.
+    /// A WAL segment is ready for writing.
     SegmentReady {
-        /// Whose it is.
+        /// The engine that owns the segment.
         engine: u32,
-        /// Its slot.
+        /// The segment's slot.
         slot: u32,
     },
     /// The snapshot is on the disk.
     SnapshotSaved {
-        /// Whose it is.
+        /// The engine that owns the snapshot.
         engine: u32,
         /// The group.
         group: GroupId,
-        /// The index that it stands for.
+        /// The last log index that the snapshot covers.
         index: Index,
     },
     /// A page's file is on the disk.
     PageSaved {
-        /// Whose it is.
+        /// The engine that owns the page.
         engine: u32,
         /// The group.
         group: GroupId,
@@ -237,37 +234,37 @@ pub enum ToCore {
     },
     /// A page's file was read.
     PageLoaded {
-        /// Whose it is.
+        /// The engine that owns the page.
         engine: u32,
         /// The group.
         group: GroupId,
         /// The page.
         page: u64,
-        /// Its bytes; none: it could not be read.
+        /// The file's contents, or `None` if it could not be read.
         file: Option<Vec<u8>>,
     },
-    /// What an engine of another thread learned.
-    News(News),
-    /// An engine of another thread sends something for a group that this one keeps.
+    /// A leader or membership update from an engine of another thread.
+    Update(EngineUpdate),
+    /// A frame from an engine of another thread, for a Raft group on this thread.
     Across {
-        /// Which engine keeps it.
+        /// The engine that hosts the group.
         engine: u32,
         /// A frame.
         frame: Vec<u8>,
     },
     /// The node's state, for the clients of an engine.
     Report {
-        /// Which engine.
+        /// The engine that asked.
         engine: u32,
         /// The document of `GET /status`.
         json: Vec<u8>,
     },
     /// Answer with [`ToControl::Status`] for each engine of the thread.
     Status {
-        /// Comes back with the answer.
+        /// An id that the answer repeats.
         ticket: u64,
     },
-    /// The node is about to stop: the engine hands its groups over.
+    /// The node is about to stop, so the engine transfers the leadership of its groups.
     Resign {
         /// The engine.
         engine: u32,
@@ -276,7 +273,7 @@ pub enum ToCore {
     Socket {
         /// The socket.
         socket: Socket,
-        /// What was read from it.
+        /// The bytes already read from the socket.
         read: Vec<u8>,
     },
 }

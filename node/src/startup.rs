@@ -2,22 +2,22 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// That, in words.
+/// A shared description of the current startup step.
 #[derive(Clone, Default, Debug)]
 pub struct Startup(Arc<Mutex<String>>);
 
 impl Startup {
-    /// It is something else now: a sentence about the node, such as "it reads its journals".
-    pub fn say(&self, what: impl Into<String>) {
-        *self.words() = what.into();
+    /// Sets the description: a clause about the node, such as "it is reading its WALs".
+    pub fn set(&self, what: impl Into<String>) {
+        *self.text() = what.into();
     }
 
     /// Why the node is not ready.
     pub fn why(&self) -> String {
-        format!("the node is starting: {}", self.words())
+        format!("the node is starting: {}", self.text())
     }
 
-    fn words(&self) -> MutexGuard<'_, String> {
+    fn text(&self) -> MutexGuard<'_, String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

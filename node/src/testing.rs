@@ -11,13 +11,13 @@ static MANIFESTS: Mutex<Vec<Manifest>> = Mutex::new(Vec::new());
 /// A stand-in for the server's codec. The text of a manifest is its index in a list in memory.
 pub const CODEC: Codec = Codec {
     encode: |manifest| {
-        let mut manifests = MANIFESTS.lock().expect("nobody panics while holding it");
+        let mut manifests = MANIFESTS.lock().expect("the lock is not poisoned");
         manifests.push(manifest.clone());
         (manifests.len() - 1).to_string()
     },
     decode: |text| {
         let index: usize = text.parse().expect("`encode` wrote the text");
-        Ok(MANIFESTS.lock().expect("nobody panics while holding it")[index].clone())
+        Ok(MANIFESTS.lock().expect("the lock is not poisoned")[index].clone())
     },
 };
 
@@ -25,12 +25,13 @@ pub const CODEC: Codec = Codec {
 pub struct TempDir(PathBuf);
 
 impl TempDir {
-    /// A new, empty one.
+    /// Creates an empty directory in the system's temporary directory.
     pub fn new() -> TempDir {
         TempDir::below(&std::env::temp_dir())
     }
 
-    /// A new, empty one where the build's output is: on a disk, though the other may be memory.
+    /// Creates an empty directory beside the test binary. That is on a disk, whereas the temporary directory may be a
+    /// tmpfs.
     pub fn on_disk() -> TempDir {
         let program = std::env::current_exe().expect("the test's program has a path");
         TempDir::below(program.parent().expect("it lies in a directory"))
@@ -45,7 +46,7 @@ impl TempDir {
         TempDir(path)
     }
 
-    /// Where it is.
+    /// The directory's path.
     pub fn path(&self) -> &Path {
         &self.0
     }
@@ -59,7 +60,7 @@ impl Default for TempDir {
 
 impl Drop for TempDir {
     fn drop(&mut self) {
-        // Nothing depends on its being gone.
+        // A leftover directory is harmless.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }

@@ -3,7 +3,7 @@
 
 use engine::entry::kind;
 use engine::level::Level;
-use engine::machine::{Machine, MachineConfig, View, new_line_cost};
+use engine::machine::{Machine, MachineConfig, View, new_entry_cost};
 use engine::secret::Secret;
 use engine::time::Elapsed;
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const BLOCK: usize = 1 << 20;
 const BLOCKS: usize = 256;
 
-/// What this process has of the machine's memory, in bytes.
+/// The resident memory of this process, in bytes.
 fn resident() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap();
     4096 * text.split(' ').nth(1).unwrap().parse::<usize>().unwrap()
@@ -66,7 +66,7 @@ impl Cache {
     fn pinned<'k>(&self, keys: impl Iterator<Item = &'k String>) -> usize {
         const SLICE: usize = 64 << 10;
         let slice_of = |key: &String| match self.machine.get(key.as_bytes(), Elapsed::ZERO) {
-            View::Line { value, .. } => value.as_ptr().addr() / SLICE,
+            View::Entry { value, .. } => value.as_ptr().addr() / SLICE,
             other => panic!("{key} is {other:?}"),
         };
         keys.map(slice_of).collect::<BTreeSet<usize>>().len() * SLICE
@@ -79,7 +79,7 @@ fn survivors_of_earlier_value_sizes_do_not_pin_their_memory() {
     let (mut cache, mut survivors) = (Cache::new(BUDGET as u64), Vec::new());
     let (call, version, expect) = (Call::NONE, 0, Expect::Any);
     for size in [125, 190, 300, 430, 620, 750, 1_000] {
-        let count = BUDGET as u64 * 3 / 4 / new_line_cost(12 + size);
+        let count = BUDGET as u64 * 3 / 4 / new_entry_cost(12 + size);
         let keys: Vec<String> = (0..count).map(|number| format!("{size:04}/{number:07}")).collect();
         let value = &vec![0; size][..];
         for key in keys.iter().map(String::as_bytes) {

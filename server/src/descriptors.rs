@@ -16,43 +16,44 @@ const CONNECTIONS_DEFAULT: u32 = 10_000 + SLOTS_RESERVED as u32;
 const FILES_OF_NODE: u64 = 32;
 /// Descriptors of a gateway's event loop and of its client's poller.
 const FILES_OF_GATEWAY: u64 = 5;
-/// By default HTTP connections have one in so many descriptors.
+/// By default, HTTP connections get the open-file limit divided by this.
 const HTTP_ONE_IN: u64 = 8;
-/// Beyond the first, gateway threads have at most one in so many descriptors.
+/// With more than one gateway thread, they together get at most the open-file limit divided by this.
 const GATEWAYS_ONE_IN: u64 = 32;
-/// The gateways of principals have at most one in so many descriptors, beyond [`PRINCIPALS_MIN`] for each thread.
+/// The gateways of principals get at most the open-file limit divided by this, but each thread may have
+/// [`PRINCIPALS_MIN`].
 const PRINCIPALS_ONE_IN: u64 = 8;
 /// The least number of principals for which a thread can keep a gateway.
 const PRINCIPALS_MIN: u64 = 4;
-/// The highest such number. Each gateway has a client, and may have a near cache.
+/// The maximum number of principals with a gateway on one thread. Each gateway has a client, and may have a near cache.
 const PRINCIPALS_MAX: u64 = 256;
 /// Descriptors that a thread needs: its rings and doorbells.
 const FILES_OF_THREAD: u64 = 24;
 /// Descriptors that an engine needs beside its segments: snapshots, directories, and links that are being made.
 const FILES_OF_ENGINE: u64 = 16;
-/// Links that an engine has at least descriptors for.
+/// The minimum number of descriptors that are reserved for an engine's peer links.
 const LINKS_MIN: u64 = 8;
-/// Clients of a thread, below which a node does not start.
+/// The minimum number of client connections per thread. With fewer, the node does not start.
 const CLIENTS_MIN: u64 = 8;
 
-/// Too few descriptors.
+/// The open-file limit is too low for the configuration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "E308 the open-file limit is {may}, but with these settings the node needs {needs} files before it can accept a client. Raise the limit with ulimit -n, or LimitNOFILE= in a systemd unit"
 )]
 pub struct TooFewFiles {
-    /// How many it may open.
+    /// The open-file limit.
     may: u64,
-    /// How many it needs.
+    /// The number of descriptors that the node needs.
     needs: u64,
 }
 
-/// What descriptors are needed for.
+/// The quantities that determine how many descriptors a node needs.
 #[derive(Clone, Copy, Debug)]
 pub struct Needs {
-    /// Engines.
+    /// The number of engines.
     pub engines: u32,
-    /// Threads.
+    /// The number of data threads.
     pub threads: u32,
     /// Segments of each engine.
     pub segments_max: u32,
@@ -85,7 +86,7 @@ pub fn files_max() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// How many connections HTTP has seats for by default, when the process may open `files`.
+/// The default limit on HTTP connections, for an open-file limit of `files`.
 pub fn http_connections(files: u64) -> u32 {
     let share = u32::try_from(files / HTTP_ONE_IN).unwrap_or(u32::MAX);
     share.clamp(CONNECTIONS_MIN, CONNECTIONS_DEFAULT)
@@ -107,11 +108,11 @@ pub fn principals(files: u64, needs: Needs) -> u64 {
     (files / PRINCIPALS_ONE_IN / threads / needs.of_gateway()).clamp(PRINCIPALS_MIN, PRINCIPALS_MAX)
 }
 
-/// How many connections each thread has seats for, when the process may open `files` and `needs` is kept back.
+/// The connection limits of each data thread: its part of `files`, after reserving descriptors for `needs`.
 ///
 /// # Errors
-/// [`TooFewFiles`] when hardly any would be left.
-pub fn seats(files: u64, needs: Needs) -> Result<ConnectionLimits, TooFewFiles> {
+/// [`TooFewFiles`] if too few would be left for clients.
+pub fn connection_limits(files: u64, needs: Needs) -> Result<ConnectionLimits, TooFewFiles> {
     let (engines, threads) = (u64::from(needs.engines), u64::from(needs.threads));
     let links = LINKS_MIN.max(2 * needs.links as u64);
     let of_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
@@ -121,13 +122,13 @@ pub fn seats(files: u64, needs: Needs) -> Result<ConnectionLimits, TooFewFiles> 
     let of_http = u64::from(needs.http) + u64::from(needs.resp) + gateways * needs.of_gateway();
     let kept = FILES_OF_NODE + of_http + threads * FILES_OF_THREAD + engines * of_engine;
     let of_thread = files.saturating_sub(kept) / threads;
-    // A quarter for those who have not said who they are: a peer may be among them.
+    // A quarter is for connections that have not sent their hello yet, because any of them may be a peer.
     let newcomers = (of_thread / 4).min(NEWCOMERS_MAX as u64);
     let clients = (of_thread - newcomers).min(CLIENTS_MAX as u64);
     if clients < CLIENTS_MIN {
         return Err(TooFewFiles { may: files, needs: kept + threads * CLIENTS_MIN * 4 / 3 });
     }
-    let count = |seats: u64| usize::try_from(seats).expect("seats are few");
+    let count = |slots: u64| usize::try_from(slots).expect("connection limits are small");
     Ok(ConnectionLimits { clients: count(clients), newcomers: count(newcomers) })
 }
 
@@ -147,14 +148,14 @@ mod tests {
             resp: 0,
             has_principals: false,
         };
-        assert_eq!(seats(1 << 20, needs), Ok(ConnectionLimits::MOST));
+        assert_eq!(connection_limits(1 << 20, needs), Ok(ConnectionLimits::MOST));
         for files in [300, 400, 1024, 4096, 20_000] {
-            let seats = seats(files, needs).unwrap();
-            let taken = 2 * (seats.clients + seats.newcomers) as u64;
+            let limits = connection_limits(files, needs).unwrap();
+            let taken = 2 * (limits.clients + limits.newcomers) as u64;
             assert!(taken + 96 + 2 * 24 + 2 * 36 <= files, "{files} files, {taken} taken");
-            assert!(seats.newcomers > 0 && seats.clients > 2 * seats.newcomers);
+            assert!(limits.newcomers > 0 && limits.clients > 2 * limits.newcomers);
         }
-        let refused = seats(128, needs).unwrap_err().to_string();
+        let refused = connection_limits(128, needs).unwrap_err().to_string();
         assert!(refused.contains("E308 ") && refused.contains("ulimit -n"), "{refused}");
     }
 
@@ -172,7 +173,10 @@ mod tests {
         };
         let secure = Needs { has_principals: true, ..open };
         assert_eq!([1_024, 16_384, 1 << 20].map(|files| principals(files, secure)), [4, 62, 256]);
-        assert!(seats(1_024, secure).unwrap().clients < seats(1_024, open).unwrap().clients);
+        assert!(
+            connection_limits(1_024, secure).unwrap().clients
+                < connection_limits(1_024, open).unwrap().clients
+        );
     }
 
     #[test]
@@ -189,7 +193,7 @@ mod tests {
         };
         assert_eq!(gateway_threads(1 << 19, needs), 64);
         assert_eq!(gateway_threads(65_536, needs), 10);
-        assert!(seats(8_192, needs).is_ok());
+        assert!(connection_limits(8_192, needs).is_ok());
         assert_eq!(gateway_threads(64, needs), 1);
     }
 }

@@ -1,6 +1,6 @@
 //! Real nodes that lose their disks, or come back after a restore, serve no second cluster.
 
-use crate::server::{PATIENCE, Place, free, tercetd};
+use crate::server::{TIMEOUT, TestDir, free, tercetd};
 use client::{Client, Code};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Output, Stdio};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// Three hosts, for the nodes 1 to 3.
 struct Hosts {
-    place: Place,
+    place: TestDir,
     listens: [SocketAddr; 3],
     https: [SocketAddr; 3],
     children: [Option<Child>; 3],
@@ -17,7 +17,7 @@ struct Hosts {
 impl Hosts {
     fn new(name: &str) -> Hosts {
         Hosts {
-            place: Place::new(name),
+            place: TestDir::new(name),
             listens: free(),
             https: free(),
             children: [None, None, None],
@@ -76,13 +76,13 @@ impl Hosts {
     }
 
     fn await_serving(&self, node: usize) {
-        let config = client::Config::new([self.at(node)]).deadline(PATIENCE);
+        let config = client::Config::new([self.at(node)]).deadline(TIMEOUT);
         config.connect().unwrap_or_else(|error| panic!("{error}: {}", self.log(node)));
     }
 
     /// Waits until a node has exited with this error, and returns the error's line.
     fn await_exit(&mut self, node: usize, number: &str) -> String {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         let status = loop {
             match self.children[node - 1].as_mut().unwrap().try_wait().unwrap() {
                 Some(status) => break status,
@@ -106,14 +106,14 @@ impl Hosts {
 
     /// The same, until it succeeds: a cluster that has just started may have no leader. Returns its standard error.
     fn tool_succeeds(&self, nodes: &[usize], arguments: &[&str]) -> String {
-        let (until, mut said) = (Instant::now() + PATIENCE, String::new());
+        let (until, mut printed) = (Instant::now() + TIMEOUT, String::new());
         loop {
             let output = self.tool(nodes, arguments);
-            said.push_str(&String::from_utf8_lossy(&output.stderr));
+            printed.push_str(&String::from_utf8_lossy(&output.stderr));
             if output.status.success() {
-                return said;
+                return printed;
             }
-            assert!(Instant::now() < until, "{arguments:?}: {said}");
+            assert!(Instant::now() < until, "{arguments:?}: {printed}");
             std::thread::sleep(Duration::from_millis(200));
         }
     }
@@ -125,7 +125,7 @@ impl Drop for Hosts {
     }
 }
 
-/// The founder has the highest id, so no peer ever dials it for a link.
+/// The initial member has the highest ID, so no peer ever dials it for a link.
 #[test]
 fn a_wiped_first_node_stops_stays_stopped_and_rejoins_as_the_error_says() {
     let mut hosts = Hosts::new("wiped");
@@ -133,9 +133,12 @@ fn a_wiped_first_node_stops_stays_stopped_and_rejoins_as_the_error_says() {
     hosts.await_serving(3);
     for node in [1, 2] {
         hosts.start(node, &[node, 3], 2);
-        let said = hosts.tool_succeeds(&[3], &["add-node", &hosts.at(node)]);
+        let printed = hosts.tool_succeeds(&[3], &["add-node", &hosts.at(node)]);
         let peers = hosts.peers(if node == 1 { &[1, 3] } else { &[1, 2, 3] });
-        assert!(said.contains("node 3 has no other node") && said.contains(&peers), "{said}");
+        assert!(
+            printed.contains("node 3 has no other node") && printed.contains(&peers),
+            "{printed}"
+        );
         assert!(hosts.log(node).contains("engines=2 threads=2"), "{}", hosts.log(node));
     }
     hosts.wipe(3);
@@ -147,7 +150,8 @@ fn a_wiped_first_node_stops_stays_stopped_and_rejoins_as_the_error_says() {
     hosts.start(3, &[], 1);
     assert_eq!(hosts.await_exit(3, "E136"), error, "nobody calls it now");
 
-    // With no member running, as behind a partition, it founds a cluster. It stops once they are back.
+    // With no member running, as behind a partition, the wiped node bootstraps a cluster. It stops once the members are
+    // back.
     hosts.wipe(3);
     hosts.start(3, &[], 1);
     hosts.await_serving(3);
@@ -175,9 +179,9 @@ fn old_nodes_do_not_start_beside_the_cluster_that_was_restored_from_theirs() {
     hosts.start(1, &[], 1);
     hosts.await_serving(1);
     for node in [2, 3] {
-        // On a stalled host, the restored node may miss the one question of a start.
+        // On a stalled host, the restored node may miss the single probe that a starting node sends.
         let is_stopped = |hosts: &Hosts| hosts.log(node).contains("tercetd: E137 ");
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         hosts.start(node, &[1, 2, 3], 1);
         while !is_stopped(&hosts) {
             assert!(Instant::now() < until, "{}", hosts.log(node));
@@ -222,8 +226,8 @@ fn a_node_whose_id_is_128_from_a_members_is_not_added() {
     hosts.tool_succeeds(&[1], &["status"]);
     for arguments in [&["add-node", &at][..], &["replace-node", "1", &at]] {
         let refused = hosts.tool(&[1], arguments);
-        let said = String::from_utf8_lossy(&refused.stderr);
-        assert!(said.contains("node 129 and node 1 differ by a multiple of 128"), "{refused:?}");
+        let printed = String::from_utf8_lossy(&refused.stderr);
+        assert!(printed.contains("node 129 and node 1 differ by a multiple of 128"), "{refused:?}");
         assert_eq!(refused.status.code(), Some(1));
     }
 }

@@ -1,7 +1,7 @@
 //! What an image, a unit and a package rely on: layers of settings, the health check, `sd_notify`, the manual. The
 //! Kubernetes manifest and its rollout script are tested here too.
 
-use crate::server::{Node, PATIENCE, Place, free, tercetd};
+use crate::server::{Node, TIMEOUT, TestDir, free, tercetd};
 use std::fs;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -15,10 +15,10 @@ const SMALL: [&str; 6] = ["--cores", "1", "--pin", "none", "--segment-size", "20
 struct Manager(UnixDatagram);
 
 impl Manager {
-    /// All lines until one that has these words, and that one.
+    /// Receives notifications up to and including the first that contains `words`.
     fn hear_until(&self, words: &str) -> String {
-        let (mut heard, until) = (String::new(), Instant::now() + PATIENCE);
-        self.0.set_read_timeout(Some(PATIENCE)).unwrap();
+        let (mut heard, until) = (String::new(), Instant::now() + TIMEOUT);
+        self.0.set_read_timeout(Some(TIMEOUT)).unwrap();
         while !heard.contains(words) {
             let mut datagram = [0; 4096];
             let length = self.0.recv(&mut datagram).unwrap_or_else(|e| panic!("{e}: {heard}"));
@@ -37,7 +37,7 @@ fn printed(command: &mut Command) -> String {
 
 #[test]
 fn systemd_hears_ready_only_with_a_majority_and_the_watchdog_also_without() {
-    let place = Place::new("notify");
+    let place = TestDir::new("notify");
     let name = format!("tercet-notify-{}", std::process::id());
     let address = SocketAddr::from_abstract_name(&name).unwrap();
     let manager = Manager(UnixDatagram::bind_addr(&address).unwrap());
@@ -67,7 +67,7 @@ fn systemd_hears_ready_only_with_a_majority_and_the_watchdog_also_without() {
 
 #[test]
 fn the_health_check_asks_where_the_configuration_says_and_tells_why_not() {
-    let place = Place::new("health");
+    let place = TestDir::new("health");
     let [listen, other, http, other_http] = free();
     let (file, peers) = (place.0.join("tercet.toml"), format!("1={listen},2={other}"));
     fs::write(&file, format!("http = \"{http}\"")).unwrap();
@@ -75,17 +75,17 @@ fn the_health_check_asks_where_the_configuration_says_and_tells_why_not() {
         let ended = tercetd(&["--check-ready"]).env("TERCET_CONFIG", &file).output().unwrap();
         (ended.status.code(), String::from_utf8(ended.stderr).unwrap())
     };
-    let (code, said) = check();
-    assert!(code == Some(1) && said.contains(&format!("{http} is not ready")), "{said}");
+    let (code, printed) = check();
+    assert!(code == Some(1) && printed.contains(&format!("{http} is not ready")), "{printed}");
 
     let mut node = Node::start(&place.0.join("1"), listen, http, &["--peers", &peers]);
     node.wait_unready("waiting for node 2");
-    let (code, said) = check();
-    assert!(code == Some(1) && said.contains("waiting for node 2"), "{said}");
+    let (code, printed) = check();
+    assert!(code == Some(1) && printed.contains("waiting for node 2"), "{printed}");
 
     let more = ["--node", "2", "--peers", &peers];
     let _other = Node::start(&place.0.join("2"), other, other_http, &more);
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while check().0 != Some(0) {
         assert!(Instant::now() < until, "{}", check().1);
         node.wait_for("/readyz");
@@ -94,7 +94,7 @@ fn the_health_check_asks_where_the_configuration_says_and_tells_why_not() {
 
 #[test]
 fn a_mounted_file_goes_before_the_image_and_leaves_what_it_does_not_name() {
-    let place = Place::new("layers");
+    let place = TestDir::new("layers");
     let mounted = place.0.join("tercet.toml");
     fs::write(&mounted, "http = \"0.0.0.0:9000\"\nadvertise = \"a:7400\"\nlog = \"debug\"")
         .unwrap();
@@ -135,7 +135,7 @@ fn the_server_takes_the_files_that_come_with_it() {
 
 #[test]
 fn the_manual_and_the_completions_know_the_settings() {
-    let place = Place::new("manual");
+    let place = TestDir::new("manual");
     printed(tercetd(&["man"]).arg(place.0.join("man1")));
     for page in ["man1/tercetd.1", "man1/tercetd-restore.1"] {
         assert!(fs::read_to_string(place.0.join(page)).unwrap().contains("TERCET_DATA_DIR"));
@@ -196,7 +196,7 @@ esac
 /// Runs `rollout.sh`, and returns its exit code and the pods that it evicted. Each pod is given as
 /// `REVISION,READY,DELETED`, and `status` is the exit code of `tercet cluster status`.
 fn rollout(name: &str, pods: &[&str], status: u8) -> (Option<i32>, String) {
-    let place = Place::new(name);
+    let place = TestDir::new(name);
     let line = |(n, pod)| format!("tercet-{n},uid,{pod}\n");
     fs::write(place.0.join("pods"), (1..).zip(pods).map(line).collect::<String>()).unwrap();
     // A shell writes the file. If this process did, a concurrent test's child could hold it open, and exec would fail.
@@ -208,8 +208,8 @@ fn rollout(name: &str, pods: &[&str], status: u8) -> (Option<i32>, String) {
         .envs([("PATIENCE", "0"), ("STATUS", &status.to_string())])
         .output()
         .unwrap();
-    let said = String::from_utf8(ended.stdout).unwrap();
-    let evicted = said.lines().filter_map(|line| line.strip_prefix("replacing tercet-"));
+    let printed = String::from_utf8(ended.stdout).unwrap();
+    let evicted = printed.lines().filter_map(|line| line.strip_prefix("replacing tercet-"));
     (ended.status.code(), evicted.collect())
 }
 

@@ -1,6 +1,6 @@
 //! The server's environment, standard error, signals and listener.
 
-use crate::server::{Node, PATIENCE, Place, free, tercetd};
+use crate::server::{Node, TIMEOUT, TestDir, free, tercetd};
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
@@ -9,7 +9,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-fn lone_node(place: &Place, [listen, http]: [SocketAddr; 2]) -> Command {
+fn lone_node(place: &TestDir, [listen, http]: [SocketAddr; 2]) -> Command {
     let mut command = tercetd(&["--listen", &listen.to_string(), "--http", &http.to_string()]);
     command.args(["--cores", "1", "--shards", "1", "--pin", "none", "--segment-size", "17Mi"]);
     command.args(["--wal", "mapped", "--data-dir"]).arg(place.0.join("data"));
@@ -22,7 +22,7 @@ fn signal(node: &Node, signal: Signal) {
 
 /// The exit code, the output and the errors of `--check-config` with a file and one variable.
 fn check(name: &str, file: &str, (variable, value): (&str, &str)) -> (i32, String, String) {
-    let place = Place::new(name);
+    let place = TestDir::new(name);
     let path = place.0.join("tercet.toml");
     fs::write(&path, file).unwrap();
     let mut command = tercetd(&["--check-config", "--config", path.to_str().unwrap()]);
@@ -57,10 +57,10 @@ fn a_node_serves_and_stops_in_order_when_its_log_cannot_be_written() {
     let closed = Stdio::from(std::io::pipe().unwrap().1);
     let full = Stdio::from(File::options().write(true).open("/dev/full").unwrap());
     for stderr in [closed, full] {
-        let (place, addresses) = (Place::new("unwritable"), free());
+        let (place, addresses) = (TestDir::new("unwritable"), free());
         let mut node = Node::logging_to(stderr, lone_node(&place, addresses), addresses[1]);
         node.wait_for("/readyz");
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while node.wait_for("/metrics").contains("\ntercet_node_log_lines_dropped_total 0") {
             assert!(Instant::now() < until, "no dropped line was counted");
             std::thread::sleep(Duration::from_millis(20));
@@ -75,7 +75,7 @@ fn a_node_serves_and_stops_in_order_while_nobody_reads_its_log() {
     fcntl_setfl(&writer, OFlags::NONBLOCK).unwrap();
     while writer.write(&[b'x'; 4096]).is_ok() {}
     fcntl_setfl(&writer, OFlags::empty()).unwrap();
-    let (place, addresses) = (Place::new("unread"), free());
+    let (place, addresses) = (TestDir::new("unread"), free());
     let mut node = Node::logging_to(writer, lone_node(&place, addresses), addresses[1]);
     node.wait_for("/readyz");
     assert_eq!(node.stop(), Some(0));
@@ -83,7 +83,7 @@ fn a_node_serves_and_stops_in_order_while_nobody_reads_its_log() {
 
 #[test]
 fn a_node_logs_a_misspelt_level_and_outlives_a_hangup() {
-    let (place, addresses) = (Place::new("hangup"), free());
+    let (place, addresses) = (TestDir::new("hangup"), free());
     let mut command = lone_node(&place, addresses);
     command.args(["--log", "inof"]);
     let mut node = Node::logging_to(Stdio::piped(), command, addresses[1]);
@@ -98,7 +98,7 @@ fn a_node_logs_a_misspelt_level_and_outlives_a_hangup() {
 
 #[test]
 fn a_crowd_connects_while_the_node_accepts_nobody() {
-    let (place, addresses) = (Place::new("crowd"), free());
+    let (place, addresses) = (TestDir::new("crowd"), free());
     let mut node = Node::logging_to(Stdio::null(), lone_node(&place, addresses), addresses[1]);
     node.wait_for("/readyz");
     signal(&node, Signal::STOP);
@@ -111,7 +111,7 @@ fn a_crowd_connects_while_the_node_accepts_nobody() {
 
 #[test]
 fn a_port_in_use_leaves_no_data_directory() {
-    let place = Place::new("port-in-use");
+    let place = TestDir::new("port-in-use");
     let holder = TcpListener::bind("127.0.0.1:0").unwrap();
     let (taken, [unused]) = (holder.local_addr().unwrap(), free());
     for addresses in [[taken, unused], [unused, taken]] {

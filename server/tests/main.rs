@@ -1,5 +1,6 @@
-//! The server as a user meets it, and the documents: one program, since each one would link the whole engine.
-#![allow(clippy::unwrap_used)] // in a test a panic is the finding, in its helpers too
+//! Tests of the server binary and of the manual. They form one program, because each separate one would link the whole
+//! engine.
+#![allow(clippy::unwrap_used)] // Every function here is part of a test.
 
 mod bootstrap;
 mod deploy;

@@ -1,4 +1,4 @@
-//! A state that is read back from a snapshot's file is in memory once.
+//! Loading a snapshot from its file keeps only one copy of the state in memory.
 
 use engine::ids::{GroupId, Index, Term};
 use engine::machine::{Machine, MachineConfig, Restore, Restored, Slice, SliceProgress};
@@ -11,12 +11,12 @@ use wire::Call;
 use wire::message::{CachePut, Expect, SessionOpen};
 
 const NAME: &str = "restart::a_state_that_is_read_back_takes_its_memory_once";
-/// Tells the process that reads where the snapshot is.
+/// The environment variable that passes the snapshot's directory to the child process.
 const READER: &str = "TERCET_TEST_READS";
-const LINES: u64 = 400;
-const LINE_BYTES: usize = 256 << 10;
-/// What reading takes beside the state, at most: a piece, a row, and what an allocator rounds up.
-const BESIDE_BYTES: u64 = 16 << 20;
+const ENTRIES: u64 = 400;
+const ENTRY_BYTES: usize = 256 << 10;
+/// The allowed memory beyond the state itself: one chunk, one row, and the allocator's rounding.
+const OVERHEAD_BYTES: u64 = 16 << 20;
 const CONFIG: MachineConfig =
     MachineConfig { cluster: 1, cache_bytes_max: 1 << 30, secret: Secret::new([1; 16]) };
 const NAMED: (GroupId, Index) = (GroupId(1), Index(9));
@@ -30,7 +30,7 @@ fn a_state_that_is_read_back_takes_its_memory_once() {
     std::fs::create_dir_all(&dir).unwrap();
     snapshots::prepare(&dir).unwrap();
     snapshots::save(&dir, NAMED.0, NAMED.1, Term(1), state()).unwrap();
-    // A process of its own: this one has had the whole state in memory twice.
+    // Measure in a new process, because this one has already had two copies of the state in memory.
     let mut reader = Command::new(std::env::current_exe().unwrap());
     let output = reader.args(["--exact", NAME, "--nocapture"]).env(READER, &dir).output().unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -45,19 +45,19 @@ fn read(dir: &Path) {
     });
     assert!(found.unwrap());
     let machine = restore.finish().unwrap();
-    assert_eq!(machine.status().lines, LINES);
+    assert_eq!(machine.status().cache_entries, ENTRIES);
     let (peak, now) = (memory("VmHWM:"), memory("VmRSS:"));
-    assert!(now > LINES * LINE_BYTES as u64, "all of it is here: {now}");
-    assert!(peak < now + BESIDE_BYTES, "{peak} bytes at the most for a state that takes {now}");
+    assert!(now > ENTRIES * ENTRY_BYTES as u64, "all of it is here: {now}");
+    assert!(peak < now + OVERHEAD_BYTES, "{peak} bytes at the most for a state that takes {now}");
 }
 
-/// The bytes of a state with lines.
+/// Returns a snapshot of a state with cache entries.
 fn state() -> Vec<u8> {
     let (mut machine, mut wakes, mut body) = (Machine::new(CONFIG), Vec::new(), Vec::new());
-    let (session, value) = ([1; 16], vec![7; LINE_BYTES]);
+    let (session, value) = ([1; 16], vec![7; ENTRY_BYTES]);
     SessionOpen { session, ttl_ms: 60_000 }.encode(&mut body);
     machine.apply(Elapsed(1), SessionOpen::KIND, &body, &mut wakes);
-    for sequence in 1..=LINES {
+    for sequence in 1..=ENTRIES {
         let (key, value, answered_below) = (format!("key-{sequence}"), &value[..], sequence);
         let (version, ttl_ms, expect, key) = (0, 0, Expect::Any, key.as_bytes());
         body.clear();
@@ -78,7 +78,7 @@ fn state() -> Vec<u8> {
     bytes
 }
 
-/// What this process has of the machine's memory by one of the kernel's counts, in bytes.
+/// Reads one of the memory counters in `/proc/self/status`, in bytes.
 fn memory(count: &str) -> u64 {
     let text = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix(count)).unwrap();

@@ -1,6 +1,6 @@
 //! A node that requires security, through its HTTP port: the gateway's rights, the console's login and the audit log.
 
-use crate::server::{Node, Place, free, tercetd};
+use crate::server::{Node, TestDir, free, tercetd};
 use client::auth::{Policy, Token, TokenHash};
 use serde_json::Value;
 use std::io::Write;
@@ -11,14 +11,14 @@ use tls::testing::Cluster;
 struct Secure {
     process: Node,
     cluster: Cluster,
-    place: Place,
+    place: TestDir,
     listen: SocketAddr,
     http: SocketAddr,
 }
 
 impl Secure {
     fn start(name: &str) -> Secure {
-        let (place, cluster, [listen, http]) = (Place::new(name), Cluster::generate(), free());
+        let (place, cluster, [listen, http]) = (TestDir::new(name), Cluster::generate(), free());
         let (secret, audit) = (cluster.settings(true).node_secret, place.0.join("audit"));
         let (secret, audit) = (secret.to_str().unwrap(), audit.to_str().unwrap());
         let flags = ["--cores", "1", "--node-secret", secret, "--audit-log", audit];
@@ -60,7 +60,7 @@ impl Secure {
     /// Returns the status and the whole response. Each of `headers` ends with CRLF.
     fn send(&self, line: &str, headers: &str, body: &str) -> (u16, String) {
         let socket = TcpStream::connect(self.http).unwrap();
-        socket.set_read_timeout(Some(crate::server::PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(crate::server::TIMEOUT)).unwrap();
         let mut stream =
             tls::Stream::new(self.cluster.connector().connect("node").unwrap(), socket);
         let head = format!("{line} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n{headers}");
@@ -87,7 +87,7 @@ impl Secure {
 
 #[track_caller]
 fn eventually(is_done: impl Fn() -> bool) {
-    let until = Instant::now() + crate::server::PATIENCE;
+    let until = Instant::now() + crate::server::TIMEOUT;
     while !is_done() {
         assert!(Instant::now() < until, "it never happened");
         std::thread::sleep(Duration::from_millis(20));

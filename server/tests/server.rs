@@ -1,4 +1,4 @@
-//! The server as a user meets it: the real binary, on loopback.
+//! End-to-end tests of the server binary, on loopback.
 
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 use std::io::{Read, Write};
@@ -7,30 +7,30 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long anything may take here.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout for every wait in these tests.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A directory that is removed with the test.
-pub struct Place(pub PathBuf);
+pub struct TestDir(pub PathBuf);
 
-impl Place {
-    pub fn new(name: &str) -> Place {
+impl TestDir {
+    pub fn new(name: &str) -> TestDir {
         let name = format!("tercetd-{name}-{}", std::process::id());
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
         std::fs::create_dir_all(&path).unwrap();
-        Place(path)
+        TestDir(path)
     }
 }
 
-impl Drop for Place {
+impl Drop for TestDir {
     fn drop(&mut self) {
-        // Nothing depends on its being gone.
+        // A leftover directory is harmless.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
-/// Addresses that are this process's until it ends, also while no node listens there. They are bound and do not listen:
-/// a node may still bind them by their numbers, and nobody gets them who asks for any port.
+/// Reserves addresses for the lifetime of this process. The sockets are bound but do not listen, so a node can still
+/// bind these ports explicitly, and the kernel gives them to no other process.
 pub fn free<const N: usize>() -> [SocketAddr; N] {
     std::array::from_fn(|_| {
         let (inet, stream) = (AddressFamily::INET, SocketType::STREAM);
@@ -53,7 +53,7 @@ pub fn tercetd(arguments: &[&str]) -> Command {
 pub struct Node {
     pub child: Child,
     http: SocketAddr,
-    /// Where its log is.
+    /// The node's log file.
     log: PathBuf,
 }
 
@@ -66,7 +66,7 @@ impl Node {
         Node::spawn(command, data_dir, http)
     }
 
-    /// Its log is beside its data.
+    /// Starts a node that logs to a file beside its data directory.
     pub fn spawn(mut command: Command, data_dir: &Path, http: SocketAddr) -> Node {
         let log = data_dir.with_extension("log");
         let file = std::fs::File::options().create(true).append(true).open(&log).unwrap();
@@ -90,7 +90,7 @@ impl Node {
     }
 
     fn wait_until(&mut self, path: &str, status: u16, says: &str) -> String {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             if let Ok(answer) = get(self.http, path)
                 && answer.starts_with(&format!("HTTP/1.1 {status} "))
@@ -158,7 +158,7 @@ fn hello() -> Vec<u8> {
 /// Sends a hello and one more request by the wire, and gives the answer to the latter.
 fn ask(to: SocketAddr, kind: wire::Kind, body: &[u8]) -> (wire::Header, Vec<u8>) {
     let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(2)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut out = hello();
     wire::frame(&mut out, &wire::Header::new(kind, 2), |b| b.extend_from_slice(body));
     stream.write_all(&out).unwrap();
@@ -175,7 +175,7 @@ fn ask(to: SocketAddr, kind: wire::Kind, body: &[u8]) -> (wire::Header, Vec<u8>)
     }
 }
 
-/// What a refused start says: one line with an error number, and its exit code.
+/// Runs a start that must fail. Returns its error line and its exit code.
 fn refusal(arguments: &[&str]) -> (String, Option<i32>) {
     let Output { status, stderr, .. } = tercetd(arguments).output().unwrap();
     let text = String::from_utf8(stderr).unwrap();
@@ -185,7 +185,7 @@ fn refusal(arguments: &[&str]) -> (String, Option<i32>) {
 
 #[test]
 fn a_node_serves_refuses_a_second_owner_stops_in_order_and_starts_again_with_fewer_cores() {
-    let place = Place::new("single");
+    let place = TestDir::new("single");
     let dir = place.0.join("data");
     let [listen, http, other] = free();
     let mut node = Node::start(&dir, listen, http, &["--cores", "2", "--shards", "4"]);
@@ -225,7 +225,7 @@ fn a_node_serves_refuses_a_second_owner_stops_in_order_and_starts_again_with_few
 #[test]
 fn a_status_frame_is_answered_with_the_document_of_get_status() {
     use wire::message::{Status, StatusReply};
-    let place = Place::new("status");
+    let place = TestDir::new("status");
     let [listen, http] = free();
     let more = ["--cores", "2", "--shards", "4", "--wal", "direct"];
     let mut node = Node::start(&place.0.join("data"), listen, http, &more);
@@ -248,7 +248,7 @@ fn a_status_frame_is_answered_with_the_document_of_get_status() {
 
 #[test]
 fn three_nodes_become_one_cluster_and_a_killed_one_comes_back() {
-    let place = Place::new("three");
+    let place = TestDir::new("three");
     let listens: [SocketAddr; 3] = free();
     let https: [SocketAddr; 3] = free();
     let peers: Vec<_> = (1..).zip(&listens).map(|(id, at)| format!("{id}={at}")).collect();
@@ -258,7 +258,7 @@ fn three_nodes_become_one_cluster_and_a_killed_one_comes_back() {
         let more = ["--node", &id, "--peers", &peers, "--cores", "1", "--shards", "3"];
         Node::start(&place.0.join(&id), listens[at], https[at], &more)
     };
-    // As an ordered StatefulSet starts them: the next once this one lives.
+    // Start the nodes as an ordered StatefulSet does: the others only after the first is live.
     let mut nodes = vec![start(0)];
     nodes[0].wait_for("/livez");
     nodes[0].wait_unready(&format!("waiting for node 2 at {}, node 3", listens[1]));
@@ -289,8 +289,8 @@ fn three_nodes_become_one_cluster_and_a_killed_one_comes_back() {
 }
 
 #[test]
-fn a_start_that_can_not_be_is_refused_in_one_line() {
-    let place = Place::new("refused");
+fn an_invalid_start_is_refused_in_one_line() {
+    let place = TestDir::new("refused");
     let file = place.0.join("file");
     std::fs::write(&file, "unknown-key = 1\n").unwrap();
     let held = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -323,7 +323,7 @@ fn start_limited(limit: &str, data_dir: &Path, listen: SocketAddr, http: SocketA
 
 #[test]
 fn a_node_that_may_open_few_files_refuses_clients_and_not_its_own_work() {
-    let place = Place::new("files");
+    let place = TestDir::new("files");
     let [listen, http] = free();
     let dir = place.0.join("data");
     let mut node = Node::spawn(start_limited("-n 400", &dir, listen, http), &dir, http);
@@ -335,7 +335,7 @@ fn a_node_that_may_open_few_files_refuses_clients_and_not_its_own_work() {
     let mut refused = 0;
     for _ in 0..500 {
         let mut stream = TcpStream::connect_timeout(&listen, Duration::from_secs(2)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(&hello).unwrap();
         let mut answer = [0; wire::HEADER_BYTES];
         stream.read_exact(&mut answer).unwrap();
@@ -353,7 +353,7 @@ fn a_node_that_may_open_few_files_refuses_clients_and_not_its_own_work() {
 
 #[test]
 fn a_node_that_may_open_hardly_any_files_says_so_and_does_not_start() {
-    let place = Place::new("no-files");
+    let place = TestDir::new("no-files");
     let [listen, http] = free();
     let mut command = start_limited("-n 140", &place.0.join("data"), listen, http);
     let Output { status, stderr, .. } = command.stdout(Stdio::piped()).output().unwrap();
@@ -365,7 +365,7 @@ fn a_node_that_may_open_hardly_any_files_says_so_and_does_not_start() {
 
 #[test]
 fn with_little_locked_memory_auto_serves_on_epoll_and_uring_is_refused() {
-    let place = Place::new("memlock");
+    let place = TestDir::new("memlock");
     let [listen, http] = free();
     let dir = place.0.join("data");
     let start = |io| {

@@ -25,11 +25,12 @@ pub fn claims_peer(hello: &[u8]) -> bool {
 /// The identity that the other side's certificate proves.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Remote {
-    /// None: it sent no certificate, or the handshake is not complete. A client sees every server so.
+    /// No identity: the other side sent no certificate, or the handshake is not complete. To a client, every server is
+    /// `Unknown`.
     Unknown,
-    /// The node with this id, by a node CA.
+    /// The node with this id, certified by a node CA.
     Node(u32),
-    /// A client, by a client CA.
+    /// A client, certified by a client CA.
     Client {
         /// The certificate's common name.
         name: String,
@@ -227,7 +228,7 @@ impl Session {
         }
     }
 
-    /// Whether the handshake has not completed. That stays so if it failed.
+    /// True until the handshake succeeds. It stays true after a failed handshake.
     pub fn is_handshaking(&self) -> bool {
         !self.is_established
     }

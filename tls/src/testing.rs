@@ -2,7 +2,7 @@
 
 use crate::digest::{Fingerprint, hex, random};
 use crate::issue::authority::{Authority, DAY_MS, parameters, unix_ms};
-use crate::node::CERTIFICATE_LIFE_MS;
+use crate::node::CERTIFICATE_LIFETIME_MS;
 use crate::{Connector, Error, NodeSecret, Security, Session, Settings, Trust, pem};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
@@ -57,7 +57,7 @@ impl Cluster {
 
     /// The security of a node whose certificate expired a day ago, until it is reloaded.
     pub fn expired_node(&self, node: u32) -> Arc<Security> {
-        let then = unix_ms() - CERTIFICATE_LIFE_MS - DAY_MS;
+        let then = unix_ms() - CERTIFICATE_LIFETIME_MS - DAY_MS;
         Arc::new(Security::load_at(self.settings(true), node, then).expect("the secret is valid"))
     }
 
@@ -95,9 +95,9 @@ impl Ca {
         self.0.fingerprint()
     }
 
-    /// A certificate and its key in PEM, which expires in `life_s` seconds. With a negative life it has expired.
-    pub fn issue(&self, common_name: &str, hosts: &[&str], life_s: i64) -> (Vec<u8>, Vec<u8>) {
-        let expires_ms = unix_ms().saturating_add_signed(life_s * 1000);
+    /// A certificate and its key in PEM, which expires in `lifetime_s` seconds. With a negative life it has expired.
+    pub fn issue(&self, common_name: &str, hosts: &[&str], lifetime_s: i64) -> (Vec<u8>, Vec<u8>) {
+        let expires_ms = unix_ms().saturating_add_signed(lifetime_s * 1000);
         let params = parameters(common_name, unix_ms().min(expires_ms), expires_ms);
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let (certificate, key) = self.0.issue(params, &hosts).expect("the names are valid");

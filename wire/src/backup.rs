@@ -140,7 +140,7 @@ pub fn version_of_snapshot(front: &[u8]) -> u32 {
         let members = u64::from(count & (u32::MAX >> 1)) * 24 + u64::from(count >> 31) * 8;
         from.take(usize::try_from(members).ok()?).ok()?;
         match (&from.array().ok()?, from.u32().ok()?) {
-            // It was written before there were levels.
+            // This snapshot format predates feature levels.
             (b"TCMM", 2) => Some(1),
             (b"TCMM", 3) => from.u32().ok(),
             _ => None,

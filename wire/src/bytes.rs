@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_put_is_taken_and_not_a_byte_more() {
+    fn a_reader_returns_exactly_what_was_appended() {
         let mut bytes = Vec::new();
         bytes.put_u8(1);
         bytes.put_u16(2);
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_somewhere_stands_there() {
+    fn integers_round_trip_at_fixed_offsets() {
         let mut bytes = [0; 16];
         put_u16_at(&mut bytes, 1, 0x0201);
         put_u32_at(&mut bytes, 3, 0x0605_0403);

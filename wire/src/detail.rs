@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_circle_too_long_for_a_detail_names_its_first_members_and_says_how_many_there_are() {
+    fn a_cycle_too_long_for_a_detail_keeps_its_first_members_and_its_length() {
         let name = [b'x'; 200];
         let detail = Detail::cycle(vec![member(&name); 5]);
         let Detail::Circle { length: 5, members } = &detail else { panic!("{detail:?}") };

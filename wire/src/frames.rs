@@ -36,7 +36,7 @@ pub struct Frame<'a> {
 /// assert_eq!(Heartbeat::decode(frame.body).unwrap().session, [1; 16]);
 /// assert_eq!(frame.used, stream.len());
 /// ```
-// Within its caller a header is read where it is needed, and not copied there.
+// Inlining lets the caller read the header's fields in place, instead of copying the header.
 #[inline(always)]
 pub fn split(bytes: &[u8], frame_bytes_max: usize) -> Result<Option<Frame<'_>>, WireError> {
     let Some(head) = bytes.first_chunk::<HEADER_BYTES>() else {

@@ -40,9 +40,10 @@ impl Layout {
             .then_some(Layout { base, split })
     }
 
-    /// The layout of a cluster that began with `birth` shards and has `count` now. `None` if there is no such layout.
-    pub fn with_count(birth: u32, count: u32) -> Option<Layout> {
-        let base = birth << count.checked_div(birth)?.checked_ilog2()?;
+    /// The layout of a cluster that began with `initial_shards` and has `count` shards now. `None` if there is no such
+    /// layout.
+    pub fn with_count(initial_shards: u32, count: u32) -> Option<Layout> {
+        let base = initial_shards << count.checked_div(initial_shards)?.checked_ilog2()?;
         Layout::new(base, count - base)
     }
 
@@ -90,10 +91,11 @@ impl Layout {
         if shard < self.split { remainder(hash, 2 * self.base) } else { shard }
     }
 
-    /// Whether `shard` has the names with this hash, or had them in an earlier layout of a cluster that began with `birth` shards.
-    pub fn descends(self, birth: u32, hash: u64, shard: u32) -> bool {
+    /// True if `shard` has the names with this hash, or had them in an earlier layout of a cluster that began with
+    /// `initial_shards`.
+    pub fn descends(self, initial_shards: u32, hash: u64, shard: u32) -> bool {
         let last = self.range(self.shard_of_hash(hash)).modulus;
-        let moduli = core::iter::successors(Some(birth), |modulus| modulus.checked_mul(2));
+        let moduli = core::iter::successors(Some(initial_shards), |modulus| modulus.checked_mul(2));
         moduli.take_while(|modulus| *modulus <= last).any(|it| remainder(hash, it) == shard)
     }
 
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_and_the_birth_count_give_the_layout_and_the_earlier_shards_of_a_name() {
+    fn the_current_and_initial_counts_give_the_layout_and_the_earlier_shards_of_a_name() {
         let mut layout = Layout::even(3);
         for count in 3..30 {
             assert_eq!(Layout::with_count(3, count), Some(layout));

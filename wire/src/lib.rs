@@ -46,7 +46,6 @@ pub mod layout;
 pub mod limits;
 pub mod locks;
 pub mod message;
-pub mod mutant;
 pub mod name;
 pub mod peer;
 pub mod queues;

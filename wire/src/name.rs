@@ -49,9 +49,9 @@ pub fn is_valid(name: &[u8]) -> bool {
 /// Returns the position of the first `{`. Most names have none, so a fast path checks 8 bytes at a time.
 #[inline]
 fn first_brace(name: &[u8]) -> Option<usize> {
-    // Without an early end the eight comparisons become one.
+    // `fold` has no early exit, so the compiler merges the eight comparisons into one.
     let is_plain = |word: &[u8; 8]| word.iter().fold(true, |plain, b| plain & (*b != b'{'));
-    // The last eight bytes cover what whole words leave over.
+    // The last eight bytes cover the remainder after the whole 8-byte chunks.
     if name.last_chunk().is_some_and(is_plain) && name.as_chunks().0.iter().all(is_plain) {
         return None;
     }

@@ -358,7 +358,8 @@ messages! { PEERS:
         pressure: u8 = 2,
     }
 
-    /// The question of a frozen parent's leader to its child's leader. It is answered with [`SplitLive`] once that is true.
+    /// Asks a child's leader, from its frozen parent's leader, whether the child has committed its half of the split.
+    /// Answered with [`SplitLive`] once it has.
     0x155 SplitAsk {
         /// The parent's group.
         parent: u32 = 1,

@@ -120,7 +120,7 @@ macro_rules! numbers {
                     }
                     Bound::Unbounded => $ty::MAX,
                 };
-                // No type of these is wider: what is drawn fits.
+                // The casts are lossless: no type here is wider than `u64`, and the result is within the range.
                 self.within(first as u64, last as u64) as $ty
             }
         )*}
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stream_is_the_papers() {
+    fn the_stream_matches_the_splitmix64_reference() {
         // The first numbers of seed 1234567, as other implementations have them.
         let mut random = Random::new(1_234_567);
         let first = [random.draw(), random.draw(), random.draw()];

@@ -1,11 +1,11 @@
-//! A backup's file, written and read: every byte counts, and no bytes panic.
+//! Tests of the backup format: it round-trips, any corruption is detected, and no input causes a panic.
 
 use proptest::prelude::*;
 use wire::backup::{BackupError, HEAD_BYTES, Head, Parser, Part, Section, VERSION, Writer};
 
 const HEAD: Head = Head { cluster: [7; 16], shards: 2, cache_bytes_max: 64 << 20, taken_us: 99 };
 
-/// What a group's snapshot is in these tests: one of them is empty.
+/// A test snapshot for a group. Group 0's is empty.
 fn snapshot(group: u32) -> Vec<u8> {
     (0..group * 100).map(|n| (n * 7 + group) as u8).collect()
 }
@@ -30,7 +30,7 @@ fn file() -> Vec<u8> {
     out
 }
 
-/// What is in a file, fed in pieces of this size: the head, and each group with its snapshot.
+/// The parsed content of a backup: its header, and each section with its snapshot.
 type Content = (Option<Head>, Vec<(Section, Vec<u8>)>);
 
 fn read(file: &[u8], piece: usize) -> Result<Content, BackupError> {

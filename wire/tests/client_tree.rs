@@ -1,10 +1,10 @@
-//! rkyv's format features are global to a build. So a program that links `client` must not get rkyv
-//! by it: its own archives would change.
+//! Checks that `client` does not depend on rkyv. rkyv's format features apply to a whole build, so ours would change
+//! the format of an application's own archives.
 
 use std::path::Path;
 use std::process::Command;
 
-/// The crates that linking `package` brings, by cargo itself.
+/// The output of `cargo tree` for `package`.
 fn tree(package: &str) -> String {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let out = Command::new(env!("CARGO"))
@@ -23,6 +23,6 @@ fn linking_the_client_brings_no_rkyv() {
     let client = tree("client");
     assert!(client.starts_with("client v"), "{client}");
     assert!(!names(&client), "{client}");
-    // The test can see it where it is.
+    // As a control, the same check finds rkyv in `engine`.
     assert!(names(&tree("engine")));
 }

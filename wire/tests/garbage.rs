@@ -1,5 +1,5 @@
-//! Bytes from outside: arbitrary, truncated, flipped, oversized. Nothing panics, nothing wrong
-//! passes for right.
+//! Tests with untrusted input: arbitrary, truncated, bit-flipped and oversized. None may cause a panic or be wrongly
+//! accepted.
 
 use crate::common::{Example, Fields, Value, call, examples, lay_out, read};
 use proptest::prelude::*;
@@ -22,7 +22,7 @@ fn a_frame() -> Vec<u8> {
     bytes
 }
 
-/// Makes length and checksum of a tampered frame right again.
+/// Recomputes the length and checksum of a modified frame.
 fn seal(frame: &mut [u8]) {
     wire::finish(frame, 0);
 }
@@ -62,7 +62,7 @@ fn any_message() -> impl Strategy<Value = (usize, Fields)> {
     )
 }
 
-/// Reads `body` in every way. What the server's way accepts, the client's way reads alike.
+/// Runs every decoder on `body`. If the server's `view` accepts it, the client's `decode` must give the same fields.
 fn read_every_way(example: &Example, body: &[u8]) {
     let decoded = read(example.message.decode, body);
     #[cfg(feature = "archive")]
@@ -187,11 +187,11 @@ fn every_flipped_bit_of_a_frame_is_noticed() {
     for bit in 0..frame.len() * 8 {
         let mut bytes = frame.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        // A longer length asks for more bytes: give it some, as a stream would.
+        // A flip may increase the length field, so supply more bytes, as a stream would.
         bytes.extend_from_slice(&[0; 16]);
         let got = split(&bytes, FRAME_BYTES_MAX);
         assert!(!matches!(got, Ok(Some(_))), "bit {bit} was flipped and the frame accepted");
-        // Only a longer length may wait for more; whatever else is wrong is said at once.
+        // Only a flip in the length field may make the splitter wait. Any other is reported at once.
         assert!(got.is_err() || (64..96).contains(&bit), "bit {bit}: {got:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! What stands on the wire, held from outside: one program.
+//! The integration tests of the wire format, built as one binary.
 #![allow(clippy::unwrap_used, reason = "in a test a panic is the finding")]
 
 mod backup;
@@ -7,4 +7,4 @@ mod common;
 mod garbage;
 mod protocol_doc;
 mod vectors;
-mod vetting;
+mod validation;

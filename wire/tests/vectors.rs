@@ -10,7 +10,7 @@ use wire::message::{FACTS, Request};
 use wire::topology::{self, Node, Placement};
 use wire::{Code, Detail, Header, catalog};
 
-/// What `vectors.txt` must say.
+/// The expected content of `vectors.txt`.
 fn vectors() -> String {
     let mut out = String::from(
         "# Golden vectors. One line each; hex is lower case; quoted values are bytes in hex.\n",
@@ -229,7 +229,7 @@ fn no_two_messages_share_a_kind_or_a_name() {
 }
 
 #[test]
-fn kinds_say_who_speaks() {
+fn requests_replies_and_peer_messages_have_separate_kind_ranges() {
     let requests: BTreeSet<u16> = FACTS.iter().map(|facts| facts.kind().0).collect();
     let answers: BTreeSet<u16> = FACTS.iter().map(|facts| facts.answer.0).collect();
     for message in catalog::all() {

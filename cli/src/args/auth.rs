@@ -1,6 +1,6 @@
 //! Arguments of `tercet auth`.
 
-use super::duration;
+use super::parse_duration;
 use clap::{Args as Group, Subcommand};
 use std::ffi::OsString;
 use std::time::Duration;
@@ -192,7 +192,7 @@ fn permissions(text: &str) -> Result<Permissions, String> {
 }
 
 fn lifetime(text: &str) -> Result<Duration, String> {
-    match duration(text)? {
+    match parse_duration(text)? {
         time if time < Duration::from_secs(1) => {
             Err(String::from("the minimum is 1s. Omit --expires for a token that never expires"))
         }

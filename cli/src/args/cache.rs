@@ -1,15 +1,15 @@
 //! Arguments of `tercet cache`.
 
-use super::duration;
+use super::parse_duration;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args as Group, Subcommand, value_parser};
-use client::lines::Position;
-use client::namespaces::{Eviction, OnFull, Sharing};
+use client::cache::Position;
+use client::namespaces::{Eviction, NearCacheMode, OnFull};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Names of the [`Sharing`] values, indexed by number.
+/// Names of the [`NearCacheMode`] values, indexed by number.
 pub const SHARINGS: [&str; 3] = ["write-through", "write-back", "none"];
 /// Names of the [`Eviction`] values, indexed by number, followed by the name for no eviction.
 pub const EVICTIONS: [&str; 3] = ["s3fifo", "lru", "never"];
@@ -33,7 +33,7 @@ pub enum Cache {
         min_version: Option<u64>,
         /// Maximum staleness to accept; the leader still serves the read, because a new client
         /// cannot know a replica's lag
-        #[arg(long, value_parser = duration, conflicts_with = "min_version")]
+        #[arg(long, value_parser = parse_duration, conflicts_with = "min_version")]
         max_age: Option<Duration>,
     },
     /// Set the value of a key and print its new version
@@ -46,7 +46,7 @@ pub enum Cache {
         /// Value to store, or `-` to read it from standard input
         value: OsString,
         /// Time to live, up to 30d; defaults to the namespace's TTL, or to no expiry
-        #[arg(long, value_parser = duration)]
+        #[arg(long, value_parser = parse_duration)]
         ttl: Option<Duration>,
         /// Apply the change only if the key has this version
         #[arg(long, value_name = "VERSION", conflicts_with = "if_absent")]
@@ -80,7 +80,7 @@ pub enum Cache {
         /// Cache key
         key: OsString,
         /// New time to live, counted from now, up to 30d; if omitted, the key does not expire
-        #[arg(long, value_parser = duration)]
+        #[arg(long, value_parser = parse_duration)]
         ttl: Option<Duration>,
     },
     /// Increment a counter and print its new value
@@ -97,7 +97,7 @@ pub enum Cache {
         by: i64,
         /// Time to live if the key is created, up to 30d; defaults to the namespace's TTL, or to no
         /// expiry
-        #[arg(long, value_parser = duration)]
+        #[arg(long, value_parser = parse_duration)]
         ttl: Option<Duration>,
     },
     /// Show cache usage, hit rates and near-cache statistics for each shard
@@ -206,8 +206,8 @@ pub enum Namespace {
 pub struct PolicyChange {
     /// Near-cache mode: write-through caches reads, write-back also buffers writes, and none
     /// disables near caching
-    #[arg(long, value_parser = aliased_choice(&SHARINGS, &[("uncopied", "none")], Sharing::from_number))]
-    pub sharing: Option<Sharing>,
+    #[arg(long, value_parser = aliased_choice(&SHARINGS, &[("uncopied", "none")], NearCacheMode::from_number))]
+    pub sharing: Option<NearCacheMode>,
     /// Default time to live for keys written without one; 0 means no expiry
     #[arg(long, value_parser = millis)]
     pub ttl: Option<u32>,
@@ -228,7 +228,7 @@ pub struct PolicyChange {
 #[derive(Group, Debug)]
 pub struct Rounds {
     /// Interval between reports
-    #[arg(long, default_value = "1s", value_parser = duration)]
+    #[arg(long, default_value = "1s", value_parser = parse_duration)]
     pub every: Duration,
     /// Exit after N reports instead of running until interrupted
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
@@ -277,7 +277,7 @@ pub fn aliased_choice<T: Clone + Send + Sync + 'static>(
 }
 
 pub fn millis(text: &str) -> Result<u32, String> {
-    let millis = duration(text)?.as_micros().div_ceil(1000);
+    let millis = parse_duration(text)?.as_micros().div_ceil(1000);
     u32::try_from(millis).map_err(|_| format!("{text:?} is too long"))
 }
 

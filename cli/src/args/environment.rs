@@ -34,7 +34,7 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
         .mut_subcommands(without_empty_variables)
 }
 
-/// A warning if `--grace` is given and cannot be granted. Its default is cut without one.
+/// Returns a warning if an explicit `--grace` exceeds its limit. The default is capped silently.
 fn cut_grace(command: &Command, matches: &ArgMatches) -> Option<String> {
     let Command::Lock(Lock::Run { grace, ttl, .. }) = command else { return None };
     let source = matches.subcommand()?.1.subcommand()?.1.value_source("grace");

@@ -1,7 +1,7 @@
 //! The arguments of `tercet cluster config` and `tercet cluster split`.
 
 use clap::{Args as Group, Subcommand, ValueEnum};
-use client::words::duration;
+use client::text::parse_duration;
 use std::time::Duration;
 
 #[derive(Subcommand, Debug)]
@@ -72,6 +72,6 @@ pub struct Split {
     #[arg(long)]
     pub no_wait: bool,
     /// Maximum time to wait for the split and the moves after it
-    #[arg(long, default_value = "1h", value_parser = duration)]
+    #[arg(long, default_value = "1h", value_parser = parse_duration)]
     pub timeout: Duration,
 }

@@ -17,7 +17,7 @@ pub use servers::Source;
 pub use top::Top;
 
 use clap::{Args as Group, Parser, Subcommand, ValueEnum};
-use client::words::duration;
+use client::text::parse_duration;
 use client::{Client, Config, ConnectionString, Transport};
 use std::ffi::OsString;
 use std::num::NonZeroUsize;
@@ -75,7 +75,7 @@ pub struct Common {
     #[arg(long, global = true)]
     pub json: bool,
     /// Timeout for each lock, queue or cache request, in addition to any --wait time
-    #[arg(long, global = true, env = "TERCET_DEADLINE", default_value = "5s", value_parser = duration)]
+    #[arg(long, global = true, env = "TERCET_DEADLINE", default_value = "5s", value_parser = parse_duration)]
     pub deadline: Duration,
     /// The origin of `--servers`.
     #[arg(skip)]
@@ -215,10 +215,10 @@ pub enum Lock {
         /// Lock name
         name: OsString,
         /// Time until the lock expires, from 1s to 10m
-        #[arg(long, default_value = "60s", value_parser = duration)]
+        #[arg(long, default_value = "60s", value_parser = parse_duration)]
         ttl: Duration,
         /// Maximum time to wait for the lock, up to 10m; 0 tries once
-        #[arg(long, default_value = "0", value_parser = duration)]
+        #[arg(long, default_value = "0", value_parser = parse_duration)]
         wait: Duration,
         /// Acquire the lock in shared mode instead of exclusive mode
         #[arg(long)]
@@ -266,19 +266,19 @@ pub enum Lock {
         /// Lock name
         name: OsString,
         /// Maximum time to wait for the lock; 0 tries once
-        #[arg(long, default_value = "10m", value_parser = duration)]
+        #[arg(long, default_value = "10m", value_parser = parse_duration)]
         wait: Duration,
         /// Acquire the lock in shared mode instead of exclusive mode
         #[arg(long)]
         shared: bool,
         /// Session TTL: the time until the lock expires if this process dies, from 1s to 10m
-        #[arg(long, default_value = "10s", value_parser = duration)]
+        #[arg(long, default_value = "10s", value_parser = parse_duration)]
         ttl: Duration,
         /// Time between SIGTERM and SIGKILL, capped at one third of --ttl
-        #[arg(long, default_value = "5s", value_parser = duration)]
+        #[arg(long, default_value = "5s", value_parser = parse_duration)]
         grace: Duration,
         /// Time allowed for processes that outlive the command; the lock stays held meanwhile
-        #[arg(long, default_value = "10s", value_parser = duration)]
+        #[arg(long, default_value = "10s", value_parser = parse_duration)]
         linger: Duration,
         /// Note about this holder, visible to all clients in `tercet lock show`; defaults to the
         /// command's file name
@@ -291,7 +291,7 @@ pub enum Lock {
         /// Minimum hold time, up to 30d: the lock stays unavailable for this long even if the
         /// command exits earlier
         #[arg(long, alias = "at-least", value_name = "TIME", conflicts_with = "shared")]
-        #[arg(default_value = "0", value_parser = duration)]
+        #[arg(default_value = "0", value_parser = parse_duration)]
         min_hold: Duration,
         /// Action to take when the lock is lost
         #[arg(long, value_enum, default_value_t = OnLost::Term)]
@@ -492,7 +492,7 @@ pub enum Cluster {
         #[arg(long)]
         no_wait: bool,
         /// Maximum time to wait for replicas to move
-        #[arg(long, default_value = "10m", value_parser = duration)]
+        #[arg(long, default_value = "10m", value_parser = parse_duration)]
         timeout: Duration,
     },
     /// Change a node's address and wait until the cluster reaches it there
@@ -509,7 +509,7 @@ pub enum Cluster {
         #[arg(value_name = "HOST:PORT", value_parser = address)]
         address: String,
         /// Maximum time to wait for the leaders of its shards to reach it
-        #[arg(long, default_value = "2m", value_parser = duration)]
+        #[arg(long, default_value = "2m", value_parser = parse_duration)]
         timeout: Duration,
     },
     /// Move all replicas off a node, then remove it from the cluster
@@ -527,7 +527,7 @@ pub enum Cluster {
         #[arg(long)]
         no_wait: bool,
         /// Maximum time to wait for replicas to move
-        #[arg(long, default_value = "10m", value_parser = duration)]
+        #[arg(long, default_value = "10m", value_parser = parse_duration)]
         timeout: Duration,
     },
     /// Replace a node with a new node, or rebuild a node that lost its data directory
@@ -546,7 +546,7 @@ pub enum Cluster {
         #[arg(value_name = "HOST:PORT", value_parser = address)]
         address: String,
         /// Maximum time to wait for each phase: adding the new node, and draining the old one
-        #[arg(long, default_value = "10m", value_parser = duration)]
+        #[arg(long, default_value = "10m", value_parser = parse_duration)]
         timeout: Duration,
     },
     /// Back up a running cluster to a file
@@ -582,7 +582,7 @@ pub enum Cluster {
         #[arg(long, requires = "keep", value_parser = period)]
         every: Option<Duration>,
         /// Abort the backup if a shard sends no data for this long
-        #[arg(long, default_value = "2m", value_parser = duration)]
+        #[arg(long, default_value = "2m", value_parser = parse_duration)]
         timeout: Duration,
     },
     /// Transfer a shard's leadership to another replica
@@ -626,7 +626,7 @@ pub fn grace_max(ttl: Duration) -> Duration {
 /// Parses a repeat interval, from 1 second to 366 days.
 fn period(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_secs(1)..=Duration::from_secs(366 * 86_400);
-    let period = Some(duration(text)?).filter(|period| allowed.contains(period));
+    let period = Some(parse_duration(text)?).filter(|period| allowed.contains(period));
     period.ok_or_else(|| format!("{text:?} is not between 1s and 366d"))
 }
 
@@ -673,11 +673,11 @@ mod tests {
 
     #[test]
     fn durations_have_a_unit_or_are_seconds() {
-        assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
-        assert_eq!(duration("1.5"), Ok(Duration::from_millis(1500)));
-        assert_eq!(duration("2h"), Ok(Duration::from_secs(7200)));
+        assert_eq!(parse_duration("250ms"), Ok(Duration::from_millis(250)));
+        assert_eq!(parse_duration("1.5"), Ok(Duration::from_millis(1500)));
+        assert_eq!(parse_duration("2h"), Ok(Duration::from_secs(7200)));
         for wrong in ["", "s", "-1s", "1h30", "1w", "1e9d", "nan"] {
-            assert!(duration(wrong).is_err(), "{wrong}");
+            assert!(parse_duration(wrong).is_err(), "{wrong}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! Arguments of the `tercet queue` commands that handle individual messages.
 
 use super::cache::choice;
-use super::duration;
+use super::parse_duration;
 use super::topic::{Change, Inspect, Manage, Schedule};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args as Group, Subcommand};
@@ -43,10 +43,10 @@ pub enum Queue {
         /// Queue or topic name
         name: OsString,
         /// Maximum time to wait for a message, up to 10m; 0 tries once
-        #[arg(long, default_value = "0", value_parser = duration)]
+        #[arg(long, default_value = "0", value_parser = parse_duration)]
         wait: Duration,
         /// Visibility timeout, up to 595s without --ack and 12h with it
-        #[arg(long, default_value = "30s", value_parser = duration)]
+        #[arg(long, default_value = "30s", value_parser = parse_duration)]
         visibility: Duration,
         /// Acknowledge the message after printing it
         #[arg(long)]
@@ -78,7 +78,7 @@ pub enum Queue {
         #[arg(long)]
         delivery: u32,
         /// Delay before the message can be redelivered
-        #[arg(long, default_value = "0", value_parser = duration)]
+        #[arg(long, default_value = "0", value_parser = parse_duration)]
         delay: Duration,
     },
     /// Run a command for each message; ack if it exits with 0, otherwise nack with the policy's
@@ -114,13 +114,13 @@ pub struct Extras {
     #[arg(long)]
     pub topic: bool,
     /// Delay before the message can be delivered, up to 30d
-    #[arg(long, value_parser = duration)]
+    #[arg(long, value_parser = parse_duration)]
     pub delay: Option<Duration>,
     /// Earliest delivery time, as a Unix timestamp in seconds
     #[arg(long, value_name = "SECONDS")]
     pub not_before: Option<u32>,
     /// Time to live, counted from the end of the delay; defaults to the policy's TTL
-    #[arg(long, value_parser = duration)]
+    #[arg(long, value_parser = parse_duration)]
     pub ttl: Option<Duration>,
     /// Message header; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = header)]
@@ -152,13 +152,13 @@ pub struct Work {
     /// Queue or topic name
     pub name: OsString,
     /// Visibility timeout, extended automatically while the command runs
-    #[arg(long, default_value = "30s", value_parser = duration)]
+    #[arg(long, default_value = "30s", value_parser = parse_duration)]
     pub visibility: Duration,
     /// Exit after this many messages
     #[arg(long)]
     pub count: Option<u64>,
     /// Exit when no message has arrived for this long
-    #[arg(long, value_parser = duration)]
+    #[arg(long, value_parser = parse_duration)]
     pub idle: Option<Duration>,
     /// Run as an overflow consumer, which receives messages only when no other consumer is waiting
     #[arg(long)]

@@ -1,15 +1,17 @@
 //! Arguments of the `tercet queue` commands that inspect and manage topics.
 
 use super::cache::{aliased_choice, bytes, choice, millis};
-use super::duration;
+use super::parse_duration;
 use clap::builder::TypedValueParser;
 use clap::{Args as Group, Subcommand};
-use client::topic::{MessageId, Missed, OnFailure, Policy, Selection, Side, Stage, WhenFull};
+use client::topic::{
+    MessageId, MessageState, Missed, OnFailure, Policy, Selection, SubQueue, WhenFull,
+};
 use std::ffi::OsString;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-/// Names of the [`Side`] values, indexed by number.
+/// Names of the [`SubQueue`] values, indexed by number.
 pub const SUB_QUEUES: [&str; 3] = ["live", "dead-letter", "retained"];
 
 #[derive(Subcommand, Debug)]
@@ -96,7 +98,7 @@ pub enum Inspect {
         /// Queue or topic name
         name: OsString,
         /// Also measure rates over this interval
-        #[arg(long, value_parser = duration)]
+        #[arg(long, value_parser = parse_duration)]
         over: Option<Duration>,
     },
     /// Show messages without consuming them
@@ -108,7 +110,7 @@ pub enum Inspect {
         filter: Filter,
         /// Sub-queue: live messages, dead letters, or acknowledged messages retained for replay
         #[arg(long, alias = "side", default_value = "live", value_parser = sub_queue())]
-        sub_queue: Side,
+        sub_queue: SubQueue,
         /// Maximum number of messages to show
         #[arg(long, default_value_t = 20)]
         count: u32,
@@ -134,7 +136,7 @@ pub enum Inspect {
         #[arg(long)]
         reader: Option<String>,
         /// Show only messages acknowledged within this duration before now
-        #[arg(long, value_parser = duration)]
+        #[arg(long, value_parser = parse_duration)]
         since: Option<Duration>,
         /// Start reading this ID's partition at this ID; may be repeated
         #[arg(long, value_name = "ID")]
@@ -191,7 +193,7 @@ pub enum Change {
         filter: Filter,
         /// Sub-queue: live messages, dead letters, or acknowledged messages retained for replay
         #[arg(long, alias = "side", default_value = "live", value_parser = sub_queue())]
-        sub_queue: Side,
+        sub_queue: SubQueue,
     },
     /// Delete selected messages that are not in flight; the exit status is 3 if none match
     #[command(after_help = "Example:\n  tercet queue cancel mail --tag reminder-42")]
@@ -210,7 +212,7 @@ pub enum Change {
         #[command(flatten)]
         filter: Filter,
         /// New delay, counted from now
-        #[arg(long, required_unless_present = "priority", value_parser = duration)]
+        #[arg(long, required_unless_present = "priority", value_parser = parse_duration)]
         delay: Option<Duration>,
         /// Priority, from 0 (delivered first) to 255 (delivered last)
         #[arg(long)]
@@ -231,7 +233,7 @@ pub enum Schedule {
         /// Message payload, up to 4 KiB, or `-` to read it from standard input
         payload: OsString,
         /// Push at every multiple of this interval since the Unix epoch
-        #[arg(long, required_unless_present = "cron", conflicts_with = "cron", value_parser = duration)]
+        #[arg(long, required_unless_present = "cron", conflicts_with = "cron", value_parser = parse_duration)]
         every: Option<Duration>,
         /// Cron expression (minute, hour, day, month, day of week), or @hourly, @daily, @weekly,
         /// @monthly or @yearly
@@ -277,8 +279,8 @@ pub struct Filter {
     #[arg(long)]
     tag: Option<String>,
     /// Select only messages in this state
-    #[arg(long, value_parser = choice(&["ready", "in-flight", "delayed"], Stage::from_number))]
-    state: Option<Stage>,
+    #[arg(long, value_parser = choice(&["ready", "in-flight", "delayed"], MessageState::from_number))]
+    state: Option<MessageState>,
 }
 
 #[derive(Group, PartialEq, Default, Debug)]
@@ -354,7 +356,7 @@ pub struct PolicyChange {
 
 impl Filter {
     /// The messages that this filter selects in a sub-queue.
-    pub fn of(self, side: Side) -> Selection {
+    pub fn of(self, side: SubQueue) -> Selection {
         let which = self.id.into_iter().fold(Selection::of(side), Selection::id);
         let which = self.group.into_iter().fold(which, Selection::group);
         let which = self.tag.into_iter().fold(which, Selection::tag);
@@ -392,8 +394,12 @@ impl PolicyChange {
     }
 }
 
-fn sub_queue() -> impl TypedValueParser<Value = Side> {
-    aliased_choice(&SUB_QUEUES, &[("dead", "dead-letter"), ("kept", "retained")], Side::from_number)
+fn sub_queue() -> impl TypedValueParser<Value = SubQueue> {
+    aliased_choice(
+        &SUB_QUEUES,
+        &[("dead", "dead-letter"), ("kept", "retained")],
+        SubQueue::from_number,
+    )
 }
 
 fn on_failure() -> impl TypedValueParser<Value = OnFailure> {
@@ -402,6 +408,6 @@ fn on_failure() -> impl TypedValueParser<Value = OnFailure> {
 }
 
 fn micros(text: &str) -> Result<u32, String> {
-    u32::try_from(duration(text)?.as_micros())
+    u32::try_from(parse_duration(text)?.as_micros())
         .map_err(|_| format!("{text:?} is too long; the maximum is about 71m"))
 }

@@ -61,7 +61,7 @@ fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: 
     let connection = connection.with_token(secret.clone()).reveal();
     document["token"] = json!(secret);
     document["connection_string"] = json!(connection);
-    if let Err(failure) = output.result(&document, &connection).and_then(|()| output.settle()) {
+    if let Err(failure) = output.result(&document, &connection).and_then(|()| output.sync()) {
         let id = token.hash.to_string();
         let rest = match revoke(common, &id) {
             Ok(_) => String::from("The token was revoked"),

@@ -9,21 +9,21 @@ use super::why::explain;
 use crate::Done;
 use crate::args::{Common, Rounds};
 use crate::output::{Failure, Output, exit};
-use client::{Cache, Error, Freshness, Line, NearCache};
+use client::{Cache, Entry, Error, Freshness, NearCache};
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use wire::text::Readable;
 
-/// By how much a line outlives its round.
-const OUTLIVES: Duration = Duration::from_secs(60);
-/// The client draws a replica for each read. So many reads meet each of three nine times in ten.
+/// The time by which a test key's TTL exceeds the interval between rounds.
+const TTL_MARGIN: Duration = Duration::from_secs(60);
+/// The client picks a random replica for each read. This many reads reach a given one of three with 90 % probability.
 const REPLICA_READS: usize = 6;
-/// For how long a replica that lags is asked again, and how often.
+/// The time limit and the interval for polling a lagging replica.
 const LAG_MAX: Duration = Duration::from_secs(1);
 const LAG_STEP: Duration = Duration::from_millis(1);
-/// Events of a line that are remembered.
+/// The length of each test key's history.
 const EVENTS_MAX: usize = 80;
 const NEAR_BYTES_MAX: usize = 4 << 20;
 
@@ -32,26 +32,28 @@ pub fn check(common: &Common, rounds: &Rounds, near_caches: u8, output: &Output)
     let near =
         (0..near_caches).map(|_| client.near_cache(NEAR_BYTES_MAX)).collect::<Result<_, _>>()?;
     let readers =
-        Readers { cache: client.cache(), near, ttl: rounds.every.saturating_add(OUTLIVES) };
+        Readers { cache: client.cache(), near, ttl: rounds.every.saturating_add(TTL_MARGIN) };
     let layout = client.layout();
-    let own = wire::lines::agent_number(client.session());
+    let own = wire::cache::near_cache_number(client.session());
     let mut judges: Vec<_> = (0..layout.count())
         .map(|shard| {
             let mut keys = (0_u64..).map(|number| format!("tercet-check/{own:016x}/{number}"));
             let key = keys.find(|key| layout.shard(key.as_bytes()) == shard);
-            Judge::new(key.expect("keys fall into all shards"))
+            KeyChecker::new(key.expect("keys fall into all shards"))
         })
         .collect();
     for number in rounds.each() {
         let mut round = Round { number, ..Round::default() };
-        for judge in &mut judges {
-            match readers.visit(judge, &mut round) {
-                Ok(()) => judge.was_checked = true,
-                Err(Stop::Stale(what)) => return accuse(&readers.cache, judge, what, output),
-                Err(Stop::Gone) => round.unchecked.push(format!("\"{}\" is gone", judge.key)),
+        for checker in &mut judges {
+            match readers.check_key(checker, &mut round) {
+                Ok(()) => checker.was_checked = true,
+                Err(Stop::Stale(what)) => {
+                    return report_stale_read(&readers.cache, checker, what, output);
+                }
+                Err(Stop::Gone) => round.unchecked.push(format!("\"{}\" is gone", checker.key)),
                 Err(Stop::Failed(error @ Error::Invalid { .. })) => return Err(error.into()),
                 Err(Stop::Failed(error)) => {
-                    judge.note(&error.to_string());
+                    checker.note(&error.to_string());
                     round.unchecked.push(error.to_string());
                 }
             }
@@ -59,13 +61,13 @@ pub fn check(common: &Common, rounds: &Rounds, near_caches: u8, output: &Output)
         round.print(output)?;
     }
     client.close();
-    match judges.iter().filter(|judge| !judge.was_checked).count() {
+    match judges.iter().filter(|checker| !checker.was_checked).count() {
         0 => Ok(ExitCode::SUCCESS),
         some => Err(Failure::Other(exit::UNAVAILABLE, format!("{some} shards were never checked"))),
     }
 }
 
-/// Why a line's round did not come to its end.
+/// The reason why the check of a key ended early.
 #[derive(PartialEq, Debug)]
 enum Stop {
     Stale(String),
@@ -86,23 +88,23 @@ struct Readers {
 }
 
 impl Readers {
-    /// Writes a line, and reads it in every way.
-    fn visit(&self, judge: &mut Judge, round: &mut Round) -> Result<(), Stop> {
-        let (key, value, begun) = (judge.key.clone(), round.number.to_string(), Instant::now());
+    /// Writes a test key, and reads it back through every read path.
+    fn check_key(&self, checker: &mut KeyChecker, round: &mut Round) -> Result<(), Stop> {
+        let (key, value, begun) = (checker.key.clone(), round.number.to_string(), Instant::now());
         round.copies += self.near.iter().filter_map(|near| near.copy(&key)).count();
         let version = self.cache.put(&key, value.clone()).ttl(self.ttl).wait()?;
         let written = Instant::now();
-        // All are asked before one is waited for: what is stale may be so for a moment only.
+        // Send all reads before awaiting any, because a value may be stale only briefly.
         let copies: Vec<_> = self.near.iter().map(|near| near.copy(&key)).collect();
         let ask = |at_least| {
             [(); REPLICA_READS].map(|()| self.cache.read([&key], Freshness::AtLeast(at_least)))
         };
         let (replicas, leader) = (ask(version), self.cache.get(&key));
-        judge.on_written(Line { version, value: value.into() });
+        checker.on_written(Entry { version, value: value.into() });
         round.write_max = round.write_max.max(written - begun);
-        let mut on_read = |who: &str, line| {
+        let mut on_read = |who: &str, entry| {
             round.reads += 1;
-            judge.on_read(who, line)
+            checker.on_read(who, entry)
         };
         let name = |near: &NearCache| format!("near cache {:016x}", near.agent());
         for (near, copy) in self.near.iter().zip(copies).filter(|(_, copy)| copy.is_some()) {
@@ -114,8 +116,11 @@ impl Readers {
         }
         while written.elapsed() < LAG_MAX {
             let lag = written.elapsed();
-            let lines = ask(1).into_iter().map(|it| it.wait()).collect::<Result<Vec<_>, _>>()?;
-            if lines.iter().flatten().all(|it| it.as_ref().is_some_and(|it| it.version >= version))
+            let entries = ask(1).into_iter().map(|it| it.wait()).collect::<Result<Vec<_>, _>>()?;
+            if entries
+                .iter()
+                .flatten()
+                .all(|it| it.as_ref().is_some_and(|it| it.version >= version))
             {
                 break;
             }
@@ -126,35 +131,35 @@ impl Readers {
     }
 }
 
-/// Knows what may be read of one line.
-struct Judge {
+/// Checks the reads of one test key against its last acknowledged write.
+struct KeyChecker {
     key: String,
     /// The last write that was acknowledged.
-    written: Option<Line>,
+    written: Option<Entry>,
     events: VecDeque<String>,
     begun: Instant,
     was_checked: bool,
 }
 
-impl Judge {
-    fn new(key: String) -> Judge {
+impl KeyChecker {
+    fn new(key: String) -> KeyChecker {
         let (events, begun) = (VecDeque::new(), Instant::now());
-        Judge { key, written: None, events, begun, was_checked: false }
+        KeyChecker { key, written: None, events, begun, was_checked: false }
     }
 
-    fn on_written(&mut self, line: Line) {
-        self.note(&format!("{} was acknowledged", shown(&line)));
-        self.written = Some(line);
+    fn on_written(&mut self, entry: Entry) {
+        self.note(&format!("{} was acknowledged", shown(&entry)));
+        self.written = Some(entry);
     }
 
-    /// A read came to its end that began after the last write.
-    fn on_read(&mut self, who: &str, line: Option<Line>) -> Result<(), Stop> {
-        let event = format!("{who} showed {}", line.as_ref().map_or("no entry".into(), shown));
+    /// Checks the result of a read that began after the last write.
+    fn on_read(&mut self, who: &str, entry: Option<Entry>) -> Result<(), Stop> {
+        let event = format!("{who} showed {}", entry.as_ref().map_or("no entry".into(), shown));
         self.note(&event);
-        let line = line.ok_or(Stop::Gone)?;
+        let entry = entry.ok_or(Stop::Gone)?;
         match &self.written {
-            // A higher version is of a write that got no answer, and came late.
-            Some(written) if line.version <= written.version && line != *written => {
+            // A higher version comes from an unacknowledged write that was applied late.
+            Some(written) if entry.version <= written.version && entry != *written => {
                 Err(Stop::Stale(format!("{event} after {} was acknowledged", shown(written))))
             }
             _ => Ok(()),
@@ -169,34 +174,34 @@ impl Judge {
     }
 }
 
-fn shown(line: &Line) -> String {
-    format!("version {} (\"{}\")", line.version, line.value.readable())
+fn shown(entry: &Entry) -> String {
+    format!("version {} (\"{}\")", entry.version, entry.value.readable())
 }
 
-/// Tells what happened to a line that was read stale, and how things stand with it.
-fn accuse(cache: &Cache, judge: &Judge, what: String, output: &Output) -> Done {
-    let Judge { key, events, .. } = judge;
+/// Prints the history and the coherence state of a key that had a stale read.
+fn report_stale_read(cache: &Cache, checker: &KeyChecker, what: String, output: &Output) -> Done {
+    let KeyChecker { key, events, .. } = checker;
     let (why, sentences) = match cache.show(key).wait() {
-        Ok(line) => explain(key.as_bytes(), &line),
+        Ok(entry) => explain(key.as_bytes(), &entry),
         Err(error) => (Value::Null, error.to_string()),
     };
     let document = json!({ "key": key, "stale": what, "events": events, "why": why });
     let text: String = events.iter().map(|event| format!("{event}\n")).collect();
-    // The exit status is to say "stale", whatever else goes wrong.
+    // The exit status must report the stale read even if printing fails.
     let _unprinted = output.result(&document, &(text + &sentences));
     Err(Failure::Other(exit::STALE, format!("stale read of key \"{key}\": {what}")))
 }
 
-/// What one round found, over all shards.
+/// The results of one round, over all shards.
 #[derive(Default)]
 struct Round {
     number: u64,
     reads: usize,
-    /// That the writes had to have dropped.
+    /// The number of cached entries that the writes had to invalidate.
     copies: usize,
     write_max: Duration,
     lag_max: Duration,
-    /// Why, for each such shard.
+    /// For each shard that was not checked, the reason.
     unchecked: Vec<String>,
 }
 
@@ -225,19 +230,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_judge_catches_a_planted_stale_read() {
-        let line = |version: u64| Line { version, value: version.to_string().into() };
-        let mut judge = Judge::new(String::from("k"));
+    fn the_checker_catches_a_planted_stale_read() {
+        let entry = |version: u64| Entry { version, value: version.to_string().into() };
+        let mut checker = KeyChecker::new(String::from("k"));
         for version in 1..=100 {
-            judge.on_written(line(version));
-            assert_eq!(judge.on_read("a", Some(line(version))), Ok(()));
+            checker.on_written(entry(version));
+            assert_eq!(checker.on_read("a", Some(entry(version))), Ok(()));
         }
-        assert_eq!(judge.on_read("a", Some(line(101))), Ok(()));
-        assert_eq!(judge.on_read("a", None), Err(Stop::Gone));
-        for planted in [Line { version: 100, ..line(99) }, line(99)] {
-            assert!(matches!(judge.on_read("b", Some(planted)), Err(Stop::Stale(_))));
+        assert_eq!(checker.on_read("a", Some(entry(101))), Ok(()));
+        assert_eq!(checker.on_read("a", None), Err(Stop::Gone));
+        for planted in [Entry { version: 100, ..entry(99) }, entry(99)] {
+            assert!(matches!(checker.on_read("b", Some(planted)), Err(Stop::Stale(_))));
         }
-        assert_eq!(judge.events.len(), EVENTS_MAX);
-        assert!(judge.events[EVENTS_MAX - 1].ends_with("b showed version 99 (\"99\")"));
+        assert_eq!(checker.events.len(), EVENTS_MAX);
+        assert!(checker.events[EVENTS_MAX - 1].ends_with("b showed version 99 (\"99\")"));
     }
 }

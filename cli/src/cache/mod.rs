@@ -9,8 +9,8 @@ mod why;
 use crate::Done;
 use crate::args::{Cache, Common};
 use crate::output::{Failure, Output, add_bytes, argument, exit, name};
-use client::lines::{Became, Change, Listed};
-use client::{Freshness, Line};
+use client::cache::{Change, ChangeKind, Listed};
+use client::{Entry, Freshness};
 use serde_json::{Map, json};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -78,7 +78,7 @@ pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
         Cache::Stats => stats::stats(common, output),
         Cache::Ls { prefix } => list(common, &prefix, output),
         Cache::Watch { prefix, from, position_file } => {
-            watch(common, (&prefix, watch::Resume { from, position_file }), output)
+            watch(common, &prefix, watch::Resume { from, position_file }, output)
         }
         Cache::Why { key } => why::why(common, &key, output),
         Cache::Namespace(command) => namespace::namespace(common, command, output),
@@ -87,29 +87,30 @@ pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
     }
 }
 
-/// Prints the version that a write gave a line.
+/// Prints a key's version after a write.
 fn written(key: &OsStr, version: u64, output: &Output) -> Done {
     let document = json!({ "key": name(key.as_bytes()), "version": version });
     output.result(&document, &version.to_string())?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Lists lines as their pages come.
+/// Lists entries, printing each page as it arrives.
 fn list(common: &Common, prefix: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
     let mut rest = Some(client.cache().list().prefix(prefix.as_bytes()));
     while let Some(list) = rest {
         let page = list.page().wait()?;
-        output.rows(page.lines.iter().map(|line| {
-            let left_ms = line.left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
+        output.rows(page.lines.iter().map(|entry| {
+            let left_ms =
+                entry.left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
             let document = json!({
-                "key": name(&line.key),
-                "version": line.version,
-                "value_bytes": line.value_bytes,
+                "key": name(&entry.key),
+                "version": entry.version,
+                "value_bytes": entry.value_bytes,
                 "left_ms": left_ms,
             });
-            let left = line.left.map_or_else(|| String::from("-"), |left| format!("{left:.0?}"));
-            let Listed { key, version, value_bytes, .. } = line;
+            let left = entry.left.map_or_else(|| String::from("-"), |left| format!("{left:.0?}"));
+            let Listed { key, version, value_bytes, .. } = entry;
             let key = key.readable();
             (document, format!("{version:>10} {value_bytes:>8} {left:>8}  {key}"))
         }))?;
@@ -119,9 +120,9 @@ fn list(common: &Common, prefix: &OsStr, output: &Output) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Tells what changes, until somebody stops it.
-fn watch(common: &Common, watched: (&OsStr, watch::Resume), output: &Output) -> Done {
-    watch::follow(common, watched, output, |Change { key, became, number, value }, watch| {
+/// Prints changes until interrupted.
+fn watch(common: &Common, prefix: &OsStr, resume: watch::Resume, output: &Output) -> Done {
+    watch::follow(common, prefix, resume, output, |Change { key, became, number, value }, watch| {
         let word = format!("{became:?}").to_lowercase();
         let mut document = Map::new();
         document.insert(String::from("key"), name(&key));
@@ -130,11 +131,11 @@ fn watch(common: &Common, watched: (&OsStr, watch::Resume), output: &Output) -> 
         if output.json {
             document.insert(String::from("position"), json!(watch.position().to_string()));
         }
-        if became == Became::Written {
+        if became == ChangeKind::Written {
             add_bytes(&mut document, "value", &value);
         }
         let key = key.readable();
-        let event = if became == Became::Passed { "superseded" } else { &word };
+        let event = if became == ChangeKind::Passed { "superseded" } else { &word };
         let text = format!("{event:<10} {key}  {}", value.readable());
         output.rows([(document.into(), String::from(text.trim_end()))].into_iter())
     })
@@ -142,13 +143,13 @@ fn watch(common: &Common, watched: (&OsStr, watch::Resume), output: &Output) -> 
 
 fn get(common: &Common, keys: &[OsString], freshness: Freshness, output: &Output) -> Done {
     let client = common.connect()?;
-    let lines = match (keys, freshness) {
-        // A cluster of any feature level answers that.
+    let entries = match (keys, freshness) {
+        // A plain get works at every feature level.
         ([key], Freshness::Linearizable) => vec![client.cache().get(key.as_bytes()).wait()?],
         _ => client.cache().read(keys.iter().map(|key| key.as_bytes()), freshness).wait()?,
     };
-    for (key, line) in keys.iter().zip(&lines) {
-        let Some(Line { version, value }) = line else { continue };
+    for (key, entry) in keys.iter().zip(&entries) {
+        let Some(Entry { version, value }) = entry else { continue };
         let mut document = Map::new();
         document.insert(String::from("key"), name(key.as_bytes()));
         document.insert(String::from("version"), json!(version));
@@ -160,7 +161,7 @@ fn get(common: &Common, keys: &[OsString], freshness: Freshness, output: &Output
             output.result(&document.into(), &text)?;
         }
     }
-    let missing = lines.iter().position(Option::is_none);
+    let missing = entries.iter().position(Option::is_none);
     missing.map_or(Ok(ExitCode::SUCCESS), |place| Err(absent(&keys[place])))
 }
 

@@ -3,7 +3,7 @@
 use crate::Done;
 use crate::args::{self, Common, EVICTIONS, PolicyChange, SHARINGS};
 use crate::output::{Output, name};
-use client::namespaces::{Namespace, OnFull, Policy, Sharing};
+use client::namespaces::{Namespace, NearCacheMode, OnFull, Policy};
 use serde_json::{Value, json};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
@@ -60,9 +60,9 @@ fn changed(before: Policy, change: &PolicyChange) -> Policy {
 }
 
 /// The name of a near-cache mode in JSON output.
-pub fn json_name(sharing: Sharing) -> &'static str {
+pub fn json_name(sharing: NearCacheMode) -> &'static str {
     match sharing {
-        Sharing::Uncopied => "uncopied",
+        NearCacheMode::Uncopied => "uncopied",
         other => SHARINGS[usize::from(other.number())],
     }
 }
@@ -82,7 +82,7 @@ fn shown(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
         "eviction": eviction,
     });
     let sharing = match policy.sharing {
-        Sharing::Uncopied => "no near caching",
+        NearCacheMode::Uncopied => "no near caching",
         other => json_name(other),
     };
     let mut text = format!("{}: {sharing}", namespace.readable());

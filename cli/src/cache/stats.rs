@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 use wire::text::Readable;
 
-/// What `stats` shows: a table of lines, one of copies, and one of writes.
+/// The columns of the three tables of `stats`: entries, near caches and writes.
 const TABLES: [&[&str]; 3] = [
     &["lines", "bytes", "hits", "misses", "hit_percent", "evictions", "other_policy_gain"],
     &["agents", "copies", "granted", "withheld", "invalidations", "acknowledged", "timed_out"],
@@ -30,14 +30,14 @@ const TABLES: [&[&str]; 3] = [
         "lost",
     ],
 ];
-/// What `top` shows.
+/// The columns of `top`.
 const RATES: [&str; 6] =
     ["hits", "misses", "hit_percent", "evictions", "invalidations", "write_backs"];
 
 /// The status of each replica that answers, by shard and node.
 type Replicas = BTreeMap<(u64, u32), Value>;
 
-/// Shows the cache of each shard that is led.
+/// Prints the cache counters of each shard that has a leader.
 pub fn stats(common: &Common, output: &Output) -> Done {
     let topology = common.transport.topology(&common.servers)?;
     let replicas = replicas(&common.transport, &topology.nodes)?;
@@ -61,7 +61,7 @@ pub fn stats(common: &Common, output: &Output) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Shows rates, round after round.
+/// Prints rates at each interval.
 pub fn top(common: &Common, rounds: &Rounds, output: &Output) -> Done {
     let client = common.connect()?;
     let mut before = Sample::take(common, &client)?;
@@ -77,7 +77,7 @@ pub fn top(common: &Common, rounds: &Rounds, output: &Output) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What was counted up to a moment.
+/// The counters at one point in time.
 struct Sample {
     at: Instant,
     replicas: Replicas,
@@ -86,7 +86,7 @@ struct Sample {
 
 impl Sample {
     fn take(common: &Common, client: &Client) -> Result<Sample, Failure> {
-        // The rest is shown also without a shard's leader, and below feature level 11.
+        // Listing fails if a shard has no leader, or below feature level 11. The totals are still shown.
         let namespaces = client.cache().namespaces().list().wait().unwrap_or_default();
         let nodes = match client.topology().0 {
             // A lone node may be unreachable at its advertised address.
@@ -100,7 +100,7 @@ impl Sample {
         Ok(Sample { at, replicas, namespaces })
     }
 
-    /// In all, and by namespace.
+    /// Returns the total rates, and those of each namespace.
     fn rates_since(&self, before: &Sample) -> (Value, Vec<Value>) {
         let seconds = (self.at - before.at).as_secs_f64();
         let rate = |more: u64| tenths(more as f64 / seconds);
@@ -113,9 +113,9 @@ impl Sample {
             });
             all[column] = rate(more.sum());
         }
-        // These are sums over leaders: those of other leaders can't be compared.
-        let are_alike = led == leaders(&before.replicas);
-        let rows = self.namespaces.iter().filter(|_| are_alike).filter_map(|now| {
+        // Namespace counters are sums over the leaders, so they cannot be compared across a leader change.
+        let same_leaders = led == leaders(&before.replicas);
+        let rows = self.namespaces.iter().filter(|_| same_leaders).filter_map(|now| {
             let then = before.namespaces.iter().find(|it| it.name == now.name)?;
             Some(with_hit_percent(json!({
                 "namespace": name(&now.name),
@@ -141,12 +141,13 @@ fn leaders(replicas: &Replicas) -> BTreeMap<u64, u32> {
     replicas.iter().filter(|(_, it)| it["role"] == "leader").map(|(place, _)| *place).collect()
 }
 
-/// Followers answer reads too. Of all else the leader's number is shown.
+/// True if a column is summed over all replicas, since followers serve reads too. Other columns show the leader's
+/// value.
 fn is_summed(column: &str) -> bool {
     matches!(column, "hits" | "misses")
 }
 
-/// What a replica's status has for a column.
+/// Extracts a column's value from a replica's status.
 fn number(replica: &Value, column: &str) -> u64 {
     let number = match column {
         "lines" | "evictions" | "write_backs" => &replica["machine"][column],
@@ -163,13 +164,14 @@ fn with_hit_percent(mut row: Value) -> Value {
     row
 }
 
-/// How many more reads of a hundred the other policy of eviction would have served; null before room ran out.
+/// The hit rate that the other eviction policy would have gained, in percentage points. Null until the cache has been
+/// full.
 fn other_policy_gain(leader: &Value) -> Value {
     let count = |what| leader["machine"][format!("shadow_{what}")].as_f64().unwrap_or_default();
     tenths(100.0 * (count("other_hits") - count("hits")) / count("reads"))
 }
 
-/// Rounded; null if it is no number.
+/// Rounds to one decimal place. NaN and infinity become null.
 fn tenths(number: f64) -> Value {
     json!((number * 10.0).round() / 10.0)
 }

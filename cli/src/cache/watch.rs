@@ -4,7 +4,7 @@ use crate::Done;
 use crate::args::Common;
 use crate::output::{Failure, Output, exit};
 use client::Error;
-use client::lines::{Change, Position, Watch};
+use client::cache::{Change, Position, Watch};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -12,12 +12,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How often the position file is written at most.
+/// The minimum interval between writes of the position file.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
-/// How often an outage is mentioned at most.
-const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
+/// The minimum interval between warnings about an outage.
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
-/// Where a watch begins. With neither it begins now.
+/// The start position of a watch. If both fields are `None`, the watch starts at the present.
 pub struct Resume {
     pub from: Option<Position>,
     pub position_file: Option<PathBuf>,
@@ -26,7 +26,8 @@ pub struct Resume {
 /// Prints each change, until that fails or changes are missing.
 pub fn follow(
     common: &Common,
-    (prefix, resume): (&OsStr, Resume),
+    prefix: &OsStr,
+    resume: Resume,
     output: &Output,
     mut print: impl FnMut(Change, &Watch) -> Result<(), Failure>,
 ) -> Done {
@@ -47,7 +48,7 @@ pub fn follow(
             Ok(Some(change)) => print(change, &watch)?,
             Ok(None) => {}
             Err(error @ (Error::Deadline { .. } | Error::OutcomeUnknown { .. })) => {
-                if complained_at.is_none_or(|at| at.elapsed() >= COMPLAIN_EVERY) {
+                if complained_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
                     complained_at = Some(Instant::now());
                     output.note(&format!(
                         "tercet: still watching, retrying after an error: {error}"
@@ -62,7 +63,7 @@ pub fn follow(
 /// A file that holds a watch's position.
 struct PositionFile {
     path: PathBuf,
-    /// None: it is new or empty.
+    /// `None` if the file is new or empty.
     saved: Option<Position>,
     updated_at: Option<Instant>,
 }
@@ -84,7 +85,7 @@ impl PositionFile {
         Ok(PositionFile { path, saved, updated_at: None })
     }
 
-    /// Saves the position, if it is time to and it has moved.
+    /// Saves the position if it has changed, at most once per [`SAVE_EVERY`].
     fn update(&mut self, watch: &Watch) -> Result<(), Failure> {
         if self.updated_at.is_some_and(|at| at.elapsed() < SAVE_EVERY) {
             return Ok(());

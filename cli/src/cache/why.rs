@@ -4,7 +4,7 @@ use super::namespace::json_name;
 use crate::Done;
 use crate::args::Common;
 use crate::output::{Output, exit, name};
-use client::namespaces::Sharing;
+use client::namespaces::NearCacheMode;
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -14,16 +14,16 @@ use wire::message::CacheState;
 use wire::text::Readable;
 
 pub fn why(common: &Common, key: &OsStr, output: &Output) -> Done {
-    let line = common.connect()?.cache().show(key.as_bytes()).wait()?;
-    let (document, text) = explain(key.as_bytes(), &line);
+    let entry = common.connect()?.cache().show(key.as_bytes()).wait()?;
+    let (document, text) = explain(key.as_bytes(), &entry);
     output.result(&document, &text)?;
-    Ok(if line.version == 0 { exit::NOT_THERE.into() } else { ExitCode::SUCCESS })
+    Ok(if entry.version == 0 { exit::NOT_THERE.into() } else { ExitCode::SUCCESS })
 }
 
-/// For scripts, and for people.
-pub fn explain(key: &[u8], line: &CacheState) -> (Value, String) {
-    let &CacheState { version, left_ms, owned_ms, copies, .. } = line;
-    let (agent, left) = (format!("{:016x}", line.agent), Duration::from_millis(left_ms));
+/// Describes a key's coherence state, as JSON and as text.
+pub fn explain(key: &[u8], entry: &CacheState) -> (Value, String) {
+    let &CacheState { version, left_ms, owned_ms, copies, .. } = entry;
+    let (near_cache, left) = (format!("{:016x}", entry.agent), Duration::from_millis(left_ms));
     let is = match (version, left_ms) {
         (0, _) => String::from("is not in the cache"),
         (_, 0) => format!("has version {version}"),
@@ -31,30 +31,34 @@ pub fn explain(key: &[u8], line: &CacheState) -> (Value, String) {
     };
     let (state, who) = match (owned_ms, copies) {
         (0, 0) => ("invalid", String::from("Not cached: no near cache holds it from this leader")),
-        (0, 1) => ("shared", format!("Shared: near cache {agent} holds it")),
-        (0, _) => ("shared", format!("Shared: {copies} near caches hold it, including {agent}")),
-        _ => ("owned", format!("Owned: near cache {agent} owns it")),
+        (0, 1) => ("shared", format!("Shared: near cache {near_cache} holds it")),
+        (0, _) => {
+            ("shared", format!("Shared: {copies} near caches hold it, including {near_cache}"))
+        }
+        _ => ("owned", format!("Owned: near cache {near_cache} owns it")),
     };
     let document = json!({
         "key": name(key),
         "version": (version > 0).then_some(version),
         "left_ms": (left_ms > 0).then_some(left_ms),
         "state": state,
-        "agent": (line.agent > 0).then_some(agent),
+        "agent": (entry.agent > 0).then_some(near_cache),
         "copies": copies,
         "owned_ms": owned_ms,
-        "waited_ms": line.waited_ms,
-        "closed_ms": line.closed_ms,
-        "restless": line.restless > 0,
-        "sharing": json_name(line.sharing),
+        "waited_ms": entry.waited_ms,
+        "closed_ms": entry.closed_ms,
+        "restless": entry.restless > 0,
+        "sharing": json_name(entry.sharing),
     });
-    let (key, copy, write) = (key.readable(), of_a_copy(line), of_a_write(line));
+    let (key, copy, write) = (key.readable(), describe_caching(entry), describe_write(entry));
     (document, format!("\"{key}\" {is}.\n{who}.\n{copy}.\nA write {write}."))
 }
 
-fn of_a_copy(line: &CacheState) -> String {
-    let why = match line {
-        CacheState { sharing: Sharing::Uncopied, .. } => "its namespace disables near caching",
+fn describe_caching(entry: &CacheState) -> String {
+    let why = match entry {
+        CacheState { sharing: NearCacheMode::Uncopied, .. } => {
+            "its namespace disables near caching"
+        }
         CacheState { owned_ms: 1.., .. } => "its owner may have a newer value",
         CacheState { version: 0, .. } => "the key does not exist",
         CacheState { closed_ms: 1.., .. } => "the shard's leader is new",
@@ -67,8 +71,8 @@ fn of_a_copy(line: &CacheState) -> String {
     format!("Near caches may not cache it: {why}")
 }
 
-fn of_a_write(line: &CacheState) -> String {
-    match line {
+fn describe_write(entry: &CacheState) -> String {
+    match entry {
         CacheState { owned_ms: ms @ 1.., .. } => {
             format!(
                 "or a read waits for the owner. If the owner does not respond within {ms} ms, the key is lost"

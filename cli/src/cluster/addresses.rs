@@ -1,10 +1,10 @@
 //! `tercet cluster move-node`, and the check that all nodes can reach an address before the cluster adopts it.
 
-use super::{Candidate, Outcome, Tool, candidate, known};
+use super::{Candidate, Outcome, Tool, candidate, check_member};
 use crate::output::{Failure, exit};
-use client::admin::{Joins, Met, Present, Topology};
+use client::admin::{JoinMode, NodeIdentity, Reachability, Topology};
 use client::survey::{self, Group};
-use client::words::ranges;
+use client::text::format_ranges;
 use serde_json::json;
 use std::net::ToSocketAddrs;
 use std::time::Duration;
@@ -19,9 +19,9 @@ impl Tool<'_> {
     ) -> Result<Outcome, Failure> {
         let refuse =
             |why: String| Err(Failure::Other(exit::FAILED, format!("nothing was done: {why}")));
-        // The cluster may look lost from here: its nodes are sought where they were.
+        // The cluster may appear to be down, because its nodes are probed at their old addresses.
         let view = self.view()?;
-        known(&view, id)?;
+        check_member(&view, id)?;
         if view.node(id).is_some_and(|node| node.standing.as_deref() == Some("drained")) {
             return refuse(format!(
                 "node {id} is drained. Finish with: tercet cluster remove-node {id}"
@@ -38,7 +38,7 @@ impl Tool<'_> {
             ));
         }
         self.servers.push(address.to_owned());
-        self.join(&candidate, address, Joins::New)?;
+        self.join(&candidate, address, JoinMode::New)?;
         let what = format!("node {id} is registered at {address}");
         self.watch(
             &what,
@@ -49,11 +49,14 @@ impl Tool<'_> {
                     view.node(id).filter(|node| node.address == address && node.error.is_none());
                 node.ok_or(format!("node {id} does not answer there yet"))?;
                 // A group without a leader may wait for other nodes that have moved.
-                let unheard =
+                let unreached =
                     view.groups(|it: &Group| it.leader.is_some() && it.missing.contains(&id));
-                match unheard.is_empty() {
+                match unreached.is_empty() {
                     true => Ok(()),
-                    false => Err(format!("groups {} cannot reach node {id} yet", ranges(&unheard))),
+                    false => Err(format!(
+                        "groups {} cannot reach node {id} yet",
+                        format_ranges(&unreached)
+                    )),
                 }
             },
         )?;
@@ -63,7 +66,8 @@ impl Tool<'_> {
         })
     }
 
-    /// Fails if the only member is unreachable at its advertised address, which everyone needs once the node at `joiner` is added.
+    /// Fails if the only member is unreachable at its advertised address. Peers and clients will use that address once
+    /// the node at `joiner` is added.
     pub(super) fn check_lone_member(
         &self,
         topology: &Topology,
@@ -86,8 +90,8 @@ impl Tool<'_> {
         Err(Failure::Other(exit::UNAVAILABLE, text))
     }
 
-    /// Fails if a node does not meet the candidate at `address`. One that can't be asked is named, and stops nothing: it
-    /// may be the one that is to be replaced.
+    /// Fails if any node cannot reach the candidate at `address`. An unresponsive node causes only a warning, because
+    /// it may be the node that is being replaced.
     pub(super) fn check_reach(
         &mut self,
         candidate: &Candidate,
@@ -99,19 +103,19 @@ impl Tool<'_> {
         for (node, met) in others.iter().zip(self.transport.reach(&others, address)) {
             let id = node.id;
             match met {
-                Ok(Met::Node(met)) if candidate.is(&met) => {}
-                Ok(Met::Node(met)) => {
+                Ok(Reachability::Node(met)) if candidate.is(&met) => {}
+                Ok(Reachability::Node(met)) => {
                     misses.push(format!(
                         "node {id} reaches a different node there, with id {}",
                         met.node
                     ));
                 }
-                Ok(Met::Nobody(why)) => {
+                Ok(Reachability::Nobody(why)) => {
                     misses.push(format!("node {id} gets no answer from that address: {why}"))
                 }
                 Err(error) => self.output.note(&format!(
                     "node {id} could not be asked whether it reaches {address}: {}",
-                    survey::why(&error)
+                    survey::describe_error(&error)
                 ))?,
             }
         }
@@ -128,8 +132,8 @@ impl Tool<'_> {
 }
 
 impl Candidate {
-    /// Whether that is who somebody met, as far as it told.
-    fn is(&self, met: &Present) -> bool {
+    /// True if the identity that a probe reported matches this candidate. Absent fields match.
+    fn is(&self, met: &NodeIdentity) -> bool {
         met.node == self.node
             && met.incarnation.is_none_or(|it| it == self.incarnation)
             && met.cluster.is_none_or(|it| it == self.cluster)

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// How often a person is told how far it is.
-const TELL_EVERY: Duration = Duration::from_millis(100);
+/// The interval between progress updates.
+const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 
 impl From<backup::Failure> for Failure {
     fn from(failure: backup::Failure) -> Failure {
@@ -40,17 +40,19 @@ impl Job<'_> {
     /// Writes the backup to a file or a pipe.
     pub fn take(&self, file: &Path, output: &Output) -> Result<Outcome, Failure> {
         let (begun, Common { servers, transport, .. }) = (Instant::now(), self.common);
-        let mut told: Option<Instant> = None;
-        let mut tell = |text: String| {
-            if told.is_none_or(|at| at.elapsed() >= TELL_EVERY) {
-                told = Some(Instant::now());
+        let mut shown_at: Option<Instant> = None;
+        let mut show_progress = |text: String| {
+            if shown_at.is_none_or(|at| at.elapsed() >= PROGRESS_EVERY) {
+                shown_at = Some(Instant::now());
                 output.progress(&text);
             }
         };
         let taken = match self.encrypted() {
-            Some(encrypted) => encrypted.take(file, &mut |bytes| tell(mebibytes(bytes))),
+            Some(encrypted) => encrypted.take(file, &mut |bytes| show_progress(mebibytes(bytes))),
             None => transport
-                .take_backup(servers, file, self.timeout, &mut |progress| tell(line(progress)))
+                .take_backup(servers, file, self.timeout, &mut |progress| {
+                    show_progress(line(progress))
+                })
                 .map_err(Failure::from),
         };
         output.progress("");
@@ -69,7 +71,7 @@ impl Job<'_> {
             Some(encrypted) => encrypted.write(&mut out, &mut |_| {})?,
             None => transport.stream_backup(servers, &mut |it| out.write_all(it), self.timeout)?,
         };
-        output.settle()?;
+        output.sync()?;
         let outcome = self.outcome(path, &taken, begun);
         match output.json {
             true => output.report(&outcome.document),

@@ -1,6 +1,6 @@
 //! `tercet cluster config`: the settings that the meta shard stores. The tool parses a value, and the cluster validates it.
 
-use super::{Outcome, Tool, able};
+use super::{Outcome, Tool, check_meta_majority};
 use crate::args::growth::{Config, Setting};
 use crate::output::Failure;
 use clap::ValueEnum;
@@ -23,7 +23,7 @@ impl Tool<'_> {
     fn set(&mut self, setting: Setting, value: &str) -> Result<Outcome, Failure> {
         let invalid = |why| Failure::Usage(format!("invalid {}: {why}", kebab_case(setting)));
         let change = parse(setting, value).map_err(invalid)?;
-        able(&self.view()?)?;
+        check_meta_majority(&self.view()?)?;
         self.explained(
             self.transport.cluster_configure(&self.servers, std::slice::from_ref(&change)),
         )?;

@@ -46,7 +46,7 @@ impl Encrypted<'_> {
             let mut staged = Staged::new(&files::followed(path), PRIVATE).map_err(failed)?;
             match self.attempt(&mut staged, progress) {
                 Ok(summary) => return staged.replace().map(|()| summary).map_err(failed),
-                // An error without a number is not the file's: a shard has to be read again.
+                // An OS error comes from the file. Any other stream error means that a shard must be read again.
                 Err(backup::Failure::Stream(why)) if why.raw_os_error().is_some() => {
                     return Err(failed(why));
                 }

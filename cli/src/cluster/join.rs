@@ -1,6 +1,6 @@
 //! Checks before a node is added, and advice afterwards.
 
-use super::{Candidate, LOOK_EVERY, Tool, plan};
+use super::{Candidate, POLL_EVERY, Tool, plan};
 use crate::output::{Failure, exit};
 use client::admin::Topology;
 use client::survey::statuses;
@@ -51,7 +51,7 @@ impl Tool<'_> {
                 );
                 return Err(Failure::Other(exit::UNFINISHED, text));
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_EVERY);
         }
         Ok(None)
     }

@@ -20,22 +20,22 @@ use crate::Done;
 use crate::args::{Cluster, Common};
 use crate::output::{Failure, Output, exit, hex};
 use crate::probes::probe_all;
-use client::admin::{Joiner, Joins, Present, Topology};
-use client::survey::{self, Group, Growth, State, View, Vote};
-use client::words::ranges;
+use client::admin::{JoinMode, NewNode, NodeIdentity, Topology};
+use client::survey::{self, Group, Growth, MemberKind, State, View};
+use client::text::format_ranges;
 use client::{Code, Error, Transport};
 use rotation::Rotation;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// How often the cluster is looked at while something is waited for.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How long a node may take to listen that was just started.
+/// The interval at which a waiting command polls the cluster.
+const POLL_EVERY: Duration = Duration::from_millis(250);
+/// The time allowed for a newly started node to begin listening.
 const STARTED_WITHIN: Duration = Duration::from_secs(5);
-/// How long nothing may be under way before that is believed.
+/// The time for which the cluster must show no change in progress before a wait succeeds.
 const QUIET_FOR: Duration = Duration::from_secs(1);
-/// The same where the new node keeps nothing yet and no node tells who is to keep what.
+/// Replaces [`QUIET_FOR`] if the new node has no replica yet and no node reports the intended placement.
 const QUIET_FOR_EMPTY: Duration = Duration::from_secs(5);
 /// How long leadership may take to move.
 const TRANSFER_MAX: Duration = Duration::from_secs(5);
@@ -87,7 +87,7 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-/// How long to wait for what a command began.
+/// The time to wait for a requested change to complete.
 #[derive(Clone, Copy)]
 enum Wait {
     No,
@@ -100,7 +100,7 @@ impl Wait {
     }
 }
 
-/// What came of a command.
+/// The result of a command, as JSON and as text.
 struct Outcome {
     document: Value,
     text: String,
@@ -111,7 +111,8 @@ struct Tool<'a> {
     transport: &'a Transport,
     /// The addresses that were given, and those that were learnt.
     servers: Vec<String>,
-    /// Every address that was ever in `servers`. One that was dropped answers for another cluster, and gets no command.
+    /// Every address that was ever in `servers`. An address is dropped from there if it answers for another cluster,
+    /// and must not be added again.
     learnt: Vec<String>,
     /// The cluster that the given addresses answered for.
     cluster: Option<[u8; 16]>,
@@ -119,14 +120,14 @@ struct Tool<'a> {
     resume: String,
 }
 
-/// A node that is to join, as it says itself.
+/// A node that is about to join, as it identifies itself.
 struct Candidate {
     node: u32,
     incarnation: [u8; 16],
     engines: u32,
-    /// The cluster that it is to be of.
+    /// The cluster that the node is joining.
     cluster: [u8; 16],
-    /// Whether it belongs to this cluster by its own word.
+    /// True if the node reports that it already belongs to this cluster.
     belongs: bool,
 }
 
@@ -171,14 +172,14 @@ impl Tool<'_> {
 
     fn add(&mut self, address: &str, wait: Wait) -> Result<Outcome, Failure> {
         let view = self.view()?;
-        able(&view)?;
+        check_meta_majority(&view)?;
         let topology = self.topology()?;
         let candidate = candidate(self.transport, address, &topology, &view)?;
         join::check_id(&candidate, &topology)?;
         self.check_lone_member(&topology, address)?;
         let id = candidate.node;
         let known = topology.nodes.iter().find(|node| node.id == id);
-        // Where it is known already, it keeps the address that the cluster knows.
+        // An existing member keeps its registered address.
         let known = known.filter(|_| candidate.belongs);
         let address = known.map_or(address, |node| node.address.as_str());
         if known.is_some() {
@@ -186,7 +187,7 @@ impl Tool<'_> {
                 "node {id} is already a member of this cluster, at {address}. Use move-node to change its address"
             ))?;
         }
-        self.join(&candidate, address, Joins::New)?;
+        self.join(&candidate, address, JoinMode::New)?;
         self.advise_peers(&topology, id, address)?;
         let warning = self.warn_if_idle(id)?;
         let mut outcome = self.await_node(id, address, &candidate, &[], wait)?;
@@ -194,10 +195,15 @@ impl Tool<'_> {
         Ok(outcome)
     }
 
-    fn join(&mut self, candidate: &Candidate, address: &str, joins: Joins) -> Result<(), Failure> {
+    fn join(
+        &mut self,
+        candidate: &Candidate,
+        address: &str,
+        joins: JoinMode,
+    ) -> Result<(), Failure> {
         self.check_reach(candidate, address)?;
         let Candidate { node, incarnation, engines, .. } = *candidate;
-        let joiner = Joiner { node, incarnation, engines, address };
+        let joiner = NewNode { node, incarnation, engines, address };
         let added = self.transport.node_add(&self.servers, &joiner, joins).map_err(|error| match error {
             Error::Refused { code: Code::NodeKnown, subject, node: from, text, detail } => {
                 let advice = format!(
@@ -212,7 +218,7 @@ impl Tool<'_> {
         self.explained(added)
     }
 
-    /// A change of the cluster's nodes that did not come to an end: with why not, if the cluster's own group shows it.
+    /// Converts the result of a membership change. A timeout gets its cause added, if the meta shard's state shows one.
     fn explained(&mut self, done: Result<(), Error>) -> Result<(), Failure> {
         let error = match done {
             Ok(()) => return Ok(()),
@@ -233,7 +239,7 @@ impl Tool<'_> {
         Err(Failure::Other(failure.status(), format!("{failure}. {why}")))
     }
 
-    /// Waits until a node that was added keeps what it is to keep, each of `groups` among it.
+    /// Waits until a new node has all replicas that are placed on it, and votes in each of `groups`.
     fn await_node(
         &mut self,
         id: u32,
@@ -250,7 +256,7 @@ impl Tool<'_> {
                 ),
             });
         };
-        let life = hex(&candidate.incarnation);
+        let expected_incarnation = hex(&candidate.incarnation);
         let quiet = |view: &View| match view.is_exact() || !view.groups_of(id).is_empty() {
             true => QUIET_FOR,
             false => QUIET_FOR_EMPTY,
@@ -261,14 +267,15 @@ impl Tool<'_> {
                 if let Some(why) = &node.error {
                     return Err(format!("node {id} does not answer yet: {why}"));
                 }
-                let told = node.incarnation.as_ref();
-                let told = told.ok_or(format!("node {id} has not reported its status yet"))?;
-                if *told != life {
+                let reported = node.incarnation.as_ref();
+                let reported =
+                    reported.ok_or(format!("node {id} has not reported its status yet"))?;
+                if *reported != expected_incarnation {
                     return Err(format!(
-                        "{address} has a different data directory, incarnation {told}"
+                        "{address} has a different data directory, incarnation {reported}"
                     ));
                 }
-                all_settled(view)?;
+                all_healthy(view)?;
                 let votes = |group: u32| {
                     let member = view.groups[group as usize].member(id);
                     member.is_some_and(|member| member.voter) && node.keeps.contains(&group)
@@ -277,9 +284,10 @@ impl Tool<'_> {
                     groups.iter().copied().filter(|group| !votes(*group)).collect();
                 match missing.is_empty() {
                     true => Ok(()),
-                    false => {
-                        Err(format!("node {id} has not rejoined groups {} yet", ranges(&missing)))
-                    }
+                    false => Err(format!(
+                        "node {id} has not rejoined groups {} yet",
+                        format_ranges(&missing)
+                    )),
                 }
             })?;
         let replicas = table::replicas_of(id, &view, &growth);
@@ -294,8 +302,8 @@ impl Tool<'_> {
 
     fn replace(&mut self, id: u32, address: &str, timeout: Duration) -> Result<Outcome, Failure> {
         let view = self.view()?;
-        known(&view, id)?;
-        able(&view)?;
+        check_member(&view, id)?;
+        check_meta_majority(&view)?;
         let topology = self.topology()?;
         let candidate = candidate(self.transport, address, &topology, &view)?;
         if candidate.node != id {
@@ -310,13 +318,13 @@ impl Tool<'_> {
             });
         }
         let groups = view.groups_of(id);
-        self.join(&candidate, address, Joins::InPlace)?;
+        self.join(&candidate, address, JoinMode::InPlace)?;
         self.await_node(id, address, &candidate, &groups, Wait::AtMost(timeout))
     }
 
     fn transfer(&mut self, group: u32, id: u32) -> Result<Outcome, Failure> {
         let view = self.view()?;
-        known(&view, id)?;
+        check_member(&view, id)?;
         let last = view.groups.len() - 1;
         let Some(before) = view.groups.get(group as usize) else {
             return Err(Failure::Usage(format!(
@@ -345,8 +353,8 @@ impl Tool<'_> {
         })
     }
 
-    /// Looks at the cluster until `is_done` for as long as `quiet` says, and tells what is left meanwhile.
-    /// `what` has been done so far.
+    /// Polls the cluster until `is_done` has succeeded for the time that `quiet` returns, and prints the remaining work
+    /// meanwhile. `what` describes the completed steps, for the timeout error.
     fn watch(
         &mut self,
         what: &str,
@@ -387,7 +395,7 @@ impl Tool<'_> {
                 );
                 return Err(Failure::Other(exit::UNFINISHED, text));
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_EVERY);
         }
     }
 }
@@ -397,7 +405,7 @@ fn await_present(
     transport: &Transport,
     address: &str,
     engines: Option<u32>,
-) -> Result<Present, Error> {
+) -> Result<NodeIdentity, Error> {
     let since = Instant::now();
     loop {
         let answer = transport.identify(address);
@@ -408,7 +416,7 @@ fn await_present(
         if !is_early || since.elapsed() >= STARTED_WITHIN {
             return answer;
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_EVERY);
     }
 }
 
@@ -423,7 +431,7 @@ fn candidate(
     let silent = |error| {
         let text = format!(
             "the joining node does not answer at {}. Start it first, and check the address",
-            survey::why(&error)
+            survey::describe_error(&error)
         );
         Failure::Other(exit::UNAVAILABLE, text)
     };
@@ -446,7 +454,7 @@ fn candidate(
     }
     let incarnation = match present.incarnation {
         Some(incarnation) => incarnation,
-        None => match told_incarnation(transport, address)? {
+        None => match reported_incarnation(transport, address)? {
             Some(incarnation) => incarnation,
             None => return fail(format!("{address} did not report its status. Try again")),
         },
@@ -455,27 +463,27 @@ fn candidate(
     Ok(Candidate { node, incarnation, engines, cluster, belongs })
 }
 
-/// The incarnation that a node of a cluster tells in its status.
-fn told_incarnation(transport: &Transport, address: &str) -> Result<Option<[u8; 16]>, Failure> {
+/// Reads a member's incarnation from its status document.
+fn reported_incarnation(transport: &Transport, address: &str) -> Result<Option<[u8; 16]>, Failure> {
     let status = transport.probe(address)?.status;
     let status: Option<Value> = status.and_then(|status| serde_json::from_str(&status).ok());
-    let told = status.as_ref().and_then(|status| status["incarnation"].as_str());
-    Ok(told.and_then(|told| u128::from_str_radix(told, 16).ok()).map(u128::to_be_bytes))
+    let reported = status.as_ref().and_then(|status| status["incarnation"].as_str());
+    Ok(reported.and_then(|reported| u128::from_str_radix(reported, 16).ok()).map(u128::to_be_bytes))
 }
 
 /// Fails unless the cluster has the node.
-fn known(view: &View, id: u32) -> Result<(), Failure> {
+fn check_member(view: &View, id: u32) -> Result<(), Failure> {
     if view.node(id).is_some() {
         return Ok(());
     }
     let ids: Vec<u32> = view.nodes.iter().map(|node| node.id).collect();
-    let text = format!("the cluster has no node {id}; its nodes are {}", ranges(&ids));
+    let text = format!("the cluster has no node {id}; its nodes are {}", format_ranges(&ids));
     Err(Failure::Other(exit::NOT_THERE, text))
 }
 
-/// Fails where no change of the nodes can be agreed to, before any is tried: what becomes of one that was tried is not
-/// known.
-fn able(view: &View) -> Result<(), Failure> {
+/// Fails if the meta shard has no majority. This is checked first, because an attempted change would have an unknown
+/// outcome.
+fn check_meta_majority(view: &View) -> Result<(), Failure> {
     match view.frozen() {
         Some(why) if view.groups[0].state() == State::NoMajority => {
             Err(Failure::Other(exit::UNAVAILABLE, format!("nothing was done: {why}")))
@@ -484,29 +492,29 @@ fn able(view: &View) -> Result<(), Failure> {
     }
 }
 
-/// Says what is left to do until all groups are settled.
-fn all_settled(view: &View) -> Result<(), String> {
-    let unled = view.leaderless();
-    if !unled.is_empty() {
-        return Err(no_leader(&unled));
+/// Succeeds if all shards are healthy. The error describes the remaining work.
+fn all_healthy(view: &View) -> Result<(), String> {
+    let leaderless = view.leaderless();
+    if !leaderless.is_empty() {
+        return Err(no_leader(&leaderless));
     }
     let behind = view.behind();
     if !behind.is_empty() {
-        return Err(format!("nodes {} do not know of the change yet", ranges(&behind)));
+        return Err(format!("nodes {} do not know of the change yet", format_ranges(&behind)));
     }
     let moving = view.groups(|group: &Group| !group.is_placed());
-    let learners: usize = view.groups.iter().map(|g| g.those(Vote::Learners).len()).sum();
+    let learners: usize = view.groups.iter().map(|g| g.those(MemberKind::Learners).len()).sum();
     match moving.is_empty() {
         true => Ok(()),
         false => Err(format!(
             "{} of {} groups are moving ({learners} learners): {}",
             moving.len(),
             view.groups.len(),
-            ranges(&moving)
+            format_ranges(&moving)
         )),
     }
 }
 
 fn no_leader(groups: &[u32]) -> String {
-    format!("groups {} have no reachable leader", ranges(groups))
+    format!("groups {} have no reachable leader", format_ranges(groups))
 }

@@ -4,7 +4,7 @@ use super::{Outcome, Tool, table};
 use crate::output::Failure;
 use crate::probes::probe_all;
 use client::survey::{Group, Growth, View, statuses};
-use client::words::ranges;
+use client::text::format_ranges;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::cluster::{Member, State, Wanted};
@@ -12,7 +12,7 @@ use wire::layout::SHARDS_MAX;
 
 /// The feature level from which a cluster can grow.
 pub(super) const GROWTH_LEVEL: u32 = 17;
-/// The fewest zones of which any one may fail.
+/// The minimum number of zones that tolerates the loss of any one.
 const ZONES_MIN: usize = 3;
 
 /// The difference between a group's replicas and its placement.
@@ -80,7 +80,7 @@ impl Move {
 
     fn text(&self) -> String {
         let nodes = |what: &str, nodes: &[u32]| {
-            (!nodes.is_empty()).then(|| format!("{what} nodes {}", ranges(nodes)))
+            (!nodes.is_empty()).then(|| format!("{what} nodes {}", format_ranges(nodes)))
         };
         let leader = self.leader.map(|node| format!("leadership to node {node}"));
         let parts = [nodes("replicas to", &self.add), nodes("replicas off", &self.remove), leader];
@@ -133,7 +133,7 @@ fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
         let idle = if idle.is_empty() {
             String::new()
         } else {
-            format!(", and nodes {} store nothing", ranges(&idle))
+            format!(", and nodes {} store nothing", format_ranges(&idle))
         };
         let text = format!(
             "the voting nodes have {engines} cores for {shards} shards{idle}: tercet cluster split --shards {enough}"
@@ -162,7 +162,7 @@ fn zone_step(voting: &[&Member], replicas: usize) -> Option<Step> {
     let text = if !unlabelled.is_empty() {
         format!(
             "nodes {} have no zone: if they can fail together with others, restart them with --zone NAME",
-            ranges(&unlabelled)
+            format_ranges(&unlabelled)
         )
     } else if zones < ZONES_MIN {
         format!(

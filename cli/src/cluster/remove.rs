@@ -1,9 +1,9 @@
 //! `tercet cluster remove-node`, and the advice to use it when a dead node blocks a change.
 
-use super::{Outcome, QUIET_FOR, Tool, Wait, able, known, no_leader, table};
+use super::{Outcome, QUIET_FOR, Tool, Wait, check_member, check_meta_majority, no_leader, table};
 use crate::output::{Failure, exit};
 use client::survey::{Group, Growth, MemberKind, Node, View, sorted};
-use client::words::ranges;
+use client::text::format_ranges;
 use serde_json::json;
 
 impl Tool<'_> {
@@ -15,12 +15,12 @@ impl Tool<'_> {
         let (ids, gone): (Vec<u32>, Vec<u32>) =
             ids.into_iter().partition(|id| view.node(*id).is_some());
         if ids.is_empty() {
-            gone.iter().try_for_each(|id| known(&view, *id))?;
+            gone.iter().try_for_each(|id| check_member(&view, *id))?;
         }
         for id in gone {
             self.output.note(&format!("the cluster has no node {id}; removing the others"))?;
         }
-        able(&view)?;
+        check_meta_majority(&view)?;
         self.check_remaining(&view, &growth, &ids)?;
         for id in &ids {
             self.explained(self.transport.node_drain(&self.servers, *id))?;
@@ -38,7 +38,7 @@ impl Tool<'_> {
         };
         let what = match ids[..] {
             [id] => format!("node {id} is drained"),
-            _ => format!("nodes {} are drained", ranges(&ids)),
+            _ => format!("nodes {} are drained", format_ranges(&ids)),
         };
         self.watch(&what, timeout, |_| QUIET_FOR, |view, growth| are_empty(&ids, view, growth))?;
         for id in &ids {
@@ -77,7 +77,7 @@ fn are_empty(ids: &[u32], view: &View, growth: &Growth) -> Result<(), String> {
             return Err(format!(
                 "{} replicas left on node {id}: groups {}",
                 left.len(),
-                ranges(&left)
+                format_ranges(&left)
             ));
         }
     }
@@ -109,7 +109,7 @@ pub(super) fn blocked_by_dead_nodes(view: &View, growth: &Growth) -> String {
     }
     format!(
         ". That needs nodes {}, which do not answer. Start them, or if they are lost, run `{}`",
-        ranges(&blocking),
+        format_ranges(&blocking),
         command(&blocking)
     )
 }

@@ -19,15 +19,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
-/// How a name tells the time, in UTC.
+/// The format of the UTC timestamp in a file name.
 const TIME: &str = "%Y%m%dT%H%M%S%.3fZ";
-/// What that looks like, with a 0 for each digit, and the end of the name.
+/// The end of a file name, with each digit replaced by 0.
 const ENDING: &str = "00000000T000000.000Z.backup";
 /// The further suffix of an encrypted backup.
 const ENCRYPTED: &str = ".age";
 /// How soon a backup that failed is tried again, unless the period is shorter.
-const AGAIN_AFTER: Duration = Duration::from_secs(60);
-/// An unfinished file that nobody wrote to for so long is of a backup that was killed.
+const RETRY_AFTER: Duration = Duration::from_secs(60);
+/// The idle time after which an unfinished file is assumed to be left over from a killed backup.
 const ABANDONED_AFTER: Duration = Duration::from_secs(86_400);
 
 /// A directory of backups.
@@ -37,7 +37,7 @@ pub struct Rotation<'a> {
 }
 
 impl<'a> Rotation<'a> {
-    /// Makes the directory, if it is not there.
+    /// Creates the directory if it does not exist.
     pub fn open(dir: &'a Path, keep: NonZeroUsize) -> Result<Rotation<'a>, Failure> {
         if backup::is_dash(dir) {
             let why = "--keep needs a directory, but - means standard output. Specify a directory";
@@ -47,7 +47,7 @@ impl<'a> Rotation<'a> {
         Ok(Rotation { dir, keep })
     }
 
-    /// Takes a backup, then removes those that are too many.
+    /// Takes a backup, then removes the oldest ones beyond the limit.
     pub fn take(&self, job: &backup::Job<'_>, output: &Output) -> Result<Outcome, Failure> {
         let cluster = job.common.transport.topology(&job.common.servers)?.cluster;
         let prefix = format!("tercet-{}-", hex(&cluster));
@@ -57,7 +57,7 @@ impl<'a> Rotation<'a> {
         let removed = self.surplus(&prefix, &name)?;
         for file in &removed {
             match fs::remove_file(file) {
-                // Another series in this directory was quicker.
+                // A concurrent run has already removed the file.
                 Err(why) if why.kind() == io::ErrorKind::NotFound => {}
                 done => done.map_err(|why| failed(file, &why))?,
             }
@@ -68,15 +68,16 @@ impl<'a> Rotation<'a> {
         Ok(outcome)
     }
 
-    /// Takes one in each period, for ever. A failure is told, and tried again.
+    /// Takes a backup once per period, forever. A failed backup is reported and retried.
     pub fn repeat(
         &self,
         period: Duration,
         take: impl Fn() -> Result<Outcome, Failure>,
         output: &Output,
     ) -> Done {
-        // Else a schedule that is restarted again and again would soon keep nothing but its last minutes.
-        let whole = self.names()?.into_iter().filter(|name| is_whole(name));
+        // Wait until the next backup is due. Otherwise frequent restarts would replace all older backups within
+        // minutes.
+        let whole = self.names()?.into_iter().filter(|name| is_complete(name));
         let newest = whole.filter_map(|name| self.age(&name)).min();
         let mut pause = newest.map_or(Duration::ZERO, |age| period.saturating_sub(age));
         if !pause.is_zero() {
@@ -92,16 +93,16 @@ impl<'a> Rotation<'a> {
                 }
                 Err(failure) => {
                     output.failure(&failure);
-                    period.min(AGAIN_AFTER)
+                    period.min(RETRY_AFTER)
                 }
             };
         }
     }
 
-    /// What is to go of the files that begin so, now that `new` is there.
+    /// Returns the files with this prefix that are to be deleted, now that the backup `new` is complete.
     fn surplus(&self, prefix: &str, new: &str) -> Result<Vec<PathBuf>, Failure> {
         let mut names = self.names()?;
-        // What was begun meanwhile is of another run, which would remove this one in turn.
+        // Spare the backups that started after this one. Otherwise two concurrent runs could delete each other's.
         let meanwhile = new.to_string()..=name_now(prefix);
         names.retain(|name| {
             let plain = plain_name(name);
@@ -109,9 +110,10 @@ impl<'a> Rotation<'a> {
         });
         names.sort_unstable();
         let whole =
-            names.iter().filter(|name| is_whole(name) && plain_name(name).len() == new.len());
+            names.iter().filter(|name| is_complete(name) && plain_name(name).len() == new.len());
         let abandoned = names.iter().filter(|name| {
-            let is_partial = name.get(..new.len()).is_some_and(is_whole) && name.ends_with(".tmp");
+            let is_partial =
+                name.get(..new.len()).is_some_and(is_complete) && name.ends_with(".tmp");
             is_partial && self.age(name).is_some_and(|age| age > ABANDONED_AFTER)
         });
         let surplus = whole.rev().skip(self.keep.get() - 1).chain(abandoned);
@@ -137,8 +139,8 @@ fn name_now(prefix: &str) -> String {
     format!("{prefix}{}.backup", now.strftime(TIME))
 }
 
-/// Whether a name ends as that of a series' backup does.
-fn is_whole(name: &str) -> bool {
+/// True if this is the name of a complete periodic backup.
+fn is_complete(name: &str) -> bool {
     plain_name(name).replace(|c: char| c.is_ascii_digit(), "0").ends_with(ENDING)
 }
 

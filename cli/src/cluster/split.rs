@@ -1,6 +1,6 @@
 //! `tercet cluster split`: sets the number of shards that the cluster grows to, and follows its progress.
 
-use super::{Outcome, QUIET_FOR, Tool, able, all_settled, table};
+use super::{Outcome, QUIET_FOR, Tool, all_healthy, check_meta_majority, table};
 use crate::args::Common;
 use crate::args::growth::Split;
 use crate::output::{Failure, exit};
@@ -27,7 +27,7 @@ impl Tool<'_> {
             Outcome { document, text }
         };
         if target != state.target_shards {
-            able(&view)?;
+            check_meta_majority(&view)?;
             if !old_clients.is_empty() && !command.ignore_old_clients && !is_splitting {
                 let text = format!(
                     "nothing was done: these clients cannot follow a split: {}. Upgrade them. Or pass --ignore-old-clients, and restart them afterwards; until then they get retryable errors and lose their locks",
@@ -62,7 +62,7 @@ impl Tool<'_> {
                 None if view.groups.len() <= target as usize => {
                     Err("the nodes do not know of the split yet".into())
                 }
-                None => all_settled(view),
+                None => all_healthy(view),
             },
         )?;
         if before < target && !growth.old_clients.is_empty() {

@@ -1,12 +1,12 @@
 //! The output of `tercet cluster status`, and the parts of it that `tercet status` shares.
 
 use crate::output::Output;
-use client::survey::{Group, Growth, Node, Split, State, View, Vote, sorted};
-use client::words::ranges;
+use client::survey::{Group, Growth, MemberKind, Node, Split, State, View, sorted};
+use client::text::format_ranges;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
-/// For scripts.
+/// The cluster's status as JSON.
 pub fn document(view: &View, growth: &Growth) -> Value {
     let node = |node: &Node| {
         json!({
@@ -22,7 +22,7 @@ pub fn document(view: &View, growth: &Growth) -> Value {
             "zone": growth.zones.get(&node.id),
             "voting": !growth.non_voting.contains(&node.id),
             "replicas": replicas_of(node.id, view, growth),
-            "learners": view.groups(|g| g.those(Vote::Learners).contains(&node.id)),
+            "learners": view.groups(|g| g.those(MemberKind::Learners).contains(&node.id)),
             "leads": view.groups(|g| g.leader == Some(node.id)),
         })
     };
@@ -40,7 +40,7 @@ pub fn document(view: &View, growth: &Growth) -> Value {
     })
 }
 
-/// The split in progress, for scripts; null if there is none.
+/// The split in progress as JSON; null if there is none.
 pub fn split(growth: &Growth) -> Value {
     growth.split.as_ref().map_or(Value::Null, |Split { target, shard, phase, waits_for, .. }| {
         json!({ "target": target, "shard": shard, "phase": phase, "waits_for": waits_for })
@@ -52,15 +52,15 @@ pub fn replicas_of(node: u32, view: &View, growth: &Growth) -> Vec<u32> {
     sorted([view.groups_of(node), growth.observed_by(node)].concat())
 }
 
-/// A group, for scripts.
+/// A shard's status as JSON.
 pub fn group(group: &Group, growth: &Growth) -> Value {
     json!({
         "group": group.group,
         "shard": group.group.checked_sub(1),
         "leader": group.leader,
         "preferred": group.preferred,
-        "voters": group.those(Vote::Voters),
-        "learners": group.those(Vote::Learners),
+        "voters": group.those(MemberKind::Voters),
+        "learners": group.those(MemberKind::Learners),
         "non_voting": growth.observers(group.group),
         "diverged": growth.diverged.get(&group.group).map_or(&[][..], Vec::as_slice),
         "wanted": group.wanted,
@@ -70,8 +70,8 @@ pub fn group(group: &Group, growth: &Growth) -> Value {
     })
 }
 
-/// What is wrong, a line for each kind; nothing where nothing is.
-pub fn troubles(view: &View, output: &Output) -> String {
+/// Returns one line for each kind of problem, or an empty string if the cluster is healthy.
+pub fn problems(view: &View, output: &Output) -> String {
     let kinds = [
         (State::NoMajority, "without a majority", 31),
         (State::NoLeader, "no reachable leader", 31),
@@ -98,7 +98,7 @@ pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
         )
     });
     let diverged = growth.diverged.iter().map(|(group, nodes)| {
-        let (nodes, shard) = (ranges(nodes), group.saturating_sub(1));
+        let (nodes, shard) = (format_ranges(nodes), group.saturating_sub(1));
         let text = format!(
             "shard {shard}: the state on nodes {nodes} differs from that of the other replicas. See \"A replica has diverged\" in the troubleshooting guide"
         );
@@ -114,10 +114,10 @@ pub fn progress(view: &View, split: &Split) -> String {
     let step = match split.phase.as_deref() {
         None => String::from("has no reachable leader"),
         Some("serving") if !down.is_empty() => {
-            format!("waits for nodes {}, which do not answer", ranges(&down))
+            format!("waits for nodes {}, which do not answer", format_ranges(&down))
         }
         Some("serving") if !split.waits_for.is_empty() => {
-            format!("is being copied on nodes {}", ranges(&split.waits_for))
+            format!("is being copied on nodes {}", format_ranges(&split.waits_for))
         }
         Some("frozen" | "clearing") => String::from("is paused"),
         Some("sweeping") => String::from("is dropping the entries that moved"),
@@ -134,17 +134,17 @@ pub fn progress(view: &View, split: &Split) -> String {
 fn names(groups: &[u32]) -> String {
     let shards: Vec<u32> = groups.iter().filter_map(|group| group.checked_sub(1)).collect();
     let own = groups.contains(&0).then(|| String::from("the meta shard"));
-    let shards = (!shards.is_empty()).then(|| format!("shards {}", ranges(&shards)));
+    let shards = (!shards.is_empty()).then(|| format!("shards {}", format_ranges(&shards)));
     own.into_iter().chain(shards).collect::<Vec<_>>().join(", ")
 }
 
-/// For people.
+/// The cluster's status as text.
 pub fn table(view: &View, growth: &Growth, output: &Output) -> String {
-    let settled = view.those(State::Settled).len();
+    let healthy = view.those(State::Settled).len();
     let (of, nodes) = (view.groups.len(), view.nodes.len());
     let level = view.level.map_or(String::new(), |level| format!(", feature level {level}"));
     let mut out = format!(
-        "cluster {}: {nodes} nodes, {settled} of {of} shards healthy (including the meta shard){level}\n\n",
+        "cluster {}: {nodes} nodes, {healthy} of {of} shards healthy (including the meta shard){level}\n\n",
         view.cluster
     );
     out.push_str(&node_table(view, growth, output));
@@ -172,7 +172,7 @@ fn node_table(view: &View, growth: &Growth, output: &Output) -> String {
         let zone = growth.zones.get(&node.id).map_or(String::new(), |zone| format!("  {zone}"));
         let phi = show_phi(node.phi);
         let replicas = replicas_of(node.id, view, growth).len();
-        let learners = view.groups(|g| g.those(Vote::Learners).contains(&node.id)).len();
+        let learners = view.groups(|g| g.those(MemberKind::Learners).contains(&node.id)).len();
         let leads = view.groups(|g| g.leader == Some(node.id)).len();
         let _ = writeln!(
             out,
@@ -186,7 +186,7 @@ fn node_table(view: &View, growth: &Growth, output: &Output) -> String {
 fn group_table(view: &View, growth: &Growth, output: &Output) -> String {
     let mut out = String::from("\ngroup  shard  leader  voters        learners      state\n");
     for group in &view.groups {
-        let missing = ranges(&sorted(group.missing.clone()));
+        let missing = format_ranges(&sorted(group.missing.clone()));
         let state = match group.state() {
             State::Settled => String::from(state_name(State::Settled)),
             State::Moving => output.paint("moving", 33),
@@ -202,10 +202,11 @@ fn group_table(view: &View, growth: &Growth, output: &Output) -> String {
         };
         let shard = group.group.checked_sub(1).map_or(String::from("meta"), |it| it.to_string());
         let leader = group.leader.map_or(String::from("-"), |it| it.to_string());
-        let (voters, learners) = (list(group, Vote::Voters), list(group, Vote::Learners));
+        let (voters, learners) =
+            (list(group, MemberKind::Voters), list(group, MemberKind::Learners));
         let observers = match growth.observers(group.group) {
             [] => String::new(),
-            nodes => format!("; non-voting on nodes {}", ranges(&sorted(nodes.to_vec()))),
+            nodes => format!("; non-voting on nodes {}", format_ranges(&sorted(nodes.to_vec()))),
         };
         let _ = writeln!(
             out,
@@ -226,6 +227,6 @@ pub fn show_phi(phi: Option<f64>) -> String {
     phi.map_or(String::from("-"), |phi| format!("{phi:.1}"))
 }
 
-fn list(group: &Group, vote: Vote) -> String {
-    ranges(&sorted(group.those(vote)))
+fn list(group: &Group, vote: MemberKind) -> String {
+    format_ranges(&sorted(group.those(vote)))
 }

@@ -4,8 +4,8 @@ use super::inspect::{GREY, mode};
 use crate::Done;
 use crate::args::Common;
 use crate::output::{Output, document_of, name};
-use client::locks::{Busy, Deadlock, Forced, Stay};
-use client::words::{ended, span, state};
+use client::locks::{Activity, Deadlock, HistoryRecord, Revocation};
+use client::text::{end_reason, format_duration, lock_state};
 use client::{Client, Error, Pending};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
@@ -18,32 +18,33 @@ use wire::text::Readable;
 /// Prints a lock's current state and its history.
 pub fn of_lock(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
-    let past = client.locks().journal(lock.as_bytes()).wait()?;
+    let history = client.locks().journal(lock.as_bytes()).wait()?;
     let seen = client.locks().show(lock.as_bytes()).wait()?;
     client.close();
     let document = json!({
         "lock": name(lock.as_bytes()),
         "holders": seen.holders,
         "waiters": seen.waiters,
-        "reaches_ms": past.reaches.map(millis),
-        "past": past.stays.iter().map(document).collect::<Vec<_>>(),
+        "reaches_ms": history.reaches.map(millis),
+        "past": history.stays.iter().map(document).collect::<Vec<_>>(),
     });
-    let mut text = format!("{} is {}", lock.as_bytes().readable(), state(&seen));
-    for stay in &past.stays {
-        let _ = write!(text, "\n  {:>7} ago  {}", span(stay.ended), line(stay, output));
+    let mut text = format!("{} is {}", lock.as_bytes().readable(), lock_state(&seen));
+    for stay in &history.stays {
+        let _ = write!(text, "\n  {:>7} ago  {}", format_duration(stay.ended), line(stay, output));
     }
-    let _ = match past.reaches {
-        Some(reaches) => write!(text, "\nthe history covers the last {}", span(reaches)),
+    let _ = match history.reaches {
+        Some(reaches) => write!(text, "\nthe history covers the last {}", format_duration(reaches)),
         None => write!(text, "\nno earlier history is available"),
     };
     output.result(&document, &text)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn line(stay: &Stay, output: &Output) -> String {
-    let (who, how) = (format!("{:016x}/{}", stay.owner, stay.transaction), ended(stay.end));
+fn line(stay: &HistoryRecord, output: &Output) -> String {
+    let (who, how) = (format!("{:016x}/{}", stay.owner, stay.transaction), end_reason(stay.end));
     let did = if stay.end.is_of_wait() { "waited" } else { "held" };
-    let lasted = stay.lasted.map_or(String::new(), |lasted| format!(" for {}", span(lasted)));
+    let lasted =
+        stay.lasted.map_or(String::new(), |lasted| format!(" for {}", format_duration(lasted)));
     let fence = match stay.end.is_of_wait() {
         true => String::new(),
         false => format!(" with fence {}", stay.number),
@@ -52,7 +53,7 @@ fn line(stay: &Stay, output: &Output) -> String {
     format!("{who} {did}{lasted}{fence}: {how}  {}", output.paint(&note, GREY))
 }
 
-fn document(stay: &Stay) -> Value {
+fn document(stay: &HistoryRecord) -> Value {
     json!({
         "ended_ms": millis(stay.ended),
         "lasted_ms": stay.lasted.map(millis),
@@ -72,8 +73,8 @@ pub fn revoked(common: &Common, output: &Output) -> Done {
     let client = common.connect()?;
     let mut taken = all(client.locks().taken())?;
     client.close();
-    taken.sort_by_key(|it: &Forced| it.ended);
-    let row = |it: &Forced| {
+    taken.sort_by_key(|it: &Revocation| it.ended);
+    let row = |it: &Revocation| {
         let document = json!({
             "ended_ms": millis(it.ended),
             "lock": name(&it.name),
@@ -85,7 +86,7 @@ pub fn revoked(common: &Common, output: &Output) -> Done {
         let (lock, reason) = (it.name.readable(), it.reason.readable());
         let text = format!(
             "{:>7} ago  {lock}, fence {}, revoked from {:016x} by {:016x}: {reason}",
-            span(it.ended),
+            format_duration(it.ended),
             it.fence,
             it.owner,
             it.by
@@ -96,19 +97,19 @@ pub fn revoked(common: &Common, output: &Output) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The deadlocks that were broken, the last one first.
+/// Lists recently resolved deadlocks, newest first.
 pub fn deadlocks(common: &Common, output: &Output) -> Done {
     let client = common.connect()?;
     let broken = broken(&client)?;
     client.close();
     let row = |it: &Deadlock| {
-        (document_of_broken(it), format!("{:>7} ago  {}", span(it.ended), it.circle))
+        (document_of_broken(it), format!("{:>7} ago  {}", format_duration(it.ended), it.circle))
     };
     output.rows(broken.iter().map(row))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// The deadlocks of all shards, the last one first.
+/// The resolved deadlocks of all shards, newest first.
 fn broken(client: &Client) -> Result<Vec<Deadlock>, Error> {
     let mut broken = all(client.locks().deadlocks())?;
     broken.sort_by_key(|it| it.ended);
@@ -124,13 +125,13 @@ pub fn top(common: &Common, count: usize, output: &Output) -> Done {
     let client = common.connect()?;
     let mut busy = all(client.locks().busiest())?;
     client.close();
-    busy.sort_by(|a: &Busy, b| b.rate().total_cmp(&a.rate()));
+    busy.sort_by(|a: &Activity, b| b.rate().total_cmp(&a.rate()));
     busy.truncate(count);
     if !output.json {
         let head = format!("{:>9} {:>7} {:>8}  lock", "grants/s", "waits", "wait");
         output.rows(std::iter::once((Value::Null, head)))?;
     }
-    let row = |it: &Busy| {
+    let row = |it: &Activity| {
         let document = json!({
             "lock": name(&it.name),
             "is_cut": it.is_cut,
@@ -139,7 +140,7 @@ pub fn top(common: &Common, count: usize, output: &Output) -> Done {
             "waited_ms": millis(it.waited),
             "within_ms": millis(it.within),
         });
-        let wait = it.wait().map_or(String::from("-"), span);
+        let wait = it.wait().map_or(String::from("-"), format_duration);
         let (lock, more) = (it.name.readable(), if it.is_cut { "..." } else { "" });
         (document, format!("{:>9.1} {:>7} {wait:>8}  {lock}{more}", it.rate(), it.waits))
     };
@@ -147,7 +148,7 @@ pub fn top(common: &Common, count: usize, output: &Output) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What all shards say.
+/// Waits for every shard's reply, and concatenates the rows.
 pub fn all<T>(shards: Vec<Pending<Vec<T>>>) -> Result<Vec<T>, Error> {
     let mut all = Vec::new();
     for shard in shards {

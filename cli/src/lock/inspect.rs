@@ -4,8 +4,8 @@ use crate::Done;
 use crate::args::Common;
 use crate::output::{Output, exit, name};
 use client::LockMode;
-use client::locks::{Listed, Party, Seen};
-use client::words::{how, span, state, who};
+use client::locks::{Listed, LockInfo, Party};
+use client::text::{format_duration, lock_state, party_id, party_mode};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::fmt::Write;
@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use wire::text::Readable;
 
-/// The colours of what is wrong, what is well, and what matters less, by their ANSI numbers.
+/// The ANSI colour codes for errors, warnings and secondary text.
 pub const RED: u8 = 31;
 const YELLOW: u8 = 33;
 pub const GREY: u8 = 90;
@@ -43,15 +43,15 @@ fn head() -> String {
     format!("{:<11} {:>7} {:>7}  {:<16}  lock", "mode", "held", "waiters", "holder")
 }
 
-/// A lock in the list. Its name comes last, since nobody knows how long others are.
+/// Formats one row of the list. The name comes last, because the widths of later names are not known yet.
 fn line(lock: &Listed, output: &Output) -> String {
     let Listed { holders, waiters, party, .. } = lock;
     let (held, by) = match (lock.closed(), holders) {
-        (Some(left), _) => (String::from("closed"), format!("opens in {}", span(left))),
-        (None, 1) => (how(party), format!("{:016x}", party.owner)),
+        (Some(left), _) => (String::from("closed"), format!("opens in {}", format_duration(left))),
+        (None, 1) => (party_mode(party), format!("{:016x}", party.owner)),
         (None, holders) => (format!("{holders} holders"), format!("{:016x}", party.owner)),
     };
-    let since = party.since.map_or(String::from("-"), span);
+    let since = party.since.map_or(String::from("-"), format_duration);
     let waiting = format!("{waiters:>7}");
     let waiting = if *waiters > 0 { output.paint(&waiting, YELLOW) } else { waiting };
     let shown = lock.name.readable();
@@ -73,7 +73,7 @@ fn listed(lock: &Listed) -> Value {
 pub fn show(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
     let seen = client.locks().show(lock.as_bytes()).wait()?;
-    // An older cluster keeps no journal: then nobody knows.
+    // An older cluster keeps no lock history, so the expected wait is unknown.
     let pace = match seen.waiters {
         0 => None,
         _ => client.locks().journal(lock.as_bytes()).wait().ok().and_then(|it| it.expected_wait(1)),
@@ -85,8 +85,8 @@ pub fn show(common: &Common, lock: &OsStr, output: &Output) -> Done {
     Ok(ExitCode::from(if seen.is_free() { exit::NOT_THERE } else { 0 }))
 }
 
-/// A lock, for scripts.
-pub fn shown(lock: &[u8], seen: &Seen) -> Value {
+/// A lock's state as JSON.
+pub fn shown(lock: &[u8], seen: &LockInfo) -> Value {
     json!({
         "lock": name(lock),
         "holders": seen.holders,
@@ -100,9 +100,9 @@ pub fn shown(lock: &[u8], seen: &Seen) -> Value {
     })
 }
 
-/// `pace`: after how long one of those who wait may be next.
-fn text(lock: &[u8], seen: &Seen, pace: Option<Duration>, output: &Output) -> String {
-    let mut text = format!("{} is {}", lock.readable(), state(seen));
+/// Formats a lock's state. `pace` is the expected wait per position in the wait queue.
+fn text(lock: &[u8], seen: &LockInfo, pace: Option<Duration>, output: &Output) -> String {
+    let mut text = format!("{} is {}", lock.readable(), lock_state(seen));
     if !seen.value.is_empty() {
         let _ = write!(text, "\n  value: {}", seen.value.readable());
     }
@@ -113,7 +113,7 @@ fn text(lock: &[u8], seen: &Seen, pace: Option<Duration>, output: &Output) -> St
     if seen.waiters > 0 {
         let _ = write!(text, "\n{}", output.paint(&count(seen.waiters), YELLOW));
         if let Some(pace) = pace {
-            let _ = write!(text, ", about one grant every {}", span(pace));
+            let _ = write!(text, ", about one grant every {}", format_duration(pace));
         }
     }
     for (place, party) in (1..).zip(&seen.line) {
@@ -135,34 +135,34 @@ fn more(text: &mut String, all: u32, shown: usize) {
     }
 }
 
-/// Who holds a lock: since when, how, until when, and what it says of itself.
+/// Formats a holder: its mode, fencing token, hold time, remaining lease and note.
 pub fn holder(party: &Party, output: &Output) -> String {
-    let mut text = format!("{}, {}, fence {}", who(party), how(party), party.number);
+    let mut text = format!("{}, {}, fence {}", party_id(party), party_mode(party), party.number);
     if let Some(since) = party.since {
-        let _ = write!(text, ", for {}", span(since));
+        let _ = write!(text, ", for {}", format_duration(since));
     }
     if party.acquires > 1 {
         let _ = write!(text, ", acquired {} times", party.acquires);
     }
     if let Some(left) = party.left {
-        let _ = write!(text, ", lease expires in {}", span(left));
+        let _ = write!(text, ", lease expires in {}", format_duration(left));
     }
     text + &output.paint(&note(party), GREY)
 }
 
-/// Who waits for a lock.
+/// Formats a waiter.
 pub fn waiter(party: &Party, output: &Output) -> String {
-    let mut text = format!("{}, {}", who(party), how(party));
+    let mut text = format!("{}, {}", party_id(party), party_mode(party));
     if let Some(since) = party.since {
-        let _ = write!(text, ", for {}", span(since));
+        let _ = write!(text, ", for {}", format_duration(since));
     }
     if let Some(left) = party.left {
-        let _ = write!(text, ", times out in {}", span(left));
+        let _ = write!(text, ", times out in {}", format_duration(left));
     }
     text + &output.paint(&note(party), GREY)
 }
 
-/// How a lock is held, for scripts.
+/// The name of a lock mode in JSON.
 pub fn mode(mode: LockMode) -> &'static str {
     match mode {
         LockMode::Shared => "shared",
@@ -171,7 +171,7 @@ pub fn mode(mode: LockMode) -> &'static str {
     }
 }
 
-/// What somebody says of itself, behind what is known of it.
+/// Formats a client's note as the suffix of a line.
 fn note(party: &Party) -> String {
     match party.note.is_empty() {
         true => String::new(),
@@ -179,7 +179,7 @@ fn note(party: &Party) -> String {
     }
 }
 
-/// Who holds a lock or waits for it, for scripts. Numbers that are too large for some readers are text.
+/// A holder or waiter as JSON. Numbers that are too large for some JSON parsers are strings.
 pub fn document(party: &Party) -> Value {
     let mut document = json!({
         "owner": format!("{:016x}", party.owner),
@@ -197,7 +197,6 @@ pub fn document(party: &Party) -> Value {
     document
 }
 
-/// A time for scripts.
 fn millis(span: Option<Duration>) -> Option<u64> {
     span.map(|span| u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
 }

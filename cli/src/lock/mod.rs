@@ -47,10 +47,10 @@ pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
         } => {
             let (share, conflict) = (Share::of(shared), conflict_exit_code);
             let note = note.unwrap_or_else(|| run::note_of(&command));
-            let under = run::Under {
+            let options = run::RunOptions {
                 name, wait, share, permits, min_hold, ttl, grace, linger, on_lost, conflict, note,
             };
-            run::run(common, &under, &command, output)
+            run::run(common, &options, &command, output)
         }
         Lock::Supervise { process, orders, report, grace_ms, linger_ms, on_lost, command } => {
             let pipes = supervisor::Pipes { process, orders, report };
@@ -61,7 +61,7 @@ pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
     }
 }
 
-/// How a lock is to be held.
+/// The mode in which to acquire a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Share {
     Shared,
@@ -73,7 +73,7 @@ impl Share {
         if shared { Share::Shared } else { Share::Exclusive }
     }
 
-    /// The lock, to be held so.
+    /// Sets this mode on a lock request.
     pub fn apply(self, lock: client::Lock) -> client::Lock {
         match self {
             Share::Shared => lock.shared(),
@@ -94,20 +94,21 @@ fn acquire(
 ) -> Done {
     let client = common.config(ttl).connect()?;
     signals::close_client(&client)?;
-    let done = take_and_tell(&client, lock, (ttl, wait), share, output);
-    signals::let_end();
+    let done = acquire_and_print(&client, lock, ttl, wait, share, output);
+    signals::park_if_terminating();
     match done {
         Ok(()) => client.detach(),
-        // A lock whose fence nobody was told can't be released: the end of its session releases it.
+        // The user did not get the fencing token and cannot release the lock, so close the session to release it.
         Err(_) => client.close(),
     }
     done.map(|()| ExitCode::SUCCESS)
 }
 
-fn take_and_tell(
+fn acquire_and_print(
     client: &Client,
     lock: &OsStr,
-    (ttl, wait): (Duration, Duration),
+    ttl: Duration,
+    wait: Duration,
     share: Share,
     output: &Output,
 ) -> Result<(), Failure> {
@@ -146,7 +147,7 @@ fn explain(client: &Client, lock: &OsStr, failure: Failure, output: &Output) -> 
     }
     match client.locks().show(lock.as_bytes()).wait() {
         Ok(seen) if seen.holders == 0 && !seen.is_free() => {
-            let (lock, state) = (lock.as_bytes().readable(), client::words::state(&seen));
+            let (lock, state) = (lock.as_bytes().readable(), client::text::lock_state(&seen));
             let text = format!(
                 "lock \"{lock}\" is {state}. Retry later, or reopen it with `tercet lock revoke`"
             );
@@ -163,7 +164,7 @@ fn release(common: &Common, lock: &OsStr, session: Session, fence: u64, output: 
         // The session was made for this lock and has nothing else.
         Ok(()) => client.close(),
         Err(error) => {
-            // What it holds, if it lives, is not this command's to end.
+            // Leave the session open, because it may still hold locks.
             client.detach();
             return Err(match error {
                 Error::SessionLost { subject, .. } => Failure::Client(Error::SessionLost {

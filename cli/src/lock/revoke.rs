@@ -7,7 +7,7 @@ use crate::Done;
 use crate::args::{Common, Revoke};
 use crate::output::{Output, exit, name};
 use client::locks::Party;
-use client::words::span;
+use client::text::format_duration;
 use client::{Client, Code, Error};
 use serde_json::json;
 use std::ffi::OsStr;
@@ -40,11 +40,11 @@ pub fn revoke(common: &Common, args: &Revoke, output: &Output) -> Done {
     });
     let shown = lock.as_bytes().readable();
     let mut text = match taken[..] {
-        [] if reopened => format!("{shown} is reopened, {} early", span(seen.closed)),
+        [] if reopened => format!("{shown} is reopened, {} early", format_duration(seen.closed)),
         [] if is_closed => format!(
             "{shown} is closed by a minimum hold time for another {}, and was not reopened. Reopening needs \
              feature level 14, and --fence must match the last grant",
-            span(seen.closed)
+            format_duration(seen.closed)
         ),
         [] => format!("{shown} has no matching grant: nothing was revoked"),
         _ => format!("{shown} was revoked from"),

@@ -13,8 +13,8 @@ use super::{Share, explain};
 use crate::Done;
 use crate::args::{Common, OnLost};
 use crate::output::{Failure, Output, exit, name};
-use crate::signals::{CLOSE_MAX, ENDING, heeded};
-use crate::supervisor::{Ended, Moment, Order, Outcome, PASSED_ON, Report, Supervisor, Terms};
+use crate::signals::{CLOSE_MAX, ENDING, not_ignored};
+use crate::supervisor::{Ended, FORWARDED, Moment, Order, Outcome, Report, Supervisor, Terms};
 use client::{Client, Code, Error, LockGuard};
 use serde_json::json;
 use signal_hook::consts::SIGCHLD;
@@ -31,18 +31,18 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 use wire::text::Readable;
 
-/// How often the lock is looked at while nothing happens.
-const LOOK: Duration = Duration::from_millis(50);
-/// Events on their way: each of the signals once, the grant, and its loss. More of them wait where they arise.
+/// The interval at which the lock's state is polled between events.
+const POLL_EVERY: Duration = Duration::from_millis(50);
+/// The capacity of the event channel: one of each signal, the grant, and its loss. Further senders block.
 const EVENTS_MAX: usize = 9;
 
-/// Under what the command runs.
+/// The options of `tercet lock run`.
 #[derive(Clone)]
-pub struct Under {
+pub struct RunOptions {
     pub name: OsString,
     pub wait: Duration,
     pub share: Share,
-    /// Of a semaphore.
+    /// The number of permits, if the lock is a semaphore.
     pub permits: Option<u32>,
     pub min_hold: Duration,
     pub ttl: Duration,
@@ -61,9 +61,9 @@ pub fn note_of(command: &[OsString]) -> String {
     Path::new(&command[0]).file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-impl Under {
-    /// The grace time lies before the moment at which the lock may be free, so it is at most a third of what the lock
-    /// outlives its last confirmation by: else the first heartbeat that is late would end the command.
+impl RunOptions {
+    /// The grace period, capped at a third of the TTL. The period ends before the lock can expire, so with a longer one
+    /// a single late heartbeat would terminate the command.
     fn grace(&self) -> Duration {
         self.grace.min(crate::args::grace_max(self.ttl))
     }
@@ -94,21 +94,21 @@ enum Event {
 }
 
 /// Runs a command under a lock and gives its exit status.
-pub fn run(common: &Common, under: &Under, command: &[OsString], output: &Output) -> Done {
+pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: &Output) -> Done {
     let (events, inbox) = sync_channel(EVENTS_MAX);
     watch_signals(events.clone())?;
-    // Before the lock: a typing error should not have to wait for it.
+    // Check this first, so that a mistyped command fails without waiting for the lock.
     if !is_found(&command[0]) {
         return Err(cannot_run(&command[0], rustix::io::Errno::NOENT.raw_os_error()));
     }
-    let client = common.config(under.ttl).connect()?;
-    let (asks, asked, told) = (client.clone(), under.clone(), events.clone());
-    std::thread::spawn(move || told.send(Event::Granted(asked.acquire(&asks))));
+    let client = common.config(options.ttl).connect()?;
+    let (asks, asked, reported) = (client.clone(), options.clone(), events.clone());
+    std::thread::spawn(move || reported.send(Event::Granted(asked.acquire(&asks))));
     let guard = loop {
         match inbox.recv() {
             Ok(Event::Granted(Ok(guard))) => break guard,
             Ok(Event::Granted(Err(error))) => {
-                let failure = explain(&client, &under.name, under.not_acquired(error), output);
+                let failure = explain(&client, &options.name, options.not_acquired(error), output);
                 client.close_within(CLOSE_MAX);
                 return Err(failure);
             }
@@ -120,17 +120,19 @@ pub fn run(common: &Common, under: &Under, command: &[OsString], output: &Output
             Err(_) => unreachable!("the signals' thread keeps its sender"),
         }
     };
-    // This process may have stood still while the answer waited for it.
+    // This process may have been suspended since the grant arrived.
     if guard.lost().is_some() {
-        return Err(give_up(client, under, not_started(&guard), guard));
+        return Err(give_up(client, options, not_started(&guard), guard));
     }
     let (fence, lost) = (guard.fence(), guard.until_lost());
     std::thread::spawn(move || lost.wait().map(|_| events.send(Event::Lost)));
-    let outcome = match supervise(under, command, &guard, &inbox)? {
+    let outcome = match supervise(options, command, &guard, &inbox)? {
         Some(Report::Ran(outcome)) => Some(outcome),
-        Some(Report::NotStarted) => return Err(give_up(client, under, not_started(&guard), guard)),
+        Some(Report::NotStarted) => {
+            return Err(give_up(client, options, not_started(&guard), guard));
+        }
         Some(Report::CannotRun(error)) => {
-            return Err(give_up(client, under, cannot_run(&command[0], error), guard));
+            return Err(give_up(client, options, cannot_run(&command[0], error), guard));
         }
         None => None,
     };
@@ -139,19 +141,20 @@ pub fn run(common: &Common, under: &Under, command: &[OsString], output: &Output
         None if outcome.is_none() => String::from("what watched over the command was killed"),
         None => String::from("no heartbeat was confirmed in time"),
     });
-    let (was_held, told) = (guard.is_valid(), guard.lost());
+    let (was_held, reported) = (guard.is_valid(), guard.lost());
     let released = guard.release().wait();
     client.close_within(CLOSE_MAX);
-    // Refused while it was surely held: it was lost before. Perhaps that was told just now.
-    let taken = told.or(released.err().filter(|_| was_held));
+    // If the release of a valid guard is refused, the lock was revoked earlier. The notification may also have just
+    // arrived.
+    let taken = reported.or(released.err().filter(|_| was_held));
     let taken = taken.filter(|error| matches!(error, Error::Refused { .. }));
     let why = why.or(taken.map(|error| error.to_string()));
-    tell(output, under, fence, outcome, why.as_deref())
+    report_outcome(output, options, fence, outcome, why.as_deref())
 }
 
 /// Releases the lock of a command that never started, without its minimum hold time: the job is still to be done.
-fn give_up(client: Client, under: &Under, failure: Failure, guard: LockGuard) -> Failure {
-    if !under.min_hold.is_zero() && guard.is_valid() {
+fn give_up(client: Client, options: &RunOptions, failure: Failure, guard: LockGuard) -> Failure {
+    if !options.min_hold.is_zero() && guard.is_valid() {
         // A downgrade gives up the hold time. Closing the session releases the lock, however this ends.
         drop(guard.downgrade().wait());
     }
@@ -165,10 +168,10 @@ fn not_started(guard: &LockGuard) -> Failure {
     Failure::Other(exit::LOST, format!("the command was not started: {why}"))
 }
 
-/// Says how it went, in a document or in words, and gives the exit status.
-fn tell(
+/// Reports the outcome as JSON or text, and returns the exit status.
+fn report_outcome(
     output: &Output,
-    under: &Under,
+    options: &RunOptions,
     fence: u64,
     outcome: Option<Outcome>,
     lost: Option<&str>,
@@ -180,10 +183,10 @@ fn tell(
         let _unread = output.note(&format!(
             "tercet: warning: processes that the command left running were terminated, so their output may be \
              incomplete. Wait for them in the command, or raise --linger (now {:?})",
-            under.linger
+            options.linger
         ));
     }
-    let stopped = lost.is_some() && under.on_lost != OnLost::Warn;
+    let stopped = lost.is_some() && options.on_lost != OnLost::Warn;
     let status = match how {
         _ if stopped => exit::LOST,
         None => exit::LOST,
@@ -192,7 +195,7 @@ fn tell(
     };
     if output.json {
         output.report(&json!({
-            "lock": name(under.name.as_bytes()),
+            "lock": name(options.name.as_bytes()),
             "fence": fence,
             "exit": status,
             "status": match how { Some(Ended::Status(status)) => Some(status), _ => None },
@@ -209,27 +212,28 @@ fn tell(
     Ok(ExitCode::from(status))
 }
 
-/// Runs the command under a supervisor: passes signals on, and keeps its deadline at the lock's. None: the supervisor was
-/// killed.
+/// Runs the command under a supervisor, forwarding signals and the lock's deadline. Returns `None` if the supervisor
+/// was killed.
 fn supervise(
-    under: &Under,
+    options: &RunOptions,
     command: &[OsString],
     guard: &LockGuard,
     inbox: &Receiver<Event>,
 ) -> Result<Option<Report>, Failure> {
-    let terms = Terms { grace: under.grace(), on_lost: under.on_lost, linger: Some(under.linger) };
+    let terms =
+        Terms { grace: options.grace(), on_lost: options.on_lost, linger: Some(options.linger) };
     let mut supervisor = Supervisor::start(terms, command, |process| {
-        process.env("TERCET_LOCK_NAME", &under.name);
+        process.env("TERCET_LOCK_NAME", &options.name);
         process.env("TERCET_LOCK_FENCE", guard.fence().to_string());
         if File::open("/dev/tty").is_err() {
             process.process_group(0);
         }
     })?;
     while !supervisor.has_ended()? {
-        move_deadline(&mut supervisor, under, guard);
-        match inbox.recv_timeout(LOOK) {
+        move_deadline(&mut supervisor, options, guard);
+        match inbox.recv_timeout(POLL_EVERY) {
             Ok(Event::Signal(origin)) => {
-                if is_to_pass_on(&origin) {
+                if should_forward(&origin) {
                     supervisor.order(Order::Signal(origin.signal));
                 }
                 if ENDING.contains(&origin.signal) {
@@ -245,31 +249,32 @@ fn supervise(
     supervisor.finish()
 }
 
-fn move_deadline(supervisor: &mut Supervisor, under: &Under, guard: &LockGuard) {
+fn move_deadline(supervisor: &mut Supervisor, options: &RunOptions, guard: &LockGuard) {
     if let Some(Error::Refused { .. }) = guard.lost() {
         // The lock was revoked, and may be somebody else's already.
-        return supervisor.revoke(match under.on_lost {
-            OnLost::Term => under.grace(),
+        return supervisor.revoke(match options.on_lost {
+            OnLost::Term => options.grace(),
             OnLost::Kill | OnLost::Warn => Duration::ZERO,
         });
     }
-    // In this order: between the two a moment may pass, or an hour.
+    // Read the clock before the remaining time, so that a suspension between the two can only make the deadline
+    // earlier.
     let now = Moment::now();
     match guard.remaining() {
         Duration::ZERO => supervisor.hold_until(Moment::PAST),
         // The margin is the time that a kill may take.
-        remaining => supervisor.hold_until(now.after(remaining).before(under.ttl / 20)),
+        remaining => supervisor.hold_until(now.after(remaining).before(options.ttl / 20)),
     }
 }
 
-/// Whether some process sent a signal: what the kernel sends for a terminal, it sends to the command itself.
-fn is_to_pass_on(origin: &Origin) -> bool {
+/// True if another process sent the signal. The kernel delivers terminal signals to the command directly.
+fn should_forward(origin: &Origin) -> bool {
     origin.signal != SIGCHLD && origin.cause != Cause::Kernel
 }
 
-/// Turns the signals that end or tell a process something into events.
+/// Turns SIGCHLD and the signals that are forwarded into events.
 fn watch_signals(events: SyncSender<Event>) -> Result<(), Failure> {
-    let mut watched = heeded(&PASSED_ON)?;
+    let mut watched = not_ignored(&FORWARDED)?;
     watched.push(SIGCHLD);
     let mut signals = SignalsInfo::<WithOrigin>::new(watched)?;
     std::thread::spawn(move || {
@@ -282,7 +287,7 @@ fn watch_signals(events: SyncSender<Event>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether there is such a command, as far as can be told before it is run.
+/// Checks, as far as possible without running it, that the command exists.
 fn is_found(command: &OsString) -> bool {
     let paths = match command.as_bytes().contains(&b'/') {
         true => None,

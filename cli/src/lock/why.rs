@@ -5,8 +5,8 @@ use super::inspect::{RED, count, holder, shown};
 use crate::Done;
 use crate::args::Common;
 use crate::output::{Output, exit, name};
-use client::locks::{Circle, Deadlock, Found, Hop, Party, Seen, Step, Why};
-use client::words::{span, state, who};
+use client::locks::{Cycle, Deadlock, Explanation, Finding, Hop, LockInfo, Party, Step};
+use client::text::{format_duration, lock_state, party_id};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -17,12 +17,12 @@ pub fn why(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
     let why = client.locks().why(lock.as_bytes()).wait()?;
     client.close();
-    let line = |step: &Step| "  ".repeat(step.depth) + &told(&step.found, output);
+    let line = |step: &Step| "  ".repeat(step.depth) + &describe(&step.found, output);
     let mut text: Vec<String> = why.steps.iter().map(line).collect();
     match &why.broken {
         Ok(None) => {}
-        Ok(Some(Deadlock { ended, circle })) => {
-            text.push(format!("a deadlock was broken {} ago: {circle}", span(*ended)));
+        Ok(Some(Deadlock { ended, circle: cycle })) => {
+            text.push(format!("a deadlock was broken {} ago: {cycle}", format_duration(*ended)));
         }
         Err(error) => text.push(format!("the deadlock history is unavailable: {error}")),
     }
@@ -30,53 +30,54 @@ pub fn why(common: &Common, lock: &OsStr, output: &Output) -> Done {
     Ok(ExitCode::from(if why.is_free() { exit::NOT_THERE } else { 0 }))
 }
 
-fn told(found: &Found, output: &Output) -> String {
-    let since =
-        |hop: &Hop| hop.wait.party.since.map_or(String::new(), |it| format!(", for {}", span(it)));
+fn describe(found: &Finding, output: &Output) -> String {
+    let since = |hop: &Hop| {
+        hop.wait.party.since.map_or(String::new(), |it| format!(", for {}", format_duration(it)))
+    };
     match found {
-        Found::Lock(lock, seen) if seen.is_free() => format!("{} is free", lock.readable()),
-        Found::Lock(lock, seen) => {
-            format!("{} is {}, with {}", lock.readable(), state(seen), waiters(seen))
+        Finding::Lock(lock, seen) if seen.is_free() => format!("{} is free", lock.readable()),
+        Finding::Lock(lock, seen) => {
+            format!("{} is {}, with {}", lock.readable(), lock_state(seen), waiters(seen))
         }
-        Found::Holder(party) => format!("by {}", holder(party, output)),
-        Found::OtherHolders(others) => format!("and by {others} other holder(s)"),
-        Found::NoWait => String::from(
+        Finding::Holder(party) => format!("by {}", holder(party, output)),
+        Finding::OtherHolders(others) => format!("and by {others} other holder(s)"),
+        Finding::NoWait => String::from(
             "  which is not waiting: it holds the lock until it releases it or its session ends",
         ),
-        Found::Upgrade(hop) => format!("  which waits to upgrade to exclusive{}", since(hop)),
-        Found::Wait(hop) => {
+        Finding::Upgrade(hop) => format!("  which waits to upgrade to exclusive{}", since(hop)),
+        Finding::Wait(hop) => {
             let who = if hop.is_one() { "which" } else { "whose client" };
             format!("  {who} waits for {}{}", hop.wait.name.readable(), since(hop))
         }
-        Found::Earlier(lock) => format!("{} is explained above", lock.readable()),
-        Found::TooFar(lock) => {
+        Finding::Earlier(lock) => format!("{} is explained above", lock.readable()),
+        Finding::TooFar(lock) => {
             format!("{} was not inspected: the chain is too long", lock.readable())
         }
-        Found::Circle(circle) => {
-            let members: Vec<String> = circle.hops.iter().map(|hop| who(&hop.holder)).collect();
+        Finding::Circle(cycle) => {
+            let members: Vec<String> = cycle.hops.iter().map(|hop| party_id(&hop.holder)).collect();
             output.paint(
-                &format!("a deadlock cycle: {}: {}", members.join(", "), circle.meaning()),
+                &format!("a deadlock cycle: {}: {}", members.join(", "), cycle.meaning()),
                 RED,
             )
         }
-        Found::CircleGone => {
+        Finding::CircleGone => {
             String::from("which was part of a deadlock cycle that has since ended")
         }
     }
 }
 
 /// Summarizes a lock's wait queue.
-fn waiters(seen: &Seen) -> String {
+fn waiters(seen: &LockInfo) -> String {
     match seen.line.first() {
         None => String::from("no waiters"),
         Some(Party { since: None, .. }) => count(seen.waiters),
         Some(Party { since: Some(since), .. }) => {
-            format!("{}, the first waiting for {}", count(seen.waiters), span(*since))
+            format!("{}, the first waiting for {}", count(seen.waiters), format_duration(*since))
         }
     }
 }
 
-fn document(why: &Why) -> Value {
+fn document(why: &Explanation) -> Value {
     let hop = |hop: &Hop| {
         json!({
             "holds": name(&hop.lock),
@@ -87,11 +88,11 @@ fn document(why: &Why) -> Value {
             "same_transaction": hop.is_one(),
         })
     };
-    let circle = |circle: &Circle| circle.hops.iter().map(hop).collect::<Vec<_>>();
+    let cycle = |cycle: &Cycle| cycle.hops.iter().map(hop).collect::<Vec<_>>();
     json!({
         "locks": why.locks().map(|(lock, seen)| shown(lock, seen)).collect::<Vec<_>>(),
         "waits": why.hops().map(hop).collect::<Vec<_>>(),
-        "circles": why.circles().map(circle).collect::<Vec<_>>(),
+        "circles": why.circles().map(cycle).collect::<Vec<_>>(),
         "broken": why.broken.iter().flatten().next().map(history::document_of_broken),
     })
 }

@@ -22,19 +22,19 @@ pub mod exit {
     pub const FAILED: u8 = 1;
     /// The command line is wrong.
     pub const USAGE: u8 = 2;
-    /// Not there, empty, held, or of another version.
+    /// A key is missing, a queue is empty, a lock is held, or a version does not match.
     pub const NOT_THERE: u8 = 3;
     /// The cluster can't be reached, or has no leader.
     pub const UNAVAILABLE: u8 = 4;
-    /// It is not known whether it was done.
+    /// The outcome of the request is unknown.
     pub const UNKNOWN: u8 = 5;
-    /// It is under way, but did not end in the time given.
+    /// The change is still in progress after the timeout.
     pub const UNFINISHED: u8 = 6;
-    /// What came of it could not be printed.
+    /// The result could not be printed.
     pub const UNPRINTED: u8 = 7;
     /// The cluster serves, but lacks replicas.
     pub const DEGRADED: u8 = 8;
-    /// Something stale was read.
+    /// A stale read was detected.
     pub const STALE: u8 = 9;
     /// The lock was lost while a command ran under it.
     pub const LOST: u8 = 124;
@@ -43,7 +43,7 @@ pub mod exit {
     /// The command was not found.
     pub const NOT_FOUND: u8 = 127;
 
-    /// What a command that only looks at the cluster ends with.
+    /// The exit status of a status command, for this state of the cluster.
     pub fn of_state(state: client::survey::State) -> u8 {
         use client::survey::State;
         match state {
@@ -57,11 +57,11 @@ pub mod exit {
 /// Why a command failed.
 #[derive(Debug)]
 pub enum Failure {
-    /// The client says so.
+    /// An error of the client library.
     Client(Error),
-    /// The same, with an exit status that the command line chose.
+    /// An error of the client library, with an exit status that the user chose.
     As(u8, Error),
-    /// The command line asks for what can't be.
+    /// The command line is invalid.
     Usage(String),
     /// Anything else, with its exit status.
     Other(u8, String),
@@ -89,7 +89,7 @@ impl std::fmt::Display for Failure {
 }
 
 impl Failure {
-    /// Its exit status.
+    /// The exit status for this failure.
     pub fn status(&self) -> u8 {
         let error = match self {
             Failure::Client(error) => error,
@@ -107,7 +107,7 @@ impl Failure {
     }
 }
 
-/// A detail for scripts.
+/// An error's detail as JSON.
 pub fn document_of(detail: &Detail<'_>) -> Value {
     match detail {
         Detail::Version(version) => json!({ "version": version }),
@@ -127,12 +127,12 @@ pub fn document_of(detail: &Detail<'_>) -> Value {
         }
         Detail::Reason(reason) => json!({ "reason": String::from_utf8_lossy(reason) }),
         Detail::InBatch { place, version } => json!({ "place": place, "version": version }),
-        // What only a later version knows.
+        // A kind of detail that this version does not know.
         _ => Value::Null,
     }
 }
 
-/// What a script may want to tell from a failure.
+/// The error codes that map to [`exit::NOT_THERE`].
 const NOT_THERE: &[Code] = &[
     Code::LockHeld,
     Code::LockTimeout,
@@ -149,11 +149,11 @@ const NOT_THERE: &[Code] = &[
     Code::VersionMismatch,
 ];
 
-/// Where and how to print.
+/// The output format.
 #[derive(Clone, Copy)]
 pub struct Output {
     pub json: bool,
-    /// Colours, where a person looks at a terminal and has not said otherwise.
+    /// True if the output is a terminal and colours are not disabled.
     pub colour: bool,
 }
 
@@ -163,7 +163,7 @@ impl Output {
         Output { json, colour }
     }
 
-    /// Text in a colour, by its ANSI number, where there are colours.
+    /// Wraps text in an ANSI colour code, if colours are enabled.
     pub fn paint(&self, text: &str, colour: u8) -> String {
         match self.colour {
             true => format!("\x1b[{colour}m{text}\x1b[0m"),
@@ -175,14 +175,14 @@ impl Output {
         if self.json { escape::json(document) } else { escape::text(text, self.colour) }
     }
 
-    /// Prints a result: `document` for scripts, `text` for people.
+    /// Prints a result: `document` with `--json`, otherwise `text`.
     pub fn result(&self, document: &Value, text: &str) -> Result<(), Failure> {
         let text = self.shown(document, text);
         put(&mut io::stdout().lock(), &[text.as_bytes(), b"\n"])?;
         Ok(())
     }
 
-    /// Prints rows of a result that may be long, as far as it is known: each a document for scripts, a line for people.
+    /// Prints the next rows of a long result, one per line, as JSON or as text.
     pub fn rows(&self, rows: impl Iterator<Item = (Value, String)>) -> Result<(), Failure> {
         let mut lines = String::new();
         for (document, text) in rows {
@@ -193,7 +193,8 @@ impl Output {
         Ok(())
     }
 
-    /// Prints bytes: `document` for scripts; else `note` to the standard error, and the bytes, escaped only for a terminal.
+    /// Prints a payload. With `--json`, prints `document`. Otherwise prints `note` to standard error and the bytes to
+    /// standard output, escaped only for a terminal.
     pub fn bytes(&self, document: &Value, bytes: &[u8], note: &str) -> Result<(), Failure> {
         if self.json {
             return self.result(document, "");
@@ -205,21 +206,21 @@ impl Output {
         if !out.is_terminal() {
             return Ok(put(&mut out, &[bytes])?);
         }
-        // A prompt should not stand behind the value.
+        // End with a newline, so that the shell prompt starts on its own line.
         let text = escape::payload(bytes.strip_suffix(b"\n").unwrap_or(bytes));
         Ok(put(&mut out, &[text.as_bytes(), b"\n"])?)
     }
 
-    /// Waits until what was printed is on the disk, if it goes to a file: before that it has not arrived.
-    pub fn settle(&self) -> Result<(), Failure> {
+    /// Syncs standard output to disk if it is a file, so that the printed data is durable.
+    pub fn sync(&self) -> Result<(), Failure> {
         let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
         if out.metadata()?.is_file() {
-            out.sync_all().map_err(Unprinted)?;
+            out.sync_all().map_err(PrintError)?;
         }
         Ok(())
     }
 
-    /// Says something to people only.
+    /// Prints a note to standard error, except with `--json`.
     pub fn note(&self, text: &str) -> Result<(), Failure> {
         if !self.json {
             put(&mut io::stderr().lock(), &[escape::text(text, self.colour).as_bytes(), b"\n"])?;
@@ -227,17 +228,17 @@ impl Output {
         Ok(())
     }
 
-    /// Tells scripts how something went whose output is a command's own: on the standard error.
+    /// Prints a JSON report to standard error, for commands whose standard output belongs to a child process.
     pub fn report(&self, document: &Value) {
-        // Where even this can't be written, the exit status remains.
+        // If this write fails, the exit status still reports the outcome.
         let _unread = put(&mut io::stderr().lock(), &[escape::json(document).as_bytes(), b"\n"]);
     }
 
-    /// Shows a person at a terminal how far something is, in place of what was shown before; nothing clears it.
+    /// Replaces the progress line on a terminal. An empty text clears the line.
     pub fn progress(&self, text: &str) {
         if !self.json && io::stderr().is_terminal() {
             let text = escape::text(text, false);
-            // Where it can't be shown it is not missed.
+            // Progress is optional, so a write error is ignored.
             let _unseen = put(&mut io::stderr().lock(), &[b"\r\x1b[K", text.as_bytes()]);
         }
     }
@@ -265,28 +266,28 @@ impl Output {
         } else {
             escape::text(&format!("tercet: {message}"), false)
         };
-        // Where even this can't be written, the exit status remains.
+        // If this write fails, the exit status still reports the failure.
         let _unread = put(&mut io::stderr().lock(), &[text.as_bytes(), b"\n"]);
         ExitCode::from(status)
     }
 }
 
-/// What was to be printed was not.
-struct Unprinted(io::Error);
+/// A failure to write output.
+struct PrintError(io::Error);
 
-impl From<Unprinted> for Failure {
-    fn from(Unprinted(why): Unprinted) -> Failure {
+impl From<PrintError> for Failure {
+    fn from(PrintError(why): PrintError) -> Failure {
         Failure::Other(exit::UNPRINTED, format!("the result could not be printed: {why}"))
     }
 }
 
-/// Writes pieces and flushes. A reader that has gone did not get them: that is a failure like any other.
-fn put(out: &mut impl Write, pieces: &[&[u8]]) -> Result<(), Unprinted> {
+/// Writes the pieces and flushes. A broken pipe counts as a failure, because the reader did not get the data.
+fn put(out: &mut impl Write, pieces: &[&[u8]]) -> Result<(), PrintError> {
     let written = pieces.iter().try_for_each(|piece| out.write_all(piece));
-    written.and_then(|()| out.flush()).map_err(Unprinted)
+    written.and_then(|()| out.flush()).map_err(PrintError)
 }
 
-/// A name as JSON: text, or the base64 of what is none.
+/// A name as JSON: a string if it is UTF-8, otherwise an object with its base64.
 pub fn name(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => json!(text),

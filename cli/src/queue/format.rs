@@ -1,20 +1,22 @@
 //! Formats policies, queue depths, messages, events and schedules, each as a JSON document and as text.
 
 use crate::output::{add_bytes, name};
-use client::topic::{Event, Halt, Letter, MessageId, Policy, Scheduled, Standing, Transition};
-use client::words::{span, word};
+use client::text::{format_duration, kebab_case};
+use client::topic::{
+    Event, Halt, MessageId, NewMessage, Policy, QueueState, Scheduled, Transition,
+};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::text::Readable;
 
-/// What stands above the lines of [`standing`].
+/// The column headings for the rows that [`standing`] formats.
 pub const HEAD: &str = "    READY IN FLIGHT   DELAYED      DEAD  RETAINED       BYTES   OLDEST  ";
-/// How much of a payload a line for people shows, in bytes.
+/// The maximum number of payload bytes in a line of text output.
 const PAYLOAD_BYTES_MAX: usize = 200;
 
-/// A document that names its queue.
+/// Adds the queue's name to a document.
 pub fn about(queue: &OsStr, mut document: Value) -> Value {
     document["queue"] = name(queue.as_bytes());
     document
@@ -25,7 +27,7 @@ pub fn with_payload(mut document: Value, payload: &[u8]) -> Value {
     document
 }
 
-/// An id as the tool takes it: a number in partition 0, else text.
+/// A message ID in the form that commands accept: a number in partition 0, otherwise a string.
 pub fn id_of(id: MessageId) -> Value {
     if id.partition == 0 { json!(id.id) } else { json!(id.to_string()) }
 }
@@ -66,8 +68,8 @@ pub fn policy(policy: &Policy) -> Value {
         "retain_ms": policy.retain_ms,
         "group_flights": policy.group_flights,
         "group_gap_us": policy.group_gap_us,
-        "on_failure": word(policy.on_failure),
-        "when_full": word(policy.when_full),
+        "on_failure": kebab_case(policy.on_failure),
+        "when_full": kebab_case(policy.when_full),
         "messages_max": policy.messages_max,
         "bytes_max": policy.bytes_max,
         "dead_max": policy.dead_max,
@@ -82,7 +84,7 @@ pub fn policy(policy: &Policy) -> Value {
     })
 }
 
-pub fn standing(it: &Standing<'_>, label: &str) -> (Value, String) {
+pub fn standing(it: &QueueState<'_>, label: &str) -> (Value, String) {
     let document = json!({
         "ready": it.ready,
         "in_flight": it.in_flight,
@@ -92,10 +94,10 @@ pub fn standing(it: &Standing<'_>, label: &str) -> (Value, String) {
         "bytes": it.bytes,
         "oldest_ms": it.oldest_ms,
         "waiters": it.waiters,
-        "halt": (it.halt != Halt::No).then(|| word(it.halt)),
+        "halt": (it.halt != Halt::No).then(|| kebab_case(it.halt)),
     });
-    let Standing { ready, in_flight, delayed, dead, kept, bytes, .. } = it;
-    let oldest = span(Duration::from_millis(it.oldest_ms));
+    let QueueState { ready, in_flight, delayed, dead, kept, bytes, .. } = it;
+    let oldest = format_duration(Duration::from_millis(it.oldest_ms));
     let mut text = format!(
         "{ready:>9} {in_flight:>9} {delayed:>9} {dead:>9} {kept:>9} {bytes:>11} {oldest:>8}  {label}"
     );
@@ -103,11 +105,11 @@ pub fn standing(it: &Standing<'_>, label: &str) -> (Value, String) {
     (document, text)
 }
 
-pub fn letter(it: &Letter) -> (Value, String) {
+pub fn message(it: &NewMessage) -> (Value, String) {
     let headers = it.headers.iter().map(|(key, value)| (String::from_utf8_lossy(key), name(value)));
     let history = it.history.iter().map(|it| {
         let consumer = format!("{:016x}", it.consumer);
-        json!({ "event": word(it.event), "after_ms": it.after_ms, "consumer": consumer })
+        json!({ "event": kebab_case(it.event), "after_ms": it.after_ms, "consumer": consumer })
     });
     let document = json!({
         "id": id_of(it.id),
@@ -115,7 +117,7 @@ pub fn letter(it: &Letter) -> (Value, String) {
         "delivery": it.delivery,
         "failures": it.failures,
         "priority": it.priority,
-        "state": word(it.stage),
+        "state": kebab_case(it.stage),
         "age_ms": it.age.as_millis(),
         "due_ms": it.due.as_millis(),
         "group": name(&it.group),
@@ -123,14 +125,14 @@ pub fn letter(it: &Letter) -> (Value, String) {
         "headers": headers.collect::<Value>(),
         "history": history.collect::<Value>(),
     });
-    let mut text = format!("{} {}", it.id, word(it.stage));
-    text.extend((!it.due.is_zero()).then(|| format!(" for {}", span(it.due))));
-    text += &format!(", priority {}, {} old", it.priority, span(it.age));
+    let mut text = format!("{} {}", it.id, kebab_case(it.stage));
+    text.extend((!it.due.is_zero()).then(|| format!(" for {}", format_duration(it.due))));
+    text += &format!(", priority {}, {} old", it.priority, format_duration(it.age));
     for (what, label) in [("group", &it.group), ("tag", &it.tag)] {
         text.extend((!label.is_empty()).then(|| format!(", {what} {}", label.readable())));
     }
     if let Some(last) = it.history.last() {
-        text += &format!(", {} failure(s), last {}", it.failures, term(&word(last.event)));
+        text += &format!(", {} failure(s), last {}", it.failures, term(&kebab_case(last.event)));
     }
     let (head, rest) = it.payload.split_at(it.payload.len().min(PAYLOAD_BYTES_MAX));
     text += &format!(": {}", head.readable());
@@ -140,7 +142,8 @@ pub fn letter(it: &Letter) -> (Value, String) {
 
 pub fn transition(partition: u32, it: &Transition) -> (Value, String) {
     let [id, next] = [it.id, it.other].map(|id| MessageId { partition, id });
-    let (event, index, ago) = (word(it.event), it.index, span(Duration::from_micros(it.ago_us)));
+    let (event, index, ago) =
+        (kebab_case(it.event), it.index, format_duration(Duration::from_micros(it.ago_us)));
     let mut document =
         json!({ "id": id_of(id), "event": event, "index": index, "ago_us": it.ago_us });
     let mut text = format!("{ago:>7} ago  index {index}  {id} {}", term(&event));
@@ -162,7 +165,7 @@ pub fn scheduled(it: &Scheduled) -> (Value, String) {
         "label": name(label),
         "when": schedule.when,
         "zone": zone,
-        "missed": word(schedule.missed),
+        "missed": kebab_case(schedule.missed),
         "priority": schedule.priority,
         "next_ms": after(UNIX_EPOCH).map(|it| it.as_millis()),
         "pushed": pushed,
@@ -170,6 +173,8 @@ pub fn scheduled(it: &Scheduled) -> (Value, String) {
     });
     let (label, when) = (label.readable(), schedule.when.readable());
     let mut text = format!("{label}: {when} ({zone}), {pushed} pushed, {skipped} skipped");
-    text.extend(after(SystemTime::now()).map(|left| format!(", next in {}", span(left))));
+    text.extend(
+        after(SystemTime::now()).map(|left| format!(", next in {}", format_duration(left))),
+    );
     (with_payload(document, &schedule.payload), text)
 }

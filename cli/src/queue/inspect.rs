@@ -5,16 +5,18 @@ use super::{note_if_missing, topic};
 use crate::args::topic::{Inspect, SUB_QUEUES};
 use crate::output::{Failure, Output, exit, name};
 use client::Client;
-use client::topic::{Event, MessageId, Reader, Selection, Share, Side, Stats, Topic, Totals};
-use client::words::{span, word};
+use client::text::{format_duration, kebab_case};
+use client::topic::{
+    Breakdown, Event, MessageId, Reader, Selection, Stats, SubQueue, Topic, Totals,
+};
 use serde_json::{Value, json};
 use std::os::unix::ffi::OsStringExt;
 use std::time::{Duration, Instant, SystemTime};
 use wire::text::Readable;
 
-/// How often `tail` looks.
+/// The polling interval of `tail`.
 const TAIL_EVERY: Duration = Duration::from_millis(100);
-/// The priorities, consumers or groups that `stats` shows to people.
+/// The maximum number of priorities, consumers or groups in the text output of `stats`.
 const SHARES_MAX: usize = 20;
 
 pub fn inspect(client: &Client, command: Inspect, output: &Output) -> Result<(), Failure> {
@@ -37,7 +39,7 @@ pub fn inspect(client: &Client, command: Inspect, output: &Output) -> Result<(),
             peek(topic(client, &name), filter.of(sub_queue), count)
         }
         Inspect::Dlq { name, filter, count } => {
-            peek(topic(client, &name), filter.of(Side::Dead), count)
+            peek(topic(client, &name), filter.of(SubQueue::Dead), count)
         }
         Inspect::Replay { name, reader, since, from, count } => {
             let since = since.and_then(|ago| SystemTime::now().checked_sub(ago));
@@ -46,7 +48,7 @@ pub fn inspect(client: &Client, command: Inspect, output: &Output) -> Result<(),
                 from.into_iter().fold(since.into_iter().fold(replay, Reader::since), Reader::from);
             read(replay, count.unwrap_or(u32::MAX), output, |replay| {
                 if reader.is_some() {
-                    output.settle()?;
+                    output.sync()?;
                     replay.commit().wait()?;
                 }
                 Ok(())
@@ -64,13 +66,13 @@ fn read(
     printed: impl Fn(&Reader) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     while left > 0 {
-        let letters = reader.next(left).wait()?;
-        if letters.is_empty() {
+        let messages = reader.next(left).wait()?;
+        if messages.is_empty() {
             break;
         }
-        output.rows(letters.iter().map(format::letter))?;
+        output.rows(messages.iter().map(format::message))?;
         printed(&reader)?;
-        left = left.saturating_sub(letters.len() as u32);
+        left = left.saturating_sub(messages.len() as u32);
     }
     Ok(())
 }
@@ -139,11 +141,11 @@ fn counts(it: &Totals) -> [(&'static str, u64); 7] {
     ]
 }
 
-/// Appends their lines to a text, and gives their document.
-fn shares(of: &str, all: Vec<(Value, Share)>, text: &mut String) -> Value {
-    for (key, Share { messages, oldest, dwell }) in all.iter().take(SHARES_MAX) {
+/// Appends a line for each priority, consumer or group to `text`, and returns the statistics as JSON.
+fn shares(of: &str, all: Vec<(Value, Breakdown)>, text: &mut String) -> Value {
+    for (key, Breakdown { messages, oldest, dwell }) in all.iter().take(SHARES_MAX) {
         *text += &format!("\n{of} {key}: {messages} message(s)");
-        text.extend((!oldest.is_zero()).then(|| format!(", oldest {}", span(*oldest))));
+        text.extend((!oldest.is_zero()).then(|| format!(", oldest {}", format_duration(*oldest))));
         text.extend((!dwell.is_zero()).then(|| format!(", dwell {dwell:.1?}")));
     }
     text.extend((all.len() > SHARES_MAX).then(|| format!("\nand {} more", all.len() - SHARES_MAX)));
@@ -190,11 +192,11 @@ fn trace(topic: &Topic, id: MessageId, output: &Output) -> Result<(), Failure> {
     let mut rows: Vec<_> = steps.iter().map(|it| format::transition(id.partition, it)).collect();
     let moved = steps.iter().rfind(|it| it.event != Event::Delivered && it.other > 0);
     let id = MessageId { id: moved.map_or(id.id, |it| it.other), ..id };
-    for side in Side::ALL {
-        for letter in topic.peek(Selection::of(*side).id(id)).next(1).wait()? {
-            let (mut document, text) = format::letter(&letter);
-            document["side"] = json!(word(side));
-            let sub_queue = SUB_QUEUES[usize::from(side.number())];
+    for sub_queue in SubQueue::ALL {
+        for message in topic.peek(Selection::of(*sub_queue).id(id)).next(1).wait()? {
+            let (mut document, text) = format::message(&message);
+            document["side"] = json!(kebab_case(sub_queue));
+            let sub_queue = SUB_QUEUES[usize::from(sub_queue.number())];
             rows.push((document, format!("in the {sub_queue} sub-queue: {text}")));
         }
     }

@@ -5,7 +5,7 @@ use super::{missing, note_if_missing, payload_of, topic};
 use crate::args::topic::{self as args, Change, Filter, Manage};
 use crate::output::{Failure, Output, exit, name};
 use client::Client;
-use client::topic::{Halt, Policy, Quota, Schedule, Selection, Side, Topic};
+use client::topic::{Halt, Policy, Quota, Schedule, Selection, SubQueue, Topic};
 use serde_json::json;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -51,7 +51,7 @@ pub fn manage(client: &Client, command: Manage, output: &Output) -> Result<(), F
                 creates: auto_create.unwrap_or(before.creates),
                 policy: policy.of(before.policy),
             };
-            // Also what looks unchanged is set: an earlier try may have reached only some shards.
+            // Write even values that appear unchanged, because an earlier attempt may have reached only some shards.
             if reset
                 || messages.or(bytes).is_some()
                 || auto_create.is_some()
@@ -91,16 +91,18 @@ pub fn change(client: &Client, command: Change, output: &Output) -> Result<(), F
         Change::Redrive { name, filter, rate } => tell(
             &name,
             "redriven",
-            topic(client, &name).redrive(filter.of(Side::Dead), rate).wait()?,
+            topic(client, &name).redrive(filter.of(SubQueue::Dead), rate).wait()?,
         ),
         Change::Purge { name, filter, sub_queue } => {
             tell(&name, "purged", topic(client, &name).purge(filter.of(sub_queue)).wait()?)
         }
-        Change::Cancel { name, filter } => {
-            tell(&name, "cancelled", some(topic(client, &name).cancel(certain(filter)?).wait()?)?)
-        }
+        Change::Cancel { name, filter } => tell(
+            &name,
+            "cancelled",
+            some(topic(client, &name).cancel(explicit_selection(filter)?).wait()?)?,
+        ),
         Change::Reschedule { name, filter, delay, priority } => {
-            let (topic, which, mut count) = (topic(client, &name), certain(filter)?, 0);
+            let (topic, which, mut count) = (topic(client, &name), explicit_selection(filter)?, 0);
             if let Some(priority) = priority {
                 count = topic.reprioritize(which.clone(), priority).wait()?;
             }
@@ -144,8 +146,8 @@ pub fn schedule(client: &Client, command: args::Schedule, output: &Output) -> Re
 }
 
 /// Why a pop got nothing although messages are ready, if the topic is halted.
-pub fn halted(topic: &Topic, side: Side) -> Option<Failure> {
-    let partitions = (side == Side::Live).then(|| topic.stats().wait().ok())??.partitions;
+pub fn halted(topic: &Topic, sub_queue: SubQueue) -> Option<Failure> {
+    let partitions = (sub_queue == SubQueue::Live).then(|| topic.stats().wait().ok())??.partitions;
     let why = partitions.iter().filter(|it| it.ready > 0).find_map(|it| match it.halt {
         Halt::No => None,
         Halt::Paused => Some("it is paused. Run `tercet queue resume`"),
@@ -155,9 +157,9 @@ pub fn halted(topic: &Topic, side: Side) -> Option<Failure> {
     Some(Failure::Other(exit::NOT_THERE, format!("the topic has messages, but {why}")))
 }
 
-/// Live messages, but not all of them by an oversight.
-fn certain(filter: Filter) -> Result<Selection, Failure> {
-    let which = Some(filter.of(Side::Live)).filter(|it| *it != Selection::of(Side::Live));
+/// Selects live messages. An empty filter is refused, so that a forgotten option does not select all of them.
+fn explicit_selection(filter: Filter) -> Result<Selection, Failure> {
+    let which = Some(filter.of(SubQueue::Live)).filter(|it| *it != Selection::of(SubQueue::Live));
     which.ok_or_else(|| {
         Failure::Usage("select messages with --id, --tag, --group or --state".into())
     })

@@ -13,8 +13,10 @@ use crate::args::Common;
 use crate::args::queue::{Extras, Queue};
 use crate::output::{Failure, Output, argument, exit};
 use crate::signals;
-use client::topic::{Consume, Fate, MessageId, Outgoing, Sent, Side, Topic, Unique};
-use client::words::word;
+use client::text::kebab_case;
+use client::topic::{
+    ConsumerOptions, MessageId, Outgoing, SendStatus, Sent, SubQueue, Topic, Unique,
+};
 use client::{Client, Pending};
 use format::{about, id_of, with_payload};
 use serde_json::{Value, json};
@@ -25,27 +27,27 @@ use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 use wire::text::Readable;
 
-/// How much longer than the visibility a session lives that is left behind: the visibility ends the
-/// delivery, never the session's end.
+/// The time by which a detached session outlives the visibility timeout, so that the session's expiry never ends the
+/// delivery early.
 const SLACK: Duration = Duration::from_secs(5);
-/// The longest visibility of a message that nobody here acknowledges: the session that keeps it
-/// hidden lives 10 minutes at most.
-const LEFT_MAX: Duration = Duration::from_secs(595);
+/// The maximum visibility timeout without `--ack`. The detached session that keeps the message hidden lives at most 10
+/// minutes.
+const DETACHED_VISIBILITY_MAX: Duration = Duration::from_secs(595);
 
 pub fn queue(common: &Common, command: Queue, output: &Output) -> Done {
     match command {
         Queue::Push { name, payload, priority, extras } => {
             let payload = given_or_piped(payload.as_deref())?;
-            connected(common, |client| push(client, &name, (payload, priority, extras), output))
+            connected(common, |client| push(client, &name, payload, priority, extras, output))
         }
         Queue::Pop { name, wait, visibility, ack, dead } => {
             let after = if ack { After::Ack } else { After::Leave };
-            let side = if dead { Side::Dead } else { Side::Live };
+            let sub_queue = if dead { SubQueue::Dead } else { SubQueue::Live };
             pop(
                 common,
                 &name,
                 wait,
-                Consume { visibility, side, ..Consume::DEFAULT },
+                ConsumerOptions { visibility, side: sub_queue, ..ConsumerOptions::DEFAULT },
                 after,
                 output,
             )
@@ -75,7 +77,7 @@ fn connected(common: &Common, command: impl FnOnce(&Client) -> Result<(), Failur
     Ok(ExitCode::SUCCESS)
 }
 
-/// The tool makes a topic only where it is told to.
+/// Returns a handle that does not create the topic on first use.
 fn topic(client: &Client, name: &OsStr) -> Topic {
     client.topic(name.as_bytes()).as_it_is()
 }
@@ -96,7 +98,7 @@ fn note_if_missing(client: &Client, name: &OsStr, output: &Output) -> Result<(),
     missing(client, name)?.map_or(Ok(()), |text| output.note(&text))
 }
 
-/// As a plain queue a partition takes any session's word on a delivery.
+/// Returns a message's partition as a plain queue, which accepts an ack or nack from any session.
 fn partition_of(client: &Client, name: &OsStr, id: MessageId) -> client::Queue {
     client.queue(wire::queues::partition::name(name.as_bytes(), id.partition))
 }
@@ -121,22 +123,28 @@ fn given_or_piped(payload: Option<&OsStr>) -> Result<Vec<u8>, Failure> {
 fn push(
     client: &Client,
     name: &OsStr,
-    (payload, priority, extras): (Vec<u8>, u8, Extras),
+    payload: Vec<u8>,
+    priority: u8,
+    extras: Extras,
     output: &Output,
 ) -> Result<(), Failure> {
     let topic = if extras.topic { client.topic(name.as_bytes()) } else { topic(client, name) };
     // A plain push needs no feature level.
-    let Sent { id, fate } = if extras == Extras::default() && topic.policy().wait()?.is_none() {
-        let id = client.queue(name.as_bytes()).priority(priority).push(payload).wait()?;
-        Sent { id: MessageId { partition: 0, id }, fate: Fate::Queued }
-    } else {
-        topic.send(with(Outgoing::new(payload).priority(priority), extras)).wait()?
-    };
-    if fate != Fate::Queued {
-        output
-            .note(&format!("{}: not queued, because an earlier message covers it", word(fate)))?;
+    let Sent { id, fate: send_status } =
+        if extras == Extras::default() && topic.policy().wait()?.is_none() {
+            let id = client.queue(name.as_bytes()).priority(priority).push(payload).wait()?;
+            Sent { id: MessageId { partition: 0, id }, fate: SendStatus::Queued }
+        } else {
+            topic.send(with(Outgoing::new(payload).priority(priority), extras)).wait()?
+        };
+    if send_status != SendStatus::Queued {
+        output.note(&format!(
+            "{}: not queued, because an earlier message covers it",
+            kebab_case(send_status)
+        ))?;
     }
-    let document = json!({ "id": id_of(id), "priority": priority, "fate": word(fate) });
+    let document =
+        json!({ "id": id_of(id), "priority": priority, "fate": kebab_case(send_status) });
     output.result(&about(name, document), &id.to_string())
 }
 
@@ -155,11 +163,11 @@ fn with(message: Outgoing, extras: Extras) -> Outgoing {
         .tag(extras.tag.unwrap_or_default())
 }
 
-/// What becomes of a message once it is printed.
+/// The handling of a message after it is printed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum After {
     Ack,
-    /// It stays hidden until its visibility runs out, so the session has to outlive it.
+    /// The message stays hidden until its visibility timeout, which the session must outlive.
     Leave,
 }
 
@@ -167,26 +175,26 @@ fn pop(
     common: &Common,
     queue: &OsStr,
     wait: Duration,
-    how: Consume,
+    how: ConsumerOptions,
     after: After,
     output: &Output,
 ) -> Done {
     let visibility = how.visibility;
     let ttl = match after {
         After::Ack => Duration::from_secs(10),
-        After::Leave if visibility > LEFT_MAX => {
+        After::Leave if visibility > DETACHED_VISIBILITY_MAX => {
             return Err(Failure::Usage(format!(
-                "--visibility must be at most {LEFT_MAX:?} without --ack; got {visibility:?}"
+                "--visibility must be at most {DETACHED_VISIBILITY_MAX:?} without --ack; got {visibility:?}"
             )));
         }
         After::Leave => (visibility + SLACK).max(Duration::from_secs(10)),
     };
     let client = common.config(ttl).connect()?;
     signals::close_client(&client)?;
-    let done = hand_over(&client, queue, (how, wait), after, output);
-    signals::let_end();
+    let done = pop_and_print(&client, queue, how, wait, after, output);
+    signals::park_if_terminating();
     match (&done, after) {
-        // The end of the session gives back what did not arrive.
+        // Closing the session returns an unacknowledged message to the queue.
         (Err(_), _) | (Ok(()), After::Ack) => client.close(),
         (Ok(()), After::Leave) => client.detach(),
     }
@@ -194,10 +202,11 @@ fn pop(
 }
 
 /// Pops a message and prints it, and acknowledges it once it was printed.
-fn hand_over(
+fn pop_and_print(
     client: &Client,
     queue: &OsStr,
-    (how, wait): (Consume, Duration),
+    how: ConsumerOptions,
+    wait: Duration,
     after: After,
     output: &Output,
 ) -> Result<(), Failure> {
@@ -206,16 +215,16 @@ fn hand_over(
             format!("queue \"{}\" has no message that is ready", queue.as_bytes().readable());
         Failure::Other(exit::NOT_THERE, what)
     };
-    // Printed before it is acknowledged: at least once, never lost in between.
+    // Printing before the ack gives at-least-once delivery.
     let print = |document: Value, id: MessageId, payload: &[u8]| {
         let note =
             format!("id {id} delivery {} priority {}", document["delivery"], document["priority"]);
         output.bytes(&about(queue, document), payload, &note)?;
-        if after == After::Ack { output.settle() } else { Ok(()) }
+        if after == After::Ack { output.sync() } else { Ok(()) }
     };
     let topic = topic(client, queue);
     // A plain pop needs no feature level.
-    let acknowledged = if how.side == Side::Live && topic.policy().wait()?.is_none() {
+    let acknowledged = if how.side == SubQueue::Live && topic.policy().wait()?.is_none() {
         let message =
             client.queue(queue.as_bytes()).pop(how.visibility, wait).wait()?.ok_or_else(empty)?;
         let client::Message { id, delivery, priority, ref payload, .. } = message;
@@ -226,8 +235,8 @@ fn hand_over(
         let message = topic.pop(how, wait).wait()?;
         let message =
             message.ok_or_else(|| manage::halted(&topic, how.side).unwrap_or_else(empty))?;
-        // If it can't be given back either, the session's end does that.
-        print(format::letter(&message).0, message.id, &message.payload)
+        // If giving the message back fails too, closing the session returns it.
+        print(format::message(&message).0, message.id, &message.payload)
             .inspect_err(|_| drop(message.give_back().wait()))?;
         (after == After::Ack).then(|| message.ack())
     };

@@ -13,7 +13,7 @@ pub fn set(
     is_interval: bool,
     output: &Output,
 ) -> Result<(), Failure> {
-    // `--every` had a unit, and no zone applies to it.
+    // The warnings concern a missing unit or the time zone, and neither applies to `--every`.
     let warnings = if is_interval { Vec::new() } else { schedule.warnings() };
     topic.schedule(label, schedule).wait()?;
     // The schedule is set, whether or not its tick can be read.

@@ -8,10 +8,10 @@ use super::topic;
 use crate::args::OnLost;
 use crate::args::queue::Work;
 use crate::output::{Failure, Output, exit};
-use crate::signals::{ENDING, heeded};
+use crate::signals::{ENDING, not_ignored};
 use crate::supervisor::process_tree::{self, Reaped};
 use crate::supervisor::{Ended, Moment, Outcome, Report, Supervisor, Terms};
-use client::topic::{Consume, Received, Verdict};
+use client::topic::{AckKind, ConsumerOptions, Received};
 use client::{Client, Error};
 use serde_json::json;
 use signal_hook::iterator::Signals;
@@ -24,13 +24,13 @@ use std::time::{Duration, Instant};
 use wire::text::Readable;
 
 /// How long a signal or a command's end may go unnoticed.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How often a delivery is extended within its visibility.
+const POLL_EVERY: Duration = Duration::from_millis(100);
+/// The number of times that a delivery is extended per visibility timeout.
 const EXTENSIONS: u32 = 3;
 /// A command whose delivery is lost is killed without a grace time.
 const TERMS: Terms = Terms { grace: Duration::ZERO, on_lost: OnLost::Kill, linger: None };
 
-/// The signals that end the work.
+/// Counts the termination signals that the worker has received.
 struct Stops {
     signals: Signals,
     count: usize,
@@ -44,14 +44,18 @@ impl Stops {
 }
 
 pub fn work(client: &Client, work: &Work, output: &Output) -> Result<(), Failure> {
-    let mut stops = Stops { signals: Signals::new(heeded(&ENDING)?)?, count: 0 };
-    let how = Consume { visibility: work.visibility, overflow: work.overflow, ..Consume::DEFAULT };
+    let mut stops = Stops { signals: Signals::new(not_ignored(&ENDING)?)?, count: 0 };
+    let how = ConsumerOptions {
+        visibility: work.visibility,
+        overflow: work.overflow,
+        ..ConsumerOptions::DEFAULT
+    };
     let mut consumer = topic(client, &work.name).consumer(how);
     let (mut left, mut busy_at) = (work.count.unwrap_or(u64::MAX), Instant::now());
-    let (mut unsettled, mut refusal) = (None, None);
-    let mut next = consumer.next_or_error(LOOK_EVERY);
+    let (mut ack_error, mut refusal) = (None, None);
+    let mut next = consumer.next_or_error(POLL_EVERY);
     while left > 0 && stops.count() == 0 {
-        let Some(received) = client::wait_timeout(&mut next, LOOK_EVERY) else { continue };
+        let Some(received) = client::wait_timeout(&mut next, POLL_EVERY) else { continue };
         let note =
             |error: &Error| output.note(&format!("tercet: continuing after an error: {error}"));
         if let Some(error) = consumer.take_error() {
@@ -62,7 +66,7 @@ pub fn work(client: &Client, work: &Work, output: &Output) -> Result<(), Failure
         match received {
             Ok(Some(message)) if stops.count() > 0 => message.give_back().wait()?,
             Ok(Some(message)) => {
-                unsettled = handle(work, &message, &mut stops, output)?.or(unsettled);
+                ack_error = handle(work, &message, &mut stops, output)?.or(ack_error);
                 (left, busy_at, refusal) = (left - 1, Instant::now(), None);
             }
             // A queue that refused a delivery is not empty.
@@ -71,13 +75,13 @@ pub fn work(client: &Client, work: &Work, output: &Output) -> Result<(), Failure
             Err(error) if error.is_transient() && !is_idle => note(&error)?,
             Err(error) => return Err(error.into()),
         }
-        next = consumer.next_or_error(LOOK_EVERY);
+        next = consumer.next_or_error(POLL_EVERY);
     }
     consumer.drain().wait()?;
-    Ok(unsettled.map_or(Ok(()), Err)?)
+    Ok(ack_error.map_or(Ok(()), Err)?)
 }
 
-/// Runs the command for a message. Says why that could not be settled, if so.
+/// Runs the command for one message. Returns the error of the ack or nack, if that failed.
 fn handle(
     work: &Work,
     message: &Received,
@@ -85,7 +89,7 @@ fn handle(
     output: &Output,
 ) -> Result<Option<Error>, Failure> {
     let report = match start(work, message) {
-        Ok(supervisor) => attend(supervisor, message, work.visibility, stops)?,
+        Ok(supervisor) => extend_until_exit(supervisor, message, work.visibility, stops)?,
         Err(why) => return Err(cannot_run(work, message, &why)),
     };
     while let Reaped::One(..) = process_tree::reap()? {}
@@ -105,22 +109,23 @@ fn handle(
         None => Err("the command's supervisor was killed"),
     };
     let (verdict, outcome) = match status.is_ok_and(|status| status.success()) {
-        true => (Verdict::Ack, "acknowledged"),
+        true => (AckKind::Ack, "acknowledged"),
         // Ctrl-C reaches the command, too. That is not the message's fault.
-        false if stops.count() > 0 => (Verdict::GiveBack, "given-back"),
-        false => (Verdict::Backoff, "nacked"),
+        false if stops.count() > 0 => (AckKind::GiveBack, "given-back"),
+        false => (AckKind::Backoff, "nacked"),
     };
-    let unsettled = message.settle(verdict).wait().err();
-    let error = unsettled.as_ref().map(Error::to_string);
+    let ack_error = message.settle(verdict).wait().err();
+    let error = ack_error.as_ref().map(Error::to_string);
     let (id, outcome) = (message.id, if error.is_some() { "unsettled" } else { outcome });
     if output.json {
         let status = status.ok().and_then(|status| status.code());
-        let told = json!({ "id": id_of(id), "status": status, "outcome": outcome, "error": error });
-        output.report(&about(&work.name, told));
+        let reported =
+            json!({ "id": id_of(id), "status": status, "outcome": outcome, "error": error });
+        output.report(&about(&work.name, reported));
     }
     let status = status.map_or_else(String::from, |status| status.to_string());
     output.note(&format!("{id} {} ({})", term(outcome), error.unwrap_or(status)))?;
-    Ok(unsettled)
+    Ok(ack_error)
 }
 
 /// Gives back the message of a command that can't be started.
@@ -150,7 +155,7 @@ fn start(work: &Work, message: &Received) -> io::Result<Supervisor> {
 }
 
 /// Keeps the message hidden until the command has ended, and the supervisor's deadline at the end of the delivery.
-fn attend(
+fn extend_until_exit(
     mut supervisor: Supervisor,
     message: &Received,
     visibility: Duration,
@@ -178,9 +183,9 @@ fn attend(
         // The margin is for a server's faster clock, and for the time that a kill takes.
         let hidden_until = extended_at.after(visibility - visibility / 10);
         supervisor.hold_until(hidden_until.min(now.after(message.session_remaining())));
-        // A short command is looked at often.
+        // Poll often at first, so that the end of a short command is noticed quickly.
         std::thread::sleep(
-            (now.since(begun) / 8).min(every / 2).clamp(LOOK_EVERY / 100, LOOK_EVERY),
+            (now.since(begun) / 8).min(every / 2).clamp(POLL_EVERY / 100, POLL_EVERY),
         );
     }
     supervisor.finish()

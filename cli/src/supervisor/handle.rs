@@ -13,8 +13,8 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, ChildStdin, Command};
 use std::time::Duration;
 
-/// By how much a deadline has to move on for the supervisor to be told.
-const TOLD_MIN: Duration = Duration::from_millis(20);
+/// The smallest extension of the deadline that is sent to the supervisor.
+const EXTENSION_MIN: Duration = Duration::from_millis(20);
 
 /// A supervisor process that runs one command.
 pub struct Supervisor {
@@ -22,21 +22,22 @@ pub struct Supervisor {
     orders: PipeWriter,
     report: PipeReader,
     /// The supervisor's ends of the pipes. It opens them through `/proc`, so the command inherits neither.
-    its_ends: (PipeReader, PipeWriter),
+    child_ends: (PipeReader, PipeWriter),
     /// The deadline that was sent last.
-    told: Option<Moment>,
+    sent: Option<Moment>,
     /// The deadline is final.
     is_revoked: bool,
 }
 
 impl Supervisor {
-    /// Starts it; it starts the command once it has a deadline. The command inherits what `prepare` sets.
+    /// Starts the supervisor, which starts the command once it has a deadline. The command inherits what `prepare`
+    /// sets.
     pub fn start(
         terms: Terms,
         command: &[OsString],
         prepare: impl FnOnce(&mut Command),
     ) -> io::Result<Supervisor> {
-        // Its orphans come here, if it is killed.
+        // Inherit the supervisor's descendants if it is killed.
         process_tree::adopt()?;
         let ((ordered, orders), (report, reported)) = (pipe()?, pipe()?);
         let mut process = Command::new("/proc/self/exe");
@@ -51,8 +52,8 @@ impl Supervisor {
         process.args(["--orders", &ordered.as_raw_fd().to_string()]);
         process.args(["--report", &reported.as_raw_fd().to_string(), "--"]).args(command);
         prepare(&mut process);
-        let (process, its_ends) = (process.spawn()?, (ordered, reported));
-        Ok(Supervisor { process, orders, report, its_ends, told: None, is_revoked: false })
+        let (process, child_ends) = (process.spawn()?, (ordered, reported));
+        Ok(Supervisor { process, orders, report, child_ends, sent: None, is_revoked: false })
     }
 
     /// The command's standard input, if it is piped.
@@ -60,16 +61,17 @@ impl Supervisor {
         self.process.stdin.take()
     }
 
-    /// Lets the command run until then.
+    /// Moves the command's deadline to `until`.
     pub fn hold_until(&mut self, until: Moment) {
-        let has_moved = self.told.is_none_or(|told| until > told.after(TOLD_MIN) || until < told);
+        let has_moved =
+            self.sent.is_none_or(|sent| until > sent.after(EXTENSION_MIN) || until < sent);
         if has_moved && !self.is_revoked {
-            self.told = Some(until);
+            self.sent = Some(until);
             self.order(Order::Held(until));
         }
     }
 
-    /// Gives the command a last deadline, so long from now.
+    /// Sets a final deadline, `within` from now.
     pub fn revoke(&mut self, within: Duration) {
         if !std::mem::replace(&mut self.is_revoked, true) {
             self.order(Order::Held(Moment::now().after(within)));
@@ -77,7 +79,7 @@ impl Supervisor {
     }
 
     pub fn order(&mut self, order: Order) {
-        // One that has ended is noticed by its end.
+        // The write fails only if the supervisor has exited, which `has_ended` detects.
         let _unheard = order.send(&mut self.orders);
     }
 
@@ -85,12 +87,13 @@ impl Supervisor {
         Ok(self.process.try_wait()?.is_some())
     }
 
-    /// Waits for its report. None: it was killed, and so is by now every process below this one.
+    /// Waits for the supervisor's report. Returns `None` if the supervisor was killed, after killing all remaining
+    /// descendants.
     pub fn finish(self) -> Result<Option<Report>, Failure> {
-        let Supervisor { mut process, mut report, its_ends, .. } = self;
+        let Supervisor { mut process, mut report, child_ends, .. } = self;
         let status = process.wait()?;
-        drop(its_ends);
-        // It handles these signals from before it starts the command.
+        drop(child_ends);
+        // The supervisor handles these signals before it starts the command. If one killed it, the command never ran.
         let was_early = status.signal().is_some_and(|signal| ENDING.contains(&signal));
         let report = Report::read(&mut report).or(was_early.then_some(Report::NotStarted));
         if report.is_none() {
@@ -104,7 +107,7 @@ fn millis(time: Duration) -> String {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX).to_string()
 }
 
-/// Kills what a killed supervisor left.
+/// Kills and reaps the descendants of a killed supervisor.
 fn end_orphans() -> Result<(), Failure> {
     loop {
         process_tree::signal_all(Signal::KILL)?;

@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
-/// A moment of the clock that also passes while the machine sleeps, in nanoseconds.
+/// A time in nanoseconds, on a clock that keeps running while the host is suspended.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Moment(pub u64);
 
@@ -33,11 +33,11 @@ impl Moment {
 /// A message from the tool to the supervisor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Order {
-    /// The lock or the message is surely held until then.
+    /// The lock or the message is guaranteed to be held until this time.
     Held(Moment),
     /// Send this signal to the command.
     Signal(i32),
-    /// The user wants it to end: do not wait for processes that outlive the command.
+    /// The user has asked to stop: do not wait for processes that outlive the command.
     StopLingering,
 }
 
@@ -75,9 +75,9 @@ pub enum Report {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Outcome {
     pub how: Ended,
-    /// It was stopped for the deadline, or ran past it.
+    /// The command was terminated because of the deadline, or ran past the deadline.
     pub lost: bool,
-    /// Processes that outlived it were terminated.
+    /// Processes that outlived the command were terminated.
     pub leftovers_ended: bool,
     /// The supervisor received a signal that ends processes, such as the command's `kill $PPID`.
     pub signalled: bool,

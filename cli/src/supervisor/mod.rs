@@ -23,7 +23,7 @@ pub use messages::{Ended, Moment, Order, Outcome, Report};
 use crate::Done;
 use crate::args::OnLost;
 use crate::output::Failure;
-use crate::signals::{ENDING, heeded};
+use crate::signals::{ENDING, not_ignored};
 use process_tree::Reaped;
 use rustix::io::{Errno, ioctl_fionread};
 use rustix::process::{Pid, Signal, WaitStatus, kill_process, setsid};
@@ -40,19 +40,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
-/// How often it looks again at what must end and has not.
-const LOOK: Duration = Duration::from_millis(10);
-/// How long it waits at most before it looks again.
-const LOOK_MAX: Duration = Duration::from_millis(100);
-/// Orders and ends of children on their way.
+/// The interval at which SIGKILL is repeated while descendants remain.
+const KILL_EVERY: Duration = Duration::from_millis(10);
+/// The longest wait between two checks of the deadline.
+const WAIT_MAX: Duration = Duration::from_millis(100);
+/// The capacity of the event channel.
 const EVENTS_MAX: usize = 64;
 /// The signals that a command may be sent through `lock run`.
-pub const PASSED_ON: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
+pub const FORWARDED: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
 
 /// The signals of job control. They may come before the supervisor has left the command's process group.
 const STOPPING: [i32; 3] = [SIGTSTP, SIGTTIN, SIGTTOU];
 
-/// How a command is ended.
+/// The rules for terminating a command.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms {
     /// The time from SIGTERM to SIGKILL.
@@ -66,12 +66,12 @@ pub struct Terms {
 enum Event {
     Order(Order),
     /// The tool has ended.
-    Left,
-    /// Some child has ended, or a signal came that is for the command alone.
-    Look,
+    ToolExited,
+    /// A child has exited, or a signal arrived that the supervisor does not act on.
+    Wake,
 }
 
-/// The pipes to the tool, as it has them open: process and file descriptors.
+/// The location of the pipes: the tool's process ID and its file descriptors.
 #[derive(Clone, Copy, Debug)]
 pub struct Pipes {
     pub process: u32,
@@ -79,7 +79,7 @@ pub struct Pipes {
     pub report: i32,
 }
 
-/// Runs the command, and sees that it ends in time.
+/// Runs the command, and terminates it by the deadline.
 pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString]) -> Done {
     let path = |fd: i32| format!("/proc/{}/fd/{fd}", pipes.process);
     let mut orders = File::open(path(pipes.orders))?;
@@ -96,20 +96,20 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString]) -> Done {
         true => Err(Report::NotStarted),
         false => start(command),
     };
-    let told = match started {
+    let reported = match started {
         Err(report) => report,
         Ok(child) => {
             let (ending, ended, lost, leftovers_ended) = (None, None, false, false);
             let mut supervised =
                 Supervised { child, until, terms, ending, ended, lost, leftovers_ended };
-            let how = supervised.attend(&inbox)?;
+            let how = supervised.run(&inbox)?;
             let Supervised { lost, leftovers_ended, .. } = supervised;
             let signalled = signalled.load(Ordering::SeqCst);
             Report::Ran(Outcome { how, lost, leftovers_ended, signalled })
         }
     };
-    // Where nobody listens any more it is not missed.
-    let _unheard = told.send(&mut report);
+    // The tool may have exited already.
+    let _unheard = reported.send(&mut report);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -119,7 +119,7 @@ fn newest_deadline(orders: &mut File, events: &SyncSender<Event>) -> Option<Mome
     while until.is_none() || ioctl_fionread(&*orders).is_ok_and(|bytes| bytes > 0) {
         match Order::read(orders)? {
             Order::Held(newer) => until = Some(newer),
-            // Nobody reads the events yet. When they are full, this signal repeats an earlier one.
+            // The channel has no reader yet. If it is full, this signal repeats an earlier one and can be dropped.
             other => drop(events.try_send(Event::Order(other))),
         }
     }
@@ -138,20 +138,20 @@ fn start(command: &[OsString]) -> Result<Pid, Report> {
 
 struct Supervised {
     child: Pid,
-    /// Until when the lock is surely held.
+    /// The time until which the lock is guaranteed to be held.
     until: Moment,
     terms: Terms,
-    /// Since when everything is told to end.
+    /// The time at which termination of the descendants began.
     ending: Option<Moment>,
-    /// How and when the command itself ended; what it began may go on.
+    /// The exit status and exit time of the command itself. Its descendants may still run.
     ended: Option<(Ended, Moment)>,
     lost: bool,
     leftovers_ended: bool,
 }
 
 impl Supervised {
-    /// Keeps the command until nothing of it is left.
-    fn attend(&mut self, inbox: &Receiver<Event>) -> Result<Ended, Failure> {
+    /// Supervises the command until it and its descendants have exited.
+    fn run(&mut self, inbox: &Receiver<Event>) -> Result<Ended, Failure> {
         loop {
             let is_empty = self.reap()?;
             let now = Moment::now();
@@ -159,14 +159,14 @@ impl Supervised {
                 self.lost |= now > self.until;
                 return Ok(self.ended.expect("the command is one of those that were reaped").0);
             }
-            // The clock by which it waits stands still while the machine sleeps; the lock's does not.
-            let wait = self.end_in_time(now)?.min(LOOK_MAX);
+            // The timeout's clock stops while the host is suspended, but the lock's does not, so wake up regularly.
+            let wait = self.enforce_deadline(now)?.min(WAIT_MAX);
             match inbox.recv_timeout(wait) {
                 Ok(Event::Order(Order::Held(until))) => self.until = until,
-                Ok(Event::Order(Order::Signal(signal))) => self.pass_on(signal)?,
+                Ok(Event::Order(Order::Signal(signal))) => self.forward(signal)?,
                 Ok(Event::Order(Order::StopLingering)) => self.terms.linger = Some(Duration::ZERO),
-                Ok(Event::Left) => self.begin_end(Moment::now())?,
-                Ok(Event::Look) | Err(RecvTimeoutError::Timeout) => {}
+                Ok(Event::ToolExited) => self.begin_end(Moment::now())?,
+                Ok(Event::Wake) | Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
                     unreachable!("the signals' thread keeps its sender")
                 }
@@ -174,7 +174,7 @@ impl Supervised {
         }
     }
 
-    /// Takes notice of all that ended; says whether nothing is left.
+    /// Reaps all exited children. Returns true if no child remains.
     fn reap(&mut self) -> Result<bool, Failure> {
         loop {
             match process_tree::reap()? {
@@ -194,15 +194,15 @@ impl Supervised {
         has_exited && self.ending.is_none() && self.terms.linger.is_none()
     }
 
-    /// Ends everything as far as it is time to; says when to look again.
-    fn end_in_time(&mut self, now: Moment) -> Result<Duration, Failure> {
+    /// Sends SIGTERM or SIGKILL if either is due. Returns the time until the next check.
+    fn enforce_deadline(&mut self, now: Moment) -> Result<Duration, Failure> {
         let Terms { grace, on_lost, linger } = self.terms;
-        let soften = match on_lost {
+        let term_at = match on_lost {
             OnLost::Term => self.until.before(grace),
             OnLost::Kill => self.until,
             OnLost::Warn => Moment::NEVER,
         };
-        if now >= soften {
+        if now >= term_at {
             self.lost |= self.ended.is_none() || self.ending.is_none();
             self.begin_end(now)?;
         }
@@ -212,17 +212,17 @@ impl Supervised {
             self.leftovers_ended = true;
             self.begin_end(now)?;
         }
-        let Some(since) = self.ending else { return Ok(soften.min(lingers).since(now)) };
+        let Some(since) = self.ending else { return Ok(term_at.min(lingers).since(now)) };
         let kill_at = self.kill_at(since);
         if now < kill_at {
             return Ok(kill_at.since(now));
         }
-        // Again and again: what is killed may have begun something a moment before.
+        // The kill is repeated, because a process may have forked just before it was killed.
         process_tree::signal_all(Signal::KILL)?;
-        Ok(LOOK)
+        Ok(KILL_EVERY)
     }
 
-    /// When processes are killed that were told to end at `since`.
+    /// The time for SIGKILL, if termination began at `since`.
     fn kill_at(&self, since: Moment) -> Moment {
         match self.terms.on_lost {
             OnLost::Term | OnLost::Kill => self.until.min(since.after(self.terms.grace)),
@@ -230,7 +230,8 @@ impl Supervised {
         }
     }
 
-    /// Tells everything to end, once. Without time for that, nothing is told: a handler of SIGTERM could report success.
+    /// Sends SIGTERM to all descendants, once. It is skipped if no grace period remains, because a SIGTERM handler
+    /// could report success.
     fn begin_end(&mut self, now: Moment) -> Result<(), Failure> {
         if self.ending.is_some() {
             return Ok(());
@@ -244,14 +245,14 @@ impl Supervised {
         Ok(())
     }
 
-    /// Sends on what `lock run` was sent: what ends a process to all, anything else to the command.
-    fn pass_on(&mut self, signal: i32) -> Result<(), Failure> {
+    /// Forwards a signal from `lock run`: a termination signal to all descendants, and any other to the command only.
+    fn forward(&mut self, signal: i32) -> Result<(), Failure> {
         let Some(named) = Signal::from_named_raw(signal) else { return Ok(()) };
         if ENDING.contains(&signal) {
             return Ok(process_tree::signal_all(named)?);
         }
         if self.ended.is_none() {
-            // It was not reaped, so the number is still its own.
+            // The child has not been reaped, so its process ID cannot have been reused.
             let _ended = kill_process(self.child, named);
         }
         Ok(())
@@ -265,11 +266,11 @@ fn how_of(status: WaitStatus) -> Ended {
     }
 }
 
-/// Hears the signals and does nothing: a terminal sends them to the command itself, and what `lock run` was sent it
-/// passes on. They are not blocked or ignored, since the command would inherit that. The flag is set by those that end
-/// processes.
+/// Catches signals without acting on them: a terminal signals the command directly, and `lock run` forwards its own
+/// signals through the pipe. They are not blocked or ignored, because the command would inherit that. A termination
+/// signal sets the returned flag.
 fn watch_signals(events: SyncSender<Event>) -> Result<Arc<AtomicBool>, Failure> {
-    let mut heard = heeded(&[&PASSED_ON[..], &STOPPING[..]].concat())?;
+    let mut heard = not_ignored(&[&FORWARDED[..], &STOPPING[..]].concat())?;
     let signalled = Arc::new(AtomicBool::new(false));
     for signal in heard.iter().filter(|signal| ENDING.contains(signal)) {
         signal_hook::flag::register(*signal, Arc::clone(&signalled))?;
@@ -278,7 +279,7 @@ fn watch_signals(events: SyncSender<Event>) -> Result<Arc<AtomicBool>, Failure> 
     let mut signals = Signals::new(heard)?;
     std::thread::spawn(move || {
         for _ in signals.forever() {
-            if events.send(Event::Look).is_err() {
+            if events.send(Event::Wake).is_err() {
                 return;
             }
         }
@@ -293,6 +294,6 @@ fn watch_orders(mut orders: File, events: SyncSender<Event>) {
                 return;
             }
         }
-        let _over = events.send(Event::Left);
+        let _over = events.send(Event::ToolExited);
     });
 }

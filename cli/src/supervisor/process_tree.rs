@@ -9,16 +9,16 @@ use rustix::process::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// From now on whoever loses its parent below this process becomes its child.
+/// Makes this process a subreaper, so that orphaned descendants become its children.
 pub fn adopt() -> io::Result<()> {
     Ok(set_child_subreaper(Some(getpid()))?)
 }
 
-/// Sends a signal to every process below this one.
+/// Sends a signal to every descendant of this process.
 pub fn signal_all(signal: Signal) -> io::Result<()> {
     let parents = parents()?;
     let mut above = BTreeSet::from([getpid().as_raw_pid()]);
-    // Numbers say nothing of who came first: look until none is new.
+    // A child may have a lower process ID than its parent, so repeat until no new descendant is found.
     loop {
         let is_new = |(pid, up): &(&i32, &i32)| above.contains(*up) && !above.contains(*pid);
         let new: Vec<(i32, i32)> = parents.iter().filter(is_new).map(|(p, up)| (*p, *up)).collect();
@@ -32,10 +32,10 @@ pub fn signal_all(signal: Signal) -> io::Result<()> {
     }
 }
 
-/// Sends a signal to a process, if it still is the one whose parent was looked up.
+/// Sends a signal to a process. Its parent is checked again, in case the process ID was reused.
 fn signal_one(pid: i32, parent: i32, signal: Signal) {
     let Some(named) = Pid::from_raw(pid) else { return };
-    // One that has ended meanwhile needs no signal.
+    // The process may have exited meanwhile.
     let Ok(it) = pidfd_open(named, PidfdFlags::empty()) else { return };
     let here = getpid().as_raw_pid();
     if parent_of(pid).is_some_and(|now| now == parent || now == here) {
@@ -43,17 +43,17 @@ fn signal_one(pid: i32, parent: i32, signal: Signal) {
     }
 }
 
-/// What became of the children.
+/// The result of [`reap`].
 pub enum Reaped {
-    /// One ended.
+    /// This child has exited.
     One(Pid, WaitStatus),
-    /// None ended since.
+    /// All children are still running.
     None,
-    /// There is none any more.
+    /// No child remains.
     Empty,
 }
 
-/// Takes notice of a child that ended.
+/// Reaps one exited child, without blocking.
 pub fn reap() -> io::Result<Reaped> {
     match wait(WaitOptions::NOHANG) {
         Ok(Some((pid, status))) => Ok(Reaped::One(pid, status)),
@@ -73,6 +73,6 @@ fn parents() -> io::Result<BTreeMap<i32, i32>> {
 
 fn parent_of(pid: i32) -> Option<i32> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name stands in parentheses, and may have some itself.
+    // The command name is in parentheses, and may itself contain parentheses.
     stat[stat.rfind(')')? + 1..].split_whitespace().nth(1)?.parse().ok()
 }

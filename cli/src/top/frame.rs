@@ -2,9 +2,9 @@
 //!
 //! A node counts from its own start, so each node is compared with itself, and a restarted node has no rates for one round.
 
-use super::sample::{ASKED, Listed, Sample, rows};
+use super::sample::{Listed, SAMPLING_KINDS, Sample, rows};
 use crate::output::name;
-use client::locks::Busy;
+use client::locks::Activity;
 use client::namespaces::Namespace;
 use client::survey::Node;
 use client::topic::Stats;
@@ -13,14 +13,14 @@ use std::collections::BTreeMap;
 use wire::Request;
 use wire::request::Family;
 
-/// The frame, with the `names` hottest of each kind.
+/// Computes a frame from two samples. `names` limits each list of the busiest locks, queues and namespaces.
 pub fn between(before: &Sample, now: &Sample, names: usize) -> Value {
     let seconds = (now.at - before.at).as_secs_f64();
     let mut kinds = BTreeMap::<&str, Histogram>::new();
     let mut nodes = Vec::new();
     for node in &now.view.nodes {
         let lives = now.statuses.get(&node.id).zip(before.statuses.get(&node.id));
-        let more = lives.and_then(|(now, before)| More::between(before, now));
+        let more = lives.and_then(|(now, before)| Increase::between(before, now));
         nodes.push(node_row(node, now, more.as_ref(), seconds));
         for (kind, took) in more.iter().flat_map(|more| &more.kinds) {
             kinds.entry(kind).or_default().add(took);
@@ -54,7 +54,7 @@ pub fn between(before: &Sample, now: &Sample, names: usize) -> Value {
     })
 }
 
-/// How hot something is, and what is shown of it.
+/// A row's activity, by which rows are sorted, and its content.
 type Row = (f64, Value);
 
 fn hottest(mut rows: Vec<Row>, count: usize) -> Vec<Value> {
@@ -63,7 +63,7 @@ fn hottest(mut rows: Vec<Row>, count: usize) -> Vec<Value> {
     rows.into_iter().take(count).map(|(_, row)| row).collect()
 }
 
-/// A row for each name of `now`, which is told what the name was before, if it was.
+/// Builds a row for each item of `now`, from that item and the one with the same name in `before`, if any.
 fn compare<T>(
     before: &Listed<T>,
     now: &Listed<T>,
@@ -76,16 +76,16 @@ fn compare<T>(
     Ok(now.iter().map(|it| row(before.get(name_of(it)).copied(), it, seconds)).collect())
 }
 
-fn node_row(node: &Node, now: &Sample, more: Option<&More>, seconds: f64) -> Value {
-    let journals = now.statuses.get(&node.id).map(|status| rows(&status["journals"]));
-    let answered = |more: &More| more.kinds.values().map(Histogram::count).sum::<u64>();
+fn node_row(node: &Node, now: &Sample, more: Option<&Increase>, seconds: f64) -> Value {
+    let histories = now.statuses.get(&node.id).map(|status| rows(&status["journals"]));
+    let answered = |more: &Increase| more.kinds.values().map(Histogram::count).sum::<u64>();
     json!({
         "id": node.id,
         "address": node.address,
         "up": node.error.is_none(),
         "phi": node.phi,
         "leads": now.view.groups(|it| it.group > 0 && it.leader == Some(node.id)).len(),
-        "connections": journals.map(|journals| total(journals, "connections")),
+        "connections": histories.map(|histories| total(histories, "connections")),
         "requests_per_s": more.map(|more| answered(more) as f64 / seconds),
         "slow_per_s": more.map(|more| more.slow as f64 / seconds),
         "syncs_per_s": more.map(|more| more.syncs.count() as f64 / seconds),
@@ -106,8 +106,8 @@ fn request_row(kind: &str, took: &Histogram, seconds: f64) -> Row {
     (rate, row)
 }
 
-/// As `tercet lock top` has it: of the last grants that the leader remembers, not of this round.
-fn lock_row(lock: &Busy) -> Row {
+/// As in `tercet lock top`, the figures cover the leader's recent history of grants rather than this round.
+fn lock_row(lock: &Activity) -> Row {
     let row = json!({
         "lock": name(&lock.name),
         "is_cut": lock.is_cut,
@@ -118,7 +118,7 @@ fn lock_row(lock: &Busy) -> Row {
     (lock.rate(), row)
 }
 
-/// A queue counts only while it is there: a plain one is gone with its last message.
+/// A queue's counters last only as long as the queue, and a plain queue disappears with its last message.
 fn queue_row(before: Option<&Stats>, now: &Stats, seconds: f64) -> Row {
     let (then, total) = (before.map(|it| it.total.totals).unwrap_or_default(), &now.total);
     let pushed = total.totals.pushed.saturating_sub(then.pushed) as f64 / seconds;
@@ -142,17 +142,17 @@ fn namespace_row(before: Option<&Namespace>, now: &Namespace, seconds: f64) -> R
     (hits + misses, row)
 }
 
-/// What one node counted more.
-struct More {
+/// The increase of one node's counters between two samples.
+struct Increase {
     /// How long requests took, by kind.
     kinds: BTreeMap<&'static str, Histogram>,
     syncs: Histogram,
     slow: u64,
 }
 
-impl More {
-    /// None: these are two lives of the node, or its version does not tell.
-    fn between(before: &Value, now: &Value) -> Option<More> {
+impl Increase {
+    /// Returns `None` if the node restarted between the samples, or its version does not report requests.
+    fn between(before: &Value, now: &Value) -> Option<Increase> {
         let is_older = now["uptime_ms"].as_u64() >= before["uptime_ms"].as_u64();
         if now["pid"] != before["pid"] || !is_older || !now["requests"].is_array() {
             return None;
@@ -164,7 +164,7 @@ impl More {
         let kinds = shown().map(|kind| Some((kind, took(now, kind).since(&took(before, kind))?)));
         let [then, cores] = [before, now].map(|status| rows(&status["cores"]));
         let syncs = |cores: &[Value]| Histogram::of(cores.iter().map(|core| &core["sync_us"]));
-        Some(More {
+        Some(Increase {
             kinds: kinds.collect::<Option<_>>()?,
             syncs: syncs(cores).since(&syncs(then))?,
             slow: total(cores, "requests_slow").checked_sub(total(then, "requests_slow"))?,
@@ -172,9 +172,10 @@ impl More {
     }
 }
 
-/// The names of the kinds that are shown: what programs ask of shards.
+/// The names of the request kinds that are shown: those that applications send to shards.
 fn shown() -> impl Iterator<Item = &'static str> {
-    let kinds = (0..wire::peer::PEER_FIRST.0).map(wire::Kind).filter(|it| !ASKED.contains(it));
+    let kinds =
+        (0..wire::peer::PEER_FIRST.0).map(wire::Kind).filter(|it| !SAMPLING_KINDS.contains(it));
     let of_shards = kinds
         .filter_map(Request::facts_of)
         .filter(|facts| !matches!(facts.family, Family::Connection | Family::Admin));
@@ -185,50 +186,50 @@ fn total(rows: &[Value], field: &str) -> u64 {
     rows.iter().filter_map(|row| row[field].as_u64()).sum()
 }
 
-/// As a node's status has it: step `i` counts the numbers below `2^i` and not below `2^(i-1)`.
+/// A histogram from a node's status. Bucket `i` counts values in `2^(i-1)..2^i`.
 #[derive(Default)]
 struct Histogram {
-    steps: [u64; 32],
+    buckets: [u64; 32],
     sum: u64,
 }
 
 impl Histogram {
-    /// The sum of some.
-    fn of<'a>(told: impl Iterator<Item = &'a Value>) -> Histogram {
+    /// Parses and sums histograms.
+    fn of<'a>(reported: impl Iterator<Item = &'a Value>) -> Histogram {
         let mut all = Histogram::default();
-        for one in told {
+        for one in reported {
             let number = |it: &Value| it.as_u64().unwrap_or_default();
-            let steps = std::array::from_fn(|step| number(&one["steps"][step]));
-            all.add(&Histogram { steps, sum: number(&one["sum"]) });
+            let buckets = std::array::from_fn(|bucket| number(&one["steps"][bucket]));
+            all.add(&Histogram { buckets, sum: number(&one["sum"]) });
         }
         all
     }
 
     fn add(&mut self, other: &Histogram) {
-        self.steps.iter_mut().zip(other.steps).for_each(|(step, more)| *step += more);
+        self.buckets.iter_mut().zip(other.buckets).for_each(|(bucket, more)| *bucket += more);
         self.sum += other.sum;
     }
 
-    /// None: it had more before.
+    /// Subtracts an earlier histogram. Returns `None` if any count has decreased.
     fn since(mut self, before: &Histogram) -> Option<Histogram> {
-        for (step, then) in self.steps.iter_mut().zip(before.steps) {
-            *step = step.checked_sub(then)?;
+        for (bucket, then) in self.buckets.iter_mut().zip(before.buckets) {
+            *bucket = bucket.checked_sub(then)?;
         }
         Some(Histogram { sum: self.sum.checked_sub(before.sum)?, ..self })
     }
 
     fn count(&self) -> u64 {
-        self.steps.iter().sum()
+        self.buckets.iter().sum()
     }
 
-    /// The least power of two that such a share of the numbers is below. None: there is no number.
+    /// The upper bound of the bucket that contains the quantile `share`, or `None` if the histogram is empty.
     fn below(&self, share: f64) -> Option<u64> {
         let (wanted, mut seen) = ((self.count() as f64 * share).ceil().max(1.0) as u64, 0);
-        let step = self.steps.iter().position(|count| {
+        let bucket = self.buckets.iter().position(|count| {
             seen += count;
             seen >= wanted
         });
-        step.map(|step| 1 << step)
+        bucket.map(|bucket| 1 << bucket)
     }
 }
 
@@ -236,16 +237,16 @@ impl Histogram {
 mod tests {
     use super::*;
 
-    fn status(uptime_ms: u64, steps: &[u64]) -> Value {
-        let row = |kind| json!({ "kind": kind, "duration_us": { "steps": steps, "sum": 0 } });
+    fn status(uptime_ms: u64, buckets: &[u64]) -> Value {
+        let row = |kind| json!({ "kind": kind, "duration_us": { "steps": buckets, "sum": 0 } });
         let requests = ["CachePut", "Heartbeat", "LockJournal"].map(row);
         json!({ "pid": 1, "uptime_ms": uptime_ms, "requests": requests })
     }
 
     #[test]
-    fn percentiles_are_those_of_the_round_and_not_of_the_nodes_life() {
+    fn percentiles_cover_only_the_last_round() {
         let (before, now) = (status(1, &[5_000, 0, 2]), status(2, &[5_000, 0, 101, 0, 0, 1]));
-        let more = More::between(&before, &now).unwrap();
+        let more = Increase::between(&before, &now).unwrap();
         let took = &more.kinds["CachePut"];
         assert_eq!([0.5, 0.99, 1.0].map(|share| took.below(share)), [Some(4), Some(4), Some(32)]);
         assert_eq!(more.kinds.values().map(Histogram::count).sum::<u64>(), 100, "only the puts");
@@ -254,7 +255,7 @@ mod tests {
 
     #[test]
     fn a_node_that_was_restarted_has_no_rates() {
-        assert!(More::between(&status(9, &[1]), &status(2, &[7])).is_none());
-        assert!(More::between(&status(1, &[7]), &status(2, &[1])).is_none());
+        assert!(Increase::between(&status(9, &[1]), &status(2, &[7])).is_none());
+        assert!(Increase::between(&status(1, &[7]), &status(2, &[1])).is_none());
     }
 }

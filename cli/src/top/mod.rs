@@ -24,7 +24,7 @@ pub fn top(common: &Common, top: Top, output: &Output) -> Done {
         before = now;
         frame
     });
-    if rounds.count.is_none() && !output.json && screen::is_there() {
+    if rounds.count.is_none() && !output.json && screen::is_available() {
         screen::show(frames, output)?;
         return Ok(ExitCode::SUCCESS);
     }

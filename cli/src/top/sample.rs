@@ -4,7 +4,7 @@ use crate::args::Common;
 use crate::lock::history;
 use crate::probes::probe_all;
 use client::admin::Topology;
-use client::locks::Busy;
+use client::locks::Activity;
 use client::namespaces::Namespace;
 use client::survey::{State, View, statuses};
 use client::topic::Stats;
@@ -15,32 +15,32 @@ use std::time::Instant;
 use wire::Kind;
 use wire::message::{CacheNamespaces, LockJournal, QueueList};
 
-/// What a sample asks of the shards. A frame does not show these kinds: it would show itself.
-pub const ASKED: [Kind; 3] = [LockJournal::KIND, QueueList::KIND, CacheNamespaces::KIND];
-/// Queues and partitions that are listed round after round, at most.
+/// The request kinds that sampling sends. They are hidden, so that `top` does not show its own traffic.
+pub const SAMPLING_KINDS: [Kind; 3] = [LockJournal::KIND, QueueList::KIND, CacheNamespaces::KIND];
+/// The maximum number of queues and partitions that are listed in each round.
 const QUEUES_MAX: u64 = 10_000;
 
 /// The cluster at one moment.
 pub struct Sample {
     /// When the nodes were asked for their status.
     pub at: Instant,
-    /// When the shards were asked for names: a second later, if a node is silent.
+    /// The time at which the shards were listed. It is a second later than `at` if a node does not respond.
     pub listed_at: Instant,
     pub view: View,
-    /// What each node that answers says of itself, by its id.
+    /// The status document of each responding node, by node ID.
     pub statuses: BTreeMap<u32, Value>,
-    pub locks: Listed<Busy>,
+    pub locks: Listed<Activity>,
     pub queues: Listed<Stats>,
     pub namespaces: Listed<Namespace>,
 }
 
-/// Some names, or why they are not known.
+/// A listing, or the reason why it is unavailable.
 pub type Listed<T> = Result<Vec<T>, String>;
 
-/// Takes samples, whichever nodes answer.
+/// Takes samples from the nodes that respond.
 pub struct Sampler {
     client: Client,
-    /// The last one that was told.
+    /// The most recently fetched topology.
     topology: Topology,
 }
 
@@ -55,14 +55,14 @@ impl Sampler {
         let transport = self.client.transport();
         let mut addresses: Vec<_> =
             self.topology.nodes.iter().map(|it| it.address.clone()).collect();
-        // Where nobody answers, the nodes of before are shown as down.
+        // If no node responds, the previously known nodes are shown as down.
         if let Ok(topology) = transport.topology_of(self.topology.cluster, &mut addresses) {
             self.topology = topology;
         }
         let (at, probes) = (Instant::now(), transport.probe_all(&self.topology.nodes));
         let view = View::new(&self.topology, &probes);
-        let told = self.topology.nodes.iter().zip(statuses(&probes));
-        let statuses = told.filter_map(|(node, status)| Some((node.id, status?))).collect();
+        let reported = self.topology.nodes.iter().zip(statuses(&probes));
+        let statuses = reported.filter_map(|(node, status)| Some((node.id, status?))).collect();
         let client = &self.client;
         Sample {
             at,
@@ -79,7 +79,8 @@ impl Sampler {
     }
 }
 
-/// Asks the shards' leaders, unless that would only hold the round up until its deadline.
+/// Queries the shards' leaders. Fails at once if a shard has none, because the query would stall the round until its
+/// deadline.
 fn list<T>(view: &View, ask: impl FnOnce() -> Result<Vec<T>, Error>) -> Listed<T> {
     if view.groups.iter().skip(1).any(|shard| shard.state() >= State::NoLeader) {
         return Err(String::from("a shard has no leader"));
@@ -97,7 +98,7 @@ fn queues(statuses: &BTreeMap<u32, Value>) -> u64 {
     led.filter_map(|group| group["machine"]["queues"].as_u64()).sum()
 }
 
-/// Those of a list; none of what is no list.
+/// The elements of a JSON array; empty for any other value.
 pub fn rows(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }

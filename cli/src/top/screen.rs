@@ -2,7 +2,7 @@
 
 use super::text;
 use crate::output::{Failure, Output};
-use crate::signals::{ENDING, end_by, heeded};
+use crate::signals::{ENDING, end_by, not_ignored};
 use rustix::termios::{self, LocalModes, OptionalActions, SpecialCodeIndex, Termios};
 use serde_json::Value;
 use signal_hook::consts::{SIGTSTP, SIGWINCH};
@@ -11,11 +11,11 @@ use signal_hook::low_level::emulate_default_handler;
 use std::io::{self, IsTerminal, Read, Write};
 use std::sync::mpsc::{SyncSender, sync_channel};
 
-/// To the alternate screen, without a cursor, and long lines are cut.
+/// Switches to the alternate screen, hides the cursor and disables line wrapping.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
-/// The reverse.
+/// Undoes [`ENTER`].
 const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
-/// The height of a terminal that does not tell its own.
+/// The assumed height of a terminal that does not report its size.
 const HEIGHT: usize = 24;
 
 enum Event {
@@ -24,24 +24,24 @@ enum Event {
     Quit,
 }
 
-/// Whether somebody sits at a terminal that can show a screen.
-pub fn is_there() -> bool {
+/// True if standard input and output are a terminal that supports a full-screen display.
+pub fn is_available() -> bool {
     let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
     io::stdin().is_terminal() && io::stdout().is_terminal() && !is_dumb
 }
 
-/// Shows each frame in place of the one before, until q is pressed. Frames are made on a thread of their own: a node that does not
-/// answer delays no key.
+/// Displays frames until q is pressed. A separate thread computes them, so that an unresponsive node does not delay key
+/// presses.
 pub fn show(
     frames: impl Iterator<Item = Value> + Send + 'static,
     output: &Output,
 ) -> Result<(), Failure> {
-    let mut signals = Signals::new(heeded(&[&ENDING[..], &[SIGTSTP, SIGWINCH]].concat())?)?;
+    let mut signals = Signals::new(not_ignored(&[&ENDING[..], &[SIGTSTP, SIGWINCH]].concat())?)?;
     let mut screen = Screen::enter()?;
     let (to, events) = sync_channel(0);
-    tell(&to, frames.map(Event::Frame));
-    tell(&to, std::iter::from_fn(move || signals.forever().next()).map(Event::Signal));
-    tell(&to, std::iter::once_with(await_quit));
+    forward(&to, frames.map(Event::Frame));
+    forward(&to, std::iter::from_fn(move || signals.forever().next()).map(Event::Signal));
+    forward(&to, std::iter::once_with(await_quit));
     let mut frame = None;
     loop {
         screen.draw(frame.as_ref(), output)?;
@@ -62,26 +62,26 @@ pub fn show(
     }
 }
 
-/// Sends events from a thread of their own, while they are heard.
-fn tell(to: &SyncSender<Event>, mut events: impl Iterator<Item = Event> + Send + 'static) {
+/// Forwards events from a new thread, until the receiver is dropped.
+fn forward(to: &SyncSender<Event>, mut events: impl Iterator<Item = Event> + Send + 'static) {
     let to = to.clone();
     std::thread::spawn(move || events.try_for_each(|event| to.send(event)));
 }
 
-/// Waits for q, or for the terminal's end.
+/// Waits for q, or for the terminal to close.
 fn await_quit() -> Event {
     let mut keys = io::stdin().lock().bytes().map_while(Result::ok);
     keys.find(|key| key.eq_ignore_ascii_case(&b'q'));
     Event::Quit
 }
 
-/// The terminal is ours while this lives.
+/// A guard that keeps the terminal in full-screen mode.
 struct Screen {
     before: Termios,
 }
 
 impl Screen {
-    /// Keys come at once and are not shown. Ctrl-C and Ctrl-Z stay signals.
+    /// Disables line buffering and echo. Ctrl-C and Ctrl-Z still send signals.
     fn enter() -> io::Result<Screen> {
         let screen = Screen { before: termios::tcgetattr(io::stdin())? };
         let mut modes = screen.before.clone();
@@ -93,10 +93,11 @@ impl Screen {
         Ok(screen)
     }
 
-    /// Writes over what stands there, so that nothing flickers.
+    /// Overwrites the previous frame without clearing the screen, to avoid flicker.
     fn draw(&self, frame: Option<&Value>, output: &Output) -> io::Result<()> {
-        let told = termios::tcgetwinsize(io::stdout()).map_or(0, |size| usize::from(size.ws_row));
-        let height = if told == 0 { HEIGHT } else { told };
+        let reported =
+            termios::tcgetwinsize(io::stdout()).map_or(0, |size| usize::from(size.ws_row));
+        let height = if reported == 0 { HEIGHT } else { reported };
         let mut lines = match frame {
             Some(frame) => text::lines(frame, height - 1, output),
             None => vec![String::from("measuring the first interval")],
@@ -109,7 +110,7 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        // A terminal that is gone needs neither.
+        // These fail if the terminal has closed, and then there is nothing to restore.
         let _gone = put(LEAVE);
         let _gone = termios::tcsetattr(io::stdin(), OptionalActions::Now, &self.before);
     }

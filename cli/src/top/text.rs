@@ -9,10 +9,10 @@ const RED: u8 = 31;
 const GREEN: u8 = 32;
 const YELLOW: u8 = 33;
 
-/// A column: its heading, its field of a row, and how that is written.
+/// A column: its heading, its JSON key in a row, and its formatter.
 type Column = (&'static str, &'static str, fn(&Value) -> String);
 
-/// A table: its field of the frame, what stands there when it is empty, and its columns.
+/// A table: its JSON key in the frame, its text when empty, and its columns.
 type Table = (&'static str, &'static str, &'static [Column]);
 
 const TABLES: [Table; 5] = [
@@ -115,7 +115,8 @@ fn table_lines(frame: &Value, table: &Table, shown: usize, output: &Output) -> V
         return vec![format!("{field}: {empty}")];
     }
     let (last, numbers) = columns.split_last().expect("a table has columns");
-    // Wide columns do not move from frame to frame. Many have no room for that on 80 characters.
+    // A minimum width keeps columns from shifting between frames. Tables with many columns would then exceed 80
+    // characters.
     let width = if numbers.len() > 5 { 0 } else { 9 };
     let mut lines = vec![String::new(); shown + 1];
     let cells = |&(heading, field, write): &Column| -> Vec<String> {
@@ -142,7 +143,7 @@ fn table_lines(frame: &Value, table: &Table, shown: usize, output: &Output) -> V
     lines
 }
 
-/// Names are anybody's: none of them steers the terminal.
+/// Formats a value. Names are untrusted, so their control characters are escaped.
 fn plain(value: &Value) -> String {
     match value {
         Value::Null => String::from("-"),
@@ -164,7 +165,8 @@ fn micros(value: &Value) -> String {
     }
 }
 
-/// An upper bound. The lowest is that of what was answered in its own turn, which is not measured.
+/// Formats a latency's upper bound. The lowest bucket has the requests that were answered within one loop iteration,
+/// which are not timed.
 fn below(value: &Value) -> String {
     match value.as_u64() {
         None => String::from("-"),
@@ -181,7 +183,7 @@ mod tests {
     const PLAIN: Output = Output { json: false, colour: false };
 
     #[test]
-    fn a_name_does_not_steer_the_terminal() {
+    fn control_characters_in_a_name_are_escaped() {
         let frame = json!({ "locks": [{ "lock": "a\u{1b}[2J\n\u{9b}b" }] });
         let text = lines(&frame, 50, &PLAIN).concat();
         assert!(text.contains(r"a\x1b[2J\n\u{9b}b") && !text.contains(char::is_control));

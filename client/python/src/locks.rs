@@ -9,7 +9,8 @@ use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;
 use std::sync::OnceLock;
 
-/// Whether it is shared, the lease, the minimum hold time, the note, and a semaphore's weight and permits.
+/// The options of an acquire: shared mode, the lease, the minimum hold time, the note, and a semaphore's weight and
+/// permits.
 pub type LockOptions =
     (bool, Option<Seconds>, Seconds, String, Option<(Integer<u32>, Integer<u32>)>);
 

@@ -27,7 +27,8 @@ pub struct Message {
     pub received: Local<Received>,
     /// The consumer's current message, which is this one until it is acked or the next one is requested.
     current: Option<Local<Current>>,
-    /// Whether Python has read it. Otherwise its call was interrupted, and dropping it gives it back.
+    /// True once Python has read the message. Otherwise its call was interrupted, and dropping the message gives it
+    /// back.
     is_read: AtomicBool,
 }
 
@@ -141,7 +142,7 @@ impl Current {
     fn keep_extending(&self, visibility: Duration, stopped: &mpsc::Receiver<()>) {
         while stopped.recv_timeout(visibility / EXTENSIONS) == Err(RecvTimeoutError::Timeout) {
             if let Some(message) = &*lock(&self.0) {
-                // The client sends it although it is dropped. If the delivery is lost, the ack reports that.
+                // The extension is sent although its future is dropped. If the delivery is lost, the ack reports that.
                 drop(message.extend(visibility));
             }
         }
@@ -193,7 +194,7 @@ impl Message {
 impl Drop for Message {
     fn drop(&mut self) {
         if !*self.is_read.get_mut() && !self.received.is_inherited() {
-            // The client sends it although the call is dropped.
+            // The request is sent although its future is dropped.
             drop(self.end(AckKind::GiveBack));
         }
     }

@@ -10,7 +10,7 @@
 //! # Ok::<(), client::Error>(())
 //! ```
 
-use super::{Tried, attempt, bring};
+use super::{Tried, attempt, with_retries};
 use crate::limits::{ADMIN_CALL_MAX, BACKOFF_MAX, BACKOFF_MIN, LEVEL_RISES_WITHIN};
 use crate::runtime::error::Error;
 use crate::runtime::net::transport::Transport;
@@ -65,9 +65,9 @@ impl Auth {
     /// # Errors
     /// [`Error::Refused`] if the credential is not valid, or [`Error::Deadline`] after 20 s.
     pub fn who(&self) -> Result<Identity, Error> {
-        let kinds = (AuthWho::KIND, AuthIdentity::KIND);
+        let (kind, answer) = (AuthWho::KIND, AuthIdentity::KIND);
         let request = |out: &mut Vec<u8>| AuthWho { reserved: 0 }.encode(out);
-        self.read("show principal", kinds, request, |body| {
+        self.read("show principal", kind, answer, request, |body| {
             let AuthIdentity { principal, expires_unix_ms, name, policy } =
                 AuthIdentity::decode(body)?;
             Ok(Identity {
@@ -84,9 +84,9 @@ impl Auth {
     /// # Errors
     /// [`Error::Refused`], or [`Error::Deadline`] after 20 s.
     pub fn policy(&self) -> Result<Policy, Error> {
-        let kinds = (AuthRead::KIND, AuthPolicy::KIND);
+        let (kind, answer) = (AuthRead::KIND, AuthPolicy::KIND);
         let request = |out: &mut Vec<u8>| AuthRead { reserved: 0 }.encode(out);
-        self.read("read policy", kinds, request, |body| {
+        self.read("read policy", kind, answer, request, |body| {
             Policy::decode(AuthPolicy::decode(body)?.policy)
         })
     }
@@ -101,9 +101,9 @@ impl Auth {
         policy.validate().map_err(|what| Error::Invalid { subject: CHANGE.into(), what })?;
         let (bytes, begun, mut was_unanswered) = (policy.to_bytes(), Instant::now(), false);
         let request = |out: &mut Vec<u8>| AuthWrite { policy: &bytes }.encode(out);
-        let written = bring(&self.addresses, CHANGE, ADMIN_CALL_MAX, |address| {
-            let kinds = (AuthWrite::KIND, Done::KIND);
-            let tried = attempt(&self.transport, address, CHANGE, META, kinds, request);
+        let written = with_retries(&self.addresses, CHANGE, ADMIN_CALL_MAX, |address| {
+            let (kind, answer) = (AuthWrite::KIND, Done::KIND);
+            let tried = attempt(&self.transport, address, CHANGE, META, kind, answer, request);
             was_unanswered |= matches!(tried, Tried::Unanswered(_));
             match tried {
                 // A new cluster reaches its feature level a moment after it has started.
@@ -165,18 +165,19 @@ impl Auth {
     fn read<T>(
         &self,
         subject: &str,
-        kinds: (Kind, Kind),
+        kind: Kind,
+        answer: Kind,
         request: impl Fn(&mut Vec<u8>),
         decode: impl Fn(&[u8]) -> Result<T, WireError>,
     ) -> Result<T, Error> {
-        bring(&self.addresses, subject, ADMIN_CALL_MAX, |address| {
-            match attempt(&self.transport, address, subject, META, kinds, &request) {
+        with_retries(&self.addresses, subject, ADMIN_CALL_MAX, |address| {
+            match attempt(&self.transport, address, subject, META, kind, answer, &request) {
                 Tried::Done((_, body)) => {
                     decode(&body).map_or_else(|why| Tried::NotYet(why.to_string()), Tried::Done)
                 }
                 // A read changes nothing, so its outcome is never in doubt.
                 Tried::NotYet(why) | Tried::Unanswered(why) => Tried::NotYet(why),
-                Tried::Elsewhere(leader) => Tried::Elsewhere(leader),
+                Tried::Redirect(leader) => Tried::Redirect(leader),
                 Tried::Denied(error) => Tried::Denied(error),
                 Tried::Refused(error) => Tried::Refused(error),
             }

@@ -9,7 +9,7 @@
 //! shard has split before it was read. The file gets its final
 //! name only after it is complete, synced to disk and verified.
 
-use super::{Open, Tried, attempt, bring};
+use super::{Open, Tried, attempt, with_retries};
 use crate::limits::{ADMIN_ANSWER_MAX, BACKOFF_MAX, BACKUP_TRIES_MAX};
 use crate::runtime::error::{Error, text_of};
 use crate::runtime::net::transport::Transport;
@@ -25,11 +25,11 @@ use wire::layout::Layout;
 use wire::message::Error as Refusal;
 use wire::message::{BackupBegin, BackupPiece, BackupRead, BackupReady};
 
-/// How much of a file is read at a time, in bytes.
+/// The size of one read from a backup file, in bytes.
 const READ_BYTES: usize = 1 << 20;
-/// How much is written before it is synced, in bytes.
+/// The number of bytes written between syncs.
 const SYNC_BYTES: usize = 2 << 20;
-/// Symbolic links that are followed in a row, as many as Linux does.
+/// The maximum length of a chain of symbolic links, as in Linux.
 const LINKS_MAX: usize = 40;
 
 /// The reason why taking or verifying a backup failed.
@@ -82,8 +82,8 @@ pub struct Progress {
 }
 
 /// Backs up a cluster to `file`, replacing any existing file. `addresses` lists some of the
-/// cluster's nodes, and `told` receives progress reports. The backup fails if a shard makes no
-/// progress within the timeout `patience`.
+/// cluster's nodes, and `on_progress` receives progress reports. The backup fails if a shard makes no
+/// progress within `timeout`.
 ///
 /// A symbolic link is kept, and its target is replaced. A pipe, a character device or an open
 /// descriptor such as `/dev/stdout` is written in place, as by [`stream`].
@@ -93,10 +93,10 @@ pub struct Progress {
 pub fn take(
     addresses: &[String],
     file: &Path,
-    patience: Duration,
-    told: &mut dyn FnMut(Progress),
+    timeout: Duration,
+    on_progress: &mut dyn FnMut(Progress),
 ) -> Result<Summary, Failure> {
-    Transport::plain().take_backup(addresses, file, patience, told)
+    Transport::plain().take_backup(addresses, file, timeout, on_progress)
 }
 
 impl Transport {
@@ -105,19 +105,20 @@ impl Transport {
         &self,
         addresses: &[String],
         file: &Path,
-        patience: Duration,
-        told: &mut dyn FnMut(Progress),
+        timeout: Duration,
+        on_progress: &mut dyn FnMut(Progress),
     ) -> Result<Summary, Failure> {
         let failed = |why| Failure::File { file: file.to_owned(), why };
         if let Some(target) = replaceable(file).map_err(failed)? {
             let mut out = Partial::create(&target)?;
-            let summary = read_into(self, &mut out, addresses, patience, told)?;
+            let summary = read_into(self, &mut out, addresses, timeout, on_progress)?;
             out.finish()?;
             return Ok(summary);
         }
-        let mut opened = open_in_place(file, patience).map_err(failed)?;
+        let mut opened = open_in_place(file, timeout).map_err(failed)?;
         let put = &mut |bytes: &[u8]| opened.write_all(bytes);
-        let summary = read_into(self, &mut Stream { put, bytes: 0 }, addresses, patience, told)?;
+        let summary =
+            read_into(self, &mut Stream { put, bytes: 0 }, addresses, timeout, on_progress)?;
         if opened.metadata().map_err(failed)?.is_file() {
             opened.sync_all().map_err(failed)?;
         }
@@ -129,21 +130,21 @@ impl Transport {
         &self,
         addresses: &[String],
         put: &mut dyn FnMut(&[u8]) -> io::Result<()>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Summary, Failure> {
-        read_into(self, &mut Stream { put, bytes: 0 }, addresses, patience, &mut |_| {})
+        read_into(self, &mut Stream { put, bytes: 0 }, addresses, timeout, &mut |_| {})
     }
 }
 
-/// Opens a pipe, a device or a descriptor. A pipe that nobody reads is waited for, as long as `patience`.
-fn open_in_place(path: &Path, patience: Duration) -> io::Result<File> {
+/// Opens a pipe, a device or a descriptor. Waits up to `timeout` for a pipe to get a reader.
+fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
     use rustix::fs::{Mode, OFlags, fcntl_setfl, open};
     let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let begun = Instant::now();
     loop {
         match open(path, flags, Mode::empty()) {
             Err(rustix::io::Errno::NXIO) if path.metadata()?.file_type().is_fifo() => {
-                if begun.elapsed() >= patience {
+                if begun.elapsed() >= timeout {
                     return Err(io::Error::other("nobody reads this pipe. Start its reader"));
                 }
                 std::thread::sleep(BACKOFF_MAX);
@@ -158,7 +159,8 @@ fn open_in_place(path: &Path, patience: Duration) -> io::Result<File> {
     }
 }
 
-/// The name that a finished backup is renamed to: `path` with its symbolic links followed. None: it is written in place.
+/// Resolves symbolic links to the path that a finished backup is renamed to. Returns `None` if the target must be
+/// written in place.
 fn replaceable(path: &Path) -> io::Result<Option<PathBuf>> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
@@ -178,7 +180,7 @@ fn replaceable(path: &Path) -> io::Result<Option<PathBuf>> {
             ));
         }
         let dir = directory_of(&path).canonicalize()?;
-        // A link there stands for an open descriptor. A new file under its target's name would not reach who has that.
+        // A link in /proc represents an open descriptor, whose owner would not see a new file at the link's target.
         if dir.starts_with("/proc") {
             return Ok(None);
         }
@@ -199,17 +201,17 @@ fn directory_of(path: &Path) -> &Path {
 pub fn stream(
     addresses: &[String],
     put: &mut dyn FnMut(&[u8]) -> io::Result<()>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Summary, Failure> {
-    Transport::plain().stream_backup(addresses, put, patience)
+    Transport::plain().stream_backup(addresses, put, timeout)
 }
 
 fn read_into(
     transport: &Transport,
     out: &mut dyn Sink,
     addresses: &[String],
-    patience: Duration,
-    told: &mut dyn FnMut(Progress),
+    timeout: Duration,
+    on_progress: &mut dyn FnMut(Progress),
 ) -> Result<Summary, Failure> {
     let taken_us = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
     let taken_us = u64::try_from(taken_us).unwrap_or(u64::MAX);
@@ -222,12 +224,13 @@ fn read_into(
     getrandom::fill(&mut id).map_err(|e| Error::Machine { what: format!("randomness: {e}") })?;
     let (cluster, shards) = (topology.cluster, topology.shards);
     let head = Head { cluster, shards, cache_bytes_max: 0, taken_us };
-    let mut taking = Taking { transport, addresses, id, patience, head, out, writer: None, told };
+    let mut backup =
+        Backup { transport, addresses, id, timeout, head, out, writer: None, on_progress };
     let mut group = 0;
-    while group <= taking.head.shards {
-        group = taking.group(group)?;
+    while group <= backup.head.shards {
+        group = backup.group(group)?;
     }
-    let Taking { head, out, writer, .. } = taking;
+    let Backup { head, out, writer, .. } = backup;
     let (writer, mut end) = (writer.expect("there is a group, hence a head"), Vec::new());
     let before = writer.at();
     writer.finish(&mut end);
@@ -266,51 +269,51 @@ pub fn verify(file: &Path) -> Result<Summary, Failure> {
 }
 
 /// A backup that is being taken.
-struct Taking<'a> {
+struct Backup<'a> {
     transport: &'a Transport,
     addresses: Vec<String>,
     id: [u8; 16],
-    patience: Duration,
+    timeout: Duration,
     head: Head,
     out: &'a mut dyn Sink,
-    /// What comes next; `None` before the head.
+    /// The writer's state after the last complete section, or `None` before the first.
     writer: Option<Writer>,
-    told: &'a mut dyn FnMut(Progress),
+    on_progress: &'a mut dyn FnMut(Progress),
 }
 
-/// Why a group was not read.
-enum Trouble {
-    /// It is to be begun again.
+/// The reason why reading a group's snapshot failed.
+enum ReadError {
+    /// A transient failure: read the group again.
     Again(String),
-    /// It has given names to a shard that the file has no section for. The cluster has this many shards now.
+    /// The shard has split, and the file has no section for its child. The value is the new shard count.
     Split(u32),
     Final(Failure),
 }
 
-impl<E: Into<Failure>> From<E> for Trouble {
-    fn from(error: E) -> Trouble {
-        Trouble::Final(error.into())
+impl<E: Into<Failure>> From<E> for ReadError {
+    fn from(error: E) -> ReadError {
+        ReadError::Final(error.into())
     }
 }
 
-impl Taking<'_> {
+impl Backup<'_> {
     /// Reads a group's snapshot, from whichever node leads it. Returns the group to read next.
     fn group(&mut self, group: u32) -> Result<u32, Failure> {
         let subject = format!("back up group {group}");
         let begun = Instant::now();
-        let (mut tries, mut moved_at) = (0, begun);
+        let (mut tries, mut progress_at) = (0, begun);
         loop {
-            let last = match self.try_group(group, &subject, &mut moved_at) {
+            let last = match self.try_group(group, &subject, &mut progress_at) {
                 Ok(()) => return Ok(group + 1),
-                Err(Trouble::Split(shards)) => {
+                Err(ReadError::Split(shards)) => {
                     (self.head.shards, self.writer) = (shards, None);
                     return Ok(0);
                 }
-                Err(Trouble::Final(failure)) => return Err(failure),
-                Err(Trouble::Again(why)) => why,
+                Err(ReadError::Final(failure)) => return Err(failure),
+                Err(ReadError::Again(why)) => why,
             };
             tries += 1;
-            if tries >= BACKUP_TRIES_MAX || moved_at.elapsed() >= self.patience {
+            if tries >= BACKUP_TRIES_MAX || progress_at.elapsed() >= self.timeout {
                 let waited = begun.elapsed();
                 return Err(Error::Deadline { subject, waited, last }.into());
             }
@@ -322,20 +325,22 @@ impl Taking<'_> {
         &mut self,
         group: u32,
         subject: &str,
-        moved_at: &mut Instant,
-    ) -> Result<(), Trouble> {
+        progress_at: &mut Instant,
+    ) -> Result<(), ReadError> {
         let begin = BackupBegin { backup: self.id, group };
-        let kinds = (BackupBegin::KIND, BackupReady::KIND);
-        let (mut node, body) = bring(&self.addresses, subject, self.patience, |address| {
-            match attempt(self.transport, address, subject, group, kinds, |out| begin.encode(out)) {
-                // It changes nothing, so it is only late; asked again it goes on being made.
+        let (kind, answer) = (BackupBegin::KIND, BackupReady::KIND);
+        let (mut node, body) = with_retries(&self.addresses, subject, self.timeout, |address| {
+            match attempt(self.transport, address, subject, group, kind, answer, |out| {
+                begin.encode(out)
+            }) {
+                // The request changes no state, so a retry is safe. The node continues the same snapshot.
                 Tried::Unanswered(why) => Tried::NotYet(why),
                 tried => tried,
             }
         })?;
-        let ready = BackupReady::decode(&body).map_err(|e| Trouble::Again(e.to_string()))?;
+        let ready = BackupReady::decode(&body).map_err(|e| ReadError::Again(e.to_string()))?;
         let BackupReady { index, term, total, cache_bytes_max } = ready;
-        *moved_at = Instant::now();
+        *progress_at = Instant::now();
         self.check_layout(&mut node, group)?;
         let (mut bytes, mut first) = (Vec::new(), None);
         let writer = match self.writer {
@@ -344,30 +349,30 @@ impl Taking<'_> {
                 self.head.cache_bytes_max = cache_bytes_max;
                 let front = first.insert(self.piece(&mut node, group, 0)?);
                 let front =
-                    BackupPiece::decode(front).map_err(|e| Trouble::Again(e.to_string()))?;
+                    BackupPiece::decode(front).map_err(|e| ReadError::Again(e.to_string()))?;
                 Writer::begin_version(&self.head, version_of_snapshot(front.bytes), &mut bytes)
             }
         };
         let at = writer.at() - bytes.len() as u64;
-        self.out.cut(at)?;
+        self.out.truncate(at)?;
         let mut writer = writer;
         writer.section(&Section { group, index, term, length: total }, &mut bytes);
         let mut offset = 0;
         while offset < total {
             let piece = first.take().map_or_else(|| self.piece(&mut node, group, offset), Ok)?;
-            let piece = BackupPiece::decode(&piece).map_err(|e| Trouble::Again(e.to_string()))?;
+            let piece = BackupPiece::decode(&piece).map_err(|e| ReadError::Again(e.to_string()))?;
             let count = piece.bytes.len() as u64;
             if piece.offset != offset || count == 0 || count > total - offset {
-                return Err(Trouble::Again(String::from(
+                return Err(ReadError::Again(String::from(
                     "a snapshot piece has the wrong offset or length",
                 )));
             }
             offset += count;
             writer.bytes(piece.bytes, &mut bytes);
             self.out.put(&mut bytes)?;
-            *moved_at = Instant::now();
+            *progress_at = Instant::now();
             let groups = self.head.shards + 1;
-            (self.told)(Progress { group, groups, bytes: offset, total });
+            (self.on_progress)(Progress { group, groups, bytes: offset, total });
         }
         writer.end_section(&mut bytes);
         self.out.put(&mut bytes)?;
@@ -377,53 +382,56 @@ impl Taking<'_> {
 
     /// Checks that the snapshot which a node has just made is not of a later layout than the file's header. The file's first section
     /// fixes that layout. A shard that splits after its snapshot does no harm.
-    fn check_layout(&mut self, node: &mut Open, group: u32) -> Result<(), Trouble> {
-        let told = node.follow().map_err(|why| Trouble::Again(why.to_string()))?;
-        let Some((birth, now)) = told.and_then(|it| Some((it.birth, it.layout()?))) else {
+    fn check_layout(&mut self, node: &mut Open, group: u32) -> Result<(), ReadError> {
+        let announced = node.follow().map_err(|why| ReadError::Again(why.to_string()))?;
+        let Some((initial_shards, now)) = announced.and_then(|it| Some((it.birth, it.layout()?)))
+        else {
             return Ok(());
         };
-        let Some(planned) = Layout::with_count(birth, self.head.shards).filter(|it| *it < now)
+        let Some(planned) =
+            Layout::with_count(initial_shards, self.head.shards).filter(|it| *it < now)
         else {
             return Ok(());
         };
         match group.checked_sub(1) {
             None => self.head.shards = now.count(),
             Some(shard) if planned.range(shard) == now.range(shard) => {}
-            Some(_) => return Err(Trouble::Split(now.count())),
+            Some(_) => return Err(ReadError::Split(now.count())),
         }
         Ok(())
     }
 
-    fn piece(&self, node: &mut Open, group: u32, offset: u64) -> Result<Vec<u8>, Trouble> {
+    fn piece(&self, node: &mut Open, group: u32, offset: u64) -> Result<Vec<u8>, ReadError> {
         let read = BackupRead { backup: self.id, group, offset };
         match node.channel.ask(BackupRead::KIND, ADMIN_ANSWER_MAX, |out| read.encode(out)) {
             Ok((BackupPiece::KIND, body)) => Ok(body),
             Ok((Refusal::KIND, body)) => {
-                let refusal = Refusal::decode(&body).map_err(|e| Trouble::Again(e.to_string()))?;
-                Err(Trouble::Again(text_of(&refusal)))
+                let refusal =
+                    Refusal::decode(&body).map_err(|e| ReadError::Again(e.to_string()))?;
+                Err(ReadError::Again(text_of(&refusal)))
             }
-            Ok((kind, _)) => Err(Trouble::Again(format!("unexpected reply kind {:#x}", kind.0))),
-            Err(why) => Err(Trouble::Again(why.to_string())),
+            Ok((kind, _)) => Err(ReadError::Again(format!("unexpected reply kind {:#x}", kind.0))),
+            Err(why) => Err(ReadError::Again(why.to_string())),
         }
     }
 }
 
-/// Where a backup's bytes go.
+/// The destination of a backup's bytes.
 trait Sink {
-    /// Goes back to where it had so many bytes.
-    fn cut(&mut self, bytes: u64) -> Result<(), Failure>;
-    /// Takes the bytes, and empties them.
+    /// Truncates the output to this length.
+    fn truncate(&mut self, bytes: u64) -> Result<(), Failure>;
+    /// Writes the bytes and clears the buffer.
     fn put(&mut self, bytes: &mut Vec<u8>) -> Result<(), Failure>;
 }
 
-/// One that can't go back.
+/// A sink that cannot be rewound.
 struct Stream<'a> {
     put: &'a mut dyn FnMut(&[u8]) -> io::Result<()>,
     bytes: u64,
 }
 
 impl Sink for Stream<'_> {
-    fn cut(&mut self, bytes: u64) -> Result<(), Failure> {
+    fn truncate(&mut self, bytes: u64) -> Result<(), Failure> {
         let why = || {
             io::Error::other(
                 "a shard had to be read again, after a split, a leader change, a damaged page or ten seconds in which the stream was not read, and a stream can't go back. Run it again, or write to a file",
@@ -440,11 +448,11 @@ impl Sink for Stream<'_> {
     }
 }
 
-/// A file that has another name until it is whole. Dropped before, it is removed.
+/// A file that has a temporary name until it is complete. Dropping it earlier removes it.
 struct Partial {
     last: PathBuf,
     new: PathBuf,
-    /// `None` once it has its name.
+    /// `None` once the file has its final name.
     file: Option<File>,
     /// Bytes that were written and not synced.
     unsynced: usize,
@@ -452,7 +460,7 @@ struct Partial {
 
 impl Partial {
     fn create(last: &Path) -> Result<Partial, Failure> {
-        // A name of its own: another backup to the same file, at once or one that was killed, has another one.
+        // A random name avoids a clash with a concurrent or killed backup to the same file.
         let mut id = [0; 8];
         getrandom::fill(&mut id)
             .map_err(|e| Error::Machine { what: format!("randomness: {e}") })?;
@@ -460,7 +468,7 @@ impl Partial {
         name.push(format!(".{:016x}.tmp", u64::from_le_bytes(id)));
         let new = PathBuf::from(name);
         let mut options = OpenOptions::new();
-        // What is in it is whatever the cluster was given to keep.
+        // The file contains all of the cluster's data, so only its owner may read it.
         options.write(true).create_new(true).mode(0o600);
         let file = options.open(&new).map_err(|why| Failure::File { file: new.clone(), why })?;
         Ok(Partial { last: last.to_owned(), new, file: Some(file), unsynced: 0 })
@@ -474,10 +482,10 @@ impl Partial {
         Failure::File { file: self.new.clone(), why }
     }
 
-    /// Ends the backup: it is on the disk under its name once this returns.
+    /// Syncs, verifies and renames the file. The backup is durable on return.
     fn finish(mut self) -> Result<(), Failure> {
         self.file().sync_all().map_err(|why| self.failed(why))?;
-        // What has the name now may be the last good one.
+        // Verify first, because the file being replaced may be the last good backup.
         verify(&self.new)?;
         let above = File::open(directory_of(&self.last));
         let named = std::fs::rename(&self.new, &self.last).and_then(|()| above?.sync_all());
@@ -488,17 +496,17 @@ impl Partial {
 }
 
 impl Sink for Partial {
-    fn cut(&mut self, bytes: u64) -> Result<(), Failure> {
+    fn truncate(&mut self, bytes: u64) -> Result<(), Failure> {
         let file = self.file();
-        let cut = file.set_len(bytes).and_then(|()| file.seek(SeekFrom::Start(bytes)));
-        cut.map(|_| ()).map_err(|why| self.failed(why))
+        let truncate = file.set_len(bytes).and_then(|()| file.seek(SeekFrom::Start(bytes)));
+        truncate.map(|_| ()).map_err(|why| self.failed(why))
     }
 
     fn put(&mut self, bytes: &mut Vec<u8>) -> Result<(), Failure> {
         self.file().write_all(bytes).map_err(|why| self.failed(why))?;
         self.unsynced += bytes.len();
         bytes.clear();
-        // All at the end would hold a journal up that is on the same disk.
+        // One large sync at the end would stall a WAL on the same disk.
         if self.unsynced >= SYNC_BYTES {
             self.unsynced = 0;
             self.file().sync_data().map_err(|why| self.failed(why))?;
@@ -510,7 +518,7 @@ impl Sink for Partial {
 impl Drop for Partial {
     fn drop(&mut self) {
         if self.file.is_some() {
-            // What is left says by its name that it is not whole.
+            // If the removal fails, the `.tmp` name marks the file as incomplete.
             let _ = std::fs::remove_file(&self.new);
         }
     }

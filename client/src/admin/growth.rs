@@ -1,7 +1,7 @@
 //! Reading and changing the cluster's settings and its number of shards.
 
-use super::at_once;
-use super::leader::{Tried, attempt, bring};
+use super::in_parallel;
+use super::leader::{Tried, attempt, with_retries};
 use crate::limits::ADMIN_CALL_MAX;
 use crate::runtime::error::Error;
 use crate::runtime::net::transport::Transport;
@@ -13,8 +13,8 @@ impl Transport {
     pub fn cluster_state(&self, addresses: &[String]) -> Result<State, Error> {
         let subject = "read the cluster's state";
         let read = |address: &str| {
-            let kinds = (ClusterRead::KIND, ClusterState::KIND);
-            match attempt(self, address, subject, 0, kinds, |out| {
+            let (kind, answer) = (ClusterRead::KIND, ClusterState::KIND);
+            match attempt(self, address, subject, 0, kind, answer, |out| {
                 ClusterRead { reserved: 0 }.encode(out)
             }) {
                 Tried::Done((_, body)) => {
@@ -23,17 +23,17 @@ impl Transport {
                 }
                 // A read has no outcome that could be unknown.
                 Tried::NotYet(why) | Tried::Unanswered(why) => Tried::NotYet(why),
-                Tried::Elsewhere(at) => Tried::Elsewhere(at),
+                Tried::Redirect(at) => Tried::Redirect(at),
                 Tried::Denied(error) => Tried::Denied(error),
                 Tried::Refused(error) => Tried::Refused(error),
             }
         };
-        let answers = at_once(addresses, |address| read(address)).into_iter();
+        let answers = in_parallel(addresses, |address| read(address)).into_iter();
         let states =
             answers.filter_map(|it| if let Tried::Done(state) = it { Some(state) } else { None });
         match states.max_by_key(|state| state.epoch) {
             Some(newest) => Ok(newest),
-            None => bring(addresses, subject, ADMIN_CALL_MAX, read),
+            None => with_retries(addresses, subject, ADMIN_CALL_MAX, read),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Bringing an administrative request to the leader of a group, with redirects and retries.
+//! Sending an administrative request to the leader of a group, with redirects and retries.
 
 use super::unexpected;
 use crate::core::{ClusterMap, ConnectionError, is_denial};
@@ -65,18 +65,18 @@ impl Open {
 pub(super) enum Tried<T> {
     Done(T),
     /// The node at this address leads the group.
-    Elsewhere(String),
-    /// It was not applied, and may be later.
+    Redirect(String),
+    /// The request was not applied, and a retry may succeed.
     NotYet(String),
-    /// It may have been applied.
+    /// The request may have been applied.
     Unanswered(String),
     /// The node refused the credential. It may not know a new token yet.
     Denied(Error),
     Refused(Error),
 }
 
-/// Tries until it is done, going from node to node, at most so long.
-pub(super) fn bring<T>(
+/// Retries `attempt` for at most `within`, rotating through the addresses and following redirects.
+pub(super) fn with_retries<T>(
     addresses: &[String],
     subject: &str,
     within: Duration,
@@ -91,11 +91,11 @@ pub(super) fn bring<T>(
     let mut leader: Option<String> = None;
     let (mut unanswered, mut first_denied) = (false, None);
     let mut pause = BACKOFF_MIN;
-    let (mut turn, mut redirects) = (0, 0);
+    let (mut rotation, mut redirects) = (0, 0);
     loop {
         let address = leader.take().unwrap_or_else(|| {
-            turn += 1;
-            addresses[(turn - 1) % addresses.len()].clone()
+            rotation += 1;
+            addresses[(rotation - 1) % addresses.len()].clone()
         });
         let last = match attempt(&address) {
             Tried::Done(done) => return Ok(done),
@@ -112,7 +112,7 @@ pub(super) fn bring<T>(
                 return Err(Error::OutcomeUnknown { subject, why: error.to_string() });
             }
             Tried::Denied(error) | Tried::Refused(error) => return Err(error),
-            Tried::Elsewhere(at) => {
+            Tried::Redirect(at) => {
                 let why = format!("{address} redirects to the leader at {at}");
                 leader = Some(at);
                 redirects += 1;
@@ -139,14 +139,15 @@ pub(super) fn bring<T>(
     }
 }
 
-/// Asks the engine of a group at a node for something of one kind, to be answered with another. Gives the
-/// connection, and the answer's body.
+/// Sends a request of `kind` to the engine that runs `group` on a node, and expects a reply of kind `answer`. Returns
+/// the connection and the reply's body.
 pub(super) fn attempt(
     transport: &Transport,
     address: &str,
     subject: &str,
     group: u32,
-    (kind, answer): (Kind, Kind),
+    kind: Kind,
+    answer: Kind,
     body: impl Fn(&mut Vec<u8>),
 ) -> Tried<(Open, Vec<u8>)> {
     let opened = open(transport, address, 0).and_then(|node| {
@@ -165,8 +166,8 @@ pub(super) fn attempt(
         }
         Err(why) => return Tried::NotYet(why.to_string()),
     };
-    let said = node.channel.ask(kind, ADMIN_ANSWER_MAX, body);
-    let body = match said {
+    let reply = node.channel.ask(kind, ADMIN_ANSWER_MAX, body);
+    let body = match reply {
         Ok((kind, body)) if kind == answer => return Tried::Done((node, body)),
         Ok((Refusal::KIND, body)) => body,
         Ok((kind, _)) => return Tried::Unanswered(format!("unexpected reply kind {:#x}", kind.0)),
@@ -180,7 +181,7 @@ pub(super) fn attempt(
     match Code::from_number(refusal.code) {
         Some(Code::NotLeader) => {
             match node.map().map(|map| map.nodes.get(&refusal.node).cloned()) {
-                Ok(Some(leader)) => Tried::Elsewhere(leader.address),
+                Ok(Some(leader)) => Tried::Redirect(leader.address),
                 Ok(None) => Tried::NotYet(text),
                 Err(why) => Tried::NotYet(why.to_string()),
             }
@@ -188,9 +189,9 @@ pub(super) fn attempt(
         Some(Code::Busy | Code::NotReady | Code::Stopping | Code::DeadlineExceeded) => {
             Tried::NotYet(text)
         }
-        // A leader that is deposed says so of calls that it had already begun.
+        // A deposed leader returns `Unavailable` for calls that it had already begun.
         Some(Code::Unavailable | Code::OutcomeUnknown) => Tried::Unanswered(text),
-        // A later version's reason is not one to try again by itself.
+        // An unknown code comes from a later version, and is not retried automatically.
         code => Tried::Refused(Error::Refused {
             code: code.unwrap_or(Code::UnknownKind),
             subject: String::from(subject),

@@ -40,7 +40,7 @@ use crate::runtime::error::{Error, text_of};
 use crate::runtime::net::blocking::Channel;
 use crate::runtime::net::handshake::{failed, refusal};
 use crate::runtime::net::transport::Transport;
-use leader::{Open, Tried, attempt, bring, open};
+use leader::{Open, Tried, attempt, open, with_retries};
 use std::sync::Arc;
 use std::time::Instant;
 use wire::message::{Done, Error as Refusal, LeaderMove, NodeAdd, NodeDrain, NodeForget, Welcome};
@@ -111,20 +111,20 @@ pub enum Reachability {
 
 impl From<PeerHello> for NodeIdentity {
     fn from(PeerHello { cluster, incarnation, node, engines, .. }: PeerHello) -> NodeIdentity {
-        let told = |id: [u8; 16]| (id != [0; 16]).then_some(id);
-        NodeIdentity { node, incarnation: told(incarnation), engines, cluster: told(cluster) }
+        let nonzero = |id: [u8; 16]| (id != [0; 16]).then_some(id);
+        NodeIdentity { node, incarnation: nonzero(incarnation), engines, cluster: nonzero(cluster) }
     }
 }
 
 impl Transport {
     /// Like [`identify`], through this transport.
     pub fn identify(&self, address: &str) -> Result<NodeIdentity, Error> {
-        self.meet(address).map_err(|why| Error::at_node("identify node", address, &why))
+        self.read_identity(address).map_err(|why| Error::at_node("identify node", address, &why))
     }
 
     /// Like [`reach`], through this transport.
     pub fn reach(&self, nodes: &[Node], address: &str) -> Vec<Result<Reachability, Error>> {
-        at_once(nodes, |node| {
+        in_parallel(nodes, |node| {
             let reached = self.reach_from(&node.address, address);
             reached.map_err(|why| Error::at_node("reach address", &node.address, &why))
         })
@@ -205,7 +205,7 @@ impl Transport {
         self.call(addresses, &subject, group, LeaderMove::KIND, |out| ask.encode(out))
     }
 
-    fn meet(&self, address: &str) -> Result<NodeIdentity, ConnectionError> {
+    fn read_identity(&self, address: &str) -> Result<NodeIdentity, ConnectionError> {
         let hello = PeerHello {
             cluster: [0; 16],
             incarnation: [0; 16],
@@ -214,15 +214,17 @@ impl Transport {
             engines: 0,
             version: wire::header::VERSION,
         };
-        let question = (Header::new(PeerHello::KIND, 0), CONNECT_MAX);
-        let refused = match Channel::ask_as_peer(self, address, question, |out| hello.encode(out)) {
-            Ok((PeerHello::KIND, body)) => {
-                return Ok(PeerHello::decode(&body).map_err(failed)?.into());
-            }
-            Ok((kind, body)) => unexpected("hello", kind, &body),
-            Err(why) => why,
-        };
-        // A node of a cluster speaks with that cluster's nodes alone; to a client it says who it is.
+        let header = Header::new(PeerHello::KIND, 0);
+        let refused =
+            match Channel::ask_as_peer(self, address, header, CONNECT_MAX, |out| hello.encode(out))
+            {
+                Ok((PeerHello::KIND, body)) => {
+                    return Ok(PeerHello::decode(&body).map_err(failed)?.into());
+                }
+                Ok((kind, body)) => unexpected("hello", kind, &body),
+                Err(why) => why,
+            };
+        // A cluster member accepts peer hellos only from its own cluster, but identifies itself to any client.
         match open(self, address, 0) {
             Ok(Open { welcome: Welcome { node, cluster, engines, .. }, .. }) => {
                 Ok(NodeIdentity { node, incarnation: None, engines, cluster: Some(cluster) })
@@ -235,14 +237,15 @@ impl Transport {
 
     fn reach_from(&self, node: &str, address: &str) -> Result<Reachability, ConnectionError> {
         let reach = Reach { address: address.as_bytes() };
-        let question = (Header::new(Reach::KIND, 1), REACH_MAX);
-        let (kind, body) = Channel::ask_as_peer(self, node, question, |out| reach.encode(out))?;
+        let header = Header::new(Reach::KIND, 1);
+        let (kind, body) =
+            Channel::ask_as_peer(self, node, header, REACH_MAX, |out| reach.encode(out))?;
         if kind == PeerHello::KIND {
             return Ok(Reachability::Node(PeerHello::decode(&body).map_err(failed)?.into()));
         }
         match Refusal::decode(&body) {
-            Ok(said) if kind == Refusal::KIND && said.code == Code::Unavailable.number() => {
-                Ok(Reachability::Nobody(text_of(&said)))
+            Ok(error) if kind == Refusal::KIND && error.code == Code::Unavailable.number() => {
+                Ok(Reachability::Nobody(text_of(&error)))
             }
             _ => Err(unexpected("hello", kind, &body)),
         }
@@ -270,7 +273,7 @@ impl Transport {
     ) -> Vec<Result<ClusterMap, ConnectionError>> {
         let begun = Instant::now();
         loop {
-            let maps = at_once(addresses, |address| ask(self, address));
+            let maps = in_parallel(addresses, |address| ask(self, address));
             let is_denied =
                 maps.iter().any(|it| it.as_ref().is_err_and(|why| why.denial().is_some()));
             if !is_denied || maps.iter().any(Result::is_ok) || begun.elapsed() >= CREDENTIAL_GRACE {
@@ -280,7 +283,7 @@ impl Transport {
         }
     }
 
-    /// Brings a call to the leader of a group.
+    /// Sends a call to the leader of a group, with retries.
     fn call(
         &self,
         addresses: &[String],
@@ -289,8 +292,8 @@ impl Transport {
         kind: Kind,
         body: impl Fn(&mut Vec<u8>),
     ) -> Result<(), Error> {
-        let done = bring(addresses, subject, ADMIN_CALL_MAX, |address| {
-            attempt(self, address, subject, group, (kind, Done::KIND), &body)
+        let done = with_retries(addresses, subject, ADMIN_CALL_MAX, |address| {
+            attempt(self, address, subject, group, kind, Done::KIND, &body)
         });
         done.map(|_| ())
     }
@@ -304,8 +307,8 @@ fn unexpected(expected: &str, kind: Kind, body: &[u8]) -> ConnectionError {
     }
 }
 
-/// Does something for each of `all` on a thread of its own; where the machine gives none, on this one.
-fn at_once<T: Sync, R: Send>(all: &[T], each: impl Fn(&T) -> R + Sync) -> Vec<R> {
+/// Runs `each` on every item in its own thread, or on this thread if no thread can be started.
+fn in_parallel<T: Sync, R: Send>(all: &[T], each: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let each = &each;
     std::thread::scope(|scope| {
         let start = |it| (it, std::thread::Builder::new().spawn_scoped(scope, move || each(it)));

@@ -39,11 +39,11 @@ impl Transport {
     /// Like [`probe`], through this transport. It fails with the code `NotAllowed` if the principal
     /// may not read the cluster's status.
     pub fn probe(&self, address: &str) -> Result<Probe, Error> {
-        look(self, address).map_err(|why| Error::at_node("get status", address, &why))
+        query(self, address).map_err(|why| Error::at_node("get status", address, &why))
     }
 }
 
-fn look(transport: &Transport, address: &str) -> Result<Probe, ConnectionError> {
+fn query(transport: &Transport, address: &str) -> Result<Probe, ConnectionError> {
     let (mut channel, welcome) = Channel::visit(transport, address, 0, "probe")?;
     let Welcome { node, cluster, engines, shards, .. } = welcome;
     let mut round_trip = Duration::MAX;

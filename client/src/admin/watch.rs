@@ -4,7 +4,7 @@ use crate::core::{Feed, SubscriptionId};
 use crate::runtime::config::Config;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
-use crate::runtime::io::state::Told;
+use crate::runtime::io::state::FeedEvent;
 use crate::runtime::net::transport::Transport;
 use crate::runtime::startup::launch;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use wire::WireError;
 use wire::message::TopologyPush;
 use wire::topology::{Node, Placement, read_nodes, read_placement};
 
-/// Pushes that may be unread.
+/// The maximum number of unacknowledged notifications.
 const CREDIT: u32 = 32;
 
 /// A change in the cluster's topology, as known to the reporting node.
@@ -55,19 +55,19 @@ pub enum Change {
 /// ```
 pub struct Watch {
     addresses: Vec<String>,
-    /// It replaces the transport that `addresses` may describe as a connection string.
+    /// An override for the transport that a connection string in `addresses` describes.
     transport: Option<Transport>,
-    /// From the first look on.
+    /// `None` until the first call of `next`.
     feed: Option<Subscription>,
     nodes: BTreeMap<u32, Node>,
     placement: BTreeMap<u32, Placement>,
 }
 
-/// A client that makes no call, and what it subscribed to.
+/// A topology subscription, with the client that exists only to serve it.
 struct Subscription {
     handle: Arc<Handle>,
     id: SubscriptionId,
-    told: Receiver<Told>,
+    events: Receiver<FeedEvent>,
 }
 
 impl Transport {
@@ -109,18 +109,18 @@ impl Watch {
                 none => none.insert(Subscription::new(&self.addresses, self.transport.clone())?),
             };
             let left = until.saturating_duration_since(Instant::now());
-            match feed.told.recv_timeout(left) {
-                Ok(Told::By { node, address }) => {
+            match feed.events.recv_timeout(left) {
+                Ok(FeedEvent::Subscribed { node, address }) => {
                     changes.push(Change::Told { node, address: String::from(&*address) });
                 }
-                Ok(Told::Push { cursor, body }) => {
+                Ok(FeedEvent::Notification { cursor, body }) => {
                     let id = feed.id;
                     feed.handle
                         .shared()
                         .with(|inner, now| inner.core.ack_notifications(now, id, cursor));
-                    self.on_push(&body, &mut changes).expect("the core has vetted it");
+                    self.on_push(&body, &mut changes).expect("the core has validated it");
                 }
-                Ok(Told::Nothing(error)) => return Err(error),
+                Ok(FeedEvent::Outage(error)) => return Err(error),
                 Err(_) => break,
             }
         }
@@ -133,11 +133,12 @@ impl Watch {
         Ok(())
     }
 
-    /// Compares what is told with what is known. Where all nodes are told, those that are not have gone.
+    /// Applies a notification and appends the differences to `changes`. A non-empty node list is complete, so nodes
+    /// that it omits have left.
     fn learn(&mut self, nodes: Vec<Node>, placement: Vec<Placement>, changes: &mut Vec<Change>) {
         if !nodes.is_empty() {
-            let told: BTreeMap<u32, Node> = nodes.into_iter().map(|n| (n.id, n)).collect();
-            let was = std::mem::replace(&mut self.nodes, told);
+            let reported: BTreeMap<u32, Node> = nodes.into_iter().map(|n| (n.id, n)).collect();
+            let was = std::mem::replace(&mut self.nodes, reported);
             let new = self.nodes.values().filter(|node| was.get(&node.id) != Some(node));
             changes.extend(new.cloned().map(Change::Node));
             let gone = was.into_values().filter(|node| !self.nodes.contains_key(&node.id));
@@ -159,7 +160,7 @@ impl Subscription {
         config.check()?;
         let (handle, _) = launch(config)?;
         let feed = Feed::Topology { engine: 0 };
-        let (id, told) = handle.shared().with(|inner, now| inner.subscribe(now, feed, CREDIT));
-        Ok(Subscription { handle, id, told })
+        let (id, events) = handle.shared().with(|inner, now| inner.subscribe(now, feed, CREDIT));
+        Ok(Subscription { handle, id, events })
     }
 }

@@ -17,7 +17,7 @@
 //!
 //! A principal that may not use `fill/` has both names under its own prefix; see `permitted`.
 
-use super::{Cache, Entry, invalid, lives};
+use super::{Cache, Entry, checked_ttl_ms, invalid};
 use crate::locks::{Lock, LockGuard};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
@@ -32,7 +32,7 @@ use wire::bytes::{Reader, u64_bytes};
 use wire::limits::{NAME_BYTES_MAX, WAIT_MS_MAX};
 use wire::{Code, name};
 
-/// How long one wait for a lock lasts at most.
+/// The maximum duration of one wait for the fill lock.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(WAIT_MS_MAX as u64);
 
 /// The verbs that a filler needs.
@@ -64,9 +64,9 @@ pub struct Filler {
     guard: LockGuard,
 }
 
-/// What a caller does while another one makes its line.
+/// A caller's behaviour while another caller fills the key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Meanwhile {
+pub(crate) enum WhileFilling {
     Waits,
     TakesStale,
 }
@@ -102,7 +102,7 @@ impl Filler {
         let (value, ttl) = (value.into(), ttl.into());
         Operation::new(async move {
             let Filler { cache, key, note, stale_ttl, has_stale, guard } = self;
-            lives(stale_ttl).map_err(|what| invalid("fill", &key, what))?;
+            checked_ttl_ms(stale_ttl).map_err(|what| invalid("fill", &key, what))?;
             if has_stale && stale_ttl.is_none() {
                 cache.delete(&note).under(&guard).await?;
             }
@@ -113,23 +113,24 @@ impl Filler {
             let version = put.await?;
             if let Some(ttl) = stale_ttl {
                 let stale = [&u64_bytes(version)[..], &value].concat();
-                // The line is made. Without its note callers wait, as they do when that was evicted.
+                // The value is written, so a failure here is harmless: without the note, callers wait as they do after
+                // its eviction.
                 let _unkept = cache.put(note, stale).ttl(ttl).under(&guard).await;
             }
-            // The others go on. Whether they do makes no difference to the line.
+            // Release the waiters. The value is written even if the release fails.
             drop(guard);
             Ok(Entry { version, value: Bytes::from(value) })
         })
     }
 }
 
-/// Reads a line, or gets the right to make it, within a time.
+/// Reads a key, or obtains the right to fill it, within `wait`.
 pub(crate) fn get_or_fill(
     cache: Cache,
     handle: Arc<Handle>,
     key: Vec<u8>,
     wait: Duration,
-    meanwhile: Meanwhile,
+    while_filling: WhileFilling,
 ) -> Operation<Filled> {
     Operation::new(async move {
         let until = Moment::now() + wait;
@@ -148,13 +149,13 @@ pub(crate) fn get_or_fill(
         loop {
             let stale = match found {
                 Some(known @ (Filled::Line(_) | Filled::Absent)) => return Ok(known),
-                stale => stale.filter(|_| meanwhile == Meanwhile::TakesStale),
+                stale => stale.filter(|_| while_filling == WhileFilling::TakesStale),
             };
             let wait = if stale.is_some() { Duration::ZERO } else { left() };
             let error = match lock.clone().max_waiters_ahead(0).wait(wait).acquire().await {
-                // Somebody may have made it just before the lock was granted.
+                // Another caller may have filled the key just before the lock was granted.
                 Ok(guard) => {
-                    return Ok(match look(&cache, &key, &note).await? {
+                    return Ok(match read_key_or_note(&cache, &key, &note).await? {
                         Some(known @ (Filled::Line(_) | Filled::Absent)) => known,
                         stale => {
                             let (stale_ttl, has_stale) = (None, stale.is_some());
@@ -178,7 +179,7 @@ pub(crate) fn get_or_fill(
                 }
                 _ => return Err(error),
             }
-            found = look(&cache, &key, &note).await?;
+            found = read_key_or_note(&cache, &key, &note).await?;
         }
     })
 }
@@ -222,10 +223,10 @@ fn permitted(grants: &Grants, key: &[u8], shared: [Vec<u8>; 2]) -> Result<[Vec<u
     Err(invalid("fill", key, what))
 }
 
-/// A line, or else what its note says.
-async fn look(cache: &Cache, key: &[u8], note: &[u8]) -> Result<Option<Filled>, Error> {
-    if let Some(line) = cache.get(key).await? {
-        return Ok(Some(Filled::Line(line)));
+/// Reads a key, or its note if the key is missing.
+async fn read_key_or_note(cache: &Cache, key: &[u8], note: &[u8]) -> Result<Option<Filled>, Error> {
+    if let Some(entry) = cache.get(key).await? {
+        return Ok(Some(Filled::Line(entry)));
     }
     read_note(cache, note).await
 }
@@ -239,7 +240,7 @@ async fn read_note(cache: &Cache, note: &[u8]) -> Result<Option<Filled>, Error> 
     }))
 }
 
-/// The lock of whoever makes a line: it lives where the line does.
+/// Returns the name of a key's fill lock, which is in the key's shard.
 fn lock_of(key: &[u8]) -> Option<Vec<u8>> {
     let has_tag = name::tag(key).len() < key.len();
     let lock = match has_tag {
@@ -249,7 +250,7 @@ fn lock_of(key: &[u8]) -> Option<Vec<u8>> {
     (name::tag(&lock) == name::tag(key) && lock.len() <= NAME_BYTES_MAX).then_some(lock)
 }
 
-/// The key of a line's note. The lines `a` and `{a}` share a lock, and must not share that.
+/// Returns the name of a key's note. The keys `a` and `{a}` share a lock, but must not share a note.
 fn note_of(key: &[u8]) -> Option<Vec<u8>> {
     let has_tag = name::tag(key).len() < key.len();
     let note = if has_tag { [b"fill//", key].concat() } else { lock_of(key)? };
@@ -261,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lock_of_a_line_lives_where_the_line_does() {
+    fn a_fill_lock_is_in_its_keys_shard() {
         for key in ["a", "a/{b}/c", "{b}"] {
             let lock = lock_of(key.as_bytes()).expect("it has one");
             assert_eq!(name::tag(&lock), name::tag(key.as_bytes()), "{key}");

@@ -1,18 +1,18 @@
 //! Listing cache entries, page by page.
 
-use crate::runtime::call::{Given, Op, Outcome};
+use crate::runtime::call::{Op, Outcome, OwnedReply};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::paging::{self, Cursor, Pages};
 use crate::runtime::pending::Pending;
 use std::sync::Arc;
 use std::time::Duration;
-use wire::limits::LINE_ROWS_MAX;
-use wire::lines::read_rows;
+use wire::cache::read_rows;
+use wire::limits::CACHE_ROWS_MAX;
 use wire::message::CacheList;
 
-/// Its rows are right: whoever took the answer looked at them.
-pub(super) const LOOKED_AT: &str = "the rows of an answer are looked at when it comes";
+/// The reason why decoding a reply's rows cannot fail.
+pub(super) const VALIDATED: &str = "the core has validated the reply's rows";
 
 /// A cache entry in a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -77,24 +77,24 @@ impl List {
     /// Fetches the next page.
     pub fn page(mut self) -> Pending<Page> {
         let (shard, cursor) = self.pages.next();
-        let list = CacheList { cursor, rows_max: LINE_ROWS_MAX, prefix: &self.pages.prefix };
+        let list = CacheList { cursor, rows_max: CACHE_ROWS_MAX, prefix: &self.pages.prefix };
         let (op, handle) = (Op::new(list), Arc::clone(&self.pages.handle));
         let is_resumed = self.pages.needs_layout_check();
         let finish = move |_, outcome: Outcome| {
-            let Given::Rows { cursor, rows } = outcome?.given else {
+            let OwnedReply::Rows { cursor, rows } = outcome?.reply else {
                 unreachable!("a list is answered with rows")
             };
-            let rows = read_rows(&rows).expect(LOOKED_AT).into_iter();
+            let rows = read_rows(&rows).expect(VALIDATED).into_iter();
             let new = rows.filter(|row| self.pages.is_new(row.key));
-            let lines = new.map(|row| Listed {
+            let entries = new.map(|row| Listed {
                 key: row.key.to_vec(),
                 version: row.version,
                 left: (row.left_ms > 0).then(|| Duration::from_millis(row.left_ms)),
                 value_bytes: row.value_bytes,
             });
-            let lines = lines.collect();
-            let goes_on = self.pages.turn(shard, cursor);
-            Ok(Page { lines, rest: goes_on.then_some(self) })
+            let entries = entries.collect();
+            let continues = self.pages.advance(shard, cursor);
+            Ok(Page { lines: entries, rest: continues.then_some(self) })
         };
         match is_resumed {
             true => paging::ask_resumed(handle, op, shard, finish),

@@ -41,7 +41,7 @@ use crate::core::Freshness;
 use crate::core::Watermarks;
 use crate::locks::LockGuard;
 use crate::runtime::background::NonBlockingDrop;
-use crate::runtime::call::{Answer, Expect, Given, Guard, Op};
+use crate::runtime::call::{Answer, Expect, Guard, Op, OwnedReply};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
@@ -49,15 +49,15 @@ use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use crate::runtime::text::out_of_range;
 use bytes::Bytes;
-use fill::Meanwhile;
+use fill::WhileFilling;
 use namespaces::Namespaces;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use wire::limits::{LINE_TTL_MS_MAX, NAME_BYTES_MAX, READ_LINES_MAX};
-use wire::lines::{put_key, read_values};
+use wire::cache::{put_key, read_values};
+use wire::limits::{CACHE_TTL_MS_MAX, NAME_BYTES_MAX, READ_KEYS_MAX};
 use wire::message::{
     CacheAppend, CacheDelete, CacheGet, CacheIncrement, CachePut, CacheRead, CacheShow, CacheState,
     CacheTouch,
@@ -90,7 +90,7 @@ impl Cache {
     pub fn get(&self, key: impl AsRef<[u8]>) -> Pending<Option<Entry>> {
         let op = Op::new(CacheGet { key: key.as_ref() });
         self.handle.call(op, Duration::ZERO, None, |_, outcome| match found(outcome)? {
-            Some(Answer { given: Given::Value { version, value }, .. }) => {
+            Some(Answer { reply: OwnedReply::Value { version, value }, .. }) => {
                 Ok(Some(Entry { version, value }))
             }
             Some(_) => unreachable!("a get is answered with a value"),
@@ -121,9 +121,9 @@ impl Cache {
         let keys: Vec<_> = keys.into_iter().collect();
         let key = keys.first().map_or(&[][..], AsRef::as_ref);
         let are_valid = keys.iter().all(|key| name::is_valid(key.as_ref()));
-        if !are_valid || !(1..=READ_LINES_MAX).contains(&keys.len()) {
+        if !are_valid || !(1..=READ_KEYS_MAX).contains(&keys.len()) {
             let what = format!(
-                "a read needs 1 to {READ_LINES_MAX} keys of 1 to {NAME_BYTES_MAX} bytes each"
+                "a read needs 1 to {READ_KEYS_MAX} keys of 1 to {NAME_BYTES_MAX} bytes each"
             );
             return Pending::failed(invalid("read", key, what));
         }
@@ -131,19 +131,19 @@ impl Cache {
         keys[1..].iter().for_each(|key| put_key(&mut more, key.as_ref()));
         let layout = self.handle.layout();
         let (asked, shard) = (Moment::now(), Watermarks::key(layout, key));
-        let at_least = self.handle.marks().at_least(asked, shard, freshness);
+        let at_least = self.handle.watermarks().at_least(asked, shard, freshness);
         let op = Op::new(CacheRead { at_least, key, more: &more });
         self.handle.call(op, Duration::ZERO, None, move |handle, outcome| {
-            let Given::Rows { cursor: mark, rows } = outcome?.given else {
-                unreachable!("a read is answered with lines")
+            let OwnedReply::Rows { cursor: mark, rows } = outcome?.reply else {
+                unreachable!("a read is answered with rows")
             };
             if at_least == 0 && handle.layout() == layout {
-                handle.marks().on_watermark(asked, shard, mark);
+                handle.watermarks().on_watermark(asked, shard, mark);
             }
-            let line = |(version, value)| {
+            let entry = |(version, value)| {
                 (version > 0).then(|| Entry { version, value: rows.slice_ref(value) })
             };
-            Ok(read_values(&rows).expect("the core has read them").into_iter().map(line).collect())
+            Ok(read_values(&rows).expect("the core has read them").into_iter().map(entry).collect())
         })
     }
 
@@ -151,9 +151,9 @@ impl Cache {
     /// invalidate or recall the key. Needs feature level 11.
     pub fn show(&self, key: impl AsRef<[u8]>) -> Pending<CacheState> {
         let op = Op::new(CacheShow { key: key.as_ref() });
-        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
-            Given::Line(state) => Ok(*state),
-            _ => unreachable!("a look is answered with how things stand"),
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.reply {
+            OwnedReply::KeyState(state) => Ok(*state),
+            _ => unreachable!("CacheShow is answered with a CacheState"),
         })
     }
 
@@ -173,7 +173,7 @@ impl Cache {
     /// # let make = || "a long text";
     /// let (hour, wait) = (Duration::from_secs(3600), Duration::from_secs(30));
     /// let report = match client.cache().get_or_fill("report/today", wait).wait()? {
-    ///     client::Filled::Line(line) | client::Filled::Stale(line) => Some(line),
+    ///     client::Filled::Line(entry) | client::Filled::Stale(entry) => Some(entry),
     ///     client::Filled::Absent => None,
     ///     client::Filled::Missing(filler) => Some(filler.put(make(), hour).wait()?),
     /// };
@@ -186,14 +186,14 @@ impl Cache {
     /// is zero.
     pub fn get_or_fill(&self, key: impl AsRef<[u8]>, wait: Duration) -> Operation<Filled> {
         let (handle, key) = (Arc::clone(&self.handle), key.as_ref().to_vec());
-        fill::get_or_fill(self.clone(), handle, key, wait, Meanwhile::Waits)
+        fill::get_or_fill(self.clone(), handle, key, wait, WhileFilling::Waits)
     }
 
     /// Like [`Cache::get_or_fill`], but while another caller fills the key, it immediately returns
     /// the stale value that an earlier filler [kept](crate::Filler::keep_stale), if there is one.
     pub fn get_stale_or_fill(&self, key: impl AsRef<[u8]>, wait: Duration) -> Operation<Filled> {
         let (handle, key) = (Arc::clone(&self.handle), key.as_ref().to_vec());
-        fill::get_or_fill(self.clone(), handle, key, wait, Meanwhile::TakesStale)
+        fill::get_or_fill(self.clone(), handle, key, wait, WhileFilling::TakesStale)
     }
 
     /// Adapts a generated key, such as that of a memoized function, to this client's permissions.
@@ -214,13 +214,13 @@ impl Cache {
         ttl: impl Into<Option<Duration>>,
     ) -> Pending<Option<u64>> {
         let key = key.as_ref();
-        let ttl_ms = match lives(ttl.into()) {
+        let ttl_ms = match checked_ttl_ms(ttl.into()) {
             Ok(ttl_ms) => ttl_ms,
             Err(what) => return Pending::failed(invalid("touch", key, what)),
         };
         let op = Op::new(CacheTouch { call: Call::NONE, ttl_ms, key });
         self.handle.call(op, Duration::ZERO, None, |_, outcome| match found(outcome)? {
-            Some(Answer { given: Given::Token(version), .. }) => Ok(Some(version)),
+            Some(Answer { reply: OwnedReply::Token(version), .. }) => Ok(Some(version)),
             Some(_) => unreachable!("a touch is answered with a token"),
             None => Ok(None),
         })
@@ -248,14 +248,14 @@ impl Cache {
         ttl: impl Into<Option<Duration>>,
     ) -> Pending<i64> {
         let key = key.as_ref();
-        let ttl_ms = match lives(ttl.into()) {
+        let ttl_ms = match checked_ttl_ms(ttl.into()) {
             Ok(ttl_ms) => ttl_ms,
             Err(what) => return Pending::failed(invalid("increment", key, what)),
         };
         let (call, by) = (Call::NONE, by.cast_unsigned());
         let op = Op::new(CacheIncrement { call, by, ttl_ms, key });
-        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
-            Given::Token(sum) => Ok(sum.cast_signed()),
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.reply {
+            OwnedReply::Token(sum) => Ok(sum.cast_signed()),
             _ => unreachable!("an increment is answered with a token"),
         })
     }
@@ -267,8 +267,8 @@ impl Cache {
     pub fn append(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Pending<u64> {
         let (call, key, value) = (Call::NONE, key.as_ref(), value.as_ref());
         let op = Op::new(CacheAppend { call, key, value });
-        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
-            Given::Token(version) => Ok(version),
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.reply {
+            OwnedReply::Token(version) => Ok(version),
             _ => unreachable!("an append is answered with a token"),
         })
     }
@@ -315,11 +315,11 @@ impl Cache {
     }
 }
 
-/// How long a line is to live, in milliseconds; or why it can't.
-pub(crate) fn lives(ttl: Option<Duration>) -> Result<u32, String> {
+/// Converts a TTL to milliseconds, or describes why it is out of range.
+pub(crate) fn checked_ttl_ms(ttl: Option<Duration>) -> Result<u32, String> {
     let ttl_ms = ttl.map_or(0, millis);
-    match ttl.is_some_and(|ttl| ttl.is_zero()) || ttl_ms > LINE_TTL_MS_MAX {
-        true => Err(out_of_range("the TTL", 1, LINE_TTL_MS_MAX, ttl.unwrap_or_default())),
+    match ttl.is_some_and(|ttl| ttl.is_zero()) || ttl_ms > CACHE_TTL_MS_MAX {
+        true => Err(out_of_range("the TTL", 1, CACHE_TTL_MS_MAX, ttl.unwrap_or_default())),
         false => Ok(ttl_ms),
     }
 }
@@ -328,7 +328,7 @@ pub(crate) fn invalid(does: &str, key: &[u8], what: String) -> Error {
     Error::Invalid { subject: format!("{does} \"{}\"", key.readable()), what }
 }
 
-/// An answer, or nothing where there is no such line.
+/// Maps the error for a missing key to `None`.
 #[inline]
 pub(crate) fn found(outcome: Result<Answer, Error>) -> Result<Option<Answer>, Error> {
     match outcome {
@@ -398,9 +398,9 @@ impl Put {
         self.send().wait()
     }
 
-    /// What it asks.
+    /// Encodes the request.
     pub(crate) fn op(&self) -> Result<Op, Error> {
-        let ttl_ms = lives(self.ttl).map_err(|what| invalid("put", &self.key, what))?;
+        let ttl_ms = checked_ttl_ms(self.ttl).map_err(|what| invalid("put", &self.key, what))?;
         let ((expect, version), call) = (self.expect.wire(), Call::NONE);
         let (key, value) = (&self.key[..], &self.value[..]);
         let op = Op::new(CachePut { call, version, ttl_ms, expect, key, value });
@@ -412,8 +412,8 @@ impl Put {
             Ok(op) => op,
             Err(error) => return Pending::failed(error),
         };
-        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
-            Given::Token(version) => Ok(version),
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.reply {
+            OwnedReply::Token(version) => Ok(version),
             _ => unreachable!("a put is answered with a token"),
         })
     }
@@ -475,7 +475,7 @@ impl Delete {
         self.send().wait()
     }
 
-    /// What it asks.
+    /// Encodes the request.
     pub(crate) fn op(&self) -> Op {
         let ((expect, version), call) = (self.expect.wire(), Call::NONE);
         let op = Op::new(CacheDelete { call, version, expect, key: &self.key });
@@ -484,7 +484,7 @@ impl Delete {
 
     fn start(&mut self) -> Pending<Option<u64>> {
         self.handle.call(self.op(), Duration::ZERO, None, |_, outcome| match found(outcome)? {
-            Some(Answer { given: Given::Token(version), .. }) => Ok(Some(version)),
+            Some(Answer { reply: OwnedReply::Token(version), .. }) => Ok(Some(version)),
             Some(_) => unreachable!("a deletion is answered with a token"),
             None => Ok(None),
         })

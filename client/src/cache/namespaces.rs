@@ -1,14 +1,14 @@
 //! Policies of cache namespaces. A key's namespace is the part before its first `/`.
 
 use super::invalid;
-use crate::runtime::call::{Given, Op};
+use crate::runtime::call::{Op, OwnedReply};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::operation::Operation;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use wire::limits::{LEASE_MS_MAX, LINE_TTL_MS_MAX};
+use wire::limits::{CACHE_TTL_MS_MAX, LEASE_MS_MAX};
 use wire::message::{CacheNamespaces, CacheNeverEvicting};
 pub use wire::message::{Eviction, NearCacheMode, OnFull};
 pub use wire::namespaces::Policy;
@@ -100,7 +100,7 @@ impl Namespaces {
                     "a namespace cannot contain /. Use only the part of the key before its first /";
                 return Err(invalid("configure namespace", &name, what.into()));
             }
-            if policy.ttl_ms > LINE_TTL_MS_MAX || policy.jitter_ms > LEASE_MS_MAX {
+            if policy.ttl_ms > CACHE_TTL_MS_MAX || policy.jitter_ms > LEASE_MS_MAX {
                 let what = "the TTL must be at most 30 days, and the jitter at most 12 hours";
                 return Err(invalid("configure namespace", &name, what.into()));
             }
@@ -154,8 +154,8 @@ async fn list(handle: Arc<Handle>, op: Op) -> Result<Vec<Namespace>, Error> {
     for shard in (0..).take_while(|shard| *shard < handle.shards()) {
         shards += 1;
         all.values_mut().for_each(|namespace| namespace.shards_apart += 1);
-        let given = handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| Ok(it?.given));
-        let Given::Rows { rows, .. } = given.await? else {
+        let given = handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| Ok(it?.reply));
+        let OwnedReply::Rows { rows, .. } = given.await? else {
             unreachable!("a list is answered with rows")
         };
         for row in read_rows(&rows).expect("the core has read them") {

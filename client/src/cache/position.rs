@@ -10,26 +10,27 @@ use wire::layout::{Layout, Range};
 /// `parse`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Position {
-    /// The start of the cluster's id. Another cluster numbers other changes alike.
+    /// The first 64 bits of the cluster's id. Change numbers are meaningless in another cluster.
     pub(crate) cluster: u64,
     /// The first of the shards that are watched.
     pub(crate) first: u32,
-    /// For each of them, the lowest number of a change that was not handed out. Never 0, which would mean "from now on".
+    /// For each watched shard, the lowest change number not yet returned. Never 0, which would mean "from now on".
     pub(crate) cursors: Vec<u64>,
 }
 
 impl Position {
-    /// The range of names that each cursor covers. `birth` is the shard count at bootstrap, and `hash` is the hash of the prefix
+    /// The range of names that each cursor covers. `initial_shards` is the shard count at bootstrap, and `hash` is the hash of the prefix
     /// if it has a `{tag}`. Returns `None` if the position does not fit them.
-    pub(crate) fn ranges(&self, birth: u32, hash: Option<u64>) -> Option<Vec<Range>> {
+    pub(crate) fn ranges(&self, initial_shards: u32, hash: Option<u64>) -> Option<Vec<Range>> {
         let count = u32::try_from(self.cursors.len()).ok()?;
         let Some(hash) = hash else {
-            let layout = Layout::with_count(birth, count).filter(|_| self.first == 0)?;
+            let layout = Layout::with_count(initial_shards, count).filter(|_| self.first == 0)?;
             return Some((0..count).map(|shard| layout.range(shard)).collect());
         };
         // The shard's first range. Later splits that left the tag in it are followed from there.
         let range =
-            Layout::with_count(birth, birth.max(self.first.checked_add(1)?))?.range(self.first);
+            Layout::with_count(initial_shards, initial_shards.max(self.first.checked_add(1)?))?
+                .range(self.first);
         (count == 1 && range.contains_hash(hash)).then(|| vec![range])
     }
 }
@@ -37,7 +38,7 @@ impl Position {
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}:{}:", self.cluster, self.first)?;
-        // A text that was cut short lacks the last mark, or a shard.
+        // Each cursor has a terminator, so truncated text lacks either the last `_` or a whole shard.
         self.cursors.iter().try_for_each(|cursor| write!(f, "{cursor}_"))
     }
 }

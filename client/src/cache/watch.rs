@@ -1,8 +1,8 @@
 //! Watches: the changes to all keys with a prefix, from one long poll per shard.
 
-use super::list::LOOKED_AT;
+use super::list::VALIDATED;
 use super::{ChangeKind, Position};
-use crate::runtime::call::{Given, Op};
+use crate::runtime::call::{Op, OwnedReply};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
@@ -18,13 +18,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use wire::Code;
+use wire::cache::read_changes;
 use wire::layout::{Layout, Range};
-use wire::lines::read_changes;
 use wire::message::CacheWatch;
 use wire::text::Readable;
 
-/// How long a question for changes waits at a time. Only its answer says how far a quiet watch has come, and a new leader may have
-/// forgotten what is much older.
+/// The duration of one long poll. Only a reply advances an idle watch's cursor, and a new leader may have no history
+/// for a much older cursor.
 const WATCH_WAIT: Duration = Duration::from_secs(2);
 
 const OTHER_SHARDS: &str =
@@ -59,24 +59,24 @@ pub struct Watch {
     prefix: Vec<u8>,
     cluster: u64,
     shards: Vec<Watched>,
-    /// The place of the shard whose turn is next.
-    turn: usize,
-    /// Nothing more can be told.
+    /// The index of the shard to poll next.
+    next_index: usize,
+    /// True after an error from which the watch cannot continue.
     has_ended: bool,
 }
 
-/// Changes that came, and where the next ones begin.
+/// A poll's result: the next cursor, and the changes before it.
 type Changes = (u64, Vec<Change>);
 
 struct Watched {
     /// The names that `cursor` covers. The shard may have split since.
     range: Range,
-    /// Changes that came and were not handed out yet.
-    told: VecDeque<Change>,
-    /// Where the changes behind those begin.
+    /// Changes that were received but not yet returned.
+    buffered: VecDeque<Change>,
+    /// The cursor after the buffered changes.
     cursor: u64,
-    /// The question that is under way.
-    asked: Option<Pending<Changes>>,
+    /// The poll in flight.
+    in_flight: Option<Pending<Changes>>,
 }
 
 impl Watch {
@@ -87,12 +87,12 @@ impl Watch {
 
     pub(super) fn resume(handle: &Arc<Handle>, prefix: &[u8], from: &Position) -> Operation<Watch> {
         let subject = format!("resume the watch of \"{}\"", prefix.readable());
-        let birth = handle.shared().with(|inner, _| inner.core.birth_shards());
+        let initial_shards = handle.shared().with(|inner, _| inner.core.birth_shards());
         let error = if from.cluster != cluster_of(handle) {
             let text = "the position belongs to another cluster. Start a new watch, then read the keys again";
             let (text, node) = (String::from(text), String::from("this client"));
             Error::Refused { code: Code::ChangesForgotten, subject, node, text, detail: None }
-        } else if let Some(ranges) = from.ranges(birth, hash_of_prefix(prefix)) {
+        } else if let Some(ranges) = from.ranges(initial_shards, hash_of_prefix(prefix)) {
             let shards =
                 ranges.into_iter().zip(&from.cursors).map(|(it, at)| Watched::new(it, *at));
             return Watch::of(handle, prefix, shards.collect()).start_resumed(subject);
@@ -104,11 +104,12 @@ impl Watch {
 
     fn of(handle: &Arc<Handle>, prefix: &[u8], shards: Vec<Watched>) -> Watch {
         let (handle, prefix, cluster) = (Arc::clone(handle), prefix.to_vec(), cluster_of(handle));
-        Watch { handle, prefix, cluster, shards, turn: 0, has_ended: false }
+        Watch { handle, prefix, cluster, shards, next_index: 0, has_ended: false }
     }
 
-    /// Like [`Watch::start`], for a position whose writer may have known of more splits than this client. A shard's reply is preceded
-    /// by the news of its split, so the next shard to split is asked until the layout has caught up.
+    /// Like [`Watch::start`], for a position whose writer may have known of more splits than this client. A shard that
+    /// has split sends the new layout before its reply, so this polls the next shard to split until the layout has
+    /// caught up.
     fn start_resumed(self, subject: String) -> Operation<Watch> {
         let last = self.shards.iter().map(|it| it.range.shard).max().unwrap_or(0);
         if last < self.handle.shards() {
@@ -117,7 +118,8 @@ impl Watch {
         Operation::new(async move {
             while last >= self.handle.shards() {
                 let layout = self.handle.layout();
-                ask(&self.handle, (layout.split(), 0), &self.prefix, Duration::ZERO).await?;
+                request_changes(&self.handle, layout.split(), 0, &self.prefix, Duration::ZERO)
+                    .await?;
                 if self.handle.layout() == layout {
                     return Err(Error::Invalid { subject, what: String::from(OTHER_SHARDS) });
                 }
@@ -126,11 +128,16 @@ impl Watch {
         })
     }
 
-    /// Asks each shard once, from its cursor on: so the watch has begun, or is refused, before it is handed out.
+    /// Polls each shard once from its cursor, so that the watch is established or refused before it is returned.
     fn start(mut self) -> Operation<Watch> {
         for it in &mut self.shards {
-            let at = (it.range.shard, it.cursor);
-            it.asked = Some(ask(&self.handle, at, &self.prefix, Duration::ZERO));
+            it.in_flight = Some(request_changes(
+                &self.handle,
+                it.range.shard,
+                it.cursor,
+                &self.prefix,
+                Duration::ZERO,
+            ));
         }
         Operation::new(async move {
             let mut at = 0;
@@ -154,7 +161,7 @@ impl Watch {
                 std::iter::successors(Some(range.modulus), |modulus| Some(modulus / 2));
             let it = moduli.find_map(|modulus| by_shard.get(&(range.shard % modulus)));
             let it = it.expect("the watched ranges cover the prefix");
-            it.told.front().map_or(it.cursor, |change| change.number)
+            it.buffered.front().map_or(it.cursor, |change| change.number)
         };
         let first = ranges(layout, &self.prefix).next().map_or(0, |range| range.shard);
         let cursors = ranges(layout, &self.prefix).map(next).collect();
@@ -210,8 +217,14 @@ impl Watch {
     pub fn confirm(&self) -> Operation<()> {
         let mut probes = Vec::new();
         for it in &self.shards {
-            if !it.asked.as_ref().is_some_and(Pending::is_in_first_attempt) {
-                probes.push(ask(&self.handle, (it.range.shard, 0), &self.prefix, Duration::ZERO));
+            if !it.in_flight.as_ref().is_some_and(Pending::is_in_first_attempt) {
+                probes.push(request_changes(
+                    &self.handle,
+                    it.range.shard,
+                    0,
+                    &self.prefix,
+                    Duration::ZERO,
+                ));
             }
         }
         Operation::new(async move {
@@ -227,11 +240,11 @@ impl Watch {
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Change, Error>> {
         let mut polled = 0;
-        // A split adds a shard, which must be polled too. It moves the turn, so the round begins again.
+        // A split adds a shard, which must be polled too. That shifts the indexes, so the round restarts.
         while polled < self.shards.len() {
-            let (at, count) = (self.turn, self.shards.len());
+            let (at, count) = (self.next_index, self.shards.len());
             let next = self.poll_shard(at, context);
-            self.turn = (at + 1) % self.shards.len();
+            self.next_index = (at + 1) % self.shards.len();
             polled = if self.shards.len() == count { polled + 1 } else { 0 };
             if let Poll::Ready(next) = next {
                 self.has_ended |= next.as_ref().is_err_and(|error| {
@@ -247,15 +260,15 @@ impl Watch {
     /// One shard's next change.
     fn poll_shard(&mut self, at: usize, context: &mut Context<'_>) -> Poll<Result<Change, Error>> {
         loop {
-            if let Some(change) = self.shards[at].told.pop_front() {
+            if let Some(change) = self.shards[at].buffered.pop_front() {
                 return Poll::Ready(Ok(change));
             }
             std::task::ready!(self.poll_reply(at, WATCH_WAIT, context))?;
         }
     }
 
-    /// Takes one shard's next reply. Returns false if the shard has split: its reply may then lack the moved keys, so both halves go on
-    /// from the earlier cursor.
+    /// Polls for one shard's next reply. Returns false if the shard has split: its reply may then lack the moved keys,
+    /// so both halves continue from the earlier cursor.
     fn poll_reply(
         &mut self,
         at: usize,
@@ -264,12 +277,15 @@ impl Watch {
     ) -> Poll<Result<bool, Error>> {
         let it = &mut self.shards[at];
         let (range, cursor) = (it.range, it.cursor);
-        let ask = || ask(&self.handle, (range.shard, cursor), &self.prefix, wait);
-        let reply = std::task::ready!(Pin::new(it.asked.get_or_insert_with(ask)).poll(context));
-        it.asked = None;
+        let request_changes =
+            || request_changes(&self.handle, range.shard, cursor, &self.prefix, wait);
+        let reply = std::task::ready!(
+            Pin::new(it.in_flight.get_or_insert_with(request_changes)).poll(context)
+        );
+        it.in_flight = None;
         if self.handle.layout().range(range.shard).modulus <= range.modulus {
-            let (cursor, told) = reply?;
-            (it.cursor, it.told) = (cursor, told.into());
+            let (cursor, buffered) = reply?;
+            (it.cursor, it.buffered) = (cursor, buffered.into());
             return Poll::Ready(Ok(true));
         }
         let hash = hash_of_prefix(&self.prefix);
@@ -282,7 +298,7 @@ impl Watch {
 
 impl Watched {
     fn new(range: Range, cursor: u64) -> Watched {
-        Watched { range, told: VecDeque::new(), cursor, asked: None }
+        Watched { range, buffered: VecDeque::new(), cursor, in_flight: None }
     }
 }
 
@@ -295,32 +311,33 @@ impl Iterator for Watch {
     }
 }
 
-/// The ranges of a layout in which keys may have a prefix.
+/// Returns the ranges of a layout that can contain keys with this prefix.
 fn ranges(layout: Layout, prefix: &[u8]) -> impl Iterator<Item = Range> + use<> {
     let only = hash_of_prefix(prefix).map(|hash| layout.shard_of_hash(hash));
     only.map_or(0..layout.count(), |shard| shard..shard + 1).map(move |shard| layout.range(shard))
 }
 
-/// The start of the cluster's id.
+/// Returns the first 64 bits of the cluster's id.
 fn cluster_of(handle: &Handle) -> u64 {
     let id = handle.shared().with(|inner, _| inner.core.map().map(|map| map.cluster));
     (u128::from_be_bytes(id.expect("a client is handed out with a topology")) >> 64) as u64
 }
 
-fn ask(
+fn request_changes(
     handle: &Arc<Handle>,
-    (shard, cursor): (u32, u64),
+    shard: u32,
+    cursor: u64,
     prefix: &[u8],
     wait: Duration,
 ) -> Pending<Changes> {
     let wait_ms = crate::runtime::clock::millis(wait);
     let op = Op::new(CacheWatch { cursor, wait_ms, prefix });
-    // It may have to be asked again, and waits as long again then.
+    // A retried poll waits for the full time again, so allow for two waits.
     handle.call_shard(op, shard, 2 * wait, |_, outcome| {
-        let Given::Rows { cursor, rows } = outcome?.given else {
-            unreachable!("who watches lines is answered with rows")
+        let OwnedReply::Rows { cursor, rows } = outcome?.reply else {
+            unreachable!("a watch is answered with rows")
         };
-        let changes = read_changes(&rows).expect(LOOKED_AT).into_iter().map(|change| Change {
+        let changes = read_changes(&rows).expect(VALIDATED).into_iter().map(|change| Change {
             key: change.key.to_vec(),
             became: change.became,
             number: change.number,

@@ -1,6 +1,6 @@
 //! Batches of cache and queue writes that are applied atomically.
 
-use crate::cache::{Delete, Put, invalid, lives};
+use crate::cache::{Delete, Put, checked_ttl_ms, invalid};
 use crate::limits::POLICY_CHANGES_MAX;
 use crate::locks::LockGuard;
 use crate::queues::topic::{Outgoing, Received, Routed, Topic};
@@ -19,7 +19,7 @@ use wire::message::{
 };
 use wire::{Call, Code, Detail, Kind};
 
-/// The writes that can be done under a lock.
+/// The kinds of write that a lock can guard.
 const GUARDABLE: [Kind; 5] =
     [CachePut::KIND, CacheDelete::KIND, QueuePush::KIND, QueueAck::KIND, QueueSend::KIND];
 
@@ -59,7 +59,7 @@ pub struct Batch {
 
 enum Write {
     Ready(Op),
-    /// Its partition is still to be found.
+    /// A send to a topic, whose partition is not chosen yet.
     ToTopic(Box<Routed>),
 }
 
@@ -89,7 +89,7 @@ impl Batch {
     /// Adds a replacement of a key's TTL. The batch fails if the key is missing.
     pub fn touch(self, key: impl AsRef<[u8]>, ttl: impl Into<Option<Duration>>) -> Batch {
         let (call, key) = (Call::NONE, key.as_ref());
-        let ttl_ms = lives(ttl.into()).map_err(|what| invalid("touch", key, what));
+        let ttl_ms = checked_ttl_ms(ttl.into()).map_err(|what| invalid("touch", key, what));
         self.and(ttl_ms.map(|ttl_ms| Op::new(CacheTouch { call, ttl_ms, key })))
     }
 
@@ -101,7 +101,7 @@ impl Batch {
         ttl: impl Into<Option<Duration>>,
     ) -> Batch {
         let (call, by, key) = (Call::NONE, by.cast_unsigned(), key.as_ref());
-        let ttl_ms = lives(ttl.into()).map_err(|what| invalid("increment", key, what));
+        let ttl_ms = checked_ttl_ms(ttl.into()).map_err(|what| invalid("increment", key, what));
         self.and(ttl_ms.map(|ttl_ms| Op::new(CacheIncrement { call, by, ttl_ms, key })))
     }
 
@@ -154,7 +154,7 @@ impl Batch {
         }
     }
 
-    /// Tries it until each message is at its partition. A try that is refused does nothing.
+    /// Retries the batch until each message is routed to the right partition. A refused attempt applies nothing.
     async fn route(mut self) -> Result<(), Error> {
         for write in &mut self.writes {
             if let Write::ToTopic(routed) = write {
@@ -180,9 +180,9 @@ impl Batch {
                 Write::Ready(op) => op,
                 Write::ToTopic(routed) => &routed.op(),
             };
-            // The first write's name has the tag of all.
+            // All writes share a tag, so the first name routes the batch.
             name.get_or_insert_with(|| op.name().to_vec());
-            // All is done or nothing, so one write under the lock guards all.
+            // The batch is atomic, so guarding one write guards them all.
             match guard.take_if(|_| GUARDABLE.contains(&op.facts().kind())) {
                 None => op.put_into(&mut writes),
                 guard => op.clone().guarded(guard).put_into(&mut writes),

@@ -9,7 +9,7 @@ use crate::core::gateway::{Acquisition, Behalf, Progress, cancellation};
 pub use crate::core::gateway::{Fingerprint, Granted, LockOrder};
 use crate::locks::Listed;
 use crate::queues::topic::Topic;
-use crate::runtime::call::{Answer, Given, Op};
+use crate::runtime::call::{Answer, Op, OwnedReply};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
@@ -62,7 +62,7 @@ impl Delegate {
         Operation::new(async move {
             let renewed = renewed.await;
             if renewed.as_ref().is_err_and(has_ended) {
-                // Where this fails, the session expires.
+                // In any shard where closing fails, the session expires by its TTL.
                 let _closed = delegate.close(owner).await;
             }
             renewed
@@ -160,8 +160,8 @@ impl Delegate {
 
     /// Checks that an owner holds a lock with this fencing token. If it does not, the error is the one that a release would return.
     pub fn holds(&self, session: SessionId, (name, fence): (&[u8], u64)) -> Pending<()> {
-        let look = LockWatch { session, fence, waiters_min: u32::MAX, wait_ms: 0, name };
-        self.handle.call(Op::new(look), Duration::ZERO, None, |_, outcome| outcome.map(drop))
+        let check = LockWatch { session, fence, waiters_min: u32::MAX, wait_ms: 0, name };
+        self.handle.call(Op::new(check), Duration::ZERO, None, |_, outcome| outcome.map(drop))
     }
 
     /// Lists one page of an owner's grants in a shard. Returns them with the cursor of the next page, which is 0 after the last.
@@ -171,7 +171,7 @@ impl Delegate {
             Op::new(LockListOwned { owner, cursor }),
             shard,
             |_, outcome| {
-                let Given::Rows { cursor, rows } = outcome?.given else {
+                let OwnedReply::Rows { cursor, rows } = outcome?.reply else {
                     unreachable!("a listing is answered with rows")
                 };
                 let rows = wire::locks::read_rows(&rows).expect("the core has validated them");
@@ -219,7 +219,7 @@ fn has_ended(error: &Error) -> bool {
 }
 
 fn token(answer: Answer) -> u64 {
-    let Given::Token(token) = answer.given else {
+    let OwnedReply::Token(token) = answer.reply else {
         unreachable!("the core has checked the answer's kind")
     };
     token

@@ -143,7 +143,7 @@ impl Client {
         locks: impl IntoIterator<Item = Lock>,
         wait: Duration,
     ) -> Operation<LockGuard> {
-        let first = self.handle.draw();
+        let first = self.handle.random();
         multi::any(locks.into_iter().collect(), wait, first)
     }
 

@@ -1,7 +1,7 @@
 //! Lists of cache operations, for a front that combines the commands of many callers. Needs feature level 18.
 
 use super::gateway::Delegate;
-use crate::runtime::call::{Given, Op, Outcome};
+use crate::runtime::call::{Op, Outcome, OwnedReply};
 use crate::runtime::error::Error;
 use crate::runtime::pending::Pending;
 use bytes::Bytes;
@@ -63,7 +63,8 @@ impl Delegate {
         })
     }
 
-    /// Returns whether a key may have changed between two marks of its shard. It is true if the history does not reach back that far.
+    /// Returns whether a key may have changed between two watermarks of its shard ([`Snapshot::mark`]). Returns true if
+    /// the history does not reach back that far.
     ///
     /// # Errors
     /// The error of a read.
@@ -79,7 +80,8 @@ impl Delegate {
                     read => read?,
                 };
             let found = cache::read_changes(&changes.1).map_err(|_| unreadable("watch keys"))?;
-            // A cursor that does not advance means that the shard has not reached `to`, so the marks are not its own.
+            // A cursor that does not advance means that the shard has not reached `to`, so the watermarks come from
+            // another shard.
             if found.iter().any(|change| change.key == key) || changes.0 <= cursor {
                 return Ok(true);
             }
@@ -90,7 +92,7 @@ impl Delegate {
 }
 
 fn rows(outcome: Outcome) -> Result<(u64, Bytes), Error> {
-    let Given::Rows { cursor, rows } = outcome?.given else {
+    let OwnedReply::Rows { cursor, rows } = outcome?.reply else {
         unreachable!("the core has checked the reply's kind")
     };
     Ok((cursor, rows))

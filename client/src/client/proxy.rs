@@ -36,7 +36,7 @@ pub struct Gateway {
 pub struct ProxiedSession {
     handle: Arc<Handle>,
     id: SessionId,
-    /// The name in whose shard alone it is open, unless it is open in all.
+    /// If set, the session is open only in this name's shard instead of in all shards.
     only_for: Option<Vec<u8>>,
 }
 
@@ -44,7 +44,7 @@ impl Client {
     /// Makes this client a gateway. Other gateways may then make calls in its session, and it in
     /// theirs. Each gateway needs a distinct `node` id.
     pub fn gateway(&self, node: u32) -> Gateway {
-        self.handle.shared().with(|inner, now| inner.read_calendar(now, node));
+        self.handle.shared().with(|inner, now| inner.read_wall_clock(now, node));
         Gateway { handle: Arc::clone(&self.handle), node }
     }
 }
@@ -53,10 +53,10 @@ impl Gateway {
     /// Returns a handle to the proxied session with this id, in all shards.
     pub fn session(&self, id: SessionId, numbering: Numbering) -> ProxiedSession {
         let key = self.handle.shared().with(|inner, now| {
-            inner.read_calendar(now, self.node);
+            inner.read_wall_clock(now, self.node);
             inner.core.attach_session(now, id, numbering)
         });
-        ProxiedSession { handle: self.handle.for_guest(key), id, only_for: None }
+        ProxiedSession { handle: self.handle.for_proxied_session(key), id, only_for: None }
     }
 }
 
@@ -80,30 +80,32 @@ impl ProxiedSession {
                 what,
             }));
         }
-        self.everywhere(&Op::new(SessionOpen { session, ttl_ms }))
+        self.in_all_shards(&Op::new(SessionOpen { session, ttl_ms }))
     }
 
     /// Renews the session for at least its TTL from now. If it has ended in any shard, it is closed
     /// in all, and the error is [`Error::SessionLost`].
     pub fn renew(&self) -> Operation<()> {
-        // An opening alone would make a session anew whose end is forgotten. This call does nothing, and only in one that lives.
-        let (lives, guest) = (Op::new(CallCancel { call: Call::NONE, waits: 0 }), self.clone());
+        // `SessionOpen` alone would recreate a session whose end the shard has forgotten. This no-op call succeeds only
+        // in a live session.
+        let (liveness, session) =
+            (Op::new(CallCancel { call: Call::NONE, waits: 0 }), self.clone());
         Operation::new(async move {
-            let lives = guest.everywhere(&lives).await;
-            if let Err(Error::SessionLost { .. }) = lives {
-                // Where that fails, it ends by its time.
-                let _closed = guest.close().await;
+            let liveness = session.in_all_shards(&liveness).await;
+            if let Err(Error::SessionLost { .. }) = liveness {
+                // In any shard where closing fails, the session expires by its TTL.
+                let _closed = session.close().await;
             }
-            lives?;
-            // It keeps the time to live that it has.
-            guest.open(Duration::from_millis(SESSION_TTL_MS_MIN.into())).await
+            liveness?;
+            // An open session keeps its TTL, so the value here is ignored.
+            session.open(Duration::from_millis(SESSION_TTL_MS_MIN.into())).await
         })
     }
 
     /// Closes the session, which releases everything that it holds. Closing an unknown session
     /// succeeds.
     pub fn close(&self) -> Operation<()> {
-        self.everywhere(&Op::new(SessionClose { session: self.id }))
+        self.in_all_shards(&Op::new(SessionClose { session: self.id }))
     }
 
     /// Returns a builder for acquiring the named lock outside any transaction.
@@ -123,8 +125,8 @@ impl ProxiedSession {
     /// the one that a release would return.
     pub fn holds(&self, name: impl AsRef<[u8]>, fence: u64) -> Pending<()> {
         let (session, name) = (self.id, name.as_ref());
-        let look = LockWatch { session, fence, waiters_min: u32::MAX, wait_ms: 0, name };
-        self.handle.call(Op::new(look), Duration::ZERO, None, |_, outcome| outcome.map(drop))
+        let check = LockWatch { session, fence, waiters_min: u32::MAX, wait_ms: 0, name };
+        self.handle.call(Op::new(check), Duration::ZERO, None, |_, outcome| outcome.map(drop))
     }
 
     /// Releases a lock by its fencing token.
@@ -144,8 +146,8 @@ impl ProxiedSession {
         Cache::new(Arc::clone(&self.handle))
     }
 
-    /// Asks all its shards at once. An end of the session is told before any other failure.
-    fn everywhere(&self, op: &Op) -> Operation<()> {
+    /// Sends a request to all of the session's shards at once. A lost session is reported before any other failure.
+    fn in_all_shards(&self, op: &Op) -> Operation<()> {
         if let Some(name) = &self.only_for {
             let call = self.handle.call_for(op.clone(), name, Duration::ZERO, |_, it| it.map(drop));
             return Operation::new(call);

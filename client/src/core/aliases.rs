@@ -83,9 +83,9 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         &mut self,
         now: Moment,
         request: (u32, u64, Moment),
-        news: &CacheNews<'_>,
+        invalidations: &CacheNews<'_>,
     ) -> Result<(), WireError> {
-        self.on_invalidations(now, request, news)
+        self.on_invalidations(now, request, invalidations)
     }
 }
 

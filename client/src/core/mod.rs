@@ -77,7 +77,7 @@ pub use types::outcome::{
 };
 pub use types::request::{Mode, Reply, ShardRequest};
 
-pub(crate) use base::time::{millis, surely};
+pub(crate) use base::time::{millis, minus_drift};
 #[cfg(feature = "edge")]
 pub(crate) use protocol::{denials::is_denial, seeds::conflict};
 
@@ -87,18 +87,18 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
-use base::rng::Chance;
+use base::rng::Rng;
 use base::slab::Slab;
 use base::timers::Timers;
 use core::time::Duration;
 use protocol::calls::Call;
-use protocol::links::{Link, LinkKey, Rest, What, place_of};
-use protocol::proxied::Guests;
+use protocol::links::{Backoff, Link, LinkKey, Purpose, index_of};
+use protocol::proxied::ProxiedSessions;
 use protocol::replicas::Zone;
 use protocol::routes::Fetch;
 use protocol::seeds::SeedCheck;
 use protocol::session::Session;
-use protocol::subscriptions::Pushes;
+use protocol::subscriptions::Subscriptions;
 use protocol::waits::WaitSessions;
 use types::outcome::Out;
 use wire::layout::Layout;
@@ -198,7 +198,7 @@ pub struct Core<A> {
     settings: Settings,
     /// The duration of a session's lease, counted from when a heartbeat was sent: the session's TTL
     /// minus a margin for clock drift.
-    tenure: Duration,
+    lease: Duration,
     /// How long a connection may be silent while an answer is due.
     silence: Duration,
     half_silence: Duration,
@@ -206,30 +206,30 @@ pub struct Core<A> {
     map: Option<ClusterMap>,
     layout: Layout,
     /// The shard count at the cluster's bootstrap, once a node has reported it.
-    birth_shards: Option<u32>,
+    bootstrap_shards: Option<u32>,
     /// By address: the node that last welcomed a connection there, and its number of engines, which is newer than any topology's.
     engine_counts: BTreeMap<Arc<str>, (u32, u32)>,
     /// In a cluster of one node: its id, and the address at which it answered. That replaces its
     /// advertised address, which a port mapping or another network can make unreachable.
     lone_node: Option<(u32, Arc<str>)>,
     /// The cached connection to each shard's leader, indexed by shard.
-    ways: Vec<Option<LinkId>>,
+    routes: Vec<Option<LinkId>>,
     fetch: Fetch,
     zone: Option<Zone>,
     /// The check of the configured addresses, which comes before the first topology.
     seeds: Option<SeedCheck>,
     links: Slab<Link>,
     by_key: BTreeMap<LinkKey, LinkId>,
-    rests: BTreeMap<Arc<str>, Rest>,
+    backoffs: BTreeMap<Arc<str>, Backoff>,
     /// The core's own sessions, followed by the proxied sessions.
     sessions: Vec<Session>,
-    guests: Guests,
+    proxied: ProxiedSessions,
     waits: WaitSessions,
     /// The earliest time at which a heartbeat can be due or a session can expire.
     sessions_due: Moment,
     calls: Slab<Call<A>>,
     timers: Timers,
-    pushes: Pushes,
+    subscriptions: Subscriptions,
     out: Out<A>,
     /// The time of the next tick for work other than call timers.
     due_at: Moment,
@@ -237,10 +237,10 @@ pub struct Core<A> {
     unready: Option<(Moment, Moment)>,
     call_bytes: usize,
     /// The number of calls accepted so far.
-    taken: u64,
+    accepted: u64,
     /// The number of request frames written so far.
     requests: u64,
-    chance: Chance,
+    rng: Rng,
 }
 
 impl<A: ShardRequest> Core<A> {
@@ -249,28 +249,28 @@ impl<A: ShardRequest> Core<A> {
         assert!(settings.sessions > 0 && settings.lanes > 0 && !settings.addresses.is_empty());
         let map = settings.map.take();
         let layout = map.as_ref().map_or(Layout::even(1), ClusterMap::layout);
-        let mut chance = Chance::new(settings.seed);
+        let mut rng = Rng::new(settings.seed);
         let mut sessions = Vec::new();
         for key in 0..settings.sessions {
             sessions.push(match settings.resume {
                 Some(Resume { session, sequence }) if key == 0 => {
                     Session::resumed(session, sequence)
                 }
-                _ => Session::new(chance.session_id(), 0),
+                _ => Session::new(rng.session_id(), 0),
             });
         }
-        let tenure = surely(settings.session_ttl);
+        let lease = minus_drift(settings.session_ttl);
         let silence = SILENCE_MAX.min(settings.session_ttl / 3);
         let mut core = Core {
-            tenure,
+            lease,
             silence,
             half_silence: silence / 2,
             phase: Phase::Running,
             layout,
-            birth_shards: None,
+            bootstrap_shards: None,
             engine_counts: BTreeMap::new(),
             lone_node: None,
-            ways: vec![None; layout.count() as usize],
+            routes: vec![None; layout.count() as usize],
             unready: map.is_none().then(|| (now, now + settings.ready_within)),
             seeds: SeedCheck::of(&settings.addresses).filter(|_| map.is_none()),
             map,
@@ -278,20 +278,20 @@ impl<A: ShardRequest> Core<A> {
             zone: None,
             links: Slab::default(),
             by_key: BTreeMap::new(),
-            rests: BTreeMap::new(),
+            backoffs: BTreeMap::new(),
             sessions,
-            guests: Guests::default(),
+            proxied: ProxiedSessions::default(),
             waits: WaitSessions::default(),
             sessions_due: Moment::MAX,
             calls: Slab::default(),
             timers: Timers::default(),
-            pushes: Pushes::default(),
+            subscriptions: Subscriptions::default(),
             out: Out::default(),
             due_at: Moment::MAX,
             call_bytes: 0,
-            taken: 0,
+            accepted: 0,
             requests: 0,
-            chance,
+            rng,
             settings,
         };
         if let Some((_, until)) = core.unready {
@@ -320,8 +320,8 @@ impl<A: ShardRequest> Core<A> {
     /// shards that inherited it from there. Returns `None` if the session never used the shard.
     pub fn until(&self, session: SessionKey, shard: u32) -> Option<Moment> {
         let of = &self.sessions[session.0 as usize];
-        let seat = of.seat(shard)?;
-        Some(of.with_heirs(seat, seat.until, self.tenure_of(session)))
+        let in_shard = of.in_shard(shard)?;
+        Some(of.capped_by_children(in_shard, in_shard.until, self.lease_of(session)))
     }
 
     /// Returns the request of an open call.
@@ -338,12 +338,13 @@ impl<A: ShardRequest> Core<A> {
     pub fn call_of(&self, link: LinkId, request: u64) -> Option<CallId> {
         let link_of_it = self.links.get(link.0)?;
         match link_of_it.others.get(&request) {
-            Some((What::Call(call), _)) => Some(*call),
+            Some((Purpose::Call(call), _)) => Some(*call),
             Some(_) => None,
             None => {
-                let call = self.calls.key_at(place_of(request))?;
+                let call = self.calls.key_at(index_of(request))?;
                 let sent = self.calls[call].sent?;
-                (self.calls[call].flies_on(link) && sent.request == request).then_some(CallId(call))
+                (self.calls[call].is_in_flight_on(link) && sent.request == request)
+                    .then_some(CallId(call))
             }
         }
     }
@@ -351,12 +352,12 @@ impl<A: ShardRequest> Core<A> {
     /// Returns a nonzero transaction id. It is random, because a counter could repeat the ids that
     /// another process used in a resumed session.
     pub fn new_transaction(&mut self) -> u64 {
-        self.chance.number().max(1)
+        self.rng.number().max(1)
     }
 
     /// Returns 128 unpredictable bits.
     pub fn new_id(&mut self) -> [u8; 16] {
-        self.chance.session_id()
+        self.rng.session_id()
     }
 
     /// Returns the number of open calls.
@@ -380,17 +381,17 @@ impl<A: ShardRequest> Core<A> {
             return;
         }
         while let Some(index) = self.timers.pop(now) {
-            self.on_ring(now, index);
+            self.on_timer_fired(now, index);
         }
         self.due_at = Moment::MAX;
         self.tick_ready(now);
         self.tick_sessions(now);
         self.tick_fetch(now);
         self.tick_links(now);
-        self.tick_pushes(now);
+        self.tick_subscriptions(now);
     }
 
-    /// When [`Core::tick`] wants to be called next.
+    /// Returns the time at which [`Core::tick`] is next due.
     pub fn wake_at(&self) -> Moment {
         match self.phase {
             Phase::Gone => Moment::MAX,

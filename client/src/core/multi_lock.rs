@@ -7,7 +7,6 @@
 use super::base::time::Moment;
 use alloc::vec::Vec;
 use core::time::Duration;
-use wire::mutant::{self, Mutant};
 
 /// The progress of acquiring several locks together. `G` is the type of a grant.
 #[derive(Debug)]
@@ -23,9 +22,8 @@ impl<G> MultiLock<G> {
     /// Plans the acquisition of the locks in `names`, with `until` as their common deadline.
     pub fn new<N: AsRef<[u8]>>(names: &[N], until: Moment) -> MultiLock<G> {
         let mut order: Vec<usize> = (0..names.len()).collect();
-        if is_ordered() {
-            order.sort_by_key(|at| names[*at].as_ref());
-        }
+        // All callers must lock in the same order to avoid deadlock.
+        order.sort_by_key(|at| names[*at].as_ref());
         MultiLock { order, held: Vec::new(), until }
     }
 
@@ -48,10 +46,7 @@ impl<G> MultiLock<G> {
     }
 
     /// Abandons the acquisition after a failure or a cancellation. Returns the grants to release.
-    pub fn give_back(mut self) -> Vec<G> {
-        if keeps_one() {
-            self.held.pop();
-        }
+    pub fn give_back(self) -> Vec<G> {
         self.held
     }
 
@@ -64,16 +59,6 @@ impl<G> MultiLock<G> {
     }
 }
 
-/// True except under a planted bug: all callers must lock in the same order to avoid deadlock.
-fn is_ordered() -> bool {
-    !mutant::on(Mutant::SetInAnyOrder)
-}
-
-/// False except under a planted bug: a failed acquisition must release every lock.
-fn keeps_one() -> bool {
-    mutant::on(Mutant::SetKeepsHalf)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -83,7 +68,7 @@ mod tests {
         let mut together = MultiLock::new(&["c", "a", "b"], Moment(5_000_000));
         let mut asked = Vec::new();
         while let Some((at, wait)) = together.next(Moment(2_000_000)) {
-            assert_eq!(wait, Duration::from_millis(3), "of the time of all");
+            assert_eq!(wait, Duration::from_millis(3), "the deadline is shared");
             asked.push(at);
             together.on_granted(at);
         }
@@ -92,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acquired_goes_back_when_one_cant_be_had() {
+    fn earlier_grants_are_released_if_one_lock_is_unavailable() {
         let mut together = MultiLock::new(&["b", "a"], Moment(1));
         together.on_granted("a");
         assert_eq!(together.next(Moment(9)), Some((0, Duration::ZERO)), "the time is over: a try");

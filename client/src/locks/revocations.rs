@@ -4,7 +4,7 @@
 //! [`ROUNDS_PER_TTL`] rounds per session TTL. A guard skips its first round, so a lock that is held
 //! briefly costs no request.
 
-use super::watch::{Held, News};
+use super::watch::{Held, LockEvent};
 use crate::core::Outcome;
 use crate::runtime::call::Op;
 use crate::runtime::clock::Moment;
@@ -28,9 +28,9 @@ struct Checks {
     new: NewGuards,
     /// The guards of the next round.
     waiting: Vec<Weak<Held>>,
-    /// The guards that this round has yet to ask for.
+    /// The guards that this round has yet to check.
     due: VecDeque<Weak<Held>>,
-    /// By the token of their call.
+    /// The guards being checked, by the token of their call.
     in_flight: BTreeMap<u64, Weak<Held>>,
     last_token: u64,
     interval: Duration,
@@ -39,7 +39,7 @@ struct Checks {
 
 /// Includes a new guard in the checks. The first one starts them.
 pub(super) fn register(handle: &Handle, held: &Arc<Held>) {
-    if handle.is_guest() {
+    if handle.is_proxied() {
         return;
     }
     let first = handle.with_extension(|new: &mut Option<NewGuards>| {
@@ -80,7 +80,7 @@ impl Checks {
         {
             if let Some(held) = next.upgrade().filter(|it| it.lost(cx.now).is_none()) {
                 self.last_token += 1;
-                let op = held.request(News::Loss, Duration::ZERO).at_present_level();
+                let op = held.request(LockEvent::Loss, Duration::ZERO).at_present_level();
                 cx.submit(self.last_token, op, self.interval);
                 self.in_flight.insert(self.last_token, next);
             }
@@ -98,7 +98,7 @@ impl Task for Checks {
         self.ask(cx);
     }
 
-    /// The session's guards are lost, and leave at their next turn.
+    /// Does nothing: the session's guards are lost, and the next round drops them.
     fn on_session_ended(&mut self, _: &mut Context<'_>) {}
 
     fn on_shutdown(&mut self, _: &mut Context<'_>) {

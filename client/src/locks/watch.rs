@@ -4,10 +4,10 @@
 //! that poll, however often they restart. The polls run as a background [`Task`]. The expiry of the
 //! session or the lease is detected by the client's clock, even if no node answers.
 
-use crate::core::{Failure, Outcome as Came, Reply};
+use crate::core::{Failure, Outcome as CoreOutcome, Reply};
 use crate::limits::{NOTICE_REST, NOTICE_WAIT, NOTICES_MAX};
-use crate::runtime::call::session::Tenure;
-use crate::runtime::call::{Answer, Given, Op, Outcome, Slot};
+use crate::runtime::call::session::SharedLease;
+use crate::runtime::call::{Answer, Op, Outcome, OwnedReply, Slot};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
@@ -40,46 +40,51 @@ impl Contention {
     }
 }
 
-/// What a guard holds, and what is known of that.
+/// A grant's state, shared by its guard and the background tasks that watch it.
 #[derive(Debug)]
 pub(super) struct Held {
     pub name: Vec<u8>,
     pub fence: u64,
-    pub tenure: Arc<Tenure>,
-    /// When the lease runs out.
+    pub session_lease: Arc<SharedLease>,
+    /// The expiry time of the lease.
     until: AtomicU64,
-    /// What a node said when it was lost.
-    told: OnceLock<Error>,
-    /// Whether the guard is there.
+    /// The error by which a node reported the loss of the grant.
+    loss: OnceLock<Error>,
+    /// True while the guard exists.
     guarded: AtomicBool,
-    /// What it is known by once somebody waits for news of it.
+    /// The grant's number in a `WatchKey`, assigned by the first watch.
     number: OnceLock<u64>,
 }
 
 impl Held {
-    pub fn new(name: Vec<u8>, fence: u64, tenure: Arc<Tenure>, until: Moment) -> Arc<Held> {
-        let (told, guarded, number) = (OnceLock::new(), AtomicBool::new(true), OnceLock::new());
+    pub fn new(
+        name: Vec<u8>,
+        fence: u64,
+        session_lease: Arc<SharedLease>,
+        until: Moment,
+    ) -> Arc<Held> {
+        let (loss, guarded, number) = (OnceLock::new(), AtomicBool::new(true), OnceLock::new());
         let until = AtomicU64::new(until.0);
-        Arc::new(Held { name, fence, tenure, until, told, guarded, number })
+        Arc::new(Held { name, fence, session_lease, until, loss, guarded, number })
     }
 
-    /// When the lease runs out.
+    /// Returns the expiry time of the lease.
     pub fn until(&self) -> Moment {
         Moment(self.until.load(Ordering::Acquire))
     }
 
-    /// The lease is known to last until then at least.
+    /// Extends the lease to at least `until`.
     pub fn extend(&self, until: Moment) {
         self.until.fetch_max(until.0, Ordering::AcqRel);
     }
 
-    /// Why it is lost, if it is.
+    /// Returns the reason why the grant is lost, or `None` while it is held.
     pub fn lost(&self, now: Moment) -> Option<Error> {
-        if let Some(error) = self.told.get() {
+        if let Some(error) = self.loss.get() {
             return Some(error.clone());
         }
         let run_out = (now >= self.until()).then(|| String::from("the lease ran out"));
-        let why = self.tenure.lost(now).or(run_out)?;
+        let why = self.session_lease.lost(now).or(run_out)?;
         let subject = format!("lock \"{}\"", self.name.readable());
         Some(Error::SessionLost { subject, why })
     }
@@ -89,108 +94,108 @@ impl Held {
         let is_loss =
             matches!(error.code(), Some(Code::Taken | Code::NotHolder | Code::SessionUnknown));
         if is_loss {
-            self.told.get_or_init(|| error.clone());
+            self.loss.get_or_init(|| error.clone());
         }
         is_loss
     }
 
-    /// Returns the request that waits for `news` of this grant, and is refused if the grant is lost.
-    pub fn request(&self, news: News, wait: Duration) -> Op {
+    /// Returns the request that waits for `event`, and is refused if the grant is lost.
+    pub fn request(&self, event: LockEvent, wait: Duration) -> Op {
         Op::new(LockWatch {
-            session: self.tenure.life.id,
+            session: self.session_lease.session_state.id,
             fence: self.fence,
-            waiters_min: news.waiters_min(),
+            waiters_min: event.waiters_min(),
             wait_ms: millis(wait),
             name: &self.name,
         })
     }
 
-    /// Waits for `news` of this grant. The wait does not keep the client alive.
+    /// Waits for an event of this grant. The wait does not keep the client alive.
     pub fn watch<T>(
         self: &Arc<Held>,
         handle: &Handle,
-        news: News,
+        event: LockEvent,
         finish: impl FnOnce(Outcome) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
         let slot = Arc::<Slot>::default();
         handle.shared().with(|inner, now| {
             inner.with_task(now, |it: &mut Notices, cx| {
-                it.begin((self, news), Arc::clone(&slot), cx);
+                it.begin(self, event, Arc::clone(&slot), cx);
             });
         });
-        Pending::of_news(Arc::clone(handle.shared()), slot, finish)
+        Pending::detached(Arc::clone(handle.shared()), slot, finish)
     }
 
-    /// The guard is gone: what nobody waits for is not asked again.
-    pub fn leave(&self) {
+    /// Records that the guard is gone, so that polls without a waiting caller are not repeated.
+    pub fn on_guard_dropped(&self) {
         self.guarded.store(false, Ordering::Relaxed);
     }
 }
 
-/// What is to be told.
+/// The event that a watch waits for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum News {
-    /// That the lock is lost.
+pub(super) enum LockEvent {
+    /// The lock is lost.
     Loss,
-    /// That others wait for it.
+    /// Other requests are waiting for the lock.
     Waiters,
 }
 
-impl News {
-    /// How many have to wait for that to be told.
+impl LockEvent {
+    /// Returns the number of waiters at which the shard answers the poll.
     fn waiters_min(self) -> u32 {
         match self {
-            News::Loss => u32::MAX,
-            News::Waiters => 1,
+            LockEvent::Loss => u32::MAX,
+            LockEvent::Waiters => 1,
         }
     }
 }
 
 /// A guard's number, and the event that it watches for.
-type WatchKey = (u64, News);
+type WatchKey = (u64, LockEvent);
 
 /// Packs a key into the token of a call.
-fn token_of((guard, news): WatchKey) -> u64 {
-    guard * 2 + u64::from(news == News::Waiters)
+fn token_of((guard, event): WatchKey) -> u64 {
+    guard * 2 + u64::from(event == LockEvent::Waiters)
 }
 
 fn key_of(token: u64) -> WatchKey {
-    (token / 2, if token % 2 == 1 { News::Waiters } else { News::Loss })
+    (token / 2, if token % 2 == 1 { LockEvent::Waiters } else { LockEvent::Loss })
 }
 
 struct Watch {
     held: Arc<Held>,
-    /// Who waits for it.
+    /// The callers that wait for the event.
     slots: Vec<Arc<Slot>>,
 }
 
 impl Watch {
-    /// Whether it is to go on when there was nothing to tell.
-    fn is_wanted(&mut self, news: News) -> bool {
+    /// Returns whether to poll again after a poll without an event.
+    fn is_wanted(&mut self, event: LockEvent) -> bool {
         self.slots.retain(|slot| slot.is_awaited());
-        let guarded = news == News::Loss && self.held.guarded.load(Ordering::Relaxed);
+        let guarded = event == LockEvent::Loss && self.held.guarded.load(Ordering::Relaxed);
         guarded || !self.slots.is_empty()
     }
 }
 
-/// All that guards of a client are to be told.
+/// The background task that runs all lock watches of a client.
 #[derive(Default)]
 struct Notices {
     watches: BTreeMap<WatchKey, Watch>,
-    /// Those that no node takes for now, and when they are asked again.
-    rests: BTreeSet<(Moment, WatchKey)>,
-    /// How many guards have a number.
+    /// The watches that are backing off after a refusal, by retry time.
+    retries: BTreeSet<(Moment, WatchKey)>,
+    /// The last number assigned to a guard.
     guards: u64,
 }
 
 impl Notices {
-    /// Somebody waits for news of what a guard holds.
-    fn begin(&mut self, (held, news): (&Arc<Held>, News), slot: Arc<Slot>, cx: &mut Context<'_>) {
+    /// Adds a caller to a grant's watch, and starts the watch if necessary.
+    fn begin(&mut self, held: &Arc<Held>, event: LockEvent, slot: Arc<Slot>, cx: &mut Context<'_>) {
         let number = held.number.get_or_init(|| {
             self.guards += 1;
             self.guards
         });
-        let key = (*number, news);
+        let key = (*number, event);
         if let Some(watch) = self.watches.get_mut(&key) {
             watch.slots.retain(|slot| slot.is_awaited());
             return watch.slots.push(slot);
@@ -201,12 +206,12 @@ impl Notices {
             return cx.complete(slot, Err(Error::TooManyCalls { subject, what }));
         }
         self.watches.insert(key, Watch { held: Arc::clone(held), slots: vec![slot] });
-        self.ask(key, cx);
+        self.poll(key, cx);
     }
 
-    /// Asks the shard's leader, unless it is lost already. One from which nothing comes for long is not waited for: the
-    /// connection to it may be dead.
-    fn ask(&mut self, key: WatchKey, cx: &mut Context<'_>) {
+    /// Polls the shard's leader, unless the grant is already lost. The poll has a timeout, because the connection may
+    /// be dead.
+    fn poll(&mut self, key: WatchKey, cx: &mut Context<'_>) {
         let Some(Watch { held, .. }) = self.watches.get(&key) else { return };
         if let Some(error) = held.lost(cx.now) {
             return self.end(key, &Err(error), cx);
@@ -215,13 +220,13 @@ impl Notices {
         cx.submit(token_of(key), held.request(key.1, NOTICE_WAIT), limit);
     }
 
-    /// No node is asked for a while, at most until the lease ends.
-    fn rest(&mut self, now: Moment, key: WatchKey, rest: Duration) {
+    /// Delays a watch's next poll, at most until the lease ends.
+    fn delay(&mut self, now: Moment, key: WatchKey, delay: Duration) {
         let Some(Watch { held, .. }) = self.watches.get(&key) else { return };
-        self.rests.insert(((now + rest).min(held.until()), key));
+        self.retries.insert(((now + delay).min(held.until()), key));
     }
 
-    /// Tells all who wait for it.
+    /// Ends a watch, and passes the outcome to all of its callers.
     fn end(&mut self, key: WatchKey, outcome: &Outcome, cx: &mut Context<'_>) {
         let watch = self.watches.remove(&key);
         for slot in watch.into_iter().flat_map(|watch| watch.slots) {
@@ -231,39 +236,39 @@ impl Notices {
 }
 
 impl Task for Notices {
-    fn on_outcome(&mut self, token: u64, op: &Op, came: Came<'_>, cx: &mut Context<'_>) {
+    fn on_outcome(&mut self, token: u64, op: &Op, outcome: CoreOutcome<'_>, cx: &mut Context<'_>) {
         let key = key_of(token);
-        // None: it was lost meanwhile, by the client's own clock.
+        // The watch is gone if the grant has meanwhile expired by the client's clock.
         let Some(watch) = self.watches.get_mut(&key) else { return };
-        match came {
-            Came::Done { reply: Reply::Notice(notice), .. } if notice.waiters > 0 => {
-                let given = Given::Notice(notice);
-                let answer = Answer::of_news(cx.now, given);
+        match outcome {
+            CoreOutcome::Done { reply: Reply::Notice(notice), .. } if notice.waiters > 0 => {
+                let given = OwnedReply::Notice(notice);
+                let answer = Answer::without_grant(cx.now, given);
                 self.end(key, &Ok(answer), cx);
             }
-            // Nothing came up, or the lease ran out.
-            Came::Done { .. } | Came::Failed(Failure::Deadline { .. }) => {
+            // The poll ended without an event, or the lease expired.
+            CoreOutcome::Done { .. } | CoreOutcome::Failed(Failure::Deadline { .. }) => {
                 if watch.is_wanted(key.1) {
-                    self.ask(key, cx);
+                    self.poll(key, cx);
                 } else {
                     self.watches.remove(&key);
                 }
             }
-            Came::Refused { code, by, said } => {
+            CoreOutcome::Refused { code, by, said } => {
                 let error = Error::refused(op, code, &by, &said);
-                if !watch.held.note_loss(&error) && key.1 == News::Loss {
-                    // An older cluster can't tell. What the client's clock says holds all the same.
+                if !watch.held.note_loss(&error) && key.1 == LockEvent::Loss {
+                    // An older cluster cannot report a loss, but expiry by the client's clock still applies.
                     let older = matches!(code, Code::LevelTooLow | Code::UnknownKind);
-                    let rest = if older { NOTICE_WAIT } else { NOTICE_REST };
-                    return self.rest(cx.now, key, rest);
+                    let delay = if older { NOTICE_WAIT } else { NOTICE_REST };
+                    return self.delay(cx.now, key, delay);
                 }
                 self.end(key, &Err(error), cx);
             }
-            // Too many calls are under way just now.
-            Came::Failed(Failure::TooManyCalls { .. }) if key.1 == News::Loss => {
-                self.rest(cx.now, key, NOTICE_REST);
+            // The client is at its limit of open calls, so retry later.
+            CoreOutcome::Failed(Failure::TooManyCalls { .. }) if key.1 == LockEvent::Loss => {
+                self.delay(cx.now, key, NOTICE_REST);
             }
-            Came::Failed(failure) => self.end(key, &Err(Error::failed(op, failure)), cx),
+            CoreOutcome::Failed(failure) => self.end(key, &Err(Error::failed(op, failure)), cx),
         }
     }
 
@@ -276,7 +281,7 @@ impl Task for Notices {
     }
 
     fn on_shutdown(&mut self, cx: &mut Context<'_>) {
-        for (_, key) in std::mem::take(&mut self.rests) {
+        for (_, key) in std::mem::take(&mut self.retries) {
             let subject = String::from("watch a lock");
             self.end(key, &Err(Error::Closed { subject }), cx);
         }
@@ -284,10 +289,10 @@ impl Task for Notices {
 
     fn tick(&mut self, cx: &mut Context<'_>) {
         while self.wake_at() <= cx.now
-            && let Some((_, key)) = self.rests.pop_first()
+            && let Some((_, key)) = self.retries.pop_first()
         {
             if self.watches.get_mut(&key).is_some_and(|watch| watch.is_wanted(key.1)) {
-                self.ask(key, cx);
+                self.poll(key, cx);
             } else {
                 self.watches.remove(&key);
             }
@@ -295,6 +300,6 @@ impl Task for Notices {
     }
 
     fn wake_at(&self) -> Moment {
-        self.rests.first().map_or(Moment::MAX, |(at, _)| *at)
+        self.retries.first().map_or(Moment::MAX, |(at, _)| *at)
     }
 }

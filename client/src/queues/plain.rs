@@ -1,7 +1,7 @@
 //! Plain queues: durable, in one shard, with at-least-once delivery.
 
 use crate::locks::LockGuard;
-use crate::runtime::call::{Given, Guard, Op};
+use crate::runtime::call::{Guard, Op, OwnedReply};
 use crate::runtime::clock::millis;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
@@ -57,20 +57,20 @@ impl Queue {
     /// next starts. Concurrent pushes may be reordered by a retry.
     pub fn push(&self, payload: impl Into<Vec<u8>>) -> Pending<u64> {
         self.handle.call(self.push_op(&payload.into()), Duration::ZERO, None, |_, outcome| {
-            match outcome?.given {
-                Given::Token(id) => Ok(id),
+            match outcome?.reply {
+                OwnedReply::Token(id) => Ok(id),
                 _ => unreachable!("a push is answered with a token"),
             }
         })
     }
 
-    /// What a push asks.
+    /// Encodes a push.
     pub(crate) fn push_op(&self, payload: &[u8]) -> Op {
         let (call, priority, name) = (Call::NONE, self.priority, &self.name[..]);
         Op::new(QueuePush { call, priority, name, payload }).guarded(self.guard.as_ref())
     }
 
-    /// What an acknowledgement asks.
+    /// Encodes an ack.
     fn ack_op(&self, id: u64, delivery: u32) -> Op {
         let op = Op::new(QueueAck { call: Call::NONE, id, delivery, name: &self.name });
         op.guarded(self.guard.as_ref())
@@ -103,7 +103,7 @@ impl Queue {
                 Err(Error::Refused { code: Code::QueueEmpty, .. }) => return Ok(None),
                 Err(error) => return Err(error),
             };
-            let Given::Delivery { id, delivery, priority, payload } = answer.given else {
+            let OwnedReply::Delivery { id, delivery, priority, payload } = answer.reply else {
                 unreachable!("a pop is answered with a delivery")
             };
             let queue = Queue { handle, name, priority, guard };
@@ -155,7 +155,7 @@ pub struct Message {
 }
 
 impl Message {
-    /// What its acknowledgement asks.
+    /// Encodes the message's ack.
     pub(crate) fn ack_op(&self) -> Op {
         self.queue.ack_op(self.id, self.delivery)
     }

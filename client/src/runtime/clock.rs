@@ -4,7 +4,7 @@
 pub(crate) use crate::core::{Moment, millis};
 
 impl Moment {
-    /// The present.
+    /// Returns the current time.
     pub fn now() -> Moment {
         let t = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         let seconds = u64::try_from(t.tv_sec).expect("BOOTTIME is never negative");

@@ -65,6 +65,6 @@ impl AsRawFd for Driver {
 impl Drop for Driver {
     fn drop(&mut self) {
         self.shared.poller.set_waker(Waker::noop());
-        self.shared.with(Inner::vanish);
+        self.shared.with(Inner::abort);
     }
 }

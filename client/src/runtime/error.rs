@@ -17,7 +17,7 @@ use wire::{Code, Detail};
 pub enum Error {
     /// A node refused the call or the connection. The codes `CredentialMissing`,
     /// `CredentialExpired`, `CredentialRevoked` and `NotAllowed` mean that access was denied.
-    #[error("{subject}: {text}{} [{}, from {node}]", Beside(detail), code.slug())]
+    #[error("{subject}: {text}{} [{}, from {node}]", DetailSuffix(detail), code.slug())]
     Refused {
         /// The stable error code, which also provides advice.
         code: Code,
@@ -165,18 +165,18 @@ impl Error {
     }
 }
 
-/// A detail behind a text.
-struct Beside<'a>(&'a Option<Detail<'static>>);
+/// Formats an optional detail as a suffix of an error's text.
+struct DetailSuffix<'a>(&'a Option<Detail<'static>>);
 
-impl fmt::Display for Beside<'_> {
+impl fmt::Display for DetailSuffix<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.as_ref().map_or(Ok(()), |detail| write!(f, "; {detail}"))
     }
 }
 
-/// Words for what a call came to, made for those who wait for it.
+/// Conversions from the core's outcomes.
 impl Error {
-    /// This happened at each address.
+    /// Returns the error for a failed connection to the cluster, given each address's error.
     pub(crate) fn unreached(tried: &[(Arc<str>, ConnectionError)]) -> Error {
         if let Some((node, why)) = tried.iter().find(|(_, why)| why.denial().is_some()) {
             return Error::at_node("connect", node, why);
@@ -205,7 +205,7 @@ impl Error {
         Error::Refused { code, subject, node, text: said.to_string(), detail: None }
     }
 
-    /// A call was refused; `by`: the address of the node.
+    /// Returns the error for a call that the node at address `by` refused.
     pub(crate) fn refused(
         op: &impl fmt::Display,
         code: Code,
@@ -217,7 +217,7 @@ impl Error {
         Error::Refused { code, subject: op.to_string(), node, text: said.to_string(), detail }
     }
 
-    /// A call has no answer.
+    /// Returns the error for a call that ended without a definite reply.
     pub(crate) fn failed(op: &impl fmt::Display, failure: Failure) -> Error {
         let subject = op.to_string();
         match failure {
@@ -237,7 +237,7 @@ impl Error {
     }
 }
 
-/// What a node said, or at least what its code means.
+/// Returns a node's error text, or the code's advice if the text is empty.
 pub(crate) fn text_of(refusal: &Refusal<'_>) -> String {
     NodeError::of(&(*refusal).into()).to_string()
 }

@@ -4,7 +4,7 @@
 //! it is `PREFIX.tercet/fill/…`, under a prefix on which the principal has the necessary verbs.
 
 use super::background::{Promise, spawn};
-use super::call::{Given, Op, Outcome};
+use super::call::{Op, Outcome, OwnedReply};
 use super::clock::Moment;
 use super::error::Error;
 use super::handle::Handle;
@@ -107,7 +107,7 @@ impl Grants {
         if matches!(outcome, Err(Error::Refused { code: Code::UnknownKind, .. })) {
             return Ok(Grants::anonymous());
         }
-        let Given::Value { version: principal, value } = outcome?.given else {
+        let OwnedReply::Value { version: principal, value } = outcome?.reply else {
             unreachable!("the core has checked the answer's kind")
         };
         // A later version's policy may be unreadable. The nodes then decide on the shared names.

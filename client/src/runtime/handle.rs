@@ -18,16 +18,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use wire::layout::Layout;
 
-/// What users hold, in one way or another. The last one to go ends the client.
+/// The reference to the client inside every value that the application holds. Dropping the last one stops the client.
 pub(crate) struct Handle {
     shared: Arc<Shared>,
-    /// The session that its calls are made in.
+    /// The session in which this handle makes calls.
     pub(super) session: SessionKey,
-    /// Of a guest: the client's own handle.
+    /// For a gateway's derived handle: the client's main handle, which it keeps alive.
     host: Option<Arc<Handle>>,
     /// For a gateway: the party that its calls are for.
     pub(super) behalf: Option<Behalf>,
-    marks: Mutex<Watermarks>,
+    watermarks: Mutex<Watermarks>,
     buffers: Mutex<Vec<Weak<dyn WriteBuffer>>>,
     /// State that services keep per handle, one value per type.
     extensions: Mutex<Vec<Box<dyn Any + Send>>>,
@@ -53,37 +53,37 @@ impl Handle {
         host: Option<Arc<Handle>>,
         behalf: Option<Behalf>,
     ) -> Arc<Handle> {
-        let (marks, buffers, extensions, has_fallen_back) = Default::default();
+        let (watermarks, buffers, extensions, has_fallen_back) = Default::default();
         Arc::new(Handle {
             shared,
             session,
             host,
             behalf,
-            marks,
+            watermarks,
             buffers,
             extensions,
             has_fallen_back,
         })
     }
 
-    /// One whose calls are made in a session that the core hosts.
-    pub fn for_guest(self: &Arc<Handle>, session: SessionKey) -> Arc<Handle> {
+    /// Returns a handle that makes calls in a proxied session.
+    pub fn for_proxied_session(self: &Arc<Handle>, session: SessionKey) -> Arc<Handle> {
         Handle::new(Arc::clone(&self.shared), session, Some(Arc::clone(self)), None)
     }
 
-    /// One whose queue and cache calls are a gateway's.
+    /// Returns a handle whose queue and cache calls are made on behalf of a gateway's caller.
     pub fn on_behalf(self: &Arc<Handle>, behalf: Behalf) -> Arc<Handle> {
         Handle::new(Arc::clone(&self.shared), self.session, Some(Arc::clone(self)), Some(behalf))
     }
 
-    /// The session or lease that owns its deliveries, if it is a gateway's.
+    /// Returns the session or lease that owns this handle's deliveries, if the handle is a gateway's.
     pub fn owner(&self) -> Option<SessionId> {
         let (Behalf::Owner(owner) | Behalf::Lease(owner)) = self.behalf? else { return None };
         Some(owner)
     }
 
-    /// Whether its session is somebody else's: no other one takes its place when it ends.
-    pub fn is_guest(&self) -> bool {
+    /// Returns whether the session is proxied. Such a session is not replaced when it ends.
+    pub fn is_proxied(&self) -> bool {
         self.host.is_some() && self.behalf.is_none()
     }
 
@@ -91,19 +91,19 @@ impl Handle {
         &self.shared
     }
 
-    /// Is done at a moment, or when the client is gone.
+    /// Returns a future that completes at `until`, or earlier if the client stops.
     pub fn sleep(&self, until: Moment) -> Sleep {
         sleep(&self.shared, until)
     }
 
-    /// A number by chance.
-    pub fn draw(&self) -> u64 {
+    /// Returns a random number.
+    pub fn random(&self) -> u64 {
         self.shared.with(|inner, _| inner.core.new_transaction())
     }
 
-    /// What reads go by that may be a little old.
-    pub fn marks(&self) -> MutexGuard<'_, Watermarks> {
-        self.marks.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Locks the watermarks for reads with bounded staleness.
+    pub fn watermarks(&self) -> MutexGuard<'_, Watermarks> {
+        self.watermarks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Registers a buffer to be flushed before the client closes.
@@ -139,7 +139,7 @@ impl Handle {
         self.shared.layout()
     }
 
-    /// Closes the session, then ends everything.
+    /// Closes the session, then stops the client.
     pub fn close(&self) {
         self.close_within(self.shared.config.deadline);
     }
@@ -149,7 +149,7 @@ impl Handle {
         closing::close_blocking(&self.shared, &self.buffers(), limit);
     }
 
-    /// Ends everything but the session, after a last sign of life.
+    /// Sends a final heartbeat, then stops the client without closing its session.
     pub fn detach(&self) {
         let begun = Moment::now();
         self.shared.with(|inner, now| {
@@ -161,6 +161,6 @@ impl Handle {
         while Moment::now().since(begun) < limit && !self.shared.with(confirmed) {
             std::thread::sleep(Duration::from_millis(1));
         }
-        self.shared.vanish();
+        self.shared.abort();
     }
 }

@@ -25,7 +25,7 @@ impl<T> Operation<T> {
         Operation { steps: NonBlockingDrop::new(Box::pin(steps)) }
     }
 
-    /// The same, with the first calls under way.
+    /// Polls the operation once, so that its first calls are sent.
     pub(crate) fn begun(mut self) -> Operation<T>
     where
         T: Send + 'static,

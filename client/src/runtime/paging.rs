@@ -28,13 +28,13 @@ pub struct Cursor {
 #[derive(Clone)]
 pub(crate) struct Pages {
     pub handle: Arc<Handle>,
-    /// Only what has a name that begins so.
+    /// The prefix of the names to list.
     pub prefix: Vec<u8>,
-    /// Only what lies in this shard.
+    /// If set, only this shard is listed.
     pub shard: Option<u32>,
-    /// Only the shard of the names with this hash.
+    /// If set, only the shard of the names with this hash is listed.
     pub anchor: Option<u64>,
-    /// The shard, and the cursor there. None: it did not begin.
+    /// The shard and the cursor of the next page, or `None` before the first page.
     at: Option<(u32, u64)>,
     /// True if another process may have read the earlier shards.
     is_resumed: bool,
@@ -42,16 +42,16 @@ pub(crate) struct Pages {
     begun_in: Layout,
     /// The ranges that are listed completely. Their later children are skipped.
     covered: Vec<Range>,
-    /// What stood in earlier pages of this shard, each by a hash of its own.
-    told: HashSet<u64>,
-    /// The same for shards that split while they were listed, whose children repeat some of those items.
+    /// The hashes of the items in this shard's earlier pages.
+    seen: HashSet<u64>,
+    /// Like `seen`, for shards that split while they were listed, whose children repeat some of those items.
     inherited: HashSet<u64>,
     hash: RandomState,
 }
 
 impl Pages {
     pub fn new(handle: Arc<Handle>) -> Pages {
-        let (prefix, shard, anchor, at, covered, told, inherited, hash) = Default::default();
+        let (prefix, shard, anchor, at, covered, seen, inherited, hash) = Default::default();
         let (begun_in, is_resumed) = (handle.layout(), false);
         Pages {
             handle,
@@ -62,19 +62,19 @@ impl Pages {
             is_resumed,
             begun_in,
             covered,
-            told,
+            seen,
             inherited,
             hash,
         }
     }
 
-    /// The only shard to list, unless all are.
+    /// Returns the only shard to list, or `None` if all are listed.
     fn only(&self, layout: Layout) -> Option<u32> {
         let hash = self.anchor.or_else(|| hash_of_prefix(&self.prefix));
         self.shard.or(hash.map(|hash| layout.shard_of_hash(hash)))
     }
 
-    /// The next page: its shard, and where it begins there.
+    /// Returns the shard and the cursor of the next page.
     pub fn next(&self) -> (u32, u64) {
         self.at.unwrap_or_else(|| (self.only(self.handle.layout()).unwrap_or(0), 0))
     }
@@ -84,8 +84,8 @@ impl Pages {
         Cursor { shard, place }
     }
 
-    /// Goes on from there. A cursor of another list finds some place in this one. One in a shard that this client does not know yet
-    /// starts the listing again, which misses nothing.
+    /// Resumes at a cursor. A cursor from another listing gives an arbitrary position. A cursor in a shard that this
+    /// client does not know yet restarts the listing, which misses nothing.
     pub fn seek(&mut self, Cursor { shard, place }: Cursor) {
         self.at = (shard < self.handle.shards()).then_some((shard, place));
         self.is_resumed = true;
@@ -96,14 +96,15 @@ impl Pages {
         self.is_resumed && self.only(self.handle.layout()).is_none()
     }
 
-    /// Whether something did not stand in an earlier page.
+    /// Records an item, and returns whether no earlier page had it.
     pub fn is_new(&mut self, key: impl Hash) -> bool {
         let hash = self.hash.hash_one(key);
-        !self.inherited.contains(&hash) && self.told.insert(hash)
+        !self.inherited.contains(&hash) && self.seen.insert(hash)
     }
 
-    /// A page of a shard came, whose next one begins at `cursor`; 0 = it was the shard's last. Whether others follow.
-    pub fn turn(&mut self, shard: u32, cursor: u64) -> bool {
+    /// Advances past a page of `shard`. `cursor` starts the shard's next page, or is 0 after its last. Returns whether
+    /// more pages follow.
+    pub fn advance(&mut self, shard: u32, cursor: u64) -> bool {
         let layout = self.handle.layout();
         let (range, only) = (layout.range(shard), self.only(layout));
         if cursor > 0 && only.is_none_or(|only| only == shard) {
@@ -111,9 +112,9 @@ impl Pages {
             return true;
         }
         if shard >= self.begun_in.count() || self.begun_in.range(shard) != range {
-            self.inherited.extend(&self.told);
+            self.inherited.extend(&self.seen);
         }
-        self.told.clear();
+        self.seen.clear();
         self.covered.push(range);
         self.begun_in = layout;
         let is_due = |shard: &u32| !self.covered.iter().any(|range| range.leads_to(*shard));
@@ -131,8 +132,9 @@ pub(crate) fn hash_of_prefix(prefix: &[u8]) -> Option<u64> {
     (wire::name::tag(prefix).len() < prefix.len()).then(|| wire::name::hash(prefix))
 }
 
-/// Asks for a page of a listing whose earlier shards another client may have read, after a split that this one does not know of. Before
-/// a page of the last shard, it therefore asks the next shard to split, whose reply is preceded by any such news.
+/// Requests a page of a resumed listing. Another client may have read the earlier shards after a split that this client
+/// does not know of. So before a page of the last shard, this queries the next shard to split, which sends any new
+/// layout before its reply.
 pub(crate) fn ask_resumed<T: Send + 'static>(
     handle: Arc<Handle>,
     op: Op,
@@ -175,7 +177,7 @@ pub(crate) fn in_all_shards(
     }
 }
 
-/// All that a list has, one after the other: `page` waits for a page, and gives the rest.
+/// Iterates over all items of a listing. `page` blocks for one page, and returns its items and the rest of the listing.
 pub(crate) fn each<L, T>(
     list: L,
     page: impl Fn(L) -> Result<(Vec<T>, Option<L>), Error>,
@@ -183,13 +185,13 @@ pub(crate) fn each<L, T>(
     let mut rest = Some(list);
     let pages = std::iter::from_fn(move || {
         let page = page(rest.take()?);
-        Some(page.map(|(things, more)| {
+        Some(page.map(|(items, more)| {
             rest = more;
-            things
+            items
         }))
     });
     pages.flat_map(|page| match page {
-        Ok(things) => things.into_iter().map(Ok).collect(),
+        Ok(items) => items.into_iter().map(Ok).collect(),
         Err(error) => vec![Err(error)],
     })
 }

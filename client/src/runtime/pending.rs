@@ -13,10 +13,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-type FinishNews<T> = Box<dyn FnOnce(Outcome) -> Result<T, Error> + Send>;
+type FinishDetached<T> = Box<dyn FnOnce(Outcome) -> Result<T, Error> + Send>;
 type Finish<T> = Box<dyn FnOnce(Arc<Handle>, Outcome) -> Result<Next<T>, Error> + Send>;
 
-/// What follows from a call's outcome: the result, or further calls.
+/// The continuation after a call's outcome: the result, or further calls.
 pub(crate) enum Next<T> {
     Done(T),
     Steps(Operation<T>),
@@ -29,30 +29,30 @@ pub(crate) enum Next<T> {
 /// lock or message that the call later obtains.
 #[must_use = "wait for it or await it; dropping it gives the call up"]
 pub struct Pending<T> {
-    stage: Option<Under<T>>,
+    stage: Option<Stage<T>>,
 }
 
-enum Under<T> {
+enum Stage<T> {
     Failed(Error),
-    /// One call, and others that it may need before.
+    /// An operation of several calls.
     Steps(Operation<T>),
-    Way {
+    Call {
         handle: Arc<Handle>,
         slot: Arc<Slot>,
         call: Option<CallId>,
         finish: Finish<T>,
     },
-    /// News, which keep no client alive: with its end they end.
-    News {
+    /// A notification or an internal call. It does not keep the client alive, and ends when the client stops.
+    Detached {
         shared: Arc<Shared>,
         slot: Arc<Slot>,
-        finish: FinishNews<T>,
+        finish: FinishDetached<T>,
     },
 }
 
 impl<T> Pending<T> {
     pub(crate) fn failed(error: Error) -> Pending<T> {
-        Pending { stage: Some(Under::Failed(error)) }
+        Pending { stage: Some(Stage::Failed(error)) }
     }
 
     pub(crate) fn new(
@@ -61,38 +61,38 @@ impl<T> Pending<T> {
         call: Option<CallId>,
         finish: impl FnOnce(Arc<Handle>, Outcome) -> Result<Next<T>, Error> + Send + 'static,
     ) -> Pending<T> {
-        Pending { stage: Some(Under::Way { handle, slot, call, finish: Box::new(finish) }) }
+        Pending { stage: Some(Stage::Call { handle, slot, call, finish: Box::new(finish) }) }
     }
 
     pub(crate) fn of_steps(steps: Operation<T>) -> Pending<T> {
-        Pending { stage: Some(Under::Steps(steps)) }
+        Pending { stage: Some(Stage::Steps(steps)) }
     }
 
-    /// The call, if it is a single one that was taken.
+    /// Returns the call's id, if this is a single submitted call.
     pub(crate) fn call(&self) -> Option<CallId> {
-        if let Some(Under::Way { call, .. }) = &self.stage { *call } else { None }
+        if let Some(Stage::Call { call, .. }) = &self.stage { *call } else { None }
     }
 
     /// Ends the call's wait in its shard. It is still answered, perhaps with what it waited for.
-    pub(crate) fn cut_short(&self) {
-        if let Some(Under::Way { handle, call: Some(call), .. }) = &self.stage {
+    pub(crate) fn cancel_wait(&self) {
+        if let Some(Stage::Call { handle, call: Some(call), .. }) = &self.stage {
             handle.shared().with(|inner, now| inner.core.cancel(now, *call));
         }
     }
 
     /// Returns whether the call has met no redirect and no failed connection so far.
     pub(crate) fn is_in_first_attempt(&self) -> bool {
-        let Some(Under::Way { handle, call: Some(call), .. }) = &self.stage else { return false };
+        let Some(Stage::Call { handle, call: Some(call), .. }) = &self.stage else { return false };
         handle.shared().with(|inner, _| inner.core.is_in_first_attempt(*call))
     }
 
-    /// Of what a client tells by itself.
-    pub(crate) fn of_news(
+    /// Creates a future that does not keep the client alive.
+    pub(crate) fn detached(
         shared: Arc<Shared>,
         slot: Arc<Slot>,
         finish: impl FnOnce(Outcome) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
-        Pending { stage: Some(Under::News { shared, slot, finish: Box::new(finish) }) }
+        Pending { stage: Some(Stage::Detached { shared, slot, finish: Box::new(finish) }) }
     }
 
     /// Blocks until the call completes, for at most the deadline plus the call's own wait time.
@@ -106,31 +106,31 @@ impl<T> Pending<T> {
     fn advance(&mut self, context: &mut Context<'_>) -> Poll<Result<T, Error>> {
         let outcome = match self.stage.as_mut().expect("a future is not polled after it was ready")
         {
-            Under::Failed(_) => None,
-            Under::Steps(steps) => return Pin::new(steps).poll(context),
-            Under::Way { slot, handle, .. } => {
+            Stage::Failed(_) => None,
+            Stage::Steps(steps) => return Pin::new(steps).poll(context),
+            Stage::Call { slot, handle, .. } => {
                 Some(ready!(poll_slot(slot, handle.shared(), context)))
             }
-            Under::News { slot, shared, .. } => Some(ready!(poll_slot(slot, shared, context))),
+            Stage::Detached { slot, shared, .. } => Some(ready!(poll_slot(slot, shared, context))),
         };
         match (self.stage.take().expect("it was there a moment ago"), outcome) {
-            (Under::Failed(error), _) => Poll::Ready(Err(error)),
-            (Under::Way { handle, finish, .. }, Some(outcome)) => match finish(handle, outcome)? {
+            (Stage::Failed(error), _) => Poll::Ready(Err(error)),
+            (Stage::Call { handle, finish, .. }, Some(outcome)) => match finish(handle, outcome)? {
                 Next::Done(result) => Poll::Ready(Ok(result)),
                 Next::Steps(steps) => {
-                    self.stage = Some(Under::Steps(steps));
+                    self.stage = Some(Stage::Steps(steps));
                     self.advance(context)
                 }
             },
-            (Under::News { finish, .. }, Some(outcome)) => Poll::Ready(finish(outcome)),
-            (Under::Way { .. } | Under::News { .. }, None) | (Under::Steps(_), _) => {
+            (Stage::Detached { finish, .. }, Some(outcome)) => Poll::Ready(finish(outcome)),
+            (Stage::Call { .. } | Stage::Detached { .. }, None) | (Stage::Steps(_), _) => {
                 unreachable!("a call under way is ready with an outcome")
             }
         }
     }
 }
 
-// Nothing in it is pinned: the closure and the slot are behind pointers.
+// No field is structurally pinned: the closure and the slot are behind pointers.
 impl<T> Unpin for Pending<T> {}
 
 impl<T> Future for Pending<T> {
@@ -146,12 +146,12 @@ impl<T> Drop for Pending<T> {
     fn drop(&mut self) {
         let _scope = NonBlocking::enter();
         match self.stage.take() {
-            Some(Under::Way { handle, slot, call, .. }) => {
+            Some(Stage::Call { handle, slot, call, .. }) => {
                 let unseen = slot.abandon();
                 handle.shared().abandon(call, unseen);
             }
-            Some(Under::News { shared, slot, .. }) => shared.abandon(None, slot.abandon()),
-            Some(Under::Failed(_) | Under::Steps(_)) | None => {}
+            Some(Stage::Detached { shared, slot, .. }) => shared.abandon(None, slot.abandon()),
+            Some(Stage::Failed(_) | Stage::Steps(_)) | None => {}
         }
     }
 }

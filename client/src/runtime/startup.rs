@@ -41,7 +41,7 @@ pub(super) fn assemble(
     Ok((handle, slot))
 }
 
-/// The machine's name and this process' number.
+/// Returns the host name and the process id.
 fn whoami() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let host = host.trim();
@@ -49,7 +49,7 @@ fn whoami() -> String {
 }
 
 fn settings(config: &Config, seed: [u8; 16]) -> Settings {
-    // Microseconds since 1970 are above all that the session's last user reached.
+    // The Unix time in microseconds exceeds every sequence number of the session's previous user.
     let resume = config.resume.map(|session| {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let sequence = u64::try_from(now.as_micros()).unwrap_or(u64::MAX / 2);

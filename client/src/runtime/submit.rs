@@ -1,7 +1,7 @@
 //! The methods by which services make calls. They pass a request to the client's state, and return
 //! a `Pending` unless nobody waits for the outcome.
 
-use super::call::{Answer, Errand, Op, Outcome, Slot, To};
+use super::call::{Answer, CallRequest, Op, Outcome, Recipient, Slot};
 use super::error::Error;
 use super::handle::Handle;
 use super::io::shared::Shared;
@@ -14,7 +14,7 @@ use wire::limits::{APPLY_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use wire::message::{CacheApply, QueueSend, QueueSendKeyed};
 
 impl Handle {
-    /// Makes a call. `wait` is the time that it asks to wait, on top of the deadline.
+    /// Makes a call. `wait` is the request's own wait time, which is added to the deadline.
     pub fn call<T>(
         self: &Arc<Handle>,
         op: Op,
@@ -22,8 +22,8 @@ impl Handle {
         bound: Option<SessionId>,
         finish: impl FnOnce(Arc<Handle>, Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
-        self.submit(op, Target::Named, wait, bound, |handle, came| {
-            finish(handle, came).map(Next::Done)
+        self.submit(op, Target::Named, wait, bound, |handle, outcome| {
+            finish(handle, outcome).map(Next::Done)
         })
     }
 
@@ -37,7 +37,7 @@ impl Handle {
         self.submit(op, Target::Named, wait, None, finish)
     }
 
-    /// Asks something of a shard that no name leads to. `wait` as in [`Handle::call`].
+    /// As [`Handle::call`], but to a given shard instead of routing by name.
     pub fn call_shard<T>(
         self: &Arc<Handle>,
         op: Op,
@@ -45,8 +45,8 @@ impl Handle {
         wait: Duration,
         finish: impl FnOnce(Arc<Handle>, Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
-        self.submit(op, Target::Shard(shard), wait, None, |it, came| {
-            finish(it, came).map(Next::Done)
+        self.submit(op, Target::Shard(shard), wait, None, |it, outcome| {
+            finish(it, outcome).map(Next::Done)
         })
     }
 
@@ -59,21 +59,20 @@ impl Handle {
         finish: impl FnOnce(Arc<Handle>, Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
         let target = Target::Hash(wire::name::hash(name));
-        self.submit(op, target, wait, None, |it, came| finish(it, came).map(Next::Done))
+        self.submit(op, target, wait, None, |it, outcome| finish(it, outcome).map(Next::Done))
     }
 
-    /// Gives something back, and goes on trying until that is done or the session has ended.
-    pub fn send_off(&self, op: Op, bound: SessionId) {
+    /// Sends a release in the background, and retries until it is answered or the session ends.
+    pub fn send_release(&self, op: Op, bound: SessionId) {
         self.shared().with(|inner, now| {
-            let errand = (self.session, Errand::new(op, To::Nobody));
-            inner.submit(now, errand, Target::Named, Duration::MAX, Some(bound));
+            let request = CallRequest::new(op, Recipient::Nobody);
+            inner.submit(now, self.session, request, Target::Named, Duration::MAX, Some(bound));
         });
     }
 
-    /// As [`Handle::send_off`], once another call is over. That one waits no longer.
-    pub fn send_off_after(&self, call: CallId, op: Op, bound: SessionId) {
-        self.shared()
-            .with(|inner, now| inner.give_back_after(now, call, (self.session, op, bound)));
+    /// As [`Handle::send_release`], but first cancels the wait of `call` and lets that call end.
+    pub fn send_release_after(&self, call: CallId, op: Op, bound: SessionId) {
+        self.shared().with(|inner, now| inner.give_back_after(now, call, self.session, op, bound));
     }
 
     fn submit<T>(
@@ -92,17 +91,18 @@ impl Handle {
             Some(behalf) => op.on_behalf(behalf),
             None => op,
         };
-        let errand = Errand::new(op, To::Caller(Arc::clone(&slot)));
+        let request = CallRequest::new(op, Recipient::Caller(Arc::clone(&slot)));
         let limit = self.shared().config.deadline + wait;
-        let errand = (self.session, errand);
-        let call = self.shared().with(|inner, now| inner.submit(now, errand, target, limit, bound));
+        let call = self
+            .shared()
+            .with(|inner, now| inner.submit(now, self.session, request, target, limit, bound));
         Pending::new(Arc::clone(self), slot, Some(call), finish)
     }
 }
 
 impl Shared {
-    /// Asks something of a shard for the client itself: that keeps no client alive. `wait` is the time that it asks to wait, on
-    /// top of the deadline.
+    /// Makes an internal call to a shard, which does not keep the client alive. `wait` is the request's own wait time,
+    /// which is added to the deadline.
     pub fn ask_shard<T>(
         self: &Arc<Shared>,
         op: Op,
@@ -111,12 +111,12 @@ impl Shared {
         finish: impl FnOnce(Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
         let slot = Arc::<Slot>::default();
-        let errand = Errand::own(op, To::Caller(Arc::clone(&slot)));
+        let request = CallRequest::own(op, Recipient::Caller(Arc::clone(&slot)));
         let limit = self.config.deadline + wait;
         self.with(|inner, now| {
-            inner.submit(now, (SESSION, errand), Target::Shard(shard), limit, None)
+            inner.submit(now, SESSION, request, Target::Shard(shard), limit, None)
         });
-        Pending::of_news(Arc::clone(self), slot, finish)
+        Pending::detached(Arc::clone(self), slot, finish)
     }
 
     /// Makes a call in the session reserved for write buffers. Otherwise like
@@ -131,13 +131,13 @@ impl Shared {
             return Pending::failed(error);
         }
         let slot = Arc::<Slot>::default();
-        let errand = Errand::new(op, To::Caller(Arc::clone(&slot)));
-        self.with(|inner, now| inner.submit_for_buffer(now, errand, self.config.deadline + wait));
-        Pending::of_news(Arc::clone(self), slot, finish)
+        let request = CallRequest::new(op, Recipient::Caller(Arc::clone(&slot)));
+        self.with(|inner, now| inner.submit_for_buffer(now, request, self.config.deadline + wait));
+        Pending::detached(Arc::clone(self), slot, finish)
     }
 }
 
-/// Whether its name and its value are within their limits.
+/// Checks that a request's name and value are within their limits.
 fn check(op: &Op) -> Result<(), Error> {
     let invalid = |what: String| Err(Error::Invalid { subject: op.to_string(), what });
     if !op.has_valid_name() {
@@ -147,7 +147,7 @@ fn check(op: &Op) -> Result<(), Error> {
     // The cheap bound comes first: nearly every request is far smaller.
     let payload = if op.bytes() > VALUE_BYTES_MAX { op.value_bytes() } else { 0 };
     match op.facts().kind() {
-        // Drafts are measured where they are made: the largest payload fits with all that is said of it.
+        // Topics check their own messages, because the largest payload plus its metadata exceeds this limit.
         QueueSend::KIND | QueueSendKeyed::KIND => Ok(()),
         CacheApply::KIND if payload <= APPLY_BYTES_MAX => Ok(()),
         CacheApply::KIND => invalid(format!(

@@ -80,9 +80,9 @@ pub fn format_ranges(numbers: &[u32]) -> String {
 /// Formats an enum variant in kebab case: `TimedOut` becomes `timed-out`.
 pub fn kebab_case(choice: impl std::fmt::Debug) -> String {
     let mut word = String::new();
-    for letter in format!("{choice:?}").chars() {
-        word.extend((letter.is_ascii_uppercase() && !word.is_empty()).then_some('-'));
-        word.push(letter.to_ascii_lowercase());
+    for character in format!("{choice:?}").chars() {
+        word.extend((character.is_ascii_uppercase() && !word.is_empty()).then_some('-'));
+        word.push(character.to_ascii_lowercase());
     }
     word
 }
@@ -94,8 +94,8 @@ mod tests {
     #[test]
     fn times_are_short() {
         let spans = [5, 1_250, 59_999, 123_000, 3_600_000, 90_000_000];
-        let told = spans.map(|ms| format_duration(Duration::from_millis(ms)));
-        assert_eq!(told, ["5ms", "1.2s", "59.9s", "2m03s", "1h00m", "1d01h"]);
+        let formatted = spans.map(|ms| format_duration(Duration::from_millis(ms)));
+        assert_eq!(formatted, ["5ms", "1.2s", "59.9s", "2m03s", "1h00m", "1d01h"]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 thread_local! {
-    /// All zero: none.
+    /// This thread's trace id; all zeros = none.
     static CURRENT: Cell<[u8; 16]> = const { Cell::new([0; 16]) };
 }
 
@@ -26,12 +26,12 @@ pub fn traced<T>(trace_id: [u8; 16], calls: impl FnOnce() -> T) -> T {
     calls()
 }
 
-/// The trace of a call that is made now.
+/// Returns this thread's trace id.
 pub(crate) fn current() -> [u8; 16] {
     CURRENT.get()
 }
 
-/// The trace of before. It comes back after a panic too.
+/// The enclosing trace id, which is restored on drop, even after a panic.
 struct Outer([u8; 16]);
 
 impl Drop for Outer {

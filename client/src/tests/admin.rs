@@ -8,7 +8,7 @@ use crate::{Code, Error};
 use std::sync::Arc;
 use wire::message::{LeaderMove, NodeAdd, NodeDrain};
 
-/// Three nodes of a cluster, and a fourth that is none of it yet.
+/// Returns a cluster of three nodes, with a fourth that has not joined yet.
 fn three_of_four() -> Arc<Fake> {
     let fake = Fake::new(4, 2);
     let mut memory = fake.memory.lock().unwrap();
@@ -18,8 +18,8 @@ fn three_of_four() -> Arc<Fake> {
     fake
 }
 
-fn fourth(address: &str, life: u8) -> NewNode<'_> {
-    NewNode { node: 4, incarnation: [life; 16], engines: 1, address }
+fn fourth(address: &str, incarnation: u8) -> NewNode<'_> {
+    NewNode { node: 4, incarnation: [incarnation; 16], engines: 1, address }
 }
 
 fn code(result: Result<(), Error>) -> Option<Code> {
@@ -27,7 +27,7 @@ fn code(result: Result<(), Error>) -> Option<Code> {
 }
 
 #[test]
-fn a_node_says_who_it_is_before_and_after_its_birth() {
+fn a_node_identifies_itself_before_and_after_it_joins() {
     let fake = three_of_four();
     let addresses = fake.addresses();
     let fresh = NodeIdentity { node: 4, incarnation: Some([4; 16]), engines: 1, cluster: None };
@@ -38,7 +38,7 @@ fn a_node_says_who_it_is_before_and_after_its_birth() {
 }
 
 #[test]
-fn a_node_comes_and_goes() {
+fn a_node_is_added_drained_and_forgotten() {
     let fake = three_of_four();
     let addresses = fake.addresses();
     let known = |count| topology(&addresses).unwrap().nodes.len() == count;
@@ -54,15 +54,15 @@ fn a_node_comes_and_goes() {
     assert_eq!(code(node_forget(&addresses, 4)), Some(Code::NodeInUse));
     node_drain(&addresses, 4).unwrap();
     eventually("its replicas have moved", || {
-        let told = crate::probe(&addresses[3]).unwrap().status.unwrap();
-        told.contains("\"groups\":[]")
+        let reported = crate::probe(&addresses[3]).unwrap().status.unwrap();
+        reported.contains("\"groups\":[]")
     });
     node_forget(&addresses, 4).unwrap();
     assert!(known(3));
 }
 
 #[test]
-fn a_call_goes_to_whoever_leads_the_clusters_own_group() {
+fn a_call_goes_to_the_leader_of_the_meta_shard() {
     let fake = three_of_four();
     fake.memory.lock().unwrap().nodes.meta_leader = 3;
     node_drain(&fake.addresses()[..1], 2).unwrap();
@@ -71,7 +71,7 @@ fn a_call_goes_to_whoever_leads_the_clusters_own_group() {
 }
 
 #[test]
-fn what_passes_is_waited_out_and_what_does_not_is_told() {
+fn transient_errors_are_retried_and_others_are_reported() {
     for act in [refuse(Code::Unavailable), refuse(Code::Busy), Act::Close, Act::ApplyAndClose] {
         let fake = three_of_four();
         fake.once(NodeAdd::KIND, act);
@@ -88,7 +88,7 @@ fn what_passes_is_waited_out_and_what_does_not_is_told() {
 }
 
 #[test]
-fn a_leader_hands_over_where_it_leads() {
+fn a_leadership_transfer_goes_to_the_groups_leader() {
     let fake = three_of_four();
     fake.lead(2);
     leader_move(&fake.addresses(), 1, 3).unwrap();

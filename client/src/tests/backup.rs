@@ -9,9 +9,9 @@ use std::time::Duration;
 use wire::backup::{Parser, Part};
 use wire::message::{BackupBegin, BackupRead};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A file of this test's own, removed with what lies beside it when it is dropped.
+/// A file in a temporary directory, which is removed on drop.
 struct Temp(PathBuf);
 
 impl Temp {
@@ -67,17 +67,17 @@ fn assert_whole(temp: &Temp) {
 #[test]
 fn each_group_is_read_from_its_leader_into_one_file() {
     let (fake, temp) = (three_nodes(), Temp::new());
-    let mut told = Vec::new();
-    let taken = take(&fake.addresses()[..1], &temp.0, PATIENCE, &mut |p| told.push(p)).unwrap();
+    let mut reported = Vec::new();
+    let taken = take(&fake.addresses()[..1], &temp.0, TIMEOUT, &mut |p| reported.push(p)).unwrap();
     assert_whole(&temp);
     assert_eq!(verify(&temp.0).unwrap(), taken);
     assert_eq!((taken.head.cluster, taken.head.shards), ([7; 16], 2));
     assert_eq!(taken.head.cache_bytes_max, 1 << 20);
     assert!(taken.head.taken_us > 1_600_000_000_000_000, "microseconds of Unix time");
-    let pieces: Vec<_> = told.iter().map(|p| (p.group, p.bytes)).collect();
+    let pieces: Vec<_> = reported.iter().map(|p| (p.group, p.bytes)).collect();
     assert_eq!(pieces[..4], [(0, 1000), (0, 2000), (0, 2500), (1, 1000)]);
-    assert!(told.iter().all(|p| p.groups == 3 && p.bytes <= p.total));
-    take(&fake.addresses(), &temp.0, PATIENCE, &mut |_| {}).unwrap();
+    assert!(reported.iter().all(|p| p.groups == 3 && p.bytes <= p.total));
+    take(&fake.addresses(), &temp.0, TIMEOUT, &mut |_| {}).unwrap();
     assert_whole(&temp);
 }
 
@@ -92,25 +92,25 @@ fn a_group_whose_reading_breaks_off_is_begun_again() {
                 reads += u32::from(seen.kind == BackupRead::KIND);
                 if seen.kind == BackupRead::KIND && reads == nth { act } else { Act::Serve }
             });
-            take(&fake.addresses(), &temp.0, PATIENCE, &mut |_| {}).unwrap();
+            take(&fake.addresses(), &temp.0, TIMEOUT, &mut |_| {}).unwrap();
             assert_whole(&temp);
         }
     }
 }
 
 #[test]
-fn a_leader_that_changes_while_it_is_read_is_no_end() {
+fn a_backup_survives_a_leader_change() {
     let (fake, temp) = (three_nodes(), Temp::new());
-    let (heirs, mut reads) = (Arc::clone(&fake.memory), 0);
+    let (memory, mut reads) = (Arc::clone(&fake.memory), 0);
     fake.rule(move |seen| {
         reads += u32::from(seen.kind == BackupRead::KIND);
         if seen.kind == BackupRead::KIND && reads == 5 {
-            heirs.lock().unwrap().leaders = vec![2, 2];
+            memory.lock().unwrap().leaders = vec![2, 2];
             return Act::Close;
         }
         Act::Serve
     });
-    take(&fake.addresses(), &temp.0, PATIENCE, &mut |_| {}).unwrap();
+    take(&fake.addresses(), &temp.0, TIMEOUT, &mut |_| {}).unwrap();
     assert_whole(&temp);
 }
 
@@ -122,26 +122,26 @@ fn a_backup_that_fails_leaves_the_old_file_and_nothing_else() {
         BackupRead::KIND => refuse(Code::BackupGone),
         _ => Act::Serve,
     });
-    let patience = Duration::from_millis(600);
-    let failed = take(&fake.addresses(), &temp.0, patience, &mut |_| {}).unwrap_err();
+    let timeout = Duration::from_millis(600);
+    let failed = take(&fake.addresses(), &temp.0, timeout, &mut |_| {}).unwrap_err();
     assert!(matches!(failed, Failure::Cluster(Error::Deadline { .. })), "{failed}");
     assert_eq!(std::fs::read(&temp.0).unwrap(), b"the last one");
     assert_eq!(temp.beside(), ["backup"]);
     assert!(matches!(verify(&temp.0), Err(Failure::Damaged { .. })));
     assert!(matches!(verify(&temp.0.with_extension("not")), Err(Failure::File { .. })));
     let nowhere = temp.0.join("below/a/file");
-    let failed = take(&fake.addresses(), &nowhere, patience, &mut |_| {}).unwrap_err();
+    let failed = take(&fake.addresses(), &nowhere, timeout, &mut |_| {}).unwrap_err();
     assert!(matches!(failed, Failure::File { .. }), "{failed}");
 }
 
 #[test]
-fn a_cluster_that_is_too_old_for_backups_is_told_at_once() {
+fn a_cluster_that_is_too_old_for_backups_is_reported_at_once() {
     let (fake, temp) = (three_nodes(), Temp::new());
     fake.rule(|seen| match seen.kind {
         BackupBegin::KIND => refuse(Code::UnknownKind),
         _ => Act::Serve,
     });
-    let failed = take(&fake.addresses(), &temp.0, PATIENCE, &mut |_| {}).unwrap_err();
+    let failed = take(&fake.addresses(), &temp.0, TIMEOUT, &mut |_| {}).unwrap_err();
     let Failure::Cluster(error) = failed else { panic!("{failed}") };
     assert_eq!(error.code(), Some(Code::UnknownKind));
 }
@@ -149,7 +149,7 @@ fn a_cluster_that_is_too_old_for_backups_is_told_at_once() {
 #[test]
 fn two_backups_to_one_file_at_once_are_never_mixed() {
     let (fake, temp) = (three_nodes(), Temp::new());
-    // The first one stands still in the middle while the second one is taken.
+    // The first backup stalls midway while the second one is taken.
     let mut left = 1;
     fake.rule(move |seen| {
         if seen.kind == BackupRead::KIND && left > 0 {
@@ -160,11 +160,11 @@ fn two_backups_to_one_file_at_once_are_never_mixed() {
     });
     let addresses = fake.addresses();
     std::thread::scope(|scope| {
-        let first = scope.spawn(|| take(&addresses, &temp.0, PATIENCE, &mut |_| ()));
+        let first = scope.spawn(|| take(&addresses, &temp.0, TIMEOUT, &mut |_| ()));
         while fake.seen(BackupRead::KIND).is_empty() {
             std::thread::sleep(Duration::from_millis(2));
         }
-        take(&addresses, &temp.0, PATIENCE, &mut |_| ()).unwrap();
+        take(&addresses, &temp.0, TIMEOUT, &mut |_| ()).unwrap();
         let second = std::fs::read(&temp.0).unwrap();
         first.join().unwrap().unwrap();
         assert_eq!(temp.beside(), ["backup"], "nothing is left beside it");
@@ -182,7 +182,7 @@ fn what_another_backup_left_behind_is_not_written_to() {
     beside.set_file_name("of somebody else");
     std::fs::write(&beside, "kept").unwrap();
     std::os::unix::fs::symlink(&beside, &left).unwrap();
-    take(&fake.addresses(), &temp.0, PATIENCE, &mut |_| ()).unwrap();
+    take(&fake.addresses(), &temp.0, TIMEOUT, &mut |_| ()).unwrap();
     assert_eq!(std::fs::read(&beside).unwrap(), b"kept");
 }
 
@@ -190,13 +190,13 @@ fn what_another_backup_left_behind_is_not_written_to() {
 fn a_backup_that_is_damaged_while_it_is_written_does_not_replace_a_good_one() {
     use std::os::unix::fs::FileExt;
     let (fake, temp) = (three_nodes(), Temp::new());
-    let good = take(&fake.addresses(), &temp.0, PATIENCE, &mut |_| ()).unwrap();
+    let good = take(&fake.addresses(), &temp.0, TIMEOUT, &mut |_| ()).unwrap();
     let damage = &mut |_| {
         let partial = temp.beside().into_iter().find(|name| name.ends_with(".tmp")).unwrap();
         let file = std::fs::File::options().write(true).open(temp.0.with_file_name(partial));
         file.unwrap().write_all_at(b"damage", 200).unwrap();
     };
-    let failed = take(&fake.addresses(), &temp.0, PATIENCE, damage).unwrap_err();
+    let failed = take(&fake.addresses(), &temp.0, TIMEOUT, damage).unwrap_err();
     assert!(matches!(failed, Failure::Damaged { .. }), "{failed}");
     assert_eq!(verify(&temp.0).unwrap(), good);
     assert_whole(&temp);
@@ -209,7 +209,7 @@ fn a_backup_to_a_link_replaces_its_target_and_leaves_the_link() {
     std::os::unix::fs::symlink("backup", &link).unwrap();
     // First the target does not exist, then it has other bytes.
     for _ in 0..2 {
-        let taken = take(&fake.addresses(), &link, PATIENCE, &mut |_| {}).unwrap();
+        let taken = take(&fake.addresses(), &link, TIMEOUT, &mut |_| {}).unwrap();
         assert!(link.is_symlink());
         assert_eq!(verify(&file.0).unwrap(), taken);
         std::fs::write(&file.0, b"old").unwrap();
@@ -225,19 +225,19 @@ fn a_backup_to_a_pipe_goes_through_it() {
     assert!(unread.to_string().contains("nobody reads this pipe"), "{unread}");
     let path = file.0.clone();
     let reader = std::thread::spawn(move || verify(&path).unwrap());
-    let taken = take(&fake.addresses(), &file.0, PATIENCE, &mut |_| {}).unwrap();
+    let taken = take(&fake.addresses(), &file.0, TIMEOUT, &mut |_| {}).unwrap();
     assert!(!file.0.is_file(), "the pipe stays");
     assert_eq!(reader.join().unwrap(), taken);
 }
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_backup_to_an_open_descriptor_reaches_who_has_it() {
+fn a_backup_to_an_open_descriptor_reaches_its_owner() {
     use std::os::fd::AsRawFd;
     let (fake, file) = (three_nodes(), Temp::new());
     let open = std::fs::File::create(&file.0).unwrap();
     let path = PathBuf::from(format!("/dev/fd/{}", open.as_raw_fd()));
-    let taken = take(&fake.addresses(), &path, PATIENCE, &mut |_| {}).unwrap();
+    let taken = take(&fake.addresses(), &path, TIMEOUT, &mut |_| {}).unwrap();
     assert_eq!(open.metadata().unwrap().len(), taken.bytes);
     assert_eq!(verify(&file.0).unwrap(), taken);
 }
@@ -249,7 +249,7 @@ fn a_backup_to_a_directory_a_socket_or_a_loop_of_links_is_refused() {
     let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
     std::os::unix::fs::symlink("loop", &looped).unwrap();
     for path in [file.0.parent().unwrap(), &socket, &looped] {
-        let refused = take(&fake.addresses(), path, PATIENCE, &mut |_| {});
+        let refused = take(&fake.addresses(), path, TIMEOUT, &mut |_| {});
         assert!(matches!(refused, Err(Failure::File { .. })), "{path:?}: {refused:?}");
     }
     assert_eq!(file.beside().len(), 2);

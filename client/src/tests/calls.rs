@@ -17,8 +17,8 @@ fn everything_works_once() {
     let cache = client.cache();
     assert_eq!(cache.get("k").wait().unwrap(), None);
     let version = cache.put("k", "v").ttl(Duration::from_secs(9)).if_absent().wait().unwrap();
-    let line = cache.get("k").wait().unwrap().unwrap();
-    assert_eq!((line.version, line.value), (version, "v".into()));
+    let entry = cache.get("k").wait().unwrap().unwrap();
+    assert_eq!((entry.version, entry.value), (version, "v".into()));
     let error = cache.put("k", "w").if_absent().wait().unwrap_err();
     assert_eq!(error.code(), Some(Code::VersionMismatch));
     assert_eq!(cache.delete("k").if_version(version).wait().unwrap(), Some(version));
@@ -118,14 +118,14 @@ fn a_refused_write_was_certainly_not_applied() {
     fake.rule(|s| if s.kind == CacheGet::KIND { Act::Swallow } else { Act::Serve });
     let error = client.cache().get("k").wait().unwrap_err();
     assert!(matches!(error, Error::Deadline { .. }), "{error}");
-    // A deposed leader says so of what it had begun, too.
+    // A deposed leader also returns `Unavailable` for calls that it had already begun.
     fake.rule(|s| if s.kind == CachePut::KIND { refuse(Code::Unavailable) } else { Act::Serve });
     let error = client.cache().put("k", "v").wait().unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
 }
 
 #[test]
-fn nobody_there_is_said_with_every_address() {
+fn a_connection_error_names_every_address() {
     let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let begun = Instant::now();
     let connect = Config::new([gone.to_string(), "nowhere.invalid:1".into()]).deadline(ms(300));
@@ -136,7 +136,7 @@ fn nobody_there_is_said_with_every_address() {
 
 #[test]
 fn the_window_is_bounded_and_moves_on() {
-    // What gives something back may take the rest.
+    // The remaining slots are reserved for releases.
     let room = WINDOW_REPLIES_MAX - SLOTS_RESERVED;
     let fake = Fake::new(1, 1);
     let client = connect(&fake);
@@ -177,7 +177,7 @@ fn the_opening_goes_ahead_of_the_first_call_and_again_if_it_was_lost() {
 }
 
 #[test]
-fn a_pop_whose_message_went_back_pops_anew() {
+fn a_pop_whose_message_was_requeued_is_repeated() {
     let fake = Fake::new(1, 1);
     let client = connect(&fake);
     client.queue("q").push("x").wait().unwrap();
@@ -201,7 +201,7 @@ fn a_waiting_pop_does_not_hold_the_window_back() {
     }
     assert!(fake.seen(CachePut::KIND).last().unwrap().answered_below > 256);
     client.queue("q").push("x").wait().unwrap();
-    // Its old sequence is gone for good, so after a break it pops anew.
+    // The pop has given up its sequence number, so after a reconnect it is sent as a new call.
     fake.once(CacheGet::KIND, Act::Close);
     client.cache().get("k").wait().unwrap();
     assert_eq!(pop.wait().unwrap().unwrap().payload, "x");
@@ -334,8 +334,8 @@ fn an_awaited_call_needs_no_runtime() {
     block_on(async {
         let client = config(&fake).start().await.unwrap();
         let version = client.cache().put("k", "v").if_absent().await.unwrap();
-        let line = client.cache().get("k").await.unwrap().unwrap();
-        assert_eq!(line.version, version);
+        let entry = client.cache().get("k").await.unwrap().unwrap();
+        assert_eq!(entry.version, version);
         client.lock("l").acquire().await.unwrap().release().await.unwrap();
     });
 }

@@ -94,7 +94,7 @@ fn an_error_names_the_cause_and_never_the_token() {
 }
 
 #[test]
-fn a_file_may_have_a_byte_order_mark_quotes_and_line_ends() {
+fn a_file_may_have_a_byte_order_mark_quotes_and_newlines() {
     let text = secure("");
     for content in [format!("{text}\n"), format!("\u{feff}\"{text}\"\r\n"), format!(" '{text}' ")] {
         assert_eq!(Temp::new("wrapped", content).parse(), text.parse());

@@ -1,5 +1,5 @@
-//! A small cluster that speaks the wire over TCP: every node shares one memory, so that a write is
-//! where its leader is, and a rule may say what happens to a frame instead.
+//! A fake cluster that speaks the wire protocol over TCP. All nodes share one state, so any leader sees every write. A
+//! test's rule can inject a fault for each frame.
 
 #[path = "fake/auth.rs"]
 mod auth;
@@ -11,7 +11,7 @@ pub mod locks;
 mod nodes;
 
 use backups::Kept;
-use locks::Looks;
+use locks::LockTable;
 pub use nodes::Nodes;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::io::{Read, Write};
@@ -23,20 +23,20 @@ use wire::message::*;
 use wire::topology::{Node, Placement, write_node, write_placement};
 use wire::{Code, Header, Kind, Request};
 
-/// What happens to a frame.
+/// A fake node's handling of a frame.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Act {
-    /// What a good node does.
+    /// Serve the request normally.
     Serve,
-    /// Nothing at all.
+    /// Ignore the request.
     Swallow,
-    /// The connection is closed before it is applied.
+    /// Close the connection without applying the request.
     Close,
-    /// It is applied, and the connection closed instead of an answer.
+    /// Apply the request, then close the connection without a reply.
     ApplyAndClose,
-    /// It is applied and answered later.
+    /// Apply the request, and reply after this delay.
     Late(Duration),
-    /// It is refused.
+    /// Refuse the request.
     Refuse { code: Code, retry_ms: u32, node: u32 },
 }
 
@@ -71,7 +71,7 @@ pub struct Memory {
     replies: HashMap<CallKey, (Kind, Vec<u8>)>,
     /// How often each (shard, session, sequence) was applied.
     pub applied: BTreeMap<CallKey, u32>,
-    pub lines: HashMap<Vec<u8>, (u64, Vec<u8>)>,
+    pub entries: HashMap<Vec<u8>, (u64, Vec<u8>)>,
     pub queues: HashMap<Vec<u8>, VecDeque<(u64, Vec<u8>)>>,
     pub released: Vec<u64>,
     pub nacked: Vec<u64>,
@@ -79,8 +79,8 @@ pub struct Memory {
     pub access: auth::Access,
     pub nodes: Nodes,
     pub backups: Kept,
-    pub looks: Looks,
-    /// Who waits for news of a lock: the connection, the request and its body.
+    pub looks: LockTable,
+    /// The open lock watches, each with its connection, request id and request body.
     pub watches: Vec<(TcpStream, u64, Vec<u8>)>,
     token: u64,
     streams: Vec<(u32, TcpStream)>,
@@ -100,7 +100,7 @@ impl Fake {
         Fake::behind(nodes, shards, |address| address)
     }
 
-    /// The same, with each node known by the address that `front` returns for its real one.
+    /// Like `new`, but each node advertises the address that `front` returns for its real one.
     pub fn behind(nodes: usize, shards: u32, front: impl Fn(String) -> String) -> Arc<Fake> {
         let listeners: Vec<TcpListener> =
             (0..nodes).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
@@ -126,8 +126,8 @@ impl Fake {
                     if fake.stopped.lock().unwrap().contains(&node) {
                         continue;
                     }
-                    let twin = stream.try_clone().unwrap();
-                    fake.memory.lock().unwrap().streams.push((node, twin));
+                    let duplicate = stream.try_clone().unwrap();
+                    fake.memory.lock().unwrap().streams.push((node, duplicate));
                     let fake = Arc::clone(&fake);
                     std::thread::spawn(move || fake.serve(node, stream));
                 }
@@ -140,12 +140,12 @@ impl Fake {
         self.addresses.clone()
     }
 
-    /// From now on `rule` says what happens to each frame after the hello.
+    /// Sets the rule that decides the handling of each frame after the hello.
     pub fn rule(&self, rule: impl FnMut(&Seen) -> Act + Send + 'static) {
         *self.rule.lock().unwrap() = Box::new(rule);
     }
 
-    /// The first frame of `kind` meets `act`, all else is served.
+    /// Applies `act` to the first frame of `kind`, and serves all others.
     pub fn once(&self, kind: Kind, act: Act) {
         let mut left = 1;
         self.rule(move |seen| {
@@ -157,19 +157,19 @@ impl Fake {
         });
     }
 
-    /// A node closes its connections and takes no more; `leaders` go to another one.
-    pub fn stop(&self, node: u32, heir: u32) {
+    /// Stops a node: it closes its connections and accepts no more, and `successor` leads its shards.
+    pub fn stop(&self, node: u32, successor: u32) {
         self.stopped.lock().unwrap().insert(node);
         let mut memory = self.memory.lock().unwrap();
         for leader in memory.leaders.iter_mut().filter(|l| **l == node) {
-            *leader = heir;
+            *leader = successor;
         }
         for (_, stream) in memory.streams.iter().filter(|(n, _)| *n == node) {
             let _ = stream.shutdown(Shutdown::Both);
         }
     }
 
-    /// Sets every leader.
+    /// Makes `node` the leader of every shard.
     pub fn lead(&self, node: u32) {
         self.memory.lock().unwrap().leaders.fill(node);
     }
@@ -219,10 +219,14 @@ impl Fake {
             {
                 true
             }
-            // There is nothing to tell yet.
+            // Keep the watch open until the test triggers an event.
             Act::Serve if header.kind == LockWatch::KIND => {
-                let twin = stream.try_clone().unwrap();
-                self.memory.lock().unwrap().watches.push((twin, header.request, body.to_vec()));
+                let duplicate = stream.try_clone().unwrap();
+                self.memory.lock().unwrap().watches.push((
+                    duplicate,
+                    header.request,
+                    body.to_vec(),
+                ));
                 true
             }
             Act::Serve => {
@@ -329,14 +333,14 @@ impl Fake {
 }
 
 impl Memory {
-    /// How much was released, acknowledged and given back.
+    /// Returns the total number of releases, acks and nacks.
     pub fn given_back(&self) -> usize {
         self.released.len() + self.acked.len() + self.nacked.len()
     }
 
     fn apply(&mut self, shard: u32, kind: Kind, body: &[u8]) -> (Kind, Vec<u8>) {
         let shards = u32::try_from(self.leaders.len()).unwrap();
-        if let Some(answer) = self.looks.on_look((shard, shards), kind, body) {
+        if let Some(answer) = self.looks.on_inspect(shard, shards, kind, body) {
             return answer;
         }
         match kind {
@@ -356,7 +360,7 @@ impl Memory {
             }
             CacheGet::KIND => {
                 let get = CacheGet::decode(body).unwrap();
-                let Some((version, value)) = self.lines.get(get.key) else {
+                let Some((version, value)) = self.entries.get(get.key) else {
                     return refusal(Code::KeyUnknown, 0, 0);
                 };
                 let mut out = Vec::new();
@@ -415,7 +419,7 @@ impl Memory {
             }
             CachePut::KIND => {
                 let put = CachePut::decode(body).unwrap();
-                let old = self.lines.get(put.key).map(|(version, _)| *version);
+                let old = self.entries.get(put.key).map(|(version, _)| *version);
                 let wrong = match put.expect {
                     Expect::Absent => old.is_some(),
                     Expect::Version => old != Some(put.version),
@@ -424,13 +428,15 @@ impl Memory {
                 if wrong {
                     return refusal(Code::VersionMismatch, 0, 0);
                 }
-                self.lines.insert(put.key.to_vec(), (token, put.value.to_vec()));
+                self.entries.insert(put.key.to_vec(), (token, put.value.to_vec()));
                 done(token)
             }
-            CacheDelete::KIND => match self.lines.remove(CacheDelete::decode(body).unwrap().key) {
-                Some((version, _)) => done(version),
-                None => refusal(Code::KeyUnknown, 0, 0),
-            },
+            CacheDelete::KIND => {
+                match self.entries.remove(CacheDelete::decode(body).unwrap().key) {
+                    Some((version, _)) => done(version),
+                    None => refusal(Code::KeyUnknown, 0, 0),
+                }
+            }
             _ => done(token),
         }
     }

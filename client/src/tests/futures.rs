@@ -16,7 +16,7 @@ use wire::message::{CacheFill, CacheLookup, SessionClose};
 fn returns_before_the_client_stops(end: impl Fn(Client)) {
     let fake = Fake::new(1, 1);
     fake.rule(|seen| if seen.kind == SessionClose::KIND { Act::Swallow } else { Act::Serve });
-    // On a busy machine, the shutdown may time out before this thread looks.
+    // On a busy host, the shutdown may time out before this thread checks it.
     eventually("it returns first", || {
         let client = connect(&fake);
         client.cache().put("k", "v").wait().unwrap();

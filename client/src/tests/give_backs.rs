@@ -1,4 +1,4 @@
-//! Releases, acknowledgements and what else gives something back: never forgotten while the session lives.
+//! Releases, acks and nacks are retried for as long as the session lasts.
 
 use super::fake::{Act, Fake, refuse};
 use super::{config, connect, eventually, ms};
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use wire::message::{LockConvert, LockRelease, QueueAck, QueueNack};
 
-/// A client that waits to have lock "b" alone, while as many calls were made as the window has room for.
+/// Returns a client whose window is full behind a waiting upgrade of lock "b".
 fn with_a_full_window(fake: &Fake) -> (Client, crate::LockGuard, crate::Pending<crate::LockGuard>) {
     let client = config(fake).deadline(ms(500)).connect().unwrap();
     let guard = client.lock("a").acquire().wait().unwrap();
@@ -45,7 +45,7 @@ fn a_message_is_acknowledged_while_the_window_is_full() {
 }
 
 #[test]
-fn what_is_refused_for_longer_than_its_deadline_is_given_back_all_the_same() {
+fn a_release_is_retried_beyond_its_deadline() {
     for kind in [LockRelease::KIND, QueueAck::KIND, QueueNack::KIND] {
         let fake = Fake::new(1, 1);
         let client = config(&fake).deadline(ms(200)).connect().unwrap();

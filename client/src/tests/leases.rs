@@ -1,4 +1,4 @@
-//! What a guard believes of its lease and of a session that another process opened.
+//! A guard's validity under a lease, and in a session that another process opened.
 
 use super::fake::locks::party;
 use super::fake::{Act, Fake};
@@ -10,12 +10,12 @@ use wire::locks::Party;
 use wire::message::{CachePut, Heartbeat, LockAcquireFor, LockShow};
 
 #[test]
-fn a_client_that_stood_still_does_not_believe_in_a_lease_that_ended() {
+fn a_stalled_client_does_not_trust_an_expired_lease() {
     let fake = Fake::new(1, 1);
     let client = config(&fake).session_ttl(Duration::from_secs(30)).connect().unwrap();
     client.cache().put("k", "v").wait().unwrap();
-    // A put and then the grant are answered while the client stands still, the grant to a retry or to
-    // the first sending.
+    // The replies to a put and then to the acquire arrive while the client is stalled. The grant answers either a retry
+    // or the first attempt.
     let granted = Arc::new(Mutex::new(None));
     let at = Arc::clone(&granted);
     fake.rule(move |seen| match seen.kind {
@@ -38,7 +38,7 @@ fn a_client_that_stood_still_does_not_believe_in_a_lease_that_ended() {
 }
 
 #[test]
-fn a_lease_gives_a_twentieth_away_to_a_clock_that_is_faster() {
+fn a_lease_is_shortened_by_5_percent_for_clock_drift() {
     let fake = Fake::new(1, 1);
     let client = config(&fake).session_ttl(Duration::from_secs(600)).connect().unwrap();
     let lease = Duration::from_secs(500);
@@ -64,13 +64,13 @@ fn a_lease_that_was_waited_for_lasts_as_long_as_the_cluster_says() {
 }
 
 #[test]
-fn a_resumed_session_is_believed_in_once_it_was_confirmed() {
+fn a_resumed_session_is_trusted_once_it_is_confirmed() {
     let fake = Fake::new(1, 1);
     let first = config(&fake).connect().unwrap();
     let session = first.session();
     first.lock("l").acquire().wait().unwrap().detach();
     first.detach();
-    // Nothing but the lock is answered: the session may end any moment.
+    // No heartbeat is confirmed, so the session may end at any moment.
     fake.rule(|seen| if seen.kind == Heartbeat::KIND { Act::Swallow } else { Act::Serve });
     let client = config(&fake).resume(session).connect().unwrap();
     let guard = client.lock("m").acquire().wait().unwrap();

@@ -5,21 +5,21 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use wire::message::{CallCancel, LockConvert, LockList, LockRelease};
 
-/// Twenty locks, each held by an owner of its own; for every other one somebody waits.
+/// Sets up twenty locks, each with a different owner. Every second lock has a waiter.
 fn twenty(shards: u32) -> std::sync::Arc<Fake> {
     let fake = Fake::new(1, shards);
     let mut memory = fake.memory.lock().unwrap();
     for n in 0..20 {
         let waits = [party(100 + n, 0, 50 + n, 0)];
-        let line = if n % 2 == 0 { &waits[..] } else { &[] };
-        memory.looks.set(&format!("a/{n}"), party(1 + n, 7, 20 + n, 1), line);
+        let wait_queue = if n % 2 == 0 { &waits[..] } else { &[] };
+        memory.looks.set(&format!("a/{n}"), party(1 + n, 7, 20 + n, 1), wait_queue);
     }
     drop(memory);
     fake
 }
 
 #[test]
-fn a_look_shows_who_holds_a_lock_and_who_waits() {
+fn show_returns_a_locks_holders_and_waiters() {
     let fake = twenty(3);
     let client = connect(&fake);
     let seen = client.locks().show("a/4").wait().unwrap();
@@ -40,7 +40,7 @@ fn a_list_has_each_lock_once_also_when_leaders_change() {
         let (page, before) = (list.page().wait().unwrap(), seen.len());
         seen.extend(page.locks.into_iter().map(|lock| lock.name));
         rest = page.rest;
-        // A list that begins anew comes as far as it was before another one leads.
+        // Change the leader again only after the restarted listing has passed its previous position.
         if seen.len() > before && seen.len().is_multiple_of(2) {
             fake.memory.lock().unwrap().looks.tenure += 1;
         }
@@ -50,7 +50,7 @@ fn a_list_has_each_lock_once_also_when_leaders_change() {
 }
 
 #[test]
-fn a_list_is_of_what_was_asked_for() {
+fn a_list_applies_its_filters() {
     let fake = twenty(3);
     let client = connect(&fake);
     let names =

@@ -1,4 +1,4 @@
-//! The client against a small cluster that speaks the real wire.
+//! Tests of the client against a fake cluster that speaks the wire protocol.
 
 mod admin;
 mod auth;
@@ -34,7 +34,7 @@ fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
 }
 
-/// Waits until `holds`, for five seconds at most.
+/// Waits up to five seconds for a condition.
 fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !holds() {

@@ -1,4 +1,4 @@
-//! What guards are told without asking each time.
+//! Notifications for guards: contention and the loss of a lock.
 
 use super::fake::{Act, Fake, refuse};
 use super::{config, connect, eventually, ms};
@@ -27,13 +27,13 @@ fn a_guard_hears_at_once_that_its_lock_was_taken_away() {
 }
 
 #[test]
-fn however_often_a_guard_waits_for_news_its_node_is_asked_once() {
+fn repeated_waits_of_a_guard_share_one_poll() {
     let fake = Fake::new(1, 1);
     let client = connect(&fake);
     let guard = client.lock("l").acquire().wait().unwrap();
     let mut context = Context::from_waker(Waker::noop());
     for _ in 0..1_000 {
-        // As in a loop of `select!`: something else happens first, each time.
+        // As in a `select!` loop in which another branch always completes first.
         assert!(matches!(pin!(guard.until_lost()).poll(&mut context), Poll::Pending));
         assert!(matches!(pin!(guard.until_contended()).poll(&mut context), Poll::Pending));
     }
@@ -43,7 +43,7 @@ fn however_often_a_guard_waits_for_news_its_node_is_asked_once() {
     assert_eq!(one.wait().unwrap().waiters, 3);
     assert_eq!(other.wait().unwrap().since, Some(ms(1_500)));
     assert_eq!(fake.seen(LockWatch::KIND).len(), 2);
-    // Who wants to know it again asks again.
+    // A new wait after the notification starts a new poll.
     let again = guard.until_contended();
     eventually("it is asked for", || fake.seen(LockWatch::KIND).len() == 3);
     fake.tell_waiters(1);
@@ -87,7 +87,7 @@ fn a_guard_hears_that_its_lease_ran_out_also_from_an_older_cluster() {
 }
 
 #[test]
-fn whoever_waits_for_news_is_told_when_the_client_is_closed() {
+fn closing_the_client_ends_a_guards_watch() {
     let fake = Fake::new(1, 1);
     let client = connect(&fake);
     let guard = client.lock("l").acquire().wait().unwrap();
@@ -99,7 +99,7 @@ fn whoever_waits_for_news_is_told_when_the_client_is_closed() {
 }
 
 #[test]
-fn who_waits_for_news_keeps_no_client_alive() {
+fn a_guards_watch_does_not_keep_the_client_alive() {
     let fake = Fake::new(1, 1);
     let client = connect(&fake);
     let guard = client.lock("l").acquire().wait().unwrap();

@@ -61,7 +61,7 @@ impl Secured {
     }
 }
 
-/// Ends TLS for one connection.
+/// Terminates TLS for one connection, and forwards it to the node.
 fn proxy(client: &TcpStream, node: &TcpStream, session: Session, remotes: &Mutex<Vec<Remote>>) {
     let session = Mutex::new(session);
     let flush = |session: &mut Session| {
@@ -115,8 +115,8 @@ fn calls_reach_a_discovered_leader_with_the_token() {
 fn large_and_pipelined_values_arrive_intact_from_several_threads() {
     let cluster = Secured::new(1);
     cluster.fake.memory.lock().unwrap().credit_bytes = 32 << 20;
-    let patience = Duration::from_secs(30);
-    let client = cluster.config("token").deadline(patience).connect().unwrap();
+    let timeout = Duration::from_secs(30);
+    let client = cluster.config("token").deadline(timeout).connect().unwrap();
     std::thread::scope(|scope| {
         for thread in 0..3u8 {
             let cache = client.cache();

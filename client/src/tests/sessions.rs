@@ -7,7 +7,7 @@ use wire::message::{
     CachePut, Heartbeat, LockAcquireFor, LockRelease, QueuePop, SessionClose, SessionOpen,
 };
 
-/// The shortest time to live that there is.
+/// The minimum session TTL.
 const TTL: Duration = Duration::from_secs(1);
 
 #[test]
@@ -30,11 +30,11 @@ fn a_guard_is_lost_a_twentieth_before_the_ttl_when_packets_vanish() {
     fake.rule(|_| Act::Swallow);
     let begun = Instant::now();
     eventually("the guard is lost", || !guard.is_valid());
-    // 950 ms after the last sign of life at the latest, and some for this thread to see it.
+    // The lease ends at most 950 ms after the last heartbeat. The rest is slack for this thread.
     assert!(begun.elapsed() <= TTL - ms(15), "{:?}", begun.elapsed());
     fake.rule(|_| Act::Serve);
     std::thread::sleep(ms(400));
-    assert!(!guard.is_valid(), "what was lost is never found again");
+    assert!(!guard.is_valid(), "a lost guard stays lost");
     assert!(matches!(guard.lost(), Some(Error::SessionLost { .. })));
     let error = guard.release().wait().unwrap_err();
     assert!(matches!(error, Error::SessionLost { .. }), "{error}");
@@ -82,7 +82,11 @@ fn the_end_in_one_shard_ends_the_session_everywhere() {
     eventually("it is closed in every shard", || fake.seen(SessionClose::KIND).len() == 4);
     assert!(fake.seen(SessionClose::KIND).iter().all(|s| s.session == old));
     client.cache().put("k", "v").wait().unwrap();
-    assert_eq!(fake.seen(CachePut::KIND).last().unwrap().sequence, 1, "a new session counts anew");
+    assert_eq!(
+        fake.seen(CachePut::KIND).last().unwrap().sequence,
+        1,
+        "a new session restarts its numbering"
+    );
 }
 
 #[test]
@@ -132,7 +136,7 @@ fn dropping_the_client_closes_its_session() {
 }
 
 #[test]
-fn a_client_may_go_at_any_point() {
+fn a_client_can_be_stopped_at_any_point() {
     let fake = Fake::new(2, 4);
     for round in 0..60u64 {
         let rules: [fn(&super::fake::Seen) -> Act; 4] = [
@@ -162,7 +166,7 @@ fn a_client_may_go_at_any_point() {
         } else if round % 3 == 1 {
             client.clone().close();
             for call in calls {
-                // Done, or a clear error; never a hang.
+                // The call may succeed or fail, but must not hang.
                 let _ = call.wait();
             }
         } else {

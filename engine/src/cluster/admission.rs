@@ -9,7 +9,7 @@
 use super::bootstrap::write_announcement;
 use super::limits::ENGINES_MAX;
 use crate::Pairing;
-use crate::engine::{EngineConfig, Founder};
+use crate::engine::{EngineConfig, InitialMember};
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::machine::meta::Meta;
 use alloc::format;
@@ -19,7 +19,7 @@ use wire::header::VERSION;
 use wire::peer::PeerHello;
 use wire::{Code, Header};
 
-/// Who this node is, and whom it expects.
+/// This node's identity, and the member list against which peers are checked.
 pub struct Identity {
     /// The cluster.
     pub cluster: ClusterId,
@@ -31,10 +31,10 @@ pub struct Identity {
     pub engines: u32,
     /// How many shards the cluster has.
     pub shards: u32,
-    /// What the cache lines of one shard may take, in bytes.
+    /// The cache budget of one shard, in bytes.
     pub cache_bytes_max: u64,
-    /// The cluster's founders.
-    pub founders: Vec<Founder>,
+    /// The cluster's initial members.
+    pub initial_members: Vec<InitialMember>,
     /// The cluster's nodes.
     pub nodes: Meta,
 }
@@ -49,13 +49,13 @@ impl Identity {
             engines: config.engines,
             shards: config.shards,
             cache_bytes_max: config.cache_bytes_max,
-            founders: config.founders.clone(),
+            initial_members: config.initial_members.clone(),
             nodes: config.known_nodes(),
         }
     }
 
-    /// Takes newer nodes. Says whether they are newer.
-    pub fn follow(&mut self, nodes: Meta) -> bool {
+    /// Adopts a member list if it is newer than the current one, and returns true in that case.
+    pub fn update_members(&mut self, nodes: Meta) -> bool {
         let newer = nodes.epoch() > self.nodes.epoch();
         if newer {
             self.nodes = nodes;
@@ -69,29 +69,29 @@ impl Identity {
         others.map(|node| (node.node, node.incarnation))
     }
 
-    /// Where the other nodes are, as the cluster knows it.
+    /// The addresses of the other nodes, according to the member list.
     pub fn addresses(&self) -> impl Iterator<Item = (NodeId, &str)> {
         let others = self.nodes.nodes().filter(|node| node.node != self.node);
         others.map(|node| (node.node, node.address.as_str()))
     }
 
-    /// Whether this node is one of the cluster's: it was not forgotten, and no other data directory has taken
-    /// its place.
-    pub fn belongs(&self) -> bool {
+    /// True if this node is a member: it was neither removed nor replaced by another data directory.
+    pub fn is_member(&self) -> bool {
         self.nodes.node(self.node).is_some_and(|node| node.incarnation == self.incarnation)
     }
 
     /// Appends this node's hello for the link of an engine.
     pub fn write_hello(&self, engine: u32, out: &mut Vec<u8>) {
-        self.write_hello_to(engine, (engine, self.engines), out);
+        self.write_hello_to(engine, engine, self.engines, out);
     }
 
-    /// The same for the link to `peer_engine` of a peer that is assumed to have `peer_engines`. If that count is not this node's,
-    /// the header carries both numbers.
+    /// Appends the hello for the link to `peer_engine` of a peer that is assumed to have `peer_engines` engines. If
+    /// that count is not this node's, the header carries both numbers.
     pub fn write_hello_to(
         &self,
         engine: u32,
-        (peer_engine, peer_engines): (u32, u32),
+        peer_engine: u32,
+        peer_engines: u32,
         out: &mut Vec<u8>,
     ) {
         let mut header = Header::new(PeerHello::KIND, 0);
@@ -109,8 +109,8 @@ impl Identity {
         wire::frame(out, &header, |body| hello.encode(body));
     }
 
-    /// The engine that a welcome peer has dialled. `None` if the peer assumes a wrong count for this node, which the answering
-    /// hello corrects.
+    /// The engine that an accepted peer has dialled. `None` if the peer assumes a wrong engine count for this node,
+    /// which the answering hello corrects.
     pub fn dialled_engine(&self, header: &Header, hello: &PeerHello) -> Option<u32> {
         let (engine, engines) = match header.epoch {
             0 => (hello.engine, hello.engines.into()),
@@ -120,19 +120,19 @@ impl Identity {
         (engines == u64::from(self.engines) && pairing.position(engine).is_some()).then_some(engine)
     }
 
-    /// Appends what a node of the cluster has to know that does not know of it: the nodes, unless they are the
-    /// founders, and the birth.
-    pub fn write_birth(&self, out: &mut Vec<u8>) {
+    /// Appends the announcement for a member that does not know its cluster yet. It has the bootstrap parameters,
+    /// preceded by the member list if that has changed since.
+    pub fn write_announcement(&self, out: &mut Vec<u8>) {
         let mut nodes = Vec::new();
         if self.nodes.epoch() > 0 {
             self.nodes.snapshot(&mut nodes);
         }
         let Identity { cluster, shards, cache_bytes_max, .. } = *self;
-        write_announcement(cluster, shards, cache_bytes_max, &self.founders, &nodes, out);
+        write_announcement(cluster, shards, cache_bytes_max, &self.initial_members, &nodes, out);
     }
 
     /// Checks another node's hello.
-    pub fn judge(&self, hello: &PeerHello) -> Admission {
+    pub fn check_hello(&self, hello: &PeerHello) -> Admission {
         let node = NodeId(hello.node);
         if hello.version != VERSION {
             let text = format!("node {node} speaks peer protocol {}, not {VERSION}", hello.version);
@@ -168,19 +168,19 @@ impl Identity {
             return Admission::Refused(Code::BadMessage, text);
         }
         if hello.cluster == ClusterId::NONE.0 {
-            return Admission::Unborn(node);
+            return Admission::Uninformed(node);
         }
         Admission::Welcome(node)
     }
 }
 
-/// What comes of another node's hello.
+/// The result of checking another node's hello.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Admission {
-    /// It is who it should be.
+    /// The node is a member, with the expected incarnation.
     Welcome(NodeId),
-    /// It is a node of the cluster, but does not know that yet.
-    Unborn(NodeId),
-    /// It is not who it should be.
+    /// The node is a member, but has not received the cluster's announcement yet.
+    Uninformed(NodeId),
+    /// The node is refused, with this code and explanation.
     Refused(Code, String),
 }

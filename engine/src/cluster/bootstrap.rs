@@ -19,7 +19,7 @@
 //!
 //! # Invariants
 //!
-//! - A cluster id is durable on its founder before anybody else hears of it.
+//! - A cluster id is durable on the founding node before any other node learns it.
 //! - A node accepts an announcement only while it has no cluster, and only if it lists the node's own incarnation.
 //! - A node that an existing cluster has just called founds nothing.
 //! - A node with a saved [`Halt`] does not start, unless it is empty and `--peers` now names another node.
@@ -36,7 +36,6 @@ use super::{Halt, NodeDisk, NodeRecord, Origin, PeerAddresses, roll_call};
 use crate::effects::Outdated;
 use crate::ids::{ClusterId, NodeId};
 use crate::level::Level;
-use crate::mutant::{self, Mutant};
 use crate::time::Time;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
@@ -185,7 +184,8 @@ impl Bootstrap {
             is_finished: false,
         };
         if let Some(halt) = halt {
-            if bootstrap.stays_halted() {
+            // An empty node that was given peers cannot found a cluster on its own, so it may start again.
+            if bootstrap.record.has_cluster() || bootstrap.is_lone() {
                 bootstrap.finish(Err(BootstrapError::Halted(halt)));
                 return bootstrap;
             }
@@ -196,11 +196,6 @@ impl Bootstrap {
             false => bootstrap.start_discovery(now),
         }
         bootstrap
-    }
-
-    /// An empty node that has been given peers cannot found a cluster on its own any more.
-    fn stays_halted(&self) -> bool {
-        (self.record.has_cluster() || self.is_lone()) && !mutant::on(Mutant::HaltForgotten)
     }
 
     /// The next action.
@@ -281,7 +276,7 @@ impl Bootstrap {
         self.finish(Err(BootstrapError::Halted(halt)));
     }
 
-    /// Lets the engines start, with the founders' addresses as they are configured now.
+    /// Lets the engines start, with the initial members' addresses as they are configured now.
     fn succeed(&mut self) {
         assert!(self.record.has_cluster(), "engines need a cluster");
         let members = self.record.members();
@@ -291,15 +286,15 @@ impl Bootstrap {
                 let cluster = self.record.cluster;
                 return self.finish(Err(BootstrapError::UnknownPeer { node, cluster }));
             }
-            // It was removed, is yet to be added, or was added while this node was down.
+            // The named node was removed, is yet to be added, or was added while this node was down.
             self.act(BootstrapAction::Warn(alloc::format!(
                 "--peers names node {node}, which is none of the cluster's nodes as far as this one knows. To add it, `tercet cluster add-node`; if it was removed, leave it out"
             )));
         }
         let mut record = self.record.clone();
-        for founder in &mut record.founders {
-            if let Some(address) = self.configured_address(founder.node) {
-                founder.address = address;
+        for initial_member in &mut record.initial_members {
+            if let Some(address) = self.configured_address(initial_member.node) {
+                initial_member.address = address;
             }
         }
         self.finish(Ok(record));

@@ -5,4 +5,4 @@ pub use crate::limits::{CACHE_BYTES_MAX, CACHE_BYTES_MIN, ENGINES_MAX};
 /// The most shards of a cluster.
 pub const SHARDS_MAX: u32 = 4096;
 /// The most initial members of a cluster.
-pub const FOUNDERS_MAX: usize = 9;
+pub const INITIAL_MEMBERS_MAX: usize = 9;

@@ -20,7 +20,7 @@ pub mod roll_call;
 #[cfg(test)]
 mod tests;
 
-use crate::engine::Founder;
+use crate::engine::InitialMember;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::machine::meta::{Meta, Node, Standing};
 use alloc::collections::BTreeMap;
@@ -28,26 +28,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use wire::header::VERSION;
 use wire::peer::PeerHello;
-
-/// The planted bugs of this module. Its own simulator catches them, in `make mutants WHAT=members`.
-#[cfg(tercet_mutants)]
-pub const MUTANTS: &[crate::mutant::Mutant] = {
-    use crate::mutant::Mutant::*;
-    &[
-        AnyNodeFounds,
-        WipedNodeJoins,
-        JoinerKeepsEngines,
-        LoneNodeFoundsAtOnce,
-        CalledNodeFounds,
-        OnlyLowerIdsCalled,
-        LateCallIgnored,
-        AnyCallHalts,
-        HaltForgotten,
-        SupersededNodeStarts,
-        RepairRecordsLast,
-        RenewedEngineFounds,
-    ]
-};
 
 /// The addresses that `--peers` gives, by node.
 pub type PeerAddresses = BTreeMap<NodeId, String>;
@@ -68,8 +48,8 @@ pub struct NodeRecord {
     /// The cache budget of one shard, in bytes.
     pub cache_bytes_max: u64,
     /// The cluster's initial members.
-    pub founders: Vec<Founder>,
-    /// The newest known snapshot of the meta shard. If it is empty, the members are the founders.
+    pub initial_members: Vec<InitialMember>,
+    /// The newest known snapshot of the meta shard. If it is empty, the members are the initial ones.
     pub nodes: Vec<u8>,
     /// The engines that were rebuilt after damage, in ascending order.
     pub renewed: Vec<u32>,
@@ -82,21 +62,27 @@ impl NodeRecord {
     }
 
     /// Whether this data directory is one of the cluster's initial members.
-    pub fn is_founder(&self) -> bool {
-        self.founders.iter().any(|it| (it.node, it.incarnation) == (self.node, self.incarnation))
+    pub fn is_initial_member(&self) -> bool {
+        self.initial_members
+            .iter()
+            .any(|it| (it.node, it.incarnation) == (self.node, self.incarnation))
     }
 
     /// The cluster's members, as far as the node knows them.
     pub fn members(&self) -> Meta {
         Meta::restore(&self.nodes).unwrap_or_else(|_| {
-            let member = |founder: &Founder| Node {
-                node: founder.node,
-                incarnation: founder.incarnation,
+            let member = |initial_member: &InitialMember| Node {
+                node: initial_member.node,
+                incarnation: initial_member.incarnation,
                 engines: self.engines,
                 standing: Standing::In,
-                address: founder.address.clone(),
+                address: initial_member.address.clone(),
             };
-            Meta::founded(self.cluster, self.shards, self.founders.iter().map(member))
+            Meta::with_initial_members(
+                self.cluster,
+                self.shards,
+                self.initial_members.iter().map(member),
+            )
         })
     }
 

@@ -9,12 +9,11 @@
 //!
 //! 1. [`RepairStep::SaveRecord`]. After a crash the damage is found again. If it is no longer seen, the engine continues
 //!    with all its data, since the record only forbids it to found groups.
-//! 2. [`RepairStep::RemoveWitness`]. After a crash the copy inside the directory still shows that it was written to.
+//! 2. [`RepairStep::RemoveHighWaterMark`]. After a crash the copy inside the directory still shows that it was written to.
 //! 3. [`RepairStep::MoveAside`]. After a crash there is no directory, and the engine opens an empty one.
 
 use super::NodeRecord;
 use crate::machine::meta::Meta;
-use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;
 
 /// The most damaged directories that are kept of one engine. More damage than that is no longer bad luck.
@@ -28,7 +27,7 @@ pub enum RepairStep {
     /// Replace the node's record with one that lists the engine as renewed.
     SaveRecord(NodeRecord),
     /// Remove the copy of the WAL's high-water mark that lies beside the engine's directory.
-    RemoveWitness,
+    RemoveHighWaterMark,
     /// Rename the engine's directory to `engine-KK.damaged-N`, with this N.
     MoveAside(u32),
 }
@@ -62,32 +61,25 @@ pub fn plan(
         record.renewed.insert(at, engine);
         steps.push(RepairStep::SaveRecord(record));
     }
-    steps.extend([RepairStep::RemoveWitness, RepairStep::MoveAside(number)]);
-    Ok(in_crash_safe_order(steps))
-}
-
-fn in_crash_safe_order(mut steps: Vec<RepairStep>) -> Vec<RepairStep> {
-    if mutant::on(Mutant::RepairRecordsLast) {
-        steps.rotate_left(1);
-    }
-    steps
+    steps.extend([RepairStep::RemoveHighWaterMark, RepairStep::MoveAside(number)]);
+    Ok(steps)
 }
 
 /// Whether the engine may found its Raft groups. A renewed engine may not: it has forgotten its votes.
 pub fn may_found_groups(record: &NodeRecord, engine: u32) -> bool {
-    !record.renewed.contains(&engine) || mutant::on(Mutant::RenewedEngineFounds)
+    !record.renewed.contains(&engine)
 }
 
-/// Whether the engine may start without a WAL. A founder that has learned the member list has served, and would found its
-/// groups a second time.
+/// True if the engine may start without a WAL. An initial member that has saved the member list has served, and would
+/// found its groups a second time.
 pub fn may_start_empty(record: &NodeRecord, engine: u32) -> bool {
-    record.renewed.contains(&engine) || record.nodes.is_empty() || !record.is_founder()
+    record.renewed.contains(&engine) || record.nodes.is_empty() || !record.is_initial_member()
 }
 
 /// The number of other nodes that surely hold replicas.
 fn other_holders(record: &NodeRecord) -> usize {
-    // In a cluster with fewer founders, this node may still be the only voter.
-    let founders = record.founders.iter().filter(|it| it.node != record.node).count();
-    let holders = |members: Meta| members.keepers().filter(|node| *node != record.node).count();
-    holders(record.members()).min(founders)
+    // In a cluster with fewer initial members, this node may still be the only voter.
+    let initial_members = record.initial_members.iter().filter(|it| it.node != record.node).count();
+    let holders = |members: Meta| members.members().filter(|node| *node != record.node).count();
+    holders(record.members()).min(initial_members)
 }

@@ -16,7 +16,6 @@
 use super::{Halt, NodeRecord, Origin, PeerAddresses};
 use crate::ids::{ClusterId, NodeId};
 use crate::machine::meta::Meta;
-use crate::mutant::{self, Mutant};
 use crate::time::Duration;
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -46,7 +45,7 @@ pub struct Attendance {
 }
 
 impl Attendance {
-    /// The roll of a node that has no link yet.
+    /// The view of a node that has no link yet.
     pub fn new(record: NodeRecord, origin: Origin, configured: PeerAddresses) -> Attendance {
         let (members, linked) = (record.members(), BTreeSet::new());
         Attendance { record, origin, configured, members, linked, was_linked: false }
@@ -82,8 +81,7 @@ impl Attendance {
     }
 
     fn is_absent(&self, peer: NodeId) -> bool {
-        let is_skipped = peer > self.record.node && mutant::on(Mutant::OnlyLowerIdsCalled);
-        peer != self.record.node && !self.linked.contains(&peer) && !is_skipped
+        peer != self.record.node && !self.linked.contains(&peer)
     }
 
     /// Answers a call.
@@ -100,8 +98,8 @@ impl Attendance {
     /// Whether no operator ever asked for this cluster: it was founded without `--peers`, and has no other member.
     fn is_unconfirmed(&self) -> bool {
         let is_alone = self.members.nodes().all(|it| it.node == self.record.node);
-        let is_implicit = self.origin == Origin::Implicit && self.record.is_founder();
-        is_implicit && is_alone && !mutant::on(Mutant::LateCallIgnored)
+        let is_implicit = self.origin == Origin::Implicit && self.record.is_initial_member();
+        is_implicit && is_alone
     }
 }
 
@@ -109,7 +107,7 @@ impl Attendance {
 pub(super) fn claim(record: &NodeRecord, call: &RollCall) -> Option<Halt> {
     let cluster = ClusterId(call.cluster);
     let is_foreign = cluster != ClusterId::NONE && cluster != record.cluster;
-    let is_named = call.to == record.node.0 || mutant::on(Mutant::AnyCallHalts);
+    let is_named = call.to == record.node.0;
     (is_foreign && is_named).then_some(Halt::IdTaken { cluster, caller: NodeId(call.from) })
 }
 

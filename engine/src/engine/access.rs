@@ -6,18 +6,17 @@
 use super::Engine;
 use crate::effects::Effects;
 use crate::ids::{ConnId, GroupId, SessionId};
-use crate::mutant::{self, Mutant};
+use crate::shard::Caller;
 use crate::shard::clients::access::{Applicant, Lapsed, Rejection, Sender, TenantId};
-use crate::shard::clients::caller::Marks;
+use crate::shard::clients::caller::CallerFlags;
 use crate::shard::clients::rates::Exceeded;
 use crate::shard::clients::responder::{Hint, Limit};
 use crate::shard::state::State;
-use crate::shard::{Caller, Step};
 use crate::share::Fill;
 use crate::status::AccessStatus;
 use crate::time::Time;
 use alloc::vec::Vec;
-use wire::auth::{Credential, PrincipalId};
+use wire::auth::Credential;
 use wire::{Code, Request};
 
 /// The time after which a client at its quota of connections may try again, in milliseconds.
@@ -102,14 +101,16 @@ impl Engine {
     pub(super) fn guard(
         &mut self,
         now: Time,
-        (caller, tenant): (&mut Caller, TenantId),
-        (request, facts): (&Request<'_>, &wire::request::Facts),
+        caller: &mut Caller,
+        tenant: TenantId,
+        request: &Request<'_>,
+        facts: &wire::request::Facts,
         effects: &mut Effects,
     ) -> Option<Sender> {
         let access = &mut self.shared.conns.access;
-        match access.admit(now, tenant, (request, facts), caller.bytes) {
+        match access.admit(now, tenant, request, facts, caller.bytes) {
             Ok(false) => {}
-            Ok(true) => *caller = caller.with(Marks::METERED),
+            Ok(true) => *caller = caller.with(CallerFlags::METERED),
             Err(exceeded) => {
                 let (limit, retry_ms) = match exceeded {
                     Exceeded::Requests(retry_ms) => (Limit::Requests, retry_ms),
@@ -127,7 +128,7 @@ impl Engine {
 
     /// Takes the wall clock, which comes about once a second, and does the periodic work of access control.
     pub(super) fn on_calendar(&mut self, now: Time, unix_ms: u64, effects: &mut Effects) {
-        self.shared.calendar = Some((now, unix_ms));
+        self.shared.wall_clock = Some((now, unix_ms));
         if self.follows_meta_leader() {
             self.meta_heard_at = now;
         }
@@ -140,31 +141,22 @@ impl Engine {
 
     /// Authenticates every connection again, because the policy has changed.
     pub(super) fn on_policy(&mut self, effects: &mut Effects) {
-        let unix_ms = self.shared.calendar.map_or(0, |(_, unix_ms)| unix_ms);
+        let unix_ms = self.shared.wall_clock.map_or(0, |(_, unix_ms)| unix_ms);
         let lapsed = self.shared.conns.access.on_policy(self.nodes.policy(), unix_ms);
         self.close_lapsed(lapsed, effects);
     }
 
+    /// Closes connections whose credential or rights have lapsed. Their sessions are left to expire, because a revoked
+    /// client may still be working under its locks.
     fn close_lapsed(&mut self, lapsed: Vec<Lapsed>, effects: &mut Effects) {
         for Lapsed { conn, code } in lapsed {
             if let Some(code) = code {
-                let principal = self.shared.conns.tenant_of(conn).principal;
                 let whole = Caller::of(conn, 0);
                 self.shared.conns.admit(whole, None);
                 self.shared.responder(effects).end_credential(whole, code);
-                if ends_sessions() {
-                    self.end_sessions_of(principal, effects);
-                }
             }
             self.disconnect(conn, effects);
         }
-    }
-
-    /// Ends a principal's sessions in the shards that are led here, which is a bug.
-    fn end_sessions_of(&mut self, principal: PrincipalId, effects: &mut Effects) {
-        let now = self.shared.conns.latencies.now;
-        let step = &mut Step { now, shared: &mut self.shared, effects };
-        self.shards.touch_all().for_each(|shard| shard.end_sessions_of(step, principal));
     }
 
     /// Closes a connection here at once, so that it gets no further reply and renews nothing.
@@ -175,7 +167,7 @@ impl Engine {
 
     /// Whether a replica of the meta shard is here, and knows a leader. It forgets one that is silent for an election timeout.
     fn follows_meta_leader(&self) -> bool {
-        self.place_of(GroupId::META).is_some_and(|at| self.shards[at].raft().leader().is_some())
+        self.position_of(GroupId::META).is_some_and(|at| self.shards[at].raft().leader().is_some())
     }
 
     pub(super) fn access_status(&self, now: Time) -> AccessStatus {
@@ -190,9 +182,4 @@ impl Engine {
             ..access.counts
         }
     }
-}
-
-/// A revoked holder may still be at work, so its locks last until its session expires.
-fn ends_sessions() -> bool {
-    mutant::on(Mutant::AuthRevocationEndsSession)
 }

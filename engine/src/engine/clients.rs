@@ -1,4 +1,4 @@
-//! What clients ask of an engine: where a frame goes, and what is answered on the spot.
+//! Client requests: routes each frame to its shard, and answers the requests that need no shard.
 
 use super::Engine;
 use super::audited::{may_be_audited, target_of, target_of_write};
@@ -6,13 +6,12 @@ use crate::effects::{Effects, ReportWanted};
 use crate::ids::{ConnId, GroupId, NodeId, SessionId};
 use crate::level::Level;
 use crate::limits::SNAPSHOT_PIECE_BYTES_MAX;
-use crate::limits::{BACKUPS_MAX, CREDIT_BYTES, CREDIT_FRAMES, REPORT_ASKERS_MAX};
+use crate::limits::{BACKUPS_MAX, CREDIT_BYTES, CREDIT_FRAMES, STATUS_WAITERS_MAX};
 use crate::machine::ReadAsk;
-use crate::mutant::{self, Mutant};
 use crate::shard::clients::access::{Sender, TenantId};
-use crate::shard::clients::caller::Marks;
+use crate::shard::clients::caller::CallerFlags;
 use crate::shard::clients::responder::{Hint, Responder};
-use crate::shard::clients::timings::Course;
+use crate::shard::clients::timings::TimingState;
 use crate::shard::{CallId, Caller};
 use crate::shard::{Proposal, Query, Shard, Shared, Step};
 use crate::share::Fill;
@@ -29,20 +28,20 @@ use wire::request::Route;
 use wire::topology::engine_of_group;
 use wire::{Code, HEADER_BYTES, Header, Kind};
 
-/// What a topology or a status says of a shard, about, in bytes.
+/// The approximate size of one shard's row in a topology or status reply, in bytes.
 const ROW_BYTES: usize = 64;
 
-/// What a client sent, once it is known to be a request.
+/// A client's frame that was decoded as a valid request.
 #[derive(Clone, Copy)]
 pub(super) struct Frame<'a> {
     pub caller: Caller,
     pub sender: Sender,
     pub kind: Kind,
-    /// Whether it only reads.
+    /// True for a read-only request.
     pub reads: bool,
-    /// From which level on the request has its meaning.
+    /// The feature level that the request needs.
     pub level: Level,
-    /// When who asks gives up; [`Time::MAX`] = never.
+    /// The time at which the client gives up; [`Time::MAX`] = never.
     pub deadline: Time,
     pub body: &'a [u8],
 }
@@ -67,10 +66,10 @@ impl Engine {
         self.shared.responder(effects).reply(caller, Welcome::KIND, |b| welcome.encode(b));
     }
 
-    /// A client is gone.
+    /// Drops all state of a closed connection.
     pub(super) fn on_closed(&mut self, conn: ConnId) {
         self.shared.conns.close(conn);
-        self.pushes.on_closed(conn);
+        self.notifications.on_closed(conn);
         for at in 0..self.shards.len() {
             if self.shards[at].has_clients() {
                 self.shards.touch(at).on_closed(conn);
@@ -78,9 +77,9 @@ impl Engine {
         }
     }
 
-    /// A client has read, and gets what waited for that.
+    /// Resumes the deferred replies of a client whose output buffer has room again.
     pub(super) fn on_drained(&mut self, conn: ConnId) {
-        if !self.shared.conns.drain(conn) {
+        if !self.shared.conns.on_drained(conn) {
             return;
         }
         for at in 0..self.shards.len() {
@@ -90,11 +89,11 @@ impl Engine {
         }
     }
 
-    /// Less waits for all clients together.
+    /// Resumes deferred replies, because the total of all output buffers has fallen below its limit.
     pub(super) fn on_eased(&mut self, now: Time, effects: &mut Effects) {
-        self.shared.conns.crowd(false);
+        self.shared.conns.set_congested(false);
         let step = &mut Step { now, shared: &mut self.shared, effects };
-        self.shards.touch_all().for_each(|shard| shard.on_eased(step));
+        self.shards.touch_all().for_each(|shard| shard.on_congestion_eased(step));
     }
 
     pub(super) fn on_frame(
@@ -111,11 +110,12 @@ impl Engine {
         let facts = wire::Request::facts_of(header.kind);
         let apart = facts.is_some_and(|facts| facts.apart);
         let Header { request, kind, .. } = *header;
-        let marks = if apart { Marks::APART } else { Marks::NONE };
-        let mut caller = Caller { conn, request, bytes, marks, kind, since, course: Course::Came };
-        caller.course = self.shared.conns.timings.on_frame(now, caller, &header.trace);
+        let flags = if apart { CallerFlags::LONG_WAIT } else { CallerFlags::NONE };
+        let mut caller =
+            Caller { conn, request, bytes, flags, kind, since, timing_state: TimingState::Arrived };
+        caller.timing_state = self.shared.conns.timings.on_frame(now, caller, &header.trace);
         let (admitted, tenant) = self.shared.conns.admit_for(caller, facts);
-        // A heartbeat is answered past any credit: a client that asks for too much does not lose its locks.
+        // A heartbeat is answered even beyond the connection's credit, so that an overloading client keeps its locks.
         if !admitted && (header.kind != Heartbeat::KIND || !self.shared.conns.is_open(conn)) {
             return self.shared.responder(effects).error(caller, Code::Busy, Hint::retry(1));
         }
@@ -131,7 +131,7 @@ impl Engine {
         };
         let mut sender = Sender::ANONYMOUS;
         if tenant != TenantId::ANONYMOUS {
-            let guarded = self.guard(now, (&mut caller, tenant), (request, facts), effects);
+            let guarded = self.guard(now, &mut caller, tenant, request, facts, effects);
             let Some(authenticated) = guarded else { return };
             sender = authenticated;
         }
@@ -142,23 +142,24 @@ impl Engine {
         let frame = Frame { caller, sender, kind, reads, level, deadline, body };
         match *request {
             wire::Request::Connection(request) => {
-                self.on_connection(now, (caller, sender.principal), request, effects);
+                self.on_connection(now, caller, sender.principal, request, effects);
             }
             wire::Request::Admin(request) => self.on_admin(now, frame, request, effects),
             wire::Request::Session(_)
             | wire::Request::Lock(_)
             | wire::Request::Queue(_)
             | wire::Request::Cache(_) => {
-                self.on_request(now, &frame, header, (request, &route), effects);
+                self.on_request(now, &frame, header, request, &route, effects);
             }
         }
     }
 
-    /// Something is asked of the connection itself.
+    /// Handles a request that concerns the connection rather than one shard.
     fn on_connection(
         &mut self,
         now: Time,
-        (caller, principal): (Caller, PrincipalId),
+        caller: Caller,
+        principal: PrincipalId,
         request: ConnectionRequest<'_>,
         effects: &mut Effects,
     ) {
@@ -166,35 +167,36 @@ impl Engine {
         match request {
             ConnectionRequest::LayoutFollow(_) => self.on_layout_follow(caller, effects),
             ConnectionRequest::Heartbeat(it) => {
-                self.on_heartbeat(now, (caller, principal), SessionId(it.session), effects);
+                self.on_heartbeat(now, caller, principal, SessionId(it.session), effects);
             }
             ConnectionRequest::Topology(_) => self.on_topology(caller, effects),
             ConnectionRequest::Watch(it) => self.on_watch(now, caller, it, effects),
             ConnectionRequest::PushesRead(it) => self.on_pushes_read(caller, it, effects),
-            // A connection is greeted once, before it gets here.
+            // The only valid hello is the first frame, which the node handles before the engine sees the connection.
             ConnectionRequest::Hello(_) => {
                 self.shared.responder(effects).error(caller, Code::UnknownKind, Hint::NONE);
             }
         }
     }
 
-    /// Something is asked of a shard.
+    /// Passes a request to its shard, or refuses it if it is misrouted or past its deadline.
     fn on_request(
         &mut self,
         now: Time,
         frame: &Frame<'_>,
         header: &Header,
-        (request, route): (&wire::Request<'_>, &Route<'_>),
+        request: &wire::Request<'_>,
+        route: &Route<'_>,
         effects: &mut Effects,
     ) {
         let &Frame { mut caller, sender, kind, reads, level, deadline, body } = frame;
         let (layout, shard) = (self.shared.layout, header.shard);
         if route.name.map_or(shard >= layout.count(), |name| layout.shard(name) != shard) {
-            return self.on_misrouted(caller, (shard, route.name), effects);
+            return self.on_misrouted(caller, shard, route.name, effects);
         }
         let group = GroupId::of_shard(shard);
-        let Some(at) = self.serving_place_of(group) else {
-            return self.send_away(caller, group, effects);
+        let Some(at) = self.serving_position_of(group) else {
+            return self.redirect(caller, group, effects);
         };
         if route.name.is_none() && self.is_outdated(caller.conn, header, at, request) {
             return self.shared.responder(effects).shard_was_split(caller);
@@ -216,7 +218,7 @@ impl Engine {
                 return shard.on_read(step, &query, request);
             }
             (None, wire::Request::Session(it)) => return on_session(shard, step, *frame, *it),
-            (None, _) => unreachable!("what changes a shard is a call"),
+            (None, _) => unreachable!("every other write has a call id"),
         };
         if may_be_audited(kind)
             && shard.raft().is_leader()
@@ -228,7 +230,7 @@ impl Engine {
         shard.on_write(step, &proposal, request);
     }
 
-    /// Something is asked of the node or of the cluster.
+    /// Handles an administrative request for the node or the cluster.
     #[inline(never)]
     fn on_admin(
         &mut self,
@@ -270,18 +272,23 @@ impl Engine {
         self.is_ours(group) && self.leads_group(group)
     }
 
-    /// Whether so much may be answered to a client now; if not it is told to come again.
-    pub(super) fn takes(&mut self, caller: Caller, bytes: usize, effects: &mut Effects) -> bool {
+    /// True if a reply of `bytes` may be sent now. Otherwise the caller gets `Busy`.
+    pub(super) fn check_reply_room(
+        &mut self,
+        caller: Caller,
+        bytes: usize,
+        effects: &mut Effects,
+    ) -> bool {
         let mut responder = self.shared.responder(effects);
-        let takes = responder.takes(caller, bytes);
-        if !takes {
+        let has_room = responder.admits_reply(caller, bytes);
+        if !has_room {
             responder.error(caller, Code::Busy, Hint::retry(20));
         }
-        takes
+        has_room
     }
 
-    /// The group is kept by another engine or by other nodes.
-    pub(super) fn send_away(&mut self, caller: Caller, group: GroupId, effects: &mut Effects) {
+    /// Redirects a caller to the group's leader, or replies `Unavailable` if no leader is known.
+    pub(super) fn redirect(&mut self, caller: Caller, group: GroupId, effects: &mut Effects) {
         let node = self.known[group.0 as usize].leader;
         let engine = self.engine_to_ask(group, node);
         let hint = Hint { node, engine, retry_ms: if node.is_some() { 0 } else { 20 } };
@@ -289,20 +296,18 @@ impl Engine {
         self.shared.responder(effects).error(caller, code, hint);
     }
 
-    /// The engine that keeps a group on a node.
+    /// The engine that hosts a group on `node`, or on this node if that is unknown.
     fn engine_to_ask(&self, group: GroupId, node: Option<NodeId>) -> u32 {
         let row = self.nodes.nodes().find(|row| Some(row.node) == node);
         let engines = row.map_or(self.config.engines, |row| self.engines_of(row));
-        match mutant::on(Mutant::SentToSameEngine) {
-            true => self.config.engine,
-            false => engine_of_group(group.0, engines),
-        }
+        engine_of_group(group.0, engines)
     }
 
     fn on_heartbeat(
         &mut self,
         now: Time,
-        (caller, principal): (Caller, PrincipalId),
+        caller: Caller,
+        principal: PrincipalId,
         session: SessionId,
         effects: &mut Effects,
     ) {
@@ -313,7 +318,8 @@ impl Engine {
             if state.session_ttl(session).is_none() {
                 continue;
             }
-            if checks_heartbeat(principal) && state.is_foreign(session, principal) {
+            // A heartbeat renews only a session that its principal may use.
+            if principal != PrincipalId::ANONYMOUS && state.is_foreign(session, principal) {
                 is_foreign = true;
                 continue;
             }
@@ -335,33 +341,34 @@ impl Engine {
         Responder::new(conns, &mut effects.clients).alive(caller, scratch);
     }
 
-    /// The node's state is asked for: the world tells it, once for all who ask meanwhile.
+    /// Queues a status request. The engine's caller collects the status once for all requests that are waiting.
     fn on_status(&mut self, caller: Caller, effects: &mut Effects) {
-        if !self.takes(caller, self.shared.layout.count() as usize * ROW_BYTES, effects) {
+        if !self.check_reply_room(caller, self.shared.layout.count() as usize * ROW_BYTES, effects)
+        {
             return;
         }
-        let rows = self.askers.iter().map(|asker| (asker.conn, 1));
+        let rows = self.status_waiters.iter().map(|waiter| (waiter.conn, 1));
         if !self.shared.conns.is_within_share(
             caller.conn,
-            Fill::of(rows.len(), REPORT_ASKERS_MAX),
+            Fill::of(rows.len(), STATUS_WAITERS_MAX),
             rows,
         ) {
             return self.shared.responder(effects).over_share(caller, "status requests", 20);
         }
         let mut responder = self.shared.responder(effects);
-        if self.askers.len() >= REPORT_ASKERS_MAX {
+        if self.status_waiters.len() >= STATUS_WAITERS_MAX {
             return responder.error(caller, Code::Busy, Hint::retry(20));
         }
-        if self.askers.is_empty() {
+        if self.status_waiters.is_empty() {
             effects.report = Some(ReportWanted);
         }
-        self.askers.push(caller);
+        self.status_waiters.push(caller);
     }
 
     pub(super) fn on_report(&mut self, json: &[u8], effects: &mut Effects) {
         let mut responder = self.shared.responder(effects);
         let fits = HEADER_BYTES + StatusReply::FIXED + json.len() <= FRAME_BYTES_MAX;
-        for caller in self.askers.drain(..) {
+        for caller in self.status_waiters.drain(..) {
             if fits {
                 responder.reply(caller, StatusReply::KIND, |b| StatusReply { json }.encode(b));
             } else {
@@ -370,11 +377,12 @@ impl Engine {
         }
     }
 
-    /// Who keeps a group: by its replica here, by its leader's word, or by the placement.
-    pub(super) fn keepers_of(&self, group: GroupId) -> Vec<u32> {
+    /// The nodes with a replica of a group. The source is the local replica, else the leader's report, else the
+    /// placement.
+    pub(super) fn replica_nodes_of(&self, group: GroupId) -> Vec<u32> {
         let (known, wanted) =
             (&self.known[group.0 as usize].members, &self.placement[group.0 as usize].nodes);
-        match self.serving_place_of(group) {
+        match self.serving_position_of(group) {
             Some(at) => {
                 let members = self.shards[at].raft().configuration().members();
                 members.iter().map(|member| member.node.0).collect()
@@ -393,10 +401,10 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let &Frame { caller, kind, level, deadline, body, .. } = frame;
-        let Some(at) = self.place_of(GroupId::META) else {
-            return self.send_away(caller, GroupId::META, effects);
+        let Some(at) = self.position_of(GroupId::META) else {
+            return self.redirect(caller, GroupId::META, effects);
         };
-        // Nobody's session: asked twice, it is done once all the same.
+        // These requests are idempotent, so they need no session for deduplication.
         let call = CallId { session: SessionId([0; 16]), sequence: 0 };
         self.shards.touch(at).on_write(
             &mut Step { now, shared: &mut self.shared, effects },
@@ -416,8 +424,8 @@ impl Engine {
         if !self.is_ours(group) {
             return self.shared.responder(effects).error(caller, Code::WrongShard, Hint::NONE);
         }
-        let led = self.place_of(group).filter(|at| self.shards[*at].raft().is_leader());
-        let Some(at) = led else { return self.send_away(caller, group, effects) };
+        let led = self.position_of(group).filter(|at| self.shards[*at].raft().is_leader());
+        let Some(at) = led else { return self.redirect(caller, group, effects) };
         let moved = self
             .shards
             .touch(at)
@@ -430,7 +438,7 @@ impl Engine {
         }
     }
 
-    /// A group's snapshot is wanted for a backup.
+    /// Starts a snapshot of a group for a backup.
     fn on_backup_begin(
         &mut self,
         now: Time,
@@ -443,7 +451,7 @@ impl Engine {
             return self.shared.responder(effects).shard_was_split(caller);
         }
         let other = |shard: &Shard| shard.replica.has_backup() && shard.group() != group;
-        // What is left of another group of the same backup: nobody reads it any more.
+        // This backup has moved on, so drop its snapshots of other groups.
         let step = &mut Step { now, shared: &mut self.shared, effects };
         for at in 0..self.shards.len() {
             if other(&self.shards[at]) {
@@ -459,8 +467,8 @@ impl Engine {
         if full {
             return responder.error(caller, Code::Busy, Hint::retry(500));
         }
-        let Some(at) = self.serving_place_of(group) else {
-            return self.send_away(caller, group, effects);
+        let Some(at) = self.serving_position_of(group) else {
+            return self.redirect(caller, group, effects);
         };
         self.shards.touch(at).replica.on_backup_begin(
             &mut Step { now, shared: &mut self.shared, effects },
@@ -469,7 +477,7 @@ impl Engine {
         );
     }
 
-    /// A piece of it is wanted.
+    /// Replies with a piece of a backup's snapshot.
     fn on_backup_read(
         &mut self,
         now: Time,
@@ -477,10 +485,10 @@ impl Engine {
         BackupRead { backup, group, offset }: BackupRead,
         effects: &mut Effects,
     ) {
-        if !self.takes(caller, SNAPSHOT_PIECE_BYTES_MAX, effects) {
+        if !self.check_reply_room(caller, SNAPSHOT_PIECE_BYTES_MAX, effects) {
             return;
         }
-        match self.place_of(GroupId(group)) {
+        match self.position_of(GroupId(group)) {
             Some(at) => {
                 let step = &mut Step { now, shared: &mut self.shared, effects };
                 self.shards.touch(at).replica.on_backup_read(step, caller, backup, offset);
@@ -493,7 +501,7 @@ impl Engine {
 
     fn on_topology(&mut self, caller: Caller, effects: &mut Effects) {
         let layout = self.shared.layout;
-        if !self.takes(caller, layout.count() as usize * ROW_BYTES, effects) {
+        if !self.check_reply_room(caller, layout.count() as usize * ROW_BYTES, effects) {
             return;
         }
         let nodes = self.node_rows();
@@ -511,7 +519,7 @@ impl Engine {
     }
 }
 
-/// Opens or closes a session. These requests have no number: asked twice, they are done once all the same.
+/// Opens or closes a session. These requests are idempotent, so they have no sequence number.
 #[inline(never)]
 fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, request: SessionRequest) {
     let Frame { caller, sender, kind, level, deadline, body, .. } = frame;
@@ -540,11 +548,6 @@ fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, request:
         }
     }
     shard.on_write(step, &proposal, &wire::Request::Session(request));
-}
-
-/// A heartbeat renews only a session that its principal may use.
-fn checks_heartbeat(principal: PrincipalId) -> bool {
-    principal != PrincipalId::ANONYMOUS && !mutant::on(Mutant::AuthForeignHeartbeat)
 }
 
 /// The moment at which a request's deadline passes.

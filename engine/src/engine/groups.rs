@@ -18,7 +18,7 @@ use wire::topology::engine_of_group;
 
 /// A group's leader and members, as far as this engine knows them.
 #[derive(Clone, Debug)]
-pub(super) struct Known {
+pub(super) struct KnownGroup {
     pub leader: Option<NodeId>,
     /// The leader's term, if only the leader has reported it.
     pub term: Term,
@@ -26,8 +26,8 @@ pub(super) struct Known {
     pub members: Vec<NodeId>,
 }
 
-impl Known {
-    const NOTHING: Known = Known { leader: None, term: Term::ZERO, members: Vec::new() };
+impl KnownGroup {
+    const NOTHING: KnownGroup = KnownGroup { leader: None, term: Term::ZERO, members: Vec::new() };
 }
 
 impl Engine {
@@ -52,13 +52,13 @@ impl Engine {
         self.shared.raise_layout(self.nodes.layout(), effects);
         let replicas = self.shards.iter().map(|shard| shard.group().0);
         let last = replicas.fold(self.nodes.groups() - 1, u32::max);
-        self.know_up_to(GroupId(last.max(self.shared.layout.count())));
+        self.add_groups_up_to(GroupId(last.max(self.shared.layout.count())));
     }
 
     /// Makes all groups up to `last` known.
-    pub(super) fn know_up_to(&mut self, last: GroupId) {
+    pub(super) fn add_groups_up_to(&mut self, last: GroupId) {
         let count = self.known.len().max(last.0 as usize + 1);
-        self.known.resize(count, Known::NOTHING);
+        self.known.resize(count, KnownGroup::NOTHING);
         while self.placement.len() < count {
             let wanted = wanted_for(&self.placement, self.config.shards, self.placement.len());
             self.placement.push(wanted.clone());
@@ -66,7 +66,8 @@ impl Engine {
     }
 }
 
-/// A group's placement. One that the meta shard's state does not name yet stays with the birth shard that it descends from.
-pub(super) fn wanted_for(placement: &[Replicas], birth_shards: u32, group: usize) -> &Replicas {
-    placement.get(group).unwrap_or_else(|| &placement[(group - 1) % birth_shards as usize + 1])
+/// A group's placement. A group that the meta shard's state does not list yet is placed like the initial shard that it
+/// descends from.
+pub(super) fn wanted_for(placement: &[Replicas], bootstrap_shards: u32, group: usize) -> &Replicas {
+    placement.get(group).unwrap_or_else(|| &placement[(group - 1) % bootstrap_shards as usize + 1])
 }

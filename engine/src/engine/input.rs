@@ -1,6 +1,6 @@
 //! The inputs of an engine: events of clients, peers, the disk and the clock.
 
-use crate::effects::News;
+use crate::effects::EngineUpdate;
 use crate::ids::{ConnId, GroupId, Index, NodeId, Position, SessionId};
 use crate::outage::BootId;
 use crate::time::Time;
@@ -19,8 +19,8 @@ pub enum Input<'a> {
         /// The version of the protocol that both speak.
         version: u8,
     },
-    /// The same with a credential. If that is not valid, the hello is answered with an error, and the connection is listed in
-    /// `Effects::closes`.
+    /// A client with a credential said hello. If the credential is invalid, the hello is answered with an error, and
+    /// the connection is listed in `Effects::closes`.
     OpenedAs {
         /// Its connection.
         conn: ConnId,
@@ -81,7 +81,7 @@ pub enum Input<'a> {
         /// The frame's body.
         body: &'a [u8],
     },
-    /// The node's state, which `Effects::report` asked for.
+    /// The node's status, which `Effects::report` asked for.
     Report {
         /// The document of `GET /status`.
         json: &'a [u8],
@@ -145,7 +145,8 @@ pub enum Input<'a> {
         /// The last `Effects::stamp` that was saved; empty if there is none.
         stamp: &'a [u8],
     },
-    /// The wall clock. Schedules use it, the measure of an outage over a reboot, and the expiry of credentials.
+    /// A wall clock reading. It is used for schedules, for the expiry of credentials, and to measure an outage across a
+    /// reboot.
     Calendar {
         /// Milliseconds since 1970.
         unix_ms: u64,
@@ -157,31 +158,32 @@ pub enum Input<'a> {
         /// Its leader, if known.
         leader: Option<NodeId>,
     },
-    /// Another engine of this node learned who the cluster's nodes are: its `Effects::nodes`.
+    /// The member list from another engine of this node (its `Effects::nodes`).
     Nodes {
         /// A snapshot of the meta group's state.
         nodes: &'a [u8],
     },
-    /// Another engine of this node sends something for the leader of a group that this engine keeps: its
-    /// `Effects::across`.
+    /// A cross-shard frame from another engine of this node (its `Effects::across`), for a group of this engine.
     Across {
         /// The frame's header.
         header: Header,
         /// The frame's body.
         body: &'a [u8],
     },
-    /// The node is about to stop: each group that is led here is handed over, where somebody can take it.
+    /// The node is about to stop. The engine transfers each of its leaderships that another node can take.
     Resign,
-    /// Time passed: at the latest at [`Engine::wake_at`](super::Engine::wake_at).
+    /// Time has passed. Send this no later than [`Engine::wake_at`](super::Engine::wake_at).
     Tick,
 }
 
 impl<'a> Input<'a> {
     /// The input for an update from another engine of this node.
-    pub fn of(news: &'a News) -> Input<'a> {
-        match news {
-            News::Leader { group, leader } => Input::LeaderHint { group: *group, leader: *leader },
-            News::Nodes(nodes) => Input::Nodes { nodes },
+    pub fn of(update: &'a EngineUpdate) -> Input<'a> {
+        match update {
+            EngineUpdate::Leader { group, leader } => {
+                Input::LeaderHint { group: *group, leader: *leader }
+            }
+            EngineUpdate::Nodes(nodes) => Input::Nodes { nodes },
         }
     }
 }

@@ -1,10 +1,10 @@
-//! What only the simulator and the tests ask of an engine, or look at.
+//! Accessors and operations that only the simulator and tests use.
 
 use super::{Engine, Note, Step};
 use crate::effects::Effects;
 use crate::entry::ENTRY_HEADER_BYTES;
 use crate::ids::{ConnId, GroupId, NodeId};
-use crate::machine::Took;
+use crate::machine::AcceptedMessage;
 use crate::machine::meta::Meta;
 use crate::raft::{ChangeError, MemberChange};
 use crate::time::Time;
@@ -12,19 +12,19 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 impl Engine {
-    /// Until when the leader of a group may answer by its lease, if it is here and has one.
+    /// The end of a group's read lease, if this engine leads the group and has a lease.
     pub fn lease_until(&self, group: GroupId) -> Option<Time> {
-        self.shards.lease_until(self.place_of(group)?)
+        self.shards.lease_until(self.position_of(group)?)
     }
 
-    /// Whether the journal takes what a leader makes by itself, like the tick that ends what is due.
-    pub fn takes_own_entries(&self) -> bool {
-        self.shared.journal.has_own_room(2 * ENTRY_HEADER_BYTES)
+    /// True if the WAL has room for a leader's internal entries, such as the tick that fires timers.
+    pub fn accepts_internal_entries(&self) -> bool {
+        self.shared.wal.has_internal_room(2 * ENTRY_HEADER_BYTES)
     }
 
-    /// Whether the journal takes clients' entries, however small.
-    pub fn takes_entries(&self) -> bool {
-        self.shared.journal.has_room(ENTRY_HEADER_BYTES)
+    /// True if the WAL has room for the smallest client entry.
+    pub fn accepts_client_entries(&self) -> bool {
+        self.shared.wal.has_room(ENTRY_HEADER_BYTES)
     }
 
     /// How many shards the cluster has.
@@ -32,12 +32,12 @@ impl Engine {
         self.shared.layout.count()
     }
 
-    /// Who leads a group, as far as this engine knows.
+    /// A group's leader, as far as this engine knows.
     pub fn leader_of(&self, group: GroupId) -> Option<NodeId> {
         self.known.get(group.0 as usize)?.leader
     }
 
-    /// Whether a client's connection stands.
+    /// True if a client's connection is open.
     pub fn is_connected(&self, conn: ConnId) -> bool {
         self.shared.conns.is_open(conn)
     }
@@ -47,8 +47,8 @@ impl Engine {
         &self.nodes
     }
 
-    /// Who belongs to a group that this node leads is to change by one replica, whatever the placement wants. The
-    /// answer is [`Note::ChangeAnswered`].
+    /// Proposes a membership change in a group that this engine leads, regardless of the placement. The result is
+    /// reported as [`Note::ChangeAnswered`].
     pub fn change_members(
         &mut self,
         now: Time,
@@ -56,7 +56,7 @@ impl Engine {
         change: MemberChange,
         effects: &mut Effects,
     ) {
-        let answer = match self.place_of(group) {
+        let answer = match self.position_of(group) {
             Some(at) => self
                 .shards
                 .touch(at)
@@ -67,42 +67,45 @@ impl Engine {
         effects.notes.push(Note::ChangeAnswered { group, change, answer });
     }
 
-    /// A group that is led here writes mail to another. False: it was not proposed.
-    pub fn write_mail(
+    /// Proposes a cross-shard message in group `from`, which must be led here. Returns false if it was not proposed.
+    pub fn send_cross_shard(
         &mut self,
         now: Time,
-        (from, to): (GroupId, GroupId),
-        mail: &[u8],
+        from: GroupId,
+        to: GroupId,
+        message: &[u8],
         effects: &mut Effects,
     ) -> bool {
-        let Some(at) = self.place_of(from) else { return false };
+        let Some(at) = self.position_of(from) else { return false };
         let step = &mut Step { now, shared: &mut self.shared, effects };
-        self.shards.touch(at).write_mail(step, to, mail)
+        self.shards.touch(at).write_to_outbox(step, to, message)
     }
 
-    /// A group that is led here sends another one something that nobody keeps. False: it was not sent.
+    /// Sends a probe, which is neither logged nor retried, from a group that is led here. Returns false if it was not
+    /// sent.
     pub fn probe(
         &mut self,
         now: Time,
-        (from, to): (GroupId, GroupId),
+        from: GroupId,
+        to: GroupId,
         bytes: &[u8],
         effects: &mut Effects,
     ) -> bool {
-        let Some(at) = self.place_of(from) else { return false };
+        let Some(at) = self.position_of(from) else { return false };
         let step = &mut Step { now, shared: &mut self.shared, effects };
         self.shards.touch(at).probe(step, to, bytes)
     }
 
-    /// The mail that each group took, and the probes that came, since this was asked last.
-    pub fn drain_mail(&mut self) -> Vec<Arrived> {
+    /// The cross-shard messages and probes that each group has received since the last call.
+    pub fn drain_cross_shard(&mut self) -> Vec<Arrived> {
         let count = self.shards.len();
-        let look = |at| {
-            let shard = self.shards.look(at);
-            (shard.group(), shard.drain_took(), shard.drain_probes())
+        let drain = |at| {
+            let shard = self.shards.get_untouched(at);
+            (shard.group(), shard.drain_accepted(), shard.drain_probes())
         };
-        (0..count).map(look).collect()
+        (0..count).map(drain).collect()
     }
 }
 
-/// What arrived in a group: mail that it took, and probes.
-pub type Arrived = (GroupId, Vec<Took>, Vec<(GroupId, Box<[u8]>)>);
+/// A group, with the cross-shard messages and the probes that it has received.
+pub type Arrived = (GroupId, Vec<AcceptedMessage>, Vec<(GroupId, Box<[u8]>)>);

@@ -14,7 +14,6 @@
 use super::Engine;
 use crate::effects::Effects;
 use crate::ids::{ConnId, SessionId};
-use crate::mutant::{self, Mutant};
 use crate::shard::Caller;
 use crate::shard::clients::responder::Hint;
 use wire::layout::EPOCH_STRIDE;
@@ -24,14 +23,14 @@ use wire::{Code, Header, Request};
 impl Engine {
     /// The placement epoch. It rises whenever the cluster's nodes change, and by a stride with each doubling of the shards.
     pub(super) fn epoch(&self) -> u64 {
-        let doublings = (self.shared.layout.base() / self.shared.birth_shards).ilog2();
+        let doublings = (self.shared.layout.base() / self.shared.bootstrap_shards).ilog2();
         self.nodes.epoch() + 1 + u64::from(doublings) * EPOCH_STRIDE
     }
 
-    /// Makes a connection a follower, and sends it the present layout.
+    /// Subscribes a connection to layout changes, and sends it the current layout.
     pub(super) fn on_layout_follow(&mut self, caller: Caller, effects: &mut Effects) {
         self.shared.conns.followers.on_follow(caller.conn, caller.request);
-        let layout = ShardLayout::of(self.shared.birth_shards, self.shared.layout);
+        let layout = ShardLayout::of(self.shared.bootstrap_shards, self.shared.layout);
         self.shared.responder(effects).reply(caller, ShardLayout::KIND, |b| layout.encode(b));
     }
 
@@ -40,11 +39,13 @@ impl Engine {
     pub(super) fn on_misrouted(
         &mut self,
         caller: Caller,
-        (shard, name): (u32, Option<&[u8]>),
+        shard: u32,
+        name: Option<&[u8]>,
         effects: &mut Effects,
     ) {
-        let (layout, birth) = (self.shared.layout, self.shared.birth_shards);
-        let has_moved = name.is_some_and(|it| layout.descends(birth, wire::name::hash(it), shard));
+        let (layout, initial_shards) = (self.shared.layout, self.shared.bootstrap_shards);
+        let has_moved =
+            name.is_some_and(|it| layout.descends(initial_shards, wire::name::hash(it), shard));
         let is_coming = (layout.count()..self.nodes.target_shards()).contains(&shard);
         let mut responder = self.shared.responder(effects);
         match () {
@@ -77,14 +78,14 @@ impl Engine {
 
     /// Whether a client believes that a shard has names which it has given away. `epoch` is that of its request; 0 = none.
     pub(super) fn misses_split(&self, conn: ConnId, epoch: u64, shard: u32) -> bool {
-        let (layout, birth) = (self.shared.layout, self.shared.birth_shards);
-        if layout.count() == birth || shard >= layout.count() {
+        let (layout, initial_shards) = (self.shared.layout, self.shared.bootstrap_shards);
+        if layout.count() == initial_shards || shard >= layout.count() {
             return false;
         }
         let modulus = layout.range(shard).modulus;
         self.shared.conns.followers.fixed_count(conn).is_some_and(|welcomed| match epoch {
             0 => welcomed < modulus,
-            _ => epoch / EPOCH_STRIDE < u64::from((modulus / birth).ilog2()),
+            _ => epoch / EPOCH_STRIDE < u64::from((modulus / initial_shards).ilog2()),
         })
     }
 
@@ -92,6 +93,5 @@ impl Engine {
     pub(super) fn may_confirm(&self, conn: ConnId, at: usize, session: SessionId) -> bool {
         !self.shards[at].state().has_outlived_split(session)
             || self.shared.conns.followers.fixed_count(conn).is_none()
-            || mutant::on(Mutant::SplitConfirmedToFixedClient)
     }
 }

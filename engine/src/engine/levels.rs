@@ -1,10 +1,9 @@
-//! The cluster's feature level, and every group's: see [`level`](crate::level).
+//! Raises the feature level of the cluster and of each group: see [`level`](crate::level).
 
 use super::Engine;
 use crate::effects::Effects;
 use crate::ids::{GroupId, NodeId};
 use crate::level::Level;
-use crate::mutant::{self, Mutant};
 use crate::shard::Step;
 use crate::time::{Duration, Time};
 use wire::Header;
@@ -19,12 +18,12 @@ impl Engine {
         let before = self.shared.peers.level(peer);
         self.shared.peers.on_level(peer, level);
         if self.shared.peers.level(peer) > before {
-            self.leads_at = now;
+            self.broadcast_at = now;
         }
     }
 
-    /// Tells the peers what this node knows.
-    pub(super) fn tell_level(&self, effects: &mut Effects) {
+    /// Sends the peers the highest feature level that this node supports.
+    pub(super) fn broadcast_level(&self, effects: &mut Effects) {
         let level = FeatureLevel { newest: self.config.level_max.0 };
         let header = Header::new(FeatureLevel::KIND, 0);
         for peer in &self.shared.peers.linked {
@@ -32,38 +31,34 @@ impl Engine {
         }
     }
 
-    /// The groups that are led here follow the cluster's level, and the meta group what all nodes know.
+    /// Proposes a higher level in the groups that are led here. The meta group rises to the level that all nodes
+    /// support, and each shard to the meta group's level.
     pub(super) fn raise_levels(&mut self, now: Time, effects: &mut Effects) {
         for at in 0..self.shards.len() {
-            let (group, is) = (self.shards[at].group(), self.shards[at].state().level());
-            let may = match group {
-                GroupId::META => self.known_by_all(),
+            let (group, current) = (self.shards[at].group(), self.shards[at].state().level());
+            let target = match group {
+                GroupId::META => self.common_level(),
                 _ => self.nodes.level(),
             };
-            // A node that is about to be added has not been asked.
+            // An unapplied entry of the meta group may add a node whose level is not known yet.
             let (raft, applied) = (self.shards[at].raft(), self.shards[at].applied());
-            let settled = group != GroupId::META || raft.last_index() == applied;
-            if may <= is || !raft.is_leader() {
+            let is_applied = group != GroupId::META || raft.last_index() == applied;
+            if target <= current || !raft.is_leader() {
                 continue;
             }
-            self.leads_at = self.leads_at.min(now + RAISE_RETRY);
-            if settled {
+            self.broadcast_at = self.broadcast_at.min(now + RAISE_RETRY);
+            if is_applied {
                 self.shards
                     .touch(at)
-                    .raise_level(&mut Step { now, shared: &mut self.shared, effects }, may);
+                    .raise_level(&mut Step { now, shared: &mut self.shared, effects }, target);
             }
         }
     }
 
-    /// The newest level that every node of the cluster knows, as far as they said so since the link to them stands.
-    fn known_by_all(&self) -> Level {
+    /// The highest level that every node supports, according to its report on the current link.
+    fn common_level(&self) -> Level {
         let own = self.config.level_max;
-        let others = self.nodes.nodes().filter(|node| self.is_asked(node.node));
+        let others = self.nodes.nodes().filter(|node| node.node != self.config.node);
         others.map(|node| self.shared.peers.level(node.node)).min().unwrap_or(own).min(own)
-    }
-
-    /// Every other node is asked what it knows.
-    fn is_asked(&self, node: NodeId) -> bool {
-        node != self.config.node && !mutant::on(Mutant::LevelUnasked)
     }
 }

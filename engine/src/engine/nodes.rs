@@ -1,21 +1,20 @@
-//! The cluster's nodes as this engine knows them, and what nodes say to each other beside consensus.
+//! This engine's copy of the member list, and the peer messages that are not part of Raft.
 //!
-//! The truth is the meta group's state. Whoever applies it tells the other nodes, and the other engines of its
-//! own; the higher epoch wins. From the nodes follows the placement, and each group's leader makes it so
-//! ([`moves`](crate::shard::moves)).
+//! The meta group's state is authoritative. An engine that applies it passes it to the other nodes and to the other
+//! engines of its own node, and the copy with the higher epoch wins. The state determines the placement, which each
+//! group's leader carries out ([`moves`](crate::shard::moves)).
 //!
-//! A node that keeps no replica of a group learns from its leader who leads it ([`Leads`]), so that it can send
-//! clients there.
+//! A leader announces itself to the nodes without a replica of its group ([`Leads`]), so that they can redirect
+//! clients.
 
 use super::splits::is_split_message;
-use super::{Engine, Known, placements};
+use super::{Engine, KnownGroup, placements};
 use crate::effects::{Effects, Note, Outdated};
 use crate::ids::{GroupId, Incarnation, NodeId, Term};
 use crate::level::Level;
 use crate::limits::{MEMBERS_MAX, META_REPEATED_BYTES_PER_SECOND};
 use crate::machine::Corrupt;
 use crate::machine::meta::Meta;
-use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
@@ -28,17 +27,17 @@ use wire::peer::{
 use wire::peer::{PageCensus, PageMissing, StateHash};
 use wire::{Header, Kind, WireError};
 
-/// How often an engine says which groups it leads, if nothing changes.
+/// The interval at which an engine repeats which groups it leads.
 const LEADS_EVERY: Duration = Duration::from_secs(1);
 /// The largest cluster in which every engine passes on each new state of the meta shard.
 const RELAYING_NODES_MAX: usize = 9;
 
 impl Engine {
-    /// A peer's frame that is not consensus.
+    /// Handles a peer's frame that is not a Raft message.
     ///
     /// # Errors
-    /// [`WireError::Malformed`] when the body is no such message: it is as good as lost.
-    pub(super) fn on_word(
+    /// [`WireError::Malformed`] if the body cannot be decoded. The message then counts as lost.
+    pub(super) fn on_control_message(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -54,7 +53,7 @@ impl Engine {
             Pulse::KIND => {
                 let timeout_min = self.timeout_towards(peer);
                 self.shared.peers.on_pulse(now, peer, &Pulse::view(body)?, timeout_min, effects);
-                if self.sheds_clients(now) {
+                if self.should_offload_clients(now) {
                     // An idle shard is suspended, and would keep its leadership.
                     self.shards.touch_all().for_each(|_| {});
                 }
@@ -64,11 +63,11 @@ impl Engine {
             Leads::KIND => self.on_leads(now, peer, Leads::view(body)?.rows, effects),
             Join::KIND => {
                 let join = Join::view(body)?;
-                self.on_make(now, group, Incarnation(join.incarnation), effects);
+                self.create_replica(now, group, Incarnation(join.incarnation), effects);
             }
             Stray::KIND => {
-                let stray = Stray::view(body)?;
-                self.with_shard(now, group, effects, |it, step| it.on_stray(step, peer, &stray));
+                let query = Stray::view(body)?;
+                self.with_shard(now, group, effects, |it, step| it.on_orphan(step, peer, &query));
             }
             StateHash::KIND => {
                 let hash = StateHash::view(body)?;
@@ -77,26 +76,26 @@ impl Engine {
                 });
             }
             PageAsk::KIND | PageGive::KIND | PageCensus::KIND | PageMissing::KIND => {
-                self.on_page_message(now, (peer, header, body), effects)?;
+                self.on_page_message(now, peer, header, body, effects)?;
             }
             ExpiryClocks::KIND | OutageAsk::KIND | OutageReply::KIND => {
-                self.on_outage_message(now, (peer, header, body), effects)?;
+                self.on_outage_message(now, peer, header, body, effects)?;
             }
             Leave::KIND => self.on_leave(group, &Leave::view(body)?, effects),
             Absent::KIND => {
                 let sent_at = Time(Absent::view(body)?.sent_at);
-                if let Some(at) = self.place_of(group) {
+                if let Some(at) = self.position_of(group) {
                     self.shards.touch(at).replica.on_absent(peer, sent_at);
                 }
             }
             Mail::KIND | MailTaken::KIND | Probe::KIND => {
-                self.on_parcel(now, header, body, effects)?;
+                self.on_envelope(now, header, body, effects)?;
             }
             kind if is_split_message(kind) => {
-                self.on_split_message(now, (peer, header, body), effects)?;
+                self.on_split_message(now, peer, header, body, effects)?;
             }
             kind if Engine::is_settings_message(kind) => {
-                self.on_settings_message(now, (peer, header, body), effects)?;
+                self.on_settings_message(now, peer, header, body, effects)?;
             }
             _ => {}
         }
@@ -107,7 +106,9 @@ impl Engine {
     fn on_page_message(
         &mut self,
         now: Time,
-        (peer, header, body): (NodeId, &Header, &[u8]),
+        peer: NodeId,
+        header: &Header,
+        body: &[u8],
         effects: &mut Effects,
     ) -> Result<(), WireError> {
         let group = GroupId(header.shard);
@@ -149,8 +150,8 @@ impl Engine {
         }
     }
 
-    /// Somebody told who the cluster's nodes are.
-    fn on_nodes(&mut self, nodes: &[u8], effects: &mut Effects) {
+    /// Handles a snapshot of the meta group's state, from a peer or from another engine of this node.
+    pub(super) fn on_nodes(&mut self, nodes: &[u8], effects: &mut Effects) {
         // Most are repetitions, whose policy is not worth decoding.
         if Meta::epoch_of(nodes).is_some_and(|epoch| epoch <= self.nodes.epoch()) {
             return;
@@ -160,14 +161,14 @@ impl Engine {
             Err(Corrupt::Version { .. }) => {
                 effects.outdated = Some(Outdated { level: None, known: self.config.level_max });
             }
-            // As good as lost.
+            // A malformed message is treated as lost.
             Err(_) => {}
         }
     }
 
-    /// The meta group's replica here may know more.
+    /// Adopts the state of the local meta replica, if it is newer than this engine's copy.
     pub(super) fn learn_nodes(&mut self, effects: &mut Effects) {
-        let Some(at) = self.place_of(GroupId::META) else { return };
+        let Some(at) = self.position_of(GroupId::META) else { return };
         if let Some(meta) = self.shards[at].state().meta()
             && meta.epoch() > self.nodes.epoch()
         {
@@ -176,10 +177,10 @@ impl Engine {
         }
     }
 
-    /// Newer nodes are known: everybody hears of it, and every group gets a new aim.
+    /// Adopts a newer meta state: updates each replica's target placement, and passes the state on.
     fn adopt(&mut self, nodes: Meta, effects: &mut Effects) {
         let ours = nodes.cluster() == self.config.cluster;
-        if !ours || nodes.epoch() <= self.nodes.epoch() || nodes.keepers().next().is_none() {
+        if !ours || nodes.epoch() <= self.nodes.epoch() || nodes.members().next().is_none() {
             return;
         }
         if nodes.level() > self.config.level_max {
@@ -188,11 +189,11 @@ impl Engine {
             return;
         }
         if nodes.level() > self.nodes.level() || self.has_due_settings(&nodes) {
-            // The shards that are led here follow at the end of this turn.
-            self.leads_at = Time::ZERO;
+            // The shards that are led here adopt the level and settings at the end of this iteration.
+            self.broadcast_at = Time::ZERO;
         }
         let has_new_policy = nodes.policy().version != self.nodes.policy().version;
-        let has_new_aims = nodes.placement().is_none_or(|it| it != self.placement);
+        let has_new_placement = nodes.placement().is_none_or(|it| it != self.placement);
         // Only a change of the policy alone cannot affect the balance.
         self.liveness.is_balanced &= has_new_policy && nodes.epoch() == self.nodes.epoch() + 1;
         (self.nodes, self.nodes_at) = (nodes, Time::ZERO);
@@ -200,13 +201,13 @@ impl Engine {
             self.on_policy(effects);
         }
         self.shared.peers.retain(|node| self.nodes.node(node).is_some());
-        if has_new_aims {
+        if has_new_placement {
             self.placement = placements(&self.config, &self.nodes);
         }
         self.learn_groups(effects);
         self.split_at = Time::ZERO;
         for shard in self.shards.touch_all() {
-            shard.replica.aim(&self.placement[shard.group().0 as usize]);
+            shard.replica.set_placement(&self.placement[shard.group().0 as usize]);
         }
         let mut bytes = Vec::new();
         self.nodes.snapshot(&mut bytes);
@@ -221,13 +222,13 @@ impl Engine {
     /// so only the replicas of the meta shard do.
     fn relays_nodes(&self) -> bool {
         self.shared.peers.linked.len() < RELAYING_NODES_MAX
-            || self.place_of(GroupId::META).is_some()
+            || self.position_of(GroupId::META).is_some()
     }
 
-    /// The link to a peer stands: it is told what it may have missed.
-    pub(super) fn greet(&mut self, now: Time, peer: NodeId, effects: &mut Effects) {
+    /// Records a new link, and sends the peer the member list and leaderships that it may have missed.
+    pub(super) fn on_link_up(&mut self, now: Time, peer: NodeId, effects: &mut Effects) {
         self.shared.peers.link(now, peer);
-        self.leads_at = now;
+        self.broadcast_at = now;
         if self.nodes.epoch() > 0 {
             let mut bytes = Vec::new();
             self.nodes.snapshot(&mut bytes);
@@ -235,8 +236,8 @@ impl Engine {
         }
     }
 
-    /// The link is gone, and with it what was known over it: which groups its node leads.
-    pub(super) fn part(&mut self, peer: NodeId, effects: &mut Effects) {
+    /// Records a lost link, and forgets the leaderships that the peer announced over it.
+    pub(super) fn on_link_down(&mut self, peer: NodeId, effects: &mut Effects) {
         let is_node = self.nodes.node(peer).is_some();
         self.shared.peers.unlink(peer, is_node);
         for group in self.groups() {
@@ -246,21 +247,20 @@ impl Engine {
         }
     }
 
-    /// Whether who leads a group is known over this engine's links alone. No replica of it is here, and it is no other
-    /// engine's: what another engine told does not hang on a link of this one, and that one says when it is over.
+    /// True if this engine learns a group's leader only over its own links. That excludes groups with a local replica,
+    /// and groups of other engines, which have their own links and report the loss of a leader themselves.
     fn is_known_by_links(&self, group: GroupId) -> bool {
-        let ours = self.is_ours(group) || mutant::on(Mutant::LinkTakesHints);
-        ours && !self.has_informed_replica(group)
+        self.is_ours(group) && !self.has_informed_replica(group)
     }
 
     /// Whether a replica here is the source of who leads a group. A forming child is that only while it follows a leader: it reports
     /// that leader once, so the other engines would not learn it again.
     fn has_informed_replica(&self, group: GroupId) -> bool {
-        let shard = self.place_of(group).map(|at| &self.shards[at]);
+        let shard = self.position_of(group).map(|at| &self.shards[at]);
         shard.is_some_and(|it| !it.is_forming() || it.raft().leader().is_some())
     }
 
-    /// A node is not known to lead a group any more, if it was: the other engines hear of it.
+    /// Clears a group's known leader if it is `leader`, and notifies the node's other engines.
     pub(super) fn forget_leader(&mut self, group: GroupId, leader: NodeId, effects: &mut Effects) {
         let known = &mut self.known[group.0 as usize];
         if known.leader == Some(leader) {
@@ -281,22 +281,22 @@ impl Engine {
     }
 
     /// Whether this engine has run out of slots for clients, while a running peer that may lead has room for them.
-    pub(super) fn sheds_clients(&self, now: Time) -> bool {
+    pub(super) fn should_offload_clients(&self, now: Time) -> bool {
         let peers = &self.shared.peers;
         let votes = |node: NodeId| self.nodes.profile(node).is_none_or(|it| it.is_voting);
         let mut running = peers.linked.difference(&peers.suspected);
         peers.is_exhausted && running.any(|node| votes(*node) && peers.has_room(now, *node))
     }
 
-    // ---- Who leads what ----
+    // ---- Leader announcements ----
 
-    /// Tells every node which groups are led here of which it keeps no replica, who the cluster's nodes are, and, as
-    /// long as the cluster may go to a higher level, what this node knows: what was lost comes again.
-    pub(super) fn tell_leads(&mut self, now: Time, effects: &mut Effects) {
-        if now < self.leads_at && !self.shared.readings.has_news {
+    /// Does the periodic broadcast, whose repetition makes up for lost messages. Each peer gets the groups led here of
+    /// which it has no replica, the member list, and this node's feature level while the cluster's is lower.
+    pub(super) fn broadcast(&mut self, now: Time, effects: &mut Effects) {
+        if now < self.broadcast_at && !self.shared.readings.is_report_due {
             return;
         }
-        self.shared.readings.has_news = false;
+        self.shared.readings.is_report_due = false;
         self.send_expiry_clocks(now, effects);
         let leads = self.shards.iter().any(|shard| shard.raft().is_leader());
         if self.nodes.epoch() > 0 && self.leads_group(GroupId::META) && now >= self.nodes_at {
@@ -333,15 +333,15 @@ impl Engine {
         }
         let rises = self.nodes.level() < self.config.level_max;
         if rises {
-            self.tell_level(effects);
+            self.broadcast_level(effects);
         }
-        self.leads_at = if leads || rises { now + LEADS_EVERY } else { Time::MAX };
+        self.broadcast_at = if leads || rises { now + LEADS_EVERY } else { Time::MAX };
         self.raise_levels(now, effects);
-        self.keep_settings(now, effects);
+        self.propagate_settings(now, effects);
     }
 
     fn on_leads(&mut self, now: Time, peer: NodeId, mut rows: &[u8], effects: &mut Effects) {
-        while let Some((group, term, members, rest)) = split_lead(rows) {
+        while let Some((group, term, members, rest)) = parse_leads_row(rows) {
             rows = rest;
             // A peer with another engine count also reports the groups of this node's other engines.
             if !self.is_ours(group) {
@@ -355,33 +355,26 @@ impl Engine {
             if group == GroupId::META {
                 self.meta_heard_at = now;
             }
-            let news = known.leader != Some(peer) || known.term != term;
-            *known = Known { leader: Some(peer), term, members };
-            if news {
+            let has_changed = known.leader != Some(peer) || known.term != term;
+            *known = KnownGroup { leader: Some(peer), term, members };
+            if has_changed {
                 effects.notes.push(Note::Leader { group, term, leader: Some(peer) });
             }
         }
     }
 
-    /// Another engine of this node knows who leads a group.
+    /// Records a group's leader as reported by another engine of this node.
     pub(super) fn on_hint(&mut self, group: GroupId, leader: Option<NodeId>) {
-        if self.place_of(group).is_none() && hints_are_taken() {
+        if self.position_of(group).is_none() {
             // That engine may know of a split before this one does, and does not repeat the hint.
-            self.know_up_to(group);
+            self.add_groups_up_to(group);
             self.known[group.0 as usize].leader = leader;
         }
     }
 
-    /// Another engine of this node knows who the cluster's nodes are.
-    pub(super) fn on_siblings_nodes(&mut self, nodes: &[u8], effects: &mut Effects) {
-        if siblings_are_believed() {
-            self.on_nodes(nodes, effects);
-        }
-    }
+    // ---- Missing and removed replicas ----
 
-    // ---- Replicas that come and go ----
-
-    /// An entry or a snapshot came for a group of which nothing is kept here.
+    /// Replies `Absent` to an append or a snapshot for a group without a local replica.
     pub(super) fn answer_absent(
         &mut self,
         peer: NodeId,
@@ -395,35 +388,35 @@ impl Engine {
             Snapshot::KIND => Snapshot::view(body).map(|m| m.sent_at),
             _ => return,
         };
-        // One that ends here is about to be gone: then it is said.
-        if !self.is_ours(group) || self.is_ending(group) {
+        // A replica is reported as absent only once its removal is durable.
+        if !self.is_ours(group) || self.is_being_removed(group) {
             return;
         }
         if let Ok(sent_at) = sent_at {
-            say(effects, peer, group, Absent::KIND, |b| Absent { sent_at }.encode(b));
+            send_frame(effects, peer, group, Absent::KIND, |b| Absent { sent_at }.encode(b));
         }
     }
 
     fn on_leave(&mut self, group: GroupId, leave: &Leave, effects: &mut Effects) {
-        let Some(at) = self.place_of(group) else { return };
+        let Some(at) = self.position_of(group) else { return };
         let raft = self.shards[at].raft();
-        let life = raft.incarnation();
-        if life == Incarnation(leave.incarnation) && Term(leave.term) >= raft.term() {
-            self.on_remove(group, life, effects);
+        let incarnation = raft.incarnation();
+        if incarnation == Incarnation(leave.incarnation) && Term(leave.term) >= raft.term() {
+            self.remove_replica(group, incarnation, effects);
         }
     }
 
     /// The number of groups whose wanted replica on this node is missing, or does not vote yet. A new node that is not placed yet counts 1.
     pub(super) fn lacking(&self) -> usize {
         let votes = |group: GroupId| {
-            let raft = self.place_of(group).map(|at| self.shards[at].raft());
+            let raft = self.position_of(group).map(|at| self.shards[at].raft());
             raft.is_some_and(|raft| {
                 raft.configuration().is_voter(self.config.node, raft.incarnation())
             })
         };
         let existing = (0..=self.shared.layout.count()).map(GroupId);
         let observes =
-            |group| self.place_of(group).is_some_and(|at| self.shards[at].applied().0 > 0);
+            |group| self.position_of(group).is_some_and(|at| self.shards[at].applied().0 > 0);
         let ours = existing.zip(&self.placement).filter(|(group, _)| self.is_ours(*group));
         let lacking = ours.filter(|(group, wanted)| {
             wanted.nodes.contains(&self.config.node) && !votes(*group)
@@ -433,22 +426,11 @@ impl Engine {
     }
 
     pub(super) fn leads_group(&self, group: GroupId) -> bool {
-        self.place_of(group).is_some_and(|at| self.shards[at].raft().is_leader())
+        self.position_of(group).is_some_and(|at| self.shards[at].raft().is_leader())
     }
 }
 
-/// Who leads another engine's group, that engine says.
-fn hints_are_taken() -> bool {
-    !mutant::on(Mutant::HintsIgnored)
-}
-
-/// What one engine learned of the nodes all of its node's know: only those with a replica of the meta group learn it
-/// there.
-fn siblings_are_believed() -> bool {
-    !mutant::on(Mutant::SiblingsUnheard)
-}
-
-fn say(
+fn send_frame(
     effects: &mut Effects,
     to: NodeId,
     group: GroupId,
@@ -463,8 +445,8 @@ fn write_nodes(nodes: &[u8], out: &mut Vec<u8>) {
     wire::frame(out, &Header::new(Nodes::KIND, 0), |b| Nodes { nodes }.encode(b));
 }
 
-/// The first row of a [`Leads`], and what follows.
-fn split_lead(rows: &[u8]) -> Option<(GroupId, Term, Vec<NodeId>, &[u8])> {
+/// Parses the first row of a [`Leads`] message, and returns it with the remaining bytes.
+fn parse_leads_row(rows: &[u8]) -> Option<(GroupId, Term, Vec<NodeId>, &[u8])> {
     let mut rows = Reader::new(rows);
     let (group, term) = (GroupId(rows.u32().ok()?), Term(rows.u64().ok()?));
     let count = usize::from(rows.u8().ok()?);

@@ -7,7 +7,6 @@ use crate::entry::kind;
 use crate::ids::{ClusterId, GroupId, Incarnation, Index, Term};
 use crate::level::Level;
 use crate::machine::{self, meta};
-use crate::mutant::{self, Mutant};
 use crate::placement::Replicas;
 use crate::raft::{Configuration, PersistentState, Preference, Raft, RaftConfig, RestoreError};
 use crate::secret::Secret;
@@ -17,7 +16,7 @@ use crate::shard::moves::Moves;
 use crate::shard::snapshots;
 use crate::shard::state::State;
 use crate::time::Time;
-use crate::wal::{Journal, JournalConfig, JournalError, Record, Replay, witness};
+use crate::wal::{Record, Replay, Wal, WalConfig, WalError, high_water_mark};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::Kind;
@@ -27,20 +26,21 @@ use wire::topology::engine_of_group;
 /// The reason why an engine cannot start from its files.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The journal can't be read.
+    /// The WAL cannot be recovered.
     #[error(transparent)]
-    Journal(#[from] JournalError),
-    /// A snapshot that the journal names is missing or damaged.
-    #[error("E102 the snapshot of group {group} at index {index} is missing or damaged")]
+    Wal(#[from] WalError),
+    /// A snapshot that the WAL refers to is missing or damaged.
+    #[error("E102 the snapshot of {} at index {index} is missing or damaged", .group.shard_name())]
     Snapshot {
         /// The group.
         group: GroupId,
-        /// The index that it stands for.
+        /// The last log index that the snapshot includes.
         index: Index,
     },
     /// The WAL is undamaged, but its records contradict each other.
     #[error(
-        "E104 the WAL has inconsistent records for group {group}: {error}. Start the newest version that has run on this node. If it reports the same error, replace the node"
+        "E104 the WAL has inconsistent records for {}: {error}. Start the newest version that has run on this node. If it reports the same error, replace the node",
+        .group.shard_name()
     )]
     Contradiction {
         /// The group.
@@ -48,42 +48,42 @@ pub enum OpenError {
         /// The inconsistency.
         error: crate::raft::RestoreError,
     },
-    /// The cluster, or the group, is at a feature level that this node does not know, or is told not to go to.
+    /// The cluster or a group is at a feature level above what this build supports, or above `--level-max`.
     #[error(
         "E108 the cluster's feature level is {level}, but this node supports only levels up to {known}. Start the newer version, without --level-max"
     )]
     NewerLevel {
         /// The level.
         level: Level,
-        /// The newest one known here.
+        /// The highest level that this node accepts.
         known: Level,
     },
 }
 
-/// What an engine begins with.
+/// The recovered WAL and shards with which an engine starts.
 pub(crate) struct Opened {
-    pub journal: Journal,
+    pub wal: Wal,
     pub shards: Vec<Shard>,
 }
 
-/// Where groups are.
+/// The placement of each group, by group id.
 pub(crate) struct Placements<'a> {
-    /// Where the founders put them, by group id.
-    pub founding: &'a [Replicas],
-    /// Where they are to be now.
+    /// The placement at bootstrap.
+    pub initial: &'a [Replicas],
+    /// The current target placement.
     pub wanted: &'a [Replicas],
 }
 
-/// What the journal holds of a replica.
-struct Kept {
+/// A replica's state as recovered from the WAL.
+struct Recovered {
     incarnation: Incarnation,
     restored: PersistentState,
     snapshot: (Index, Term),
 }
 
-impl Kept {
-    fn new(incarnation: Incarnation) -> Kept {
-        Kept {
+impl Recovered {
+    fn new(incarnation: Incarnation) -> Recovered {
+        Recovered {
             incarnation,
             restored: PersistentState::default(),
             snapshot: (Index::ZERO, Term::ZERO),
@@ -91,7 +91,7 @@ impl Kept {
     }
 }
 
-/// Replays the journal, loads the snapshots that it names, and makes the shards.
+/// Replays the WAL, loads the snapshots that it refers to, and builds the shards.
 pub(crate) fn open(
     config: &EngineConfig,
     places: &Placements<'_>,
@@ -101,62 +101,62 @@ pub(crate) fn open(
     let is_ours = |group: &GroupId| engine_of_group(group.0, config.engines) == config.engine;
     // The WAL itself names the groups that splits have added.
     let groups: Vec<GroupId> = (0..=config.shards).map(GroupId).filter(is_ours).collect();
-    let journal = JournalConfig {
+    let wal_config = WalConfig {
         segment_bytes: config.segment_bytes,
         segments_max: config.segments_max,
         groups: groups.clone(),
     };
-    let mut kept: BTreeMap<GroupId, Kept> = BTreeMap::new();
+    let mut recovered: BTreeMap<GroupId, Recovered> = BTreeMap::new();
     let mut wrong: Option<(GroupId, RestoreError)> = None;
     let mut level = Level::OLDEST;
-    let witness = witness::read(disk.witness)?;
-    let mut journal =
-        Journal::recover(journal, config.seed, disk.segments, witness, &mut |replay| {
+    let high_water_mark = high_water_mark::read(disk.high_water_mark)?;
+    let mut wal =
+        Wal::recover(wal_config, config.seed, disk.segments, high_water_mark, &mut |replay| {
             if let Replay::Entry(entry) = &replay
                 && entry.header.kind == kind::LEVEL
             {
                 level = level.max(Level::decode(entry.payload).unwrap_or_default());
             }
-            if let Err(error) = take(&mut kept, replay) {
+            if let Err(error) = apply_replay(&mut recovered, replay) {
                 wrong.get_or_insert(error);
             }
         })?;
     if let Some((group, error)) = wrong {
         return Err(OpenError::Contradiction { group, error });
     }
-    if !kept.keys().all(is_ours) {
+    if !recovered.keys().all(is_ours) {
         let what = "the WAL holds a replica that belongs to another engine";
-        return Err(JournalError::Damaged { slot: 0, offset: 0, what }.into());
+        return Err(WalError::Damaged { slot: 0, offset: 0, what }.into());
     }
-    disk.sparse.iter().for_each(|slot| journal.on_segment_sparse(*slot));
-    if journal.is_fresh()
-        && let Some(incarnation) = config.founder()
+    disk.sparse.iter().for_each(|slot| wal.on_segment_sparse(*slot));
+    if wal.is_fresh()
+        && let Some(incarnation) = config.initial_member_incarnation()
     {
-        let here = |group: &GroupId| places.founding[group.0 as usize].nodes.contains(&config.node);
+        let here = |group: &GroupId| places.initial[group.0 as usize].nodes.contains(&config.node);
         for group in groups.into_iter().filter(here) {
-            journal.append(Record::Replica { group, replica: Some(incarnation) });
-            kept.insert(group, Kept::new(incarnation));
+            wal.append(Record::Replica { group, replica: Some(incarnation) });
+            recovered.insert(group, Recovered::new(incarnation));
         }
     }
-    let mut shards = Vec::with_capacity(kept.len());
-    for (group, kept) in kept {
-        shards.push(shard(config, places, &journal, group, kept, now, disk.snapshot)?);
+    let mut shards = Vec::with_capacity(recovered.len());
+    for (group, recovered) in recovered {
+        shards.push(shard(config, places, &wal, group, recovered, now, disk.snapshot)?);
     }
     let level = shards.iter().map(|shard| shard.state().level()).fold(level, Level::max);
     if level > config.level_max {
         return Err(OpenError::NewerLevel { level, known: config.level_max });
     }
-    Ok(Opened { journal, shards })
+    Ok(Opened { wal, shards })
 }
 
-/// Takes what recovery hands out.
-fn take(
-    kept: &mut BTreeMap<GroupId, Kept>,
+/// Adds one recovered item to the state of its group.
+fn apply_replay(
+    recovered: &mut BTreeMap<GroupId, Recovered>,
     replay: Replay<'_>,
 ) -> Result<(), (GroupId, RestoreError)> {
     let group = match replay {
         Replay::Replica { group, replica } => {
-            kept.insert(group, Kept::new(replica));
+            recovered.insert(group, Recovered::new(replica));
             return Ok(());
         }
         Replay::Entry(entry) => entry.header.group,
@@ -164,93 +164,90 @@ fn take(
         | Replay::Snapshot { group, .. }
         | Replay::Commit { group, .. } => group,
     };
-    let Some(kept) = kept.get_mut(&group) else {
+    let Some(recovered) = recovered.get_mut(&group) else {
         return Err((group, RestoreError::NoReplica));
     };
     match replay {
         Replay::Replica { .. } => Ok(()),
-        Replay::Entry(entry) => kept.restored.on_entry(entry),
-        Replay::Vote { term, vote, .. } => kept.restored.on_vote(term, vote),
+        Replay::Entry(entry) => recovered.restored.on_entry(entry),
+        Replay::Vote { term, vote, .. } => recovered.restored.on_vote(term, vote),
         Replay::Commit { commit, .. } => {
-            kept.restored.on_commit(commit);
+            recovered.restored.on_commit(commit);
             Ok(())
         }
         Replay::Snapshot { index, term, .. } => {
-            kept.snapshot = (index, term);
-            kept.restored.on_snapshot(index, term);
+            recovered.snapshot = (index, term);
+            recovered.restored.on_snapshot(index, term);
             Ok(())
         }
     }
     .map_err(|error| (group, error))
 }
 
-/// A replica that goes on from what was kept.
+/// Builds a shard from its recovered state and its snapshot.
 fn shard(
     config: &EngineConfig,
     places: &Placements<'_>,
-    journal: &Journal,
+    wal: &Wal,
     group: GroupId,
-    kept: Kept,
+    recovered: Recovered,
     now: Time,
     snapshot: &mut ReadSnapshot<'_>,
 ) -> Result<Shard, OpenError> {
-    let Kept { incarnation, mut restored, snapshot: (index, term) } = kept;
+    let Recovered { incarnation, mut restored, snapshot: (index, term) } = recovered;
     let machine = machine_config(config.cluster, config.cache_bytes_max, config.secret);
-    let mut state = State::new(group, &machine, founding(config));
+    let mut state = State::new(group, &machine, bootstrap_entries(config));
     if let Err(error) = restored.check() {
         return Err(OpenError::Contradiction { group, error });
     }
     if index > Index::ZERO {
         let mut source = |each: &mut dyn FnMut(&[u8])| snapshot(group, index, each);
-        match snapshots::read(&state, &machine, &mut source) {
-            Ok(Some((configuration, read))) => {
-                restored.on_configuration(configuration);
-                state = read;
-            }
-            Ok(None) if !is_snapshot_needed() => {}
-            Ok(None) | Err(_) => return Err(OpenError::Snapshot { group, index }),
+        let loaded = snapshots::read(&state, &machine, &mut source);
+        if let Ok(Some((configuration, read))) = loaded {
+            restored.on_configuration(configuration);
+            state = read;
+        } else {
+            return Err(OpenError::Snapshot { group, index });
         }
     }
     let at = group.0 as usize;
-    let founds = places.founding.get(at).filter(|_| config.founding_life() == Some(incarnation));
-    let raft = raft_config(config, founds, journal, group, incarnation);
+    let founds =
+        places.initial.get(at).filter(|_| config.bootstrap_incarnation() == Some(incarnation));
+    let raft = raft_config(config, founds, wal, group, incarnation);
     let raft = Raft::new(raft, restored, now);
-    let aim = aim(config, wanted_for(places.wanted, config.shards, at), group);
+    let placement_drivers =
+        placement_drivers(config, wanted_for(places.wanted, config.shards, at), group);
     let parent = parent_of(group, config.shards).filter(|_| !raft.is_member());
-    let mut shard = Shard::new(config.node, raft, aim, state, machine, (index, term));
+    let mut shard = Shard::new(config.node, raft, placement_drivers, state, machine, (index, term));
     // Any replica of a child may take the start of its log from the parent, even one that a leader has asked to join.
     parent.into_iter().for_each(|parent| shard.replica.begin_forming(parent));
     Ok(shard)
-}
-
-/// A replica whose journal names a snapshot does not begin without it.
-fn is_snapshot_needed() -> bool {
-    !mutant::on(Mutant::MissingSnapshotIsEmpty)
 }
 
 /// An empty replica that joins its group.
 pub(crate) fn joining(
     config: &EngineConfig,
     wanted: &Replicas,
-    journal: &Journal,
+    wal: &Wal,
     group: GroupId,
     incarnation: Incarnation,
     now: Time,
 ) -> Shard {
     let machine = machine_config(config.cluster, config.cache_bytes_max, config.secret);
-    let state = State::new(group, &machine, founding(config));
-    let raft = raft_config(config, None, journal, group, incarnation);
+    let state = State::new(group, &machine, bootstrap_entries(config));
+    let raft = raft_config(config, None, wal, group, incarnation);
     let raft = Raft::new(raft, PersistentState::default(), now);
-    let (aim, nothing) = (aim(config, wanted, group), (Index::ZERO, Term::ZERO));
-    Shard::new(config.node, raft, aim, state, machine, nothing)
+    let (placement_drivers, nothing) =
+        (placement_drivers(config, wanted, group), (Index::ZERO, Term::ZERO));
+    Shard::new(config.node, raft, placement_drivers, state, machine, nothing)
 }
 
-fn aim(config: &EngineConfig, wanted: &Replicas, group: GroupId) -> (Balance, Moves) {
+fn placement_drivers(config: &EngineConfig, wanted: &Replicas, group: GroupId) -> (Balance, Moves) {
     let balance = Balance::new(group.0, wanted.preferred, config.balance_after);
     (balance, Moves::new(wanted))
 }
 
-/// What a shard's machine is made with.
+/// The configuration of a shard's state machine.
 pub fn machine_config(
     cluster: ClusterId,
     cache_bytes_max: u64,
@@ -263,54 +260,54 @@ pub fn machine_config(
 fn raft_config(
     config: &EngineConfig,
     founds: Option<&Replicas>,
-    journal: &Journal,
+    wal: &Wal,
     group: GroupId,
     incarnation: Incarnation,
 ) -> RaftConfig {
     let preferred = founds.is_some_and(|replicas| replicas.preferred == config.node);
-    let founders = founds.map_or(Configuration::UNKNOWN, |replicas| {
-        let voters = config.founders.iter().filter(|m| replicas.nodes.contains(&m.node));
+    let initial_members = founds.map_or(Configuration::UNKNOWN, |replicas| {
+        let voters = config.initial_members.iter().filter(|m| replicas.nodes.contains(&m.node));
         Configuration::of_voters(voters.map(|m| (m.node, m.incarnation)))
     });
     RaftConfig {
         group,
         node: config.node,
         incarnation,
-        founders,
+        initial_members,
         election_timeout_min: config.election_timeout_min,
         election_timeout_max: config.election_timeout_max,
         heartbeat: config.heartbeat,
         level_max: config.level_max,
         reads: config.reads,
         preference: if preferred { Preference::Preferred } else { Preference::Ordinary },
-        append_bytes_max: journal.append_bytes_max(),
-        uncommitted_bytes_max: journal.tail_bytes_max(),
+        append_bytes_max: wal.append_bytes_max(),
+        uncommitted_bytes_max: wal.tail_bytes_max(),
         seed: config.seed ^ xxhash_rust::xxh64::xxh64(&u32_bytes(group.0), 1),
     }
 }
 
-/// What the meta group's first leader writes down: the cluster's nodes, and its birth. In this order: a state
-/// that is born is whole.
-fn founding(config: &EngineConfig) -> Vec<(Kind, Vec<u8>)> {
+/// The entries that the meta group's first leader proposes: the initial members, then the bootstrap record. That record
+/// comes last, so a state that has it has all members.
+fn bootstrap_entries(config: &EngineConfig) -> Vec<(Kind, Vec<u8>)> {
     let mut entries = Vec::new();
-    for node in founders(config) {
+    for node in initial_members(config) {
         let mut row = Vec::new();
         meta::write_node(&node, &mut row);
         entries.push((kind::META_NODE, row));
     }
-    let mut birth = Vec::new();
-    meta::write_birth(config.cluster, config.shards, &mut birth);
-    entries.push((kind::META_BIRTH, birth));
+    let mut bootstrap = Vec::new();
+    meta::write_bootstrap(config.cluster, config.shards, &mut bootstrap);
+    entries.push((kind::META_BOOTSTRAP, bootstrap));
     entries
 }
 
-/// The founders, as the meta group has them.
-pub(crate) fn founders(config: &EngineConfig) -> impl Iterator<Item = meta::Node> {
-    config.founders.iter().map(|founder| meta::Node {
-        node: founder.node,
-        incarnation: founder.incarnation,
+/// The initial members, as rows of the meta group's state.
+pub(crate) fn initial_members(config: &EngineConfig) -> impl Iterator<Item = meta::Node> {
+    config.initial_members.iter().map(|initial_member| meta::Node {
+        node: initial_member.node,
+        incarnation: initial_member.incarnation,
         engines: config.engines,
         standing: meta::Standing::In,
-        address: founder.address.clone(),
+        address: initial_member.address.clone(),
     })
 }

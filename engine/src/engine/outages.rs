@@ -14,9 +14,9 @@ impl Engine {
         let unix_ms = self.shared.unix_ms(now).unwrap_or(0);
         let shards = &self.shards;
         let is_current = |group: GroupId, term: Term| {
-            shards.place_of(group).is_some_and(|at| shards[at].replica.was_last_served_in(term))
+            shards.position_of(group).is_some_and(|at| shards[at].replica.was_last_served_in(term))
         };
-        self.shared.readings.resume((boot, now, unix_ms), (stamp, self.config.cluster), is_current);
+        self.shared.readings.resume(boot, now, unix_ms, stamp, self.config.cluster, is_current);
     }
 
     /// Sends the expiry clocks of the groups that are led here to every other node.
@@ -25,8 +25,8 @@ impl Engine {
         rows.clear();
         for shard in self.shards.iter() {
             if let Some((term, time)) = shard.expiry_report(now) {
-                self.shared.readings.on_report(now, (shard.group(), term, time));
-                put_row(rows, (shard.group(), term, time));
+                self.shared.readings.on_report(now, shard.group(), term, time);
+                put_row(rows, shard.group(), term, time);
             }
         }
         if rows.is_empty() {
@@ -43,15 +43,17 @@ impl Engine {
     pub(super) fn on_outage_message(
         &mut self,
         now: Time,
-        (peer, header, body): (NodeId, &Header, &[u8]),
+        peer: NodeId,
+        header: &Header,
+        body: &[u8],
         effects: &mut Effects,
     ) -> Result<(), WireError> {
         let group = GroupId(header.shard);
         match header.kind {
             ExpiryClocks::KIND => {
-                for row in read_rows(ExpiryClocks::view(body)?.rows) {
-                    if self.is_ours(row.0) {
-                        self.shared.readings.on_report(now, row);
+                for (group, term, time) in read_rows(ExpiryClocks::view(body)?.rows) {
+                    if self.is_ours(group) {
+                        self.shared.readings.on_report(now, group, term, time);
                     }
                 }
                 self.renew_stamp(now, effects);

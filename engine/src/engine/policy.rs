@@ -27,8 +27,8 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let &Frame { caller, kind, level, deadline, body, .. } = frame;
-        let Some(at) = self.place_of(GroupId::META) else {
-            return self.send_away(caller, GroupId::META, effects);
+        let Some(at) = self.position_of(GroupId::META) else {
+            return self.redirect(caller, GroupId::META, effects);
         };
         let (principal, ask) = (PrincipalId::ANONYMOUS, ReadAsk { kind, body });
         self.shards.touch(at).on_read(
@@ -46,14 +46,14 @@ impl Engine {
         write: AuthWrite<'_>,
         effects: &mut Effects,
     ) {
-        let Some(at) = self.place_of(GroupId::META).filter(|_| self.leads_group(GroupId::META))
+        let Some(at) = self.position_of(GroupId::META).filter(|_| self.leads_group(GroupId::META))
         else {
-            return self.send_away(frame.caller, GroupId::META, effects);
+            return self.redirect(frame.caller, GroupId::META, effects);
         };
         // The document is validated against, and described by its difference from, the policy that it will replace.
         let shard = &self.shards[at];
-        let is_settled = shard.raft().last_index() == shard.applied();
-        let Some(meta) = shard.state().meta().filter(|_| is_settled) else {
+        let is_applied = shard.raft().last_index() == shard.applied();
+        let Some(meta) = shard.state().meta().filter(|_| is_applied) else {
             return self.shared.responder(effects).error(frame.caller, Code::Busy, Hint::retry(5));
         };
         let (target, problem) = match review(meta.policy(), write.policy, shard.state().level()) {
@@ -75,7 +75,7 @@ impl Engine {
         let tenant = self.shared.conns.tenant_of(caller.conn);
         let (principal, name) = (tenant.principal, tenant.name.clone());
         let policy = self.nodes.policy().excerpt(principal).to_bytes();
-        if !self.takes(caller, policy.len(), effects) {
+        if !self.check_reply_room(caller, policy.len(), effects) {
             return;
         }
         let expiry = self.shared.conns.access.expiry_of(caller.conn);

@@ -1,13 +1,14 @@
-//! Which groups have a replica here: made to join, and ended once they were removed.
+//! Creates a local replica when it joins a group, and deletes it after its removal.
 //!
-//! A replica ends in three steps: no snapshot of it is on its way to the disk; the journal says that it is
-//! gone; that is durable, and its snapshot is dropped. A crash in between finds it whole, or gone with a
-//! file that no journal names.
+//! Deletion has three steps: wait until no snapshot of the replica is being written, append a removal record to the
+//! WAL, and delete the files once that record is durable. After a crash in between, the replica is either intact, or
+//! gone except for files that the WAL does not refer to.
 //!
 //! # Invariants
 //!
-//! - A group's replica is made anew only once nothing is left of the one before.
-//! - A replica is one life: what another promised is not its own, and nobody takes it for that.
+//! - A group gets a new local replica only after the previous one is completely deleted.
+//! - Each replica has its own incarnation. It inherits no vote or acknowledgement from an earlier one, and is never
+//!   mistaken for it.
 
 use super::Engine;
 use super::open;
@@ -18,84 +19,84 @@ use crate::time::Time;
 use crate::wal::Record;
 use alloc::vec::Vec;
 
-/// A replica that is to end.
-pub(super) struct Ending {
+/// A replica that is being deleted.
+pub(super) struct Removal {
     group: GroupId,
     incarnation: Incarnation,
-    /// Where the journal says that it is gone, and the snapshot that it left behind.
+    /// The WAL position of the removal record, once it is appended, and the snapshot to delete.
     gone: Option<(Position, Option<Index>)>,
-    /// The pages that it left behind.
+    /// The page files to delete.
     pages: Vec<u64>,
 }
 
 impl Engine {
-    pub(super) fn on_make(
+    pub(super) fn create_replica(
         &mut self,
         now: Time,
         group: GroupId,
         incarnation: Incarnation,
         effects: &mut Effects,
     ) {
-        let founds = self.config.founding_life() == Some(incarnation);
-        if !self.is_ours(group) || founds || incarnation == Incarnation::NOBODY {
+        let founds = self.config.bootstrap_incarnation() == Some(incarnation);
+        if !self.is_ours(group) || founds || incarnation == Incarnation::NONE {
             return;
         }
-        if let Some(at) = self.place_of(group) {
+        if let Some(at) = self.position_of(group) {
             if self.shards[at].raft().incarnation() == incarnation {
                 effects.notes.push(Note::ReplicaMade { group });
             }
             return;
         }
-        if self.is_ending(group) || !self.shared.journal.can_keep(group) {
+        if self.is_being_removed(group) || !self.shared.wal.can_add_group(group) {
             return;
         }
-        self.shared.journal.append(Record::Replica { group, replica: Some(incarnation) });
-        let (config, journal) = (&self.config, &self.shared.journal);
+        self.shared.wal.append(Record::Replica { group, replica: Some(incarnation) });
+        let (config, wal) = (&self.config, &self.shared.wal);
         let wanted = &self.placement[group.0 as usize];
-        let shard = open::joining(config, wanted, journal, group, incarnation, now);
+        let shard = open::joining(config, wanted, wal, group, incarnation, now);
         self.shards.push(shard);
         // A group that is new to the WAL reduces the share of the others.
-        let (append, tail) = (journal.append_bytes_max(), journal.tail_bytes_max());
+        let (append, tail) = (wal.append_bytes_max(), wal.tail_bytes_max());
         self.shards.touch_all().for_each(|shard| shard.replica.set_wal_limits(append, tail));
-        self.share_memory();
+        self.divide_queue_budget();
         effects.notes.push(Note::ReplicaMade { group });
     }
 
-    pub(super) fn on_remove(
+    pub(super) fn remove_replica(
         &mut self,
         group: GroupId,
         incarnation: Incarnation,
         effects: &mut Effects,
     ) {
-        if self.is_ending(group) {
+        if self.is_being_removed(group) {
             return;
         }
-        match self.place_of(group) {
+        match self.position_of(group) {
             None => effects.notes.push(Note::ReplicaRemoved { group }),
             Some(at) if self.shards[at].raft().incarnation() == incarnation => {
-                self.endings.push(Ending { group, incarnation, gone: None, pages: Vec::new() });
+                self.removals.push(Removal { group, incarnation, gone: None, pages: Vec::new() });
             }
             Some(_) => {}
         }
     }
 
-    /// Gives each shard that is kept here an equal share of what queues may take.
-    pub(super) fn share_memory(&mut self) {
+    /// Divides the engine's queue budget equally among its data shards.
+    pub(super) fn divide_queue_budget(&mut self) {
         let shards = self.shards.iter().filter(|shard| shard.group() != GroupId::META).count();
         self.shared.queue_share = self.config.queue_budget.among(shards);
     }
 
-    /// Whether the group's replica here is to end, or has and that is not durable.
-    pub(super) fn is_ending(&self, group: GroupId) -> bool {
-        self.endings.iter().any(|ending| ending.group == group)
+    /// True if the group's local replica is being deleted, until that is durable.
+    pub(super) fn is_being_removed(&self, group: GroupId) -> bool {
+        self.removals.iter().any(|removal| removal.group == group)
     }
 
-    /// Ends replicas of which nothing is on its way to the disk.
-    pub(super) fn end_replicas(&mut self, now: Time, effects: &mut Effects) {
-        for ending in 0..self.endings.len() {
-            let Ending { group, incarnation, gone, .. } = self.endings[ending];
-            let Some(at) = self.place_of(group).filter(|_| gone.is_none()) else { continue };
-            if !self.shards[at].replica.is_off_disk() {
+    /// Appends the removal record of each replica that is being deleted and has no file write in progress.
+    pub(super) fn log_removals(&mut self, now: Time, effects: &mut Effects) {
+        for removal in 0..self.removals.len() {
+            let Removal { group, incarnation, gone, .. } = self.removals[removal];
+            let Some(at) = self.position_of(group).filter(|_| gone.is_none()) else { continue };
+            if !self.shards[at].replica.is_disk_idle() {
                 self.shards.touch(at).replica.give_up_install(&mut Step {
                     now,
                     shared: &mut self.shared,
@@ -104,24 +105,24 @@ impl Engine {
                 continue;
             }
             let shard = self.shards.remove(at);
-            assert_eq!(shard.raft().incarnation(), incarnation, "no other life begins before");
+            assert_eq!(shard.raft().incarnation(), incarnation, "the replica is unchanged");
             let (snapshot, pages) = shard.end(&mut Step { now, shared: &mut self.shared, effects });
-            self.endings[ending].gone = Some((self.shared.journal.appended(), snapshot));
-            self.endings[ending].pages = pages;
-            self.share_memory();
+            self.removals[removal].gone = Some((self.shared.wal.appended(), snapshot));
+            self.removals[removal].pages = pages;
+            self.divide_queue_budget();
             self.forget_leader(group, self.config.node, effects);
         }
     }
 
-    /// Something is durable: perhaps that a replica is gone.
-    pub(super) fn on_ended(&mut self, effects: &mut Effects) {
-        let synced = self.shared.journal.synced();
-        self.endings.retain(|ending| {
-            let Some((_, snapshot)) = ending.gone.filter(|(gone, _)| *gone <= synced) else {
+    /// Deletes the files of the replicas whose removal record has become durable.
+    pub(super) fn finish_removals(&mut self, effects: &mut Effects) {
+        let synced = self.shared.wal.synced();
+        self.removals.retain(|removal| {
+            let Some((_, snapshot)) = removal.gone.filter(|(gone, _)| *gone <= synced) else {
                 return true;
             };
-            let group = ending.group;
-            effects.pages.extend(ending.pages.iter().map(|&page| PageJob::Remove { group, page }));
+            let group = removal.group;
+            effects.pages.extend(removal.pages.iter().map(|&page| PageJob::Remove { group, page }));
             effects.drops.extend(snapshot.map(|index| (group, index)));
             effects.notes.push(Note::ReplicaRemoved { group });
             false

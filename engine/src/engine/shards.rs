@@ -1,7 +1,7 @@
-//! The shards of an engine, and which of them a turn concerns.
+//! An engine's shards, and the schedule that selects those which a loop iteration must visit.
 //!
-//! A turn costs what it touches, not what there is: a shard to which nothing happened, and for which nothing is due,
-//! is not looked at. Whoever changes a shard gets it from here, which marks it.
+//! An iteration skips each shard that had no input and has no timer due, so idle shards cost almost nothing. All
+//! mutable access goes through the `touch` methods, which mark the shard as due.
 
 use crate::effects::PeerOutbox;
 use crate::ids::{self, GroupId, NodeId};
@@ -14,46 +14,46 @@ use core::ops::Index;
 use wire::Header;
 use wire::peer::{Append, AppendReply};
 
-/// A shard to whose log nothing came for so long is left alone.
+/// The time without a new log entry after which a shard is suspended.
 const QUIET_AFTER: Duration = Duration::from_millis(500);
 
-/// When a shard is to be looked at.
-struct Plan {
-    /// At the latest then; [`Time::ZERO`] once something happened to it.
+/// The scheduling state of one shard.
+struct Schedule {
+    /// The time by which the shard must be visited; [`Time::ZERO`] once it was touched.
     due: Time,
-    /// Whether it waits for a sync, or may since something happened to it.
+    /// True if the shard waits for a WAL sync, or was touched and so may.
     awaits_sync: bool,
-    /// Whether it leads one that is being caught up.
-    teaches: bool,
-    /// Whether it has something to do in slices.
-    works: bool,
-    /// What it had committed at the end of its last turn, and whether that was news.
+    /// True if the shard leads a replica that is catching up.
+    has_catch_up: bool,
+    /// True if the shard has background work.
+    has_work: bool,
+    /// The commit index at the end of the shard's last iteration. The next field is true if that iteration raised it.
     commit: ids::Index,
-    commits: bool,
-    /// The end of its log, and since when it is that.
+    has_new_commit: bool,
+    /// The log's last index, and the time at which that index last changed.
     last: (ids::Index, Time),
-    /// It is left alone, and this goes on beside it.
+    /// The state that handles heartbeats while the shard is suspended.
     quiet: Option<Quiet>,
 }
 
-impl Plan {
-    const NOW: Plan = Plan {
+impl Schedule {
+    const NOW: Schedule = Schedule {
         due: Time::ZERO,
         awaits_sync: true,
-        teaches: false,
-        works: false,
+        has_catch_up: false,
+        has_work: false,
         commit: ids::Index::ZERO,
-        commits: false,
+        has_new_commit: false,
         last: (ids::Index::ZERO, Time::ZERO),
         quiet: None,
     };
 
-    /// When the shard has to be looked at.
+    /// The time by which the shard must be visited.
     fn due(&self) -> Time {
         self.quiet.as_ref().map_or(self.due, |quiet| self.due.min(quiet.deadline()))
     }
 
-    /// When something is to be done for it.
+    /// The time of the next visit, or of a suspended leader's next heartbeat if that is earlier.
     fn wake_at(&self) -> Time {
         match &self.quiet {
             Some(Quiet::Leads(quiet)) => self.due().min(quiet.beat_at()),
@@ -61,7 +61,7 @@ impl Plan {
         }
     }
 
-    /// Something happens to the shard.
+    /// Marks the shard as due, and resumes it if it is suspended.
     #[inline]
     fn touch(&mut self, shard: &mut Shard) {
         if let Some(quiet) = self.quiet.take() {
@@ -71,125 +71,125 @@ impl Plan {
     }
 }
 
-/// The shards, each at a place.
+/// An engine's shards, addressed by their position in the list.
 pub(super) struct Shards {
     shards: Vec<Shard>,
-    /// By place.
-    plans: Vec<Plan>,
-    /// Where a group stands, by group id.
+    /// The scheduling state of each shard, in the same order.
+    schedules: Vec<Schedule>,
+    /// The position of each group's shard, by group id.
     at: Vec<Option<usize>>,
 }
 
 impl Shards {
-    /// All of them are due.
+    /// Creates the list with every shard due.
     pub fn new(shards: Vec<Shard>) -> Shards {
-        let plans = shards.iter().map(|_| Plan::NOW).collect();
-        let mut shards = Shards { shards, plans, at: Vec::new() };
-        shards.find_places();
+        let schedules = shards.iter().map(|_| Schedule::NOW).collect();
+        let mut shards = Shards { shards, schedules, at: Vec::new() };
+        shards.index_positions();
         shards
     }
 
-    /// Where a group stands, if it has a replica here.
-    pub fn place_of(&self, group: GroupId) -> Option<usize> {
+    /// The position of a group's shard, if the group has a replica here.
+    pub fn position_of(&self, group: GroupId) -> Option<usize> {
         self.at.get(group.0 as usize).copied().flatten()
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.shards.len()
     }
 
-    /// All of them, to look at.
     pub fn as_slice(&self) -> &[Shard] {
         &self.shards
     }
 
-    /// All of them, to look at.
     pub fn iter(&self) -> impl Iterator<Item = &Shard> {
         self.shards.iter()
     }
 
-    /// One to which something happens.
+    /// Marks a shard as due, and returns it for modification.
     #[inline]
     pub fn touch(&mut self, at: usize) -> &mut Shard {
         let shard = &mut self.shards[at];
-        self.plans[at].touch(shard);
+        self.schedules[at].touch(shard);
         shard
     }
 
-    /// One in which somebody looks for what was left for the simulator: nothing happens to it.
+    /// Returns a shard without marking it as due, so that the simulator's inspection does not affect scheduling.
     #[cfg(any(test, feature = "simulator"))]
-    pub fn look(&mut self, at: usize) -> &mut Shard {
+    pub fn get_untouched(&mut self, at: usize) -> &mut Shard {
         &mut self.shards[at]
     }
 
-    /// Something happens to all of them.
+    /// Touches every shard.
     pub fn touch_all(&mut self) -> impl Iterator<Item = &mut Shard> {
         self.touch_where(|_| true)
     }
 
-    /// Those that are due.
+    /// Touches the shards that are due.
     pub fn touch_due(&mut self, now: Time) -> impl Iterator<Item = &mut Shard> {
-        self.touch_where(move |plan| plan.due() <= now)
+        self.touch_where(move |schedule| schedule.due() <= now)
     }
 
-    /// Those that may wait for a sync.
+    /// Touches the shards that may be waiting for a WAL sync.
     pub fn touch_awaiting(&mut self) -> impl Iterator<Item = &mut Shard> {
-        self.touch_where(|plan| plan.awaits_sync)
+        self.touch_where(|schedule| schedule.awaits_sync)
     }
 
-    fn touch_where(&mut self, which: impl Fn(&Plan) -> bool) -> impl Iterator<Item = &mut Shard> {
-        let pairs = self.plans.iter_mut().zip(&mut self.shards);
-        pairs.filter(move |(plan, _)| which(plan)).map(|(plan, shard)| {
-            plan.touch(shard);
+    fn touch_where(
+        &mut self,
+        which: impl Fn(&Schedule) -> bool,
+    ) -> impl Iterator<Item = &mut Shard> {
+        let pairs = self.schedules.iter_mut().zip(&mut self.shards);
+        pairs.filter(move |(schedule, _)| which(schedule)).map(|(schedule, shard)| {
+            schedule.touch(shard);
             shard
         })
     }
 
-    /// Whether one is due.
     pub fn is_due(&self, at: usize, now: Time) -> bool {
-        self.plans[at].due() <= now
+        self.schedules[at].due() <= now
     }
 
-    /// Ends the turn of one: until something happens to it, it says itself when it is due again.
-    pub fn rest(&mut self, at: usize, now: Time) {
-        let (shard, plan) = (&self.shards[at], &mut self.plans[at]);
-        assert!(plan.quiet.is_none(), "one whose turn ends is not left alone");
+    /// Schedules a shard's next visit at the end of its iteration, and suspends the shard if it is idle.
+    pub fn reschedule(&mut self, at: usize, now: Time) {
+        let (shard, schedule) = (&self.shards[at], &mut self.schedules[at]);
+        assert!(schedule.quiet.is_none(), "a visited shard is not suspended");
         let (last, commit) = (shard.raft().last_index(), shard.raft().commit());
-        if last != plan.last.0 {
-            plan.last = (last, now);
+        if last != schedule.last.0 {
+            schedule.last = (last, now);
         }
-        (plan.commits, plan.commit) = (commit > plan.commit, commit);
-        plan.awaits_sync = shard.replica.awaits_sync();
-        plan.teaches = shard.replica.teaches(now);
-        plan.works = shard.replica.has_work();
-        if now.since(plan.last.1) >= QUIET_AFTER {
-            plan.quiet = shard.quiet();
+        (schedule.has_new_commit, schedule.commit) = (commit > schedule.commit, commit);
+        schedule.awaits_sync = shard.replica.awaits_sync();
+        schedule.has_catch_up = shard.replica.is_catching_up_learner(now);
+        schedule.has_work = shard.replica.has_work();
+        if now.since(schedule.last.1) >= QUIET_AFTER {
+            schedule.quiet = shard.quiet();
         }
-        plan.due = if plan.quiet.is_some() { shard.quiet_until() } else { shard.wake_at() };
+        schedule.due = if schedule.quiet.is_some() { shard.quiet_until() } else { shard.wake_at() };
     }
 
-    /// Whether one committed something in its last turn.
-    pub fn commits(&self, at: usize) -> bool {
-        self.plans[at].commits
+    /// True if a shard's commit index rose in its last iteration.
+    pub fn has_new_commit(&self, at: usize) -> bool {
+        self.schedules[at].has_new_commit
     }
 
-    /// When the first is due.
+    /// The earliest time at which any shard needs a visit or a heartbeat.
     pub fn wake_at(&self) -> Time {
-        self.plans.iter().map(Plan::wake_at).min().unwrap_or(Time::MAX)
+        self.schedules.iter().map(Schedule::wake_at).min().unwrap_or(Time::MAX)
     }
 
-    /// What came for a shard that is left alone: it is answered into `out` without looking at the shard. False: the
-    /// shard has to see it.
-    pub fn hear_quietly(
+    /// Handles a heartbeat or its reply for a suspended shard, without resuming the shard. Returns false if the shard
+    /// itself must handle the message.
+    pub fn on_quiet_message(
         &mut self,
-        (group, at): (GroupId, usize),
+        group: GroupId,
+        at: usize,
         now: Time,
         from: NodeId,
         message: &Message<'_>,
         out: &mut PeerOutbox,
     ) -> bool {
-        match (&mut self.plans[at].quiet, message) {
+        match (&mut self.schedules[at].quiet, message) {
             (Some(Quiet::Follows(quiet)), Message::Append(append)) => {
                 let Some(reply) = quiet.on_append(now, from, append) else { return false };
                 let header = Header { shard: group.0, ..Header::new(AppendReply::KIND, 0) };
@@ -203,20 +203,20 @@ impl Shards {
         }
     }
 
-    /// The lease of one that leads, also while it is left alone.
+    /// The end of a leader's read lease, even while it is suspended.
     #[cfg(any(test, feature = "simulator"))]
     pub fn lease_until(&self, at: usize) -> Option<Time> {
-        match &self.plans[at].quiet {
+        match &self.schedules[at].quiet {
             Some(Quiet::Leads(quiet)) => self.shards[at].raft().quiet_lease_until(quiet),
             _ => self.shards[at].raft().lease_until(),
         }
     }
 
-    /// All of them, for people.
+    /// The status of every shard.
     pub fn status(&self, now: Time) -> Vec<GroupStatus> {
-        let each = self.plans.iter().zip(&self.shards).map(|(plan, shard)| {
+        let each = self.schedules.iter().zip(&self.shards).map(|(schedule, shard)| {
             let mut status = shard.status(now);
-            if let Some(Quiet::Leads(quiet)) = &plan.quiet {
+            if let Some(Quiet::Leads(quiet)) = &schedule.quiet {
                 status.confirmed = shard.raft().confirmed_ago(now, Some(quiet));
                 for peer in &mut status.peers {
                     let heard_at = quiet.heard_at(peer.node);
@@ -228,10 +228,10 @@ impl Shards {
         each.collect()
     }
 
-    /// Sends the heartbeats of those that are left alone and lead.
-    pub fn beat_quietly(&mut self, now: Time, out: &mut PeerOutbox) {
-        for plan in &mut self.plans {
-            let Some(Quiet::Leads(quiet)) = &mut plan.quiet else { continue };
+    /// Sends the heartbeats of suspended leaders that are due.
+    pub fn send_quiet_heartbeats(&mut self, now: Time, out: &mut PeerOutbox) {
+        for schedule in &mut self.schedules {
+            let Some(Quiet::Leads(quiet)) = &mut schedule.quiet else { continue };
             if quiet.beat_at() > now {
                 continue;
             }
@@ -243,33 +243,34 @@ impl Shards {
         }
     }
 
-    /// Whether one leads a replica that is being caught up.
-    pub fn anyone_teaches(&self) -> bool {
-        self.plans.iter().any(|plan| plan.teaches)
+    /// True if any shard leads a replica that is catching up.
+    pub fn has_catch_up(&self) -> bool {
+        self.schedules.iter().any(|schedule| schedule.has_catch_up)
     }
 
-    /// Whether one has something to do in slices.
+    /// True if any shard has background work.
     pub fn has_work(&self) -> bool {
-        let mut pairs = self.plans.iter().zip(&self.shards);
-        pairs.any(|(plan, shard)| plan.works || plan.due == Time::ZERO && shard.replica.has_work())
+        let mut pairs = self.schedules.iter().zip(&self.shards);
+        pairs.any(|(schedule, shard)| {
+            schedule.has_work || schedule.due == Time::ZERO && shard.replica.has_work()
+        })
     }
 
-    /// One more.
     pub fn push(&mut self, shard: Shard) {
         self.shards.push(shard);
-        self.plans.push(Plan::NOW);
-        self.find_places();
+        self.schedules.push(Schedule::NOW);
+        self.index_positions();
     }
 
-    /// Takes one away; those behind it move up.
+    /// Removes a shard. The positions of later shards fall by one.
     pub fn remove(&mut self, at: usize) -> Shard {
         let shard = self.shards.remove(at);
-        self.plans.remove(at);
-        self.find_places();
+        self.schedules.remove(at);
+        self.index_positions();
         shard
     }
 
-    fn find_places(&mut self) {
+    fn index_positions(&mut self) {
         let groups = self.shards.iter().map(|shard| shard.group().0 as usize + 1).max();
         self.at.clear();
         self.at.resize(groups.unwrap_or(0), None);

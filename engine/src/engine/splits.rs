@@ -17,15 +17,15 @@ use wire::{Header, Kind, WireError};
 const SPLIT_EVERY: Duration = Duration::from_millis(25);
 
 impl Engine {
-    /// The place of a group's replica, unless there is none or it is a child that is still being fed.
+    /// The position of a group's replica, unless there is none or it is a child that is still being fed.
     #[inline]
-    pub(super) fn serving_place_of(&self, group: GroupId) -> Option<usize> {
-        self.place_of(group).filter(|at| !self.shards[*at].is_forming())
+    pub(super) fn serving_position_of(&self, group: GroupId) -> Option<usize> {
+        self.position_of(group).filter(|at| !self.shards[*at].is_forming())
     }
 
     /// Has the parent's replica prepare the split that the meta shard names, and the child's leader report its end.
     #[cold]
-    pub(super) fn keep_split(&mut self, now: Time, effects: &mut Effects) {
+    pub(super) fn drive_split(&mut self, now: Time, effects: &mut Effects) {
         self.split_at = Time::MAX;
         let Some(range) = self.nodes.splitting() else { return };
         let [parent, child] = range.halves().map(|half| GroupId::of_shard(half.shard));
@@ -33,10 +33,10 @@ impl Engine {
             self.split_at = now + SPLIT_EVERY;
         }
         self.with_shard(now, parent, effects, |it, _| it.replica.prepare_split(now, range));
-        let led = self.place_of(child).filter(|_| self.leads_group(child));
+        let led = self.position_of(child).filter(|_| self.leads_group(child));
         if led.is_some_and(|at| self.shards[at].has_ended_split(range)) {
             let done = SplitDone { shard: range.shard, modulus: range.modulus };
-            self.shared.parcels.put(GroupId::META, SplitDone::KIND, |b| done.encode(b));
+            self.shared.envelopes.put(GroupId::META, SplitDone::KIND, |b| done.encode(b));
         }
     }
 
@@ -52,7 +52,7 @@ impl Engine {
         effects: &mut Effects,
     ) -> Result<(), WireError> {
         let (group, node) = (GroupId(header.shard), self.config.node);
-        let Some(at) = self.place_of(group) else {
+        let Some(at) = self.position_of(group) else {
             if header.kind == FeedOffer::KIND {
                 self.create_child(now, group, GroupId(FeedOffer::view(body)?.parent), effects);
             }
@@ -61,7 +61,7 @@ impl Engine {
         if header.kind == FeedEntries::KIND {
             // The child asks again after its next sync.
             let entries = FeedEntries::view(body)?.entries;
-            if !self.has_room(entries) || self.is_swamped(at, entries) {
+            if !self.has_room(entries) || self.has_page_backlog(at, entries) {
                 return Ok(());
             }
         }
@@ -85,11 +85,13 @@ impl Engine {
     pub(super) fn on_split_message(
         &mut self,
         now: Time,
-        (peer, header, body): (NodeId, &Header, &[u8]),
+        peer: NodeId,
+        header: &Header,
+        body: &[u8],
         effects: &mut Effects,
     ) -> Result<(), WireError> {
         if header.kind != SplitReady::KIND {
-            return self.on_parcel(now, header, body, effects);
+            return self.on_envelope(now, header, body, effects);
         }
         let (group, report) = (GroupId(header.shard), SplitReady::view(body)?);
         self.with_shard(now, group, effects, |it, _| it.on_split_ready(now, peer, report));
@@ -105,7 +107,7 @@ impl Engine {
     }
 
     fn create_child(&mut self, now: Time, child: GroupId, parent: GroupId, effects: &mut Effects) {
-        self.on_make(now, child, self.draw_incarnation(now, child), effects);
+        self.create_replica(now, child, self.draw_incarnation(now, child), effects);
         self.with_shard(now, child, effects, |it, _| it.replica.begin_forming(parent));
     }
 
@@ -114,7 +116,7 @@ impl Engine {
         let mut parts = Vec::new();
         parts.put_u32(group.0);
         parts.put_u32(self.config.node.0);
-        for part in [self.config.seed, now.0, self.shared.journal.appended().0] {
+        for part in [self.config.seed, now.0, self.shared.wal.appended().0] {
             parts.put_u64(part);
         }
         let mut bytes = [0; 16];
@@ -136,9 +138,9 @@ pub(super) fn is_split_message(kind: Kind) -> bool {
     matches!(kind, SplitReady::KIND | SplitAsk::KIND | SplitLive::KIND | SplitDone::KIND)
 }
 
-/// The group whose split creates `child`. `None` for the meta shard and the birth shards.
-pub(super) fn parent_of(child: GroupId, birth_shards: u32) -> Option<GroupId> {
+/// The group whose split creates `child`. `None` for the meta shard and the initial shards.
+pub(super) fn parent_of(child: GroupId, bootstrap_shards: u32) -> Option<GroupId> {
     let shard = child.shard()?;
-    let modulus = birth_shards << (shard / birth_shards).checked_ilog2()?;
+    let modulus = bootstrap_shards << (shard / bootstrap_shards).checked_ilog2()?;
     Some(GroupId::of_shard(shard - modulus))
 }

@@ -1,16 +1,16 @@
-//! One node's engine by hand: what the protocol promises of credit, deadlines and status.
+//! Tests that drive one engine directly: credit, deadlines and status.
 
 mod access;
 mod answers;
 mod backup;
 mod checks;
-mod circles;
+mod deadlocks;
 mod evictions;
 mod full_peers;
 mod levels;
 mod notices;
-mod parcels;
-mod pushes;
+mod envelopes;
+mod notifications;
 mod room;
 mod script;
 mod settings;
@@ -20,9 +20,9 @@ mod time;
 mod trio;
 
 use super::*;
-use crate::effects::{News, ReportWanted};
+use crate::effects::{EngineUpdate, ReportWanted};
 use crate::ids::{ConnId, Incarnation, Term};
-use crate::limits::{CREDIT_FRAMES, REPORT_ASKERS_MAX};
+use crate::limits::{CREDIT_FRAMES, STATUS_WAITERS_MAX};
 use crate::machine::Machine;
 use crate::raft::{ChangeError, Configuration, MemberChange};
 use alloc::vec;
@@ -35,13 +35,13 @@ use wire::message::{
 use wire::peer::{Leads, Leave, Pulse, Snapshot};
 use wire::{Call, Code, Kind};
 
-/// More suspicion than a busy machine explains.
+/// A phi value higher than a busy host can explain.
 const SUSPECTED_SURELY: f64 = 50.0;
 const SEGMENT: u64 = 20 << 20;
 const SESSION: [u8; 16] = [5; 16];
 const CONN: ConnId = ConnId { index: 0, generation: 1 };
 
-/// A cluster of one node with one shard, whose disk always works at once.
+/// A cluster of one node with one shard, whose disk completes every write immediately.
 struct Node {
     engine: Engine,
     effects: Effects,
@@ -75,7 +75,7 @@ impl Node {
             segments: &segments,
             sparse: &[],
             pages: &[],
-            witness: [None; 2],
+            high_water_mark: [None; 2],
             snapshot: &mut |_, _, _| false,
         };
         let (now, mut effects) = (Time(1_000_000_000), Effects::default());
@@ -128,12 +128,12 @@ impl Node {
         self.send_since(since, CachePut::KIND, deadline_ms, |b| put.encode(b));
     }
 
-    /// Ends the turn, and all that follow from it without time passing.
+    /// Runs loop iterations without advancing time, until one writes nothing.
     fn turn(&mut self) {
         while self.half_turn() {}
     }
 
-    /// Ends the turn. If it writes, that is durable at once, and true.
+    /// Ends one iteration. If it writes to the WAL, reports the sync immediately and returns true.
     fn half_turn(&mut self) -> bool {
         self.engine.end_turn(self.now, &mut self.effects);
         self.notes.append(&mut self.effects.notes);
@@ -155,7 +155,7 @@ impl Node {
         }
     }
 
-    /// What was answered, in order, once the turn has ended.
+    /// Finishes the iteration, and returns the replies in order.
     fn answers(&mut self) -> Vec<Answer> {
         self.turn();
         let mut answers = Vec::new();
@@ -187,7 +187,7 @@ struct Answer {
     body: Vec<u8>,
 }
 
-/// The answers that a connection's bytes hold.
+/// Decodes the replies in a connection's output.
 fn read_answers(mut bytes: &[u8]) -> Vec<Answer> {
     let mut answers = Vec::new();
     while !bytes.is_empty() {
@@ -213,7 +213,7 @@ fn config() -> EngineConfig {
         engines: 1,
         shards: 1,
         replication: 3,
-        founders: vec![Founder {
+        initial_members: vec![InitialMember {
             node: NodeId(1),
             incarnation: Incarnation([1; 16]),
             address: "node:7400".into(),
@@ -318,9 +318,9 @@ fn a_wait_that_is_sent_again_gives_the_first_one_s_credit_back() {
 }
 
 #[test]
-fn the_node_s_state_is_gathered_once_for_all_who_ask_meanwhile() {
+fn concurrent_status_requests_share_one_report() {
     let mut node = Node::new();
-    for _ in 0..=REPORT_ASKERS_MAX {
+    for _ in 0..=STATUS_WAITERS_MAX {
         node.send(Status::KIND, 0, |b| Status { reserved: 0 }.encode(b));
     }
     node.send(Status::KIND, 0, |b| Status { reserved: 1 }.encode(b));
@@ -328,7 +328,7 @@ fn the_node_s_state_is_gathered_once_for_all_who_ask_meanwhile() {
     assert_eq!(node.effects.report.take(), Some(ReportWanted));
     node.engine.on(node.now, Input::Report { json: b"{}" }, &mut node.effects);
     let answers = node.answers();
-    assert_eq!(answers.len(), REPORT_ASKERS_MAX);
+    assert_eq!(answers.len(), STATUS_WAITERS_MAX);
     assert!(answers.iter().all(|a| StatusReply::decode(&a.body).unwrap().json == b"{}"));
     assert_eq!(node.effects.report.take(), None);
 
@@ -362,13 +362,14 @@ fn a_name_is_written_by_its_own_shard_alone_whatever_shard_is_asked() {
             "shard {shard}, and {own} is its own"
         );
     }
-    let lines = node.engine.status(node.now).groups.into_iter().filter(|g| g.machine.lines > 0);
-    let written: Vec<GroupId> = lines.map(|group| group.group).collect();
+    let entries =
+        node.engine.status(node.now).groups.into_iter().filter(|g| g.machine.cache_entries > 0);
+    let written: Vec<GroupId> = entries.map(|group| group.group).collect();
     assert_eq!(written, [GroupId::of_shard(own)]);
 }
 
 #[test]
-fn sessions_that_expire_are_told_and_closed_ones_are_not() {
+fn expired_sessions_are_reported_and_closed_ones_are_not() {
     let mut node = Node::new();
     node.send(SessionOpen::KIND, 0, |b| SessionOpen { session: [6; 16], ttl_ms: 1000 }.encode(b));
     node.send(SessionOpen::KIND, 0, |b| SessionOpen { session: [8; 16], ttl_ms: 1000 }.encode(b));
@@ -384,39 +385,39 @@ fn sessions_that_expire_are_told_and_closed_ones_are_not() {
 }
 
 #[test]
-fn a_replica_ends_only_as_the_life_that_was_removed_and_another_begins_with_nothing() {
+fn only_the_removed_incarnation_is_deleted_and_a_new_one_starts_empty() {
     let mut node = Node::new();
-    let (group, founder) = (GroupId(1), Incarnation([1; 16]));
+    let (group, initial_member) = (GroupId(1), Incarnation([1; 16]));
     let (one, other) = (Incarnation([2; 16]), Incarnation([3; 16]));
     node.put(node.now, 1, 0, b"value");
     assert_eq!(node.codes(), [None]);
     node.notes.clear();
 
-    // The only one that votes stays; another life neither takes its place nor ends it.
-    let change = MemberChange::Remove { node: NodeId(1), incarnation: founder };
+    // The only voter cannot be removed. Requests for another incarnation neither replace nor delete it.
+    let change = MemberChange::Remove { node: NodeId(1), incarnation: initial_member };
     node.engine.change_members(node.now, group, change, &mut node.effects);
-    node.engine.on_make(node.now, group, one, &mut node.effects);
-    node.engine.on_remove(group, one, &mut node.effects);
+    node.engine.create_replica(node.now, group, one, &mut node.effects);
+    node.engine.remove_replica(group, one, &mut node.effects);
     node.turn();
     let answer = Err(ChangeError::LastVoter { node: NodeId(1) });
     assert_eq!(node.notes, [Note::ChangeAnswered { group, change, answer }]);
     node.notes.clear();
 
-    // Once it is gone nobody finds it, and a founder's life is not given again.
-    node.engine.on_remove(group, founder, &mut node.effects);
+    // A deleted replica is not found any more, and the initial incarnation cannot be created again.
+    node.engine.remove_replica(group, initial_member, &mut node.effects);
     node.turn();
     let led_by_nobody = Note::Leader { group, term: Term(1), leader: None };
     assert_eq!(node.notes, [led_by_nobody, Note::ReplicaRemoved { group }]);
     node.put(node.now, 2, 0, b"value");
     assert_eq!(node.codes(), [Some(Code::Unavailable)]);
-    node.engine.on_make(node.now, group, founder, &mut node.effects);
+    node.engine.create_replica(node.now, group, initial_member, &mut node.effects);
     node.turn();
     assert_eq!(node.engine.shards.len(), 1);
 
-    // A new one has nothing, belongs to nobody, and waits.
+    // A new replica is empty, is in no configuration, and waits for a leader.
     node.notes.clear();
     for _ in 0..2 {
-        node.engine.on_make(node.now, group, other, &mut node.effects);
+        node.engine.create_replica(node.now, group, other, &mut node.effects);
     }
     node.pass(Duration::from_secs(1));
     assert_eq!(node.notes, vec![Note::ReplicaMade { group }; 2]);
@@ -425,12 +426,14 @@ fn a_replica_ends_only_as_the_life_that_was_removed_and_another_begins_with_noth
 }
 
 #[test]
-fn a_replica_leaves_only_by_the_word_of_a_term_that_is_not_before_its_own() {
+fn a_replica_ignores_a_leave_from_an_older_term() {
     let mut node = Node::new();
-    let (group, founder) = (GroupId(1), [1; 16]);
+    let (group, initial_member) = (GroupId(1), [1; 16]);
     let term = node.engine.shards[1].raft().term().0;
-    for (says, life, replicas) in [(term - 1, founder, 2), (term, [2; 16], 2), (term, founder, 1)] {
-        let leave = Leave { term: says, incarnation: life };
+    for (says, incarnation, replicas) in
+        [(term - 1, initial_member, 2), (term, [2; 16], 2), (term, initial_member, 1)]
+    {
+        let leave = Leave { term: says, incarnation };
         let header = Header { shard: group.0, ..Header::new(Leave::KIND, 0) };
         let mut frame = Vec::new();
         wire::frame(&mut frame, &header, |b| leave.encode(b));
@@ -452,8 +455,8 @@ fn sorted(bytes: &[u8]) -> Vec<u8> {
     sorted
 }
 
-/// A put of one of some lines, each a call of its own.
-fn put_line(node: &mut Node, sequence: u64) {
+/// Puts one of 300 keys, chosen by the call's sequence number.
+fn put_key(node: &mut Node, sequence: u64) {
     let key = format!("key-{}", sequence % 300);
     let value = [sequence as u8; 100];
     let put = put_of(SESSION, sequence, key.as_bytes(), &value);
@@ -462,11 +465,11 @@ fn put_line(node: &mut Node, sequence: u64) {
 }
 
 #[test]
-fn a_snapshot_under_load_ends_after_as_many_turns_as_it_has_slices_and_is_of_its_beginning() {
+fn a_snapshot_under_load_takes_one_turn_per_slice_and_has_the_state_at_its_start() {
     let mut node = Node::new();
-    (1..=600).for_each(|sequence| put_line(&mut node, sequence));
+    (1..=600).for_each(|sequence| put_key(&mut node, sequence));
     let group = GroupId(1);
-    let at = node.engine.place_of(group).unwrap();
+    let at = node.engine.position_of(group).unwrap();
     assert!(node.engine.shards.touch(at).replica.make_snapshot() && node.engine.has_work());
     assert!(!node.engine.shards.touch(at).replica.make_snapshot(), "one at a time");
     let slice = Slice { rows: 5, ..Slice::SHORT };
@@ -479,7 +482,7 @@ fn a_snapshot_under_load_ends_after_as_many_turns_as_it_has_slices_and_is_of_its
         assert_eq!(node.engine.wake_at(), node.now, "the next slice comes at once");
         parts.append(&mut node.effects.saves);
         turns += 1;
-        put_line(&mut node, 600 + turns);
+        put_key(&mut node, 600 + turns);
     }
     assert!((60..80).contains(&turns), "300 lines and a session, five at a time: {turns} turns");
     assert!(parts.iter().all(|part| part.group == group && part.index == index));
@@ -499,10 +502,10 @@ fn a_snapshot_under_load_ends_after_as_many_turns_as_it_has_slices_and_is_of_its
 }
 
 #[test]
-fn a_clock_that_drifts_is_told_and_reads_ask_a_majority_until_it_is_trusted_again() {
+fn clock_drift_is_reported_and_disables_lease_reads_for_a_while() {
     let mut node = Node::new();
     let peer = NodeId(2);
-    // Leases bear a ninth.
+    // Leases tolerate a drift of one ninth.
     for (rate, reads) in [(107, ReadMode::Lease), (120, ReadMode::ReadIndex)] {
         node.notes.clear();
         node.engine.on(node.now, Input::PeerUp { peer }, &mut node.effects);
@@ -522,8 +525,8 @@ fn a_clock_that_drifts_is_told_and_reads_ask_a_majority_until_it_is_trusted_agai
         let told = node.notes.iter().filter(|note| matches!(note, Note::ClockDrift { .. }));
         assert_eq!(told.count(), usize::from(reads == ReadMode::ReadIndex), "once, if at all");
     }
-    let twin = &node.engine.status(node.now).peers[0];
-    assert!((190_000..210_000).contains(&twin.drift_ppm.unwrap()) && twin.phi < 1.0, "{twin:?}");
+    let peer = &node.engine.status(node.now).peers[0];
+    assert!((190_000..210_000).contains(&peer.drift_ppm.unwrap()) && peer.phi < 1.0, "{peer:?}");
     node.pass(Duration::from_secs(61));
     let status = node.engine.status(node.now);
     assert_eq!(status.reads, ReadMode::Lease, "nothing was seen for a minute");
@@ -533,7 +536,7 @@ fn a_clock_that_drifts_is_told_and_reads_ask_a_majority_until_it_is_trusted_agai
 #[test]
 fn pieces_of_a_snapshot_of_more_than_8_gib_are_taken_and_forgotten_when_no_more_come() {
     let (mut node, group) = (Node::new(), GroupId(1));
-    let at = node.engine.place_of(group).unwrap();
+    let at = node.engine.position_of(group).unwrap();
     let (total, mut whole) = (9_u64 << 30, Vec::new());
     node.engine.shards[at].raft().configuration().encode(&mut whole);
     whole.resize(2_000, 7);
@@ -548,7 +551,7 @@ fn pieces_of_a_snapshot_of_more_than_8_gib_are_taken_and_forgotten_when_no_more_
         node.turn();
     }
     assert_eq!(node.engine.shards[at].snapshot_bytes(), 2_000);
-    // Nobody leads: it campaigns, and who does not follow has no use for them.
+    // Without a leader the replica campaigns, and then drops the received pieces.
     node.pass(Duration::from_secs(1));
     assert_eq!(node.engine.shards[at].snapshot_bytes(), 0);
 }

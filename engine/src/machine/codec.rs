@@ -15,11 +15,11 @@ use wire::namespaces::Policy;
 /// The format at feature level 1.
 pub(super) const VERSION_OLDEST: u32 = 2;
 /// Adds the feature level.
-pub(super) const VERSION_SAID: u32 = 3;
+pub(super) const VERSION_LEVELS: u32 = 3;
 /// Stores ended sessions as rows.
 pub(super) const VERSION_ENDED: u32 = 4;
 /// Adds cross-shard messages.
-pub(super) const VERSION_MAIL: u32 = 5;
+pub(super) const VERSION_OUTBOX: u32 = 5;
 /// Adds each grant's transaction.
 pub(super) const VERSION_TRANSACTIONS: u32 = 6;
 /// Adds the notes, permits, values and minimum hold times of locks.
@@ -47,12 +47,12 @@ pub(super) const VERSION_CLAIMS: u32 = 17;
 /// The format at the newest feature level.
 pub(super) const VERSION: u32 = VERSION_CLAIMS;
 
-/// Slots that are passed over at the cost of one row.
-const SLOTS_A_ROW: usize = 16;
-/// Size of what says how long a row is.
+/// The number of skipped slots that cost a slice as much as one row.
+const SLOTS_PER_ROW: usize = 16;
+/// The size of a row's length prefix.
 pub(super) const LENGTH_BYTES: usize = 4;
 
-/// Why some bytes are no snapshot that this machine can start from.
+/// The reason why a snapshot cannot be loaded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Corrupt {
     /// The bytes end too early, or do not begin as a snapshot does.
@@ -61,10 +61,10 @@ pub enum Corrupt {
     /// The checksum does not match.
     #[error("the snapshot's checksum does not match its bytes")]
     Checksum,
-    /// Written by a version that is not known here.
+    /// The format version is unknown to this build.
     #[error("the snapshot has format version {got}, which is not known here")]
     Version {
-        /// The version that it names.
+        /// The snapshot's format version.
         got: u32,
     },
     /// Written in another cluster, or under another cache budget. Replicas that differ in that would diverge.
@@ -80,46 +80,46 @@ pub enum Corrupt {
     Malformed,
 }
 
-/// What was read of a row.
+/// The progress after reading from a row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Part {
-    /// All of it.
+    /// The row is complete.
     Last,
-    /// All of it, and it counts as so many more rows.
+    /// The row is complete, and counts for this many additional rows.
     LastWith(u32),
-    /// A part, and the rest may be read later.
+    /// The row has more content, which may be read in a later slice.
     More,
 }
 
-/// Leaves room for a row's length, and says where its content begins.
+/// Reserves a row's length prefix, and returns the offset of its content.
 pub(super) fn begin_row(out: &mut Vec<u8>) -> usize {
     out.put_u32(0);
     out.len()
 }
 
-/// Says how long the row is that begins at `at`.
+/// Fills in the length of the row whose content begins at `at`.
 pub(super) fn end_row(out: &mut [u8], at: usize) {
     end_row_after(out, at, 0);
 }
 
-/// Says how long the row is that begins at `at` and ends so many bytes after what is there.
+/// Like [`end_row`], for a row of which `more` bytes are still to be written.
 pub(super) fn end_row_after(out: &mut [u8], at: usize, more: usize) {
     let length = u32::try_from(out.len() + more - at).expect("a row is far below 4 GiB");
     put_u32_at(out, at - LENGTH_BYTES, length);
 }
 
-/// The content of a row that is kept before it changes.
+/// Encodes a row's content, to save it for the running snapshot before the row changes.
 #[cold]
-pub(super) fn kept(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+pub(super) fn saved_row(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut bytes = Vec::new();
     write(&mut bytes);
     bytes
 }
 
-/// Writes a row that is owed: as it was kept, or as it still is.
+/// Writes a row that a walk yielded: from its saved bytes if it has changed, and otherwise with `write`.
 pub(super) fn put_owed(out: &mut Vec<u8>, owed: &Owed, write: impl FnOnce(&mut Vec<u8>)) {
     let at = begin_row(out);
-    match &owed.kept {
+    match &owed.saved {
         Some(bytes) => out.put(bytes),
         None => write(out),
     }
@@ -144,7 +144,7 @@ pub(super) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     out.put_u8(number as u8);
 }
 
-/// Reads a row: what of it is left.
+/// A reader over the unread part of a row.
 pub(super) struct RowReader<'a> {
     from: Reader<'a>,
     /// The snapshot's version.
@@ -162,7 +162,7 @@ impl<'a> RowReader<'a> {
         RowReader { from: Reader::new(row), version }
     }
 
-    /// How many bytes are left.
+    /// The number of unread bytes.
     pub(super) fn left(&self) -> usize {
         self.from.rest().len()
     }
@@ -221,7 +221,7 @@ impl<'a> RowReader<'a> {
     }
 }
 
-/// Goes on with the walk over a table; `put` appends a row that is owed.
+/// Continues a table's snapshot walk for one slice. `put` appends each row.
 pub(super) fn walk<R: Row + ?Sized, S: Slots<Output = R>>(
     table: &mut Table<R, S>,
     slice: &mut Slice,
@@ -230,7 +230,7 @@ pub(super) fn walk<R: Row + ?Sized, S: Slots<Output = R>>(
 ) -> SliceProgress {
     loop {
         let before = out.len();
-        let rows = match table.walk_on() {
+        let rows = match table.advance_walk() {
             WalkStep::End => return SliceProgress::Done,
             WalkStep::Skipped(slots) => skipped(slots),
             WalkStep::Row(owed) => {
@@ -244,12 +244,12 @@ pub(super) fn walk<R: Row + ?Sized, S: Slots<Output = R>>(
     }
 }
 
-/// At the cost of how many rows so many slots are passed over.
+/// The cost of skipping `slots` slots, in rows.
 pub(super) fn skipped(slots: usize) -> usize {
-    slots.div_ceil(SLOTS_A_ROW)
+    slots.div_ceil(SLOTS_PER_ROW)
 }
 
-/// A whole row, with its length.
+/// Encodes a whole row, including its length prefix.
 #[cfg(any(test, feature = "simulator"))]
 pub(super) fn row(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut row = Vec::new();

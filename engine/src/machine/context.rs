@@ -5,33 +5,33 @@ use crate::time::Elapsed;
 use alloc::vec::Vec;
 
 /// The entry being applied: its time, its step budget, and the waiters that it wakes.
-pub(super) struct Turn<'w> {
+pub(super) struct ApplyContext<'w> {
     pub(super) now: Elapsed,
-    /// How many steps are left.
+    /// The number of steps left.
     pub(super) steps: u32,
-    /// How many were taken.
+    /// The number of steps taken.
     pub(super) taken: u32,
     pub(super) wakes: &'w mut Vec<Wake>,
 }
 
-impl Turn<'_> {
+impl ApplyContext<'_> {
     /// Counts a step. Work that cannot be interrupted takes one even when none is left.
     pub(super) fn step(&mut self) {
         self.steps = self.steps.saturating_sub(1);
         self.taken = self.taken.saturating_add(1);
     }
 
-    /// The same entry without any step, in which a service updates its rows and serves no waiter.
-    pub(super) fn without_steps(&mut self) -> Turn<'_> {
-        Turn { now: self.now, steps: 0, taken: 0, wakes: self.wakes }
+    /// A context for the same entry with no steps left, in which a service updates its rows but serves no waiter.
+    pub(super) fn without_steps(&mut self) -> ApplyContext<'_> {
+        ApplyContext { now: self.now, steps: 0, taken: 0, wakes: self.wakes }
     }
 }
 
-/// A row, as the entry that drops it after a split names it.
+/// Identifies a row in the log entry that drops it after a split.
 pub(super) struct Found<'a> {
     /// The name that selects its shard.
     pub(super) name: &'a [u8],
-    /// Tells it from the other rows of that name in its table.
+    /// Distinguishes the row from others with the same name in its table.
     pub(super) label: &'a [u8],
     /// The number of its grants or messages, each of which takes a step to drop.
     pub(super) parts: u64,
@@ -56,8 +56,9 @@ pub(super) struct SessionCall {
 /// The result of an operation that may wait.
 pub(super) enum Verdict {
     Now(Outcome),
-    /// Nothing was done: what it touches is unfinished. It is not remembered, and may come again.
+    /// Nothing was done, because the operation's target is busy. The call is not remembered, so the client can retry
+    /// it.
     NotYet,
-    /// It waits; the waiter's slot.
+    /// The call waits, in the waiter slot with this number.
     Later(u32),
 }

@@ -1,10 +1,10 @@
-//! What only the simulator and the tests ask of a machine, or look at.
+//! State machine methods that only the simulator and tests use.
 
 use super::codec::Corrupt;
 use super::queues::QueueTable;
 use super::sessions::Census;
 use super::snapshot::SECTIONS;
-use super::{Applied, Machine, MachineConfig, ReadAsk, ReadAt, Turn, View, Wake};
+use super::{Applied, ApplyContext, Machine, MachineConfig, ReadAsk, ReadAt, View, Wake};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::Kind;
@@ -13,25 +13,25 @@ use wire::bytes::Put;
 /// Appends all rows of a table, sorted by their bytes.
 type PutSorted = fn(&Machine, &mut Vec<u8>);
 
-/// For each of [`SECTIONS`].
+/// One function for each of [`SECTIONS`], in the same order.
 const SORTED: [PutSorted; SECTIONS.len()] = [
-    |m, out| m.ledger.put_sorted(out),
-    |m, out| m.locks.put_sorted(&m.ledger, out),
-    |m, out| m.queues.put_sorted(&m.ledger, QueueTable::Common, out),
-    |m, out| m.queues.put_sorted(&m.ledger, QueueTable::Queues, out),
-    |m, out| m.queues.put_sorted(&m.ledger, QueueTable::Groups, out),
-    |m, out| m.queues.put_sorted(&m.ledger, QueueTable::Messages, out),
-    |m, out| m.queues.put_sorted(&m.ledger, QueueTable::Memos, out),
-    |m, out| m.queues.put_sorted(&m.ledger, QueueTable::Schedules, out),
+    |m, out| m.registry.put_sorted(out),
+    |m, out| m.locks.put_sorted(&m.registry, out),
+    |m, out| m.queues.put_sorted(&m.registry, QueueTable::Common, out),
+    |m, out| m.queues.put_sorted(&m.registry, QueueTable::Queues, out),
+    |m, out| m.queues.put_sorted(&m.registry, QueueTable::Groups, out),
+    |m, out| m.queues.put_sorted(&m.registry, QueueTable::Messages, out),
+    |m, out| m.queues.put_sorted(&m.registry, QueueTable::Memos, out),
+    |m, out| m.queues.put_sorted(&m.registry, QueueTable::Schedules, out),
     |m, out| m.cache.put_sorted(out),
-    |m, out| m.mails.put_sorted(out),
+    |m, out| m.outbox.put_sorted(out),
     |m, out| m.cache.put_sorted_namespaces(out),
     |m, out| m.cache.put_sorted_owners(out),
-    |m, out| m.ledger.put_sorted_records(out),
+    |m, out| m.registry.put_sorted_records(out),
 ];
 
 impl Machine {
-    /// The first half of [`Machine::apply`]: what is due or unfinished. [`Machine::apply_rest`] is to follow.
+    /// The first half of [`Machine::apply`]: due timers and deferred work. [`Machine::apply_rest`] must follow.
     pub fn apply_due(&mut self, time: Elapsed, kind: Kind, wakes: &mut Vec<Wake>) {
         if self.is_paused() {
             // Only the entry that ends the pause reads its time, and it has no payload.
@@ -40,11 +40,11 @@ impl Machine {
             }
             return;
         }
-        let now = self.ledger.advance_clock(time);
-        self.begin_entry(kind, &mut Turn { now, steps: u32::MAX, taken: 0, wakes });
+        let now = self.registry.advance_clock(time);
+        self.begin_entry(kind, &mut ApplyContext { now, steps: u32::MAX, taken: 0, wakes });
     }
 
-    /// The second half: the entry itself.
+    /// The second half of [`Machine::apply`]: the entry itself.
     pub fn apply_rest(&mut self, kind: Kind, payload: &[u8], wakes: &mut Vec<Wake>) -> Applied {
         if self.is_paused() {
             return self.apply_paused(self.clock(), kind, payload);
@@ -52,41 +52,41 @@ impl Machine {
         self.end_entry(
             kind,
             payload,
-            &mut Turn { now: self.clock(), steps: u32::MAX, taken: 0, wakes },
+            &mut ApplyContext { now: self.clock(), steps: u32::MAX, taken: 0, wakes },
         )
     }
 
-    /// What all sides of a queue take: the bytes of their rows, and of their bodies.
-    pub fn queue_has(&self, name: &[u8]) -> (u64, u64) {
+    /// The bytes of rows and the bytes of bodies in all of a queue's sub-queues.
+    pub fn queue_bytes(&self, name: &[u8]) -> (u64, u64) {
         self.queues.has(name)
     }
 
     /// The number of leases.
     pub fn leases(&self) -> usize {
-        self.ledger.leases()
+        self.registry.leases()
     }
 
-    /// Looks at every row, for whether the invariants hold. Slow: for tests and for the simulator.
+    /// Checks the invariants of every row. This is slow.
     ///
     /// # Panics
-    /// When one does not.
+    /// When an invariant does not hold.
     pub fn verify(&self) {
         let mut census = Census::default();
-        self.locks.verify(&self.ledger, &mut census);
-        self.queues.verify(&self.ledger, &mut census);
-        self.cache.verify(self.ledger.level(), &mut census);
-        self.mails.verify(self.ledger.level(), self.halvings() as usize);
-        self.ledger.verify(&census);
+        self.locks.verify(&self.registry, &mut census);
+        self.queues.verify(&self.registry, &mut census);
+        self.cache.verify(self.registry.level(), &mut census);
+        self.outbox.verify(self.registry.level(), self.halvings() as usize);
+        self.registry.verify(&census);
         self.verify_range();
     }
 
-    /// What a read shows at the time of the last entry.
+    /// Serves a read at the time of the last entry.
     pub fn ask(&self, kind: wire::Kind, body: &[u8]) -> View<'_> {
         self.read(None, ReadAsk { kind, body }, ReadAt { clock: self.clock(), tenure: 1 })
     }
 
-    /// Appends the whole state to `out`, in one go, its rows sorted: equal states give equal bytes, wherever their rows
-    /// lie. For comparisons; what is to be restored is made in slices.
+    /// Appends the whole state to `out` with its rows sorted, so that equal states give equal bytes regardless of
+    /// slots. This is for comparisons; real snapshots are written in slices.
     pub fn snapshot(&self, out: &mut Vec<u8>) {
         let start = out.len();
         self.put_head(&[], out);
@@ -95,7 +95,7 @@ impl Machine {
         out.put_u32(sum);
     }
 
-    /// The machine that wrote these bytes.
+    /// Loads a state machine from a snapshot.
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.

@@ -1,4 +1,4 @@
-//! A table alone, for `cargo bench`.
+//! Exposes the hash table to `cargo bench`.
 
 use super::collections::table::{Row, Table};
 use crate::secret::Secret;
@@ -17,22 +17,22 @@ impl Row for Name {
 }
 
 impl Names {
-    /// An empty one.
+    /// Creates an empty table.
     pub fn new(secret: Secret) -> Names {
         Names(Table::new(secret))
     }
 
-    /// Adds a name that is not there.
+    /// Adds a name that is not yet in the table.
     pub fn insert(&mut self, name: Vec<u8>) {
         self.0.insert(Name(name));
     }
 
-    /// Where a name lies, if it is there.
+    /// The slot of a name, if it is in the table.
     pub fn find(&self, name: &[u8]) -> Option<u32> {
         self.0.find(name)
     }
 
-    /// Takes out the name that lies there.
+    /// Removes the name at `slot`.
     pub fn remove(&mut self, slot: u32) {
         self.0.remove(slot);
     }

@@ -1,26 +1,25 @@
-//! The meta group's machine: which cluster this is, who its nodes are, its access policy, and its settings and placement.
+//! The meta shard's state machine: the cluster's id, nodes, access policy, settings and placement.
 //!
 //! ```text
-//! META_BIRTH  cluster id 16 | shards u32
-//! META_NODE   node u32 | incarnation 16 | engines u32 | standing u32 | address length u16 | address, UTF-8 "host:port"
+//! META_BOOTSTRAP  cluster id 16 | shards u32
+//! META_NODE       node u32 | incarnation 16 | engines u32 | standing u32 | address length u16 | address, UTF-8 "host:port"
 //!
-//! LEVEL       level u32
+//! LEVEL           level u32
 //!
 //! snapshot    magic "TCMM" | version u32 | level u32, from version 3 on | epoch u64 | cluster id 16 | shards u32
 //!             | nodes u32 | nodes x META_NODE | policy length u32 | policy, both from version 4 on
 //!             | settings and placement (see `growth.rs`), from version 5 on | CRC-32C u32 of all before it
 //! ```
 //!
-//! Integers are little-endian. The founders' rows come with the birth; later ones as what clients ask:
-//! [`NodeAdd`], [`NodeDrain`], [`NodeForget`]. A snapshot is also what nodes tell each other
-//! ([`wire::peer::Nodes`]) and what a data directory remembers of it.
+//! Integers are little-endian. The initial members are recorded at bootstrap. Later changes are client requests:
+//! [`NodeAdd`], [`NodeDrain`] and [`NodeForget`]. Nodes also use the snapshot format to exchange this state
+//! ([`wire::peer::Nodes`]) and to store it in their data directories.
 //!
 //! # Invariants
 //!
-//! - A cluster is born once: a second birth changes nothing.
-//! - The epoch is the number of entries that changed something; one that says what is so already does not
-//!   count.
-//! - Bytes that are no such payload change nothing, the same way on every replica.
+//! - A cluster is bootstrapped once. A second bootstrap entry changes nothing.
+//! - The epoch counts only the entries that changed something.
+//! - A malformed payload changes nothing, on every replica.
 //! - The policy is replaced only by an [`AuthWrite`] that names its version. The leader validates the document before it proposes
 //!   it, so a later build may validate differently without changing the meaning of old logs.
 
@@ -40,7 +39,6 @@ use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::level::Level;
 use crate::limits::{ENGINES_MAX, NODES_MAX};
 use crate::machine::Outcome;
-use crate::mutant::{self, Mutant};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -54,13 +52,13 @@ use wire::topology::ids_collide;
 use wire::{Code, Kind};
 
 const MAGIC: [u8; 4] = *b"TCMM";
-/// Of the oldest level's snapshots.
+/// The snapshot format at the oldest feature level.
 const VERSION_OLDEST: u32 = 2;
-/// Of snapshots that say their level.
-const VERSION_SAID: u32 = 3;
-/// Of snapshots with a policy.
+/// The snapshot format that adds the feature level.
+const VERSION_LEVELS: u32 = 3;
+/// The snapshot format that adds the access policy.
 const VERSION_POLICY: u32 = 4;
-/// Of snapshots with settings and a placement.
+/// The snapshot format that adds the settings and the placement.
 const VERSION: u32 = 5;
 /// The longest address, in bytes.
 const ADDRESS_BYTES_MAX: usize = 512;
@@ -72,24 +70,24 @@ pub struct Node {
     pub node: NodeId,
     /// Its data directory's incarnation.
     pub incarnation: Incarnation,
-    /// How many engines it has.
+    /// The node's number of engines.
     pub engines: u32,
-    /// Whether it is to keep replicas.
+    /// The node's eligibility for replicas.
     pub standing: Standing,
-    /// Where clients reach it: "host:port".
+    /// The address for clients, as "host:port".
     pub address: String,
 }
 
-/// Whether a node is to keep replicas.
+/// A node's eligibility for replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It is: the placement counts it in.
+    /// Replicas may be placed on the node.
     In,
-    /// It is to keep none any more: what it keeps moves away.
+    /// The node gets no replicas, and its existing ones are moved away.
     Drained,
 }
 
-/// What the meta group knows.
+/// The meta shard's replicated state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Meta {
     cluster: ClusterId,
@@ -109,7 +107,7 @@ impl Default for Meta {
 }
 
 impl Meta {
-    /// Before the birth.
+    /// The state before bootstrap.
     pub fn new() -> Meta {
         Meta {
             cluster: ClusterId::NONE,
@@ -123,17 +121,17 @@ impl Meta {
         }
     }
 
-    /// The cluster's id; [`ClusterId::NONE`] before its birth.
+    /// The cluster's id; [`ClusterId::NONE`] before bootstrap.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// The number of shards at the cluster's bootstrap or restore; 0 before its birth.
-    pub fn birth_shards(&self) -> u32 {
+    /// The number of shards at the cluster's bootstrap or restore; 0 before bootstrap.
+    pub fn bootstrap_shards(&self) -> u32 {
         self.shards
     }
 
-    /// How many changes were applied.
+    /// The number of changes applied.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -148,7 +146,7 @@ impl Meta {
         &self.policy
     }
 
-    /// A node.
+    /// Looks a node up by its id.
     pub fn node(&self, node: NodeId) -> Option<&Node> {
         self.nodes.get(&node)
     }
@@ -158,20 +156,26 @@ impl Meta {
         self.nodes.values()
     }
 
-    /// The nodes that are to keep replicas, by id.
-    pub fn keepers(&self) -> impl Iterator<Item = NodeId> {
+    /// The nodes that are not drained, in order of id.
+    pub fn members(&self) -> impl Iterator<Item = NodeId> {
         self.nodes().filter(|node| node.standing == Standing::In).map(|node| node.node)
     }
 
-    /// Who founded a cluster, before anything of it is in a log: older than any applied state.
-    pub fn founded(cluster: ClusterId, shards: u32, founders: impl Iterator<Item = Node>) -> Meta {
-        let nodes = founders.map(|node| (node.node, node)).collect();
+    /// A provisional state with the initial members, for use before the log has them. Its epoch is 0, so any applied
+    /// state is newer.
+    pub fn with_initial_members(
+        cluster: ClusterId,
+        shards: u32,
+        initial_members: impl Iterator<Item = Node>,
+    ) -> Meta {
+        let nodes = initial_members.map(|node| (node.node, node)).collect();
         Meta { cluster, shards, nodes, ..Meta::new() }
     }
 
-    /// The state of another cluster that goes on from this one's, with this node alone and the same policy, limits and replication.
-    /// Its cache size is that of its own manifest. One that comes from before the birth begins with it.
-    pub fn reborn(&self, cluster: ClusterId, shards: u32, node: Node) -> Meta {
+    /// The state of a new cluster that is restored from this one. It has `node` as its only member, and keeps the
+    /// policy, limits and replication factor. The cache size comes from the new manifest. The result is bootstrapped
+    /// even if this state is not.
+    pub fn for_restore(&self, cluster: ClusterId, shards: u32, node: Node) -> Meta {
         let nodes = BTreeMap::from([(node.node, node)]);
         let leader_zone = String::new();
         let settings = Settings { cache_total_bytes: 0, leader_zone, ..self.settings };
@@ -179,15 +183,15 @@ impl Meta {
         Meta { cluster, shards, epoch, nodes, settings, growth: None, ..self.clone() }
     }
 
-    /// Applies the next entry of the meta group's log. What a client asked for has an outcome.
+    /// Applies the next entry of the meta shard's log. A client's request always gets an outcome.
     pub fn apply(&mut self, kind: Kind, payload: &[u8]) -> Option<Outcome> {
         let changed = match kind {
-            kind::META_BIRTH => {
-                self.birth(payload)?;
+            kind::META_BOOTSTRAP => {
+                self.bootstrap(payload)?;
                 Ok(MetaChange::Made)
             }
             kind::META_NODE => {
-                self.enter(payload)?;
+                self.record_node(payload)?;
                 Ok(MetaChange::Made)
             }
             kind::LEVEL => {
@@ -242,7 +246,7 @@ impl Meta {
         if new.version > 0 && new == *self.policy {
             return Ok(current);
         }
-        if !may_replace(replaced, current) {
+        if replaced != current {
             return Err(Code::VersionMismatch);
         }
         self.policy = Arc::new(Policy { version: current + 1, ..new });
@@ -253,7 +257,7 @@ impl Meta {
     fn add(&mut self, add: &NodeAdd<'_>) -> Result<MetaChange, Code> {
         let node = NodeId(add.node);
         let address = core::str::from_utf8(add.address).map_err(|_| Code::BadMessage)?;
-        let has_engines = match self.level >= Level::GROWTH {
+        let has_engines = match self.level >= Level::SCALING {
             true => (1..=ENGINES_MAX).contains(&add.engines),
             false => self.nodes().all(|known| known.engines == add.engines),
         };
@@ -279,22 +283,23 @@ impl Meta {
         Ok(MetaChange::Made)
     }
 
-    /// Below the level, older replicas would admit the node, so only the tool refuses it.
+    /// True if the id collides with a member's. Below [`Level::NODE_IDS`], older replicas would admit the node, so only
+    /// the command-line tool refuses it.
     fn has_colliding_id(&self, node: NodeId) -> bool {
         self.level >= Level::NODE_IDS && self.nodes.keys().any(|it| ids_collide(it.0, node.0))
     }
 
     fn drain(&mut self, node: NodeId) -> Result<MetaChange, Code> {
         let votes = |node: &NodeId| self.profile(*node).is_none_or(|profile| profile.is_voting);
-        let others = || self.keepers().filter(|it| *it != node && (votes(it) || !votes(&node)));
+        let others = || self.members().filter(|it| *it != node && (votes(it) || !votes(&node)));
         let is_last = others().next().is_none();
-        let has_heir = !self.has_settings() || others().any(|it| self.profile(it).is_some());
+        let has_successor = !self.has_settings() || others().any(|it| self.profile(it).is_some());
         let known = self.nodes.get_mut(&node).ok_or(Code::NodeUnknown)?;
         match known.standing {
             Standing::Drained => Ok(MetaChange::None),
             Standing::In if is_last => Err(Code::LastNode),
             // The other nodes have just been added, and are about to announce their profiles.
-            Standing::In if !has_heir => Err(Code::Busy),
+            Standing::In if !has_successor => Err(Code::Busy),
             Standing::In => {
                 known.standing = Standing::Drained;
                 self.rebalance();
@@ -305,7 +310,7 @@ impl Meta {
 
     fn forget(&mut self, node: NodeId) -> Result<MetaChange, Code> {
         match self.nodes.get(&node) {
-            // Perhaps by the same request, sent twice.
+            // This may be a retry of the request that removed the node.
             None => Ok(MetaChange::None),
             Some(known) if known.standing == Standing::In => Err(Code::NodeInUse),
             Some(_) => {
@@ -318,7 +323,7 @@ impl Meta {
         }
     }
 
-    fn birth(&mut self, payload: &[u8]) -> Option<()> {
+    fn bootstrap(&mut self, payload: &[u8]) -> Option<()> {
         let mut from = Reader::new(payload);
         let (cluster, shards) = (ClusterId(from.array().ok()?), from.u32().ok()?);
         let valid = from.is_empty() && cluster != ClusterId::NONE && shards > 0;
@@ -329,7 +334,7 @@ impl Meta {
         Some(())
     }
 
-    fn enter(&mut self, payload: &[u8]) -> Option<()> {
+    fn record_node(&mut self, payload: &[u8]) -> Option<()> {
         let mut from = Reader::new(payload);
         let node = take_node(&mut from).ok()?;
         let full = self.nodes.len() >= NODES_MAX && !self.nodes.contains_key(&node.node);
@@ -346,17 +351,17 @@ impl Meta {
         let start = out.len();
         out.put(&MAGIC);
         let version = match self.level {
-            level if level >= Level::GROWTH => VERSION,
+            level if level >= Level::SCALING => VERSION,
             level if level >= Level::PRINCIPALS => VERSION_POLICY,
-            level if level >= Level::SAID => VERSION_SAID,
+            level if level >= Level::STORED_LEVEL => VERSION_LEVELS,
             _ => VERSION_OLDEST,
         };
         out.put_u32(version);
-        if version >= VERSION_SAID {
+        if version >= VERSION_LEVELS {
             out.put(&self.level.encode());
         }
         out.put_u64(self.epoch);
-        write_birth(self.cluster, self.shards, out);
+        write_bootstrap(self.cluster, self.shards, out);
         let count = u32::try_from(self.nodes.len()).expect("nodes are limited");
         out.put_u32(count);
         self.nodes.values().for_each(|node| write_node(node, out));
@@ -377,13 +382,13 @@ impl Meta {
         let mut from = Reader::new(bytes.strip_prefix(&MAGIC)?);
         match from.u32().ok()? {
             VERSION_OLDEST => {}
-            VERSION_SAID..=VERSION => _ = from.u32().ok()?,
+            VERSION_LEVELS..=VERSION => _ = from.u32().ok()?,
             _ => return None,
         }
         from.u64().ok()
     }
 
-    /// The state that wrote these bytes.
+    /// Loads the state from a snapshot.
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
@@ -402,8 +407,8 @@ impl Meta {
     }
 
     fn read(version: u32, from: &mut Reader<'_>) -> Result<Meta, Corrupt> {
-        let says = version > VERSION_OLDEST;
-        let level = if says { Level(from.u32()?) } else { Level::OLDEST };
+        let has_level = version > VERSION_OLDEST;
+        let level = if has_level { Level(from.u32()?) } else { Level::OLDEST };
         let epoch = from.u64()?;
         let (cluster, shards) = (ClusterId(from.array()?), from.u32()?);
         let mut nodes = BTreeMap::new();
@@ -425,22 +430,17 @@ impl Meta {
     }
 }
 
-/// A policy replaces only the version that its writer has read.
-fn may_replace(replaced: u64, current: u64) -> bool {
-    replaced == current || mutant::on(Mutant::AuthVersionUnchecked)
-}
-
-/// Whether what was asked for changed anything.
+/// The effect of an entry on the state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum MetaChange {
-    /// It did; the epoch is one higher.
+    /// The state changed, so the epoch rises by one.
     Made,
-    /// It was so already.
+    /// The state was already as requested.
     None,
 }
 
-/// Appends the payload of a [`kind::META_BIRTH`] entry.
-pub fn write_birth(cluster: ClusterId, shards: u32, out: &mut Vec<u8>) {
+/// Appends the payload of a [`kind::META_BOOTSTRAP`] entry.
+pub fn write_bootstrap(cluster: ClusterId, shards: u32, out: &mut Vec<u8>) {
     out.put(&cluster.0);
     out.put_u32(shards);
 }
@@ -474,9 +474,9 @@ fn take_node(from: &mut Reader<'_>) -> Result<Node, Corrupt> {
 mod tests {
     use super::*;
 
-    fn birth(cluster: u8) -> Vec<u8> {
+    fn bootstrap(cluster: u8) -> Vec<u8> {
         let mut out = Vec::new();
-        write_birth(ClusterId([cluster; 16]), 12, &mut out);
+        write_bootstrap(ClusterId([cluster; 16]), 12, &mut out);
         out
     }
 
@@ -489,16 +489,16 @@ mod tests {
         out
     }
 
-    fn born() -> Meta {
+    fn bootstrapped() -> Meta {
         let mut meta = Meta::new();
         meta.apply(kind::META_NODE, &node(1, "a:1"));
         meta.apply(kind::META_NODE, &node(2, "b:1"));
-        meta.apply(kind::META_BIRTH, &birth(1));
+        meta.apply(kind::META_BOOTSTRAP, &bootstrap(1));
         meta
     }
 
-    fn add(meta: &mut Meta, node: u32, life: u8, replaces: u8) -> Option<Outcome> {
-        let (incarnation, engines, address) = ([life; 16], 2, b"c:1".as_slice());
+    fn add(meta: &mut Meta, node: u32, incarnation_byte: u8, replaces: u8) -> Option<Outcome> {
+        let (incarnation, engines, address) = ([incarnation_byte; 16], 2, b"c:1".as_slice());
         let mut body = Vec::new();
         NodeAdd { incarnation, node, engines, replaces, address }.encode(&mut body);
         meta.apply(NodeAdd::KIND, &body)
@@ -526,7 +526,7 @@ mod tests {
 
     #[test]
     fn an_id_that_collides_with_a_members_is_refused_from_its_level_on() {
-        let mut meta = born();
+        let mut meta = bootstrapped();
         assert_eq!(add(&mut meta, 129, 3, 0), done(4), "as older replicas apply it");
         meta.apply(kind::LEVEL, &Level::NODE_IDS.encode());
         assert_eq!(add(&mut meta, 258, 4, 0), refused(Code::BadMessage));
@@ -535,19 +535,19 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_born_once() {
+    fn a_cluster_is_bootstrapped_once() {
         let mut meta = Meta::new();
-        assert_eq!(meta.apply(kind::META_BIRTH, &birth(1)), done(1));
-        assert_eq!(meta.apply(kind::META_BIRTH, &birth(2)), None);
+        assert_eq!(meta.apply(kind::META_BOOTSTRAP, &bootstrap(1)), done(1));
+        assert_eq!(meta.apply(kind::META_BOOTSTRAP, &bootstrap(2)), None);
         assert_eq!(
-            (meta.cluster(), meta.birth_shards(), meta.epoch()),
+            (meta.cluster(), meta.bootstrap_shards(), meta.epoch()),
             (ClusterId([1; 16]), 12, 1)
         );
     }
 
     #[test]
     fn a_level_never_falls_and_a_snapshot_says_it_only_once_every_build_can_read_that() {
-        let mut meta = born();
+        let mut meta = bootstrapped();
         let (mut old, epoch) = (Vec::new(), meta.epoch());
         meta.snapshot(&mut old);
         assert_eq!(old[4..8], 2u32.to_le_bytes(), "as builds write it that know no levels");
@@ -563,18 +563,21 @@ mod tests {
             (new[4..8].to_vec(), Meta::restore(&new)),
             (3u32.to_le_bytes().to_vec(), Ok(meta))
         );
-        assert_eq!(Meta::restore(&old), Ok(born()));
+        assert_eq!(Meta::restore(&old), Ok(bootstrapped()));
     }
 
     #[test]
-    fn a_cluster_that_comes_of_another_has_one_node_and_a_higher_epoch() {
+    fn a_restored_cluster_has_one_node_and_a_higher_epoch() {
         let (to, id) = (ClusterId([9; 16]), NodeId(7));
         let (incarnation, standing) = (Incarnation([5; 16]), Standing::In);
         let node = Node { node: id, incarnation, engines: 3, standing, address: "d:1".into() };
-        for (meta, epoch) in [(born(), 3), (Meta::new(), 0)] {
+        for (meta, epoch) in [(bootstrapped(), 3), (Meta::new(), 0)] {
             assert_eq!(meta.epoch(), epoch);
-            let other = meta.reborn(to, 12, node.clone());
-            assert_eq!((other.cluster(), other.birth_shards(), other.epoch()), (to, 12, epoch + 1));
+            let other = meta.for_restore(to, 12, node.clone());
+            assert_eq!(
+                (other.cluster(), other.bootstrap_shards(), other.epoch()),
+                (to, 12, epoch + 1)
+            );
             assert_eq!(other.nodes().collect::<Vec<_>>(), [&node]);
             let mut bytes = Vec::new();
             other.snapshot(&mut bytes);
@@ -595,13 +598,13 @@ mod tests {
 
     #[test]
     fn a_node_joins_is_drained_and_is_forgotten() {
-        let mut meta = born();
+        let mut meta = bootstrapped();
         assert_eq!(add(&mut meta, 3, 9, 0), done(4));
         assert_eq!(add(&mut meta, 3, 9, 0), done(4), "asked again it changes nothing");
         assert_eq!(forget(&mut meta, 3), refused(Code::NodeInUse));
         assert_eq!(drain(&mut meta, 3), done(5));
-        assert_eq!(meta.keepers().collect::<Vec<_>>(), [NodeId(1), NodeId(2)]);
-        assert!(meta.node(NodeId(3)).is_some(), "it is spoken with until it is forgotten");
+        assert_eq!(meta.members().collect::<Vec<_>>(), [NodeId(1), NodeId(2)]);
+        assert!(meta.node(NodeId(3)).is_some(), "a drained node is listed until forgotten");
         assert_eq!(forget(&mut meta, 3), done(6));
         assert_eq!(forget(&mut meta, 3), done(6));
         assert_eq!(drain(&mut meta, 3), refused(Code::NodeUnknown));
@@ -609,7 +612,7 @@ mod tests {
 
     #[test]
     fn a_node_with_another_directory_is_let_in_only_to_replace() {
-        let mut meta = born();
+        let mut meta = bootstrapped();
         assert_eq!(add(&mut meta, 2, 9, 0), refused(Code::NodeKnown));
         assert_eq!(add(&mut meta, 2, 9, 1), done(4));
         assert_eq!(meta.node(NodeId(2)).map(|n| n.incarnation), Some(Incarnation([9; 16])));
@@ -617,7 +620,7 @@ mod tests {
 
     #[test]
     fn the_last_node_is_not_drained() {
-        let mut meta = born();
+        let mut meta = bootstrapped();
         assert_eq!(drain(&mut meta, 1), done(4));
         assert_eq!(drain(&mut meta, 2), refused(Code::LastNode));
     }
@@ -631,7 +634,7 @@ mod tests {
 
     #[test]
     fn a_policy_replaces_only_the_version_that_it_names_and_a_retry_changes_nothing() {
-        let mut meta = born();
+        let mut meta = bootstrapped();
         assert_eq!(write(&mut meta, 0, "a"), None, "the level has no policy");
         meta.apply(kind::LEVEL, &Level::PRINCIPALS.encode());
         let epoch = meta.epoch();
@@ -646,7 +649,7 @@ mod tests {
 
     #[test]
     fn the_policy_survives_a_snapshot_and_a_restore_and_older_levels_keep_their_format() {
-        let (mut meta, mut old, mut new) = (born(), Vec::new(), Vec::new());
+        let (mut meta, mut old, mut new) = (bootstrapped(), Vec::new(), Vec::new());
         meta.apply(kind::LEVEL, &Level::GATEWAYS.encode());
         meta.snapshot(&mut old);
         assert_eq!((u32_at(&old, 4), Meta::restore(&old)), (3, Ok(meta.clone())));
@@ -656,7 +659,7 @@ mod tests {
         assert_eq!((u32_at(&new, 4), Meta::restore(&new)), (4, Ok(meta.clone())));
         assert_eq!([Meta::epoch_of(&old), Meta::epoch_of(&new)], [Some(4), Some(6)]);
         let node = meta.node(NodeId(1)).unwrap().clone();
-        assert_eq!(meta.reborn(ClusterId([9; 16]), 12, node).policy(), meta.policy());
+        assert_eq!(meta.for_restore(ClusterId([9; 16]), 12, node).policy(), meta.policy());
     }
 
     #[test]
@@ -668,14 +671,14 @@ mod tests {
         }
         let longer = [whole.as_slice(), b"x"].concat();
         assert_eq!(meta.apply(kind::META_NODE, &longer), None);
-        assert_eq!(meta.apply(kind::META_BIRTH, b"short"), None);
+        assert_eq!(meta.apply(kind::META_BOOTSTRAP, b"short"), None);
         assert_eq!(meta.apply(NodeAdd::KIND, b"short"), refused(Code::BadMessage));
         assert_eq!(meta, Meta::new());
     }
 
     #[test]
     fn a_snapshot_restores_the_same_state_and_notices_damage() {
-        let mut meta = born();
+        let mut meta = bootstrapped();
         drain(&mut meta, 2);
         let mut bytes = Vec::new();
         meta.snapshot(&mut bytes);

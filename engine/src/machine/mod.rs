@@ -14,7 +14,7 @@
 //! | module | job |
 //! |---|---|
 //! | `apply/` | entry dispatch, and operations that involve more than one service |
-//! | `sessions/` | the [`Ledger`], which all services share: clock, counter, timers, sessions and waiters |
+//! | `sessions/` | the [`SessionRegistry`], which all services share: clock, counter, timers, sessions and waiters |
 //! | `locks/`, `queues/`, `cache/` | the services |
 //! | `outbox/` | cross-shard messages, isolated like a service |
 //! | `snapshot/` | writing and loading snapshots, and restoring a backup |
@@ -22,7 +22,7 @@
 //! | `collections/`, `codec`, `context`, `pagination` | building blocks that import no service |
 //! | `meta` | the meta shard's own state machine |
 //!
-//! A service owns its rows, and writes, reads, checks and frees them. It takes the ledger as an argument and sees no other
+//! A service owns its rows, and writes, reads, checks and frees them. It takes the registry as an argument and sees no other
 //! service, which `harness/tidy` enforces. A new table is listed in [`snapshot::SECTIONS`] and in `inspect.rs`.
 //!
 //! Code that runs only below some feature level is in the `compat.rs` of its folder. Old logs replay through it, so its
@@ -72,24 +72,24 @@ mod pagination;
 mod tests;
 
 #[cfg(any(test, feature = "simulator"))]
-pub use apply::cross_shard::Took;
-pub use apply::deadlocks::{Deadlock, GrantsTurn, TransactionId, WaitHere, WaitId};
-pub use cache::LINE_OVERHEAD_BYTES;
+pub use apply::cross_shard::AcceptedMessage;
+pub use apply::deadlocks::{Deadlock, HolderCursor, LocalWait, TransactionId, WaitId};
+pub use cache::ENTRY_OVERHEAD_BYTES;
 pub use cache::adoption::Adoption;
-pub use cache::entry::cost::new_line_cost;
-pub use cache::prefetch::Warm;
+pub use cache::entry::cost::new_entry_cost;
+pub use cache::prefetch::Prefetched;
 pub use cache::replacement::{EvictionRound, read_victims};
 pub use codec::Corrupt;
 pub use collections::slice::{Slice, SliceProgress};
+pub use collections::table::PREFETCH_MAX;
 pub(crate) use collections::table::Probe;
-pub use collections::table::WARM_MAX;
 pub use queues::bodies::lost::{LossCursor, LostMessages, PageLoss};
-pub use queues::bodies::{Bodies, BodyAt, BodyPage, PageNews, PageUse};
+pub use queues::bodies::{Bodies, BodyAt, BodyPage, PageEvent, PageUse};
 pub use queues::capacity::QueueRoom;
 pub use queues::delivery::receipts::Receipts;
-pub use queues::schedules::Strike;
+pub use queues::schedules::ScheduleTick;
 pub use queues::show::MessageView;
-pub use queues::topics::control::is_topic_mail;
+pub use queues::topics::control::is_topic_control_message;
 pub use sessions::Usage;
 pub use snapshot::backup::{TOKENS_SKIPPED, Times};
 pub use snapshot::digest::Digest;
@@ -98,11 +98,11 @@ pub use split::{Cut, Phase, ShardSettings, SplitCursor, range_payload};
 pub use tenancy::{Holder, SharedTable, Tally};
 
 use self::cache::Cache;
-use self::context::Turn;
+use self::context::ApplyContext;
 use self::locks::Locks;
-use self::outbox::Mails;
+use self::outbox::Outbox;
 use self::queues::Queues;
-use self::sessions::Ledger;
+use self::sessions::SessionRegistry;
 use self::split::SplitState;
 use crate::ids::SessionId;
 use crate::level::Level;
@@ -115,91 +115,92 @@ use wire::bytes::Reader;
 use wire::message::{
     CacheFetch, CacheFill, CacheGet, CacheList, CacheLookup, CacheNamespaces, CacheRead,
     CacheState, CacheWatch, LockJournal, LockList, LockListOwned, LockShow, LockValue, LockWatch,
-    QueueList, QueueShow, Sharing,
+    NearCacheMode, QueueList, QueueShow,
 };
 use wire::{Code, Detail, Kind};
 
-/// What a machine is made with.
+/// The configuration of a state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MachineConfig {
-    /// Stands for the cluster: the same on all replicas. A snapshot of another cluster's is refused.
+    /// Identifies the cluster, and is the same on all replicas. A snapshot from another cluster is refused.
     pub cluster: u64,
-    /// The shard's cache budget at the cluster's birth, in bytes: the same on all replicas.
+    /// The shard's cache budget at bootstrap, in bytes. It is the same on all replicas.
     pub cache_bytes_max: u64,
-    /// The key of the tables' hash: this process's own.
+    /// This process's secret key for the tables' hash function.
     pub secret: Secret,
 }
 
-/// What came of a call. It is remembered as long as its client may ask again.
+/// The result of a call. It is remembered for as long as the client may retry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It was done.
+    /// The call succeeded.
     Done {
-        /// The fence, the message's id or the line's version that it made; 0 = nothing.
+        /// The fence, message id or cache version that the call created; 0 = none.
         token: u64,
     },
     /// A message was delivered: [`Machine::delivery`] has its payload.
     Delivered {
-        /// The message.
+        /// The message's id.
         id: u64,
-        /// Which of its deliveries.
+        /// The number of this delivery of the message.
         delivery: u32,
     },
-    /// Several were, or none: ids and deliveries.
+    /// Zero or more messages were delivered, each identified by its id and delivery number.
     Deliveries(Receipts),
-    /// Something was done for each of several messages.
+    /// One result for each of several messages or cache operations.
     Receipts(Receipts),
-    /// It was refused, and nothing was done.
+    /// The call was refused, and had no effect.
     Refused {
-        /// Why.
+        /// The error code.
         code: Code,
-        /// How things stood that it was refused for; from [`Level::DETAIL`] on, where there is something to say.
+        /// The state that caused the refusal, such as the current version. Only some refusals have it, from
+        /// [`Level::ERROR_DETAILS`] on.
         detail: Option<Box<Detail<'static>>>,
     },
 }
 
 impl Outcome {
-    /// A refusal that says no more than why.
+    /// A refusal without detail.
     #[inline]
     pub fn refused(code: Code) -> Outcome {
         Outcome::Refused { code, detail: None }
     }
 }
 
-/// What applying an entry gave.
+/// The result of applying an entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Applied {
     /// The request's outcome.
     Done(Outcome),
     /// The call waits. Its outcome comes as a [`Wake`], with this entry's wakes at the earliest.
     Waiting,
-    /// The entry asked for nothing.
+    /// The entry was not a request, so it has no outcome.
     Nothing,
 }
 
-/// Somebody who waited is to be told.
+/// The outcome of a call that waited, to be sent to its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Wake {
     /// The session of the call.
     pub session: SessionId,
     /// The number of the call.
     pub sequence: u64,
-    /// What came of it.
+    /// The call's outcome.
     pub outcome: Outcome,
 }
 
-/// What a read asks for: a request that was vetted when it came.
+/// A read request, which was validated on arrival.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadAsk<'a> {
-    /// Its kind.
+    /// The request's kind.
     pub kind: Kind,
-    /// The client's bytes.
+    /// The request's encoded body.
     pub body: &'a [u8],
 }
 
 impl<'a> ReadAsk<'a> {
-    /// The line that it reads; nothing of another read.
-    pub(crate) fn line(self) -> &'a [u8] {
+    /// The key of a single-key cache read. Empty for any other read.
+    pub(crate) fn key(self) -> &'a [u8] {
         match self.kind {
             CacheGet::KIND => CacheGet::decode(self.body).map_or(&[], |get| get.key),
             CacheFill::KIND => CacheFill::decode(self.body).map_or(&[], |fill| fill.key),
@@ -208,8 +209,8 @@ impl<'a> ReadAsk<'a> {
         }
     }
 
-    /// The lines that it reads together; none of another read, or of one that is refused.
-    pub(crate) fn lines(self) -> Vec<&'a [u8]> {
+    /// The keys of a multi-key cache read. Empty for an invalid one, or for any other read.
+    pub(crate) fn keys(self) -> Vec<&'a [u8]> {
         let keys = match self.kind {
             CacheRead::KIND => {
                 CacheRead::decode(self.body).ok().and_then(|it| cache::keys_of(&it).ok())
@@ -223,199 +224,202 @@ impl<'a> ReadAsk<'a> {
     }
 }
 
-/// Reads the payload of a [`COPIES`](crate::entry::kind::COPIES) entry: up to when there may be copies, and whose.
-pub(crate) fn read_roll(payload: &[u8]) -> Option<(Elapsed, &[[u8; 16]])> {
+/// Decodes a [`NEAR_CACHE_LEASE`](crate::entry::kind::NEAR_CACHE_LEASE) entry: the time until which entries may be cached, and the near
+/// caches that hold leases.
+pub(crate) fn decode_lease_holders(payload: &[u8]) -> Option<(Elapsed, &[[u8; 16]])> {
     let mut from = Reader::new(payload);
     Some((Elapsed(from.u64().ok()?), from.rest().as_chunks().0))
 }
 
-/// When a state is read.
+/// The time and the leader tenure of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ReadAt {
     /// The group's clock.
     pub(crate) clock: Elapsed,
-    /// Numbers the time for which this one answers without a break: as long as it lasts each row keeps its place.
+    /// Identifies the period in which this replica has served reads without interruption. Rows keep their slots
+    /// throughout it.
     pub(crate) tenure: u64,
 }
 
-/// What a read at some moment shows.
+/// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum View<'a> {
-    /// A cache line, or the value of a lock.
-    Line {
+    /// A cache entry, or the value of a lock.
+    Entry {
         /// Its version; 0 = there is no value.
         version: u64,
         /// Its value.
         value: &'a [u8],
     },
-    /// Several lines at one moment.
-    Lines {
-        /// The last number that was issued by then.
+    /// Several cache entries at one moment.
+    Entries {
+        /// The shard's counter at that moment. Later writes have higher versions.
         mark: u64,
-        /// The version and the value of each; 0 = it is not there.
-        lines: Box<[(u64, &'a [u8])]>,
+        /// The version and value of each entry; version 0 = the key is absent.
+        entries: Box<[(u64, &'a [u8])]>,
     },
     /// Several cache entries at one moment, with their TTLs. The values are borrowed, because the reply may have to wait.
     Fetched {
-        /// The last number that was issued by then.
+        /// The shard's counter at that moment. Later writes have higher versions.
         mark: u64,
         /// The entries.
         entries: Box<[wire::cache::Fetched<'a>]>,
     },
-    /// What a message says that was made for it.
+    /// An encoded reply.
     Answer {
         /// The message's kind.
         kind: Kind,
         /// Its body.
         body: Vec<u8>,
     },
-    /// There is nothing to show.
+    /// The read is refused.
     Refused(Code),
-    /// The same, for how things stood.
+    /// The read is refused, with detail about the cause.
     RefusedFor(Code, Box<Detail<'static>>),
-    /// There is nothing to tell yet: who asks may wait for it.
+    /// A watch has nothing to report yet, so the caller may wait.
     Quiet,
-    /// Its time is over, but no entry has ended it: propose a tick and read again.
+    /// Something that the read covers has expired, but no entry has removed it. Propose a tick and read again.
     Due,
 }
 
-/// What a request shows that is no read.
+/// The result for a request that is not a valid read.
 const NOTHING: View<'static> = View::Refused(Code::UnknownKind);
 
 /// One shard's state.
 pub struct Machine {
     config: MachineConfig,
-    ledger: Ledger,
+    registry: SessionRegistry,
     locks: Locks,
     queues: Queues,
     cache: Cache,
-    mails: Mails,
+    outbox: Outbox,
     split: SplitState,
-    /// The mail that was taken, until somebody looks.
+    /// The accepted cross-shard messages that the simulator has not checked yet.
     #[cfg(any(test, feature = "simulator"))]
-    took: Vec<Took>,
+    accepted: Vec<AcceptedMessage>,
     /// The most steps that an entry took.
     #[cfg(test)]
     most_steps: u32,
-    /// How far the snapshot that is being made has come, if one is.
-    making: Option<snapshot::SnapshotCursor>,
+    /// The progress of the running snapshot, if any.
+    snapshot_cursor: Option<snapshot::SnapshotCursor>,
 }
 
 impl Machine {
-    /// An empty machine.
+    /// Creates an empty state machine.
     pub fn new(config: MachineConfig) -> Machine {
         let secret = config.secret;
         Machine {
             config,
-            ledger: Ledger::new(secret),
+            registry: SessionRegistry::new(secret),
             locks: Locks::new(secret),
             queues: Queues::new(secret),
             cache: Cache::new(secret, config.cache_bytes_max),
-            mails: Mails::default(),
+            outbox: Outbox::default(),
             split: SplitState::default(),
             #[cfg(any(test, feature = "simulator"))]
-            took: Vec::new(),
+            accepted: Vec::new(),
             #[cfg(test)]
             most_steps: 0,
-            making: None,
+            snapshot_cursor: None,
         }
     }
 
     /// The sum of the outages that were counted: the lead of the expiry clock over [`Machine::clock`].
     pub fn downtime(&self) -> Duration {
-        self.ledger.downtime()
+        self.registry.downtime()
     }
 
     /// Whether any cache entry has a TTL.
     pub fn has_expiring_keys(&self) -> bool {
-        self.ledger.has_expiring_keys()
+        self.registry.has_expiring_keys()
     }
 
-    /// When something is due by itself: a tick must be proposed then. It may lie in the past, when
-    /// more was due at once than one entry fires, or something is unfinished.
+    /// The time at which the leader must propose a tick. It is in the past if overdue timers or deferred work remain.
     pub fn next_deadline(&self) -> Option<Elapsed> {
-        self.ledger.next_deadline().filter(|_| !self.is_paused())
+        self.registry.next_deadline().filter(|_| !self.is_paused())
     }
 
     /// The group's feature level.
     pub fn level(&self) -> Level {
-        self.ledger.level()
+        self.registry.level()
     }
 
-    /// The highest time of an entry applied.
+    /// The replicated clock: the highest time of any applied entry.
     pub fn clock(&self) -> Elapsed {
-        self.ledger.clock()
+        self.registry.clock()
     }
 
-    /// What a read shows of the state as it is at `at`, which is not before [`Machine::clock`]. `probe`: where its name
-    /// was found, if that was looked at.
+    /// Serves a read at time `at`, which must not be before [`Machine::clock`]. `probe` is the key's hash, if the key
+    /// was prefetched.
     #[inline]
     pub(crate) fn read(&self, probe: Option<Probe>, ask: ReadAsk<'_>, at: ReadAt) -> View<'_> {
         match ask.kind {
             _ if self.refuses(ask) => View::Refused(Code::Busy),
             CacheGet::KIND | CacheFill::KIND | CacheLookup::KIND => {
-                self.line(probe, ask.line(), at.clock)
+                self.read_entry(probe, ask.key(), at.clock)
             }
-            _ => self.look(ask, at),
+            _ => self.read_other(ask, at),
         }
     }
 
-    /// What any other read shows.
+    /// Serves any read other than a single-key cache read.
     #[inline(never)]
-    fn look(&self, ask: ReadAsk<'_>, at: ReadAt) -> View<'_> {
+    fn read_other(&self, ask: ReadAsk<'_>, at: ReadAt) -> View<'_> {
         match ask.kind {
             LockShow::KIND | LockList::KIND | LockListOwned::KIND | LockJournal::KIND => {
-                self.locks.look(&self.ledger, ask, at)
+                self.locks.answer_read(&self.registry, ask, at)
             }
             CacheList::KIND | CacheWatch::KIND | CacheRead::KIND | CacheNamespaces::KIND => {
-                self.cache.look(&self.ledger, ask, at)
+                self.cache.serve_read(&self.registry, ask, at)
             }
-            wire::message::CacheNeverEvicting::KIND => self.cache.look(&self.ledger, ask, at),
+            wire::message::CacheNeverEvicting::KIND => {
+                self.cache.serve_read(&self.registry, ask, at)
+            }
             CacheFetch::KIND => match (CacheFetch::decode(ask.body), self.range()) {
-                (Ok(it), Some(range)) => self.cache.read_with_ttls(&self.ledger, range, &it, at),
+                (Ok(it), Some(range)) => self.cache.read_with_ttls(&self.registry, range, &it, at),
                 (Ok(_), None) => View::Refused(Code::Busy),
                 (Err(_), _) => NOTHING,
             },
-            QueueShow::KIND | QueueList::KIND => self.queues.look(&self.ledger, ask, at),
-            LockWatch::KIND => self.locks.watch(&self.ledger, ask, at),
+            QueueShow::KIND | QueueList::KIND => self.queues.answer_read(&self.registry, ask, at),
+            LockWatch::KIND => self.locks.watch(&self.registry, ask, at),
             LockValue::KIND => {
                 LockValue::decode(ask.body).map_or(NOTHING, |it| self.locks.value(it.name))
             }
-            // What changes something shows nothing.
+            // The remaining kinds are not reads.
             _ => NOTHING,
         }
     }
 
-    /// Reads a line.
+    /// Reads a cache entry.
     pub fn get(&self, key: &[u8], at: Elapsed) -> View<'_> {
-        self.line(None, key, at)
+        self.read_entry(None, key, at)
     }
 
     #[inline]
-    fn line(&self, probe: Option<Probe>, key: &[u8], at: Elapsed) -> View<'_> {
+    fn read_entry(&self, probe: Option<Probe>, key: &[u8], at: Elapsed) -> View<'_> {
         let probe = probe.unwrap_or_else(|| self.cache.probe(key));
-        self.cache.view(&self.ledger, probe, key, at.max(self.ledger.clock()))
+        self.cache.view(&self.registry, probe, key, at.max(self.registry.clock()))
     }
 
     /// The fence of the shared grant that waits to hold a lock exclusively, if there is one.
     pub fn upgrading_fence(&self, name: &[u8]) -> Option<u64> {
-        self.locks.upgrading_fence(&self.ledger, name)
+        self.locks.upgrading_fence(&self.registry, name)
     }
 
-    /// The number of the last change of a line; 0 = none is known.
+    /// The number of the last change to any cache entry; 0 = none is known.
     pub fn last_change(&self) -> u64 {
         self.cache.last_change()
     }
 
-    /// When a line's time to live is over, if it is there; [`Elapsed::MAX`] = it has none.
-    pub fn line_ends(&self, key: &[u8]) -> Option<Elapsed> {
-        self.cache.ends(key).map(|deadline| self.ledger.group_time(deadline))
+    /// A cache entry's expiry time on the shard's clock, if the entry exists; [`Elapsed::MAX`] = no TTL.
+    pub fn entry_deadline(&self, key: &[u8]) -> Option<Elapsed> {
+        self.cache.deadline(key).map(|deadline| self.registry.group_time(deadline))
     }
 
-    /// Whether the leader has lines to name: little room is left, or a namespace adopts.
+    /// True if the leader must choose cache entries to evict or to adopt.
     #[inline]
-    pub fn is_crowded(&self) -> bool {
-        self.cache.is_crowded()
+    pub fn needs_eviction(&self) -> bool {
+        self.cache.needs_eviction()
     }
 
     /// Whether writes have outrun eviction, and should wait.
@@ -423,108 +427,112 @@ impl Machine {
         self.cache.is_overfull()
     }
 
-    /// This replica sees who is read from now on. What it noted when it led before says nothing of today.
+    /// Resets the replacement state when this replica becomes leader, because any from an earlier term is stale.
     pub fn begin_leading(&mut self) {
-        self.cache.forget_reads();
+        self.cache.reset_replacement();
     }
 
-    /// Chooses the lines for a [`EVICT`](crate::entry::kind::EVICT) entry: those that nobody reads.
-    pub fn choose_lines(&mut self, is_copied: impl Fn(&[u8]) -> bool, choice: &mut EvictionRound) {
+    /// Chooses the victims for an [`EVICT`](crate::entry::kind::EVICT) entry.
+    pub fn choose_victims(
+        &mut self,
+        is_copied: impl Fn(&[u8]) -> bool,
+        choice: &mut EvictionRound,
+    ) {
         self.cache.choose(is_copied, choice);
     }
 
-    /// Searches on for lines that a namespace adopts. Appends the payload of a [`ADOPT`](crate::entry::kind::ADOPT) entry, but for its first field, if one
-    /// is due. False: no namespace adopts.
+    /// Continues the search for cache entries that a namespace adopts. If an [`ADOPT`](crate::entry::kind::ADOPT) entry
+    /// is due, appends its payload except for the first field. Returns false if no namespace is adopting.
     pub fn choose_adopted(&mut self, payload: &mut Vec<u8>) -> bool {
         self.cache.choose_adopted(payload)
     }
 
-    /// The owner of a line, if it is to give the line up although nobody else wants it.
+    /// The owner of a cache entry, if it must give the entry up although no other client wants it.
     pub fn overstaying_owner(&self, key: &[u8]) -> Option<SessionId> {
-        self.cache.overstaying(&self.ledger, key)
+        self.cache.overstaying(&self.registry, key)
     }
 
-    /// Up to when agents may keep copies of lines, by the group's clock.
+    /// The time on the shard's clock until which near caches may hold entries.
     pub fn copies_until(&self) -> Elapsed {
-        self.ledger.copies_until()
+        self.registry.near_cache_lease_until()
     }
 
-    /// Who they are, in order; none = anybody.
-    pub fn agents(&self) -> &[[u8; 16]] {
-        self.ledger.agents()
+    /// The sorted ids of the near caches that may hold entries. An empty list means that any near cache may.
+    pub fn near_caches(&self) -> &[[u8; 16]] {
+        self.registry.near_caches()
     }
 
-    /// Whether any line is owned.
+    /// True if a near cache owns any entry.
     pub fn has_owners(&self) -> bool {
         self.cache.owned() > 0
     }
 
-    /// The agent that owns a line, if one does.
-    pub fn line_owner(&self, key: &[u8]) -> Option<SessionId> {
+    /// The near cache that owns an entry, if any.
+    pub fn entry_owner(&self, key: &[u8]) -> Option<SessionId> {
         self.cache.owner_of(key)
     }
 
-    /// What agents may do with a line, and since when that is so.
-    pub fn sharing(&self, key: &[u8]) -> (Sharing, Elapsed) {
+    /// The near-cache sharing mode for a key, and the time at which it was set.
+    pub fn sharing(&self, key: &[u8]) -> (NearCacheMode, Elapsed) {
         self.cache.sharing(key)
     }
 
-    /// How things stand with a line, but for its copies.
-    pub fn show_line(&self, key: &[u8], at: Elapsed) -> CacheState {
-        self.cache.show(&self.ledger, key, at)
+    /// The state of a cache entry, without the fields about near-cache copies.
+    pub fn show_entry(&self, key: &[u8], at: Elapsed) -> CacheState {
+        self.cache.show(&self.registry, key, at)
     }
 
-    /// The last fence, version or id. Each change of a line has one.
+    /// The last fence, version or id issued. Every change to a cache entry raises it.
     pub fn mark(&self) -> u64 {
-        self.ledger.issued()
+        self.registry.issued()
     }
 
-    /// Looks ahead at the first [`WARM_MAX`] of some lines. Says in `warm` where their keys are found.
-    pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, warm: &mut Warm) {
-        self.cache.warm(keys, warm);
+    /// Prefetches the cache entries of the first [`PREFETCH_MAX`] keys, and stores their probes for later reads.
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, prefetched: &mut Prefetched) {
+        self.cache.prefetch(keys, prefetched);
     }
 
-    /// The same for up to [`WARM_MAX`] messages in flight that are about to be settled.
-    pub fn warm_deliveries(&self, ids: &[u64]) {
+    /// Prefetches up to [`PREFETCH_MAX`] in-flight messages that are about to be acked or nacked.
+    pub fn prefetch_deliveries(&self, ids: &[u64]) {
         self.queues.warm(ids);
     }
 
     /// A session's time to live, if there is such a session.
     pub fn session_ttl(&self, id: SessionId) -> Option<Duration> {
-        Some(self.ledger.session_ttl(self.ledger.find_session(id)?))
+        Some(self.registry.session_ttl(self.registry.find_session(id)?))
     }
 
-    /// How many sessions live.
+    /// The number of live sessions.
     pub fn sessions(&self) -> usize {
-        self.ledger.living()
+        self.registry.live_count()
     }
 
-    /// When a session ends if it is not renewed, if there is such a session.
+    /// The time at which a session expires unless it is renewed, if the session exists.
     pub fn session_deadline(&self, id: SessionId) -> Option<Elapsed> {
-        Some(self.ledger.session_deadline(self.ledger.find_session(id)?))
+        Some(self.registry.session_deadline(self.registry.find_session(id)?))
     }
 
-    /// How many sessions ended without being closed, since this machine was made or restored.
+    /// The number of sessions that have expired since this state machine was created or restored.
     pub fn sessions_expired(&self) -> u64 {
-        self.ledger.expired()
+        self.registry.expired()
     }
 
-    /// What the machine holds.
+    /// The sizes and counters for a status report.
     pub fn status(&self) -> MachineStatus {
-        let [lock_holds, lock_waits] = self.ledger.stays();
+        let [lock_holds, lock_waits] = self.registry.lock_durations();
         MachineStatus {
-            sessions: self.ledger.living() as u64,
-            lock_waiters: self.ledger.lock_waiters(),
+            sessions: self.registry.live_count() as u64,
+            lock_waiters: self.registry.lock_waiters(),
             lock_holds,
             lock_waits,
-            lines: self.cache.len() as u64,
-            line_bytes: self.cache.bytes(),
+            cache_entries: self.cache.len() as u64,
+            cache_bytes: self.cache.bytes(),
             evictions: self.cache.evictions(),
-            line_hits: self.cache.reads().0,
-            line_misses: self.cache.reads().1,
-            lines_owned: self.cache.owned() as u64,
+            cache_hits: self.cache.reads().0,
+            cache_misses: self.cache.reads().1,
+            entries_owned: self.cache.owned() as u64,
             write_backs: self.cache.write_backs(),
-            lines_lost: self.cache.lost(),
+            entries_lost: self.cache.lost(),
             shadow: self.cache.shadows(),
             ..self.queues.status(self.locks.status())
         }

@@ -1,10 +1,9 @@
 //! The queries that a leader makes before it proposes an authenticated request: the owner of a session or a delivery, and a
 //! principal's usage.
 
-use super::sessions::{Owner, Recalled, Transaction};
+use super::sessions::{CallStatus, Owner, Transaction};
 use super::{Machine, Usage};
 use crate::ids::SessionId;
-use alloc::vec::Vec;
 use wire::Request;
 use wire::auth::PrincipalId;
 use wire::message::{LockAcquireFor, LockRequest};
@@ -13,66 +12,59 @@ impl Machine {
     /// The principal of a session or lease that has not ended.
     #[inline]
     pub fn principal_of(&self, id: SessionId) -> Option<PrincipalId> {
-        self.ledger.principal_of(id)
+        self.registry.principal_of(id)
     }
 
     /// The principal to which a message is in flight.
     pub fn principal_of_delivery(&self, id: u64, delivery: u32) -> Option<PrincipalId> {
-        Some(self.ledger.principal(self.queues.session_of_delivery(id, delivery)?))
-    }
-
-    /// The live sessions and leases of a principal. It looks at every session.
-    pub fn sessions_of(&self, principal: PrincipalId) -> Vec<SessionId> {
-        let slots = self.ledger.all_living().into_iter().map(|(_, slot)| slot);
-        let own = slots.filter(|slot| self.ledger.principal(*slot) == principal);
-        own.map(|slot| self.ledger.session_id(slot)).collect()
+        Some(self.registry.principal(self.queues.session_of_delivery(id, delivery)?))
     }
 
     /// The locks and waits that count towards a principal's quota.
     pub fn usage(&self, principal: PrincipalId) -> Usage {
-        self.ledger.usage(principal)
+        self.registry.usage(principal)
     }
 
     /// Whether a request only finds a grant or a wait that exists: it is a retry, a poll of a kept wait, or a reentrant acquire.
     /// A quota must not refuse it, or its caller would never learn of the grant that fills the quota.
     pub fn adds_nothing(&self, request: &Request<'_>) -> bool {
         let Some(call) = request.call() else { return false };
-        let caller = self.ledger.find_session(SessionId(call.session));
-        let is_new = |slot| matches!(self.ledger.recall(slot, call.sequence), Recalled::New);
+        let caller = self.registry.find_session(SessionId(call.session));
+        let is_new = |slot| matches!(self.registry.recall(slot, call.sequence), CallStatus::New);
         if caller.is_some_and(|slot| !is_new(slot)) {
             return true;
         }
         let Request::Lock(request) = request else { return false };
         match request {
-            LockRequest::LockAcquire(it) => self.holds(call.session, (0, 0), it.name),
+            LockRequest::LockAcquire(it) => self.holds(call.session, 0, 0, it.name),
             LockRequest::LockAcquireIn(it) => {
-                self.holds(call.session, (it.transaction, it.begun_ms), it.name)
+                self.holds(call.session, it.transaction, it.begun_ms, it.name)
             }
             LockRequest::LockAcquireFor(it) => {
-                self.holds(call.session, (it.transaction, it.begun_ms), it.name)
+                self.holds(call.session, it.transaction, it.begun_ms, it.name)
             }
             LockRequest::LockAcquireAs(it) => {
                 let holds = |inner: LockAcquireFor<'_>| {
-                    self.holds(it.owner, (inner.transaction, inner.begun_ms), it.name)
+                    self.holds(it.owner, inner.transaction, inner.begun_ms, it.name)
                 };
                 self.awaits(it.owner, it.key) || LockAcquireFor::decode(it.request).is_ok_and(holds)
             }
             LockRequest::LockConvertAs(it) => self.awaits(it.owner, it.key),
             LockRequest::LockCancelAs(it) => {
-                self.awaits(it.owner, it.key) || self.holds(it.owner, (it.transaction, 0), it.name)
+                self.awaits(it.owner, it.key) || self.holds(it.owner, it.transaction, 0, it.name)
             }
             _ => false,
         }
     }
 
-    fn holds(&self, session: [u8; 16], (id, begun_ms): (u64, u64), name: &[u8]) -> bool {
-        self.ledger.find_session(SessionId(session)).is_some_and(|session| {
+    fn holds(&self, session: [u8; 16], id: u64, begun_ms: u64, name: &[u8]) -> bool {
+        self.registry.find_session(SessionId(session)).is_some_and(|session| {
             self.locks.has_grant(name, Owner { session, transaction: Transaction { id, begun_ms } })
         })
     }
 
     fn awaits(&self, owner: [u8; 16], key: [u8; 16]) -> bool {
-        let owner = self.ledger.find_session(SessionId(owner));
-        owner.is_some_and(|owner| self.ledger.proxied_wait(owner, key).is_some())
+        let owner = self.registry.find_session(SessionId(owner));
+        owner.is_some_and(|owner| self.registry.proxied_wait(owner, key).is_some())
     }
 }

@@ -1,8 +1,8 @@
 //! Queue accessors for the page store, the scheduler and the memory budget.
 
 use super::{
-    Bodies, BodyAt, LossCursor, LostMessages, Machine, MessageView, PageLoss, PageNews, QueueRoom,
-    Turn,
+    ApplyContext, Bodies, BodyAt, LossCursor, LostMessages, Machine, MessageView, PageEvent,
+    PageLoss, QueueRoom,
 };
 use crate::time::Elapsed;
 use alloc::vec::Vec;
@@ -13,15 +13,15 @@ impl Machine {
     /// A message by its id and the number of a delivery. None if that delivery is no longer in flight.
     #[inline(always)]
     pub fn delivery(&self, (id, delivery): (u64, u32)) -> Option<MessageView<'_>> {
-        self.queues.view_delivery(id, delivery, &self.ledger)
+        self.queues.view_delivery(id, delivery, &self.registry)
     }
 
-    /// A page of a queue's messages at some moment, and the id from which to go on, or 0.
+    /// A page of a queue's messages at time `at`, and the id at which the next page starts, or 0.
     pub fn peek(&self, peek: &QueuePeek<'_>, at: Elapsed) -> (Vec<MessageView<'_>>, u64) {
-        self.queues.peek(&self.ledger, peek, at)
+        self.queues.peek(&self.registry, peek, at)
     }
 
-    /// Which bodies are in use.
+    /// The index of the message bodies in use.
     pub fn bodies(&self) -> &Bodies {
         self.queues.bodies()
     }
@@ -31,37 +31,37 @@ impl Machine {
         self.bodies().pages_from(0)
     }
 
-    /// What became of pages: to be taken by whoever keeps them.
+    /// The changes to body pages that the page store has yet to drain.
     #[inline]
-    pub fn page_news(&mut self) -> &mut Vec<PageNews> {
-        self.queues.page_news()
+    pub fn page_updates(&mut self) -> &mut Vec<PageEvent> {
+        self.queues.page_events()
     }
 
-    /// What the rows of queues take, in bytes, and what they may.
+    /// The bytes that the queues' rows use, and the queues' limits.
     #[inline]
     pub fn queue_room(&self) -> (u64, QueueRoom) {
         self.queues.room()
     }
 
-    /// What the bodies of all messages take, in bytes.
+    /// The total size of all message bodies, in bytes.
     #[inline]
     pub fn bodies_bytes(&self) -> u64 {
         self.queues.bodies_bytes()
     }
 
-    /// How many partitions deliver nothing for their breaker or their dead letters.
+    /// The number of partitions whose delivery is halted by a circuit breaker or a full dead-letter queue.
     #[inline]
     pub fn queues_halted(&self) -> u64 {
         self.queues.halted()
     }
 
-    /// All schedules with their numbers, the one first that ticks next.
+    /// All schedules with their numbers, in the order of their next ticks.
     #[inline]
     pub fn next_ticks(&self) -> impl Iterator<Item = (u64, Schedule<'_>)> {
         self.queues.next_ticks()
     }
 
-    /// The entry of this index is applied next: for people to see with what it does.
+    /// Sets the log index of the entry that is applied next, so that its effects can record the index.
     #[inline]
     pub fn set_index(&mut self, index: u64) {
         self.queues.set_index(index);
@@ -82,13 +82,18 @@ impl Machine {
         self.queues.last_shared_body(&other.queues)
     }
 
-    /// Removes and names the messages whose bodies nobody has. Not for a machine that has replicas.
+    /// Removes and returns the messages whose bodies are lost. This bypasses the log, so the shard must have no other
+    /// replicas.
     pub fn remove_bodiless(&mut self, has: impl Fn(BodyAt) -> bool) -> Vec<LostMessages> {
-        assert!(!self.ledger.has_waiters(), "nobody is to be told");
-        let turn =
-            &mut Turn { now: self.clock(), steps: u32::MAX, taken: 0, wakes: &mut Vec::new() };
+        assert!(!self.registry.has_waiters(), "there is no waiter to wake");
+        let context = &mut ApplyContext {
+            now: self.clock(),
+            steps: u32::MAX,
+            taken: 0,
+            wakes: &mut Vec::new(),
+        };
         let lost = self.bodiless(&has);
-        let removed = self.queues.remove_bodiless(&mut self.ledger, has, turn);
+        let removed = self.queues.remove_bodiless(&mut self.registry, has, context);
         self.queues.count_lost(removed);
         lost
     }

@@ -13,17 +13,17 @@ use wire::message::{
 };
 use wire::{Call, Kind, Request, batch};
 
-/// Takes the amount that a request may add to a table.
+/// A callback that receives the amount which a request may add to a table.
 type Add<'a> = &'a mut dyn FnMut(SharedTable, u64);
 
 impl Machine {
-    /// The use of a table by everybody.
+    /// The capacity of a table, and its use by all tenants together.
     pub fn fill_of(&self, table: SharedTable) -> Fill {
         match table {
-            Sessions | RecentSessions | Leases | WaitingCalls => self.ledger.fill_of(table),
-            Records => self.ledger.records_fill(),
+            Sessions | RecentSessions | Leases | WaitingCalls => self.registry.fill_of(table),
+            Records => self.registry.records_fill(),
             Locks => self.locks.fill(),
-            Grants => self.locks.grants_fill(&self.ledger),
+            Grants => self.locks.grants_fill(&self.registry),
             Queues | Partitions | TopicChanges | Schedules | QueueMemory | QueueDisk
             | QueueNamespaces => self.queues.fill_of(table),
             CacheNamespaces => self.cache.namespaces_fill(),
@@ -33,14 +33,14 @@ impl Machine {
 
     /// Takes one more step in counting a tenant's part of a table.
     pub fn count(&self, table: SharedTable, holder: Holder<'_>, tally: Tally) -> Tally {
-        let (ledger, Holder { principal, rights }) = (&self.ledger, holder);
+        let (registry, Holder { principal, rights }) = (&self.registry, holder);
         match table {
             Sessions | RecentSessions | Leases | WaitingCalls => {
-                ledger.count(table, principal, tally)
+                registry.count(table, principal, tally)
             }
-            Records => ledger.count_records(principal, tally),
-            Locks => self.locks.count_of(ledger, holder, tally),
-            Grants => Tally::complete(ledger.usage(principal).locks.into()),
+            Records => registry.count_records(principal, tally),
+            Locks => self.locks.count_of(registry, holder, tally),
+            Grants => Tally::complete(registry.usage(principal).locks.into()),
             Queues | Partitions | TopicChanges | Schedules | QueueMemory | QueueDisk
             | QueueNamespaces => self.queues.count_of(table, rights, tally),
             CacheNamespaces => Tally::complete(self.cache.managed_budgets(rights).count() as u64),
@@ -50,10 +50,9 @@ impl Machine {
 
     /// Reports what a principal's write would add to each table. The check of rights has bounded its nesting.
     pub fn growth(&self, principal: PrincipalId, request: &Request<'_>, add: Add<'_>) {
-        if request
-            .call()
-            .is_some_and(|call| Call::is_apart(call.sequence) && !self.ledger.frees_call(call))
-        {
+        if request.call().is_some_and(|call| {
+            Call::is_in_wait_window(call.sequence) && !self.registry.frees_call(call)
+        }) {
             add(WaitingCalls, 1);
         }
         match *request {
@@ -126,11 +125,11 @@ impl Machine {
     }
 
     fn lacks_owner(&self, id: [u8; 16]) -> bool {
-        self.ledger.find_session(SessionId(id)).is_none()
+        self.registry.find_session(SessionId(id)).is_none()
     }
 
     fn lacks_record(&self, principal: PrincipalId, key: [u8; 16]) -> bool {
-        self.ledger.recorded(principal, key).is_none()
+        self.registry.recorded(principal, key).is_none()
     }
 
     /// Whether a write raises or removes a queue quota or a cache budget that somebody else than `tenant` has set.

@@ -71,9 +71,9 @@ impl SharedTable {
 /// The tenant whose rows are counted. A row without an owner counts for everybody who may use its name.
 #[derive(Clone, Copy)]
 pub struct Holder<'a> {
-    /// Its number.
+    /// The tenant's id.
     pub principal: PrincipalId,
-    /// Its permissions.
+    /// The tenant's permissions.
     pub rights: &'a Rights,
 }
 

@@ -1,39 +1,40 @@
-//! How another node's clock goes, seen from here.
+//! Measures the rate of a peer's clock relative to this node's.
 //!
-//! A pulse that answers one of ours says what the other clock read at some moment of its round trip: its lead over
-//! ours is known to half of that. Of every [`WINDOW`] the sample with the shortest round trip is kept; two of
-//! them in a row give the rate, with an error that is certain, not likely: what is called drift is drift. The
-//! other says how long it held our stamp by its own clock: an eighth of that is counted as error, which covers rates
-//! of up to an eighth.
+//! A pulse that echoes one of ours has a reading of the peer's clock from some moment of the round trip. That gives the
+//! clock offset to within half the round trip. The most accurate sample of each [`WINDOW`] is kept, and two consecutive
+//! ones give the rate. Its error is a strict bound, so network delay is never reported as drift.
+//!
+//! The peer measures with its own clock how long it held our timestamp. An eighth of that time is added to the error,
+//! which covers a drift of up to an eighth.
 
 use crate::time::{Duration, Time};
 
-/// Of so long the best sample is kept.
+/// The period from which the most accurate sample is kept.
 const WINDOW: Duration = Duration::from_secs(2);
-/// How wrong the other may count, one part in so many.
+/// The error of the peer's hold time is at most that time divided by this.
 const HELD_ERROR_DIVISOR: u64 = 8;
 
 /// The rate of one clock.
 #[derive(Default)]
 pub(super) struct Drift {
-    /// Since when samples are taken into this window.
+    /// The start of the current window.
     began: Option<Time>,
-    /// The best one of this window, and of the one before.
+    /// The most accurate sample of the current window. `base` is that of the previous window.
     best: Option<Sample>,
     base: Option<Sample>,
     rate: Option<Rate>,
 }
 
-/// The other clock at some moment of ours.
+/// The offset of the peer's clock at a local time.
 #[derive(Clone, Copy)]
 struct Sample {
     at: Time,
-    /// How far it was ahead of ours, and how wrong that may be, in nanoseconds.
+    /// The amount by which the peer's clock was ahead, in nanoseconds. It is accurate to within `error`.
     lead: i128,
     error: u64,
 }
 
-/// In millionths of our clock's.
+/// A rate difference and its error bound, in parts per million of this node's clock rate.
 #[derive(Clone, Copy)]
 struct Rate {
     ppm: i64,
@@ -41,8 +42,8 @@ struct Rate {
 }
 
 impl Drift {
-    /// The other clock read `theirs` at some moment of the last `round_trip` nanoseconds, which are those since we asked
-    /// without the `held` ones that the other counted.
+    /// Adds a sample: the peer's clock read `theirs` within the last `round_trip` nanoseconds. `round_trip` excludes
+    /// the `held` nanoseconds for which the peer held our timestamp.
     pub fn sample(&mut self, now: Time, theirs: u64, round_trip: u64, held: u64) {
         let error = (round_trip / 2).saturating_add(held / HELD_ERROR_DIVISOR).saturating_add(1);
         let lead = i128::from(theirs) - i128::from(now.0 - round_trip / 2);
@@ -61,13 +62,13 @@ impl Drift {
         (self.base, self.best, self.began) = (self.best, None, Some(now));
     }
 
-    /// By how much it is faster than ours, in millionths, if it is certain that it differs by more than `most`.
+    /// The rate by which the peer's clock is faster, in parts per million, if its magnitude certainly exceeds `most`.
     pub fn exceeds(&self, most: u64) -> Option<i64> {
         let rate = self.rate?;
         (rate.ppm.unsigned_abs() > most.saturating_add(rate.error)).then_some(rate.ppm)
     }
 
-    /// By how much it is faster than ours, in millionths, as far as that is known.
+    /// The estimated rate by which the peer's clock is faster, in parts per million.
     pub fn ppm(&self) -> Option<i64> {
         self.rate.map(|rate| rate.ppm)
     }
@@ -89,12 +90,12 @@ impl Rate {
 mod tests {
     use super::*;
 
-    /// Ten seconds of pulses whose way back takes `late` and there `early`, in milliseconds, past a clock that runs
-    /// `ppm` fast.
-    fn watched(ppm: i128, ways: impl Fn(u64) -> (u64, u64)) -> Drift {
+    /// Samples a clock that runs `ppm` fast for ten seconds. `delays` gives each pulse's outbound and return delay, in
+    /// milliseconds.
+    fn watched(ppm: i128, delays: impl Fn(u64) -> (u64, u64)) -> Drift {
         let mut drift = Drift::default();
         for pulse in 0..100 {
-            let (there, back) = ways(pulse);
+            let (there, back) = delays(pulse);
             let asked = 5_000_000_000 + pulse * 100_000_000;
             let (read, now) = (asked + there * 1_000_000, asked + (there + back) * 1_000_000);
             let theirs = i128::from(read) + i128::from(read) * ppm / 1_000_000 + 77_000_000_000;
@@ -115,12 +116,12 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_holds_stamps_by_its_own_count_is_seen_whichever_way_it_is_wrong() {
-        // The way takes 0.1 ms, and stamps are held for up to 100 ms.
+    fn drift_is_detected_in_both_directions_although_it_distorts_hold_times() {
+        // The round trip takes 0.1 ms, and timestamps are held for up to 100 ms.
         for (percent, seen) in [(80, true), (120, true), (100, false), (107, false), (94, false)] {
             let mut drift = Drift::default();
             for pulse in 1..=60_u64 {
-                // By the true clock, which is ours.
+                // These times are on the local clock, which is exact.
                 let (sent, held) = (pulse * 100_000_000, (pulse * 37 % 100) * 1_000_000);
                 let (read, now) = (sent + 50_000 + held, sent + 100_000 + held);
                 let theirs = 9_000_000_000 + read * percent / 100;
@@ -132,11 +133,11 @@ mod tests {
     }
 
     #[test]
-    fn a_way_that_becomes_slower_is_not_taken_for_drift() {
-        for ways in
+    fn a_changing_network_delay_is_not_taken_for_drift() {
+        for delays in
             [|pulse| (1, 1 + 5 * pulse), |pulse| (1 + 5 * pulse, 1), |pulse| (500 - 5 * pulse, 1)]
         {
-            assert_eq!(watched(0, ways).exceeds(0), None);
+            assert_eq!(watched(0, delays).exceeds(0), None);
         }
     }
 

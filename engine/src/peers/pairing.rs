@@ -8,7 +8,6 @@
 //! - Linking is symmetric.
 //! - All frames of one group take the same link, so they keep their order.
 
-use crate::mutant::{self, Mutant};
 use wire::header::HEADER_BYTES;
 use wire::peer::{ClientsFull, ExpiryClocks, FeatureLevel, Leads, Nodes, Pulse};
 use wire::topology::engine_of_group;
@@ -71,7 +70,7 @@ impl Pairing {
             let (header, length) = Header::parse(head).expect("an engine sends frames");
             let frame;
             (frame, frames) = frames.split_at(HEADER_BYTES + length);
-            if ENGINE_WIDE.contains(&header.kind) && reaches_every_engine() {
+            if ENGINE_WIDE.contains(&header.kind) {
                 self.linked().for_each(|engine| each(engine, frame));
             } else {
                 each(self.recipient(&header), frame);
@@ -83,13 +82,9 @@ impl Pairing {
     /// The engine of the frame's group. Any engine can take the member list, because it informs the others of its node.
     fn recipient(self, header: &Header) -> u32 {
         let engine = engine_of_group(header.shard, self.peer_engines);
-        let is_routed = header.kind != Nodes::KIND && !mutant::on(Mutant::GrowthOneLinkForAll);
+        let is_routed = header.kind != Nodes::KIND;
         if is_routed && self.position(engine).is_some() { engine } else { self.first }
     }
-}
-
-fn reaches_every_engine() -> bool {
-    !mutant::on(Mutant::GrowthOneEngineInformed)
 }
 
 #[cfg(test)]

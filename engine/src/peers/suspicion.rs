@@ -1,30 +1,30 @@
-//! How surely a twin is dead, on a scale and not as a verdict.
+//! A failure detector that gives a degree of suspicion instead of a verdict.
 //!
-//! The phi accrual failure detector (Hayashibara, Défago, Yared and Katayama, 2004): phi is the negative decimal
-//! logarithm of the chance that a twin which lives is silent for as long as this one is. At 1 one guess in ten is
-//! wrong, at 8 one in 10^8.
+//! This is the phi accrual failure detector (Hayashibara, Défago, Yared and Katayama, 2004). Phi is the negative
+//! decimal logarithm of the probability that a live peer stays silent for as long as this peer has. At 1, one suspicion
+//! in ten is wrong, and at 8, one in 10^8.
 //!
-//! Instead of a window of intervals their mean and variance are kept, each new one with a weight of one in
-//! [`MEMORY`]. The normal distribution's tail is approximated by a logistic one, as in Akka's detector: at most
-//! 0.00014 off.
+//! The mean and variance of the intervals are moving averages, in which a new interval has a weight of 1 / [`MEMORY`].
+//! The normal distribution's tail is approximated by a logistic one, as in Akka's detector, with an error of at most
+//! 0.00014.
 
 use crate::time::{Duration, Time};
 
-/// The weight of an interval: one in so many.
+/// The reciprocal of a new interval's weight in the moving averages.
 const MEMORY: f64 = 64.0;
-/// Intervals are taken to vary by at least so much: a busy machine is not a dead one. In nanoseconds.
+/// The minimum standard deviation of the intervals, in nanoseconds, so that a busy host is not taken for a dead one.
 const DEVIATION_MIN: f64 = 50e6;
-/// Longer intervals than so many deviations are taken for that.
-const UNUSUAL: f64 = 4.0;
-/// What is expected before anything was heard.
+/// An interval is capped at this many standard deviations above the mean.
+const OUTLIER_DEVIATIONS: f64 = 4.0;
+/// The interval that is assumed before the first pulse.
 const INTERVAL_FIRST: Duration = Duration::from_millis(100);
-/// No suspicion is higher.
+/// The upper limit of phi.
 const PHI_MAX: f64 = 99.0;
 
-/// How surely one twin is dead.
+/// The failure detector of one peer.
 pub(super) struct Suspicion {
     heard_at: Option<Time>,
-    /// Of the intervals, in nanoseconds.
+    /// The mean interval between pulses, in nanoseconds.
     mean: f64,
     variance: f64,
 }
@@ -37,27 +37,27 @@ impl Default for Suspicion {
 }
 
 impl Suspicion {
-    /// From now on it should be heard: how long it was gone says nothing of its intervals.
+    /// Restarts the silence at `now` without counting the preceding gap as an interval.
     pub fn begin(&mut self, now: Time) {
         self.heard_at = Some(now);
     }
 
-    /// It was heard.
+    /// Records the arrival of a pulse.
     pub fn heard(&mut self, now: Time) {
         let Some(before) = self.heard_at.replace(now) else { return };
-        // A silence that says that something is wrong says little of what is usual.
-        let most = UNUSUAL * self.deviation();
+        // Cap outliers, so that an outage does not distort the estimate of the usual interval.
+        let most = OUTLIER_DEVIATIONS * self.deviation();
         let off = (now.since(before).as_nanos() as f64 - self.mean).min(most);
         self.mean += off / MEMORY;
         self.variance += (off * off - self.variance) / MEMORY;
     }
 
-    /// How surely it is dead: 0 just after it was heard.
+    /// The degree of suspicion. It is near 0 just after a pulse.
     pub fn phi(&self, now: Time) -> f64 {
         let Some(heard_at) = self.heard_at else { return 0.0 };
         let y = (now.since(heard_at).as_nanos() as f64 - self.mean) / self.deviation();
         let x = y * (1.5976 + 0.070_566 * y * y);
-        // -log10(1 / (1 + e^x)), without e^x running over.
+        // -log10(1 / (1 + e^x)), computed so that e^x cannot overflow.
         let phi = (x.max(0.0) + libm::log1p(libm::exp(-x.abs()))) / core::f64::consts::LN_10;
         phi.min(PHI_MAX)
     }
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn suspicion_rises_with_silence_and_is_gone_with_the_next_word() {
+    fn suspicion_rises_with_silence_and_ends_with_the_next_pulse() {
         let (mut suspicion, now) = heard_every(100);
         let after = |ms| suspicion.phi(now + Duration::from_millis(ms));
         assert!(after(0) < 0.1 && after(100) < 0.5 && after(200) < 2.0);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_heard_rarely_is_suspected_late() {
+    fn a_peer_with_longer_intervals_is_suspected_later() {
         let (often, rarely) = (heard_every(100), heard_every(400));
         let phi =
             |(suspicion, now): &(Suspicion, Time)| suspicion.phi(*now + Duration::from_millis(450));

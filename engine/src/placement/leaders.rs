@@ -40,7 +40,7 @@ pub(super) fn choose(
         loads.add(loads.engine(*leader, shard));
     }
     let mut floors = alloc::vec![Cost::default(); loads.engines()];
-    loads.settle(|loads, engine| relieve(engine, &eligible[1..], &mut led, &mut floors, loads));
+    loads.balance(|loads, engine| relieve(engine, &eligible[1..], &mut led, &mut floors, loads));
     for (engine, shards) in led.iter().enumerate() {
         shards.iter().for_each(|shard| leaders[1 + shard] = loads.node(engine));
     }

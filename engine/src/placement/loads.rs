@@ -80,7 +80,7 @@ impl Loads {
     }
 
     /// Calls `relieve` for the most loaded engines first, until it fails for all of them. `relieve` makes one improvement.
-    pub fn settle(&mut self, mut relieve: impl FnMut(&mut Loads, usize) -> bool) {
+    pub fn balance(&mut self, mut relieve: impl FnMut(&mut Loads, usize) -> bool) {
         let mut has_moved = true;
         while core::mem::take(&mut has_moved) {
             let loaded = (0..self.engines()).filter(|engine| self.of_engine[*engine] > 0);

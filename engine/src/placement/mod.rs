@@ -1,8 +1,8 @@
 //! Placement: the nodes that should have each group's replicas, and the one that should lead it.
 //!
 //! A new cluster is placed on a hash [`ring`](place), which every node computes from the node list. From
-//! [`Level::GROWTH`](crate::level::Level::GROWTH) on, the meta shard stores the placement, and [`rebalance`] derives the next one from
-//! it whenever nodes, shards or settings change. That moves far fewer replicas than computing it anew.
+//! [`Level::SCALING`](crate::level::Level::SCALING) on, the meta shard stores the placement, and [`rebalance`] derives the next one from
+//! it whenever nodes, shards or settings change. That moves far fewer replicas than computing it from scratch.
 //! If the target of a move is down, [`redirect()`] chooses another.
 //!
 //! # Invariants
@@ -106,7 +106,7 @@ pub fn survives_a_zone(nodes: &[Candidate<'_>], replicas: usize) -> bool {
 
 /// The meta shard has more voters in a large cluster, unless that would put their majority into one zone.
 fn meta_rules<'a>(voting: &'a [Candidate<'a>], replicas: usize, home: &str) -> Rules<'a> {
-    let most = meta_voters(Level::GROWTH, voting.len(), replicas.max(META_VOTERS_MIN));
+    let most = meta_voters(Level::SCALING, voting.len(), replicas.max(META_VOTERS_MIN));
     let mut counts = (META_VOTERS_MIN..=most).rev().step_by(2);
     let safe = counts.find(|count| Rules::new(voting, *count, home).survives_a_zone());
     Rules::new(voting, safe.unwrap_or(most), home)

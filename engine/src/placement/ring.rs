@@ -1,38 +1,32 @@
 //! The placement of a new cluster: consistent hashing with bounded load.
 //!
-//! Each node stands at [`VIRTUAL_NODES`] points of a ring of hashes. A shard's replicas are the first
-//! distinct nodes from its own point on that are not full; a node is full at 1.1 times the mean,
-//! rounded up (Mirrokni, Thorup and Zadimoghaddam, Consistent Hashing with Bounded Loads, 2016).
-//! The same members give the same placement everywhere, in whatever order they are listed.
+//! Each node has [`VIRTUAL_NODES`] points on a hash ring. A shard's replicas are the first distinct nodes after its own
+//! point that are not full. A node is full at 1.1 times the mean load, rounded up (Mirrokni, Thorup and Zadimoghaddam,
+//! Consistent Hashing with Bounded Loads, 2016). The same members give the same placement, in whatever order they are
+//! listed.
 //!
-//! The meta group is kept by more nodes where there are more, from [`Level::META_VOTERS`] on: without its majority
-//! nobody joins and nobody leaves, so it is to outlive most others. It takes the next nodes from its point on, full
-//! or not, since it has next to nothing to do. So the shards are where they would be without that.
+//! From [`Level::META_VOTERS`] on, the meta group has more voters in a larger cluster, because no node can join or
+//! leave without its majority. The additional voters are the next nodes on the ring, full or not, since the group has
+//! almost no load. They do not affect the placement of the shards.
 
 use super::Replicas;
 use crate::ids::{GroupId, NodeId};
 use crate::level::Level;
 use crate::limits::VOTERS_MAX;
-use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;
 use wire::bytes::put_u32_at;
 
 /// Points of the ring for each node.
 const VIRTUAL_NODES: u32 = 150;
 
-/// The meta group has so many voters from so many nodes on.
+/// Pairs of a minimum cluster size and the meta group's number of voters at that size.
 const META_VOTERS: [(usize, usize); 2] = [(9, 7), (5, 5)];
 const _: () = assert!(META_VOTERS[0].1 <= VOTERS_MAX && META_VOTERS[1].1 <= META_VOTERS[1].0);
 
 /// How many voters the meta group has where a shard has `replication`.
 pub fn meta_voters(level: Level, nodes: usize, replication: usize) -> usize {
-    let more = META_VOTERS.iter().find(|(from, _)| widens_meta(level) && nodes >= *from);
+    let more = META_VOTERS.iter().find(|(from, _)| level >= Level::META_VOTERS && nodes >= *from);
     more.map_or(replication, |(_, voters)| replication.max(*voters))
-}
-
-/// From this level on more nodes keep the meta group where there are more.
-fn widens_meta(level: Level) -> bool {
-    level >= Level::META_VOTERS && !mutant::on(Mutant::MetaStaysNarrow)
 }
 
 /// Places `groups` groups, the meta group first, on `nodes`, each on `replication` of them (or all, when there are
@@ -52,7 +46,7 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
         let point = hash(b"group", group, 0);
         let start = ring.partition_point(|(at, _)| *at < point);
         let mut chosen: Vec<usize> = Vec::with_capacity(replication);
-        // First those with room; if the bound leaves too few distinct nodes, any.
+        // Prefer nodes with room. If the bound leaves too few distinct nodes, take any.
         for bounded in [load_max, usize::MAX] {
             for step in 0..ring.len() {
                 if chosen.len() == replication {
@@ -68,9 +62,9 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
         chosen.iter().for_each(|node| load[*node] += 1);
         let preferred = chosen.iter().copied().min_by_key(|node| leads[*node]);
         let preferred = preferred.expect("a group has at least one replica");
-        // The meta group has next to nothing to do.
+        // The meta group has almost no load, so its leader is not counted.
         leads[preferred] += usize::from(group != GroupId::META.0);
-        assert!(chosen.contains(&preferred), "who leads keeps the group");
+        assert!(chosen.contains(&preferred), "the preferred leader has a replica");
         let replicas = chosen.iter().map(|node| nodes[*node]).collect();
         placed.push(Replicas {
             nodes: replicas,
@@ -85,7 +79,7 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
     placed
 }
 
-/// The meta group is kept by the next nodes of the ring, too, until there are as many as it is to have.
+/// Adds the next nodes on the ring to the meta group until it has `voters`.
 fn widen(meta: &mut Replicas, voters: usize, ring: &[(u64, usize)], nodes: &[NodeId]) {
     let start = ring.partition_point(|(at, _)| *at < hash(b"group", GroupId::META.0, 0));
     for step in 0..ring.len() {
@@ -99,7 +93,7 @@ fn widen(meta: &mut Replicas, voters: usize, ring: &[(u64, usize)], nodes: &[Nod
     }
 }
 
-/// The ring: each point with the node that stands there.
+/// The ring's points in order, each with the position of its node in `nodes`.
 fn ring(nodes: &[NodeId]) -> Vec<(u64, usize)> {
     let mut ring = Vec::with_capacity(nodes.len() * VIRTUAL_NODES as usize);
     for (at, node) in nodes.iter().enumerate() {
@@ -112,7 +106,7 @@ fn ring(nodes: &[NodeId]) -> Vec<(u64, usize)> {
 
 /// 1.1 times the mean, rounded up.
 fn bound(replicas: usize, nodes: usize) -> usize {
-    assert!(nodes > 0, "somebody keeps them");
+    assert!(nodes > 0, "there is at least one node");
     (replicas * 11).div_ceil(nodes * 10)
 }
 

@@ -6,7 +6,6 @@
 
 use super::Candidate;
 use super::loads::Loads;
-use crate::mutant::{self, Mutant};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
@@ -31,7 +30,7 @@ impl<'a> Rules<'a> {
         let mut zones = Vec::new();
         for (node, (_, profile)) in nodes.iter().enumerate() {
             let name = profile.zone.as_str();
-            let zone = if separates(name) { *named.entry(name).or_insert(node) } else { node };
+            let zone = if name.is_empty() { node } else { *named.entry(name).or_insert(node) };
             sizes[zone] += 1;
             zones.push(zone);
         }
@@ -65,7 +64,7 @@ impl<'a> Rules<'a> {
             }
             nodes.iter().for_each(|node| hosted[loads.engine(*node, shard)].push_back(shard));
         }
-        loads.settle(|loads, engine| self.relieve(engine, shards, &mut hosted, loads));
+        loads.balance(|loads, engine| self.relieve(engine, shards, &mut hosted, loads));
     }
 
     /// Drops replicas until the rest can be completed within the rules.
@@ -135,9 +134,4 @@ impl<'a> Rules<'a> {
         }
         false
     }
-}
-
-/// The nodes of a named zone share a failure domain.
-fn separates(zone: &str) -> bool {
-    !zone.is_empty() && !mutant::on(Mutant::GrowthZonesIgnored)
 }

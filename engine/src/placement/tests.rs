@@ -177,8 +177,8 @@ fn a_hundred_nodes_with_a_thousand_shards_stay_balanced_with_few_moves() {
 
 #[test]
 fn random_changes_keep_every_rule() {
-    let mut chance = Random::new(1);
-    let mut below = |most: u32| chance.u32(..most);
+    let mut rng = Random::new(1);
+    let mut below = |most: u32| rng.u32(..most);
     let zones = ["a", "b", "c", "d"];
     let mut fleet = Fleet::new(7, &[(1, "a")]);
     for _ in 0..400 {

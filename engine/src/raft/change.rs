@@ -35,7 +35,6 @@ use super::{Raft, Refused};
 use crate::entry::kind;
 use crate::ids::{Incarnation, Index, NodeId, Term};
 use crate::limits::{MEMBERS_MAX, VOTERS_MAX};
-use crate::mutant::{self, Mutant};
 use crate::time::Time;
 use alloc::vec::Vec;
 use wire::peer;
@@ -132,24 +131,28 @@ impl Raft {
     /// Returns a [`ChangeError`] and leaves the membership unchanged.
     pub fn change(&mut self, change: MemberChange) -> Result<Index, ChangeError> {
         let Role::Leader(leader) = &self.role else { return Err(ChangeError::NotLeader) };
-        self.check_own_room().map_err(|_| ChangeError::Busy)?;
-        if !self.may_change_in_term(leader) {
+        self.check_internal_room().map_err(|_| ChangeError::Busy)?;
+        if !self.has_committed_in_term(leader) {
             return Err(ChangeError::Unopened);
         }
-        if let Some(index) = self.change_to_wait_for(leader) {
+        if let Some(index) = self.change_in_flight() {
             return Err(ChangeError::InFlight { index });
         }
-        let (next, alone) = (self.changed(change)?, self.is_alone());
+        let (next, was_sole_voter) = (self.changed(change)?, self.is_sole_voter());
         if self.heard(&next) < next.majority() {
             return Err(ChangeError::Silent);
         }
-        assert!(next.voters().count() > 0, "somebody votes");
+        assert!(next.voters().count() > 0, "a configuration has a voter");
         assert!(next.members().len() <= MEMBERS_MAX, "a group is small");
         let index = self.append_members(&next);
-        assert_eq!(self.log.configuration_index(), index, "it holds from its append on");
+        assert_eq!(
+            self.log.configuration_index(),
+            index,
+            "a configuration takes effect when appended"
+        );
         self.follow_members();
         if let Role::Leader(leader) = &mut self.role
-            && alone
+            && was_sole_voter
         {
             // The leader was a majority by itself until now, so the quorum timeout starts here.
             leader.since = self.now;
@@ -157,24 +160,11 @@ impl Raft {
         Ok(index)
     }
 
-    /// A leader changes nothing before it has committed an entry of its own term.
-    fn may_change_in_term(&self, leader: &Leader) -> bool {
-        self.has_committed_in_term(leader) || mutant::on(Mutant::ChangeBeforeOwnCommit)
-    }
-
-    /// The index of an uncommitted earlier change. Only one change may be in flight.
-    fn change_to_wait_for(&self, leader: &Leader) -> Option<Index> {
-        let overlaps = mutant::on(Mutant::ChangesOverlap);
-        let early =
-            mutant::on(Mutant::ChangeBeforeOwnCommit) && !self.has_committed_in_term(leader);
-        if overlaps || early { None } else { self.change_in_flight() }
-    }
-
     /// Whether the replicated stickiness period differs from this leader's minimum election timeout, and the leader may update it now.
-    pub fn is_to_agree(&self) -> bool {
+    pub fn needs_stickiness_update(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let agreed = self.configuration().loyalty() == self.election_timeout_min;
-        !agreed && self.is_settled(leader)
+        let agreed = self.configuration().stickiness() == self.election_timeout_min;
+        !agreed && self.is_configuration_committed(leader)
     }
 
     /// Appends a configuration with the same members and this leader's stickiness period. A follower's echoes count towards a lease of the
@@ -182,9 +172,9 @@ impl Raft {
     ///
     /// # Errors
     /// [`Refused`] if the entry cannot be proposed now. The caller should retry.
-    pub fn agree(&mut self) -> Result<Index, Refused> {
-        self.check_own_room()?;
-        let next = self.configuration().clone().with_loyalty(self.election_timeout_min);
+    pub fn propose_stickiness(&mut self) -> Result<Index, Refused> {
+        self.check_internal_room()?;
+        let next = self.configuration().clone().with_stickiness(self.election_timeout_min);
         let index = self.append_members(&next);
         if let Role::Leader(leader) = &mut self.role {
             (leader.agreed, leader.leased) = (index, None);
@@ -229,12 +219,12 @@ impl Raft {
 
     /// The number of voters in `configuration` that have replied recently, including this replica.
     fn heard(&self, configuration: &Configuration) -> usize {
-        let (now, patience) = (self.now, self.election_timeout_max);
+        let (now, timeout) = (self.now, self.election_timeout_max);
         let heard = |member: &&Member| {
             let of_it =
                 |f: &&Progress| f.node == member.node && f.incarnation == member.incarnation;
             let follower = self.progress().iter().find(of_it);
-            let heard = |f: &Progress| f.is_heard(now, patience) && !f.is_absent();
+            let heard = |f: &Progress| f.is_heard(now, timeout) && !f.is_absent();
             member.node == self.node || follower.is_some_and(heard)
         };
         configuration.voters().filter(heard).count()
@@ -243,13 +233,13 @@ impl Raft {
     /// A learner has caught up if it is in the `Replicate` state, lacks at most `learner_lag` entries, and has replied within two heartbeat
     /// intervals.
     fn check_caught_up(&self, node: NodeId) -> Result<(), ChangeError> {
-        let (last, patience) = (self.log.last_index(), self.heartbeat * 2);
+        let (last, timeout) = (self.log.last_index(), self.heartbeat * 2);
         let follower = self.progress().iter().find(|f| f.node == node);
         let follower = follower.expect("every other member is followed");
         let close = follower.matched.0 + self.limits.learner_lag >= last.0;
         if close
             && follower.state == ProgressState::Replicate
-            && follower.is_heard(self.now, patience)
+            && follower.is_heard(self.now, timeout)
         {
             return Ok(());
         }
@@ -259,7 +249,7 @@ impl Raft {
     pub(super) fn append_members(&mut self, configuration: &Configuration) -> Index {
         let mut payload = Vec::new();
         configuration.encode(&mut payload);
-        self.append_own(kind::MEMBERS, &payload)
+        self.append_internal(kind::MEMBERS, &payload)
     }
 
     /// Rebuilds the list of followers from the current configuration, keeping the progress of existing members.
@@ -292,13 +282,19 @@ impl Raft {
     /// Handles a leaderless replica's question whether it is still a member. If the committed configuration excludes it, the leader sends
     /// `Leave`. A replica with a higher term would ignore that message, so the leader adopts that term instead, and the leader of a later
     /// term dismisses the replica.
-    pub fn on_stray(&mut self, now: Time, from: NodeId, m: &peer::Stray, out: &mut Output) {
+    pub fn on_membership_query(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        m: &peer::Stray,
+        out: &mut Output,
+    ) {
         self.advance(now);
-        let (life, term) = (Incarnation(m.incarnation), Term(m.term));
-        if term > self.term && self.is_outside(from, life) {
+        let (incarnation, term) = (Incarnation(m.incarnation), Term(m.term));
+        if term > self.term && self.is_outside(from, incarnation) {
             self.adopt_term(term, out);
         } else {
-            self.dismiss(from, life, out);
+            self.dismiss(from, incarnation, out);
         }
     }
 
@@ -313,16 +309,12 @@ impl Raft {
     /// Whether this replica is the leader, and its configuration is committed and excludes the given replica.
     fn is_outside(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        self.may_dismiss(leader) && !self.configuration().has_replica(node, incarnation)
-    }
-
-    /// A leader sends `Leave` only when its configuration is committed.
-    fn may_dismiss(&self, leader: &Leader) -> bool {
-        self.is_settled(leader) || mutant::on(Mutant::LeaveBeforeCommit)
+        self.is_configuration_committed(leader)
+            && !self.configuration().has_replica(node, incarnation)
     }
 
     /// Whether this leader knows that its configuration is committed.
-    fn is_settled(&self, leader: &Leader) -> bool {
+    fn is_configuration_committed(&self, leader: &Leader) -> bool {
         self.has_committed_in_term(leader) && self.change_in_flight().is_none()
     }
 

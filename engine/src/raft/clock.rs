@@ -28,13 +28,6 @@ impl Clock {
         self.base + now.since(self.at)
     }
 
-    /// Sets the clock to `elapsed` only if that moves it forward. Used by a planted bug in place of `follow`.
-    pub fn hear(&mut self, now: Time, elapsed: Elapsed) {
-        if elapsed > self.read(now) {
-            *self = Clock::new(elapsed, now);
-        }
-    }
-
     /// Sets the clock to the time of a leader's entry, even if that moves it back. So a replica that has an entry never runs ahead of the
     /// leader that proposed it. Otherwise:
     ///
@@ -57,12 +50,10 @@ mod tests {
     use crate::time::Duration;
 
     #[test]
-    fn a_clock_goes_on_from_what_it_heard_and_never_back() {
+    fn a_clock_runs_on_from_the_last_time_that_it_was_set_to() {
         let mut clock = Clock::new(Elapsed(100), Time(1_000));
         assert_eq!(clock.read(Time(1_050)), Elapsed(150));
-        clock.hear(Time(1_050), Elapsed(120));
-        assert_eq!(clock.read(Time(1_050)), Elapsed(150));
-        clock.hear(Time(1_050), Elapsed(500));
+        clock.follow(Time(1_050), Elapsed(500));
         assert_eq!(clock.read(Time(1_060)), Elapsed(510));
         assert_eq!(clock.moment(Elapsed(600)), Time(1_150));
         assert_eq!(clock.moment(Elapsed(600)).since(Time(1_050)), Duration::from_nanos(100));

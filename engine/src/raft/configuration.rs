@@ -5,28 +5,27 @@
 //!
 //! ```text
 //!  at  size  field
-//!   0     4  members     count; the highest bit is set if `loyalty` follows the members
+//!   0     4  members     count; the highest bit is set if `stickiness` follows the members
 //!   4    24  each member, in order of node id:
 //!            0  4  node
 //!            4  4  suffrage   1 = voter, 2 = learner
 //!            8 16  incarnation
-//!         8  loyalty     the stickiness period, in nanoseconds; from [`Level::LOYALTY`](crate::level::Level) on
+//!         8  stickiness  the stickiness period, in nanoseconds; from [`Level::LEADER_STICKINESS`](crate::level::Level) on
 //! ```
 
 use crate::ids::{Incarnation, Index, NodeId};
 use crate::limits::{MEMBERS_MAX, VOTERS_MAX};
-use crate::mutant::{self, Mutant};
 use crate::time::Duration;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
 
 const COUNT_BYTES: usize = 4;
 const MEMBER_BYTES: usize = 24;
-const LOYALTY_BYTES: usize = 8;
+const STICKINESS_BYTES: usize = 8;
 /// The bit of the member count that is set if the stickiness period follows the members.
-const LOYALTY_FOLLOWS: u32 = 1 << 31;
+const STICKINESS_FOLLOWS: u32 = 1 << 31;
 /// The maximum payload of a configuration entry, in bytes.
-pub const MEMBERS_BYTES_MAX: usize = COUNT_BYTES + MEMBERS_MAX * MEMBER_BYTES + LOYALTY_BYTES;
+pub const MEMBERS_BYTES_MAX: usize = COUNT_BYTES + MEMBERS_MAX * MEMBER_BYTES + STICKINESS_BYTES;
 
 /// A replica of the group.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -55,13 +54,13 @@ pub struct Configuration {
     /// The number of voters, precomputed because every read needs it.
     voters: usize,
     /// The stickiness period: a replica with this configuration grants no vote for this long after a leader's message. Zero if unset.
-    loyalty: Duration,
+    stickiness: Duration,
 }
 
 impl Configuration {
     /// The empty configuration, with which a joining replica starts.
     pub const UNKNOWN: Configuration =
-        Configuration { all: Vec::new(), voters: 0, loyalty: Duration::ZERO };
+        Configuration { all: Vec::new(), voters: 0, stickiness: Duration::ZERO };
 
     /// Creates a configuration with the given members.
     ///
@@ -87,17 +86,17 @@ impl Configuration {
 
     fn unchecked(all: Vec<Member>) -> Configuration {
         let voters = all.iter().filter(|m| m.suffrage == Suffrage::Voter).count();
-        Configuration { all, voters, loyalty: Duration::ZERO }
+        Configuration { all, voters, stickiness: Duration::ZERO }
     }
 
     /// Returns this configuration with the given stickiness period.
-    pub fn with_loyalty(self, loyalty: Duration) -> Configuration {
-        Configuration { loyalty, ..self }
+    pub fn with_stickiness(self, stickiness: Duration) -> Configuration {
+        Configuration { stickiness, ..self }
     }
 
     /// The stickiness period: a replica with this configuration grants no vote for this long after a leader's message. Zero if unset.
-    pub fn loyalty(&self) -> Duration {
-        self.loyalty
+    pub fn stickiness(&self) -> Duration {
+        self.stickiness
     }
 
     fn is_valid(&self) -> bool {
@@ -108,7 +107,7 @@ impl Configuration {
     /// Appends the configuration to `out`, encoded as an entry's payload.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let count = u32::try_from(self.all.len()).expect("a group has few members");
-        let follows = if self.loyalty > Duration::ZERO { LOYALTY_FOLLOWS } else { 0 };
+        let follows = if self.stickiness > Duration::ZERO { STICKINESS_FOLLOWS } else { 0 };
         out.put_u32(count | follows);
         for member in &self.all {
             out.put_u32(member.node.0);
@@ -116,20 +115,20 @@ impl Configuration {
             out.put(&member.incarnation.0);
         }
         if follows > 0 {
-            out.put_u64(u64::try_from(self.loyalty.as_nanos()).unwrap_or(u64::MAX));
+            out.put_u64(u64::try_from(self.stickiness.as_nanos()).unwrap_or(u64::MAX));
         }
     }
 
     /// Decodes the configuration at the start of `bytes`, which may be [`Configuration::UNKNOWN`]. Returns it with the remaining bytes.
     pub fn split(bytes: &[u8]) -> Option<(Configuration, &[u8])> {
         let mut bytes = Reader::new(bytes);
-        let said = bytes.u32().ok()?;
-        let count = usize::try_from(said & !LOYALTY_FOLLOWS).ok()?;
+        let prefix = bytes.u32().ok()?;
+        let count = usize::try_from(prefix & !STICKINESS_FOLLOWS).ok()?;
         let members = bytes.take(count.checked_mul(MEMBER_BYTES)?).ok()?;
         let members = members.chunks_exact(MEMBER_BYTES).map(read_member);
         let mut read = Configuration::unchecked(members.collect::<Option<_>>()?);
-        if said & LOYALTY_FOLLOWS > 0 {
-            read.loyalty = Duration::from_nanos(bytes.u64().ok()?);
+        if prefix & STICKINESS_FOLLOWS > 0 {
+            read.stickiness = Duration::from_nanos(bytes.u64().ok()?);
         }
         (count == 0 || read.is_valid()).then_some((read, bytes.rest()))
     }
@@ -166,9 +165,9 @@ impl Configuration {
     }
 
     /// The position of `node` in the member list, if this incarnation of it is a voter.
-    pub(super) fn seat_of(&self, node: NodeId, incarnation: Incarnation) -> Option<usize> {
+    pub(super) fn slot_of(&self, node: NodeId, incarnation: Incarnation) -> Option<usize> {
         let at = self.all.iter().position(|m| m.node == node && m.incarnation == incarnation)?;
-        assert!(at < MEMBERS_MAX, "a set of seats has a place for each");
+        assert!(at < MEMBERS_MAX, "a voter set has a bit for each member");
         (self.all[at].suffrage == Suffrage::Voter).then_some(at)
     }
 
@@ -185,27 +184,22 @@ impl Configuration {
             sorted[count] = Some(value);
             count += 1;
         }
-        assert!(self.is_each_counted_once(count), "each voter counts once");
+        assert!(count == self.voters, "each voter counts once");
         let sorted = &mut sorted[..count];
         sorted.sort_unstable_by(|a, b| b.cmp(a));
         sorted[self.majority() - 1].expect("as many values as voters were filled in")
-    }
-
-    fn is_each_counted_once(&self, count: usize) -> bool {
-        let more = mutant::on(Mutant::LearnerCounts) || mutant::on(Mutant::RemovedLeaderCounts);
-        count == self.voters || more
     }
 
     pub(super) fn with(&self, member: Member) -> Configuration {
         let mut all = self.without(member.node).all;
         all.push(member);
         all.sort_by_key(|m| m.node);
-        Configuration::unchecked(all).with_loyalty(self.loyalty)
+        Configuration::unchecked(all).with_stickiness(self.stickiness)
     }
 
     pub(super) fn without(&self, node: NodeId) -> Configuration {
         let others = self.all.iter().filter(|m| m.node != node).copied().collect();
-        Configuration::unchecked(others).with_loyalty(self.loyalty)
+        Configuration::unchecked(others).with_stickiness(self.stickiness)
     }
 }
 
@@ -258,9 +252,7 @@ impl Configurations {
 
     /// Removes the configurations at or after `from`.
     pub fn truncate(&mut self, from: Index) {
-        if !mutant::on(Mutant::CutKeepsMembers) {
-            self.later.retain(|(at, _)| *at < from);
-        }
+        self.later.retain(|(at, _)| *at < from);
     }
 
     /// Moves the base to the last configuration at or before `upto`, when those entries are dropped from memory.
@@ -278,7 +270,7 @@ impl Configurations {
     }
 
     /// Sets the base configuration if it is unknown.
-    pub fn found(&mut self, index: Index, configuration: Configuration) {
+    pub fn init_base(&mut self, index: Index, configuration: Configuration) {
         if self.base.1 == Configuration::UNKNOWN {
             self.base = (index, configuration);
         }
@@ -288,19 +280,19 @@ impl Configurations {
 
 /// A set of voters, with one bit for each position in the member list.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(super) struct Seats(u32);
+pub(super) struct VoterSet(u32);
 
-impl Seats {
-    pub fn insert(&mut self, seat: usize) {
-        self.0 |= 1 << seat;
+impl VoterSet {
+    pub fn insert(&mut self, slot: usize) {
+        self.0 |= 1 << slot;
     }
 
-    pub fn insert_all(&mut self, others: Seats) {
+    pub fn insert_all(&mut self, others: VoterSet) {
         self.0 |= others.0;
     }
 
     #[cfg(test)]
-    pub fn contains_all(self, other: Seats) -> bool {
+    pub fn contains_all(self, other: VoterSet) -> bool {
         self.0 & other.0 == other.0
     }
 
@@ -309,4 +301,4 @@ impl Seats {
     }
 }
 
-const _: () = assert!(MEMBERS_MAX <= 32, "a set of seats has 32 bits");
+const _: () = assert!(MEMBERS_MAX <= 32, "a voter set has 32 bits");

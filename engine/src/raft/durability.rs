@@ -9,7 +9,6 @@
 //!    9 is durable after this sync", it would acknowledge an entry 7 that a power failure could still lose.
 
 use crate::ids::{Index, Position};
-use crate::mutant::{self, Mutant};
 use alloc::collections::VecDeque;
 
 /// Tracks entries and votes through three stages: emitted to the caller, appended to the WAL, and durable.
@@ -64,8 +63,8 @@ impl Durability {
     }
 
     pub fn on_emitted(&mut self, last: Index) {
-        assert!(last > self.emitted, "entries are handed out once");
-        assert!(self.durable <= self.emitted, "what is durable was handed out");
+        assert!(last > self.emitted, "entries are emitted once");
+        assert!(self.durable <= self.emitted, "durable entries were emitted");
         self.emitted = last;
         self.waiting = Some(last);
     }
@@ -80,18 +79,11 @@ impl Durability {
         self.emitted = self.emitted.min(last);
         self.durable = self.durable.min(last);
         self.waiting = self.waiting.map(|w| w.min(last));
-        self.take_marks_back_to(last);
-        assert!(self.durable <= self.emitted, "what is durable was handed out");
-    }
-
-    /// Caps the pending appends at `last`, so that a late sync does not count for entries that were truncated and rewritten.
-    fn take_marks_back_to(&mut self, last: Index) {
-        if mutant::on(Mutant::LateSyncVouches) {
-            return;
-        }
+        // A late sync must not count for entries that were truncated and rewritten.
         for (_, index) in &mut self.marks {
             *index = (*index).min(last);
         }
+        assert!(self.durable <= self.emitted, "durable entries were emitted");
     }
 
     /// Reports that the record of a snapshot installed at `index` was emitted. Until that record is durable, the disk is known to match the
@@ -106,7 +98,7 @@ impl Durability {
 
     /// Reports that all records emitted so far are in WAL batches up to `position`.
     pub fn on_appended(&mut self, position: Position) {
-        assert!(position > self.synced, "a synced unit takes no more records");
+        assert!(position > self.synced, "a synced batch takes no more records");
         if let Some(last) = self.waiting.take() {
             match self.marks.back_mut() {
                 Some((at, index)) if *at == position => *index = (*index).max(last),
@@ -135,7 +127,7 @@ impl Durability {
         {
             self.vote = VoteState::Durable;
         }
-        assert!(self.durable <= self.emitted, "what is durable was handed out");
+        assert!(self.durable <= self.emitted, "durable entries were emitted");
     }
 
     /// Makes positions relative to the last sync, so that equivalent states reached by different histories compare equal.

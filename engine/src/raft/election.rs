@@ -2,9 +2,8 @@
 
 use super::output::{Body, Event, Hold, Output, Persist};
 use super::role::{Candidate, Follower, Role, Tally};
-use super::{Preference, Raft, Seats};
+use super::{Preference, Raft, VoterSet};
 use crate::ids::{Incarnation, NodeId, Term};
-use crate::mutant::{self, Mutant};
 use crate::time::Duration;
 use wire::peer;
 use wire::random::Random;
@@ -20,9 +19,9 @@ enum Asked {
 
 impl Raft {
     /// Starts a pre-vote.
-    pub(super) fn campaign_first(&mut self, out: &mut Output) {
-        assert!(self.installing.is_none(), "what is being installed is not interrupted");
-        assert!(self.may_campaign() || self.is_learner(), "only who may be elected asks");
+    pub(super) fn start_pre_vote(&mut self, out: &mut Output) {
+        assert!(self.installing.is_none(), "no campaign during a snapshot install");
+        assert!(self.may_campaign() || self.is_learner(), "only an electable replica campaigns");
         assert!(!self.is_leader(), "a leader does not campaign");
         self.draw_timeout();
         if self.preference == Preference::Preferred && self.never_led() {
@@ -30,8 +29,8 @@ impl Raft {
             // election timeout expires.
             self.campaign_at = self.now + self.heartbeat;
         }
-        self.role = Role::PreCandidate(Tally { granted: self.own_seat() });
-        if self.is_alone() {
+        self.role = Role::PreCandidate(Tally { granted: self.own_vote() });
+        if self.is_sole_voter() {
             self.campaign(Asked::No, out);
             return;
         }
@@ -39,7 +38,7 @@ impl Raft {
     }
 
     /// Campaigns without a pre-vote, because the leader has given its lease up.
-    pub(super) fn campaign_as_heir(&mut self, out: &mut Output) {
+    pub(super) fn campaign_as_transferee(&mut self, out: &mut Output) {
         self.campaign(Asked::ByLeader, out);
     }
 
@@ -75,17 +74,17 @@ impl Raft {
         // depend on detecting this: an incarnation campaigns only after the entry that added it is committed, so its predecessor's log is
         // out of date.
         let known = self.configuration().member(from);
-        let other_life =
+        let other_incarnation =
             known.is_some_and(|member| member.incarnation != Incarnation(m.incarnation));
         let term = Term(m.term);
         // The refusal carries the term. Without it a candidate that is one term behind would ask for this term for ever.
-        if term < self.term || other_life && term == self.term && self.vote.is_some() {
+        if term < self.term || other_incarnation && term == self.term && self.vote.is_some() {
             self.refuse_vote(from, m.pre, out);
             return;
         }
         // Ignore the request while a leader's lease may depend on this node. A transfer is exempt, because the leader has then given up its
         // lease for the rest of its term.
-        if m.transfer == 0 && self.is_loyal() {
+        if m.transfer == 0 && self.is_sticky() {
             return;
         }
         let up_to_date = self.is_up_to_date(m);
@@ -98,7 +97,7 @@ impl Raft {
                 self.refuse_vote(from, 1, out);
             }
             if !up_to_date && self.must_campaign_as_learner(m) {
-                self.campaign_first(out);
+                self.start_pre_vote(out);
             }
             return;
         }
@@ -119,14 +118,14 @@ impl Raft {
         // Restart the election timer, to give the candidate time to win.
         self.campaign_at = self.now + self.timeout;
         let body = self.vote_reply(term, 0, 1);
-        out.send(from, hold_of_vote(), Body::VoteReply(body));
+        out.send(from, Hold::AfterSync, Body::VoteReply(body));
     }
 
     /// A vote goes only to a log that is at least as new as this one (section 5.4.1 of the paper).
     fn is_up_to_date(&self, m: &peer::Vote) -> bool {
         let theirs = (Term(m.last_term), m.last_index);
         let ours = (self.log.last_term(), self.log.last_index().0);
-        theirs >= ours || mutant::on(Mutant::AnyLogWins)
+        theirs >= ours
     }
 
     /// Whether this replica is a learner that has to campaign, after it refused a pre-vote to the older log of `m`.
@@ -141,8 +140,7 @@ impl Raft {
     /// does not count itself. A voter needs no knowledge of this rule.
     fn must_campaign_as_learner(&self, m: &peer::Vote) -> bool {
         let idle = matches!(self.role, Role::Follower(_)) && self.installing.is_none();
-        let allowed = !mutant::on(Mutant::LearnerNeverCampaigns);
-        idle && allowed && self.is_learner() && self.is_admission_committed(m)
+        idle && self.is_learner() && self.is_admission_committed(m)
     }
 
     /// Whether the entry that added this learner is committed. Before that, an earlier incarnation on this node may have
@@ -164,15 +162,14 @@ impl Raft {
 
     /// Whether `candidate` has this replica's single vote of the current term.
     fn has_vote(&self, candidate: NodeId) -> bool {
-        self.vote == Some(candidate) || mutant::on(Mutant::VoteTwice)
+        self.vote == Some(candidate)
     }
 
     /// Whether the stickiness period is running, so that a leader's lease may depend on this node not voting.
-    fn is_loyal(&self) -> bool {
+    fn is_sticky(&self) -> bool {
         match &self.role {
-            _ if mutant::on(Mutant::Disloyal) => false,
-            Role::Leader(leader) => self.heard_majority_at(leader) + self.loyalty() > self.now,
-            _ => self.now < self.loyal_until,
+            Role::Leader(leader) => self.heard_majority_at(leader) + self.stickiness() > self.now,
+            _ => self.now < self.sticky_until,
         }
     }
 
@@ -195,7 +192,9 @@ impl Raft {
     }
 
     pub(super) fn on_vote_reply(&mut self, from: NodeId, m: &peer::VoteReply, out: &mut Output) {
-        let Some(seat) = self.seat_of_vote(from, Incarnation(m.incarnation)) else { return };
+        // Only the configured incarnation counts, because the node may already have voted under another one.
+        let incarnation = Incarnation(m.incarnation);
+        let Some(slot) = self.configuration().slot_of(from, incarnation) else { return };
         let (term, majority) = (Term(m.term), self.configuration().majority());
         if m.granted == 0 {
             if term > self.term {
@@ -205,32 +204,22 @@ impl Raft {
         }
         match &mut self.role {
             Role::PreCandidate(tally) if m.pre == 1 && term == self.term.next() => {
-                tally.granted.insert(seat);
+                tally.granted.insert(slot);
                 if tally.granted.count() >= majority {
                     self.campaign(Asked::No, out);
                 }
             }
             Role::Candidate(candidate) if m.pre == 0 && term == self.term => {
-                candidate.tally.granted.insert(seat);
+                candidate.tally.granted.insert(slot);
                 self.count_votes(out);
             }
             _ => {}
         }
     }
 
-    /// The voter's position in the member list. Only the configured incarnation counts, because the node may already have voted under
-    /// another one.
-    fn seat_of_vote(&self, from: NodeId, incarnation: Incarnation) -> Option<usize> {
-        let incarnation = match self.configuration().member(from) {
-            Some(member) if mutant::on(Mutant::AnyIncarnationVotes) => member.incarnation,
-            _ => incarnation,
-        };
-        self.configuration().seat_of(from, incarnation)
-    }
-
     /// Counts the candidate's own vote if a sync has made it durable.
     pub(super) fn count_own_vote(&mut self, out: &mut Output) {
-        let own = self.own_seat();
+        let own = self.own_vote();
         let durable = self.durability.vote_is_durable();
         if let Role::Candidate(candidate) = &mut self.role
             && durable
@@ -243,7 +232,7 @@ impl Raft {
     fn count_votes(&mut self, _out: &mut Output) {
         let Role::Candidate(candidate) = &self.role else { return };
         let votes = candidate.tally.granted.count();
-        assert!(votes <= self.configuration().voters().count(), "who does not vote has no seat");
+        assert!(votes <= self.configuration().voters().count(), "only voters are counted");
         // Even with a majority of other votes, wait until the candidate's own vote is durable. A leader must not forget its term in a
         // crash.
         if votes >= self.configuration().majority() && self.durability.vote_is_durable() {
@@ -255,7 +244,7 @@ impl Raft {
         let asked = matches!(&self.role, Role::Follower(f) if f.leader == Some(from));
         let may = self.may_campaign() && self.installing.is_none();
         if asked && Term(m.term) == self.term && may {
-            self.campaign_as_heir(out);
+            self.campaign_as_transferee(out);
         }
     }
 
@@ -294,12 +283,12 @@ impl Raft {
         self.campaign_at = self.now + self.timeout;
     }
 
-    fn own_seat(&self) -> Seats {
-        let mut seats = Seats::default();
-        if let Some(seat) = self.configuration().seat_of(self.node, self.incarnation) {
-            seats.insert(seat);
+    fn own_vote(&self) -> VoterSet {
+        let mut slots = VoterSet::default();
+        if let Some(slot) = self.configuration().slot_of(self.node, self.incarnation) {
+            slots.insert(slot);
         }
-        seats
+        slots
     }
 
     /// Whether this replica may campaign: it is a voter, or was one before a change that is still uncommitted. The second case is needed
@@ -315,11 +304,6 @@ impl Raft {
         let (node, incarnation) = (self.node, self.incarnation);
         self.is_voter() || open && self.log.configuration_before().is_voter(node, incarnation)
     }
-}
-
-/// A vote is sent only after it is durable.
-fn hold_of_vote() -> Hold {
-    if mutant::on(Mutant::VoteBeforeSync) { Hold::Now } else { Hold::AfterSync }
 }
 
 /// A random duration in `min..=max`.

@@ -6,7 +6,6 @@ use super::{Configuration, Follower, Raft};
 use crate::entry::{self, kind};
 use crate::ids::{Index, NodeId, Term};
 use crate::level::Level;
-use crate::mutant::{self, Mutant};
 use wire::peer;
 
 impl Raft {
@@ -15,17 +14,17 @@ impl Raft {
             self.send_term(from, out);
             return;
         }
-        if !self.vet(m) {
+        if !self.validate(m) {
             return;
         }
-        self.hear_leader(from, Term(m.term), m.sent_at, out);
+        self.follow_leader(from, Term(m.term), m.sent_at, out);
         if self.installing.is_some() {
             // A snapshot is about to replace the log, so treat the message as a heartbeat.
             self.follower().due.acknowledge = true;
             return;
         }
         let prev = Index(m.prev_index);
-        if let Some(hint) = self.disagreement(prev, Term(m.prev_term)) {
+        if let Some(hint) = self.conflict_hint(prev, Term(m.prev_term)) {
             self.follower().due.reject = Some(hint);
             return;
         }
@@ -33,20 +32,17 @@ impl Raft {
         let agreed = Index(m.prev_index + u64::from(m.count));
         let follower = self.follower();
         follower.agreed = follower.agreed.max(agreed);
-        follower.due.acknowledge |= is_acknowledged_at_once(appended);
+        // Heartbeats and duplicates are acknowledged immediately, and new entries once they are durable.
+        follower.due.acknowledge |= !appended;
         let agreed = follower.agreed;
-        self.commit = self.commit.max(Index(m.commit).min(self.may_commit_to(agreed)));
-        assert!(self.commit <= self.log.last_index(), "what is committed is here");
-    }
-
-    /// A follower commits only entries known to match the leader's log. Later ones may still be truncated.
-    fn may_commit_to(&self, agreed: Index) -> Index {
-        if mutant::on(Mutant::CommitUnagreed) { self.log.last_index() } else { agreed }
+        // Commit only entries known to match the leader's log. Later ones may still be truncated.
+        self.commit = self.commit.max(Index(m.commit).min(agreed));
+        assert!(self.commit <= self.log.last_index(), "committed entries are in the log");
     }
 
     /// Validates a message's entries. They must be complete, intact, in order and of this group, and must not raise the feature level above
     /// what this build supports.
-    fn vet(&self, m: &peer::Append<'_>) -> bool {
+    fn validate(&self, m: &peer::Append<'_>) -> bool {
         let Some(last) = m.prev_index.checked_add(u64::from(m.count)) else { return false };
         let (mut bytes, mut index, mut term) = (m.entries, m.prev_index, Term(m.prev_term));
         while !bytes.is_empty() {
@@ -67,7 +63,7 @@ impl Raft {
     }
 
     /// Follows the sender of a message from a leader of the current term or a higher one.
-    pub(super) fn hear_leader(&mut self, from: NodeId, term: Term, stamp: u64, out: &mut Output) {
+    pub(super) fn follow_leader(&mut self, from: NodeId, term: Term, stamp: u64, out: &mut Output) {
         assert!(term >= self.term, "a deposed leader is not followed");
         if term > self.term {
             self.become_follower(term, Some(from));
@@ -82,21 +78,21 @@ impl Raft {
                 f.leader = Some(from);
             }
         }
-        self.stay_loyal();
+        self.renew_stickiness();
         let follower = self.follower();
         follower.echo = follower.echo.max(stamp);
     }
 
     /// Restarts the stickiness period and the election timer. Called for each message from the leader, and again after appending entries,
     /// which may have changed the period.
-    fn stay_loyal(&mut self) {
-        self.loyal_until = self.now + self.loyalty();
-        self.campaign_at = self.now + self.waits();
+    fn renew_stickiness(&mut self) {
+        self.sticky_until = self.now + self.stickiness();
+        self.campaign_at = self.now + self.campaign_delay();
     }
 
     /// The index and term that the leader should probe next, if the log does not match at `prev`.
-    fn disagreement(&self, prev: Index, prev_term: Term) -> Option<(Index, Term)> {
-        if self.agrees_at(prev, prev_term) {
+    fn conflict_hint(&self, prev: Index, prev_term: Term) -> Option<(Index, Term)> {
+        if self.matches_at(prev, prev_term) {
             return None;
         }
         let probe = self.log.last_with_term_at_most(prev, prev_term);
@@ -107,56 +103,40 @@ impl Raft {
     }
 
     /// Raft's consistency check: whether the entry at `prev` matches the leader's. Committed entries always do.
-    fn agrees_at(&self, prev: Index, prev_term: Term) -> bool {
-        if mutant::on(Mutant::AppendUnchecked) && prev <= self.log.last_index() {
-            return true;
-        }
+    fn matches_at(&self, prev: Index, prev_term: Term) -> bool {
         prev <= self.commit || self.log.term_at(prev) == Some(prev_term)
     }
 
     /// Appends the new entries of `run`, truncating any that conflict. `run` must have passed validation and the consistency check. Returns
-    /// true if anything was appended.
+    /// true if anything was appended. Entries beyond the end of a delayed message are kept.
     fn take_entries(&mut self, mut run: &[u8], out: &mut Output) -> bool {
         while !run.is_empty() {
             let e = entry::read_unchecked(run).expect("the run was verified");
             let (index, length) = (e.header.index, e.bytes.len());
             if index > self.commit && self.log.term_at(index) != Some(e.header.term) {
                 if index <= self.log.last_index() {
-                    self.cut(index, out);
+                    self.truncate(index, out);
                 }
                 break;
             }
             run = &run[length..];
-            if run.is_empty() && !self.keeps_behind(index) {
-                self.cut(index.next(), out);
-            }
         }
         if run.is_empty() {
             return false;
         }
         self.log.extend(run);
         self.emit_entries(out);
-        self.stay_loyal();
+        self.renew_stickiness();
         self.follow_newest_time();
         true
     }
 
-    /// Only a conflict truncates the log. Entries beyond the end of a delayed message are kept.
-    fn keeps_behind(&self, index: Index) -> bool {
-        index >= self.log.last_index() || !mutant::on(Mutant::CutWithoutConflict)
-    }
-
     /// Sets the follower's replicated clock to the time of the newest entry, which has just arrived.
     pub(super) fn follow_newest_time(&mut self) {
-        let newest = self.log.last_time();
-        if mutant::on(Mutant::ClockOfItsOwn) {
-            self.clock.hear(self.now, newest);
-        } else {
-            self.clock.follow(self.now, newest);
-        }
+        self.clock.follow(self.now, self.log.last_time());
     }
 
-    pub(super) fn cut(&mut self, from: Index, out: &mut Output) {
+    pub(super) fn truncate(&mut self, from: Index, out: &mut Output) {
         assert!(from > self.commit, "what is committed is never cut");
         assert!(from > self.applied, "what is applied is never cut");
         self.log.truncate(from);
@@ -178,7 +158,7 @@ impl Raft {
     }
 
     pub(super) fn flush_follower(&mut self, out: &mut Output) {
-        let durable = self.may_acknowledge_to();
+        let durable = self.durability.durable();
         // A reply must not reveal a term that this node could lose in a crash.
         let hold = if self.durability.vote_is_durable() { Hold::Now } else { Hold::AfterSync };
         let Role::Follower(follower) = &mut self.role else { return };
@@ -199,7 +179,7 @@ impl Raft {
         if due.acknowledge {
             let index = durable.min(follower.agreed);
             follower.acknowledged = follower.acknowledged.max(index);
-            assert!(index <= self.log.last_index(), "what is acknowledged is here");
+            assert!(index <= self.log.last_index(), "acknowledged entries are in the log");
             (reply.index, reply.index_term, reply.reject) = (index.0, 0, 0);
             out.send(leader, hold, Body::AppendReply(reply));
         }
@@ -212,12 +192,6 @@ impl Raft {
             };
             out.send(leader, hold, Body::SnapshotReply(reply));
         }
-    }
-
-    /// A follower acknowledges only durable entries.
-    fn may_acknowledge_to(&self) -> Index {
-        let early = mutant::on(Mutant::AckBeforeSync);
-        if early { self.durability.emitted() } else { self.durability.durable() }
     }
 
     /// Tells a deposed leader that there is a higher term.
@@ -240,11 +214,6 @@ impl Raft {
             _ => panic!("whoever hears a leader follows it"),
         }
     }
-}
-
-/// Heartbeats and duplicate entries are acknowledged immediately, and new entries once they are durable.
-fn is_acknowledged_at_once(appended: bool) -> bool {
-    !appended || mutant::on(Mutant::AckBeforeSync)
 }
 
 const _: () = assert!(size_of::<Answer>() <= 64, "an answer is copied at the end of each turn");

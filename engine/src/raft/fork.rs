@@ -95,12 +95,12 @@ impl Raft {
         let (group, term, index) = (self.group, self.log.last_term(), self.log.last_index().next());
         let header = EntryHeader { group, kind: kind::MEMBERS, term, index, time, principal: 0 };
         self.log.append(&header, members);
-        self.campaign_at = now + self.waits();
+        self.campaign_at = now + self.campaign_delay();
         self.commit_adopted(out);
     }
 
     /// Campaigns with the next tick instead of after a timeout, unless a leader is known.
-    pub fn hurry(&mut self) {
+    pub fn campaign_soon(&mut self) {
         if self.leader().is_none() {
             self.campaign_at = self.now;
         }
@@ -113,10 +113,10 @@ impl Raft {
         let ended = self.term;
         self.become_follower(self.term, None);
         if self.may_campaign() {
-            self.campaign_as_heir(out);
+            self.campaign_as_transferee(out);
         }
         assert!(!self.is_leader() || self.term > ended, "it leads again only in a later term");
-        self.tell(out);
+        self.report_leader(out);
         self.check();
     }
 

@@ -7,7 +7,6 @@ use super::{Raft, Refused};
 use crate::entry::{ENTRY_HEADER_BYTES, EntryHeader, kind};
 use crate::ids::{Incarnation, Index, NodeId, Term};
 use crate::limits::LOG_FORKED_BYTES_MAX;
-use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Elapsed, Time};
 use wire::{Kind, peer};
 
@@ -37,8 +36,13 @@ impl Raft {
     ///
     /// # Errors
     /// As [`Raft::propose`].
-    pub fn propose_own(&mut self, now: Time, kind: Kind, payload: &[u8]) -> Result<Index, Refused> {
-        self.check_own_room()?;
+    pub fn propose_internal(
+        &mut self,
+        now: Time,
+        kind: Kind,
+        payload: &[u8],
+    ) -> Result<Index, Refused> {
+        self.check_internal_room()?;
         Ok(self.append(kind, 0, self.clock.read(now), payload))
     }
 
@@ -47,7 +51,7 @@ impl Raft {
         self.check_room(ENTRY_HEADER_BYTES, self.limits.uncommitted) == Err(Refused::Busy)
     }
 
-    pub(super) fn check_own_room(&self) -> Result<(), Refused> {
+    pub(super) fn check_internal_room(&self) -> Result<(), Refused> {
         self.check_room(0, self.limits.uncommitted + self.limits.uncommitted_own)
     }
 
@@ -76,14 +80,8 @@ impl Raft {
     }
 
     /// Appends an entry that Raft itself generates, at the current replicated time.
-    pub(super) fn append_own(&mut self, kind: Kind, payload: &[u8]) -> Index {
-        self.append(kind, 0, self.own_entry_time(), payload)
-    }
-
-    /// Every entry carries the leader's current clock reading, including the first entry of a term.
-    fn own_entry_time(&self) -> Elapsed {
-        let past = mutant::on(Mutant::TermOpensInThePast);
-        if past { Elapsed::ZERO } else { self.clock.read(self.now) }
+    pub(super) fn append_internal(&mut self, kind: Kind, payload: &[u8]) -> Index {
+        self.append(kind, 0, self.clock.read(self.now), payload)
     }
 
     pub(super) fn become_leader(&mut self) {
@@ -112,7 +110,7 @@ impl Raft {
             // Record the initial members, so that replicas that join later learn them from the log.
             self.append_members(&self.configuration().clone());
         } else {
-            self.append_own(kind::NOOP, &[]);
+            self.append_internal(kind::NOOP, &[]);
         }
     }
 
@@ -123,13 +121,13 @@ impl Raft {
     pub(super) fn tick_leader(&mut self, out: &mut Output) {
         let (now, next_beat) = (self.now, self.next_beat());
         let Role::Leader(leader) = &self.role else { return };
-        if !self.is_alone() && now >= self.quorum_lost_at(leader) {
+        if !self.is_sole_voter() && now >= self.quorum_lost_at(leader) {
             // The quorum is lost, and a new leader may be elected. Step down so that clients look for it.
             self.become_follower(self.term, None);
-            self.tell(out);
+            self.report_leader(out);
             return;
         }
-        let patience = self.election_timeout_max;
+        let timeout = self.election_timeout_max;
         let Role::Leader(leader) = &mut self.role else { return };
         if now >= leader.beat_at {
             leader.beat_at = next_beat;
@@ -140,13 +138,13 @@ impl Raft {
         }
         let total = leader.offer.map_or(0, |o| o.total);
         for follower in &mut leader.followers {
-            follower.retry_snapshot(now, patience, total);
+            follower.retry_snapshot(now, timeout, total);
         }
     }
 
     pub(super) fn deadline_leader(&self, leader: &Leader) -> Time {
         let mut at = leader.beat_at;
-        if !self.is_alone() {
+        if !self.is_sole_voter() {
             at = at.min(self.quorum_lost_at(leader));
         }
         leader.transfer.map_or(at, |t| at.min(t.until))
@@ -203,7 +201,7 @@ impl Raft {
         let Role::Leader(leader) = &self.role else { return };
         let index = self.majority_matched(leader);
         if index > self.commit && self.is_of_own_term(leader, index) {
-            assert!(index <= self.log.last_index(), "a majority has nothing that is not here");
+            assert!(index <= self.log.last_index(), "the quorum's index is in the log");
             self.commit = index;
             self.leave_if_removed(out);
         }
@@ -211,29 +209,20 @@ impl Raft {
 
     /// The highest index that a majority has durably.
     fn majority_matched(&self, leader: &Leader) -> Index {
-        let others = leader.followers.iter().filter(|f| f.counts_for_commit());
-        let own = self.counts_for_commit().then(|| self.own_matched());
+        let others = leader.followers.iter().filter(|f| f.counts());
+        // A leader that has removed itself does not count. As for a follower, only durable entries do.
+        let own = self.is_voter().then(|| self.durability.durable());
         self.configuration().majority_reaches(others.map(|f| f.matched).chain(own))
-    }
-
-    /// A leader that is not a voter, since it removed itself, does not count itself.
-    fn counts_for_commit(&self) -> bool {
-        self.is_voter() || mutant::on(Mutant::RemovedLeaderCounts)
-    }
-
-    /// The leader's own match index. As for a follower, only durable entries count.
-    fn own_matched(&self) -> Index {
-        let early = mutant::on(Mutant::OwnAckBeforeSync);
-        if early { self.durability.emitted() } else { self.durability.durable() }
     }
 
     /// Only an entry of the leader's own term is committed by counting (figure 8 of the paper).
     fn is_of_own_term(&self, leader: &Leader, index: Index) -> bool {
-        if mutant::on(Mutant::CommitOlderTerm) {
-            return true;
-        }
         let own = index >= leader.opened;
-        assert_eq!(own, self.log.term_at(index) == Some(self.term), "this term's begin there");
+        assert_eq!(
+            own,
+            self.log.term_at(index) == Some(self.term),
+            "the term starts at its first entry"
+        );
         own
     }
 
@@ -268,9 +257,9 @@ impl Raft {
     /// The index after which responsive followers still need entries to catch up.
     fn pinned_from(&self) -> Index {
         let Role::Leader(leader) = &self.role else { return self.applied };
-        let patience = self.election_timeout_max;
+        let timeout = self.election_timeout_max;
         let needs = |f: &Progress| match f.state {
-            _ if !f.is_heard(self.now, patience) => None,
+            _ if !f.is_heard(self.now, timeout) => None,
             ProgressState::Replicate | ProgressState::Probe(_) => Some(f.matched),
             ProgressState::Snapshot(Sending::Pieces { index, .. }) => Some(index),
             ProgressState::Snapshot(Sending::Wanted) => leader.making,
@@ -289,11 +278,11 @@ impl Raft {
         {
             leader.transfer = Some(Transfer { to, until, asked: false });
         }
-        self.tell(out);
+        self.report_leader(out);
     }
 
     /// Whether a leadership transfer is in progress.
-    pub fn is_handing_over(&self) -> bool {
+    pub fn is_transferring(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.transfer.is_some())
     }
 
@@ -313,16 +302,11 @@ impl Raft {
 /// write.
 pub(super) fn next_beat(now: Time, heartbeat: Duration) -> Time {
     let every = u64::try_from(heartbeat.as_nanos()).expect("a heartbeat is short");
-    assert!(every > 0, "a heartbeat comes now and then, and not all the time");
+    assert!(every > 0, "the heartbeat interval is positive");
     Time((now.0 / every + 1) * every)
 }
 
 impl Progress {
-    /// A learner does not count towards the commit quorum.
-    fn counts_for_commit(&self) -> bool {
-        self.counts() || mutant::on(Mutant::LearnerCounts)
-    }
-
     fn on_agreed(&mut self, index: Index, echo: Time, first: Index) {
         self.on_matched(index);
         match self.state {
@@ -337,12 +321,12 @@ impl Progress {
 
     /// Resumes a stalled snapshot transfer from the last acknowledged byte. If the follower has all of it but has not reported installing
     /// it, resends the last byte to prompt a reply.
-    fn retry_snapshot(&mut self, now: Time, patience: Duration, total: u64) {
+    fn retry_snapshot(&mut self, now: Time, timeout: Duration, total: u64) {
         if let ProgressState::Snapshot(Sending::Pieces { received, sent, moved_at, .. }) =
             &mut self.state
-            && now.since(*moved_at) > patience
+            && now.since(*moved_at) > timeout
         {
-            assert!(*received <= total, "nobody has more than there is");
+            assert!(*received <= total, "the received bytes fit the snapshot");
             *sent = (*received).min(total.saturating_sub(1));
             *moved_at = now;
         }

@@ -139,14 +139,8 @@ impl Log {
     }
 
     /// Sets the configuration at the log's base, if it is unknown.
-    pub(super) fn found(&mut self, configuration: Configuration) {
-        self.configurations.found(self.base.index, configuration);
-    }
-
-    /// Discards every configuration after the base. Used only by a planted bug.
-    pub(super) fn forget_configurations(&mut self) {
-        let base = self.configurations.at(self.base.index).1.clone();
-        self.configurations.reset(self.base.index, base);
+    pub(super) fn init_configuration(&mut self, configuration: Configuration) {
+        self.configurations.init_base(self.base.index, configuration);
     }
 
     /// The entry at `index`, if it is in memory.
@@ -262,7 +256,7 @@ impl Log {
         let offset = chunk.bytes.len();
         entry::write(header, payload, &mut chunk.bytes);
         assert_eq!(chunk.bytes.len(), offset + length, "an entry is its header and payload");
-        self.note(number, offset, header, payload, length);
+        self.index_entry(number, offset, header, payload, length);
     }
 
     /// Appends a run of entries, which were verified and follow the last.
@@ -278,7 +272,7 @@ impl Log {
                 assert_eq!(next.header.index, self.last.index.next(), "the log has no gap");
                 assert!(next.header.term >= self.last.term, "terms never fall");
                 let (header, length) = (next.header, next.bytes.len());
-                self.note(number, start + taken, &header, next.payload, length);
+                self.index_entry(number, start + taken, &header, next.payload, length);
                 taken += next.bytes.len();
                 if taken == run.len() {
                     break;
@@ -296,7 +290,7 @@ impl Log {
 
     /// Removes the entries at and after `from`.
     pub(super) fn truncate(&mut self, from: Index) {
-        assert!(from > self.base.index, "what is gone can't be cut");
+        assert!(from > self.base.index, "only entries in memory are truncated");
         let Some(place) = self.place(from) else { return };
         self.last = self.mark(from.prev());
         self.last_end = place.begin;
@@ -354,7 +348,7 @@ impl Log {
     }
 
     #[inline]
-    fn note(
+    fn index_entry(
         &mut self,
         chunk: u32,
         offset: usize,

@@ -32,7 +32,7 @@
 //! the stickiness period, less a margin for clock drift. ReadIndex waits until that timestamp reaches the read's arrival time. See
 //! [`Raft::read`].
 //!
-//! *Leader stickiness* (`loyalty` in the code). Nodes may have different election timeouts, so the stickiness period is replicated in the
+//! *Leader stickiness.* Nodes may have different election timeouts, so the stickiness period is replicated in the
 //! configuration entry. It is the minimum election timeout of the leader that set it. A replica with that entry honours the period, even
 //! after a restart, and only replicas known to have the entry count towards a lease. See [`reads`].
 //!
@@ -96,11 +96,10 @@ pub use reads::{Read, ReadMode};
 use crate::ids::{GroupId, Incarnation, Index, NodeId, Position, Term};
 use crate::level::Level;
 use crate::limits;
-use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Elapsed, Time};
 use alloc::vec::Vec;
 use clock::Clock;
-use configuration::Seats;
+use configuration::VoterSet;
 use durability::Durability;
 use role::{Follower, Role};
 use wire::peer;
@@ -116,7 +115,7 @@ pub struct RaftConfig {
     /// This replica's incarnation: that of the data directory, or a new one if the replica was created to join an existing group.
     pub incarnation: Incarnation,
     /// The group's initial members, or [`Configuration::UNKNOWN`] for a replica that joins later.
-    pub founders: Configuration,
+    pub initial_members: Configuration,
     /// The shortest time without a leader after which a follower campaigns.
     pub election_timeout_min: Duration,
     /// The longest time without a leader after which a follower campaigns.
@@ -225,7 +224,7 @@ pub struct Raft {
     durability: Durability,
     role: Role,
     /// The end of the stickiness period. Until then a leader's lease may depend on this replica not voting.
-    loyal_until: Time,
+    sticky_until: Time,
     /// The current election timeout, randomized again for each campaign.
     timeout: Duration,
     campaign_at: Time,
@@ -236,39 +235,29 @@ pub struct Raft {
     /// The connected peers.
     links: Vec<NodeId>,
     /// The term and leader last reported in an `Event::Leader`.
-    told: (Term, Option<NodeId>),
+    reported: (Term, Option<NodeId>),
     /// The newest `now`.
     now: Time,
     limits: Limits,
 }
 
 /// The stickiness period: the one in the configuration, but at least the replica's own minimum election timeout.
-fn loyalty(own: Duration, agreed: &Configuration) -> Duration {
-    let trusted = mutant::on(Mutant::UnequalTimeoutsTrusted);
-    if trusted { own } else { own.max(agreed.loyalty()) }
+fn stickiness(own: Duration, agreed: &Configuration) -> Duration {
+    own.max(agreed.stickiness())
 }
 
 /// Returns the restored log with its configurations. A log that starts at index 1 gets the initial members as its base.
-fn remembered_log(restored: PersistentState, founders: Configuration) -> Log {
+fn restored_log(restored: PersistentState, initial_members: Configuration) -> Log {
     let mut log = restored.log;
-    if mutant::on(Mutant::RestartForgetsMembers) {
-        log.forget_configurations();
-    }
     if log.first_index() == Index::ZERO.next() {
-        log.found(founders);
+        log.init_configuration(initial_members);
     }
     log
 }
 
-/// A node's vote survives a restart.
-fn remembers_vote() -> bool {
-    !mutant::on(Mutant::ForgetVote)
-}
-
 /// A restarted node may vote immediately only if its group has never had a leader. Otherwise a lease may still depend on it.
 fn may_vote_at_once(term: Term, last: Index) -> bool {
-    let never_led = term == Term::ZERO && last == Index::ZERO;
-    never_led || mutant::on(Mutant::RestartVotesAtOnce)
+    term == Term::ZERO && last == Index::ZERO
 }
 
 /// The per-group limits from [`crate::limits`], in bytes except for `learner_lag`, which counts entries. Tests use smaller values.
@@ -291,7 +280,7 @@ const OWN_SHARE_DIVISOR: usize = 8;
 
 const LIMITS: Limits = Limits {
     uncommitted: limits::UNCOMMITTED_BYTES_MAX,
-    uncommitted_own: limits::UNCOMMITTED_OWN_BYTES_MAX,
+    uncommitted_own: limits::UNCOMMITTED_INTERNAL_BYTES_MAX,
     log_kept: limits::LOG_KEPT_BYTES_MAX,
     log_pinned: limits::LOG_PINNED_BYTES_MAX,
     in_flight: limits::IN_FLIGHT_BYTES_MAX,
@@ -330,11 +319,11 @@ impl Raft {
         restored.check().expect("the caller checked what it restored");
         let (restored_term, restored_vote) = (restored.term, restored.vote);
         let (commit, snapshot) = (restored.commit, restored.snapshot);
-        let log = remembered_log(restored, config.founders);
+        let log = restored_log(restored, config.initial_members);
         let configuration = log.configuration();
         let unknown = *configuration == Configuration::UNKNOWN;
         assert!(!unknown || snapshot == Index::ZERO, "a snapshot names the members");
-        let alone = configuration.voters().all(|m| m.node == config.node) && !unknown;
+        let is_sole_voter = configuration.voters().all(|m| m.node == config.node) && !unknown;
         let place = (u64::from(config.group.0) << 32) | u64::from(config.node.0);
         let mut random = Random::new(config.seed ^ place.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let timeout = election::draw_timeout(
@@ -346,10 +335,10 @@ impl Raft {
         let clock = Clock::new(log.last_time(), now);
         let term = restored_term.max(log.last_term());
         // The stored vote does not apply to a later term that is known only from an entry.
-        let vote = restored_vote.filter(|_| term == restored_term && remembers_vote());
-        let loyalty = loyalty(config.election_timeout_min, configuration);
-        let silence = if may_vote_at_once(term, last) { Duration::ZERO } else { loyalty };
-        let patience = timeout + (loyalty - config.election_timeout_min);
+        let vote = restored_vote.filter(|_| term == restored_term);
+        let stickiness = stickiness(config.election_timeout_min, configuration);
+        let silence = if may_vote_at_once(term, last) { Duration::ZERO } else { stickiness };
+        let campaign_delay = timeout + (stickiness - config.election_timeout_min);
         Raft {
             group: config.group,
             node: config.node,
@@ -370,14 +359,14 @@ impl Raft {
             snapshot,
             durability: Durability::new(last),
             role: Role::Follower(Follower::new(None, commit)),
-            loyal_until: now + silence,
+            sticky_until: now + silence,
             timeout,
             // Even a sole voter waits: a leader that removed itself may have led until just now.
-            campaign_at: now + if alone { silence } else { patience },
+            campaign_at: now + if is_sole_voter { silence } else { campaign_delay },
             installing: None,
             pinned: None,
             links: Vec::new(),
-            told: (Term::ZERO, None),
+            reported: (Term::ZERO, None),
             now,
             limits: Limits::of(config.append_bytes_max, config.uncommitted_bytes_max),
         }
@@ -404,9 +393,9 @@ impl Raft {
             }
             // A replica must not become leader while it installs a snapshot.
             _ if self.installing.is_some() => self.campaign_at = now + self.timeout,
-            _ => self.campaign_first(out),
+            _ => self.start_pre_vote(out),
         }
-        self.tell(out);
+        self.report_leader(out);
         self.check();
     }
 
@@ -431,7 +420,7 @@ impl Raft {
             Message::SnapshotReply(m) => self.on_snapshot_reply(from, &m, out),
             Message::TimeoutNow(m) => self.on_timeout_now(from, &m, out),
         }
-        self.tell(out);
+        self.report_leader(out);
         self.check();
     }
 
@@ -448,9 +437,9 @@ impl Raft {
             && self.configuration().voters().filter(linked).count()
                 >= self.configuration().majority()
         {
-            self.campaign_first(out);
+            self.start_pre_vote(out);
         }
-        self.tell(out);
+        self.report_leader(out);
         self.check();
     }
 
@@ -463,18 +452,18 @@ impl Raft {
 
     /// The stickiness period, for which this replica grants no vote after a leader's message. It comes from the configuration, but is at
     /// least this replica's minimum election timeout.
-    fn loyalty(&self) -> Duration {
-        loyalty(self.election_timeout_min, self.configuration())
+    fn stickiness(&self) -> Duration {
+        stickiness(self.election_timeout_min, self.configuration())
     }
 
     /// The time from a leader's last message until this replica campaigns.
-    fn waits(&self) -> Duration {
-        self.timeout + (self.loyalty() - self.election_timeout_min)
+    fn campaign_delay(&self) -> Duration {
+        self.timeout + (self.stickiness() - self.election_timeout_min)
     }
 
     /// The time of the next campaign, which is never within the stickiness period.
     fn campaigns_at(&self) -> Time {
-        self.campaign_at.max(self.loyal_until)
+        self.campaign_at.max(self.sticky_until)
     }
 
     /// Ends a loop iteration. A leader emits new entries to the WAL and to each follower that can accept them. A follower emits its pending
@@ -483,22 +472,22 @@ impl Raft {
         self.advance(now);
         match self.role {
             Role::Leader(_) => {
-                self.keep_offer();
+                self.expire_offer();
                 self.flush_leader(out);
             }
             Role::Follower(_) => {
-                self.keep_received();
+                self.expire_partial_snapshot();
                 self.flush_follower(out);
             }
             Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
-        self.tell(out);
+        self.report_leader(out);
         self.check();
     }
 
     /// Reports that all records of the last [`Output::persist`] are in WAL batches up to `position`.
     pub fn on_appended(&mut self, position: Position) {
-        assert!(position > Position::ZERO, "what is appended is in a unit");
+        assert!(position > Position::ZERO, "what is appended is in a batch");
         self.durability.on_appended(position);
     }
 
@@ -515,7 +504,7 @@ impl Raft {
             }
             Role::PreCandidate(_) => {}
         }
-        self.tell(out);
+        self.report_leader(out);
         self.check();
     }
 
@@ -526,7 +515,7 @@ impl Raft {
 
     /// Reports that a local snapshot at `index` and its WAL record are durable. The WAL no longer needs the entries up to `index`.
     pub fn snapshot_made(&mut self, index: Index, term: Term) {
-        assert!(index <= self.applied, "a snapshot stands for what was applied");
+        assert!(index <= self.applied, "a snapshot has only applied entries");
         if let Some(there) = self.log.term_at(index) {
             assert_eq!(there, term, "a snapshot and the log agree");
         }
@@ -650,16 +639,16 @@ impl Raft {
     /// Asserts the invariants that hold between any two inputs.
     fn check(&self) {
         let last = self.log.last_index();
-        assert!(self.snapshot <= self.applied, "a snapshot stands for what was applied");
+        assert!(self.snapshot <= self.applied, "a snapshot has only applied entries");
         assert!(self.applied <= self.commit, "only what is committed is applied");
-        assert!(self.commit <= last, "what is committed is here");
+        assert!(self.commit <= last, "committed entries are in the log");
         assert!(self.log.first_index() <= self.applied.next(), "what is not applied is in memory");
         assert!(self.log.last_term() <= self.term, "no entry is of a term to come");
-        assert!(self.durability.durable() <= self.durability.emitted(), "it was handed out first");
-        assert!(self.durability.emitted() <= last, "only what is there is handed out");
+        assert!(self.durability.durable() <= self.durability.emitted(), "durable implies emitted");
+        assert!(self.durability.emitted() <= last, "emitted entries are in the log");
         match &self.role {
             Role::Follower(follower) => follower.check(last),
-            Role::PreCandidate(_) => assert!(self.installing.is_none(), "that is not interrupted"),
+            Role::PreCandidate(_) => assert!(self.installing.is_none(), "no install in progress"),
             Role::Candidate(_) => assert_eq!(self.vote, Some(self.node), "it votes for itself"),
             Role::Leader(leader) => leader.check(last),
         }
@@ -675,7 +664,7 @@ impl Raft {
     }
 
     /// Whether this replica is the only voter.
-    fn is_alone(&self) -> bool {
+    fn is_sole_voter(&self) -> bool {
         self.configuration().majority() == 1 && self.is_voter()
     }
 
@@ -688,10 +677,10 @@ impl Raft {
         waits && self.term == Term::ZERO && self.log.last_index() == Index::ZERO
     }
 
-    fn tell(&mut self, out: &mut Output) {
+    fn report_leader(&mut self, out: &mut Output) {
         let known = (self.term, self.leader());
-        if known != self.told {
-            self.told = known;
+        if known != self.reported {
+            self.reported = known;
             out.events.push(Event::Leader { term: known.0, leader: known.1 });
         }
     }

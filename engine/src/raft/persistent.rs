@@ -134,7 +134,7 @@ impl PersistentState {
 
     /// Sets the configuration stored in the newest snapshot.
     pub fn on_configuration(&mut self, configuration: Configuration) {
-        self.log.found(configuration);
+        self.log.init_configuration(configuration);
     }
 
     /// Replays a commit index. It may be replayed before or after the entries that it covers.

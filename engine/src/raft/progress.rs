@@ -13,7 +13,6 @@
 
 use super::configuration::{Member, Suffrage};
 use crate::ids::{Incarnation, Index, NodeId};
-use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Time};
 
 /// The number of consecutive "no such replica" replies after which the leader believes them. The first probe can arrive before the replica
@@ -143,9 +142,9 @@ impl Progress {
         now.since(self.heard_at.unwrap_or(self.floor))
     }
 
-    /// Whether the follower has replied within the last `patience`.
-    pub(super) fn is_heard(&self, now: Time, patience: Duration) -> bool {
-        self.heard_at.is_some_and(|at| at + patience >= now)
+    /// Whether the follower has replied within the last `timeout`.
+    pub(super) fn is_heard(&self, now: Time, timeout: Duration) -> bool {
+        self.heard_at.is_some_and(|at| at + timeout >= now)
     }
 
     /// Starts probing whether the logs match at the index before `next`.
@@ -164,7 +163,8 @@ impl Progress {
     /// Records a reply. Its echoed timestamp is ignored if it is later than `stamp_last`, the last one issued.
     pub(super) fn on_echo(&mut self, now: Time, echo: u64, stamp_last: Time) {
         self.absences = 0;
-        let echo = counts_from(Time(echo), stamp_last);
+        // A reply confirms leadership as of the time when the request was sent, not when the reply arrived.
+        let echo = Time(echo);
         if echo > Time::ZERO && echo <= stamp_last {
             self.echoed = self.echoed.max(Some(echo));
         }
@@ -177,9 +177,4 @@ impl Progress {
         self.next = self.next.max(self.matched.next());
         assert!(self.matched >= index, "what is matched never falls");
     }
-}
-
-/// A reply confirms leadership as of the time when the request was sent, not when the reply arrived.
-fn counts_from(asked_at: Time, stamp_last: Time) -> Time {
-    if mutant::on(Mutant::LeaseFromReply) { stamp_last } else { asked_at }
 }

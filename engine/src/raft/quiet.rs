@@ -52,7 +52,7 @@ pub struct QuietLeader {
     /// The number of followers that form a majority together with the leader.
     needed: usize,
     /// The time without replies from a majority after which the leader steps down.
-    patience: Duration,
+    quorum_timeout: Duration,
     lost_at: Time,
     /// The newest timestamp that a majority has echoed during the suspension.
     pub(super) confirmed: Time,
@@ -165,17 +165,17 @@ impl QuietLeader {
             *echo = follower.echoed;
         }
         echoes.sort_unstable_by_key(|echo| Reverse(*echo));
-        assert!(self.needed > 0, "one that is alone asks nobody");
-        assert!(self.needed <= self.followers.len(), "a majority is a part of all");
+        assert!(self.needed > 0, "a sole voter gets no voter's reply");
+        assert!(self.needed <= self.followers.len(), "there are enough followers");
         self.confirmed = Time(echoes[self.needed - 1]);
-        self.lost_at = self.lost_at.max(quorum_lost_at(self.confirmed, self.patience));
+        self.lost_at = self.lost_at.max(quorum_lost_at(self.confirmed, self.quorum_timeout));
         true
     }
 }
 
 /// The time at which a leader steps down, if a majority last confirmed it at `confirmed`.
-pub(super) fn quorum_lost_at(confirmed: Time, patience: Duration) -> Time {
-    confirmed + patience + Duration::from_nanos(1)
+pub(super) fn quorum_lost_at(confirmed: Time, quorum_timeout: Duration) -> Time {
+    confirmed + quorum_timeout + Duration::from_nanos(1)
 }
 
 impl Raft {
@@ -191,25 +191,28 @@ impl Raft {
         match &self.role {
             Role::Follower(it) => {
                 let leader = it.leader?;
-                let told = it.agreed == index && it.acknowledged == index && it.due.is_nothing();
-                (told && it.receiving.is_none()).then_some(Quiet::Follows(QuietFollower {
-                    leader,
-                    log,
-                    incarnation: self.incarnation,
-                    echo: it.echo,
-                    heard_at: None,
-                    timeout: self.waits(),
-                    campaign_at: self.campaign_at,
-                }))
+                let is_acknowledged =
+                    it.agreed == index && it.acknowledged == index && it.due.is_nothing();
+                (is_acknowledged && it.receiving.is_none()).then_some(Quiet::Follows(
+                    QuietFollower {
+                        leader,
+                        log,
+                        incarnation: self.incarnation,
+                        echo: it.echo,
+                        heard_at: None,
+                        timeout: self.campaign_delay(),
+                        campaign_at: self.campaign_at,
+                    },
+                ))
             }
             Role::Leader(it) => {
-                let calm = self.is_voter()
+                let is_idle = self.is_voter()
                     && it.opened <= index
                     && !it.beat
                     && it.transfer.is_none()
                     && it.offer.is_none()
                     && it.asked_at.is_none();
-                let level = it.followers.iter().all(|follower| {
+                let all_caught_up = it.followers.iter().all(|follower| {
                     follower.state == ProgressState::Replicate
                         && follower.matched == index
                         && follower.next == index.next()
@@ -222,7 +225,7 @@ impl Raft {
                     heard_at: None,
                 });
                 let needed = self.configuration().majority() - 1;
-                (calm && level).then(|| {
+                (is_idle && all_caught_up).then(|| {
                     Quiet::Leads(QuietLeader {
                         log,
                         stamp: it.stamp,
@@ -231,7 +234,7 @@ impl Raft {
                         followers: followers.collect(),
                         needed,
                         confirmed: Time::ZERO,
-                        patience: self.election_timeout_max,
+                        quorum_timeout: self.election_timeout_max,
                         lost_at: if needed == 0 { Time::MAX } else { self.quorum_lost_at(it) },
                     })
                 })
@@ -252,8 +255,8 @@ impl Raft {
             (Quiet::Follows(quiet), Role::Follower(it)) => {
                 it.echo = quiet.echo;
                 if let Some(at) = quiet.heard_at {
-                    self.loyal_until = at + self.loyalty();
-                    self.campaign_at = at + self.waits();
+                    self.sticky_until = at + self.stickiness();
+                    self.campaign_at = at + self.campaign_delay();
                 }
             }
             (Quiet::Leads(quiet), Role::Leader(it)) => {
@@ -266,7 +269,7 @@ impl Raft {
                 }
                 self.confirm();
             }
-            _ => panic!("a replica that is left alone keeps its role"),
+            _ => panic!("a suspended replica keeps its role"),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Reads: the lease, and ReadIndex.
 //!
 //! A follower that echoes timestamp `s` received that message at or after the leader's time `s`, and then grants no vote for the stickiness
-//! period (`loyalty`). So once a majority has echoed `s`, no other leader is elected before `s + loyalty`, provided that clocks run at
+//! period. So once a majority has echoed `s`, no other leader is elected before `s + period`, provided that clocks run at
 //! nearly the same rate. The lease is 10 % shorter, to allow for drift.
 //!
 //! The leader cannot derive its followers' stickiness period from its own settings:
@@ -10,7 +10,7 @@
 //! 2. After 0.3 s node 2 is elected, and acknowledges a write.
 //! 3. Going by its own setting, node 1 would serve stale reads for another 2 s.
 //!
-//! So the period is replicated in the log ([`Configuration::loyalty`](super::Configuration)). Each leader sets it to its own minimum
+//! So the period is replicated in the log ([`Configuration::stickiness`](super::Configuration)). Each leader sets it to its own minimum
 //! election timeout, if it differs. A follower counts towards the lease only once it has that entry durably, because it then honours the
 //! period even after a restart with other settings. A follower may lack the entry because it lags, is joining, or runs a build without the
 //! feature. Unless a majority has it, there is no lease and reads use ReadIndex. A later leader may safely shorten the period, because it
@@ -19,7 +19,6 @@
 use super::Raft;
 use super::quiet::{QuietLeader, quorum_lost_at};
 use super::role::{Leader, Role};
-use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Time};
 
 /// The lease's margin for clock drift is the stickiness period divided by this.
@@ -53,18 +52,18 @@ impl Raft {
         if !self.has_committed_in_term(leader) {
             return None;
         }
-        if self.is_alone() { Some(self.now) } else { leader.confirmed }
+        if self.is_sole_voter() { Some(self.now) } else { leader.confirmed }
     }
 
     /// The time since [`Raft::confirmed_at`], taking into account replies received while the leader is suspended.
     pub fn confirmed_ago(&self, now: Time, quiet: Option<&QuietLeader>) -> Option<Duration> {
         let meanwhile = quiet.map_or(Time::ZERO, |quiet| quiet.confirmed);
         let at = self.confirmed_at()?.max(meanwhile);
-        Some(if self.is_alone() { Duration::ZERO } else { now.since(at) })
+        Some(if self.is_sole_voter() { Duration::ZERO } else { now.since(at) })
     }
 
     /// The time without replies from a majority after which a leader steps down.
-    pub fn patience(&self) -> Duration {
+    pub fn quorum_timeout(&self) -> Duration {
         self.election_timeout_max
     }
 
@@ -75,48 +74,34 @@ impl Raft {
 
     /// Whether this leader has committed an entry of its term, and a majority has confirmed it within the minimum election timeout.
     pub fn is_confirmed(&self, now: Time) -> bool {
-        let recent = |at: Time| self.is_alone() || now < at + self.election_timeout_min;
+        let recent = |at: Time| self.is_sole_voter() || now < at + self.election_timeout_min;
         self.confirmed_at().is_some_and(recent)
     }
 
     /// Like [`Raft::confirmed_at`], but counts only voters known to have the entry that set the stickiness period.
     pub(super) fn leased_at(&self) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
-        if self.is_sure_of_loyalty() {
+        if self.is_sole_voter() {
             return self.confirmed_at();
         }
         leader.leased.filter(|_| self.has_committed_in_term(leader))
     }
 
-    /// Only a sole voter may skip checking which followers know the stickiness period.
-    fn is_sure_of_loyalty(&self) -> bool {
-        self.is_alone() || mutant::on(Mutant::UnequalTimeoutsTrusted)
-    }
-
     pub(super) fn lease_from(&self, confirmed: Option<Time>) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
-        if self.reads != ReadMode::Lease || has_given_lease_up(leader) {
+        if self.reads != ReadMode::Lease || leader.lease_given_up {
             return None;
         }
-        let lasts = self.lease_lasts()?;
+        let lasts = self.lease_duration()?;
         confirmed.map(|at| at + lasts)
     }
 
     /// The lease duration: the stickiness period less the drift margin. There is no lease if the log sets no period.
-    fn lease_lasts(&self) -> Option<Duration> {
-        if mutant::on(Mutant::LeaseForEver) {
-            return Some(Duration::MAX);
-        }
-        let loyalty = self.loyalty_of_others();
-        let margin = drift_margin(loyalty);
-        assert!(margin <= loyalty, "the margin is a part of it");
-        (loyalty > Duration::ZERO).then(|| loyalty - margin)
-    }
-
-    /// A lease depends on the stickiness period in the log, not on this leader's own election timeout.
-    fn loyalty_of_others(&self) -> Duration {
-        let own = mutant::on(Mutant::UnequalTimeoutsTrusted);
-        if own { self.election_timeout_min } else { self.configuration().loyalty() }
+    fn lease_duration(&self) -> Option<Duration> {
+        let stickiness = self.configuration().stickiness();
+        let margin = stickiness / LEASE_DRIFT_DIVISOR;
+        assert!(margin <= stickiness, "the margin is within the period");
+        (stickiness > Duration::ZERO).then(|| stickiness - margin)
     }
 
     /// Decides when a read that arrived at `now` may be served. The lease is used only if `reads` allows it. [`Read::After`] schedules a
@@ -124,26 +109,25 @@ impl Raft {
     pub fn read(&mut self, now: Time, reads: ReadMode) -> Read {
         self.advance(now);
         let valid = reads == ReadMode::Lease && self.lease_until().is_some_and(|until| now < until);
-        if valid || self.reads_unasked() {
+        if valid || self.reads_without_quorum() {
             return Read::Ready;
         }
-        let alone = self.is_alone();
+        let is_sole_voter = self.is_sole_voter();
         let Role::Leader(leader) = &mut self.role else { return Read::NotLeader };
-        leader.beat |= !alone;
+        leader.beat |= !is_sole_voter;
         // A sole voter confirms itself. Any other leader needs replies to a message sent after the read arrived.
-        Read::After(if alone { now } else { confirms_read(leader, now) })
+        Read::After(if is_sole_voter { now } else { leader.next_stamp(now) })
     }
 
     /// Without a lease, only a sole voter that has committed an entry of its term may read without a round of heartbeats.
-    fn reads_unasked(&self) -> bool {
-        let alone = self.is_alone() || mutant::on(Mutant::ReadUnconfirmed);
+    fn reads_without_quorum(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        alone && self.has_committed_in_term(leader)
+        self.is_sole_voter() && self.has_committed_in_term(leader)
     }
 
     /// The last time at which a majority is known to have followed this leader, or the time of its election if that is later.
     pub(super) fn heard_majority_at(&self, leader: &Leader) -> Time {
-        if self.is_alone() {
+        if self.is_sole_voter() {
             self.now
         } else {
             leader.confirmed.unwrap_or(leader.since).max(leader.since)
@@ -152,7 +136,7 @@ impl Raft {
 
     /// Recomputes the newest timestamps that a majority has echoed, for ReadIndex and for the lease.
     pub(super) fn confirm(&mut self) {
-        if self.is_alone() {
+        if self.is_sole_voter() {
             // A sole voter needs no echo. Storing its own `Time::MAX` would keep it confirmed after another voter is added.
             return;
         }
@@ -166,29 +150,10 @@ impl Raft {
         let agreed = leader.agreed;
         let echoes = voters.map(|f| f.echoed.filter(|_| f.matched >= agreed)).chain(own);
         leader.leased = leader.leased.max(self.log.configuration().majority_reaches(echoes));
-        assert!(leader.leased <= leader.confirmed, "who is counted for a lease is a part of all");
+        assert!(leader.leased <= leader.confirmed, "a lease implies confirmation");
     }
 
     pub(super) fn quorum_lost_at(&self, leader: &Leader) -> Time {
         quorum_lost_at(self.heard_majority_at(leader), self.election_timeout_max)
     }
-}
-
-/// A leader that has sent `TimeoutNow` serves no more lease reads.
-fn has_given_lease_up(leader: &Leader) -> bool {
-    leader.lease_given_up && !mutant::on(Mutant::LeaseOutlivesHandOver)
-}
-
-/// The amount by which the lease is shortened to allow for clock drift.
-fn drift_margin(loyalty: Duration) -> Duration {
-    if mutant::on(Mutant::LeaseWithoutMargin) {
-        return Duration::ZERO;
-    }
-    loyalty / LEASE_DRIFT_DIVISOR
-}
-
-/// The timestamp that a majority must echo to confirm a read that arrived at `now`. It must be issued after the read.
-fn confirms_read(leader: &Leader, now: Time) -> Time {
-    let older = mutant::on(Mutant::ReadIndexByOlderStamp);
-    if older { leader.stamp } else { leader.next_stamp(now) }
 }

@@ -1,6 +1,6 @@
 //! The Raft roles, and the state that is specific to each.
 
-use super::configuration::Seats;
+use super::configuration::VoterSet;
 use super::progress::Progress;
 use crate::ids::{Index, NodeId, Term};
 use crate::time::Time;
@@ -74,7 +74,7 @@ impl Follower {
         assert!(self.agreed <= last, "what agrees with the leader's log is here");
         assert!(self.acknowledged <= self.agreed, "nothing else is acknowledged");
         if let Some(receiving) = &self.receiving {
-            assert!(receiving.received <= receiving.total, "a snapshot ends where it was said");
+            assert!(receiving.received <= receiving.total, "pieces stay within the snapshot");
         }
     }
 }
@@ -82,7 +82,7 @@ impl Follower {
 /// The votes granted so far.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Tally {
-    pub granted: Seats,
+    pub granted: VoterSet,
 }
 
 #[cfg_attr(test, derive(Clone))]
@@ -149,11 +149,11 @@ impl Leader {
     /// Asserts the leader's invariants. `last` is the log's last index.
     pub fn check(&self, last: Index) {
         assert!(self.opened <= last, "a term begins with an entry");
-        assert!(self.agreed <= last, "what was agreed stands in the log");
+        assert!(self.agreed <= last, "the stickiness entry is in the log");
         assert!(self.confirmed <= Some(self.stamp), "no echo is newer than what was sent");
         for follower in &self.followers {
             assert!(follower.matched < follower.next, "what is matched is not sent again");
-            assert!(follower.matched <= last, "nobody agrees past the end");
+            assert!(follower.matched <= last, "a match index is within the log");
         }
     }
 

@@ -24,7 +24,7 @@ struct Round<'a> {
 impl Raft {
     pub(super) fn flush_leader(&mut self, out: &mut Output) {
         self.emit_entries(out);
-        let (now, patience) = (self.now, self.election_timeout_max);
+        let (now, timeout) = (self.now, self.election_timeout_max);
         let Role::Leader(leader) = &mut self.role else { return };
         let round = Round {
             log: &self.log,
@@ -40,7 +40,7 @@ impl Raft {
             round.send(follower, out);
             // A snapshot costs CPU and memory, so none is created for an unresponsive follower.
             if matches!(follower.state, ProgressState::Snapshot(_))
-                && follower.is_heard(now, patience)
+                && follower.is_heard(now, timeout)
             {
                 let offered = round.offer.is_some_and(|o| round.continues(o.index));
                 wanted = wanted.or((!offered).then_some(follower.node));
@@ -49,16 +49,16 @@ impl Raft {
                 }
             }
         }
-        let asked = leader.asked_at.is_some_and(|at| now.since(at) < patience);
+        let asked = leader.asked_at.is_some_and(|at| now.since(at) < timeout);
         if wanted.is_some() && !asked {
             leader.asked_at = Some(now);
             out.snapshot_wanted = wanted;
         }
-        self.ask_successor(out);
+        self.send_timeout_now(out);
     }
 
     /// Sends `TimeoutNow` to the target of a leadership transfer, once it has the whole log.
-    fn ask_successor(&mut self, out: &mut Output) {
+    fn send_timeout_now(&mut self, out: &mut Output) {
         let last = self.log.last_index();
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };

@@ -6,7 +6,6 @@ use super::role::{Follower, Offer, Receiving, Role};
 use super::{Configuration, Raft};
 use crate::ids::{Index, NodeId, Term};
 use crate::limits::SNAPSHOT_IDLE_MS_MAX;
-use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Time};
 use wire::peer;
 
@@ -62,11 +61,11 @@ impl Raft {
     }
 
     /// Drops the offered snapshot once no responsive follower has needed it for `IDLE_MAX`. A new one is requested if it is needed later.
-    pub(super) fn keep_offer(&mut self) {
-        let (now, patience) = (self.now, self.election_timeout_max);
+    pub(super) fn expire_offer(&mut self) {
+        let (now, timeout) = (self.now, self.election_timeout_max);
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(offer) = &mut leader.offer else { return };
-        if is_offer_needed(&leader.followers, now, patience) {
+        if is_offer_needed(&leader.followers, now, timeout) {
             offer.needed_at = now;
         } else if now.since(offer.needed_at) > IDLE_MAX {
             leader.offer = None;
@@ -79,7 +78,7 @@ impl Raft {
     }
 
     /// Abandons an incoming snapshot once no piece has arrived for `IDLE_MAX`.
-    pub(super) fn keep_received(&mut self) {
+    pub(super) fn expire_partial_snapshot(&mut self) {
         let now = self.now;
         if let Role::Follower(follower) = &mut self.role
             && follower.receiving.is_some_and(|it| now.since(it.at) > IDLE_MAX)
@@ -133,7 +132,7 @@ impl Raft {
             self.send_term(from, out);
             return;
         }
-        self.hear_leader(from, Term(m.term), m.sent_at, out);
+        self.follow_leader(from, Term(m.term), m.sent_at, out);
         let (index, term) = (Index(m.index), Term(m.index_term));
         if let Some(installing) = self.installing {
             let follower = self.follower();
@@ -176,7 +175,8 @@ impl Raft {
     pub fn on_snapshot_installed(
         &mut self,
         now: Time,
-        (index, term): (Index, Term),
+        index: Index,
+        term: Term,
         configuration: Configuration,
         out: &mut Output,
     ) {
@@ -184,13 +184,12 @@ impl Raft {
         assert!(configuration != Configuration::UNKNOWN, "a snapshot names the members");
         assert_eq!(self.installing.take(), Some((index, term)), "what came in is installed");
         assert!(index > self.commit, "nothing was committed meanwhile");
-        assert!(!self.is_leader(), "who installs follows");
+        assert!(!self.is_leader(), "a leader installs no snapshot");
         if index < self.log.last_index() {
             // The entry at `index` conflicts with the committed snapshot, so all later entries do too.
-            self.cut(index.next(), out);
+            self.truncate(index.next(), out);
         }
         self.durability.on_snapshot(index, self.commit);
-        let configuration = self.installed_members(configuration);
         self.log.reset(index, term, configuration);
         out.persist.push(Persist::Snapshot { index, term });
         (self.commit, self.applied, self.snapshot) = (index, index, index);
@@ -198,20 +197,15 @@ impl Raft {
             follower.agreed = follower.agreed.max(index);
             follower.receiving = None;
         }
-        self.tell(out);
-    }
-
-    /// An installed snapshot's configuration replaces the replica's.
-    fn installed_members(&self, named: Configuration) -> Configuration {
-        if mutant::on(Mutant::InstallKeepsMembers) { self.configuration().clone() } else { named }
+        self.report_leader(out);
     }
 }
 
 /// The offered snapshot is kept while a responsive follower needs it.
-fn is_offer_needed(followers: &[Progress], now: Time, patience: Duration) -> bool {
+fn is_offer_needed(followers: &[Progress], now: Time, timeout: Duration) -> bool {
     let needs =
-        |f: &Progress| matches!(f.state, ProgressState::Snapshot(_)) && f.is_heard(now, patience);
-    followers.iter().any(needs) || mutant::on(Mutant::SentSnapshotKept)
+        |f: &Progress| matches!(f.state, ProgressState::Snapshot(_)) && f.is_heard(now, timeout);
+    followers.iter().any(needs)
 }
 
 impl Follower {
@@ -233,7 +227,7 @@ impl Follower {
         if next {
             receiving.received += length;
         }
-        assert!(receiving.received <= receiving.total, "a snapshot ends where it was said");
+        assert!(receiving.received <= receiving.total, "pieces stay within the snapshot");
         self.receiving = Some(receiving);
         self.due.received = Some((index, receiving.received));
         next.then_some(Install { index, term, offset: m.offset, total: m.total })

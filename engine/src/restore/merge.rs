@@ -15,14 +15,13 @@ use crate::ids::{GroupId, Index, Term};
 use crate::level::Level;
 use crate::machine::meta::Meta;
 use crate::machine::{BodyAt, BodyPage, Corrupt, LostMessages, Machine, MachineConfig};
-use crate::mutant::{self, Mutant};
 use crate::raft::Configuration;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 /// One survivor's state of a group.
 #[derive(Clone, Copy, Debug)]
-pub struct Remnant<'a> {
+pub struct SurvivorState<'a> {
     /// The group whose files have the state's pages: the merged one, or an ancestor.
     pub group: GroupId,
     /// The term and the index of its last entry.
@@ -42,7 +41,7 @@ pub struct Merged {
     pub borrowed: u64,
     /// The pages with a body that nobody has.
     pub incomplete: Vec<u64>,
-    /// The messages that this costs.
+    /// The messages that are lost because of those missing bodies.
     pub lost: Vec<LostMessages>,
 }
 
@@ -64,7 +63,6 @@ impl Donor {
     fn agrees(&self, page: u64, place: usize) -> bool {
         (self.is_prefix && page < self.machine.bodies().open_page())
             || self.shared.is_some_and(|at| (page, place) <= (at.page(), at.place()))
-            || mutant::on(Mutant::RecoverTrustsOthers)
     }
 }
 
@@ -76,13 +74,14 @@ impl Donor {
 /// # Panics
 /// When there is no survivor.
 pub fn merge(
-    (group, config): (GroupId, MachineConfig),
-    survivors: &[Remnant<'_>],
+    group: GroupId,
+    config: MachineConfig,
+    survivors: &[SurvivorState<'_>],
     load: &mut LoadPage<'_>,
     each: &mut dyn FnMut(&[u8]),
 ) -> Result<Merged, Corrupt> {
     // A frozen parent's log grows past the cut, so a state that has taken its half is newer, whatever its last entry.
-    let halvings = |it: &Remnant<'_>| match group {
+    let halvings = |it: &SurvivorState<'_>| match group {
         GroupId::META => Ok(0),
         _ => Machine::of_head(config, state_of(it)?).map(|head| head.halvings()),
     };
@@ -142,12 +141,12 @@ pub fn merge(
 /// The other survivors. Their states are read only once a body is missing.
 fn open_donors(
     config: MachineConfig,
-    survivors: &[Remnant<'_>],
+    survivors: &[SurvivorState<'_>],
     newest: usize,
     chosen: &Machine,
 ) -> Result<Vec<Donor>, Corrupt> {
-    let others = survivors.iter().enumerate().filter(|(at, _)| gives_pages(*at, newest));
-    let open = |(position, it): (usize, &Remnant<'_>)| {
+    let others = survivors.iter().enumerate().filter(|(at, _)| *at != newest);
+    let open = |(position, it): (usize, &SurvivorState<'_>)| {
         let machine = Machine::of_survivor(config, state_of(it)?)?;
         let is_prefix =
             (it.group, it.last.0) == (survivors[newest].group, survivors[newest].last.0);
@@ -156,11 +155,6 @@ fn open_donors(
     others.map(open).collect()
 }
 
-/// Every other survivor is searched for a missing body.
-fn gives_pages(position: usize, newest: usize) -> bool {
-    position != newest && !mutant::on(Mutant::RecoverIgnoresOthers)
-}
-
-fn state_of<'a>(remnant: &Remnant<'a>) -> Result<&'a [u8], Corrupt> {
-    Ok(Configuration::split(remnant.snapshot).ok_or(Corrupt::NoSnapshot)?.1)
+fn state_of<'a>(survivor: &SurvivorState<'a>) -> Result<&'a [u8], Corrupt> {
+    Ok(Configuration::split(survivor.snapshot).ok_or(Corrupt::NoSnapshot)?.1)
 }

@@ -18,34 +18,34 @@ use alloc::vec::Vec;
 use wire::backup::Head;
 use wire::layout::{Layout, Range, SHARDS_MAX};
 
-/// From which cluster which one comes.
+/// The parameters for restoring a backup as a new cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Rebirth {
+pub struct Restoration {
     /// The cluster that was backed up.
     pub from: ClusterId,
-    /// The new one.
+    /// The new cluster.
     pub to: ClusterId,
     /// The old cluster's shards.
     pub source: Source,
-    /// The new cluster's number of shards, which [`Source::can_become`].
+    /// The new cluster's number of shards. It must pass [`Source::can_become`].
     pub shards: u32,
-    /// The cache budget of each of them, in bytes.
+    /// The cache budget of each new shard, in bytes.
     pub cache_bytes_max: u64,
     /// When the backup was taken and when it is used.
     pub times: Times,
     /// The new cluster's only node.
     pub node: Node,
-    /// This process's, for its tables.
+    /// This process's key for hash tables.
     pub secret: Secret,
 }
 
 /// The shards of a cluster that was backed up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Source {
-    /// Their number at the cluster's birth.
-    pub birth_shards: u32,
-    /// The cache budget of each at that time, in bytes.
-    pub birth_cache_bytes: u64,
+    /// The number of shards at the cluster's bootstrap.
+    pub bootstrap_shards: u32,
+    /// The cache budget of each shard at bootstrap, in bytes.
+    pub bootstrap_cache_bytes: u64,
     /// The layout of the backup. A shard's state may still have names that this gives to another.
     pub layout: Layout,
     /// The cache budget of all shards together, in bytes.
@@ -58,21 +58,21 @@ impl Source {
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
     pub fn of(head: &Head, meta: &[u8]) -> Result<Source, Corrupt> {
-        let meta = Meta::restore(Rebirth::state(meta).ok_or(Corrupt::NoSnapshot)?)?;
+        let meta = Meta::restore(Restoration::state(meta).ok_or(Corrupt::NoSnapshot)?)?;
         known(meta.level())?;
-        let birth_shards = match meta.cluster() {
+        let bootstrap_shards = match meta.cluster() {
             ClusterId::NONE => head.shards,
-            cluster if cluster.0 == head.cluster => meta.birth_shards(),
+            cluster if cluster.0 == head.cluster => meta.bootstrap_shards(),
             _ => return Err(Corrupt::Malformed),
         };
-        let layout = Layout::with_count(birth_shards, head.shards).ok_or(Corrupt::Malformed)?;
+        let layout = Layout::with_count(bootstrap_shards, head.shards).ok_or(Corrupt::Malformed)?;
         let cache_total_bytes = match meta.settings().cache_total_bytes {
-            0 => head.cache_bytes_max.saturating_mul(birth_shards.into()),
+            0 => head.cache_bytes_max.saturating_mul(bootstrap_shards.into()),
             total => total,
         };
         Ok(Source {
-            birth_shards,
-            birth_cache_bytes: head.cache_bytes_max,
+            bootstrap_shards,
+            bootstrap_cache_bytes: head.cache_bytes_max,
             layout,
             cache_total_bytes,
         })
@@ -83,7 +83,7 @@ impl Source {
         self.layout.range(0).modulus
     }
 
-    /// Whether a restore can make so many shards, each from one of these.
+    /// True if a restore can create `shards` shards, each from a single old shard.
     pub fn can_become(&self, shards: u32) -> bool {
         (1..=SHARDS_MAX).contains(&shards) && shards.is_multiple_of(self.shards_min())
     }
@@ -91,23 +91,24 @@ impl Source {
 
 /// A group of the new cluster.
 #[derive(Default)]
-pub struct Reborn {
+pub struct RestoredGroup {
     /// Its members, then its state.
     pub snapshot: Vec<u8>,
     /// The feature level of a shard's state.
     pub level: Level,
     /// The sealed pages that it uses.
     pub pages: BTreeMap<u64, PageUse>,
-    /// The messages that are gone because their bodies were not carried: none, but in what `tercetd recover` wrote.
+    /// The messages whose bodies are missing from the backup. Only a backup written by `tercetd recover` can have any.
     pub lost: Vec<LostMessages>,
 }
 
-/// The pages of bodies whose files a backup has before a group's snapshot.
+/// The page files that precede a group's snapshot in a backup.
 #[derive(Default)]
-pub struct Carried(BTreeMap<u64, PageUse>);
+pub struct BackupPages(BTreeMap<u64, PageUse>);
 
-impl Carried {
-    /// Takes the file with which some bytes begin: says its page and its length. None: they begin with no whole one.
+impl BackupPages {
+    /// Records the page file at the start of `bytes`, and returns its page number and length. `None` if the file is
+    /// incomplete.
     ///
     /// # Errors
     /// [`Corrupt`] when it is damaged, or of a later version.
@@ -126,15 +127,15 @@ impl Carried {
     }
 }
 
-impl Rebirth {
-    /// The new groups that come from a group of the backup. The last has its number.
-    pub fn heirs(&self, source: GroupId) -> Vec<GroupId> {
+impl Restoration {
+    /// The new groups that are made from a group of the backup. The last one has the same id as `source`.
+    pub fn successors(&self, source: GroupId) -> Vec<GroupId> {
         let Some(shard) = source.shard() else { return alloc::vec![source] };
         let range = self.source.layout.range(shard);
         (0..self.shards).rev().filter(|it| range.leads_to(*it)).map(GroupId::of_shard).collect()
     }
 
-    /// Makes a new group from the snapshot of the group whose [heir](Rebirth::heirs) it is.
+    /// Makes a new group from the snapshot of the group whose [successor](Restoration::successors) it is.
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
@@ -142,8 +143,8 @@ impl Rebirth {
         &self,
         group: GroupId,
         bytes: &[u8],
-        carried: &Carried,
-    ) -> Result<Reborn, Corrupt> {
+        carried: &BackupPages,
+    ) -> Result<RestoredGroup, Corrupt> {
         assert!(self.source.can_become(self.shards), "each new shard has one source");
         let (members, state) = Configuration::split(bytes).ok_or(Corrupt::NoSnapshot)?;
         if members == Configuration::UNKNOWN {
@@ -154,29 +155,30 @@ impl Rebirth {
         Configuration::of_voters([voter].into_iter()).encode(&mut snapshot);
         let Some(shard) = group.shard() else {
             let meta = Meta::restore(state)?;
-            meta.reborn(self.to, self.shards, self.node.clone()).snapshot(&mut snapshot);
-            return Ok(Reborn { snapshot, ..Reborn::default() });
+            meta.for_restore(self.to, self.shards, self.node.clone()).snapshot(&mut snapshot);
+            return Ok(RestoredGroup { snapshot, ..RestoredGroup::default() });
         };
-        let Source { birth_shards, birth_cache_bytes, .. } = self.source;
-        let origin = machine_config(self.from, birth_cache_bytes, self.secret);
-        let mut machine = Machine::reborn(origin, self.machine(), self.times, state)?;
+        let Source { bootstrap_shards, bootstrap_cache_bytes, .. } = self.source;
+        let origin = machine_config(self.from, bootstrap_cache_bytes, self.secret);
+        let mut machine = Machine::from_backup(origin, self.machine(), self.times, state)?;
         known(machine.level())?;
-        let birth = Range { shard: shard % birth_shards, modulus: birth_shards };
-        machine.become_shard(birth, Range { shard, modulus: self.shards })?;
+        let initial_range = Range { shard: shard % bootstrap_shards, modulus: bootstrap_shards };
+        machine.become_shard(initial_range, Range { shard, modulus: self.shards })?;
         let lost = machine
             .remove_bodiless(|at| carried.0.get(&at.page()).is_some_and(|it| it.has(at.place())));
         machine.snapshot_whole(&mut snapshot);
         let used = |page| Some((page, machine.bodies().usage(page)?.clone()));
         let pages = machine.pages().filter_map(used).collect();
-        Ok(Reborn { snapshot, level: machine.level(), pages, lost })
+        Ok(RestoredGroup { snapshot, level: machine.level(), pages, lost })
     }
 
-    /// What the new cluster's machines are made with.
+    /// The configuration of the new cluster's state machines.
     pub fn machine(&self) -> machine::MachineConfig {
         machine_config(self.to, self.cache_bytes_max, self.secret)
     }
 
-    /// The state in a snapshot: the meta group's says who the nodes are.
+    /// The state machine's part of a snapshot, after the Raft configuration. For the meta group, it has the member
+    /// list.
     pub fn state(snapshot: &[u8]) -> Option<&[u8]> {
         Configuration::split(snapshot).map(|(_, state)| state)
     }

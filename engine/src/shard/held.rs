@@ -1,5 +1,5 @@
-//! Messages that may leave only after a sync: votes, above all. Nothing marked so can leave early,
-//! because it is in here and not in the effects.
+//! Peer messages that may be sent only after a WAL sync, such as votes. They are kept out of the effects until then, so
+//! they cannot leave early.
 
 use crate::effects::PeerOutbox;
 use crate::ids::{NodeId, Position};
@@ -16,12 +16,12 @@ impl Held {
     /// Holds a frame for `to` until `after` is synced.
     pub fn hold(&mut self, after: Position, to: NodeId, frame: Vec<u8>) {
         if let Some((last, _, _)) = self.frames.back() {
-            assert!(*last <= after, "the journal's positions only grow");
+            assert!(*last <= after, "WAL positions only grow");
         }
         self.frames.push_back((after, to, frame));
     }
 
-    /// Lets go what waited for `synced` or less.
+    /// Sends the frames that waited for WAL positions up to `synced`.
     pub fn release(&mut self, synced: Position, peers: &mut PeerOutbox) {
         while let Some((after, to, frame)) = self.frames.pop_front() {
             if after > synced {

@@ -1,4 +1,4 @@
-//! What only the simulator and the tests look at.
+//! Access to a shard's internals, for the simulator and the tests only.
 
 use super::Shard;
 use super::clients::caller::{CallId, Caller};
@@ -6,7 +6,7 @@ use super::leader::base::stage::Awaited;
 use super::step::Step;
 use crate::entry::kind;
 use crate::ids::{GroupId, Index};
-use crate::machine::Took;
+use crate::machine::AcceptedMessage;
 use crate::time::{Elapsed, Time};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -19,7 +19,7 @@ impl Shard {
         &mut self.replica.state
     }
 
-    /// What the group's clock shows here.
+    /// The shard's clock on this replica.
     pub fn clock(&self, now: Time) -> Elapsed {
         self.replica.raft.clock(now)
     }
@@ -29,23 +29,22 @@ impl Shard {
         self.replica.moves.is_done(&self.replica.raft)
     }
 
-    /// Bytes of snapshots that lie in memory, but for a backup's.
+    /// The bytes of snapshots in memory, excluding a backup's.
     pub fn snapshot_bytes(&self) -> u64 {
         self.replica.snapshots.kept_bytes()
     }
 
-    /// The journal's entries up to here are not needed.
+    /// The index of the last durable snapshot. The WAL's entries up to it are not needed.
     pub fn snapshot_index(&self) -> Index {
         self.replica.snapshots.durable()
     }
 
-    /// The calls that wait to be proposed and what for, each with others that wait for the same, in the order in which those
-    /// leave.
+    /// The staged calls, grouped by the condition that they wait for, in the order in which they will leave.
     pub fn staged(&self) -> impl Iterator<Item = (Awaited, Caller, CallId)> {
         self.leader.iter().flat_map(|leader| leader.base.stage.calls())
     }
 
-    /// Who waits for something to be told of a lock: the bodies of their requests.
+    /// The request bodies of the lock watches that are not queued for evaluation.
     pub fn watches(&self) -> impl Iterator<Item = &[u8]> {
         self.leader.iter().flat_map(|leader| leader.watches.bodies())
     }
@@ -55,16 +54,18 @@ impl Shard {
         self.leader.iter().flat_map(|leader| leader.watches.callers())
     }
 
-    /// Writes arbitrary mail to another group. False: it was not proposed.
-    pub fn write_mail(&mut self, step: &mut Step<'_>, to: GroupId, mail: &[u8]) -> bool {
+    /// Proposes an arbitrary cross-shard message. False if it was not proposed.
+    pub fn write_to_outbox(&mut self, step: &mut Step<'_>, to: GroupId, message: &[u8]) -> bool {
         let mut payload = Vec::new();
         payload.put_u32(to.0);
-        payload.put(mail);
-        if !self.leading().is_some_and(|cx| cx.takes_parcels()) || !step.has_room(payload.len()) {
+        payload.put(message);
+        if !self.leading().is_some_and(|cx| cx.allows_cross_shard())
+            || !step.has_room(payload.len())
+        {
             return false;
         }
         let time = self.replica.raft.clock(step.now);
-        let proposed = self.replica.raft.propose(kind::MAIL_WRITE, 0, time, &payload).is_ok();
+        let proposed = self.replica.raft.propose(kind::OUTBOX_SEND, 0, time, &payload).is_ok();
         if proposed {
             step.take_room(payload.len());
         }
@@ -76,12 +77,12 @@ impl Shard {
         self.leading().is_some_and(|mut cx| cx.probe(step, to, bytes))
     }
 
-    /// The mail that the state took since this was asked last.
-    pub fn drain_took(&mut self) -> Vec<Took> {
-        self.replica.state.drain_took()
+    /// Takes the cross-shard messages that the state has accepted since the last call.
+    pub fn drain_accepted(&mut self) -> Vec<AcceptedMessage> {
+        self.replica.state.drain_accepted()
     }
 
-    /// What came from other groups' leaders that nobody keeps, since this was asked last.
+    /// Takes the probes of unknown kinds that have arrived since the last call.
     pub fn drain_probes(&mut self) -> Vec<(GroupId, Box<[u8]>)> {
         core::mem::take(&mut self.probes)
     }

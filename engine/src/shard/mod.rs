@@ -18,7 +18,7 @@ pub(crate) mod held;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 mod leader;
-pub mod parcels;
+pub mod envelopes;
 mod replica;
 mod split;
 pub mod step;
@@ -36,7 +36,7 @@ pub use step::{Shared, Step};
 use crate::effects::Note;
 use crate::ids::{ConnId, GroupId, Index, NodeId, Position, SessionId, Term};
 use crate::level::Level;
-use crate::machine::{self, Phase, WARM_MAX};
+use crate::machine::{self, PREFETCH_MAX, Phase};
 use crate::raft::{Message, Quiet, Raft};
 use crate::status::GroupStatus;
 use crate::time::{Elapsed, Time};
@@ -49,9 +49,8 @@ use replica::balance::Balance;
 use replica::moves::Moves;
 use replica::state::State;
 use replica::status::Counters;
-use wire::auth::PrincipalId;
 use wire::layout::Range;
-use wire::message::{CacheRequest, SessionClose};
+use wire::message::CacheRequest;
 use wire::peer::{Mail, MailTaken, OutageReply, PageMissing, Stray};
 use wire::{Code, Request};
 
@@ -84,8 +83,9 @@ impl Shard {
         applied: (Index, Term),
     ) -> Shard {
         assert!(!raft.is_leader(), "a replica starts as a follower");
+        let (balance, moves) = placement;
         Shard {
-            replica: Replica::new(node, raft, placement, state, machine, applied),
+            replica: Replica::new(node, raft, balance, moves, state, machine, applied),
             leader: None,
             led: None,
             driver: None,
@@ -173,23 +173,13 @@ impl Shard {
         self.leading().is_some_and(|mut cx| cx.on_heartbeat(now, session))
     }
 
-    /// Proposes the end of a principal's sessions, which is a bug.
-    pub(crate) fn end_sessions_of(&mut self, step: &mut Step<'_>, principal: PrincipalId) {
-        let State::Data(machine) = &self.replica.state else { return };
-        for SessionId(session) in machine.sessions_of(principal) {
-            let mut body = Vec::new();
-            SessionClose { session }.encode(&mut body);
-            self.leading().and_then(|mut cx| cx.propose_own(step, SessionClose::KIND, &body));
-        }
-    }
-
     /// Starts a leadership transfer that an operator asked for.
     ///
     /// # Errors
     /// The reason why `to` cannot take over now.
     pub fn on_leader_move(&mut self, step: &mut Step<'_>, to: NodeId) -> Result<(), Code> {
         self.leading().ok_or(Code::NotLeader)?.on_leader_move(step, to)?;
-        self.settle(step);
+        self.process_output(step);
         Ok(())
     }
 
@@ -206,14 +196,14 @@ impl Shard {
     /// A client has read what was sent to it.
     pub fn on_drained(&mut self, conn: ConnId) {
         if let Some(leader) = &mut self.leader {
-            leader.base.deferred.list(conn);
+            leader.base.deferred.mark_ready(conn);
         }
     }
 
     /// The unsent output of all connections together has fallen below its limit.
-    pub fn on_eased(&mut self, step: &mut Step<'_>) {
+    pub fn on_congestion_eased(&mut self, step: &mut Step<'_>) {
         if let Some(leader) = &mut self.leader {
-            leader.base.deferred.list_all(&mut step.shared.conns);
+            leader.base.deferred.mark_all_ready(&mut step.shared.conns);
         }
     }
 
@@ -230,34 +220,34 @@ impl Shard {
     /// Handles a peer's Raft message.
     pub fn on_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message<'_>) {
         self.replica.on_message(step, from, message);
-        self.settle(step);
+        self.process_output(step);
     }
 
     /// A removed replica asks whether it is still a member.
-    pub fn on_stray(&mut self, step: &mut Step<'_>, from: NodeId, stray: &Stray) {
-        self.replica.raft.on_stray(step.now, from, stray, &mut step.shared.out);
-        self.settle(step);
+    pub fn on_orphan(&mut self, step: &mut Step<'_>, from: NodeId, orphan: &Stray) {
+        self.replica.raft.on_membership_query(step.now, from, orphan, &mut step.shared.out);
+        self.process_output(step);
     }
 
     /// The link to a peer is up.
     pub fn on_peer_up(&mut self, step: &mut Step<'_>, peer: NodeId) {
         self.replica.raft.on_peer_up(step.now, peer, &mut step.shared.out);
-        self.settle(step);
+        self.process_output(step);
         if let Some(mut cx) = self.leading() {
-            cx.tell_time(step);
+            cx.replicate_clock(step);
         }
     }
 
     /// The link to a peer is down.
     pub fn on_peer_down(&mut self, step: &mut Step<'_>, peer: NodeId) {
         self.replica.raft.on_peer_down(step.now, peer);
-        self.settle(step);
+        self.process_output(step);
     }
 
     /// The WAL is durable up to `position`.
     pub fn on_synced(&mut self, step: &mut Step<'_>, position: Position) {
         self.replica.raft.on_synced(step.now, position, &mut step.shared.out);
-        self.settle(step);
+        self.process_output(step);
         self.replica.on_recorded(step, position);
     }
 
@@ -265,18 +255,18 @@ impl Shard {
     pub fn on_tick(&mut self, step: &mut Step<'_>) {
         if step.now >= self.replica.raft.deadline() {
             self.replica.raft.on_tick(step.now, &mut step.shared.out);
-            self.settle(step);
+            self.process_output(step);
             // A transfer may have timed out. The writes that waited for it go before new ones.
             if let Some(leader) = &mut self.leader {
-                leader.keep_stage(&mut self.replica, step);
+                leader.maintain_stage(&mut self.replica, step);
             }
         }
     }
 
     /// Carries out the output of Raft's last step, and follows a change of its role.
     #[inline]
-    fn settle(&mut self, step: &mut Step<'_>) {
-        self.replica.settle(step);
+    fn process_output(&mut self, step: &mut Step<'_>) {
+        self.replica.process_output(step);
         if self.led != self.term_led() {
             self.change_role(step);
         }
@@ -369,16 +359,16 @@ impl Shard {
     }
 
     /// Handles cross-shard messages from another shard's outbox.
-    pub fn on_mail(&mut self, step: &mut Step<'_>, mail: &Mail<'_>) {
+    pub fn on_outbox_batch(&mut self, step: &mut Step<'_>, mail: &Mail<'_>) {
         if let Some(leader) = &mut self.leader {
-            leader.outbox.on_mail(&mut leader.base.with(&mut self.replica), step, mail);
+            leader.outbox.on_outbox_batch(&mut leader.base.with(&mut self.replica), step, mail);
         }
     }
 
     /// Another shard acknowledges messages from this shard's outbox.
-    pub fn on_mail_taken(&mut self, step: &mut Step<'_>, taken: &MailTaken) {
+    pub fn on_outbox_ack(&mut self, step: &mut Step<'_>, taken: &MailTaken) {
         if let Some(leader) = &mut self.leader {
-            leader.outbox.on_mail_taken(&mut leader.base.with(&mut self.replica), step, taken);
+            leader.outbox.on_outbox_ack(&mut leader.base.with(&mut self.replica), step, taken);
         }
     }
 
@@ -386,7 +376,7 @@ impl Shard {
     pub fn on_probe(&mut self, step: &mut Step<'_>, probe: &wire::peer::Probe<'_>) {
         let Some(leader) = &mut self.leader else { return };
         let (cx, from) = (&mut leader.base.with(&mut self.replica), GroupId(probe.from));
-        if cx.takes_parcels() && !leader.services.on_probe(cx, step, from, probe.bytes) {
+        if cx.allows_cross_shard() && !leader.services.on_probe(cx, step, from, probe.bytes) {
             #[cfg(any(test, feature = "simulator"))]
             self.probes.push((from, probe.bytes.into()));
         }
@@ -401,31 +391,31 @@ impl Shard {
             leader.before_flush(&mut self.replica, step);
         }
         if !self.holds_members() {
-            self.replica.keep_members(step);
+            self.replica.reconcile_members(step);
         }
         self.replica.raft.flush(step.now, &mut step.shared.out);
-        self.settle(step);
+        self.process_output(step);
         if let Some(leader) = &mut self.leader {
             leader.serve_deferred(&mut self.replica, step);
         }
-        let commit = self.replica.may_apply_to();
+        let commit = self.replica.raft.commit();
         if self.replica.applied < commit {
             self.apply_to(step, commit);
         }
-        self.keep_split(step);
+        self.update_split(step);
         let replica = &mut self.replica;
         replica.note_applied(step);
         if let Some(leader) = &mut self.leader {
             leader.after_apply(replica, step);
         }
-        replica.keep_backup(step);
+        replica.advance_backup(step);
         match &mut self.leader {
             _ if !replica.pages.is_used => {}
-            Some(leader) => leader.services.tend_pages(&mut leader.base.with(replica), step),
-            None => replica.tend_pages(step, &[]),
+            Some(leader) => leader.services.maintain_pages(&mut leader.base.with(replica), step),
+            None => replica.maintain_pages(step, &[]),
         }
-        replica.on_recorded(step, step.shared.journal.synced());
-        replica.snapshots.keep_only(replica.raft.offered(), replica.raft.receiving());
+        replica.on_recorded(step, step.shared.wal.synced());
+        replica.snapshots.retain_only(replica.raft.offered(), replica.raft.receiving());
     }
 
     fn apply_to(&mut self, step: &mut Step<'_>, commit: Index) {
@@ -434,7 +424,7 @@ impl Shard {
         let (expired, mut warm) = (replica.state.sessions_expired(), replica.applied);
         while replica.applied < commit {
             if warm <= replica.applied {
-                warm = commit.min(Index(replica.applied.0 + WARM_MAX as u64));
+                warm = commit.min(Index(replica.applied.0 + PREFETCH_MAX as u64));
                 replica.warm_entries(replica.applied.next(), warm);
             }
             let applied = replica.apply_next(step);
@@ -444,7 +434,7 @@ impl Shard {
             }
         }
         assert_eq!(replica.applied, commit, "all of it is applied");
-        replica.hear_of_pages();
+        replica.take_page_updates();
         replica.due = replica.state.next_deadline();
         if let Some(leader) = leader {
             leader.on_batch_applied(replica, step);
@@ -478,7 +468,7 @@ impl Shard {
         self.quiet_until().min(self.raft().deadline())
     }
 
-    /// The same without Raft's timers, for a quiescent shard.
+    /// As [`Shard::wake_at`], but without Raft's timers, for a quiescent shard.
     #[inline]
     pub fn quiet_until(&self) -> Time {
         let replica = &self.replica;

@@ -1,10 +1,10 @@
-//! One step of a shard: when it is, what of the engine it may touch, and what the world is to do.
+//! The context of one step of a shard: the time, the engine's shared state, and the effects to produce.
 
 use super::clients::caller::Caller;
 use super::clients::connections::Conns;
 use super::clients::responder::Responder;
+use super::envelopes::Envelopes;
 use super::held::Held;
-use super::parcels::Parcels;
 use crate::effects::Effects;
 use crate::level::Kinds;
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
@@ -13,7 +13,7 @@ use crate::outage::Readings;
 use crate::peers::Peers;
 use crate::raft::{Output, ReadMode};
 use crate::time::Time;
-use crate::wal::Journal;
+use crate::wal::Wal;
 use alloc::vec::Vec;
 use wire::layout::Layout;
 use wire::message::{QueueRows, ShardLayout};
@@ -22,66 +22,66 @@ use wire::queues::Row;
 /// The WAL space of an entry besides its payload, including its share of a record header, in bytes.
 pub(super) const ENTRY_ROOM_BYTES: usize = 2 * crate::entry::ENTRY_HEADER_BYTES;
 
-/// What a step may touch besides its shard.
+/// Everything that a step may use besides its shard.
 pub struct Step<'a> {
-    /// When the input was seen.
+    /// The time at which the input arrived.
     pub now: Time,
-    /// What it shares with all shards of its engine.
+    /// The state that all shards of the engine share.
     pub shared: &'a mut Shared,
-    /// What the world is to do.
+    /// The outputs for the engine's driver to carry out.
     pub effects: &'a mut Effects,
 }
 
-/// What all shards of an engine share: its one journal, its clients, its twins, and scratch space that is used again.
+/// State shared by all shards of an engine: the WAL, the client connections, the peers, and reusable scratch space.
 pub struct Shared {
-    /// The engine of every node that keeps these groups.
+    /// The engine's index, which is the same on every node that has these shards.
     pub engine: u32,
     /// The number of shards at the cluster's bootstrap or restore.
-    pub birth_shards: u32,
+    pub bootstrap_shards: u32,
     /// The latest layout that the meta shard or a replica here has applied. Only [`Shared::raise_layout`] changes it.
     pub layout: Layout,
-    /// What the build knows.
+    /// The entry kinds that this build supports.
     pub kinds: Kinds,
-    /// How reads are to be made linearizable.
+    /// The configured way of making reads linearizable.
     pub reads: ReadMode,
-    /// The engine's journal.
-    pub journal: Journal,
+    /// The engine's WAL.
+    pub wal: Wal,
     /// The clients' connections.
     pub conns: Conns,
-    /// The engine's twins on the other nodes.
+    /// The same engine on the other nodes.
     pub(crate) peers: Peers,
     /// Its groups' expiry clocks, as their leaders last reported them.
     pub(crate) readings: Readings,
     /// Messages that wait for a sync.
     pub held: Held,
-    /// What goes to the leaders of other groups.
-    pub parcels: Parcels,
-    /// What consensus says; empty between steps.
+    /// This iteration's messages to other shards.
+    pub envelopes: Envelopes,
+    /// Raft's output; empty between steps.
     pub out: Output,
-    /// Space for whom an entry wakes; empty between steps.
+    /// Scratch space for the waiting calls that an entry completes; empty between steps.
     pub wakes: Vec<Wake>,
     /// Space for payloads and keys.
     pub scratch: Vec<u8>,
-    /// Bytes of entries that were proposed in this turn and will go to the journal at its end.
+    /// The bytes of entries proposed in this loop iteration, which go to the WAL at its end.
     pub proposed: usize,
-    /// Whether a learner may be added in this turn: one at a time catches up.
+    /// True if a learner may be added in this loop iteration. Only one catches up at a time.
     pub may_add: bool,
-    /// What the queues of each shard may take of memory.
+    /// Each shard's budget for its queues.
     pub queue_share: QueueBudget,
     /// The time between two state checks of a shard.
     pub check_every: crate::time::Duration,
-    /// What the calendar showed at some moment, in milliseconds since 1970.
-    pub calendar: Option<(Time, u64)>,
+    /// The last wall clock reading: when it was taken, and its value in milliseconds since the Unix epoch.
+    pub wall_clock: Option<(Time, u64)>,
 }
 
-/// What queues may take of memory and of the disk, in bytes.
+/// The memory and disk budget of queues, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueueBudget {
-    /// For handles of messages and other rows. Past it pushes are refused.
+    /// Memory for message handles and other rows. Beyond it, pushes are refused.
     pub rows_bytes: u64,
-    /// For pages of bodies. Past it they lie in files.
+    /// Memory for pages of bodies. Beyond it, pages are evicted to files.
     pub pages_bytes: u64,
-    /// For bodies on the disk. Past it pushes are refused.
+    /// Disk space for bodies. Beyond it, pushes are refused.
     pub disk_bytes: u64,
 }
 
@@ -89,12 +89,12 @@ impl QueueBudget {
     /// More than any test needs.
     pub const AMPLE: QueueBudget = QueueBudget::of(1 << 40, 1 << 50);
 
-    /// So much memory in all, and so much of the disk.
+    /// A budget with `bytes` of memory in total, a quarter of it for pages.
     pub const fn of(bytes: u64, disk_bytes: u64) -> QueueBudget {
         QueueBudget { rows_bytes: bytes - bytes / 4, pages_bytes: bytes / 4, disk_bytes }
     }
 
-    /// The share of one among so many.
+    /// One of `count` equal shares of this budget.
     #[must_use]
     pub fn among(self, count: usize) -> QueueBudget {
         let count = count.max(1) as u64;
@@ -107,20 +107,20 @@ impl QueueBudget {
 }
 
 impl Shared {
-    /// What nothing has happened to yet, around a journal, in a cluster of one shard.
-    pub fn new(engine: u32, kinds: Kinds, reads: ReadMode, journal: Journal) -> Shared {
+    /// The initial state, for a cluster of one shard.
+    pub fn new(engine: u32, kinds: Kinds, reads: ReadMode, wal: Wal) -> Shared {
         Shared {
             engine,
-            birth_shards: 1,
+            bootstrap_shards: 1,
             layout: Layout::even(1),
             kinds,
             reads,
-            journal,
+            wal,
             conns: Conns::default(),
             peers: Peers::default(),
             readings: Readings::default(),
             held: Held::default(),
-            parcels: Parcels::default(),
+            envelopes: Envelopes::default(),
             out: Output::default(),
             wakes: Vec::new(),
             scratch: Vec::new(),
@@ -128,7 +128,7 @@ impl Shared {
             may_add: false,
             queue_share: QueueBudget::AMPLE,
             check_every: crate::limits::CHECK_EVERY,
-            calendar: None,
+            wall_clock: None,
         }
     }
 
@@ -136,14 +136,14 @@ impl Shared {
     pub fn raise_layout(&mut self, layout: Layout, effects: &mut Effects) {
         if layout > self.layout {
             self.layout = layout;
-            let announcement = ShardLayout::of(self.birth_shards, layout);
+            let announcement = ShardLayout::of(self.bootstrap_shards, layout);
             self.responder(effects).announce(announcement);
         }
     }
 
-    /// What the calendar shows, in milliseconds since 1970, if anybody told it.
+    /// The wall clock in milliseconds since the Unix epoch, once the engine has had a reading.
     pub(crate) fn unix_ms(&self, now: Time) -> Option<u64> {
-        self.calendar.map(|(at, unix_ms)| unix_ms + now.0.saturating_sub(at.0) / 1_000_000)
+        self.wall_clock.map(|(at, unix_ms)| unix_ms + now.0.saturating_sub(at.0) / 1_000_000)
     }
 
     /// The responder, to answer clients.
@@ -151,30 +151,30 @@ impl Shared {
         Responder::new(&mut self.conns, &mut effects.clients)
     }
 
-    /// How reads are made linearizable just now.
+    /// The read mode that is in effect now.
     pub fn reads(&self, now: Time) -> ReadMode {
         self.peers.reads(now, self.reads)
     }
 }
 
 impl Step<'_> {
-    /// Whether the journal has room for one more entry, beside what this turn proposed already.
+    /// True if the WAL has room for one more entry, besides those already proposed in this loop iteration.
     pub(super) fn has_room(&self, payload_bytes: usize) -> bool {
-        self.shared.journal.has_room(self.shared.proposed + payload_bytes + ENTRY_ROOM_BYTES)
+        self.shared.wal.has_room(self.shared.proposed + payload_bytes + ENTRY_ROOM_BYTES)
     }
 
-    /// Takes that room.
+    /// Reserves WAL space for a proposed entry.
     pub(super) fn take_room(&mut self, payload_bytes: usize) {
-        assert!(payload_bytes <= ENTRY_PAYLOAD_BYTES_MAX, "a request is vetted");
+        assert!(payload_bytes <= ENTRY_PAYLOAD_BYTES_MAX, "a request's size is validated");
         self.shared.proposed += payload_bytes + ENTRY_ROOM_BYTES;
     }
 
-    /// How reads are made linearizable just now.
+    /// The read mode that is in effect now.
     pub(super) fn reads(&self) -> ReadMode {
         self.shared.reads(self.now)
     }
 
-    /// Answers with what was done for each of several messages.
+    /// Replies with a receipt for each message of a request.
     pub(super) fn receipts(&mut self, to: Caller, receipts: &Receipts) {
         assert!(receipts.iter().len() > 0, "something was asked for");
         let Shared { conns, scratch: rows, .. } = &mut *self.shared;

@@ -1,59 +1,56 @@
 //! The write path: appends records to the pending batch, and places batches in segments.
 
+use super::batch::{BATCH_HEADER_BYTES, BatchHeader, PAGE_BYTES, pages};
+use super::high_water_mark::HighWaterMark;
 use super::record::{self, RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use super::room::Room;
 use super::spans::Spans;
-use super::unit::{PAGE_BYTES, UNIT_HEADER_BYTES, UnitHeader, pages};
-use super::witness::Witness;
-use super::{Flight, GroupRow, Journal, PENDING, Record, Write, unit};
+use super::{Flight, GroupRow, PENDING, Record, Wal, Write, batch};
 use crate::entry;
 use crate::ids::{GroupId, Index, Position};
-use crate::mutant::{self, Mutant};
 
-pub(super) fn append(journal: &mut Journal, record: Record<'_>) -> Position {
+pub(super) fn append(wal: &mut Wal, record: Record<'_>) -> Position {
     let (header, body) = lay_out(record);
-    let at = journal.groups.find(header.group).unwrap_or_else(|| admit(journal, &header));
-    let row = journal.groups.rows[at];
+    let at = wal.groups.find(header.group).unwrap_or_else(|| admit(wal, &header));
+    let row = wal.groups.rows[at];
     if header.kind == RecordKind::Snapshot && Index(header.first) <= row.snapshot_index {
-        return journal.appended();
+        return wal.appended();
     }
     let most = match header.kind {
-        RecordKind::Carry => journal.room.carry,
-        _ => journal.room.all,
+        RecordKind::Carry => wal.room.carry,
+        _ => wal.room.all,
     };
-    let unit_bytes = journal.pending.len() + RECORD_HEADER_BYTES + body.len();
-    assert!(unit_bytes <= most, "whoever appends has asked for room");
-    if let Err(what) = journal.groups.apply(at, &header, PENDING) {
+    let batch_bytes = wal.pending.len() + RECORD_HEADER_BYTES + body.len();
+    assert!(batch_bytes <= most, "the caller has checked for room");
+    if let Err(what) = wal.groups.apply(at, &header, PENDING) {
         panic!("a record of group {} contradicts the journal: {what}", header.group);
     }
     match header.kind {
         RecordKind::Entries | RecordKind::Carry => {
             assert!(opens_with(body, header.group, Index(header.first)), "entries are verbatim");
-            if !journal.touched.contains(&at) {
-                journal.touched.push(at);
+            if !wal.touched.contains(&at) {
+                wal.touched.push(at);
             }
             if header.kind == RecordKind::Carry {
-                (journal.freeing, journal.reclaims) = (true, true);
+                (wal.freeing, wal.reclaims) = (true, true);
             }
         }
-        RecordKind::Snapshot | RecordKind::Replica => {
-            (journal.freeing, journal.reclaims) = (true, true)
-        }
-        _ => journal.freeing = true,
+        RecordKind::Snapshot | RecordKind::Replica => (wal.freeing, wal.reclaims) = (true, true),
+        _ => wal.freeing = true,
     }
-    push(journal, &header, body);
-    journal.next
+    push(wal, &header, body);
+    wal.next
 }
 
 /// Adds a group that a split has created. Checkpoints have a row for it from now on.
 #[cold]
-fn admit(journal: &mut Journal, record: &RecordHeader) -> usize {
+fn admit(wal: &mut Wal, record: &RecordHeader) -> usize {
     assert!(record.kind == RecordKind::Replica, "a group's first record creates its replica");
-    let at = journal.groups.admit(record.group);
-    journal.base.insert(at, GroupRow::NEW);
-    journal.touched.iter_mut().filter(|place| **place >= at).for_each(|place| *place += 1);
-    assert!(!journal.touched.contains(&at), "a new group has no pending entries");
-    journal.room = Room::new(journal.segments.bytes(), journal.groups.ids.len());
+    let at = wal.groups.admit(record.group);
+    wal.base.insert(at, GroupRow::NEW);
+    wal.touched.iter_mut().filter(|place| **place >= at).for_each(|place| *place += 1);
+    assert!(!wal.touched.contains(&at), "a new group has no pending entries");
+    wal.room = Room::new(wal.segments.bytes(), wal.groups.ids.len());
     at
 }
 
@@ -88,136 +85,131 @@ fn lay_out(record: Record<'_>) -> (RecordHeader, &[u8]) {
     }
 }
 
-fn push(journal: &mut Journal, header: &RecordHeader, body: &[u8]) {
-    let length = u32::try_from(body.len()).expect("a unit is far below 4 GiB");
-    journal.pending.extend_from_slice(&RecordHeader { length, ..*header }.to_bytes());
-    journal.pending.extend_from_slice(body);
-    journal.records += 1;
+fn push(wal: &mut Wal, header: &RecordHeader, body: &[u8]) {
+    let length = u32::try_from(body.len()).expect("a batch is far below 4 GiB");
+    wal.pending.extend_from_slice(&RecordHeader { length, ..*header }.to_bytes());
+    wal.pending.extend_from_slice(body);
+    wal.records += 1;
 }
 
-pub(super) fn seal(journal: &mut Journal) -> Option<Write> {
-    if journal.in_flight.is_some() || (journal.records == 0 && !journal.mark) {
+pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
+    if wal.in_flight.is_some() || (wal.records == 0 && !wal.mark) {
         return None;
     }
-    let marked = journal.records == 0;
-    free(journal);
-    if journal.segments.is_in_last_reserve() && !journal.reclaims {
+    let marked = wal.records == 0;
+    free(wal);
+    if wal.segments.is_in_last_reserve() && !wal.reclaims {
         return None;
     }
-    let stays = journal.segments.fits(journal.pending.len()) && !journal.segments.should_leave();
-    if !stays && !open(journal) {
+    let stays = wal.segments.fits(wal.pending.len()) && !wal.segments.should_leave();
+    if !stays && !open(wal) {
         return None;
     }
-    let current = *journal.segments.live.back().expect("a segment is open");
-    let length = journal.pending.len();
+    let current = *wal.segments.live.back().expect("a segment is open");
+    let length = wal.pending.len();
     let padded = pages(length) * PAGE_BYTES;
-    let offset = journal.segments.end;
-    assert!(offset + padded as u64 <= current.bytes, "a unit never leaves its segment");
-    journal.pending.resize(padded, 0);
-    let header = UnitHeader {
-        length: u32::try_from(length).expect("a unit is far below 4 GiB"),
-        journal: journal.id,
+    let offset = wal.segments.end;
+    assert!(offset + padded as u64 <= current.bytes, "a batch never leaves its segment");
+    wal.pending.resize(padded, 0);
+    let header = BatchHeader {
+        length: u32::try_from(length).expect("a batch is far below 4 GiB"),
+        wal: wal.id,
         seed: current.seed,
         segment: current.number,
-        number: journal.next,
-        durable_below: Position(journal.synced.0 + 1),
+        number: wal.next,
+        durable_below: Position(wal.synced.0 + 1),
         page: u32::try_from(offset / PAGE_BYTES as u64).expect("a segment is at most 4 GiB"),
-        records: journal.records,
+        records: wal.records,
     };
-    assert!(journal.synced == journal.sealed, "one unit is in flight at a time");
-    unit::seal(&mut journal.pending, &header);
-    journal.segments.end = offset + padded as u64;
-    let position = journal.next;
-    assert!(position > journal.synced, "positions only grow");
-    settle(journal, current.number);
-    journal.marked = marked;
+    assert!(wal.synced == wal.sealed, "one batch is in flight at a time");
+    batch::seal(&mut wal.pending, &header);
+    wal.segments.end = offset + padded as u64;
+    let position = wal.next;
+    assert!(position > wal.synced, "positions only grow");
+    start_flight(wal, current.number);
+    wal.marked = marked;
     // Opening a segment raises the high-water mark, so that recovery detects the loss of that segment.
-    let witness = (offset == 0).then_some(Witness { journal: journal.id, position });
-    Some(Write { slot: current.slot, offset, length: padded, position, witness })
+    let high_water_mark = (offset == 0).then_some(HighWaterMark { wal: wal.id, position });
+    Some(Write { slot: current.slot, offset, length: padded, position, high_water_mark })
 }
 
 /// Makes the pending batch the one in flight, and starts the next.
-fn settle(journal: &mut Journal, segment: u64) {
-    for at in journal.touched.drain(..) {
-        journal.groups.spans[at].rename(PENDING, segment);
+fn start_flight(wal: &mut Wal, segment: u64) {
+    for at in wal.touched.drain(..) {
+        wal.groups.spans[at].rename(PENDING, segment);
     }
-    assert!(journal.in_flight.is_none(), "one unit is in flight at a time");
-    journal.in_flight = Some(Flight { position: journal.next, first_live: journal.first_live });
-    core::mem::swap(&mut journal.pending, &mut journal.flight);
-    begin(journal);
-    journal.mark = false;
-    journal.reclaims = false;
-    journal.records = 0;
-    journal.sealed = journal.next;
-    journal.next = Position(journal.next.0 + 1);
+    assert!(wal.in_flight.is_none(), "one batch is in flight at a time");
+    wal.in_flight = Some(Flight { position: wal.next, first_live: wal.first_live });
+    core::mem::swap(&mut wal.pending, &mut wal.flight);
+    begin(wal);
+    wal.mark = false;
+    wal.reclaims = false;
+    wal.records = 0;
+    wal.sealed = wal.next;
+    wal.next = Position(wal.next.0 + 1);
 }
 
 /// Starts an empty pending batch, and saves the current state in case that batch needs a checkpoint.
-pub(super) fn begin(journal: &mut Journal) {
-    journal.pending.clear();
-    journal.pending.resize(UNIT_HEADER_BYTES, 0);
-    journal.base.clear();
+pub(super) fn begin(wal: &mut Wal) {
+    wal.pending.clear();
+    wal.pending.resize(BATCH_HEADER_BYTES, 0);
+    wal.base.clear();
     // The commit index may be ahead of the entries appended so far.
-    let rows = journal.groups.rows.iter();
-    journal.base.extend(rows.map(|row| GroupRow { commit: row.commit.min(row.last), ..*row }));
-    journal.base_first_live = journal.first_live;
+    let rows = wal.groups.rows.iter();
+    wal.base.extend(rows.map(|row| GroupRow { commit: row.commit.min(row.last), ..*row }));
+    wal.base_first_live = wal.first_live;
 }
 
 /// Adds a record that frees the oldest segments, if they contain no live entries.
-fn free(journal: &mut Journal) {
-    if !core::mem::take(&mut journal.freeing) {
+fn free(wal: &mut Wal) {
+    if !core::mem::take(&mut wal.freeing) {
         return;
     }
-    let current = journal.segments.live.back().map_or(0, |s| s.number);
-    let before = journal.first_live;
-    while journal.first_live < current && !is_needed(journal, journal.first_live) {
-        journal.first_live += 1;
+    let current = wal.segments.live.back().map_or(0, |s| s.number);
+    let before = wal.first_live;
+    while wal.first_live < current && !is_needed(wal, wal.first_live) {
+        wal.first_live += 1;
     }
-    assert!(journal.first_live <= current.max(before), "the last segment is not freed");
-    if journal.first_live > before {
-        journal.reclaims = true;
+    assert!(wal.first_live <= current.max(before), "the last segment is not freed");
+    if wal.first_live > before {
+        wal.reclaims = true;
         let header = RecordHeader::new(RecordKind::Free, GroupId(0));
-        push(journal, &RecordHeader { first: journal.first_live, ..header }, &[]);
+        push(wal, &RecordHeader { first: wal.first_live, ..header }, &[]);
     }
 }
 
 /// Whether the segment contains live entries, and so must not be freed.
-fn is_needed(journal: &Journal, segment: u64) -> bool {
+fn is_needed(wal: &Wal, segment: u64) -> bool {
     let lives = |spans: &Spans<u64>| spans.iter().any(|span| span.place == segment);
-    journal.groups.spans.iter().any(lives) && !mutant::on(Mutant::FreeWithoutCarry)
+    wal.groups.spans.iter().any(lives)
 }
 
 /// Opens the next segment, with a checkpoint at the front of the pending batch.
-fn open(journal: &mut Journal) -> bool {
-    let mut chance = journal.chance.clone();
-    if !journal.segments.open(chance.draw()) {
+fn open(wal: &mut Wal) -> bool {
+    let mut rng = wal.rng.clone();
+    if !wal.segments.open(rng.draw()) {
         return false;
     }
-    journal.chance = chance;
+    wal.rng = rng;
     // The previous segment may contain only votes, in which case the checkpoint lets it be freed.
-    journal.freeing = true;
-    let groups = journal.base.len();
+    wal.freeing = true;
+    let groups = wal.base.len();
     let bytes = record::checkpoint_bytes(groups);
-    let length = journal.pending.len();
-    journal.pending.resize(length + bytes, 0);
-    let behind = UNIT_HEADER_BYTES + bytes;
-    journal.pending.copy_within(UNIT_HEADER_BYTES..length, behind);
+    let length = wal.pending.len();
+    wal.pending.resize(length + bytes, 0);
+    let behind = BATCH_HEADER_BYTES + bytes;
+    wal.pending.copy_within(BATCH_HEADER_BYTES..length, behind);
     let header = RecordHeader {
         length: u32::try_from(bytes - RECORD_HEADER_BYTES).expect("an engine keeps few groups"),
-        first: journal.base_first_live,
+        first: wal.base_first_live,
         ..RecordHeader::new(RecordKind::Checkpoint, GroupId(0))
     };
-    let (head, rows) = journal.pending[UNIT_HEADER_BYTES..behind].split_at_mut(RECORD_HEADER_BYTES);
+    let (head, rows) = wal.pending[BATCH_HEADER_BYTES..behind].split_at_mut(RECORD_HEADER_BYTES);
     head.copy_from_slice(&header.to_bytes());
     for (at, to) in rows.chunks_exact_mut(record::ROW_BYTES).enumerate() {
-        let row = checkpointed(&journal.base[at]);
-        to.copy_from_slice(&record::row_to_bytes(journal.groups.ids[at], &row));
+        let row = wal.base[at];
+        to.copy_from_slice(&record::row_to_bytes(wal.groups.ids[at], &row));
     }
-    journal.records += 1;
+    wal.records += 1;
     true
-}
-
-/// A checkpoint includes a group's whole row, with its vote, because the original records may be freed.
-fn checkpointed(row: &GroupRow) -> GroupRow {
-    if mutant::on(Mutant::CheckpointForgetsVotes) { GroupRow { vote: None, ..*row } } else { *row }
 }

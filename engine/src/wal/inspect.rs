@@ -1,18 +1,18 @@
 //! Describes a segment's pages for diagnosis, whichever WAL wrote them.
 
-use super::unit::{self, PAGE_BYTES, Unit, UnitError};
+use super::batch::{self, Batch, BatchError, PAGE_BYTES};
 
 /// A batch found in a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Found<'a> {
     /// An intact batch. Its seed shows whether it is from the current use of the file or an earlier one.
-    Unit(Unit<'a>),
+    Batch(Batch<'a>),
     /// The start of an unreadable batch.
     Bad {
         /// The offset in the segment, in bytes.
         offset: usize,
         /// The reason why it is unreadable.
-        error: UnitError,
+        error: BatchError,
     },
 }
 
@@ -26,12 +26,12 @@ pub fn inspect(segment: &[u8]) -> impl Iterator<Item = Found<'_>> {
     core::iter::from_fn(move || {
         while offset < segment.len() {
             let here = offset;
-            match unit::read(segment, here) {
-                Ok(unit) => {
-                    offset = unit.end();
-                    return Some(Found::Unit(unit));
+            match batch::read(segment, here) {
+                Ok(batch) => {
+                    offset = batch.end();
+                    return Some(Found::Batch(batch));
                 }
-                Err(UnitError::Absent) => offset += PAGE_BYTES,
+                Err(BatchError::Absent) => offset += PAGE_BYTES,
                 Err(error) => {
                     offset += PAGE_BYTES;
                     return Some(Found::Bad { offset: here, error });

@@ -1,18 +1,18 @@
-//! The write-ahead log (WAL) that all Raft groups of an engine share, over byte slices. Its type is [`Journal`].
+//! The write-ahead log (WAL) that all Raft groups of an engine share, over byte slices. Its type is [`Wal`].
 //!
 //! This module does no I/O. Its caller, a node or the simulator, owns the segment files. The WAL says which bytes go where
-//! ([`Journal::seal`], [`Journal::in_flight`]), and the caller reports completions ([`Journal::on_synced`],
-//! [`Journal::on_segment_ready`]).
+//! ([`Wal::seal`], [`Wal::in_flight`]), and the caller reports completions ([`Wal::on_synced`],
+//! [`Wal::on_segment_ready`]).
 //!
 //! # How it works
 //!
-//! Records are appended to a pending *batch* (`unit` in the code). Sealing a batch assigns it whole pages of its own, after the last batch
+//! Records are appended to a pending *batch*. Sealing a batch assigns it whole pages of its own, after the last batch
 //! of the current *segment* or at the start of the next one. Each segment occupies a reusable file, called a *slot*. One batch is in flight
 //! at a time, and records appended meanwhile form the next. A batch's number is its *position*: a record is durable once the caller has
 //! synced up to its batch.
 //!
 //! A segment's first batch opens with a *checkpoint* of every group's state before that batch. So only entries keep an old segment alive,
-//! and [`Journal::reclaim`] names them. Their group either makes a snapshot, which is durable before its record is appended, or has them
+//! and [`Wal::reclaim`] names them. Their group either makes a snapshot, which is durable before its record is appended, or has them
 //! *carried*: rewritten at the end of the WAL. Once nothing in the oldest segment is live, the next batch includes a record that frees
 //! it. When that batch is synced, the segment is reused without being zeroed. A new WAL starts with sparse segments, and requests
 //! zero-filled ones only once it is in use (`segments.rs`).
@@ -69,7 +69,7 @@
 //! 4. The first page is batch 11's, and the others are the same in both. Batch 11 is now intact, and segment 5 seems older than batch 20.
 //!
 //! Batch 11 must not return even without batch 20: the start in between may have removed a snapshot that it names. So recovery lists the
-//! first page of each torn batch ([`Journal::torn`]). The caller zeroes these pages and syncs them before it writes anything else. Then
+//! first page of each torn batch ([`Wal::torn`]). The caller zeroes these pages and syncs them before it writes anything else. Then
 //! no torn batch is ever found intact:
 //!
 //! 1. A batch is intact only with its header. Only that batch's own write produces the header, because numbers are unique.
@@ -81,8 +81,8 @@
 //! # The high-water mark
 //!
 //! Nothing in the segments proves that the newest one exists: without it, the WAL just looks shorter, or empty. So a high-water mark
-//! (`witness` in the code) is stored in two files beside the segments. It says "batch P was synced". A batch that opens a segment comes
-//! with a new high-water mark ([`Write::witness`]). The caller writes the first copy, then the second, and only then reports the batch as
+//! is stored in two files beside the segments. It says "batch P was synced". A batch that opens a segment comes
+//! with a new high-water mark ([`Write::high_water_mark`]). The caller writes the first copy, then the second, and only then reports the batch as
 //! synced.
 //!
 //! 1. Node 1 writes batch 41, which opens its third segment, and syncs it.
@@ -115,7 +115,7 @@
 //!
 //! Pillai and others, All File Systems Are Not Created Equal, 2014; Alagappan and others,
 //! Protocol-Aware Recovery for Consensus-Based Storage, 2018 (torn or damaged); TigerBeetle's
-//! journal; Rosenblum and Ousterhout, The Design and Implementation of a Log-Structured File System,
+//! WAL; Rosenblum and Ousterhout, The Design and Implementation of a Log-Structured File System,
 //! 1992 (checkpoints, carrying live data).
 
 mod append;
@@ -128,8 +128,8 @@ mod replay;
 mod room;
 mod segments;
 mod spans;
-pub mod unit;
-pub mod witness;
+pub mod batch;
+pub mod high_water_mark;
 
 #[cfg(test)]
 mod tests;
@@ -137,8 +137,10 @@ mod tests;
 use crate::entry::Entry;
 use crate::ids::{GroupId, Incarnation, Index, NodeId, Position, Term};
 use alloc::vec::Vec;
+use batch::{BATCH_HEADER_BYTES, PAGE_BYTES};
 pub use groups::GroupRow;
 use groups::Groups;
+use high_water_mark::HighWaterMark;
 #[cfg(any(test, feature = "simulator"))]
 pub use inspect::{Found, inspect};
 use rkyv::util::AlignedVec;
@@ -146,13 +148,11 @@ use room::Room;
 pub use room::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENTS_MIN, SEGMENTS_RESERVED};
 pub use segments::start_bytes;
 use segments::{Segments, count};
-use unit::{PAGE_BYTES, UNIT_HEADER_BYTES};
 use wire::random::Random;
-use witness::Witness;
 
 /// The WAL's startup settings.
 #[derive(Clone, Debug)]
-pub struct JournalConfig {
+pub struct WalConfig {
     /// The size of a segment, in bytes: whole pages, at least [`SEGMENT_BYTES_MIN`].
     pub segment_bytes: u64,
     /// The maximum number of segments, at least [`SEGMENTS_MIN`].
@@ -279,7 +279,7 @@ pub struct Write {
     /// The position that is durable once the write is synced.
     pub position: Position,
     /// A new high-water mark. After syncing this write, the caller writes and syncs the mark's first copy, then its second.
-    pub witness: Option<Witness>,
+    pub high_water_mark: Option<HighWaterMark>,
 }
 
 /// The first page of a batch that was torn.
@@ -293,7 +293,7 @@ pub struct Torn {
 
 /// The reason why a WAL cannot be recovered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum JournalError {
+pub enum WalError {
     /// The WAL has damage that a torn last batch does not explain.
     #[error("E101 the WAL is damaged in segment {slot} at byte {offset}: {what}")]
     Damaged {
@@ -318,7 +318,7 @@ pub enum JournalError {
     #[error(
         "E133 both copies of the WAL's high-water mark are damaged, so the last synced position is unknown"
     )]
-    Unwitnessed,
+    HighWaterMarkDamaged,
     /// Written by a newer version.
     #[error(
         "E103 the WAL has format version {got}, but this version reads only formats up to {known}. Start the newer version"
@@ -333,7 +333,7 @@ pub enum JournalError {
 
 /// The state of a WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct JournalStatus {
+pub struct WalStatus {
     /// The last batch that is durable.
     pub synced: u64,
     /// The batch that contains the last appended record.
@@ -361,13 +361,13 @@ pub struct Pin {
 const PENDING: u64 = u64::MAX;
 
 /// One write-ahead log. See the [module](self).
-pub struct Journal {
+pub struct Wal {
     segments_max: u32,
     room: Room,
     /// The WAL's random id, stored in every batch.
     id: u64,
     /// The generator of segment seeds.
-    chance: Random,
+    rng: Random,
     /// Each group's state, including the pending batch. Entries are located by segment number.
     groups: Groups<u64>,
     /// The positions in `groups` of the groups with entries in the pending batch.
@@ -411,30 +411,30 @@ struct Flight {
     first_live: u64,
 }
 
-impl Journal {
+impl Wal {
     /// Recovers the WAL from its segments, given as (slot, bytes), and passes the live state to `visit`. If the segments are absent or all
     /// zeros, the WAL is new, unless the high-water mark names a batch. `seed` must differ at each start. Before the first write, the
-    /// caller must zero the pages in [`Journal::torn`] and store [`Journal::witness`].
+    /// caller must zero the pages in [`Wal::torn`] and store [`Wal::high_water_mark`].
     ///
     /// # Errors
-    /// [`JournalError::Damaged`], [`JournalError::Lost`] or [`JournalError::NewerFormat`]. The caller must then discard everything passed
+    /// [`WalError::Damaged`], [`WalError::Lost`] or [`WalError::NewerFormat`]. The caller must then discard everything passed
     /// to `visit`.
     ///
     /// # Panics
     /// When the configuration is out of its limits.
     pub fn recover(
-        config: JournalConfig,
+        config: WalConfig,
         seed: u64,
         segments: &[(u32, &[u8])],
-        witness: Option<Witness>,
+        high_water_mark: Option<HighWaterMark>,
         visit: &mut dyn FnMut(Replay<'_>),
-    ) -> Result<Journal, JournalError> {
-        recover::recover(config, seed, (segments, witness), visit)
+    ) -> Result<Wal, WalError> {
+        recover::recover(config, seed, segments, high_water_mark, visit)
     }
 
     /// The high-water mark to store, in both copies, before the first write.
-    pub fn witness(&self) -> Witness {
-        Witness { journal: self.id, position: self.synced }
+    pub fn high_water_mark(&self) -> HighWaterMark {
+        HighWaterMark { wal: self.id, position: self.synced }
     }
 
     /// The pages to fill with zeros, and to sync, before the WAL is written to.
@@ -446,37 +446,37 @@ impl Journal {
     /// ignored unless it is newer than the group's current snapshot.
     ///
     /// # Panics
-    /// If the record contradicts earlier ones, or does not fit. Check [`Journal::has_room`] before appending new entries, and
-    /// [`Journal::carry_room`] before carried ones. Other records need no check: each batch reserves space for up to several thousand.
+    /// If the record contradicts earlier ones, or does not fit. Check [`Wal::has_room`] before appending new entries, and
+    /// [`Wal::carry_room`] before carried ones. Other records need no check: each batch reserves space for up to several thousand.
     pub fn append(&mut self, record: Record<'_>) -> Position {
         append::append(self, record)
     }
 
     /// Whether a replica of the group may be created. Each group takes space in every segment's checkpoint.
-    pub fn can_keep(&self, group: GroupId) -> bool {
+    pub fn can_add_group(&self, group: GroupId) -> bool {
         self.groups.find(group).is_some()
             || Room::fits(self.segments.bytes(), self.groups.ids.len() + 1)
     }
 
     /// Whether client entries of size `bytes` may be appended now.
     pub fn has_room(&self, bytes: usize) -> bool {
-        let unit = self.pending.len() + record::RECORD_HEADER_BYTES + bytes;
-        unit <= self.room.entries
-            && self.segments.live_with(unit) <= self.segments_max - SEGMENTS_RESERVED
+        let batch = self.pending.len() + record::RECORD_HEADER_BYTES + bytes;
+        batch <= self.room.entries
+            && self.segments.live_with(batch) <= self.segments_max - SEGMENTS_RESERVED
     }
 
     /// Whether a leader's internal entries (renewals, ticks) of size `bytes` may be appended now. They may use half of the reserved
     /// segments; the other half is needed to reclaim space. They also fit in a batch that is full for client entries or carried entries.
-    pub fn has_own_room(&self, bytes: usize) -> bool {
-        let unit = self.pending.len() + record::RECORD_HEADER_BYTES + bytes;
-        unit <= self.room.own
-            && self.segments.live_with(unit) <= self.segments_max - SEGMENTS_RESERVED / 2
+    pub fn has_internal_room(&self, bytes: usize) -> bool {
+        let batch = self.pending.len() + record::RECORD_HEADER_BYTES + bytes;
+        batch <= self.room.own
+            && self.segments.live_with(batch) <= self.segments_max - SEGMENTS_RESERVED / 2
     }
 
     /// The maximum bytes of entries that a leader may send in one message to a WAL of this size. It is half of the most that
-    /// [`Journal::has_room`] allows, so that other groups' entries do not starve the message.
+    /// [`Wal::has_room`] allows, so that other groups' entries do not starve the message.
     pub fn append_bytes_max(&self) -> usize {
-        (self.room.entries - UNIT_HEADER_BYTES - record::RECORD_HEADER_BYTES) / 2
+        (self.room.entries - BATCH_HEADER_BYTES - record::RECORD_HEADER_BYTES) / 2
     }
 
     /// The maximum bytes of uncommitted entries per group. A snapshot cannot replace them, so they are carried forward repeatedly. If they
@@ -505,7 +505,7 @@ impl Journal {
         append::seal(self)
     }
 
-    /// The bytes of the batch in flight. The buffer is page-aligned, and does not move until [`Journal::on_synced`].
+    /// The bytes of the batch in flight. The buffer is page-aligned, and does not move until [`Wal::on_synced`].
     pub fn in_flight(&self) -> &[u8] {
         if self.in_flight.is_some() { &self.flight } else { &[] }
     }
@@ -515,8 +515,8 @@ impl Journal {
     /// # Panics
     /// If no batch is in flight, or its number is not `position`.
     pub fn on_synced(&mut self, position: Position) {
-        let flight = self.in_flight.take().expect("only a unit in flight is synced");
-        assert!(flight.position == position, "the unit in flight is the one that is synced");
+        let flight = self.in_flight.take().expect("only a batch in flight is synced");
+        assert!(flight.position == position, "the batch in flight is the one that is synced");
         assert!(position > self.synced, "positions only grow");
         self.synced = position;
         self.segments.release(flight.first_live);
@@ -538,7 +538,7 @@ impl Journal {
         self.segments.on_ready(slot);
     }
 
-    /// Reports that a slot which recovery read is a sparse file. Call it before the first [`Journal::seal`], in slot order.
+    /// Reports that a slot which recovery read is a sparse file. Call it before the first [`Wal::seal`], in slot order.
     pub fn on_segment_sparse(&mut self, slot: u32) {
         self.segments.on_sparse(slot);
     }
@@ -551,7 +551,7 @@ impl Journal {
 
     /// Records a group's commit index. The next checkpoint persists it, unless a record of entries does so earlier.
     pub fn on_commit(&mut self, group: GroupId, commit: Index) {
-        let at = self.groups.find(group).expect("the journal keeps the group");
+        let at = self.groups.find(group).expect("the WAL keeps the group");
         let row = &mut self.groups.rows[at];
         row.commit = row.commit.max(commit);
     }
@@ -589,8 +589,8 @@ impl Journal {
     }
 
     /// The WAL's state, for status reports.
-    pub fn status(&self) -> JournalStatus {
-        JournalStatus {
+    pub fn status(&self) -> WalStatus {
+        WalStatus {
             synced: self.synced.0,
             appended: self.appended().0,
             segments_live: count(self.segments.live.len()),

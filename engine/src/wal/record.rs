@@ -46,8 +46,8 @@
 //!  64
 //! ```
 
+use super::batch::COUNTED_MAX;
 use super::groups::GroupRow;
-use super::unit::COUNTED_MAX;
 use crate::ids::{GroupId, Incarnation, Index, NodeId, Term};
 use wire::bytes::{array_at, put_u32_at, put_u64_at, u32_at, u64_at};
 
@@ -144,14 +144,14 @@ impl RecordHeader {
 
     /// The commit index when these entries were appended, or zero if it was not recorded.
     pub fn commit(&self) -> Index {
-        assert!(self.kind == RecordKind::Entries, "a record of entries says it");
-        let said = |open: u64| Index((self.last + 1).saturating_sub(open));
-        if self.extra == 0 { Index::ZERO } else { said(self.extra.into()) }
+        assert!(self.kind == RecordKind::Entries, "only entries have a commit index");
+        let decode = |open: u64| Index((self.last + 1).saturating_sub(open));
+        if self.extra == 0 { Index::ZERO } else { decode(self.extra.into()) }
     }
 
     /// Returns this header with the commit index `commit`, capped at the record's last index.
     pub fn with_commit(self, commit: Index) -> RecordHeader {
-        assert!(self.kind == RecordKind::Entries, "a record of entries says it");
+        assert!(self.kind == RecordKind::Entries, "only entries have a commit index");
         let open = self.last.saturating_sub(commit.0) + 1;
         RecordHeader { extra: u32::try_from(open).unwrap_or(0), ..self }
     }
@@ -243,7 +243,7 @@ pub fn rows(body: &[u8]) -> impl Iterator<Item = (GroupId, GroupRow)> {
 }
 
 fn replica_to_bytes(replica: Option<Incarnation>) -> [u8; 16] {
-    assert!(replica != Some(Incarnation([0; 16])), "a life is never all zero");
+    assert!(replica != Some(Incarnation([0; 16])), "an incarnation is never all zero");
     replica.map_or([0; 16], |r| r.0)
 }
 

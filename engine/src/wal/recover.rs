@@ -1,15 +1,14 @@
 //! Recovery: finds the live segments, checks them for damage, and determines where writing continues.
 
 use super::append;
+use super::batch::{self, Batch, BatchError, PAGE_BYTES};
+use super::high_water_mark::HighWaterMark;
 use super::record::RecordKind;
 use super::replay::Replayed;
 use super::room::{Room, SEGMENTS_MIN};
 use super::segments::{Live, Segments};
-use super::unit::{self, PAGE_BYTES, Unit, UnitError};
-use super::witness::Witness;
-use super::{Journal, JournalConfig, JournalError, Replay, Torn};
+use super::{Replay, Torn, Wal, WalConfig, WalError};
 use crate::ids::Position;
-use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;
 use rkyv::util::AlignedVec;
 use wire::random::Random;
@@ -23,49 +22,50 @@ pub(super) const GAP_MAX: u64 = 1 << 32;
 pub(super) struct Head<'a> {
     pub slot: u32,
     pub bytes: &'a [u8],
-    pub unit: Unit<'a>,
+    pub batch: Batch<'a>,
 }
 
 impl Head<'_> {
     pub fn number(&self) -> u64 {
-        self.unit.header.segment
+        self.batch.header.segment
     }
 
-    pub fn damaged(&self, offset: usize, what: &'static str) -> JournalError {
-        JournalError::Damaged { slot: self.slot, offset: offset as u64, what }
+    pub fn damaged(&self, offset: usize, what: &'static str) -> WalError {
+        WalError::Damaged { slot: self.slot, offset: offset as u64, what }
     }
 }
 
 pub(super) fn recover(
-    config: JournalConfig,
+    config: WalConfig,
     seed: u64,
-    (segments, witness): (&[(u32, &[u8])], Option<Witness>),
+    segments: &[(u32, &[u8])],
+    high_water_mark: Option<HighWaterMark>,
     visit: &mut dyn FnMut(Replay<'_>),
-) -> Result<Journal, JournalError> {
-    assert!(config.segments_max >= SEGMENTS_MIN, "a journal needs a few segments");
-    let mut chance = Random::new(seed);
+) -> Result<Wal, WalError> {
+    assert!(config.segments_max >= SEGMENTS_MIN, "a WAL needs a few segments");
+    let mut rng = Random::new(seed);
     let live = find_live(segments)?;
     let mut replayed = Replayed::new(&config.groups);
     for (at, head) in live.iter().enumerate() {
         replayed.replay(at, head)?;
     }
     let id = match live.last() {
-        Some(head) => head.unit.header.journal,
-        None => chance.draw(),
+        Some(head) => head.batch.header.wal,
+        None => rng.draw(),
     };
     let torn = find_torn(segments, &live, id, &replayed)?;
-    check_witness(witness, &live, replayed.last)?;
+    check_high_water_mark(high_water_mark, &live, replayed.last)?;
     replayed.visit(&live, visit)?;
     let slots = place_slots(&config, segments, &live, &replayed);
     let groups = replayed.groups_by_segment(&live);
     let room = Room::new(config.segment_bytes, groups.ids.len());
     let first_live = live.first().map_or(1, Head::number);
-    let gap = 2 + chance.draw() % GAP_MAX;
-    let mut journal = Journal {
+    let gap = 2 + rng.draw() % GAP_MAX;
+    let mut wal = Wal {
         segments_max: config.segments_max,
         room,
         id,
-        chance,
+        rng,
         groups,
         touched: Vec::new(),
         base: Vec::new(),
@@ -85,17 +85,17 @@ pub(super) fn recover(
         in_flight: None,
         torn,
     };
-    append::begin(&mut journal);
-    Ok(journal)
+    append::begin(&mut wal);
+    Ok(wal)
 }
 
 /// The segments that are in use, oldest first.
-fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, JournalError> {
+fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, WalError> {
     let mut heads = Vec::new();
     for (slot, bytes) in segments.iter().copied() {
-        match unit::read(bytes, 0) {
-            Ok(unit) => heads.push(Head { slot, bytes, unit }),
-            Err(UnitError::Newer { got }) => return Err(newer(got)),
+        match batch::read(bytes, 0) {
+            Ok(batch) => heads.push(Head { slot, bytes, batch }),
+            Err(BatchError::Newer { got }) => return Err(newer(got)),
             Err(_) => {}
         }
     }
@@ -103,13 +103,13 @@ fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, JournalE
     let Some(newest) = heads.last().copied() else {
         return Ok(heads);
     };
-    if let Some(head) = heads.iter().find(|h| h.unit.header.journal != newest.unit.header.journal) {
+    if let Some(head) = heads.iter().find(|h| h.batch.header.wal != newest.batch.header.wal) {
         return Err(head.damaged(0, "the segment belongs to another WAL"));
     }
     // The last checkpoint or free record in the newest segment determines which segments are free.
     let mut first_live = 0;
-    for unit in chain(&newest) {
-        for (header, _) in unit?.records() {
+    for batch in chain(&newest) {
+        for (header, _) in batch?.records() {
             if matches!(header.kind, RecordKind::Checkpoint | RecordKind::Free) {
                 first_live = header.first;
             }
@@ -134,37 +134,37 @@ fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, JournalE
 /// Iterates over a segment's consecutive valid batches, from its start.
 pub(super) fn chain<'a>(
     head: &Head<'a>,
-) -> impl Iterator<Item = Result<Unit<'a>, JournalError>> + use<'a> {
-    let (first, bytes) = (head.unit, head.bytes);
+) -> impl Iterator<Item = Result<Batch<'a>, WalError>> + use<'a> {
+    let (first, bytes) = (head.batch, head.bytes);
     let mut next = Some(first);
     core::iter::from_fn(move || {
-        let unit = next?;
+        let batch = next?;
         next = None;
-        match follows(bytes, &unit) {
+        match follows(bytes, &batch) {
             Ok(following) => next = following,
             Err(error) => return Some(Err(error)),
         }
-        Some(Ok(unit))
+        Some(Ok(batch))
     })
 }
 
-/// The batch directly after `unit`, if the WAL continues there.
-fn follows<'a>(bytes: &'a [u8], unit: &Unit<'a>) -> Result<Option<Unit<'a>>, JournalError> {
-    let here = unit.end();
+/// The batch directly after `batch`, if the WAL continues there.
+fn follows<'a>(bytes: &'a [u8], batch: &Batch<'a>) -> Result<Option<Batch<'a>>, WalError> {
+    let here = batch.end();
     if here >= bytes.len() {
         return Ok(None);
     }
-    let same_use = |claim: &unit::UnitHeader| {
-        claim.seed == unit.header.seed
-            && claim.journal == unit.header.journal
-            && claim.segment == unit.header.segment
+    let same_use = |claim: &batch::BatchHeader| {
+        claim.seed == batch.header.seed
+            && claim.wal == batch.header.wal
+            && claim.segment == batch.header.segment
     };
-    match unit::read(bytes, here) {
-        Ok(next) if same_use(&next.header) && next.header.number > unit.header.number => {
+    match batch::read(bytes, here) {
+        Ok(next) if same_use(&next.header) && next.header.number > batch.header.number => {
             Ok(Some(next))
         }
-        Err(UnitError::Newer { got })
-            if unit::claim(bytes, here).as_ref().is_some_and(same_use) =>
+        Err(BatchError::Newer { got })
+            if batch::claim(bytes, here).as_ref().is_some_and(same_use) =>
         {
             Err(newer(got))
         }
@@ -172,8 +172,8 @@ fn follows<'a>(bytes: &'a [u8], unit: &Unit<'a>) -> Result<Option<Unit<'a>>, Jou
     }
 }
 
-fn newer(got: u32) -> JournalError {
-    JournalError::NewerFormat { got, known: unit::VERSION }
+fn newer(got: u32) -> WalError {
+    WalError::NewerFormat { got, known: batch::VERSION }
 }
 
 /// Finds the torn batches that a later write could complete. Every batch newer than the last replayed one must be torn. An intact one is
@@ -183,22 +183,22 @@ fn find_torn(
     live: &[Head<'_>],
     id: u64,
     replayed: &Replayed,
-) -> Result<Vec<Torn>, JournalError> {
+) -> Result<Vec<Torn>, WalError> {
     assert!(replayed.ends.len() == live.len(), "each segment in use ends somewhere");
     let newest = live.last().map_or(0, Head::number);
     let mut torn = Vec::new();
     for (slot, bytes) in segments.iter().copied() {
         let end = live.iter().position(|h| h.slot == slot).map_or(0, |at| replayed.ends[at]);
         for page in (end..bytes.len()).step_by(PAGE_BYTES) {
-            let Some(claim) = unit::claim(bytes, page) else { continue };
-            let ours = live.is_empty() || claim.journal == id;
+            let Some(claim) = batch::claim(bytes, page) else { continue };
+            let ours = live.is_empty() || claim.wal == id;
             // A torn first batch of the next segment can be older than the last batch, if an older build did not zero it.
             let is_later = claim.number > replayed.last || claim.segment > newest;
             if !ours || !is_later {
                 continue;
             }
             let offset = page as u64;
-            if !unit::is_whole(bytes, page) {
+            if !batch::is_whole(bytes, page) {
                 torn.push(Torn { slot, offset });
             } else if replayed.misses(&claim) {
                 let (offset, what) = if end == 0 && replayed.lacks(&claim) {
@@ -209,7 +209,7 @@ fn find_torn(
                         "this batch is newer than the WAL's last batch, but is not adjacent to it",
                     )
                 };
-                return Err(JournalError::Damaged { slot, offset, what });
+                return Err(WalError::Damaged { slot, offset, what });
             }
         }
     }
@@ -217,28 +217,26 @@ fn find_torn(
 }
 
 /// Checks that the recovered WAL reaches its high-water mark.
-fn check_witness(
-    witness: Option<Witness>,
+fn check_high_water_mark(
+    high_water_mark: Option<HighWaterMark>,
     live: &[Head<'_>],
     found: Position,
-) -> Result<(), JournalError> {
-    let Some(witness) = witness.filter(vouches) else { return Ok(()) };
-    if let Some(newest) = live.last().filter(|h| h.unit.header.journal != witness.journal) {
+) -> Result<(), WalError> {
+    // A nonzero high-water mark is enforced even if the segments look like a new WAL.
+    let Some(high_water_mark) = high_water_mark.filter(|it| it.position > Position::ZERO) else {
+        return Ok(());
+    };
+    if let Some(newest) = live.last().filter(|h| h.batch.header.wal != high_water_mark.wal) {
         return Err(newest.damaged(0, "the segment belongs to another WAL"));
     }
-    if found < witness.position {
-        return Err(JournalError::Lost { found, synced: witness.position });
+    if found < high_water_mark.position {
+        return Err(WalError::Lost { found, synced: high_water_mark.position });
     }
     Ok(())
 }
 
-/// A nonzero high-water mark is enforced even if the segments look like a new WAL.
-fn vouches(witness: &Witness) -> bool {
-    witness.position > Position::ZERO && !mutant::on(Mutant::FreshTwice)
-}
-
 fn place_slots(
-    config: &JournalConfig,
+    config: &WalConfig,
     segments: &[(u32, &[u8])],
     live: &[Head<'_>],
     replayed: &Replayed,
@@ -250,12 +248,12 @@ fn place_slots(
             number: head.number(),
             slot: head.slot,
             bytes: whole_pages(head.bytes),
-            seed: head.unit.header.seed,
+            seed: head.batch.header.seed,
             is_sparse: false,
         });
     }
     slots.end = replayed.ends.last().map_or(0, |end| *end as u64);
-    assert!(slots.live.back().is_none_or(|last| slots.end <= last.bytes), "it lies in its segment");
+    assert!(slots.live.back().is_none_or(|last| slots.end <= last.bytes), "the end is in range");
     for (slot, bytes) in segments.iter().filter(|s| !live.iter().any(|h| h.slot == s.0)) {
         if bytes.len() as u64 == config.segment_bytes {
             slots.ready.push_back(*slot);

@@ -1,14 +1,13 @@
 //! Replays the records of the live segments in write order, to rebuild each group's state and the locations of its entries.
 
+use super::batch::{self, BATCH_HEADER_BYTES, Batch, BatchHeader, COUNTED_MAX, PAGE_BYTES};
 use super::groups::{GroupRow, Groups};
 use super::record::{self, ROW_BYTES, RecordHeader, RecordKind};
 use super::recover::{GAP_MAX, Head, chain};
 use super::spans::Spans;
-use super::unit::{self, COUNTED_MAX, PAGE_BYTES, UNIT_HEADER_BYTES, Unit, UnitHeader};
-use super::{JournalError, Replay};
+use super::{Replay, WalError};
 use crate::entry;
 use crate::ids::{GroupId, Index, Position, Term};
-use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;
 use wire::layout::SHARDS_MAX;
 
@@ -52,38 +51,38 @@ impl Replayed {
         }
     }
 
-    pub fn replay(&mut self, segment: usize, head: &Head<'_>) -> Result<(), JournalError> {
+    pub fn replay(&mut self, segment: usize, head: &Head<'_>) -> Result<(), WalError> {
         assert!(self.ends.len() == segment, "segments are replayed in their order");
         let mut end = 0;
-        for unit in chain(head) {
-            let unit = unit?;
+        for batch in chain(head) {
+            let batch = batch?;
             // Nothing is known of what was before the oldest segment.
-            let oldest = segment == 0 && unit.offset == 0;
-            if !oldest && self.lacks(&unit.header) {
-                return Err(head.damaged(unit.offset, "a synced unit before this one is missing"));
+            let oldest = segment == 0 && batch.offset == 0;
+            if !oldest && self.lacks(&batch.header) {
+                return Err(head.damaged(batch.offset, "a synced unit before this one is missing"));
             }
-            if unit.header.number <= self.last {
+            if batch.header.number <= self.last {
                 return Err(
-                    head.damaged(unit.offset, "the segment is older than the one before it")
+                    head.damaged(batch.offset, "the segment is older than the one before it")
                 );
             }
-            self.take(segment, head, &unit)?;
-            self.last = unit.header.number;
-            end = unit.end();
-            assert!(end <= head.bytes.len(), "a unit lies in its segment");
+            self.replay_batch(segment, head, &batch)?;
+            self.last = batch.header.number;
+            end = batch.end();
+            assert!(end <= head.bytes.len(), "a batch lies in its segment");
         }
         self.ends.push(end);
         self.check_rest(head, end)
     }
 
     /// Scans the segment after its last valid batch. An intact batch there that proves a missing one was synced is damage.
-    fn check_rest(&mut self, head: &Head<'_>, end: usize) -> Result<(), JournalError> {
+    fn check_rest(&mut self, head: &Head<'_>, end: usize) -> Result<(), WalError> {
         for page in (end..head.bytes.len()).step_by(PAGE_BYTES) {
-            let Some(claim) = unit::claim(head.bytes, page) else { continue };
-            if claim.seed != head.unit.header.seed || claim.journal != head.unit.header.journal {
+            let Some(claim) = batch::claim(head.bytes, page) else { continue };
+            if claim.seed != head.batch.header.seed || claim.wal != head.batch.header.wal {
                 continue;
             }
-            if self.lacks(&claim) && unit::is_whole(head.bytes, page) {
+            if self.lacks(&claim) && batch::is_whole(head.bytes, page) {
                 return Err(head.damaged(end, "a synced unit is unreadable"));
             }
             // A torn header may contain garbage, so accept only a plausible number.
@@ -95,45 +94,44 @@ impl Replayed {
     }
 
     /// Whether `claim` says that a batch after the last replayed one was synced. That batch is then damaged, not torn.
-    pub fn lacks(&self, claim: &UnitHeader) -> bool {
-        claim.durable_below.0 > self.last.0 + 1 && !mutant::on(Mutant::DamageIsTorn)
+    pub fn lacks(&self, claim: &BatchHeader) -> bool {
+        claim.durable_below.0 > self.last.0 + 1
     }
 
     /// Whether replay should have reached the intact batch with header `claim`. Only one batch is in flight at a time, so a higher number
     /// than `last` means that it was written after `last`, and is neither stale nor torn.
-    pub fn misses(&self, claim: &UnitHeader) -> bool {
-        let counted = self.last < claim.number && claim.number.0 <= COUNTED_MAX;
-        counted && (self.lacks(claim) || counts_wherever_it_stands())
+    pub fn misses(&self, claim: &BatchHeader) -> bool {
+        self.last < claim.number && claim.number.0 <= COUNTED_MAX
     }
 
-    fn take(
+    fn replay_batch(
         &mut self,
         segment: usize,
         head: &Head<'_>,
-        unit: &Unit<'_>,
-    ) -> Result<(), JournalError> {
-        let malformed = || head.damaged(unit.offset, "a unit holds no well-formed records");
-        let mut at = unit.offset + UNIT_HEADER_BYTES;
+        batch: &Batch<'_>,
+    ) -> Result<(), WalError> {
+        let malformed = || head.damaged(batch.offset, "a unit holds no well-formed records");
+        let mut at = batch.offset + BATCH_HEADER_BYTES;
         let mut taken = 0;
         self.marked = true;
-        for (header, body) in unit.records() {
-            let opens = unit.offset == 0 && taken == 0;
+        for (header, body) in batch.records() {
+            let opens = batch.offset == 0 && taken == 0;
             if opens != (header.kind == RecordKind::Checkpoint) {
-                return Err(head.damaged(unit.offset, "a checkpoint is out of its place"));
+                return Err(head.damaged(batch.offset, "a checkpoint is out of its place"));
             }
             let offset = at + record::RECORD_HEADER_BYTES;
             let place = Extent::At { segment, offset, length: body.len() };
-            let said = match header.kind {
+            let applied = match header.kind {
                 RecordKind::Checkpoint => self.checkpoint(segment == 0, body),
                 RecordKind::Free => Ok(()),
                 _ => self.of_group(&header, place),
             };
-            said.map_err(|what| head.damaged(at, what))?;
+            applied.map_err(|what| head.damaged(at, what))?;
             at = offset + body.len();
             taken += 1;
         }
-        let whole = at == unit.offset + unit.header.length as usize;
-        if whole && taken == unit.header.records && (unit.offset > 0 || taken > 0) {
+        let whole = at == batch.offset + batch.header.length as usize;
+        if whole && taken == batch.header.records && (batch.offset > 0 || taken > 0) {
             Ok(())
         } else {
             Err(malformed())
@@ -142,9 +140,6 @@ impl Replayed {
 
     fn of_group(&mut self, header: &RecordHeader, place: Extent) -> Result<(), &'static str> {
         self.marked = false;
-        if !is_replayed(header.kind) {
-            return Ok(());
-        }
         let at = match header.kind {
             RecordKind::Replica => self.admit(header.group),
             _ => self.groups.find(header.group),
@@ -192,7 +187,7 @@ impl Replayed {
         &self,
         live: &[Head<'_>],
         visit: &mut dyn FnMut(Replay<'_>),
-    ) -> Result<(), JournalError> {
+    ) -> Result<(), WalError> {
         for (at, (group, row)) in self.groups.ids.iter().zip(&self.groups.rows).enumerate() {
             let group = *group;
             if let Some(replica) = row.replica {
@@ -213,7 +208,7 @@ impl Replayed {
                     return Err(live[0].damaged(0, "entries from before this segment are nowhere"));
                 };
                 let (head, end) = (&live[segment], offset + length);
-                visit_entries(head, offset, end, group, (span.first, span.last), visit)?;
+                visit_entries(head, offset, end, group, span.first, span.last, visit)?;
             }
         }
         Ok(())
@@ -224,7 +219,7 @@ impl Replayed {
             let mut out = Spans::new();
             for span in spans.iter() {
                 let Extent::At { segment, .. } = span.place else {
-                    unreachable!("what is nowhere was found out when it was visited")
+                    unreachable!("`visit` has rejected entries in freed segments")
                 };
                 out.push(span.first, span.last, live[segment].number());
             }
@@ -238,25 +233,16 @@ impl Replayed {
     }
 }
 
-/// An intact newer batch is evidence of damage at any location, even if its `durable_below` reveals no missing batch.
-fn counts_wherever_it_stands() -> bool {
-    !mutant::on(Mutant::DamageIsTorn) && !mutant::on(Mutant::StrayIsTorn)
-}
-
-/// Every record of a group is replayed, including truncations.
-fn is_replayed(kind: RecordKind) -> bool {
-    kind != RecordKind::Truncate || !mutant::on(Mutant::CutComesBack)
-}
-
 /// Passes the entries `first..=last` of the record body at `at..end` to `visit`.
 fn visit_entries(
     head: &Head<'_>,
     mut at: usize,
     end: usize,
     group: GroupId,
-    (first, last): (Index, Index),
+    first: Index,
+    last: Index,
     visit: &mut dyn FnMut(Replay<'_>),
-) -> Result<(), JournalError> {
+) -> Result<(), WalError> {
     let mut before: Option<Index> = None;
     loop {
         let entry = entry::read(&head.bytes[at..end])

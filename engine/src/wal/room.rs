@@ -12,17 +12,18 @@
 //!
 //! So a WAL that is reclaimed in every loop iteration does not stay full, even at the smallest size and when nothing more commits:
 //!
-//! 1. Uncommitted entries take at most a quarter of the space for entries ([`Journal::tail_bytes_max`](super::Journal::tail_bytes_max)).
+//! 1. Uncommitted entries take at most a quarter of the space for entries ([`Wal::tail_bytes_max`](super::Wal::tail_bytes_max)).
 //!    In the smallest WAL that is half a segment.
 //! 2. Each record of entries includes the commit index. So after a restart, node 1 knows that all other entries are committed.
 //! 3. A snapshot replaces the committed entries. The rest is carried to the newest segment, or fills half of the next one.
 //! 4. No older segment is needed now, and nothing more is carried until the newest one is full.
 
+use super::batch::{BATCH_HEADER_BYTES, PAGE_BYTES};
 use super::record::{RECORD_HEADER_BYTES, checkpoint_bytes};
-use super::unit::{PAGE_BYTES, UNIT_HEADER_BYTES};
 use crate::entry::ENTRY_HEADER_BYTES;
 use crate::limits::{
-    ENTRY_PAYLOAD_BYTES_MAX, UNCOMMITTED_BYTES_MAX, UNCOMMITTED_OWN_BYTES_MAX, UNIT_BYTES_MAX,
+    ENTRY_PAYLOAD_BYTES_MAX, UNCOMMITTED_BYTES_MAX, UNCOMMITTED_INTERNAL_BYTES_MAX,
+    WAL_BATCH_BYTES_MAX,
 };
 
 /// The smallest segment, in bytes.
@@ -37,14 +38,15 @@ pub const SEGMENTS_RESERVED: u32 = 2;
 const URGENT_BYTES_MAX: usize = 256 << 10;
 
 /// The maximum bytes of a batch reserved for leaders' internal entries, shared by all groups.
-const OWN_BYTES_MAX: usize = UNCOMMITTED_OWN_BYTES_MAX;
+const INTERNAL_BYTES_MAX: usize = UNCOMMITTED_INTERNAL_BYTES_MAX;
 
-const _: () = assert!(UNIT_BYTES_MAX.is_multiple_of(PAGE_BYTES));
+const _: () = assert!(WAL_BATCH_BYTES_MAX.is_multiple_of(PAGE_BYTES));
 // Any entry fits a batch of the usual size, and so does what one group may have to carry.
 const _: () =
-    assert!(ENTRY_HEADER_BYTES + ENTRY_PAYLOAD_BYTES_MAX < UNIT_BYTES_MAX / 2 - (1 << 20));
+    assert!(ENTRY_HEADER_BYTES + ENTRY_PAYLOAD_BYTES_MAX < WAL_BATCH_BYTES_MAX / 2 - (1 << 20));
 const _: () = assert!(
-    UNCOMMITTED_BYTES_MAX + 2 * OWN_BYTES_MAX + (1 << 20) + URGENT_BYTES_MAX < UNIT_BYTES_MAX
+    UNCOMMITTED_BYTES_MAX + 2 * INTERNAL_BYTES_MAX + (1 << 20) + URGENT_BYTES_MAX
+        < WAL_BATCH_BYTES_MAX
 );
 
 /// The size limits of the pending batch, by the type of record being appended. They are in bytes, and include the header.
@@ -68,18 +70,18 @@ impl Room {
 
     pub fn new(segment_bytes: u64, groups: usize) -> Room {
         assert!(segment_bytes.is_multiple_of(PAGE_BYTES as u64), "a segment is whole pages");
-        assert!(segment_bytes >= SEGMENT_BYTES_MIN, "a segment holds a few units");
+        assert!(segment_bytes >= SEGMENT_BYTES_MIN, "a segment holds a few batches");
         assert!(segment_bytes <= SEGMENT_BYTES_MAX, "a segment is at most 4 GiB");
         let segment = usize::try_from(segment_bytes).expect("a segment can be mapped");
         // Sealing may add a checkpoint before the records, and a free record after them.
         let overhead = checkpoint_bytes(groups) + RECORD_HEADER_BYTES;
         assert!(Room::fits(segment_bytes, groups), "a segment is much larger than its checkpoint");
-        let all = UNIT_BYTES_MAX.min(segment) - overhead;
+        let all = WAL_BATCH_BYTES_MAX.min(segment) - overhead;
         let urgent = URGENT_BYTES_MAX.min(all / 8);
         let own = all - urgent;
-        let carry = own - OWN_BYTES_MAX.min(all / 16);
+        let carry = own - INTERNAL_BYTES_MAX.min(all / 16);
         let room = Room { entries: all / 2, carry, own, all };
-        assert!(UNIT_HEADER_BYTES < room.entries, "a unit holds more than its header");
+        assert!(BATCH_HEADER_BYTES < room.entries, "a batch holds more than its header");
         assert!(room.entries < room.carry, "what frees a segment goes before what fills it");
         room
     }

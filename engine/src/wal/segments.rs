@@ -11,9 +11,8 @@
 //!
 //! Sparseness affects only speed and disk usage. It is not stored, and recovery does not depend on it.
 
+use super::batch::{PAGE_BYTES, pages};
 use super::room::{SEGMENT_BYTES_MIN, SEGMENTS_RESERVED};
-use super::unit::{PAGE_BYTES, pages};
-use crate::mutant::{self, Mutant};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -82,15 +81,15 @@ impl Segments {
         self.bytes
     }
 
-    /// Whether a batch of `unit_bytes` fits in the last live segment.
-    pub fn fits(&self, unit_bytes: usize) -> bool {
+    /// Whether a batch of `batch_bytes` fits in the last live segment.
+    pub fn fits(&self, batch_bytes: usize) -> bool {
         let room = self.live.back().map_or(0, |last| last.bytes - self.end);
-        (pages(unit_bytes) * PAGE_BYTES) as u64 <= room
+        (pages(batch_bytes) * PAGE_BYTES) as u64 <= room
     }
 
-    /// The number of live segments after a batch of `unit_bytes` is written.
-    pub fn live_with(&self, unit_bytes: usize) -> u32 {
-        count(self.live.len()) + u32::from(!self.fits(unit_bytes))
+    /// The number of live segments after a batch of `batch_bytes` is written.
+    pub fn live_with(&self, batch_bytes: usize) -> u32 {
+        count(self.live.len()) + u32::from(!self.fits(batch_bytes))
     }
 
     /// Returns true once an eighth of the last possible segment is used. The rest is for batches that free a segment.
@@ -110,11 +109,8 @@ impl Segments {
             && count(self.live.len()) < self.max - SEGMENTS_RESERVED
     }
 
-    /// Begins the next segment, if one is free.
+    /// Begins the next segment, if one is free. A sparse segment that is left early stays live until a batch frees it.
     pub fn open(&mut self, seed: u64) -> bool {
-        if self.should_leave() && !stays_live_when_left() {
-            self.sparse.extend(self.live.back().map(|last| last.slot));
-        }
         let is_sparse = self.ready.is_empty();
         let Some(slot) = self.ready.pop_front().or_else(|| self.sparse.pop_front()) else {
             return false;
@@ -198,11 +194,6 @@ impl Segments {
             (0..self.max).find(|slot| !exists(slot)).expect("fewer slots exist than may")
         })
     }
-}
-
-/// A sparse segment that the WAL has left still contains entries, so it stays live until a batch frees it.
-fn stays_live_when_left() -> bool {
-    !mutant::on(Mutant::SparseFilledInUse)
 }
 
 pub(super) fn count(segments: usize) -> u32 {

@@ -78,9 +78,9 @@ impl<T: Copy + PartialEq> Spans<T> {
     pub fn assign(&mut self, first: Index, last: Index, place: T) {
         let from = self.spans.partition_point(|s| s.last < first);
         let to = self.spans.partition_point(|s| s.first <= last);
-        assert!(from < to, "only what is there moves");
+        assert!(from < to, "the range exists");
         let (head, tail) = (self.spans[from], self.spans[to - 1]);
-        assert!(head.first <= first && last <= tail.last, "only what is there moves");
+        assert!(head.first <= first && last <= tail.last, "the range exists");
         let before = (head.first < first).then(|| Span { last: first.prev(), ..head });
         let after = (last < tail.last).then(|| Span { first: last.next(), ..tail });
         let moved = Span { first, last, place };

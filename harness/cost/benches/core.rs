@@ -1,5 +1,4 @@
-//! What the pieces of the pure core cost, each alone: `cargo bench -p engine --features simulator --bench core`.
-//! What a snapshot's slices cost with a large state, page faults and all, is in `slices.rs`.
+//! Microbenchmarks of the engine's components, without I/O.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use engine::entry::{self, EntryHeader, kind};
@@ -12,7 +11,7 @@ use engine::machine::{
 use engine::raft::Log;
 use engine::secret::Secret;
 use engine::time::{Duration, Elapsed};
-use engine::wal::{Journal, JournalConfig, Record};
+use engine::wal::{Record, Wal, WalConfig};
 use std::hint::black_box;
 use wire::message::*;
 use wire::{Call, Kind};
@@ -22,9 +21,9 @@ const CONFIG: MachineConfig =
     MachineConfig { cluster: 1, cache_bytes_max: 8 << 30, secret: SECRET };
 const GROUP: GroupId = GroupId(0);
 const SESSION: [u8; 16] = [7; 16];
-/// Names in a table, lines in a cache: more than the processor's caches hold.
+/// The number of table rows and cache entries: more than fit in the CPU's caches.
 const ROWS: u64 = 100_000;
-/// Entries of a turn.
+/// The number of log entries per loop iteration.
 const BATCH: u64 = 32;
 const PAYLOAD: [u8; 128] = [7; 128];
 
@@ -32,7 +31,7 @@ fn name(number: u64) -> Vec<u8> {
     format!("name-{number:012}").into_bytes()
 }
 
-/// A number below [`ROWS`] that looks drawn, for the `n`th time.
+/// Advances `n`, and returns a pseudo-random number below [`ROWS`].
 fn draw(n: &mut u64) -> u64 {
     *n += 1;
     (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20) % ROWS
@@ -80,18 +79,18 @@ fn log(c: &mut Criterion) {
     });
 }
 
-/// A unit of entries: appended, sealed, said to be on the disk. Its segments are used again.
-fn journal(c: &mut Criterion) {
+/// Measures appending and sealing a WAL batch and marking it as synced, with segment reuse.
+fn wal(c: &mut Criterion) {
     const SEGMENT_BYTES: u64 = 16 << 20;
     let blank = vec![0; SEGMENT_BYTES as usize];
     let segments: Vec<(u32, &[u8])> = (0..4).map(|slot| (slot, &blank[..])).collect();
     let mut group = c.benchmark_group("journal");
     for count in [1, BATCH] {
         let config =
-            JournalConfig { segment_bytes: SEGMENT_BYTES, segments_max: 8, groups: vec![GROUP] };
-        let journal = Journal::recover(config, 7, &segments, None, &mut |_| {});
-        let mut journal = journal.expect("blank segments are a fresh journal");
-        let (mut index, mut units, mut bytes) = (0, 0, Vec::new());
+            WalConfig { segment_bytes: SEGMENT_BYTES, segments_max: 8, groups: vec![GROUP] };
+        let wal = Wal::recover(config, 7, &segments, None, &mut |_| {});
+        let mut wal = wal.expect("blank segments are a fresh journal");
+        let (mut index, mut batches, mut bytes) = (0, 0, Vec::new());
         group.throughput(Throughput::Elements(count));
         group.bench_function(format!("append and seal {count}"), |b| {
             b.iter(|| {
@@ -101,39 +100,39 @@ fn journal(c: &mut Criterion) {
                     entry::write(&header(index), &PAYLOAD, &mut bytes);
                 }
                 let (group, last_term, commit, bytes) = (GROUP, term, last, &bytes[..]);
-                journal.append(Record::Entries { group, first, last, last_term, commit, bytes });
+                wal.append(Record::Entries { group, first, last, last_term, commit, bytes });
                 index = last.0;
-                units += 1;
-                if units % 256 == 0 {
-                    journal.append(Record::Snapshot { group, index: last, term });
+                batches += 1;
+                if batches % 256 == 0 {
+                    wal.append(Record::Snapshot { group, index: last, term });
                 }
-                let write = journal.seal().expect("a segment has room");
-                black_box(journal.in_flight());
-                journal.on_synced(write.position);
+                let write = wal.seal().expect("a segment has room");
+                black_box(wal.in_flight());
+                wal.on_synced(write.position);
                 let mut wanted = Vec::new();
-                journal.take_wanted_segments(&mut |slot| wanted.push(slot));
-                wanted.into_iter().for_each(|slot| journal.on_segment_ready(slot));
+                wal.take_wanted_segments(&mut |slot| wanted.push(slot));
+                wanted.into_iter().for_each(|slot| wal.on_segment_ready(slot));
             })
         });
     }
 }
 
-/// A machine, and the one session that asks it.
-struct Asked {
+/// A state machine with one client session.
+struct Fixture {
     machine: Machine,
     now: Elapsed,
     sequence: u64,
     body: Vec<u8>,
 }
 
-impl Asked {
-    fn new(lines: u64) -> Asked {
+impl Fixture {
+    fn new(entries: u64) -> Fixture {
         let (mut machine, now) = (Machine::new(CONFIG), Elapsed::ZERO);
         machine.apply(now, kind::LEVEL, &Level::NEWEST.encode(), &mut Vec::new());
-        let mut asked = Asked { machine, now, sequence: 0, body: Vec::new() };
-        asked.open(SESSION);
-        (0..lines).for_each(|number| asked.put(number));
-        asked
+        let mut fixture = Fixture { machine, now, sequence: 0, body: Vec::new() };
+        fixture.open(SESSION);
+        (0..entries).for_each(|number| fixture.put(number));
+        fixture
     }
 
     fn apply(&mut self, kind: Kind) -> Outcome {
@@ -215,16 +214,17 @@ impl Asked {
     }
 }
 
-/// Entries of each kind; encoding them is part of the time. What one gives, the next gives back, so that the state
-/// stays as it is.
+/// Measures applying each kind of entry, including its encoding. Entries are paired to undo each other, so the state
+/// does not grow.
 fn apply(c: &mut Criterion) {
-    let mut asked = Asked::new(ROWS);
+    let mut fixture = Fixture::new(ROWS);
     let queue = &name(0)[..];
-    (0..1_000).for_each(|_| asked.push(queue));
+    (0..1_000).for_each(|_| fixture.push(queue));
     let mut group = c.benchmark_group("apply");
     let mut n = 0;
-    // An id is used once. Its end is remembered for a while: the clock goes on, so that the state stays as it is.
-    let (mut others, mut id) = (Asked::new(0), 0_u128);
+    // Each session id is used once. Ended sessions are remembered for a while, so advance the clock to keep the state
+    // from growing.
+    let (mut others, mut id) = (Fixture::new(0), 0_u128);
     group.bench_function("SessionOpen, SessionClose", |b| {
         b.iter(|| {
             id += 1;
@@ -233,36 +233,36 @@ fn apply(c: &mut Criterion) {
             others.close(id.to_le_bytes());
         })
     });
-    group.bench_function("LockAcquire, LockRelease", |b| b.iter(|| asked.lock(draw(&mut n))));
+    group.bench_function("LockAcquire, LockRelease", |b| b.iter(|| fixture.lock(draw(&mut n))));
     group.bench_function("QueuePush, QueuePop, QueueAck", |b| {
         b.iter(|| {
-            asked.push(queue);
-            let message = asked.pop(queue);
-            asked.ack(queue, message);
+            fixture.push(queue);
+            let message = fixture.pop(queue);
+            fixture.ack(queue, message);
         })
     });
     group.bench_function("QueuePop, QueueNack", |b| {
         b.iter(|| {
-            let message = asked.pop(queue);
-            asked.nack(queue, message);
+            let message = fixture.pop(queue);
+            fixture.nack(queue, message);
         })
     });
-    group.bench_function("CachePut", |b| b.iter(|| asked.put(draw(&mut n))));
+    group.bench_function("CachePut", |b| b.iter(|| fixture.put(draw(&mut n))));
     group.bench_function("CachePut, CacheDelete of another", |b| {
         b.iter(|| {
             let number = ROWS + draw(&mut n);
-            asked.put(number);
-            asked.delete(number);
+            fixture.put(number);
+            fixture.delete(number);
         })
     });
     group.bench_function("CacheGet", |b| {
         b.iter(|| {
-            black_box(asked.machine.get(&name(draw(&mut n)), Elapsed::ZERO));
+            black_box(fixture.machine.get(&name(draw(&mut n)), Elapsed::ZERO));
         })
     });
     group.bench_function("renew", |b| {
         b.iter(|| {
-            black_box(asked.machine.apply(
+            black_box(fixture.machine.apply(
                 Elapsed::ZERO,
                 kind::RENEW,
                 black_box(&SESSION),
@@ -272,18 +272,18 @@ fn apply(c: &mut Criterion) {
     });
 }
 
-/// All slices of a snapshot of 20,000 lines: made, and restored.
+/// Measures creating and restoring a snapshot of 20,000 cache entries.
 fn slices(c: &mut Criterion) {
-    const LINES: u64 = 20_000;
-    let mut asked = Asked::new(LINES);
+    const ENTRIES: u64 = 20_000;
+    let mut fixture = Fixture::new(ENTRIES);
     let mut make = || {
         let mut out = Vec::new();
-        asked.machine.snapshot_begin(&mut out);
-        while asked.machine.snapshot_slice(Slice::SHORT, &mut out) == SliceProgress::More {}
+        fixture.machine.snapshot_begin(&mut out);
+        while fixture.machine.snapshot_slice(Slice::SHORT, &mut out) == SliceProgress::More {}
         out
     };
     let mut group = c.benchmark_group("snapshot");
-    group.throughput(Throughput::Elements(LINES)).sample_size(10);
+    group.throughput(Throughput::Elements(ENTRIES)).sample_size(10);
     group.bench_function("make", |b| b.iter(&mut make));
     let bytes = make();
     group.bench_function("restore", |b| {
@@ -296,5 +296,5 @@ fn slices(c: &mut Criterion) {
     });
 }
 
-criterion_group!(benches, table, log, journal, apply, slices);
+criterion_group!(benches, table, log, wal, apply, slices);
 criterion_main!(benches);

@@ -1,4 +1,4 @@
-//! What frames and messages cost: `cargo bench -p wire --features archive`.
+//! Microbenchmarks of framing, checksums and message decoding.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use std::hint::black_box;
@@ -6,7 +6,7 @@ use wire::limits::FRAME_BYTES_MAX;
 use wire::message::FACTS;
 use wire::{Header, Request};
 
-/// Frames in what one read of a socket gives.
+/// The number of frames in one simulated socket read.
 const FRAMES: u64 = 64;
 
 /// An example of each kind: its name, its kind, its body.
@@ -18,7 +18,7 @@ fn examples() -> impl Iterator<Item = (&'static str, wire::Kind, Vec<u8>)> {
     })
 }
 
-/// Frames off a stream: header, length and checksum.
+/// Measures splitting a stream into frames, with the header, length and checksum checks.
 fn split(c: &mut Criterion) {
     let mut group = c.benchmark_group("split");
     for bytes in [32, 128, 4096] {
@@ -53,7 +53,7 @@ fn checksum(c: &mut Criterion) {
     }
 }
 
-/// Bodies as the server reads them, in place and checked, and as a client does; each vetted.
+/// Measures validated decoding: in place as the server does it, and as a client does it.
 fn read(c: &mut Criterion) {
     let mut group = c.benchmark_group("view");
     for (name, kind, body) in examples() {

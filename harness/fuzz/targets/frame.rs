@@ -1,5 +1,5 @@
-//! A byte stream: as it comes, and with lengths and checksums made right, so that what lies behind them
-//! is reached too. A frame that is split off is what was put in.
+//! A byte stream, both raw and with corrected lengths and checksums, to reach the code behind those checks. A decoded
+//! frame must equal the encoded one.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

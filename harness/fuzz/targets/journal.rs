@@ -1,6 +1,5 @@
-//! A journal with bytes overwritten: recovery gives what it finds or says what is wrong, and never panics.
-//! The input is a list of patches; a unit's checksum is made right again where a patch says so, so that
-//! what lies behind the checksums is reached too.
+//! A WAL with overwritten bytes. Recovery must return records or an error, and never panic. The input is a list of
+//! patches. A patch can ask for its WAL batch's checksum to be corrected, to reach the code behind that check.
 #![no_main]
 
 use engine::entry::{self, EntryHeader, kind};
@@ -8,19 +7,19 @@ use engine::ids::{GroupId, Incarnation, Index, NodeId, Term};
 use engine::time::Elapsed;
 use engine::wal::unit;
 use engine::wal::unit::{PAGE_BYTES, pages};
-use engine::wal::{Journal, JournalConfig, Record, Replay, SEGMENT_BYTES_MIN, inspect};
+use engine::wal::{Journal, WalConfig, Record, Replay, SEGMENT_BYTES_MIN, inspect};
 use libfuzzer_sys::fuzz_target;
 use std::sync::LazyLock;
 
 const GROUPS: u32 = 3;
-/// Of a patch: slot and whether to seal, where (4 bytes), how many bytes.
+/// The size of a patch's header: the slot with a flag to correct the checksum, a 4-byte offset, and a length.
 const PATCH_BYTES: usize = 6;
 
 type Disk = Vec<(u32, Vec<u8>)>;
 
-fn config() -> JournalConfig {
+fn config() -> WalConfig {
     let groups = (0..GROUPS).map(GroupId).collect();
-    JournalConfig { segment_bytes: SEGMENT_BYTES_MIN, segments_max: 6, groups }
+    WalConfig { segment_bytes: SEGMENT_BYTES_MIN, segments_max: 6, groups }
 }
 
 fn recover(disk: &Disk, visit: &mut dyn FnMut(Replay<'_>)) -> Option<Journal> {
@@ -28,7 +27,7 @@ fn recover(disk: &Disk, visit: &mut dyn FnMut(Replay<'_>)) -> Option<Journal> {
     Journal::recover(config(), 7, &segments, None, visit).ok()
 }
 
-/// A journal of two segments with records of every kind.
+/// A WAL of two segments with records of every kind.
 static WHOLE: LazyLock<Disk> = LazyLock::new(|| {
     let blank = vec![0; SEGMENT_BYTES_MIN as usize];
     let mut disk: Disk = (0..3).map(|slot| (slot, blank.clone())).collect();
@@ -107,14 +106,14 @@ fuzz_target!(|bytes: &[u8]| {
     recover(&disk, &mut |replay| entries += u32::from(matches!(replay, Replay::Entry(_))));
 });
 
-/// Makes the checksum right of the unit that begins on the page of `at`, or on one of the pages before.
+/// Corrects the checksum of the WAL batch that begins on the page of `at` or an earlier one.
 fn seal(segment: &mut [u8], at: usize) {
     let page = at / PAGE_BYTES;
     for begin in (0..=page).rev() {
         let offset = begin * PAGE_BYTES;
         let Some(header) = unit::claim(segment, offset) else { continue };
         let end = offset + pages(header.length as usize).max(1) * PAGE_BYTES;
-        if end <= segment.len() && header.length as usize >= unit::UNIT_HEADER_BYTES {
+        if end <= segment.len() && header.length as usize >= unit::BATCH_HEADER_BYTES {
             unit::seal(&mut segment[offset..end], &header);
         }
         return;

@@ -1,5 +1,5 @@
-//! Any bytes as the body of any message: no reader panics, and what the server's way (checked access to an
-//! archive) accepts, the client's way (by hand) reads alike.
+//! Arbitrary bytes as the body of every message. No decoder may panic. If the server's checked archive access accepts a
+//! body, the client's decoder must read the same values.
 #![no_main]
 
 #[path = "../../../wire/tests/common/mod.rs"]

@@ -1,7 +1,7 @@
-//! What a connection's slots do, step after step.
+//! Scenarios: the sequences of requests that a connection's slots send.
 //!
-//! A slot is one request at a time. Its program is a cycle of steps; where a step leaves the slot
-//! holding something (a lock, a message), the next one gives it back.
+//! A slot has one request in flight, and repeats a cycle of steps. If a step takes a lock or a message, the next step
+//! releases or acks it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,67 +10,67 @@ use std::time::Duration;
 /// A kind of load.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Scenario {
-    /// Acquire and release exclusive locks that nobody else wants.
+    /// Acquire and release uncontended exclusive locks.
     Locks,
-    /// Acquire, waiting, and release exclusive locks that everybody wants.
+    /// Wait for and release a few contended exclusive locks.
     LocksContended,
-    /// The same, most of it shared.
+    /// Like `LocksContended`, with mostly shared acquires.
     LocksShared,
-    /// Acquire, waiting, and release permits of semaphores that everybody wants.
+    /// Wait for and release permits of a few contended semaphores.
     Semaphore,
-    /// Take three locks by one transaction, in one order, all or nothing, and release them.
+    /// Acquire three locks in one transaction, in a fixed order, and release them.
     Multilock,
-    /// Take two locks by one transaction, in pairs and each in the other's order, so that one is refused.
+    /// Pairs of transactions acquire two locks in opposite orders, so that one is refused.
     Deadlock,
     /// Push, pop, acknowledge.
     Queue,
     /// Push, and nothing else.
     QueuePush,
-    /// Send, receive and settle 64 messages at a time.
+    /// Send, receive and ack 64 messages at a time.
     QueueBatch,
     /// Send a message now and then to a consumer that waits for it.
     QueuePushDelivery,
-    /// Send, receive and settle a few messages of mixed priorities.
+    /// Send, receive and ack a few messages of mixed priorities.
     QueuePriority,
-    /// Send a few messages to the slot's own group, and receive and settle those of any.
+    /// Send a few messages to the slot's own message group, and receive and ack those of any group.
     QueueGroups,
     /// Tenants send now and then, and one of them a hundred times as much.
     QueueFair,
-    /// The same without that one: what it is compared with.
+    /// The baseline for `QueueFair`, without the noisy tenant.
     QueueFairAlone,
-    /// Write lines.
+    /// Write keys.
     CachePut,
-    /// Read lines, linearizably.
+    /// Read keys, linearizably.
     CacheGet,
     /// Read seven times in ten, else write.
     CacheMixed,
-    /// Read lines, most of them by few, and write five times in a hundred, with a near cache for each client.
+    /// Read (95 %) and write (5 %) keys with a Zipf distribution, with a near cache for each client.
     NearCache,
-    /// The same without near caches: what they are compared with.
+    /// The baseline for `NearCache`, without near caches.
     NearCacheOff,
-    /// Write one line of which every near cache has a copy.
+    /// Write one key that every near cache holds.
     Invalidation,
-    /// Write lines that others watch.
+    /// Write keys that other clients watch.
     Watch,
     /// A lock, a queue, a write and a read in turn.
     Mixed,
-    /// The same over HTTP.
+    /// Like `Mixed`, over HTTP.
     Http,
-    /// What physics allows: no cluster at all.
+    /// Measure the loopback network and the disk, without a cluster.
     Floor,
 }
 
-/// Names of [`Scenario::LocksContended`] and [`Scenario::LocksShared`], unless others are asked for.
+/// The default number of locks in [`Scenario::LocksContended`] and [`Scenario::LocksShared`].
 pub const CONTENDED_NAMES: usize = 16;
-/// Bytes of a payload, unless others are asked for.
+/// The default payload size.
 pub const PAYLOAD_BYTES: usize = 128;
-/// The mean pause of [`Scenario::QueuePushDelivery`]: its consumers wait again by then.
+/// The mean pause between sends in [`Scenario::QueuePushDelivery`], long enough for the consumers to be waiting again.
 pub const DELIVERY_PAUSE: Duration = Duration::from_millis(4);
-/// Connections, unless others are asked for.
+/// The default number of connections.
 const CONNECTIONS: usize = 64;
-/// Clients that have near caches, watch, or share a queue fairly, unless others are asked for.
+/// The default number of clients in the near-cache, watch and fairness scenarios.
 const CLIENTS: usize = 16;
-/// Shared acquires in ten of [`Scenario::LocksShared`].
+/// The number of shared acquires in every ten, in [`Scenario::LocksShared`].
 const SHARED_IN_TEN: u64 = 9;
 /// Reads in ten operations of [`Scenario::CacheMixed`].
 const READS_IN_TEN: u64 = 7;
@@ -84,23 +84,23 @@ pub enum Step {
     AcquireShared,
     /// Acquire a permit of a semaphore.
     AcquirePermit,
-    /// Release it.
+    /// Release the lock or permit.
     Release,
     /// Push a message.
     Push,
-    /// Pop one, any.
+    /// Pop a message.
     Pop,
-    /// Acknowledge it.
+    /// Ack the popped message.
     Ack,
-    /// Send messages together.
+    /// Send a batch of messages.
     Send,
-    /// Receive some, waiting.
+    /// Wait for a batch of messages.
     Receive,
-    /// Acknowledge them together.
-    Settle,
-    /// Write a line.
+    /// Ack a batch of messages.
+    AckBatch,
+    /// Write a key.
     Put,
-    /// Read a line.
+    /// Read a key.
     Get,
 }
 
@@ -116,7 +116,7 @@ impl Step {
         Step::Ack,
         Step::Send,
         Step::Receive,
-        Step::Settle,
+        Step::AckBatch,
         Step::Put,
         Step::Get,
     ];
@@ -133,39 +133,39 @@ impl Step {
             Step::Ack => "ack",
             Step::Send => "send",
             Step::Receive => "receive",
-            Step::Settle => "settle",
+            Step::AckBatch => "settle",
             Step::Put => "put",
             Step::Get => "get",
         }
     }
 
-    /// Whether a slot that is about to take this step holds nothing: it may rest here.
-    pub fn is_rest(self) -> bool {
-        !matches!(self, Step::Release | Step::Pop | Step::Ack | Step::Settle)
+    /// Returns true if a slot holds nothing before this step, so that it may stop here.
+    pub fn holds_nothing_before(self) -> bool {
+        !matches!(self, Step::Release | Step::Pop | Step::Ack | Step::AckBatch)
     }
 
-    /// Whether the step changes something: it has a sequence, and costs a sync.
+    /// Returns true if the step changes state, and so needs a sequence number and a sync.
     pub fn is_write(self) -> bool {
         self != Step::Get
     }
 }
 
-/// What goes from one request to the answer of another.
+/// A measured interval from one request to the reply to another.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Span {
-    /// From the release of a lock to the grant of who waited next.
+    /// From the release of a lock to its grant to the next waiter.
     HandOver,
     /// From the first acquire of a transaction to the grant of its last lock.
     AllHeld,
-    /// From the acquire that closes a circle to the refusal of one in it.
+    /// From the acquire that completes a deadlock cycle to the refusal of its victim.
     Deadlock,
-    /// From a line's write until every near cache has read what was written.
+    /// From a write until every near cache has read the new value.
     AllRead,
-    /// From a line's write until a watcher is told of it.
-    Told,
+    /// From a write until a watcher receives the change.
+    Notified,
     /// From a message's send until a consumer has it.
     Dwell,
-    /// The same, of the tenant that sends a hundred times as much.
+    /// Like `Dwell`, for the noisy tenant.
     DwellNoisy,
 }
 
@@ -176,7 +176,7 @@ impl Span {
         Span::AllHeld,
         Span::Deadlock,
         Span::AllRead,
-        Span::Told,
+        Span::Notified,
         Span::Dwell,
         Span::DwellNoisy,
     ];
@@ -188,7 +188,7 @@ impl Span {
             Span::AllHeld => "all-held",
             Span::Deadlock => "deadlock",
             Span::AllRead => "all-read",
-            Span::Told => "told",
+            Span::Notified => "told",
             Span::Dwell => "dwell",
             Span::DwellNoisy => "dwell-noisy",
         }
@@ -255,9 +255,9 @@ impl Scenario {
     }
 
     /// The first step of a slot, and the one after something went wrong.
-    pub fn first(self, chance: u64) -> Step {
+    pub fn first(self, random: u64) -> Step {
         match self {
-            Scenario::LocksShared if chance % 10 < SHARED_IN_TEN => Step::AcquireShared,
+            Scenario::LocksShared if random % 10 < SHARED_IN_TEN => Step::AcquireShared,
             Scenario::Semaphore => Step::AcquirePermit,
             Scenario::Locks | Scenario::LocksContended | Scenario::LocksShared => Step::Acquire,
             Scenario::Multilock | Scenario::Deadlock | Scenario::Mixed => Step::Acquire,
@@ -268,7 +268,7 @@ impl Scenario {
             }
             Scenario::CachePut => Step::Put,
             Scenario::CacheGet => Step::Get,
-            Scenario::CacheMixed if chance % 10 < READS_IN_TEN => Step::Get,
+            Scenario::CacheMixed if random % 10 < READS_IN_TEN => Step::Get,
             Scenario::CacheMixed => Step::Put,
             Scenario::NearCache | Scenario::NearCacheOff => unreachable!("clients have no slots"),
             Scenario::Invalidation | Scenario::Watch | Scenario::Http => {
@@ -278,23 +278,24 @@ impl Scenario {
         }
     }
 
-    /// The step after `done`. What a slot does that takes several locks depends on what it holds.
-    pub fn next(self, done: Step, chance: u64) -> Step {
+    /// Returns the step after `done`. It does not apply to slots with several locks, whose next step depends on the
+    /// locks held.
+    pub fn next(self, done: Step, random: u64) -> Step {
         match (self, done) {
             (_, Step::Acquire | Step::AcquireShared | Step::AcquirePermit) => Step::Release,
             (Scenario::QueuePush, _) => Step::Push,
             (_, Step::Send) => Step::Receive,
-            (_, Step::Receive) => Step::Settle,
+            (_, Step::Receive) => Step::AckBatch,
             (_, Step::Push) => Step::Pop,
             (_, Step::Pop) => Step::Ack,
             (Scenario::Mixed, Step::Release) => Step::Push,
             (Scenario::Mixed, Step::Ack) => Step::Put,
             (Scenario::Mixed, Step::Put) => Step::Get,
-            _ => self.first(chance),
+            _ => self.first(random),
         }
     }
 
-    /// Whether it is about what lives in the client library, or about HTTP: clients load then, and not the generator's slots.
+    /// Returns true if the scenario runs through the client library or HTTP instead of the generator.
     pub fn is_by_clients(self) -> bool {
         matches!(
             self,
@@ -306,7 +307,7 @@ impl Scenario {
         )
     }
 
-    /// Connections, unless others are asked for.
+    /// Returns the default number of connections.
     pub fn connections_usual(self) -> usize {
         match self {
             Scenario::NearCache | Scenario::NearCacheOff | Scenario::Watch => CLIENTS,
@@ -316,12 +317,12 @@ impl Scenario {
         }
     }
 
-    /// Whether slots wait for each other's locks. Each is a session of its own then.
+    /// Returns true if slots wait for each other's locks. Each slot then has its own session.
     pub fn waits(self) -> bool {
         self.has_few_names() || self.locks_together() > 1
     }
 
-    /// Whether all want the same few locks.
+    /// Returns true if all slots contend for the same few locks.
     pub fn has_few_names(self) -> bool {
         matches!(self, Scenario::LocksContended | Scenario::LocksShared | Scenario::Semaphore)
     }
@@ -335,23 +336,23 @@ impl Scenario {
         }
     }
 
-    /// Whether its steps are so unlike each other that reports tell each by itself.
-    pub fn is_told_by_step(self) -> bool {
+    /// Returns true if the steps differ so much that reports list each one separately.
+    pub fn is_reported_by_step(self) -> bool {
         self == Scenario::Locks || self.waits() || self.is_by_clients() || self.sends().is_some()
     }
 
-    /// Whether the lines are written once before the load begins: what is measured is the steady state.
-    pub fn uses_lines(self) -> bool {
+    /// Returns true if the keys are preloaded, so that the load measures the steady state.
+    pub fn preloads_keys(self) -> bool {
         matches!(self, Scenario::CachePut | Scenario::CacheGet | Scenario::CacheMixed)
     }
 
-    /// Whether anything is pushed.
+    /// Returns true if the scenario enqueues messages.
     pub fn pushes(self) -> bool {
         matches!(self, Scenario::Queue | Scenario::QueuePush | Scenario::Mixed)
             || self.sends().is_some()
     }
 
-    /// How many messages a slot sends together, if it sends.
+    /// Returns the batch size, if the scenario sends batches.
     pub fn sends(self) -> Option<u32> {
         match self {
             Scenario::QueueBatch => Some(64),
@@ -360,17 +361,17 @@ impl Scenario {
         }
     }
 
-    /// Whether every other connection only sends, with pauses, and the others only consume. All use one queue.
+    /// Returns true if half of the connections only send, with pauses, and the rest only consume. All use one queue.
     pub fn is_paced(self) -> bool {
         matches!(self, Scenario::QueuePushDelivery | Scenario::QueueFair | Scenario::QueueFairAlone)
     }
 
-    /// Whether what a slot sends is a group.
+    /// Returns true if each slot sends to its own message group.
     pub fn has_groups(self) -> bool {
         matches!(self, Scenario::QueueGroups | Scenario::QueueFair | Scenario::QueueFairAlone)
     }
 
-    /// What it is compared with in the same run.
+    /// Returns the scenario that this one is compared with in the same run.
     pub fn baseline(self) -> Option<Scenario> {
         match self {
             Scenario::NearCache => Some(Scenario::NearCacheOff),
@@ -379,7 +380,7 @@ impl Scenario {
         }
     }
 
-    /// Whether every operation only reads: its floor is the echo alone.
+    /// Returns true if the scenario has no writes, so that its floor is just the echo.
     pub fn only_reads(self) -> bool {
         self == Scenario::CacheGet
     }
@@ -410,11 +411,11 @@ mod tests {
         let has_slots = |it: &Scenario| *it != Scenario::Floor && !it.is_by_clients();
         for scenario in Scenario::ALL.into_iter().filter(has_slots) {
             let mut step = scenario.first(0);
-            assert!(step.is_rest(), "{scenario} begins with nothing held");
+            assert!(step.holds_nothing_before(), "{scenario} begins with nothing held");
             let mut rests = 0;
-            for chance in 0..100 {
-                step = scenario.next(step, chance);
-                rests += u32::from(step.is_rest());
+            for random in 0..100 {
+                step = scenario.next(step, random);
+                rests += u32::from(step.holds_nothing_before());
             }
             assert!(rests >= 30, "{scenario} rests {rests} times in 100 steps");
         }
@@ -423,7 +424,7 @@ mod tests {
     #[test]
     fn seven_in_ten_mixed_operations_read() {
         let reads =
-            (0..1000).filter(|chance| Scenario::CacheMixed.first(*chance) == Step::Get).count();
+            (0..1000).filter(|random| Scenario::CacheMixed.first(*random) == Step::Get).count();
         assert_eq!(reads, 700);
     }
 

@@ -1,35 +1,35 @@
-//! Some lines are wanted far more often than others, as Zipf's law has it.
+//! A Zipf distribution of keys.
 //!
-//! The alias method draws in constant time, however many ranks there are: each place has a share of its own rank, and what is left
-//! of the place belongs to one other rank.
+//! The alias method draws in constant time for any number of ranks. Each rank has a bucket. Part of the bucket belongs
+//! to that rank, and the rest to one other rank.
 //!
 //! # Sources
 //!
-//! Walker, An Efficient Method for Generating Discrete Random Variables, 1977. Vose, A Linear Algorithm For Generating Random Numbers
-//! With a Given Distribution, 1991.
+//! Walker, An Efficient Method for Generating Discrete Random Variables, 1977. Vose, A Linear Algorithm For Generating
+//! Random Numbers With a Given Distribution, 1991.
 
 use wire::random::Random;
 
-/// A whole place.
+/// The size of a whole bucket, 2^32.
 const WHOLE: f64 = 4_294_967_296.0;
 
 /// Draws ranks, from 0 on: rank `r` comes up in proportion to `1 / (r + 1)^skew`.
 #[derive(Clone, Debug)]
 pub struct Zipf {
-    places: Vec<Place>,
+    buckets: Vec<Bucket>,
 }
 
-/// A place is drawn as often as any other.
+/// A bucket of the alias table. All buckets are equally likely.
 #[derive(Clone, Copy, Debug)]
-struct Place {
-    /// How much of it is its own rank's, in parts of [`WHOLE`].
+struct Bucket {
+    /// The part that belongs to the bucket's own rank, out of [`WHOLE`].
     own: u32,
-    /// Whose the rest is.
+    /// The rank that gets the rest.
     other: u32,
 }
 
 impl Zipf {
-    /// So many ranks.
+    /// Creates a distribution over `ranks` ranks.
     ///
     /// # Panics
     /// When there are none, or more than fit 32 bits.
@@ -38,30 +38,31 @@ impl Zipf {
         let count = u32::try_from(ranks).expect("ranks are counted in a u32");
         let weights: Vec<f64> = (1..=count).map(|r| f64::from(r).powf(-skew)).collect();
         let mean = weights.iter().sum::<f64>() / f64::from(count);
-        // In places: 1 is what a place holds.
+        // Scale the weights so that one bucket holds a weight of 1.
         let mut left: Vec<f64> = weights.iter().map(|weight| weight / mean).collect();
-        // A place that is its own rank's alone: whatever is drawn, it is that.
-        let mut places: Vec<Place> = (0..count).map(|rank| Place { own: 0, other: rank }).collect();
+        // Initially, every bucket yields only its own rank.
+        let mut buckets: Vec<Bucket> =
+            (0..count).map(|rank| Bucket { own: 0, other: rank }).collect();
         let (mut small, mut large): (Vec<u32>, Vec<u32>) =
             (0..count).partition(|rank| left[*rank as usize] < 1.0);
         while let (Some(poor), Some(rich)) = (small.pop(), large.pop()) {
             let own = left[poor as usize];
-            places[poor as usize] = Place { own: (own * WHOLE) as u32, other: rich };
+            buckets[poor as usize] = Bucket { own: (own * WHOLE) as u32, other: rich };
             left[rich as usize] -= 1.0 - own;
             let back = if left[rich as usize] < 1.0 { &mut small } else { &mut large };
             back.push(rich);
         }
-        Zipf { places }
+        Zipf { buckets }
     }
 
     /// The next rank.
     #[inline]
     pub fn draw(&self, random: &mut Random) -> u32 {
-        let drawn = u128::from(random.draw()) * self.places.len() as u128;
-        // What is above 64 bits says which place, and what is beneath them says where in it.
+        let drawn = u128::from(random.draw()) * self.buckets.len() as u128;
+        // The high 64 bits select the bucket, and the low bits the position within it.
         let (at, within) = ((drawn >> 64) as u32, (drawn as u64 >> 32) as u32);
-        let place = self.places[at as usize];
-        if within < place.own { at } else { place.other }
+        let bucket = self.buckets[at as usize];
+        if within < bucket.own { at } else { bucket.other }
     }
 }
 
@@ -69,7 +70,7 @@ impl Zipf {
 mod tests {
     use super::*;
 
-    /// How often each rank comes up of all draws, by the formula.
+    /// Returns the theoretical probability of each rank.
     fn shares(ranks: u32, skew: f64) -> Vec<f64> {
         let weights: Vec<f64> = (1..=ranks).map(|r| f64::from(r).powf(-skew)).collect();
         let sum: f64 = weights.iter().sum();
@@ -77,13 +78,13 @@ mod tests {
     }
 
     #[test]
-    fn the_places_hold_each_rank_as_often_as_the_law_says() {
+    fn the_buckets_hold_each_rank_as_often_as_the_law_says() {
         for (ranks, skew) in [(1, 0.99), (2, 0.99), (10, 0.0), (1_000, 0.99), (100_000, 0.99)] {
             let zipf = Zipf::new(ranks as usize, skew);
             let mut held = vec![0.0; ranks as usize];
-            for (at, place) in zipf.places.iter().enumerate() {
-                held[at] += f64::from(place.own) / WHOLE;
-                held[place.other as usize] += 1.0 - f64::from(place.own) / WHOLE;
+            for (at, bucket) in zipf.buckets.iter().enumerate() {
+                held[at] += f64::from(bucket.own) / WHOLE;
+                held[bucket.other as usize] += 1.0 - f64::from(bucket.own) / WHOLE;
             }
             for (rank, share) in shares(ranks, skew).into_iter().enumerate() {
                 let held = held[rank] / f64::from(ranks);
@@ -98,7 +99,7 @@ mod tests {
         let (zipf, mut random) = (Zipf::new(1_000, 0.99), Random::new(5));
         let mut drawn = vec![0u32; 1_000];
         (0..DRAWS).for_each(|_| drawn[zipf.draw(&mut random) as usize] += 1);
-        // Chi squared over 999 degrees of freedom: 999 in the mean, and past 1,250 once in ten million times.
+        // Chi squared with 999 degrees of freedom has a mean of 999, and exceeds 1,250 once in ten million trials.
         let off: f64 = shares(1_000, 0.99)
             .into_iter()
             .zip(&drawn)

@@ -6,34 +6,36 @@
 use engine::time::Time;
 use wire::random::Random;
 
-/// The farthest beginning of a clock, in nanoseconds: an hour.
-const BEGINNING_MAX: u64 = 3_600_000_000_000;
+/// The highest initial reading of a clock, in nanoseconds: an hour.
+const ORIGIN_MAX: u64 = 3_600_000_000_000;
 const MILLION: i128 = 1_000_000;
 
 /// The clock of one node.
 #[derive(Clone, Copy)]
 pub struct Clock {
-    /// The world's time at which it began.
+    /// The true time at which the clock started.
     from: Time,
-    /// What it showed then.
+    /// The clock's reading at `from`.
     at: Time,
-    /// How much faster than the world it runs, in millionths; negative: slower.
+    /// The rate error in parts per million. Positive is fast, and negative is slow.
     faster_millionths: i32,
 }
 
 impl Clock {
-    /// The clocks of a cluster, off by up to so many millionths, and which node's is the slowest. In every other
-    /// cluster that is one that is as slow as may be among those that are as fast as may be: there a margin shows
-    /// to be too small.
-    pub fn draw(chance: &mut Random, nodes: u32, off_max: i32) -> (Vec<Clock>, u32) {
-        let (mut slowest, extreme) = (chance.u32(..nodes), chance.bool());
+    /// Draws a cluster's clocks, with rate errors of up to `off_max` parts per million. Also returns the node with the
+    /// slowest clock.
+    ///
+    /// In half of the clusters one clock is as slow as allowed and all others as fast, which exposes a safety margin
+    /// that is too small.
+    pub fn draw(rng: &mut Random, nodes: u32, off_max: i32) -> (Vec<Clock>, u32) {
+        let (mut slowest, extreme) = (rng.u32(..nodes), rng.bool());
         let clocks = (0..nodes).map(|node| Clock {
             from: Time(0),
-            at: Time(chance.u64(..BEGINNING_MAX)),
+            at: Time(rng.u64(..ORIGIN_MAX)),
             faster_millionths: match extreme {
                 true if node == slowest => -off_max,
                 true => off_max,
-                false => chance.u32(..=2 * off_max.unsigned_abs()) as i32 - off_max,
+                false => rng.u32(..=2 * off_max.unsigned_abs()) as i32 - off_max,
             },
         });
         let clocks: Vec<Clock> = clocks.collect();
@@ -43,18 +45,18 @@ impl Clock {
         (clocks, slowest)
     }
 
-    /// The machine starts: its clock begins anew, and keeps its rate.
-    pub fn restart(&mut self, now: Time, chance: &mut Random) {
-        (self.from, self.at) = (now, Time(chance.u64(..BEGINNING_MAX)));
+    /// Gives the clock a new origin after a reboot. Its rate stays the same.
+    pub fn restart(&mut self, now: Time, rng: &mut Random) {
+        (self.from, self.at) = (now, Time(rng.u64(..ORIGIN_MAX)));
     }
 
-    /// What it shows at a moment of the world.
+    /// The clock's reading at the true time `now`.
     pub fn read(&self, now: Time) -> Time {
         Time(self.at.0 + scale(now.0 - self.from.0, MILLION + self.rate(), MILLION))
     }
 
-    /// The first moment of the world at which it shows `shown`.
-    pub fn when(&self, shown: Time) -> Time {
+    /// The earliest true time at which the clock reads `shown`.
+    pub fn true_time_of(&self, shown: Time) -> Time {
         if shown == Time::MAX {
             return Time::MAX;
         }
@@ -78,16 +80,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_shows_what_it_was_asked_for_when_it_said() {
-        let mut chance = Random::new(1);
+    fn true_time_of_is_the_inverse_of_read() {
+        let mut rng = Random::new(1);
         for _ in 0..1_000 {
-            let (clocks, slowest) = Clock::draw(&mut chance, 3, 50_000);
+            let (clocks, slowest) = Clock::draw(&mut rng, 3, 50_000);
             let mut clock = clocks[slowest as usize];
-            clock.restart(Time(chance.u64(..1_000_000_000)), &mut chance);
-            let shown = Time(clock.at.0 + chance.u64(..10_000_000_000));
-            let when = clock.when(shown);
-            assert!(clock.read(when) >= shown);
-            assert!(when == clock.from || clock.read(Time(when.0 - 1)) <= shown);
+            clock.restart(Time(rng.u64(..1_000_000_000)), &mut rng);
+            let shown = Time(clock.at.0 + rng.u64(..10_000_000_000));
+            let true_time_of = clock.true_time_of(shown);
+            assert!(clock.read(true_time_of) >= shown);
+            assert!(true_time_of == clock.from || clock.read(Time(true_time_of.0 - 1)) <= shown);
         }
     }
 

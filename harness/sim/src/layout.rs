@@ -8,25 +8,25 @@ use engine::ids::{ClusterId, GroupId};
 use wire::random::Random;
 use wire::topology::engine_of_group;
 
-/// The cluster.
+/// The id of the simulated cluster.
 pub(crate) const CLUSTER: ClusterId = ClusterId([7; 16]);
-/// Founders of the simulated cluster.
-pub const FOUNDERS: u32 = 3;
-/// Nodes of the simulated cluster, where members change.
+/// The number of nodes that bootstrap the cluster.
+pub const INITIAL_MEMBERS: u32 = 3;
+/// The number of nodes in a run with membership changes.
 pub const NODES_MAX: u32 = 5;
 /// The client that does not follow the splits, in a run that has any.
 pub(crate) const FIXED_CLIENT: u32 = 4;
-/// Engines of a node, at most.
+/// The maximum number of engines of a node at bootstrap.
 const ENGINES_MAX: u32 = 3;
-/// The most engines of a node that has regrouped.
+/// The maximum number of engines of a node that has changed its engine count.
 pub(crate) const ENGINES_MAX_REGROUPED: u32 = 4;
-/// Shards of the simulated cluster after its splits, at most.
+/// The maximum number of shards after all splits.
 pub(crate) const SHARDS_MAX: u32 = 8;
-/// Shards at its birth, at most.
-const BIRTH_SHARDS_MAX: u32 = 5;
-/// Shards where a node has one engine.
+/// The maximum number of shards at bootstrap.
+const BOOTSTRAP_SHARDS_MAX: u32 = 5;
+/// The number of shards if each node has one engine.
 const SHARDS_MIN: u32 = 2;
-/// A node has several engines in two seeds of so many.
+/// Nodes have several engines in 2 seeds of this many.
 const SEVERAL_TWO_IN: u64 = 5;
 
 /// An engine of a node.
@@ -37,43 +37,43 @@ pub(crate) struct EngineId {
 }
 
 /// Every engine that a node can ever have. Clients may be connected to any.
-pub(crate) fn possible_seats(node: u32) -> impl Iterator<Item = EngineId> {
+pub(crate) fn possible_engines(node: u32) -> impl Iterator<Item = EngineId> {
     (0..ENGINES_MAX_REGROUPED).map(move |engine| EngineId { node, engine })
 }
 
 /// The engine of the node at an address.
-pub(crate) fn seat_at(address: &str, engine: u32) -> EngineId {
+pub(crate) fn engine_at(address: &str, engine: u32) -> EngineId {
     let node = address.strip_prefix("node").and_then(|rest| rest.strip_suffix(":7400"));
     let node: u32 = node.and_then(|id| id.parse().ok()).expect("a node's address");
     EngineId { node: node - 1, engine }
 }
 
-/// How many engines each node has, and how many shards the cluster.
+/// The number of engines of each node, and the number of shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Layout {
-    /// The engines of each node at birth.
+    /// The number of engines of each node at bootstrap.
     pub(crate) engines: u32,
-    /// The engines of the nodes that have regrouped.
+    /// The new engine count of each node that has changed it.
     regrouped: [Option<u32>; NODES_MAX as usize],
-    /// The shards at birth.
+    /// The number of shards at bootstrap.
     pub(crate) shards: u32,
     /// The shards at the end of the run.
     pub(crate) target: u32,
 }
 
 impl Layout {
-    /// The seed's.
+    /// Draws the layout of a seed.
     pub(crate) fn of(seed: u64, shape: Shape) -> Layout {
-        let mut chance = Random::new(seed ^ 0x6c61_796f_7574_0000);
+        let mut rng = Random::new(seed ^ 0x6c61_796f_7574_0000);
         let regrouped = Default::default();
         let engines = match (shape, seed % SEVERAL_TWO_IN) {
             (Shape::Drawn | Shape::Auth, 2) => 2,
-            // Such a seed is slow, and differs little for a gateway.
+            // Several engines make a run slow and matter little to a gateway, so they are rarer here.
             (Shape::Gateways, 2) if seed % 3 == 2 => 2,
-            (Shape::Drawn, 4) => chance.u32(2..=ENGINES_MAX),
+            (Shape::Drawn, 4) => rng.u32(2..=ENGINES_MAX),
             _ => return Layout { engines: 1, regrouped, shards: SHARDS_MIN, target: SHARDS_MIN },
         };
-        let shards = chance.u32(engines + 1..=BIRTH_SHARDS_MAX);
+        let shards = rng.u32(engines + 1..=BOOTSTRAP_SHARDS_MAX);
         Layout { engines, regrouped, shards, target: shards }
     }
 
@@ -101,7 +101,7 @@ impl Layout {
         self.regrouped.iter().any(Option::is_some)
     }
 
-    /// A node has regrouped.
+    /// Changes a node's engine count.
     pub(crate) fn set_engines(&mut self, node: u32, engines: u32) {
         self.regrouped[node as usize] = Some(engines);
     }
@@ -116,24 +116,24 @@ impl Layout {
         self.pairing(at, peer).linked().map(move |engine| EngineId { node: peer, engine })
     }
 
-    /// The engine of a node that keeps a group, if the node does.
-    pub(crate) fn seat(self, node: u32, group: GroupId) -> EngineId {
+    /// The engine that hosts a group's replica on a node, if the node has such a replica.
+    pub(crate) fn engine_for(self, node: u32, group: GroupId) -> EngineId {
         EngineId { node, engine: engine_of_group(group.0, self.engines_of(node)) }
     }
 
     /// The engines of a node.
-    pub(crate) fn seats_of(self, node: u32) -> impl Iterator<Item = EngineId> {
+    pub(crate) fn engine_ids(self, node: u32) -> impl Iterator<Item = EngineId> {
         (0..self.engines_of(node)).map(move |engine| EngineId { node, engine })
     }
 
-    /// Some engine of a node. Nothing is drawn where there is one.
-    pub(crate) fn draw_engine(self, node: u32, chance: &mut Random) -> u32 {
+    /// Picks a random engine of a node. With a single engine, no random number is drawn.
+    pub(crate) fn draw_engine(self, node: u32, rng: &mut Random) -> u32 {
         let engines = self.engines_of(node);
-        if engines == 1 { 0 } else { chance.u32(..engines) }
+        if engines == 1 { 0 } else { rng.u32(..engines) }
     }
 
-    /// The groups that an engine keeps, where they are kept.
-    pub(crate) fn groups_of(self, seat: EngineId) -> impl Iterator<Item = GroupId> {
-        self.groups().filter(move |group| self.seat(seat.node, *group) == seat)
+    /// The groups that are assigned to an engine, whether or not its node has replicas of them.
+    pub(crate) fn groups_of(self, engine_id: EngineId) -> impl Iterator<Item = GroupId> {
+        self.groups().filter(move |group| self.engine_for(engine_id.node, *group) == engine_id)
     }
 }

@@ -8,18 +8,18 @@ use engine::time::Duration;
 pub struct Report {
     /// The hash of every event in order.
     pub trace: u64,
-    /// Events.
+    /// The number of events, loop iterations and client steps.
     pub events: u64,
     /// Operations that clients finished.
     pub operations: u64,
     /// Crashes of nodes.
     pub crashes: u64,
-    /// Node stops because a sync failed or its disk was full.
+    /// The number of times that a node stopped because a sync failed or its disk was full.
     pub stopped: u64,
     /// Snapshots made or installed.
     pub snapshots: u64,
     /// The number of times that a node's WAL became full.
-    pub journals_full: u64,
+    pub wal_full: u64,
     /// Membership changes that a leader accepted.
     pub changes: u64,
     /// Replicas that were removed.
@@ -35,13 +35,13 @@ pub struct Report {
     /// Shards that were backed up and restored into a new cluster.
     pub backups: u64,
     /// Notifications sent to the topology subscriber.
-    pub pushes: u64,
+    pub notifications: u64,
     /// Subscriptions that were ended because the subscriber stopped reading.
     pub cut_off: u64,
     /// Requests that waited for the end of a leadership transfer.
     pub staged: u64,
     /// Cross-shard messages.
-    pub mail: u64,
+    pub shard_messages: u64,
     /// Probes delivered from one shard's leader to another's.
     pub probes: u64,
     /// Cross-shard deadlocks that were broken.

@@ -1,22 +1,22 @@
-//! A small file system for each node, which a file of zeroes fills.
+//! A small file system for each node, which a ballast file can fill.
 //!
 //! Ext4 in a file on a loop device where that is allowed, else tmpfs.
 
 use super::ChaosError;
-use super::tool::{lives, tool};
+use super::tool::{is_running, tool};
 use rustix::fs::FallocateFlags;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-/// What a node's disk holds: a few journal segments of [`SEGMENT`], and snapshots.
+/// The size of a node's disk: enough for snapshots and a few WAL segments of size [`SEGMENT`].
 const DISK_MIB: u64 = 256;
-/// The nodes' segment size: about the least that a server takes, so that new space is wanted often.
+/// The WAL segment size. It is near the server's minimum, so that nodes allocate space often.
 pub const SEGMENT: &str = "20MiB";
-/// Segments of a node's journal, at most.
+/// The maximum number of WAL segments per node.
 pub const SEGMENTS_MAX: &str = "6";
 /// The file that fills a disk.
 const BALLAST: &str = "ballast";
-/// The least that is still taken of a disk, in bytes.
+/// The smallest allocation when filling a disk, in bytes.
 const CRUMB_BYTES: u64 = 4096;
 
 /// The kind of file system.
@@ -32,15 +32,15 @@ pub enum Kind {
 #[derive(Debug)]
 pub struct Disks {
     mounted: Vec<PathBuf>,
-    /// What they are.
+    /// The kind of file system.
     pub kind: Kind,
 }
 
 impl Disks {
-    /// Mounts one for each node, in `dir`, where the cluster puts the nodes' directories.
+    /// Mounts a file system at each node's data directory in `dir`.
     ///
     /// # Errors
-    /// [`ChaosError::Tool`], most often because this user may not: nothing stays mounted.
+    /// [`ChaosError::Tool`], usually for lack of privileges. Nothing stays mounted.
     pub fn mount(dir: &Path, nodes: u32) -> Result<Disks, ChaosError> {
         sweep(dir);
         Disks::mount_as(Kind::Ext4, dir, nodes)
@@ -64,7 +64,7 @@ impl Disks {
                 let image = image.to_string_lossy();
                 tool(&["mkfs.ext4", "-q", "-F", "-m", "0", &image])?;
                 tool(&["mount", "-o", "loop", &image, &place])?;
-                // Not the node's; one that finds it there would take the directory for another's.
+                // A node would refuse a data directory that contains foreign files.
                 let _ = fs::remove_dir(at.join("lost+found"));
             }
             disks.mounted.push(at);
@@ -92,7 +92,7 @@ impl Disks {
         Ok(())
     }
 
-    /// Gives it back.
+    /// Frees the space that [`Disks::fill`] took.
     ///
     /// # Errors
     /// [`ChaosError::Tool`].
@@ -106,7 +106,8 @@ impl Disks {
         }
     }
 
-    /// Copies what only the mounts hold beside them, for whoever looks into a failed run. Images stay.
+    /// Copies the contents of each tmpfs next to its mount point, for debugging a failed run. Ext4 images survive
+    /// anyway.
     pub fn keep(&self) {
         for at in self.mounted.iter().filter(|_| self.kind == Kind::Tmpfs) {
             let kept = at.with_extension("kept");
@@ -130,12 +131,12 @@ impl Drop for Disks {
 fn unmount(at: &Path) {
     let at = at.to_string_lossy();
     if tool(&["umount", &at]).is_err() {
-        // A program still looks into it: the mount goes when that ends.
+        // The mount is busy, so detach it lazily.
         let _ = tool(&["umount", "-l", &at]);
     }
 }
 
-/// Unmounts what runs beside this one, whose process is gone, left behind.
+/// Unmounts the file systems that dead runs left in sibling directories.
 fn sweep(dir: &Path) {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let Some(beside) = dir.canonicalize().ok().and_then(|dir| Some(dir.parent()?.to_owned()))
@@ -145,7 +146,7 @@ fn sweep(dir: &Path) {
     for at in mounts.lines().filter_map(|line| line.split(' ').nth(1)).map(Path::new) {
         let run = at.strip_prefix(&beside).ok().and_then(|rest| rest.iter().next()?.to_str());
         let ours = at.file_name().is_some_and(|name| name.to_string_lossy().starts_with("node-"));
-        if ours && run.is_some_and(|pid| pid.parse::<u32>().is_ok() && !lives(pid)) {
+        if ours && run.is_some_and(|pid| pid.parse::<u32>().is_ok() && !is_running(pid)) {
             unmount(at);
         }
     }

@@ -1,8 +1,8 @@
-//! Does what the schedule says to the processes, the links and the disks, and undoes it.
+//! Injects the scheduled faults into processes, links and disks, and undoes them.
 
 use super::ChaosError;
 use super::disks::Disks;
-use super::fill::{Filled, Filler, Manner};
+use super::fill::{Filled, Filler, Greeting};
 use super::namespaces::{Cut, Link, Network};
 use super::schedule::{Event, Fault};
 use super::splits::{SHARDS, Splits};
@@ -12,46 +12,47 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// What a node ends with whose disk is full.
+/// The exit code of a node whose disk is full.
 const EXIT_DISK_FULL: i32 = 28;
-/// A node that met a full disk may take so long to end, even when there is room again.
+/// The time within which a node may still exit for a full disk after space was freed.
 const ENDING_MAX: Duration = Duration::from_secs(5);
-/// What others do is judged when no other fault was there for so long before.
+/// The time after a node or link fault during which the effects of client faults are not checked.
 const RECOVERED_AFTER: Duration = Duration::from_secs(2);
-/// Between two looks at what vanished clients left behind.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The interval for polling the locks and connections of vanished clients.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What a fault did, as long as it lasts.
+/// The effects of a fault in progress.
 #[derive(Debug, Default)]
 struct Active {
-    /// Nodes that it killed.
+    /// The killed nodes.
     killed: Vec<u32>,
-    /// Nodes that it stopped.
+    /// The paused nodes.
     stopped: Vec<u32>,
     cuts: BTreeSet<Cut>,
-    /// Nodes whose link it took down.
+    /// The nodes whose link is down.
     links: Vec<u32>,
-    /// Nodes whose disk it filled.
+    /// The nodes whose disk is full.
     filled: Vec<u32>,
-    /// Processes that may open no more files, each with what it might before.
+    /// The processes whose open-file limit was lowered, each with its previous limit.
     bounded: Vec<(u32, Rlimit)>,
-    /// Who fills a node's connections, since when, and how many links the node had then.
+    /// The node whose connections are being filled, the filler, its start time, and the node's number of peer links at
+    /// that time.
     filler: Option<(u32, Filler, Instant, Option<u64>)>,
-    /// The machine that vanished and its remains, or the target of a split.
+    /// A description of the vanished clients, or of the target of a split.
     left: Option<String>,
 }
 
-/// What is known when a fault is over.
+/// The results of a fault that has ended.
 #[derive(Debug, Default)]
-pub struct Over {
-    /// What became of a node's connections.
+pub struct FaultOutcome {
+    /// The result of filling a node's connections.
     pub filled: Option<Filled>,
-    /// Broken promises.
+    /// Violated guarantees.
     pub broken: Vec<String>,
 }
 
-/// The hands on a cluster.
-pub struct Hands<'a> {
+/// Injects faults into a cluster.
+pub struct Injector<'a> {
     cluster: &'a mut Cluster,
     network: Option<&'a mut Network>,
     disks: Option<&'a Disks>,
@@ -59,31 +60,31 @@ pub struct Hands<'a> {
     /// The splits of the run.
     pub splits: Splits,
     active: BTreeMap<usize, (Fault, Active)>,
-    /// What the clients said who took a node's connections last.
-    manner: Option<Manner>,
-    /// Machines that vanished.
+    /// The behaviour of the clients in the last `fill-connections` fault.
+    manner: Option<Greeting>,
+    /// A watch for each client host that vanished.
     watches: Vec<Watch>,
-    look_at: Instant,
-    /// When nodes or links were last harmed.
+    poll_at: Instant,
+    /// The last time that a node or link fault began or ended.
     harmed_at: Option<Instant>,
-    /// Nodes that ended by themselves because their disk was full, and wait for room.
+    /// Nodes that exited because their disk was full. They are restarted once it has space.
     waiting_for_room: BTreeSet<u32>,
-    /// Until when a node may end because its disk is or was full.
+    /// For each node, the time until which an exit for a full disk is expected. `None` while the disk is still full.
     full_until: BTreeMap<u32, Option<Instant>>,
     /// How often a node ended because its disk was full.
     pub ended_full: u64,
 }
 
-impl<'a> Hands<'a> {
-    /// Hands that did nothing yet.
+impl<'a> Injector<'a> {
+    /// Creates an injector with no active faults.
     pub fn new(
         cluster: &'a mut Cluster,
         network: Option<&'a mut Network>,
         disks: Option<&'a Disks>,
         splits: Splits,
-    ) -> Hands<'a> {
+    ) -> Injector<'a> {
         let nodes = cluster.nodes().len() as u32;
-        Hands {
+        Injector {
             cluster,
             network,
             disks,
@@ -92,7 +93,7 @@ impl<'a> Hands<'a> {
             active: BTreeMap::new(),
             manner: None,
             watches: Vec::new(),
-            look_at: Instant::now(),
+            poll_at: Instant::now(),
             harmed_at: None,
             waiting_for_room: BTreeSet::new(),
             full_until: BTreeMap::new(),
@@ -100,23 +101,23 @@ impl<'a> Hands<'a> {
         }
     }
 
-    /// Begins the fault number `index`. Gives what it hit, in words; none = there was nothing to hit.
+    /// Begins fault number `index`. Returns a description of its effect, or `None` if it had no target.
     ///
     /// # Errors
     /// [`ChaosError`].
     pub fn begin(&mut self, index: usize, event: &Event) -> Result<Option<String>, ChaosError> {
-        let whom = self.whom(event);
+        let targets = self.targets(event);
         self.harm(event.fault);
         let mut active = Active::default();
         match event.fault {
             Fault::KillLeader | Fault::KillFollower | Fault::KillMajority | Fault::KillAll => {
-                active.killed = self.living(&whom);
+                active.killed = self.living(&targets);
                 for node in &active.killed {
                     self.cluster.kill(*node)?;
                 }
             }
             Fault::PauseLeader | Fault::PauseLong | Fault::PauseAll => {
-                active.stopped = self.living(&whom);
+                active.stopped = self.living(&targets);
                 for node in &active.stopped {
                     self.cluster.signal(*node, Signal::STOP)?;
                 }
@@ -126,30 +127,30 @@ impl<'a> Hands<'a> {
             | Fault::CutLink
             | Fault::CutOneWay
             | Fault::CutAll => {
-                active.cuts = self.cuts(event.fault, &whom);
+                active.cuts = self.cuts(event.fault, &targets);
             }
             Fault::LinkDown => {
                 let network = self.network.as_deref().expect("the fault was not left out");
-                for node in &whom {
+                for node in &targets {
                     network.link(*node, Link::Down)?;
                 }
-                active.links.clone_from(&whom);
+                active.links.clone_from(&targets);
             }
             Fault::DiskFull => {
                 let disks = self.disks.expect("the fault was not left out");
-                for node in &whom {
+                for node in &targets {
                     self.full_until.insert(*node, None);
                     disks.fill(*node)?;
                 }
-                active.filled.clone_from(&whom);
+                active.filled.clone_from(&targets);
             }
             Fault::TakeFiles => {
-                let living = self.living(&whom);
+                let living = self.living(&targets);
                 active.bounded = living.iter().filter_map(|node| self.take_files(*node)).collect();
             }
             Fault::FillConnections => {
-                for node in self.living(&whom) {
-                    let manner = self.next_manner(event.chance);
+                for node in self.living(&targets) {
+                    let manner = self.next_manner(event.random);
                     let links = self.count(node, "links_up");
                     let address = self.cluster.addresses()[node as usize - 1];
                     let filler = Filler::start(node, address, self.cluster.credentials(), manner)?;
@@ -159,22 +160,22 @@ impl<'a> Hands<'a> {
             Fault::VanishClients => active.left = self.vanish()?,
             Fault::Split => active.left = self.splits.double().map(|it| format!("to {it} shards")),
         }
-        let said = said(&active);
+        let description = describe(&active);
         self.active.insert(index, (event.fault, active));
         self.apply_cuts()?;
-        Ok(said)
+        Ok(description)
     }
 
     /// Undoes the fault number `index`.
     ///
     /// # Errors
     /// [`ChaosError`].
-    pub fn end(&mut self, index: usize) -> Result<Over, ChaosError> {
-        let mut over = Over::default();
-        let Some((fault, active)) = self.active.remove(&index) else { return Ok(over) };
+    pub fn end(&mut self, index: usize) -> Result<FaultOutcome, ChaosError> {
+        let mut outcome = FaultOutcome::default();
+        let Some((fault, active)) = self.active.remove(&index) else { return Ok(outcome) };
         self.harm(fault);
         if let Some((node, filler, since, links)) = active.filler {
-            self.emptied(node, filler, since, links, &mut over);
+            self.stop_filler(node, filler, since, links, &mut outcome);
         }
         for node in active.stopped {
             self.cluster.signal(node, Signal::CONT)?;
@@ -187,7 +188,7 @@ impl<'a> Hands<'a> {
             }
         }
         for (pid, before) in active.bounded {
-            // The process may be gone: then there is nothing to give back.
+            // If the process has exited, there is no limit to restore.
             let _ = limit_files(pid, before);
         }
         for node in active.filled {
@@ -201,41 +202,41 @@ impl<'a> Hands<'a> {
                 self.cluster.spawn(node, &[])?;
             }
         }
-        Ok(over)
+        Ok(outcome)
     }
 
-    /// Whether nodes and links were harmed after `since`, or so shortly before that it may still tell.
+    /// Returns true if a node or link fault was active after `since`, or shortly enough before to still have an effect.
     fn is_harmed_since(&self, since: Instant) -> bool {
-        let now = self.active.values().any(|(fault, _)| !fault.is_outside());
+        let now = self.active.values().any(|(fault, _)| !fault.affects_only_clients());
         now || self.harmed_at.is_some_and(|at| at + RECOVERED_AFTER > since)
     }
 
-    /// A fault begins or ends: whatever is judged only without it hears of that.
+    /// Records the start or end of a fault, for the checks that apply only to a healthy cluster.
     fn harm(&mut self, fault: Fault) {
-        if !fault.is_outside() {
+        if !fault.affects_only_clients() {
             self.harmed_at = Some(Instant::now());
             self.watches.iter_mut().for_each(Watch::disturb);
         }
     }
 
-    /// What clients say who take a node's connections: the first draws, then it is always the other one.
-    fn next_manner(&mut self, chance: u64) -> Manner {
+    /// Chooses the behaviour of the clients that fill a node's connections: random at first, then alternating.
+    fn next_manner(&mut self, random: u64) -> Greeting {
         let manner = match self.manner {
-            None if chance >> 32 & 1 == 0 => Manner::Hello,
-            Some(Manner::Silent) => Manner::Hello,
-            None | Some(Manner::Hello) => Manner::Silent,
+            None if random >> 32 & 1 == 0 => Greeting::Hello,
+            Some(Greeting::Silent) => Greeting::Hello,
+            None | Some(Greeting::Hello) => Greeting::Silent,
         };
         *self.manner.insert(manner)
     }
 
-    /// Stops filling a node's connections, and looks whether it has its links still.
-    fn emptied(
+    /// Stops filling a node's connections, and checks that the node has kept its peer links.
+    fn stop_filler(
         &self,
         node: u32,
         filler: Filler,
         since: Instant,
         before: Option<u64>,
-        over: &mut Over,
+        outcome: &mut FaultOutcome,
     ) {
         let after = self.count(node, "links_up");
         let mut filled = filler.stop();
@@ -243,14 +244,14 @@ impl<'a> Hands<'a> {
         if let (true, Some(before), Some(after)) = (filled.judged, before, after)
             && after < before
         {
-            over.broken.push(format!(
+            outcome.broken.push(format!(
                 "node {node} had {before} links, and {after} when its connections were taken"
             ));
         }
-        over.filled = Some(filled);
+        outcome.filled = Some(filled);
     }
 
-    /// Clients come and vanish. Gives what they left behind, in words.
+    /// Connects clients and makes their host vanish. Returns a description of what they left behind.
     fn vanish(&mut self) -> Result<Option<String>, ChaosError> {
         let pids: Vec<Option<u32>> = (1..=self.nodes).map(|node| self.cluster.pid(node)).collect();
         let servers = self.cluster.servers();
@@ -266,15 +267,15 @@ impl<'a> Hands<'a> {
         Ok(Some(format!("{connections} connections, locks and waits in {shards} shards")))
     }
 
-    /// Looks at what vanished clients left behind. Gives the broken promises.
-    pub fn look_at_vanished(&mut self) -> Vec<String> {
-        if Instant::now() < self.look_at {
+    /// Polls the locks and connections of vanished clients. Returns new violations.
+    pub fn poll_vanished(&mut self) -> Vec<String> {
+        if Instant::now() < self.poll_at {
             return Vec::new();
         }
-        self.look_at = Instant::now() + LOOK_EVERY;
+        self.poll_at = Instant::now() + POLL_INTERVAL;
         let (cluster, mut broken) = (&self.cluster, Vec::new());
         for watch in self.watches.iter_mut().filter(|watch| !watch.is_over()) {
-            let look = |node| vanish::Look {
+            let sample = |node| vanish::Sample {
                 node,
                 sockets: cluster.pid(node).map(Sockets::of).unwrap_or_default(),
                 count: watch
@@ -282,18 +283,18 @@ impl<'a> Hands<'a> {
                     .then(|| count(cluster, node, "connections"))
                     .flatten(),
             };
-            let looks: Vec<vanish::Look> = (1..=self.nodes).map(look).collect();
-            broken.extend(watch.look(&looks));
+            let samples: Vec<vanish::Sample> = (1..=self.nodes).map(sample).collect();
+            broken.extend(watch.poll(&samples));
         }
         broken
     }
 
-    /// Whether something of vanished clients is still awaited, and may come.
+    /// Returns true if the cleanup of some vanished clients is unfinished and not yet overdue.
     pub fn awaits_vanished(&self) -> bool {
         self.watches.iter().any(|watch| !watch.is_over() && watch.age() < vanish::OVER_MAX)
     }
 
-    /// What became of the machines that vanished, and what never came.
+    /// Returns the results for the vanished hosts, and a description of each cleanup that never happened.
     pub fn vanished(&self) -> (Vec<Vanished>, Vec<String>) {
         let vanished = self.watches.iter().map(|watch| watch.vanished.clone()).collect();
         (vanished, self.watches.iter().flat_map(Watch::missing).collect())
@@ -303,12 +304,11 @@ impl<'a> Hands<'a> {
         count(self.cluster, node, what)
     }
 
-    /// Looks after nodes that end by themselves: a full disk is a reason, anything else is a failure.
-    /// Gives the nodes that ended.
+    /// Returns the nodes that have just exited because their disk is full, and restarts those that have space again.
     ///
     /// # Errors
-    /// [`ChaosError::Cluster`] when a node ended without a reason.
-    pub fn look(&mut self) -> Result<Vec<u32>, ChaosError> {
+    /// [`ChaosError::Cluster`] if a node exited for another reason.
+    pub fn poll_nodes(&mut self) -> Result<Vec<u32>, ChaosError> {
         if self.splits.splitting().is_some() {
             // A split pauses its shard, and renews its sessions.
             self.harm(Fault::Split);
@@ -347,15 +347,15 @@ impl<'a> Hands<'a> {
             self.end(index)?;
         }
         for node in 1..=self.nodes {
-            self.look()?;
+            self.poll_nodes()?;
             self.ready(node)?;
         }
         self.cluster.wait_leaders()?;
         Ok(())
     }
 
-    /// Waits for a node. A node that ran all the time is given as long as one that was just started: it
-    /// may have been stopped or cut off until now.
+    /// Waits until a node is ready. A node that never exited also gets the full startup time, because it may have been
+    /// paused or partitioned until now.
     fn ready(&mut self, node: u32) -> Result<(), ChaosError> {
         let until = Instant::now() + START_MAX;
         loop {
@@ -380,9 +380,9 @@ impl<'a> Hands<'a> {
         }
     }
 
-    /// The nodes that a fault is about. With a leader: first.
-    fn whom(&self, event: &Event) -> Vec<u32> {
-        let by_chance = (event.chance % u64::from(self.nodes)) as u32 + 1;
+    /// Returns the target nodes of a fault. If the fault targets a leader, that node is first.
+    fn targets(&self, event: &Event) -> Vec<u32> {
+        let by_random = (event.random % u64::from(self.nodes)) as u32 + 1;
         let all = |first: u32| -> Vec<u32> {
             (0..self.nodes).map(|above| (first - 1 + above) % self.nodes + 1).collect()
         };
@@ -393,30 +393,30 @@ impl<'a> Hands<'a> {
             return all(1);
         }
         if matches!(event.fault, Fault::DiskFull | Fault::TakeFiles | Fault::FillConnections) {
-            return vec![by_chance];
+            return vec![by_random];
         }
-        // While nobody leads, or nobody who answers knows, it hits one by chance.
+        // If no leader is known, the fault hits a random node.
         let descendant =
-            (event.shard + SHARDS * u32::from((event.chance >> 48) as u8)) % self.splits.shards();
+            (event.shard + SHARDS * u32::from((event.random >> 48) as u8)) % self.splits.shards();
         let shard = self.splits.splitting().unwrap_or(descendant);
-        let leader = self.cluster.leader_of(shard).unwrap_or(by_chance);
-        let other = all(leader)[1 + (event.chance >> 32) as usize % (self.nodes as usize - 1)];
+        let leader = self.cluster.leader_of(shard).unwrap_or(by_random);
+        let other = all(leader)[1 + (event.random >> 32) as usize % (self.nodes as usize - 1)];
         let majority = self.nodes as usize / 2 + 1;
         match event.fault {
             Fault::KillFollower => vec![other],
             Fault::KillMajority => all(leader)[..majority].to_vec(),
-            Fault::CutHalves => all(by_chance)[..majority].to_vec(),
+            Fault::CutHalves => all(by_random)[..majority].to_vec(),
             Fault::CutLink => vec![leader, other],
             _ => vec![leader],
         }
     }
 
-    /// Whether nothing is done to anybody right now.
+    /// Returns true if no fault is active and no node waits for disk space.
     pub fn is_calm(&self) -> bool {
         self.active.is_empty() && self.waiting_for_room.is_empty()
     }
 
-    /// Takes a node's free descriptors. Gives its process, and what that might open before.
+    /// Lowers a node's open-file limit to its current use. Returns its process id and the previous limit.
     ///
     /// A node that is still starting is spared, because it rightly exits with E306 if it cannot open its files. It reports its
     /// status only once it has opened them.
@@ -432,15 +432,17 @@ impl<'a> Hands<'a> {
         nodes.iter().copied().filter(|node| self.cluster.pid(*node).is_some()).collect()
     }
 
-    fn cuts(&self, fault: Fault, whom: &[u32]) -> BTreeSet<Cut> {
+    fn cuts(&self, fault: Fault, targets: &[u32]) -> BTreeSet<Cut> {
         let others: Vec<u32> = match fault {
-            Fault::CutLink => vec![whom[1]],
-            _ => (1..=self.nodes).filter(|node| !whom.contains(node)).collect(),
+            Fault::CutLink => vec![targets[1]],
+            _ => (1..=self.nodes).filter(|node| !targets.contains(node)).collect(),
         };
-        let these = if fault == Fault::CutLink { &whom[..1] } else { whom };
+        let these = if fault == Fault::CutLink { &targets[..1] } else { targets };
         let mut cuts = BTreeSet::new();
         if fault == Fault::CutAll {
-            for (from, to) in whom.iter().flat_map(|from| whom.iter().map(move |to| (*from, *to))) {
+            for (from, to) in
+                targets.iter().flat_map(|from| targets.iter().map(move |to| (*from, *to)))
+            {
                 if from != to {
                     cuts.insert(Cut { from, to });
                 }
@@ -463,38 +465,37 @@ impl<'a> Hands<'a> {
     }
 }
 
-impl Drop for Hands<'_> {
+impl Drop for Injector<'_> {
     fn drop(&mut self) {
-        // A stopped process would not hear that it is to end.
+        // A paused process would not handle SIGTERM.
         for node in 1..=self.nodes {
             let _ = self.cluster.signal(node, Signal::CONT);
         }
     }
 }
 
-/// What a node's threads count together, as it says itself.
+/// Sums a counter over the cores in a node's status.
 fn count(cluster: &Cluster, node: u32, what: &str) -> Option<u64> {
     let status = cluster.status(node)?;
     status["cores"].as_array()?.iter().map(|core| core[what].as_u64()).sum()
 }
 
-/// What a process may open.
+/// Returns the open-file limit of a process.
 fn limit_files_of(pid: u32) -> Option<Rlimit> {
-    // The system says what was before, and changes nothing when that is set again.
     let text = std::fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("Max open files"))?;
     let mut numbers = line.split_whitespace().map(|word| word.parse::<u64>().ok());
     Some(Rlimit { current: numbers.next()?, maximum: numbers.next()? })
 }
 
-/// Says what a process may open, and gives what it might before.
+/// Sets the open-file limit of a process, and returns the previous one.
 fn limit_files(pid: u32, limit: Rlimit) -> Option<Rlimit> {
     let pid = Pid::from_raw(i32::try_from(pid).ok()?)?;
     prlimit(Some(pid), Resource::Nofile, limit).ok()
 }
 
-/// What a fault hit, in words.
-fn said(active: &Active) -> Option<String> {
+/// Describes the effect of a fault.
+fn describe(active: &Active) -> Option<String> {
     let nodes = |what: &str, nodes: &[u32]| {
         let list: Vec<String> = nodes.iter().map(u32::to_string).collect();
         (!nodes.is_empty()).then(|| format!("{what} {}", list.join(" ")))
@@ -504,7 +505,7 @@ fn said(active: &Active) -> Option<String> {
     let cuts = (!cuts.is_empty()).then(|| format!("lost: {}", cuts.join(" ")));
     let bounded: Vec<u32> = active.bounded.iter().map(|(pid, _)| *pid).collect();
     let filled = active.filler.as_ref().map(|(node, ..)| format!("connections of {node}"));
-    let said = [
+    let description = [
         filled,
         active.left.clone(),
         nodes("killed", &active.killed),
@@ -514,5 +515,5 @@ fn said(active: &Active) -> Option<String> {
         nodes("disk full:", &active.filled),
         nodes("no descriptors: process", &bounded),
     ];
-    said.into_iter().flatten().next()
+    description.into_iter().flatten().next()
 }

@@ -1,21 +1,22 @@
-//! What locks protect, and the processes that hold them ([`holder`](super::holder)).
+//! A file that is protected by locks and fencing tokens, and the processes that write to it
+//! ([`holder`](super::holder)).
 //!
 //! # How it works
 //!
-//! 1. Holders write to a file under a lock, with the fence of their grant. This process keeps the file. It refuses a fence
-//!    that is lower than the highest that it has seen.
-//! 2. In turn a holder is stopped (SIGSTOP) for longer than its session lives. Others get its locks and write.
-//! 3. It goes on and writes, too late: it knows of nothing. The write is refused, and only then does the holder ask its
-//!    guard, which must say that the lock is lost.
+//! 1. Holders write under a lock, with the fencing token of their grant. This process owns the file, and refuses a
+//!    token lower than the highest that it has seen.
+//! 2. Each holder in turn is paused (SIGSTOP) for longer than its session TTL. Other holders get its locks and write.
+//! 3. The holder resumes and writes, unaware of the pause. Only after the refusal does it ask its guard, which must
+//!    report the lock as lost.
 //!
-//! So each run has late writers, whatever the other faults are. The nodes' faults go on meanwhile.
+//! So every run has late writers, independently of the node faults, which continue meanwhile.
 
 use super::ChaosError;
-use super::holder::{CIRCLES, HOLD, NAMES};
+use super::holder::{CYCLES, HOLD, NAMES};
 use super::schedule::SESSION_TTL_MS;
-use crate::checks::{FenceCheck, Says, Violations, Writer, Written};
+use crate::checks::{Belief, FenceCheck, Violations, Writer, Written};
 use crate::cluster::Servers;
-use crate::cluster::launch::beside_us;
+use crate::cluster::launch::sibling_program;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 use std::fs::File;
@@ -27,56 +28,56 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-/// Holders, each a process.
+/// The number of holder processes.
 const HOLDERS: u32 = 3;
-/// A holder is stopped for so long: a session ends at most half a time to live late, and others need time to write.
+/// The length of a holder's pause. Its session expires within 1.5 TTLs, and the other holders then need time to write.
 const STOPPED: Duration = Duration::from_millis(SESSION_TTL_MS as u64 * 3 / 2 + 1_500);
-/// Between two such stops.
-const GOING: Duration = Duration::from_secs(4);
-/// Between two looks at whether all is over.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The time between two pauses.
+const PAUSE_INTERVAL: Duration = Duration::from_secs(4);
+/// The interval for polling the stop flag.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What became of it.
+/// The results of the lock holders.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct FencedReport {
-    /// Grants under which something was written.
+    /// Grants with at least one write.
     pub grants: u64,
-    /// Writes that were taken.
+    /// Accepted writes.
     pub writes: u64,
     /// Writes that came too late and were refused: their holders knew that they had lost the lock.
     pub late: u64,
-    /// How often a holder was stopped for longer than its session lives.
+    /// The number of times that a holder was paused for longer than its session TTL.
     pub stops: u64,
-    /// Transactions that take two locks in opposite order, by the names.
-    pub circles: Vec<CircleReport>,
-    /// Broken promises.
+    /// The results of the deadlocking transactions, for each pair of locks.
+    pub circles: Vec<CycleReport>,
+    /// The number of violated guarantees.
     pub violations_total: u64,
-    /// The first of them, in words.
+    /// The first violations.
     pub violations: Vec<String>,
 }
 
-/// What became of transactions that take two locks in opposite order.
+/// The outcomes of transactions that take two locks in opposite orders.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct CircleReport {
+pub struct CycleReport {
     /// The locks.
     pub names: [&'static str; 2],
-    /// How often one was refused, so that the other one could go on.
+    /// Transactions that were refused as deadlock victims.
     pub broken: u64,
-    /// How often one got both locks.
+    /// Transactions that got both locks.
     pub both: u64,
-    /// How often a wait ran out.
+    /// Transactions whose wait timed out.
     pub timeouts: u64,
 }
 
 impl FencedReport {
-    /// A few lines for people.
+    /// The summary for the terminal.
     pub fn lines(&self) -> String {
         let mut text = format!(
             "a file under locks: {} writes under {} grants; a holder was stopped {} times, {} writes came too late and were \
              refused",
             self.writes, self.grants, self.stops, self.late
         );
-        for CircleReport { names: [one, other], broken, both, timeouts } in &self.circles {
+        for CycleReport { names: [one, other], broken, both, timeouts } in &self.circles {
             text += &format!(
                 "\ncircles over {one} and {other}: {broken} broken; {both} transactions got both, {timeouts} waits ran out"
             );
@@ -87,7 +88,7 @@ impl FencedReport {
         text
     }
 
-    /// What should have happened and did not, in words.
+    /// Describes each expected event that never happened.
     pub fn missing(&self) -> Vec<String> {
         let mut missing = Vec::new();
         if self.grants == 0 {
@@ -100,39 +101,38 @@ impl FencedReport {
     }
 }
 
-/// The file, and what was seen of those who write to it.
+/// The fenced file, with its checker and the results so far.
 struct Fenced {
     file: BufWriter<File>,
     since: Instant,
     check: FenceCheck,
     violations: Violations,
-    circles: Vec<CircleReport>,
+    cycles: Vec<CycleReport>,
 }
 
 impl Fenced {
     fn new(file: File) -> Fenced {
-        let circle =
-            |names: &[&'static str; 2]| CircleReport { names: *names, ..Default::default() };
+        let cycle = |names: &[&'static str; 2]| CycleReport { names: *names, ..Default::default() };
         Fenced {
             file: BufWriter::new(file),
             since: Instant::now(),
             check: FenceCheck::new(NAMES),
             violations: Violations::default(),
-            circles: CIRCLES.iter().map(circle).collect(),
+            cycles: CYCLES.iter().map(cycle).collect(),
         }
     }
 
-    /// A holder said something. Gives the answer; none = nobody says such a thing.
+    /// Handles a request from a holder. Returns the reply, or `None` if the request is malformed.
     fn on_line(&mut self, holder: u32, line: &str) -> Option<&'static str> {
         let mut words = line.split(' ');
         let what = words.next()?;
         let number: u64 = words.next()?.parse().ok()?;
-        if what == "circle" {
-            let circle = self.circles.get_mut(number as usize)?;
+        if what == "cycle" {
+            let cycle = self.cycles.get_mut(number as usize)?;
             match words.next()? {
-                "both" => circle.both += 1,
-                "deadlock" => circle.broken += 1,
-                "timeout" => circle.timeouts += 1,
+                "both" => cycle.both += 1,
+                "deadlock" => cycle.broken += 1,
+                "timeout" => cycle.timeouts += 1,
                 _ => return None,
             }
             return Some("noted");
@@ -144,7 +144,7 @@ impl Fenced {
                 match self.check.write(name, fence, Writer { holder, grant }) {
                     Ok(Written::Taken) => {
                         let at_s = self.since.elapsed().as_secs_f64();
-                        // The file is for people: what counts is what the check knows.
+                        // The file is only for debugging. The verdict comes from the checker.
                         let _ = writeln!(self.file, "{at_s:.3} {name} {fence} {holder} {grant}");
                         return Some("taken");
                     }
@@ -152,8 +152,8 @@ impl Fenced {
                     Err(violation) => Err(violation),
                 }
             }
-            "lost" => self.check.explains(name, fence, Says::Lost),
-            "held" => self.check.explains(name, fence, Says::Held),
+            "lost" => self.check.check_late_writer(name, fence, Belief::Lost),
+            "held" => self.check.check_late_writer(name, fence, Belief::Held),
             _ => return None,
         };
         self.violations.take(verdict);
@@ -165,47 +165,47 @@ impl Fenced {
 pub struct Holders {
     children: Vec<Child>,
     fenced: Arc<Mutex<Fenced>>,
-    turns: Arc<Turns>,
+    pauses: Arc<Pauses>,
     /// Stops holders in turn.
     stopper: Option<JoinHandle<()>>,
 }
 
-/// What is known of stopping them in turn.
+/// The state shared with the thread that pauses holders.
 #[derive(Default)]
-struct Turns {
-    /// Nobody is to be stopped any more.
+struct Pauses {
+    /// Set to stop the thread.
     over: AtomicBool,
-    /// How often one was stopped.
+    /// The number of pauses so far.
     stops: AtomicU64,
 }
 
 impl Holders {
-    /// Starts them. What they write goes to a file in `dir`.
+    /// Starts the holders. Their writes go to a file in `dir`.
     ///
     /// # Errors
     /// [`ChaosError::Tool`].
     pub fn start(servers: &Servers, dir: &Path) -> Result<Holders, ChaosError> {
         let failed =
             |why| ChaosError::Tool { what: "starting processes that hold locks".into(), why };
-        let program = beside_us("tercet-bench")
+        let program = sibling_program("tercet-bench")
             .ok_or_else(|| failed(io::Error::other("no tercet-bench beside this program")))?;
         let file = File::create(dir.join("fenced.log")).map_err(failed)?;
         let fenced = Arc::new(Mutex::new(Fenced::new(file)));
-        // From here on dropping it ends those that run.
+        // Create `holders` first, so that an error below kills the processes that have already started.
         let mut holders =
-            Holders { children: Vec::new(), fenced, turns: Arc::default(), stopper: None };
+            Holders { children: Vec::new(), fenced, pauses: Arc::default(), stopper: None };
         for holder in 0..HOLDERS {
             let mut command = Command::new(&program);
             command.args([HOLD, &std::process::id().to_string(), &holder.to_string()]);
             command.env(Servers::VARIABLE, servers.connection_string());
             command.stdin(Stdio::piped()).stdout(Stdio::piped());
             let mut child = command.spawn().map_err(failed)?;
-            let said = BufReader::new(child.stdout.take().expect("it was piped"));
+            let requests = BufReader::new(child.stdout.take().expect("it was piped"));
             let mut answers = child.stdin.take().expect("it was piped");
             holders.children.push(child);
             let fenced = Arc::clone(&holders.fenced);
             let serve = move || {
-                for line in said.lines().map_while(Result::ok) {
+                for line in requests.lines().map_while(Result::ok) {
                     let answer = lock(&fenced).on_line(holder, &line);
                     let answer = answer.expect("holders say what they are to say");
                     if writeln!(answers, "{answer}").is_err() {
@@ -216,21 +216,21 @@ impl Holders {
             std::thread::Builder::new().name("fenced".into()).spawn(serve).map_err(failed)?;
         }
         let pids = holders.children.iter().map(Pid::from_child).collect();
-        let turns = Arc::clone(&holders.turns);
-        holders.stopper = Some(std::thread::spawn(move || stop_in_turn(pids, &turns)));
+        let pauses = Arc::clone(&holders.pauses);
+        holders.stopper = Some(std::thread::spawn(move || stop_in_turn(pids, &pauses)));
         Ok(holders)
     }
 
-    /// What was seen so far.
+    /// Returns the results so far.
     pub fn seen(&self) -> FencedReport {
         let fenced = lock(&self.fenced);
-        let Fenced { check, violations, circles, .. } = &*fenced;
+        let Fenced { check, violations, cycles, .. } = &*fenced;
         FencedReport {
             grants: check.grants(),
             writes: check.writes(),
             late: check.late(),
-            stops: self.turns.stops.load(Ordering::Relaxed),
-            circles: circles.clone(),
+            stops: self.pauses.stops.load(Ordering::Relaxed),
+            circles: cycles.clone(),
             violations_total: violations.total,
             violations: violations.first.iter().map(ToString::to_string).collect(),
         }
@@ -239,13 +239,13 @@ impl Holders {
 
 impl Drop for Holders {
     fn drop(&mut self) {
-        self.turns.over.store(true, Ordering::Relaxed);
+        self.pauses.over.store(true, Ordering::Relaxed);
         if let Some(stopper) = self.stopper.take() {
-            // A panic there was printed there.
+            // The thread has already printed any panic.
             let _ = stopper.join();
         }
         for child in &mut self.children {
-            // One that ended by itself has nothing to hear.
+            // The process may already have exited.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -256,22 +256,22 @@ fn lock(fenced: &Mutex<Fenced>) -> MutexGuard<'_, Fenced> {
     fenced.lock().expect("whoever looks does not panic")
 }
 
-/// Stops one process after the other for a while, until all is over.
-fn stop_in_turn(pids: Vec<Pid>, turns: &Turns) {
-    let is_over = || turns.over.load(Ordering::Relaxed);
+/// Pauses each process in turn, until the run ends.
+fn stop_in_turn(pids: Vec<Pid>, pauses: &Pauses) {
+    let is_over = || pauses.over.load(Ordering::Relaxed);
     let wait = |length: Duration| {
         let until = Instant::now() + length;
         while Instant::now() < until && !is_over() {
-            sleep(LOOK_EVERY);
+            sleep(POLL_INTERVAL);
         }
     };
     for pid in pids.into_iter().cycle() {
-        wait(GOING);
-        // A process that is gone ended by itself, which whoever reads its pipe knows.
+        wait(PAUSE_INTERVAL);
+        // The signal fails only if the process has exited, which the reader of its pipe notices.
         if is_over() || kill_process(pid, Signal::STOP).is_err() {
             return;
         }
-        turns.stops.fetch_add(1, Ordering::Relaxed);
+        pauses.stops.fetch_add(1, Ordering::Relaxed);
         wait(STOPPED);
         let _ = kill_process(pid, Signal::CONT);
     }
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn late_writers_are_refused_and_those_who_think_that_they_hold_the_lock_are_told() {
+    fn a_late_writer_is_refused_and_must_know_that_it_lost_the_lock() {
         let mut fenced = fenced();
         for (holder, line, answer) in [
             (0, "write 1 5 1", "taken"),
@@ -304,19 +304,19 @@ mod tests {
     }
 
     #[test]
-    fn circles_are_counted_by_what_became_of_them_and_one_that_stays_is_missed() {
+    fn deadlocks_are_counted_by_outcome_and_each_pair_needs_a_victim() {
         let mut fenced = fenced();
         let missing = |fenced: &Fenced| {
-            let circles = fenced.circles.clone();
-            FencedReport { grants: 1, circles, ..FencedReport::default() }.missing().len()
+            let cycles = fenced.cycles.clone();
+            FencedReport { grants: 1, circles: cycles, ..FencedReport::default() }.missing().len()
         };
-        assert_eq!(missing(&fenced), CIRCLES.len());
-        for row in 0..CIRCLES.len() {
+        assert_eq!(missing(&fenced), CYCLES.len());
+        for row in 0..CYCLES.len() {
             for outcome in ["both", "timeout", "deadlock"] {
-                assert_eq!(fenced.on_line(0, &format!("circle {row} {outcome}")), Some("noted"));
+                assert_eq!(fenced.on_line(0, &format!("cycle {row} {outcome}")), Some("noted"));
             }
         }
         assert_eq!(missing(&fenced), 0);
-        assert_eq!(fenced.on_line(0, "circle 0 square"), None);
+        assert_eq!(fenced.on_line(0, "cycle 0 square"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Idle clients that take all of a node's connections, and insist on more.
+//! Idle clients that use up a node's connection limit, and keep trying to connect.
 
 use super::ChaosError;
 use crate::cluster::Credentials;
@@ -14,63 +14,64 @@ use std::time::{Duration, Instant};
 use wire::Code;
 use wire::random::Random;
 
-/// Files that a node of a run may open: few, so that its limit is reached. It has seats for some 190 clients then,
-/// and 60 for those who did not say who they are.
+/// The open-file limit of a node, low enough to be reached. It allows about 190 clients, and 60 connections that have
+/// not sent a hello.
 pub const NODE_FILES_MAX: u64 = 400;
 /// Connections that are held open at a time, at most: more than a node has files.
 const HELD_MAX: usize = 2 * NODE_FILES_MAX as usize;
 /// How long one attempt to connect, or one answer, may take.
-const ASK_MAX: Duration = Duration::from_millis(500);
-/// After an attempt that failed.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+/// The pause after a failed attempt.
 const REST: Duration = Duration::from_millis(20);
-/// Between two connections that say nothing: fewer would come in a moment than a node has seats for.
+/// The interval between silent connections, which keeps a burst below the node's limit for them.
 const SILENT_EVERY: Duration = Duration::from_millis(2);
-/// Between two looks at which connections still stand.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// A silent connection that is closed sooner had to make room. Later its time for a hello may be over (5 s).
+/// The interval for checking which connections are still open.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A silent connection that is closed within this time was evicted to make room. A later close may be the hello timeout
+/// (5 s).
 const HELLO_SOON: Duration = Duration::from_secs(4);
 
-/// What the clients say.
+/// The data that the idle clients send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Manner {
+pub enum Greeting {
     /// A hello, and nothing more.
     Hello,
     /// Nothing.
     Silent,
 }
 
-/// What became of it.
+/// The result of filling a node's connections.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Filled {
     /// The node.
     pub node: u32,
-    /// What the clients said.
-    pub manner: Manner,
-    /// Connections that it took.
+    /// The data that the clients sent.
+    pub manner: Greeting,
+    /// Connections that the node accepted.
     pub opened: u64,
-    /// Connections that it refused, or closed for the next one's sake. None = it was never full.
+    /// Connections that the node refused or evicted. Zero means that it never reached its limit.
     pub refused: u64,
     /// Attempts that failed otherwise: the node was dead, stopped or cut off.
     pub failed: u64,
-    /// Most connections that stood at a time.
+    /// The peak number of open connections.
     pub held_max: usize,
-    /// Whether it could be said that others were served meanwhile: no other fault was near.
+    /// True if service to other clients was checked, which requires that no other fault interfered.
     pub judged: bool,
 }
 
 impl Filled {
-    /// One line.
+    /// The summary for the terminal.
     pub fn line(&self) -> String {
-        let said = match self.manner {
-            Manner::Hello => "that said hello",
-            Manner::Silent => "that said nothing",
+        let description = match self.manner {
+            Greeting::Hello => "that said hello",
+            Greeting::Silent => "that said nothing",
         };
         let Filled { node, opened, refused, failed, held_max, .. } = self;
         let served =
             if self.judged { "others went on" } else { "not judged whether others went on" };
         format!(
-            "connections of node {node} {said}: {opened} taken, {held_max} of them at a time, {refused} \
+            "connections of node {node} {description}: {opened} taken, {held_max} of them at a time, {refused} \
              refused, {failed} failed otherwise; {served}"
         )
     }
@@ -84,15 +85,15 @@ pub struct Filler {
 }
 
 impl Filler {
-    /// Begins.
+    /// Starts the thread.
     ///
     /// # Errors
-    /// [`ChaosError::Tool`] when there is no thread for it.
+    /// [`ChaosError::Tool`] if the thread cannot be created.
     pub fn start(
         node: u32,
         address: SocketAddr,
         credentials: &Credentials,
-        manner: Manner,
+        manner: Greeting,
     ) -> Result<Filler, ChaosError> {
         let stop = Arc::new(AtomicBool::new(false));
         let (stops, credentials) = (Arc::clone(&stop), credentials.clone());
@@ -105,7 +106,7 @@ impl Filler {
         Ok(Filler { stop, thread })
     }
 
-    /// Closes all connections, and says what became of it.
+    /// Closes all connections, and returns the result.
     pub fn stop(self) -> Filled {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -116,22 +117,23 @@ fn fill(
     node: u32,
     address: SocketAddr,
     credentials: &Credentials,
-    manner: Manner,
+    manner: Greeting,
     stop: &AtomicBool,
 ) -> Filled {
     let mut filled =
         Filled { node, manner, opened: 0, refused: 0, failed: 0, held_max: 0, judged: false };
     let mut held: Vec<(Instant, TcpStream)> = Vec::new();
-    let mut look_at = Instant::now() + LOOK_EVERY;
+    let mut poll_at = Instant::now() + POLL_INTERVAL;
     while !stop.load(Ordering::Relaxed) {
-        if Instant::now() >= look_at {
+        if Instant::now() >= poll_at {
             held.retain_mut(|(since, stream)| {
-                let lives = stands(stream);
-                let displaced = !lives && manner == Manner::Silent && since.elapsed() < HELLO_SOON;
+                let lives = is_open(stream);
+                let displaced =
+                    !lives && manner == Greeting::Silent && since.elapsed() < HELLO_SOON;
                 filled.refused += u64::from(displaced);
                 lives
             });
-            look_at = Instant::now() + LOOK_EVERY;
+            poll_at = Instant::now() + POLL_INTERVAL;
         }
         if held.len() >= HELD_MAX {
             sleep(REST);
@@ -159,26 +161,26 @@ fn fill(
 fn open(
     address: SocketAddr,
     credentials: &Credentials,
-    manner: Manner,
+    manner: Greeting,
 ) -> Result<TcpStream, AskError> {
     let unreachable = |why| AskError::Unreachable { address, why };
     let stream = match manner {
-        Manner::Hello => {
+        Greeting::Hello => {
             let client = Random::new(random_seed()).id();
-            let (ask, _) = Ask::connect_as(address, credentials, 0, client, ASK_MAX)?;
+            let (ask, _) = Ask::connect_as(address, credentials, 0, client, REQUEST_TIMEOUT)?;
             ask.into_socket()?.into_parts().0
         }
-        Manner::Silent => {
+        Greeting::Silent => {
             sleep(SILENT_EVERY);
-            TcpStream::connect_timeout(&address, ASK_MAX).map_err(unreachable)?
+            TcpStream::connect_timeout(&address, REQUEST_TIMEOUT).map_err(unreachable)?
         }
     };
     stream.set_nonblocking(true).map_err(unreachable)?;
     Ok(stream)
 }
 
-/// Whether the node still keeps a connection on which it has nothing to say.
-fn stands(stream: &mut TcpStream) -> bool {
+/// Returns true if the connection is open and the node has sent nothing on it.
+fn is_open(stream: &mut TcpStream) -> bool {
     let nothing_yet = stream.read(&mut [0; 64]).map_err(|error| error.kind());
     nothing_yet == Err(io::ErrorKind::WouldBlock)
 }
@@ -193,16 +195,16 @@ mod tests {
         for (closes, full) in [(true, true), (false, false)] {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let address = listener.local_addr().unwrap();
-            let filler = Filler::start(1, address, Credentials::none(), Manner::Silent).unwrap();
+            let filler = Filler::start(1, address, Credentials::none(), Greeting::Silent).unwrap();
             let mut kept = Vec::new();
             let since = Instant::now();
-            while since.elapsed() < 3 * LOOK_EVERY {
+            while since.elapsed() < 3 * POLL_INTERVAL {
                 let (stream, _) = listener.accept().unwrap();
                 if !closes {
                     kept.push(stream);
                 }
             }
-            // Past the last accept nobody else would take the filler's connections.
+            // Close the listener, because nothing accepts the filler's connections from here on.
             drop(listener);
             let filled = filler.stop();
             assert!(filled.opened > 0, "{filled:?}");

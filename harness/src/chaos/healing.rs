@@ -1,9 +1,9 @@
-//! How long after the end of faults the first write to each shard takes.
+//! Measures the time from the end of the faults to the first successful write in each shard.
 //!
-//! When the last fault has ended, a thread for each shard and node begins: it connects anew, opens a session and puts
-//! a line, again and again, until the shard's first put is acknowledged anywhere. So every write that counts was sent
-//! after the healing, and a node that is slow to answer keeps nobody from being asked. The clients that
-//! stood all the time are watched too after a cut of all nodes: they have connections and sessions to give up first.
+//! When the last fault ends, one thread starts for each shard and node. It connects, opens a session, and retries a put
+//! until any node has acknowledged one for that shard. So every counted write was sent after the faults, and a slow
+//! node does not delay the probes of other nodes. After a partition of all nodes, the long-running clients are measured
+//! too, because they must first replace their connections and sessions.
 
 use super::schedule::Fault;
 use crate::cluster::ask::{Ask, AskError};
@@ -21,38 +21,38 @@ use wire::topology::engine_of_group;
 use wire::{Call, Code};
 
 /// How long one attempt to connect, or one answer, may take.
-const ASK_MAX: Duration = Duration::from_secs(1);
-/// Between two tries.
-const TRY_EVERY: Duration = Duration::from_millis(20);
-/// Nobody asks for longer.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The time after which the probes give up.
 const GIVE_UP: Duration = Duration::from_secs(30);
 
-/// The faults since the cluster was last seen whole.
+/// The faults since the cluster was last seen healthy.
 #[derive(Clone, Debug, Default)]
-pub struct Troubles(Vec<Fault>);
+pub struct RecentFaults(Vec<Fault>);
 
-impl Troubles {
-    /// One more began.
+impl RecentFaults {
+    /// Records the start of a fault.
     pub fn add(&mut self, fault: Fault) {
         if self.0.last() != Some(&fault) {
             self.0.push(fault);
         }
     }
 
-    /// The one that may need the longest until the first write; of equals, the last.
+    /// Returns the fault with the longest allowed recovery time, preferring the latest.
     pub fn worst(&self) -> Option<Fault> {
         self.0.iter().copied().max_by_key(|fault| fault.first_write_max())
     }
 }
 
-/// What the threads share.
+/// The state that the probe threads share.
 struct Probes {
     credentials: Credentials,
     healed: Instant,
     stop: AtomicBool,
-    /// By shard: when its first write was acknowledged, from the healing on.
+    /// For each shard, the time from the end of the faults to its first acknowledged write.
     first: Mutex<Vec<Option<Duration>>>,
-    /// By shard: a key that lives there.
+    /// A key in each shard.
     keys: Vec<Vec<u8>>,
 }
 
@@ -74,36 +74,35 @@ impl Probes {
     }
 }
 
-/// The wait for the first writes. Dropping it ends the threads, at the latest when a node answers or is silent for
-/// too long.
+/// A wait for the first writes. After a drop, each probe thread ends at its next reply or timeout.
 pub struct Healing {
-    /// The fault that counts.
+    /// The fault that determines the time limit.
     pub fault: Fault,
     probes: Arc<Probes>,
-    /// What the standing clients had done when all was healed, and when they had done more.
+    /// The long-running clients' success count when the faults ended. The next field is the time until it grew.
     standing_ops: u64,
     standing: Option<Duration>,
 }
 
-/// What became of it.
+/// The state of a wait for the first writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// All first writes came.
+    /// All first writes have succeeded.
     Came {
-        /// The slowest shard's, by a new client.
+        /// The time until a new client had written to the slowest shard.
         slowest: Duration,
-        /// That of the clients that stood all the time, as far as they are waited for.
+        /// The time until the first success of the long-running clients, if they have had one.
         standing: Option<Duration>,
     },
-    /// Some are awaited.
+    /// Some first writes are still pending.
     Awaited,
-    /// Some did not come, and the bound is passed.
+    /// Some first writes are overdue.
     Late,
 }
 
 impl Healing {
-    /// Everything is healed now: each of `shards` shards is written to, at all `nodes`. `standing_ops` is what the
-    /// standing clients did so far.
+    /// Starts probing each of `shards` shards at all `nodes`. The last argument is the long-running clients' current
+    /// success count.
     pub fn begin(fault: Fault, nodes: &Servers, shards: u32, standing_ops: u64) -> Healing {
         let mut names = Names::new(super::splits::SHARDS_MAX);
         let key = |shard| names.add_in("chaos/first-write", shard);
@@ -120,9 +119,9 @@ impl Healing {
                 let probes = Arc::clone(&probes);
                 let probe = move || {
                     while !probes.is_over(shard) {
-                        // Whatever is wrong with this node, another may be right.
+                        // Errors are expected here. Another node's probe may succeed.
                         let _ = write(&probes, shard, node);
-                        sleep(TRY_EVERY);
+                        sleep(RETRY_INTERVAL);
                     }
                 };
                 let thread = std::thread::Builder::new().name("first-write".into()).spawn(probe);
@@ -132,8 +131,8 @@ impl Healing {
         Healing { fault, probes, standing_ops, standing: None }
     }
 
-    /// Looks at it; `standing_ops` is what the standing clients did by now.
-    pub fn look(&mut self, standing_ops: u64) -> Outcome {
+    /// Returns the state of the wait, given the long-running clients' current success count.
+    pub fn poll(&mut self, standing_ops: u64) -> Outcome {
         let waited = self.probes.healed.elapsed();
         if standing_ops > self.standing_ops {
             self.standing.get_or_insert(waited);
@@ -149,13 +148,13 @@ impl Healing {
         }
     }
 
-    /// Whether the standing clients are waited for. After a fault that ended sessions they first wait for the
-    /// locks that those held.
+    /// Returns true if the time limit also applies to the long-running clients. After other faults, they may first have
+    /// to wait for the locks of abandoned sessions.
     fn awaits_standing(&self) -> bool {
         self.fault == Fault::CutAll
     }
 
-    /// What is missing, in words.
+    /// Describes the first writes that are still missing.
     pub fn missing(&self) -> String {
         let first = self.probes.first();
         let mut missing: Vec<String> = (0..first.len())
@@ -178,10 +177,11 @@ impl Drop for Healing {
 /// Writes to a shard at a node, until it succeeds, or the connection fails.
 fn write(probes: &Probes, shard: u32, node: SocketAddr) -> Result<(), AskError> {
     let session = Random::new(random_seed()).id();
-    let (mut ask, welcome) = Ask::connect_as(node, &probes.credentials, 0, session, ASK_MAX)?;
+    let (mut ask, welcome) =
+        Ask::connect_as(node, &probes.credentials, 0, session, REQUEST_TIMEOUT)?;
     let engine = engine_of_group(shard + 1, welcome.engines);
     if engine != 0 {
-        ask = Ask::connect_as(node, &probes.credentials, engine, session, ASK_MAX)?.0;
+        ask = Ask::connect_as(node, &probes.credentials, engine, session, REQUEST_TIMEOUT)?.0;
     }
     ask.follow()?;
     let open = SessionOpen { session, ttl_ms: super::schedule::SESSION_TTL_MS };
@@ -201,11 +201,11 @@ fn write(probes: &Probes, shard: u32, node: SocketAddr) -> Result<(), AskError> 
                 let close = SessionClose { session };
                 return ask.call(SessionClose::KIND, shard, |out| close.encode(out)).map(drop);
             }
-            // Another try takes another session.
+            // The caller retries with a new session.
             Err(error @ AskError::Refused { code: Some(Code::SessionUnknown), .. }) => {
                 return Err(error);
             }
-            Err(AskError::Refused { .. }) => sleep(TRY_EVERY),
+            Err(AskError::Refused { .. }) => sleep(RETRY_INTERVAL),
             Err(error) => return Err(error),
         }
     }
@@ -218,33 +218,33 @@ mod tests {
 
     #[test]
     fn of_faults_together_the_one_that_needs_longest_decides() {
-        let mut troubles = Troubles::default();
-        assert_eq!(troubles.worst(), None);
+        let mut recent_faults = RecentFaults::default();
+        assert_eq!(recent_faults.worst(), None);
         for fault in [Fault::CutAll, Fault::KillAll, Fault::KillLeader, Fault::PauseAll] {
-            troubles.add(fault);
+            recent_faults.add(fault);
         }
-        assert_eq!(troubles.worst(), Some(Fault::KillLeader));
+        assert_eq!(recent_faults.worst(), Some(Fault::KillLeader));
     }
 
     #[test]
     fn a_write_that_is_missing_past_the_bound_is_late() {
         let mut healing = Healing::begin(Fault::CutLeader, &Servers::default(), 1, 0);
-        assert_eq!(healing.look(0), Outcome::Awaited);
+        assert_eq!(healing.poll(0), Outcome::Awaited);
         let probes = Arc::get_mut(&mut healing.probes).expect("nobody asks no nodes");
         probes.healed -= Fault::CutLeader.first_write_max();
-        assert_eq!(healing.look(1), Outcome::Late);
+        assert_eq!(healing.poll(1), Outcome::Late);
     }
 
     #[test]
     fn nobody_is_late_before_the_bound_and_what_is_missing_is_named() {
         let mut healing = Healing::begin(Fault::CutAll, &Servers::default(), 2, 7);
-        assert_eq!(healing.look(7), Outcome::Awaited);
+        assert_eq!(healing.poll(7), Outcome::Awaited);
         let both = "of a new client to shard 0, of a new client to shard 1";
         assert_eq!(healing.missing(), format!("{both}, of the clients that stood all the time"));
         healing.probes.came(0);
-        assert_eq!(healing.look(8), Outcome::Awaited);
+        assert_eq!(healing.poll(8), Outcome::Awaited);
         assert_eq!(healing.missing(), "of a new client to shard 1");
         healing.probes.came(1);
-        assert!(matches!(healing.look(8), Outcome::Came { .. }));
+        assert!(matches!(healing.poll(8), Outcome::Came { .. }));
     }
 }

@@ -1,26 +1,28 @@
-//! A process that holds locks and trusts them. It is a process, so that it can be stopped with all its threads.
+//! A process that holds locks. It is a separate process so that SIGSTOP can pause all its threads.
 //!
-//! It has one client. For each name a thread takes the lock, writes a few times to what the lock protects, and releases it.
-//! It never looks at its guard before it writes. Only when a write is refused does it say whether the guard knows
-//! that the lock is lost.
+//! It has one client. For each lock, a thread acquires it, writes a few times to the fenced file, and releases it. The
+//! thread never checks its guard before a write. Only after a refusal does it report whether the guard knows that the
+//! lock is lost.
 //!
-//! Another thread for each row of [`CIRCLES`] takes two locks by one transaction. Every other holder takes them in the
-//! other order, so that they come to wait for each other.
+//! For each row of [`CYCLES`], another thread takes two locks in one transaction. Odd and even holders use opposite
+//! orders, so they deadlock.
 //!
-//! It speaks with whoever started it by lines, one answer for each:
+//! The process sends its parent one line per request, and gets one line in reply:
 //!
 //! ```text
-//! write NAME FENCE GRANT      a write under a grant: taken, or late
-//! lost NAME FENCE             the write was late, and the guard says that the lock is lost: noted
-//! held NAME FENCE             the write was late, and the guard says that the lock is held: noted
-//! circle ROW both             a transaction got both locks: noted
-//! circle ROW deadlock         it was refused as the victim of a circle: noted
-//! circle ROW timeout          its wait ran out: noted
+//! write NAME FENCE GRANT      a write under a grant; the reply is "taken" or "late"
+//! lost NAME FENCE             the write was late, and the guard reports the lock as lost
+//! held NAME FENCE             the write was late, and the guard reports the lock as held
+//! cycle ROW both              a transaction got both locks
+//! cycle ROW deadlock          a transaction was refused as a deadlock victim
+//! cycle ROW timeout           a transaction's wait timed out
 //! ```
+//!
+//! The reply to all but `write` is "noted".
 
 use super::schedule::SESSION_TTL_MS;
 use crate::cluster::Servers;
-use crate::cluster::launch::end_with;
+use crate::cluster::launch::exit_with_parent;
 use client::{Client, Code, Config, Error};
 use rustix::process::Signal;
 use std::io::{self, Write};
@@ -31,10 +33,10 @@ use wire::random::Random;
 
 /// The hidden command of `tercet-bench` that holds locks.
 pub const HOLD: &str = "__hold";
-/// Names under which holders write.
+/// The number of locks under which holders write.
 pub const NAMES: usize = 4;
-/// Names that holders take in opposite order. The first two live in one shard, the others in two.
-pub const CIRCLES: [[&str; 2]; 2] =
+/// Pairs of locks that holders take in opposite orders. The first pair is in one shard, and the second spans two.
+pub const CYCLES: [[&str; 2]; 2] =
     [["chaos/{circle}/1", "chaos/{circle}/2"], ["chaos/circle/{0}", "chaos/circle/{4}"]];
 
 /// How long a holder waits for a lock.
@@ -44,10 +46,11 @@ const DEADLINE: Duration = Duration::from_secs(2);
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 /// Writes under one grant, at most.
 const WRITES_MAX: u64 = 8;
-/// Between two writes, at most, in milliseconds.
+/// The longest pause between two writes, in milliseconds.
 const PAUSE_MS_MAX: u64 = 20;
 
-/// Holds locks until it is ended: `PARENT NUMBER`, with the cluster in [`Servers::VARIABLE`]. Comes back only when it can't begin.
+/// Holds locks until the process is killed. The arguments are `PARENT NUMBER`, and [`Servers::VARIABLE`] names the
+/// cluster. Returns only if it cannot start.
 ///
 /// # Errors
 /// When the parent is gone, or an argument is missing.
@@ -55,18 +58,18 @@ pub fn hold(arguments: &[String]) -> io::Result<()> {
     let [parent, number] = arguments else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "too few arguments"));
     };
-    end_with(parent, Signal::KILL)?;
+    exit_with_parent(parent, Signal::KILL)?;
     let number: u64 = number.parse().map_err(io::Error::other)?;
     let client = connect(&Servers::inherited()?);
     let pipe = Pipe::default();
     std::thread::scope(|scope| {
         let (client, pipe) = (&client, &pipe);
         for name in 0..NAMES {
-            let chance = Random::new(number * NAMES as u64 + name as u64);
-            scope.spawn(move || write_under(client, name, pipe, chance));
+            let random = Random::new(number * NAMES as u64 + name as u64);
+            scope.spawn(move || write_under(client, name, pipe, random));
         }
-        for row in 0..CIRCLES.len() {
-            scope.spawn(move || close_circles(client, row, pipe, number));
+        for row in 0..CYCLES.len() {
+            scope.spawn(move || close_cycles(client, row, pipe, number));
         }
     });
     Ok(())
@@ -84,7 +87,7 @@ fn connect(servers: &str) -> Client {
     }
 }
 
-/// What speaks with whoever started this: one thread at a time.
+/// The channel to the parent process, which one thread uses at a time.
 #[derive(Default)]
 struct Pipe(Mutex<()>);
 
@@ -92,16 +95,16 @@ impl Pipe {
     fn ask(&self, what: &str) -> String {
         let _turn = self.0.lock().expect("whoever asks does not panic");
         let mut answer = String::new();
-        let said = writeln!(io::stdout(), "{what}").and_then(|()| io::stdout().flush());
-        if said.and_then(|()| io::stdin().read_line(&mut answer)).is_ok_and(|bytes| bytes > 0) {
+        let sent = writeln!(io::stdout(), "{what}").and_then(|()| io::stdout().flush());
+        if sent.and_then(|()| io::stdin().read_line(&mut answer)).is_ok_and(|bytes| bytes > 0) {
             return answer.trim().into();
         }
-        // Nobody listens any more.
+        // The parent has closed the pipe.
         std::process::exit(0);
     }
 }
 
-fn write_under(client: &Client, name: usize, pipe: &Pipe, mut chance: Random) {
+fn write_under(client: &Client, name: usize, pipe: &Pipe, mut random: Random) {
     for grant in 1u64.. {
         let lock = client.lock(format!("chaos/fenced/{name}")).wait(WAIT);
         let Ok(guard) = lock.acquire().wait() else {
@@ -109,21 +112,21 @@ fn write_under(client: &Client, name: usize, pipe: &Pipe, mut chance: Random) {
             continue;
         };
         let fence = guard.fence();
-        for _ in 0..chance.u64(1..=WRITES_MAX) {
+        for _ in 0..random.u64(1..=WRITES_MAX) {
             if pipe.ask(&format!("write {name} {fence} {grant}")) == "late" {
-                let stands = if guard.lost().is_some() { "lost" } else { "held" };
-                pipe.ask(&format!("{stands} {name} {fence}"));
+                let belief = if guard.lost().is_some() { "lost" } else { "held" };
+                pipe.ask(&format!("{belief} {name} {fence}"));
                 break;
             }
-            sleep(Duration::from_millis(chance.u64(0..=PAUSE_MS_MAX)));
+            sleep(Duration::from_millis(random.u64(0..=PAUSE_MS_MAX)));
         }
-        // One that was lost has nothing to release.
+        // The release fails if the lock was lost.
         let _ = guard.release().wait();
     }
 }
 
-fn close_circles(client: &Client, row: usize, pipe: &Pipe, number: u64) {
-    let [one, other] = CIRCLES[row];
+fn close_cycles(client: &Client, row: usize, pipe: &Pipe, number: u64) {
+    let [one, other] = CYCLES[row];
     let (first, second) = if number.is_multiple_of(2) { (one, other) } else { (other, one) };
     loop {
         let both = client.transaction();
@@ -131,7 +134,7 @@ fn close_circles(client: &Client, row: usize, pipe: &Pipe, number: u64) {
             sleep(RETRY_EVERY);
             continue;
         };
-        // Time for somebody else to take the other one.
+        // Give another holder time to take the second lock.
         sleep(Duration::from_millis(PAUSE_MS_MAX));
         let outcome = match both.lock(second).wait(WAIT).acquire().wait() {
             Ok(_) => "both",
@@ -142,15 +145,15 @@ fn close_circles(client: &Client, row: usize, pipe: &Pipe, number: u64) {
                 continue;
             }
         };
-        pipe.ask(&format!("circle {row} {outcome}"));
+        pipe.ask(&format!("cycle {row} {outcome}"));
     }
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn one_circle_is_within_a_shard_and_one_goes_over_two() {
+    fn one_cycle_is_within_a_shard_and_one_goes_over_two() {
         let shard = |name: &str| wire::name::shard(name.as_bytes(), crate::chaos::splits::SHARDS);
-        assert_eq!(super::CIRCLES.map(|[one, other]| shard(one) == shard(other)), [true, false]);
+        assert_eq!(super::CYCLES.map(|[one, other]| shard(one) == shard(other)), [true, false]);
     }
 }

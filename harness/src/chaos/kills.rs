@@ -1,4 +1,5 @@
-//! How long writes stop when the leader is killed: one shard, so that nobody else's writes hide it.
+//! Measures the write pause when the leader is killed. There is one shard, so that no other shard's writes hide the
+//! pause.
 //!
 //! The second half of the trials has near caches beside the load. They are a figure of their own, since the next leader waits
 //! for their leases. Those near caches are paused and killed now and then, which costs a whole lease. [`beside_near_caches`]
@@ -9,7 +10,7 @@ use super::near::NearCaches;
 use super::report::KillsReport;
 use super::run::Scratch;
 use crate::cluster::{Cluster, ClusterConfig, Keep};
-use crate::load::{self, Access, Go, LoadConfig, LoadError, LoadReport, Owners, Patience};
+use crate::load::{self, Access, Go, LoadConfig, LoadError, LoadReport, Owners, Timeouts};
 use crate::scenario::{CONTENDED_NAMES, Scenario};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,28 +20,42 @@ use wire::random::Random;
 
 /// How long each trial is measured.
 const TRIAL: Duration = Duration::from_millis(4_500);
-/// How long it is warmed up.
+/// The warm-up of each trial.
 const WARMUP: Duration = Duration::from_millis(500);
-/// The leader is killed so long after the load's beginning, and a part of a second by chance.
+/// The time from the start of the load to the kill. Up to a second is added at random.
 const KILL_AFTER: Duration = Duration::from_millis(1_500);
 /// The duration of a trial of [`beside_near_caches`], after its warm-up.
 const TRIAL_SHORT: Duration = Duration::from_millis(2_000);
-/// Between two looks at Ctrl-C.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The interval for polling Ctrl-C.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The parameters of [`kills`].
+#[derive(Clone, Debug)]
+pub struct KillsConfig {
+    /// The number of nodes.
+    pub nodes: u32,
+    /// The number of kills.
+    pub trials: u32,
+    /// The seed of the kill times and the loads.
+    pub seed: u64,
+    /// The server binary. The default is the `tercetd` next to this program.
+    pub tercetd: Option<PathBuf>,
+    /// The directory for the nodes' data and logs.
+    pub data_dir: PathBuf,
+    /// True if the nodes require TLS and tokens.
+    pub is_secure: bool,
+}
 
 /// Kills the leader `trials` times, each in a load of its own, and starts it again.
 ///
 /// # Errors
 /// [`ChaosError`].
 pub fn kills(
-    nodes: u32,
-    trials: u32,
-    seed: u64,
-    (tercetd, data_dir): (Option<PathBuf>, PathBuf),
-    is_secure: bool,
+    config: KillsConfig,
     interrupted: &AtomicBool,
     progress: &mut dyn FnMut(f64),
 ) -> Result<KillsReport, ChaosError> {
+    let KillsConfig { nodes, trials, seed, tercetd, data_dir, is_secure } = config;
     let mut scratch = Scratch { dir: data_dir, keep: Keep::Data };
     let config = ClusterConfig {
         nodes,
@@ -58,7 +73,7 @@ pub fn kills(
         secret: None,
     };
     let mut cluster = Cluster::start(if is_secure { config.secured()? } else { config })?;
-    let mut chance = Random::new(seed);
+    let mut random = Random::new(seed);
     let mut report = KillsReport { nodes, ..KillsReport::default() };
     let mut near = None;
     for number in 0..trials {
@@ -66,7 +81,7 @@ pub fn kills(
             near = Some(NearCaches::start(&cluster.servers(), &scratch.dir)?);
         }
         progress(f64::from(number) / f64::from(trials));
-        let kill_after = KILL_AFTER + Duration::from_millis(chance.u64(0..1_000));
+        let kill_after = KILL_AFTER + Duration::from_millis(random.u64(0..1_000));
         let load = match trial(&mut cluster, kill_after, &load_config(seed), interrupted) {
             Err(ChaosError::Interrupted) => {
                 scratch.keep = Keep::Nothing;
@@ -115,7 +130,7 @@ pub fn beside_near_caches(cluster: &mut Cluster, count: usize) -> Result<LoadRep
             while !is_over.load(Ordering::Relaxed) {
                 // A read may fail while there is no leader.
                 caches.iter().for_each(|near| drop(near.get(KEY)));
-                sleep(LOOK_EVERY);
+                sleep(POLL_INTERVAL);
             }
         });
         let load = trial(cluster, KILL_AFTER, &config, &AtomicBool::new(false));
@@ -150,7 +165,7 @@ fn trial(
             Err(LoadError::Interrupted) => return Err(ChaosError::Interrupted),
             other => other?,
         };
-        // Only now: its start would take CPU time from the election.
+        // Restart only after the load, because the start would take CPU time from the election.
         cluster.restart(leader, &[])?;
         Ok(load)
     })
@@ -166,9 +181,9 @@ fn kill(
         if interrupted.load(Ordering::Relaxed) {
             return Err(ChaosError::Interrupted);
         }
-        sleep(LOOK_EVERY);
+        sleep(POLL_INTERVAL);
     }
-    // Only now, because the leadership may have moved to the node that the last trial restarted.
+    // Look the leader up only now, because leadership may have moved to the node that the last trial restarted.
     let leader = cluster.wait_leaders()?.leader_of(0).expect("it waited for a leader");
     cluster.kill(leader)?;
     Ok(leader)
@@ -188,6 +203,6 @@ fn load_config(seed: u64) -> LoadConfig {
         rate: None,
         cpus: Vec::new(),
         seed,
-        patience: Patience::default(),
+        timeouts: Timeouts::default(),
     }
 }

@@ -1,47 +1,48 @@
-//! Real nodes under faults and load, judged by the checks of the benchmark.
+//! Chaos runs: real nodes under faults and load, verified by the benchmark's checkers.
 //!
 //! # How it works
 //!
-//! - [`schedule`]: which fault begins when, on whom, for how long: decided by the seed alone.
-//! - [`namespaces`]: a network namespace for each node, joined by a bridge in one of its own; links are cut
-//!   there by dropping what arrives, each direction by itself.
-//! - [`disks`]: a small file system for each node, which a file of zeroes fills.
-//! - [`fill`]: idle clients take a node's connections.
-//! - [`vanish`]: clients whose machine is gone, and what becomes of what they held.
-//! - [`faults`]: does what the schedule says to the processes, the links and the disks, and undoes it.
-//! - [`fenced`]: what locks protect, and processes that hold them, trust them and are stopped now and then ([`holder`]).
-//! - [`near`]: near caches that are read all the time, in processes that are stopped or killed now and then ([`agent`]).
-//!   They also own lines ([`owner`]).
-//! - [`topic`]: producers and consumers of a topic that grows, with a backlog beyond memory, and consumers that die.
+//! - [`schedule`]: the kind, target, start and length of each fault, derived from the seed.
+//! - [`namespaces`]: a network namespace for each node. Partitions drop incoming packets, separately for each
+//!   direction.
+//! - [`disks`]: a small file system for each node, which a ballast file can fill.
+//! - [`fill`]: idle clients that use up a node's connection limit.
+//! - [`vanish`]: clients whose host disappears, and the cleanup of their locks and connections.
+//! - [`faults`]: injects the faults into processes, links and disks, and undoes them.
+//! - [`fenced`]: a fenced file, and lock holders that are paused periodically ([`holder`]).
+//! - [`near`]: near caches in processes that are paused or killed periodically ([`reader`]). They also own write-back
+//!   keys ([`owner`]).
+//! - [`topic`]: producers and consumers of a growing topic, with a backlog larger than memory, and consumers that die.
 //! - [`http`]: HTTP workers behind a round robin: locks, keyed increments and a queue.
 //! - [`redis`]: Redis clients: locks with a TTL, registers and counters.
 //! - [`splits`]: doubles the shards, and follows the progress while other faults go on.
-//! - [`healing`]: how long after the last fault's end the first write to each shard takes.
-//! - [`run`]: nodes, three loads (`mixed`, `locks-contended` for the exclusion, `deadlock`), the end.
-//! - [`play`]: the faults at their times, and what is watched meanwhile.
-//! - [`kills`]: how long writes stop when the leader is killed, trial after trial.
-//! - [`report`]: what became of it.
+//! - [`healing`]: the time from the end of the faults to the first write in each shard.
+//! - [`run`]: starts the nodes and the loads `mixed`, `locks-contended` and `deadlock`, and collects the results.
+//! - [`play`]: executes the schedule and monitors the cluster.
+//! - [`kills`]: the write pause when the leader is killed, over several trials.
+//! - [`report`]: the results.
 //!
-//! A run ends with every fault undone and every node ready; only then do the loads stop, give back what
-//! they hold, and drain the queues. Faults overlap: a node may be killed while another is cut off. A cut of all nodes is
-//! alone, so that the first write after it is always judged; after other faults it is when no other fault is there. So
-//! is the first fault of each kind that harms clients alone.
+//! At the end of a run, every fault is undone and every node is ready. Only then do the loads stop, release their
+//! locks, and drain the queues.
+//!
+//! Faults overlap: a node may be killed while another is partitioned. The recovery time is checked only while no fault
+//! is active. A partition of all nodes overlaps no other fault, so its recovery is always checked. The same applies to
+//! the first fault of each kind that affects only clients.
 //!
 //! # Invariants
 //!
-//! - One seed gives one schedule. Who leads when a fault begins, and what the kernel's scheduler does, it
-//!   does not decide: a run is not replayed as the simulator's is.
-//! - A fault that can't be done on this machine is named as not run, with the reason; it is never left
-//!   out in silence.
-//! - Namespaces, mounts and processes are gone after a run, also after Ctrl-C; what a run that was
-//!   killed left behind, the next one removes.
+//! - A seed determines the schedule, but not the leaders or the kernel's scheduling. So a run cannot be replayed as in
+//!   the simulator.
+//! - A fault that this host cannot inject is reported as not run, with the reason.
+//! - A run removes its namespaces, mounts and processes, even after Ctrl-C. It also removes those that a killed run
+//!   left behind.
 //!
 //! # Left out
 //!
-//! Loss, delay and reordering of packets (the simulator has them on messages, and `make networks` by themselves),
-//! skewed clocks, power loss: a killed process leaves its pages to the kernel.
+//! Packet loss, delay and reordering, which the simulator and `make networks` cover. Clock skew. Power loss: the page
+//! cache survives a killed process.
 
-pub mod agent;
+pub mod reader;
 pub mod disks;
 pub mod faults;
 pub mod fenced;
@@ -67,21 +68,21 @@ use crate::cluster::ClusterError;
 use crate::load::LoadError;
 use std::io;
 
-/// Why a run could not be carried to its end.
+/// The reason that a run did not finish.
 #[derive(Debug, thiserror::Error)]
 pub enum ChaosError {
-    /// The cluster.
+    /// The cluster failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The load.
+    /// A load failed.
     #[error("the load: {0}")]
     Load(#[from] LoadError),
-    /// A tool of the system, or a file.
+    /// A system program or a file operation failed.
     #[error("{what}: {why}")]
     Tool {
-        /// What was tried.
+        /// The operation.
         what: String,
-        /// What the system says.
+        /// The I/O error.
         why: io::Error,
     },
     /// Ctrl-C.

@@ -1,4 +1,4 @@
-//! A network namespace for each node, joined by a bridge in one of its own.
+//! A network namespace for each node, joined by a bridge in a further namespace.
 //!
 //! ```text
 //!   namespace sw:  bridge  <- veth ->  namespace n1: eth0 10.251.X.1, nft table "chaos"
@@ -8,15 +8,15 @@
 //! ```
 //!
 //! The bridge has a namespace of its own so that no rule of this machine's firewall applies to it. With
-//! [`Network::make_apart`] a namespace stands in for this machine, too.
+//! [`Network::make_isolated`] a namespace stands in for this machine, too.
 
 mod wire;
 
-pub use self::wire::Way;
+pub use self::wire::Impairment;
 
 use self::wire::Wire;
 use super::ChaosError;
-use super::tool::{fed, lives, tool};
+use super::tool::{is_running, tool, tool_with_input};
 use crate::cluster::Home;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::collections::BTreeSet;
@@ -26,39 +26,39 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// What the names begin with; then the process that made them.
+/// The prefix of all namespace names. The creator's process id follows it.
 const PREFIX: &str = "tercet-chaos-";
 /// Where `ip netns` keeps names.
 const NAMES: &str = "/run/netns";
-/// The last byte of the first client's machine's address.
+/// The last address byte of the first client host.
 const MACHINES_FROM: u8 = 100;
-/// After so many machines an address is used again.
+/// The number of client hosts after which addresses are reused.
 const MACHINES: u8 = 100;
 
-/// One direction between two nodes.
+/// A blocked direction between two nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Cut {
-    /// Whose packets are lost.
+    /// The sender of the dropped packets.
     pub from: u32,
-    /// Who does not get them.
+    /// The receiver of the dropped packets.
     pub to: u32,
 }
 
 /// The namespaces and the links; dropping it removes them.
 #[derive(Debug)]
 pub struct Network {
-    /// Which of this process' networks it is.
+    /// The number of this network within the process.
     number: u32,
     nodes: u32,
     net: u8,
     cuts: BTreeSet<Cut>,
-    /// Clients' machines that were made so far.
+    /// The number of client hosts created so far.
     machines: u32,
     /// The links that are slow.
     wires: Vec<Wire>,
 }
 
-/// A client's machine. Dropping it takes its link away at once: nobody there says that it ends.
+/// A simulated client host. Dropping it removes its link at once, so no FIN or RST reaches the nodes.
 #[derive(Debug)]
 pub struct Machine {
     /// Its address.
@@ -69,12 +69,12 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Does something on a thread that is there.
+    /// Runs a closure on a thread in this host's namespace.
     ///
     /// # Errors
-    /// [`ChaosError::Tool`] when it can't go there.
-    pub fn within<T: Send>(&self, deed: impl FnOnce() -> T + Send) -> Result<T, ChaosError> {
-        within(&self.space, deed)
+    /// [`ChaosError::Tool`] if the thread cannot enter the namespace.
+    pub fn within<T: Send>(&self, action: impl FnOnce() -> T + Send) -> Result<T, ChaosError> {
+        within(&self.space, action)
     }
 }
 
@@ -86,20 +86,20 @@ impl Drop for Machine {
 }
 
 impl Network {
-    /// Makes the namespaces and the links.
+    /// Creates the namespaces and the links.
     ///
     /// # Errors
-    /// [`ChaosError::Tool`], most often because this user may not: nothing is left behind.
+    /// [`ChaosError::Tool`], usually for lack of privileges. Nothing is left behind.
     pub fn make(nodes: u32) -> Result<Network, ChaosError> {
         Network::new(nodes).join()
     }
 
-    /// The same, and this machine's own network gets no link: the calling thread moves to a namespace for good, with
-    /// all that it starts from now on. So any number of networks can be there at once.
+    /// Like [`Network::make`], but without a link to the host's network. The calling thread and its future children
+    /// move permanently to a new namespace, so any number of such networks can exist at once.
     ///
     /// # Errors
     /// As [`Network::make`].
-    pub fn make_apart(nodes: u32) -> Result<Network, ChaosError> {
+    pub fn make_isolated(nodes: u32) -> Result<Network, ChaosError> {
         let network = Network::new(nodes);
         let host = network.name("host");
         tool(&["ip", "netns", "add", &host])?;
@@ -108,7 +108,7 @@ impl Network {
         network.join()
     }
 
-    /// Nothing is made yet. Dropping it removes what is made from here on.
+    /// Returns a network with no namespaces yet. Its drop removes any that are created later.
     fn new(nodes: u32) -> Network {
         static MADE: AtomicU32 = AtomicU32::new(0);
         sweep();
@@ -142,15 +142,15 @@ impl Network {
         self.connect(&space, &port, self.ip(node as u8))?;
         let chain = "add table inet chaos\n\
              add chain inet chaos arriving { type filter hook input priority 0 ; }\n";
-        fed(&["ip", "netns", "exec", &space, "nft", "-f", "-"], chain)
+        tool_with_input(&["ip", "netns", "exec", &space, "nft", "-f", "-"], chain)
     }
 
-    /// An address of this network. A node has its id as the last byte at first.
+    /// Returns the address with this last byte. A node's initial address ends in its id.
     pub fn ip(&self, host: u8) -> IpAddr {
         IpAddr::V4(Ipv4Addr::new(10, 251, self.net, host))
     }
 
-    /// A machine for clients, with an address that no machine had for long.
+    /// Creates a client host, with an address that has not been used recently.
     ///
     /// # Errors
     /// [`ChaosError::Tool`].
@@ -158,13 +158,13 @@ impl Network {
         let port = format!("c{}", self.machines);
         let ip = self.ip(MACHINES_FROM + (self.machines % u32::from(MACHINES)) as u8);
         self.machines += 1;
-        // From here on dropping it removes what was made so far.
+        // Create the value first, so that its drop cleans up after an error below.
         let machine = Machine { ip, space: self.name(&port), switch: self.name("sw"), port };
         self.connect(&machine.space, &machine.port, ip)?;
         Ok(machine)
     }
 
-    /// Where the nodes live.
+    /// Returns each node's address and the command that enters its namespace.
     pub fn homes(&self) -> Vec<Home> {
         let home = |node: u32| Home {
             ip: self.ip(node as u8),
@@ -173,7 +173,7 @@ impl Network {
         (1..=self.nodes).map(home).collect()
     }
 
-    /// Cuts exactly these; what else was cut is healed.
+    /// Blocks exactly the directions in `cuts`, and restores all others.
     ///
     /// # Errors
     /// [`ChaosError::Tool`].
@@ -192,7 +192,7 @@ impl Network {
                 rules += &format!("add rule inet chaos arriving ip saddr {ip} drop\n");
             }
             let space = self.space(node);
-            fed(&["ip", "netns", "exec", &space, "nft", "-f", "-"], &rules)?;
+            tool_with_input(&["ip", "netns", "exec", &space, "nft", "-f", "-"], &rules)?;
         }
         self.cuts = cuts;
         Ok(())
@@ -207,7 +207,7 @@ impl Network {
         tool(&["ip", "-n", &self.name("sw"), "link", "set", &format!("n{node}"), word])
     }
 
-    /// Gives a node this address in place of its own. [`Network::cut`] and [`Network::homes`] know only its first.
+    /// Changes a node's address. [`Network::cut`] and [`Network::homes`] still use the initial one.
     ///
     /// # Errors
     /// [`ChaosError::Tool`].
@@ -217,33 +217,33 @@ impl Network {
         tool(&["ip", "-n", &space, "addr", "add", &format!("{ip}/24"), "dev", "eth0"])
     }
 
-    /// From now on a packet between two nodes takes this way. One between a node and a client takes half of it.
+    /// Adds this delay and loss to packets between nodes. Packets between a node and a client get half.
     ///
     /// # Errors
     /// [`ChaosError::Tool`], most often because vde is not installed.
-    pub fn lengthen(&mut self, way: Way) -> Result<(), ChaosError> {
-        (1..=self.nodes).try_for_each(|node| self.lengthen_to(node, way.half()))
+    pub fn impair(&mut self, impairment: Impairment) -> Result<(), ChaosError> {
+        (1..=self.nodes).try_for_each(|node| self.impair_node(node, impairment.half()))
     }
 
-    /// From now on a packet to or from one node takes this way.
+    /// Adds this delay and loss to packets to and from one node.
     ///
     /// # Errors
-    /// As [`Network::lengthen`].
-    pub fn lengthen_to(&mut self, node: u32, way: Way) -> Result<(), ChaosError> {
-        self.wires.push(Wire::insert(&self.name("sw"), &format!("n{node}"), way)?);
+    /// As [`Network::impair`].
+    pub fn impair_node(&mut self, node: u32, impairment: Impairment) -> Result<(), ChaosError> {
+        self.wires.push(Wire::insert(&self.name("sw"), &format!("n{node}"), impairment)?);
         Ok(())
     }
 
-    /// Runs `deed` on a thread in a node's namespace, which the threads that it starts inherit.
+    /// Runs a closure on a thread in a node's namespace. Threads that it starts inherit the namespace.
     ///
     /// # Errors
     /// [`ChaosError::Tool`] if the thread cannot enter the namespace.
-    pub fn beside<T: Send>(
+    pub fn within_node<T: Send>(
         &self,
         node: u32,
-        deed: impl FnOnce() -> T + Send,
+        action: impl FnOnce() -> T + Send,
     ) -> Result<T, ChaosError> {
-        within(&self.space(node), deed)
+        within(&self.space(node), action)
     }
 
     fn name(&self, what: &str) -> String {
@@ -269,18 +269,18 @@ impl Network {
     }
 }
 
-/// Whether a link carries anything.
+/// The state of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Link {
-    /// It does.
+    /// The link carries packets.
     Up,
-    /// It does not.
+    /// The link carries no packets.
     Down,
 }
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // The links end with the namespaces. A name that was not made yet can't be removed.
+        // Deleting a namespace deletes its links. Errors are expected for namespaces that were never created.
         for node in 1..=self.nodes {
             let _ = tool(&["ip", "netns", "del", &self.space(node)]);
         }
@@ -290,9 +290,9 @@ impl Drop for Network {
     }
 }
 
-fn within<T: Send>(space: &str, deed: impl FnOnce() -> T + Send) -> Result<T, ChaosError> {
+fn within<T: Send>(space: &str, action: impl FnOnce() -> T + Send) -> Result<T, ChaosError> {
     std::thread::scope(|scope| {
-        let thread = scope.spawn(|| enter(space).map(|()| deed()));
+        let thread = scope.spawn(|| enter(space).map(|()| action()));
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
@@ -312,7 +312,7 @@ fn sweep() {
     for entry in fs::read_dir(NAMES).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let pid = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());
-        if pid.is_some_and(|pid| !lives(pid)) {
+        if pid.is_some_and(|pid| !is_running(pid)) {
             let _ = tool(&["ip", "netns", "del", &name]);
         }
     }

@@ -1,23 +1,23 @@
-//! Near caches under faults, and those who write what they keep.
+//! Near caches under faults, and the writers of their keys.
 //!
 //! # How it works
 //!
-//! 1. A thread for each line writes ever higher numbers to it, by an ordinary client.
-//! 2. Processes with near caches ([`agent`](super::agent)) read the lines. Each read is judged: it gives no less than what was known when
+//! 1. One thread per key writes increasing numbers through an ordinary client.
+//! 2. Processes with near caches ([`reader`](super::reader)) read the keys. No read may return less than was known when
 //!    it began ([`RisingCheck`](crate::checks::RisingCheck)).
-//! 3. In turn such a process is stopped (SIGSTOP) for longer than its lease, while writes go on. Each fourth time it is killed instead,
-//!    and another one takes its place.
+//! 3. Each process in turn is paused (SIGSTOP) for longer than its lease, while the writes continue. Every fourth time,
+//!    it is killed and replaced instead.
 //!
-//! A write whose outcome is not known may still be done later. So each names the version that it replaces, and the next one is
-//! written to the version that is read then: only one of both can be done.
+//! A write with an unknown outcome may still be applied later. So every write is conditional on the version, which is
+//! read again after a failure. A delayed write therefore cannot overwrite a later one.
 
 use super::ChaosError;
-use super::agent::{Board, READ, key};
+use super::reader::{Board, READ, key};
 use crate::cluster::Servers;
-use crate::cluster::launch::beside_us;
+use crate::cluster::launch::sibling_program;
 use crate::report::grouped;
 use client::Client;
-use client::namespaces::{Policy, Sharing};
+use client::namespaces::{NearCacheMode, Policy};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 use std::fs::{self, File};
@@ -30,58 +30,59 @@ use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 use wire::random::Random;
 
-/// Processes with near caches.
-const AGENTS: usize = 3;
-/// One is stopped for so long, in milliseconds: its leases of 500 ms are over, some just so, and at times those of what it owns.
+/// The number of reader processes.
+const READERS: usize = 3;
+/// The length of a pause, in milliseconds. It always exceeds the read lease of 500 ms, sometimes barely, and sometimes
+/// also the ownership lease.
 const STOPPED_MS: std::ops::RangeInclusive<u64> = 550..=2_500;
-/// Between two such stops.
-const GOING: Duration = Duration::from_secs(2);
-/// Each so many times it is killed instead.
+/// The time between two pauses.
+const PAUSE_INTERVAL: Duration = Duration::from_secs(2);
+/// One pause in this many is replaced by a kill.
 const KILLED_EACH: usize = 4;
-/// Between two writes of a line, in milliseconds: long enough that it is read from memory, mostly.
+/// The interval between writes of a key, in milliseconds. It is long enough for most reads to be cache hits.
 const WRITE_EVERY_MS: std::ops::RangeInclusive<u64> = 10..=200;
-/// After a read that failed, and between two looks at whether all is over.
+/// The pause after a failed read.
 const RETRY_EVERY: Duration = Duration::from_millis(50);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What became of it.
+/// The results of the near caches.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct NearReport {
-    /// Reads that were judged.
+    /// Checked reads.
     pub reads: u64,
-    /// Those that were answered from memory.
+    /// Reads that were answered from memory.
     pub reads_from_memory: u64,
-    /// Those that were older than what was known before they began.
+    /// Stale reads.
     pub reads_stale: u64,
-    /// Those of what nobody had asked for.
+    /// Reads of a value whose write was never attempted.
     pub reads_unasked: u64,
-    /// Those of what their agent, which owned the line, had written in its memory alone.
+    /// Reads of a value that the key's owner had not written back yet.
     pub reads_modified: u64,
-    /// Those that found a line gone with its owner.
+    /// Reads that found a key lost with its owner.
     pub reads_lost: u64,
-    /// Those that found a line as its last owner had left it.
+    /// Reads that found a key as its last owner had left it.
     pub reads_taken_over: u64,
     /// Writes that were acknowledged.
     pub writes: u64,
-    /// The longest that one of them took, in milliseconds: the nodes' faults are in it.
+    /// The highest write latency, in milliseconds. It includes the effects of node faults.
     pub write_ms_max: f64,
-    /// How often an agent was stopped for longer than its leases.
+    /// The number of times that a reader was paused for longer than its leases.
     pub stops: u64,
-    /// How often one was killed.
+    /// The number of times that a reader was killed.
     pub kills: u64,
-    /// The first broken promises, in words.
+    /// The first violations.
     pub violations: Vec<String>,
-    /// What else went wrong.
+    /// Other reasons to fail the run.
     pub failures: Vec<String>,
 }
 
 impl NearReport {
-    /// Broken promises.
+    /// Returns the number of violated guarantees.
     pub fn violations_total(&self) -> u64 {
         self.reads_stale + self.reads_unasked
     }
 
-    /// A few lines for people.
+    /// The summary for the terminal.
     pub fn lines(&self) -> String {
         let mut text = format!(
             "near caches: {} reads checked, {} of them from memory: {} stale, {} of what nobody wrote; {} writes, the longest took \
@@ -107,7 +108,7 @@ impl NearReport {
         text
     }
 
-    /// What should have happened and did not, in words.
+    /// Describes the failures, and each expected event that never happened.
     pub fn missing(&self) -> Vec<String> {
         let mut missing = self.failures.clone();
         for (what, count) in [
@@ -124,21 +125,21 @@ impl NearReport {
     }
 }
 
-/// The processes that have near caches, and who writes what they read. Dropping it ends them.
+/// The reader processes and the writer threads. Dropping it ends them.
 pub struct NearCaches {
     board: Arc<Board>,
-    turns: Arc<Deeds>,
-    /// Where agents say what promises were broken.
+    shared: Arc<Shared>,
+    /// The file to which the readers print violations.
     log: PathBuf,
     writers: Vec<JoinHandle<()>>,
-    /// Stops and kills agents in turn, and ends them.
+    /// The thread that owns the reader processes, and pauses or kills them in turn.
     attacker: Option<JoinHandle<io::Result<()>>>,
 }
 
-/// What is done, for all threads.
+/// The stop flag and the counters that all threads share.
 #[derive(Default)]
-struct Deeds {
-    /// All is to end.
+struct Shared {
+    /// Set to stop all threads.
     over: AtomicBool,
     stops: AtomicU64,
     kills: AtomicU64,
@@ -146,7 +147,7 @@ struct Deeds {
     write_ns_max: AtomicU64,
 }
 
-impl Deeds {
+impl Shared {
     fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
@@ -154,24 +155,24 @@ impl Deeds {
     fn wait(&self, length: Duration) {
         let until = Instant::now() + length;
         while Instant::now() < until && !self.is_over() {
-            sleep(LOOK_EVERY.min(length));
+            sleep(POLL_INTERVAL.min(length));
         }
     }
 }
 
 impl NearCaches {
-    /// Starts them. What agents say goes to a file in `dir`.
+    /// Starts the readers and writers. The readers' output goes to a file in `dir`.
     ///
     /// # Errors
     /// [`ChaosError::Tool`].
     pub fn start(servers: &Servers, dir: &Path) -> Result<NearCaches, ChaosError> {
         let failed =
             |why| ChaosError::Tool { what: "starting processes with near caches".into(), why };
-        let program = beside_us("tercet-bench")
+        let program = sibling_program("tercet-bench")
             .ok_or_else(|| failed(io::Error::other("no tercet-bench beside this program")))?;
         let client = servers.config().name("near-writer").connect();
         let client = client.map_err(|why| failed(io::Error::other(why)))?;
-        let policy = Policy { sharing: Sharing::WriteBack, ..Policy::DEFAULT };
+        let policy = Policy { sharing: NearCacheMode::WriteBack, ..Policy::DEFAULT };
         let set = client.cache().namespaces().set(super::owner::NAMESPACE, policy).wait();
         set.map_err(|why| failed(io::Error::other(why)))?;
         let (board, log) = (Arc::new(Board::new().map_err(failed)?), dir.join("near.log"));
@@ -183,26 +184,26 @@ impl NearCaches {
             command.args([READ, &std::process::id().to_string()]).env(Servers::VARIABLE, &servers);
             command.stdin(input.try_clone()?).stdout(output.try_clone()?).spawn()
         };
-        let mut agents = Agents(Vec::new());
-        for _ in 0..AGENTS {
-            agents.0.push(start().map_err(failed)?);
+        let mut readers = Readers(Vec::new());
+        for _ in 0..READERS {
+            readers.0.push(start().map_err(failed)?);
         }
-        let turns = Arc::<Deeds>::default();
-        let write = |line| {
-            let (client, board, turns) = (client.clone(), Arc::clone(&board), Arc::clone(&turns));
-            std::thread::spawn(move || write(&client, &board, line, &turns))
+        let shared = Arc::<Shared>::default();
+        let write = |index| {
+            let (client, board, shared) = (client.clone(), Arc::clone(&board), Arc::clone(&shared));
+            std::thread::spawn(move || write(&client, &board, index, &shared))
         };
-        let writers = (0..super::agent::LINES).map(write).collect();
-        let attacked = Arc::clone(&turns);
-        let attacker = std::thread::spawn(move || attack(agents, &start, &attacked));
-        Ok(NearCaches { board, turns, log, writers, attacker: Some(attacker) })
+        let writers = (0..super::reader::KEYS).map(write).collect();
+        let attacked = Arc::clone(&shared);
+        let attacker = std::thread::spawn(move || attack(readers, &start, &attacked));
+        Ok(NearCaches { board, shared, log, writers, attacker: Some(attacker) })
     }
 
-    /// Ends them, and says what was seen.
+    /// Stops the readers and writers, and returns the results.
     pub fn end(mut self) -> NearReport {
         let failed = self.stop().map(|why| format!("near caches: {why}"));
-        let (reads, turns) = (self.board.reads(), &self.turns);
-        let said = fs::read_to_string(&self.log).unwrap_or_default();
+        let (reads, shared) = (self.board.reads(), &self.shared);
+        let output = fs::read_to_string(&self.log).unwrap_or_default();
         NearReport {
             reads: reads.all,
             reads_from_memory: reads.from_memory,
@@ -211,20 +212,20 @@ impl NearCaches {
             reads_modified: reads.modified,
             reads_lost: reads.lost,
             reads_taken_over: reads.taken_over,
-            writes: turns.writes.load(Ordering::Relaxed),
-            write_ms_max: turns.write_ns_max.load(Ordering::Relaxed) as f64 / 1e6,
-            stops: turns.stops.load(Ordering::Relaxed),
-            kills: turns.kills.load(Ordering::Relaxed),
-            violations: said.lines().map(String::from).collect(),
+            writes: shared.writes.load(Ordering::Relaxed),
+            write_ms_max: shared.write_ns_max.load(Ordering::Relaxed) as f64 / 1e6,
+            stops: shared.stops.load(Ordering::Relaxed),
+            kills: shared.kills.load(Ordering::Relaxed),
+            violations: output.lines().map(String::from).collect(),
             failures: failed.into_iter().collect(),
         }
     }
 
-    /// Gives why the agents could not be attacked to the end.
+    /// Stops all threads. Returns the error of the thread that pauses the readers, if it failed.
     fn stop(&mut self) -> Option<io::Error> {
-        self.turns.over.store(true, Ordering::Relaxed);
+        self.shared.over.store(true, Ordering::Relaxed);
         for writer in self.writers.drain(..) {
-            // A panic there was printed there.
+            // The thread has already printed any panic.
             let _ = writer.join();
         }
         let attacked = self.attacker.take()?.join();
@@ -238,58 +239,58 @@ impl Drop for NearCaches {
     }
 }
 
-/// Processes that end with this.
-struct Agents(Vec<Child>);
+/// The reader processes, which are killed on drop.
+struct Readers(Vec<Child>);
 
-impl Drop for Agents {
+impl Drop for Readers {
     fn drop(&mut self) {
         for child in &mut self.0 {
-            // One that ended by itself has nothing to hear.
+            // The process may already have exited.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// Stops or kills one agent after the other, until all is over.
+/// Pauses or kills each reader in turn, until the run ends.
 fn attack(
-    mut agents: Agents,
+    mut readers: Readers,
     start: &dyn Fn() -> io::Result<Child>,
-    turns: &Deeds,
+    shared: &Shared,
 ) -> io::Result<()> {
-    let mut chance = Random::new(1);
-    for turn in 1.. {
-        turns.wait(GOING);
-        if turns.is_over() {
+    let mut random = Random::new(1);
+    for round in 1.. {
+        shared.wait(PAUSE_INTERVAL);
+        if shared.is_over() {
             break;
         }
-        let agent = &mut agents.0[turn % AGENTS];
-        if let Some(status) = agent.try_wait()? {
+        let reader = &mut readers.0[round % READERS];
+        if let Some(status) = reader.try_wait()? {
             return Err(io::Error::other(format!("an agent ended by itself: {status}")));
         }
-        if turn % KILLED_EACH == 0 {
-            agent.kill()?;
-            agent.wait()?;
-            *agent = start()?;
-            turns.kills.fetch_add(1, Ordering::Relaxed);
+        if round % KILLED_EACH == 0 {
+            reader.kill()?;
+            reader.wait()?;
+            *reader = start()?;
+            shared.kills.fetch_add(1, Ordering::Relaxed);
             continue;
         }
-        let pid = Pid::from_child(agent);
+        let pid = Pid::from_child(reader);
         kill_process(pid, Signal::STOP)?;
-        turns.stops.fetch_add(1, Ordering::Relaxed);
-        turns.wait(Duration::from_millis(chance.u64(STOPPED_MS)));
+        shared.stops.fetch_add(1, Ordering::Relaxed);
+        shared.wait(Duration::from_millis(random.u64(STOPPED_MS)));
         kill_process(pid, Signal::CONT)?;
     }
     Ok(())
 }
 
-/// Writes ever higher numbers to a line, until all is over.
-fn write(client: &Client, board: &Board, line: usize, turns: &Deeds) {
-    let (check, key) = (board.lines(), key(line));
-    let mut chance = Random::new(line as u64);
+/// Writes increasing numbers to a key, until the run ends.
+fn write(client: &Client, board: &Board, index: usize, shared: &Shared) {
+    let (check, key) = (board.checker(), key(index));
+    let mut random = Random::new(index as u64);
     let mut version = None;
-    while !turns.is_over() {
-        let number = check.ask(line);
+    while !shared.is_over() {
+        let number = check.begin_write(index);
         let put = client.cache().put(&key, number.to_le_bytes());
         let begun = Instant::now();
         let put = match version {
@@ -297,23 +298,23 @@ fn write(client: &Client, board: &Board, line: usize, turns: &Deeds) {
             None => put.if_absent(),
         };
         if let Ok(written) = put.wait() {
-            check.know(line, number);
+            check.confirm(index, number);
             let took = begun.elapsed().as_nanos() as u64;
-            turns.write_ns_max.fetch_max(took, Ordering::Relaxed);
-            turns.writes.fetch_add(1, Ordering::Relaxed);
+            shared.write_ns_max.fetch_max(took, Ordering::Relaxed);
+            shared.writes.fetch_add(1, Ordering::Relaxed);
             version = Some(written);
         } else {
-            version = look(client, &key, turns);
+            version = read_version(client, &key, shared);
         }
-        turns.wait(Duration::from_millis(chance.u64(WRITE_EVERY_MS)));
+        shared.wait(Duration::from_millis(random.u64(WRITE_EVERY_MS)));
     }
 }
 
-/// The version of a line, once somebody says it.
-fn look(client: &Client, key: &str, turns: &Deeds) -> Option<u64> {
-    while !turns.is_over() {
+/// Reads the version of a key, retrying until a node answers.
+fn read_version(client: &Client, key: &str, shared: &Shared) -> Option<u64> {
+    while !shared.is_over() {
         match client.cache().get(key).wait() {
-            Ok(found) => return found.map(|line| line.version),
+            Ok(found) => return found.map(|entry| entry.version),
             Err(_) => sleep(RETRY_EVERY),
         }
     }

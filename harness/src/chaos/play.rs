@@ -1,10 +1,10 @@
-//! The faults of a schedule at their times, and what is watched meanwhile.
+//! Executes a fault schedule, and monitors the cluster meanwhile.
 
 use super::ChaosError;
-use super::faults::{Hands, Over};
+use super::faults::{FaultOutcome, Injector};
 use super::fill::Filled;
-use super::healing::{Healing, Outcome, Troubles};
-use super::report::{Deed, RunReport};
+use super::healing::{Healing, Outcome, RecentFaults};
+use super::report::{RunReport, TimelineEvent};
 use super::run::{LOADS, Shared, WRITER};
 use super::schedule::{Event, Fault, Schedule};
 use crate::cluster::{START_MAX, Servers};
@@ -13,47 +13,47 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// Between two looks at the nodes and at Ctrl-C.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The interval for polling the nodes and Ctrl-C.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A schedule that is played.
+/// The execution of a schedule.
 pub(super) struct Play<'a, 'h, 's> {
-    hands: &'a mut Hands<'h>,
+    injector: &'a mut Injector<'h>,
     nodes: &'a Servers,
     shared: &'a Shared<'s>,
     report: &'a mut RunReport,
     since: Instant,
-    /// The faults since all first writes were last seen.
-    troubles: Troubles,
-    /// Whether a fault ended, and the first writes are to be awaited as soon as nothing is the matter.
+    /// The faults since the last complete recovery.
+    recent_faults: RecentFaults,
+    /// True if a fault has ended, so that recovery must be measured as soon as no fault is active.
     is_healed: bool,
-    healing: Option<(Healing, Told)>,
-    /// What each load had done when a fault that is not over began.
+    healing: Option<(Healing, Reported)>,
+    /// Each load's success count at the start of a fault, by fault index.
     ops_before: BTreeMap<usize, [u64; LOADS.len()]>,
 }
 
-/// Whether it was told that first writes are late.
+/// Records whether a late recovery has already been reported.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Told {
+enum Reported {
     Nothing,
     Late,
 }
 
 impl<'a, 'h, 's> Play<'a, 'h, 's> {
-    /// Nothing began yet.
+    /// Prepares the execution, with no fault active.
     pub fn new(
-        hands: &'a mut Hands<'h>,
+        injector: &'a mut Injector<'h>,
         nodes: &'a Servers,
         shared: &'a Shared<'s>,
         report: &'a mut RunReport,
     ) -> Play<'a, 'h, 's> {
         Play {
-            hands,
+            injector,
             nodes,
             shared,
             report,
             since: Instant::now(),
-            troubles: Troubles::default(),
+            recent_faults: RecentFaults::default(),
             is_healed: false,
             healing: None,
             ops_before: BTreeMap::new(),
@@ -65,14 +65,14 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
     /// # Errors
     /// [`ChaosError`].
     pub fn run(mut self, schedule: &Schedule) -> Result<(), ChaosError> {
-        let mut turns: Vec<(Duration, bool, usize)> = Vec::new();
+        let mut transitions: Vec<(Duration, bool, usize)> = Vec::new();
         for (index, event) in schedule.events.iter().enumerate() {
-            turns.push((event.begins, true, index));
-            turns.push((event.ends, false, index));
+            transitions.push((event.begins, true, index));
+            transitions.push((event.ends, false, index));
         }
-        turns.sort_unstable();
+        transitions.sort_unstable();
         self.since = Instant::now();
-        for (at, begins, index) in turns {
+        for (at, begins, index) in transitions {
             self.wait(at)?;
             let event = &schedule.events[index];
             match begins {
@@ -81,14 +81,14 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
             }
         }
         let before = Instant::now();
-        self.hands.heal()?;
+        self.injector.heal()?;
         self.report.healed_ms = before.elapsed().as_secs_f64() * 1e3;
-        self.report.ended_full = self.hands.ended_full;
+        self.report.ended_full = self.injector.ended_full;
         self.report.ops_when_healed = self.ops();
         self.finish_split()?;
-        while self.is_healed || matches!(self.healing, Some((_, Told::Nothing))) {
-            self.look()?;
-            sleep(LOOK_EVERY);
+        while self.is_healed || matches!(self.healing, Some((_, Reported::Nothing))) {
+            self.poll()?;
+            sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -96,21 +96,21 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
     /// Waits for a split that faults have delayed.
     fn finish_split(&mut self) -> Result<(), ChaosError> {
         let until = Instant::now() + START_MAX;
-        while self.hands.splits.splitting().is_some() && Instant::now() < until {
-            self.look()?;
-            sleep(LOOK_EVERY);
+        while self.injector.splits.splitting().is_some() && Instant::now() < until {
+            self.poll()?;
+            sleep(POLL_INTERVAL);
         }
-        self.report.failures.extend(self.hands.splits.unfinished());
-        self.report.shards = self.hands.splits.shards();
+        self.report.failures.extend(self.injector.splits.unfinished());
+        self.report.shards = self.injector.splits.shards();
         Ok(())
     }
 
     fn begin(&mut self, index: usize, event: &Event) -> Result<(), ChaosError> {
         self.is_healed = false;
         self.leave_healing();
-        self.troubles.add(event.fault);
+        self.recent_faults.add(event.fault);
         self.ops_before.insert(index, self.ops());
-        let hit = self.hands.begin(index, event)?;
+        let hit = self.injector.begin(index, event)?;
         let row = self.report.faults.entry(event.fault.name()).or_default();
         let what = match hit {
             Some(hit) => {
@@ -128,7 +128,7 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
 
     fn end(&mut self, index: usize, event: &Event) -> Result<(), ChaosError> {
         let ops = self.ops();
-        let Over { filled, broken } = self.hands.end(index)?;
+        let FaultOutcome { filled, broken } = self.injector.end(index)?;
         self.is_healed = true;
         self.note(format!("{} is over", event.fault));
         self.report.failures.extend(broken);
@@ -138,7 +138,7 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         Ok(())
     }
 
-    /// A node's connections were taken: says so, or that they were not, and judges whether others were served.
+    /// Records the result of filling a node's connections, and checks that other clients were served meanwhile.
     fn filled(
         &mut self,
         event: &Event,
@@ -168,56 +168,56 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
     }
 
     fn note(&mut self, what: String) {
-        self.report.deeds.push(Deed { at_s: self.since.elapsed().as_secs_f64(), what });
+        self.report.deeds.push(TimelineEvent { at_s: self.since.elapsed().as_secs_f64(), what });
     }
 
-    /// Watches until it is time.
+    /// Monitors the cluster until the schedule time `at`.
     fn wait(&mut self, at: Duration) -> Result<(), ChaosError> {
         loop {
-            self.look()?;
+            self.poll()?;
             let left = at.saturating_sub(self.since.elapsed());
             if left.is_zero() {
                 return Ok(());
             }
-            sleep(left.min(LOOK_EVERY));
+            sleep(left.min(POLL_INTERVAL));
         }
     }
 
-    /// Looks at the nodes, at what heals, at what vanished, and at Ctrl-C.
-    fn look(&mut self) -> Result<(), ChaosError> {
+    /// Polls Ctrl-C, the nodes, the vanished clients and the recovery.
+    fn poll(&mut self) -> Result<(), ChaosError> {
         if self.shared.interrupted.load(Ordering::Relaxed) {
             return Err(ChaosError::Interrupted);
         }
-        for node in self.hands.look()? {
+        for node in self.injector.poll_nodes()? {
             self.note(format!("node {node} ended: its disk is full"));
         }
-        if self.hands.splits.splitting().is_some() && self.troubles.worst().is_some() {
-            self.troubles.add(Fault::Split);
+        if self.injector.splits.splitting().is_some() && self.recent_faults.worst().is_some() {
+            self.recent_faults.add(Fault::Split);
         }
-        let broken = self.hands.look_at_vanished();
+        let broken = self.injector.poll_vanished();
         self.report.failures.extend(broken);
-        if self.is_healed && self.hands.is_calm() {
+        if self.is_healed && self.injector.is_calm() {
             self.is_healed = false;
-            if let Some(fault) = self.troubles.worst() {
+            if let Some(fault) = self.recent_faults.worst() {
                 let standing = self.ops()[WRITER];
                 let healing =
-                    Healing::begin(fault, self.nodes, self.hands.splits.shards(), standing);
-                self.healing = Some((healing, Told::Nothing));
+                    Healing::begin(fault, self.nodes, self.injector.splits.shards(), standing);
+                self.healing = Some((healing, Reported::Nothing));
             }
         }
-        self.look_at_healing();
+        self.poll_healing();
         Ok(())
     }
 
-    fn look_at_healing(&mut self) {
+    fn poll_healing(&mut self) {
         let standing = self.ops()[WRITER];
-        let Some((healing, told)) = &mut self.healing else { return };
+        let Some((healing, reported)) = &mut self.healing else { return };
         let (fault, bound) = (healing.fault, healing.fault.first_write_max());
-        match healing.look(standing) {
+        match healing.poll(standing) {
             Outcome::Awaited => {}
             Outcome::Late => {
-                if *told == Told::Nothing {
-                    *told = Told::Late;
+                if *reported == Reported::Nothing {
+                    *reported = Reported::Late;
                     self.report.failures.push(format!(
                         "no write within {} s after the end of {fault}: {} is missing",
                         bound.as_secs(),
@@ -227,7 +227,7 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
             }
             Outcome::Came { slowest, standing } => {
                 let is_late = slowest > bound || standing.is_some_and(|came| came > bound);
-                if is_late && *told == Told::Nothing {
+                if is_late && *reported == Reported::Nothing {
                     self.report.failures.push(format!(
                         "the first write came {:.2} s after the end of {fault}, and may take {} s",
                         slowest.max(standing.unwrap_or_default()).as_secs_f64(),
@@ -235,7 +235,7 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
                     ));
                 }
                 self.healing = None;
-                self.troubles = Troubles::default();
+                self.recent_faults = RecentFaults::default();
                 let row = self.report.first_writes.entry(fault.name()).or_default();
                 row.bound_ms = bound.as_secs_f64() * 1e3;
                 row.came(slowest, standing);
@@ -244,11 +244,11 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         }
     }
 
-    /// The next fault begins: what did not come by now is not judged.
+    /// Abandons the recovery measurement because the next fault begins. Writes that are still pending are not checked.
     fn leave_healing(&mut self) {
-        self.look_at_healing();
-        let Some((healing, told)) = self.healing.take() else { return };
-        if told == Told::Nothing {
+        self.poll_healing();
+        let Some((healing, reported)) = self.healing.take() else { return };
+        if reported == Reported::Nothing {
             let row = self.report.first_writes.entry(healing.fault.name()).or_default();
             row.bound_ms = healing.fault.first_write_max().as_secs_f64() * 1e3;
             row.cut_short += 1;
@@ -256,23 +256,23 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
     }
 }
 
-/// Waits for what becomes of the clients that vanished last.
+/// Waits until the cluster has cleaned up after all vanished clients.
 ///
 /// # Errors
 /// [`ChaosError::Interrupted`].
 pub(super) fn await_vanished(
-    hands: &mut Hands<'_>,
+    injector: &mut Injector<'_>,
     shared: &Shared<'_>,
     report: &mut RunReport,
 ) -> Result<(), ChaosError> {
-    while hands.awaits_vanished() {
+    while injector.awaits_vanished() {
         if shared.interrupted.load(Ordering::Relaxed) {
             return Err(ChaosError::Interrupted);
         }
-        report.failures.extend(hands.look_at_vanished());
-        sleep(LOOK_EVERY);
+        report.failures.extend(injector.poll_vanished());
+        sleep(POLL_INTERVAL);
     }
-    let (vanished, missing) = hands.vanished();
+    let (vanished, missing) = injector.vanished();
     report.vanished = vanished;
     report.failures.extend(missing);
     Ok(())

@@ -1,4 +1,4 @@
-//! What became of a run: as data, and as a table.
+//! The results of a chaos run, as data and as a table.
 
 use super::fenced::FencedReport;
 use super::fill::Filled;
@@ -17,101 +17,101 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A stretch without a write below this is short, in milliseconds.
+/// The threshold below which a write pause counts as short, in milliseconds.
 const SHORT_MS: f64 = 1_000.0;
 
-/// All of it.
+/// The complete report.
 #[derive(Clone, Debug, Serialize)]
 pub struct ChaosReport {
-    /// Where, when and with what.
+    /// The host, date, commit and command line.
     #[serde(flatten)]
     pub origin: Origin,
-    /// The faults under load, if they were asked for.
+    /// The results of the fault schedule, if it was run.
     pub run: Option<RunReport>,
-    /// The kills of the leader, if they were asked for.
+    /// The results of the leader kills, if they were run.
     pub kills: Option<KillsReport>,
 }
 
-/// The faults under load.
+/// The results of a fault schedule under load.
 #[derive(Clone, Debug, Serialize)]
 pub struct RunReport {
     /// Nodes.
     pub nodes: u32,
     /// The number of shards at the end.
     pub shards: u32,
-    /// What decided the schedule.
+    /// The seed of the schedule.
     pub seed: u64,
     /// How long the loads ran, in seconds.
     pub seconds: f64,
-    /// Where the nodes lived.
+    /// A description of the nodes' network and disks.
     pub nodes_in: String,
-    /// The schedule, a line each.
+    /// The schedule, with one line per fault.
     pub schedule: Vec<String>,
-    /// By kind.
+    /// The counts for each kind of fault.
     pub faults: BTreeMap<&'static str, FaultReport>,
-    /// Kinds that were wanted and could not be done.
+    /// The requested kinds of fault that this host cannot inject.
     pub not_run: Vec<NotRun>,
-    /// What was done when, and to whom.
-    pub deeds: Vec<Deed>,
+    /// The timeline of the run.
+    pub deeds: Vec<TimelineEvent>,
     /// How often a node ended because its disk was full.
     pub ended_full: u64,
     /// From the last fault's end until all nodes were ready and all shards led, in milliseconds.
     pub healed_ms: f64,
-    /// From the end of faults, when nothing else was the matter any more, to the first write, by the fault that may
-    /// need longest of those.
+    /// Recovery times: from the end of all active faults to the first write. Each is listed under the fault with the
+    /// highest limit.
     pub first_writes: BTreeMap<&'static str, FirstWrites>,
-    /// What became of nodes' connections.
+    /// The results of the `fill-connections` faults.
     pub filled: Vec<Filled>,
-    /// What became of clients' machines.
+    /// The results of the `vanish-clients` faults.
     pub vanished: Vec<Vanished>,
-    /// What each load had done by then.
+    /// Each load's success count after the final recovery.
     pub ops_when_healed: [u64; LOADS.len()],
-    /// What the loads saw.
+    /// The results of the loads.
     pub loads: Vec<ScenarioReport>,
-    /// What processes that hold locks did to what the locks protect.
+    /// The results of the lock holders.
     pub fenced: FencedReport,
-    /// What processes with near caches read.
+    /// The results of the near caches.
     pub near: NearReport,
-    /// What the producers and consumers of a topic saw.
+    /// The results of the topic's producers and consumers.
     pub topic: TopicReport,
     /// The results of the HTTP workers.
     pub http: HttpReport,
     /// The results of the Redis clients.
     pub redis: RedisReport,
-    /// Broken promises, all together. Anything but 0 fails the run.
+    /// The total number of violated guarantees. Any violation fails the run.
     pub violations_total: u64,
-    /// What else went wrong. Anything fails the run.
+    /// Other reasons to fail the run.
     pub failures: Vec<String>,
 }
 
-/// One kind of fault.
+/// The counts for one kind of fault.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct FaultReport {
-    /// How often it hit something.
+    /// The number of times that the fault was injected.
     pub begun: u64,
-    /// How often there was nothing to hit: the node was dead already.
+    /// The number of times that it had no target, for example because the node was already dead.
     pub missed: u64,
 }
 
 /// The first writes after one kind of fault.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct FirstWrites {
-    /// More fails the run, in milliseconds.
+    /// The limit above which the run fails, in milliseconds.
     pub bound_ms: f64,
-    /// By healing: until the slowest shard's first write of a new client, in milliseconds.
+    /// For each recovery, the time until a new client had written to the slowest shard, in milliseconds.
     pub slowest_ms: Vec<f64>,
-    /// Their median.
+    /// The median of `slowest_ms`.
     pub median_ms: f64,
-    /// The worst.
+    /// The maximum of `slowest_ms`.
     pub max_ms: f64,
-    /// After cuts of all nodes: until the first success of clients that stood all the time, in milliseconds.
+    /// The times until the first success of the long-running clients, in milliseconds. Only `cut-all` waits for it.
     pub standing_ms: Vec<f64>,
-    /// How often the next fault came before all had come, and before the bound: not judged.
+    /// The number of recoveries that the next fault interrupted before their limit. They are not checked.
     pub cut_short: u64,
 }
 
 impl FirstWrites {
-    /// All came after a healing.
+    /// Records a complete recovery.
     pub fn came(&mut self, slowest: Duration, standing: Option<Duration>) {
         let millis = |length: Duration| length.as_secs_f64() * 1e3;
         self.slowest_ms.push(millis(slowest));
@@ -122,21 +122,21 @@ impl FirstWrites {
     }
 }
 
-/// A kind of fault that was wanted and could not be done.
+/// A requested kind of fault that this host cannot inject.
 #[derive(Clone, Debug, Serialize)]
 pub struct NotRun {
     /// The kind.
     pub fault: &'static str,
-    /// Why.
+    /// The reason.
     pub why: String,
 }
 
-/// Something that was done.
+/// An event in the timeline of a run.
 #[derive(Clone, Debug, Serialize)]
-pub struct Deed {
-    /// When, in seconds from the first possible fault's time 0.
+pub struct TimelineEvent {
+    /// The time since the start of the schedule, in seconds.
     pub at_s: f64,
-    /// What.
+    /// A description of the event.
     pub what: String,
 }
 
@@ -147,25 +147,25 @@ pub struct KillsReport {
     pub nodes: u32,
     /// By trial: the longest stretch without a successful write, in milliseconds.
     pub silences_ms: Vec<f64>,
-    /// The same beside near caches: who leads next lets their leases end before it writes a line.
+    /// Like `silences_ms`, with near caches. The next leader must wait for their leases before it writes.
     pub silences_near_ms: Vec<f64>,
-    /// What those read.
+    /// The results of the near caches.
     pub near: Option<NearReport>,
-    /// Broken promises.
+    /// The number of violated guarantees.
     pub violations_total: u64,
-    /// The first of them, in words.
+    /// The first violations.
     pub violations: Vec<String>,
 }
 
 impl NotRun {
-    /// That `fault` could not be done, and why.
+    /// Records why `fault` cannot be injected.
     pub fn new(fault: Fault, why: &str) -> NotRun {
         NotRun { fault: fault.name(), why: why.into() }
     }
 }
 
 impl RunReport {
-    /// A report of nothing yet.
+    /// Creates an empty report.
     pub fn new(config: &RunConfig, schedule: &str, nodes_in: &str) -> RunReport {
         RunReport {
             nodes: config.nodes,
@@ -194,21 +194,21 @@ impl RunReport {
         }
     }
 
-    /// Takes what became of the file under locks.
+    /// Adds the results of the lock holders.
     pub fn take_fenced(&mut self, fenced: FencedReport) {
         self.violations_total += fenced.violations_total;
         self.failures.extend(fenced.missing());
         self.fenced = fenced;
     }
 
-    /// Takes what processes with near caches read.
+    /// Adds the results of the near caches.
     pub fn take_near(&mut self, near: NearReport) {
         self.violations_total += near.violations_total();
         self.failures.extend(near.missing());
         self.near = near;
     }
 
-    /// Takes what the producers and consumers of a topic saw.
+    /// Adds the results of the topic's producers and consumers.
     pub fn take_topic(&mut self, topic: TopicReport) {
         self.violations_total += topic.violations_total;
         self.failures.extend(topic.failures.iter().map(|it| format!("topic: {it}")));
@@ -229,7 +229,7 @@ impl RunReport {
         self.redis = redis;
     }
 
-    /// Holds each load to have done something after everything was healed.
+    /// Checks that each load made progress after the final recovery.
     pub fn served_after_healing(&mut self, ops: impl Iterator<Item = u64>) {
         for (at, ops) in ops.enumerate() {
             if ops <= self.ops_when_healed[at] {
@@ -329,7 +329,7 @@ impl RunReport {
 }
 
 impl KillsReport {
-    /// A few lines: the median, the worst, how many were short.
+    /// The summary for the terminal.
     pub fn lines(&self) -> String {
         let mut text =
             format!("leader of {} nodes killed {}", self.nodes, silences(&self.silences_ms));
@@ -341,7 +341,7 @@ impl KillsReport {
     }
 }
 
-/// How long nothing was written when a leader was killed, trial after trial.
+/// Summarizes the write pauses: the median, the worst, and the number of short ones.
 fn silences(silences_ms: &[f64]) -> String {
     let mut sorted = silences_ms.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
@@ -365,12 +365,12 @@ fn median(sorted: &[f64]) -> f64 {
 }
 
 impl ChaosReport {
-    /// A report of nothing yet.
+    /// Creates an empty report.
     pub fn new(flags: Vec<String>) -> ChaosReport {
         ChaosReport { origin: Origin::here(flags), run: None, kills: None }
     }
 
-    /// For programs.
+    /// Returns the report as JSON.
     pub fn json(&self) -> String {
         let mut text = serde_json::to_string_pretty(self).expect("all of it can be JSON");
         text.push('\n');
@@ -389,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_writes_are_told_by_median_and_worst() {
+    fn first_writes_report_their_median_and_maximum() {
         let mut first = FirstWrites::default();
         for ms in [900, 200, 400] {
             first.came(Duration::from_millis(ms), None);
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn kills_are_told_by_median_worst_and_how_many_were_short() {
+    fn kills_report_the_median_the_maximum_and_the_short_pauses() {
         let silences_ms = vec![1_200.0, 300.0, 500.0, 400.0];
         let line = KillsReport { nodes: 3, silences_ms, ..KillsReport::default() }.lines();
         assert!(

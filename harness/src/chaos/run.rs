@@ -1,14 +1,14 @@
-//! Nodes, loads, faults, and the end of it all.
+//! One chaos run: starts the nodes and loads, executes the faults, and collects the results.
 
 use super::ChaosError;
 use super::disks::{self, Disks, Kind};
-use super::faults::Hands;
+use super::faults::Injector;
 use super::fenced::Holders;
 use super::fill::NODE_FILES_MAX;
 use super::http::Workers;
 use super::namespaces::Network;
 use super::near::NearCaches;
-use super::play::{self, LOOK_EVERY, Play};
+use super::play::{self, POLL_INTERVAL, Play};
 use super::redis::RedisClients;
 use super::report::{NotRun, RunReport};
 use super::schedule::{Fault, SESSION_TTL_MS, Schedule};
@@ -16,7 +16,7 @@ use super::splits::{SHARDS, SHARDS_MAX, Splits};
 use super::topic::{QUEUE_MEMORY, Traffic};
 use crate::cluster::{Cluster, ClusterConfig, Keep, Servers};
 use crate::load::{
-    self, Access, Go, LoadConfig, LoadError, LoadReport, Owners, Patience, Progress,
+    self, Access, Go, LoadConfig, LoadError, LoadReport, Owners, Progress, Timeouts,
 };
 use crate::report::ScenarioReport;
 use crate::scenario::{CONTENDED_NAMES, Scenario};
@@ -28,29 +28,29 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{ScopedJoinHandle, sleep};
 use std::time::Duration;
 
-/// All faults have ended so long before the loads stop.
-const SETTLE: Duration = Duration::from_secs(10);
-/// Bytes of a payload: enough that journals turn over and snapshots are made within a minute.
+/// The fault-free time at the end of the loads.
+const RECOVERY_TIME: Duration = Duration::from_secs(10);
+/// The payload size. It is large enough to cause snapshots and WAL segment reuse within a minute.
 const PAYLOAD_BYTES: usize = 2_048;
 const KEYS: usize = 200;
-/// The load that only writes.
+/// The index of the load that only writes.
 pub(super) const WRITER: usize = 1;
-/// The loads: what, connections, requests under way on each.
+/// The scenario, connections and depth of each load.
 pub(super) const LOADS: [(Scenario, usize, usize); 3] =
     [(Scenario::Mixed, 12, 2), (Scenario::LocksContended, 8, 2), (Scenario::Deadlock, 8, 1)];
 
-/// What to run.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct RunConfig {
     /// Nodes: 3 or 5.
     pub nodes: u32,
     /// How long the loads run; the faults end a little earlier.
     pub length: Duration,
-    /// What decides the schedule.
+    /// The seed of the schedule.
     pub seed: u64,
     /// The kinds of faults that are wanted.
     pub faults: Vec<Fault>,
-    /// How long each lasts; none = by chance.
+    /// The length of every fault, or `None` for random lengths.
     pub hold: Option<Duration>,
     /// The server; none = the `tercetd` beside this program.
     pub tercetd: Option<PathBuf>,
@@ -76,39 +76,39 @@ impl Drop for Scratch {
     }
 }
 
-/// What this machine lets us do.
-struct Means {
+/// The facilities for fault injection that are available on this host.
+struct Facilities {
     network: Option<Network>,
     disks: Option<Disks>,
     not_run: Vec<NotRun>,
 }
 
-impl Means {
-    fn find(config: &RunConfig) -> Means {
-        let mut means = Means { network: None, disks: None, not_run: Vec::new() };
+impl Facilities {
+    fn find(config: &RunConfig) -> Facilities {
+        let mut facilities = Facilities { network: None, disks: None, not_run: Vec::new() };
         if config.faults.iter().any(|fault| fault.needs_network()) {
             match Network::make(config.nodes) {
-                Ok(network) => means.network = Some(network),
+                Ok(network) => facilities.network = Some(network),
                 Err(why) => {
                     let faults = config.faults.iter().filter(|fault| fault.needs_network());
                     let why = format!("no network namespaces here: {why}");
-                    means.not_run.extend(faults.map(|it| NotRun::new(*it, &why)));
+                    facilities.not_run.extend(faults.map(|it| NotRun::new(*it, &why)));
                 }
             }
         }
         if config.faults.contains(&Fault::DiskFull) {
             match Disks::mount(&config.data_dir, config.nodes) {
-                Ok(disks) => means.disks = Some(disks),
+                Ok(disks) => facilities.disks = Some(disks),
                 Err(why) => {
                     let why = format!("no small file system can be mounted here: {why}");
-                    means.not_run.push(NotRun::new(Fault::DiskFull, &why));
+                    facilities.not_run.push(NotRun::new(Fault::DiskFull, &why));
                 }
             }
         }
-        means
+        facilities
     }
 
-    fn said(&self) -> String {
+    fn describe(&self) -> String {
         let network = match &self.network {
             Some(_) => "each node in a network namespace",
             None => "all nodes on loopback",
@@ -122,20 +122,20 @@ impl Means {
     }
 }
 
-/// What the loads and the faults share while they run.
+/// The state that the loads and the fault schedule share.
 pub(super) struct Shared<'a> {
     pub interrupted: &'a AtomicBool,
     stop: AtomicBool,
-    /// Successes of each load, as last told.
+    /// The latest success count of each load.
     pub ops: [AtomicU64; LOADS.len()],
-    /// Who hears how far it is, 0 to 1.
+    /// The callback for the run's progress, from 0 to 1.
     progress: Mutex<&'a mut (dyn FnMut(f64) + Send)>,
 }
 
-/// Runs it. Broken promises are in the report, not in the error.
+/// Performs a chaos run. Violated guarantees are in the report, not in the error.
 ///
 /// # Errors
-/// [`ChaosError`]; data and logs stay, but after Ctrl-C.
+/// [`ChaosError`]. The data and logs are then kept, except after Ctrl-C.
 pub fn run(
     config: &RunConfig,
     interrupted: &AtomicBool,
@@ -143,10 +143,10 @@ pub fn run(
 ) -> Result<RunReport, ChaosError> {
     let mut scratch = Scratch { dir: config.data_dir.clone(), keep: config.keep };
     // Locals are dropped from the last to the first: the nodes end before their disks and links.
-    let mut means = Means::find(config);
-    let left_out = |fault: &Fault| means.not_run.iter().any(|it| it.fault == fault.name());
+    let mut facilities = Facilities::find(config);
+    let left_out = |fault: &Fault| facilities.not_run.iter().any(|it| it.fault == fault.name());
     let faults: Vec<Fault> = config.faults.iter().copied().filter(|it| !left_out(it)).collect();
-    let length = config.length.saturating_sub(SETTLE);
+    let length = config.length.saturating_sub(RECOVERY_TIME);
     let schedule = Schedule::new(config.seed, &faults, length, config.hold, SHARDS);
     print!(
         "{} nodes, seed {}, {} faults:\n{schedule}",
@@ -154,17 +154,17 @@ pub fn run(
         config.seed,
         schedule.events.len()
     );
-    eprintln!("{}", means.said());
-    for not_run in &means.not_run {
+    eprintln!("{}", facilities.describe());
+    for not_run in &facilities.not_run {
         println!("NOT RUN {}: {}", not_run.fault, not_run.why);
     }
     if faults.is_empty() {
-        // Nodes under load alone would look like a run that went well.
-        let mut report = RunReport::new(config, "", &means.said());
-        report.not_run = means.not_run;
+        // Do not run the loads: without faults, they would look like a successful chaos run.
+        let mut report = RunReport::new(config, "", &facilities.describe());
+        report.not_run = facilities.not_run;
         return Ok(report);
     }
-    let ran = stage(config, &mut means, &schedule, interrupted, progress);
+    let ran = run_cluster(config, &mut facilities, &schedule, interrupted, progress);
     let failed = match &ran {
         Ok(report) => report.violations_total > 0 || !report.failures.is_empty(),
         Err(ChaosError::Interrupted) => false,
@@ -172,7 +172,7 @@ pub fn run(
     };
     if failed {
         scratch.keep = Keep::Data;
-        if let Some(disks) = &means.disks {
+        if let Some(disks) = &facilities.disks {
             disks.keep();
         }
         eprintln!("the nodes' logs and data stay in {}", scratch.dir.display());
@@ -180,14 +180,14 @@ pub fn run(
     ran
 }
 
-fn stage(
+fn run_cluster(
     config: &RunConfig,
-    means: &mut Means,
+    facilities: &mut Facilities,
     schedule: &Schedule,
     interrupted: &AtomicBool,
     progress: &mut (dyn FnMut(f64) + Send),
 ) -> Result<RunReport, ChaosError> {
-    let nodes = cluster_config(config, means);
+    let nodes = cluster_config(config, facilities);
     let mut cluster = Cluster::start(if config.is_secure { nodes.secured()? } else { nodes })?;
     cluster.wait_level(Level::REDIS.0)?;
     let servers = cluster.servers();
@@ -205,8 +205,8 @@ fn stage(
         ops: Default::default(),
         progress: Mutex::new(progress),
     };
-    let mut report = RunReport::new(config, &schedule.to_string(), &means.said());
-    report.not_run.clone_from(&means.not_run);
+    let mut report = RunReport::new(config, &schedule.to_string(), &facilities.describe());
+    report.not_run.clone_from(&facilities.not_run);
     let loads: Vec<LoadConfig> = LOADS.iter().map(|it| load_config(config, *it)).collect();
     let outcome = std::thread::scope(|scope| {
         let shared = &shared;
@@ -217,16 +217,16 @@ fn stage(
                 scope.spawn(move || load::run_with(load, &access, &mut |it| listen(shared, at, it)))
             })
             .collect();
-        let (network, disks) = (means.network.as_mut(), means.disks.as_ref());
-        let mut hands = Hands::new(&mut cluster, network, disks, splits);
-        let did = Play::new(&mut hands, &servers, shared, &mut report).run(schedule);
+        let (network, disks) = (facilities.network.as_mut(), facilities.disks.as_ref());
+        let mut injector = Injector::new(&mut cluster, network, disks, splits);
+        let did = Play::new(&mut injector, &servers, shared, &mut report).run(schedule);
         if did.is_err() {
             shared.stop.store(true, Ordering::Relaxed);
         }
         let is_played = did.is_ok();
         while is_played && threads.iter().any(|thread| !thread.is_finished()) {
-            report.failures.extend(hands.look_at_vanished());
-            sleep(LOOK_EVERY);
+            report.failures.extend(injector.poll_vanished());
+            sleep(POLL_INTERVAL);
         }
         let mut done = Vec::new();
         for (thread, load) in threads.into_iter().zip(&loads) {
@@ -236,7 +236,7 @@ fn stage(
             ));
         }
         did.and_then(|()| judge(done, &mut report))?;
-        play::await_vanished(&mut hands, shared, &mut report)
+        play::await_vanished(&mut injector, shared, &mut report)
     });
     outcome?;
     report.take_fenced(holders.seen());
@@ -250,7 +250,7 @@ fn stage(
     Ok(report)
 }
 
-/// Stops the nodes, all of which have to be there.
+/// Checks that all nodes are running and that no replica has diverged, then stops the nodes.
 fn stop(mut cluster: Cluster, report: &mut RunReport) -> Result<(), ChaosError> {
     for node in 1..=report.nodes {
         cluster.check(node)?;
@@ -263,7 +263,7 @@ fn stop(mut cluster: Cluster, report: &mut RunReport) -> Result<(), ChaosError> 
     Ok(())
 }
 
-fn cluster_config(config: &RunConfig, means: &Means) -> ClusterConfig {
+fn cluster_config(config: &RunConfig, facilities: &Facilities) -> ClusterConfig {
     let flags = [
         "--segment-size",
         disks::SEGMENT,
@@ -271,7 +271,7 @@ fn cluster_config(config: &RunConfig, means: &Means) -> ClusterConfig {
         disks::SEGMENTS_MAX,
         "--queue-memory",
         QUEUE_MEMORY,
-        // Its disks are filled on purpose, and its backlog may lie in one shard.
+        // Set an explicit limit, because the run fills disks on purpose and the whole backlog may be in one shard.
         "--queue-disk",
         "1GiB",
         "--state-check-ms",
@@ -285,11 +285,11 @@ fn cluster_config(config: &RunConfig, means: &Means) -> ClusterConfig {
         first_port: None,
         resp: true,
         data_dir: config.data_dir.clone(),
-        // It is ours to remove, once it is unmounted.
+        // `Scratch` removes the data, after the disks are unmounted.
         keep: Keep::Data,
         flags: flags.map(String::from).into(),
         cpus: Vec::new(),
-        homes: means.network.as_ref().map_or_else(Vec::new, Network::homes),
+        homes: facilities.network.as_ref().map_or_else(Vec::new, Network::homes),
         files_max: Some(NODE_FILES_MAX),
         secret: None,
     }
@@ -310,7 +310,7 @@ fn load_config(config: &RunConfig, load: (Scenario, usize, usize)) -> LoadConfig
         rate: None,
         cpus: Vec::new(),
         seed: config.seed,
-        patience: Patience {
+        timeouts: Timeouts {
             session_ttl_ms: SESSION_TTL_MS,
             heartbeat_every: Duration::from_millis(u64::from(SESSION_TTL_MS) / 6),
             silence_max: Duration::from_millis(u64::from(SESSION_TTL_MS) / 2),
@@ -318,20 +318,21 @@ fn load_config(config: &RunConfig, load: (Scenario, usize, usize)) -> LoadConfig
     }
 }
 
-/// A load says how far it is.
+/// Handles the progress report of load number `at`.
 fn listen(shared: &Shared<'_>, at: usize, progress: Progress) -> Go {
     if progress.phase == "measuring" {
         shared.ops[at].store(progress.ops, Ordering::Relaxed);
     }
     if at == 0 {
-        let mut told = shared.progress.lock().expect("whoever hears of progress does not panic");
-        (*told)(progress.done);
+        let mut callback =
+            shared.progress.lock().expect("whoever hears of progress does not panic");
+        (*callback)(progress.done);
     }
     let stop = [&shared.stop, shared.interrupted].iter().any(|it| it.load(Ordering::Relaxed));
     if stop { Go::Stop } else { Go::On }
 }
 
-/// What the loads saw.
+/// Adds the results of the loads to the report.
 fn judge(
     loads: Vec<(&LoadConfig, Result<LoadReport, LoadError>)>,
     report: &mut RunReport,

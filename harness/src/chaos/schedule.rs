@@ -1,25 +1,25 @@
-//! Which fault begins when, on whom, for how long: decided by the seed alone.
+//! The fault schedule: the kind, target, start and length of each fault, derived only from the seed.
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 use wire::random::Random;
 
-/// How long sessions live in a run, in milliseconds: some faults are longer.
+/// The session TTL in a run, in milliseconds. Some faults last longer.
 pub const SESSION_TTL_MS: u32 = 3_000;
 /// No fault begins before this.
 const FIRST_MS: u64 = 2_000;
-/// A cut of all nodes lasts at least so long in a run that is long enough, in milliseconds.
+/// The minimum length of `cut-all` in a long run, in milliseconds.
 const LONG_CUT_MS: u64 = 60_000;
-/// So long nothing happens before and after a fault that is alone, in milliseconds.
+/// The fault-free time before and after a fault that must not overlap others, in milliseconds.
 const QUIET_MS: u64 = 4_000;
 
-/// The first write after nodes reach each other again.
+/// The time limit for the first write after a partition ends.
 pub const HEALED_WRITE_MAX: Duration = Duration::from_secs(3);
-/// The first write after nodes that stood still go on, or have descriptors again: they may first follow an
-/// election and take in what lay in their sockets.
+/// The time limit for the first write after nodes resume or get file descriptors back. They may first have to hold an
+/// election and process their socket backlog.
 pub const WOKEN_WRITE_MAX: Duration = Duration::from_secs(5);
-/// The first write after nodes were started again: they read their journals, and may have to wait for the CPU.
+/// The time limit for the first write after a restart. Nodes must replay their WALs, and may have to wait for a CPU.
 pub const STARTED_WRITE_MAX: Duration = Duration::from_secs(10);
 
 const _: () = assert!(QUIET_MS > HEALED_WRITE_MAX.as_millis() as u64);
@@ -31,7 +31,7 @@ pub enum Fault {
     KillLeader,
     /// A node that does not lead the shard ends with SIGKILL.
     KillFollower,
-    /// A majority ends with SIGKILL, the leader among it.
+    /// A majority that includes the leader ends with SIGKILL.
     KillMajority,
     /// All nodes end with SIGKILL.
     KillAll,
@@ -45,7 +45,7 @@ pub enum Fault {
     CutLeader,
     /// The nodes are cut into two parts.
     CutHalves,
-    /// What the leader sends does not reach the other nodes; what they send reaches it.
+    /// The leader's packets to the other nodes are dropped, but theirs still arrive.
     CutOneWay,
     /// The leader and one other node don't reach each other; the others reach both.
     CutLink,
@@ -57,16 +57,16 @@ pub enum Fault {
     DiskFull,
     /// A node may open no more files than it has open.
     TakeFiles,
-    /// Idle clients take all connections that a node has for clients, or for those who did not say who they are.
+    /// Idle clients use up a node's limit for clients, or its limit for connections without a hello.
     FillConnections,
-    /// A machine with clients is gone: they hold locks, wait, and never say that they end.
+    /// A host disappears without closing its connections, while its clients hold and wait for locks.
     VanishClients,
     /// The shards double, twice in a run. The next fault begins during the split, and aims at the shard that is being split.
     Split,
 }
 
 impl Fault {
-    /// All of them.
+    /// All kinds of fault.
     pub const ALL: [Fault; 18] = [
         Fault::KillLeader,
         Fault::KillFollower,
@@ -112,33 +112,34 @@ impl Fault {
         }
     }
 
-    /// Whether it takes network namespaces.
+    /// Returns true if the fault needs network namespaces.
     pub fn needs_network(self) -> bool {
         self.is_cut() || self == Fault::VanishClients
     }
 
-    /// Whether packets are lost between nodes, which all go on running.
+    /// Returns true for a network partition between running nodes.
     fn is_cut(self) -> bool {
         use Fault::{CutAll, CutHalves, CutLeader, CutLink, CutOneWay, LinkDown};
         matches!(self, CutLeader | CutHalves | CutOneWay | CutLink | CutAll | LinkDown)
     }
 
-    /// Whether all nodes go on and reach each other: only clients are harmed.
-    pub fn is_outside(self) -> bool {
+    /// Returns true if the fault affects only clients, while all nodes run and reach each other.
+    pub fn affects_only_clients(self) -> bool {
         matches!(self, Fault::FillConnections | Fault::VanishClients)
     }
 
-    /// Whether no other fault begins or ends while it lasts, nor until the first write after it is judged; `before`
-    /// came before. How others fare beside harmed clients is judged at least once, and seen beside other faults.
-    fn is_alone(self, before: &[Event]) -> bool {
+    /// Returns true if no other fault may overlap this one or its recovery. `before` lists the earlier faults. The
+    /// first client fault of each kind is isolated, so that its effect is checked at least once; later ones may
+    /// overlap.
+    fn is_isolated(self, before: &[Event]) -> bool {
         let is_first = || !before.iter().any(|event| event.fault == self);
-        self == Fault::CutAll || self.is_outside() && is_first()
+        self == Fault::CutAll || self.affects_only_clients() && is_first()
     }
 
-    /// How long after its end the first write to each shard may take to succeed.
+    /// Returns the time limit from the end of the fault to the first write in each shard.
     pub fn first_write_max(self) -> Duration {
         match self {
-            // What it killed has to start.
+            // The killed nodes must start first.
             Fault::KillLeader | Fault::KillFollower | Fault::KillMajority | Fault::KillAll => {
                 STARTED_WRITE_MAX
             }
@@ -148,14 +149,14 @@ impl Fault {
         }
     }
 
-    /// How long it lasts in a run of `length_ms`, in milliseconds: from, to.
+    /// Returns the minimum and maximum length of the fault in a run of `length_ms`, in milliseconds.
     fn hold_ms(self, length_ms: u64) -> (u64, u64) {
         let ttl_ms = u64::from(SESSION_TTL_MS);
         match self {
             Fault::KillLeader | Fault::KillFollower => (100, 4_000),
             Fault::KillMajority | Fault::KillAll => (50, 1_500),
             Fault::PauseLeader => (500, 1_500),
-            // A shard ends a session at most half a time to live late.
+            // A shard expires a session within 1.5 TTLs.
             Fault::PauseLong => (ttl_ms * 3 / 2 + 300, ttl_ms * 3 / 2 + 1_500),
             Fault::PauseAll => (ttl_ms + 300, ttl_ms + 1_500),
             Fault::CutLeader | Fault::CutHalves | Fault::CutOneWay => (500, 6_000),
@@ -165,7 +166,7 @@ impl Fault {
             Fault::CutAll => (5_000, 90_000),
             Fault::TakeFiles => (2_000, 8_000),
             Fault::FillConnections => (4_000, 8_000),
-            // Their sessions end within one and a half times to live, and a second.
+            // The vanished clients' sessions expire within 1.5 TTLs plus a second.
             Fault::VanishClients => (ttl_ms * 3 / 2 + 2_000, ttl_ms * 3 / 2 + 4_000),
             // This is the time until the next fault. The split itself cannot be undone.
             Fault::Split => (100, 1_000),
@@ -192,19 +193,19 @@ impl FromStr for Fault {
 /// One fault of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Event {
-    /// What.
+    /// The kind of fault.
     pub fault: Fault,
-    /// When it begins, from the load's beginning.
+    /// The fault's start, from the start of the load.
     pub begins: Duration,
-    /// When it is undone.
+    /// The time at which the fault is undone.
     pub ends: Duration,
-    /// The shard whose leader is meant.
+    /// The shard whose leader is the target.
     pub shard: u32,
-    /// Decides whatever else is to choose.
-    pub chance: u64,
+    /// A random number for any remaining choice.
+    pub random: u64,
 }
 
-/// The faults of one run, by their beginning.
+/// The faults of one run, ordered by start time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Schedule {
     /// The faults.
@@ -212,8 +213,8 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// The schedule of a seed. Every kind comes before one comes again; all end within `length`. With `hold` each
-    /// lasts so long, instead of by chance.
+    /// Generates the schedule of a seed. Every kind occurs once before any repeats, and all end within `length`. `hold`
+    /// replaces the random length of each fault.
     pub fn new(
         seed: u64,
         faults: &[Fault],
@@ -221,7 +222,7 @@ impl Schedule {
         hold: Option<Duration>,
         shards: u32,
     ) -> Schedule {
-        let mut chance = Random::new(seed);
+        let mut random = Random::new(seed);
         let millis = |length: Duration| u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
         let length_ms = millis(length);
         let (mut deck, mut events, mut at_ms) = (Vec::new(), Vec::new(), FIRST_MS);
@@ -229,31 +230,31 @@ impl Schedule {
         while !faults.is_empty() {
             if deck.is_empty() {
                 deck = faults.to_vec();
-                chance.shuffle(&mut deck);
+                random.shuffle(&mut deck);
             }
             let fault = deck.pop().expect("it was filled");
             let (from, to) = fault.hold_ms(length_ms);
-            // A short run has room for more than one long fault.
-            let drawn_ms = chance.u64(from..=to.min(length_ms / 4).max(from));
+            // Cap the length, so that even a short run has room for several faults.
+            let drawn_ms = random.u64(from..=to.min(length_ms / 4).max(from));
             let hold_ms = hold.map_or(drawn_ms, millis);
-            let is_alone = fault.is_alone(&events);
-            if is_alone {
+            let is_isolated = fault.is_isolated(&events);
+            if is_isolated {
                 at_ms = at_ms.max(all_over_ms + QUIET_MS);
             }
             let event = Event {
                 fault,
                 begins: Duration::from_millis(at_ms),
                 ends: Duration::from_millis(at_ms + hold_ms),
-                shard: chance.u32(0..shards),
-                chance: chance.u64(..),
+                shard: random.u32(0..shards),
+                random: random.u64(..),
             };
             all_over_ms = all_over_ms.max(at_ms + hold_ms);
-            // Most begin when the last one is over; some while it lasts.
-            at_ms += match chance.u32(0..3) {
-                _ if is_alone => hold_ms + QUIET_MS,
+            // Most faults begin after the previous one has ended, and some overlap it.
+            at_ms += match random.u32(0..3) {
+                _ if is_isolated => hold_ms + QUIET_MS,
                 _ if fault == Fault::Split => hold_ms,
-                0 => chance.u64(300..=1_500),
-                _ => hold_ms + chance.u64(500..=3_500),
+                0 => random.u64(300..=1_500),
+                _ => hold_ms + random.u64(500..=3_500),
             };
             if event.ends > length {
                 break;
@@ -283,7 +284,7 @@ mod tests {
     use super::*;
 
     const LENGTH: Duration = Duration::from_secs(120);
-    /// How long faults come in a run of `make chaos`.
+    /// The length of the fault schedule in `make chaos`.
     const MAKE: Duration = Duration::from_secs(350);
 
     fn all(seed: u64, length: Duration) -> Schedule {
@@ -326,7 +327,7 @@ mod tests {
     fn nothing_else_happens_when_clients_are_harmed_first() {
         for seed in 0..200 {
             let events = all(seed, MAKE).events;
-            for fault in Fault::ALL.into_iter().filter(|fault| fault.is_outside()) {
+            for fault in Fault::ALL.into_iter().filter(|fault| fault.affects_only_clients()) {
                 let first = events.iter().find(|event| event.fault == fault);
                 assert!(first.is_some_and(|first| is_quiet(first, &events)), "{seed}: {first:?}");
             }
@@ -365,7 +366,7 @@ mod tests {
     #[test]
     fn the_first_write_after_a_cut_comes_within_three_seconds() {
         for fault in Fault::ALL {
-            let is_cut = fault.needs_network() && !fault.is_outside();
+            let is_cut = fault.needs_network() && !fault.affects_only_clients();
             assert_eq!(fault.first_write_max() == Duration::from_secs(3), is_cut, "{fault}");
         }
     }

@@ -12,7 +12,7 @@ use wire::layout::Layout;
 pub const SHARDS: u32 = 4;
 /// The highest number of shards in a run. A name of shard `s` in this layout is in shard `s` in every layout that has one.
 pub const SHARDS_MAX: u32 = 4 * SHARDS;
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The splits of a run. Dropping it ends the thread.
 pub struct Splits(Arc<Mutex<Progress>>);
@@ -39,7 +39,7 @@ impl Splits {
                     splits.progress().last_error = Some(error);
                 }
                 drop(splits);
-                sleep(LOOK_EVERY);
+                sleep(POLL_INTERVAL);
             }
         });
         Ok(splits)

@@ -1,26 +1,29 @@
-//! Producers and consumers of a topic under faults, by the client library.
+//! Producers and consumers of a topic under faults, through the client library.
 //!
 //! # How it works
 //!
-//! 1. Producers send to groups of their own, each message under a deduplication id, again and again until it is acknowledged.
-//! 2. Consumers are slow until the backlog is far beyond the nodes' memory for bodies, then quick until it is gone, and so on.
-//!    So bodies go to page files and come back, and groups run empty and can move.
-//! 3. Consumers nack some messages and forget some. Now and then one dies with messages in its hands: its client goes without a word.
-//! 4. Midway the topic grows. At the end it is drained.
+//! 1. Each producer sends to its own message groups. It resends each message, with a deduplication id, until it is
+//!    acknowledged.
+//! 2. Consumers alternate: slow until the backlog far exceeds the nodes' memory for bodies, then fast until it is gone.
+//!    So bodies move to page files and back, and groups become empty and can change partition.
+//! 3. Consumers nack some messages and abandon others. Periodically one dies with unacked messages, without closing its
+//!    session.
+//! 4. Midway, the topic gets more partitions. At the end, it is drained.
 //!
-//! Every byte of a payload is compared, and each group has its [`GroupCheck`].
+//! Every byte of a payload is compared, and each group has its own [`GroupCheck`].
 //!
 //! # Left out
 //!
-//! Nobody knows when a prefetched message was delivered. That none comes again too early is judged for the other consumers alone.
+//! The delivery time of a prefetched message is unknown, so early redelivery is checked only for consumers without
+//! prefetch.
 
 use super::ChaosError;
 use super::schedule::SESSION_TTL_MS;
 use crate::checks::{GroupCheck, Handed, Outcome, Violation, Violations};
 use crate::cluster::Servers;
-use crate::cluster::weigh::disk_bytes;
-use crate::load::lines::{spell, spelled};
-use client::topic::{Consume, Fate, Outgoing, Policy, Received, Topic, Verdict};
+use crate::cluster::usage::disk_bytes;
+use crate::load::dataset::{fill_pattern, verify_pattern};
+use client::topic::{AckKind, ConsumerOptions, Outgoing, Policy, Received, SendStatus, Topic};
 use client::{Client, Config, Error};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -37,61 +40,61 @@ const TOPIC: &str = "chaos/topic";
 const PARTITIONS_FIRST: u32 = 3;
 const PARTITIONS_LATER: u32 = 8;
 const PRODUCERS: usize = 2;
-/// Groups of each producer.
+/// The number of message groups per producer.
 const GROUPS: usize = 16;
 /// Each consumer's prefetch, and its visibility in milliseconds: shorter or longer than a session lives.
 const CONSUMERS: [(u32, u32); 3] = [(0, 1_500), (0, 6_000), (16, 1_500)];
 /// Messages that a consumer takes together, at most.
 const BATCH_MAX: usize = 4;
 const PAYLOAD_BYTES: usize = 16 << 10;
-/// With so many messages outstanding consumers become quick. Producers wait at twice as many: a node's disk is small.
+/// The backlog at which consumers speed up. Producers pause at twice this number, because the nodes' disks are small.
 const BACKLOG_HIGH: usize = 768;
 /// How long a consumer lives, in milliseconds.
-const LIFE_MS: std::ops::Range<u64> = 5_000..25_000;
-/// One batch in so many is nacked.
+const LIFETIME_MS: std::ops::Range<u64> = 5_000..25_000;
+/// One batch in this many is nacked.
 const NACKED_ONE_IN: u64 = 20;
-/// One in so many is forgotten.
+/// One batch in this many is neither acked nor nacked.
 const FORGOTTEN_ONE_IN: u64 = 200;
-/// Between two sends, two looks, two tries, and two batches of a slow consumer.
+/// The pause between sends, polls, retries, and the batches of a slow consumer.
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long the drain may take.
 const DRAIN_MAX: Duration = Duration::from_secs(60);
 
-/// What became of it.
+/// The results of the topic's producers and consumers.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct TopicReport {
     /// Messages whose send was acknowledged.
     pub sent: u64,
-    /// Those that an earlier try had queued.
+    /// Sent messages that an earlier attempt had already queued.
     pub deduplicated: u64,
-    /// Those that went to a partition that was added.
+    /// Sent messages that went to an added partition.
     pub moved: u64,
-    /// Those that no consumer had acknowledged when the topic was empty.
+    /// Sent messages that no consumer had acked when the topic was empty.
     pub lost: u64,
     /// Deliveries.
     pub delivered: u64,
-    /// Those that were not the first of their message.
+    /// Deliveries after the first of a message.
     pub redelivered: u64,
-    /// Those that came within the visibility before, whose living consumer knew by then that its session was over.
+    /// Redeliveries before the visibility timeout, after the previous consumer knew that its session had ended.
     pub orphaned: u64,
-    /// Consumers that died with messages in their hands.
+    /// Consumers that died with unacked messages.
     pub deaths: u64,
     /// Partitions in the end.
     pub partitions: u32,
     /// The most messages that were outstanding.
     pub backlog_max: usize,
-    /// The most that the page files of all nodes took, in bytes.
+    /// The peak size of all nodes' page files together, in bytes.
     pub page_bytes_max: u64,
-    /// Broken promises.
+    /// The number of violated guarantees.
     pub violations_total: u64,
-    /// The first of them, in words.
+    /// The first violations.
     pub violations: Vec<String>,
-    /// What else went wrong, or should have happened and did not.
+    /// Other reasons to fail the run, including expected events that never happened.
     pub failures: Vec<String>,
 }
 
 impl TopicReport {
-    /// A few lines for people.
+    /// The summary for the terminal.
     pub fn lines(&self) -> String {
         let TopicReport { sent, deduplicated, moved, lost, delivered, redelivered, .. } = self;
         let TopicReport { orphaned, deaths, backlog_max, violations_total, .. } = self;
@@ -116,22 +119,22 @@ pub struct Traffic {
 struct Shared {
     config: Config,
     since: Instant,
-    book: Mutex<Book>,
+    state: Mutex<State>,
 }
 
-/// What all threads know.
+/// The checkers and counts that all threads share.
 #[derive(Default)]
-struct Book {
-    tide: Tide,
+struct State {
+    phase: Phase,
     groups: Vec<GroupCheck>,
-    /// By group: its last delivery, and the consumer that got it, while that one lives.
+    /// For each message group, the last delivery and its consumer, as long as that consumer is alive.
     held: BTreeMap<usize, (usize, Handed, Received)>,
     violations: Violations,
     report: TopicReport,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, PartialOrd)]
-enum Tide {
+enum Phase {
     #[default]
     Rising,
     Falling,
@@ -140,7 +143,7 @@ enum Tide {
 }
 
 impl Traffic {
-    /// Starts them for a run of this length. The nodes' data is in `dir`.
+    /// Starts the producers and consumers for a run of this length. The nodes' data is in `dir`.
     ///
     /// # Errors
     /// [`ChaosError::Tool`].
@@ -155,24 +158,25 @@ impl Traffic {
         let policy = Policy { partitions: PARTITIONS_FIRST, deliveries_max: 0, ..Policy::DEFAULT };
         let (topic, dir) = (client.topic(TOPIC), dir.to_owned());
         topic.create(policy).wait().map_err(failed)?;
-        let book =
-            Book { groups: vec![GroupCheck::default(); PRODUCERS * GROUPS], ..Book::default() };
-        let shared = Arc::new(Shared { config, since: Instant::now(), book: Mutex::new(book) });
+        let state =
+            State { groups: vec![GroupCheck::default(); PRODUCERS * GROUPS], ..State::default() };
+        let shared = Arc::new(Shared { config, since: Instant::now(), state: Mutex::new(state) });
         let producers = (0..PRODUCERS).map(|at| {
-            // Each learns by itself that the topic has grown.
+            // Each producer has its own handle, so each must discover the added partitions.
             let topic = client.topic(TOPIC);
             shared.spawn(move |it| it.produce(&topic, at * GROUPS))
         });
         let producers = producers.collect();
         let consumers = (0..CONSUMERS.len()).map(|at| shared.spawn(move |it| it.consume(at)));
-        let others =
-            consumers.chain([shared.spawn(move |it| it.steer(&topic, &dir, length / 2))]).collect();
+        let others = consumers
+            .chain([shared.spawn(move |it| it.manage(&topic, &dir, length / 2))])
+            .collect();
         Ok(Traffic { shared, topic: client.topic(TOPIC), producers, others })
     }
 
-    /// Drains the topic, and says what was seen.
+    /// Drains the topic, and returns the results.
     pub fn end(mut self) -> TopicReport {
-        self.shared.book().tide = Tide::Draining;
+        self.shared.state().phase = Phase::Draining;
         self.shared.join(&mut self.producers);
         let (since, mut is_empty) = (Instant::now(), false);
         while !is_empty && since.elapsed() < DRAIN_MAX {
@@ -182,12 +186,12 @@ impl Traffic {
         }
         let shared = Arc::clone(&self.shared);
         drop(self);
-        let mut book = shared.book();
-        let (left, mut report) = (book.backlog(), book.report.clone());
+        let mut state = shared.state();
+        let (left, mut report) = (state.backlog(), state.report.clone());
         if is_empty && left > 0 {
             report.lost = left as u64;
             let what = format!("{left} acknowledged messages are gone, and nobody handled them");
-            book.violations.take(Err(Violation { rule: "message-lost", what }));
+            state.violations.take(Err(Violation { rule: "message-lost", what }));
         }
         let wanted = [
             (is_empty, "it could not be drained"),
@@ -197,23 +201,23 @@ impl Traffic {
             (report.partitions == PARTITIONS_LATER, "it did not grow"),
         ];
         report.failures.extend(wanted.iter().filter(|it| !it.0).map(|it| it.1.to_string()));
-        report.violations_total = book.violations.total;
-        report.violations = book.violations.first.iter().map(ToString::to_string).collect();
+        report.violations_total = state.violations.total;
+        report.violations = state.violations.first.iter().map(ToString::to_string).collect();
         report
     }
 }
 
 impl Drop for Traffic {
     fn drop(&mut self) {
-        self.shared.book().tide = Tide::Over;
+        self.shared.state().phase = Phase::Over;
         self.shared.join(&mut self.producers);
         self.shared.join(&mut self.others);
     }
 }
 
 impl Shared {
-    fn book(&self) -> MutexGuard<'_, Book> {
-        self.book.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     fn now_ms(&self) -> u64 {
@@ -227,27 +231,27 @@ impl Shared {
 
     fn join(&self, threads: &mut Vec<JoinHandle<()>>) {
         for _ in threads.drain(..).filter_map(|thread| thread.join().err()) {
-            self.book().report.failures.push("a thread panicked".into());
+            self.state().report.failures.push("a thread panicked".into());
         }
     }
 
-    /// Turns the tide, weighs the page files, and has the topic grow.
-    fn steer(&self, topic: &Topic, dir: &Path, grow_after: Duration) {
+    /// Switches the consumers between slow and fast, measures the page files, and adds the partitions.
+    fn manage(&self, topic: &Topic, dir: &Path, grow_after: Duration) {
         let mut partitions = PARTITIONS_FIRST;
-        while self.book().tide < Tide::Over {
+        while self.state().phase < Phase::Over {
             sleep(PAUSE);
             if partitions < PARTITIONS_LATER && self.since.elapsed() > grow_after {
                 partitions =
                     topic.grow(PARTITIONS_LATER).wait().map_or(partitions, |it| it.partitions);
             }
-            let (page_bytes, mut book) = (disk_bytes(dir, "/pages/"), self.book());
-            let backlog = book.backlog();
-            book.report.partitions = partitions;
-            book.report.page_bytes_max = book.report.page_bytes_max.max(page_bytes);
-            book.report.backlog_max = book.report.backlog_max.max(backlog);
-            match book.tide {
-                Tide::Rising if backlog >= BACKLOG_HIGH => book.tide = Tide::Falling,
-                Tide::Falling if backlog <= PRODUCERS * GROUPS => book.tide = Tide::Rising,
+            let (page_bytes, mut state) = (disk_bytes(dir, "/pages/"), self.state());
+            let backlog = state.backlog();
+            state.report.partitions = partitions;
+            state.report.page_bytes_max = state.report.page_bytes_max.max(page_bytes);
+            state.report.backlog_max = state.report.backlog_max.max(backlog);
+            match state.phase {
+                Phase::Rising if backlog >= BACKLOG_HIGH => state.phase = Phase::Falling,
+                Phase::Falling if backlog <= PRODUCERS * GROUPS => state.phase = Phase::Rising,
                 _ => {}
             }
         }
@@ -256,99 +260,103 @@ impl Shared {
     fn produce(&self, topic: &Topic, first: usize) {
         let message = |group: usize| {
             let (place, mut payload) =
-                (self.book().groups[group].sending() as u64, vec![0; PAYLOAD_BYTES]);
-            spell((group as u64) << 32 | place, &mut payload);
+                (self.state().groups[group].sending() as u64, vec![0; PAYLOAD_BYTES]);
+            fill_pattern((group as u64) << 32 | place, &mut payload);
             Outgoing::new(payload).group(group.to_string()).sequence(group.to_string(), place)
         };
-        while self.book().tide < Tide::Draining {
+        while self.state().phase < Phase::Draining {
             sleep(PAUSE);
-            if self.book().backlog() >= 2 * BACKLOG_HIGH {
+            if self.state().backlog() >= 2 * BACKLOG_HIGH {
                 continue;
             }
             let results = topic.send_all((first..first + GROUPS).map(message)).wait();
-            let mut book = self.book();
+            let mut state = self.state();
             for (group, result) in (first..).zip(results.unwrap_or_else(|why| vec![Err(why)])) {
-                let Some(sent) = book.bear(result) else { continue };
-                book.groups[group].sent();
-                book.report.sent += 1;
-                book.report.deduplicated += u64::from(sent.fate == Fate::Duplicate);
-                book.report.moved += u64::from(sent.id.partition >= PARTITIONS_FIRST);
+                let Some(sent) = state.tolerate(result) else { continue };
+                state.groups[group].sent();
+                state.report.sent += 1;
+                state.report.deduplicated += u64::from(sent.fate == SendStatus::Duplicate);
+                state.report.moved += u64::from(sent.id.partition >= PARTITIONS_FIRST);
             }
         }
     }
 
-    /// One consumer after the other.
+    /// Runs a consumer, and replaces it whenever it dies.
     fn consume(&self, at: usize) {
-        let mut chance = Random::new(at as u64);
-        while self.book().tide < Tide::Over {
+        let mut random = Random::new(at as u64);
+        while self.state().phase < Phase::Over {
             match self.config.clone().connect() {
-                Ok(client) => self.live(client, at, &mut chance),
+                Ok(client) => self.live(client, at, &mut random),
                 Err(_) => sleep(PAUSE),
             }
         }
     }
 
-    fn live(&self, client: Client, at: usize, chance: &mut Random) {
+    fn live(&self, client: Client, at: usize, random: &mut Random) {
         let (prefetch, visibility_ms) = CONSUMERS[at];
         let visibility = Duration::from_millis(visibility_ms.into());
-        let mut consumer =
-            client.topic(TOPIC).consumer(Consume { prefetch, visibility, ..Consume::DEFAULT });
-        // A tenth less, for the clocks.
+        let mut consumer = client.topic(TOPIC).consumer(ConsumerOptions {
+            prefetch,
+            visibility,
+            ..ConsumerOptions::DEFAULT
+        });
+        // Subtract a tenth for clock drift.
         let safe_ms = if prefetch > 0 { 0 } else { visibility_ms * 9 / 10 };
-        let dies_ms = self.now_ms() + chance.u64(LIFE_MS);
-        while self.book().tide < Tide::Over {
+        let dies_ms = self.now_ms() + random.u64(LIFETIME_MS);
+        while self.state().phase < Phase::Over {
             let safe_until_ms = self.now_ms() + u64::from(safe_ms);
             let batch = consumer.next_batch(BATCH_MAX, PAUSE).wait();
-            let batch = self.book().bear(batch).unwrap_or_default();
-            let judge = |it| self.book().delivered(self.now_ms(), at, it, safe_until_ms);
+            let batch = self.state().tolerate(batch).unwrap_or_default();
+            let judge = |it| self.state().delivered(self.now_ms(), at, it, safe_until_ms);
             let handed: Vec<_> = batch.iter().map(judge).collect();
-            let tide = self.book().tide;
-            if tide == Tide::Rising {
+            let phase = self.state().phase;
+            if phase == Phase::Rising {
                 sleep(PAUSE);
             }
-            let is_rough = tide < Tide::Draining && !batch.is_empty();
+            let is_rough = phase < Phase::Draining && !batch.is_empty();
             if is_rough && self.now_ms() > dies_ms {
-                self.book().dies(self.now_ms(), at);
+                self.state().dies(self.now_ms(), at);
                 return client.detach();
             }
-            if is_rough && chance.below(NACKED_ONE_IN) == 0 {
+            if is_rough && random.below(NACKED_ONE_IN) == 0 {
                 handed
                     .iter()
                     .flatten()
-                    .for_each(|(group, it)| self.book().groups[*group].may_end(*it, 0));
-                drop(Received::settle_all(&batch, Verdict::Nack(PAUSE)));
-            } else if !is_rough || chance.below(FORGOTTEN_ONE_IN) > 0 {
+                    .for_each(|(group, it)| self.state().groups[*group].may_end(*it, 0));
+                drop(Received::settle_all(&batch, AckKind::Nack(PAUSE)));
+            } else if !is_rough || random.below(FORGOTTEN_ONE_IN) > 0 {
                 self.ack(&batch, &handed);
             }
         }
     }
 
     fn ack(&self, batch: &[Received], handed: &[Option<(usize, Handed)>]) {
-        handed.iter().flatten().for_each(|(group, it)| self.book().groups[*group].acking(*it));
-        let results = Received::settle_all(batch, Verdict::Ack).wait().unwrap_or_default();
-        let book = &mut *self.book();
+        handed.iter().flatten().for_each(|(group, it)| self.state().groups[*group].acking(*it));
+        let results = Received::settle_all(batch, AckKind::Ack).wait().unwrap_or_default();
+        let state = &mut *self.state();
         for (handed, result) in handed.iter().zip(results) {
             let outcome = match result {
                 Err(Error::Refused { code: Code::StaleDelivery | Code::NotConsumer, .. }) => {
                     Some(Outcome::Stale)
                 }
                 Err(Error::Refused { code: Code::MessageUnknown, .. }) => Some(Outcome::Unknown),
-                other => book.bear(other).map(|()| Outcome::Done),
+                other => state.tolerate(other).map(|()| Outcome::Done),
             };
             if let Some(((group, it), outcome)) = handed.zip(outcome) {
-                book.violations.take(book.groups[group].acked(it, outcome));
+                state.violations.take(state.groups[group].acked(it, outcome));
             }
         }
     }
 }
 
-impl Book {
+impl State {
     fn backlog(&self) -> usize {
         self.groups.iter().map(GroupCheck::outstanding).sum()
     }
 
-    /// Faults explain silence and a session's end. Any other error fails the run, and the first one is kept.
-    fn bear<T>(&mut self, result: Result<T, Error>) -> Option<T> {
+    /// Tolerates timeouts and lost sessions, which faults explain. Any other error fails the run, and the first one is
+    /// kept.
+    fn tolerate<T>(&mut self, result: Result<T, Error>) -> Option<T> {
         match &result {
             Err(
                 Error::Deadline { .. } | Error::OutcomeUnknown { .. } | Error::SessionLost { .. },
@@ -361,7 +369,7 @@ impl Book {
         result.ok()
     }
 
-    /// A consumer dies. What it has stays its own for as long as its session was confirmed.
+    /// Records a consumer's death. Its messages must not be redelivered while its session is still guaranteed to live.
     fn dies(&mut self, now_ms: u64, consumer: usize) {
         self.report.deaths += 1;
         for (group, (_, handed, message)) in self.held.iter().filter(|(_, it)| it.0 == consumer) {
@@ -371,7 +379,7 @@ impl Book {
         self.held.retain(|_, it| it.0 != consumer);
     }
 
-    /// Judges a delivery. Gives its group with it, unless nobody sent such a message.
+    /// Checks a delivery, and returns it with its group. Returns `None` for a message that was never sent.
     fn delivered(
         &mut self,
         now_ms: u64,
@@ -381,7 +389,7 @@ impl Book {
     ) -> Option<(usize, Handed)> {
         self.report.delivered += 1;
         self.report.redelivered += u64::from(message.delivery > 1);
-        let number = spelled::<PAYLOAD_BYTES>(&message.payload).unwrap_or(u64::MAX);
+        let number = verify_pattern::<PAYLOAD_BYTES>(&message.payload).unwrap_or(u64::MAX);
         let (group, place) = ((number >> 32) as usize, number as u32 as usize);
         let check = self
             .groups

@@ -1,16 +1,17 @@
-//! Clients whose machine is gone from one moment to the next.
+//! Clients whose host disappears without warning.
 //!
 //! # How it works
 //!
-//! 1. A machine of its own gets a holder and a waiter for each shard: two sessions that want one lock, and the
-//!    waiter pops from an empty queue besides. A few connections more say hello to each node, and nothing else.
-//! 2. Its link is taken away. No packet says that anything ended.
-//! 3. An heir for each shard, elsewhere, tries to get the lock. It gets it once both sessions ended: not before their
-//!    time to live is over, and no later than the document says.
-//! 4. Each node's sockets to that machine are counted, in the kernel's own list, until none is left; and then
-//!    the node's own count of its connections is held against that list.
+//! 1. A simulated host opens two sessions in each shard. One holds a lock. The other waits for that lock, and for a
+//!    message from an empty queue. The host also opens a few idle connections to each node.
+//! 2. The host's link is removed, so no FIN or RST is sent.
+//! 3. For each shard, a successor on another host polls the lock. It must get the lock when both sessions have expired:
+//!    not before their TTL, and within the documented limit.
+//! 4. Each node's sockets to the host are counted in the kernel's table until none is left. The node's own connection
+//!    count is then compared with that table.
 //!
-//! How late sessions end is only judged when no other fault was near: while a shard has no leader, nothing ends.
+//! Late expiry is checked only if no other fault interfered, because sessions do not expire while a shard has no
+//! leader.
 
 use super::ChaosError;
 use super::namespaces::Network;
@@ -33,50 +34,52 @@ use wire::random::Random;
 
 /// Connections to each node that only say hello.
 const IDLE_EACH: usize = 4;
-/// How long the clients may take to hold what they want; then they go without.
-const SEATED_MAX: Duration = Duration::from_secs(2);
+/// The time limit for the clients to take their locks. Shards that take longer are skipped.
+const SETUP_MAX: Duration = Duration::from_secs(2);
 /// How long one attempt to connect, or one answer, may take.
-const ASK_MAX: Duration = Duration::from_secs(1);
-/// Between two tries of an heir.
-const TRY_EVERY: Duration = Duration::from_millis(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between attempts to acquire a lock.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the clients that vanish would wait, in milliseconds.
 const WAIT_MS: u32 = 60_000;
-/// Sessions end at most half a time to live late, and a second (docs/reference/protocol.md); another for the heir's own way.
+/// Sessions expire within 1.5 TTLs plus a second (docs/reference/protocol.md). Another second allows for the
+/// successor's request.
 const ENDED_MAX: Duration = Duration::from_millis(SESSION_TTL_MS as u64 * 3 / 2 + 2_000);
-/// No session ends before its time to live is over, but the shard's clock may be faster by a twentieth.
+/// The earliest allowed expiry: the TTL, less 5 % for a fast clock.
 const ENDED_MIN: Duration = Duration::from_millis(SESSION_TTL_MS as u64 * 19 / 20);
-/// A node lets a client go that was silent for a minute. Until its sessions ended it is told things, which count
-/// anew: from then on what is not acknowledged for a minute ends the connection. The rest is the kernel's own pace.
+/// The time limit for closing a vanished client's connection. A node closes it after a minute without TCP
+/// acknowledgements. Replies that are sent until the sessions expire restart that minute, and the rest allows for the
+/// kernel's timers.
 const GONE_MAX: Duration = Duration::from_millis(60_000 + SESSION_TTL_MS as u64 * 3 / 2 + 8_000);
-/// While other faults are near a node may tell them something once more, and the minute begins anew.
+/// The limit if other faults interfere. They may cause one more send, which restarts the minute.
 const GONE_BESIDE_FAULTS_MAX: Duration = GONE_MAX.saturating_add(Duration::from_secs(60));
-/// The node's own count may be behind the kernel's list for so long.
+/// The time by which a node's connection count may lag the kernel's table.
 const COUNTED_MAX: Duration = Duration::from_secs(5);
-/// After so long nothing more is awaited of a machine.
+/// The time after which a vanished host is no longer watched.
 pub const OVER_MAX: Duration =
     GONE_BESIDE_FAULTS_MAX.saturating_add(COUNTED_MAX).saturating_add(COUNTED_MAX);
 /// Connections that may come and go between two counts.
 const COUNT_SLACK: u64 = 8;
 
-/// What became of one machine.
+/// The results for one vanished host.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Vanished {
-    /// Connections that the nodes had with it.
+    /// The number of connections that the nodes had to the host.
     pub connections: u64,
     /// Shards in which its sessions held a lock and waited.
     pub shards: u64,
-    /// By shard: from the holder's last sign of life to the heir's grant, in milliseconds.
+    /// For each shard, the time from the holder's last request to the successor's grant, in milliseconds.
     pub ended_ms: Vec<f64>,
-    /// Whether the lateness of that was judged: no other fault was near.
+    /// True if the upper limit on `ended_ms` was checked, which requires that no other fault interfered.
     pub judged: bool,
-    /// By node: from the vanishing until its last socket to the machine was gone, in milliseconds.
+    /// For each node, the time until its last socket to the host was closed, in milliseconds.
     pub gone_ms: Vec<f64>,
-    /// By node, then: its own count of its connections, and the kernel's.
+    /// For each node after that, its own connection count and the kernel's.
     pub counts: Vec<(u64, u64)>,
 }
 
 impl Vanished {
-    /// One line.
+    /// The summary for the terminal.
     pub fn line(&self) -> String {
         let worst = |ms: &[f64]| ms.iter().copied().fold(0.0, f64::max) / 1e3;
         let judged = if self.judged { "" } else { " (not judged, another fault was near)" };
@@ -92,62 +95,63 @@ impl Vanished {
     }
 }
 
-/// A lock that vanished clients wanted.
+/// A lock that the vanished clients held and waited for.
 struct Held {
     shard: u32,
     name: Vec<u8>,
-    /// When the holder and the waiter last gave a sign of life.
+    /// The time of the holder's last request. The next field is that of the waiter.
     holder_seen: Instant,
     waiter_seen: Instant,
 }
 
-/// The connections of the machine's clients; closing them tells nobody once the link is gone.
+/// The locks and connections of the host's clients. Once the link is gone, closing the connections does not reach the
+/// nodes.
 #[derive(Default)]
 struct Clients {
     held: Vec<Held>,
     open: Vec<Ask>,
 }
 
-/// What is known of a node at one look.
-pub struct Look {
+/// One sample of a node's connections.
+pub struct Sample {
     /// The node.
     pub node: u32,
     /// Its sockets.
     pub sockets: Sockets,
-    /// What it says how many connections it has, if it was asked and answers.
+    /// The node's own connection count, if it was requested and the node answered.
     pub count: Option<u64>,
 }
 
-/// Where a node stands.
+/// A node's progress in cleaning up after the vanished host.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Dead {
-    /// It has sockets to the machine.
+enum Cleanup {
+    /// The node still has sockets to the host.
     There,
-    /// It has none since, and its own count is looked at.
+    /// The node has had no such sockets since this time, and its own count is being checked.
     Gone(Instant),
-    /// It is done with.
+    /// All checks of the node are finished.
     Done,
 }
 
-/// Watches what becomes of a machine's clients.
+/// Checks the cleanup after the clients of one vanished host.
 pub struct Watch {
     ip: Ipv4Addr,
     since: Instant,
     held: Vec<Held>,
     grants: mpsc::Receiver<(u32, Instant)>,
     stop: Arc<AtomicBool>,
-    /// By shard that is held: whether its lock was granted, or told to be late.
-    settled: Vec<u32>,
-    nodes: Vec<Dead>,
-    told_late: bool,
-    /// Another fault was near.
+    /// The shards whose lock was granted to the successor or reported as overdue.
+    resolved: Vec<u32>,
+    nodes: Vec<Cleanup>,
+    reported_late: bool,
+    /// True if another fault interfered.
     disturbed: bool,
-    /// What became of it so far.
+    /// The results so far.
     pub vanished: Vanished,
 }
 
 impl Watch {
-    /// Clients come, and vanish. None = no shard could be reached.
+    /// Connects the clients and makes their host vanish. Returns `None` if no shard could be reached.
     ///
     /// # Errors
     /// [`ChaosError`].
@@ -158,7 +162,7 @@ impl Watch {
         pids: &[Option<u32>],
     ) -> Result<Option<Watch>, ChaosError> {
         let machine = network.machine()?;
-        let clients = machine.within(|| seat(servers, shards))?;
+        let clients = machine.within(|| connect_clients(servers, shards))?;
         if clients.held.is_empty() {
             return Ok(None);
         }
@@ -168,7 +172,7 @@ impl Watch {
         };
         let there = |pid: &Option<u32>| pid.map_or(0, |pid| Sockets::of(pid).to(ip));
         let by_node: Vec<u64> = pids.iter().map(there).collect();
-        // From here on nothing that its clients do or end is heard.
+        // From here on, no packet of these clients reaches a node.
         drop(machine);
         let since = Instant::now();
         drop(clients.open);
@@ -179,7 +183,7 @@ impl Watch {
             let (shard, name, nodes) = (held.shard, held.name.clone(), servers.clone());
             let inherit = move || {
                 if let Some(at) = inherit(&nodes, shard, &name, &stop) {
-                    // Whoever is not interested any more has ended.
+                    // The watch may have been dropped.
                     let _ = granted.send((shard, at));
                 }
             };
@@ -198,39 +202,39 @@ impl Watch {
             held: clients.held,
             grants,
             stop,
-            settled: Vec::new(),
-            nodes: vec![Dead::There; pids.len()],
-            told_late: false,
+            resolved: Vec::new(),
+            nodes: vec![Cleanup::There; pids.len()],
+            reported_late: false,
             disturbed: false,
             vanished,
         }))
     }
 
-    /// Another fault is near: how late sessions end is not judged any more, and connections may stay longer.
+    /// Records that another fault interferes. Late expiry is no longer checked, and connections may stay open longer.
     pub fn disturb(&mut self) {
         self.disturbed = true;
-        self.vanished.judged &= self.settled.len() == self.held.len();
+        self.vanished.judged &= self.resolved.len() == self.held.len();
     }
 
-    /// Whether a node's own count is wanted.
+    /// Returns true if the next sample must include the node's own connection count.
     pub fn wants_count(&self, node: u32) -> bool {
-        matches!(self.nodes[node as usize - 1], Dead::Gone(_))
+        matches!(self.nodes[node as usize - 1], Cleanup::Gone(_))
     }
 
-    /// Whether nothing more is to come.
+    /// Returns true if all checks are finished.
     pub fn is_over(&self) -> bool {
-        let gone = self.nodes.iter().all(|dead| *dead == Dead::Done);
-        gone && self.settled.len() == self.held.len()
+        let gone = self.nodes.iter().all(|cleanup| *cleanup == Cleanup::Done);
+        gone && self.resolved.len() == self.held.len()
     }
 
-    /// Looks at the nodes and the heirs. Gives the broken promises that are news.
-    pub fn look(&mut self, nodes: &[Look]) -> Vec<String> {
+    /// Processes the nodes' samples and the successors' grants. Returns new violations.
+    pub fn poll(&mut self, nodes: &[Sample]) -> Vec<String> {
         let mut broken = Vec::new();
         while let Ok((shard, at)) = self.grants.try_recv() {
             broken.extend(self.granted(shard, at));
         }
         for held in &self.held {
-            if !self.settled.contains(&held.shard)
+            if !self.resolved.contains(&held.shard)
                 && self.vanished.judged
                 && held.waiter_seen.elapsed() > ENDED_MAX
             {
@@ -239,50 +243,50 @@ impl Watch {
                 broken.push(format!(
                     "shard {shard}: {after:.1} s after clients vanished their lock is not granted to another"
                 ));
-                self.settled.push(shard);
+                self.resolved.push(shard);
             }
         }
         let gone_after = self.since.elapsed();
         let gone_max = if self.disturbed { GONE_BESIDE_FAULTS_MAX } else { GONE_MAX };
-        for look in nodes {
-            let sockets = &look.sockets;
-            let dead = &mut self.nodes[look.node as usize - 1];
-            match *dead {
-                Dead::There if sockets.to(self.ip) == 0 => {
+        for sample in nodes {
+            let sockets = &sample.sockets;
+            let cleanup = &mut self.nodes[sample.node as usize - 1];
+            match *cleanup {
+                Cleanup::There if sockets.to(self.ip) == 0 => {
                     self.vanished.gone_ms.push(gone_after.as_secs_f64() * 1e3);
-                    *dead = Dead::Gone(Instant::now());
+                    *cleanup = Cleanup::Gone(Instant::now());
                 }
-                Dead::There if gone_after > gone_max && !self.told_late => {
-                    let (node, left) = (look.node, sockets.to(self.ip));
+                Cleanup::There if gone_after > gone_max && !self.reported_late => {
+                    let (node, left) = (sample.node, sockets.to(self.ip));
                     let after = gone_after.as_secs_f64();
                     broken.push(format!(
                         "node {node} keeps {left} connections to clients that vanished {after:.1} s ago"
                     ));
-                    self.told_late = true;
+                    self.reported_late = true;
                 }
-                Dead::Gone(since) => {
-                    let counted = look.count.filter(|count| *count <= sockets.all + COUNT_SLACK);
+                Cleanup::Gone(since) => {
+                    let counted = sample.count.filter(|count| *count <= sockets.all + COUNT_SLACK);
                     let is_late = since.elapsed() > COUNTED_MAX;
-                    if let (None, Some(count), true) = (counted, look.count, is_late) {
-                        let (node, all) = (look.node, sockets.all);
+                    if let (None, Some(count), true) = (counted, sample.count, is_late) {
+                        let (node, all) = (sample.node, sockets.all);
                         broken.push(format!(
                             "node {node} counts {count} connections and has {all} sockets, after clients vanished"
                         ));
                     }
                     self.vanished.counts.extend(counted.map(|count| (count, sockets.all)));
                     if counted.is_some() || is_late {
-                        *dead = Dead::Done;
+                        *cleanup = Cleanup::Done;
                     }
                 }
-                Dead::There | Dead::Done => {}
+                Cleanup::There | Cleanup::Done => {}
             }
         }
         broken
     }
 
-    /// After everything was healed, and past [`OVER_MAX`]: what never came, in words.
+    /// Describes each lock that was never granted to its successor. Call it after the final recovery and [`OVER_MAX`].
     pub fn missing(&self) -> Vec<String> {
-        let missing = self.held.iter().filter(|held| !self.settled.contains(&held.shard));
+        let missing = self.held.iter().filter(|held| !self.resolved.contains(&held.shard));
         let word =
             |shard| format!("shard {shard}: vanished clients' lock is never granted to another");
         missing.map(|held| word(held.shard)).collect()
@@ -293,14 +297,14 @@ impl Watch {
         self.since.elapsed()
     }
 
-    /// An heir was granted the lock of a shard.
+    /// Checks the time at which a successor got its lock.
     fn granted(&mut self, shard: u32, at: Instant) -> Option<String> {
         let held = self.held.iter().find(|held| held.shard == shard)?;
         let after = at.saturating_duration_since(held.holder_seen);
         self.vanished.ended_ms.push(after.as_secs_f64() * 1e3);
-        let is_news = !self.settled.contains(&shard);
-        if is_news {
-            self.settled.push(shard);
+        let is_new = !self.resolved.contains(&shard);
+        if is_new {
+            self.resolved.push(shard);
         }
         if after < ENDED_MIN {
             let after = after.as_secs_f64();
@@ -309,7 +313,7 @@ impl Watch {
             ));
         }
         let late = at.saturating_duration_since(held.waiter_seen);
-        (is_news && self.vanished.judged && late > ENDED_MAX).then(|| {
+        (is_new && self.vanished.judged && late > ENDED_MAX).then(|| {
             let late = late.as_secs_f64();
             format!("shard {shard}: vanished clients' sessions ended {late:.2} s after their last sign of life")
         })
@@ -322,10 +326,10 @@ impl Drop for Watch {
     }
 }
 
-/// The machine's clients take what they will leave behind.
-fn seat(servers: &Servers, shards: u32) -> Clients {
+/// Opens the clients' connections and sessions, and takes their locks.
+fn connect_clients(servers: &Servers, shards: u32) -> Clients {
     let mut clients = Clients::default();
-    let until = Instant::now() + SEATED_MAX;
+    let until = Instant::now() + SETUP_MAX;
     let mut names = Names::new(super::splits::SHARDS_MAX);
     let run = random_seed() as u32;
     for shard in 0..shards {
@@ -337,7 +341,7 @@ fn seat(servers: &Servers, shards: u32) -> Clients {
                     clients.held.push(Held { shard, name, holder_seen, waiter_seen });
                     break;
                 }
-                Err(_) => sleep(TRY_EVERY),
+                Err(_) => sleep(RETRY_INTERVAL),
             }
         }
     }
@@ -348,16 +352,17 @@ fn seat(servers: &Servers, shards: u32) -> Clients {
                 &servers.credentials,
                 0,
                 Random::new(random_seed()).id(),
-                ASK_MAX,
+                REQUEST_TIMEOUT,
             )
         };
-        // A node that is dead or full has none.
+        // A node that is dead or at its connection limit gets no idle connections.
         clients.open.extend((0..IDLE_EACH).map_while(|_| hello().ok()).map(|(ask, _)| ask));
     }
     clients
 }
 
-/// A session takes a lock, another waits for it and for a message. Gives their last signs of life.
+/// One session takes a lock, and another waits for it and for a message. Returns the time of each session's last
+/// request.
 fn hold(
     servers: &Servers,
     shard: u32,
@@ -369,15 +374,15 @@ fn hold(
     acquire(&mut holder, shard, session, 1, 0, name)?;
     let (mut waiter, session) = opened(servers, shard)?;
     let wait = lock(session, 1, WAIT_MS, name);
-    waiter.tell(LockAcquire::KIND, shard, |out| wait.encode(out))?;
+    waiter.send(LockAcquire::KIND, shard, |out| wait.encode(out))?;
     let pop = QueuePop {
         call: Call { session, sequence: 2, answered_below: 1 },
         wait_ms: WAIT_MS,
         visibility_ms: WAIT_MS,
         name,
     };
-    waiter.tell(QueuePop::KIND, shard, |out| pop.encode(out))?;
-    // What is answered came after what waits.
+    waiter.send(QueuePop::KIND, shard, |out| pop.encode(out))?;
+    // The heartbeat's reply shows that the two waiting requests before it have arrived.
     let waiter_seen = Instant::now();
     waiter.call(Heartbeat::KIND, 0, |out| Heartbeat { session }.encode(out))?;
     open.extend([holder, waiter]);
@@ -388,7 +393,7 @@ fn hold(
 fn opened(servers: &Servers, shard: u32) -> Result<(Ask, [u8; 16]), AskError> {
     let session = Random::new(random_seed()).id();
     let nobody =
-        AskError::Nonsense { address: servers.addresses[0], what: "no node answers".into() };
+        AskError::Unexpected { address: servers.addresses[0], what: "no node answers".into() };
     let topology = router::topology(servers).ok_or(nobody)?;
     let (mut ask, _) = router::leader(&topology, &servers.credentials, shard, session)?;
     ask.follow()?;
@@ -414,11 +419,11 @@ fn acquire(
     ask.call(LockAcquire::KIND, shard, |out| lock.encode(out)).map(drop)
 }
 
-/// Tries to get a lock until it is granted or nobody is interested any more. Gives when it was.
+/// Polls a lock until it is granted or `stop` is set. Returns the time of the grant.
 fn inherit(servers: &Servers, shard: u32, name: &[u8], stop: &AtomicBool) -> Option<Instant> {
     while !stop.load(Ordering::Relaxed) {
         let Ok((mut ask, session)) = opened(servers, shard) else {
-            sleep(TRY_EVERY);
+            sleep(RETRY_INTERVAL);
             continue;
         };
         for sequence in 1.. {
@@ -429,12 +434,14 @@ fn inherit(servers: &Servers, shard: u32, name: &[u8], stop: &AtomicBool) -> Opt
                 Ok(()) => {
                     let at = Instant::now();
                     let close = SessionClose { session };
-                    // If it is not heard, the session ends by itself.
+                    // If this fails, the session ends when its TTL expires.
                     let _ = ask.call(SessionClose::KIND, shard, |out| close.encode(out));
                     return Some(at);
                 }
-                Err(AskError::Refused { code: Some(wire::Code::LockHeld), .. }) => sleep(TRY_EVERY),
-                // Another session tries, perhaps elsewhere. If this one was granted the lock, it ends by itself.
+                Err(AskError::Refused { code: Some(wire::Code::LockHeld), .. }) => {
+                    sleep(RETRY_INTERVAL)
+                }
+                // Retry with a new session, perhaps at another leader. Any grant to this session expires with it.
                 Err(_) => break,
             }
         }
@@ -442,7 +449,7 @@ fn inherit(servers: &Servers, shard: u32, name: &[u8], stop: &AtomicBool) -> Opt
     None
 }
 
-/// A process's sockets that stand, those of HTTP left out.
+/// A node's established TCP sockets for the binary protocol.
 #[derive(Clone, Default, Debug)]
 pub struct Sockets {
     remote: Vec<Ipv4Addr>,
@@ -450,7 +457,7 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// As the kernel lists them for the network in which a process is; none when it is gone.
+    /// Reads the kernel's table for the network namespace of a process. It is empty if the process has exited.
     pub fn of(pid: u32) -> Sockets {
         Sockets::read(&fs::read_to_string(format!("/proc/{pid}/net/tcp")).unwrap_or_default())
     }
@@ -476,7 +483,7 @@ impl Sockets {
     }
 }
 
-/// One end of a socket as the kernel writes it: the address as a number of this machine's, and the port.
+/// Parses an endpoint in `/proc/net/tcp`: a hexadecimal address in native byte order, and a port.
 fn end(text: &str) -> Option<(Ipv4Addr, u16)> {
     let (ip, port) = text.split_once(':')?;
     let ip = u32::from_str_radix(ip, 16).ok()?;
@@ -489,7 +496,7 @@ mod tests {
 
     const MACHINE: Ipv4Addr = Ipv4Addr::new(10, 251, 7, 100);
 
-    /// One node and one shard, whose clients vanished so long ago.
+    /// Returns a watch of one node and one shard, whose clients vanished `ago`.
     fn watch(ago: Duration) -> (Watch, mpsc::Sender<(u32, Instant)>) {
         let since = Instant::now().checked_sub(ago).expect("the machine runs for minutes");
         let (granted, grants) = mpsc::channel();
@@ -500,74 +507,77 @@ mod tests {
             held: vec![held],
             grants,
             stop: Arc::default(),
-            settled: Vec::new(),
-            nodes: vec![Dead::There],
-            told_late: false,
+            resolved: Vec::new(),
+            nodes: vec![Cleanup::There],
+            reported_late: false,
             disturbed: false,
             vanished: Vanished { judged: true, ..Vanished::default() },
         };
         (watch, granted)
     }
 
-    fn look(remote: &[Ipv4Addr], count: Option<u64>) -> [Look; 1] {
+    fn sample(remote: &[Ipv4Addr], count: Option<u64>) -> [Sample; 1] {
         let sockets = Sockets { remote: remote.to_vec(), all: remote.len() as u64 };
-        [Look { node: 1, sockets, count }]
+        [Sample { node: 1, sockets, count }]
     }
 
     #[test]
-    fn a_session_that_ends_in_its_time_and_connections_that_go_are_no_news() {
+    fn timely_expiry_and_closed_connections_are_no_violation() {
         let (mut watch, granted) = watch(Duration::from_secs(4));
-        assert!(watch.look(&look(&[MACHINE], None)).is_empty());
+        assert!(watch.poll(&sample(&[MACHINE], None)).is_empty());
         granted.send((0, Instant::now())).unwrap();
-        assert!(watch.look(&look(&[], None)).is_empty());
+        assert!(watch.poll(&sample(&[], None)).is_empty());
         assert!(!watch.is_over() && watch.wants_count(1));
-        assert!(watch.look(&look(&[], Some(0))).is_empty());
+        assert!(watch.poll(&sample(&[], Some(0))).is_empty());
         assert!(watch.is_over() && watch.missing().is_empty());
     }
 
     #[test]
-    fn a_session_that_ends_early_is_told_though_other_faults_are_near() {
+    fn early_expiry_is_reported_despite_other_faults() {
         let (mut watch, granted) = watch(Duration::from_secs(2));
         watch.disturb();
         granted.send((0, Instant::now())).unwrap();
-        let told = watch.look(&look(&[], None));
-        assert!(told.len() == 1 && told[0].contains("before its time to live"), "{told:?}");
+        let violations = watch.poll(&sample(&[], None));
+        assert!(
+            violations.len() == 1 && violations[0].contains("before its time to live"),
+            "{violations:?}"
+        );
     }
 
     #[test]
-    fn a_session_that_ends_late_is_told_once_unless_other_faults_are_near() {
-        for (is_near, news) in [(false, 1), (true, 0)] {
+    fn late_expiry_is_reported_once_unless_other_faults_interfere() {
+        for (is_near, expected) in [(false, 1), (true, 0)] {
             let (mut watch, granted) = watch(ENDED_MAX + Duration::from_secs(1));
             if is_near {
                 watch.disturb();
             }
-            assert_eq!(watch.look(&look(&[], None)).len(), news);
-            assert_eq!(watch.missing().len(), 1 - news);
+            assert_eq!(watch.poll(&sample(&[], None)).len(), expected);
+            assert_eq!(watch.missing().len(), 1 - expected);
             granted.send((0, Instant::now())).unwrap();
-            assert!(watch.look(&look(&[], None)).is_empty());
+            assert!(watch.poll(&sample(&[], None)).is_empty());
             assert!(watch.missing().is_empty());
         }
     }
 
     #[test]
-    fn connections_that_stay_too_long_are_told_once() {
+    fn connections_that_stay_too_long_are_reported_once() {
         let (mut watch, _granted) = watch(GONE_MAX + Duration::from_secs(1));
-        let told = watch.look(&look(&[MACHINE], None)).join("; ");
-        assert!(told.contains("node 1 keeps 1 connections"), "{told}");
-        assert!(watch.look(&look(&[MACHINE], None)).is_empty());
+        let violations = watch.poll(&sample(&[MACHINE], None)).join("; ");
+        assert!(violations.contains("node 1 keeps 1 connections"), "{violations}");
+        assert!(watch.poll(&sample(&[MACHINE], None)).is_empty());
     }
 
     #[test]
     fn connections_may_stay_a_minute_longer_beside_other_faults() {
-        for (vanished, news) in [(GONE_MAX, 0), (GONE_BESIDE_FAULTS_MAX, 1)] {
+        for (vanished, expected) in [(GONE_MAX, 0), (GONE_BESIDE_FAULTS_MAX, 1)] {
             let (mut watch, _granted) = watch(vanished + Duration::from_secs(1));
             watch.disturb();
-            assert_eq!(watch.look(&look(&[MACHINE], None)).len(), news);
+            assert_eq!(watch.poll(&sample(&[MACHINE], None)).len(), expected);
         }
     }
 
     #[test]
-    fn only_sockets_that_stand_count_and_http_s_do_not() {
+    fn only_established_sockets_of_the_client_port_count() {
         let list = "\
   sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
    0: 0107FB0A:1CE8 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 1 1

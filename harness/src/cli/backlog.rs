@@ -16,16 +16,16 @@ use std::time::Duration;
 pub(super) struct BacklogArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// Messages of 1 KiB. Every node has all of them on its disk.
+    /// The number of messages, each of 1 KiB. Every node stores all of them on disk.
     #[arg(long, default_value_t = 10_000_000, value_name = "N", value_parser = value_parser!(u64).range(1..=1 << 30))]
     messages: u64,
     /// The nodes' --queue-memory, in MiB.
     #[arg(long, default_value_t = 1_024, value_name = "MIB")]
     memory: u32,
-    /// How long messages come and go at full backlog.
+    /// The time to produce and consume at full backlog, in seconds.
     #[arg(long, default_value_t = 20, value_name = "T", value_parser = value_parser!(u64).range(1..=500))]
     seconds: u64,
-    /// Write the figures here.
+    /// Write the results to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
@@ -42,7 +42,7 @@ struct BacklogReport {
     failure: Option<String>,
 }
 
-/// Prints each figure with its limit. Gives how many miss theirs.
+/// Prints each figure with its limit. Returns the number of missed limits.
 pub(super) fn queue_backlog(
     arguments: &BacklogArguments,
     flags: Vec<String>,

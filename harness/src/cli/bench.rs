@@ -1,11 +1,11 @@
-//! What `run` and `suite` share: a cluster, loads one after the other, their floors, the report.
+//! The code that `run` and `suite` share: it starts a cluster, runs loads with their floors, and builds the report.
 
 use super::existing::Existing;
 use super::{ClusterArguments, Failure, ReadsChoice, WalChoice};
 use crate::cluster::containers::Containers;
 use crate::cluster::launch::usable_cpus;
 use crate::cluster::place::{Placement, place};
-use crate::cluster::weigh::Weight;
+use crate::cluster::usage::Usage;
 use crate::cluster::{Cluster, ClusterConfig, Servers, file_system};
 use crate::floor::{Floor, FloorMeter, frame_bytes};
 use crate::load::clients::library;
@@ -31,15 +31,15 @@ const BAR_STEPS: f64 = 100.0;
 pub(super) fn interrupts() -> Arc<AtomicBool> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
-        // Without it a signal ends us at once, and the kernel ends the nodes.
+        // If this fails, a signal ends the process at once, and the kernel then stops the nodes.
         let _ = signal_hook::flag::register(signal, Arc::clone(&flag));
     }
     flag
 }
 
-/// Where the nodes' data goes, and whether it is ours to remove.
+/// Creates the directory for the nodes' data, and warns if it is not on a real disk.
 pub(super) fn data_dir(arguments: &ClusterArguments) -> Result<PathBuf, Failure> {
-    let dir = beneath(arguments.place.data_dir.clone())?;
+    let dir = create_data_dir(arguments.place.data_dir.clone())?;
     if file_system(&dir) == "tmpfs" {
         eprintln!(
             "warning: {} is in memory (tmpfs): nothing is durable there, and the figures mean \
@@ -50,8 +50,8 @@ pub(super) fn data_dir(arguments: &ClusterArguments) -> Result<PathBuf, Failure>
     Ok(dir)
 }
 
-/// The directory that was named, else a new one where things are built; made if it is not there.
-pub(super) fn beneath(named: Option<PathBuf>) -> Result<PathBuf, Failure> {
+/// Creates the given directory, or by default a new one under the build directory.
+pub(super) fn create_data_dir(named: Option<PathBuf>) -> Result<PathBuf, Failure> {
     let dir = named.unwrap_or_else(|| {
         let target = std::env::var_os("CARGO_TARGET_DIR").map_or("target".into(), PathBuf::from);
         let base = if target.is_dir() { target.join("tercet-bench") } else { "bench-data".into() };
@@ -98,7 +98,7 @@ pub(super) fn cluster_config(
 /// How the nodes are run.
 #[derive(Clone, Copy)]
 pub(super) enum Runner<'a> {
-    /// Not at all: the floor alone needs no cluster.
+    /// No nodes, for a run that measures only the floor.
     Nothing,
     /// As processes of this machine.
     Local,
@@ -110,11 +110,11 @@ pub(super) enum Runner<'a> {
 
 /// A cluster under measurement. One serves all scenarios of a run.
 pub(super) struct Bench {
-    // First, so that the cluster finds its directory empty of it.
-    // An existing cluster has none: its disks and its network are not this machine's.
+    // Dropped before the cluster, which can remove its directory only without the meter's files. `None` for an existing
+    // cluster, whose disks and network are not this host's.
     floors: Option<FloorMeter>,
     cluster: Option<Cluster>,
-    // After the cluster, which stops its nodes in order.
+    // Dropped after the cluster, which stops its nodes gracefully.
     _containers: Option<Containers>,
     servers: Servers,
     prefix: String,
@@ -152,12 +152,12 @@ impl Bench {
             }
         };
         eprintln!("{}: {}", data_dir.display(), disk.file_system);
-        eprintln!("placement: {}", placement.said);
+        eprintln!("placement: {}", placement.description);
         let mut report = ClusterReport {
             nodes: config.nodes,
             cores: config.cores,
             flags: config.flags.clone(),
-            placement: placement.said.clone(),
+            placement: placement.description.clone(),
             wal,
             ..ClusterReport::default()
         };
@@ -225,14 +225,14 @@ impl Bench {
         }
     }
 
-    /// Weighs the nodes while nobody asks them anything.
+    /// Measures the CPU and memory use of the idle nodes.
     pub fn idle(&mut self, length: Duration) {
         let Some(cluster) = &self.cluster else { return };
-        let (before, since) = (cluster.weights(), Instant::now());
+        let (before, since) = (cluster.usages(), Instant::now());
         sleep(length);
-        let after = cluster.weights();
+        let after = cluster.usages();
         let cost = after.iter().zip(&before).map(|(after, before)| after.since(before));
-        let percent = |cost: Weight| 100.0 * cost.cpu_seconds / since.elapsed().as_secs_f64();
+        let percent = |cost: Usage| 100.0 * cost.cpu_seconds / since.elapsed().as_secs_f64();
         self.report.idle_cpu_percent = cost.map(percent).collect();
         self.report.idle_rss_anon_bytes = after.iter().map(|it| it.rss_anon_bytes).collect();
     }
@@ -246,7 +246,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Has the next loads measure their floors again, each part for `length`.
+    /// Discards the cached floors. Later loads measure each part of theirs for `length`.
     pub fn reset_floors(&mut self, length: Duration) {
         self.floors.iter_mut().for_each(|floors| floors.reset(length));
     }
@@ -271,7 +271,7 @@ impl Bench {
         if let Some(baseline) = self.scenarios.iter().find(|it| is_baseline(it)) {
             report.compare(baseline);
         }
-        say(&report);
+        print_summary(&report);
         self.scenarios.push(report);
         Ok(())
     }
@@ -286,15 +286,15 @@ impl Bench {
         if let Some(floor) = floor.filter(|_| scenario == Scenario::Floor) {
             return self.floor_report(&config, floor);
         }
-        let weigh = || self.cluster.as_ref().map(Cluster::weights).unwrap_or_default();
-        let (mut begun, mut ended, mut was_measuring) = (weigh(), None, false);
+        let sample_usage = || self.cluster.as_ref().map(Cluster::usages).unwrap_or_default();
+        let (mut begun, mut ended, mut was_measuring) = (sample_usage(), None, false);
         let loaded = self.run(via, &config, &mut |progress| {
             if (progress.phase == "measuring") != was_measuring {
                 was_measuring = !was_measuring;
-                if was_measuring { begun = weigh() } else { ended = Some(weigh()) }
+                if was_measuring { begun = sample_usage() } else { ended = Some(sample_usage()) }
             }
         });
-        let ended = ended.unwrap_or_else(weigh);
+        let ended = ended.unwrap_or_else(sample_usage);
         let loaded = loaded.map_err(|why| self.failure(scenario, why))?;
         self.check_nodes()?;
         let cost: Vec<_> = ended.iter().zip(&begun).map(|(end, begin)| end.since(begin)).collect();
@@ -338,10 +338,10 @@ impl Bench {
         {
             eprintln!(
                 "the nodes' data, logs and status are kept in {}",
-                cluster.witness().display()
+                cluster.save_evidence().display()
             );
         }
-        // A node that has ended is the cause, whatever the load made of it.
+        // If a node has exited, report that instead of the load's error.
         self.check_nodes().err().unwrap_or(Failure::Load { scenario, why })
     }
 
@@ -354,17 +354,17 @@ impl Bench {
         if self.interrupted.load(Ordering::Relaxed) { Err(Failure::Interrupted) } else { Ok(()) }
     }
 
-    /// The floor as a scenario of its own: the echo's latencies at the shape.
+    /// Returns the report of the scenario `floor`: the echo's latencies with the configured connections and depth.
     fn floor_report(
         &mut self,
         config: &LoadConfig,
         floor: Floor,
     ) -> Result<ScenarioReport, Failure> {
         let floors = self.floors.as_mut().expect("it has measured this floor");
-        let sizes = frame_bytes(config.scenario, config.payload_bytes);
+        let (request_bytes, reply_bytes) = frame_bytes(config.scenario, config.payload_bytes);
         let mut report = ScenarioReport::of(config, &LoadReport::default(), &[], Some(floor));
         report.seconds = floors.length.as_secs_f64();
-        let echo = floors.echo(config.connections, config.depth, sizes);
+        let echo = floors.echo(config.connections, config.depth, request_bytes, reply_bytes);
         let latencies = &echo.map_err(Failure::Floor)?.latencies;
         report.ops_per_s = floor.ops_per_s;
         report.operations = latencies.len();
@@ -411,16 +411,16 @@ impl Bench {
         }
     }
 
-    /// Weighs the nodes after the load.
-    pub fn weigh(&mut self) {
+    /// Records the nodes' resource usage after the load.
+    pub fn record_usage(&mut self) {
         let Some(cluster) = &self.cluster else { return };
-        let weights = cluster.weights();
+        let usages = cluster.usages();
         let report = &mut self.report;
-        report.rss_anon_bytes = weights.iter().map(|it| it.rss_anon_bytes).collect();
-        report.cpu_seconds = weights.iter().map(|it| it.cpu_seconds).collect();
-        report.switches_voluntary = weights.iter().map(|it| it.switches_voluntary).collect();
-        report.switches_involuntary = weights.iter().map(|it| it.switches_involuntary).collect();
-        report.write_bytes = weights.iter().map(|it| it.write_bytes).collect();
+        report.rss_anon_bytes = usages.iter().map(|it| it.rss_anon_bytes).collect();
+        report.cpu_seconds = usages.iter().map(|it| it.cpu_seconds).collect();
+        report.switches_voluntary = usages.iter().map(|it| it.switches_voluntary).collect();
+        report.switches_involuntary = usages.iter().map(|it| it.switches_involuntary).collect();
+        report.write_bytes = usages.iter().map(|it| it.write_bytes).collect();
         report.wal_bytes = cluster.wal_bytes();
         report.snapshot_stall_ms_max = cluster.snapshot_stalls_ms();
     }
@@ -460,8 +460,8 @@ fn describe(cluster: &Cluster, report: &mut ClusterReport) {
     );
 }
 
-/// One line when a load is done, for those who wait.
-fn say(report: &ScenarioReport) {
+/// Prints a one-line summary of a finished load.
+fn print_summary(report: &ScenarioReport) {
     let latency = &report.latency_us;
     let (p50, p99) = (crate::report::time(latency.p50), crate::report::time(latency.p99));
     let ops = crate::report::grouped(report.ops_per_s);
@@ -495,7 +495,7 @@ fn bar(via: Via, config: &LoadConfig) -> ProgressBar {
     bar
 }
 
-/// Writes a file, and the directory that it is in.
+/// Writes a file, creating its directory if necessary.
 pub(super) fn write(path: &Path, text: &str) -> Result<(), Failure> {
     let file = |why| Failure::File { path: path.to_path_buf(), why };
     if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {

@@ -1,8 +1,8 @@
 //! `tercet-bench chaos`: real nodes under faults and load.
 
-use super::bench::{beneath, interrupts, write};
+use super::bench::{create_data_dir, interrupts, write};
 use super::{Failure, PlaceArguments};
-use crate::chaos::kills::kills;
+use crate::chaos::kills::{KillsConfig, kills};
 use crate::chaos::near::NearReport;
 use crate::chaos::report::ChaosReport;
 use crate::chaos::run::{RunConfig, run};
@@ -17,28 +17,25 @@ const BAR_STEPS: f64 = 1_000.0;
 
 const HELP_AFTER: &str = "\
 WHAT IT DOES:
-  Starts real nodes, loads them with `mixed` (locks, a queue, a cache), `locks-contended` (16 names
-  that everybody wants) and `deadlock` (transactions that wait for each other), and does to them what the
-  schedule says. The seed decides the schedule, which is printed first. At the end every fault is undone and
-  every node ready; then the loads stop, the queues are drained, and the checks are judged: exclusive locks
-  never overlap and fences rise, of transactions in a circle the youngest is refused and nobody else, every
-  acknowledged push is popped, a get gives the latest acknowledged put. Sessions live 3 s here.
+  Starts real nodes, runs the scenarios `mixed`, `locks-contended` and `deadlock`, and injects faults. The seed
+  determines the fault schedule, which is printed first. At the end, all faults are undone, the loads stop, and the
+  queues are drained. The checks are those in `tercet-bench --help`, and those below. The session TTL is 3 s.
 
-A FILE UNDER LOCKS:
-  Three processes take locks, trust them, and write to a file with the fence of their grant. The file refuses a
-  fence lower than the highest that it has seen. In turn each process is stopped for longer than its session
-  lives, so that it writes too late. Two grants never write with one fence, and whoever is refused finds in its
-  guard that the lock is lost; anything else fails the run. They also take two locks in opposite order.
+FENCING:
+  Three processes hold locks and write to a file with their fencing tokens. The file refuses a token lower than the
+  highest that it has seen. Each process in turn is paused for longer than its session TTL, so that it writes too late.
+  The run fails if two grants have the same token, or if a refused writer's guard does not report the lock as lost.
+  The processes also deadlock on purpose.
 
 NEAR CACHES:
-  Three processes with near caches read eight lines over and over, mostly from memory, while others write ever higher
-  numbers to them. In turn each is stopped for longer than its lease, or killed. A read that gives less than what was
-  acknowledged, or read by anybody, before it began fails the run. The second half of --kills has them too.
+  Three processes read eight keys through near caches, while writers store increasing numbers. Each process in turn
+  is killed, or paused for longer than its lease. A stale read fails the run. These processes also run during the
+  second half of --kills.
 
 A TOPIC:
-  Producers send to 32 groups, and consumers let a backlog grow into page files and take it away again. They nack, forget
-  and die; midway the topic gets more partitions. The run fails for an acknowledged message that is lost, a wrong byte, a
-  delivery that no timeout, nack or session's end allows, a group out of order, or one in two hands.
+  Producers send to 32 message groups. Consumers let the backlog grow into page files, and then drain it. They also nack
+  messages, abandon them, and die. Midway, the topic gets more partitions. The run fails for a lost or corrupt message,
+  a redelivery without cause, or a group that is delivered out of order or to two consumers at once.
 
 HTTP:
   Workers send each request to the next node, and retry there. They hold locks with and without a session, increment
@@ -52,46 +49,45 @@ REDIS:
   a kind of work that never succeeded.
 
 FAULTS:
-  kill-leader     the leader of a shard ends with SIGKILL, and starts again later
-  kill-follower   another node does
-  kill-majority   a majority does, the leader among it
-  kill-all        all nodes do
-  pause-leader    the leader is stopped (SIGSTOP) for longer than an election takes
-  pause-long      the leader is stopped for longer than a session lives
-  pause-all       all nodes are stopped for longer than a session lives
-  cut-leader      the leader and the other nodes don't reach each other; clients reach all
-  cut-halves      a majority and the rest don't reach each other
-  cut-one-way     what the leader sends does not reach the other nodes; what they send reaches it
-  cut-link        the leader and one other node don't reach each other
-  link-down       neither nodes nor clients reach the leader
-  disk-full       a node's disk has no byte left; it may end (E202), and starts again when there is room
-  cut-all         all nodes are cut off from each other, alone, for 5 s to 90 s; in runs of 250 s or more for 60 s
-                  or more
-  take-files      a node that has finished starting may open no more files than it has open
-  fill-connections  idle clients take all connections of a node, which may open 400 files, and insist on more;
-                  its links and the clients that it has go on
-  vanish-clients  a machine whose clients hold locks and wait is gone; its locks go to others when the sessions
-                  end, at most 4.5 s and 2 s after the last sign of life, and its connections are let go within
-                  73 s
+  kill-leader     kill a shard's leader with SIGKILL, and restart it later
+  kill-follower   the same for a follower
+  kill-majority   the same for a majority that includes the leader
+  kill-all        the same for all nodes
+  pause-leader    pause the leader with SIGSTOP for longer than an election
+  pause-long      pause the leader for longer than the session TTL
+  pause-all       pause all nodes for longer than the session TTL
+  cut-leader      partition the leader from the other nodes; clients still reach all nodes
+  cut-halves      partition a majority from the rest
+  cut-one-way     drop the leader's packets to the other nodes, but not theirs to the leader
+  cut-link        partition the leader from one other node
+  link-down       disconnect the leader from all nodes and clients
+  disk-full       fill a node's disk; if the node exits (E202), restart it once there is space
+  cut-all         partition all nodes from each other for 5 s to 90 s, with no other fault; for at least 60 s in
+                  runs of 250 s or more
+  take-files      lower a running node's open-file limit to its current use
+  fill-connections  use up the connections of a node, which may open 400 files, with idle clients; its peer links
+                  and existing clients must keep working
+  vanish-clients  remove a host whose clients hold and wait for locks; the locks must be free within 6.5 s of the
+                  last heartbeat, and the connections closed within 73 s
   split           the shards double, from 4 to 8 and later to 16. The next fault begins meanwhile, and faults aim
                   at the shard that is being split. A split that has not finished 30 s after the last fault fails
                   the run, and so does a replica whose state differs from that of the others
 
-THE FIRST WRITE:
-  When the last fault has ended, new clients write to every shard until each has acknowledged one write. That
-  takes at most 3 s after cuts and link-down, 5 s after pauses and what happens to clients or descriptors, and 10 s
-  after kills and disk-full, whose nodes start first. Later fails the run. When the next fault comes too soon it is
-  not judged; after cut-all it always is.
+RECOVERY TIME:
+  Whenever no fault is active, new clients write to every shard. The run fails unless each shard acknowledges a write
+  within 3 s after a cut or link-down, 10 s after a kill or disk-full, and 5 s after any other fault. The check is
+  skipped if the next fault begins first, which never happens after cut-all.
 
-  The cuts, link-down and vanish-clients take network namespaces (root, or CAP_SYS_ADMIN and CAP_NET_ADMIN; the programs ip and
-  nft). disk-full takes a mount (root or CAP_SYS_ADMIN). Where that is not allowed, the faults are named as
-  NOT RUN, the others run, and the exit code is 4; leave them out with --faults to say that this is meant.
+PRIVILEGES:
+  The cuts, link-down and vanish-clients need network namespaces: root, or CAP_SYS_ADMIN and CAP_NET_ADMIN, and the
+  programs ip and nft. disk-full needs a mount: root or CAP_SYS_ADMIN. Without these, such faults are reported as
+  NOT RUN, the others run, and the exit code is 4. To skip them on purpose, list the others in --faults.
 
 EXAMPLES:
-  Five minutes with three nodes, and the figures into a file:
+  Five minutes with three nodes, with the results in a file:
       tercet-bench chaos --nodes 3 --minutes 5 --seed 7 --json chaos.json
 
-  Without what takes privileges:
+  Only faults that need no privileges:
       tercet-bench chaos --faults kill-leader,kill-all,pause-leader,pause-long
 
   A cut of all nodes for 60 s, and nothing else:
@@ -101,36 +97,34 @@ EXAMPLES:
       tercet-bench chaos --minutes 0 --kills 20
 
 EXIT CODES:
-    0  all that was asked for was done, and every check held
-    1  a node ended without a reason, or was not ready in time after everything was healed, or the first write
-       came too late, or something of vanished clients stayed too long, or nothing was served while a node's
-       connections were taken, or the run could not begin; its logs and data stay
-    2  a flag is not known or malformed
-    3  a check failed: a promise of Tercet was broken; the nodes' logs and data stay
-    4  faults that were asked for can't be done on this machine; with those that can every check held
+    0  every requested fault was injected, and every check passed
+    1  the run could not start, a node exited unexpectedly, recovery or the cleanup after vanished clients was too
+       slow, or fill-connections blocked other clients; the logs and data are kept
+    2  a flag is unknown or malformed
+    3  a check failed: a guarantee was violated; the logs and data are kept
+    4  this host cannot inject some requested faults; with the others, every check passed
   130  interrupted; everything is undone";
 
 /// The arguments of `chaos`.
 #[derive(Args, Debug)]
 #[command(after_long_help = HELP_AFTER)]
 pub(super) struct ChaosArguments {
-    /// Nodes.
+    /// The number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(3..=9))]
     nodes: u32,
-    /// How long the faults and the loads run, at least a half; 0 = not at all.
+    /// The duration of the faults and loads, in minutes: at least 0.5, or 0 to skip them.
     #[arg(long, default_value_t = 1.0, value_name = "M", value_parser = minutes)]
     minutes: f64,
-    /// What decides which fault comes when.
+    /// The seed of the fault schedule.
     #[arg(long, default_value_t = 1, value_name = "S")]
     seed: u64,
     /// The kinds of faults, separated by commas [default: all]
     #[arg(long, value_delimiter = ',', value_name = "F[,F...]")]
     faults: Vec<Fault>,
-    /// How long each fault lasts, in seconds [default: by chance]
+    /// The length of each fault, in seconds [default: random]
     #[arg(long, value_name = "S", value_parser = seconds)]
     hold: Option<Duration>,
-    /// After that: kill the leader so often, each time under a load of writes, and measure how long
-    /// none succeeded.
+    /// Afterwards, kill the leader this many times during writes, and measure each write pause.
     #[arg(long, default_value_t = 0, value_name = "N")]
     kills: u32,
     /// Have the nodes require TLS and tokens, from each other and from every worker.
@@ -138,7 +132,7 @@ pub(super) struct ChaosArguments {
     tls: bool,
     #[command(flatten)]
     place: PlaceArguments,
-    /// Write the report here.
+    /// Write the report to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
@@ -159,10 +153,10 @@ fn seconds(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Runs it. Gives the number of broken promises.
+/// Runs the command, and returns the number of violated guarantees.
 pub(super) fn chaos(arguments: &ChaosArguments, flags: Vec<String>) -> Result<u64, Failure> {
     let interrupted = interrupts();
-    let data_dir = beneath(arguments.place.data_dir.clone())?;
+    let data_dir = create_data_dir(arguments.place.data_dir.clone())?;
     let mut report = ChaosReport::new(flags);
     if arguments.minutes > 0.0 {
         let all = Fault::ALL.to_vec();
@@ -187,10 +181,16 @@ pub(super) fn chaos(arguments: &ChaosArguments, flags: Vec<String>) -> Result<u6
         report.run = Some(ran);
     }
     if arguments.kills > 0 {
-        let place = (arguments.place.tercetd.clone(), data_dir.join("kills"));
+        let config = KillsConfig {
+            nodes: arguments.nodes,
+            trials: arguments.kills,
+            seed: arguments.seed,
+            tercetd: arguments.place.tercetd.clone(),
+            data_dir: data_dir.join("kills"),
+            is_secure: arguments.tls,
+        };
         let bar = bar("kills of the leader");
-        let (nodes, trials, seed) = (arguments.nodes, arguments.kills, arguments.seed);
-        let killed = kills(nodes, trials, seed, place, arguments.tls, &interrupted, &mut |done| {
+        let killed = kills(config, &interrupted, &mut |done| {
             bar.set_position((done * BAR_STEPS) as u64);
         });
         bar.finish_and_clear();
@@ -198,7 +198,7 @@ pub(super) fn chaos(arguments: &ChaosArguments, flags: Vec<String>) -> Result<u6
         println!("{}", killed.lines());
         report.kills = Some(killed);
     }
-    // Only when nothing is to be kept there.
+    // This fails, as it should, if data was kept there.
     let _ = std::fs::remove_dir(&data_dir);
     if let Some(path) = &arguments.json {
         write(path, &report.json())?;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use wire::text::{PORT, address};
 
 /// The time that a node has to answer.
-const ASK_MAX: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A cluster that this program did not start.
 pub(super) struct Existing {
@@ -33,7 +33,7 @@ impl Existing {
         let string = ConnectionString::parse(&given.join(",")).map_err(invalid)?;
         let (names, credentials) = (string.addresses(), Credentials::of(&string).map_err(invalid)?);
         let (mut addresses, mut topology) = (Vec::new(), None);
-        let ask = |it| Ask::connect_as(it, &credentials, 0, [0; 16], ASK_MAX)?.0.topology();
+        let ask = |it| Ask::connect_as(it, &credentials, 0, [0; 16], REQUEST_TIMEOUT)?.0.topology();
         for name in names {
             let name = address(name, PORT).map_err(Failure::Servers)?;
             let unknown = |why| Failure::Servers(format!("{name} cannot be resolved: {why}"));

@@ -14,10 +14,10 @@ mod suite;
 mod traces;
 
 use crate::chaos::ChaosError;
-use crate::chaos::agent::{READ, read_lines};
 use crate::chaos::holder::{HOLD, hold};
+use crate::chaos::reader::{READ, read_keys};
 use crate::cluster::ask::AskError;
-use crate::cluster::launch::{LAUNCH, become_program};
+use crate::cluster::launch::{LAUNCH, exec_program};
 use crate::cluster::place::Pin;
 use crate::cluster::{ClusterError, Keep};
 use crate::crowds::CrowdError;
@@ -30,9 +30,9 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// A promise was broken.
+/// A guarantee was violated.
 const EXIT_VIOLATED: u8 = 3;
-/// Faults that were asked for can't be done here.
+/// Some requested faults cannot be injected on this host.
 const EXIT_NOT_RUN: u8 = 4;
 /// A service-level target was missed.
 const EXIT_MISSED: u8 = 5;
@@ -41,90 +41,91 @@ const EXIT_INTERRUPTED: u8 = 130;
 
 const HELP_AFTER: &str = "\
 SCENARIOS:
-  locks            acquire and release exclusive locks on distinct names, each counted
-  locks-contended  acquire, waiting, and release few names that everybody wants (--names)
-  locks-shared     the same, nine of ten acquires shared
-  multilock        take three names by one transaction, in one order, all or nothing
-  deadlock         pairs of transactions take two names in opposite order, on purpose
-  queue            push, pop and acknowledge, each counted
-  queue-push       push alone; the queues are drained afterwards
-  queue-batch      send, receive and settle 64 messages at a time; `dwell` counts the messages
-  queue-priority   the same with 8 at a time, of eight priorities
-  queue-groups     the same with 8 at a time, and a group for each request under way
-  queue-push-delivery  send a message every 4 ms to a consumer that waits
-  queue-fair       tenants send every 10 ms, one of them a hundred times as much. queue-fair-alone
-                   is the same without that one, and runs first
-  cache-put        write lines
-  cache-get        read lines, linearizably, after all of them were written
-  cache-mixed      read seven times in ten, else write
-  near-cache       read 95 times in a hundred, else write, by clients with near caches: 16, unless
-                   --connections says other; --depth threads share each. near-cache-off is the same
-                   without near caches, and runs first
-  invalidation     write one line of which --connections near caches have a copy
-  watch            write lines that --connections clients watch, at a --rate or one after the other
+  locks            acquire and release uncontended exclusive locks; each request counts
+  locks-contended  wait for and release a few contended locks (--names)
+  locks-shared     the same, with 90 % shared acquires
+  semaphore        wait for and release permits of a few semaphores (--names)
+  multilock        acquire three locks in one transaction, in a fixed order
+  deadlock         pairs of transactions acquire two locks in opposite orders
+  queue            push, pop and ack; each request counts
+  queue-push       only push; the queues are drained afterwards
+  queue-batch      send, receive and ack batches of 64 messages; `dwell` counts the messages
+  queue-priority   the same, with batches of 8 and eight priorities
+  queue-groups     the same, with batches of 8 and a message group for each request in flight
+  queue-push-delivery  send a message every 4 ms to a waiting consumer
+  queue-fair       tenants send every 10 ms, one of them 100 times as much. The baseline
+                   queue-fair-alone runs first, without that tenant
+  cache-put        write keys
+  cache-get        read preloaded keys, linearizably
+  cache-mixed      70 % reads and 30 % writes
+  near-cache       95 % reads and 5 % writes, from --connections clients with near caches and
+                   --depth threads each. The baseline near-cache-off runs first
+  invalidation     write one key that --connections near caches hold
+  watch            write keys that --connections clients watch, one at a time or at a --rate
   mixed            a lock, a queue, a write and a read in turn
   http             mixed, over HTTP
-  floor            what physics allows: loopback echo and durable append, no cluster
+  floor            the hardware's limits: loopback echo and durable append, without a cluster
 
 CHECKS:
-  While it loads: exclusive locks never overlap and fences rise; of transactions that wait for
-  each other the youngest is refused, and nobody else; every acknowledged push is popped, and
-  none after its acknowledgement; a get gives the latest acknowledged put of its key or a newer
-  one; no near cache gives less than what somebody has seen; a watcher is told every change once,
-  in order. A broken promise fails the run, whatever its speed.
+  A violation of any of these guarantees fails the run, whatever its speed:
+  - Exclusive grants never overlap, and fencing tokens increase.
+  - The youngest transaction of a deadlock cycle is its only victim.
+  - Every acknowledged push is delivered, and no message is delivered after its ack.
+  - No read is stale, even from a near cache.
+  - A watcher receives every change once, in order.
 
 EXAMPLES:
   The benchmark, as `make bench` does it:
       tercet-bench suite --out target/bench-reports
 
-  One scenario for ten seconds, the figures into a file:
+  One scenario for ten seconds, with the results in a file:
       tercet-bench run --scenario locks --connections 64 --depth 16 --seconds 10 --json locks.json
 
-  The same through the Rust library, from 64 threads, on a cluster that runs already:
+  The same through the Rust library, from 64 threads, on an existing cluster:
       tercet-bench run --scenario locks --via library --servers 10.0.0.1,10.0.0.2,10.0.0.3
 
   The same on a secure cluster, and what TLS and quotas cost:
       tercet-bench run --scenario locks --servers @admin.tercet
       tercet-bench tls
 
-  How long a lock takes from a release to the next holder, when all want the same one:
+  The time from a release to the next grant, with all clients on one lock:
       tercet-bench run --scenario locks-contended --names 1
 
   An open loop at a fixed rate, latency counted from the intended send time:
       tercet-bench run --scenario cache-put --connections 64 --depth 16 --rate 50000
 
-  What near caches are good for, and a line that a thousand of them share:
+  The gain from near caches, and the write of a key that a thousand of them hold:
       tercet-bench run --scenario near-cache
       tercet-bench run --scenario invalidation --connections 1000
 
-  All scenarios of queues:
+  All queue scenarios:
       tercet-bench run --queues
       tercet-bench queue-backlog
 
   The same with nodes in containers, after `make docker`:
       tercet-bench run --docker --scenario locks
 
-  Two builds of the server against each other, measured in turns:
+  Two builds of the server against each other, in alternating rounds:
       tercet-bench pair --before old/tercetd --after target/release/tercetd
 
-  Ten thousand who wait for one lock:
+  Ten thousand waiters for one lock:
       tercet-bench crowds --part line
 
-  Hit rates of the cache under a trace of your own, a key on each line:
+  Cache hit rates on your own trace, with one key per line:
       tercet-bench traces keys.txt --picture rates.svg
 
   Three nodes to play with:
       tercet-bench nodes
 
 EXIT CODES:
-    0  measured, and every check held
+    0  the run finished, and every check passed
     1  the cluster or the load could not run; the reason and the end of the node's log are shown
-    2  a flag is not known or malformed
-    3  a check failed: a promise of Tercet was broken
+    2  a flag is unknown or malformed
+    3  a check failed: a guarantee was violated
     5  suite: a service-level target was missed
   130  interrupted";
 
-/// Loads Tercet, measures it, and checks what came back.
+/// Benchmarks Tercet, and checks its guarantees under load.
 #[derive(Parser, Debug)]
 #[command(name = "tercet-bench", version, after_long_help = HELP_AFTER, max_term_width = 100)]
 struct Arguments {
@@ -138,7 +139,7 @@ enum Command {
     Run(RunArguments),
     /// Measure locks, queues and the cache, judge the service-level targets, and write a report.
     Suite(SuiteArguments),
-    /// Compare two builds of the server: a cluster of each, loaded in turns.
+    /// Compare two builds of the server, each with its own cluster, in alternating rounds.
     Pair(builds::PairArguments),
     /// Compare the Rust library with the load generator, in alternating rounds on one cluster.
     Library(library::LibraryArguments),
@@ -146,7 +147,7 @@ enum Command {
     Http(http::HttpArguments),
     /// Compare TLS with plain TCP, and a tenant's latency with and without a noisy neighbour, in alternating rounds.
     Tls(tls::TlsArguments),
-    /// Compare throughput and failover with and without near caches, measured in turns.
+    /// Compare throughput and failover with and without near caches, in alternating rounds.
     Near(near::NearArguments),
     /// Compare the Redis port with a Valkey that syncs every write; needs valkey-server and valkey-benchmark.
     #[command(args_override_self = true)]
@@ -154,7 +155,7 @@ enum Command {
     /// Compare the Python package with redis-py on a Valkey that syncs every write; needs valkey-server.
     #[command(args_override_self = true)]
     Python(python::PythonArguments),
-    /// Have very many wait for a lock, hold locks, or fall silent at one moment.
+    /// Measure very many lock waiters, held locks, expiring sessions or near caches at once.
     Crowds(crowds::CrowdsArguments),
     /// Fill queues with far more than the nodes have memory for, restart a node, and drain them.
     QueueBacklog(backlog::BacklogArguments),
@@ -162,34 +163,34 @@ enum Command {
     Restarts(ClusterArguments),
     /// Split a large shard under writes, and compare its pause with that of a failover.
     Split(split::SplitArguments),
-    /// Measure locks with and without a thousand streams of events and a scrape each second.
+    /// Measure locks with and without a thousand event streams and a metrics scrape each second.
     Watchers(ClusterArguments),
-    /// Measure which share of reads the cache serves when room runs out, without a cluster.
+    /// Measure the cache's hit rate under eviction, without a cluster.
     Traces(traces::TracesArguments),
     /// Start local nodes and keep them until Ctrl-C.
     #[command(visible_alias = "up")]
     Nodes(NodesArguments),
-    /// Kill, stop and cut off local nodes under load, fill their disks, and check what they promise.
+    /// Kill, pause and partition local nodes under load, fill their disks, and check the guarantees.
     Chaos(chaos::ChaosArguments),
 }
 
-/// The cluster, for all commands.
+/// The settings of the local cluster, shared by the commands.
 #[derive(Args, Clone, Debug)]
 struct ClusterArguments {
-    /// Nodes.
+    /// The number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     nodes: u32,
-    /// Data-plane threads of each node.
+    /// The number of data threads per node.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     cores: u32,
-    /// Shards of the cluster [default: the server's]
+    /// The number of shards [default: the server's]
     #[arg(long, value_name = "N")]
     shards: Option<u32>,
-    /// Which CPUs nodes and generator are pinned to. With auto they are pinned when there is a
-    /// CPU for each thread; with fewer, pinning costs up to a fifth. What was chosen is said.
+    /// The CPUs for the nodes and the generator. auto pins them only if each thread gets its own CPU, because pinning
+    /// otherwise costs up to a fifth of the throughput. The choice is printed.
     #[arg(long, default_value = "auto", value_name = "auto|none|CPUS")]
     pin: Pin,
-    /// How the nodes write their journals.
+    /// How the nodes write their WAL.
     #[arg(long, value_enum, default_value_t = WalChoice::Auto)]
     wal: WalChoice,
     /// How the nodes make reads linearizable.
@@ -202,17 +203,17 @@ struct ClusterArguments {
     node_flag: Vec<String>,
 }
 
-/// Which server, and where.
+/// The server binary and the data directory.
 #[derive(Args, Clone, Debug)]
 struct PlaceArguments {
-    /// The server [default: the tercetd beside this program]
+    /// The server binary [default: the tercetd next to this program]
     #[arg(long, value_name = "PATH")]
     tercetd: Option<PathBuf>,
-    /// Where the nodes keep their data and logs; a real disk, or the figures mean nothing
-    /// [default: a new directory under target/tercet-bench]
+    /// The directory for the nodes' data and logs. Results are meaningful only on a real disk [default: a new directory
+    /// under target/tercet-bench]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Leave the nodes' data and logs where they are, whatever happened.
+    /// Always keep the nodes' data and logs.
     #[arg(long)]
     keep: bool,
 }
@@ -240,7 +241,7 @@ enum ReadsChoice {
 struct RunArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// What to measure; several, separated by commas, share one cluster.
+    /// The scenarios to run, separated by commas. They share one cluster.
     #[arg(
         long,
         value_delimiter = ',',
@@ -248,7 +249,7 @@ struct RunArguments {
         value_name = "S[,S...]"
     )]
     scenario: Vec<Scenario>,
-    /// Measure all scenarios of queues, each at its usual shape.
+    /// Run all queue scenarios, each with its usual connections and depth.
     #[arg(long, conflicts_with_all = ["scenario", "connections", "depth", "payload", "rate"])]
     queues: bool,
     /// The interface to load. The library and HTTP run locks, queue, cache-put, cache-get, cache-mixed and mixed.
@@ -268,30 +269,28 @@ struct RunArguments {
     /// Connections [default: 64; 16 for near caches, watch and queue-fair; 2 for queue-push-delivery]
     #[arg(long, value_name = "C")]
     connections: Option<usize>,
-    /// Requests under way on each connection.
+    /// The number of requests in flight per connection.
     #[arg(long, default_value_t = 1, value_name = "D")]
     depth: usize,
-    /// How long each scenario is measured.
+    /// The measurement time of each scenario, in seconds.
     #[arg(long, default_value_t = 10.0, value_name = "T")]
     seconds: f64,
-    /// How long each scenario runs before that. The scheduler needs about two seconds to place
-    /// the processes.
+    /// The warm-up time of each scenario. The scheduler needs about two seconds to place the processes.
     #[arg(long, default_value_t = 3.0, value_name = "SECONDS")]
     warmup: f64,
-    /// Bytes of a message's payload or a line's value; at least 16.
+    /// The size of a message payload or cache value; at least 16.
     #[arg(long, default_value_t = 128, value_name = "BYTES")]
     payload: usize,
-    /// Keys of the cache scenarios.
+    /// The number of keys in the cache scenarios.
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     keys: usize,
-    /// Locks that everybody wants, in locks-contended and locks-shared.
+    /// The number of locks in locks-contended, locks-shared and semaphore.
     #[arg(long, default_value_t = CONTENDED_NAMES, value_name = "N")]
     names: usize,
-    /// Open loop: begin this many requests a second, whatever comes back, and count latency from
-    /// when each was to begin.
+    /// Use an open loop with this many requests a second. Latency counts from each request's scheduled start.
     #[arg(long, value_name = "R")]
     rate: Option<f64>,
-    /// Write the figures here.
+    /// Write the results to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
     /// Run each node in a container of this image, in a network of their own. The load comes from this machine.
@@ -319,7 +318,7 @@ struct SuiteArguments {
 struct NodesArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// The nodes' ports for clients begin here, those for HTTP 80 above, and those for Redis 21 below.
+    /// The first client port. HTTP ports start 80 above it, and Redis ports 21 below.
     #[arg(long, default_value_t = 7400, value_name = "PORT")]
     port: u16,
 }
@@ -327,41 +326,41 @@ struct NodesArguments {
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
-    /// The cluster.
+    /// The cluster failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The load.
+    /// A load failed.
     #[error("{scenario}: {why}")]
     Load {
         /// The scenario.
         scenario: Scenario,
-        /// Why.
+        /// The cause.
         why: LoadError,
     },
-    /// The floor.
+    /// Measuring the floor failed.
     #[error("measuring the floor: {0}")]
     Floor(io::Error),
-    /// A file.
+    /// A file operation failed.
     #[error("{path}: {why}")]
     File {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         why: io::Error,
     },
-    /// The picture.
+    /// Drawing a chart failed.
     #[error("{0}")]
     Picture(String),
-    /// The faults.
+    /// A chaos run failed.
     #[error(transparent)]
     Chaos(#[from] ChaosError),
-    /// A crowd.
+    /// A benchmark of [`crate::crowds`] failed.
     #[error(transparent)]
     Crowd(#[from] CrowdError),
-    /// What did not come back.
+    /// The cluster did not recover from the faults.
     #[error("after the faults: {0}")]
     Unhealed(String),
-    /// What this machine does not allow.
+    /// The faults that this host cannot inject.
     #[error("NOT RUN on this machine (see above; --faults leaves faults out): {0}")]
     NotRun(String),
     /// A load by `wrk`.
@@ -410,7 +409,7 @@ pub fn main() -> ExitCode {
     if let Some((first, rest)) = words.split_first()
         && first == LAUNCH
     {
-        eprintln!("tercet-bench: starting a node failed: {}", become_program(rest));
+        eprintln!("tercet-bench: starting a node failed: {}", exec_program(rest));
         return ExitCode::FAILURE;
     }
     if let Some((first, rest)) = words.split_first()
@@ -424,7 +423,7 @@ pub fn main() -> ExitCode {
         && first == READ
     {
         let ended =
-            read_lines(rest).map_or_else(|why| why.to_string(), |()| "no thread is left".into());
+            read_keys(rest).map_or_else(|why| why.to_string(), |()| "no thread is left".into());
         eprintln!("tercet-bench: reading lines ended: {ended}");
         return ExitCode::FAILURE;
     }

@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::Duration;
 
-/// Between two looks at the nodes and at Ctrl-C.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The interval for polling the nodes and Ctrl-C.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts nodes and keeps them until Ctrl-C.
 pub(super) fn nodes(arguments: &NodesArguments) -> Result<u64, Failure> {
@@ -20,7 +20,7 @@ pub(super) fn nodes(arguments: &NodesArguments) -> Result<u64, Failure> {
     config.first_port = Some(arguments.port);
     config.resp = config.tercetd.as_deref().is_none_or(has_resp_flag);
     let mut cluster = Cluster::start(config)?;
-    println!("{}; data and logs in {}", placement.said, dir.display());
+    println!("{}; data and logs in {}", placement.description, dir.display());
     for node in cluster.nodes() {
         println!(
             "node {}: {}   http://{}/status   {}ready after {:.0} ms, process {}",
@@ -53,7 +53,7 @@ pub(super) fn nodes(arguments: &NodesArguments) -> Result<u64, Failure> {
         for node in 1..=arguments.cluster.nodes {
             cluster.check(node)?;
         }
-        sleep(LOOK_EVERY);
+        sleep(POLL_INTERVAL);
     }
     cluster.stop()?;
     Ok(0)

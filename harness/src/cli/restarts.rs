@@ -1,28 +1,28 @@
-//! `tercet-bench restarts` and `watchers`: what a rolling restart costs a client, and what those who watch do.
+//! `tercet-bench restarts` and `watchers`: the effect on clients of a rolling restart, and of HTTP monitoring.
 
 use super::bench::{cluster_config, data_dir};
 use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
-use crate::crowds::restarts::{self, Patience};
+use crate::crowds::restarts::{self, RestartLimits};
 use crate::crowds::{Figure, watchers};
 use std::time::Duration;
 
-const TARGET: Patience = Patience { deadline: Duration::from_millis(200), gap_ms: 50.0 };
+const TARGET: RestartLimits = RestartLimits { deadline: Duration::from_millis(200), gap_ms: 50.0 };
 
-/// Prints each figure with its limit. Gives how many miss theirs.
+/// Measures a rolling restart. Returns the number of missed limits.
 pub(super) fn restarts(arguments: &ClusterArguments) -> Result<u64, Failure> {
     let (config, _) = cluster_config(arguments, &data_dir(arguments)?);
-    Ok(tell(&restarts::restarts(&mut Cluster::start(config)?, TARGET)?))
+    Ok(print_figures(&restarts::restarts(&mut Cluster::start(config)?, TARGET)?))
 }
 
-/// The same.
+/// Measures the effect of HTTP monitoring. Returns the number of missed limits.
 pub(super) fn watchers(arguments: &ClusterArguments) -> Result<u64, Failure> {
     let (config, _) = cluster_config(arguments, &data_dir(arguments)?);
-    Ok(tell(&watchers::watchers(&Cluster::start(config)?)?))
+    Ok(print_figures(&watchers::watchers(&Cluster::start(config)?)?))
 }
 
 /// Prints each figure with its limit. Returns the number of missed limits.
-pub(super) fn tell(figures: &[Figure]) -> u64 {
+pub(super) fn print_figures(figures: &[Figure]) -> u64 {
     figures.iter().for_each(|figure| println!("{}", figure.line()));
     figures.iter().filter(|figure| !figure.holds()).count() as u64
 }

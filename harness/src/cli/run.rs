@@ -1,4 +1,4 @@
-//! `tercet-bench run`: scenarios at one shape.
+//! `tercet-bench run`: runs the chosen scenarios, one after the other.
 
 use super::bench::{Bench, Runner, write};
 use super::existing::Existing;
@@ -14,7 +14,7 @@ const FLOOR_LENGTH: Duration = Duration::from_millis(1500);
 /// How long the idle nodes are watched.
 const IDLE_LENGTH: Duration = Duration::from_millis(1000);
 
-/// Runs it. Gives the number of broken promises.
+/// Runs the command, and returns the number of violated guarantees.
 pub(super) fn run(arguments: &RunArguments, flags: Vec<String>) -> Result<u64, Failure> {
     let loads = loads(arguments)?;
     if arguments.servers.is_empty() {
@@ -83,7 +83,7 @@ fn measure(
         bench.load_via(arguments.via, config)?;
     }
     bench.print_roles();
-    bench.weigh();
+    bench.record_usage();
     let report = bench.finish()?;
     println!("{}", table::render(&report));
     if let Some(path) = &arguments.json {

@@ -1,7 +1,7 @@
 //! `tercet-bench split`: the pause in writes that a split causes.
 
 use super::bench::{cluster_config, data_dir};
-use super::restarts::tell;
+use super::restarts::print_figures;
 use super::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
 use crate::crowds::CrowdError;
@@ -36,5 +36,5 @@ pub(super) fn split(arguments: &SplitArguments) -> Result<u64, Failure> {
     let (mut config, _) = cluster_config(&arguments.cluster, &data_dir(&arguments.cluster)?);
     config.shards = Some(SHARDS);
     config.flags.extend(["--cache-size".into(), format!("{cache_mib}MiB")]);
-    Ok(tell(&split::split(&mut Cluster::start(config)?, state)?))
+    Ok(print_figures(&split::split(&mut Cluster::start(config)?, state)?))
 }

@@ -19,8 +19,8 @@ type Shape = (usize, usize);
 const LONE: Shape = (1, 1);
 const PIPELINED: Shape = (64, 16);
 
-/// The ways in which the table loads each service.
-const WAYS: [(Via, Shape); 5] = [
+/// The interfaces and shapes with which each service is measured.
+const VARIANTS: [(Via, Shape); 5] = [
     (Via::Wire, LONE),
     (Via::Wire, service::SHAPE),
     (Via::Wire, PIPELINED),
@@ -36,7 +36,7 @@ const SHAPES: [(Shape, &[Scenario], usize); 4] = [
     (PIPELINED, &[Scenario::LocksContended], 1),
 ];
 
-/// What clients load, how many of them and with how many threads each, and writes a second in an open loop.
+/// A scenario of the client library, its clients and threads per client, and the write rate of an open loop.
 type ByClients = (Scenario, (usize, usize), Option<f64>);
 
 const BY_CLIENTS: [ByClients; 8] = [
@@ -123,7 +123,7 @@ pub(super) fn suite(arguments: &SuiteArguments, flags: Vec<String>) -> Result<u6
     bench.write_keys(pace.keys, PAYLOAD_BYTES)?;
     let sweep = measure_rounds(&mut bench, &pace)?;
     bench.report.rss_anon_bytes_max = Some(bench.memory_bytes_max);
-    bench.weigh();
+    bench.record_usage();
     if arguments.full {
         measure_further(&mut bench, &pace)?;
     }
@@ -153,7 +153,7 @@ pub(super) fn suite(arguments: &SuiteArguments, flags: Vec<String>) -> Result<u6
 fn rows() -> Vec<(Scenario, Via, Shape)> {
     let mut rows = Vec::new();
     for scenario in service::SERVICES {
-        rows.extend(WAYS.map(|(via, shape)| (scenario, via, shape)));
+        rows.extend(VARIANTS.map(|(via, shape)| (scenario, via, shape)));
         if scenario == Scenario::Queue {
             rows.push((Scenario::QueuePush, Via::Wire, service::SHAPE));
         }
@@ -200,7 +200,7 @@ fn measure_further(bench: &mut Bench, pace: &Pace) -> Result<(), Failure> {
         }
     }
     // The nodes' costs cover the generator's loads of 128 bytes, and not those that follow.
-    bench.weigh();
+    bench.record_usage();
     for (scenario, shape, rate) in BY_CLIENTS {
         bench.load(LoadConfig { rate, ..load_config(pace, scenario, shape, BY_CLIENTS_LENGTH) })?;
     }

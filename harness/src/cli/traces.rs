@@ -1,21 +1,21 @@
-//! `tercet-bench traces`: what share of reads the cache serves, beside other ways to choose who goes.
+//! `tercet-bench traces`: the cache's hit rate, compared with other eviction policies.
 
 use super::Failure;
 use crate::report::picture;
 use crate::traces::machine::{tercet, tercet_lru};
-use crate::traces::{Drawn, distinct, policies, read};
+use crate::traces::{Synthetic, distinct, policies, read};
 use clap::Args;
 use std::path::PathBuf;
 
-/// What there is room for, as a part of the keys that a trace has: one in so many.
+/// The capacities to measure, as divisors of a trace's number of distinct keys.
 const ROOMS: [usize; 4] = [100, 30, 10, 3];
-/// Requests of a trace that is drawn.
+/// The length of a synthetic trace.
 const REQUESTS: usize = 1_000_000;
 
-/// Hits of a trace with room for so many lines.
+/// A function that returns the number of hits for a trace and a capacity.
 type Policy = fn(&[u32], usize) -> usize;
 
-/// Who is measured, the engine first.
+/// The measured policies. The engine's default is first.
 const POLICIES: [(&str, Policy); 6] = [
     ("tercet", tercet),
     ("lru", policies::lru),
@@ -27,15 +27,15 @@ const POLICIES: [(&str, Policy); 6] = [
 
 #[derive(Args, Debug)]
 pub(super) struct TracesArguments {
-    /// Traces of your own instead of those that are drawn: text files with a key on each line.
+    /// Traces to use instead of the synthetic ones: text files with one key per line.
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Draw hit rates by room here, as SVG.
+    /// Write a chart of hit rate against capacity to this file, as SVG.
     #[arg(long, value_name = "FILE")]
     picture: Option<PathBuf>,
 }
 
-/// Prints hit rates in percent. Gives how many traces the engine serves worse than LRU by more than a tenth.
+/// Prints hit rates in percent. Returns the number of cases in which the engine is more than a tenth worse than LRU.
 pub(super) fn traces(arguments: &TracesArguments) -> Result<u64, Failure> {
     let mut traces = Vec::new();
     for path in &arguments.files {
@@ -43,7 +43,7 @@ pub(super) fn traces(arguments: &TracesArguments) -> Result<u64, Failure> {
         traces.push((path.display().to_string(), keys));
     }
     if traces.is_empty() {
-        traces = Drawn::ALL.map(|it| (it.name().to_owned(), it.keys(REQUESTS))).to_vec();
+        traces = Synthetic::ALL.map(|it| (it.name().to_owned(), it.keys(REQUESTS))).to_vec();
     }
     let names = POLICIES.map(|(name, _)| format!("{name:>8}")).concat();
     println!("{:<12} {:>8} {:>8} {names}", "trace", "requests", "room");

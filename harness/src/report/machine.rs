@@ -1,4 +1,4 @@
-//! Where, when and with what a figure was measured.
+//! The environment of a measurement: host, disk, date and commit.
 
 use crate::cluster::file_system;
 use serde::Serialize;
@@ -7,22 +7,22 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// What every report begins with.
+/// The header of every report.
 #[derive(Clone, Debug, Serialize)]
 pub struct Origin {
     /// The program and its version.
     pub tool: String,
-    /// When it was made, RFC 3339.
+    /// The time of the report, in RFC 3339 format.
     pub date: String,
     /// The commit that was measured.
     pub commit: String,
     /// The command line.
     pub flags: Vec<String>,
-    /// Where.
+    /// The host.
     pub machine: Machine,
 }
 
-/// The machine.
+/// The hardware and kernel of a host.
 #[derive(Clone, Debug, Serialize)]
 pub struct Machine {
     /// The CPU's model.
@@ -49,7 +49,7 @@ pub struct Disk {
 }
 
 impl Origin {
-    /// This machine, now, with the commit of the tree that we stand in.
+    /// Describes this host, the current time, and the commit of the working directory.
     pub fn here(flags: Vec<String>) -> Origin {
         Origin {
             tool: concat!("tercet-bench ", env!("CARGO_PKG_VERSION")).into(),
@@ -62,7 +62,7 @@ impl Origin {
 }
 
 impl Machine {
-    /// This one.
+    /// Describes this host.
     pub fn here() -> Machine {
         let field = |path: &str, key: &str| {
             let text = fs::read_to_string(path).unwrap_or_default();
@@ -83,7 +83,7 @@ impl Machine {
 }
 
 impl Disk {
-    /// The one under `dir`.
+    /// Describes the disk that holds `dir`.
     pub fn under(dir: &Path) -> Disk {
         let free = rustix::fs::statvfs(dir).map(|stat| stat.f_bavail * stat.f_frsize);
         let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
@@ -108,7 +108,7 @@ fn line(path: &str) -> String {
     fs::read_to_string(path).map_or("unknown".into(), |text| text.trim().to_string())
 }
 
-/// The commit of the tree that we stand in, with a `+` when it was changed since.
+/// Returns the commit of the working directory, with a `+` if there are uncommitted changes.
 fn commit() -> String {
     let git = |arguments: &[&str]| {
         let output = Command::new("git").args(arguments).output().ok()?;

@@ -20,7 +20,7 @@ mod tests;
 
 pub use rounds::Round;
 
-use crate::cluster::weigh::Weight;
+use crate::cluster::usage::Usage;
 use crate::floor::Floor;
 use crate::load::clients::near::{Hits, hit_rate_max};
 use crate::load::{LoadConfig, LoadReport, Via};
@@ -29,49 +29,48 @@ use hdrhistogram::Histogram;
 use machine::{Disk, Origin};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use targets::Verdict;
 
-/// Points of a latency distribution, in nines: how rare the rest is.
+/// The quantiles at which a latency distribution is reported.
 const DISTRIBUTION: &[f64] = &[
     0.0, 0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.975, 0.99, 0.995, 0.999, 0.9995, 0.9999, 0.99999, 1.0,
 ];
 
-/// All of a run.
+/// The complete report of a run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Where, when and with what.
+    /// The host, date, commit and command line.
     #[serde(flatten)]
     pub origin: Origin,
-    /// On which disk.
+    /// The nodes' disk.
     pub disk: Disk,
-    /// What it cost the nodes.
+    /// The cluster's settings and resource usage.
     pub cluster: ClusterReport,
-    /// What was measured.
+    /// The results of each load.
     pub scenarios: Vec<ScenarioReport>,
     /// Latency against offered load. Only the suite measures it.
     pub sweep: Option<sweep::Sweep>,
     /// The verdicts on the service-level targets. Only the suite judges them.
     pub service_levels: Vec<service::Check>,
-    /// Broken promises, all together. Anything but 0 fails the run.
+    /// The total number of violated guarantees. Any violation fails the run.
     pub violations_total: u64,
-    /// What a reader should know.
+    /// Notes and warnings for the reader.
     pub notes: Vec<String>,
 }
 
-/// What the nodes were and what they cost; lists are by node.
+/// The cluster's settings and resource usage. Lists of measurements have one value per node, except `election_ms`.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ClusterReport {
     /// How many nodes.
     pub nodes: u32,
-    /// Data-plane threads of each.
+    /// The number of data-plane threads per node.
     pub cores: u32,
     /// Shards.
     pub shards: u32,
     /// Further flags of the nodes.
     pub flags: Vec<String>,
-    /// Where every thread was put.
+    /// A description of the CPU pinning.
     pub placement: String,
-    /// How the journals were written; "auto" is each node's own choice, said in its log.
+    /// The WAL writer. With "auto", each node chooses one and logs its choice.
     pub wal: String,
     /// From start to readiness, in milliseconds.
     pub startup_ms: Vec<f64>,
@@ -85,24 +84,23 @@ pub struct ClusterReport {
     pub election_ms: Vec<f64>,
     /// CPU time, in seconds.
     pub cpu_seconds: Vec<f64>,
-    /// Context switches that waited.
+    /// Voluntary context switches.
     pub switches_voluntary: Vec<u64>,
-    /// Context switches that were forced.
+    /// Involuntary context switches.
     pub switches_involuntary: Vec<u64>,
     /// Bytes that went to the disk.
     pub write_bytes: Vec<u64>,
-    /// The journals' size on the disk after the load, in bytes.
+    /// The size of the WAL on disk after the load, in bytes.
     pub wal_bytes: Vec<u64>,
-    /// The longest slice of a snapshot that a core did, in milliseconds of CPU time; 0 = none was made.
+    /// The longest snapshot slice on any core, in milliseconds of CPU time; 0 if there was no snapshot.
     pub snapshot_stall_ms_max: Vec<f64>,
     /// Before the load: anonymous memory of the idle nodes, in bytes.
     pub idle_rss_anon_bytes: Vec<u64>,
     /// Before the load: CPU time of the idle nodes, in percent of one CPU.
     pub idle_cpu_percent: Vec<f64>,
-    /// After everything, one node was killed and started again: from start to readiness, in
-    /// milliseconds.
+    /// The time from start to readiness of a node that was killed after the loads, in milliseconds.
     pub restart_after_ms: Option<f64>,
-    /// Nodes that did not stop in order and had to be killed.
+    /// Nodes that did not stop gracefully and had to be killed.
     pub killed_at_stop: Vec<u32>,
 }
 
@@ -123,7 +121,7 @@ pub struct Latency {
     pub mean: f64,
 }
 
-/// One step of a scenario, or what goes from one step to another.
+/// The results of one step or span of a scenario.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct StepReport {
     /// Successes a second.
@@ -132,7 +130,7 @@ pub struct StepReport {
     pub latency_us: Latency,
 }
 
-/// One scenario at one shape.
+/// The results of one scenario, with one number of connections and one depth.
 #[derive(Clone, Debug, Serialize)]
 pub struct ScenarioReport {
     /// The scenario.
@@ -141,63 +139,63 @@ pub struct ScenarioReport {
     pub via: Via,
     /// The rounds of which the figures are the medians; empty for a load that is not measured in rounds.
     pub rounds: Vec<Round>,
-    /// Locks that everybody wants, in a scenario that has such.
+    /// The number of contended locks, in a scenario that has any.
     pub names: Option<usize>,
     /// Connections.
     pub connections: usize,
-    /// Requests under way on each.
+    /// The number of requests in flight per connection.
     pub depth: usize,
     /// "closed", or "open".
     pub r#loop: &'static str,
-    /// Requests a second that an open loop was to begin.
+    /// The offered rate of an open loop, in requests a second.
     pub rate: Option<f64>,
-    /// How long was measured, in seconds.
+    /// The duration of the measurement, in seconds.
     pub seconds: f64,
-    /// How long before that it was warmed up, in seconds.
+    /// The duration of the warm-up, in seconds.
     pub warmup_s: f64,
     /// Bytes of a payload.
     pub payload_bytes: usize,
-    /// Keys of the cache.
+    /// The number of cache keys.
     pub keys: usize,
     /// Successes a second.
     pub ops_per_s: f64,
     /// Successes.
     pub operations: u64,
-    /// What no retry made good.
+    /// The number of failures that no retry fixed.
     pub errors_total: u64,
-    /// The same, by what they were.
+    /// The number of such failures, by error name.
     pub errors: BTreeMap<String, u64>,
-    /// Broken promises.
+    /// The number of violated guarantees.
     pub violations_total: u64,
-    /// The first of them, in words.
+    /// The first violations.
     pub violations: Vec<String>,
     /// Latencies of all steps.
     pub latency_us: Latency,
-    /// By step.
+    /// The results of each step.
     pub steps: BTreeMap<&'static str, StepReport>,
-    /// What goes from one step to the answer of another: the hand-over of a lock, a deadlock's end.
+    /// The results of each [`Span`], such as the time from a release to the next grant.
     pub spans: BTreeMap<&'static str, StepReport>,
-    /// Whether tables tell each step by itself.
+    /// True if tables list each step separately.
     #[serde(skip)]
     pub told_by_step: bool,
-    /// The latency distribution: share of operations that were faster, and microseconds.
+    /// The latency distribution, as pairs of quantile and microseconds.
     pub distribution: Vec<(f64, f64)>,
-    /// What physics allows.
+    /// The best rate and latency that the hardware allows.
     pub floor: Option<Floor>,
-    /// Rate, as a part of the floor's.
+    /// The rate as a fraction of the floor's.
     pub ops_of_floor: Option<f64>,
-    /// Median, as a multiple of the floor's. The floor's is alone: compare at 1 x 1.
+    /// The p50 as a multiple of the floor's. The floor's is for one request at a time, so compare it only at 1 x 1.
     pub p50_of_floor: Option<f64>,
-    /// Reads that near caches answered, in all reads.
+    /// The fraction of reads that near caches answered.
     pub hit_rate: Option<f64>,
-    /// The same, at most: what is written is dropped from every near cache.
+    /// The highest possible hit rate, given that each write invalidates its key in every near cache.
     pub hit_rate_max: Option<f64>,
     /// Rate, as a multiple of that without near caches in the same run.
     pub ops_of_off: Option<f64>,
     /// p99 of the dwell, as a multiple of that without the noisy tenant in the same run.
     pub p99_of_alone: Option<f64>,
-    /// Beside the target for this scenario and shape, if there is one.
-    pub target: Option<Verdict>,
+    /// A released JSON key. It is always null, which means that the scenario has no goal.
+    pub target: (),
     /// CPU seconds of all nodes per 1,000 operations.
     pub node_cpu_s_per_1000: f64,
     /// Context switches of all nodes per operation.
@@ -208,7 +206,7 @@ pub struct ScenarioReport {
     pub silence_ms_max: f64,
     /// Requests that were sent more than once and then succeeded.
     pub retries: u64,
-    /// Connections that were made again.
+    /// The number of reconnects.
     pub reconnects: u64,
     /// Messages that were delivered more than once.
     pub redelivered: u64,
@@ -216,9 +214,9 @@ pub struct ScenarioReport {
     pub drained: u64,
     /// Arrivals of an open loop that found no free slot before the end.
     pub unserved: u64,
-    /// Circles of transactions that were closed on purpose.
+    /// The number of deadlock cycles that were created on purpose.
     pub circles: u64,
-    /// Transactions that were refused for them: one a circle.
+    /// The number of deadlock victims: one per cycle.
     pub victims: u64,
 }
 
@@ -237,7 +235,7 @@ impl Latency {
     }
 }
 
-/// The points of a histogram's distribution: share and microseconds.
+/// Returns a histogram's distribution, as pairs of quantile and microseconds.
 pub fn distribution(histogram: &Histogram<u64>) -> Vec<(f64, f64)> {
     let at = |share: &f64| (*share, histogram.value_at_quantile(*share) as f64 / 1e3);
     if histogram.is_empty() { Vec::new() } else { DISTRIBUTION.iter().map(at).collect() }
@@ -251,7 +249,8 @@ impl StepReport {
 }
 
 impl ScenarioReport {
-    /// The scenario's name, with the number of names that everybody wants, or a queue's payload, where it is not the usual one.
+    /// Returns the scenario's name, with the number of contended locks or the queue's payload size if that is not the
+    /// default.
     pub fn label(&self) -> String {
         match self.names.filter(|names| *names != CONTENDED_NAMES) {
             Some(names) => format!("{} on {names}", self.name),
@@ -262,8 +261,8 @@ impl ScenarioReport {
         }
     }
 
-    /// The rows that tables have beneath this one: a name, its figures, and what they stand beside. Of a span that is its median as
-    /// a multiple of the floor's, which is one commit and its way there and back. Of reads it is how many near caches answered.
+    /// Returns the table rows of the steps and spans, each with a name, figures and a comparison. A span's p50 is
+    /// compared with the floor's, which is one commit and its round trip. Reads show the hit rate of near caches.
     pub fn parts(&self) -> Vec<(&'static str, &StepReport, String)> {
         if !self.told_by_step {
             return Vec::new();
@@ -286,21 +285,20 @@ impl ScenarioReport {
         steps.chain(self.spans.iter().map(|(name, it)| (*name, it, of_floor(it)))).collect()
     }
 
-    /// Puts near caches, or a noisy tenant, beside the same load without them.
+    /// Computes the ratio to the baseline `off`: the same load without near caches, or without the noisy tenant.
     pub fn compare(&mut self, off: &ScenarioReport) {
         let dwell = |it: &Self| Some(it.spans.get(Span::Dwell.name())?.latency_us.p99);
         match dwell(off) {
             Some(alone) => self.p99_of_alone = dwell(self).map(|beside| beside / alone),
             None => self.ops_of_off = Some(self.ops_per_s / off.ops_per_s.max(1e-9)),
         }
-        self.target = targets::Targets::known().verdict(self);
     }
 
-    /// Puts a load, what it cost the nodes, and its floor together.
+    /// Builds the report from a load's results, the nodes' resource usage, and the floor.
     pub fn of(
         config: &LoadConfig,
         load: &LoadReport,
-        cost: &[Weight],
+        cost: &[Usage],
         floor: Option<Floor>,
     ) -> ScenarioReport {
         let record = &load.record;
@@ -311,9 +309,9 @@ impl ScenarioReport {
         let steps = Step::ALL.into_iter().filter(|step| !record.step(*step).is_empty());
         let spans = Span::ALL.into_iter().filter(|span| !record.of_span(*span).is_empty());
         let per_op = |total: f64| if operations == 0 { 0.0 } else { total / operations as f64 };
-        let sum = |part: fn(&Weight) -> f64| cost.iter().map(part).sum::<f64>();
+        let sum = |part: fn(&Usage) -> f64| cost.iter().map(part).sum::<f64>();
         let latency_us = Latency::of(&all);
-        let mut report = ScenarioReport {
+        ScenarioReport {
             name: config.scenario.name().into(),
             via: load.via,
             rounds: Vec::new(),
@@ -335,7 +333,7 @@ impl ScenarioReport {
             latency_us,
             steps: steps.map(|step| (step.name(), of(record.step(step)))).collect(),
             spans: spans.map(|span| (span.name(), of(record.of_span(span)))).collect(),
-            told_by_step: config.scenario.is_told_by_step(),
+            told_by_step: config.scenario.is_reported_by_step(),
             distribution: distribution(&all),
             floor,
             ops_of_floor: floor.filter(|it| it.ops_per_s > 0.0).map(|it| ops_per_s / it.ops_per_s),
@@ -344,7 +342,7 @@ impl ScenarioReport {
             hit_rate_max: load.hits.map(|_| hit_rate_max(config.connections)),
             ops_of_off: None,
             p99_of_alone: None,
-            target: None,
+            target: (),
             node_cpu_s_per_1000: per_op(sum(|w| w.cpu_seconds)) * 1000.0,
             node_switches_per_op: per_op(sum(|w| {
                 (w.switches_voluntary + w.switches_involuntary) as f64
@@ -356,11 +354,9 @@ impl ScenarioReport {
             redelivered: load.redelivered,
             drained: load.drained,
             unserved: record.unserved,
-            circles: load.circles,
+            circles: load.cycles,
             victims: load.victims,
-        };
-        report.target = targets::Targets::known().verdict(&report);
-        report
+        }
     }
 }
 
@@ -373,7 +369,7 @@ impl Report {
     }
 }
 
-/// A number with thousands set apart: `1,234,567`.
+/// Formats a number with thousands separators: `1,234,567`.
 pub fn grouped(number: f64) -> String {
     let digits = format!("{:.0}", number.max(0.0));
     let mut out = String::new();

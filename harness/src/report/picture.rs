@@ -8,10 +8,10 @@ use std::path::Path;
 
 /// The picture's size, in pixels.
 const SIZE: (u32, u32) = (1100, 520);
-/// The rarest that is drawn: one in so many.
+/// The end of the percentile axis: the slowest operation in this many.
 const RAREST: f64 = 100_000.0;
 
-/// Lines that are told apart, also by those who don't see red and green apart (Okabe and Ito, 2008).
+/// A colour-blind-safe palette (Okabe and Ito, 2008).
 const COLORS: [RGBColor; 8] = [
     RGBColor(0, 114, 178),
     RGBColor(230, 159, 0),
@@ -119,7 +119,7 @@ pub fn percentiles(scenarios: &[&ScenarioReport]) -> Result<String, String> {
         .map_err(failed)?;
     for (number, (label, points)) in lines.iter().enumerate() {
         let color = COLORS[number % COLORS.len()];
-        // Lines past the colours' number are thinner.
+        // Series that reuse a colour are drawn thinner.
         let width = if number < COLORS.len() { 2 } else { 1 };
         let style = color.stroke_width(width);
         chart
@@ -141,13 +141,13 @@ pub fn percentiles(scenarios: &[&ScenarioReport]) -> Result<String, String> {
     Ok(svg)
 }
 
-/// A trace's name, and of each policy its name and its hit rates in percent by room.
+/// A trace's name, and for each policy its name and its pairs of capacity and hit rate in percent.
 pub type RatesPanel<'a> = (&'a str, Vec<(&'a str, Vec<(f64, f64)>)>);
 
-/// Draws hit rates by room into an SVG file: a panel for each trace.
+/// Draws hit rate against capacity into an SVG file, with a panel for each trace.
 ///
 /// # Errors
-/// What the drawing says, as text.
+/// The drawing's error, as text.
 pub fn draw_rates(path: &Path, panels: &[RatesPanel<'_>]) -> Result<(), String> {
     let text = |error: DrawingAreaErrorKind<_>| format!("drawing {}: {error}", path.display());
     let rows = panels.len().div_ceil(3).max(1);
@@ -198,10 +198,10 @@ fn label(it: &ScenarioReport) -> String {
     format!("{} {} x {}", it.label(), it.connections, it.depth)
 }
 
-/// How rare (one in so many is slower), and microseconds.
+/// Returns the points of a distribution, as `1 / (1 - quantile)` and microseconds.
 fn points(it: &ScenarioReport) -> Vec<(f64, f64)> {
     let rare = |share: f64| (1.0 / (1.0 - share).max(1.0 / RAREST)).min(RAREST);
-    // The distribution ends where there are too few operations to speak of.
+    // Omit the quantiles for which there are too few operations.
     let known = (it.operations as f64 / it.rounds.len().max(1) as f64).max(2.0);
     let points = it.distribution.iter().map(|(share, us)| (rare(*share), us.max(0.1)));
     points.filter(|(rare, _)| *rare <= known).collect()

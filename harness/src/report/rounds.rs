@@ -1,6 +1,5 @@
 //! Combining the rounds of one load into one result.
 
-use super::targets::Targets;
 use super::{Latency, ScenarioReport};
 use crate::floor::Floor;
 use paired::Spread;
@@ -66,7 +65,6 @@ impl ScenarioReport {
         for (what, count) in rounds.iter().flat_map(|it| &it.errors) {
             *all.errors.entry(what.clone()).or_default() += count;
         }
-        all.target = Targets::known().verdict(&all);
         all
     }
 }

@@ -3,7 +3,6 @@
 //! Each round offers shares of the saturation rate that the same round measured in a closed loop. Latency counts from the time
 //! at which a request was due, so a stall is charged to every request that it delayed.
 
-use super::targets::Targets;
 use super::{ScenarioReport, time};
 use paired::Spread;
 use serde::Serialize;
@@ -35,7 +34,7 @@ pub struct Sweep {
     pub saturation_per_s: Spread,
     /// The p99 at half of saturation, as a multiple of the same round's p50 of one put at a time.
     pub half_p99_of_lone_p50: Spread,
-    /// True if that multiple meets its goal.
+    /// True if that multiple is at most 5. It is a released JSON key, which no report shows.
     pub met: bool,
     /// The open loops, by rising rate.
     pub points: Vec<ScenarioReport>,
@@ -54,7 +53,7 @@ impl Sweep {
             lone_p50_us: Spread::of(rounds.iter().map(|it| it.lone_p50_us)),
             saturation_per_s: Spread::of(rounds.iter().map(|it| it.saturation_per_s)),
             half_p99_of_lone_p50: ratio,
-            met: ratio.median > 0.0 && ratio.median <= Targets::known().half_p99_of_lone_p50,
+            met: ratio.median > 0.0 && ratio.median <= 5.0,
             points: (0..SHARES.len()).map(point).collect(),
         }
     }
@@ -67,11 +66,8 @@ impl fmt::Display for Sweep {
             if low < high { format!(" (range {low:.1} to {high:.1})") } else { String::new() };
         write!(
             f,
-            "Puts at half of saturation, open loop: p99 {}, {median:.1} x the p50 of a lone put{range}; \
-             goal <= {} x: {}",
+            "Puts at half of saturation, open loop: p99 {}, {median:.1} x the p50 of a lone put{range}",
             time(self.points[HALF].latency_us.p99),
-            Targets::known().half_p99_of_lone_p50,
-            if self.met { "met" } else { "missed" },
         )
     }
 }

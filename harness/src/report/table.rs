@@ -26,7 +26,7 @@ pub(super) enum Tone {
 pub(super) const LEGEND: &str = "\
 An operation is one request: a lock takes 2 and a message 3. 64x16 is 64 connections or threads with 16 requests in flight on each.
 Figures are medians, and the spread is the slowest and the fastest round. The floor is a loopback echo plus, for writes, a durable
-append without Tercet; at 1x1 it compares the p50, otherwise the rate. A missed goal does not fail the run.";
+append without Tercet; at 1x1 it compares the p50, otherwise the rate.";
 
 /// Renders the parts that a report has: the rows measured in rounds, those measured once, and the verdicts.
 pub fn render(report: &Report) -> String {
@@ -54,12 +54,13 @@ pub(super) fn summary(report: &Report) -> Grid {
         let mut row = vec![it.label(), it.via.to_string(), shape(it), grouped(it.ops_per_s)];
         row.push(spread(it));
         row.extend(times(&it.latency_us).into_iter().take(3));
-        row.extend([floor(it), goal(it)]);
+        row.extend([floor(it), checks(it)]);
         row
     };
     Grid {
         head: vec![
-            "scenario", "via", "shape", "ops/s", "spread", "p50", "p95", "p99", "of floor", "goal",
+            "scenario", "via", "shape", "ops/s", "spread", "p50", "p95", "p99", "of floor",
+            "checks",
         ],
         numbers: 3..8,
         rows: report.scenarios.iter().filter(|it| !it.rounds.is_empty()).map(row).collect(),
@@ -72,7 +73,7 @@ pub(super) fn details(report: &Report) -> Grid {
     for it in report.scenarios.iter().filter(|it| it.rounds.is_empty()) {
         let mut row = vec![it.label(), it.via.to_string(), shape(it), grouped(it.ops_per_s)];
         row.extend(times(&it.latency_us));
-        row.extend([grouped(it.errors_total as f64), floor(it), goal(it)]);
+        row.extend([grouped(it.errors_total as f64), floor(it), checks(it)]);
         rows.push(row);
         for (name, part, beside) in it.parts() {
             let mut row = vec![format!("  {name}"), String::new(), String::new()];
@@ -83,7 +84,7 @@ pub(super) fn details(report: &Report) -> Grid {
         }
     }
     #[rustfmt::skip]
-    let head = vec!["scenario", "via", "shape", "ops/s", "p50", "p95", "p99", "p99.9", "max", "errors", "of floor", "goal"];
+    let head = vec!["scenario", "via", "shape", "ops/s", "p50", "p95", "p99", "p99.9", "max", "errors", "of floor", "checks"];
     Grid { head, numbers: 3..10, rows }
 }
 
@@ -161,12 +162,10 @@ fn spread(it: &ScenarioReport) -> String {
     format!("-{:.0}/+{:.0} %", 100.0 * (1.0 - low / median), 100.0 * (high / median - 1.0))
 }
 
-fn goal(it: &ScenarioReport) -> String {
-    match &it.target {
-        _ if it.violations_total > 0 => format!("VIOLATED {}", it.violations_total),
-        Some(verdict) if verdict.met => format!("met: {}", verdict.wanted),
-        Some(verdict) => format!("missed: {}", verdict.wanted),
-        None => "-".into(),
+fn checks(it: &ScenarioReport) -> String {
+    match it.violations_total {
+        0 => "ok".into(),
+        count => format!("VIOLATED {count}"),
     }
 }
 

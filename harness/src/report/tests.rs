@@ -51,7 +51,7 @@ fn report(scenarios: Vec<ScenarioReport>) -> Report {
 #[test]
 fn the_json_has_the_promised_shape() {
     let load = load(Step::Put, 1000, 500_000);
-    let cost = [Weight { cpu_seconds: 1.0, ..Weight::default() }; 3];
+    let cost = [Usage { cpu_seconds: 1.0, ..Usage::default() }; 3];
     let scenario =
         ScenarioReport::of(&config(Scenario::CachePut, 64, 1), &load, &cost, Some(floor()));
     let json: serde_json::Value = serde_json::from_str(&report(vec![scenario]).json()).unwrap();
@@ -72,29 +72,6 @@ fn the_json_has_the_promised_shape() {
     }
 }
 
-#[test]
-fn a_goal_is_met_or_missed_by_the_ratio_to_the_floor() {
-    let of = |connections, load: &LoadReport, floor| {
-        ScenarioReport::of(&config(Scenario::CachePut, connections, 1), load, &[], floor).target
-    };
-    let slow = load(Step::Put, 1000, 500_000);
-    let missed = of(64, &slow, Some(floor())).unwrap();
-    assert!(!missed.met);
-    assert_eq!(missed.ops_ratio, Some(1000.0 / 200_000.0 / 0.25));
-    assert!(!of(1, &slow, Some(floor())).unwrap().met, "500 us is twice the floor of 250");
-    let quick = load(Step::Put, 110_000, 300_000);
-    assert!(of(64, &quick, Some(floor())).unwrap().met);
-    assert!(of(1, &quick, Some(floor())).unwrap().met, "300 us is 1.2 times the floor");
-    let stalled = Floor { ops_per_s: 0.0, ..floor() };
-    assert!(
-        !of(64, &quick, Some(stalled)).unwrap().met,
-        "a floor that measured nothing proves nothing"
-    );
-    assert_eq!(of(7, &quick, Some(floor())), None, "no goal has this shape");
-    assert_eq!(of(64, &quick, None), None, "an existing cluster has no floor");
-    assert_eq!(of(64, &LoadReport { via: Via::Http, ..quick }, Some(floor())), None);
-}
-
 fn texts(report: &Report) -> [String; 2] {
     [table::render(report), html::render(report).unwrap()]
 }
@@ -113,13 +90,13 @@ fn rounds_give_medians_and_hide_no_error() {
     let all = ScenarioReport::of_rounds(&rounds);
     assert_eq!((all.errors_total, all.errors["busy"], all.operations), (2, 2, 286_000));
     for text in texts(&report(vec![all])) {
-        for part in ["cache-put", "110,000", "-50/+10 %", "300 us", "0.55 x 200 k/s", "met: rate"] {
+        for part in ["cache-put", "110,000", "-50/+10 %", "300 us", "0.55 x 200 k/s"] {
             assert!(text.contains(part), "no \"{part}\" in\n{text}");
         }
     }
 }
 
-/// The report of a suite that meets every service-level target, and misses its goals.
+/// The report of a suite that meets every service-level target.
 fn passing() -> Report {
     let scenarios = service::SERVICES.into_iter().chain([Scenario::QueuePush]);
     let rows = scenarios
@@ -180,10 +157,23 @@ fn the_sweep_compares_each_round_with_its_own_lone_put() {
             }
         });
     let sweep = sweep::Sweep::of(&rounds);
-    assert!(sweep.met, "the ratio of the medians would be 9");
+    assert!(sweep.half_p99_of_lone_p50.median < 5.0, "the ratio of the medians would be 9");
     let [text, page] = texts(&Report { sweep: Some(sweep), ..passing() });
     assert!(text.contains("4.5 x the p50 of a lone put (range 4.0 to 9.0)"), "{text}");
     assert_eq!(page.matches("<svg").count(), 2);
+}
+
+#[test]
+fn only_service_level_targets_are_met_or_missed() {
+    let mut report = passing();
+    let points = vec![round(Scenario::CachePut, Via::Wire, 10, 9_000_000); sweep::SHARES.len()];
+    let slow = sweep::SweepRound { lone_p50_us: 100.0, saturation_per_s: 1e5, points };
+    report.sweep = Some(sweep::Sweep::of(&[slow]));
+    report.service_levels = service::judge(&report);
+
+    for text in texts(&report) {
+        assert!(!text.contains("goal") && !text.contains("missed"), "{text}");
+    }
 }
 
 #[test]
@@ -227,43 +217,41 @@ fn acquires_releases_and_hand_overs_of_locks_are_told_apart() {
 }
 
 #[test]
-fn near_caches_stand_beside_their_absence() {
+fn near_caches_are_compared_with_their_baseline() {
     let of = |scenario, operations, hits| {
         let load = LoadReport { hits, via: Via::Library, ..load(Step::Get, operations, 120) };
         ScenarioReport::of(&config(scenario, 16, 1), &load, &[], None)
     };
     let off = of(Scenario::NearCacheOff, 1_000, None);
     let mut near = of(Scenario::NearCache, 12_000, Some(Hits { hits: 9, reads: 10 }));
-    assert!(!near.target.as_ref().unwrap().met, "nobody knows yet how it is without");
+    assert_eq!(near.ops_of_off, None);
     near.compare(&off);
-    let target = near.target.clone().unwrap();
-    assert!(target.met && target.off_ratio == Some(12.0), "{target:?}");
-    let mut missed = of(Scenario::NearCache, 900, Some(Hits { hits: 1, reads: 2 }));
-    missed.compare(&off);
-    assert!(!missed.target.as_ref().unwrap().met, "it is slower than without");
-    missed.steps.insert("put", StepReport::default());
-    let report = report(vec![off, near, missed]);
+    assert_eq!(near.ops_of_off, Some(12.0));
+    let mut slower = of(Scenario::NearCache, 900, Some(Hits { hits: 1, reads: 2 }));
+    slower.compare(&off);
+    slower.steps.insert("put", StepReport::default());
+    let report = report(vec![off, near, slower]);
     let hits = "hits 50.0 % of at most 54.3 %";
     for text in texts(&report) {
-        for part in ["120 ns", "12.00 x without near caches", "met: rate", "missed: rate", hits] {
+        for part in ["120 ns", "12.00 x without near caches", "0.90 x without near caches", hits] {
             assert!(text.contains(part), "no \"{part}\" in\n{text}");
         }
     }
 }
 
 #[test]
-fn dwell_stands_beside_the_floor_and_beside_that_without_the_noisy_tenant() {
+fn dwell_is_compared_with_the_floor_or_the_baseline() {
     let of = |scenario: Scenario, dwell_ns| {
         let mut load = load(Step::Receive, 10, 9_000_000);
         load.record.span(Span::Dwell, 0, dwell_ns);
         let config = config(scenario, scenario.connections_usual(), 1);
         ScenarioReport::of(&config, &load, &[], Some(floor()))
     };
-    for (dwell_ns, met) in [(490_000, true), (510_000, false)] {
-        assert_eq!(of(Scenario::QueuePushDelivery, dwell_ns).target.unwrap().met, met);
-        let mut fair = of(Scenario::QueueFair, dwell_ns);
-        fair.compare(&of(Scenario::QueueFairAlone, 250_000));
-        assert_eq!(fair.target.unwrap().met, met);
+    let mut fair = of(Scenario::QueueFair, 750_000);
+    fair.compare(&of(Scenario::QueueFairAlone, 250_000));
+    let text = table::render(&report(vec![of(Scenario::QueuePushDelivery, 500_000), fair]));
+    for part in ["2.00 x 250 us", "dwell p99 3.00 x alone"] {
+        assert!(text.contains(part), "no \"{part}\" in\n{text}");
     }
 }
 
@@ -292,13 +280,4 @@ fn numbers_are_written_for_people() {
     assert_eq!(grouped(1_234_567.4), "1,234,567");
     assert_eq!(grouped(12.0), "12");
     assert_eq!((time(87.2), time(1240.0)), ("87 us".into(), "1.24 ms".into()));
-}
-
-#[test]
-fn the_data_file_of_targets_is_well_formed() {
-    for goal in &targets::Targets::known().goals {
-        assert!(goal.scenario.parse::<Scenario>().is_ok(), "{}", goal.scenario);
-        let is_span = |name: &String| Span::ALL.iter().any(|span| span.name() == name);
-        assert!(goal.span.as_ref().is_none_or(is_span), "{:?}", goal.span);
-    }
 }

@@ -1,4 +1,4 @@
-//! A real `fork`, which no safe function does.
+//! A real `fork`, for which there is no safe wrapper.
 
 use rustix::process::{Pid, WaitOptions, waitpid};
 use std::ffi::c_int;
@@ -8,7 +8,8 @@ unsafe extern "C" {
     safe fn _exit(status: c_int) -> !;
 }
 
-/// Whether something holds in a child of this process. It must wait for nothing that another thread may have had, and not panic.
+/// Evaluates a condition in a forked child. The closure must not panic, or wait for a lock that another thread may have
+/// held.
 pub fn holds_in_child(holds: impl FnOnce() -> bool) -> bool {
     // SAFETY: the child runs `holds` and ends without running a destructor. The system's allocator is made to be used there.
     let child = unsafe { fork() };

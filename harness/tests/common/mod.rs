@@ -1,8 +1,8 @@
-//! Three real nodes for a test: the `tercetd` that was built beside it.
+//! Shared helpers for tests on real nodes, which run the `tercetd` of the same build.
 
-pub mod beside;
+pub mod background;
 pub mod fork;
-pub mod lines;
+pub mod written;
 
 use harness::cluster::{Cluster, ClusterConfig, Keep};
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ pub fn program(name: &str) -> PathBuf {
 /// Three nodes with one core and one shard each, in an empty directory of the test's own.
 pub fn three_nodes(test: &str) -> ClusterConfig {
     let data_dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(test);
-    // It is there only after a run that failed.
+    // The directory exists only after a failed run.
     let _ = std::fs::remove_dir_all(&data_dir);
     ClusterConfig {
         nodes: 3,
@@ -38,7 +38,7 @@ pub fn three_nodes(test: &str) -> ClusterConfig {
     }
 }
 
-/// Where clients connect.
+/// Returns the nodes' client addresses.
 pub fn servers(cluster: &Cluster) -> Vec<String> {
     cluster.addresses().iter().map(ToString::to_string).collect()
 }

@@ -25,8 +25,8 @@ impl Browser {
     pub fn start() -> Browser {
         let driver = Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).spawn();
         let mut driver = driver.expect("it is installed: apt-get install chromium-driver");
-        let said = BufReader::new(driver.stdout.as_mut().expect("it is piped")).lines();
-        let port = said.map_while(Result::ok).find_map(|line| {
+        let printed = BufReader::new(driver.stdout.as_mut().expect("it is piped")).lines();
+        let port = printed.map_while(Result::ok).find_map(|line| {
             line.split_once("successfully on port ")?.1.trim_end_matches('.').parse().ok()
         });
         let mut browser =
@@ -46,13 +46,13 @@ impl Browser {
         browser
     }
 
-    /// Opens a page, and waits until its events come.
+    /// Opens a page, and waits until its event stream is live.
     pub fn open(&self, url: &str) {
         self.post("/url", json!({ "url": url }));
         self.until("'live' in document.documentElement.dataset");
     }
 
-    /// What an expression of JavaScript gives.
+    /// Evaluates a JavaScript expression.
     pub fn eval(&self, expression: &str) -> Value {
         self.post("/execute/sync", json!({ "script": format!("return {expression}"), "args": [] }))
     }
@@ -65,7 +65,7 @@ impl Browser {
         }
     }
 
-    /// Waits until what a selector finds shows some text.
+    /// Waits until a visible element that matches `selector` contains `text`.
     pub fn until_shown(&self, selector: &str, text: &str) {
         let (selector, text) = (json!(selector), json!(text));
         self.until(&format!(
@@ -96,7 +96,7 @@ impl Browser {
         );
     }
 
-    /// Presses the tabulator until what has the focus fits a selector.
+    /// Presses Tab until the focused element matches `selector`.
     pub fn tab_to(&self, selector: &str) {
         let is_there = format!("document.activeElement.matches({})", json!(selector));
         let found = (0..60).any(|_| {
@@ -112,13 +112,13 @@ impl Browser {
         self.devtools("Emulation.setDeviceMetricsOverride", size);
     }
 
-    /// What the system prefers: "light" or "dark".
+    /// Sets the preferred colour scheme: "light" or "dark".
     pub fn prefer(&self, scheme: &str) {
         let features = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
         self.devtools("Emulation.setEmulatedMedia", features);
     }
 
-    /// The roles of what a screen reader would have no name for, of all that needs one.
+    /// Returns the roles of the elements that need an accessible name and have none.
     pub fn nameless(&self) -> Vec<String> {
         let named = [
             "link",
@@ -144,7 +144,7 @@ impl Browser {
             .collect()
     }
 
-    /// Errors of scripts, of loads and of the policy, since the last look.
+    /// Returns the script, network and content security policy errors since the last call.
     pub fn complaints(&self) -> Value {
         self.post("/se/log", json!({ "type": "browser" }))
     }
@@ -175,7 +175,7 @@ impl Browser {
         )?;
         let mut answer = BufReader::new(stream);
         answer.by_ref().lines().map_while(Result::ok).find(String::is_empty);
-        // The driver keeps the connection open: the document's end is the answer's.
+        // The driver keeps the connection open, so read only one JSON document.
         let mut documents = serde_json::Deserializer::from_reader(answer).into_iter();
         Ok(documents.next().ok_or(std::io::ErrorKind::UnexpectedEof)??)
     }
@@ -183,7 +183,7 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // The session's end ends Chromium. If the driver is gone there is nobody to tell.
+        // Deleting the session ends Chromium. This fails if the driver has already exited.
         let _ = self.ask("DELETE", "", &json!({}));
         let _ = self.driver.kill();
         let _ = self.driver.wait();

@@ -7,7 +7,7 @@ mod shop;
 use crate::common::{program, servers, three_nodes};
 use browser::{Browser, ENTER, ESCAPE, LONG, TAB};
 use client::Client;
-use client::topic::{Consume, Policy};
+use client::topic::{ConsumerOptions, Policy};
 use harness::cluster::ask::http_get;
 use harness::cluster::{Cluster, ClusterConfig};
 use rustix::process::Signal;
@@ -19,7 +19,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-/// Each page, and what some parts of it show of the shop.
+/// Each page, with selectors and the text that they must show for the example shop.
 const PAGES: [(&str, &[(&str, &str)]); 10] = [
     (
         "locks",
@@ -79,12 +79,13 @@ const PAGES: [(&str, &[(&str, &str)]); 10] = [
         ],
     ),
 ];
-/// What would run, if it were taken for markup or by a shell. It has a byte that is no UTF-8, and a letter that turns text around.
+/// A name that would run code if it were treated as markup or passed to a shell. It also has invalid UTF-8 and a
+/// right-to-left override.
 const HOSTILE: &[u8] =
     b"-\"'><img src=x onerror=alert(1)></text></svg><script>alert(1)</script>\n\ndata: $(exit)&%2F?#\xff\xe2\x80\xae";
 const HOSTILE_SHOWN: &str = r#"-"'><img src=x onerror=alert(1)></text></svg><script>alert(1)</script>\n\ndata: $(exit)&%2F?#\xff\u{202e}"#;
 
-/// Three nodes, a browser that looks at the first, and a client. The nodes end last.
+/// Three nodes, a browser on the first node's console, and a client. The nodes are dropped last.
 struct Scene {
     client: Client,
     browser: Browser,
@@ -94,7 +95,7 @@ struct Scene {
 impl Scene {
     fn new(test: &str) -> Scene {
         let mut config = three_nodes(test);
-        // A picture shows the directory, and is not to show whose machine it was.
+        // Screenshots show the data directory, so use a path that does not identify the user.
         if std::env::var_os("TERCET_PICTURES").is_some() {
             config.data_dir = std::env::temp_dir().join(format!("{test}-{}", std::process::id()));
         }
@@ -105,7 +106,8 @@ impl Scene {
             program("tercetd").display(),
             file.display()
         );
-        // What this process had open for writing could not be run while another thread forks.
+        // Write the script from a child process. If another thread forked while this process had it open for writing,
+        // running it would fail with ETXTBSY.
         let write = r#"echo 'segments-max = 8' >"$1" && printf %s "$0" >"$2" && chmod +x "$2""#;
         let written =
             Command::new("sh").args(["-c", write, &script]).args([&file, &starter]).status();
@@ -129,7 +131,7 @@ impl Scene {
         self.browser.screenshot(&Path::new(&dir).join(name).with_extension("png"));
     }
 
-    /// Nothing reaches out of a narrow window, but what scrolls by itself.
+    /// Asserts that nothing overflows a narrow window, except elements with their own scroll bar.
     fn assert_fits(&self, page: &str) {
         self.browser.resize(360, 740);
         let cut = "[document.documentElement, ...document.querySelectorAll('.card, .tile, dialog, .scrolls:has(.rows)')]\
@@ -199,7 +201,7 @@ fn a_hostile_name_is_text_on_every_page_and_in_every_command() {
     let _waits = other.lock(HOSTILE).note(note).wait(5 * LONG).acquire();
     let topic = client.topic(HOSTILE);
     topic.send_all([HOSTILE; 2]).wait().unwrap();
-    topic.pop(Consume::DEFAULT, LONG).wait().unwrap().unwrap().reject().wait().unwrap();
+    topic.pop(ConsumerOptions::DEFAULT, LONG).wait().unwrap().unwrap().reject().wait().unwrap();
     client.cache().put(HOSTILE, HOSTILE).wait().unwrap();
     let check = |page: &str| {
         browser.until_shown("main", HOSTILE_SHOWN);
@@ -227,7 +229,7 @@ fn a_hostile_name_is_text_on_every_page_and_in_every_command() {
     );
     assert_eq!(client.cache().get(HOSTILE).wait().unwrap(), None, "{command} does the same");
     assert_eq!(browser.complaints(), json!([]));
-    // What had become markup all the same would not run.
+    // Even injected markup must not run.
     browser.eval(
         "document.body.insertAdjacentHTML('beforeend', '<img src=x onerror=\"window.ran=1\">')",
     );
@@ -265,7 +267,7 @@ fn an_action_asks_first_and_can_be_done_by_the_keyboard_alone() {
     let mail = client.topic("mail");
     mail.create(Policy::DEFAULT).wait().unwrap();
     mail.send("hello").wait().unwrap();
-    mail.pop(Consume::DEFAULT, LONG).wait().unwrap().unwrap().reject().wait().unwrap();
+    mail.pop(ConsumerOptions::DEFAULT, LONG).wait().unwrap().unwrap().reject().wait().unwrap();
     scene.open("queue?name=mail");
     for (verb, wanted) in [
         ("Redrive", (1, 0, false)),
@@ -278,7 +280,7 @@ fn an_action_asks_first_and_can_be_done_by_the_keyboard_alone() {
         assert_eq!((total.ready, total.dead, total.policy.paused), wanted, "after {verb}");
     }
     scene.open("cluster");
-    // The groups are with their preferred leaders: nothing moves by itself any more.
+    // Wait until all shards have their preferred leaders, so that leadership no longer moves by itself.
     browser.until("[...document.querySelectorAll('#nodes [data-column=Leads]')].every(it => it.innerText == 2)");
     let command = scene.confirm("follower");
     let (group, node) = command.split_once("transfer-leader ").unwrap().1.split_once(' ').unwrap();
@@ -295,7 +297,7 @@ fn an_open_page_shows_a_dead_leader_within_two_seconds_and_outlives_the_majority
     let leads = "document.querySelector('.map tbody tr:nth-child(2) .is-leader')";
     scene.browser.until(leads);
     scene.browser.until_shown("#health", "Healthy");
-    // The browser's own clock says when: a look by the driver takes its time.
+    // Take the time in the browser, because polling through the driver adds delay.
     let is_shown = format!("!{leads} && health.innerText.includes('Node 2 at')");
     scene.browser.eval(&format!(
         "new MutationObserver(() => {is_shown} && (window.shown ??= Date.now()))\
@@ -310,7 +312,7 @@ fn an_open_page_shows_a_dead_leader_within_two_seconds_and_outlives_the_majority
     assert!(shown < Duration::from_secs(2));
     scene.picture("failover", 1280);
 
-    // A node that stands still refuses nothing: it is waited for.
+    // A paused node does not refuse connections, so only a timeout detects it.
     scene.cluster.signal(3, Signal::STOP).unwrap();
     let stopped = Instant::now();
     scene.browser.until_shown("#health", "Node 3 at");

@@ -1,8 +1,8 @@
 //! A small shop at work, so that every page has something to show.
 
 use super::browser::LONG;
-use client::namespaces::{Policy as Namespace, Sharing};
-use client::topic::{Consume, Consumer, Outgoing, Policy, Schedule, Topic};
+use client::namespaces::{NearCacheMode, Policy as Namespace};
+use client::topic::{Consumer, ConsumerOptions, Outgoing, Policy, Schedule, Topic};
 use client::{Client, Config, Error, LockGuard, NearCache};
 use std::any::Any;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use std::time::Duration;
 const WARES: [&str; 8] = ["cups", "honey", "jam", "kettle", "milk", "scones", "sugar", "tea"];
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// What is held and waited for stays so until it is dropped.
+/// The running shop. Its locks and waits last until it is dropped.
 pub struct Shop {
     _kept: Vec<Box<dyn Any>>,
     closes: Arc<AtomicBool>,
@@ -30,12 +30,13 @@ impl Shop {
         let (closes, client) = (Arc::new(AtomicBool::new(false)), clients[4].clone());
         let orders = client.topic("orders");
         orders.create(Policy { partitions: 6, ..Policy::DEFAULT }).wait()?;
-        let consumer = orders.consumer(Consume { prefetch: 12, ..Consume::DEFAULT });
+        let consumer =
+            orders.consumer(ConsumerOptions { prefetch: 12, ..ConsumerOptions::DEFAULT });
         let mut orders = (orders, consumer);
         let closed = Arc::clone(&closes);
         let work = std::thread::spawn(move || {
             for round in (0..).take_while(|_| !closed.load(Ordering::Relaxed)) {
-                // A round that meets an election is lost to nobody.
+                // A round may fail during an election, which does not matter here.
                 let _ = work(&client, &mut orders, &near, round);
                 std::thread::sleep(Duration::from_millis(40));
             }
@@ -102,7 +103,7 @@ fn queues(client: &Client, kept: &mut Vec<Box<dyn Any>>) -> Result<(), Error> {
     for to in ["ada", "grace", "edsger", "barbara", "leslie", "nancy"] {
         mail.send(format!(r#"{{"to": "{to}@example.com", "template": "invoice"}}"#)).wait()?;
     }
-    let consume = Consume { visibility: HOUR, ..Consume::DEFAULT };
+    let consume = ConsumerOptions { visibility: HOUR, ..ConsumerOptions::DEFAULT };
     for _ in 0..3 {
         mail.pop(consume, LONG).wait()?.expect("it was sent").reject().wait()?;
     }
@@ -123,7 +124,7 @@ fn cache(clients: &[Client]) -> Result<[NearCache; 2], Error> {
         .wait()?;
     cache
         .namespaces()
-        .set("visits", Namespace { sharing: Sharing::WriteBack, ..Namespace::DEFAULT })
+        .set("visits", Namespace { sharing: NearCacheMode::WriteBack, ..Namespace::DEFAULT })
         .wait()?;
     for ware in WARES {
         cache.put(format!("price/{ware}"), "4.20").wait()?;

@@ -1,4 +1,4 @@
-//! A single node that clients reach at another address than the advertised one, and its way to a second node.
+//! A single node that clients reach at an address other than the advertised one, and its growth to two nodes.
 
 use super::start;
 use crate::common::program;
@@ -27,15 +27,15 @@ fn a_lone_node_serves_at_any_address_and_grows_only_from_a_reachable_one() {
         tool(&dialled, line, 0);
     }
     for line in ["status", "cache get a --deadline 2s"] {
-        let said = tool(&http, line, 4);
-        assert!(said.contains("not its HTTP or Redis port"), "{said}");
-        let said = tool(&advertised.to_string(), line, 4);
-        assert!(said.contains("refused") && !said.contains("os error"), "{said}");
+        let printed = tool(&http, line, 4);
+        assert!(printed.contains("not its HTTP or Redis port"), "{printed}");
+        let printed = tool(&advertised.to_string(), line, 4);
+        assert!(printed.contains("refused") && !printed.contains("os error"), "{printed}");
     }
     cluster.spawn_another().unwrap();
     let add = format!("cluster add-node {}", cluster.addresses()[1]);
-    let said = tool(&dialled, &add, 4);
-    assert!(said.contains(&format!("advertises {advertised}")), "{said}");
+    let printed = tool(&dialled, &add, 4);
+    assert!(printed.contains(&format!("advertises {advertised}")), "{printed}");
     tool(&dialled, &format!("cluster move-node 1 {dialled}"), 0);
     cluster.kill(2).unwrap();
     cluster.spawn(2, &["--peers", &format!("1={dialled},2={}", cluster.addresses()[1])]).unwrap();

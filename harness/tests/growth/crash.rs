@@ -3,14 +3,14 @@
 use super::{
     assert_replicas_agree, await_healthy, await_status, connect, fail, name_in, start, succeed,
 };
-use crate::common::lines::Lines;
+use crate::common::written::WrittenKeys;
 use serde_json::json;
 
 #[test]
 fn a_split_finishes_after_one_node_and_then_all_nodes_were_killed() {
     let mut cluster = start("growth-crash", 3, 2);
     let client = connect(&cluster);
-    let lines = Lines::put_many(&client, 200);
+    let written_keys = WrittenKeys::put_many(&client, 200);
     let (lock, queue) = (name_in(15, 16, "lock"), name_in(15, 16, "queue"));
     let guard = client.lock(&lock).acquire().wait().unwrap();
     for payload in ["1", "2"] {
@@ -23,7 +23,7 @@ fn a_split_finishes_after_one_node_and_then_all_nodes_were_killed() {
     // The next shard waits for its replica on node 3, and serves meanwhile.
     fail(&cluster, "split --timeout 2s", 6, "tercet cluster split --shards 16");
     fail(&cluster, "split --shards 32", 1, "must wait for the split to 16");
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
     let stalled = await_status(&cluster, |status| status["split"]["target"] == 16);
 
     cluster.spawn(3, &[]).unwrap();
@@ -35,9 +35,9 @@ fn a_split_finishes_after_one_node_and_then_all_nodes_were_killed() {
     assert_eq!(succeed(&cluster, "split --shards 16")["shards"], 16);
     let status = await_healthy(&cluster);
     assert_eq!((&status["shards"], &status["split"]), (&json!(16), &json!(null)));
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
     guard.release().wait().expect("the lock has survived");
-    let (queue, visibility) = (client.queue(&queue), super::PATIENCE);
+    let (queue, visibility) = (client.queue(&queue), super::TIMEOUT);
     let pop = || queue.pop(visibility, Default::default()).wait().unwrap();
     let popped = [pop(), pop(), pop()].map(|it| it.map(|message| message.payload.to_vec()));
     assert_eq!(popped, [Some(b"1".to_vec()), Some(b"2".to_vec()), None]);

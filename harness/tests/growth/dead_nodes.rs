@@ -1,13 +1,13 @@
 //! Changes of the cluster that wait for nodes which are lost for good.
 
 use super::{await_healthy, await_status, connect, fail, rows, start, succeed};
-use crate::common::lines::Lines;
+use crate::common::written::WrittenKeys;
 use serde_json::json;
 
 #[test]
 fn a_removal_names_the_other_dead_node_and_both_are_removed_together() {
     let mut cluster = start("dead-pair", 5, 1);
-    let lines = Lines::put_many(&connect(&cluster), 20);
+    let written_keys = WrittenKeys::put_many(&connect(&cluster), 20);
     let voters = await_healthy(&cluster)["groups"][1]["voters"].clone();
     let voters: Vec<u32> = serde_json::from_value(voters).unwrap();
     let spares = Vec::from_iter((1..=5).filter(|it| !voters.contains(it)));
@@ -28,7 +28,7 @@ fn a_removal_names_the_other_dead_node_and_both_are_removed_together() {
     succeed(&cluster, &format!("remove-node {first} {second} {} --timeout 60s", spares[1]));
     cluster.kill(first).unwrap();
     assert_eq!(rows(&await_healthy(&cluster), "nodes").len(), 2);
-    lines.assert_there(&connect(&cluster));
+    written_keys.assert_present(&connect(&cluster));
 }
 
 #[test]

@@ -1,8 +1,7 @@
 //! Settings, plans and zones as an operator sees them, and the refusal of bad input.
 
 use super::{
-    PATIENCE, add, await_healthy, await_node, await_status, connect, fail, rows, run, start,
-    succeed,
+    TIMEOUT, add, await_healthy, await_node, await_status, connect, fail, rows, run, start, succeed,
 };
 use crate::common::three_nodes;
 use client::Code;
@@ -65,7 +64,7 @@ fn a_split_warns_only_while_redis_databases_contain_keys() {
     cluster.wait_level(engine::level::Level::REDIS.0).unwrap();
     await_healthy(&cluster);
     let (client, address) = (connect(&cluster), cluster.nodes()[0].resp.unwrap());
-    let mut redis = Resp::connect(address, &cluster.servers().credentials, PATIENCE).unwrap();
+    let mut redis = Resp::connect(address, &cluster.servers().credentials, TIMEOUT).unwrap();
     let ok = Reply::Text("OK".into());
 
     // An emptied database, and another namespace with keys.
@@ -99,7 +98,7 @@ fn settings_take_effect_while_the_node_serves_and_survive_a_restart() {
             Ok(guard) => guard.release().wait().unwrap(),
             Err(error) => break error,
         }
-        assert!(since.elapsed() < PATIENCE, "the shard ignores the limit");
+        assert!(since.elapsed() < TIMEOUT, "the shard ignores the limit");
     };
     assert_eq!(refusal.code(), Some(Code::StateFull));
 

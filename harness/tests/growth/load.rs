@@ -1,7 +1,7 @@
 //! Locks, a topic and near caches in the background, through the client library. Any failed call or violation fails the test.
 
-use super::{PATIENCE, connect, name_in};
-use client::topic::{Consume, Outgoing, Policy};
+use super::{TIMEOUT, connect, name_in};
+use client::topic::{ConsumerOptions, Outgoing, Policy};
 use client::{Client, Code, Error, LockGuard};
 use harness::checks::RisingCheck;
 use harness::cluster::Cluster;
@@ -64,7 +64,7 @@ impl Load {
             history.sent[group].fetch_add(1, SeqCst);
             Ok(())
         });
-        let how = Consume { visibility: 5 * PATIENCE, ..Consume::DEFAULT };
+        let how = ConsumerOptions { visibility: 5 * TIMEOUT, ..ConsumerOptions::DEFAULT };
         let mut consumer = connect(cluster).topic(TOPIC).consumer(how);
         load.spawn("consumer", move |history, _| {
             for message in consumer.next_batch(NAMES, 10 * PAUSE).wait()? {
@@ -90,7 +90,7 @@ impl Load {
             while steps.load(SeqCst) < before + NAMES as u64 {
                 let name = thread.thread().name();
                 assert!(!thread.is_finished(), "worker {name:?} has failed");
-                assert!(since.elapsed() < PATIENCE, "worker {name:?} makes no progress");
+                assert!(since.elapsed() < TIMEOUT, "worker {name:?} makes no progress");
                 sleep(PAUSE);
             }
         }
@@ -104,7 +104,7 @@ impl Load {
         });
         let sent = counts(&history.sent);
         while counts(&history.consumed).iter().zip(sent).any(|(consumed, sent)| *consumed < sent) {
-            assert!(since.elapsed() < PATIENCE, "sent {sent:?}, consumed {:?}", history.consumed);
+            assert!(since.elapsed() < TIMEOUT, "sent {sent:?}, consumed {:?}", history.consumed);
             sleep(PAUSE);
         }
         history.is_over.store(true, SeqCst);
@@ -149,7 +149,7 @@ impl Drop for Load {
 impl History {
     /// Checks that the lock is exclusive, that its tokens rise, and that an increment is applied once.
     fn increment_under_lock(&self, client: &Client, at: usize) -> Result<(), Error> {
-        let guard = client.lock(name("lock", at)).wait(PATIENCE).acquire().wait()?;
+        let guard = client.lock(name("lock", at)).wait(TIMEOUT).acquire().wait()?;
         let state = || self.locks[at].lock().expect("no other worker has failed");
         let (was_held, fence) = std::mem::replace(&mut *state(), (true, guard.fence()));
         assert!(!was_held, "lock {at} has two holders");
@@ -164,9 +164,9 @@ impl History {
 
     fn write_key(&self, client: &Client, at: usize) -> Result<(), Error> {
         let check = RisingCheck::new(&self.keys);
-        let number = check.ask(at);
+        let number = check.begin_write(at);
         client.cache().put(name("key", at), number.to_string()).wait()?;
-        check.know(at, number);
+        check.confirm(at, number);
         sleep(2 * PAUSE);
         Ok(())
     }

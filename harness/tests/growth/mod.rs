@@ -9,7 +9,7 @@ mod readers;
 mod survivors;
 mod wal;
 
-use crate::common::lines::Lines;
+use crate::common::written::WrittenKeys;
 use crate::common::{program, servers, three_nodes};
 use client::{Client, Config};
 use harness::cluster::{Cluster, ClusterConfig};
@@ -20,13 +20,13 @@ use std::time::{Duration, Instant};
 use wire::layout::Layout;
 
 /// How long a step may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const TWO_CORES: [&str; 4] = ["--cores", "2", "--engines", "2"];
 
 #[test]
 fn one_node_with_3_shards_grows_to_five_nodes_with_12_and_no_call_fails() {
     let mut cluster = start("growth", 1, 3);
-    let lines = Lines::put_many(&connect(&cluster), 100);
+    let written_keys = WrittenKeys::put_many(&connect(&cluster), 100);
     let mut load = Load::begin(&cluster);
 
     assert_eq!(succeed(&cluster, "split")["shards"], 6);
@@ -58,7 +58,7 @@ fn one_node_with_3_shards_grows_to_five_nodes_with_12_and_no_call_fails() {
     }
     assert_replicas_agree(&cluster);
     load.assert_no_failure();
-    lines.assert_there(&connect(&cluster));
+    written_keys.assert_present(&connect(&cluster));
     assert_eq!(cluster.stop().unwrap(), [0_u32; 0]);
 }
 
@@ -70,13 +70,13 @@ fn start(test: &str, nodes: u32, shards: u32) -> Cluster {
     let flags = flags.split(' ').chain(["--segment-size", "20MiB"]).map(String::from).collect();
     let config = ClusterConfig { nodes, shards: Some(shards), flags, ..three_nodes(test) };
     let cluster = Cluster::start(config).expect("the nodes start");
-    cluster.wait_level(engine::level::Level::GROWTH.0).expect("the feature level rises");
+    cluster.wait_level(engine::level::Level::SCALING.0).expect("the feature level rises");
     await_healthy(&cluster);
     cluster
 }
 
 fn connect(cluster: &Cluster) -> Client {
-    let config = Config::new(servers(cluster)).deadline(PATIENCE / 2).session_ttl(PATIENCE / 2);
+    let config = Config::new(servers(cluster)).deadline(TIMEOUT / 2).session_ttl(TIMEOUT / 2);
     config.connect().expect("the cluster answers")
 }
 
@@ -90,7 +90,7 @@ fn run(cluster: &Cluster, line: &str) -> (i32, String, String) {
     let mut command = Command::new(program("tercet"));
     command.args(["--servers", &servers(cluster).join(","), "cluster"]).args(line.split(' '));
     if (line.starts_with("split") || line.starts_with("add-node")) && !line.contains("--timeout") {
-        command.args(["--timeout", &PATIENCE.as_secs().to_string()]);
+        command.args(["--timeout", &TIMEOUT.as_secs().to_string()]);
     }
     let done = command.output().expect("the tool starts");
     let text = |bytes| String::from_utf8(bytes).expect("the tool prints text");
@@ -122,7 +122,7 @@ fn await_status(cluster: &Cluster, holds: impl Fn(&Value) -> bool) -> Value {
         if holds(&status) {
             return status;
         }
-        assert!(since.elapsed() < PATIENCE, "{out}{error}");
+        assert!(since.elapsed() < TIMEOUT, "{out}{error}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -150,7 +150,7 @@ fn await_node(cluster: &Cluster, node: u32, holds: impl Fn(&Value) -> bool) -> V
     loop {
         match cluster.status(node) {
             Some(status) if holds(&status) => return status,
-            status => assert!(since.elapsed() < PATIENCE, "node {node}: {}", json!(status)),
+            status => assert!(since.elapsed() < TIMEOUT, "node {node}: {}", json!(status)),
         }
         std::thread::sleep(Duration::from_millis(100));
     }

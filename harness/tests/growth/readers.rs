@@ -1,6 +1,6 @@
 //! Readers that span a split: watches, listings, backups, and a session of a client that cannot follow.
 
-use super::{PATIENCE, add, connect, name_in, start, succeed};
+use super::{TIMEOUT, add, connect, name_in, start, succeed};
 use crate::common::servers;
 use client::cache::{Position, Watch};
 use harness::cluster::ask::{Ask, AskError};
@@ -15,11 +15,11 @@ fn changes(watch: &mut Watch, count: usize) -> BTreeMap<Vec<u8>, Vec<u64>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for _ in 0..count {
         let change =
-            watch.next_within(PATIENCE).expect("the watch works").expect("a change is missing");
+            watch.next_within(TIMEOUT).expect("the watch works").expect("a change is missing");
         all.entry(change.key).or_default().push(change.number);
     }
     assert_eq!(
-        watch.next_within(PATIENCE / 200).expect("the watch works"),
+        watch.next_within(TIMEOUT / 200).expect("the watch works"),
         None,
         "a change is repeated"
     );
@@ -82,7 +82,7 @@ fn a_listing_has_each_key_once_and_its_cursor_misses_none() {
     let (mut list, mut before) = (cache.list(), Vec::new());
     while list.cursor().shard == 0 || list.cursor().place == 0 {
         let page = list.page().wait().unwrap();
-        before.extend(page.lines.into_iter().map(|line| line.key));
+        before.extend(page.lines.into_iter().map(|entry| entry.key));
         list = page.rest.expect("shard 1 has several pages");
     }
     let cursor = list.cursor();
@@ -110,7 +110,7 @@ fn a_backup_starts_over_when_a_shard_splits_before_it_is_read() {
             is_split = succeed(&cluster, "split")["shards"] == 4;
         }
     };
-    let taken = client::backup::take(&servers(&cluster), &file, PATIENCE, &mut split_once).unwrap();
+    let taken = client::backup::take(&servers(&cluster), &file, TIMEOUT, &mut split_once).unwrap();
     assert_eq!(taken.head.shards, 4);
     assert_eq!(client::backup::verify(&file).unwrap(), taken);
 }
@@ -119,7 +119,7 @@ fn a_backup_starts_over_when_a_shard_splits_before_it_is_read() {
 fn a_client_that_cannot_follow_is_not_misled_over_a_later_connection() {
     let cluster = start("growth-reconnect", 1, 1);
     let (address, session) = (cluster.addresses()[0], [1; 16]);
-    let (mut first, welcome) = Ask::connect(address, 0, session, PATIENCE).unwrap();
+    let (mut first, welcome) = Ask::connect(address, 0, session, TIMEOUT).unwrap();
     let open = |ask: &mut Ask| {
         ask.call(SessionOpen::KIND, 0, |out| SessionOpen { session, ttl_ms: 120_000 }.encode(out))
     };
@@ -133,11 +133,11 @@ fn a_client_that_cannot_follow_is_not_misled_over_a_later_connection() {
         let reply = ask.call(Heartbeat::KIND, 0, |out| Heartbeat { session }.encode(out)).unwrap();
         Alive::decode(&reply.1).unwrap().shards.len() / 4
     };
-    let (mut later, present) = Ask::connect(address, 0, session, PATIENCE).unwrap();
+    let (mut later, present) = Ask::connect(address, 0, session, TIMEOUT).unwrap();
     let list = |ask: &mut Ask, epoch| {
         let header = Header { epoch, ..Header::new(CacheNamespaces::KIND, 0) };
-        ask.tell_with(header, |out| CacheNamespaces { reserved: 0 }.encode(out))?;
-        ask.hear()
+        ask.send_with(header, |out| CacheNamespaces { reserved: 0 }.encode(out))?;
+        ask.receive()
     };
     assert!(is_busy(list(&mut later, welcome.epoch)) && is_busy(open(&mut later)));
     list(&mut later, present.epoch).unwrap();
@@ -146,7 +146,7 @@ fn a_client_that_cannot_follow_is_not_misled_over_a_later_connection() {
     later.follow().unwrap();
     let since = std::time::Instant::now();
     while alive(&mut later) < 2 {
-        assert!(since.elapsed() < PATIENCE, "both halves confirm the session to a follower");
-        std::thread::sleep(PATIENCE / 1_000);
+        assert!(since.elapsed() < TIMEOUT, "both halves confirm the session to a follower");
+        std::thread::sleep(TIMEOUT / 1_000);
     }
 }

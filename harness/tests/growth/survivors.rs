@@ -1,6 +1,6 @@
 //! Clients from before a split: one that cannot follow it, and HTTP callers with tokens.
 
-use super::{PATIENCE, fail, name_in, start, succeed};
+use super::{TIMEOUT, fail, name_in, start, succeed};
 use harness::cluster::Cluster;
 use harness::cluster::ask::{Ask, AskError};
 use harness::cluster::http::{Answer, Http};
@@ -18,7 +18,7 @@ struct OldClient {
 impl OldClient {
     fn start(cluster: &Cluster, session: [u8; 16]) -> OldClient {
         let (ask, welcome) =
-            Ask::connect(cluster.addresses()[0], 0, session, PATIENCE).expect("the node answers");
+            Ask::connect(cluster.addresses()[0], 0, session, TIMEOUT).expect("the node answers");
         OldClient { ask, shards: welcome.shards, session }
     }
 
@@ -48,11 +48,11 @@ fn an_old_client_is_named_gets_retryable_errors_and_works_after_a_restart() {
     old.put(&moves).unwrap();
     // A node's status lists a new connection only after its next refresh.
     let (mut http, since) =
-        (Http::connect(cluster.nodes()[0].http, PATIENCE).unwrap(), Instant::now());
+        (Http::connect(cluster.nodes()[0].http, TIMEOUT).unwrap(), Instant::now());
     while !String::from_utf8_lossy(&http.ask("GET /status", b"").unwrap().body)
         .contains("tercet-bench")
     {
-        assert!(since.elapsed() < PATIENCE, "the status does not list the old client");
+        assert!(since.elapsed() < TIMEOUT, "the status does not list the old client");
         std::thread::sleep(Duration::from_millis(20));
     }
 
@@ -79,7 +79,7 @@ fn an_old_client_is_named_gets_retryable_errors_and_works_after_a_restart() {
 fn http_tokens_receipts_sessions_and_idempotency_keys_survive_a_split() {
     let cluster = start("growth-http", 3, 2);
     let ask = |node: usize, status: u16, line: &str| -> Answer {
-        let mut http = Http::connect(cluster.nodes()[node].http, PATIENCE).unwrap();
+        let mut http = Http::connect(cluster.nodes()[node].http, TIMEOUT).unwrap();
         let answer = http.ask(line, if line.contains("/push") { b"x" } else { b"" }).unwrap();
         assert_eq!(answer.status, status, "{line}: {}", answer.body.escape_ascii());
         answer

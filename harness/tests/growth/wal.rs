@@ -1,6 +1,6 @@
 //! The disk space of a new node: small at the first start, and growing under load.
 
-use crate::common::lines::Lines;
+use crate::common::written::WrittenKeys;
 use crate::common::{servers, three_nodes};
 use client::Client;
 use harness::cluster::{Cluster, ClusterConfig};
@@ -22,22 +22,22 @@ fn a_first_start_takes_little_space_and_the_wal_grows_under_load() {
         let mut cluster = Cluster::start(config).expect("a node starts");
         let dir = cluster.nodes()[0].data_dir.clone();
         let client = Client::connect(servers(&cluster)).expect("the node answers");
-        let mut lines = Lines::put_many(&client, 100);
+        let mut written_keys = WrittenKeys::put_many(&client, 100);
         restart(&mut cluster);
-        lines.assert_there(&client);
+        written_keys.assert_present(&client);
         let bytes = allocated(&dir);
         assert!(bytes <= FIRST_START_BYTES_MAX, "{bytes} bytes after the first start");
 
         // This exceeds the zero-filled start of the first segment.
-        (0..100).for_each(|key| lines.put(&client, key, vec![key as u8; 200_000]));
+        (0..100).for_each(|key| written_keys.put(&client, key, vec![key as u8; 200_000]));
         let since = Instant::now();
         while !continues_in_a_filled_segment(&dir.join("engine-00/wal/0002.seg")) {
             assert!(since.elapsed() < GROWN_WITHIN, "{}", cluster.log_tail(1));
-            lines.put(&client, 100, vec![1]);
+            written_keys.put(&client, 100, vec![1]);
             std::thread::sleep(Duration::from_millis(20));
         }
         restart(&mut cluster);
-        lines.assert_there(&client);
+        written_keys.assert_present(&client);
         cluster.stop().expect("the node stops");
     }
 }
@@ -50,9 +50,9 @@ fn restart(cluster: &mut Cluster) {
 fn continues_in_a_filled_segment(path: &Path) -> bool {
     let Ok(mut file) = fs::File::open(path) else { return false };
     assert!(allocated(path) >= SEGMENT_BYTES);
-    let mut page = [0; engine::wal::unit::PAGE_BYTES];
+    let mut page = [0; engine::wal::batch::PAGE_BYTES];
     std::io::Read::read_exact(&mut file, &mut page).expect("a segment is readable");
-    engine::wal::unit::claim(&page, 0).is_some()
+    engine::wal::batch::claim(&page, 0).is_some()
 }
 
 /// Returns the disk space of a file or a directory tree, in bytes.

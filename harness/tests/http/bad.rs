@@ -79,7 +79,7 @@ fn a_foreign_page_changes_nothing_unless_its_origin_is_named(any: &Balancer) {
     any.is(200, "POST /v1/cache/page/increment\nOrigin: http://node", "");
 }
 
-/// Whatever is answered is no 5xx, and each refusal is a problem document.
+/// Checks that no response is a 5xx, and that each refusal is a problem document.
 pub fn mangled_requests_end_no_node(any: &Balancer, count: u64) {
     const SESSION: &str = "6874747089abcdef0123456789abcdef";
     let good = [
@@ -103,7 +103,7 @@ pub fn mangled_requests_end_no_node(any: &Balancer, count: u64) {
                 _ => drop(bytes.remove(at)),
             }
         }
-        // So neither a head nor a body waits for more.
+        // Pad the request, so that the node never waits for the rest of a head or a body.
         bytes.extend(b"\r\n".repeat(500));
         let mut http = any.connect();
         http.write(&bytes).expect("the node reads");

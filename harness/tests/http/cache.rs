@@ -4,7 +4,7 @@ use super::{Balancer, event};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-pub fn keeps_its_promises(any: &Balancer) {
+pub fn check_guarantees(any: &Balancer) {
     a_version_is_an_etag_and_a_stale_one_writes_nothing(any);
     a_key_may_contain_a_plain_slash(any);
     a_repeated_write_is_done_once(any);
@@ -13,7 +13,7 @@ pub fn keeps_its_promises(any: &Balancer) {
     a_watch_tells_each_change_in_order(any);
     a_watch_resumes_at_another_node_without_a_gap(any);
     a_watch_that_cannot_be_resumed_is_refused(any);
-    a_scan_gives_every_line_over_its_pages(any);
+    a_scan_gives_every_key_over_its_pages(any);
     a_deletion_by_prefix_continues_at_its_cursor_and_spares_other_keys(any);
     a_full_namespace_that_never_evicts_refuses_writes(any);
     a_put_takes_the_ttl_of_its_namespace_until_the_policy_is_removed(any);
@@ -283,9 +283,9 @@ fn a_watch_that_cannot_be_resumed_is_refused(any: &Balancer) {
 }
 
 /// The writes are pipelined on one connection.
-fn a_scan_gives_every_line_over_its_pages(any: &Balancer) {
-    const LINES: usize = 1_800;
-    for first in (0..LINES).step_by(100) {
+fn a_scan_gives_every_key_over_its_pages(any: &Balancer) {
+    const KEYS: usize = 1_800;
+    for first in (0..KEYS).step_by(100) {
         let mut many: Vec<_> = (0..10).map(|_| any.connect()).collect();
         for line in first..first + 100 {
             many[line % 10]
@@ -303,5 +303,5 @@ fn a_scan_gives_every_line_over_its_pages(any: &Balancer) {
         );
         (pages, from) = (pages + 1, page["next"].as_str().map(|next| format!("&cursor={next}")));
     }
-    assert_eq!((keys.len(), pages), (LINES, 2));
+    assert_eq!((keys.len(), pages), (KEYS, 2));
 }

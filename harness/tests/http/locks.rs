@@ -4,15 +4,15 @@ use super::{Balancer, event};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-pub fn keep_their_promises(any: &Balancer) {
+pub fn check_guarantees(any: &Balancer) {
     a_lock_is_acquired_renewed_and_released_at_different_nodes(any);
     a_lock_that_is_not_renewed_is_free_after_its_ttl_and_not_before(any);
-    who_waits_longer_than_its_ttl_still_gets_the_lock(any);
-    who_hangs_up_leaves_the_line(any);
+    a_caller_that_waits_longer_than_its_ttl_still_gets_the_lock(any);
+    a_caller_that_hangs_up_leaves_the_wait_queue(any);
     a_repeated_acquire_gives_the_same_grant_and_one_release_frees_it(any);
-    a_repeated_acquire_is_tried_anew_and_has_the_lease_that_it_is_told(any);
+    a_repeated_acquire_is_tried_again_and_has_the_lease_that_it_is_told(any);
     a_closed_session_frees_its_locks_and_is_not_renewed(any);
-    the_younger_transaction_of_a_circle_is_refused(any);
+    the_younger_transaction_of_a_cycle_is_refused(any);
     one_session_is_used_at_all_nodes_at_once_and_no_call_has_another_s_answer(any);
     a_refusal_names_the_holder(any);
     a_minimum_hold_time_keeps_a_released_lock_closed(any);
@@ -111,13 +111,13 @@ fn a_lock_that_is_not_renewed_is_free_after_its_ttl_and_not_before(any: &Balance
     );
 }
 
-fn who_waits_longer_than_its_ttl_still_gets_the_lock(any: &Balancer) {
+fn a_caller_that_waits_longer_than_its_ttl_still_gets_the_lock(any: &Balancer) {
     any.is(200, "POST /v1/locks/long?lease=4s", "");
     let grant = any.is(200, "POST /v1/locks/long?ttl=2s&wait=30s", "");
     assert!(grant.json()["held_for_ms"].as_u64() > Some(3_000));
 }
 
-fn who_hangs_up_leaves_the_line(any: &Balancer) {
+fn a_caller_that_hangs_up_leaves_the_wait_queue(any: &Balancer) {
     let token = any.is(200, "POST /v1/locks/left", "").text("/token");
     let waits = any.begin(&format!("POST /v1/locks/left?wait=50s&session={}", any.session("5m")));
     waiters(any, "left", 1);
@@ -147,7 +147,7 @@ fn a_repeated_acquire_gives_the_same_grant_and_one_release_frees_it(any: &Balanc
     }
 }
 
-fn a_repeated_acquire_is_tried_anew_and_has_the_lease_that_it_is_told(any: &Balancer) {
+fn a_repeated_acquire_is_tried_again_and_has_the_lease_that_it_is_told(any: &Balancer) {
     let line = "POST /v1/locks/leased?lease=1m\nIdempotency-Key: 8";
     let before = any.is(200, "POST /v1/locks/leased", "").text("/token");
     any.fails(409, "lock-held", line, "");
@@ -185,7 +185,7 @@ fn a_closed_session_frees_its_locks_and_is_not_renewed(any: &Balancer) {
     }
 }
 
-fn the_younger_transaction_of_a_circle_is_refused(any: &Balancer) {
+fn the_younger_transaction_of_a_cycle_is_refused(any: &Balancer) {
     let [older, younger] =
         [1, 2].map(|it| format!("session={}&transaction={it}&wait=50s", any.session("5m")));
     any.is(200, &format!("POST /v1/locks/x?{older}"), "");
@@ -197,13 +197,13 @@ fn the_younger_transaction_of_a_circle_is_refused(any: &Balancer) {
     assert_eq!(waits.answer().expect("it is answered").status, 200);
 }
 
-/// All locks are of one shard, so that the gateways' runs pass each other all the time.
+/// All locks are in one shard, so the session's calls through different gateways constantly overtake each other.
 fn one_session_is_used_at_all_nodes_at_once_and_no_call_has_another_s_answer(any: &Balancer) {
     let (session, holder) = (any.session("5m"), AtomicU64::new(0));
     let caller = |number: u64| {
         let mut last = 0;
         for round in 0..20 {
-            // Every other lock is everybody's.
+            // In every second round, all callers contend for one lock.
             let name = format!("%7Bt%7D{}", number * (round % 2));
             let grant =
                 any.is(200, &format!("POST /v1/locks/{name}?session={session}&wait=50s"), "");

@@ -1,4 +1,4 @@
-//! Settling deliveries, and reading and changing stored messages.
+//! Acking and nacking deliveries, and reading and changing stored messages.
 
 use super::Balancer;
 use serde_json::{Value, json};

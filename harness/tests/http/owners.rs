@@ -1,4 +1,4 @@
-//! What keeps a caller's locks, waits and retries correct when any gateway may serve them, or die.
+//! A caller's locks, waits and retries stay correct when any gateway may serve them or die.
 
 use super::locks::waiters;
 use super::{Balancer, start};
@@ -12,7 +12,7 @@ fn holders(any: &Balancer, name: &str) -> u64 {
     any.is(200, &format!("GET /v1/locks/{name}"), "").json()["holders"].as_u64().expect("a count")
 }
 
-pub fn keep_their_promises(any: &Balancer) {
+pub fn check_guarantees(any: &Balancer) {
     issued_transactions_exclude_each_other_and_can_be_retried(any);
     a_session_finds_a_grant_whose_response_was_lost(any);
     a_polled_wait_keeps_its_place(any);
@@ -195,7 +195,7 @@ fn a_wait_ends_with_its_gateway_unless_it_keeps_its_place() {
 #[test]
 fn what_was_issued_below_level_15_works_there_and_after_the_upgrade() {
     let (mut cluster, any) = super::start_at_level("http-level", 14, &["--level-max", "14"]);
-    super::locks::keep_their_promises(&any);
+    super::locks::check_guarantees(&any);
     any.fails(503, "level-too-low", "POST /v1/locks/new?keep_place=1s\nIdempotency-Key: 1", "");
     let session = any.session("10m");
     let acquires = [

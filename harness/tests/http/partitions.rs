@@ -1,6 +1,6 @@
 //! Pops and keyed pushes on topics with several partitions.
 
-use super::{Balancer, PATIENCE, start_at_level};
+use super::{Balancer, TIMEOUT, start_at_level};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -17,7 +17,7 @@ pub fn are_one_queue(any: &Balancer) {
     a_retry_of_a_coalesced_push_queues_nothing(any);
 }
 
-/// The node with this index, alone.
+/// Returns a balancer that uses only the node with this index.
 fn node(any: &Balancer, index: usize) -> Balancer {
     Balancer { ports: vec![any.ports[index]], turn: 0.into() }
 }
@@ -182,7 +182,7 @@ fn a_keyed_batch_from_below_level_15_is_recognised_above_it() {
         cluster.wait_leaders().expect("each shard has a leader");
     }
     // Every shard is at level 15 once new batches stay together wherever they go.
-    let (until, mut keys) = (Instant::now() + PATIENCE, 0..);
+    let (until, mut keys) = (Instant::now() + TIMEOUT, 0..);
     while !keys.by_ref().take(20).all(|key| partitions(&push("new", key)).len() == 1) {
         assert!(Instant::now() < until, "the level does not rise");
     }

@@ -6,7 +6,7 @@ use harness::cluster::Cluster;
 
 const JSON: &str = "\nContent-Type: application/json";
 
-pub fn keep_their_promises(any: &Balancer) {
+pub fn check_guarantees(any: &Balancer) {
     a_long_poll_gets_what_is_pushed_later_and_an_ack_ends_it(any);
     a_repeated_push_queues_nothing_more(any);
     a_poll_that_hangs_up_takes_nothing(any);
@@ -101,9 +101,9 @@ fn a_long_poll_gets_what_is_pushed_later_and_an_ack_ends_it(any: &Balancer) {
         .is(200, &format!("POST /v1/queues/mail/push?priority=3{JSON}"), draft)
         .text("/messages/0/id");
     let popped = poll.answer().expect("it is answered");
-    let said = ["id", "payload", "encoding", "headers/to"]
+    let printed = ["id", "payload", "encoding", "headers/to"]
         .map(|it| popped.text(&format!("/messages/0/{it}")));
-    assert_eq!(said, [&*id, "/wA=", "base64", "eve"]);
+    assert_eq!(printed, [&*id, "/wA=", "base64", "eve"]);
     assert_eq!(popped.json()["messages"][0]["priority"], 3);
     let ack = format!("POST /v1/queues/mail/ack?receipt={}", popped.text("/messages/0/receipt"));
     any.is(204, &ack, "");

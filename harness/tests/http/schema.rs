@@ -1,11 +1,12 @@
-//! schemathesis holds the nodes to their OpenAPI document. `make api-test` installs it, and runs this.
+//! Tests the nodes against their OpenAPI document with schemathesis. `make api-test` installs the tool and runs this
+//! test.
 
 use super::{Balancer, bad, start};
 use harness::cluster::Cluster;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-/// From one leader's death to the next.
+/// The interval between leader kills.
 const KILL_EVERY: Duration = Duration::from_secs(5);
 
 #[test]
@@ -22,7 +23,8 @@ fn the_nodes_do_what_their_document_says_also_while_leaders_are_killed() {
         Faults::None,
     );
     run(&mut cluster, 2, &examples, &["--phases", "fuzzing,stateful"], Faults::None);
-    // A backup breaks off with a leader, and a dead node is handed no group: that is documented, and would count as a failure.
+    // Exclude backups and leadership transfers. They are documented to fail when a node dies, which schemathesis would
+    // count as a failure.
     let flags = [
         "--phases",
         "fuzzing,stateful",
@@ -48,7 +50,7 @@ enum Faults {
     Kills,
 }
 
-/// Runs it against one node. Gives how many leaders were killed meanwhile.
+/// Runs schemathesis against one node. Returns the number of leaders killed meanwhile.
 fn run(cluster: &mut Cluster, node: u32, examples: &str, flags: &[&str], faults: Faults) -> u32 {
     let mut run = schemathesis(cluster, node, examples, flags);
     let (mut kill_at, mut kills) = (Instant::now() + KILL_EVERY / 2, 0);
@@ -88,7 +90,7 @@ fn schemathesis(cluster: &Cluster, node: u32, examples: &str, flags: &[&str]) ->
         .expect("schemathesis starts")
 }
 
-/// Kills a leader, but not the node that is asked, and starts it again. False: that node leads all shards.
+/// Kills and restarts a leader other than the node `asked`. Returns false if that node leads all shards.
 fn kill_a_leader(cluster: &mut Cluster, asked: u32) -> bool {
     let leader = (0..3).filter_map(|shard| cluster.leader_of(shard)).find(|node| *node != asked);
     leader.is_some_and(|leader| {

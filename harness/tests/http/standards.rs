@@ -1,6 +1,6 @@
 //! The behaviour that generic HTTP tools and generated clients rely on.
 
-use super::{Balancer, PATIENCE};
+use super::{Balancer, TIMEOUT};
 use serde_json::json;
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
@@ -18,7 +18,7 @@ fn a_half_closed_request_is_answered(any: &Balancer) {
     let put = format!("PUT /v1/cache/half HTTP/1.1\r\nContent-Length: 500000\r\n\r\n{value}");
     let [stored, read] = [&put, "GET /v1/cache/half HTTP/1.1\r\n\r\n"].map(|request| {
         let mut socket = TcpStream::connect(any.ports[0]).expect("the node listens");
-        socket.set_read_timeout(Some(PATIENCE)).expect("it is not zero");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("it is not zero");
         socket.write_all(request.as_bytes()).expect("the node reads");
         socket.shutdown(Shutdown::Write).expect("it is connected");
         std::io::read_to_string(socket).expect("the node answers, and closes")

@@ -1,6 +1,6 @@
 //! The gateway threads of a node: their number, and the limits that they share.
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use crate::common::three_nodes;
 use harness::cluster::http::Http;
 use harness::cluster::{Cluster, ClusterConfig};
@@ -15,7 +15,7 @@ fn start(test: &str, nodes: u32) -> Cluster {
 
 /// Connections to node 1, which are open together and so are spread over its gateway threads.
 fn connect(cluster: &Cluster, count: usize) -> Vec<Http> {
-    let connect = |_| Http::connect(cluster.nodes()[0].http, PATIENCE).expect("the node listens");
+    let connect = |_| Http::connect(cluster.nodes()[0].http, TIMEOUT).expect("the node listens");
     (0..count).map(connect).collect()
 }
 
@@ -50,7 +50,7 @@ fn the_memory_for_request_bodies_is_limited_per_node_and_not_per_thread() {
     let unfinished = [head.as_bytes(), &vec![0; 1 << 20]].concat();
     let mut uploads = connect(&cluster, 80);
     let mut probe = connect(&cluster, 1).remove(0);
-    let until = std::time::Instant::now() + PATIENCE / 6;
+    let until = std::time::Instant::now() + TIMEOUT / 6;
     // The node refuses some uploads, and may close their connections before all is sent.
     uploads.iter_mut().for_each(|http| drop(http.write(&unfinished)));
     let refused = std::thread::scope(|scope| {

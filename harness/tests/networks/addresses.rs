@@ -1,8 +1,8 @@
-//! Addresses that change, that are many, and that not everybody reaches.
+//! Addresses that change, host names with several addresses, and partly unreachable nodes.
 
-use super::{PATIENCE, connect, done, log, network, rows, tercet, three_in, wait, wipe};
+use super::{TIMEOUT, connect, done, log, network, rows, tercet, three_in, wait, wipe};
 use super::{wait_answer, wait_linked};
-use crate::common::lines::Lines;
+use crate::common::written::WrittenKeys;
 use crate::common::{program, three_nodes};
 use harness::chaos::namespaces::{Cut, Network};
 use harness::cluster::{Cluster, ClusterConfig, Home};
@@ -10,33 +10,33 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// The founders, by name.
+/// The initial members, by host name.
 const NAMED: &str = "1=n1.test:7400,2=n2.test:7400,3=n3.test:7400";
 
-/// Node 1 is the one that both others connect to: it can't find them by itself.
+/// Node 1 moves. It only accepts peer connections, so the other nodes must learn its new address.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
 fn a_node_that_comes_back_under_another_address_is_followed_by_nodes_and_clients() {
     let network = network(3);
     let mut cluster = Cluster::start(three_in(&network, "moved")).expect("three nodes start");
     let client = connect(&cluster);
-    let mut lines = Lines::put_many(&client, 20);
+    let mut written_keys = WrittenKeys::put_many(&client, 20);
     let address = start_elsewhere(&network, &mut cluster, 1, 11);
-    wait("it says what to do", PATIENCE, || {
+    wait("it says what to do", TIMEOUT, || {
         log(&cluster, 1).contains(&format!("tercet cluster move-node 1 {address}"))
     });
     done(&cluster, &["move-node", "1", &address]);
     wait_linked(&cluster);
 
     // The client knew the old address, and now needs the new one.
-    wait("node 1 leads", PATIENCE, || tercet(&cluster, &["transfer-leader", "1", "1"]).0 == 0);
-    lines.put(&client, 20, b"moved".into());
+    wait("node 1 leads", TIMEOUT, || tercet(&cluster, &["transfer-leader", "1", "1"]).0 == 0);
+    written_keys.put(&client, 20, b"moved".into());
 
     // The --peers of node 3 still name the old address, and without node 2 it needs node 1.
     cluster.kill(2).expect("a node dies");
     cluster.kill(3).expect("a node dies");
     cluster.restart(3, &[]).expect("it finds node 1");
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn a_node_that_comes_back_under_another_address_is_followed_by_nodes_and_clients
 fn a_cluster_all_of_whose_nodes_have_other_addresses_goes_on_there() {
     let network = network(3);
     let mut cluster = Cluster::start(three_in(&network, "all-moved")).expect("three nodes start");
-    let lines = Lines::put_many(&connect(&cluster), 20);
+    let written_keys = WrittenKeys::put_many(&connect(&cluster), 20);
     cluster.stop().expect("the nodes stop");
     let peers = [1, 2, 3].map(|node| format!("{node}={}:7400", network.ip(10 + node))).join(",");
     for node in 1..=3 {
@@ -55,16 +55,17 @@ fn a_cluster_all_of_whose_nodes_have_other_addresses_goes_on_there() {
     for node in cluster.nodes() {
         done(&cluster, &["move-node", &node.node.to_string(), &node.address.to_string()]);
     }
-    lines.assert_there(&connect(&cluster));
+    written_keys.assert_present(&connect(&cluster));
 }
 
-/// Nobody listens at the first address, and the second one swallows all.
+/// The first address refuses connections, and the second drops all packets.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
-fn each_address_of_a_name_is_tried_by_founders_peers_and_clients() {
+fn each_address_of_a_name_is_tried_by_initial_members_peers_and_clients() {
     let network = network(3);
     let hosts = Hosts::new("several");
-    // A resolver puts first what shares most bits with the asker's own address. These two differ in the last alone.
+    // The resolver sorts by the longest prefix in common with the caller's address. These two differ only in the last
+    // bit, so they keep their order.
     hosts.write(|node| {
         vec!["::1".parse().unwrap(), network.ip(10 * node + 1), network.ip(10 * node)]
     });
@@ -103,9 +104,12 @@ fn a_node_is_not_added_while_one_of_the_others_does_not_reach_it() {
     cluster.spawn_at(network.homes().remove(3)).expect("a fourth starts");
     wait_answer(&cluster, 4, "/readyz", 503, "waiting to be added");
     let address = cluster.nodes()[3].address.to_string();
-    let (status, said) = tercet(&cluster, &["add-node", &address]);
-    assert_eq!((status, said.matches("gets no answer").count()), (4, 1), "{said}");
-    assert!(said.contains("nothing was done") && said.contains("node 2 gets no answer"), "{said}");
+    let (status, printed) = tercet(&cluster, &["add-node", &address]);
+    assert_eq!((status, printed.matches("gets no answer").count()), (4, 1), "{printed}");
+    assert!(
+        printed.contains("nothing was done") && printed.contains("node 2 gets no answer"),
+        "{printed}"
+    );
     assert!((1..=3).all(|node| rows(&cluster, node, "members").len() == 3));
 
     network.cut([].into()).expect("the network heals");
@@ -116,12 +120,12 @@ fn a_node_is_not_added_while_one_of_the_others_does_not_reach_it() {
 fn a_node_is_moved_only_to_where_it_is_itself() {
     let mut cluster = Cluster::start(three_nodes("not-moved")).expect("three nodes start");
     let [second, third] = [1, 2].map(|at| cluster.nodes()[at].address.to_string());
-    let (status, said) = tercet(&cluster, &["move-node", "2", &third]);
-    assert!(status == 1 && said.contains("not node 2"), "{said}");
+    let (status, printed) = tercet(&cluster, &["move-node", "2", &third]);
+    assert!(status == 1 && printed.contains("not node 2"), "{printed}");
 
     let by_name = third.replace("127.0.0.1", "localhost");
     done(&cluster, &["move-node", "3", &by_name]);
-    wait("node 1 knows it", PATIENCE, || {
+    wait("node 1 knows it", TIMEOUT, || {
         rows(&cluster, 1, "members")[2]["address"] == by_name.as_str()
     });
 
@@ -129,28 +133,28 @@ fn a_node_is_moved_only_to_where_it_is_itself() {
     cluster.lose_disk(2).expect("its disk is lost");
     cluster.spawn(2, &[]).expect("it starts with another one");
     wait_answer(&cluster, 2, "/livez", 200, "");
-    let (status, said) = tercet(&cluster, &["move-node", "2", &second]);
-    assert!(status == 1 && said.contains("replace-node 2"), "{said}");
+    let (status, printed) = tercet(&cluster, &["move-node", "2", &second]);
+    assert!(status == 1 && printed.contains("replace-node 2"), "{printed}");
 }
 
 #[test]
 #[ignore = "make networks runs it: it needs root"]
-fn founders_with_other_core_counts_form_one_cluster() {
+fn initial_members_with_other_core_counts_form_one_cluster() {
     let network = network(3);
     let config = ClusterConfig { shards: None, ..three_in(&network, "cores") };
     let mut cluster = Cluster::start(config).expect("three nodes start");
     wipe(&mut cluster);
     for (node, cores) in [(1, "2"), (2, "4"), (3, "1")] {
-        cluster.spawn(node, &["--cores", cores]).expect("a founder starts");
+        cluster.spawn(node, &["--cores", cores]).expect("a node starts");
     }
     for node in 1..=3 {
         cluster.wait_ready(node).expect("it serves");
-        wait("it has the first one's engines", PATIENCE, || {
+        wait("it has the first one's engines", TIMEOUT, || {
             rows(&cluster, node, "journals").len() == 2
         });
     }
     let client = connect(&cluster);
-    Lines::put_many(&client, 20).assert_there(&client);
+    WrittenKeys::put_many(&client, 20).assert_present(&client);
 }
 
 /// Stops a node, and starts it with another last byte of its address. Gives that address.
@@ -167,7 +171,7 @@ fn readdress(network: &Network, cluster: &mut Cluster, node: u32, host: u8) {
     cluster.readdress(node, network.ip(host));
 }
 
-/// What a test's programs have as their `/etc/hosts`.
+/// A replacement `/etc/hosts` for a test's programs.
 struct Hosts {
     test: &'static str,
     file: PathBuf,
@@ -181,13 +185,13 @@ impl Hosts {
         }
     }
 
-    /// From now on each node's name means these addresses.
+    /// Sets the addresses to which each node's name resolves.
     fn write(&self, meant: impl Fn(u8) -> Vec<IpAddr>) {
         let of = |node| meant(node).into_iter().map(move |ip| format!("{ip} n{node}.test\n"));
         std::fs::write(&self.file, String::from_iter((1..=3).flat_map(of))).expect("it is written");
     }
 
-    /// The words that start a program, which follows, with this file.
+    /// Returns the command prefix that runs a program with this file.
     fn enter(&self) -> [String; 7] {
         let script = "mount --bind \"$0\" /etc/hosts && RESOLV_MULTI=on exec \"$@\"";
         ["unshare", "--mount", "--", "sh", "-c", script, &self.file.to_string_lossy()]
@@ -202,7 +206,7 @@ impl Hosts {
         config
     }
 
-    /// A client writes that knows the nodes by name alone.
+    /// Writes through a client that knows the nodes only by name.
     fn put(&self, cluster: &Cluster) {
         let [first, rest @ ..] = self.enter();
         let mut command = Command::new(first);

@@ -1,15 +1,15 @@
 //! Three voting zones close together, and a non-voting node in a distant region.
 
-use super::{PATIENCE, connect, done, log, network, rows, three_in, wait};
-use crate::common::lines::Lines;
+use super::{TIMEOUT, connect, done, log, network, rows, three_in, wait};
 use crate::common::servers;
+use crate::common::written::WrittenKeys;
 use client::{Config, Freshness};
-use harness::chaos::namespaces::{Link, Way};
+use harness::chaos::namespaces::{Impairment, Link};
 use harness::cluster::{Cluster, ClusterConfig};
 use std::time::{Duration, Instant};
 
 const FAR: u32 = 4;
-const WAY: Way = Way { delay_ms: 100.0, jitter_ms: 0.0, loss_percent: 0.0 };
+const WAY: Impairment = Impairment { delay_ms: 100.0, jitter_ms: 0.0, loss_percent: 0.0 };
 /// The round trip to the distant region.
 const ROUND_TRIP: Duration = Duration::from_millis(200);
 /// The staleness that the distant reader accepts.
@@ -27,17 +27,17 @@ fn a_distant_non_voting_node_serves_reads_there_and_never_slows_a_write() {
         cluster.stop_node(node).unwrap();
         cluster.restart(node, &Vec::from_iter(flags.split(' '))).unwrap();
     }
-    network.lengthen_to(FAR, WAY).expect("the way is long");
+    network.impair_node(FAR, WAY).expect("the way is long");
     done(&cluster, &["config", "set", "leader-zone", "a"]);
-    wait("the distant node observes the shard", PATIENCE, || is_observed(&cluster));
+    wait("the distant node observes the shard", TIMEOUT, || is_observed(&cluster));
 
-    let (client, mut lines) = (connect(&cluster), Lines::default());
-    let mut write = |value: &str| median(|| lines.put(&client, 0, value.into()));
+    let (client, mut written_keys) = (connect(&cluster), WrittenKeys::default());
+    let mut write = |value: &str| median(|| written_keys.put(&client, 0, value.into()));
     let writes = write("old");
     assert!(writes < ROUND_TRIP / 2, "a write took {writes:?}");
 
     let addresses = servers(&cluster);
-    let reads = network.beside(FAR, || {
+    let reads = network.within_node(FAR, || {
         let far = Config::new(addresses).zone("far").connect().expect("the cluster answers");
         let read = |freshness| {
             far.cache().read(["key/0"], freshness).wait().unwrap().remove(0).unwrap().value.to_vec()
@@ -61,7 +61,7 @@ fn a_distant_non_voting_node_serves_reads_there_and_never_slows_a_write() {
     network.link(FAR, Link::Down).unwrap();
     cluster.kill(3).unwrap();
     assert!(write("alone") < ROUND_TRIP / 2);
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
 }
 
 /// Whether node 1 leads the shard, with three voters and a learner in the distant region that keeps up.

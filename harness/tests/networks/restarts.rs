@@ -1,15 +1,16 @@
-//! Nodes that start and stop, as their clients and their probes see it from other machines.
+//! Node starts and stops, as seen by clients and probes on other hosts.
 
-use super::{PATIENCE, network, three_in, wait, wait_answer, wipe};
+use super::{TIMEOUT, network, three_in, wait, wait_answer, wipe};
 use harness::chaos::namespaces::Cut;
 use harness::cluster::{Cluster, ClusterConfig};
 use harness::crowds::Figure;
-use harness::crowds::restarts::{Patience, restarts};
+use harness::crowds::restarts::{RestartLimits, restarts};
 use std::io::Read;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// Takes a lease on each file of a data directory's journals, says so, and keeps them until its input ends.
+/// A script that takes a file lease on each WAL file of a data directory, reports that, and holds the leases until its
+/// input closes.
 const LEASE: &str = "
 import fcntl, glob, signal, sys
 signal.signal(signal.SIGIO, signal.SIG_IGN)
@@ -21,7 +22,8 @@ print(flush=True)
 sys.stdin.read()
 ";
 
-/// Elections take so long here that no busy machine looks like one. `make measure WHAT=restarts` measures the milliseconds.
+/// Election timeouts are so long here that a busy host cannot be mistaken for an election. `make measure WHAT=restarts`
+/// measures the real pause.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
 fn a_rolling_restart_of_three_machines_waits_for_no_election_and_fails_no_write() {
@@ -30,20 +32,20 @@ fn a_rolling_restart_of_three_machines_waits_for_no_election_and_fails_no_write(
     let timeouts = ["--election-timeout-min-ms", "3000", "--election-timeout-max-ms", "4000"];
     config.flags.extend(timeouts.map(String::from));
     let mut cluster = Cluster::start(config).expect("three nodes start");
-    let patience = Patience { deadline: Duration::from_secs(10), gap_ms: 2_500.0 };
-    let figures = restarts(&mut cluster, patience).expect("they are restarted");
+    let limits = RestartLimits { deadline: Duration::from_secs(10), gap_ms: 2_500.0 };
+    let figures = restarts(&mut cluster, limits).expect("they are restarted");
     assert!(figures.iter().all(Figure::holds), "{figures:#?}");
 }
 
 #[test]
 #[ignore = "make networks runs it: it needs root"]
-fn a_founder_lives_before_the_birth_and_names_whom_it_waits_for() {
+fn an_initial_member_is_live_before_bootstrap_and_names_the_missing_nodes() {
     let network = network(3);
     let mut cluster = Cluster::start(three_in(&network, "unborn")).expect("three nodes start");
     wipe(&mut cluster);
-    // One after the other, each once the one before lives: as an ordered StatefulSet starts them.
+    // Start each node once the previous one is live, as an ordered StatefulSet does.
     for node in 1..=2 {
-        cluster.spawn(node, &[]).expect("a founder starts");
+        cluster.spawn(node, &[]).expect("a node starts");
         assert_lives_and_lacks(&cluster, node, &format!("node 3 at {}", cluster.addresses()[2]));
     }
     cluster.restart(3, &[]).expect("the cluster is born");
@@ -74,10 +76,10 @@ fn a_node_lives_while_it_is_cut_off_and_names_whom_it_does_not_hear() {
     wait_answer(&cluster, 3, "/readyz", 200, "");
 }
 
-/// The replay is as long as the test likes: opening a file waits while another process has a lease on it.
+/// The test controls the length of the WAL replay: opening a file blocks while another process has a lease on it.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
-fn a_node_lives_while_it_reads_its_journal_and_says_so() {
+fn a_node_lives_while_it_reads_its_wal_and_says_so() {
     let network = network(3);
     let mut cluster = Cluster::start(three_in(&network, "replay")).expect("three nodes start");
     cluster.stop_node(3).expect("a node stops");
@@ -89,11 +91,11 @@ fn a_node_lives_while_it_reads_its_journal_and_says_so() {
     cluster.spawn(3, &[]).expect("it starts");
     let is_held_up =
         |lease: &str| lease.contains("BREAKING") && lease.contains(&format!(" {} ", holder.id()));
-    wait("it waits for a file", PATIENCE, || {
+    wait("it waits for a file", TIMEOUT, || {
         std::fs::read_to_string("/proc/locks").expect("the kernel tells").lines().any(is_held_up)
     });
     assert_lives_and_lacks(&cluster, 3, "it reads its journals");
-    // Its input is closed by this.
+    // `wait` closes the script's input, which releases the leases.
     holder.wait().expect("it ends");
     cluster.wait_ready(3).expect("the node serves");
 }

@@ -1,7 +1,7 @@
-//! Machines that fall silent, and tell nobody: their connections stay half open.
+//! Hosts that go silent without warning, and leave their connections half open.
 
-use super::{PATIENCE, connect, links, network, rows, three_in, wait, wait_linked};
-use crate::common::lines::Lines;
+use super::{TIMEOUT, connect, links, network, rows, three_in, wait, wait_linked};
+use crate::common::written::WrittenKeys;
 use harness::chaos::namespaces::{Cut, Link};
 use harness::cluster::Cluster;
 use harness::cluster::ask::Ask;
@@ -13,11 +13,11 @@ fn a_client_whose_machine_vanished_is_let_go_after_a_minute_and_an_idle_one_is_n
     let mut network = network(3);
     let cluster = Cluster::start(three_in(&network, "vanished")).expect("three nodes start");
     let visit =
-        || Ask::connect(cluster.addresses()[0], 0, [0; 16], PATIENCE).expect("it is welcome").0;
+        || Ask::connect(cluster.addresses()[0], 0, [0; 16], TIMEOUT).expect("it is welcome").0;
     let connections = || rows(&cluster, 1, "journals")[0]["connections"].as_u64();
     let machine = network.machine().expect("a client's machine is made");
     let (mut idle, _vanishing) = (visit(), machine.within(visit).expect("it connects from there"));
-    wait("both are counted", PATIENCE, || connections() == Some(2));
+    wait("both are counted", TIMEOUT, || connections() == Some(2));
     drop(machine);
     // The kernel's timers may be an eighth late.
     let took = wait("one is let go", Duration::from_secs(70), || connections() == Some(1));
@@ -32,14 +32,14 @@ fn a_leader_whose_machine_vanished_is_given_up_by_peers_and_clients_within_secon
     let network = network(3);
     let mut cluster = Cluster::start(three_in(&network, "half-open")).expect("three nodes start");
     let client = connect(&cluster);
-    let mut lines = Lines::put_many(&client, 20);
+    let mut written_keys = WrittenKeys::put_many(&client, 20);
     wait_linked(&cluster);
     let leader = cluster.wait_leaders().expect("it is led").leader_of(0).expect("it is led");
     network.link(leader, Link::Down).expect("its link is gone");
     let gone_at = Instant::now();
     let written = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
-            lines.put(&client, 20, b"afterwards".into());
+            written_keys.put(&client, 20, b"afterwards".into());
             gone_at.elapsed()
         });
         let has_given_up = |node| node == leader || !links(&cluster, node).contains(&leader.into());
@@ -52,7 +52,7 @@ fn a_leader_whose_machine_vanished_is_given_up_by_peers_and_clients_within_secon
     assert!(written < Duration::from_secs(6), "{written:?}");
     network.link(leader, Link::Up).expect("its link is back");
     wait_linked(&cluster);
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
 }
 
 /// Node 2 connects to one peer, and is connected to by the other.
@@ -66,16 +66,16 @@ fn a_node_whose_packets_were_dropped_for_90_seconds_catches_up_within_two() {
     let cuts = [1, 3].into_iter().flat_map(|it| [Cut { from: 2, to: it }, Cut { from: it, to: 2 }]);
     network.cut(cuts.collect()).expect("packets are dropped");
     let cut_at = Instant::now();
-    let (client, mut lines) = (connect(&cluster), Lines::default());
+    let (client, mut written_keys) = (connect(&cluster), WrittenKeys::default());
     for key in (0..).take_while(|_| cut_at.elapsed() < Duration::from_secs(90)) {
-        lines.put(&client, key, vec![7; 100]);
+        written_keys.put(&client, key, vec![7; 100]);
         std::thread::sleep(Duration::from_millis(100));
     }
     let (had, goal) = (applied(2), applied(1).max(applied(3)));
     assert!(had + 100 < goal, "it missed something: {had} of {goal}");
     network.cut([].into()).expect("the network heals");
-    let took = wait("it catches up", PATIENCE, || applied(2) >= goal);
+    let took = wait("it catches up", TIMEOUT, || applied(2) >= goal);
     println!("a node that was cut off for 90 s had its {} entries after {took:.2?}", goal - had);
     assert!(took < Duration::from_secs(2), "{took:?}");
-    lines.assert_there(&client);
+    written_keys.assert_present(&client);
 }

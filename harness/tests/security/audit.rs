@@ -1,6 +1,6 @@
 //! The records of the audit log, and the absence of secrets from all output.
 
-use super::secure::{Secure, hash, said, tercet, until};
+use super::secure::{Secure, hash, printed, tercet, until};
 use crate::common::program;
 use serde_json::Value;
 use std::fs;
@@ -75,17 +75,20 @@ pub fn no_secret_is_shown(secure: &Secure) {
     let mut check = Command::new(program("tercetd"));
     let check =
         check.arg("--check-config").arg("--node-secret").arg(file).output().expect("it starts");
-    assert!(check.status.success(), "{}", said(&check));
+    assert!(check.status.success(), "{}", printed(&check));
     let [as_admin, as_unknown] = [admin, &unknown].map(|it| secure.servers(it).connection_string());
     let body =
         |credentials, line| secure.ask(credentials, line, "").body.escape_ascii().to_string();
     let mut outputs = vec![
-        ("--check-config", said(&check)),
+        ("--check-config", printed(&check)),
         ("a refused request", body(&unknown, "GET /status")),
-        ("a refused command", said(&tercet(&secure.dir, &as_unknown, "cache get a"))),
-        ("a malformed string", said(&tercet(&secure.dir, &format!("{as_admin}&what=1"), "status"))),
-        ("--help", said(&tercet(&secure.dir, &as_admin, "--help"))),
-        ("tercet status", said(&tercet(&secure.dir, &as_admin, "status --json"))),
+        ("a refused command", printed(&tercet(&secure.dir, &as_unknown, "cache get a"))),
+        (
+            "a malformed string",
+            printed(&tercet(&secure.dir, &format!("{as_admin}&what=1"), "status")),
+        ),
+        ("--help", printed(&tercet(&secure.dir, &as_admin, "--help"))),
+        ("tercet status", printed(&tercet(&secure.dir, &as_admin, "status --json"))),
         ("the token list", secure.tool("auth token list --json")),
         (
             "Debug",

@@ -1,6 +1,6 @@
 //! Mistakes with TLS. Each gets a clear message on the side that can act, and affects only its own connection.
 
-use super::secure::{PATIENCE, Secure, nodes, replace, said, tercet, until, within, write_pair};
+use super::secure::{Secure, TIMEOUT, nodes, printed, replace, tercet, until, within, write_pair};
 use super::steady::Steady;
 use crate::common::program;
 use harness::cluster::{Cluster, Credentials, Secret};
@@ -32,9 +32,9 @@ fn a_bad_connection_gets_a_clear_message_and_harms_no_other() {
 fn assert_tool_fails(secure: &Secure, servers: &str, cause: &str) {
     let output = tercet(&secure.dir, servers, "cache get app/key --deadline 2s");
     assert!(
-        !output.status.success() && said(&output).contains(cause),
+        !output.status.success() && printed(&output).contains(cause),
         "{cause}: {}",
-        said(&output)
+        printed(&output)
     );
 }
 
@@ -56,8 +56,8 @@ fn a_wrong_ca_is_named(secure: &Secure) {
 #[track_caller]
 fn assert_closed_after(port: SocketAddr, bytes: &[u8]) {
     let mut tcp = TcpStream::connect(port).expect("the node listens");
-    tcp.set_read_timeout(Some(PATIENCE))
-        .and(tcp.set_write_timeout(Some(PATIENCE)))
+    tcp.set_read_timeout(Some(TIMEOUT))
+        .and(tcp.set_write_timeout(Some(TIMEOUT)))
         .expect("it is open");
     let ended = tcp.write_all(bytes).and_then(|()| tcp.read_to_end(&mut Vec::new()));
     assert!(
@@ -131,7 +131,7 @@ fn a_file_that_cannot_be_used_is_named() {
             command.current_dir(&dir).args(["--data-dir", "data"]);
             let output =
                 command.args(flags.split(' ')).arg("--check-config").output().expect("it starts");
-            let text = said(&output);
+            let text = printed(&output);
             assert!(
                 !output.status.success() && text.contains("E143") && text.contains(file),
                 "{flags}: {text}"
@@ -139,9 +139,9 @@ fn a_file_that_cannot_be_used_is_named() {
         }
         let output = tercet(&dir, "tercets://localhost?ca-file=absent.pem", "status");
         assert!(
-            !output.status.success() && said(&output).contains("absent.pem"),
+            !output.status.success() && printed(&output).contains("absent.pem"),
             "{}",
-            said(&output)
+            printed(&output)
         );
     });
 }

@@ -1,6 +1,6 @@
 //! Standard tools against a secure node.
 
-use super::secure::{Secure, said, within};
+use super::secure::{Secure, printed, within};
 use std::process::{Command, Output, Stdio};
 
 fn run(secure: &Secure, program: &str, arguments: &[&str]) -> Output {
@@ -28,7 +28,7 @@ fn curl_works_with_the_ca_file_and_a_token() {
             ];
             let arguments: Vec<_> = common.into_iter().chain(flags.split_whitespace()).collect();
             let output = run(&secure, "curl", &arguments);
-            (output.status.code(), said(&output))
+            (output.status.code(), printed(&output))
         };
         let http = secure.cluster.nodes()[0].http;
         let [by_address, by_name] = ["127.0.0.1", "localhost"]
@@ -66,7 +66,7 @@ fn openssl_verifies_both_ports_and_gets_only_tls_1_3() {
                 )
             };
             let output = connect("-tls1_3");
-            let text = said(&output);
+            let text = printed(&output);
             assert!(
                 output.status.success()
                     && text.contains("TLSv1.3")
@@ -74,7 +74,11 @@ fn openssl_verifies_both_ports_and_gets_only_tls_1_3() {
                 "{text}"
             );
             let older = connect("-tls1_2");
-            assert!(!older.status.success() && said(&older).contains("alert"), "{}", said(&older));
+            assert!(
+                !older.status.success() && printed(&older).contains("alert"),
+                "{}",
+                printed(&older)
+            );
         }
     });
 }

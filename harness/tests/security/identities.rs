@@ -59,7 +59,7 @@ fn assert_withdrawn_by(secure: &Secure, credentials: &Credentials, file: &str, c
     let mut status = || http.ask("GET /v1/cache/app/key", b"").expect("the node answers").status;
     assert_eq!(status(), 200);
     replace(&secure.dir.join(file), content);
-    assert_eq!(code_of(wire.hear()), Some(Code::CredentialRevoked));
+    assert_eq!(code_of(wire.receive()), Some(Code::CredentialRevoked));
     until("the HTTP connection is refused", || status() == 401);
 }
 

@@ -1,7 +1,7 @@
 //! Only a node with a certificate of the cluster's CA, for its own id, is treated as a peer.
 
 use super::requests::Examples;
-use super::secure::{PATIENCE, Secure, replace, until, within};
+use super::secure::{Secure, TIMEOUT, replace, until, within};
 use super::steady::Steady;
 use harness::cluster::ask::{Ask, http_status};
 use harness::cluster::{Credentials, Secret, Socket};
@@ -32,7 +32,7 @@ fn a_plain_or_wrongly_signed_peer_is_refused() {
                 secure.log(3)[before..].lines().any(names_remedy)
             });
             steady.assert_goes_on();
-            let ready = http_status(secure.cluster.nodes()[2].http, "/readyz", PATIENCE);
+            let ready = http_status(secure.cluster.nodes()[2].http, "/readyz", TIMEOUT);
             assert_eq!(ready.expect("it answers"), 503, "{flag}");
         }
         secure.restart(3, &[]);
@@ -59,7 +59,7 @@ fn no_peer_frame_is_answered_without_a_node_certificate(secure: &Secure) {
     let examples = Examples { caller: [1; 16], named: [1; 16], address };
     for message in catalog::all().filter(|it| it.kind.0 >= PEER_FIRST.0) {
         for credentials in [Credentials::none(), &secure.admin().with_token("")] {
-            let socket = credentials.connect(secure.cluster.addresses()[0], PATIENCE);
+            let socket = credentials.connect(secure.cluster.addresses()[0], TIMEOUT);
             let answer =
                 answer_to(socket.expect("it listens"), message.kind, &examples.body(message));
             assert!(answer.is_none_or(|kind| kind == Error::KIND), "{}: {answer:?}", message.name);
@@ -74,7 +74,7 @@ fn no_peer_frame_is_answered_without_a_node_certificate(secure: &Secure) {
 fn a_certificate_must_be_the_clusters_and_for_the_senders_id(secure: &Secure) {
     let address = secure.cluster.addresses()[0];
     let (_, welcome) =
-        Ask::connect_as(address, secure.admin(), 0, [0; 16], PATIENCE).expect("it answers");
+        Ask::connect_as(address, secure.admin(), 0, [0; 16], TIMEOUT).expect("it answers");
     let mut call = Vec::new();
     RollCall { cluster: welcome.cluster, from: 2, to: 1 }.encode(&mut call);
     let is_answered = |node_secret: &PathBuf, node| {
@@ -90,7 +90,7 @@ fn a_certificate_must_be_the_clusters_and_for_the_senders_id(secure: &Secure) {
         let connector =
             Security::load(settings, node).expect("the secret is valid").peer_connector();
         let (tcp, _) =
-            Credentials::none().connect(address, PATIENCE).expect("it listens").into_parts();
+            Credentials::none().connect(address, TIMEOUT).expect("it listens").into_parts();
         let stream =
             tls::Stream::new(connector.connect("127.0.0.1").expect("it is an address"), tcp);
         answer_to(Socket::Tls(Box::new(stream)), RollCall::KIND, &call) == Some(RollCallReply::KIND)

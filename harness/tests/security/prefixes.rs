@@ -1,6 +1,6 @@
 //! The names that the library makes stay under the prefix of a tenant.
 
-use super::secure::{PATIENCE, Secure, everything_under, within};
+use super::secure::{Secure, TIMEOUT, everything_under, within};
 use client::topic::ConsumerOptions;
 use client::{Client, Error, Filled, Filler};
 use std::time::Duration;
@@ -24,7 +24,7 @@ fn connect(secure: &Secure, name: &str, permissions: &[Permission]) -> Client {
 }
 
 fn filler(client: &Client, key: &str) -> Result<Filler, Error> {
-    match client.cache().get_or_fill(key, PATIENCE).wait()? {
+    match client.cache().get_or_fill(key, TIMEOUT).wait()? {
         Filled::Missing(filler) => Ok(filler),
         _ => panic!("{key} is not missing"),
     }
@@ -36,12 +36,12 @@ fn fills(secure: &Secure) -> Result<(), Error> {
         filler(&shop, key)?.keep_stale(HOUR).put("private", HOUR).wait()?;
         shop.cache().delete(key).wait()?;
         let _filling = filler(&shop, key)?;
-        let stale = shop.cache().get_stale_or_fill(key, PATIENCE).wait()?;
+        let stale = shop.cache().get_stale_or_fill(key, TIMEOUT).wait()?;
         assert!(matches!(stale, Filled::Stale(entry) if entry.value == "private"));
     }
     filler(&shop, "shop/none")?.put_absent(HOUR).wait()?;
     let reader = connect(secure, "reader", &[Permission::new(Verb::CacheRead, "shop/")]);
-    assert!(matches!(reader.cache().get_or_fill("shop/none", PATIENCE).wait()?, Filled::Absent));
+    assert!(matches!(reader.cache().get_or_fill("shop/none", TIMEOUT).wait()?, Filled::Absent));
     for entry in admin.cache().list().each() {
         assert!(entry?.key.starts_with(b"shop/.tercet/fill/"));
     }
@@ -63,8 +63,8 @@ fn requests(secure: &Secure) -> Result<(), Error> {
         (&admin, &admin, "replies/"),
     ] {
         let topic = requester.topic("mail/rpc");
-        let asked = std::thread::spawn(move || topic.request("ping", PATIENCE).wait());
-        let request = responder.topic("mail/rpc").pop(ConsumerOptions::DEFAULT, PATIENCE).wait()?;
+        let asked = std::thread::spawn(move || topic.request("ping", TIMEOUT).wait());
+        let request = responder.topic("mail/rpc").pop(ConsumerOptions::DEFAULT, TIMEOUT).wait()?;
         let request = request.expect("a request arrives");
         assert!(request.header("reply-to").is_some_and(|it| it.starts_with(replies.as_bytes())));
         request.reply("pong").wait()?;

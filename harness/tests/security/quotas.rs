@@ -38,7 +38,7 @@ fn with_session(secure: &Secure, credentials: &Credentials, session: [u8; 16]) -
 fn send_acquire(ask: &mut Ask, session: [u8; 16], sequence: u64, name: &str, wait_ms: u32) {
     let (call, name) = (Call { session, sequence, answered_below: 1 }, name.as_bytes());
     let acquire = LockAcquire { call, wait_ms, lease_ms: 0, mode: LockMode::Exclusive, name };
-    ask.tell(LockAcquire::KIND, 0, |out| acquire.encode(out)).expect("the node reads");
+    ask.send(LockAcquire::KIND, 0, |out| acquire.encode(out)).expect("the node reads");
 }
 
 fn connections(secure: &Secure) {
@@ -96,13 +96,13 @@ fn locks(secure: &Secure) {
     let mut ask = with_session(secure, &limited, [1; 16]);
     let codes = [1, 2, 3].map(|number| {
         send_acquire(&mut ask, [1; 16], number, &format!("quota/{number}"), 0);
-        code_of(ask.hear())
+        code_of(ask.receive())
     });
     assert_eq!(codes, [None, None, Some(Code::Busy)]);
     // The quota is the principal's, so a second session does not add to it.
     let mut ask = with_session(secure, &limited, [2; 16]);
     send_acquire(&mut ask, [2; 16], 1, "quota/3", 0);
-    assert_eq!(code_of(ask.hear()), Some(Code::Busy));
+    assert_eq!(code_of(ask.receive()), Some(Code::Busy));
     let admin = secure.client(secure.admin());
     drop(admin.lock("quota/3").acquire().wait().expect("others are not limited"));
 }
@@ -117,7 +117,7 @@ fn waiters(secure: &Secure) {
         admin.locks().show("quota/awaited").wait().is_ok_and(|it| it.waiters == 1)
     });
     send_acquire(&mut second, [4; 16], 1, "quota/awaited", 60_000);
-    assert_eq!(code_of(second.hear()), Some(Code::Busy));
+    assert_eq!(code_of(second.receive()), Some(Code::Busy));
     guard.release().wait().expect("the lock is released");
-    assert_eq!(code_of(first.hear()), None);
+    assert_eq!(code_of(first.receive()), None);
 }

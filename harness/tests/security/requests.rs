@@ -3,7 +3,7 @@
 //! Each request is the catalog's example, with its names moved under `a/`. The right principal has only the verbs that
 //! [`expectation`] lists, on that prefix. The other tenant has every verb on `b/`.
 
-use super::secure::{PATIENCE, Secure, code_of, within};
+use super::secure::{Secure, TIMEOUT, code_of, within};
 use harness::cluster::Credentials;
 use harness::cluster::ask::Ask;
 use std::collections::BTreeMap;
@@ -207,7 +207,7 @@ impl Trials {
         for (who, credentials) in
             [("in plain text", Credentials::none()), ("without a token", &right.with_token(""))]
         {
-            let mut ask = Ask::without_hello(address, credentials, PATIENCE).expect("it listens");
+            let mut ask = Ask::without_hello(address, credentials, TIMEOUT).expect("it listens");
             let code = send(&mut ask, self.body(message, owned, owned));
             expect(
                 who,

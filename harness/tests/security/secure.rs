@@ -15,7 +15,7 @@ use wire::Code;
 use wire::auth::{Permission, Quota, Token, TokenHash, Verb};
 
 /// The limit for one wait, on a machine that other tests keep busy.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The limit for a whole test.
 const TEST_MAX: Duration = Duration::from_secs(180);
 
@@ -36,7 +36,7 @@ pub fn within(test: impl FnOnce() + Send + 'static) {
 pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let since = Instant::now();
     while !holds() {
-        assert!(since.elapsed() < PATIENCE, "waited in vain until {what}");
+        assert!(since.elapsed() < TIMEOUT, "waited in vain until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -75,7 +75,7 @@ pub fn write_pair(dir: &Path, name: &str, (certificate, key): (Vec<u8>, Vec<u8>)
 }
 
 /// Returns the standard output and the standard error of a program.
-pub fn said(output: &Output) -> String {
+pub fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
@@ -91,7 +91,7 @@ pub fn tercet(dir: &Path, servers: &str, line: &str) -> Output {
 #[track_caller]
 pub fn tercet_ok(dir: &Path, servers: &str, line: &str) -> String {
     let output = tercet(dir, servers, line);
-    assert!(output.status.success(), "tercet {line}: {}", said(&output));
+    assert!(output.status.success(), "tercet {line}: {}", printed(&output));
     String::from_utf8_lossy(&output.stdout).trim().into()
 }
 
@@ -176,7 +176,7 @@ impl Secure {
 
     #[track_caller]
     pub fn client(&self, credentials: &Credentials) -> Client {
-        self.servers(credentials).config().deadline(PATIENCE).connect().expect("a client connects")
+        self.servers(credentials).config().deadline(TIMEOUT).connect().expect("a client connects")
     }
 
     /// Runs the tool as the administrator. The command must succeed.
@@ -188,7 +188,7 @@ impl Secure {
     /// Connects to a node's client port, and says hello.
     pub fn hello(&self, node: u32, credentials: &Credentials) -> Result<Ask, AskError> {
         let address = self.cluster.addresses()[node as usize - 1];
-        let mut ask = Ask::without_hello(address, credentials, PATIENCE)?;
+        let mut ask = Ask::without_hello(address, credentials, TIMEOUT)?;
         ask.greet(credentials, 0, [0; 16], wire::header::PROTOCOL_MAX).map(|_| ask)
     }
 
@@ -200,7 +200,7 @@ impl Secure {
 
     pub fn http(&self, node: u32, credentials: &Credentials) -> Http {
         let port = self.cluster.nodes()[node as usize - 1].http;
-        Http::connect_as(port, credentials, PATIENCE).expect("the node listens")
+        Http::connect_as(port, credentials, TIMEOUT).expect("the node listens")
     }
 
     /// Sends one HTTP request to node 1.
@@ -234,7 +234,7 @@ impl Secure {
         std::fs::read_to_string(&self.cluster.nodes()[node as usize - 1].log).expect("it has a log")
     }
 
-    /// Stops a node in order, and starts it with further flags.
+    /// Stops a node gracefully, and starts it with further flags.
     #[track_caller]
     pub fn restart(&mut self, node: u32, flags: &[&str]) {
         let stopped = self.cluster.stop_node(node).expect("the node stops");
@@ -246,7 +246,7 @@ impl Secure {
 impl Drop for Secure {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("the nodes' logs are kept in {}", self.cluster.witness().display());
+            eprintln!("the nodes' logs are kept in {}", self.cluster.save_evidence().display());
         }
     }
 }

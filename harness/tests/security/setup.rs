@@ -1,6 +1,6 @@
 //! Setting up a secure cluster, getting back into it, and restoring it.
 
-use super::secure::{Secure, nodes, said, secret_in, tercet, tercet_ok, until, within};
+use super::secure::{Secure, nodes, printed, secret_in, tercet, tercet_ok, until, within};
 use super::steady::assert_held;
 use crate::common::{program, servers};
 use age::secrecy::ExposeSecret;
@@ -35,7 +35,11 @@ fn three_commands_give_a_secure_cluster() {
         }
         assert!(!tercet(&dir, "", "init").status.success(), "init overwrites nothing");
         let plain = tercet(&dir, &addresses, "cache get greeting");
-        assert!(!plain.status.success() && said(&plain).contains("credential"), "{}", said(&plain));
+        assert!(
+            !plain.status.success() && printed(&plain).contains("credential"),
+            "{}",
+            printed(&plain)
+        );
 
         let admin = "@admin.tercet";
         tercet_ok(&dir, admin, "status");
@@ -46,9 +50,9 @@ fn three_commands_give_a_secure_cluster() {
         assert!(tercet_ok(&dir, &shop, "auth whoami").contains("shop"));
         let denied = tercet(&dir, &shop, "cache get greeting");
         assert!(
-            !denied.status.success() && said(&denied).contains("cache:read"),
+            !denied.status.success() && printed(&denied).contains("cache:read"),
             "{}",
-            said(&denied)
+            printed(&denied)
         );
         tercet_ok(&dir, admin, "auth can shop cache:read shop/price");
         assert!(!tercet(&dir, admin, "auth can shop cache:read greeting").status.success());
@@ -107,13 +111,13 @@ fn an_encrypted_backup_is_restored_with_its_policy() {
         for flags in [&[][..], &["--identity", "wrong.key"]] {
             let refused = restore(flags);
             assert!(
-                !refused.status.success() && said(&refused).contains("identity"),
+                !refused.status.success() && printed(&refused).contains("identity"),
                 "{}",
-                said(&refused)
+                printed(&refused)
             );
         }
         let restored = restore(&["--identity", "right.key"]);
-        assert!(restored.status.success(), "{}", said(&restored));
+        assert!(restored.status.success(), "{}", printed(&restored));
         secure.cluster.restart(1, &[]).expect("the node starts from the backup");
         assert_eq!(secure.is(200, &tenant, "GET /v1/cache/app/key", "").body, VALUE.as_bytes());
         secure.is(403, &tenant, "GET /v1/cache/other/key", "");
@@ -145,10 +149,10 @@ pub fn the_benchmark_takes_a_connection_string(secure: &Secure) {
                         .split(' '),
                 );
                 let output = command.output().expect("tercet-bench starts");
-                assert!(output.status.success(), "{via}: {}", said(&output));
+                assert!(output.status.success(), "{via}: {}", printed(&output));
                 let report =
                     fs::read_to_string(secure.dir.join(report)).expect("the report is written");
-                assert!(!(said(&output) + &report).contains(secure.admin().token()));
+                assert!(!(printed(&output) + &report).contains(secure.admin().token()));
                 let report: serde_json::Value = serde_json::from_str(&report).expect("it is JSON");
                 assert!(report["scenarios"][0]["operations"].as_u64() > Some(0), "{report}");
             });

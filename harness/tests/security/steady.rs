@@ -1,6 +1,6 @@
 //! An application that must not notice a change: it holds a lock, and makes calls without a pause.
 
-use super::secure::{PATIENCE, until};
+use super::secure::{TIMEOUT, until};
 use client::{Client, Error, LockGuard};
 use harness::cluster::Servers;
 use std::sync::Arc;
@@ -21,9 +21,9 @@ struct Shared {
 }
 
 impl Steady {
-    /// Starts it. Two that run together need different labels.
+    /// Starts the thread. Concurrent instances need different labels.
     pub fn begin(servers: &Servers, label: &str) -> Steady {
-        let client = servers.config().deadline(PATIENCE).connect().expect("a client connects");
+        let client = servers.config().deadline(TIMEOUT).connect().expect("a client connects");
         let (shared, name) = (Arc::<Shared>::default(), format!("app/{label}"));
         let own = Arc::clone(&shared);
         let thread = std::thread::spawn(move || {
@@ -51,7 +51,7 @@ impl Steady {
         }
     }
 
-    /// Ends it, and checks that no call has failed.
+    /// Stops the thread, and checks that no call has failed.
     #[track_caller]
     pub fn end(mut self) {
         self.assert_goes_on();
@@ -72,7 +72,7 @@ fn round(client: &Client, name: &str, number: u64) -> Result<(), Error> {
     client.cache().put(name, value.clone()).wait()?;
     assert_eq!(client.cache().get(name).wait()?.expect("it was written").value, value.as_bytes());
     client.queue(name).push(value.clone()).wait()?;
-    let message = client.queue(name).pop(PATIENCE, Duration::ZERO).wait()?.expect("it was pushed");
+    let message = client.queue(name).pop(TIMEOUT, Duration::ZERO).wait()?.expect("it was pushed");
     assert_eq!(message.payload, value.as_bytes());
     message.ack().wait()?;
     guard.release().wait()

@@ -1,6 +1,6 @@
 //! Very many TLS handshakes at once, as after a network outage.
 
-use super::secure::{PATIENCE, Secure, within};
+use super::secure::{Secure, TIMEOUT, within};
 use super::steady::{Steady, assert_held};
 use harness::cluster::Credentials;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -80,7 +80,7 @@ fn storm(
         loop {
             match begun.and_then(|stream| greet(stream, app)) {
                 Ok(stream) => return stream,
-                Err(why) => assert!(since.elapsed() < PATIENCE, "a client cannot connect: {why}"),
+                Err(why) => assert!(since.elapsed() < TIMEOUT, "a client cannot connect: {why}"),
             }
             begun = begin(*next.next().expect("there are nodes"), session());
         }
@@ -89,7 +89,7 @@ fn storm(
 }
 
 fn begin(address: SocketAddr, mut session: Session) -> io::Result<Stream<TcpStream>> {
-    let (mut tcp, _) = Credentials::none().connect(address, PATIENCE)?.into_parts();
+    let (mut tcp, _) = Credentials::none().connect(address, TIMEOUT)?.into_parts();
     let mut client_hello = Vec::new();
     session.take_output(&mut client_hello);
     tcp.write_all(&client_hello).map(|()| Stream::new(session, tcp))

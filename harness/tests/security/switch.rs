@@ -1,6 +1,6 @@
 //! Turning security on in a cluster that serves.
 
-use super::secure::{PATIENCE, Secure, nodes, secret_in, tercet_ok, within};
+use super::secure::{Secure, TIMEOUT, nodes, secret_in, tercet_ok, within};
 use super::steady::{Steady, assert_held, fences};
 use harness::cluster::{Cluster, ClusterConfig, Credentials};
 use wire::Code;
@@ -45,7 +45,7 @@ fn a_cluster_goes_from_open_to_required_with_no_failed_call_and_no_lost_lock() {
         let (session, fence) = (holder.session(), guard.fence());
         guard.detach();
         holder.detach();
-        let resumed = secure.servers(&app).config().deadline(PATIENCE).resume(session).connect();
+        let resumed = secure.servers(&app).config().deadline(TIMEOUT).resume(session).connect();
         let holder = resumed.expect("the session is resumed with a token");
 
         for node in 1..=3 {

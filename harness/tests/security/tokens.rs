@@ -1,6 +1,6 @@
 //! The rotation, revocation and expiry of tokens, and the ownership of sessions.
 
-use super::secure::{PATIENCE, Secure, code_of, credentials, replace, tercet_ok, unix_ms, until};
+use super::secure::{Secure, TIMEOUT, code_of, credentials, replace, tercet_ok, unix_ms, until};
 use super::steady::{assert_held, fences};
 use client::Error;
 use harness::cluster::http::Http;
@@ -42,7 +42,7 @@ fn rotating_a_token_file_loses_no_lock(secure: &Secure) {
     let trust = secure.servers(&old.with_token("")).connection_string();
     let servers = secure.servers(&credentials(&format!("{trust}&token-file={}", file.display())));
     let client =
-        servers.config().deadline(PATIENCE).session_ttl(TTL).connect().expect("it connects");
+        servers.config().deadline(TIMEOUT).session_ttl(TTL).connect().expect("it connects");
     let guard = client.lock("rotating/lock").acquire().wait().expect("the lock is free");
 
     let new = secure.add_token("rotating", 0);
@@ -63,10 +63,10 @@ fn rotating_a_token_file_loses_no_lock(secure: &Secure) {
 fn rest_of(mut stream: Http) -> String {
     let (mut rest, since) = (Vec::new(), Instant::now());
     while let Ok(Some(chunk)) = stream.chunk() {
-        assert!(since.elapsed() < PATIENCE, "the stream goes on");
+        assert!(since.elapsed() < TIMEOUT, "the stream goes on");
         rest.extend(chunk);
     }
-    assert!(since.elapsed() < PATIENCE, "the stream stays open");
+    assert!(since.elapsed() < TIMEOUT, "the stream stays open");
     String::from_utf8_lossy(&rest).into_owned()
 }
 
@@ -74,7 +74,7 @@ fn revocation_ends_a_wait_and_a_stream(secure: &Secure) {
     let (tenant, admin) = (secure.tenant("waiting"), secure.client(secure.admin()));
     let guard = admin.lock("waiting/lock").acquire().wait().expect("the lock is free");
     let client = secure.client(&tenant);
-    let wait = client.lock("waiting/lock").wait(10 * PATIENCE).acquire();
+    let wait = client.lock("waiting/lock").wait(10 * TIMEOUT).acquire();
     let [mut stream, mut http_wait] = [2, 3].map(|node| secure.http(node, &tenant));
     stream.send("GET /v1/cache/-/watch?prefix=waiting/", b"").expect("the node reads");
     assert_eq!(stream.head().expect("the node answers").status, 200);
@@ -101,7 +101,7 @@ fn revocation_refuses_renewals_and_frees_no_lock_early(secure: &Secure) {
     let client = secure.servers(&tenant).config().session_ttl(TTL).connect().expect("it connects");
     let guard = client.lock("holding/lock").acquire().wait().expect("the lock is free");
     let token = secure.is(200, &tenant, "POST /v1/locks/holding%2Flease?ttl=5m", "").text("/token");
-    let next = admin.lock("holding/lock").wait(PATIENCE).acquire();
+    let next = admin.lock("holding/lock").wait(TIMEOUT).acquire();
 
     // A client that gives up reports the loss at once, so the time that the holder was promised is taken before.
     let promised_until = Instant::now() + guard.remaining();
@@ -120,7 +120,7 @@ fn a_removed_permission_ends_a_wait(secure: &Secure) {
     let _guard = admin.lock("shrinking/a").acquire().wait().expect("the lock is free");
     let client = secure.client(&tenant);
     let kept = client.lock("shrinking/b").acquire().wait().expect("the lock is free");
-    let wait = client.lock("shrinking/a").wait(10 * PATIENCE).acquire();
+    let wait = client.lock("shrinking/a").wait(10 * TIMEOUT).acquire();
     until("it waits", || admin.locks().show("shrinking/a").wait().is_ok_and(|it| it.waiters == 1));
     let fewer = [Permission::new(Verb::LockUse, "shrinking/b")];
     secure
@@ -137,7 +137,7 @@ fn an_expired_token_is_named_as_such(secure: &Secure) {
     let expires_unix_ms = unix_ms() + 6_000;
     let brief = secure.add_token("expiring", expires_unix_ms);
     let mut connection = secure.hello(1, &brief).expect("the token is still valid");
-    assert_eq!(code_of(connection.hear()), Some(Code::CredentialExpired));
+    assert_eq!(code_of(connection.receive()), Some(Code::CredentialExpired));
     assert!(unix_ms() >= expires_unix_ms);
     assert_eq!(secure.refusal(&brief), Some(Code::CredentialExpired));
     let answer = secure.is(401, &brief, "GET /v1/cache/expiring/key", "");

@@ -1,10 +1,10 @@
-//! Tidy: what rustfmt and clippy can't check, read off the sources.
+//! Checks of the source text that rustfmt and clippy cannot make.
 //!
-//! Each rule is a function from one file's text to what is wrong with it, so each is tested here
-//! with a planted violation. The last tests run all of them over the tree.
+//! Each rule is a function from a file's text to its violations. `planted` tests each rule with a planted violation,
+//! and `tree` applies all rules to the source tree.
 //!
-//! What it can't see: meaning. A rule reads words in code whose comments and strings are blanked out
-//! ([`source`]), not types; what a macro makes of them is out of its sight.
+//! Rules match words in code whose comments and strings are blanked out ([`source`]). They see neither types nor macro
+//! expansions.
 
 mod planted;
 mod rules;

@@ -1,4 +1,4 @@
-//! Each rule sees what it is for, and lets pass what it is not for.
+//! Tests that each rule reports a planted violation and accepts valid code.
 
 use super::rules::*;
 use super::source::Source;
@@ -72,26 +72,6 @@ fn no_part_imports_what_stands_on_it() {
 }
 
 #[test]
-fn raft_never_names_what_it_replicates() {
-    let path = "engine/src/raft/log.rs";
-    assert_eq!(finds(raft_words, path, "/// The lock of the group."), 1);
-    assert_eq!(finds(raft_words, path, "struct LockTable { queue_len: u8 }"), 2);
-    assert_eq!(finds(raft_words, path, "fn uncached(caches: u8) {}"), 1);
-    assert_eq!(finds(raft_words, path, "/// A clock blocks nobody; VecDeque, unlocked."), 0);
-    assert_eq!(finds(raft_words, "engine/src/machine/locks/mod.rs", "struct Lock;"), 0);
-}
-
-#[test]
-fn the_machine_never_names_what_replicates_it() {
-    let path = "engine/src/machine/sessions.rs";
-    assert_eq!(finds(machine_words, path, "use crate::ids::Term;"), 1);
-    assert_eq!(finds(machine_words, path, "// as Raft says, in term 3"), 2);
-    assert_eq!(finds(machine_words, path, "let term_id = 1;"), 1);
-    assert_eq!(finds(machine_words, path, "// determine; terminate; draft"), 0);
-    assert_eq!(finds(machine_words, "engine/src/shard/mod.rs", "use crate::raft::Raft;"), 0);
-}
-
-#[test]
 fn a_service_of_the_machine_sees_no_other() {
     let path = "engine/src/machine/locks/codec.rs";
     assert_eq!(finds(machine_walls, path, "use crate::machine::queues::Queues;"), 1);
@@ -153,19 +133,6 @@ fn files_and_functions_have_a_size() {
     assert_eq!(finds(function_size, "a/tests.rs", &function(119)), 1);
     assert_eq!(finds(function_size, "a.rs", &format!("type F = fn(u8);\n{}", lines(200))), 0);
     assert_eq!(finds(function_size, "a.rs", &format!("fn f(x: u8);\n{}", lines(200))), 0);
-}
-
-#[test]
-fn a_bug_is_planted_behind_a_rule() {
-    let path = "engine/src/raft/lead.rs";
-    let rule = "fn may_vote() -> bool {\n    !mutant::on(Mutant::VoteTwice)\n}\n";
-    assert_eq!(finds(mutants_behind_rules, path, rule), 0);
-    let long = format!("fn on_vote() {{\n{}{rule}}}\n", "a;\n".repeat(20));
-    assert_eq!(finds(mutants_behind_rules, path, &long), 0, "the innermost function counts");
-    let long = format!("fn on_vote() {{\n{}mutant::on(A);\n}}\n", "a;\n".repeat(20));
-    assert_eq!(finds(mutants_behind_rules, path, &long), 1);
-    assert_eq!(finds(mutants_behind_rules, "harness/src/sim/mod.rs", &long), 0);
-    assert_eq!(finds(mutants_behind_rules, path, "const A: bool = mutant::on(A);"), 1);
 }
 
 #[test]

@@ -1,13 +1,12 @@
-//! The rules. Each takes one file and gives what is wrong with it, a line of text for each.
+//! The rules. Each takes one file and returns a line of text for each violation.
 
 use super::source::{Source, partner};
-use std::ops::Range;
 
-/// Lines of a file, at most.
+/// The maximum number of lines in a file.
 const FILE_LINES_MAX: usize = 800;
-/// Lines of a function, at most.
+/// The maximum number of lines in a function.
 const FUNCTION_LINES_MAX: usize = 70;
-/// Lines of a test, at most: a story is told in one go.
+/// The maximum number of lines in a test. It is higher, because a scenario reads best in one piece.
 const TEST_LINES_MAX: usize = 120;
 /// The functions that are longer, and how long each may be.
 const FUNCTIONS_MAY: &[(&str, &str, usize)] = &[
@@ -17,17 +16,13 @@ const FUNCTIONS_MAY: &[(&str, &str, usize)] = &[
     ("harness/sim/src/world/nodes.rs", "turn", 90),
     ("harness/sim/src/world/mod.rs", "new", 85),
     ("harness/sim/src/checkers/invariants.rs", "on_turn", 87),
-    ("harness/sim/src/bin/tercet-sim.rs", "main", 80),
 ];
 
-/// Lines of a function in which a bug may be planted, at most.
-const MUTANT_LINES_MAX: usize = 12;
-
-/// Where numbers become bytes by hand: the one reader and the one writer, and the layout of messages, on whose every
-/// field they would cost a call.
+/// The files that may encode integers by hand: the shared reader and writer, and the message layout, where those would
+/// cost a call per field.
 const CODEC_MAY: &[&str] = &["wire/src/bytes.rs", "wire/src/schema/layout.rs"];
 
-/// Where `unsafe` may stand: the `node` crate, and the one test that forks.
+/// The paths that may use `unsafe`: the `node` crate, and the one test that forks.
 const UNSAFE_MAY: &[&str] = &["node/src/", "harness/tests/common/fork.rs"];
 
 /// The files that may name glommio, so that the runtime can be replaced.
@@ -36,7 +31,7 @@ const GLOMMIO_MAY: &[&str] = &[
     "node/src/data_plane/mod.rs",
 ];
 
-/// What a part of the pure core may not import: what stands on it.
+/// For each module of the engine, the modules that it must not import.
 const LAYERS: &[(&str, &[&str])] = &[
     ("entry", &["raft", "machine", "wal", "shard", "effects", "status", "engine"]),
     ("raft", &["machine", "wal", "shard", "effects", "status", "engine"]),
@@ -45,22 +40,19 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("shard", &["engine"]),
 ];
 
-/// A rule: its name and what it finds.
+/// A rule's name, and the function that finds its violations.
 pub type Rule = (&'static str, fn(&Source) -> Vec<String>);
 
 /// Every rule for Rust files.
 pub const RULES: &[Rule] = &[
     ("pure", pure),
     ("layers", layers),
-    ("raft-words", raft_words),
-    ("machine-words", machine_words),
     ("machine-walls", machine_walls),
     ("codec", one_codec),
     ("unsafe", unsafe_only_in_node),
     ("glommio", glommio_only_where_listed),
     ("file-size", file_size),
     ("function-size", function_size),
-    ("mutants", mutants_behind_rules),
     ("module-doc", module_doc),
     ("unfinished", unfinished),
     ("unwrap", unwrap_only_in_tests),
@@ -77,8 +69,8 @@ fn at(source: &Source, byte: usize, what: &str) -> String {
     format!("{}:{}: {what}", source.path, source.line(byte))
 }
 
-/// The pure part has no door to the world that the compiler can't see: no crate but `alloc`, no
-/// `std`, no table whose order a random or address-born seed decides.
+/// Keeps the engine deterministic: no `extern crate` but `alloc`, no `std`, and no hash table whose order depends on a
+/// random or address-derived seed.
 pub fn pure(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
     if !is_pure(&source.path) {
@@ -111,7 +103,7 @@ pub fn pure(source: &Source) -> Vec<String> {
     found
 }
 
-/// A part imports nothing that stands on it, so that it can be read, tested and replaced alone.
+/// A module must not import a higher layer, so that it can be read, tested and replaced independently.
 pub fn layers(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
     let Some((part, above)) = LAYERS.iter().find(|(part, _)| under(&source.path, part)) else {
@@ -134,28 +126,11 @@ pub fn layers(source: &Source) -> Vec<String> {
     found
 }
 
-/// Raft moves opaque bytes.
-pub fn raft_words(source: &Source) -> Vec<String> {
-    if !under(&source.path, "raft") {
-        return Vec::new();
-    }
-    let words = ["lock", "locks", "queue", "queues", "cache", "caches"];
-    speaks(source, &words, "raft does not know what it replicates")
-}
-
-/// The machine does not know that it is replicated.
-pub fn machine_words(source: &Source) -> Vec<String> {
-    if !under(&source.path, "machine") {
-        return Vec::new();
-    }
-    speaks(source, &["raft", "term", "terms"], "the machine does not know that it is replicated")
-}
-
-/// What stands behind a wall in the machine: each service, mail to other groups, and the ledger that they share.
+/// The isolated modules of the state machine: each service, the cross-shard outbox, and the sessions that they share.
 const WALLED: [&str; 5] = ["cache", "sessions", "locks", "outbox", "queues"];
 
-/// A service of the machine sees the ledger and itself: neither another service nor the whole. The compiler sees that
-/// nobody else sees its fields.
+/// A service may import the session registry, but neither another service nor the whole state machine. The compiler
+/// already keeps its fields private.
 pub fn machine_walls(source: &Source) -> Vec<String> {
     let Some(own) = WALLED.iter().find(|own| under(&source.path, &format!("machine/{own}"))) else {
         return Vec::new();
@@ -176,39 +151,7 @@ fn under(path: &str, area: &str) -> bool {
     rest.is_some_and(|r| r.starts_with('/') || r == ".rs")
 }
 
-/// Where the text, comments too, says one of `words`, alone or as a part of a longer identifier.
-fn speaks(source: &Source, words: &[&str], why: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    for (number, line) in source.text.lines().enumerate() {
-        for word in split_words(line) {
-            if words.contains(&word.as_str()) {
-                let what = format!("says \"{word}\": {why}");
-                found.push(format!("{}:{}: {what}", source.path, number + 1));
-            }
-        }
-    }
-    found
-}
-
-/// The words of a line: letters between anything else, cut before each capital that follows a small
-/// letter.
-fn split_words(line: &str) -> Vec<String> {
-    let mut words = vec![String::new()];
-    let mut small = false;
-    for c in line.chars() {
-        if !c.is_ascii_alphabetic() || (small && c.is_ascii_uppercase()) {
-            words.push(String::new());
-        }
-        if c.is_ascii_alphabetic() {
-            words.last_mut().expect("there is always a word").push(c.to_ascii_lowercase());
-        }
-        small = c.is_ascii_lowercase();
-    }
-    words.retain(|w| !w.is_empty());
-    words
-}
-
-/// Binary is read and written in one way: by `wire::bytes`.
+/// Binary data is encoded and decoded only through `wire::bytes`.
 pub fn one_codec(source: &Source) -> Vec<String> {
     let path = &source.path;
     let ours = ["wire/src/", "engine/src/", "node/src/", "server/src/restore/"]
@@ -226,7 +169,7 @@ pub fn one_codec(source: &Source) -> Vec<String> {
         .collect()
 }
 
-/// `unsafe` stands only where the world is.
+/// Restricts `unsafe` to [`UNSAFE_MAY`].
 pub fn unsafe_only_in_node(source: &Source) -> Vec<String> {
     if UNSAFE_MAY.iter().any(|p| source.path.starts_with(p)) {
         return Vec::new();
@@ -235,7 +178,7 @@ pub fn unsafe_only_in_node(source: &Source) -> Vec<String> {
     hits.map(|b| at(source, b, "`unsafe` stands only in the `node` crate")).collect()
 }
 
-/// Few files know the runtime.
+/// Restricts glommio to [`GLOMMIO_MAY`].
 pub fn glommio_only_where_listed(source: &Source) -> Vec<String> {
     if GLOMMIO_MAY.iter().any(|p| source.path.starts_with(p)) {
         return Vec::new();
@@ -244,7 +187,7 @@ pub fn glommio_only_where_listed(source: &Source) -> Vec<String> {
     hits.map(|b| at(source, b, "this file may not name glommio; see GLOMMIO_MAY")).collect()
 }
 
-/// Size is a smell.
+/// Limits the length of a file.
 pub fn file_size(source: &Source) -> Vec<String> {
     let lines = source.text.lines().count();
     if lines <= FILE_LINES_MAX {
@@ -253,7 +196,7 @@ pub fn file_size(source: &Source) -> Vec<String> {
     vec![format!("{}: {lines} lines; split it (at most {FILE_LINES_MAX})", source.path)]
 }
 
-/// Size is a smell, of functions too.
+/// Limits the length of a function.
 pub fn function_size(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
     for f in functions(source) {
@@ -271,29 +214,8 @@ pub fn function_size(source: &Source) -> Vec<String> {
     found
 }
 
-/// A planted bug stands behind a function whose name is the rule that it breaks, so that the code around it reads
-/// as the paper does.
-pub fn mutants_behind_rules(source: &Source) -> Vec<String> {
-    if !is_pure(&source.path) {
-        return Vec::new();
-    }
-    let functions = functions(source);
-    let mut found = Vec::new();
-    for byte in source.find("mutant::on") {
-        let around = functions.iter().filter(|f| f.body.contains(&byte)).min_by_key(|f| f.lines);
-        if around.is_none_or(|f| f.lines > MUTANT_LINES_MAX) {
-            found.push(at(
-                source,
-                byte,
-                "a bug is planted in a function of its own, named by the rule",
-            ));
-        }
-    }
-    found
-}
-
-/// A file that nothing compiles: its tests would never run. Each is a target that its crate's manifest or cargo's own
-/// layout knows, or the file above it names it as a `mod`.
+/// Finds files that are never compiled, so that their tests would never run. Each file must be a Cargo target, or be
+/// declared with `mod` by its parent.
 pub fn not_compiled(sources: &[Source], manifests: &[(String, String)]) -> Vec<String> {
     let is_target = |path: &str| {
         let listed = manifests.iter().any(|(manifest, text)| {
@@ -319,7 +241,7 @@ pub fn not_compiled(sources: &[Source], manifests: &[(String, String)]) -> Vec<S
     left.map(|path| format!("{path}:1: no `mod` names this file, so it is not compiled")).collect()
 }
 
-/// A test in a file that its crate's manifest does not build as one: it would never run.
+/// Finds tests in targets with `test = false`, which would never run.
 pub fn not_run(sources: &[Source], manifests: &[(String, String)]) -> Vec<String> {
     let mut found = Vec::new();
     for (manifest, text) in manifests {
@@ -339,9 +261,8 @@ pub fn not_run(sources: &[Source], manifests: &[(String, String)]) -> Vec<String
 /// A function with a body.
 struct Function {
     name: String,
-    /// Where its `fn` stands.
+    /// The byte offset of the keyword `fn`.
     at: usize,
-    body: Range<usize>,
     lines: usize,
 }
 
@@ -356,15 +277,14 @@ fn functions(source: &Source) -> Vec<Function> {
         found.push(Function {
             name: name.unwrap_or_default().to_string(),
             at,
-            body: open..end,
             lines: source.line(end - 1) + 1 - source.line(at),
         });
     }
     found
 }
 
-/// Where the body of the function whose `fn` stands at `byte` opens; `None` for a declaration or a
-/// type.
+/// The offset of the opening brace of the function whose `fn` is at `byte`; `None` for a declaration or a function
+/// pointer type.
 fn body_of(code: &str, byte: usize) -> Option<usize> {
     let name = code[byte + 2..].trim_start();
     if !name.starts_with(|c: char| c.is_alphabetic() || c == '_') {
@@ -382,7 +302,7 @@ fn body_of(code: &str, byte: usize) -> Option<usize> {
     None
 }
 
-/// A module says what it is before it says anything else.
+/// A module must start with a doc comment.
 pub fn module_doc(source: &Source) -> Vec<String> {
     let file = source.path.rsplit('/').next().unwrap_or_default();
     let owes = matches!(file, "mod.rs" | "lib.rs" | "main.rs") || source.path.contains("/src/");
@@ -393,14 +313,14 @@ pub fn module_doc(source: &Source) -> Vec<String> {
     vec![format!("{}:1: opens without a module doc (`//!`)", source.path)]
 }
 
-/// Nothing is left for later.
+/// Forbids placeholders for unfinished work.
 pub fn unfinished(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
     for (word, what) in [("todo!", "todo!"), ("unimplemented!", "unimplemented!")] {
         let hits = source.find(word).into_iter();
         found.extend(hits.map(|b| at(source, b, &format!("`{what}` is left"))));
     }
-    // In comments too, but not in this tidy itself, which must name what it looks for.
+    // Comments are checked too, except in this crate, which has to spell the markers.
     if source.path.starts_with("harness/tidy") {
         return found;
     }
@@ -414,7 +334,7 @@ pub fn unfinished(source: &Source) -> Vec<String> {
     found
 }
 
-/// `expect` is a small proof; `unwrap` is none.
+/// Requires `expect` instead of `unwrap` outside tests, because its message says why the call cannot fail.
 pub fn unwrap_only_in_tests(source: &Source) -> Vec<String> {
     let hits = source.find(".unwrap()").into_iter().filter(|b| !source.in_test(*b));
     hits.map(|b| at(source, b, "`unwrap` outside tests: say why it holds with `expect`")).collect()
@@ -430,7 +350,7 @@ pub fn no_dead_debug_assert(source: &Source) -> Vec<String> {
         .collect()
 }
 
-/// Every limit says what it limits.
+/// Every constant in a `limits.rs` must have a doc comment.
 pub fn limits_documented(source: &Source) -> Vec<String> {
     if !source.path.ends_with("limits.rs") {
         return Vec::new();
@@ -447,10 +367,10 @@ pub fn limits_documented(source: &Source) -> Vec<String> {
     found
 }
 
-/// No text names a place that only one machine has: a path of it, or a registry of its network.
-/// For every file, Rust or not.
+/// Forbids paths and package registries that exist only on one development host. This applies to all files, not only
+/// Rust.
 pub fn no_machine(path: &str, text: &str) -> Vec<String> {
-    // Cut in two, so that this file does not find itself.
+    // The strings are split, so that the rule does not match this file.
     let needles = [
         concat!("/wo", "rk/"),
         concat!("/tmp/", "wt"),

@@ -33,8 +33,7 @@ impl Source {
         self.tests.iter().any(|r| r.contains(&at))
     }
 
-    /// Where `needle` stands in the code as words of its own: no letter, digit or underscore
-    /// touches it.
+    /// Returns the offsets at which `needle` occurs in the code, with no adjacent letter, digit or underscore.
     pub fn find(&self, needle: &str) -> Vec<usize> {
         let bytes = self.code.as_bytes();
         let word = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
@@ -148,7 +147,7 @@ fn quoted_end(bytes: &[u8], at: usize, quote: u8) -> usize {
     bytes.len()
 }
 
-/// The end of what the bracket at `open` opens: one past its partner.
+/// Returns the offset just past the bracket that closes the one at `open`.
 pub fn partner(code: &str, open: usize) -> usize {
     let mut depth = 0usize;
     for (i, b) in code.bytes().enumerate().skip(open) {

@@ -7,14 +7,14 @@ use super::structure::{crowded_folders, import_cycles};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Directories of the workspace that are read; what is built or measured is not.
+/// The directories that are checked. Build output and benchmark reports are not.
 const ROOTS: &[&str] = &[
     "wire", "client", "cli", "engine", "node", "server", "harness", "docs", "docker", "deploy",
     ".ci", ".cargo", ".config", "tls",
 ];
 /// Directories among them whose contents are generated or recorded.
 const GENERATED: &[&str] = &["harness/compat/releases", "harness/fuzz/corpus"];
-/// Files beside them.
+/// The top-level files that are checked.
 const FILES: &[&str] = &[
     "Cargo.toml",
     "Cargo.lock",
@@ -115,7 +115,7 @@ fn no_file_is_empty() {
     );
 }
 
-/// The crates that a package links without its default features, by cargo itself.
+/// The dependencies of a package without its default features, as `cargo tree` lists them.
 fn links(package: &str) -> String {
     let out = std::process::Command::new(env!("CARGO"))
         .args(["tree", "--offline", "--package", package, "--no-default-features"])

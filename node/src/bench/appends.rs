@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use wire::bytes::put_u64_at;
 
-/// The segment that is written over and over, in bytes.
+/// The size of the segment, which is overwritten repeatedly.
 const SEGMENT_BYTES: u64 = 16 << 20;
 /// How long one append may take.
 const APPEND_MAX: Duration = Duration::from_secs(10);
@@ -51,7 +51,7 @@ pub fn measure(
             offset = 0;
         }
         let position = Position(number);
-        let write = Write { slot: 0, offset, length: bytes, position, witness: None };
+        let write = Write { slot: 0, offset, length: bytes, position, high_water_mark: None };
         std::thread::sleep(pause);
         let since = Instant::now();
         append(&mut wal, &mut ring, &write, &page)?;

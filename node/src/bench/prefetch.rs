@@ -1,6 +1,6 @@
 //! A CPU prefetch hint for memory that the load generator is about to read.
 
-/// Has the processor fetch where something begins and ends, without waiting for it.
+/// Prefetches the first and the last byte of a value.
 #[inline]
 pub fn touch<T: ?Sized>(what: &T) {
     #[cfg(target_arch = "x86_64")]

@@ -8,14 +8,14 @@ use std::ops::Deref;
 use std::os::fd::AsFd;
 use std::sync::atomic::AtomicU64;
 
-/// Some numbers, as a slice of atomics. They are there as long as a process has them.
+/// A slice of atomics in shared memory, which exists as long as any process has it open.
 pub struct SharedNumbers {
     file: File,
     map: MmapRaw,
 }
 
 impl SharedNumbers {
-    /// So many zeroes.
+    /// Creates `count` counters, all zero.
     ///
     /// # Errors
     /// When there is no memory for them.
@@ -27,12 +27,12 @@ impl SharedNumbers {
         SharedNumbers::open(file)
     }
 
-    /// The numbers that another process made, by its [`SharedNumbers::file`].
+    /// Maps the counters of another process, given their [`SharedNumbers::file`].
     ///
     /// # Errors
-    /// When the file is none of theirs.
+    /// When the file was not created by [`SharedNumbers::new`].
     pub fn open(file: File) -> io::Result<SharedNumbers> {
-        // A file that became shorter would take the memory away under whoever reads it.
+        // Truncating the file would invalidate memory that a reader has mapped.
         if !rustix::fs::fcntl_get_seals(&file)?.contains(SealFlags::SHRINK) {
             return Err(io::Error::other("the shared-memory file is not sealed against shrinking"));
         }
@@ -40,7 +40,7 @@ impl SharedNumbers {
         Ok(SharedNumbers { file, map })
     }
 
-    /// What another process opens them by.
+    /// The file to pass to [`SharedNumbers::open`] in another process.
     ///
     /// # Errors
     /// When this process may open no more files.
@@ -54,8 +54,8 @@ impl Deref for SharedNumbers {
 
     fn deref(&self) -> &[AtomicU64] {
         let count = self.map.len() / size_of::<AtomicU64>();
-        // SAFETY: the map begins with a page and is as long as `self` lives, its file can't become shorter, any bytes are a number,
-        // and every process changes them as atomics only.
+        // SAFETY: the mapping is page-aligned and lives as long as `self`, its file cannot shrink, any bytes are a
+        // valid `u64`, and every process writes them only atomically.
         unsafe { std::slice::from_raw_parts(self.map.as_ptr().cast(), count) }
     }
 }
@@ -66,7 +66,7 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     #[test]
-    fn who_opens_shared_numbers_sees_what_others_write() {
+    fn a_write_through_one_mapping_is_visible_in_another() {
         let ours = SharedNumbers::new(3).unwrap();
         let theirs = SharedNumbers::open(ours.file().unwrap()).unwrap();
         theirs[2].store(7, Ordering::Relaxed);

@@ -5,13 +5,13 @@
 //!
 //! Sockets are attached to numbered slots. [`Streams::send`] swaps the caller's full buffer for the empty buffer of the
 //! previous send, so it neither copies nor allocates, and the caller can fill its buffer while a send is in flight.
-//! [`Streams::turn`] submits, waits and reports events: [`Event::Received`] with the bytes still in the provided buffer,
+//! [`Streams::poll`] submits, waits and reports events: [`Event::Received`] with the bytes still in the provided buffer,
 //! [`Event::Sent`] when the next send may start, and [`Event::Closed`] when the kernel has released the socket and its slot
 //! is free.
 //!
 //! # Invariants
 //!
-//! - The bytes of a send do not move until it completes: their buffer is in `flying`, which is touched only while `sending`
+//! - The bytes of a send do not move until it completes: their buffer is in `in_flight`, which is touched only while `sending`
 //!   is false.
 //! - A slot is free only when its socket has no submission in flight, so a late completion never refers to a new socket.
 
@@ -20,11 +20,11 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
-/// Buffers that the kernel fills.
+/// The number of receive buffers.
 const BUFFERS: u16 = 1024;
-/// Size of one of them, in bytes.
+/// The size of a receive buffer.
 const BUFFER_BYTES: usize = 16 << 10;
-/// How long the end waits for the kernel to give buffers back.
+/// The time that `drop` waits for the kernel to release the buffers.
 const END_MAX: Duration = Duration::from_secs(2);
 
 const RECEIVE: u64 = 1 << 32;
@@ -32,7 +32,7 @@ const SEND: u64 = 2 << 32;
 const CANCEL: u64 = 3 << 32;
 const OPERATION: u64 = !0 << 32;
 
-/// What happened on a stream.
+/// An event on a stream.
 #[derive(Debug)]
 pub enum Event<'a> {
     /// Bytes arrived.
@@ -46,7 +46,7 @@ pub enum Event<'a> {
 #[derive(Default)]
 struct Stream {
     socket: Option<OwnedFd>,
-    flying: Vec<u8>,
+    in_flight: Vec<u8>,
     sent: usize,
     sending: bool,
     receiving: bool,
@@ -59,7 +59,7 @@ pub struct Streams {
     buffers: BufferRing,
     streams: Vec<Stream>,
     completions: Vec<Completion>,
-    /// Sends that were pushed since the last wait, and all that are under way.
+    /// The number of sends queued since the last wait. `sends` counts all that are in flight.
     sends_new: u32,
     sends: u32,
 }
@@ -68,7 +68,7 @@ impl Streams {
     /// Makes a ring with `count` free slots.
     ///
     /// # Errors
-    /// [`RingError`], which says what the machine lacks.
+    /// [`RingError`], which says what the host lacks.
     pub fn new(sizes: Sizes, count: usize) -> Result<Streams, RingError> {
         let ring = Ring::new(sizes)?;
         let buffers = BufferRing::new(&ring, 0, BUFFERS, BUFFER_BYTES).map_err(RingError::Other)?;
@@ -80,37 +80,37 @@ impl Streams {
     /// Takes a connected socket into a free slot and begins to receive.
     ///
     /// # Errors
-    /// When the ring takes no more.
+    /// When the submission queue is full.
     pub fn attach(&mut self, slot: usize, socket: OwnedFd) -> io::Result<()> {
         let stream = &mut self.streams[slot];
         assert!(stream.socket.is_none(), "a slot holds one socket");
         *stream = Stream {
             socket: Some(socket),
-            flying: std::mem::take(&mut stream.flying),
+            in_flight: std::mem::take(&mut stream.in_flight),
             ..Stream::default()
         };
-        stream.flying.clear();
+        stream.in_flight.clear();
         self.receive(slot)
     }
 
-    /// Whether a send on this slot would be taken now.
+    /// True if the slot would accept a send now.
     pub fn can_send(&self, slot: usize) -> bool {
         let stream = &self.streams[slot];
         stream.socket.is_some() && !stream.sending && !stream.closing
     }
 
-    /// Sends what is in `bytes` with the next turn and leaves it empty. When a send is under way or
-    /// the stream is closed, does nothing: [`Event::Sent`] says when to try again.
+    /// Sends `bytes` with the next poll, and leaves the vector empty. Does nothing if a send is in flight or the stream
+    /// is closed. [`Event::Sent`] signals when to retry.
     ///
     /// # Errors
-    /// When the ring takes no more.
+    /// When the submission queue is full.
     pub fn send(&mut self, slot: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
         if bytes.is_empty() || !self.can_send(slot) {
             return Ok(());
         }
         let stream = &mut self.streams[slot];
-        assert!(stream.flying.is_empty(), "the last send is done");
-        std::mem::swap(&mut stream.flying, bytes);
+        assert!(stream.in_flight.is_empty(), "the last send is done");
+        std::mem::swap(&mut stream.in_flight, bytes);
         stream.sent = 0;
         self.push_send(slot)
     }
@@ -118,7 +118,7 @@ impl Streams {
     /// Closes a stream from this side. [`Event::Closed`] follows.
     ///
     /// # Errors
-    /// When the ring takes no more.
+    /// When the submission queue is full.
     pub fn close(&mut self, slot: usize) -> io::Result<()> {
         let stream = &mut self.streams[slot];
         let Some(socket) = &stream.socket else { return Ok(()) };
@@ -128,18 +128,17 @@ impl Streams {
         Ok(())
     }
 
-    /// Submits what was asked for, waits until something happens or `timeout` has passed, and tells
-    /// what happened.
+    /// Submits the queued operations, waits for an event or for `timeout`, and passes each event to `on`.
     ///
     /// # Errors
     /// When the ring is broken.
-    pub fn turn(
+    pub fn poll(
         &mut self,
         park: Park,
         timeout: Duration,
         mut on: impl FnMut(usize, Event<'_>),
     ) -> io::Result<()> {
-        // Sends complete while they are submitted, unless others of them have been stuck since.
+        // Expect the new sends to complete during submission, unless earlier sends are still blocked.
         let inline = if self.sends == self.sends_new { self.sends_new } else { 0 };
         self.sends_new = 0;
         self.ring.wait(park, inline, timeout)?;
@@ -152,7 +151,7 @@ impl Streams {
         Ok(())
     }
 
-    /// What the ring did so far.
+    /// The ring's counters.
     pub fn stats(&self) -> RingStats {
         self.ring.stats()
     }
@@ -186,15 +185,15 @@ impl Streams {
                 match usize::try_from(completion.result) {
                     Ok(sent) => stream.sent += sent,
                     Err(_) => {
-                        stream.sent = stream.flying.len();
+                        stream.sent = stream.in_flight.len();
                         self.close(slot)?;
                     }
                 }
                 let stream = &mut self.streams[slot];
-                if stream.sent < stream.flying.len() && !stream.closing {
+                if stream.sent < stream.in_flight.len() && !stream.closing {
                     self.push_send(slot)?;
                 } else {
-                    stream.flying.clear();
+                    stream.in_flight.clear();
                     on(slot, Event::Sent);
                 }
             }
@@ -218,11 +217,11 @@ impl Streams {
     fn push_send(&mut self, slot: usize) -> io::Result<()> {
         let stream = &mut self.streams[slot];
         let socket = stream.socket.as_ref().expect("only attached streams send").as_raw_fd();
-        let rest = &stream.flying[stream.sent..];
+        let rest = &stream.in_flight[stream.sent..];
         stream.sending = true;
         self.sends_new += 1;
         self.sends += 1;
-        // SAFETY: the bytes are in `flying`, which is not touched while `sending` is true, and which
+        // SAFETY: the bytes are in `in_flight`, which is not touched while `sending` is true, and which
         // `drop` frees only after the kernel is done with it.
         unsafe { self.ring.send(socket, rest, SEND | slot as u64) }
     }
@@ -239,8 +238,8 @@ impl Drop for Streams {
             }
         }
         for stream in self.streams.iter_mut().filter(|stream| stream.sending) {
-            // The kernel still reads it: better lost than freed.
-            std::mem::forget(std::mem::take(&mut stream.flying));
+            // The kernel may still read the buffer, so leak it.
+            std::mem::forget(std::mem::take(&mut stream.in_flight));
         }
     }
 }
@@ -257,11 +256,11 @@ mod tests {
         (near, listener.accept().unwrap().0)
     }
 
-    fn turns(streams: &mut Streams, mut on: impl FnMut(usize, Event<'_>) -> bool) {
+    fn poll_until(streams: &mut Streams, mut on: impl FnMut(usize, Event<'_>) -> bool) {
         for _ in 0..1000 {
             let mut done = false;
             let tick = Duration::from_millis(10);
-            streams.turn(Park::Watch, tick, |slot, event| done |= on(slot, event)).unwrap();
+            streams.poll(Park::Watch, tick, |slot, event| done |= on(slot, event)).unwrap();
             if done {
                 return;
             }
@@ -280,7 +279,7 @@ mod tests {
         streams.send(0, &mut out).unwrap();
         assert!(out.is_empty());
         let mut got = Vec::new();
-        turns(&mut streams, |slot, event| {
+        poll_until(&mut streams, |slot, event| {
             if let (1, Event::Received(bytes)) = (slot, event) {
                 got.extend_from_slice(bytes);
             }
@@ -295,11 +294,11 @@ mod tests {
         let mut streams = Streams::new(SMALL_SIZES, 1).unwrap();
         streams.attach(0, near.into()).unwrap();
         drop(far);
-        turns(&mut streams, |_, event| matches!(event, Event::Closed));
+        poll_until(&mut streams, |_, event| matches!(event, Event::Closed));
         let (near, _far) = pair();
         streams.attach(0, near.into()).unwrap();
         streams.close(0).unwrap();
-        turns(&mut streams, |_, event| matches!(event, Event::Closed));
+        poll_until(&mut streams, |_, event| matches!(event, Event::Closed));
         let (near, _far) = pair();
         streams.attach(0, near.into()).unwrap();
         assert!(streams.can_send(0));
@@ -311,8 +310,8 @@ mod tests {
         let mut streams = Streams::new(SMALL_SIZES, 1).unwrap();
         streams.attach(0, near.into()).unwrap();
         streams.send(0, &mut vec![7; 64 << 20]).unwrap();
-        streams.turn(Park::Block, Duration::from_millis(20), |_, _| {}).unwrap();
+        streams.poll(Park::Block, Duration::from_millis(20), |_, _| {}).unwrap();
         streams.close(0).unwrap();
-        turns(&mut streams, |_, event| matches!(event, Event::Closed));
+        poll_until(&mut streams, |_, event| matches!(event, Event::Closed));
     }
 }

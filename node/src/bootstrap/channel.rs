@@ -124,7 +124,7 @@ fn connect(address: impl ToSocketAddrs, time: Duration) -> io::Result<(TcpStream
     let mut last = io::Error::new(ErrorKind::NotFound, "the host name resolves to no address");
     let addresses = Vec::from_iter(address.to_socket_addrs()?);
     for (untried, address) in (1..=addresses.len() as u32).rev().zip(addresses) {
-        // Each gets its share: one that swallows the attempt leaves time for the next.
+        // Split the time among the addresses, so that one that never answers leaves time for the next.
         let left = until.saturating_duration_since(Instant::now()) / untried;
         if left.is_zero() {
             break;

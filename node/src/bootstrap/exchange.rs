@@ -22,48 +22,48 @@ use wire::message::{ClusterRead, ClusterState, Error, Hello, Welcome};
 use wire::peer::{Birth, Nodes, PeerHello, RollCall, RollCallReply};
 use wire::{Code, Header, Kind, WireError};
 
-/// How long a founder may take to answer.
+/// The time that an initial member has to answer during bootstrap.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 /// How long a restarting member waits for each answer of a peer.
 const RESTART_ANSWER_WITHIN: Duration = Duration::from_millis(250);
-/// How long whoever connects may take to say what it wants.
-const SPEAK_WITHIN: Duration = Duration::from_secs(2);
-/// The longest frame before the birth, in bytes: the nodes of a large cluster.
+/// The time that an incoming connection has to send its request.
+const REQUEST_WITHIN: Duration = Duration::from_secs(2);
+/// The largest frame accepted during bootstrap. The member list of a large cluster must fit.
 const FRAME_BYTES_MAX: usize = 1 << 20;
-/// Frames in one conversation, at most.
+/// The maximum number of frames in one exchange.
 const FRAMES_MAX: usize = 8;
 
-/// Why a node did not say who it is.
+/// The reason why an exchange with a node failed.
 #[derive(Debug, thiserror::Error)]
-pub enum Silence {
-    /// It is not there, or does not speak.
+pub enum ExchangeError {
+    /// The node is unreachable, or sent no valid reply.
     #[error("{0}")]
-    Gone(io::Error),
-    /// It wants nothing to do with this node.
+    Unreachable(io::Error),
+    /// The node refused the request.
     #[error("{text}")]
     Refused {
         /// A [`Code`]'s number.
         code: u16,
-        /// What it says.
+        /// The error's text.
         text: String,
     },
 }
 
-impl From<io::Error> for Silence {
+impl From<io::Error> for ExchangeError {
     /// A failure of TLS counts as a refusal, so that a node that waits for a peer reports the cause.
-    fn from(error: io::Error) -> Silence {
+    fn from(error: io::Error) -> ExchangeError {
         match tls::Error::of(&error) {
             Some(tls) => {
-                Silence::Refused { code: Code::NotAllowed.number(), text: tls.to_string() }
+                ExchangeError::Refused { code: Code::NotAllowed.number(), text: tls.to_string() }
             }
-            None => Silence::Gone(error),
+            None => ExchangeError::Unreachable(error),
         }
     }
 }
 
-impl From<Refusal> for Silence {
-    fn from(Refusal { code, text }: Refusal) -> Silence {
-        Silence::Refused { code: code.number(), text }
+impl From<Refusal> for ExchangeError {
+    fn from(Refusal { code, text }: Refusal) -> ExchangeError {
+        ExchangeError::Refused { code: code.number(), text }
     }
 }
 
@@ -74,19 +74,19 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
     let time = if has_cluster { RESTART_ANSWER_WITHIN } else { ANSWER_WITHIN };
     let security = driver.security.as_deref();
     let greet = || {
-        let mut talk = Exchange::open(security, address, time)?;
-        let answer = talk.hello(hello)?;
+        let mut exchange = Exchange::open(security, address, time)?;
+        let answer = exchange.hello(hello)?;
         if !has_cluster && answer.cluster != ClusterId::NONE.0 {
-            talk.engines = answer.engines;
+            exchange.engines = answer.engines;
             // An announcement that is missing or cut off comes again in the next round.
-            let _ = talk.hear_news(driver);
+            let _ = exchange.receive_announcement(driver);
         }
         Ok(answer)
     };
     let answer = match greet() {
         Ok(hello) => PeerAnswer::Hello(hello),
-        Err(Silence::Gone(_)) => return (PeerAnswer::Silent, None),
-        Err(Silence::Refused { code, text }) => {
+        Err(ExchangeError::Unreachable(_)) => return (PeerAnswer::Silent, None),
+        Err(ExchangeError::Refused { code, text }) => {
             let engines = (!has_cluster).then(|| required_engines(security, address, time));
             PeerAnswer::Refused { code, text, engines: engines.flatten() }
         }
@@ -96,14 +96,14 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
 
 /// The engine count of the member at `address`, unless its cluster is known to allow any count.
 fn required_engines(security: Option<&Security>, address: &str, time: Duration) -> Option<u32> {
-    let (mut talk, welcome) = ask_as_client(security, address, time).ok()?;
+    let (mut exchange, welcome) = ask_as_client(security, address, time).ok()?;
     let mut level = || {
-        talk.say(ClusterRead::KIND, |b| ClusterRead { reserved: 0 }.encode(b)).ok()?;
+        exchange.send(ClusterRead::KIND, |b| ClusterRead { reserved: 0 }.encode(b)).ok()?;
         // An older build answers with an error.
-        let reply = ClusterState::view(talk.hear_answer(ClusterState::KIND).ok()?).ok()?;
+        let reply = ClusterState::view(exchange.receive_reply(ClusterState::KIND).ok()?).ok()?;
         Some(Level(State::decode(reply.state).ok()?.level))
     };
-    level().is_none_or(|level| level < Level::GROWTH).then_some(welcome.engines)
+    level().is_none_or(|level| level < Level::SCALING).then_some(welcome.engines)
 }
 
 /// Sends a roll call.
@@ -112,10 +112,10 @@ pub fn call(
     address: impl ToSocketAddrs,
     call: &RollCall,
     time: Duration,
-) -> Result<RollCallReply, Silence> {
-    let mut talk = Exchange::open(security, address, time)?;
-    talk.say(RollCall::KIND, |b| call.encode(b))?;
-    RollCallReply::view(talk.hear_answer(RollCallReply::KIND)?).map_err(malformed)
+) -> Result<RollCallReply, ExchangeError> {
+    let mut exchange = Exchange::open(security, address, time)?;
+    exchange.send(RollCall::KIND, |b| call.encode(b))?;
+    RollCallReply::view(exchange.receive_reply(RollCallReply::KIND)?).map_err(malformed)
 }
 
 /// Asks the node at `address` who it is, and waits for at most `time`.
@@ -124,22 +124,22 @@ pub fn ask_within(
     address: &str,
     hello: &PeerHello,
     time: Duration,
-) -> Result<PeerHello, Silence> {
+) -> Result<PeerHello, ExchangeError> {
     Exchange::open(security, address, time)?.hello(hello)
 }
 
-/// Asks the node at `address` who it is, and does not say who asks.
-pub fn who_is_at(
+/// Asks the node at `address` for its identity, without naming this node.
+pub fn identify(
     security: Option<&Security>,
     address: &str,
     time: Duration,
-) -> Result<PeerHello, Silence> {
+) -> Result<PeerHello, ExchangeError> {
     let (zero, version) = ([0; 16], VERSION);
     let nobody =
         PeerHello { cluster: zero, incarnation: zero, node: 0, engine: 0, engines: 0, version };
     match ask_within(security, address, &nobody, time) {
-        // A node of a cluster speaks with that cluster's nodes alone; to a client it says who it is.
-        Err(Silence::Refused { .. }) => {}
+        // A member refuses a peer hello from outside its cluster, but its welcome to a client names it too.
+        Err(ExchangeError::Refused { .. }) => {}
         answer => return answer,
     }
     let (_, Welcome { cluster, node, engines, .. }) = ask_as_client(security, address, time)?;
@@ -151,9 +151,10 @@ fn ask_as_client(
     security: Option<&Security>,
     address: &str,
     time: Duration,
-) -> Result<(Exchange, Welcome), Silence> {
-    let mut talk = Exchange::open(security, address, time)?;
-    let credentials = talk.channel.remote().map(|_| format!("principal:{}", PrincipalId::ADMIN.0));
+) -> Result<(Exchange, Welcome), ExchangeError> {
+    let mut exchange = Exchange::open(security, address, time)?;
+    let credentials =
+        exchange.channel.remote().map(|_| format!("principal:{}", PrincipalId::ADMIN.0));
     let hello = Hello {
         cluster: [0; 16],
         client: [0; 16],
@@ -163,9 +164,9 @@ fn ask_as_client(
         name: b"scout",
         credentials: credentials.as_deref().unwrap_or_default().as_bytes(),
     };
-    talk.say(Hello::KIND, |b| hello.encode(b))?;
-    let welcome = Welcome::view(talk.hear_answer(Welcome::KIND)?).map_err(malformed)?;
-    Ok((talk, welcome))
+    exchange.send(Hello::KIND, |b| hello.encode(b))?;
+    let welcome = Welcome::view(exchange.receive_reply(Welcome::KIND)?).map_err(malformed)?;
+    Ok((exchange, welcome))
 }
 
 /// Sends an announcement, and returns once the node at `address` says that it belongs to the sender's cluster.
@@ -174,39 +175,39 @@ pub fn announce(
     address: &str,
     hello: &PeerHello,
     frames: &[u8],
-) -> Result<(), Silence> {
-    let mut talk = Exchange::open(security, address, ANSWER_WITHIN)?;
-    talk.hello(hello)?;
-    talk.channel.write(frames)?;
-    match talk.hear_hello()?.cluster == hello.cluster {
+) -> Result<(), ExchangeError> {
+    let mut exchange = Exchange::open(security, address, ANSWER_WITHIN)?;
+    exchange.hello(hello)?;
+    exchange.channel.write(frames)?;
+    match exchange.receive_hello()?.cluster == hello.cluster {
         true => Ok(()),
         false => Err(malformed("the node did not join the cluster")),
     }
 }
 
-/// Answers a connection that somebody opened.
+/// Serves an accepted connection.
 pub fn answer(driver: &Arc<Driver>, stream: TcpStream) {
-    let Ok(channel) = Channel::new(stream, None, SPEAK_WITHIN) else { return };
-    let mut talk = Exchange::new(channel);
-    // Whatever goes wrong with a connection ends that connection, and no more.
-    if let Err(error) = talk.answer_all(driver)
+    let Ok(channel) = Channel::new(stream, None, REQUEST_WITHIN) else { return };
+    let mut exchange = Exchange::new(channel);
+    // An error ends only this connection.
+    if let Err(error) = exchange.answer_all(driver)
         && let Some(error) = tls::Error::of(&error)
     {
-        gate::log(Cause::Handshake, || talk.channel.address(), &error.to_string());
+        gate::log(Cause::Handshake, || exchange.channel.address(), &error.to_string());
     }
 }
 
-fn malformed(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Silence {
-    Silence::Gone(io::Error::new(ErrorKind::InvalidData, why))
+fn malformed(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> ExchangeError {
+    ExchangeError::Unreachable(io::Error::new(ErrorKind::InvalidData, why))
 }
 
-/// A conversation.
+/// A blocking connection that sends and receives whole frames.
 pub struct Exchange {
     channel: Channel,
-    /// Bytes read; the first `used` belong to the frame that was heard last.
+    /// The bytes read so far. The first `used` belong to the frame that was returned last.
     bytes: Vec<u8>,
     used: usize,
-    /// The cluster's nodes, if they were heard: the last [`Nodes`].
+    /// The member list from the last [`Nodes`] frame; empty if none has arrived.
     nodes: Vec<u8>,
     /// The engine count in the other side's greeting, or zero.
     engines: u32,
@@ -221,7 +222,7 @@ impl Exchange {
         Channel::dial(security, address, time).map(Exchange::new)
     }
 
-    /// Over a connection that a data thread has let go of; all that is heard comes within `time`.
+    /// Takes over a connection from a data thread. All reads must finish within `time`.
     pub fn over(socket: Socket, time: Duration) -> io::Result<Exchange> {
         Channel::adopt(socket, time).map(Exchange::new)
     }
@@ -230,25 +231,25 @@ impl Exchange {
         Exchange { channel, bytes: Vec::new(), used: 0, nodes: Vec::new(), engines: 0 }
     }
 
-    fn hello(&mut self, hello: &PeerHello) -> Result<PeerHello, Silence> {
-        self.say(PeerHello::KIND, |b| hello.encode(b))?;
-        self.hear_hello()
+    fn hello(&mut self, hello: &PeerHello) -> Result<PeerHello, ExchangeError> {
+        self.send(PeerHello::KIND, |b| hello.encode(b))?;
+        self.receive_hello()
     }
 
-    fn hear_hello(&mut self) -> Result<PeerHello, Silence> {
-        let hello = PeerHello::view(self.hear_answer(PeerHello::KIND)?).map_err(malformed)?;
+    fn receive_hello(&mut self) -> Result<PeerHello, ExchangeError> {
+        let hello = PeerHello::view(self.receive_reply(PeerHello::KIND)?).map_err(malformed)?;
         // `Channel::dial` has applied the mode already.
         gate::check_node(gate::admit_peer(None, self.channel.remote())?, hello.node)?;
         Ok(hello)
     }
 
     /// Waits for an answer of this kind, and gives its body.
-    fn hear_answer(&mut self, kind: Kind) -> Result<&[u8], Silence> {
-        let (header, body) = self.hear()?.map_err(malformed)?;
+    fn receive_reply(&mut self, kind: Kind) -> Result<&[u8], ExchangeError> {
+        let (header, body) = self.receive()?.map_err(malformed)?;
         if header.kind == Error::KIND {
             let error = Error::view(body).map_err(malformed)?;
             let text = String::from_utf8_lossy(error.text).into_owned();
-            return Err(Silence::Refused { code: error.code, text });
+            return Err(ExchangeError::Refused { code: error.code, text });
         }
         if header.kind != kind {
             return Err(malformed("the reply has an unexpected message type"));
@@ -256,13 +257,13 @@ impl Exchange {
         Ok(body)
     }
 
-    /// Hears what a node of the cluster says after its hello: who the nodes are, and the birth.
-    fn hear_news(&mut self, driver: &Arc<Driver>) -> io::Result<()> {
+    /// Receives the announcement that a member sends after its hello: the member list, then the bootstrap record.
+    fn receive_announcement(&mut self, driver: &Arc<Driver>) -> io::Result<()> {
         for _ in 0..FRAMES_MAX {
-            let Ok((header, body)) = self.hear()? else { return Ok(()) };
+            let Ok((header, body)) = self.receive()? else { return Ok(()) };
             let kind = header.kind;
             let body = body.to_vec();
-            self.take_news(driver, kind, &body);
+            self.on_announcement_frame(driver, kind, &body);
             if kind == Birth::KIND {
                 return Ok(());
             }
@@ -270,8 +271,14 @@ impl Exchange {
         Ok(())
     }
 
-    /// Takes a frame that brings news; a malformed one brings none. Returns this node's greeting, if that answers the frame.
-    fn take_news(&mut self, driver: &Arc<Driver>, kind: Kind, body: &[u8]) -> Option<PeerHello> {
+    /// Handles a frame of an announcement, ignoring a malformed body. Returns this node's hello if the frame needs that
+    /// reply.
+    fn on_announcement_frame(
+        &mut self,
+        driver: &Arc<Driver>,
+        kind: Kind,
+        body: &[u8],
+    ) -> Option<PeerHello> {
         match kind {
             PeerHello::KIND => {
                 self.engines = PeerHello::view(body).map_or(0, |it| it.engines);
@@ -281,10 +288,11 @@ impl Exchange {
                 self.nodes = Nodes::view(body).map_or(vec![], |m| m.nodes.to_vec());
                 None
             }
-            // In one step: once the node has joined, the driver may be gone before a second.
+            // Join and fetch the hello in one `feed`: once the node has joined, the driver may stop before a second
+            // call.
             Birth::KIND => driver.feed(|it, _| {
-                if let Ok(birth) = Birth::view(body) {
-                    it.on_announcement(&birth, &self.nodes, self.engines);
+                if let Ok(bootstrap) = Birth::view(body) {
+                    it.on_announcement(&bootstrap, &self.nodes, self.engines);
                 }
                 it.hello()
             }),
@@ -360,7 +368,9 @@ impl Exchange {
                     Credential::Initial(_) | Credential::Delegated(PrincipalId::ADMIN)
                 );
             if hello.is_some_and(|hello| hello.name == gate::QUESTION_NAME) {
-                let Ok((question, _)) = self.hear()? else { return self.refuse(0, Code::BadFrame) };
+                let Ok((question, _)) = self.receive()? else {
+                    return self.refuse(0, Code::BadFrame);
+                };
                 request = question.request;
                 // `add-node` asks a node without a cluster for its id and incarnation. The node cannot check that
                 // administrator's token, and neither value is a secret. The question's body is not parsed.
@@ -380,9 +390,9 @@ impl Exchange {
         self.refuse_with(request, Code::NotReady, &text)
     }
 
-    /// Hears a frame and answers it, unless an answer comes with the next. Says whether to go on.
+    /// Receives a frame, and sends its reply if it needs one. Returns true if the exchange continues.
     fn answer_one(&mut self, driver: &Arc<Driver>) -> io::Result<bool> {
-        let (Header { kind, request, .. }, body) = match self.hear()? {
+        let (Header { kind, request, .. }, body) = match self.receive()? {
             Err(e) => {
                 let code = match e {
                     WireError::Version { .. } => Code::WrongVersion,
@@ -399,12 +409,12 @@ impl Exchange {
         if let Err(refusal) = self.admit(security, kind, &body) {
             return self.deny(Cause::Identity, &refusal).map(|()| false);
         }
-        let hello = self.take_news(driver, kind, &body);
+        let hello = self.on_announcement_frame(driver, kind, &body);
         match kind {
             Nodes::KIND => return Ok(true),
             PeerHello::KIND | Birth::KIND => {
                 let Some(hello) = hello else { return Ok(false) };
-                self.say(PeerHello::KIND, |b| hello.encode(b))?;
+                self.send(PeerHello::KIND, |b| hello.encode(b))?;
                 return Ok(true);
             }
             RollCall::KIND => {
@@ -412,7 +422,7 @@ impl Exchange {
                 if let Some(reply) =
                     call.and_then(|call| driver.feed(|it, now| it.on_call(now, &call)))
                 {
-                    self.say(RollCallReply::KIND, |b| reply.encode(b))?;
+                    self.send(RollCallReply::KIND, |b| reply.encode(b))?;
                 }
             }
             Hello::KIND => self.answer_client(driver, request, Hello::view(&body).ok())?,
@@ -421,7 +431,7 @@ impl Exchange {
         Ok(false)
     }
 
-    /// Answers a request with somebody's hello.
+    /// Answers a request with `hello`, which may be another node's.
     pub fn answer_hello(&mut self, request: u64, hello: &PeerHello) -> io::Result<()> {
         let mut out = Vec::new();
         wire::frame(&mut out, &Header::new(PeerHello::KIND, request), |b| hello.encode(b));
@@ -443,14 +453,14 @@ impl Exchange {
     }
 
     /// Sends a frame.
-    pub fn say(&mut self, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
+    pub fn send(&mut self, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
         let mut out = Vec::new();
         wire::frame(&mut out, &Header::new(kind, 0), body);
         self.channel.write(&out)
     }
 
     /// Waits for the next frame.
-    fn hear(&mut self) -> io::Result<Result<(Header, &[u8]), WireError>> {
+    fn receive(&mut self) -> io::Result<Result<(Header, &[u8]), WireError>> {
         self.bytes.drain(..self.used);
         self.used = 0;
         let (header, used) = loop {

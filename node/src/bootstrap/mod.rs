@@ -19,7 +19,7 @@ mod exchange;
 mod tests;
 
 pub use probe::Prober;
-pub use roll_call::{RollCalls, is_there};
+pub use roll_call::{RollCalls, is_member_at};
 
 use crate::host::clock;
 use crate::startup::Startup;
@@ -37,12 +37,12 @@ use std::thread::{Builder, JoinHandle};
 use tls::Security;
 use tracing::{info, warn};
 
-/// How long the accepting thread waits for a connection before it looks at the time.
+/// The longest wait for a connection between two ticks of the state machine.
 const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
-/// The most incoming conversations at a time.
-const TALKS_MAX: usize = 64;
+/// The maximum number of concurrent incoming exchanges.
+const EXCHANGES_MAX: usize = 64;
 
-/// Why a node did not come to belong to a cluster.
+/// The reason why a node failed to join a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// The data directory is refused.
@@ -61,15 +61,15 @@ pub enum JoinError {
 
 /// The parameters with which a node joins a cluster.
 pub struct JoinPlan<'a> {
-    /// Where others reach it; it stays the caller's, and blocking.
+    /// The listening socket. It is in blocking mode again once the node has joined.
     pub listener: &'a TcpListener,
-    /// Its data directory.
+    /// The node's data directory.
     pub dir: Arc<DataDir>,
-    /// What stands in it.
+    /// The manifest of that directory.
     pub manifest: Manifest,
-    /// The founders and their addresses; empty for a single node.
+    /// The initial members and their addresses; empty for a single node.
     pub peers: PeerAddresses,
-    /// How others reach this node.
+    /// The address at which others reach this node.
     pub advertised: String,
     /// The budget of the cache that the configuration asks for; `None` takes the cluster's.
     pub cache_bytes_asked: Option<u64>,
@@ -79,14 +79,14 @@ pub struct JoinPlan<'a> {
     pub level_max: Level,
     /// Set when the node is to stop.
     pub stop: &'a AtomicBool,
-    /// Where it says for whom it waits.
+    /// The startup status, which reports the peers that the node is waiting for.
     pub startup: Startup,
     /// The node's certificates; `None` for an open node.
     pub security: Option<Arc<Security>>,
 }
 
-/// Waits until the node belongs to a cluster, and gives its manifest with the founders' present
-/// addresses. A node that does already only makes sure that its peers belong to the same.
+/// Blocks until the node belongs to a cluster, and returns its manifest with the initial members' current addresses. A
+/// node that is already a member only checks that its peers are in the same cluster.
 ///
 /// # Errors
 /// [`JoinError`].
@@ -109,17 +109,17 @@ pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
         state: Mutex::new(state),
         startup,
         security,
-        talks: AtomicUsize::new(0),
+        exchanges: AtomicUsize::new(0),
     });
     let outcome = driver.serve(listener, stop);
     let announcers = {
         let mut state = driver.lock();
-        // A conversation that goes on must not keep the directory locked.
+        // An exchange that outlives this call must not keep the directory locked.
         state.running = None;
         std::mem::take(&mut state.announcers)
     };
     for announcer in announcers {
-        // Its panic has been reported already.
+        // A panic of that thread has been reported already.
         let _ = announcer.join();
     }
     outcome
@@ -129,8 +129,8 @@ struct Driver {
     state: Mutex<State>,
     startup: Startup,
     security: Option<Arc<Security>>,
-    /// The number of incoming conversations.
-    talks: AtomicUsize,
+    /// The number of incoming exchanges.
+    exchanges: AtomicUsize,
 }
 
 struct State {
@@ -143,16 +143,16 @@ struct State {
 struct Running {
     bootstrap: Bootstrap,
     dir: Arc<DataDir>,
-    /// The manifest as it was read. Its record is the state machine's to change.
+    /// The manifest as read at startup. The state machine has the current version of its record.
     manifest: Manifest,
 }
 
 impl Driver {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nobody panics while holding the state")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
-    /// Answers whoever connects, until there is an outcome.
+    /// Accepts and serves connections until the node has joined or failed.
     fn serve(
         self: &Arc<Self>,
         listener: &TcpListener,
@@ -173,14 +173,14 @@ impl Driver {
                 Ok(_) => {}
                 Err(error) => return Err(JoinError::Listen(error.into())),
             }
-            // The other side retries a connection that is gone again, or that finds no descriptor.
+            // A failed accept is ignored, because the other side retries.
             if let Ok((stream, _)) = listener.accept()
-                && self.talks.load(Ordering::Acquire) < TALKS_MAX
+                && self.exchanges.load(Ordering::Acquire) < EXCHANGES_MAX
             {
-                self.talks.fetch_add(1, Ordering::AcqRel);
+                self.exchanges.fetch_add(1, Ordering::AcqRel);
                 self.spawn(move |driver| {
                     exchange::answer(driver, stream);
-                    driver.talks.fetch_sub(1, Ordering::AcqRel);
+                    driver.exchanges.fetch_sub(1, Ordering::AcqRel);
                 })?;
             }
         }
@@ -230,7 +230,7 @@ impl Driver {
             }
             BootstrapAction::Info(text) => info!("{text}"),
             BootstrapAction::Warn(text) => warn!("{text}"),
-            BootstrapAction::Status(text) => self.startup.say(text),
+            BootstrapAction::Status(text) => self.startup.set(text),
             BootstrapAction::Finish(Ok(record)) => {
                 state.outcome = Some(Ok(manifest.with_record(record)));
             }
@@ -243,11 +243,11 @@ impl Driver {
 
     fn spawn(
         self: &Arc<Self>,
-        talk: impl FnOnce(&Arc<Driver>) + Send + 'static,
+        task: impl FnOnce(&Arc<Driver>) + Send + 'static,
     ) -> Result<JoinHandle<()>, JoinError> {
         let driver = Arc::clone(self);
         let thread = Builder::new().name("tercet-bootstrap".into());
-        thread.spawn(move || talk(&driver)).map_err(JoinError::Listen)
+        thread.spawn(move || task(&driver)).map_err(JoinError::Listen)
     }
 }
 
@@ -261,7 +261,7 @@ fn explain(error: BootstrapError, dir: &DataDir, manifest: &Manifest, engines: u
             DirError::OtherCluster { path, kept: *cluster, why }
         }
         BootstrapError::Removed => DirError::Removed { path, node: *node, cluster: *cluster },
-        BootstrapError::UnknownPeer { node, cluster } => DirError::NotAFounder { node, cluster },
+        BootstrapError::UnknownPeer { node, cluster } => DirError::UnknownPeer { node, cluster },
         BootstrapError::IdleEngines { cluster, shards } => {
             DirError::IdleEngines { path, cluster, engines, shards }
         }

@@ -11,43 +11,43 @@ use std::time::Duration;
 use tls::Security;
 use wire::Code;
 
-/// Questions that are answered at a time.
+/// The maximum number of concurrent probes.
 const PROBES_MAX: usize = 4;
-/// How long the address may take to accept a connection, and again to say who is there.
-const MET_WITHIN: Duration = Duration::from_secs(2);
+/// The timeout for connecting to the address, and again for its reply.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The threads that look.
+/// Runs each probe on its own thread.
 pub struct Prober {
-    /// Each of them holds it, and so is counted.
-    out: Arc<()>,
+    /// Each running probe holds a clone, so the reference count limits their number.
+    running: Arc<()>,
     security: Option<Arc<Security>>,
 }
 
 impl Prober {
     /// A prober that connects with the node's certificate, if it has one.
     pub fn new(security: Option<Arc<Security>>) -> Prober {
-        Prober { out: Arc::default(), security }
+        Prober { running: Arc::default(), security }
     }
 
-    /// Has the question answered, and does not wait for that.
+    /// Starts a probe, and returns at once. The probe's thread replies to `asker`.
     pub fn send(&self, asker: Socket, question: Question) {
         let Question { request, address } = question;
-        // Whatever goes wrong with the asker's connection ends that connection, and no more.
-        let Ok(mut asker) = Exchange::over(asker, MET_WITHIN) else { return };
-        if Arc::strong_count(&self.out) > PROBES_MAX {
+        // An error ends only the asker's connection.
+        let Ok(mut asker) = Exchange::over(asker, PROBE_TIMEOUT) else { return };
+        if Arc::strong_count(&self.running) > PROBES_MAX {
             let _ = asker.refuse(request, Code::Busy);
             return;
         }
-        let (out, security) = (Arc::clone(&self.out), self.security.clone());
-        let look = move || {
-            let met = exchange::who_is_at(security.as_deref(), &address, MET_WITHIN);
-            drop(out);
-            let _ = match met {
+        let (running, security) = (Arc::clone(&self.running), self.security.clone());
+        let probe = move || {
+            let identified = exchange::identify(security.as_deref(), &address, PROBE_TIMEOUT);
+            drop(running);
+            let _ = match identified {
                 Ok(hello) => asker.answer_hello(request, &hello),
                 Err(why) => asker.refuse_with(request, Code::Unavailable, &why.to_string()),
             };
         };
-        if let Err(error) = std::thread::Builder::new().name("tercet-scout".into()).spawn(look) {
+        if let Err(error) = std::thread::Builder::new().name("tercet-scout".into()).spawn(probe) {
             tracing::warn!(%error, "cannot start a thread to probe an address; closing the connection that requested the probe");
         }
     }

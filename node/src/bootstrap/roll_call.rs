@@ -2,7 +2,7 @@
 //!
 //! A name server or a dead host can block a call for a long time, and must not delay the calls to other peers.
 
-use super::exchange::{self, Exchange, Silence};
+use super::exchange::{self, Exchange, ExchangeError};
 use crate::net::Socket;
 use crate::storage::data_dir::{DataDir, Manifest};
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender};
@@ -25,7 +25,7 @@ const RESOLVE_EVERY: Duration = Duration::from_secs(1);
 
 /// The roll call of a running node. Its threads end when it is dropped.
 pub struct RollCalls {
-    roll: Attendance,
+    attendance: Attendance,
     /// The threads, by the id and address that each calls. A thread ends when its sender is dropped.
     callers: BTreeMap<(u32, String), Sender<()>>,
     security: Option<Arc<Security>>,
@@ -39,21 +39,21 @@ impl RollCalls {
         peers: &PeerAddresses,
         security: Option<Arc<Security>>,
     ) -> RollCalls {
-        let roll = Attendance::new(manifest.record(), dir.origin(), peers.clone());
-        let mut calls = RollCalls { roll, callers: BTreeMap::new(), security };
+        let attendance = Attendance::new(manifest.record(), dir.origin(), peers.clone());
+        let mut calls = RollCalls { attendance, callers: BTreeMap::new(), security };
         calls.update_callers();
         calls
     }
 
     /// Takes a newer list of members.
     pub fn on_members(&mut self, members: Meta) {
-        self.roll.on_members(members);
+        self.attendance.on_members(members);
         self.update_callers();
     }
 
     /// Takes the set of peers that are linked now.
     pub fn on_links(&mut self, linked: BTreeSet<NodeId>) {
-        self.roll.on_links(linked);
+        self.attendance.on_links(linked);
         self.update_callers();
     }
 
@@ -62,16 +62,16 @@ impl RollCalls {
     /// # Errors
     /// The [`Halt`] with which the node must stop.
     pub fn on_call(&self, caller: Socket, call: &RollCall) -> Result<(), Halt> {
-        let reply = self.roll.on_call(call)?;
+        let reply = self.attendance.on_call(call)?;
         // A caller that gets no reply calls again.
         let _ = Exchange::over(caller, CALL_TIMEOUT)
-            .and_then(|mut talk| talk.say(RollCallReply::KIND, |body| reply.encode(body)));
+            .and_then(|mut exchange| exchange.send(RollCallReply::KIND, |body| reply.encode(body)));
         Ok(())
     }
 
     fn update_callers(&mut self) {
         let mut old = std::mem::take(&mut self.callers);
-        for (address, call) in self.roll.calls() {
+        for (address, call) in self.attendance.calls() {
             let key = (call.to, address);
             let start = || start_caller(self.security.clone(), key.1.clone(), call);
             if let Some(caller) = old.remove(&key).or_else(start) {
@@ -88,15 +88,21 @@ fn start_caller(
 ) -> Option<Sender<()>> {
     let (sender, ended) = crossbeam::channel::bounded(0);
     let thread = std::thread::Builder::new().name("tercet-roll".into());
-    let started = thread.spawn(move || keep_calling(security.as_deref(), &address, &call, &ended));
+    let started =
+        thread.spawn(move || call_periodically(security.as_deref(), &address, &call, &ended));
     if let Err(error) = &started {
         warn!(%error, node = call.to, "cannot start a thread to contact a disconnected peer");
     }
     started.ok().map(|_| sender)
 }
 
-/// The first call comes after a pause, in which most links are up again.
-fn keep_calling(security: Option<&Security>, address: &str, call: &RollCall, ended: &Receiver<()>) {
+/// Calls one peer periodically. The first call is delayed, because most links reconnect within one period.
+fn call_periodically(
+    security: Option<&Security>,
+    address: &str,
+    call: &RollCall,
+    ended: &Receiver<()>,
+) {
     let mut resolved: Option<(Instant, Vec<SocketAddr>)> = None;
     let mut has_warned = false;
     let mut next = Instant::now() + CALL_EVERY;
@@ -121,7 +127,7 @@ fn keep_calling(security: Option<&Security>, address: &str, call: &RollCall, end
 
 /// Whether a node of the manifest's cluster answers at `address`. A node that demands TLS from a caller without it may be
 /// one, so it counts.
-pub fn is_there(
+pub fn is_member_at(
     manifest: &Manifest,
     address: &str,
     within: Duration,
@@ -129,7 +135,7 @@ pub fn is_there(
 ) -> bool {
     match exchange::ask_within(security, address, &manifest.record().hello(), within) {
         Ok(answer) => answer.cluster == manifest.cluster.0,
-        Err(Silence::Refused { code, .. }) => code == Code::CredentialMissing.number(),
-        Err(Silence::Gone(_)) => false,
+        Err(ExchangeError::Refused { code, .. }) => code == Code::CredentialMissing.number(),
+        Err(ExchangeError::Unreachable(_)) => false,
     }
 }

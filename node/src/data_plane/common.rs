@@ -12,21 +12,21 @@ use engine::timing::Timing;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// What every thread shares, read-only.
+/// The state shared by all data threads.
 pub(super) struct Common {
     pub plan: Plan,
     pub addresses: AddressBook,
     pub posts: Vec<Post<ToCore>>,
-    /// By thread.
+    /// The limit on cross-engine frames in each thread's mailbox, indexed by thread.
     pub across: Vec<AcrossAllowance>,
     pub counters: Vec<Arc<Counters>>,
-    /// For the control plane, each with its engine.
+    /// Request timings for the control plane, each with its engine.
     pub timings: ArrayQueue<(u32, Timing)>,
-    /// For the thread that writes stamps.
+    /// The queue of the thread that writes wall-clock stamps.
     pub stamps: Sender<stamps::Job>,
     /// Set once, by [`Common::stop`]: a stop is never lost to a full mailbox.
     pub stopping: AtomicBool,
-    /// Why the node can't go on.
+    /// The first fatal error.
     pub broken: Latch,
 }
 
@@ -39,7 +39,7 @@ impl Common {
         }
     }
 
-    /// The node can't go on: the control plane learns it whatever its mailbox holds.
+    /// Records a fatal error and wakes the control plane. This works even if its mailbox is full.
     pub fn fail(&self, engine: u32, reason: Fatal) {
         tracing::error!(engine, "{reason}");
         self.broken.set(engine, reason);

@@ -8,11 +8,11 @@ use std::time::Duration;
 use wire::request::Family;
 use wire::{Kind, Request};
 
-/// Steps of a [`Histogram`]: powers of two from 1, the last one open.
-pub const STEPS: usize = 32;
-/// Families of frames: see [`FAMILIES`].
+/// The number of buckets in a [`Histogram`]. Their bounds are powers of two from 1, and the last is unbounded.
+pub const BUCKETS: usize = 32;
+/// The length of [`FAMILIES`].
 pub const FAMILY_COUNT: usize = Family::ALL.len() + 1;
-/// What the frames of each family are about, by [`family`]: those of requests, and what nodes say to each other.
+/// The names of the frame families, indexed by [`family`]: the request families, then peer traffic.
 pub const FAMILIES: [&str; FAMILY_COUNT] = {
     let mut families = ["peer"; FAMILY_COUNT];
     let mut at = 0;
@@ -24,65 +24,65 @@ pub const FAMILIES: [&str; FAMILY_COUNT] = {
     families
 };
 
-/// One number, written by one thread.
+/// A counter or gauge with a single writer.
 #[derive(Default, Debug)]
 pub struct Count(AtomicU64);
 
 impl Count {
-    /// Adds; only the thread that owns the counter may.
+    /// Adds `n`. Only the owning thread may call this.
     pub fn add(&self, n: u64) {
         self.set(self.get() + n);
     }
 
-    /// Sets; only the thread that owns the counter may.
+    /// Sets the value. Only the owning thread may call this.
     pub fn set(&self, n: u64) {
         self.0.store(n, Ordering::Relaxed);
     }
 
-    /// Reads.
+    /// The current value.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// How often a number lay where. Step `i` counts numbers below `2^i` and not below `2^(i-1)`.
+/// A histogram in which bucket `i` counts the samples in `2^(i-1)..2^i`.
 #[derive(Default, Debug)]
 pub struct Histogram {
-    /// By step.
-    pub steps: [Count; STEPS],
-    /// The sum of all numbers.
+    /// The count of each bucket.
+    pub buckets: [Count; BUCKETS],
+    /// The sum of all samples.
     pub sum: Count,
 }
 
 impl Histogram {
-    /// Counts a number in.
+    /// Records a sample.
     pub fn record(&self, number: u64) {
-        let step = (u64::BITS - number.leading_zeros()) as usize;
-        self.steps[step.min(STEPS - 1)].add(1);
+        let bucket = (u64::BITS - number.leading_zeros()) as usize;
+        self.buckets[bucket.min(BUCKETS - 1)].add(1);
         self.sum.add(number);
     }
 
-    /// Counts a duration in, in microseconds.
+    /// Records a duration, in microseconds.
     pub fn record_us(&self, duration: Duration) {
         self.record(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX >> 1));
     }
 
-    /// How many numbers were counted in.
+    /// The number of samples.
     pub fn count(&self) -> u64 {
-        self.steps.iter().map(Count::get).sum()
+        self.buckets.iter().map(Count::get).sum()
     }
 }
 
-/// What one data thread counted since its start.
+/// The metrics of one data thread since its start.
 #[derive(Default, Debug)]
 pub struct Counters {
-    /// Turns of the loop.
+    /// Iterations of the event loop.
     pub turns: Count,
     /// Completions of the ring.
     pub completions: Count,
     /// System calls of the ring.
     pub enters: Count,
-    /// Of them, those that were ready to block.
+    /// System calls of the ring that were allowed to block.
     pub sleeps: Count,
     /// Frames that came in, by family.
     pub frames_in: [Count; FAMILY_COUNT],
@@ -92,7 +92,7 @@ pub struct Counters {
     pub bytes_out: Count,
     /// Sends that were submitted.
     pub sends: Count,
-    /// Times that the kernel had no buffer for what arrived.
+    /// Receives that failed because no buffer was free.
     pub buffers_exhausted: Count,
     /// Client connections that are open (a gauge).
     pub connections: Count,
@@ -104,7 +104,7 @@ pub struct Counters {
     pub accepts_failed: Count,
     /// Clients that were disconnected because they were silent for too long.
     pub connections_idle: Count,
-    /// Links that were made anew because they were silent.
+    /// Peer links that were closed for reconnection because they were silent.
     pub links_silent: Count,
     /// Connections that were closed because of what they sent.
     pub connections_bad: Count,
@@ -122,24 +122,23 @@ pub struct Counters {
     pub credentials_refused: Count,
     /// Peer links without TLS (a gauge).
     pub links_plain: Count,
-    /// Peer links that stand (a gauge).
+    /// Peer links that are up (a gauge).
     pub links_up: Count,
     /// Bytes for peers that were dropped: no link, or one that is too slow.
     pub peer_bytes_dropped: Count,
-    /// Syncs of the journal, by their duration in microseconds.
+    /// The durations of WAL syncs, in microseconds.
     pub sync_us: Histogram,
-    /// Writes of the journal, by their size in bytes.
+    /// The sizes of WAL writes, in bytes.
     pub write_bytes: Histogram,
-    /// Frames that one turn brought, for turns that brought any.
+    /// Frames received per loop iteration, not counting iterations without any.
     pub batch_frames: Histogram,
-    /// Slices of snapshots that were made, installed or freed, by the CPU time that the thread spent on
-    /// them, in microseconds.
+    /// The CPU time of each slice of creating, installing or freeing a snapshot, in microseconds.
     pub snapshot_us: Histogram,
-    /// The longest of them, in microseconds of CPU time (a gauge).
+    /// The largest sample of `snapshot_us` (a gauge).
     pub snapshot_us_max: Count,
     /// Bytes of snapshots that this thread handed over to be written.
     pub snapshot_bytes_sent: Count,
-    /// How many of them were written; the control plane counts them.
+    /// Bytes of those snapshots that have been written. The control plane owns this counter.
     pub snapshot_bytes_written: Count,
     /// Notes for the control plane that were dropped, because it did not keep up.
     pub notes_dropped: Count,
@@ -151,7 +150,8 @@ pub struct Counters {
     pub spans_dropped: Count,
 }
 
-/// The family of a frame's kind: an index into [`FAMILIES`]. What no request is, is about the connection.
+/// The index in [`FAMILIES`] of a frame kind. A kind that is neither a request nor a peer message counts as
+/// `connection`.
 pub fn family(kind: Kind) -> usize {
     match Request::facts_of(kind) {
         Some(facts) => facts.family.index(),
@@ -170,13 +170,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_counted_in_the_step_above_it() {
+    fn a_sample_is_counted_in_the_bucket_of_the_next_power_of_two() {
         let histogram = Histogram::default();
         for number in [0, 1, 2, 3, 1000, u64::MAX >> 8] {
             histogram.record(number);
         }
-        let at = |step: usize| histogram.steps[step].get();
-        assert_eq!([at(0), at(1), at(2), at(10), at(STEPS - 1)], [1, 1, 2, 1, 1]);
+        let at = |bucket: usize| histogram.buckets[bucket].get();
+        assert_eq!([at(0), at(1), at(2), at(10), at(BUCKETS - 1)], [1, 1, 2, 1, 1]);
         assert_eq!(histogram.count(), 6);
     }
 

@@ -10,15 +10,15 @@ use std::path::PathBuf;
 /// Why the data plane did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// No ring.
+    /// A ring could not be created.
     #[error(transparent)]
     Ring(#[from] RingError),
-    /// An engine refused what is on its disk, though it is not damaged.
+    /// An engine's data is intact, but the engine cannot use it.
     #[error("engine {engine}: {error}")]
     Open {
         /// The engine.
         engine: u32,
-        /// Why.
+        /// The cause.
         error: OpenError,
     },
     /// An engine's data is gone.
@@ -28,48 +28,49 @@ pub enum StartError {
     Missing {
         /// The engine.
         engine: u32,
-        /// Where it should be.
+        /// The engine's directory.
         dir: PathBuf,
     },
-    /// What is on an engine's disk is damaged, and no peers are there to fetch it from.
+    /// An engine's data is damaged, and there are too few peers to rebuild it from.
     #[error("engine {engine}: {error}. Move this node's data directory away and replace the node")]
     Damaged {
         /// The engine.
         engine: u32,
-        /// What is damaged.
+        /// The damage.
         error: OpenError,
     },
-    /// What is on an engine's disk is damaged once more.
+    /// An engine's data is damaged, and the engine has been rebuilt too often already.
     #[error(
         "engine {engine}: {error}. The engine was already rebuilt {DAMAGED_MAX} times (see its *.damaged-N directories). Check the disk. If it is healthy, remove those directories and restart the node; if not, move this node's data directory away and replace the node"
     )]
     DamagedAgain {
         /// The engine.
         engine: u32,
-        /// What is damaged.
+        /// The damage.
         error: OpenError,
     },
-    /// A snapshot that the journal names is whole, but not understood.
+    /// A snapshot that the WAL refers to is intact, but this version cannot read it.
     #[error(
-        "E106 engine {engine}: the snapshot of group {group} at index {index} is intact, but this version cannot read it. Start the version that wrote it"
+        "E106 engine {engine}: the snapshot of {} at index {index} is intact, but this version cannot read it. Start the version that wrote it",
+        .group.shard_name()
     )]
-    Unread {
+    UnsupportedSnapshot {
         /// The engine.
         engine: u32,
         /// The group.
         group: GroupId,
-        /// The index that it stands for.
+        /// The last log index that the snapshot covers.
         index: Index,
     },
-    /// A file or a socket.
+    /// An operation on a file or a socket failed.
     #[error("E306 {what}: {error}")]
     Io {
-        /// What was being done, and to what.
+        /// The operation and its object.
         what: String,
-        /// Why it failed.
+        /// The cause.
         error: io::Error,
     },
-    /// No thread, or no executor on it.
+    /// A thread or its executor could not be started.
     #[error("E307 cannot start a data thread: {0}. Raise the limits on processes and open files")]
     Executor(String),
 }

@@ -37,7 +37,7 @@ use worker::{Pause, Worker, WorkerSetup};
 
 /// Entries of glommio's own rings.
 const GLOMMIO_RING_DEPTH: usize = 16;
-/// How often a thread asks glommio whether something is due there, unless it is rung.
+/// The period of glommio's preemption timer.
 const GLOMMIO_PREEMPT: Duration = Duration::from_secs(1);
 
 /// The running data plane.
@@ -108,7 +108,7 @@ pub fn start(plan: Plan) -> Result<DataPlane, StartError> {
     Err(failed)
 }
 
-/// A thread's report: its engines are open, or why not. If nobody receives it, a stop is on its way.
+/// The channel on which a thread reports whether its engines opened. A failed send means that the node is stopping.
 type Ready = mpsc::Sender<Result<(), StartError>>;
 
 /// Pins the calling thread, and serves its engines: as a glommio task with io_uring, and directly with epoll.
@@ -185,13 +185,13 @@ impl DataPlane {
         thread_of(engine, self.common.plan.threads)
     }
 
-    /// The timings that wait now, each with its engine.
+    /// Takes the queued request timings, each with its engine.
     pub fn take_timings(&self) -> impl Iterator<Item = (u32, Timing)> {
         let timings = &self.common.timings;
         std::iter::from_fn(|| timings.pop()).take(timings.len())
     }
 
-    /// Tells a thread something. [`DataPlane::thread_of`] names an engine's.
+    /// Sends a message to a data thread. [`DataPlane::thread_of`] gives the thread of an engine.
     ///
     /// # Errors
     /// The message itself, when the thread's mailbox is full.
@@ -199,17 +199,17 @@ impl DataPlane {
         self.common.posts[thread].send(message)
     }
 
-    /// The node can't go on, for a reason that was found beside the threads.
+    /// Records a fatal error that occurred outside the data threads.
     pub fn fail(&self, engine: u32, reason: Fatal) {
         self.common.fail(engine, reason);
     }
 
-    /// Which engine can't go on, and why.
+    /// The first fatal error and its engine, if there was one.
     pub fn broken(&self) -> Option<(u32, Fatal)> {
         self.common.broken.get().cloned()
     }
 
-    /// What each thread counts.
+    /// The metrics of each thread.
     pub fn counters(&self) -> &[Arc<Counters>] {
         &self.common.counters
     }

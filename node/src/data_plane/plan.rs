@@ -14,39 +14,38 @@ use std::sync::Arc;
 /// Makes an engine's configuration.
 pub type MakeConfig = dyn Fn(u32) -> EngineConfig + Send + Sync;
 
-/// Hands out the pieces of a snapshot that was saved for an engine's group at an index; false if there is none. Called
-/// only while opening.
+/// Passes the snapshot of an engine's group at an index to a callback, in pieces. Returns false if there is none. It is
+/// called only while an engine opens.
 pub type LoadSnapshot =
     dyn Fn(u32, GroupId, Index, &mut dyn FnMut(&[u8])) -> Result<bool, LoadError> + Send + Sync;
 
-/// What a data plane is made of.
+/// The configuration and resources of a data plane.
 pub struct Plan {
-    /// Where clients and peers connect. Every thread accepts from it.
+    /// The listening socket for clients and peers. Every thread accepts from it.
     pub listener: TcpListener,
     /// The node's data directory, locked by the caller.
     pub data_dir: PathBuf,
     /// How many engines the data directory has.
     pub engines: u32,
-    /// How many threads serve them.
+    /// The number of data threads.
     pub threads: u32,
     /// The CPU of each thread, or `None` to leave that to the kernel.
     pub cpus: Option<Vec<usize>>,
-    /// How the journal is written.
+    /// The method of writing the WAL.
     pub writer: Writer,
-    /// The journal's segment, in bytes.
+    /// The size of a WAL segment.
     pub segment_bytes: u64,
     /// Makes the configuration of each engine.
     pub make_config: Box<MakeConfig>,
-    /// Where other nodes are by this node's configuration, "host:port" each: tried before the addresses that
-    /// the cluster knows.
+    /// The configured "host:port" of each peer. It is tried before the address that the cluster has stored.
     pub peers: Vec<(NodeId, String)>,
-    /// Where the engines' messages for the control plane go.
+    /// The control plane's mailbox.
     pub to_control: Post<ToControl>,
-    /// How many connections each thread has seats for.
-    pub seats: ConnectionLimits,
+    /// The connection limits of each thread.
+    pub connection_limits: ConnectionLimits,
     /// Reads a snapshot file.
     pub load_snapshot: Box<LoadSnapshot>,
-    /// What begins a damaged engine anew; without it damage is refused.
+    /// Resets a damaged engine so that its peers can rebuild it. With `None`, damage prevents the start.
     pub repair: Option<Arc<Repair>>,
     /// The node's certificates; `None` for an open node.
     pub security: Option<Arc<tls::Security>>,

@@ -18,7 +18,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Begins damaged engines anew, on whichever threads they are.
+/// Resets damaged engines. All data threads share it.
 #[derive(Debug)]
 pub struct Repair {
     dir: Arc<DataDir>,
@@ -26,7 +26,7 @@ pub struct Repair {
 }
 
 impl Repair {
-    /// For the engines of a data directory, with its manifest as it is on the disk.
+    /// Creates the driver for a data directory. `manifest` must equal the one on disk.
     pub fn new(dir: Arc<DataDir>, manifest: Manifest) -> Repair {
         Repair { dir, manifest: Mutex::new(manifest) }
     }
@@ -36,30 +36,30 @@ impl Repair {
         self.lock().clone()
     }
 
-    /// Whether the engine was ever begun anew: then it must not found its groups.
-    pub fn is_renewed(&self, engine: u32) -> bool {
+    /// True if the engine has ever been reset. Such an engine must not bootstrap its Raft groups.
+    pub fn was_reset(&self, engine: u32) -> bool {
         !repair::may_found_groups(&self.lock().record(), engine)
     }
 
-    /// Whether the engine may have no journal.
+    /// True if the engine may start without a WAL.
     pub fn may_be_new(&self, engine: u32) -> bool {
         repair::may_start_empty(&self.lock().record(), engine)
     }
 
-    /// Begins an engine anew: once this returns it may be opened.
+    /// Moves an engine's data away, so that the engine can be opened empty.
     ///
     /// # Errors
-    /// [`StartError::Damaged`] without enough other nodes, [`StartError::DamagedAgain`] after [`DAMAGED_MAX`]
-    /// times, [`StartError::Io`]. Called again, it goes on where it was.
-    pub fn renew(&self, engine: u32, error: OpenError) -> Result<(), StartError> {
+    /// [`StartError::Damaged`] without enough other nodes, [`StartError::DamagedAgain`] after [`DAMAGED_MAX`] repairs,
+    /// or [`StartError::Io`]. Another call resumes an interrupted repair.
+    pub fn reset(&self, engine: u32, error: OpenError) -> Result<(), StartError> {
         // Held throughout: another engine's repair must not save a record that lacks this one.
         let mut manifest = self.lock();
         let failed = |what| move |error| StartError::Io { what, error };
         let dir = engine_dir(self.dir.path(), engine);
-        let set_aside = self.set_aside(engine);
-        let set_aside =
-            set_aside.map_err(failed(format!("choosing a new name for {}", dir.display())))?;
-        let steps = match repair::plan(&manifest.record(), engine, &set_aside) {
+        let damaged_numbers = self.damaged_numbers(engine);
+        let damaged_numbers = damaged_numbers
+            .map_err(failed(format!("choosing a new name for {}", dir.display())))?;
+        let steps = match repair::plan(&manifest.record(), engine, &damaged_numbers) {
             Ok(steps) => steps,
             Err(RepairRefusal::TooFewPeers) => return Err(StartError::Damaged { engine, error }),
             Err(RepairRefusal::TooOften) => return Err(StartError::DamagedAgain { engine, error }),
@@ -67,7 +67,7 @@ impl Repair {
         for step in steps {
             self.perform(&mut manifest, engine, &step)?;
             if let RepairStep::MoveAside(number) = step {
-                let kept = self.aside(engine, number);
+                let kept = self.damaged_dir(engine, number);
                 let kept = kept.display();
                 tracing::error!(
                     engine,
@@ -91,12 +91,12 @@ impl Repair {
                 let saved = self.dir.replace(&renewed).map(|()| *manifest = renewed);
                 ("writing MANIFEST".to_owned(), saved)
             }
-            RepairStep::RemoveWitness => (
+            RepairStep::RemoveHighWaterMark => (
                 "removing the WAL's high-water mark".to_owned(),
-                high_water::forget(data_dir, engine),
+                high_water::remove_outer(data_dir, engine),
             ),
             RepairStep::MoveAside(number) => {
-                let (from, to) = (engine_dir(data_dir, engine), self.aside(engine, *number));
+                let (from, to) = (engine_dir(data_dir, engine), self.damaged_dir(engine, *number));
                 let moved = std::fs::rename(&from, &to).and_then(|()| sync_dir(data_dir));
                 (format!("moving {} to {}", from.display(), to.display()), moved)
             }
@@ -105,22 +105,22 @@ impl Repair {
     }
 
     /// The numbers of an engine's damaged directories.
-    fn set_aside(&self, engine: u32) -> io::Result<Vec<u32>> {
+    fn damaged_numbers(&self, engine: u32) -> io::Result<Vec<u32>> {
         let mut numbers = Vec::new();
         for number in 1..=DAMAGED_MAX {
-            if self.aside(engine, number).try_exists()? {
+            if self.damaged_dir(engine, number).try_exists()? {
                 numbers.push(number);
             }
         }
         Ok(numbers)
     }
 
-    fn aside(&self, engine: u32, number: u32) -> PathBuf {
+    fn damaged_dir(&self, engine: u32, number: u32) -> PathBuf {
         engine_dir(self.dir.path(), engine).with_extension(format!("damaged-{number}"))
     }
 
     fn lock(&self) -> MutexGuard<'_, Manifest> {
-        self.manifest.lock().expect("nobody panics while holding it")
+        self.manifest.lock().expect("the lock is not poisoned")
     }
 }
 

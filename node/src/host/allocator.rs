@@ -15,11 +15,11 @@ use std::time::Duration;
 pub(crate) const GLOMMIO_BUFFER_BYTES: usize = 64 << 10;
 const PAGE_BYTES: usize = 4096;
 
-/// How often. A node under load takes much of it again at once, and a core waits for each page of that.
+/// The purge interval. Under load much of the purged memory is needed again at once, and each page then costs a fault.
 const PERIOD: Duration = Duration::from_secs(10);
-/// `mi_option_purge_delay`, of mimalloc 3: milliseconds until freed memory is given back unasked.
+/// `mi_option_purge_delay` of mimalloc 3: the milliseconds until freed memory is purged automatically.
 const PURGE_DELAY: c_int = 15;
-/// 24 days: as good as never. Off altogether, mimalloc would forget what is to be given back.
+/// 24 days, which in practice means never. With purging disabled, mimalloc would not track what to purge.
 const NEVER_MS: c_long = i32::MAX as c_long;
 
 unsafe extern "C" {
@@ -102,10 +102,10 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Starts the thread. It runs as long as the process.
+/// Starts the purging thread, which runs as long as the process.
 ///
 /// # Errors
-/// What the system says.
+/// Any error from the operating system.
 pub fn start() -> io::Result<()> {
     // SAFETY: both take plain numbers; mimalloc's options may be read and set at any time.
     let was = unsafe { mi_option_get(PURGE_DELAY) };
@@ -113,18 +113,18 @@ pub fn start() -> io::Result<()> {
         return Ok(()); // Set by hand, or the options of another mimalloc: left as it is.
     }
     let give_back = || {
-        // mimalloc knows a thread once it has allocated something.
+        // mimalloc initializes a thread only when that thread first allocates.
         let mut known = Vec::with_capacity(1);
         loop {
             known.push(0_u8);
             known.clear();
             std::thread::sleep(PERIOD);
-            // SAFETY: it touches what is free and what this thread has, which is known to no other.
+            // SAFETY: the call touches only free memory and this thread's own heap.
             unsafe { mi_collect(true) }
         }
     };
     std::thread::Builder::new().name("tercet-memory".into()).spawn(give_back)?;
-    // SAFETY: as above. Only once the thread is there: else nobody would give anything back.
+    // SAFETY: as above. The option is set only after the thread has started, or nothing would ever purge.
     unsafe { mi_option_set(PURGE_DELAY, NEVER_MS) };
     Ok(())
 }

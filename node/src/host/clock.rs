@@ -9,18 +9,18 @@ pub fn now() -> Time {
     Time(seconds * 1_000_000_000 + nanos)
 }
 
-/// What the calendar shows, in milliseconds since 1970. It may be set, forth or back.
+/// The wall clock, in milliseconds since 1970. It can step in either direction.
 pub fn unix_ms() -> u64 {
     unix_ns() / 1_000_000
 }
 
-/// The same in nanoseconds.
+/// The wall clock, in nanoseconds since 1970.
 pub fn unix_ns() -> u64 {
     let (seconds, nanos) = read(libc::CLOCK_REALTIME);
     seconds * 1_000_000_000 + nanos
 }
 
-/// How long this thread has had a CPU: waiting for one, or for the disk, does not count.
+/// The CPU time that this thread has used.
 pub fn thread_cpu() -> Duration {
     let (seconds, nanos) = read(libc::CLOCK_THREAD_CPUTIME_ID);
     Duration::from_secs(seconds) + Duration::from_nanos(nanos)

@@ -9,7 +9,7 @@ use std::path::Path;
 /// and each client beyond that waits a second to send its SYN again.
 ///
 /// # Errors
-/// What the system says.
+/// Any error from the operating system.
 pub fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     let listener = TcpListener::bind(address)?;
     rustix::net::listen(&listener, i32::MAX)?;
@@ -28,12 +28,12 @@ pub fn usable_cpus() -> Vec<usize> {
     (0..rustix::thread::CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect()
 }
 
-/// Chance, for what an engine draws.
+/// A random seed for an RNG.
 pub fn random_seed() -> u64 {
     getrandom::u64().expect("Linux gives random bytes once it has booted")
 }
 
-/// Chance that nobody is told, for the tables of an engine.
+/// A random secret key for an engine's hash tables.
 pub fn random_secret() -> Secret {
     let mut bits = [0; 16];
     getrandom::fill(&mut bits).expect("Linux gives random bytes once it has booted");
@@ -43,7 +43,7 @@ pub fn random_secret() -> Secret {
 /// Raises the soft limit to the hard one.
 fn raise(resource: Resource) {
     let Rlimit { maximum, .. } = getrlimit(resource);
-    // What was not raised is found out where it is too small.
+    // A failure is ignored. A limit that is too low is reported where it matters.
     let _ = setrlimit(resource, Rlimit { current: maximum, maximum });
 }
 
@@ -68,19 +68,19 @@ fn kib_field(text: &str, key: &str) -> Option<u64> {
     value.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// The size of a directory's file system, in bytes. One that does not say it counts as endless.
+/// The size of a directory's file system in bytes, or `u64::MAX` if it reports none.
 pub fn disk_bytes(dir: &Path) -> u64 {
     let size = rustix::fs::statvfs(dir).map(|it| it.f_blocks.saturating_mul(it.f_frsize));
     size.ok().filter(|size| *size > 0).unwrap_or(u64::MAX)
 }
 
-/// What is left of a directory's file system, in bytes, if it says so.
+/// The free bytes of a directory's file system, if it reports them.
 pub fn disk_free_bytes(dir: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(dir).ok().filter(|it| it.f_blocks > 0)?;
     Some(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// The lowest limit of some control groups and of those above them, of either version.
+/// The lowest memory limit of the given cgroups (v1 or v2) and their ancestors.
 fn memory_limit(root: &Path, groups: &str) -> u64 {
     let groups = groups
         .lines()

@@ -61,7 +61,7 @@ pub fn last_line(line: &str) {
 
 /// Reports a panic and aborts, also if the report blocks on a stalled standard error.
 pub fn abort_after(report: impl FnOnce()) -> ! {
-    // Without this thread the report is still worth the risk.
+    // If this watchdog thread cannot start, report anyway, at the risk of blocking.
     let _ = std::thread::Builder::new().name("tercet-abort".into()).spawn(|| {
         std::thread::sleep(PANIC_REPORT_WITHIN);
         std::process::abort()

@@ -2,25 +2,25 @@
 //!
 //! The top byte is the operation ([`Op`]). The low 32 bits are the index of its connection or engine.
 
-/// What a submission was for: the top byte of its token.
+/// The operation of a submission: the top byte of its token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(crate) enum Op {
-    /// Nobody waits for it.
+    /// An operation whose completion is ignored.
     Ignored,
-    /// The doorbell.
+    /// A read of the mailbox's doorbell.
     Bell,
     /// An engine's WAL write.
     Write,
-    /// The listening socket.
+    /// An accept on the listening socket.
     Accept,
-    /// A connection, into a small buffer.
+    /// A receive into a small (client) buffer.
     Receive,
-    /// A connection, into a large buffer.
+    /// A receive into a large (peer) buffer.
     ReceivePeer,
-    /// A connection.
+    /// A send on a connection.
     Send,
-    /// A connection.
+    /// A connect to a peer.
     Connect,
 }
 
@@ -37,13 +37,13 @@ impl Op {
     ];
 }
 
-/// A token: what for, and for whom.
+/// Packs an operation and the index of its connection or engine into a token.
 pub(crate) fn token(op: Op, low: u64) -> u64 {
     debug_assert!(low >> 32 == 0);
     (op as u64) << 56 | low
 }
 
-/// What a token was made from.
+/// Unpacks a token into its operation and index.
 pub(crate) fn read_token(token: u64) -> (Op, u32) {
     let op = usize::try_from(token >> 56).ok().and_then(|op| Op::ALL.get(op));
     (*op.expect("tokens are made by `token`"), (token & u64::from(u32::MAX)) as u32)

@@ -2,27 +2,27 @@
 
 use super::Received;
 use super::secure::Secured;
-use super::splitter::{FrameLimits, Splitter, Whole};
+use super::splitter::{CompleteFrame, FrameLimits, Splitter};
 use engine::ids::{ConnId, NodeId};
 use engine::time::Time;
 use std::net::Shutdown;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use tls::Anchor;
 
-/// A send buffer that grew past this is given back to the allocator once it was sent, in bytes.
+/// A client's send buffer that has grown beyond this size is freed after the send.
 const CLIENT_KEPT_BYTES_MAX: usize = 256 << 10;
-/// The same for a peer, which is sent a lot all the time.
+/// The same limit for a peer. It is larger because peer traffic is heavy and steady.
 const PEER_KEPT_BYTES_MAX: usize = 8 << 20;
 
-/// What a client is sent at a time, in bytes.
+/// The maximum size of one send to a client.
 const CLIENT_SEND_BYTES_MAX: usize = 256 << 10;
 
-/// What a connection is for.
+/// The purpose and stage of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
     /// The slot is free.
     Free,
-    /// Accepted or handed over: the first frame will say.
+    /// Accepted, or moved from another thread. The first frame decides its role.
     Greeting,
     /// A client of the engine at this local index of the thread.
     Client {
@@ -34,12 +34,12 @@ pub enum Role {
         /// The link.
         link: usize,
     },
-    /// Connected to a peer, which has not said who it is.
+    /// Connected to a peer, whose hello has not arrived yet.
     Dialed {
         /// The link.
         link: usize,
     },
-    /// A peer, known and checked.
+    /// A peer whose hello has been validated.
     Peer {
         /// The link.
         link: usize,
@@ -48,9 +48,9 @@ pub enum Role {
         /// The node.
         peer: NodeId,
     },
-    /// What is queued is still sent; then the other side has a moment to read it.
-    Parting,
-    /// Shut down; the kernel has yet to give everything back.
+    /// Closing gracefully: the queued output is sent, and the other side has a short time to read it.
+    Lingering,
+    /// Shut down, and waiting for the completions of its outstanding operations.
     Closing,
 }
 
@@ -64,34 +64,34 @@ pub(super) struct Conn {
     /// The entry in the node's security files on which the client's credential depends.
     pub anchor: Option<Box<Anchor>>,
     pub splitter: Splitter,
-    /// On its way out; not touched while `sending`.
+    /// The buffer that is being sent. It must not be touched while `sending`.
     in_flight: Vec<u8>,
-    /// How much of it is out.
+    /// The number of bytes of `in_flight` that have been sent.
     sent: usize,
-    /// Goes out next.
+    /// Output queued behind `in_flight`.
     pending: Vec<u8>,
     pub sending: bool,
-    /// Whether it is on the list of those with something to send.
+    /// True while the connection is in `Net::to_send`.
     pub listed: bool,
     /// Whether a receive is armed.
     pub receiving: bool,
-    /// Whether the other side has been told that nothing more comes.
+    /// True once the socket has been shut down for writing.
     pub shut: bool,
     /// Submissions whose last completion has not come.
     pub ops: u32,
-    /// When it is closed unless it got on: while greeting, dialing, parting.
+    /// The time at which the connection is closed if it is still greeting, dialling or lingering.
     pub deadline: Time,
-    /// When something arrived last.
-    pub heard: Time,
-    /// Whether its silence means something: it is a peer that told something before.
-    pub pulses: bool,
-    /// When something of what waits went out last.
-    pub moved: Time,
-    /// Of what waits: what counts as a client's.
-    pub owed: usize,
-    /// What its unfinished frame was counted as.
-    pub carried: usize,
-    /// Whether its engine was told that much waits.
+    /// The time of the last receive.
+    pub received_at: Time,
+    /// True once the peer has sent a heartbeat. Only then does silence count as a failure.
+    pub sends_heartbeats: bool,
+    /// The last time at which the queued output made progress.
+    pub progressed_at: Time,
+    /// The queued output that counts towards the thread's total for clients.
+    pub queued_bytes: usize,
+    /// The memory of the incomplete frame, as counted in the thread's total.
+    pub carry_bytes: usize,
+    /// True while the engine has been told that the output buffer is full.
     pub full: bool,
 }
 
@@ -113,16 +113,16 @@ impl Conn {
             shut: false,
             ops: 0,
             deadline: Time::MAX,
-            heard: Time::ZERO,
-            pulses: false,
-            moved: Time::ZERO,
-            owed: 0,
-            carried: 0,
+            received_at: Time::ZERO,
+            sends_heartbeats: false,
+            progressed_at: Time::ZERO,
+            queued_bytes: 0,
+            carry_bytes: 0,
             full: false,
         }
     }
 
-    /// The connection that stands at this index.
+    /// The id of this connection, given its index in the slab.
     pub fn id(&self, index: u32) -> ConnId {
         ConnId { index, generation: self.generation }
     }
@@ -136,47 +136,52 @@ impl Conn {
         !matches!(self.role, Role::Free | Role::Closing)
     }
 
-    /// Whether it is closed at its deadline.
-    pub fn is_passing(&self) -> bool {
+    /// True in the temporary roles, in which the connection is closed at `deadline`.
+    pub fn has_deadline(&self) -> bool {
         matches!(
             self.role,
-            Role::Greeting | Role::Dialing { .. } | Role::Dialed { .. } | Role::Parting
+            Role::Greeting | Role::Dialing { .. } | Role::Dialed { .. } | Role::Lingering
         )
     }
 
-    /// Whether it takes one of the newcomers' seats.
+    /// True if the connection counts against the limit on newcomers.
     pub fn is_newcomer(&self) -> bool {
-        matches!(self.role, Role::Greeting | Role::Parting)
+        matches!(self.role, Role::Greeting | Role::Lingering)
     }
 
-    /// Whether it takes one of the clients' seats.
+    /// True if the connection counts against the limit on clients.
     pub fn is_client(&self) -> bool {
         matches!(self.role, Role::Client { .. })
     }
 
-    /// Whether it is a peer link without TLS.
+    /// True for a peer link without TLS.
     pub fn is_plain_peer(&self) -> bool {
         matches!(self.role, Role::Peer { .. }) && self.tls.is_none()
     }
 
-    /// Whether it is a socket that does not lead anywhere yet.
+    /// True while the connect is in progress.
     pub fn is_unconnected(&self) -> bool {
         matches!(self.role, Role::Dialing { .. })
     }
 
-    /// Tells the other side that nothing more comes, or ends both directions.
+    /// Shuts down writing, or both directions.
     pub fn shut(&mut self, how: Shutdown) {
         let how = match how {
             Shutdown::Write => libc::SHUT_WR,
             _ => libc::SHUT_RDWR,
         };
         self.shut = true;
-        // SAFETY: takes no pointers. It fails on a socket that is not connected: nothing to tell anybody.
+        // SAFETY: takes no pointers. The failure on an unconnected socket is harmless.
         unsafe { libc::shutdown(self.raw(), how) };
     }
 
-    /// Splits what arrived.
-    pub fn split(&mut self, now: Time, bytes: &[u8], each: impl FnMut(Whole<'_>)) -> Received {
+    /// Splits received bytes into frames, and passes each to `each`.
+    pub fn split(
+        &mut self,
+        now: Time,
+        bytes: &[u8],
+        each: impl FnMut(CompleteFrame<'_>),
+    ) -> Received {
         let peer = matches!(self.role, Role::Peer { .. });
         let limits = if peer { FrameLimits::PEER } else { FrameLimits::CLIENT };
         match self.splitter.feed(now, bytes, limits, each) {
@@ -185,7 +190,7 @@ impl Conn {
         }
     }
 
-    /// Bytes that are not out yet.
+    /// The number of queued bytes that have not been sent.
     pub fn waiting(&self) -> usize {
         self.in_flight.len() - self.sent + self.pending.len()
     }
@@ -203,14 +208,14 @@ impl Conn {
         }
     }
 
-    /// What to send now. A client is sent a piece at a time, so that a slow reader is seen to read.
+    /// The bytes for the next send. A client's output is sent in pieces, so that a slow reader still shows progress.
     pub fn outgoing(&self) -> &[u8] {
         let rest = &self.in_flight[self.sent..];
         let peer = matches!(self.role, Role::Peer { .. });
         if peer { rest } else { &rest[..rest.len().min(CLIENT_SEND_BYTES_MAX)] }
     }
 
-    /// `bytes` more are out. Says whether anything is left to send.
+    /// Records that `bytes` more were sent. Returns true if output remains.
     pub fn on_sent(&mut self, bytes: usize) -> bool {
         assert!(!self.sending, "the send has completed");
         self.sent += bytes;
@@ -231,10 +236,10 @@ impl Conn {
         !self.in_flight.is_empty()
     }
 
-    /// Makes the slot free: another connection may stand here, as another generation.
+    /// Frees the slot for reuse, with the next generation.
     pub fn release(&mut self) {
         assert!(self.role == Role::Closing, "only a closing connection is released");
-        assert_eq!(self.ops, 0, "the kernel has given everything back");
+        assert_eq!(self.ops, 0, "no operation is outstanding");
         let generation = self.generation.wrapping_add(1);
         *self = Conn { generation, ..Conn::free() };
     }

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use tls::{Remote, Security};
 use wire::Code;
 
-/// The name in a client's hello that only carries the credential for the question behind it, which has no field for one.
+/// The client name of a hello whose only purpose is to authenticate the next frame, a probe that has no credential
+/// field.
 pub const QUESTION_NAME: &[u8] = b"reach";
 
 /// The reason for which a connection is refused.

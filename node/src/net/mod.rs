@@ -7,7 +7,7 @@
 //! once per loop iteration. Until its first frame has arrived a connection uses one-shot receives, so that it can move to
 //! another thread with no submission left in this ring.
 //!
-//! [`Net::close`] closes at once. [`Net::part`] closes gracefully: it sends what is queued, shuts down writing, and gives the
+//! [`Net::close`] closes at once. [`Net::close_gracefully`] sends what is queued, shuts down writing, and gives the
 //! other side a moment to read. Closing a socket with unread input would reset it, and the error frame would be lost.
 //!
 //! **Connection limits.** A connection that has not sent its hello, or was refused, is a *newcomer*. Newcomers have a
@@ -15,7 +15,7 @@
 //!
 //! **TLS.** `secure` decrypts before the splitter and encrypts before the queue. [`gate`] has the rules of the security modes.
 //!
-//! **Sweeps.** [`Net::look`] periodically finds connections that are silent, have an unfinished frame, or do not read.
+//! **Sweeps.** [`Net::sweep`] periodically finds connections that are silent, have an unfinished frame, or do not read.
 //!
 //! # Invariants
 //!
@@ -40,14 +40,14 @@ mod throttle;
 pub use conn::Role;
 pub use output::{Overflow, code_of, write_error};
 pub use secure::Socket;
-pub use sweep::{Crowd, Overdue};
+pub use sweep::{Backpressure, Overdue};
 
 use crate::io::ring::{BufferRing, Completion, Ring};
 use crate::io::token::{Op, token};
 use conn::Conn;
 use engine::ids::ConnId;
 use engine::time::{Duration, Time};
-use splitter::Whole;
+use splitter::CompleteFrame;
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
@@ -55,11 +55,11 @@ use wire::WireError;
 use wire::frames::Frame;
 use wire::limits::WAIT_MS_MAX;
 
-/// Clients of one thread, if there are descriptors for so many.
+/// The maximum number of clients per thread, if the descriptor limit allows it.
 pub const CLIENTS_MAX: usize = 10_000;
 /// Further connections of a thread, for operators' tools. Their descriptors come from the thread's reserve.
-const OPERATOR_SEATS: usize = 4;
-/// Connections of one thread that have not said hello, or were refused and have a moment to read why.
+const OPERATOR_SLOTS: usize = 4;
+/// The maximum number of newcomers per thread: connections that have not sent a hello, or are closing gracefully.
 pub const NEWCOMERS_MAX: usize = 1024;
 /// How long a connection has for its hello.
 pub const HELLO_MAX: Duration = Duration::from_secs(5);
@@ -69,47 +69,48 @@ pub const DIAL_MAX: Duration = Duration::from_secs(1);
 pub const PEER_HELLO_MAX: Duration = Duration::from_secs(2);
 /// The longest first frame, header included, in bytes.
 pub const HELLO_BYTES_MAX: usize = 8 << 10;
-/// How long a client may be silent. Longer than any wait, so that who waits is not idle.
+/// The idle timeout of a client. It exceeds the longest blocking request, so a waiting client is never idle.
 pub const CLIENT_IDLE_MAX: Duration = Duration::from_secs(15 * 60);
-/// How long a peer that told something before may be silent: it tells something ten times a second.
+/// The timeout of a peer that has sent a heartbeat before. Peers send ten per second.
 pub const PEER_SILENT_MAX: Duration = Duration::from_secs(2);
 /// How long a client's frame may take to arrive, from its first byte to its last.
 pub const FRAME_MAX: Duration = Duration::from_secs(20);
-/// What unfinished frames of one thread may take together, in bytes; past it those that began first are given up.
+/// The memory limit for all incomplete frames of one thread. Above it, the connections with the oldest frames are
+/// closed.
 pub const UNFINISHED_BYTES_MAX: usize = 128 << 20;
-/// Answers that wait for the clients of one thread, in bytes; past it what is large is not answered yet, and past
-/// half of it nobody for whom more than a little waits gets more.
+/// The limit on the output queued for all clients of one thread. Above it, large replies are deferred. Above half of
+/// it, each client's own limit is reduced.
 pub const OUTBOXES_BYTES_MAX: usize = 256 << 20;
-/// How long a client may read nothing while the answers of its thread are past that.
+/// The time that a client may go without reading while its thread is above [`OUTBOXES_BYTES_MAX`].
 pub const STUCK_MAX: Duration = Duration::from_secs(5);
 /// How long the other side has to read the last frame of a connection.
-const PARTING_MAX: Duration = Duration::from_millis(500);
-/// How often connections that are passing are looked at.
+const LINGER_MAX: Duration = Duration::from_millis(500);
+/// The interval between checks of the connections that have a deadline.
 const SWEEP: Duration = Duration::from_millis(100);
 /// How long to wait after an accept failed: out of descriptors, most likely.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 const _: () = assert!(CLIENT_IDLE_MAX.as_millis() > WAIT_MS_MAX as u128);
 
-/// Buffers for what clients send.
+/// The number and size of the receive buffers for clients.
 const CLIENT_BUFFERS: (u16, usize) = (1024, 4 << 10);
-/// Buffers for what peers send.
+/// The number and size of the receive buffers for peers.
 const PEER_BUFFERS: (u16, usize) = (64, 64 << 10);
 
-/// What came out of a receive.
+/// The outcome of a receive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Received {
     /// Frames, or parts of one.
     Bytes,
     /// The first bytes of a connection: see [`Net::greeting`].
     Greeting,
-    /// Nothing that anybody wants to know.
+    /// Nothing for the caller to do.
     Nothing,
     /// No buffer was free: the receive is armed again.
     Exhausted,
     /// The other side is gone.
     Gone,
-    /// Not a frame.
+    /// An invalid frame.
     Bad(WireError),
     /// The connection's TLS has failed; its session has the error.
     TlsFailed,
@@ -117,26 +118,26 @@ pub enum Received {
     UnwantedTls,
 }
 
-/// Which buffers a receive fills.
+/// The buffer pool that a receive fills.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Group {
-    /// Small ones.
+    /// The small buffers.
     Clients,
-    /// Large ones.
+    /// The large buffers.
     Peers,
 }
 
-/// How many connections a thread has seats for. Peers always have one.
+/// The connection limits of one thread. Peer links are not limited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConnectionLimits {
-    /// For clients.
+    /// The maximum number of clients.
     pub clients: usize,
-    /// For those that have not said hello.
+    /// The maximum number of connections that have not sent a hello, or are closing gracefully.
     pub newcomers: usize,
 }
 
 impl ConnectionLimits {
-    /// As many as there may be.
+    /// The highest limits.
     pub const MOST: ConnectionLimits =
         ConnectionLimits { clients: CLIENTS_MAX, newcomers: NEWCOMERS_MAX };
 }
@@ -147,29 +148,29 @@ pub struct Net {
     peer_buffers: BufferRing,
     listener: RawFd,
     accept_at: Time,
-    seats: ConnectionLimits,
+    limits: ConnectionLimits,
     clients: usize,
     newcomers: usize,
-    /// Newcomers in the order in which they became that, and some that are none any more.
+    /// The newcomers, oldest first. Entries that are no longer newcomers are removed lazily.
     arrivals: VecDeque<ConnId>,
     conns: Vec<Conn>,
     free: Vec<u32>,
-    /// Freed in this turn.
+    /// Slots freed in this iteration. They become reusable in the next.
     released: Vec<u32>,
     to_send: Vec<u32>,
     to_arm: Vec<u32>,
     sends_under_way: u32,
-    passing: usize,
+    with_deadline: usize,
     sweep_at: Time,
-    look_at: Time,
-    looked_at: Time,
+    check_at: Time,
+    checked_at: Time,
     bytes_out: u64,
-    /// What unfinished frames take.
-    carried: usize,
-    /// What waits for clients.
-    owed: usize,
-    /// Whether the engines were told that too much waits.
-    crowded: bool,
+    /// The memory used by the incomplete frames of all clients.
+    carry_bytes: usize,
+    /// The output queued for all clients.
+    queued_bytes: usize,
+    /// True while the engines have been told that the queued output exceeds [`OUTBOXES_BYTES_MAX`].
+    is_backpressured: bool,
     tls: secure::Tls,
     plain_peers: usize,
 }
@@ -179,7 +180,7 @@ impl Net {
     ///
     /// # Errors
     /// When there is no memory for the buffers, or the ring is broken.
-    pub fn new(ring: &mut Ring, listener: RawFd, seats: ConnectionLimits) -> io::Result<Net> {
+    pub fn new(ring: &mut Ring, listener: RawFd, limits: ConnectionLimits) -> io::Result<Net> {
         let (count, size) = CLIENT_BUFFERS;
         let client_buffers = BufferRing::new(ring, 0, count, size)?;
         let (count, size) = PEER_BUFFERS;
@@ -190,7 +191,7 @@ impl Net {
             peer_buffers,
             listener,
             accept_at: Time::MAX,
-            seats,
+            limits,
             clients: 0,
             newcomers: 0,
             arrivals: VecDeque::new(),
@@ -200,14 +201,14 @@ impl Net {
             to_send: Vec::new(),
             to_arm: Vec::new(),
             sends_under_way: 0,
-            passing: 0,
+            with_deadline: 0,
             sweep_at: Time::MAX,
-            look_at: Time::MAX,
-            looked_at: Time::ZERO,
+            check_at: Time::MAX,
+            checked_at: Time::ZERO,
             bytes_out: 0,
-            carried: 0,
-            owed: 0,
-            crowded: false,
+            carry_bytes: 0,
+            queued_bytes: 0,
+            is_backpressured: false,
             tls: secure::Tls::default(),
             plain_peers: 0,
         })
@@ -218,7 +219,7 @@ impl Net {
         ConnId { index, generation: self.conns[index as usize].generation }
     }
 
-    /// What the connection at an index is for; [`Role::Free`] when there is none.
+    /// The role of the connection at an index; [`Role::Free`] if there is none.
     pub fn role(&self, index: u32) -> Role {
         self.conns.get(index as usize).map_or(Role::Free, |conn| conn.role)
     }
@@ -229,7 +230,7 @@ impl Net {
         address.map(|address| address.ip().to_canonical().to_string()).unwrap_or_default()
     }
 
-    /// Whether `conn` is still the connection that stands there.
+    /// True if `conn` is still open, and its slot has not been reused.
     pub fn is(&self, conn: ConnId) -> bool {
         let there = self.conns.get(conn.index as usize);
         there.is_some_and(|there| there.generation == conn.generation && there.is_open())
@@ -242,22 +243,22 @@ impl Net {
 
     /// The use of the slots for clients.
     pub fn client_slots(&self) -> engine::share::Fill {
-        engine::share::Fill::of(self.clients, self.seats.clients)
+        engine::share::Fill::of(self.clients, self.limits.clients)
     }
 
-    /// Whether one more client has no seat.
+    /// True if the limit on clients is reached.
     pub fn is_full(&self) -> bool {
-        self.clients >= self.seats.clients
+        self.clients >= self.limits.clients
     }
 
     /// Whether the few slots beyond the clients' are taken too, which are kept for `tercet status` and `tercet cluster`.
     pub fn is_full_for_operators(&self) -> bool {
-        self.clients >= self.seats.clients + OPERATOR_SEATS
+        self.clients >= self.limits.clients + OPERATOR_SLOTS
     }
 
     /// Whether at most a sixteenth of the slots for clients is free.
     pub fn is_nearly_full(&self) -> bool {
-        self.clients + self.seats.clients / 16 >= self.seats.clients
+        self.clients + self.limits.clients / 16 >= self.limits.clients
     }
 
     /// Bytes that went out so far.
@@ -265,7 +266,7 @@ impl Net {
         self.bytes_out
     }
 
-    /// An accept completed: the new socket, if it brought one.
+    /// Handles the completion of an accept. Returns the new socket, unless the accept failed.
     ///
     /// # Errors
     /// When the ring is broken.
@@ -286,14 +287,15 @@ impl Net {
         Ok((completion.result >= 0).then(|| unsafe { OwnedFd::from_raw_fd(completion.result) }))
     }
 
-    /// The newcomer that has to make room for another, if all their seats are taken: the oldest. A peer says hello
-    /// at once. One whose handshake has been answered goes to the back once, or a flood would let no handshake finish.
-    pub fn displaced(&mut self) -> Option<u32> {
-        if self.newcomers < self.seats.newcomers {
+    /// The newcomer to close if their limit is reached. That is the oldest, which spares peers because they send their
+    /// hello at once. A connection whose TLS handshake has been answered is skipped once, or a flood would let no
+    /// handshake finish.
+    pub fn newcomer_to_evict(&mut self) -> Option<u32> {
+        if self.newcomers < self.limits.newcomers {
             return None;
         }
         loop {
-            self.forget_arrived();
+            self.prune_arrivals();
             let oldest = self.arrivals.pop_front()?;
             let conn = &mut self.conns[oldest.index as usize];
             if conn.role != Role::Greeting || !conn.tls.as_mut().is_some_and(|it| it.spare()) {
@@ -303,8 +305,8 @@ impl Net {
         }
     }
 
-    /// Forgets those that are newcomers no more, up to the first that is one.
-    fn forget_arrived(&mut self) {
+    /// Drops entries from the front of `arrivals` that are no longer newcomers.
+    fn prune_arrivals(&mut self) {
         while let Some(first) = self.arrivals.front() {
             let conn = &self.conns[first.index as usize];
             if conn.generation == first.generation && conn.is_newcomer() {
@@ -314,51 +316,51 @@ impl Net {
         }
     }
 
-    /// Takes a socket in. Who is greeted needs a seat: see [`Net::displaced`].
+    /// Adds a socket, and returns its index. Before adding a newcomer, make room with [`Net::newcomer_to_evict`].
     pub fn insert(&mut self, now: Time, fd: OwnedFd, role: Role) -> u32 {
         let index = self.free.pop().unwrap_or_else(|| {
             self.conns.push(Conn::free());
             u32::try_from(self.conns.len() - 1).expect("descriptors are 31 bits")
         });
-        sockets::tune(&fd, sockets::Manners::CLIENT);
+        sockets::tune(&fd, sockets::Timeouts::CLIENT);
         let conn = &mut self.conns[index as usize];
         assert_eq!(conn.role, Role::Free, "only a free slot is given away");
         conn.fd = Some(fd);
-        (conn.heard, conn.moved) = (now, now);
+        (conn.received_at, conn.progressed_at) = (now, now);
         self.set_role(now, index, role);
         if role == Role::Greeting {
             self.to_arm.push(index);
         }
-        if self.look_at == Time::MAX {
-            (self.look_at, self.looked_at) = (now + sweep::LOOK_EVERY, now);
+        if self.check_at == Time::MAX {
+            (self.check_at, self.checked_at) = (now + sweep::CHECK_EVERY, now);
         }
         index
     }
 
-    /// Says what a connection is for from now on.
+    /// Changes a connection's role, and updates its deadline and the counts.
     pub fn set_role(&mut self, now: Time, index: u32, role: Role) {
         let conn = &mut self.conns[index as usize];
-        self.passing -= usize::from(conn.is_passing());
+        self.with_deadline -= usize::from(conn.has_deadline());
         self.newcomers -= usize::from(conn.is_newcomer());
         self.clients -= usize::from(conn.is_client());
         self.plain_peers -= usize::from(conn.is_plain_peer());
         conn.role = role;
         self.plain_peers += usize::from(conn.is_plain_peer());
-        self.passing += usize::from(conn.is_passing());
+        self.with_deadline += usize::from(conn.has_deadline());
         self.newcomers += usize::from(conn.is_newcomer());
         self.clients += usize::from(conn.is_client());
         conn.deadline = match role {
             Role::Greeting => now + HELLO_MAX,
             Role::Dialing { .. } => now + DIAL_MAX,
             Role::Dialed { .. } => now + PEER_HELLO_MAX,
-            Role::Parting => now + PARTING_MAX,
+            Role::Lingering => now + LINGER_MAX,
             _ => Time::MAX,
         };
-        if conn.is_passing() {
+        if conn.has_deadline() {
             self.sweep_at = self.sweep_at.min(now + SWEEP);
         }
         if let (Role::Peer { .. }, Some(fd)) = (role, &conn.fd) {
-            sockets::tune(fd, sockets::Manners::PEER);
+            sockets::tune(fd, sockets::Timeouts::PEER);
         }
         if !matches!(role, Role::Greeting | Role::Dialing { .. } | Role::Closing) && !conn.receiving
         {
@@ -366,22 +368,22 @@ impl Net {
         }
         if conn.is_newcomer() {
             let arrived = ConnId { index, generation: conn.generation };
-            self.forget_arrived();
+            self.prune_arrivals();
             self.arrivals.push_back(arrived);
         }
     }
 
-    /// A receive completed. Whole frames of a client or a checked peer go to `each`.
+    /// Handles the completion of a receive. Complete frames from a client or a validated peer go to `each`.
     pub fn on_receive(
         &mut self,
         now: Time,
         completion: &Completion,
         index: u32,
         group: Group,
-        each: impl FnMut(Whole<'_>),
+        each: impl FnMut(CompleteFrame<'_>),
     ) -> Received {
         let conn = &mut self.conns[index as usize];
-        conn.heard = now;
+        conn.received_at = now;
         if !completion.more() {
             conn.ops -= 1;
             conn.receiving = false;
@@ -396,7 +398,7 @@ impl Net {
         let received = match buffers.filled(completion) {
             None if completion.result == -libc::ENOBUFS => Received::Exhausted,
             None | Some([]) => Received::Gone,
-            Some(bytes) if conn.tls.is_some() => self.tls.receive(now, (conn, index), bytes, each),
+            Some(bytes) if conn.tls.is_some() => self.tls.receive(now, conn, index, bytes, each),
             Some(bytes) => match conn.role {
                 Role::Client { .. } | Role::Peer { .. } => conn.split(now, bytes, each),
                 Role::Greeting
@@ -415,35 +417,35 @@ impl Net {
         if matches!(conn.role, Role::Dialed { .. }) {
             self.flush_session(now, index);
         }
-        self.count_carried(index);
+        self.count_carry_bytes(index);
         received
     }
 
-    /// The frame at `offset` of what a connection has sent first, when it is whole.
+    /// The frame at `offset` in a connection's first bytes, once it is complete.
     ///
     /// # Errors
-    /// [`WireError`] when what arrived is no frame, or one too long for a greeting.
+    /// [`WireError`] if the frame is invalid, or longer than [`HELLO_BYTES_MAX`].
     pub fn greeting(&self, index: u32, offset: usize) -> Result<Option<Frame<'_>>, WireError> {
         wire::split(&self.conns[index as usize].splitter.held()[offset..], HELLO_BYTES_MAX)
     }
 
-    /// Goes on behind a greeting of `used` bytes, now that the connection has its role.
+    /// Splits the bytes that follow a hello of `used` bytes. The connection must have its role by now.
     pub fn resume(
         &mut self,
         now: Time,
         index: u32,
         used: usize,
-        each: impl FnMut(Whole<'_>),
+        each: impl FnMut(CompleteFrame<'_>),
     ) -> Received {
         let conn = &mut self.conns[index as usize];
         let held = conn.splitter.take();
         let received = conn.split(now, &held[used..], each);
-        self.count_carried(index);
+        self.count_carry_bytes(index);
         received
     }
 
-    /// Takes a connection that has not been greeted out, with the bytes that it sent, for another
-    /// thread. Its first receive has completed, so this ring knows nothing of it.
+    /// Removes a greeting connection so that it can move to another thread, and returns it with the bytes read so far.
+    /// Its one-shot receive has completed, so this ring has no operation on it.
     pub fn detach(&mut self, now: Time, index: u32) -> (Socket, Vec<u8>) {
         let conn = &mut self.conns[index as usize];
         assert_eq!(conn.role, Role::Greeting, "only a greeting connection is handed over");
@@ -456,7 +458,7 @@ impl Net {
         (Socket { fd, tls }, read)
     }
 
-    /// Bytes that were read before a connection was handed over to this thread.
+    /// Stores the bytes that another thread had already read from a connection.
     pub fn hold(&mut self, index: u32, read: &[u8]) {
         self.conns[index as usize].splitter.hold(read);
     }
@@ -481,13 +483,13 @@ impl Net {
         length: libc::socklen_t,
     ) -> io::Result<()> {
         let conn = &mut self.conns[index as usize];
-        // SAFETY: the caller vouches for the address; the descriptor is open until `ops` is zero.
+        // SAFETY: the caller keeps the address valid; the descriptor is open until `ops` is zero.
         unsafe { ring.connect(conn.raw(), address, length, token(Op::Connect, u64::from(index)))? };
         conn.ops += 1;
         Ok(())
     }
 
-    /// Whether nothing is on its way out.
+    /// True if no send is queued or in flight.
     pub fn is_quiet(&self) -> bool {
         self.sends_under_way == 0 && self.to_send.is_empty()
     }
@@ -504,7 +506,7 @@ impl Net {
             Role::Greeting => {
                 ring.recv_once(conn.raw(), &self.client_buffers, token(Op::Receive, low))?;
             }
-            Role::Client { .. } | Role::Parting => {
+            Role::Client { .. } | Role::Lingering => {
                 ring.recv_multi(conn.raw(), &self.client_buffers, token(Op::Receive, low))?;
             }
             Role::Dialed { .. } | Role::Peer { .. } => {
@@ -516,7 +518,7 @@ impl Net {
         Ok(())
     }
 
-    /// A completion came for a closing connection: it may have been the last.
+    /// Frees a closing connection once its last operation has completed.
     pub fn release_if_done(&mut self, index: u32) {
         let conn = &self.conns[index as usize];
         if conn.role == Role::Closing && conn.ops == 0 {
@@ -526,8 +528,8 @@ impl Net {
 
     fn release(&mut self, index: u32) {
         let conn = &mut self.conns[index as usize];
-        self.owed -= conn.owed;
-        self.carried -= conn.carried;
+        self.queued_bytes -= conn.queued_bytes;
+        self.carry_bytes -= conn.carry_bytes;
         conn.release();
         self.released.push(index);
     }

@@ -14,7 +14,7 @@ use wire::{Code, Header, WireError};
 /// Bytes that were not queued: the other side reads too slowly.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Overflow {
-    /// How many.
+    /// The number of bytes.
     pub bytes: usize,
 }
 
@@ -44,43 +44,43 @@ impl Net {
         Ok(())
     }
 
-    /// Queues bytes as they are to go on the socket.
+    /// Queues bytes for the socket as they are, without encrypting them.
     #[inline]
     pub(super) fn enqueue(&mut self, now: Time, index: u32, bytes: &mut Vec<u8>) {
         let conn = &mut self.conns[index as usize];
         if conn.waiting() == 0 {
-            conn.moved = now;
+            conn.progressed_at = now;
         }
         if !matches!(conn.role, Role::Peer { .. }) {
-            conn.owed += bytes.len();
-            self.owed += bytes.len();
+            conn.queued_bytes += bytes.len();
+            self.queued_bytes += bytes.len();
         }
         conn.queue(bytes);
         list(&mut self.to_send, conn, index);
     }
 
-    /// Ends a connection with an error frame about it.
+    /// Sends an error frame, and closes the connection gracefully.
     pub fn refuse(&mut self, now: Time, index: u32, code: Code, text: &str) {
         let mut frame = Vec::new();
         write_error(&mut frame, code, text);
-        // A connection that reads nothing gets no explanation either.
+        // If the output buffer is full, the error frame is dropped.
         let _ = self.queue(now, index, &mut frame, CLIENT_OUTBOX_BYTES_MAX);
-        self.part(now, index);
+        self.close_gracefully(now, index);
     }
 
     /// Sends what is queued, gives the other side a moment to read it, and closes.
-    pub fn part(&mut self, now: Time, index: u32) {
-        if matches!(self.role(index), Role::Free | Role::Closing | Role::Parting) {
+    pub fn close_gracefully(&mut self, now: Time, index: u32) {
+        if matches!(self.role(index), Role::Free | Role::Closing | Role::Lingering) {
             return;
         }
-        self.set_role(now, index, Role::Parting);
+        self.set_role(now, index, Role::Lingering);
         let conn = &mut self.conns[index as usize];
         conn.splitter = Splitter::default();
         if let Some(secured) = &mut conn.tls {
             secured.session.close();
             self.flush_session(now, index);
         }
-        self.count_carried(index);
+        self.count_carry_bytes(index);
         let conn = &mut self.conns[index as usize];
         if conn.waiting() == 0 {
             conn.shut(Shutdown::Write);
@@ -105,7 +105,7 @@ impl Net {
         ring.cancel(conn.raw(), token(Op::Ignored, 0))
     }
 
-    /// A send completed. Says whether the other side is gone.
+    /// Handles the completion of a send. Returns [`Received::Gone`] if it failed.
     pub fn on_send(&mut self, now: Time, completion: &Completion, index: u32) -> Received {
         self.sends_under_way -= 1;
         let conn = &mut self.conns[index as usize];
@@ -116,20 +116,20 @@ impl Net {
         }
         let Ok(sent) = usize::try_from(completion.result) else { return Received::Gone };
         self.bytes_out += sent as u64;
-        let paid = sent.min(conn.owed);
-        conn.owed -= paid;
-        self.owed -= paid;
-        conn.moved = now;
+        let counted = sent.min(conn.queued_bytes);
+        conn.queued_bytes -= counted;
+        self.queued_bytes -= counted;
+        conn.progressed_at = now;
         if conn.on_sent(sent) {
             list(&mut self.to_send, conn, index);
-        } else if conn.role == Role::Parting {
+        } else if conn.role == Role::Lingering {
             conn.shut(Shutdown::Write);
         }
         Received::Nothing
     }
 
-    /// Submits what is to be sent and arms what is to be received: the end of a turn. Says how many
-    /// completions of sends the submission is expected to bring at once, for [`Ring::wait`].
+    /// Submits the queued sends and arms the receives, at the end of an iteration. Returns the number of sends that are
+    /// expected to complete inline, for [`Ring::wait`].
     ///
     /// # Errors
     /// When the ring is broken.
@@ -148,7 +148,8 @@ impl Net {
             ring.accept_multi(self.listener, token(Op::Accept, 0))?;
         }
         self.free.append(&mut self.released);
-        // One that is left over from an earlier turn waits for its reader: its completion is news.
+        // A send from an earlier iteration is blocked on its reader. Its completion must end the wait, so expect none
+        // inline.
         Ok(if before == 0 { self.sends_under_way } else { 0 })
     }
 
@@ -187,7 +188,7 @@ pub fn write_error(out: &mut Vec<u8>, code: Code, text: &str) {
     });
 }
 
-/// The code of a frame that is none.
+/// The error code for an invalid frame.
 pub fn code_of(error: WireError) -> Code {
     match error {
         WireError::Version { .. } => Code::WrongVersion,

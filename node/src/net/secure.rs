@@ -9,7 +9,7 @@
 //! queues take turns.
 
 use super::conn::Conn;
-use super::splitter::Whole;
+use super::splitter::CompleteFrame;
 use super::{Net, Overdue, Received, Role};
 use engine::ids::ConnId;
 use engine::time::Time;
@@ -30,7 +30,7 @@ pub struct Socket {
 /// The TLS state of a connection.
 pub(super) struct Secured {
     pub session: Session,
-    /// Ciphertext that waits for its turn. The connection is in a queue exactly while there is some.
+    /// Ciphertext that has not been processed yet. The connection is in a handshake queue exactly while there is some.
     waiting: Vec<u8>,
     /// Whether the thread has answered its ClientHello.
     is_answered: bool,
@@ -95,9 +95,10 @@ impl Tls {
     pub fn receive(
         &mut self,
         now: Time,
-        (conn, index): (&mut Conn, u32),
+        conn: &mut Conn,
+        index: u32,
         bytes: &[u8],
-        each: impl FnMut(Whole<'_>),
+        each: impl FnMut(CompleteFrame<'_>),
     ) -> Received {
         match conn.role {
             Role::Greeting => self.enqueue(conn, index, bytes),
@@ -210,7 +211,7 @@ impl Net {
         }
         let bytes = std::mem::take(&mut secured.waiting);
         let mut received = self.tls.greet(conn, &bytes);
-        let secured = conn.tls.as_mut().expect("it still is");
+        let secured = conn.tls.as_mut().expect("the connection is still secured");
         // Output after the handshake stays in the session, and travels with it.
         if secured.session.is_handshaking() && received == Received::Greeting {
             secured.is_answered |= secured.session.wants_write();
@@ -218,7 +219,7 @@ impl Net {
             received = Received::Nothing;
         }
         self.to_arm.push(index);
-        self.count_carried(index);
+        self.count_carry_bytes(index);
         Some((index, received))
     }
 

@@ -2,44 +2,44 @@
 
 use std::os::fd::{AsRawFd, OwnedFd};
 
-/// How soon the other side is given up.
+/// The TCP timeouts after which the kernel drops a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Manners {
-    /// It is asked for a sign of life once it was silent for so long, in seconds.
-    asked_after_s: u32,
-    /// And again so often, in seconds.
-    asked_every_s: u32,
-    /// It is given up after so many questions without an answer.
-    questions: u32,
-    /// And once it did not acknowledge what was sent for so long, or did not read it, in milliseconds.
+pub struct Timeouts {
+    /// `TCP_KEEPIDLE`: the idle time before the first keepalive probe.
+    idle_s: u32,
+    /// `TCP_KEEPINTVL`: the time between probes.
+    interval_s: u32,
+    /// `TCP_KEEPCNT`: the number of unanswered probes that ends the connection.
+    probes: u32,
+    /// `TCP_USER_TIMEOUT`: the time that sent data may stay unacknowledged, or blocked by a full receive window.
     unacknowledged_ms: u32,
 }
 
-impl Manners {
-    /// A client: its machine may be gone for a minute before anybody has a use for its seat.
-    pub const CLIENT: Manners =
-        Manners { asked_after_s: 30, asked_every_s: 10, questions: 3, unacknowledged_ms: 60_000 };
-    /// A peer, which tells something ten times a second.
-    pub const PEER: Manners =
-        Manners { asked_after_s: 3, asked_every_s: 1, questions: 3, unacknowledged_ms: 5_000 };
+impl Timeouts {
+    /// For a client. A vanished host only occupies a connection slot, so a minute is soon enough.
+    pub const CLIENT: Timeouts =
+        Timeouts { idle_s: 30, interval_s: 10, probes: 3, unacknowledged_ms: 60_000 };
+    /// For a peer, which sends ten heartbeats a second.
+    pub const PEER: Timeouts =
+        Timeouts { idle_s: 3, interval_s: 1, probes: 3, unacknowledged_ms: 5_000 };
 
-    /// How long a machine that vanished is not noticed, in milliseconds.
+    /// The time until keepalive detects a vanished host.
     const fn silence_ms(self) -> u32 {
-        (self.asked_after_s + self.asked_every_s * self.questions) * 1000
+        (self.idle_s + self.interval_s * self.probes) * 1000
     }
 }
 
-const _: () = assert!(Manners::CLIENT.silence_ms() == Manners::CLIENT.unacknowledged_ms);
-const _: () = assert!(Manners::PEER.silence_ms() < Manners::CLIENT.silence_ms());
+const _: () = assert!(Timeouts::CLIENT.silence_ms() == Timeouts::CLIENT.unacknowledged_ms);
+const _: () = assert!(Timeouts::PEER.silence_ms() < Timeouts::CLIENT.silence_ms());
 
-/// Tells the kernel. A socket that is none of TCP's (a Unix one, in a test) needs none of it.
-pub fn tune(fd: &OwnedFd, manners: Manners) {
+/// Sets a socket's TCP options. Errors are ignored, because tests use Unix sockets.
+pub fn tune(fd: &OwnedFd, timeouts: Timeouts) {
     set(fd, libc::IPPROTO_TCP, libc::TCP_NODELAY, 1);
     set(fd, libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1);
-    set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, manners.asked_after_s);
-    set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPINTVL, manners.asked_every_s);
-    set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPCNT, manners.questions);
-    set(fd, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, manners.unacknowledged_ms);
+    set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, timeouts.idle_s);
+    set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPINTVL, timeouts.interval_s);
+    set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPCNT, timeouts.probes);
+    set(fd, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, timeouts.unacknowledged_ms);
 }
 
 /// The address of a TCP socket's other end.
@@ -84,8 +84,8 @@ mod tests {
     fn the_kernel_gives_a_vanished_machine_up_after_a_minute_and_a_peer_within_seconds() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let fd: OwnedFd = TcpStream::connect(listener.local_addr().unwrap()).unwrap().into();
-        for (manners, silence_s) in [(Manners::CLIENT, 60), (Manners::PEER, 6)] {
-            tune(&fd, manners);
+        for (timeouts, silence_s) in [(Timeouts::CLIENT, 60), (Timeouts::PEER, 6)] {
+            tune(&fd, timeouts);
             assert_eq!(get(&fd, libc::SOL_SOCKET, libc::SO_KEEPALIVE), 1);
             let [idle, every, count] = [libc::TCP_KEEPIDLE, libc::TCP_KEEPINTVL, libc::TCP_KEEPCNT]
                 .map(|name| get(&fd, libc::IPPROTO_TCP, name));

@@ -4,34 +4,34 @@ use engine::time::{Duration, Time};
 use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use wire::{HEADER_BYTES, Header, WireError};
 
-/// What the other side's frames may take, in bytes.
+/// The size limits for a connection's incoming frames.
 #[derive(Clone, Copy)]
 pub struct FrameLimits {
-    /// One of them.
+    /// The maximum size of a frame.
     bytes_max: usize,
     /// A carry-over that grew past this is given back to the allocator once its frame is done.
     kept_bytes_max: usize,
 }
 
 impl FrameLimits {
-    /// A client's.
+    /// The limits for a client.
     pub const CLIENT: FrameLimits =
         FrameLimits { bytes_max: FRAME_BYTES_MAX, kept_bytes_max: 64 << 10 };
-    /// A peer's. Under load most of its frames are larger than a buffer.
+    /// The limits for a peer. Under load most of its frames span several buffers, so the carry-over is never freed.
     pub const PEER: FrameLimits =
         FrameLimits { bytes_max: PEER_FRAME_BYTES_MAX, kept_bytes_max: PEER_FRAME_BYTES_MAX };
 }
 
-/// What a connection's next bytes are read against.
+/// The framing state of a connection between two receives.
 pub struct Splitter {
     /// The beginning of a frame whose end has not arrived.
     carry: Vec<u8>,
-    /// When its first byte was seen.
+    /// The arrival time of the first byte of `carry`.
     since: Time,
 }
 
 /// A whole frame.
-pub struct Whole<'a> {
+pub struct CompleteFrame<'a> {
     /// When its first byte was seen.
     pub since: Time,
     /// Its header.
@@ -57,7 +57,7 @@ impl Splitter {
         now: Time,
         mut bytes: &[u8],
         limits: FrameLimits,
-        mut each: impl FnMut(Whole<'_>),
+        mut each: impl FnMut(CompleteFrame<'_>),
     ) -> Result<(), WireError> {
         while !bytes.is_empty() {
             if self.carry.is_empty() {
@@ -66,36 +66,36 @@ impl Splitter {
                     self.since = now;
                     return Ok(());
                 };
-                each(Whole { since: now, header: frame.header, body: frame.body });
+                each(CompleteFrame { since: now, header: frame.header, body: frame.body });
                 bytes = &bytes[frame.used..];
                 continue;
             }
             // Take only what the frame at the front still lacks: the rest is read in place.
-            let lacks = self.lacks();
-            let (more, rest) = bytes.split_at(lacks.min(bytes.len()));
-            self.make_room(more.len(), lacks);
+            let missing = self.missing();
+            let (more, rest) = bytes.split_at(missing.min(bytes.len()));
+            self.make_room(more.len(), missing);
             self.carry.extend_from_slice(more);
             bytes = rest;
             if let Some(frame) = wire::split(&self.carry, limits.bytes_max)? {
                 assert_eq!(frame.used, self.carry.len(), "no more was taken than the frame lacked");
-                each(Whole { since: self.since, header: frame.header, body: frame.body });
+                each(CompleteFrame { since: self.since, header: frame.header, body: frame.body });
                 self.clear(limits);
             }
         }
         Ok(())
     }
 
-    /// Adds bytes without splitting them: a greeting is looked at before anything is.
+    /// Stores bytes without splitting them, because the hello must be checked before any frame is delivered.
     pub fn hold(&mut self, bytes: &[u8]) {
         self.carry.extend_from_slice(bytes);
     }
 
-    /// What is carried over.
+    /// The bytes that are carried over.
     pub fn held(&self) -> &[u8] {
         &self.carry
     }
 
-    /// Takes what is carried over out.
+    /// Removes and returns the bytes that are carried over.
     pub fn take(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.carry)
     }
@@ -105,37 +105,38 @@ impl Splitter {
         if self.carry.is_empty() { Duration::ZERO } else { now.since(self.since) }
     }
 
-    /// When its first byte was seen.
+    /// The arrival time of the incomplete frame's first byte.
     pub fn since(&self) -> Time {
         self.since
     }
 
-    /// What it takes in memory, in bytes, or what none takes that is kept for the next.
+    /// The capacity of the carry-over buffer, which may be allocated even while it is empty.
     pub fn bytes(&self) -> usize {
         self.carry.capacity()
     }
 
-    /// Gives the memory back that no frame is in.
+    /// Frees the carry-over buffer if it is empty.
     pub fn give_back(&mut self) {
         if self.carry.is_empty() {
             self.carry = Vec::new();
         }
     }
 
-    /// Room for `more` bytes of a frame that lacks `lacks`: doubled as it grows, but never more than the frame takes.
-    fn make_room(&mut self, more: usize, lacks: usize) {
+    /// Reserves room for `more` bytes of a frame that still needs `missing`. The capacity doubles, but never beyond the
+    /// frame's size.
+    fn make_room(&mut self, more: usize, missing: usize) {
         let (length, room) = (self.carry.len(), self.carry.capacity());
         if length + more > room {
-            let wanted = (2 * room).clamp(length + more, (length + lacks).max(length + more));
+            let wanted = (2 * room).clamp(length + more, (length + missing).max(length + more));
             self.carry.reserve_exact(wanted - length);
         }
     }
 
-    fn lacks(&self) -> usize {
+    fn missing(&self) -> usize {
         let Some(head) = self.carry.first_chunk::<HEADER_BYTES>() else {
             return HEADER_BYTES - self.carry.len();
         };
-        // A header that was complete was checked when it became so.
+        // `feed` validated the header as soon as it was complete.
         let length = Header::parse(head).map_or(0, |(_, length)| length);
         HEADER_BYTES + length - self.carry.len()
     }
@@ -173,7 +174,7 @@ mod tests {
             let mut splitter = Splitter::default();
             let mut seen = Vec::new();
             for bytes in whole.chunks(piece) {
-                let each = |Whole { header, body, .. }: Whole<'_>| {
+                let each = |CompleteFrame { header, body, .. }: CompleteFrame<'_>| {
                     seen.push((header.request, CacheGet::decode(body).unwrap().key.len()));
                 };
                 splitter.feed(Time::ZERO, bytes, SMALL, each).unwrap();

@@ -8,28 +8,29 @@ use engine::ids::ConnId;
 use engine::limits::{CLIENT_FULL_BYTES, CLIENT_FULL_BYTES_CROWDED};
 use engine::time::{Duration, Time};
 
-/// How often all connections are looked at.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A thread that did not look for so long stood still itself: it has yet to read what came meanwhile.
-const STOOD_STILL: Duration = Duration::from_millis(1500);
+/// The interval between checks of all connections.
+pub(super) const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// A gap this long between checks means that the thread itself was stalled. It must read its input before it times
+/// anything out.
+const STALLED_AFTER: Duration = Duration::from_millis(1500);
 
 /// The most newcomers that one iteration closes for being late. Each takes system calls, and thousands can be late together.
 const CLOSES_MAX: usize = 32;
 
-/// Why a connection's time is up.
+/// The reason why a sweep closes a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Overdue {
-    /// It did not get on: no hello, no connection, or it has had its moment to read.
-    Passing,
-    /// A peer that told something before tells nothing any more.
+    /// The deadline for the hello, the connect or the graceful close has passed.
+    Deadline,
+    /// A peer has stopped sending heartbeats.
     Silent,
     /// A client was silent for too long.
     Idle,
-    /// A client's frame does not end.
+    /// A client has not completed a frame in time.
     Unfinished,
-    /// The unfinished frames of the thread take too much, and this one began first.
-    Crowding,
-    /// A client reads nothing, and too much waits for all.
+    /// The thread's incomplete frames use too much memory, and this one is among the oldest.
+    FrameMemory,
+    /// A client does not read, while the thread's queued output is over its limit.
     Stuck,
     /// The other side is a node whose CA has been retired since the handshake.
     CaRetired,
@@ -38,42 +39,47 @@ pub enum Overdue {
 }
 
 impl Net {
-    /// Names the connections whose time is up. If it leaves some for later, the next sweep is due at once.
+    /// Appends the connections that must be closed to `overdue`. If some are left for later, the next sweep is due at
+    /// once.
     pub fn sweep(&mut self, now: Time, overdue: &mut Vec<(ConnId, Overdue)>) {
         if now >= self.sweep_at {
             let all = (0..).zip(&self.conns);
-            let mut late = all.filter(|(_, conn)| conn.is_passing() && conn.deadline <= now);
+            let mut late = all.filter(|(_, conn)| conn.has_deadline() && conn.deadline <= now);
             let closed = late.by_ref().take(CLOSES_MAX);
-            overdue.extend(closed.map(|(index, conn)| (conn.id(index), Overdue::Passing)));
+            overdue.extend(closed.map(|(index, conn)| (conn.id(index), Overdue::Deadline)));
             self.sweep_at = match late.next() {
                 Some(_) => now,
-                None if self.passing > 0 => now + SWEEP,
+                None if self.with_deadline > 0 => now + SWEEP,
                 None => Time::MAX,
             };
         }
-        if now >= self.look_at {
-            self.look(now, overdue);
+        if now >= self.check_at {
+            self.check_timeouts(now, overdue);
         }
-        if self.carried > UNFINISHED_BYTES_MAX {
-            self.shed(overdue);
+        if self.carry_bytes > UNFINISHED_BYTES_MAX {
+            self.evict_incomplete_frames(overdue);
         }
     }
 
-    fn look(&mut self, now: Time, overdue: &mut Vec<(ConnId, Overdue)>) {
-        let stood_still = now.since(self.looked_at) > STOOD_STILL;
-        self.looked_at = now;
-        self.look_at = if self.count() > 0 { now + LOOK_EVERY } else { Time::MAX };
-        if stood_still {
+    fn check_timeouts(&mut self, now: Time, overdue: &mut Vec<(ConnId, Overdue)>) {
+        let was_stalled = now.since(self.checked_at) > STALLED_AFTER;
+        self.checked_at = now;
+        self.check_at = if self.count() > 0 { now + CHECK_EVERY } else { Time::MAX };
+        if was_stalled {
             return;
         }
         for (index, conn) in (0..).zip(&self.conns) {
-            let silent = now.since(conn.heard);
+            let silent = now.since(conn.received_at);
             let why = match conn.role {
-                Role::Peer { .. } if conn.pulses && silent > PEER_SILENT_MAX => Overdue::Silent,
+                Role::Peer { .. } if conn.sends_heartbeats && silent > PEER_SILENT_MAX => {
+                    Overdue::Silent
+                }
                 Role::Client { .. } if silent > CLIENT_IDLE_MAX => Overdue::Idle,
                 Role::Client { .. } if conn.splitter.age(now) > FRAME_MAX => Overdue::Unfinished,
                 Role::Client { .. }
-                    if self.crowded && conn.waiting() > 0 && now.since(conn.moved) > STUCK_MAX =>
+                    if self.is_backpressured
+                        && conn.waiting() > 0
+                        && now.since(conn.progressed_at) > STUCK_MAX =>
                 {
                     Overdue::Stuck
                 }
@@ -87,51 +93,52 @@ impl Net {
         }
     }
 
-    /// Unfinished frames take too much: memory that none uses is given back, then those are given up that began
-    /// first, until a quarter is free.
-    fn shed(&mut self, overdue: &mut Vec<(ConnId, Overdue)>) {
+    /// Brings the memory of incomplete frames down to three quarters of its limit. Frees empty buffers first, then
+    /// selects the connections with the oldest frames for closing.
+    fn evict_incomplete_frames(&mut self, overdue: &mut Vec<(ConnId, Overdue)>) {
         let mut unfinished = Vec::new();
         for index in 0..u32::try_from(self.conns.len()).expect("descriptors are 31 bits") {
             self.conns[index as usize].splitter.give_back();
-            self.count_carried(index);
+            self.count_carry_bytes(index);
             let conn = &self.conns[index as usize];
-            if conn.is_client() && conn.carried > 0 {
+            if conn.is_client() && conn.carry_bytes > 0 {
                 unfinished.push((conn.splitter.since(), index));
             }
         }
         unfinished.sort_unstable();
-        let mut left = self.carried;
+        let mut left = self.carry_bytes;
         for (_, index) in unfinished {
             if left <= UNFINISHED_BYTES_MAX / 4 * 3 {
                 break;
             }
             let conn = &self.conns[index as usize];
-            left -= conn.carried;
-            overdue.push((conn.id(index), Overdue::Crowding));
+            left -= conn.carry_bytes;
+            overdue.push((conn.id(index), Overdue::FrameMemory));
         }
     }
 
-    /// When this wants to be looked at again.
+    /// The time of the next sweep or accept retry.
     pub fn wake_at(&self) -> Time {
-        self.sweep_at.min(self.accept_at).min(self.look_at)
+        self.sweep_at.min(self.accept_at).min(self.check_at)
     }
 
-    /// A peer told something: from now on it is missed when it does not.
+    /// Records a peer's heartbeat. From now on, its silence times the link out.
     pub fn on_pulse(&mut self, index: u32) {
-        self.conns[index as usize].pulses = true;
+        self.conns[index as usize].sends_heartbeats = true;
     }
 
-    /// Counts what a connection's unfinished frame takes.
-    pub(super) fn count_carried(&mut self, index: u32) {
+    /// Updates the thread's total with the memory of a connection's incomplete frame.
+    pub(super) fn count_carry_bytes(&mut self, index: u32) {
         let conn = &mut self.conns[index as usize];
         let is_peer = matches!(conn.role, Role::Peer { .. });
-        let carried = if is_peer { 0 } else { conn.splitter.bytes() };
-        self.carried = self.carried - conn.carried + carried;
-        conn.carried = carried;
+        let carry_bytes = if is_peer { 0 } else { conn.splitter.bytes() };
+        self.carry_bytes = self.carry_bytes - conn.carry_bytes + carry_bytes;
+        conn.carry_bytes = carry_bytes;
     }
 
-    /// Whether so much waits for a client now that its engine is to be told: once, until [`Net::has_room`].
-    pub fn is_filled(&mut self, index: u32) -> bool {
+    /// True if a client's output buffer has just become full. It is not reported again before [`Net::has_room`] returns
+    /// true.
+    pub fn became_full(&mut self, index: u32) -> bool {
         let full_bytes = self.full_bytes();
         let conn = &mut self.conns[index as usize];
         let filled = !conn.full && conn.waiting() > full_bytes;
@@ -139,7 +146,7 @@ impl Net {
         filled
     }
 
-    /// Whether a client that was filled has read so much that its engine is to be told.
+    /// True if a client's full output buffer has just drained to half its limit.
     pub fn has_room(&mut self, index: u32) -> bool {
         let full_bytes = self.full_bytes();
         let conn = &mut self.conns[index as usize];
@@ -148,31 +155,31 @@ impl Net {
         emptied
     }
 
-    /// Half of what may wait for all together is anybody's; of the rest each gets little.
+    /// The limit on one client's queued output. It shrinks once all clients together use half of the thread's limit.
     fn full_bytes(&self) -> usize {
-        let crowded = self.owed > OUTBOXES_BYTES_MAX / 2;
-        if crowded { CLIENT_FULL_BYTES_CROWDED } else { CLIENT_FULL_BYTES }
+        let is_backpressured = self.queued_bytes > OUTBOXES_BYTES_MAX / 2;
+        if is_backpressured { CLIENT_FULL_BYTES_CROWDED } else { CLIENT_FULL_BYTES }
     }
 
-    /// Whether it is news that too much waits for all clients together, or no longer does.
-    pub fn crowd(&mut self) -> Option<Crowd> {
-        if !self.crowded && self.owed > OUTBOXES_BYTES_MAX {
-            self.crowded = true;
-            return Some(Crowd::Begins);
+    /// Reports once when the clients' total queued output exceeds its limit, and once when it has fallen to half.
+    pub fn backpressure_change(&mut self) -> Option<Backpressure> {
+        if !self.is_backpressured && self.queued_bytes > OUTBOXES_BYTES_MAX {
+            self.is_backpressured = true;
+            return Some(Backpressure::Begins);
         }
-        if self.crowded && self.owed <= OUTBOXES_BYTES_MAX / 2 {
-            self.crowded = false;
-            return Some(Crowd::Ends);
+        if self.is_backpressured && self.queued_bytes <= OUTBOXES_BYTES_MAX / 2 {
+            self.is_backpressured = false;
+            return Some(Backpressure::Ends);
         }
         None
     }
 }
 
-/// What became of the answers that wait for all clients of a thread.
+/// A change in the backpressure from the output queued for all clients of a thread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Crowd {
-    /// They are too many.
+pub enum Backpressure {
+    /// The total has exceeded its limit.
     Begins,
-    /// They are few again.
+    /// The total has fallen to half its limit.
     Ends,
 }

@@ -20,10 +20,10 @@ impl Echo {
         Echo::with(ConnectionLimits::MOST)
     }
 
-    fn with(seats: ConnectionLimits) -> Echo {
+    fn with(limits: ConnectionLimits) -> Echo {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut ring = Ring::new(SMALL_SIZES).unwrap();
-        let net = Net::new(&mut ring, listener.as_raw_fd(), seats).unwrap();
+        let net = Net::new(&mut ring, listener.as_raw_fd(), limits).unwrap();
         Echo { ring, net, listener, ended: Vec::new() }
     }
 
@@ -33,7 +33,7 @@ impl Echo {
         stream
     }
 
-    /// Turns until `done`, or for five seconds.
+    /// Runs the event loop until `done`. Panics after five seconds.
     fn until(&mut self, what: &str, done: impl Fn(&Echo) -> bool) {
         let since = clock::now();
         while !done(self) {
@@ -58,11 +58,11 @@ impl Echo {
                 }
                 Op::Receive => {
                     let mut out = Vec::new();
-                    let each = |frame: Whole<'_>| {
+                    let each = |frame: CompleteFrame<'_>| {
                         wire::frame(&mut out, &frame.header, |b| b.extend_from_slice(frame.body));
                     };
                     let got = self.net.on_receive(now, completion, index, Group::Clients, each);
-                    // One that reads too slowly is dropped, as an engine's thread does.
+                    // Close a client that reads too slowly, as a data thread does.
                     if self.net.queue(now, index, &mut out, 4 << 20).is_err() {
                         self.net.close(now, &mut self.ring, index).unwrap();
                     }
@@ -137,14 +137,14 @@ fn a_slot_is_used_again_as_another_generation() {
 }
 
 #[test]
-fn who_reads_too_slowly_is_dropped_and_others_are_served() {
+fn a_slow_reader_is_dropped_and_others_are_served() {
     let mut echo = Echo::new();
     let slow = echo.connect();
     slow.set_nonblocking(true).unwrap();
     let bytes = frame(1, 60_000);
     let at = std::cell::Cell::new(0);
     echo.until("the slow one is dropped", |echo| {
-        // It writes and never reads.
+        // The client writes and never reads.
         while let Ok(wrote) = (&slow).write(&bytes[at.get()..]) {
             at.set((at.get() + wrote) % bytes.len());
         }
@@ -195,10 +195,10 @@ fn a_connection_that_never_speaks_is_overdue() {
     assert!(overdue.is_empty());
     assert!(echo.net.wake_at() < now + HELLO_MAX);
     echo.net.sweep(now + HELLO_MAX, &mut overdue);
-    assert_eq!(overdue, [(echo.net.id(index), Overdue::Passing)]);
+    assert_eq!(overdue, [(echo.net.id(index), Overdue::Deadline)]);
 }
 
-/// A connection of a role, whose other side is kept.
+/// Adds a connection with `role`. Returns its index and its other end.
 fn put(net: &mut Net, now: Time, role: Role) -> (u32, std::os::unix::net::UnixStream) {
     let (near, far) = std::os::unix::net::UnixStream::pair().unwrap();
     let index = net.insert(now, near.into(), Role::Greeting);
@@ -208,8 +208,13 @@ fn put(net: &mut Net, now: Time, role: Role) -> (u32, std::os::unix::net::UnixSt
     (index, far)
 }
 
-/// Looks every half second from `from` on until somebody is overdue, or `to` is reached: when, and who.
-fn look(net: &mut Net, from: Time, to: Duration) -> Option<(Duration, Vec<(ConnId, Overdue)>)> {
+/// Sweeps every half second from `from`, for at most `to`. Returns the first overdue connections and the time until
+/// then.
+fn sweep_until_overdue(
+    net: &mut Net,
+    from: Time,
+    to: Duration,
+) -> Option<(Duration, Vec<(ConnId, Overdue)>)> {
     let (mut now, mut overdue) = (from, Vec::new());
     while now < from + to {
         now = now + Duration::from_millis(500);
@@ -228,40 +233,44 @@ fn the_oldest_newcomer_makes_room_for_the_next_and_clients_do_not() {
     let mut kept = Vec::new();
     for _ in 0..2 {
         kept.push(put(net, now, Role::Client { local: 0 }));
-        assert_eq!(net.displaced(), None);
+        assert_eq!(net.newcomer_to_evict(), None);
     }
     assert!(net.is_full(), "a third client is refused");
     let [first, second] = [0, 1].map(|_| put(net, now, Role::Greeting));
-    assert_eq!(net.displaced(), Some(first.0));
+    assert_eq!(net.newcomer_to_evict(), Some(first.0));
     net.close(now, &mut echo.ring, first.0).unwrap();
-    assert_eq!(net.displaced(), None);
-    // One that is refused is a newcomer until it has read why, and the youngest.
+    assert_eq!(net.newcomer_to_evict(), None);
+    // A refused connection counts as the youngest newcomer while it lingers.
     let third = put(net, now, Role::Greeting);
-    net.part(now, third.0);
-    assert_eq!(net.displaced(), Some(second.0));
-    // A peer needs no seat.
+    net.close_gracefully(now, third.0);
+    assert_eq!(net.newcomer_to_evict(), Some(second.0));
+    // A peer counts against no limit.
     put(net, now, Role::Peer { link: 0, local: 0, peer: engine::ids::NodeId(2) });
-    net.part(now, second.0);
-    assert_eq!(net.displaced(), Some(third.0));
+    net.close_gracefully(now, second.0);
+    assert_eq!(net.newcomer_to_evict(), Some(third.0));
 }
 
 #[test]
-fn a_peer_that_told_something_and_tells_nothing_more_is_given_up_within_three_seconds() {
+fn a_peer_that_stops_its_heartbeats_times_out_within_three_seconds() {
     let mut echo = Echo::new();
     let (net, now) = (&mut echo.net, clock::now());
     let role = Role::Peer { link: 0, local: 0, peer: engine::ids::NodeId(2) };
     let (index, _far) = put(net, now, role);
-    assert_eq!(look(net, now, Duration::from_secs(60)), None, "an older build tells nothing");
+    assert_eq!(
+        sweep_until_overdue(net, now, Duration::from_secs(60)),
+        None,
+        "an older build sends no heartbeats"
+    );
     let now = now + Duration::from_secs(60);
-    net.conns[index as usize].heard = now;
+    net.conns[index as usize].received_at = now;
     net.on_pulse(index);
-    let (after, overdue) = look(net, now, Duration::from_secs(60)).unwrap();
+    let (after, overdue) = sweep_until_overdue(net, now, Duration::from_secs(60)).unwrap();
     assert_eq!(overdue, [(net.id(index), Overdue::Silent)]);
     assert!(after >= PEER_SILENT_MAX && after < Duration::from_secs(3), "{after:?}");
 }
 
 #[test]
-fn a_thread_that_stood_still_listens_before_it_gives_anybody_up() {
+fn a_stalled_thread_reads_its_input_before_it_times_out_a_peer() {
     let mut echo = Echo::new();
     let (net, now) = (&mut echo.net, clock::now());
     let (index, _far) =
@@ -271,7 +280,10 @@ fn a_thread_that_stood_still_listens_before_it_gives_anybody_up() {
     let later = now + Duration::from_secs(100);
     net.sweep(later, &mut overdue);
     assert_eq!(overdue, []);
-    assert!(look(net, later, Duration::from_secs(1)).is_some(), "one that is silent then is");
+    assert!(
+        sweep_until_overdue(net, later, Duration::from_secs(1)).is_some(),
+        "the next check times the peer out"
+    );
 }
 
 #[test]
@@ -279,7 +291,7 @@ fn a_client_that_is_silent_for_longer_than_any_wait_is_let_go() {
     let mut echo = Echo::new();
     let (net, now) = (&mut echo.net, clock::now());
     let (index, _far) = put(net, now, Role::Client { local: 0 });
-    let (after, overdue) = look(net, now, CLIENT_IDLE_MAX * 2).unwrap();
+    let (after, overdue) = sweep_until_overdue(net, now, CLIENT_IDLE_MAX * 2).unwrap();
     assert_eq!(overdue, [(net.id(index), Overdue::Idle)]);
     assert!(after > CLIENT_IDLE_MAX && after < CLIENT_IDLE_MAX + Duration::from_secs(2));
 }
@@ -288,7 +300,7 @@ fn a_client_that_is_silent_for_longer_than_any_wait_is_let_go() {
 fn feed(net: &mut Net, now: Time, index: u32, bytes: &[u8]) {
     let conn = &mut net.conns[index as usize];
     assert_eq!(conn.split(now, bytes, |_| {}), Received::Bytes);
-    net.count_carried(index);
+    net.count_carry_bytes(index);
 }
 
 #[test]
@@ -298,11 +310,15 @@ fn a_frame_that_does_not_end_is_given_up_after_its_time() {
     let (index, _far) = put(net, now, Role::Client { local: 0 });
     let bytes = frame(1, 1000);
     feed(net, now, index, &bytes[..500]);
-    let (after, overdue) = look(net, now, FRAME_MAX * 2).unwrap();
+    let (after, overdue) = sweep_until_overdue(net, now, FRAME_MAX * 2).unwrap();
     assert_eq!(overdue, [(net.id(index), Overdue::Unfinished)]);
     assert!(after > FRAME_MAX && after < FRAME_MAX + Duration::from_secs(1));
     feed(net, now + after, index, &bytes[500..]);
-    assert_eq!(look(net, now + after, FRAME_MAX * 2), None, "one that ended is no burden");
+    assert_eq!(
+        sweep_until_overdue(net, now + after, FRAME_MAX * 2),
+        None,
+        "a complete frame has no timeout"
+    );
 }
 
 #[test]
@@ -323,41 +339,43 @@ fn unfinished_frames_take_no_more_than_their_share_and_the_youngest_stay() {
         let mut overdue = Vec::new();
         net.sweep(now, &mut overdue);
         for (conn, why) in overdue {
-            assert_eq!((conn.index, why), (gone, Overdue::Crowding), "the oldest goes first");
+            assert_eq!((conn.index, why), (gone, Overdue::FrameMemory), "the oldest goes first");
             gone += 1;
-            net.part(now, conn.index);
+            net.close_gracefully(now, conn.index);
         }
-        assert!(net.carried <= UNFINISHED_BYTES_MAX, "{} bytes", net.carried);
+        assert!(net.carry_bytes <= UNFINISHED_BYTES_MAX, "{} bytes", net.carry_bytes);
     }
     assert!(gone > 0 && (gone as usize) < begun / 2, "{gone} of {begun} were given up");
 }
 
 #[test]
-fn whoever_does_not_read_is_told_of_once_and_given_up_only_when_all_wait_for_too_much() {
+fn a_stuck_client_is_reported_once_and_closed_only_under_backpressure() {
     let mut echo = Echo::new();
     let (net, now) = (&mut echo.net, clock::now());
     let mut kept = Vec::new();
-    let mut told = 0;
-    while net.crowd() != Some(Crowd::Begins) {
+    let mut reported = 0;
+    while net.backpressure_change() != Some(Backpressure::Begins) {
         let (index, far) = put(net, now, Role::Client { local: 0 });
         kept.push(far);
         for _ in 0..5 {
             net.queue(now, index, &mut vec![7; 1 << 20], usize::MAX).unwrap();
-            told += u32::from(net.is_filled(index));
+            reported += u32::from(net.became_full(index));
         }
         assert!(kept.len() < 100, "too much is queued at some time");
     }
-    assert_eq!(told as usize, kept.len(), "each engine is told once of each");
-    assert!(net.owed > OUTBOXES_BYTES_MAX && net.owed < OUTBOXES_BYTES_MAX + (8 << 20));
-    let (after, overdue) = look(net, now, STUCK_MAX * 2).unwrap();
+    assert_eq!(reported as usize, kept.len(), "each engine is told once of each");
+    assert!(
+        net.queued_bytes > OUTBOXES_BYTES_MAX && net.queued_bytes < OUTBOXES_BYTES_MAX + (8 << 20)
+    );
+    let (after, overdue) = sweep_until_overdue(net, now, STUCK_MAX * 2).unwrap();
     assert_eq!(overdue.len(), kept.len());
     assert!(after > STUCK_MAX && after <= STUCK_MAX + Duration::from_secs(1), "{after:?}");
     for (conn, why) in overdue {
         assert_eq!(why, Overdue::Stuck);
         net.close(now, &mut echo.ring, conn.index).unwrap();
     }
-    echo.until("their bytes are given back", |echo| echo.net.owed == 0);
-    assert_eq!(echo.net.crowd(), Some(Crowd::Ends));
+    echo.until("their bytes are given back", |echo| echo.net.queued_bytes == 0);
+    assert_eq!(echo.net.backpressure_change(), Some(Backpressure::Ends));
 }
 
 #[test]
@@ -367,6 +385,6 @@ fn an_attempt_to_connect_that_is_not_answered_ends_before_the_kernel_s_next_try(
     let (index, _far) = put(net, now, Role::Dialing { link: 0 });
     let mut overdue = Vec::new();
     net.sweep(now + DIAL_MAX, &mut overdue);
-    assert_eq!(overdue, [(net.id(index), Overdue::Passing)]);
+    assert_eq!(overdue, [(net.id(index), Overdue::Deadline)]);
     assert!(DIAL_MAX + super::links::BACKOFF_MAX < Duration::from_secs(2));
 }

@@ -10,43 +10,46 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long a want of descriptors is waited out.
-pub const SCARCE_MAX: Duration = Duration::from_secs(60);
-/// How often it is looked whether it is over.
-pub const SCARCE_REST: Duration = Duration::from_millis(50);
-/// How often it is told.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+/// The longest time to wait for a free descriptor.
+pub const DESCRIPTOR_WAIT_MAX: Duration = Duration::from_secs(60);
+/// The pause between two attempts.
+pub const DESCRIPTOR_RETRY: Duration = Duration::from_millis(50);
+/// The interval between warnings while waiting.
+const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// Makes what was done to a directory's entries durable.
+/// Makes changes to a directory's entries durable.
 ///
 /// # Errors
-/// What the system says.
+/// Any error from the operating system.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     std::fs::File::open(path)?.sync_all()
 }
 
-/// Whether nothing was done because no descriptor was free: in this process, or in the system.
-pub fn is_scarce(error: &io::Error) -> bool {
+/// True if the error means that the process or the system has run out of descriptors.
+pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
-/// Does something that may be begun again, until it is not for want of descriptors that it fails.
+/// Runs a repeatable operation, and retries it while it fails for lack of descriptors.
 ///
 /// # Errors
-/// Of the last try.
-pub fn patiently<T>(what: &str, mut does: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    let mut tell_at = Instant::now();
-    let until = tell_at + SCARCE_MAX;
+/// The error of the last attempt.
+pub fn retry_for_descriptor<T>(
+    what: &str,
+    mut operation: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
+    let mut warn_at = Instant::now();
+    let until = warn_at + DESCRIPTOR_WAIT_MAX;
     loop {
-        match does() {
-            Err(error) if is_scarce(&error) && Instant::now() < until => {
-                if Instant::now() >= tell_at {
-                    tell_at = Instant::now() + TELL_EVERY;
+        match operation() {
+            Err(error) if is_out_of_descriptors(&error) && Instant::now() < until => {
+                if Instant::now() >= warn_at {
+                    warn_at = Instant::now() + WARN_EVERY;
                     tracing::warn!(
                         "waiting for a free file descriptor for {what}: {error}. Raise the open-file limit (ulimit -n)"
                     );
                 }
-                std::thread::sleep(SCARCE_REST);
+                std::thread::sleep(DESCRIPTOR_RETRY);
             }
             done => return done,
         }
@@ -58,11 +61,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_want_of_descriptors_is_waited_out_and_nothing_else_is() {
+    fn only_a_lack_of_descriptors_is_retried() {
         let tries = std::cell::Cell::new(0);
         let fails = |code: i32, times: u32| {
             tries.set(0);
-            patiently("a test", || {
+            retry_for_descriptor("a test", || {
                 tries.set(tries.get() + 1);
                 let failed = tries.get() <= times;
                 if failed { Err(io::Error::from_raw_os_error(code)) } else { Ok(tries.get()) }

@@ -12,7 +12,7 @@
 //! - A file with its final name is complete and synced. It is reported only after its directory is synced too.
 //! - Pages do not stay in the operating system's page cache, because the engine caches them within its own budget.
 
-use super::files::{patiently, sync_dir};
+use super::files::{retry_for_descriptor, sync_dir};
 use engine::engine::PageFile;
 use engine::ids::GroupId;
 use rustix::fs::{Advice, fadvise};
@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 
 const EXTENSION_NEW: &str = "page.new";
 
-/// Where an engine's pages are.
+/// The directory of an engine's pages.
 pub fn dir(engine_dir: &Path) -> PathBuf {
     engine_dir.join("pages")
 }
@@ -34,10 +34,10 @@ pub fn path(engine_dir: &Path, group: GroupId, page: u64) -> PathBuf {
     dir(engine_dir).join(format!("g{group}-{page}.page"))
 }
 
-/// Makes an engine's directory of pages, unless it is there, removes what was not finished, and lists the rest.
+/// Creates an engine's page directory if needed, removes partly written files, and lists the pages.
 ///
 /// # Errors
-/// What the system says.
+/// Any error from the operating system.
 pub fn prepare(engine_dir: &Path) -> io::Result<Vec<PageFile>> {
     fs::create_dir_all(dir(engine_dir))?;
     let mut found = Vec::new();
@@ -67,43 +67,43 @@ fn parse_name(name: &str) -> Option<(GroupId, u64)> {
 /// Writes a page's file, in place of the one before. It is durable after [`sync`].
 ///
 /// # Errors
-/// What the system says.
+/// Any error from the operating system.
 pub fn save(engine_dir: &Path, group: GroupId, page: u64, bytes: &[u8]) -> io::Result<()> {
     let last = path(engine_dir, group, page);
     let new = last.with_extension(EXTENSION_NEW);
-    let mut file = patiently("a page", || {
+    let mut file = retry_for_descriptor("a page", || {
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)
     })?;
     file.write_all(bytes)?;
     file.sync_data()?;
-    forget(&file);
+    drop_page_cache(&file);
     fs::rename(new, last)
 }
 
-/// Makes the names of the files durable that were saved.
+/// Syncs the page directory, which makes the saved files' names durable.
 ///
 /// # Errors
-/// What the system says.
+/// Any error from the operating system.
 pub fn sync(engine_dir: &Path) -> io::Result<()> {
-    patiently("the page directory", || File::open(dir(engine_dir)))?.sync_all()
+    retry_for_descriptor("the page directory", || File::open(dir(engine_dir)))?.sync_all()
 }
 
 /// Reads a page's file.
 ///
 /// # Errors
-/// What the system says.
+/// Any error from the operating system.
 pub fn load(engine_dir: &Path, group: GroupId, page: u64) -> io::Result<Vec<u8>> {
     let (mut file, mut bytes) =
-        (patiently("a page", || File::open(path(engine_dir, group, page)))?, Vec::new());
+        (retry_for_descriptor("a page", || File::open(path(engine_dir, group, page)))?, Vec::new());
     file.read_to_end(&mut bytes)?;
-    forget(&file);
+    drop_page_cache(&file);
     Ok(bytes)
 }
 
-/// Removes a page's file. That it is gone already is no error.
+/// Removes a page's file, if it exists.
 ///
 /// # Errors
-/// What the system says.
+/// Any error from the operating system.
 pub fn remove(engine_dir: &Path, group: GroupId, page: u64) -> io::Result<()> {
     match fs::remove_file(path(engine_dir, group, page)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -111,11 +111,11 @@ pub fn remove(engine_dir: &Path, group: GroupId, page: u64) -> io::Result<()> {
     }
 }
 
-/// Renames a page's damaged file. That it is gone is no error.
+/// Renames a page's file to `*.damaged`, if it exists.
 ///
 /// # Errors
-/// What the system says.
-pub fn set_aside(engine_dir: &Path, group: GroupId, page: u64) -> io::Result<()> {
+/// Any error from the operating system.
+pub fn quarantine(engine_dir: &Path, group: GroupId, page: u64) -> io::Result<()> {
     let file = path(engine_dir, group, page);
     match fs::rename(&file, file.with_extension("page.damaged")) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -135,7 +135,7 @@ pub fn is_damage(error: &io::Error) -> bool {
     matches!(errno, Some(Errno::NOENT | Errno::IO | Errno::BADMSG | Errno::UCLEAN))
 }
 
-fn forget(file: &File) {
-    // It is only advice.
+fn drop_page_cache(file: &File) {
+    // A failure only leaves the file in the page cache.
     let _ = fadvise(file, 0, None, Advice::DontNeed);
 }

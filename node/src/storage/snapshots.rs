@@ -49,7 +49,7 @@ const VERSION: u32 = 1;
 const CHECKED_FROM: usize = 12;
 /// How much is written at a time, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
-/// What direct I/O counts in, in bytes.
+/// The alignment of direct I/O.
 const PAGE_BYTES: usize = 4096;
 /// How much of a removed file is freed at a time, in bytes, and the pause after that.
 const FREE_STEP_BYTES: u64 = 16 << 20;
@@ -60,26 +60,26 @@ const SUFFIX_NEW: &str = ".snap.new";
 const _: () = assert!(8 + 4 + 4 + 4 + 4 + 8 + 8 + 8 + 16 == HEADER_BYTES);
 const _: () = assert!(PIECE_BYTES.is_multiple_of(PAGE_BYTES) && HEADER_BYTES < PAGE_BYTES);
 
-/// What is wrong with a snapshot file.
+/// The reason why a snapshot file cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// It can't be read.
+    /// An I/O error that does not imply damage.
     #[error("cannot read the snapshot {path:?}: {why}")]
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         why: io::Error,
     },
-    /// It is not what was written.
+    /// The file is corrupt.
     #[error("the snapshot {path:?} is damaged: {why}")]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The damage.
         why: &'static str,
     },
-    /// It is whole, and written by another version.
+    /// The header is intact, but has another format version.
     #[error(
         "the snapshot {path:?} has format version {got}, but this version reads only {VERSION}"
     )]
@@ -91,7 +91,7 @@ pub enum LoadError {
     },
 }
 
-/// Where an engine's snapshots are.
+/// The directory of an engine's snapshots.
 pub fn dir(engine_dir: &Path) -> PathBuf {
     engine_dir.join("snapshots")
 }
@@ -100,10 +100,10 @@ fn path(engine_dir: &Path, group: GroupId, index: Index) -> PathBuf {
     dir(engine_dir).join(format!("g{group}-{index}{SUFFIX}"))
 }
 
-/// Makes an engine's directory of snapshots, unless it is there, and removes what was not finished.
+/// Creates an engine's snapshot directory if needed, and removes partly written files.
 ///
 /// # Errors
-/// What the system says.
+/// Any error from the operating system.
 pub fn prepare(engine_dir: &Path) -> io::Result<()> {
     let dir = dir(engine_dir);
     fs::create_dir_all(&dir)?;
@@ -117,11 +117,14 @@ pub fn prepare(engine_dir: &Path) -> io::Result<()> {
     files::sync_dir(&dir)
 }
 
-/// Removes the snapshots that no journal names.
+/// Removes all snapshots except those in `named`, which the WAL refers to.
 ///
 /// # Errors
-/// What the system says.
-pub fn keep_only(engine_dir: &Path, named: &BTreeSet<(GroupId, Index)>) -> io::Result<()> {
+/// Any error from the operating system.
+pub fn remove_unreferenced(
+    engine_dir: &Path,
+    named: &BTreeSet<(GroupId, Index)>,
+) -> io::Result<()> {
     for row in fs::read_dir(dir(engine_dir))? {
         let row = row?;
         let name = row.file_name();
@@ -137,14 +140,13 @@ fn parse_name(name: &str) -> Option<(GroupId, Index)> {
     Some((GroupId(group.parse().ok()?), Index(index.parse().ok()?)))
 }
 
-/// Reads a snapshot's state and hands it out piece by piece: so that whoever makes something of it needs no second
-/// copy. False: there is no such file.
+/// Passes a snapshot's state to `each` in pieces, so that no whole copy is needed in memory. Returns false if the file
+/// does not exist.
 ///
-/// The file is read twice. The first time is for its checksum alone: nothing is made of bytes that are not what was
-/// written.
+/// The file is read twice. The first pass only verifies the checksum, so that `each` never sees corrupt bytes.
 ///
 /// # Errors
-/// [`LoadError`] when it can't be read or is not what was written.
+/// [`LoadError`] if the file is unreadable, corrupt or of another version.
 pub fn load(
     engine_dir: &Path,
     group: GroupId,
@@ -167,7 +169,7 @@ pub fn load(
     let mut piece = vec![0; PIECE_BYTES];
     for each in [&mut |_: &[u8]| (), each] as [&mut dyn FnMut(&[u8]); 2] {
         file.rewind().map_err(failed)?;
-        match read_through(&mut file, &mut piece, (group, index), each).map_err(failed)? {
+        match read_through(&mut file, &mut piece, group, index, each).map_err(failed)? {
             Ok(VERSION) => {}
             Ok(got) => return Err(LoadError::OtherVersion { path, got }),
             Err(why) => return Err(LoadError::Damaged { path, why }),
@@ -176,11 +178,13 @@ pub fn load(
     Ok(true)
 }
 
-/// The version of a snapshot file that is whole; what follows the version is checked, and handed out, only in our own.
+/// Reads a snapshot file once, and returns its format version or the damage. The state is verified and passed to `each`
+/// only if the version is [`VERSION`].
 fn read_through(
     file: &mut fs::File,
     piece: &mut [u8],
-    (group, index): (GroupId, Index),
+    group: GroupId,
+    index: Index,
     each: &mut dyn FnMut(&[u8]),
 ) -> io::Result<Result<u32, &'static str>> {
     let mut head = [0; HEADER_BYTES];
@@ -218,7 +222,7 @@ fn read_through(
     Ok(Ok(VERSION))
 }
 
-/// Reads until the buffer is full or the file is at its end. Says how many bytes.
+/// Reads until the buffer is full or the file ends. Returns the number of bytes read.
 fn fill(file: &mut fs::File, into: &mut [u8]) -> io::Result<usize> {
     let mut at = 0;
     while at < into.len() {
@@ -238,17 +242,17 @@ pub struct Writing {
     new: PathBuf,
     last: PathBuf,
     dir: PathBuf,
-    /// What the header says, but for sum and length.
+    /// This field and the next four go into the header.
     group: GroupId,
     index: Index,
     term: Term,
     sum: u32,
     length: u64,
-    /// The first page: it waits for the header.
+    /// The first page, which is written last because it contains the header.
     first: Vec<u8>,
-    /// What does not fill a piece yet.
+    /// Buffered bytes that do not fill a piece yet.
     rest: Vec<u8>,
-    /// Where the rest goes.
+    /// The file offset of `rest`.
     at: u64,
 }
 
@@ -262,7 +266,7 @@ impl Writing {
     /// Makes the file, under a temporary name.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any error from the operating system.
     pub fn begin(
         engine_dir: &Path,
         group: GroupId,
@@ -277,10 +281,10 @@ impl Writing {
         Ok(Writing { file, new, last, dir, group, index, term, sum: 0, length: 0, first, rest, at })
     }
 
-    /// Writes the next part of the state, or keeps it until there is enough.
+    /// Appends a part of the state. Bytes are buffered until they fill a piece.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any error from the operating system.
     pub fn add(&mut self, part: &[u8]) -> io::Result<()> {
         self.sum = crc32c::crc32c_append(self.sum, part);
         self.length += part.len() as u64;
@@ -299,10 +303,10 @@ impl Writing {
         Ok(())
     }
 
-    /// Writes what is left, and the header; it is on the disk under its name once this returns.
+    /// Writes the remaining bytes and the header, and makes the file durable under its final name.
     ///
     /// # Errors
-    /// What the system says. What was written so far has a temporary name.
+    /// Any I/O error. A partly written file keeps its temporary name.
     pub fn finish(mut self) -> io::Result<()> {
         if !self.rest.is_empty() {
             self.file.write(&self.rest, self.at)?;
@@ -312,7 +316,8 @@ impl Writing {
         self.file.write(&self.first, 0)?;
         self.file.finish(HEADER_BYTES as u64 + self.length)?;
         fs::rename(&self.new, &self.last)?;
-        files::patiently("a snapshot's directory", || fs::File::open(&self.dir))?.sync_all()
+        files::retry_for_descriptor("a snapshot's directory", || fs::File::open(&self.dir))?
+            .sync_all()
     }
 
     fn header(&self) -> [u8; HEADER_BYTES] {
@@ -333,7 +338,7 @@ impl Writing {
 /// Writes a whole snapshot.
 ///
 /// # Errors
-/// What the system says. What was written so far has a temporary name.
+/// Any I/O error. A partly written file keeps its temporary name.
 pub fn save(
     engine_dir: &Path,
     group: GroupId,
@@ -379,12 +384,12 @@ impl File {
     }
 }
 
-/// Removes a snapshot. That it is gone already is no error.
+/// Removes a snapshot, if it exists.
 ///
 /// A large file is freed in steps. Freeing 1 GiB at once can stall every sync on the file system, the WAL's too, for 300 ms.
 ///
 /// # Errors
-/// What the system says.
+/// Any error from the operating system.
 pub fn remove(engine_dir: &Path, group: GroupId, index: Index) -> io::Result<()> {
     let path = path(engine_dir, group, index);
     let file = fs::File::options().write(true).open(&path);
@@ -396,7 +401,7 @@ pub fn remove(engine_dir: &Path, group: GroupId, index: Index) -> io::Result<()>
 
 fn free_in_steps(file: fs::File) -> io::Result<()> {
     let metadata = file.metadata()?;
-    // A copy of the data directory may be a hard link to it.
+    // Do not truncate a file that has another hard link, for example in a copy of the data directory.
     let mut length = if metadata.nlink() == 0 { metadata.len() } else { 0 };
     while length > FREE_STEP_BYTES {
         length -= FREE_STEP_BYTES;

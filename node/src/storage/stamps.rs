@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 const FILE_NAME: &str = "stamp";
-/// Stamps that wait for the thread. An engine whose stamp finds no room offers it again.
+/// The capacity of the writer thread's queue. If it is full, the engine retries.
 const WAITING_MAX: usize = 256;
 /// The pause before a stamp that could not be written is tried again.
 const RETRY: Duration = Duration::from_secs(10);

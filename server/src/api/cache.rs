@@ -1,4 +1,4 @@
-//! The cache: a line's version is its `ETag`, and compare-and-set is `If-Match`.
+//! The cache routes. An entry's version is its `ETag`, and compare-and-set uses `If-Match`.
 
 mod batch;
 mod bulk;
@@ -6,7 +6,7 @@ mod watch;
 
 use super::PAGE_ROWS;
 use super::conditions::{Guard, Preconditions, Tags};
-use super::route::{self, Ask, Document, JSON, RAW, RawOr, Reply, Route};
+use super::route::{self, Document, JSON, RAW, RawOr, Reply, RequestContext, Route};
 use super::sessions::{self, Key};
 use super::values::{Cursor, Decimal, Encoding, Name, Prefix, Span, millis, textual};
 use crate::gateway::Problem;
@@ -87,11 +87,11 @@ pub fn routes() -> Vec<Route> {
     routes
 }
 
-/// How old what is read may be.
+/// The consistency of a read.
 #[derive(Clone, Copy)]
 enum Freshness {
     Asked(client::Freshness),
-    /// By this node's coherent copy.
+    /// Read through this node's near cache.
     Near,
 }
 textual!(read Freshness, {
@@ -107,13 +107,13 @@ impl FromStr for Freshness {
             None if text == "near" => return Ok(Freshness::Near),
             None if text == "linearizable" => client::Freshness::Linearizable,
             Some(("version", version)) => client::Freshness::AtLeast(version.parse::<Decimal>()?.0),
-            Some(("age", age)) => client::Freshness::AtMost(client::words::duration(age)?),
+            Some(("age", age)) => client::Freshness::AtMost(client::text::parse_duration(age)?),
             _ => return Err("expected linearizable, near, version:N or age:DURATION".into()),
         }))
     }
 }
 
-/// A version in quotes.
+/// An entity tag: a version in quotes.
 #[derive(Clone, Copy)]
 struct Tag(u64);
 
@@ -214,41 +214,44 @@ fn absent(key: &Name) -> Problem {
     Problem::of(Code::KeyUnknown, format!("the cache has no key \"{key}\""))
 }
 
-async fn get(ask: Ask, it: Get, (): ()) -> Result<Got, Problem> {
+async fn get(ctx: RequestContext, it: Get, (): ()) -> Result<Got, Problem> {
     let Get { key, freshness, with_ttl, if_match, if_none_match } = it;
     let preconditions = Preconditions::parse(if_match.as_deref(), None)?;
     let (line, left_ms) = match with_ttl {
-        Some(true) => read_with_ttl(&ask, &key).await?,
-        _ => (read(&ask, &key, freshness).await?.ok_or_else(|| absent(&key))?, None),
+        Some(true) => read_with_ttl(&ctx, &key).await?,
+        _ => (read(&ctx, &key, freshness).await?.ok_or_else(|| absent(&key))?, None),
     };
     preconditions.check(Some(line.version))?;
     let tag = Tag(line.version).to_string();
     let is_known = |it: &str| it.trim() == "*" || it.trim().trim_start_matches("W/") == tag;
     let form = match if_none_match {
         Some(known) if known.split(',').any(is_known) => Form::Unchanged(Tag(line.version)),
-        _ if !ask.accepts(JSON) => Form::Raw(line),
+        _ if !ctx.accepts(JSON) => Form::Raw(line),
         _ => Form::Json(Line::of(key, &line, left_ms)),
     };
     Ok(Got(form, left_ms))
 }
 
 async fn read(
-    ask: &Ask,
+    ctx: &RequestContext,
     key: &Name,
     freshness: Option<Freshness>,
 ) -> Result<Option<client::Entry>, Problem> {
-    let cache = ask.gateway.client().await?.cache();
+    let cache = ctx.gateway.client().await?.cache();
     Ok(match freshness {
         None => cache.get(&key.0).await?,
         Some(Freshness::Asked(freshness)) => cache.read([&key.0], freshness).await?.pop().flatten(),
-        Some(Freshness::Near) => ask.gateway.near_cache().await?.get_async(&key.0).await?,
+        Some(Freshness::Near) => ctx.gateway.near_cache().await?.get_async(&key.0).await?,
     })
 }
 
 /// Reads an entry and its remaining TTL in milliseconds. No message returns both, so 2 reads are sent together and must agree on
 /// the version.
-async fn read_with_ttl(ask: &Ask, key: &Name) -> Result<(client::Entry, Option<u64>), Problem> {
-    let cache = ask.gateway.client().await?.cache();
+async fn read_with_ttl(
+    ctx: &RequestContext,
+    key: &Name,
+) -> Result<(client::Entry, Option<u64>), Problem> {
+    let cache = ctx.gateway.client().await?.cache();
     for _ in 0..ATTEMPTS_MAX {
         let (entry, state) = (cache.get(&key.0), cache.show(&key.0));
         let (entry, state) = (entry.await?.ok_or_else(|| absent(key))?, state.await?);
@@ -333,25 +336,25 @@ impl Expect {
 /// Writes under preconditions that a shard cannot check. `write` is given the entry's current version, or `None` if the entry is
 /// missing. It checks the preconditions and then writes on condition of that version. It is repeated if the entry has changed.
 async fn compare_and_write<T>(
-    ask: &Ask,
+    ctx: &RequestContext,
     key: &Name,
     preconditions: &Preconditions,
     write: impl AsyncFn(&Cache, Option<u64>) -> Result<Result<T, client::Error>, Problem>,
 ) -> Result<T, Problem> {
     // A retry would evaluate the preconditions against the result of the first attempt.
-    if ask.fingerprint.is_some() {
+    if ctx.fingerprint.is_some() {
         // No entry satisfies both of these, so a retry gets the same response.
         if let (Some(_), Some(Tags::Any)) = (&preconditions.if_match, &preconditions.if_none_match)
         {
             let why = "If-Match and If-None-Match: * cannot both be true. Send only one";
             return Err(Problem::of(Code::VersionMismatch, why));
         }
-        return Err(Problem::unfit(
+        return Err(Problem::invalid(
             "Idempotency-Key cannot be combined with these preconditions. Send one version in \
              If-Match, or remove the key",
         ));
     }
-    let cache = ask.gateway.client().await?.cache();
+    let cache = ctx.gateway.client().await?.cache();
     for _ in 0..ATTEMPTS_MAX {
         let version = cache.get(&key.0).await?.map(|entry| entry.version);
         match write(&cache, version).await? {
@@ -383,7 +386,7 @@ fn value_of(body: RawOr<NewValue>) -> Result<Vec<u8>, Problem> {
     Ok(value)
 }
 
-async fn put(ask: Ask, it: Put, body: RawOr<NewValue>) -> Result<Written, Problem> {
+async fn put(ctx: RequestContext, it: Put, body: RawOr<NewValue>) -> Result<Written, Problem> {
     let value = value_of(body)?;
     let preconditions = Preconditions::parse(it.if_match.as_deref(), it.if_none_match.as_deref())?;
     let guard = Guard::parse(it.lock.as_deref(), it.fence)?;
@@ -400,7 +403,7 @@ async fn put(ask: Ask, it: Put, body: RawOr<NewValue>) -> Result<Written, Proble
     let version = match Expect::of(&preconditions) {
         Some(expect) => {
             let written =
-                prepare(&sessions::cache_for_write(&ask, &it.key.0).await?, value, expect).await;
+                prepare(&sessions::cache_for_write(&ctx, &it.key.0).await?, value, expect).await;
             if written.as_ref().is_err_and(|error| error.code() == Some(Code::KeyUnknown)) {
                 preconditions.check(None)?;
             }
@@ -412,7 +415,7 @@ async fn put(ask: Ask, it: Put, body: RawOr<NewValue>) -> Result<Written, Proble
                 let expect = version.map_or(Expect::Absent, Expect::Version);
                 Ok(prepare(cache, value.clone(), expect).await)
             };
-            compare_and_write(&ask, &it.key, &preconditions, write).await?
+            compare_and_write(&ctx, &it.key, &preconditions, write).await?
         }
     };
     Ok(Written { version: Decimal(version), key: it.key })
@@ -440,7 +443,7 @@ struct Delete {
     _key: Key,
 }
 
-async fn delete(ask: Ask, it: Delete, (): ()) -> Result<(), Problem> {
+async fn delete(ctx: RequestContext, it: Delete, (): ()) -> Result<(), Problem> {
     let mut preconditions =
         Preconditions::parse(it.if_match.as_deref(), it.if_none_match.as_deref())?;
     // A deletion needs an existing entry anyway.
@@ -452,10 +455,10 @@ async fn delete(ask: Ask, it: Delete, (): ()) -> Result<(), Problem> {
     };
     let deleted = match Expect::of(&preconditions) {
         Some(Expect::Anything) => {
-            prepare(&sessions::cache_for_write(&ask, &it.key.0).await?).await?
+            prepare(&sessions::cache_for_write(&ctx, &it.key.0).await?).await?
         }
         Some(Expect::Version(version)) => {
-            prepare(&sessions::cache_for_write(&ask, &it.key.0).await?).if_version(version).await?
+            prepare(&sessions::cache_for_write(&ctx, &it.key.0).await?).if_version(version).await?
         }
         Some(Expect::Absent) | None => {
             let write = async |cache: &Cache, version: Option<u64>| {
@@ -463,13 +466,13 @@ async fn delete(ask: Ask, it: Delete, (): ()) -> Result<(), Problem> {
                 preconditions.check(Some(version))?;
                 Ok(prepare(cache).if_version(version).await)
             };
-            compare_and_write(&ask, &it.key, &preconditions, write).await?
+            compare_and_write(&ctx, &it.key, &preconditions, write).await?
         }
     };
     deleted.map(drop).ok_or_else(|| absent(&it.key))
 }
 
-/// A whole number with its sign.
+/// A signed integer.
 struct Signed(i64);
 textual!(read Signed, { "pattern": "^-?[0-9]{1,18}$", "examples": ["1"] });
 
@@ -506,10 +509,10 @@ struct Sum {
 
 impl Document for Sum {}
 
-async fn increment(ask: Ask, it: Increment, (): ()) -> Result<Sum, Problem> {
+async fn increment(ctx: RequestContext, it: Increment, (): ()) -> Result<Sum, Problem> {
     let (by, ttl) = (it.by.map_or(1, |by| by.0), it.ttl.map(|ttl| ttl.0));
     let sum =
-        sessions::cache_for_write(&ask, &it.key.0).await?.increment(&it.key.0, by, ttl).await?;
+        sessions::cache_for_write(&ctx, &it.key.0).await?.increment(&it.key.0, by, ttl).await?;
     Ok(Sum { value: sum.to_string() })
 }
 
@@ -523,10 +526,14 @@ struct Append {
     _key: Key,
 }
 
-async fn append(ask: Ask, it: Append, body: RawOr<NewValue>) -> Result<Written, Problem> {
+async fn append(
+    ctx: RequestContext,
+    it: Append,
+    body: RawOr<NewValue>,
+) -> Result<Written, Problem> {
     let value = value_of(body)?;
     let version =
-        sessions::cache_for_write(&ask, &it.key.0).await?.append(&it.key.0, value).await?;
+        sessions::cache_for_write(&ctx, &it.key.0).await?.append(&it.key.0, value).await?;
     Ok(Written { key: it.key, version: Decimal(version) })
 }
 
@@ -542,8 +549,8 @@ struct Touch {
     _key: Key,
 }
 
-async fn touch(ask: Ask, it: Touch, (): ()) -> Result<Written, Problem> {
-    let touched = sessions::cache_for_write(&ask, &it.key.0)
+async fn touch(ctx: RequestContext, it: Touch, (): ()) -> Result<Written, Problem> {
+    let touched = sessions::cache_for_write(&ctx, &it.key.0)
         .await?
         .touch(&it.key.0, it.ttl.map(|ttl| ttl.0))
         .await?;
@@ -580,8 +587,8 @@ struct Lines {
 
 impl Document for Lines {}
 
-async fn scan(ask: Ask, scan: Scan, (): ()) -> Result<Lines, Problem> {
-    let list = ask.gateway.client().await?.cache().list().prefix(scan.prefix.unwrap_or_default().0);
+async fn scan(ctx: RequestContext, scan: Scan, (): ()) -> Result<Lines, Problem> {
+    let list = ctx.gateway.client().await?.cache().list().prefix(scan.prefix.unwrap_or_default().0);
     let mut rest = Some(scan.cursor.into_iter().fold(list, |list, cursor| list.from(cursor.0)));
     let mut lines = Vec::new();
     while let Some(list) = rest.take_if(|_| lines.len() < PAGE_ROWS) {

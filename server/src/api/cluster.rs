@@ -1,13 +1,13 @@
-//! The cluster: how it is, as all its nodes tell it, who leads, and its backup.
+//! The cluster routes: status, members, leadership transfers and backups.
 
 use super::events;
-use super::route::{Ask, Document, Plain, RAW, Reply, Route};
+use super::route::{Document, Plain, RAW, Reply, RequestContext, Route};
 use super::values::{Count, Decimal, Within};
 use crate::gateway::Problem;
 use crate::http::{Answer, Body, respond, spawn};
 use crate::security::Access;
 use client::backup;
-use client::survey::{self, State, View, Vote};
+use client::survey::{self, MemberKind, State, View};
 use futures_lite::{StreamExt, stream};
 use hyper::StatusCode;
 use hyper::body::Bytes;
@@ -18,8 +18,8 @@ use std::io;
 use std::time::Duration;
 use wire::Code;
 
-/// How long a group may give nothing to a backup.
-const BACKUP_PATIENCE: Duration = Duration::from_secs(20);
+/// The time for which a shard may send no data before a backup fails.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -141,23 +141,23 @@ impl From<&survey::Group> for Group {
             group: it.group,
             state: it.state().name(),
             leader: it.leader,
-            voters: it.those(Vote::Voters),
-            learners: it.those(Vote::Learners),
+            voters: it.those(MemberKind::Voters),
+            learners: it.those(MemberKind::Learners),
             missing: it.missing.clone(),
             wanted: it.wanted.iter().flatten().copied().collect(),
         }
     }
 }
 
-async fn view(ask: &Ask) -> Result<View, Problem> {
-    let cluster = ask.gateway.serving()?.facts.cluster.0;
-    let mut addresses = ask.gateway.addresses().await?;
-    let transport = ask.gateway.transport();
+async fn view(ctx: &RequestContext) -> Result<View, Problem> {
+    let cluster = ctx.gateway.serving()?.facts.cluster.0;
+    let mut addresses = ctx.gateway.addresses().await?;
+    let transport = ctx.gateway.transport();
     let look = move || {
         let topology = transport.topology_of(cluster, &mut addresses);
         topology.map(|it| View::new(&it, &transport.probe_all(&it.nodes)))
     };
-    Ok(ask.gateway.blocking(look).await??)
+    Ok(ctx.gateway.blocking(look).await??)
 }
 
 fn nodes(view: &View) -> Vec<Node> {
@@ -172,19 +172,19 @@ fn nodes(view: &View) -> Vec<Node> {
     view.nodes.iter().map(node).collect()
 }
 
-async fn status(ask: Ask, _: Plain, (): ()) -> Result<Cluster, Problem> {
-    let view = view(&ask).await?;
+async fn status(ctx: RequestContext, _: Plain, (): ()) -> Result<Cluster, Problem> {
+    let view = view(&ctx).await?;
     let (nodes, groups) = (nodes(&view), view.groups.iter().map(Group::from).collect());
     let (state, epoch, level) = (view.state().name(), Decimal(view.epoch), view.level);
     Ok(Cluster { cluster: view.cluster, state, epoch, level, nodes, groups })
 }
 
-async fn members(ask: Ask, _: Plain, (): ()) -> Result<Members, Problem> {
-    Ok(Members { nodes: nodes(&view(&ask).await?) })
+async fn members(ctx: RequestContext, _: Plain, (): ()) -> Result<Members, Problem> {
+    Ok(Members { nodes: nodes(&view(&ctx).await?) })
 }
 
-async fn moves(ask: Ask, _: Plain, (): ()) -> Result<Moves, Problem> {
-    let view = view(&ask).await?;
+async fn moves(ctx: RequestContext, _: Plain, (): ()) -> Result<Moves, Problem> {
+    let view = view(&ctx).await?;
     let moving = view.groups.iter().filter(|it| it.state() < State::NoLeader && !it.is_placed());
     Ok(Moves { groups: moving.map(Group::from).collect() })
 }
@@ -199,16 +199,20 @@ struct Transfer {
     to: Within<1, { u32::MAX }>,
 }
 
-async fn transfer(ask: Ask, Transfer { group, to }: Transfer, (): ()) -> Result<(), Problem> {
-    let shards = (ask.gateway.serving()?.gather)().await.nodes.layout().count();
+async fn transfer(
+    ctx: RequestContext,
+    Transfer { group, to }: Transfer,
+    (): (),
+) -> Result<(), Problem> {
+    let shards = (ctx.gateway.serving()?.gather)().await.nodes.layout().count();
     if group.0 > shards {
-        return Err(Problem::unfit(format!("group must be from 0 to {shards}")));
+        return Err(Problem::invalid(format!("group must be from 0 to {shards}")));
     }
-    let (addresses, transport) = (ask.gateway.addresses().await?, ask.gateway.transport());
-    Ok(ask.gateway.blocking(move || transport.leader_move(&addresses, group.0, to.0)).await??)
+    let (addresses, transport) = (ctx.gateway.addresses().await?, ctx.gateway.transport());
+    Ok(ctx.gateway.blocking(move || transport.leader_move(&addresses, group.0, to.0)).await??)
 }
 
-/// A backup whose first bytes are there.
+/// A streamed backup whose first bytes have arrived.
 struct Backup(Body);
 
 impl Reply for Backup {
@@ -225,22 +229,22 @@ impl Reply for Backup {
     }
 }
 
-async fn back_up(ask: Ask, _: Plain, (): ()) -> Result<Backup, Problem> {
-    let gateway = ask.gateway;
+async fn back_up(ctx: RequestContext, _: Plain, (): ()) -> Result<Backup, Problem> {
+    let gateway = ctx.gateway;
     let (addresses, transport) = (gateway.addresses().await?, gateway.transport());
     let taken =
         || Problem::of(Code::Busy, "this node is already streaming a backup. Use another node");
-    let turn = ask.api.limits.backups.try_lock_arc().ok_or_else(taken)?;
-    // The leaders are read as fast as the caller reads.
+    let permit = ctx.api.limits.backups.try_lock_arc().ok_or_else(taken)?;
+    // The bounded channel slows the backup to the speed at which the caller reads.
     let (put, pieces) = async_channel::bounded(1);
     let failed = put.clone();
     let take = move || {
-        let _turn = turn;
+        let _permit = permit;
         let mut out = |bytes: &[u8]| {
             put.send_blocking(Ok(Bytes::copy_from_slice(bytes)))
                 .map_err(|_| io::ErrorKind::BrokenPipe.into())
         };
-        transport.stream_backup(&addresses, &mut out, BACKUP_PATIENCE)
+        transport.stream_backup(&addresses, &mut out, BACKUP_TIMEOUT)
     };
     spawn(async move {
         let problem = match gateway.blocking(take).await {

@@ -38,7 +38,7 @@ impl Tags {
             return Ok(Tags::Any);
         }
         let invalid = || {
-            Problem::unfit(format!(
+            Problem::invalid(format!(
                 "{header} must be * or a list of versions in double quotes; got {text}"
             ))
         };
@@ -113,7 +113,7 @@ impl Guard {
                 Ok(Some(Guard { lock: percent_decode_str(lock).collect(), fence }))
             }
             (None, None) => Ok(None),
-            _ => Err(Problem::unfit("send both Tercet-Lock and Tercet-Fence, or neither")),
+            _ => Err(Problem::invalid("send both Tercet-Lock and Tercet-Fence, or neither")),
         }
     }
 
@@ -143,7 +143,7 @@ impl Undeclared {
             return Ok(None);
         };
         if !matches!(head.method, Method::GET | Method::HEAD) {
-            return Err(Problem::unfit(format!(
+            return Err(Problem::invalid(format!(
                 "this operation cannot check {first}, so it was not applied. Remove the header, \
                  or use an operation that lists it in /docs"
             )));

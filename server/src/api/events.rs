@@ -3,7 +3,7 @@
 //! While any such stream is open, one task polls the node for all of them. A stream gets the newest state whenever it is ready
 //! for more, so a slow reader skips states and nothing accumulates for it.
 
-use super::route::{Ask, Reply};
+use super::route::{Reply, RequestContext};
 use super::values::Span;
 use crate::gateway::events::{self, MEDIA_TYPE, event};
 use crate::gateway::{Gateway, Problem};
@@ -18,23 +18,23 @@ use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-/// How often the node is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The interval at which the node's state is polled.
+const POLL_EVERY: Duration = Duration::from_millis(250);
 
 /// The state that all streams of cluster events share.
 #[derive(Default)]
 pub struct Events {
-    news: RefCell<Weak<News>>,
+    latest: RefCell<Weak<LatestEvent>>,
 }
 
 /// The newest event of the cluster.
 #[derive(Default)]
-struct News {
+struct LatestEvent {
     newest: RefCell<Bytes>,
     changed: Event,
 }
 
-/// An answer that goes on.
+/// A response that is a stream of server-sent events.
 pub struct Stream(Answer);
 
 /// The last event of a stream that fails.
@@ -70,39 +70,39 @@ pub(super) struct Follow {
     within: Option<Span>,
 }
 
-pub(super) async fn follow(ask: Ask, follow: Follow, (): ()) -> Result<Stream, Problem> {
-    ask.gateway.serving()?;
-    let known = ask.api.events.news.borrow().upgrade();
-    let news = known.unwrap_or_else(|| {
-        let news = Rc::<News>::default();
-        ask.api.events.news.replace(Rc::downgrade(&news));
-        spawn(look(Rc::clone(&ask.gateway), Rc::downgrade(&news)));
-        news
+pub(super) async fn follow(ctx: RequestContext, follow: Follow, (): ()) -> Result<Stream, Problem> {
+    ctx.gateway.serving()?;
+    let known = ctx.api.events.latest.borrow().upgrade();
+    let latest = known.unwrap_or_else(|| {
+        let latest = Rc::<LatestEvent>::default();
+        ctx.api.events.latest.replace(Rc::downgrade(&latest));
+        spawn(poll_node(Rc::clone(&ctx.gateway), Rc::downgrade(&latest)));
+        latest
     });
-    let events = stream::unfold((news, Bytes::new()), async |(news, sent)| {
-        while *news.newest.borrow() == sent {
-            news.changed.listen().await;
+    let events = stream::unfold((latest, Bytes::new()), async |(latest, sent)| {
+        while *latest.newest.borrow() == sent {
+            latest.changed.listen().await;
         }
-        let newest = news.newest.borrow().clone();
-        Some((newest.clone(), (news, newest)))
+        let newest = latest.newest.borrow().clone();
+        Some((newest.clone(), (latest, newest)))
     });
-    Stream::new(&ask.gateway, events, follow.within)
+    Stream::new(&ctx.gateway, events, follow.within)
 }
 
-/// Looks at the node as long as somebody reads the news.
-async fn look(gateway: Rc<Gateway>, news: Weak<News>) {
-    while let (Ok(serving), Some(news)) = (gateway.serving(), news.upgrade()) {
-        let newest = event("cluster", &known(serving).await.to_string());
-        if news.newest.replace(newest.clone()) != newest {
-            news.changed.notify(usize::MAX);
+/// Polls the node's state for as long as any stream is open.
+async fn poll_node(gateway: Rc<Gateway>, latest: Weak<LatestEvent>) {
+    while let (Ok(serving), Some(latest)) = (gateway.serving(), latest.upgrade()) {
+        let newest = event("cluster", &local_view(serving).await.to_string());
+        if latest.newest.replace(newest.clone()) != newest {
+            latest.changed.notify(usize::MAX);
         }
-        drop(news);
-        sleep(LOOK_EVERY).await;
+        drop(latest);
+        sleep(POLL_EVERY).await;
     }
 }
 
-/// What the node knows without asking another one.
-async fn known(serving: &Serving) -> Value {
+/// This node's own view of the cluster. No other node is queried.
+async fn local_view(serving: &Serving) -> Value {
     let gathered = (serving.gather)().await;
     let nodes = gathered.nodes.nodes().map(|it| {
         let heard = it.node == serving.facts.node || gathered.hears(it.node);

@@ -1,12 +1,12 @@
 //! Locks: acquire, renew, convert and release. A lock's owner is the caller's session, or else a lease that exists only for it.
 
 mod legacy;
-mod looks;
+mod inspect;
 mod of_session;
 mod token;
 
 use super::conditions::Guard;
-use super::route::{self, Ask, Document, Route};
+use super::route::{self, Document, RequestContext, Route};
 use super::sessions::{self, Key, SessionId};
 use super::values::{self, Bytes, Decimal, Name, Prefer, Span, Within, millis};
 use crate::gateway::Problem;
@@ -81,7 +81,7 @@ pub fn routes() -> Vec<Route> {
             take,
         ),
     ];
-    routes.extend(looks::routes());
+    routes.extend(inspect::routes());
     routes.extend(of_session::routes());
     routes
 }
@@ -143,7 +143,7 @@ impl Document for Grant {
 }
 
 impl Acquire {
-    fn vet(&self, ask: &Ask) -> Result<(), Problem> {
+    fn validate(&self, ctx: &RequestContext) -> Result<(), Problem> {
         let is_outside = |span: Option<Span>, min: u64, max: u32| {
             span.is_some_and(|it| !(min..=max.into()).contains(&millis(it.0)))
         };
@@ -154,7 +154,7 @@ impl Acquire {
             }
             (None, Some(_)) => "transaction requires a session. Add the session parameter",
             (_, Some(it)) if it.number == 0 || it.begun_ms == 0 => "transaction cannot be 0",
-            _ if self.keep_place.is_some() && ask.fingerprint.is_none() => {
+            _ if self.keep_place.is_some() && ctx.fingerprint.is_none() => {
                 "keep_place requires an Idempotency-Key, by which the next poll finds its place"
             }
             _ if is_outside(self.keep_place, 1, WAIT_MS_MAX) => "keep_place must be 1ms to 10m",
@@ -175,7 +175,7 @@ impl Acquire {
             }
             _ => return sessions::ttl(self.ttl).map(drop),
         };
-        Err(Problem::unfit(why))
+        Err(Problem::invalid(why))
     }
 
     /// The TTL of the lease that is to own the lock, or `None` if a session is.
@@ -192,22 +192,22 @@ impl Acquire {
     }
 
     /// The session or lease that is to own the lock, and the kind of its token.
-    async fn owner(&self, ask: &Ask) -> Result<(SessionId, Holder), Problem> {
+    async fn owner(&self, ctx: &RequestContext) -> Result<(SessionId, Holder), Problem> {
         Ok(match self.session {
-            None => (SessionId::for_request(ask).await?, Holder::Lease),
-            Some(session) if ask.fingerprint.is_some() && self.transaction.is_none() => {
+            None => (SessionId::for_request(ctx).await?, Holder::Lease),
+            Some(session) if ctx.fingerprint.is_some() && self.transaction.is_none() => {
                 (session, Holder::Keyed)
             }
             Some(session) => (session, Holder::Session),
         })
     }
 
-    async fn run(&self, ask: &Ask, owner: SessionId) -> Result<Granted, Problem> {
-        if self.keep_place.is_none() && ask.gateway.delegate_if_upgraded().await?.is_none() {
-            return legacy::acquire(ask, self, owner).await;
+    async fn run(&self, ctx: &RequestContext, owner: SessionId) -> Result<Granted, Problem> {
+        if self.keep_place.is_none() && ctx.gateway.delegate_if_upgraded().await?.is_none() {
+            return legacy::acquire(ctx, self, owner).await;
         }
         let (ttl_ms, keep_ms) = (self.lease_ttl().map_or(0, narrow), span_ms(self.keep_place));
-        let order = LockOrder { owner: owner.owner()?, ttl_ms, key: ask.fingerprint, keep_ms };
+        let order = LockOrder { owner: owner.owner()?, ttl_ms, key: ctx.fingerprint, keep_ms };
         let (mode, permits, weight) = match (self.permits, self.shared) {
             (Some(permits), _) => (LockMode::Counted, permits.0, self.weight.map_or(1, |it| it.0)),
             (None, Some(true)) => (LockMode::Shared, 0, 0),
@@ -230,10 +230,10 @@ impl Acquire {
         };
         // These take the places of a native client's host name and process id.
         let holder =
-            ask.from.map_or_else(|| "? -".into(), |it| format!("{} -", it.ip().to_canonical()));
-        match ask.gateway.delegate().await?.acquire_for(&holder, order, &acquire).await {
+            ctx.from.map_or_else(|| "? -".into(), |it| format!("{} -", it.ip().to_canonical()));
+        match ctx.gateway.delegate().await?.acquire_for(&holder, order, &acquire).await {
             Ok(granted) => Ok(granted),
-            Err(error) => Err(looks::refusal(ask, &self.name, self.session, error).await),
+            Err(error) => Err(inspect::refusal(ctx, &self.name, self.session, error).await),
         }
     }
 }
@@ -247,33 +247,33 @@ fn span_ms(span: Option<Span>) -> u32 {
     span.map_or(0, |span| narrow(span.0))
 }
 
-async fn acquire(ask: Ask, asked: Acquire, (): ()) -> Result<Grant, Problem> {
-    asked.vet(&ask)?;
-    let (session, holder) = asked.owner(&ask).await?;
-    let Granted { fence, held_for } = ask.gateway.unless_stopping(asked.run(&ask, session)).await?;
+async fn acquire(ctx: RequestContext, asked: Acquire, (): ()) -> Result<Grant, Problem> {
+    asked.validate(&ctx)?;
+    let (session, holder) = asked.owner(&ctx).await?;
+    let Granted { fence, held_for } = ctx.gateway.unless_stopping(asked.run(&ctx, session)).await?;
     let held_for = held_for.map(|time| asked.lease.map_or(time, |lease| time.min(lease.0)));
     let token = Token { session, fence, holder };
     Ok(Grant { name: asked.name, fence: Decimal(fence), token, held_for_ms: held_for.map(millis) })
 }
 
 /// The fingerprint of the acquire that a cancellation repeats.
-fn cancelled_fingerprint(ask: &Ask) -> Option<[u8; 16]> {
-    let (mut head, uri) = (ask.head.clone(), &ask.head.uri);
+fn cancelled_fingerprint(ctx: &RequestContext) -> Option<[u8; 16]> {
+    let (mut head, uri) = (ctx.head.clone(), &ctx.head.uri);
     let path = uri.path().strip_suffix("/cancel")?;
     let query = uri.query().map(|it| format!("?{it}")).unwrap_or_default();
     head.uri = format!("{path}{query}").parse().ok()?;
-    route::fingerprint(ask.gateway.principal(), &head, &[])
+    route::fingerprint(ctx.gateway.principal(), &head, &[])
 }
 
-async fn cancel(mut ask: Ask, asked: Acquire, (): ()) -> Result<(), Problem> {
-    ask.fingerprint = cancelled_fingerprint(&ask);
-    let Some(key) = ask.fingerprint else {
-        return Err(Problem::unfit("cancel requires the Idempotency-Key of the acquire. Add it"));
+async fn cancel(mut ctx: RequestContext, asked: Acquire, (): ()) -> Result<(), Problem> {
+    ctx.fingerprint = cancelled_fingerprint(&ctx);
+    let Some(key) = ctx.fingerprint else {
+        return Err(Problem::invalid("cancel requires the Idempotency-Key of the acquire. Add it"));
     };
-    asked.vet(&ask)?;
-    let (session, holder) = asked.owner(&ask).await?;
+    asked.validate(&ctx)?;
+    let (session, holder) = asked.owner(&ctx).await?;
     let transaction = asked.transaction.map_or(0, |it| it.number);
-    let delegate = ask.gateway.delegate().await?;
+    let delegate = ctx.gateway.delegate().await?;
     let held = match delegate.cancel(session.owner()?, key, transaction, &asked.name.0).await {
         // A lease that does not exist has no wait and no grant.
         Err(error) if asked.session.is_none() && error.code() == Some(Code::OwnerUnknown) => None,
@@ -338,7 +338,7 @@ impl Held {
     fn new(name: &Name, token: Token, guard: Option<Guard>) -> Result<Held, Problem> {
         // The token already makes the request conditional on its own grant.
         if guard.is_some_and(|it| it.lock != name.0 || it.fence != token.fence) {
-            return Err(Problem::unfit(
+            return Err(Problem::invalid(
                 "Tercet-Lock and Tercet-Fence name another grant than the token does, which this \
                  operation cannot check. Remove them",
             ));
@@ -351,15 +351,20 @@ impl Held {
         (&self.name.0, self.token.fence)
     }
 
-    async fn convert(self, ask: &Ask, mode: LockMode, wait: Duration) -> Result<Grant, Problem> {
+    async fn convert(
+        self,
+        ctx: &RequestContext,
+        mode: LockMode,
+        wait: Duration,
+    ) -> Result<Grant, Problem> {
         let (Held { name, token }, wait_ms) = (self, narrow(wait));
         // Only an upgrade changes the token, so only its retry needs a key.
-        let key = ask.fingerprint.filter(|_| mode == LockMode::Exclusive);
+        let key = ctx.fingerprint.filter(|_| mode == LockMode::Exclusive);
         let order = LockOrder { owner: token.session.0, ttl_ms: 0, key, keep_ms: 0 };
         let convert =
             LockConvert { call: Call::NONE, fence: token.fence, wait_ms, mode, name: &name.0 };
-        let converted = async { Ok(ask.gateway.delegate().await?.convert(order, &convert).await?) };
-        let Granted { fence, .. } = ask.gateway.unless_stopping(converted).await?;
+        let converted = async { Ok(ctx.gateway.delegate().await?.convert(order, &convert).await?) };
+        let Granted { fence, .. } = ctx.gateway.unless_stopping(converted).await?;
         Ok(Grant {
             name,
             fence: Decimal(fence),
@@ -369,10 +374,10 @@ impl Held {
     }
 }
 
-async fn renew(ask: Ask, it: WithToken, (): ()) -> Result<(), Problem> {
+async fn renew(ctx: RequestContext, it: WithToken, (): ()) -> Result<(), Problem> {
     let held = it.held()?;
-    let Some(delegate) = ask.gateway.delegate_if_upgraded().await? else {
-        return legacy::renew(&ask, &held).await;
+    let Some(delegate) = ctx.gateway.delegate_if_upgraded().await? else {
+        return legacy::renew(&ctx, &held).await;
     };
     let owner = held.token.session.0;
     match held.token.holder {
@@ -382,17 +387,17 @@ async fn renew(ask: Ask, it: WithToken, (): ()) -> Result<(), Problem> {
     Ok(delegate.holds(owner, held.grant()).await?)
 }
 
-async fn release(ask: Ask, it: Release, (): ()) -> Result<(), Problem> {
+async fn release(ctx: RequestContext, it: Release, (): ()) -> Result<(), Problem> {
     let (held, value) = (it.held()?, it.value.as_ref().map(|value| &value.0[..]));
-    if value.is_none() && ask.gateway.delegate_if_upgraded().await?.is_none() {
-        return legacy::release(&ask, &held).await;
+    if value.is_none() && ctx.gateway.delegate_if_upgraded().await?.is_none() {
+        return legacy::release(&ctx, &held).await;
     }
     let scope = match held.token.holder {
         Holder::Lease => ReleaseScope::Owner,
         Holder::Keyed => ReleaseScope::Grant,
         Holder::Session => ReleaseScope::Acquire,
     };
-    Ok(ask
+    Ok(ctx
         .gateway
         .delegate()
         .await?
@@ -400,12 +405,12 @@ async fn release(ask: Ask, it: Release, (): ()) -> Result<(), Problem> {
         .await?)
 }
 
-async fn upgrade(ask: Ask, it: Upgrade, (): ()) -> Result<Grant, Problem> {
-    it.held()?.convert(&ask, LockMode::Exclusive, values::wait(it.wait, it.prefer)).await
+async fn upgrade(ctx: RequestContext, it: Upgrade, (): ()) -> Result<Grant, Problem> {
+    it.held()?.convert(&ctx, LockMode::Exclusive, values::wait(it.wait, it.prefer)).await
 }
 
-async fn downgrade(ask: Ask, it: WithToken, (): ()) -> Result<Grant, Problem> {
-    it.held()?.convert(&ask, LockMode::Shared, Duration::ZERO).await
+async fn downgrade(ctx: RequestContext, it: WithToken, (): ()) -> Result<Grant, Problem> {
+    it.held()?.convert(&ctx, LockMode::Shared, Duration::ZERO).await
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -429,12 +434,12 @@ struct Broken {
 
 impl Document for Broken {}
 
-async fn take(ask: Ask, take: Take, (): ()) -> Result<Broken, Problem> {
+async fn take(ctx: RequestContext, take: Take, (): ()) -> Result<Broken, Problem> {
     if take.fence == Some(Decimal(0)) {
-        return Err(Problem::unfit("fence cannot be 0. Omit it to revoke the oldest grant"));
+        return Err(Problem::invalid("fence cannot be 0. Omit it to revoke the oldest grant"));
     }
     let (locks, reason) =
-        (ask.gateway.client().await?.locks(), String::from_utf8_lossy(&take.reason.0));
+        (ctx.gateway.client().await?.locks(), String::from_utf8_lossy(&take.reason.0));
     Ok(Broken {
         fence: Decimal(locks.take(&take.name.0, take.fence.map(|it| it.0), reason).await?),
     })

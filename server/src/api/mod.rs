@@ -1,16 +1,16 @@
-//! The HTTP API: locks, queues, the cache and the cluster, at any node. docs/guide/http.md says what it promises.
+//! The HTTP API: locks, queues, the cache and the cluster, at any node. docs/guide/http.md has its guarantees.
 //!
 //! # How it works
-//! A [`Route`] is a method, a path and a function. The function's types say what it takes and what it gives. Requests are read by those
-//! types (`params`, `route`), and the OpenAPI document is written from them (`openapi`). So the two can't part. Each function
-//! is a few calls of the client library, by the node's [`Gateway`].
+//! A [`Route`] is a method, a path and a handler. The handler's types drive both the parsing of requests (`params`,
+//! `route`) and the OpenAPI document (`openapi`), so the two cannot diverge. Each handler makes a few calls to the
+//! client library through the node's [`Gateway`].
 //!
 //! # Invariants
 //! - Every route has an [`Access`] rule, which is applied before the request's body is read.
-//! - Every error is a problem document with a code of the wire.
+//! - Every error is a problem document with an error code of the wire protocol.
 //!
-//! # Left out
-//! Batches over several services, and changes of the cluster's nodes. The library and the tool have those.
+//! # Limits
+//! Batches across services and membership changes are available only in the library and the tool.
 
 mod values;
 mod params;
@@ -46,7 +46,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use wire::Code;
 
-/// A page of a list ends once it has so many rows.
+/// The number of rows at which a page of a list ends.
 const PAGE_ROWS: usize = 1_000;
 /// The paths of the API's documentation.
 const REFERENCE_PATHS: [&str; 2] = ["/openapi.json", "/docs"];
@@ -74,9 +74,9 @@ const AUDITED: [&str; 16] = [
 /// The limits that the APIs of all gateway threads share.
 #[derive(Default)]
 pub struct Limits {
-    /// Bytes of the bodies of all requests that are not answered yet.
+    /// The total body size of all unanswered requests, in bytes.
     bodies_bytes: AtomicUsize,
-    /// Held while a backup is given.
+    /// Held while a backup is streamed.
     backups: Arc<async_lock::Mutex<()>>,
 }
 
@@ -153,7 +153,7 @@ impl Apis {
         let (path, guard) = (head.uri.path(), self.gateway().guard());
         let method = if head.method == Method::HEAD { &Method::GET } else { &head.method };
         if let Some(route) = self.routes.iter().find(|it| it.method == method && it.matches(path)) {
-            guard.permit(caller, route.access, (method, route.path))?;
+            guard.permit(caller, route.access, method, route.path)?;
             let (api, target) = (
                 self.tenants.of(caller)?,
                 route.is_audited.then(|| format!("{method} {}", head.uri)),
@@ -169,7 +169,7 @@ impl Apis {
         // A browser's preflight request never has a credential.
         let access = if method == Method::OPTIONS { Access::Public } else { Access::Authenticated };
         let is_reference = REFERENCE_PATHS.contains(&path);
-        guard.permit(caller, access, (method, if is_reference { path } else { "(no route)" }))?;
+        guard.permit(caller, access, method, if is_reference { path } else { "(no route)" })?;
         if is_reference {
             return Ok(match *method {
                 Method::GET => reference(self, path),

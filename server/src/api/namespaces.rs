@@ -1,6 +1,6 @@
 //! The policies of the cache's namespaces.
 
-use super::route::{Ask, Document, Json, Plain, Route};
+use super::route::{Document, Json, Plain, RequestContext, Route};
 use super::values::{Decimal, Name, Prefix, Span, choice, millis};
 use crate::gateway::Problem;
 use crate::security::Access;
@@ -95,9 +95,9 @@ impl NamespacePolicy {
         }
     }
 
-    /// A policy with the members that are given here.
+    /// Returns the policy `before`, overridden by the fields that are set.
     fn apply(self, before: namespaces::Policy, was: OnFull) -> (namespaces::Policy, OnFull) {
-        // What does not fit is out of the policy's range too.
+        // A saturated value is out of the policy's range, so it is still refused.
         let ms = |span: Span| u32::try_from(millis(span.0)).unwrap_or(u32::MAX);
         let (eviction, on_full) = match self.eviction {
             None => (before.eviction, was),
@@ -135,8 +135,8 @@ struct Namespaces {
 
 impl Document for Namespaces {}
 
-async fn list(ask: Ask, _: Plain, (): ()) -> Result<Namespaces, Problem> {
-    let all = ask.gateway.client().await?.cache().namespaces().list_with_on_full().await?;
+async fn list(ctx: RequestContext, _: Plain, (): ()) -> Result<Namespaces, Problem> {
+    let all = ctx.gateway.client().await?.cache().namespaces().list_with_on_full().await?;
     let listed = all.into_iter().map(|(it, on_full)| Namespace {
         namespace: Prefix::of(&it.name),
         policy: NamespacePolicy::of(it.policy, on_full),
@@ -153,34 +153,41 @@ struct Which {
     namespace: Name,
 }
 
-async fn policy_of(ask: &Ask, namespace: &Name) -> Result<(namespaces::Policy, OnFull), Problem> {
+async fn policy_of(
+    ctx: &RequestContext,
+    namespace: &Name,
+) -> Result<(namespaces::Policy, OnFull), Problem> {
     // A namespace that is hidden from the caller would otherwise seem to have the default policy.
     let names = [&namespace.0[..], b"/"].concat();
     let need = Need { verbs: CACHE_VISIBLE, scope: Scope::Listing(&names) };
-    ask.gateway.guard().require(ask.gateway.principal(), need)?;
-    let all = ask.gateway.client().await?.cache().namespaces().list_with_on_full().await?;
+    ctx.gateway.guard().require(ctx.gateway.principal(), need)?;
+    let all = ctx.gateway.client().await?.cache().namespaces().list_with_on_full().await?;
     let found = all.into_iter().find(|(it, _)| it.name == namespace.0);
     Ok(found
         .map_or((namespaces::Policy::DEFAULT, OnFull::Evict), |(it, on_full)| (it.policy, on_full)))
 }
 
-async fn show(ask: Ask, Which { namespace }: Which, (): ()) -> Result<NamespacePolicy, Problem> {
-    let (policy, on_full) = policy_of(&ask, &namespace).await?;
+async fn show(
+    ctx: RequestContext,
+    Which { namespace }: Which,
+    (): (),
+) -> Result<NamespacePolicy, Problem> {
+    let (policy, on_full) = policy_of(&ctx, &namespace).await?;
     Ok(NamespacePolicy::of(policy, on_full))
 }
 
-async fn reset(ask: Ask, Which { namespace }: Which, (): ()) -> Result<(), Problem> {
-    let namespaces = ask.gateway.client().await?.cache().namespaces();
+async fn reset(ctx: RequestContext, Which { namespace }: Which, (): ()) -> Result<(), Problem> {
+    let namespaces = ctx.gateway.client().await?.cache().namespaces();
     Ok(namespaces.set(&namespace.0, namespaces::Policy::DEFAULT).await?)
 }
 
 async fn configure(
-    ask: Ask,
+    ctx: RequestContext,
     Which { namespace }: Which,
     Json(change): Json<NamespacePolicy>,
 ) -> Result<NamespacePolicy, Problem> {
-    let namespaces = ask.gateway.client().await?.cache().namespaces();
-    let (before, was) = policy_of(&ask, &namespace).await?;
+    let namespaces = ctx.gateway.client().await?.cache().namespaces();
+    let (before, was) = policy_of(&ctx, &namespace).await?;
     let (policy, on_full) = change.apply(before, was);
     match (was, on_full) {
         // This works below feature level 14 too.

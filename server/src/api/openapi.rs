@@ -4,7 +4,7 @@ use super::params::{Place, placeholder};
 use super::route::Route;
 use crate::gateway::Problem;
 use crate::gateway::problem::status_of;
-use crate::http::WATCHED;
+use crate::http::MONITORING_PATHS;
 use crate::security::{Access, browser};
 use askama::Template;
 use hyper::body::Bytes;
@@ -23,7 +23,7 @@ const ABOUT: &str = "Distributed locks, durable queues and a coherent cache. Any
     Tercet-Lock or Tercet-Fence: every GET evaluates them, and any other operation returns 422 \
     for one that is not among its parameters. A node that requires security takes only HTTPS, \
     with a token or a JWT in the header Authorization: Bearer, or with a client certificate.";
-/// What any operation may fail with.
+/// The error responses that any operation may return.
 const FAILURES: [(&str, &str); 13] = [
     ("400", "The request does not match its schema."),
     ("401", "The credential is missing, expired or revoked."),
@@ -64,7 +64,7 @@ const FAILURES: [(&str, &str); 13] = [
 ];
 const SCHEMAS: &str = "/components/schemas";
 
-/// What `/openapi.json` and `/docs` answer.
+/// The bodies of `/openapi.json` and `/docs`.
 pub struct Reference {
     pub document: Bytes,
     pub page: Bytes,
@@ -135,8 +135,10 @@ fn security_schemes() -> Value {
 /// The access rules of the paths that are not operations.
 fn other_paths() -> Map<String, Value> {
     let reference = super::REFERENCE_PATHS.map(|path| (path, Access::Authenticated));
-    let all =
-        WATCHED.into_iter().chain(reference).chain([("/console/cluster", Access::ClusterRead)]);
+    let all = MONITORING_PATHS
+        .into_iter()
+        .chain(reference)
+        .chain([("/console/cluster", Access::ClusterRead)]);
     all.map(|(path, access)| (path.into(), access.slug().into())).collect()
 }
 
@@ -190,7 +192,7 @@ fn parameters(route: &Route, schemas: &mut SchemaGenerator) -> Vec<Value> {
     let parameter = |(name, field): (&String, &Value)| {
         let mut schema = field.clone();
         let description = schema.as_object_mut().and_then(|it| it.remove("description"));
-        // What is left out is not null.
+        // An optional parameter is omitted, never null, so remove null from its type.
         if let Some(first) = schema["type"].get(0).cloned() {
             schema["type"] = first;
         }
@@ -218,13 +220,13 @@ fn is_required(schema: &Value, field: &str) -> bool {
     schema["required"].as_array().is_some_and(|all| all.iter().any(|it| it == field))
 }
 
-/// The document, for people.
+/// The OpenAPI document as an HTML page.
 #[derive(Template)]
 #[template(path = "docs.html")]
 struct Page {
     operations: Vec<Operation>,
     schemas: Vec<Table>,
-    /// Each with its status.
+    /// Each error code with its HTTP status.
     codes: Vec<(Code, u16)>,
 }
 
@@ -249,7 +251,7 @@ struct Table {
 struct Row {
     name: String,
     kind: String,
-    /// The schema that it is of, or has a list of.
+    /// The name of the schema of the value, or of its items if it is an array.
     refers: String,
     about: String,
 }
@@ -329,7 +331,7 @@ impl Operation {
     }
 }
 
-/// The members of an object, and those of the objects that it has lists of.
+/// Returns a row for each member of an object, including the members of objects in its arrays.
 fn members(prefix: &str, schema: &Value) -> Vec<Row> {
     let mut rows = Vec::new();
     for (name, member) in fields(&schema["properties"]) {

@@ -1,6 +1,7 @@
-//! Reads a request's path, query and headers into one struct.
+//! Deserializes a request's path, query and headers into one struct.
 //!
-//! A field that the route's path names comes from there. One whose name has a capital is a header. All others are of the query.
+//! A field comes from the path if the route has a placeholder for it, from a header if its name has an upper-case
+//! character, and otherwise from the query.
 
 use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
@@ -9,7 +10,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error as _, IntoDeserializer, Map
 use serde::forward_to_deserialize_any;
 use std::str::FromStr;
 
-/// Where a parameter stands.
+/// The part of a request that carries a parameter.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Place {
     Path,
@@ -27,7 +28,7 @@ impl Place {
     }
 }
 
-/// The field that a part of a route's path stands for.
+/// Returns the field name if a path segment is a `{field}` placeholder.
 pub fn placeholder(part: &str) -> Option<&str> {
     part.strip_prefix('{')?.strip_suffix('}')
 }
@@ -63,7 +64,7 @@ pub struct Params<'a> {
 /// A parameter's name and its bytes.
 struct Param(&'static str, Vec<u8>);
 
-/// Those that are not read yet.
+/// The parameters that remain to be deserialized.
 struct Found(Vec<Param>);
 
 impl Params<'_> {
@@ -176,7 +177,7 @@ impl<'de> Deserializer<'de> for Param {
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        // A header may have any bytes, and one that nobody understands is no error.
+        // Decode lossily: a header may contain any bytes, and an unrecognized value is not an error.
         visitor.visit_str(&String::from_utf8_lossy(&self.1))
     }
 

@@ -1,14 +1,16 @@
-//! Queues: push, pop, and what ends a delivery. A name is used as it is: a plain queue, or a topic that was made.
+//! The queue routes: push, pop, ack and nack. A name may be a plain queue or an existing topic, and using it creates no
+//! topic.
 //!
-//! A delivery belongs to the caller's session, or else to a lease. Its receipt names that owner, so any node can settle it.
+//! A delivery belongs to the caller's session, or else to a lease. Its receipt names that owner, so any node can ack or
+//! nack it.
 
 mod batch_ack;
 mod messages;
 mod metrics;
 mod schedule;
-mod steer;
+mod manage;
 
-use super::route::{self, Ask, Document, RAW, RawOr, Reply, Route};
+use super::route::{self, Document, RAW, RawOr, Reply, RequestContext, Route};
 use super::sessions::{Key, SessionId};
 use super::values::{
     self, Decimal, Encoding, Label, Name, Prefer, Priority, Span, Within, choice, millis, small,
@@ -17,7 +19,7 @@ use super::values::{
 use crate::gateway::Problem;
 use crate::http::{Answer, respond};
 use crate::security::Access;
-use client::topic::{self, Consume, Fate, Letter, Outgoing, Verdict};
+use client::topic::{self, AckKind, ConsumerOptions, NewMessage, Outgoing, SendStatus};
 use hyper::StatusCode;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
@@ -31,7 +33,7 @@ use wire::queues::partition;
 pub fn routes() -> Vec<Route> {
     let mut routes = delivery_routes();
     routes.push(batch_ack::route());
-    routes.extend(steer::routes());
+    routes.extend(manage::routes());
     routes.extend(messages::routes());
     routes.push(metrics::route());
     routes
@@ -107,7 +109,7 @@ fn delivery_routes() -> Vec<Route> {
 choice!(Stage = topic::Stage { Ready, InFlight, Delayed });
 choice!(Unique = topic::Unique { No, Refuse, Replace, Coalesce });
 
-/// Which message of a topic: `PARTITION:ID`, and in partition 0 the bare id.
+/// The ID of a message in a topic: `PARTITION:ID`, or the bare ID in partition 0.
 #[derive(Clone, Copy)]
 struct MessageId(topic::MessageId);
 textual!(MessageId, { "pattern": "^([0-9]{1,9}:)?[0-9]{1,20}$", "examples": ["3:78"] });
@@ -130,7 +132,7 @@ impl fmt::Display for MessageId {
     }
 }
 
-/// What settles a delivery, at any node: `session.message.delivery`.
+/// The receipt that acks or nacks a delivery at any node: `session.message.delivery`.
 #[derive(Clone, Copy)]
 struct Receipt {
     session: SessionId,
@@ -243,7 +245,7 @@ impl Push {
     }
 }
 
-async fn push(ask: Ask, push: Push, body: RawOr<Drafts>) -> Result<Pushed, Problem> {
+async fn push(ctx: RequestContext, push: Push, body: RawOr<Drafts>) -> Result<Pushed, Problem> {
     let read = |mut draft: Draft| {
         Ok((Encoding::read(draft.encoding, std::mem::take(&mut draft.payload))?, draft))
     };
@@ -262,14 +264,14 @@ async fn push(ask: Ask, push: Push, body: RawOr<Drafts>) -> Result<Pushed, Probl
         return Err(Problem::of(wire::Code::TooLarge, why));
     }
     let messages = drafts.into_iter().map(|(payload, draft)| push.outgoing(payload, draft));
-    let topic = ask.gateway.topic(&push.topic.0).await?;
-    let results = match ask.fingerprint {
+    let topic = ctx.gateway.topic(&push.topic.0).await?;
+    let results = match ctx.fingerprint {
         Some(key) => topic.send_all_once(key, messages).await?,
         None => topic.send_all(messages).await?,
     };
     let queued = results.iter().map(|result| {
         let sent = result.as_ref().ok()?;
-        Some(Queued { id: MessageId(sent.id), duplicate: sent.fate != Fate::Queued })
+        Some(Queued { id: MessageId(sent.id), duplicate: sent.fate != SendStatus::Queued })
     });
     let queued: Vec<_> = queued.collect();
     let failures = results.into_iter().filter_map(Result::err);
@@ -328,7 +330,7 @@ struct Message {
 }
 
 impl Message {
-    fn of(it: &Letter, receipt: Option<Receipt>) -> Message {
+    fn of(it: &NewMessage, receipt: Option<Receipt>) -> Message {
         let (payload, encoding) = Encoding::write(&it.payload);
         let text =
             |it: &[u8]| str::from_utf8(it).map_or_else(|_| Label::of(it).to_string(), String::from);
@@ -346,7 +348,11 @@ impl Message {
             state: it.stage.into(),
             delivery: it.delivery,
             failures: it.failures,
-            history: it.history.iter().map(|failure| client::words::word(failure.event)).collect(),
+            history: it
+                .history
+                .iter()
+                .map(|failure| client::text::kebab_case(failure.event))
+                .collect(),
             age_ms: millis(it.age),
             due_ms: millis(it.due),
         }
@@ -391,32 +397,33 @@ impl Reply for Popped {
     }
 }
 
-async fn pop(ask: Ask, pop: Pop, (): ()) -> Result<Popped, Problem> {
-    let (is_raw, most) = (ask.accepts(RAW), pop.max.map_or(1, |it| it.0 as usize));
-    if ask.fingerprint.is_some() {
-        return Err(Problem::unfit(
+async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
+    let (is_raw, most) = (ctx.accepts(RAW), pop.max.map_or(1, |it| it.0 as usize));
+    if ctx.fingerprint.is_some() {
+        return Err(Problem::invalid(
             "a pop does not support Idempotency-Key. Remove it: if a response is lost, its \
              messages are redelivered after their visibility timeout",
         ));
     }
     if is_raw && most > 1 {
-        return Err(Problem::unfit("max above 1 requires Accept: application/json"));
+        return Err(Problem::invalid("max above 1 requires Accept: application/json"));
     }
-    ask.gateway.has_room_for_answers()?;
+    ctx.gateway.has_room_for_answers()?;
     let topic = match pop.session {
-        None => ask.gateway.topic(&pop.topic.0).await?,
-        Some(session) => SessionId(session.owner()?).topic(&ask, &pop.topic.0).await?,
+        None => ctx.gateway.topic(&pop.topic.0).await?,
+        Some(session) => SessionId(session.owner()?).topic(&ctx, &pop.topic.0).await?,
     };
-    let visibility = pop.visibility.map_or(Consume::DEFAULT.visibility, |it| it.0);
+    let visibility = pop.visibility.map_or(ConsumerOptions::DEFAULT.visibility, |it| it.0);
     let received = topic.pop_batch(
-        Consume { visibility, ..Consume::DEFAULT },
+        ConsumerOptions { visibility, ..ConsumerOptions::DEFAULT },
         most,
         values::wait(pop.wait, pop.prefer),
     );
-    let received = ask.gateway.unless_stopping(async { Ok(received.await?) }).await?;
-    // Only taking a message names the session in a shard. An idle worker must learn of its end too.
+    let received = ctx.gateway.unless_stopping(async { Ok(received.await?) }).await?;
+    // A shard checks the session only when it delivers a message. Renew it here, so that an idle worker also learns
+    // that its session has ended.
     if let Some(session) = pop.session.filter(|_| received.is_empty()) {
-        session.renew(&ask).await?;
+        session.renew(&ctx).await?;
     }
     let receipt = |it: &topic::Received| Receipt {
         session: SessionId(it.session()),
@@ -433,7 +440,7 @@ async fn pop(ask: Ask, pop: Pop, (): ()) -> Result<Popped, Problem> {
 }
 
 #[derive(Deserialize, JsonSchema)]
-struct Settle {
+struct ByReceipt {
     /// The name of a queue or a topic.
     #[schemars(example = &"mail")]
     topic: Name,
@@ -465,37 +472,42 @@ struct Extend {
 
 impl Receipt {
     /// Any session may ack or nack a delivery. The other verdicts are sent on behalf of its owner.
-    async fn settle(self, ask: &Ask, topic: &Name, verdict: Verdict) -> Result<(), Problem> {
+    async fn complete(
+        self,
+        ctx: &RequestContext,
+        topic: &Name,
+        verdict: AckKind,
+    ) -> Result<(), Problem> {
         let (MessageId(id), delivery) = (self.id, self.delivery);
         let name = partition::name(&topic.0, id.partition);
-        let queue = ask.gateway.client().await?.queue(&name);
+        let queue = ctx.gateway.client().await?.queue(&name);
         match verdict {
-            Verdict::Ack => queue.ack(id.id, delivery).await?,
-            Verdict::Nack(delay) => queue.nack(id.id, delivery, delay).await?,
-            _ => self.session.topic(ask, &topic.0).await?.settle(id, delivery, verdict).await?,
+            AckKind::Ack => queue.ack(id.id, delivery).await?,
+            AckKind::Nack(delay) => queue.nack(id.id, delivery, delay).await?,
+            _ => self.session.topic(ctx, &topic.0).await?.settle(id, delivery, verdict).await?,
         }
         Ok(())
     }
 }
 
-async fn ack(ask: Ask, it: Settle, (): ()) -> Result<(), Problem> {
-    it.receipt.settle(&ask, &it.topic, Verdict::Ack).await
+async fn ack(ctx: RequestContext, it: ByReceipt, (): ()) -> Result<(), Problem> {
+    it.receipt.complete(&ctx, &it.topic, AckKind::Ack).await
 }
 
-async fn nack(ask: Ask, it: Nack, (): ()) -> Result<(), Problem> {
+async fn nack(ctx: RequestContext, it: Nack, (): ()) -> Result<(), Problem> {
     it.receipt
-        .settle(&ask, &it.topic, it.delay.map_or(Verdict::Backoff, |it| Verdict::Nack(it.0)))
+        .complete(&ctx, &it.topic, it.delay.map_or(AckKind::Backoff, |it| AckKind::Nack(it.0)))
         .await
 }
 
-async fn give_back(ask: Ask, it: Settle, (): ()) -> Result<(), Problem> {
-    it.receipt.settle(&ask, &it.topic, Verdict::GiveBack).await
+async fn give_back(ctx: RequestContext, it: ByReceipt, (): ()) -> Result<(), Problem> {
+    it.receipt.complete(&ctx, &it.topic, AckKind::GiveBack).await
 }
 
-async fn extend(ask: Ask, it: Extend, (): ()) -> Result<(), Problem> {
-    it.receipt.settle(&ask, &it.topic, Verdict::Extend(it.visibility.0)).await
+async fn extend(ctx: RequestContext, it: Extend, (): ()) -> Result<(), Problem> {
+    it.receipt.complete(&ctx, &it.topic, AckKind::Extend(it.visibility.0)).await
 }
 
-async fn reject(ask: Ask, it: Settle, (): ()) -> Result<(), Problem> {
-    it.receipt.settle(&ask, &it.topic, Verdict::Reject).await
+async fn reject(ctx: RequestContext, it: ByReceipt, (): ()) -> Result<(), Problem> {
+    it.receipt.complete(&ctx, &it.topic, AckKind::Reject).await
 }

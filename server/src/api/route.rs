@@ -1,4 +1,5 @@
-//! A route: what its function takes is read from the request, what it gives becomes the answer, and both say what they are.
+//! Routes. A handler's arguments are parsed from the request and its result becomes the response. Both types describe
+//! themselves for OpenAPI.
 
 use super::conditions::{self, Undeclared};
 use super::params::{AroundKey, Params, placeholder};
@@ -24,21 +25,21 @@ use wire::Code;
 use wire::auth::PrincipalId;
 use wire::limits::VALUE_BYTES_MAX;
 
-/// The media type of documents.
+/// The media type of JSON documents.
 pub const JSON: &str = "application/json";
-/// That of bytes as they are.
+/// The media type of raw bytes.
 pub const RAW: &str = "application/octet-stream";
-/// A request's body, at most, in bytes: the largest value fits in base64.
+/// The maximum size of a request body, in bytes. It fits the largest value in base64.
 pub const BODY_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
-/// The bodies of all requests that are not answered yet, at most, in bytes.
+/// The maximum total body size of all unanswered requests, in bytes.
 pub const BODIES_BYTES_MAX: usize = 64 << 20;
-/// How long a request's body may take.
+/// The time allowed for a request body to arrive.
 pub const BODY_WITHIN: Duration = Duration::from_secs(20);
 
 /// One operation.
 pub struct Route {
     pub method: Method,
-    /// With `{field}` for what a parameter says.
+    /// The path pattern, with a `{field}` placeholder for each path parameter.
     pub path: &'static str,
     /// Its name in the OpenAPI document.
     pub id: &'static str,
@@ -48,7 +49,7 @@ pub struct Route {
     pub is_audited: bool,
     /// Whether it requires an `Idempotency-Key`.
     pub needs_key: bool,
-    /// What it does: a sentence, and perhaps more.
+    /// The description in the OpenAPI document.
     pub about: &'static str,
     /// The operations that may follow it.
     pub links: Vec<(&'static str, Option<Member>)>,
@@ -60,35 +61,35 @@ pub struct Route {
     around_key: Option<AroundKey>,
     /// The condition headers that are not among its parameters.
     undeclared: Vec<&'static str>,
-    run: Box<dyn Fn(Ask, Vec<u8>) -> Answering>,
+    run: Box<dyn Fn(RequestContext, Vec<u8>) -> Answering>,
 }
 
 type Answering = Later<Result<Answer, Problem>>;
 
-/// A parameter's name, and the JSON pointer of what an answer gives for it.
+/// An OpenAPI link parameter: its name, and the JSON pointer to its value in the response.
 pub type Member = (&'static str, &'static str);
 
 /// A request that is being answered.
-pub struct Ask {
+pub struct RequestContext {
     pub gateway: Rc<Gateway>,
     pub api: Rc<Api>,
     pub head: Parts,
     /// The connection's remote address.
     pub from: Option<SocketAddr>,
-    /// Stands for the request under its `Idempotency-Key`, if it has one.
+    /// A hash of the request and its `Idempotency-Key`, if it has one.
     pub fingerprint: Option<[u8; 16]>,
 }
 
-/// What a request brings in its body.
+/// A type that is parsed from a request body.
 pub trait Content: Sized {
-    /// As OpenAPI's `requestBody`.
+    /// Returns the OpenAPI `requestBody`.
     fn describe(schemas: &mut SchemaGenerator) -> Option<Value>;
     fn read(head: &Parts, body: Vec<u8>) -> Result<Self, Problem>;
 }
 
-/// What a request is answered with.
+/// A type that a handler can return as its response.
 pub trait Reply {
-    /// As OpenAPI's `responses`.
+    /// Returns the OpenAPI `responses`.
     fn describe(schemas: &mut SchemaGenerator) -> Value;
     fn answer(self) -> Answer;
 }
@@ -96,10 +97,10 @@ pub trait Reply {
 /// A reply in JSON.
 pub trait Document: Serialize + JsonSchema {
     const STATUS: StatusCode = StatusCode::OK;
-    /// A header that says something once more, and what that is.
+    /// The name and description of a response header that repeats a part of the body.
     const HEADER: Option<(&'static str, &'static str)> = None;
 
-    /// That header's value.
+    /// The value for [`Self::HEADER`].
     fn header(&self) -> String {
         String::new()
     }
@@ -109,10 +110,10 @@ pub trait Document: Serialize + JsonSchema {
 #[derive(Deserialize, JsonSchema)]
 pub struct Plain {}
 
-/// A body in JSON, whatever its type is said to be: curl says that of a form.
+/// A JSON body. `Content-Type` is ignored, because curl sends the form type by default.
 pub struct Json<T>(pub T);
 
-/// A body that is bytes as they are, unless its type is JSON.
+/// A body of raw bytes, or of JSON if `Content-Type` says so.
 pub enum RawOr<T> {
     Raw(Vec<u8>),
     Json(T),
@@ -125,7 +126,7 @@ impl Route {
         id: &'static str,
         access: Access,
         about: &'static str,
-        function: impl AsyncFn(Ask, P, C) -> Result<R, Problem> + Copy + 'static,
+        function: impl AsyncFn(RequestContext, P, C) -> Result<R, Problem> + Copy + 'static,
     ) -> Route
     where
         P: DeserializeOwned + JsonSchema + 'static,
@@ -136,12 +137,12 @@ impl Route {
         let around_key = AroundKey::of(path);
         let schema = P::json_schema(&mut SchemaGenerator::default()).to_value();
         let is_undeclared = |header: &&str| schema["properties"].get(*header).is_none();
-        let run = move |ask: Ask, body| -> Answering {
+        let run = move |ctx: RequestContext, body| -> Answering {
             Box::pin(async move {
-                let params = P::deserialize(Params { head: &ask.head, path, around_key });
-                let params = params.map_err(|why| values::unread(why.to_string()))?;
-                let content = C::read(&ask.head, body)?;
-                function(ask, params, content).await.map(R::answer)
+                let params = P::deserialize(Params { head: &ctx.head, path, around_key });
+                let params = params.map_err(|why| values::parse_problem(why.to_string()))?;
+                let content = C::read(&ctx.head, body)?;
+                function(ctx, params, content).await.map(R::answer)
             })
         };
         Route {
@@ -163,7 +164,8 @@ impl Route {
         }
     }
 
-    /// These operations go on with the same names, and with the member of its answer at a pointer as a parameter.
+    /// Adds OpenAPI links to the operations `ids`. They take the same path parameters, and `member` from this route's
+    /// response.
     pub fn leads_to(mut self, ids: &[&'static str], member: Option<Member>) -> Route {
         self.links.extend(ids.iter().map(|id| (*id, member)));
         self
@@ -174,7 +176,7 @@ impl Route {
         Route { needs_key: true, ..self }
     }
 
-    /// Whether a request's path is its own.
+    /// True if a request's path matches this route.
     pub fn matches(&self, path: &str) -> bool {
         if let Some(around) = self.around_key {
             return around.key(path).is_some();
@@ -203,9 +205,14 @@ impl Route {
         let undeclared = Undeclared::of(&head, &self.undeclared)?;
         let (trace, fingerprint) =
             (trace_id(&head), fingerprint(api.gateway.principal(), &head, &body));
-        let ask =
-            Ask { gateway: Rc::clone(&api.gateway), api: Rc::clone(api), head, from, fingerprint };
-        let mut run = (self.run)(ask, body);
+        let ctx = RequestContext {
+            gateway: Rc::clone(&api.gateway),
+            api: Rc::clone(api),
+            head,
+            from,
+            fingerprint,
+        };
+        let mut run = (self.run)(ctx, body);
         let answer =
             poll_fn(|context| client::traced(trace, || run.as_mut().poll(context))).await?;
         match undeclared {
@@ -215,7 +222,7 @@ impl Route {
     }
 }
 
-impl Ask {
+impl RequestContext {
     /// Whether `Accept` names a media type.
     pub fn accepts(&self, media_type: &str) -> bool {
         let all = self.head.headers.get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
@@ -223,7 +230,7 @@ impl Ask {
     }
 }
 
-/// What one request's body takes of the memory for all.
+/// One request's reservation in the memory budget for request bodies.
 struct Share<'a> {
     all: &'a AtomicUsize,
     bytes: usize,
@@ -261,7 +268,7 @@ impl Share<'_> {
         futures_lite::future::or(whole, late).await
     }
 
-    /// True, or why there is none for a body of which so much is still to come.
+    /// Returns true if `to_come` further bytes of the body fit, and otherwise the refusal.
     fn has_room(&self, to_come: u64) -> Result<bool, Problem> {
         if to_come.saturating_add(self.bytes as u64) > BODY_BYTES_MAX as u64 {
             return Err(Problem::of(
@@ -287,7 +294,7 @@ impl Drop for Share<'_> {
     }
 }
 
-/// Refuses a body that is a part of its content, or is compressed. It would be stored as if it were neither.
+/// Refuses a partial or compressed body, which would otherwise be stored as the whole, plain value.
 fn check_whole_and_plain(head: &Parts) -> Result<(), Problem> {
     if head.headers.contains_key(CONTENT_RANGE) {
         return Err(Problem::malformed("Content-Range is not supported. Send the whole value"));
@@ -300,7 +307,7 @@ fn check_whole_and_plain(head: &Parts) -> Result<(), Problem> {
     Ok(())
 }
 
-/// That of W3C's `traceparent`, if the trace is sampled; else none.
+/// The trace ID from the W3C `traceparent` header if the trace is sampled, otherwise zeros.
 fn trace_id(head: &Parts) -> [u8; 16] {
     let id = || {
         let text = head.headers.get("traceparent")?.to_str().ok()?;
@@ -311,7 +318,7 @@ fn trace_id(head: &Parts) -> [u8; 16] {
     id().unwrap_or(0).to_be_bytes()
 }
 
-/// The same key with another request, or from another principal, is another fingerprint. Every node makes the same one.
+/// Hashes a request with its `Idempotency-Key` and its principal. Every node computes the same hash.
 pub(super) fn fingerprint(principal: PrincipalId, head: &Parts, body: &[u8]) -> Option<[u8; 16]> {
     use siphasher::sip128::{Hasher128, SipHasher13};
     use std::hash::Hasher;
@@ -331,9 +338,9 @@ pub(super) fn fingerprint(principal: PrincipalId, head: &Parts, body: &[u8]) -> 
     Some(hasher.finish128().as_u128().to_be_bytes())
 }
 
-/// Whether a media type with its parameters is of this kind.
-fn is_of(said: &str, media_type: &str) -> bool {
-    said.split(';').next().is_some_and(|it| it.trim().eq_ignore_ascii_case(media_type))
+/// Compares a header's media type with `media_type`, ignoring parameters and case.
+fn is_of(header: &str, media_type: &str) -> bool {
+    header.split(';').next().is_some_and(|it| it.trim().eq_ignore_ascii_case(media_type))
 }
 
 impl Content for () {
@@ -355,7 +362,7 @@ impl<T: DeserializeOwned + JsonSchema> Content for Json<T> {
     }
 
     fn read(_: &Parts, body: Vec<u8>) -> Result<Json<T>, Problem> {
-        parse_object(&body).map(Json).map_err(values::unread)
+        parse_object(&body).map(Json).map_err(values::parse_problem)
     }
 }
 
@@ -384,11 +391,11 @@ impl<T: DeserializeOwned + JsonSchema> Content for RawOr<T> {
     }
 
     fn read(head: &Parts, body: Vec<u8>) -> Result<RawOr<T>, Problem> {
-        let said = head.headers.get(CONTENT_TYPE).and_then(|it| it.to_str().ok());
-        match said {
-            Some(said) if is_of(said, JSON) => {
+        let header = head.headers.get(CONTENT_TYPE).and_then(|it| it.to_str().ok());
+        match header {
+            Some(header) if is_of(header, JSON) => {
                 parse_object(&body).map(RawOr::Json).map_err(|why| {
-                    values::unread(format!(
+                    values::parse_problem(format!(
                         "{why}. Content-Type: {JSON} selects the envelope that /docs describes. To \
                      store your own JSON unchanged, send it with Content-Type: {RAW}"
                     ))

@@ -1,6 +1,7 @@
-//! Sessions: what a caller holds locks and messages by. It renews its session, at any node; if it dies, all of that is free.
+//! The session routes. A session owns a caller's locks and deliveries, and can be renewed at any node. Its expiry
+//! releases them all.
 
-use super::route::{Ask, Document, Route};
+use super::route::{Document, RequestContext, Route};
 use super::values::{Bytes, Span, millis, textual};
 use crate::gateway::Problem;
 use crate::security::Access;
@@ -17,13 +18,13 @@ use std::time::Duration;
 use wire::Code;
 use wire::limits::{SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
 
-/// How long a session lives after a renewal, if nothing is said.
+/// The default TTL of a session.
 const TTL: Duration = Duration::from_secs(30);
 /// The time for which the response to a keyed write is remembered below feature level 15.
 const KEY_REMEMBERED: Duration = Duration::from_secs(120);
 
-/// How the id of each session begins that HTTP makes.
-const MARK: &[u8] = b"http";
+/// The prefix of every session ID that the HTTP API generates.
+const ID_PREFIX: &[u8] = b"http";
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -70,23 +71,23 @@ pub fn routes() -> Vec<Route> {
 pub struct SessionId(pub [u8; 16]);
 textual!(SessionId, { "pattern": "^[0-9a-f]{32}$", "examples": ["687474709b3d4c2e8a6f7b1d0e9c3a45"] });
 
-/// What the header `Idempotency-Key` says. Only the request's fingerprint is used.
+/// The value of the header `Idempotency-Key`. Handlers use only the request's fingerprint.
 pub type Key = Option<Bytes<1, 255>>;
 
 impl SessionId {
     /// The id for a new session or lease: the same for each retry with an `Idempotency-Key`, and otherwise random.
-    pub async fn for_request(ask: &Ask) -> Result<SessionId, Problem> {
-        let mut id = match ask.fingerprint {
+    pub async fn for_request(ctx: &RequestContext) -> Result<SessionId, Problem> {
+        let mut id = match ctx.fingerprint {
             Some(fingerprint) => fingerprint,
-            None => ask.gateway.delegate().await?.random(),
+            None => ctx.gateway.delegate().await?.random(),
         };
-        id[..MARK.len()].copy_from_slice(MARK);
+        id[..ID_PREFIX.len()].copy_from_slice(ID_PREFIX);
         Ok(SessionId(id))
     }
 
     /// Whether a caller opened it. Other ids are in the receipts of pops without a session.
     pub fn is_callers(self) -> bool {
-        self.0.starts_with(MARK)
+        self.0.starts_with(ID_PREFIX)
     }
 
     /// The id, if a caller may use and close it.
@@ -96,25 +97,25 @@ impl SessionId {
     }
 
     /// The session, below feature level 15.
-    pub async fn borrowed(self, ask: &Ask) -> Result<ProxiedSession, Problem> {
-        ask.gateway.borrowed(self.owner()?, Numbering::Runs).await
+    pub async fn borrowed(self, ctx: &RequestContext) -> Result<ProxiedSession, Problem> {
+        ctx.gateway.borrowed(self.owner()?, Numbering::Runs).await
     }
 
     /// Renews the session in all shards.
-    pub async fn renew(self, ask: &Ask) -> Result<(), Problem> {
-        let renewed = match ask.gateway.delegate_if_upgraded().await? {
+    pub async fn renew(self, ctx: &RequestContext) -> Result<(), Problem> {
+        let renewed = match ctx.gateway.delegate_if_upgraded().await? {
             Some(delegate) => delegate.renew(self.owner()?),
-            None => self.borrowed(ask).await?.renew(),
+            None => self.borrowed(ctx).await?.renew(),
         };
         Ok(renewed.await?)
     }
 
     /// A topic whose deliveries belong to this session or lease.
-    pub async fn topic(self, ask: &Ask, name: &[u8]) -> Result<Topic, Problem> {
-        let topic = match ask.gateway.delegate_if_upgraded().await? {
+    pub async fn topic(self, ctx: &RequestContext, name: &[u8]) -> Result<Topic, Problem> {
+        let topic = match ctx.gateway.delegate_if_upgraded().await? {
             Some(delegate) if self.is_callers() => delegate.topic(self.0, name),
             Some(delegate) => delegate.leased_topic(self.0, name),
-            None => ask.gateway.borrowed(self.0, Numbering::Runs).await?.topic(name),
+            None => ctx.gateway.borrowed(self.0, Numbering::Runs).await?.topic(name),
         };
         Ok(topic.without_creating())
     }
@@ -144,13 +145,18 @@ pub fn ttl(given: Option<Span>) -> Result<Duration, Problem> {
     let ttl = given.map_or(TTL, |ttl| ttl.0);
     match (SESSION_TTL_MS_MIN.into()..=SESSION_TTL_MS_MAX.into()).contains(&millis(ttl)) {
         true => Ok(ttl),
-        false => Err(Problem::unfit(format!("ttl must be 1 s to 10 min; got {} ms", millis(ttl)))),
+        false => {
+            Err(Problem::invalid(format!("ttl must be 1 s to 10 min; got {} ms", millis(ttl))))
+        }
     }
 }
 
 /// Opens a session that was made for a request, unless too many were opened recently.
-pub async fn begin(ask: &Ask, open: impl FnOnce() -> Operation<()>) -> Result<(), Problem> {
-    ask.gateway.admit_session().await?;
+pub async fn begin(
+    ctx: &RequestContext,
+    open: impl FnOnce() -> Operation<()>,
+) -> Result<(), Problem> {
+    ctx.gateway.admit_session().await?;
     open().await.map_err(|error| match error.code() {
         Some(Code::SessionUnknown) => Problem::key_used(),
         _ => error.into(),
@@ -158,15 +164,15 @@ pub async fn begin(ask: &Ask, open: impl FnOnce() -> Operation<()>) -> Result<()
 }
 
 /// The cache for a request's one write to `key`. With an `Idempotency-Key`, that write is applied once however often it is sent.
-pub async fn cache_for_write(ask: &Ask, key: &[u8]) -> Result<Cache, Problem> {
-    let Some(fingerprint) = ask.fingerprint else {
-        return Ok(ask.gateway.client().await?.cache());
+pub async fn cache_for_write(ctx: &RequestContext, key: &[u8]) -> Result<Cache, Problem> {
+    let Some(fingerprint) = ctx.fingerprint else {
+        return Ok(ctx.gateway.client().await?.cache());
     };
-    if let Some(delegate) = ask.gateway.delegate_if_upgraded().await? {
+    if let Some(delegate) = ctx.gateway.delegate_if_upgraded().await? {
         return Ok(delegate.cache_once(fingerprint));
     }
-    let session = ask.gateway.borrowed(fingerprint, Numbering::Repeated).await?.only_for(key);
-    begin(ask, || session.open(KEY_REMEMBERED)).await?;
+    let session = ctx.gateway.borrowed(fingerprint, Numbering::Repeated).await?.only_for(key);
+    begin(ctx, || session.open(KEY_REMEMBERED)).await?;
     Ok(session.cache())
 }
 
@@ -198,11 +204,11 @@ impl Document for Session {
     }
 }
 
-async fn open(ask: Ask, open: Open, (): ()) -> Result<Session, Problem> {
-    let (ttl, session) = (ttl(open.ttl)?, SessionId::for_request(&ask).await?);
+async fn open(ctx: RequestContext, open: Open, (): ()) -> Result<Session, Problem> {
+    let (ttl, session) = (ttl(open.ttl)?, SessionId::for_request(&ctx).await?);
     // Opening and closing are not numbered calls, so they are the same at every feature level.
-    let delegate = ask.gateway.delegate().await?;
-    begin(&ask, || delegate.open(session.0, ttl)).await?;
+    let delegate = ctx.gateway.delegate().await?;
+    begin(&ctx, || delegate.open(session.0, ttl)).await?;
     Ok(Session { session, ttl: Span(ttl) })
 }
 
@@ -212,10 +218,10 @@ struct Which {
     session: SessionId,
 }
 
-async fn renew(ask: Ask, which: Which, (): ()) -> Result<(), Problem> {
-    which.session.renew(&ask).await
+async fn renew(ctx: RequestContext, which: Which, (): ()) -> Result<(), Problem> {
+    which.session.renew(&ctx).await
 }
 
-async fn close(ask: Ask, which: Which, (): ()) -> Result<(), Problem> {
-    Ok(ask.gateway.delegate().await?.close(which.session.owner()?).await?)
+async fn close(ctx: RequestContext, which: Which, (): ()) -> Result<(), Problem> {
+    Ok(ctx.gateway.delegate().await?.close(which.session.owner()?).await?)
 }

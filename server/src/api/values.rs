@@ -1,4 +1,4 @@
-//! The values that requests and answers are made of. Each knows how it is read, how it is written, and its schema.
+//! The value types of requests and responses, each with its parser, its formatter and its JSON Schema.
 
 use crate::gateway::Problem;
 use base64::Engine;
@@ -14,18 +14,22 @@ use std::fmt::{self, Write};
 use std::str::FromStr;
 use std::time::Duration;
 
-/// How long a request waits at most, whatever it asks for. Proxies end requests that take longer.
+/// The cap on a request's wait. Proxies time out requests that take longer.
 pub const WAIT_MAX: Duration = Duration::from_secs(55);
 
-/// How a value is refused that fits its schema. serde's errors are words, and nothing else.
+/// The text that identifies the error for a well-formed but out-of-range value. serde's errors carry only a message.
 const OUT_OF_RANGE: &str = "the length must be";
 
 /// The problem for a request that serde refused with this message.
-pub fn unread(detail: String) -> Problem {
-    if detail.contains(OUT_OF_RANGE) { Problem::unfit(detail) } else { Problem::malformed(detail) }
+pub fn parse_problem(detail: String) -> Problem {
+    if detail.contains(OUT_OF_RANGE) {
+        Problem::invalid(detail)
+    } else {
+        Problem::malformed(detail)
+    }
 }
 
-/// Gives a type that is written as text, by `Display` and `FromStr`, its JSON and its schema.
+/// Implements serde and `JsonSchema` for a type through its `Display` and `FromStr`.
 macro_rules! textual {
     ($type:ident, $schema:tt) => {
         impl serde::Serialize for $type {
@@ -58,7 +62,7 @@ macro_rules! textual {
 }
 pub(super) use textual;
 
-/// Mirrors a choice of the wire, as words.
+/// Declares an enum that mirrors one of the wire protocol, and is a string in JSON.
 macro_rules! choice {
     ($(#[$doc:meta])* $type:ident = $of:ty { $($word:ident),* }) => {
         $(#[$doc])*
@@ -81,15 +85,15 @@ macro_rules! choice {
 }
 pub(super) use choice;
 
-/// Bytes that name something, `MIN` to `MAX` of them. In JSON they are text, in which `%`, control characters and what is no UTF-8
-/// are percent-encoded.
+/// A name of `MIN` to `MAX` bytes. In JSON it is a string in which `%`, control characters and invalid UTF-8 are
+/// percent-encoded.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct Bytes<const MIN: usize, const MAX: usize>(pub Vec<u8>);
-/// That of a lock, a queue or a line.
+/// The name of a lock or a queue, or a cache key.
 pub type Name = Bytes<1, { wire::limits::NAME_BYTES_MAX }>;
-/// How such a name begins.
+/// A prefix of a [`Name`].
 pub type Prefix = Bytes<0, { wire::limits::NAME_BYTES_MAX }>;
-/// A group, a tag, a note.
+/// A message group, a tag or a note.
 pub type Label = Bytes<0, { wire::limits::LABEL_BYTES_MAX }>;
 
 impl<const MIN: usize, const MAX: usize> Bytes<MIN, MAX> {
@@ -101,10 +105,10 @@ impl<const MIN: usize, const MAX: usize> Bytes<MIN, MAX> {
 impl<const MIN: usize, const MAX: usize> fmt::Display for Bytes<MIN, MAX> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for chunk in self.0.utf8_chunks() {
-            for letter in chunk.valid().chars() {
-                match letter == '%' || letter.is_ascii_control() {
-                    true => write!(f, "%{:02X}", letter as u8)?,
-                    false => f.write_char(letter)?,
+            for c in chunk.valid().chars() {
+                match c == '%' || c.is_ascii_control() {
+                    true => write!(f, "%{:02X}", c as u8)?,
+                    false => f.write_char(c)?,
                 }
             }
             chunk.invalid().iter().try_for_each(|byte| write!(f, "%{byte:02X}"))?;
@@ -154,7 +158,7 @@ impl<const MIN: usize, const MAX: usize> JsonSchema for Bytes<MIN, MAX> {
         "Bytes".into()
     }
 
-    /// A schema counts letters, of up to four bytes each. So the limit in bytes is said in words.
+    /// JSON Schema counts characters, not bytes, so the byte limit goes into an extension keyword.
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
         match generator.contract().is_serialize() {
             true => json_schema!({ "type": "string" }),
@@ -166,7 +170,7 @@ impl<const MIN: usize, const MAX: usize> JsonSchema for Bytes<MIN, MAX> {
 /// A whole number from `MIN` to `MAX`.
 #[derive(Clone, Copy, Serialize, Debug)]
 pub struct Within<const MIN: u32, const MAX: u32>(pub u32);
-/// Any that has 32 bits.
+/// Any unsigned 32-bit integer.
 pub type Count = Within<0, { u32::MAX }>;
 /// 0 is delivered first.
 pub type Priority = Within<0, 255>;
@@ -200,7 +204,7 @@ impl<const MIN: u32, const MAX: u32> JsonSchema for Within<MIN, MAX> {
     }
 }
 
-/// A fence, a version or an id. It is text, since JSON's numbers end at 2^53.
+/// A fencing token, a version or an ID. It is a string in JSON, whose numbers are exact only up to 2^53.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Decimal(pub u64);
 textual!(Decimal, { "pattern": "^[0-9]{1,20}$", "examples": ["42"] });
@@ -211,7 +215,7 @@ impl FromStr for Decimal {
     fn from_str(text: &str) -> Result<Decimal, String> {
         let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
         match is_plain && (1..=20).contains(&text.len()) {
-            // Nothing has so high a number, and as a limit it is none.
+            // Saturate: `u64::MAX` matches no ID or version, and as a limit it means unlimited.
             true => Ok(Decimal(text.parse().unwrap_or(u64::MAX))),
             false => Err(format!("{text:?} is not a decimal number of up to 20 digits")),
         }
@@ -224,26 +228,26 @@ impl fmt::Display for Decimal {
     }
 }
 
-/// A duration, as the tool takes it.
+/// A duration, in the syntax of the command-line tool.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Span(pub Duration);
 textual!(Span, {
     "pattern": format!("^{}$", wire::text::DURATION_PATTERN),
-    "maxLength": Span::LETTERS_MAX,
+    "maxLength": Span::CHARS_MAX,
     "examples": ["5s"],
 });
 
 impl Span {
-    const LETTERS_MAX: usize = 13;
+    const CHARS_MAX: usize = 13;
 }
 
 impl FromStr for Span {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Span, String> {
-        match text.chars().count() <= Span::LETTERS_MAX {
+        match text.chars().count() <= Span::CHARS_MAX {
             true => wire::text::duration(text).map(Span),
-            false => Err(format!("a duration can have at most {} characters", Span::LETTERS_MAX)),
+            false => Err(format!("a duration can have at most {} characters", Span::CHARS_MAX)),
         }
     }
 }
@@ -273,7 +277,7 @@ impl FromStr for Prefer {
     }
 }
 
-/// How long a request waits: by its parameter, else by its header, else not at all.
+/// A request's wait time: the `wait` parameter, else the `Prefer` header, else zero.
 pub fn wait(parameter: Option<Span>, prefer: Option<Prefer>) -> Duration {
     let asked = parameter.map(|span| span.0).or(prefer.and_then(|prefer| prefer.0));
     asked.unwrap_or_default().min(WAIT_MAX)
@@ -298,7 +302,7 @@ pub fn wait_applied(head: &Parts) -> Option<(HeaderName, HeaderValue)> {
     })
 }
 
-/// Where a list goes on.
+/// The position at which a listing continues.
 #[derive(Clone, Copy)]
 pub struct Cursor(pub client::Cursor);
 textual!(Cursor, { "pattern": "^[0-9]{1,9}\\.[0-9]{1,20}$" });
@@ -337,7 +341,7 @@ pub enum Encoding {
 }
 
 impl Encoding {
-    /// Bytes as text: themselves, if they are.
+    /// Encodes bytes as a string: unchanged if they are UTF-8, otherwise in base64.
     pub fn write(bytes: &[u8]) -> (String, Encoding) {
         match str::from_utf8(bytes) {
             Ok(text) => (text.into(), Encoding::Utf8),
@@ -349,7 +353,7 @@ impl Encoding {
         match encoding.unwrap_or_default() {
             Encoding::Utf8 => Ok(text.into()),
             Encoding::Base64 => STANDARD.decode(text).map_err(|why| {
-                Problem::unfit(format!("the value or payload is not valid base64: {why}"))
+                Problem::invalid(format!("the value or payload is not valid base64: {why}"))
             }),
         }
     }

@@ -1,7 +1,7 @@
 //! The validation of a complete configuration: the range of each setting, and conflicts between settings.
 
 use super::{
-    CACHE_BYTES_MAX, CACHE_BYTES_MIN, Config, ConfigError, ENGINES_MAX, FOUNDERS_MAX, Pin,
+    CACHE_BYTES_MAX, CACHE_BYTES_MIN, Config, ConfigError, ENGINES_MAX, INITIAL_MEMBERS_MAX, Pin,
     QUEUE_DISK_MIN, QUEUE_MEMORY_MAX, QUEUE_MEMORY_MIN, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
     SEGMENTS_MIN, SHARDS_MAX, invalid,
 };
@@ -74,11 +74,11 @@ impl Config {
 
     fn check_addresses(&self) -> Result<(), ConfigError> {
         let refuse = |key, why| Err(invalid(key, why));
-        if self.peers.len() > FOUNDERS_MAX {
+        if self.peers.len() > INITIAL_MEMBERS_MAX {
             return refuse(
                 "peers",
                 format!(
-                    "peers lists {} nodes, but a cluster has at most {FOUNDERS_MAX} initial members. Bootstrap it with {FOUNDERS_MAX} or fewer. Then start each further node with --peers listing itself and some of the members, and run: tercet cluster add-node HOST:PORT",
+                    "peers lists {} nodes, but a cluster has at most {INITIAL_MEMBERS_MAX} initial members. Bootstrap it with {INITIAL_MEMBERS_MAX} or fewer. Then start each further node with --peers listing itself and some of the members, and run: tercet cluster add-node HOST:PORT",
                     self.peers.len()
                 ),
             );

@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// Where OTLP over HTTP listens, if no port is named.
+/// The default port of OTLP over HTTP.
 const PORT: u16 = 4318;
-/// Where it takes spans, if no path is named.
+/// The default path for spans.
 const PATH: &str = "/v1/traces";
 
 /// A collector's URL.

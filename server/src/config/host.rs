@@ -72,7 +72,7 @@ impl Host {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Arguments, Config, FOUNDERS_MAX, Pin, SEGMENTS_MAX_DEFAULT};
+    use crate::config::{Arguments, Config, INITIAL_MEMBERS_MAX, Pin, SEGMENTS_MAX_DEFAULT};
     use crate::descriptors::{self, Needs};
     use clap::Parser;
 
@@ -128,15 +128,16 @@ mod tests {
                 engines: config.engines,
                 threads: config.cores,
                 segments_max: SEGMENTS_MAX_DEFAULT,
-                links: FOUNDERS_MAX - 1,
-                peer_engines: config.engines * (FOUNDERS_MAX as u32 - 1),
+                links: INITIAL_MEMBERS_MAX - 1,
+                peer_engines: config.engines * (INITIAL_MEMBERS_MAX as u32 - 1),
                 http: descriptors::http_connections(files),
                 resp: 0,
             };
-            let seats = descriptors::seats(files, needs).unwrap();
-            assert!(seats.clients >= 250, "{files} files: {seats:?}");
+            let limits = descriptors::connection_limits(files, needs).unwrap();
+            assert!(limits.clients >= 250, "{files} files: {limits:?}");
             let limits =
-                descriptors::seats(files, Needs { has_principals: true, ..needs }).unwrap();
+                descriptors::connection_limits(files, Needs { has_principals: true, ..needs })
+                    .unwrap();
             assert!(limits.clients >= 150, "{files} files, with security: {limits:?}");
         }
     }

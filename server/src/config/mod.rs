@@ -30,7 +30,7 @@ use crate::descriptors;
 use clap::{Parser, Subcommand};
 use engine::ids::NodeId;
 use engine::level::Level;
-use engine::limits::UNIT_BYTES_MAX;
+use engine::limits::WAL_BATCH_BYTES_MAX;
 use engine::raft;
 use engine::timing::{Observed, Traced};
 use serde::Serialize;
@@ -44,32 +44,32 @@ const RESP_PORT: u16 = 6379;
 
 pub use engine::cluster::limits::*;
 
-/// Bytes of a journal segment, if nothing else is said: 12 of them stay under 1 GiB.
+/// The default size of a WAL segment, in bytes. Twelve segments stay under 1 GiB.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
-/// Segments of a journal, if nothing else is said.
+/// The default limit on the segments of a WAL.
 pub const SEGMENTS_MAX_DEFAULT: u32 = 12;
-/// A new cluster's cache takes the founder's memory divided by this, on each node.
+/// On each node, a new cluster's cache gets the first initial member's memory divided by this.
 const MEMORY_PER_CACHE: u64 = 8;
-/// The least memory for queues, in bytes.
+/// The minimum memory budget for queues, in bytes.
 pub const QUEUE_MEMORY_MIN: u64 = 64 << 10;
-/// The most: so a shard has far fewer than 2^32 messages.
+/// The maximum memory budget for queues, in bytes. It keeps a shard far below 2^32 messages.
 pub const QUEUE_MEMORY_MAX: u64 = 128 << 30;
-/// Least of the disk for queues.
+/// The minimum disk budget for queues, in bytes.
 pub const QUEUE_DISK_MIN: u64 = 1 << 20;
 /// Default number of shards per engine at bootstrap, for up to three initial members: each of their engines then
 /// leads one shard. More shards cost more CPU time per operation.
 pub const SHARDS_PER_ENGINE: u32 = 3;
 /// The replicas of each shard in a new cluster, or as many as there are nodes. `tercet cluster config` changes it later.
 pub const REPLICATION: usize = 3;
-/// Smallest segment: a unit and the checkpoint that opens the segment must fit.
-pub const SEGMENT_BYTES_MIN: u64 = (UNIT_BYTES_MAX + (1 << 20)) as u64;
+/// The minimum segment size. It fits the segment's opening checkpoint and the largest WAL batch.
+pub const SEGMENT_BYTES_MIN: u64 = (WAL_BATCH_BYTES_MAX + (1 << 20)) as u64;
 /// Largest segment.
 pub const SEGMENT_BYTES_MAX: u64 = 4 << 30;
 /// Fewest segments with which one can always be freed while another is written.
 pub const SEGMENTS_MIN: u32 = engine::wal::SEGMENTS_MIN;
-/// How long a request takes that is logged as slow, if nothing else is said.
+/// The default threshold for logging a request as slow.
 pub const SLOW_AFTER_DEFAULT: Duration = Duration::from_millis(500);
-/// Of so many requests without a trace id one is traced, if nothing else is said.
+/// By default, one in this many requests without a trace ID is traced.
 pub const TRACE_ONE_IN_DEFAULT: u32 = 1000;
 
 const HELP_AFTER: &str = "\
@@ -262,12 +262,12 @@ macro_rules! settings {
         }
 
         impl Settings {
-            /// These settings, and what they leave open taken from `below`.
+            /// Returns these settings, with the unset ones taken from `below`.
             pub fn over(self, below: Settings) -> Settings {
                 Settings { $($field: self.$field.or(below.$field),)* }
             }
 
-            /// Takes one key of a file.
+            /// Sets one key from a configuration file.
             fn set(&mut self, key: &str, value: &toml::Value) -> Result<(), String> {
                 $(if key == stringify!($field).replace('_', "-") {
                     let text = sources::as_flag(key, value);
@@ -453,20 +453,20 @@ settings! {
     trace_one_in: u32 = values::number,
 }
 
-/// Everything a node needs to know, checked.
+/// A node's complete, validated configuration.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Config {
     /// This node.
     pub node: NodeId,
-    /// The founders and their addresses, by id; empty for a single node.
+    /// The addresses of the initial members, by node ID; empty for a single node.
     pub peers: Peers,
-    /// Where everything is kept.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// Engines, when the data directory is made.
+    /// The number of engines of a new data directory.
     pub engines: u32,
     /// The number of engines that is asked for; `None` follows the cores, or the cluster.
     pub engines_asked: Option<u32>,
-    /// Shards, at the cluster's birth.
+    /// The number of shards at bootstrap.
     pub shards: u32,
     /// The number of shards that is asked for; `None` if `shards` is the default.
     pub shards_asked: Option<u32>,
@@ -476,15 +476,15 @@ pub struct Config {
     pub is_voting: bool,
     /// The memory of the host or container, in bytes.
     pub memory_bytes: u64,
-    /// Where to listen.
+    /// The listen address for clients and peers.
     pub listen: SocketAddr,
-    /// How others reach this node, if it was said.
+    /// The advertised address, if one was configured.
     pub advertise: Option<String>,
     /// The address to advertise, if the node listens on all interfaces and was given none.
     pub detected: Option<IpAddr>,
-    /// Where HTTP is served.
+    /// The listen address for HTTP.
     pub http: SocketAddr,
-    /// Connections that HTTP has seats for; `None` follows the limit of open files.
+    /// The limit on HTTP connections; `None` follows the limit of open files.
     pub http_connections: Option<u32>,
     /// The address of the Redis port, if it is on.
     pub resp: Option<SocketAddr>,
@@ -498,21 +498,21 @@ pub struct Config {
     pub cores: u32,
     /// The limit on data-plane threads. By default it exceeds `cores` on a large host, for a cluster with more engines.
     pub threads_max: u32,
-    /// Where they run.
+    /// The CPU pinning of the data-plane threads.
     pub pin: Pin,
-    /// How the journal is written.
+    /// The WAL write method.
     pub wal: Wal,
     /// The I/O backend that was asked for.
     pub io: Io,
-    /// Bytes of a segment, when the data directory is made.
+    /// The WAL segment size of a new data directory, in bytes.
     pub segment_bytes: u64,
-    /// True if that size was given.
+    /// True if the segment size was set explicitly.
     pub has_segment_size: bool,
-    /// Segments, at most.
+    /// The maximum number of segments in each WAL.
     pub segments_max: u32,
     /// The cache budget of one shard of a new cluster, in bytes; `None` follows the memory.
     pub cache_bytes_max: Option<u64>,
-    /// Bytes of memory for queues; `None` follows the machine.
+    /// The memory budget for queues, in bytes; `None` follows the host's memory.
     pub queue_memory: Option<u64>,
     /// Bytes of the disk for queues; `None` follows the file system.
     pub queue_disk: Option<u64>,
@@ -520,7 +520,7 @@ pub struct Config {
     pub election_timeout_min: Duration,
     /// Longest election timeout.
     pub election_timeout_max: Duration,
-    /// The heartbeat.
+    /// The interval between an idle leader's heartbeats.
     pub heartbeat: Duration,
     /// The time between two state checks of a shard.
     pub check_every: Duration,
@@ -528,22 +528,22 @@ pub struct Config {
     pub level_max: Level,
     /// How reads are made linearizable.
     pub reads: raft::ReadMode,
-    /// What is logged.
+    /// The log filter.
     pub log: String,
-    /// How it is logged.
+    /// The log format.
     pub log_format: LogFormat,
-    /// How long a request takes that is logged as slow; zero: none is.
+    /// The threshold for logging a request as slow; zero disables that log.
     pub slow_after: Duration,
-    /// Where spans go.
+    /// The collector to export spans to.
     pub otlp: Option<Collector>,
-    /// Of so many requests without a trace id one is traced; 0: none is.
+    /// One in this many requests without a trace ID is traced; 0 traces none.
     pub trace_one_in: u32,
     /// Notices for the operator about settings that were guessed, ignored or limited.
     pub warnings: Vec<String>,
 }
 
 impl Config {
-    /// Fills the defaults in and checks the whole.
+    /// Applies the defaults, and validates the result.
     ///
     /// # Errors
     /// [`ConfigError::Setting`].
@@ -557,10 +557,11 @@ impl Config {
         // Each engine keeps at least one shard.
         let engines = s.engines.unwrap_or(cores.min(s.shards.unwrap_or(cores)));
         let (node, peers) = (NodeId(s.node.unwrap_or(1)), s.peers.unwrap_or_default());
-        let founders = u32::try_from(peers.len()).unwrap_or(u32::MAX);
-        let shards = || engines.saturating_mul(SHARDS_PER_ENGINE.max(founders)).min(SHARDS_MAX);
+        let initial_members = u32::try_from(peers.len()).unwrap_or(u32::MAX);
+        let shards =
+            || engines.saturating_mul(SHARDS_PER_ENGINE.max(initial_members)).min(SHARDS_MAX);
         let ms = |set: Option<u32>, default: u32| engine::time::millis(set.unwrap_or(default));
-        // A node that is not told how others reach it is for this machine alone.
+        // Without an advertised address or peers, the node listens only on loopback.
         let is_local = s.advertise.is_none() && peers.is_empty();
         let ip = default_ip(s.advertise.as_deref().or(peers.address(node)), is_local);
         let listen = s.listen.unwrap_or_else(|| SocketAddr::from((ip, PORT)));
@@ -631,7 +632,7 @@ impl Config {
         self.threads_max.min(engines).min(listed)
     }
 
-    /// Which requests the engines tell of.
+    /// Selects the requests whose timings the engines report.
     pub fn observed(&self) -> Observed {
         let traced = match (&self.otlp, self.trace_one_in) {
             (None, _) => Traced::None,
@@ -653,7 +654,8 @@ impl Config {
         self.resp.map_or(0, |_| self.resp_connections.unwrap_or_else(default))
     }
 
-    /// The cache budget of one shard if this node founds a cluster, in bytes. By default it is a whole number of MiB.
+    /// The cache budget of one shard if this node bootstraps a cluster, in bytes. By default it is a whole number of
+    /// MiB.
     pub fn cache_bytes(&self) -> u64 {
         self.cache_bytes_max.unwrap_or_else(|| {
             let (replicas, nodes) = (REPLICATION as u64, self.peers.len().max(REPLICATION) as u64);
@@ -663,25 +665,25 @@ impl Config {
         })
     }
 
-    /// What queues may take of memory, in bytes.
+    /// The memory budget for queues, in bytes.
     pub fn queue_bytes(&self) -> u64 {
         self.queue_memory
             .unwrap_or_else(|| (node::host::environment::memory_max() / 4).min(QUEUE_MEMORY_MAX))
     }
 
-    /// What queues may take of the disk, beside journals that may grow to so many bytes.
-    pub fn queue_disk_bytes(&self, journals_bytes: u64) -> u64 {
+    /// The disk budget for queues in bytes, given the maximum total size of the WALs.
+    pub fn queue_disk_bytes(&self, wal_bytes: u64) -> u64 {
         self.queue_disk.unwrap_or_else(|| {
             let disk = node::host::environment::disk_bytes(&self.data_dir);
-            // Journals that do not fit may never grow so far.
-            disk.saturating_sub(journals_bytes).max(disk / 4) / 3
+            // Queues keep a minimum share on a small disk, since the WALs may never reach their maximum size.
+            disk.saturating_sub(wal_bytes).max(disk / 4) / 3
         })
     }
 
-    /// How others reach this node, once it is bound to `bound`.
+    /// The address to advertise, given the address that the listener is bound to.
     pub fn advertised(&self, bound: SocketAddr) -> String {
-        if let Some(said) = &self.advertise {
-            return said.clone();
+        if let Some(configured) = &self.advertise {
+            return configured.clone();
         }
         if let Some(listed) = self.peers.address(self.node) {
             return listed.to_owned();
@@ -689,7 +691,7 @@ impl Config {
         self.detected.map_or(bound, |ip| SocketAddr::new(ip, bound.port())).to_string()
     }
 
-    /// The whole as settings, to print or to compare.
+    /// Converts the configuration back to settings, for printing or comparison.
     pub fn settings(&self) -> Settings {
         let ms = |d: Duration| u32::try_from(d.as_millis()).ok();
         Settings {

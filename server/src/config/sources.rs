@@ -73,7 +73,8 @@ fn with_variable(mut error: clap::Error) -> clap::Error {
 const IMAGE_ADVERTISE: &str = "127.0.0.1:7400";
 
 impl Config {
-    /// Takes the arguments (flags and environment) over the file over the defaults, and checks them.
+    /// Loads and validates the configuration. Flags and the environment override the files, which override the
+    /// defaults.
     ///
     /// # Errors
     /// [`ConfigError`], in one line.

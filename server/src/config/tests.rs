@@ -24,7 +24,7 @@ fn a_flag_goes_before_the_file_and_the_file_before_the_default() {
 }
 
 #[test]
-fn a_cluster_is_born_with_three_shards_for_each_engine_of_a_node_and_more_if_more_found_it() {
+fn a_new_cluster_has_three_shards_per_engine_and_more_with_more_initial_members() {
     let five = "--peers 1=a:1,2=b:1,3=c:1,4=d:1,5=e:1";
     for (flags, shards) in [
         ("--cores 1", 3),
@@ -52,7 +52,7 @@ fn the_environment_goes_between_flags_and_file() {
             id
         })
         .collect();
-    // Clap itself takes a flag before its environment; every setting must have one.
+    // clap already prefers a flag to its environment variable, so check only that the variables exist.
     for field in ["node", "peers", "data_dir", "listen", "http", "cores", "log", "config"] {
         assert!(names.iter().any(|n| n == field), "{field} has no environment");
     }
@@ -143,7 +143,7 @@ fn malformed_values_are_refused() {
 }
 
 #[test]
-fn a_node_is_reached_as_it_says_else_as_it_is_listed_else_where_it_is_bound() {
+fn the_advertised_address_comes_from_advertise_then_peers_then_listen() {
     let bound = "10.0.0.1:7400".parse().unwrap();
     let at = |line: &str| Config::load(&arguments(line)).unwrap().advertised(bound);
     assert_eq!(at("tercetd --advertise x:1 --peers 1=y:2"), "x:1");
@@ -152,7 +152,7 @@ fn a_node_is_reached_as_it_says_else_as_it_is_listed_else_where_it_is_bound() {
 }
 
 #[test]
-fn a_node_listens_beyond_its_machine_only_once_it_is_told_how_it_is_reached() {
+fn a_node_listens_only_on_loopback_without_advertise_or_peers() {
     let listen = |line: &str| Config::load(&arguments(line)).map(|it| it.listen.to_string());
     assert_eq!(listen("tercetd").unwrap(), "127.0.0.1:7400");
     assert_eq!(listen("tercetd --advertise x:1").unwrap(), "0.0.0.0:7400");

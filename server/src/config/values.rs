@@ -11,18 +11,18 @@ use std::str::FromStr;
 use std::time::Duration;
 use wire::text::{self, Address, PORT};
 
-/// The founders of a cluster and how they are reached: `1=a:7400,2=b:7400,3=c:7400`.
+/// The initial members of a cluster and their addresses: `1=a:7400,2=b:7400,3=c:7400`.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize)]
 #[serde(into = "String")]
 pub struct Peers(BTreeMap<NodeId, String>);
 
 impl Peers {
-    /// How many there are.
+    /// The number of listed nodes.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none: a single node.
+    /// True if no node is listed, as for a single node.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -54,7 +54,8 @@ impl FromStr for Peers {
                 .filter(|id| *id > 0)
                 .ok_or_else(|| format!("{id:?} is not a node id; ids are numbers from 1"))?;
             let address = &text::address(address, PORT)?;
-            // So one template serves all nodes: the founders, and the node itself.
+            // An exact repetition is allowed, so that one template can list the initial members and then the node
+            // itself.
             if peers.get(&NodeId(id)).is_some_and(|known| known == address) {
                 continue;
             }
@@ -152,7 +153,7 @@ pub enum Pin {
     Auto,
     /// Not pinned.
     None,
-    /// These, in turn.
+    /// Threads are assigned to these CPUs in order.
     Cpus(Vec<u32>),
 }
 
@@ -258,12 +259,12 @@ words! {
 }
 
 words! {
-    /// How the journal is written.
+    /// The WAL write method.
     Wal {
-        /// The faster of the two, found by a trial.
+        /// The faster method, chosen by a short benchmark.
         #[default]
         "auto" Auto,
-        /// A store into the map, then fdatasync through the ring.
+        /// A copy into a memory map, followed by fdatasync.
         "mapped" Mapped,
         /// One O_DIRECT write with RWF_DSYNC through the ring.
         "direct" Direct,
@@ -278,7 +279,7 @@ words! {
     }
     /// How logs are written.
     LogFormat {
-        /// For people.
+        /// Human-readable text.
         #[default]
         "human" Human,
         /// One JSON object a line.

@@ -1,29 +1,29 @@
-//! Where things stand in the pictures. The templates draw them as SVG.
+//! The geometry of charts and graphs. The templates render it as SVG.
 
+use super::distribution::Distribution;
 use super::limits::HISTORY_MAX;
 use super::routes::Page;
 use super::show;
-use super::spread::Spread;
 use client::locks::{Graph, Party};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// A chart goes back so far at least, and further as the history grows.
+/// The minimum time span of a chart. The span grows with the history.
 const CHART_SPAN_MIN: Duration = Duration::from_secs(10);
-/// The size of a client's box, and the room from one to the next, in pixels.
+/// The size of a client's box, and the grid spacing, in pixels.
 const BOX: (i64, i64) = (176, 52);
 const STEP: (i64, i64) = (380, 116);
-/// The room around the boxes, and how far an arrow bends that goes around some.
+/// The margin around the boxes, and the sideways offset of an arrow that curves around them.
 const MARGIN: i64 = 16;
 const BEND: i64 = 120;
-/// The width of a letter of a lock's name, and how many are shown.
-const LETTER: i64 = 8;
-const LETTERS_MAX: usize = 22;
+/// The width of one character of a lock's name, and the maximum number shown.
+const CHAR_WIDTH: i64 = 8;
+const CHARS_MAX: usize = 22;
 
-/// Numbers over time, in a square of 100 that is stretched to fit.
+/// A time series chart, in 100 by 100 coordinates that are scaled to fit.
 pub struct Chart {
     pub lines: Vec<Line>,
-    /// What its upper edge, its middle and its left edge stand for.
+    /// The axis labels at the top, the middle and the left edge.
     pub top: String,
     pub middle: String,
     pub begins: String,
@@ -33,14 +33,14 @@ pub struct Line {
     pub name: &'static str,
     pub last: String,
     pub points: String,
-    /// The same, closed along the lower edge.
+    /// The line's points, closed into a polygon along the bottom edge.
     pub area: String,
 }
 
-/// A histogram: what each step is called, its height of 100, and its share.
+/// A histogram: each bucket's label, its height from 0 to 100, and its share of the total.
 pub struct Bars(pub Vec<(String, u64, String)>);
 
-/// Who waits for whom.
+/// The layout of the wait-for graph.
 pub struct Picture {
     pub width: i64,
     pub height: i64,
@@ -58,7 +58,7 @@ pub struct Client {
 
 pub struct Arrow {
     pub path: String,
-    /// Its middle, where the lock is named.
+    /// The arrow's midpoint, where the lock's name is drawn.
     pub x: i64,
     pub y: i64,
     pub label: String,
@@ -67,29 +67,32 @@ pub struct Arrow {
 }
 
 impl Chart {
-    pub fn new(courses: &[(&'static str, &[(Instant, f64)])], say: fn(f64) -> String) -> Chart {
-        let all = || courses.iter().flat_map(|(_, course)| course.iter());
+    pub fn new(
+        all_series: &[(&'static str, &[(Instant, f64)])],
+        format: fn(f64) -> String,
+    ) -> Chart {
+        let all = || all_series.iter().flat_map(|(_, series)| series.iter());
         let end = all().map(|(at, _)| *at).max().unwrap_or_else(Instant::now);
         let span = all().map(|(at, _)| end - *at).max().unwrap_or_default();
         let span = span.clamp(CHART_SPAN_MIN, HISTORY_MAX).as_secs_f64();
         let top = round_above(all().map(|(_, number)| *number).fold(1.0, f64::max));
         let x = |at: &Instant| 100.0 - 100.0 * (end - *at).as_secs_f64() / span;
-        let line = |(name, course): &(&'static str, &[(Instant, f64)])| {
+        let line = |(name, series): &(&'static str, &[(Instant, f64)])| {
             let point = |(at, it): &(Instant, f64)| {
                 format!("{:.1},{:.1} ", x(at), 100.0 - 100.0 * it / top)
             };
-            let points: String = course.iter().map(point).collect();
-            let ends = course.last().into_iter().chain(course.first());
+            let points: String = series.iter().map(point).collect();
+            let ends = series.last().into_iter().chain(series.first());
             let area = points.clone() + &ends.map(|(at, _)| point(&(*at, 0.0))).collect::<String>();
-            let last = show::or_nothing(course.last().map(|(_, last)| say(*last)));
+            let last = show::or_nothing(series.last().map(|(_, last)| format(*last)));
             Line { name, last, points, area }
         };
-        let (lines, begins) = (courses.iter().map(line).collect(), format!("{span:.0} s ago"));
-        Chart { lines, top: say(top), middle: say(top / 2.0), begins }
+        let (lines, begins) = (all_series.iter().map(line).collect(), format!("{span:.0} s ago"));
+        Chart { lines, top: format(top), middle: format(top / 2.0), begins }
     }
 }
 
-/// The next of 1, 2, 5, 10, 20 and so on.
+/// Rounds up to the next of 1, 2, 5, 10, 20 and so on.
 fn round_above(number: f64) -> f64 {
     let power = 10_f64.powf(number.log10().floor());
     [1.0, 2.0, 5.0]
@@ -100,22 +103,22 @@ fn round_above(number: f64) -> f64 {
 }
 
 impl Bars {
-    /// From the first step that counted something to the last one, each by its least number.
-    pub fn of(spread: &Spread, say: fn(f64) -> String) -> Option<Bars> {
-        let first = spread.steps.iter().position(|count| *count > 0)?;
-        let last = spread.steps.iter().rposition(|count| *count > 0)?;
-        let most = spread.steps.iter().max()?;
+    /// Makes bars from the first non-empty bucket to the last, each labelled with its lower bound.
+    pub fn of(distribution: &Distribution, format: fn(f64) -> String) -> Option<Bars> {
+        let first = distribution.buckets.iter().position(|count| *count > 0)?;
+        let last = distribution.buckets.iter().rposition(|count| *count > 0)?;
+        let most = distribution.buckets.iter().max()?;
         let bar = |step: usize| {
-            let count = spread.steps[step];
-            let share = show::percent(count as f64, spread.count() as f64);
-            (say(Spread::bounds(step).0), (100 * count).div_ceil(*most), share)
+            let count = distribution.buckets[step];
+            let share = show::percent(count as f64, distribution.count() as f64);
+            (format(Distribution::bounds(step).0), (100 * count).div_ceil(*most), share)
         };
         Some(Bars((first..=last).map(bar).collect()))
     }
 }
 
 impl Picture {
-    /// Whoever waits stands left of whom it waits for. Those of a circle stand above each other.
+    /// Places each waiter to the left of the holder that it waits for. The members of a deadlock cycle share a column.
     pub fn of(graph: &Graph) -> Picture {
         let places = graph.places();
         let margin = if graph.circles.is_empty() { MARGIN } else { MARGIN + 3 * BEND / 2 };
@@ -127,11 +130,11 @@ impl Picture {
         };
         let client = |party: &Party| {
             let ((x, y), owner) = (corner(party), format!("{:016x}", party.owner));
-            let note = show::short(&show::name(&party.note), LETTERS_MAX);
+            let note = show::short(&show::name(&party.note), CHARS_MAX);
             Client { x, y, owner, note, is_caught: graph.circles.contains(&party.who()) }
         };
         let clients: Vec<Client> = graph.parties().into_values().map(client).collect();
-        // Of two that have several locks between them one arrow tells.
+        // Draw one arrow per pair of clients, even if several locks connect them.
         let mut arrows = BTreeMap::new();
         for (waits, holds, lock) in graph.waits() {
             arrows.entry((waits.who(), holds.who())).or_insert_with(|| Arrow {
@@ -146,14 +149,15 @@ impl Picture {
 }
 
 impl Arrow {
-    /// From one box to another, each by its corner. Between neighbours in a column it goes down on the right, and up on the left.
+    /// Routes an arrow between two boxes, given by their corners. Between neighbours in a column, it runs down on the
+    /// right and up on the left.
     fn between(from: (i64, i64), to: (i64, i64), lock: &[u8]) -> Arrow {
-        let label = show::short(&show::name(lock), LETTERS_MAX);
-        let beside = (label.chars().count() as i64 + 2) * LETTER / 2;
+        let label = show::short(&show::name(lock), CHARS_MAX);
+        let beside = (label.chars().count() as i64 + 2) * CHAR_WIDTH / 2;
         let straight = |x: i64, y: i64, to_y: i64, beside: i64| {
             (format!("M{x} {y}V{to_y}"), x + beside, (y + to_y) / 2)
         };
-        // Where it leaves, where it heads from there, where it comes from at its end, and that end.
+        // The x coordinates of a Bézier curve: its start, two control points and its end.
         let curve = |[x, pull, to_pull, to_x]: [i64; 4]| {
             let (y, to_y) = (from.1 + BOX.1 / 2, to.1 + BOX.1 / 2);
             let path = format!("M{x} {y}C{pull} {y} {to_pull} {to_y} {to_x} {to_y}");

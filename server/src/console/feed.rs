@@ -1,6 +1,6 @@
-//! A value that one task makes again and again, for as long as anybody holds its feed.
+//! A value that a background task recomputes for as long as it has subscribers.
 //!
-//! Only the newest value is kept. Whoever reads slowly misses some, and nothing piles up.
+//! Only the newest value is kept, so a slow reader skips values and nothing accumulates.
 
 use crate::http::spawn;
 use event_listener::Event;
@@ -11,13 +11,14 @@ use std::time::{Duration, Instant};
 
 pub struct Feed<T> {
     newest: RefCell<Option<Rc<T>>>,
-    /// How many values there were.
+    /// The number of values produced so far.
     count: Cell<u64>,
     made: Event,
 }
 
 impl<T: 'static> Feed<T> {
-    /// Calls `make`, which sets the pace, until nobody has held the feed for the time that `linger` returns.
+    /// Calls `make` in a loop, until the feed has had no subscriber for the time that `linger` returns. `make` must
+    /// pace itself.
     pub fn start(
         linger: impl Fn() -> Duration + 'static,
         mut make: impl AsyncFnMut() -> T + 'static,
@@ -46,7 +47,7 @@ impl<T: 'static> Feed<T> {
         self.after(&mut 0).await
     }
 
-    /// The newest value once there were more than `seen`, which is counted up to it.
+    /// Waits until more than `seen` values have been produced. Updates `seen`, and returns the newest value.
     pub async fn after(&self, seen: &mut u64) -> Rc<T> {
         while self.count.get() == *seen {
             self.made.listen().await;

@@ -1,45 +1,45 @@
-//! What open pages may cost a node, by name.
+//! The limits on the work that open console pages cause.
 
 use std::time::Duration;
 
-/// The rest between two looks at all nodes.
-pub const PULSE_EVERY: Duration = Duration::from_millis(400);
-/// How long the pulse outlives the last page, so that who goes from page to page keeps its history.
-pub const PULSE_LINGER: Duration = Duration::from_secs(15);
+/// The pause between two polls of all nodes.
+pub const OVERVIEW_EVERY: Duration = Duration::from_millis(400);
+/// The time for which polling continues after the last page closes, so that navigating keeps the history.
+pub const OVERVIEW_LINGER: Duration = Duration::from_secs(15);
 /// How far charts go back.
 pub const HISTORY_MAX: Duration = Duration::from_secs(60);
-/// Over how long a rate is taken.
+/// The window over which a rate is computed.
 pub const RATE_OVER: Duration = Duration::from_secs(2);
-/// Over how long percentiles are taken.
+/// The window over which percentiles are computed.
 pub const PERCENTILES_OVER: Duration = Duration::from_secs(10);
-/// Changes of the cluster that are remembered.
+/// The number of recent cluster changes that are kept.
 pub const CHANGES_MAX: usize = 12;
 
-/// Different pages that are open at a time. Any number may look at each.
+/// The maximum number of distinct open pages. Each may have any number of viewers.
 pub const PAGES_MAX: usize = 32;
-/// The rest between two paintings of a page that asks the shards.
+/// The pause between two renderings of a page that queries the shards.
 pub const PAGE_EVERY: Duration = Duration::from_secs(1);
-/// How long a page outlives who asked for it: the browser comes back for its events.
+/// The time for which a page's feed outlives its last request, so that the browser's event stream can reuse it.
 pub const PAGE_LINGER: Duration = Duration::from_secs(1);
-/// How long one part of a page waits for the shards. Then it says what is missing.
+/// The time for which one part of a page waits for the shards, before it reports their data as missing.
 pub const ASK_WITHIN: Duration = Duration::from_millis(1500);
-/// Answers that one list asks for.
+/// The maximum number of requests for one list.
 pub const LIST_PAGES_MAX: usize = 128;
-/// A list asks for no more once it has so many rows.
+/// The number of rows at which a list stops fetching.
 pub const LIST_ROWS_MAX: usize = 1000;
-/// Rows of a table, and groups of the map.
+/// The maximum number of rows in a table, and of shards in the replica map.
 pub const ROWS_MAX: usize = 100;
-/// Rows of a table that stands beside the main one.
-pub const ASIDE_ROWS_MAX: usize = 10;
-/// Waits that the graph looks at.
+/// The maximum number of rows in a secondary table.
+pub const SECONDARY_ROWS_MAX: usize = 10;
+/// The maximum number of edges that are fetched for the wait-for graph.
 pub const WAITS_MAX: usize = 200;
-/// Clients that are drawn.
+/// The maximum number of clients that are drawn in the wait-for graph.
 pub const DRAWN_MAX: usize = 40;
-/// What is shown of a value or a payload, in bytes.
+/// The number of bytes that are shown of a value or a payload.
 pub const VALUE_BYTES_MAX: usize = 160;
-/// The same on a key's own page.
+/// The number of bytes that are shown of a value on its key's own page.
 pub const KEY_VALUE_BYTES_MAX: usize = 4096;
-/// Messages of a queue that are shown. With more partitions than that, each shows one.
+/// The number of messages that are shown for a queue. If it has more partitions than that, one per partition is shown.
 pub const MESSAGE_ROWS: usize = 12;
 /// Payload bytes after which a list of messages reads no further partition.
 pub const MESSAGES_BYTES_MAX: usize = 8 << 20;

@@ -79,8 +79,8 @@ fn log_in(guard: &Guard, caller: &Caller, head: &Parts, token: &str) -> Answer {
         _ => guard.authenticate(&Handshake::ANONYMOUS, Scheme::Bearer, token.as_bytes()),
     };
     let caller = Caller { address: caller.address, standing };
-    let sign = |()| guard.sign_login(token.as_bytes(), browser::LOGIN_LIFE).ok_or(no_token);
-    match guard.permit(&caller, Access::ClusterRead, (&head.method, LOGIN)).and_then(sign) {
+    let sign = |()| guard.sign_login(token.as_bytes(), browser::LOGIN_LIFETIME).ok_or(no_token);
+    match guard.permit(&caller, Access::ClusterRead, &head.method, LOGIN).and_then(sign) {
         Ok(login) => {
             guard.audit.console(&caller, "log in");
             redirect("cluster", browser::store(&login))

@@ -1,31 +1,34 @@
-//! The console: what the cluster knows, for people with a browser. docs/operate/console.md shows its pages.
+//! The web console. docs/operate/console.md shows its pages.
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
-//! | `/console/PAGE` | a whole page, which needs no script to be read |
-//! | `/console/live/PAGE` | the same page again and again, as server-sent events |
+//! | `/console/PAGE` | a whole page, which is readable without JavaScript |
+//! | `/console/live/PAGE` | updates of that page, as server-sent events |
 //! | `/console/assets/FILE` | the style sheet, the script and the icon |
 //! | `/console/login`, `/console/logout` | the forms that set and delete the cookie, unless the node is open |
 //!
 //! # How it works
-//! The [`mod@pulse`] asks all nodes for their status twice a second. A page ([`pages`]) takes the newest pulse, asks the cluster for
-//! the rest as any client would, and lays it out as a [`mod@sheet`]. Templates make HTML of that. The script only mends what is shown
-//! by what comes, and calls the HTTP API when somebody has confirmed an action.
+//! The [`mod@overview`] polls the status of all nodes twice a second. A page ([`pages`]) takes the newest overview,
+//! queries the cluster for the rest as any client would, and lays the data out as a [`mod@sheet`], which templates
+//! render as HTML. The script only applies updates to the page, and calls the HTTP API when the user confirms an
+//! action.
 //!
 //! # Invariants
-//! - Nothing runs while nobody looks. All who look at one page share one [`feed`], and [`limits`] bounds what that costs.
-//! - No name becomes markup: templates escape all text, and the policy lets no script or style run that is not an asset.
+//! - Nothing runs while no page is open. All viewers of a page share one [`feed`], and [`limits`] bounds its cost.
+//! - No name becomes markup: templates escape all text, and the content security policy allows only the assets' script
+//!   and style.
 //! - The console changes nothing itself.
-//! - Pages need the permission `cluster:read`. Each principal has its own [`Console`], whose pages are made with its rights.
+//! - Pages need the permission `cluster:read`. Each principal has its own [`Console`], whose pages are made with its
+//!   rights.
 //! - Every link to this node is relative, so the console works under a proxy's path prefix.
 //!
-//! # Left out
-//! History beyond a minute: that is Prometheus' work.
+//! # Limits
+//! The console keeps one minute of history. Longer history needs Prometheus.
 
 mod limits;
 mod feed;
-mod pulse;
-mod spread;
+mod overview;
+mod distribution;
 mod show;
 mod routes;
 mod sheet;
@@ -46,9 +49,9 @@ use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
-use limits::{PAGE_EVERY, PAGE_LINGER, PAGES_MAX, PULSE_LINGER};
-use pages::Painter;
-use pulse::{Pulse, Taker};
+use limits::{OVERVIEW_LINGER, PAGE_EVERY, PAGE_LINGER, PAGES_MAX};
+use overview::{Overview, Poller};
+use pages::Renderer;
 use routes::{Page, SECTIONS};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -57,7 +60,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use wire::Code;
 
-/// What a page may load and do: what this node serves, and nothing that stands in the page itself.
+/// The content security policy: only resources from this node, and no inline script or style.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 const HTML: &str = "text/html; charset=utf-8";
@@ -72,22 +75,22 @@ const ASSETS: [(&str, &str, &str); 3] = [
 pub struct Console {
     gateway: Rc<Gateway>,
     settings: Rc<Configured>,
-    pulse: RefCell<Weak<Feed<Pulse>>>,
-    pages: RefCell<BTreeMap<Page, Weak<Feed<Painted>>>>,
+    overview: RefCell<Weak<Feed<Overview>>>,
+    pages: RefCell<BTreeMap<Page, Weak<Feed<Rendered>>>>,
 }
 
-/// A page's sheet, made once for all who look at it.
-struct Painted {
+/// A page's sheet, rendered once for all its viewers.
+struct Rendered {
     html: String,
     event: Bytes,
 }
 
-/// What stands around a sheet.
+/// The HTML around a sheet, with the header bar and the navigation.
 #[derive(Template)]
 #[template(path = "console/frame.html", whitespace = "minimize")]
 struct Frame<'a> {
     page: &'a Page,
-    pulse: &'a Pulse,
+    overview: &'a Overview,
     sheet: &'a str,
     /// The warning of a node that other hosts can use without a credential.
     warning: Option<&'a str>,
@@ -107,9 +110,9 @@ enum Viewer<'a> {
 }
 
 impl Console {
-    /// One at which nobody looks yet.
+    /// Creates a console with no running feeds.
     pub fn new(gateway: Rc<Gateway>, settings: Rc<Configured>) -> Console {
-        Console { gateway, settings, pulse: RefCell::default(), pages: RefCell::default() }
+        Console { gateway, settings, overview: RefCell::default(), pages: RefCell::default() }
     }
 }
 
@@ -168,41 +171,41 @@ async fn whole(
     viewer: Viewer<'_>,
 ) -> Result<Answer, Problem> {
     let page = Page::read(page, query).ok_or_else(|| unknown(page))?;
-    let (pulse, sheet) = (pulse(console)?, sheet(console, &page)?);
+    let (overview, sheet) = (overview(console)?, sheet(console, &page)?);
     let sheet = sheet.newest().await;
-    let (pulse, warning) = (pulse.newest().await, console.gateway.guard().warning());
-    let frame = Frame { page: &page, pulse: &pulse, sheet: &sheet.html, warning, viewer };
+    let (overview, warning) = (overview.newest().await, console.gateway.guard().warning());
+    let frame = Frame { page: &page, overview: &overview, sheet: &sheet.html, warning, viewer };
     Ok(respond(StatusCode::OK, HTML, frame.to_string()))
 }
 
-/// The cluster's health with each pulse, and the sheet whenever it has changed.
+/// Streams the cluster's health after each poll, and the sheet whenever it has changed.
 fn live(console: &Console, page: &str, query: &str) -> Result<Answer, Problem> {
     let page = Page::read(page, query).ok_or_else(|| unknown(page))?;
-    let health = pulse(console)?.follow().map(|pulse| pulse.event.clone());
-    let mut told = Bytes::new();
+    let health = overview(console)?.follow().map(|overview| overview.event.clone());
+    let mut sent = Bytes::new();
     let sheets = sheet(console, &page)?.follow().filter_map(move |sheet| {
-        (std::mem::replace(&mut told, sheet.event.clone()) != told).then(|| told.clone())
+        (std::mem::replace(&mut sent, sheet.event.clone()) != sent).then(|| sent.clone())
     });
     events::stream(&console.gateway, health.or(sheets), None)
 }
 
-/// The pulse, which begins now if nobody looked.
-fn pulse(console: &Console) -> Result<Rc<Feed<Pulse>>, Problem> {
+/// Returns the feed of cluster overviews, and starts it if necessary.
+fn overview(console: &Console) -> Result<Rc<Feed<Overview>>, Problem> {
     let facts = Arc::clone(&console.gateway.serving()?.facts);
-    let mut pulse = console.pulse.borrow_mut();
-    Ok(pulse.upgrade().unwrap_or_else(|| {
-        let mut taker = Taker::new(Rc::clone(&console.gateway), facts);
+    let mut overview = console.overview.borrow_mut();
+    Ok(overview.upgrade().unwrap_or_else(|| {
+        let mut poller = Poller::new(Rc::clone(&console.gateway), facts);
         let gateway = Rc::clone(&console.gateway);
         // Otherwise every node would go on refusing, and auditing, the probes of a principal that has lost its rights.
-        let linger = move || if gateway.is_retired() { Duration::ZERO } else { PULSE_LINGER };
-        let feed = Feed::start(linger, async move || taker.take().await);
-        *pulse = Rc::downgrade(&feed);
+        let linger = move || if gateway.is_retired() { Duration::ZERO } else { OVERVIEW_LINGER };
+        let feed = Feed::start(linger, async move || poller.take().await);
+        *overview = Rc::downgrade(&feed);
         feed
     }))
 }
 
-/// A page's sheet, which is painted from now on if nobody looked at it.
-fn sheet(console: &Console, page: &Page) -> Result<Rc<Feed<Painted>>, Problem> {
+/// Returns the feed of a page's sheet, and starts it if necessary.
+fn sheet(console: &Console, page: &Page) -> Result<Rc<Feed<Rendered>>, Problem> {
     let mut pages = console.pages.borrow_mut();
     if let Some(feed) = pages.get(page).and_then(Weak::upgrade) {
         return Ok(feed);
@@ -211,17 +214,17 @@ fn sheet(console: &Console, page: &Page) -> Result<Rc<Feed<Painted>>, Problem> {
     if pages.len() >= PAGES_MAX {
         return Err(too_many());
     }
-    let pulses = pulse(console)?;
+    let overviews = overview(console)?;
     let (gateway, settings) = (Rc::clone(&console.gateway), Rc::clone(&console.settings));
-    let mut painter = Painter::new(gateway, settings, page.clone());
+    let mut renderer = Renderer::new(gateway, settings, page.clone());
     let (asks, mut seen) = (page.asks_shards(), 0);
     let feed = Feed::start(
         || PAGE_LINGER,
         async move || {
             let rest = if asks && seen > 0 { PAGE_EVERY } else { Default::default() };
-            future::zip(sleep(rest), pulses.after(&mut seen)).await;
-            let html = painter.paint(&*pulses.newest().await).await.to_string();
-            Painted { event: events::event("sheet", &html), html }
+            future::zip(sleep(rest), overviews.after(&mut seen)).await;
+            let html = renderer.render(&*overviews.newest().await).await.to_string();
+            Rendered { event: events::event("sheet", &html), html }
         },
     );
     pages.insert(page.clone(), Rc::downgrade(&feed));

@@ -3,7 +3,7 @@
 use super::show;
 use wire::limits::NAME_BYTES_MAX;
 
-/// What the navigation has: each section's title and its first page.
+/// The navigation bar: each section's title and its first page.
 pub const SECTIONS: [(&str, &str); 6] = [
     ("Cluster", "cluster"),
     ("Locks", "locks"),
@@ -13,7 +13,7 @@ pub const SECTIONS: [(&str, &str); 6] = [
     ("Node", "node"),
 ];
 
-/// A page, with the name or the beginning of names that it is about.
+/// A page, with the name or prefix that it shows.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Page {
     Cluster,
@@ -23,13 +23,13 @@ pub enum Page {
     Queues(Vec<u8>),
     Queue(Vec<u8>),
     Cache(Vec<u8>),
-    Line(Vec<u8>),
+    Key(Vec<u8>),
     Performance,
     Node,
 }
 
 impl Page {
-    /// Names stand in the query: in a path a browser would take `..` for a step.
+    /// Parses a page's URL. Names go in the query, because a browser would resolve `..` in a path.
     pub fn read(path: &str, query: &str) -> Option<Page> {
         let given = |key: &str| {
             let value = query.split('&').find_map(|it| it.strip_prefix(key)?.strip_prefix('='));
@@ -46,7 +46,7 @@ impl Page {
             "queues" => Page::Queues(given("prefix")?),
             "queue" => Page::Queue(name()?),
             "cache" => Page::Cache(given("prefix")?),
-            "line" => Page::Line(name()?),
+            "line" => Page::Key(name()?),
             "performance" => Page::Performance,
             "node" => Page::Node,
             _ => return None,
@@ -63,7 +63,7 @@ impl Page {
             Page::Queues(prefix) => ("queues", "prefix", prefix),
             Page::Queue(name) => ("queue", "name", name),
             Page::Cache(prefix) => ("cache", "prefix", prefix),
-            Page::Line(name) => ("line", "name", name),
+            Page::Key(name) => ("line", "name", name),
             Page::Performance => ("performance", "", &[]),
             Page::Node => ("node", "", &[]),
         };
@@ -79,22 +79,22 @@ impl Page {
             Page::Cluster => "Cluster",
             Page::Locks(_) | Page::Lock(_) | Page::Graph => "Locks",
             Page::Queues(_) | Page::Queue(_) => "Queues",
-            Page::Cache(_) | Page::Line(_) => "Cache",
+            Page::Cache(_) | Page::Key(_) => "Cache",
             Page::Performance => "Performance",
             Page::Node => "Node",
         }
     }
 
-    /// For the browser's tab.
+    /// The title for the browser tab.
     pub fn title(&self) -> String {
         match self {
-            Page::Lock(name) | Page::Queue(name) | Page::Line(name) => show::name(name),
+            Page::Lock(name) | Page::Queue(name) | Page::Key(name) => show::name(name),
             Page::Graph => String::from("Wait-for graph"),
             _ => String::from(self.section()),
         }
     }
 
-    /// Whether it needs more than the pulse.
+    /// True if the page queries the shards, in addition to using the cluster overview.
     pub fn asks_shards(&self) -> bool {
         !matches!(self, Page::Cluster | Page::Performance | Page::Node)
     }

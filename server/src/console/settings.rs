@@ -1,11 +1,11 @@
 //! The node's settings: the value in effect, the configured one, and its source.
 
-use super::pulse::Pulse;
+use super::overview::Overview;
 use crate::config::{Arguments, Bytes, Config, Settings};
 use clap::parser::ValueSource;
 use std::path::PathBuf;
 
-/// The arguments that name files of settings. An earlier one goes before a later one.
+/// The arguments that name configuration files, in order of precedence.
 const FILES: [&str; 2] = ["config", "defaults"];
 
 /// The configuration with which this process started.
@@ -59,8 +59,8 @@ impl Configured {
     }
 
     /// The value in effect, for a setting that the host, the data directory or the cluster decides.
-    pub(super) fn effective(&self, key: &str, pulse: &Pulse) -> Option<String> {
-        let (facts, shards) = (&pulse.facts, pulse.layout.count());
+    pub(super) fn effective(&self, key: &str, overview: &Overview) -> Option<String> {
+        let (facts, shards) = (&overview.facts, overview.layout.count());
         let (config, segment) = (&self.config, facts.settings.segment_size?);
         let wal_bytes = u64::from(facts.engines * config.segments_max) * segment.0;
         Some(match key {
@@ -77,7 +77,7 @@ impl Configured {
             "io" => facts.io.into(),
             "wal" => facts.writer.into(),
             "segment-size" => segment.to_string(),
-            "cache-size" => match pulse.cache_total_bytes {
+            "cache-size" => match overview.cache_total_bytes {
                 Some(total) => Bytes(total / u64::from(shards)).to_string(),
                 None => facts.settings.cache_size?.to_string(),
             },

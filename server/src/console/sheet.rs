@@ -1,6 +1,6 @@
-//! What a page is made of: a heading, tiles with a number each, and cards with a table or a picture each.
+//! A sheet is the content of a page: a heading, tiles with one number each, and cards with a table or a picture each.
 //!
-//! All of it is plain text. `templates/console/sheet.html` escapes it, so no page has to think of that.
+//! All strings are plain text. `templates/console/sheet.html` escapes them, so pages need not.
 
 use super::draw::{Bars, Chart, Picture};
 use super::limits::ROWS_MAX;
@@ -12,7 +12,7 @@ use askama::Template;
 #[template(path = "console/sheet.html", whitespace = "minimize")]
 pub struct Sheet {
     pub title: String,
-    /// What the title names, if it is a user's name.
+    /// The kind of object that the title names, if the title is a user-chosen name.
     pub kind: Option<&'static str>,
     pub lead: String,
     pub links: Vec<Link>,
@@ -27,29 +27,30 @@ pub struct Link {
     pub to: Page,
 }
 
-/// A field for the beginning of names.
+/// A search field for a name prefix.
 pub struct Search {
     pub label: &'static str,
     pub prefix: String,
 }
 
-/// What changes something. The script asks first, shows the command, and calls the HTTP API.
+/// A button that changes the cluster. The script asks for confirmation, shows the equivalent command, and calls the
+/// HTTP API.
 pub struct Action {
-    /// On its button.
+    /// The button's label.
     pub verb: &'static str,
-    /// What it does to what: the dialog's title, and the button's name for screen readers.
+    /// The dialog's title, and the button's name for screen readers.
     pub title: String,
     pub consequence: &'static str,
     pub method: &'static str,
     /// The cookie counts only for the calls that `security::browser::is_console` lists.
     pub url: String,
-    /// What is said to `tercet` for the same, up to its last words.
+    /// The equivalent `tercet` command, without the trailing arguments in `last_words`.
     pub command: String,
     pub last_words: String,
     pub care: Care,
 }
 
-/// How much an action asks of who does it.
+/// The kind of confirmation that an action needs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Care {
     Harmless,
@@ -57,7 +58,7 @@ pub enum Care {
     NeedsReason,
 }
 
-/// How well something is. It is always said in words too.
+/// A status colour. The text always conveys the status too.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub enum Tone {
     #[default]
@@ -79,27 +80,27 @@ pub struct Tile {
 pub struct Card {
     title: &'static str,
     note: String,
-    /// What is said to `tercet` to see the same.
+    /// The `tercet` command that shows the same data.
     command: String,
     is_half: bool,
-    /// What it would show and can't.
+    /// Notes about data that the card cannot show.
     missing: Vec<String>,
     content: Content,
 }
 
 pub enum Content {
-    /// Why there is nothing, and how something would come to be there.
+    /// A placeholder that explains why the card is empty, and how to get data into it.
     Empty(&'static str),
     /// A user's value.
     Text(String),
     Table(Table),
-    /// Names and what is said of each.
+    /// Pairs of label and value.
     Facts(Vec<(&'static str, Cell)>),
-    /// Lines, each so many steps in.
+    /// Lines, each with its indentation level.
     Steps(Vec<(usize, Vec<Cell>)>),
-    /// Groups by nodes.
+    /// The replica map: a row per node and a column per shard.
     Map(Table),
-    /// A square for each cache line, by who has it.
+    /// A square for each cache entry, grouped by near cache.
     Squares(Vec<(String, Vec<Square>)>),
     Chart(Chart),
     Bars(Bars),
@@ -114,8 +115,8 @@ pub struct Table {
 }
 
 pub struct Square {
-    pub letter: &'static str,
-    /// The style sheet's name for the key's state.
+    pub symbol: &'static str,
+    /// The CSS class for the key's state.
     pub class: &'static str,
     pub key: String,
     pub title: String,
@@ -125,13 +126,13 @@ pub struct Square {
 #[derive(Default)]
 pub struct Cell {
     text: String,
-    /// The style sheet's name for what it is.
+    /// The cell's CSS class.
     kind: &'static str,
     tone: Tone,
-    /// Small, below the text.
+    /// Small print below the text.
     note: String,
     href: Option<String>,
-    /// A share of a hundred, drawn beside the text.
+    /// A percentage, drawn as a bar beside the text.
     meter: Option<u32>,
     action: Option<Action>,
 }
@@ -149,7 +150,7 @@ impl Search {
 }
 
 impl Tone {
-    /// This one if there is something, else none.
+    /// Returns this tone if `count` is not zero, and otherwise the plain tone.
     pub fn if_any(self, count: impl Into<u64>) -> Tone {
         if count.into() > 0 { self } else { Tone::Plain }
     }
@@ -174,19 +175,19 @@ impl Tile {
         Tile::new(label, show::count(count))
     }
 
-    /// A number that asks for attention unless it is zero.
+    /// A count that is highlighted unless it is zero.
     pub fn alarm(label: &'static str, count: u64, tone: Tone) -> Tile {
         Tile::count(label, count).tone(tone.if_any(count))
     }
 
-    /// The last of some numbers, above their course.
-    pub fn course(
+    /// The latest value of a time series, above its sparkline.
+    pub fn series(
         label: &'static str,
-        course: &[(std::time::Instant, f64)],
-        say: fn(f64) -> String,
+        series: &[(std::time::Instant, f64)],
+        format: fn(f64) -> String,
     ) -> Tile {
-        let value = show::or_nothing(course.last().map(|(_, last)| say(*last)));
-        Tile { spark: Some(Chart::new(&[(label, course)], say)), ..Tile::new(label, value) }
+        let value = show::or_nothing(series.last().map(|(_, last)| format(*last)));
+        Tile { spark: Some(Chart::new(&[(label, series)], format)), ..Tile::new(label, value) }
     }
 
     pub fn note(self, note: impl Into<String>) -> Tile {
@@ -204,7 +205,7 @@ impl Card {
         Card { title, note, command, is_half: false, missing, content }
     }
 
-    /// The first rows of a table. It says so if there are more.
+    /// A table that is truncated to [`ROWS_MAX`] rows, with a note if there are more.
     pub fn table(
         title: &'static str,
         columns: &[&str],
@@ -221,7 +222,7 @@ impl Card {
         Card::new(title, Content::Table(Table { columns, rows }))
     }
 
-    /// What stands in place of a table without rows, unless that is so because something is missing.
+    /// Replaces an empty table with the text `why`, or with a neutral text if data is missing.
     pub fn or_empty(mut self, why: &'static str) -> Card {
         if matches!(&self.content, Content::Table(table) if table.rows.is_empty()) {
             let why = if self.missing.is_empty() { why } else { "Nothing to show." };
@@ -230,7 +231,7 @@ impl Card {
         self
     }
 
-    /// One that could not be filled.
+    /// A card whose query failed.
     pub fn failed(title: &'static str, why: String) -> Card {
         Card::new(title, Content::Empty("Nothing to show.")).missing([why])
     }
@@ -258,7 +259,7 @@ impl Card {
 }
 
 impl Table {
-    /// The columns' titles. Each stands to the side on which its cells do.
+    /// Each column's title with the CSS class of its cells, so that both have the same alignment.
     fn heads(&self) -> impl Iterator<Item = (&String, &'static str)> {
         let kind = |at: usize| self.rows.first().map_or("", |row| row[at].kind);
         self.columns.iter().enumerate().map(move |(at, title)| (title, kind(at)))
@@ -266,7 +267,7 @@ impl Table {
 }
 
 impl Cell {
-    /// `kind` is the style sheet's name for it.
+    /// Creates a cell with the CSS class `kind`.
     pub fn of_kind(kind: &'static str, text: impl Into<String>) -> Cell {
         Cell { text: text.into(), kind, ..Cell::default() }
     }
@@ -275,7 +276,7 @@ impl Cell {
         Cell::of_kind("text", text)
     }
 
-    /// What is read letter by letter.
+    /// A cell in a monospace font.
     pub fn code(text: impl Into<String>) -> Cell {
         Cell::of_kind("code", text)
     }
@@ -288,7 +289,7 @@ impl Cell {
         Cell::number(show::count(count))
     }
 
-    /// A number that asks for attention unless it is zero.
+    /// A count that is highlighted unless it is zero.
     pub fn alarm(count: impl Into<u64> + Copy, tone: Tone) -> Cell {
         Cell::count(count).tone(tone.if_any(count))
     }
@@ -297,7 +298,7 @@ impl Cell {
         Cell::of_kind("badge", text).tone(tone)
     }
 
-    /// A user's name, which leads to its page.
+    /// A user-chosen name that links to its page.
     pub fn name(name: &[u8], page: fn(Vec<u8>) -> Page) -> Cell {
         Cell::of_kind("name", show::name(name)).href(page(name.to_vec()).href())
     }

@@ -1,20 +1,21 @@
-//! Names and numbers as text for people, for addresses and for shells. Markup is the templates' concern.
+//! Formats names and numbers for display, for URLs and for shell commands. The templates do the HTML escaping.
 
 use super::limits::VALUE_BYTES_MAX;
 use std::fmt::Write;
 use std::time::Duration;
 
-/// What stands where there is nothing to say.
+/// The placeholder for an absent value.
 pub const NOTHING: &str = "–";
 
-/// Any bytes. What can't be seen, or would turn the text around, is spelled out. No two names look alike.
+/// Formats arbitrary bytes. Invisible and bidirectional control characters are escaped, so that distinct names stay
+/// distinguishable.
 pub fn name(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            match letter {
-                '"' | '\'' => text.push(letter),
-                _ => text.extend(letter.escape_debug()),
+        for c in chunk.valid().chars() {
+            match c {
+                '"' | '\'' => text.push(c),
+                _ => text.extend(c.escape_debug()),
             }
         }
         let _ = write!(text, "{}", chunk.invalid().escape_ascii());
@@ -35,10 +36,10 @@ pub fn value_up_to(value: &[u8], bytes_max: usize) -> String {
     }
 }
 
-/// At most so many letters.
-pub fn short(text: &str, letters_max: usize) -> String {
-    match text.chars().count() > letters_max {
-        true => text.chars().take(letters_max - 1).chain(['…']).collect(),
+/// Truncates text to a maximum number of characters, with an ellipsis.
+pub fn short(text: &str, chars_max: usize) -> String {
+    match text.chars().count() > chars_max {
+        true => text.chars().take(chars_max - 1).chain(['…']).collect(),
         false => String::from(text),
     }
 }
@@ -48,12 +49,12 @@ pub fn encoded(name: &[u8]) -> String {
     percent_encoding::percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
-/// A name as the last word of a command for bash.
+/// Quotes a name as the last argument of a bash command.
 pub fn argument(bytes: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/._:@-".contains(byte);
     let (text, dashes) = (name(bytes), if bytes.starts_with(b"-") { "-- " } else { "" });
     match bytes {
-        // bash would cut it there, and the command would be about another name.
+        // bash would truncate the name at the zero byte, and the command would act on another name.
         _ if bytes.contains(&0) => {
             "# this name contains a zero byte, so no command can take it".into()
         }
@@ -63,7 +64,19 @@ pub fn argument(bytes: &[u8]) -> String {
     }
 }
 
-/// With its thousands apart.
+/// The standard term for a value of a protocol enum, whose released name may differ.
+pub fn term(value: impl std::fmt::Debug) -> String {
+    String::from(match client::words::word(value).as_str() {
+        "buried" => "dead-lettered",
+        "dead-full" => "dead-letter limit",
+        "followed" => "dead-lettered-with-group",
+        "orphaned" => "session-ended",
+        "uncopied" => "none",
+        other => other,
+    })
+}
+
+/// Formats a count with thousands separators.
 pub fn count(count: impl Into<u64>) -> String {
     let digits = count.into().to_string();
     let mut text = String::new();
@@ -74,7 +87,7 @@ pub fn count(count: impl Into<u64>) -> String {
     text
 }
 
-/// Three digits or so.
+/// Formats a number with one decimal place below 10, and otherwise as an integer.
 pub fn number(number: f64) -> String {
     match number {
         0.05..9.95 => format!("{number:.1}").trim_end_matches(".0").into(),
@@ -102,7 +115,7 @@ pub fn span(span: Option<Duration>) -> String {
     or_nothing(span.map(client::words::span))
 }
 
-/// A time of which 0 means none.
+/// Formats milliseconds, where 0 means unset.
 pub fn millis(millis: u64) -> String {
     span((millis > 0).then(|| Duration::from_millis(millis)))
 }
@@ -140,8 +153,9 @@ mod tests {
             [b"a/b", b"a b$(exit)", b"it's \"`", b"\xff\n\\", b"", "{ü,!}".as_bytes()];
         for name in names {
             let script = format!("printf %s {}", argument(name));
-            let said = std::process::Command::new("bash").args(["-c", &script]).output().unwrap();
-            assert_eq!(said.stdout, name, "{script}");
+            let details =
+                std::process::Command::new("bash").args(["-c", &script]).output().unwrap();
+            assert_eq!(details.stdout, name, "{script}");
         }
         assert_eq!(argument(b"--help"), "-- --help");
         assert!(argument(b"orders\0x").starts_with('#'));

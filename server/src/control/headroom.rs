@@ -19,7 +19,7 @@ pub(super) async fn measure(cores: Cores, data_dir: PathBuf) {
             disk_bytes: environment::disk_free_bytes(&data_dir).unwrap_or(u64::MAX),
         };
         // A full mailbox gets the next measurement.
-        let _ = cores.tell(0, ToCore::Headroom(headroom));
+        let _ = cores.try_send(0, ToCore::Headroom(headroom));
         executor::sleep(MEASURE_EVERY).await;
     }
 }

@@ -28,7 +28,7 @@ use crate::telemetry::status::{Facts, Gathered, NoteCounts, Phase, Report};
 use crossbeam::channel::{Receiver, Sender, TryRecvError};
 use engine::cluster::{Halt, PeerAddresses};
 use engine::effects::Note;
-use engine::ids::NodeId;
+use engine::ids::{GroupId, NodeId, Term};
 use engine::machine::meta::{Meta, Node, Standing};
 use engine::status::EngineStatus;
 use futures_lite::AsyncReadExt;
@@ -53,16 +53,16 @@ use std::time::{Duration, Instant};
 use tracing::{debug, error, info, warn};
 use writers::{Job, Writers};
 
-/// How often people are told, at most, that the way to a node is too long.
-const LONG_WAY_TOLD_EVERY: Duration = Duration::from_secs(60);
-/// How long a message for a core rests when the core's mailbox is full.
-const FULL_REST: Duration = Duration::from_millis(1);
-/// How long a node that stops stays at least, and sends clients to the new leaders.
+/// The minimum interval between warnings that a peer's round-trip time is too long.
+const ROUND_TRIP_WARN_EVERY: Duration = Duration::from_secs(60);
+/// The pause before retrying a send to a full mailbox.
+const FULL_RETRY: Duration = Duration::from_millis(1);
+/// The minimum time for which a stopping node keeps redirecting clients to the new leaders.
 const REDIRECTS_FOR: Duration = Duration::from_millis(100);
-/// How long it stays at most for requests that HTTP has not answered yet.
+/// The maximum time for which a stopping node waits for HTTP requests in progress.
 const ANSWERS_FOR: Duration = Duration::from_secs(1);
-/// How often it looks whether the node has started, or has handed its groups over.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// The polling interval while waiting for startup, or for leadership transfers.
+const POLL_EVERY: Duration = Duration::from_millis(10);
 /// The interval at which the node secret, certificates and keys are checked for changes.
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
 
@@ -74,7 +74,7 @@ const WAL_FULL: &str = "the WAL has no free segment, so no write is acknowledged
 const DIVERGED: &str = "a replica's state differs from that of the others; see \"A replica has diverged\" in the troubleshooting guide";
 const HALTED: &str = "some partitions have stopped delivering: a circuit breaker is open, or the dead-letter limit is reached. Run `tercet queue ls` to see which";
 
-/// Whether the node is to stop. The signals set it; the control plane obeys.
+/// The shutdown request. Signals set it, and the control plane acts on it.
 #[derive(Clone)]
 pub struct Stop {
     asked: Arc<AtomicBool>,
@@ -82,7 +82,7 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// Nothing is asked yet. `bell` leads to the control plane.
+    /// Creates an unset request. `bell` wakes the control plane.
     pub fn new(bell: Post<ToControl>) -> Stop {
         Stop { asked: Arc::default(), bell }
     }
@@ -93,7 +93,7 @@ impl Stop {
         self.bell.ring();
     }
 
-    /// The flag itself.
+    /// The flag that is set once a stop is requested.
     pub fn flag(&self) -> &AtomicBool {
         &self.asked
     }
@@ -103,28 +103,28 @@ impl Stop {
     }
 }
 
-/// What the control plane is made of.
+/// The inputs that the control plane needs to serve a data plane.
 pub struct Setup {
-    /// Where the engines' messages come out.
+    /// The receiver of the engines' messages.
     pub inbox: Inbox<ToControl>,
 
-    /// What does not change.
+    /// The node's fixed properties.
     pub facts: Facts,
-    /// The data plane. Whoever owns it can join it once the control plane has ended.
+    /// The data plane. The reference is weak, so that its owner can join it after the control plane has ended.
     pub plane: Weak<DataPlane>,
     /// The data directory.
     pub dir: Arc<DataDir>,
     /// Its manifest.
     pub manifest: Manifest,
-    /// How many segments a journal may have.
+    /// The maximum number of segments in each WAL.
     pub segments_max: u32,
     /// The cluster's nodes as they are known at the start.
     pub nodes: Meta,
     /// The configured peers.
     pub peers: PeerAddresses,
-    /// Whether the node is to stop.
+    /// The shutdown request.
     pub stop: Stop,
-    /// How long a stop waits for groups to be handed over.
+    /// The time for which a shutdown waits for leadership transfers.
     pub resign_within: Duration,
     /// The maximum number of gateway threads.
     pub gateway_threads: usize,
@@ -139,42 +139,42 @@ pub struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Serves a data plane until the node is to stop: on request (`None`), or because it can't go on. The data plane
-    /// has then been asked to end.
+    /// Serves a data plane until a stop is requested, which returns `None`, or a fatal error occurs. In both cases the
+    /// data plane has been asked to stop.
     ///
     /// # Errors
     /// When the control plane's thread panicked.
     pub fn run(self, setup: Setup) -> Result<Option<Fatal>, String> {
-        // If its thread is gone, joining it says why.
+        // If the thread has died, the join reports that.
         let _ = self.setup.send(setup);
         self.thread.join().map_err(|_| "the control plane's thread panicked".into())
     }
 }
 
-/// Starts the control plane. Until it is given a data plane it only answers HTTP.
+/// Starts the control plane. Until it is given a data plane, it only answers HTTP.
 ///
 /// # Errors
-/// When there is no thread for it.
+/// If the thread cannot be started.
 pub fn start(http: Port) -> Result<ControlPlane, String> {
     let (setup, given) = crossbeam::channel::bounded(1);
-    let thread = executor::start("tercet-control", move || attend(http, given))
+    let thread = executor::start("tercet-control", move || run_thread(http, given))
         .map_err(|e| format!("cannot start the control plane's threads: {e}"))?;
     Ok(ControlPlane { thread, setup })
 }
 
-async fn attend(http: Port, given: Receiver<Setup>) -> Option<Fatal> {
+async fn run_thread(http: Port, given: Receiver<Setup>) -> Option<Fatal> {
     let site = Arc::clone(&http.site);
     let answering = executor::spawn(http.serve());
-    let telling = executor::spawn(systemd::keep_told(Arc::clone(&site)));
+    let task = executor::spawn(systemd::report_status(Arc::clone(&site)));
     let reloading = executor::spawn(reload(Arc::clone(&site.guard)));
     let ended = loop {
         match given.try_recv() {
             Ok(setup) => break run(setup, &site).await.err(),
             Err(TryRecvError::Disconnected) => break None,
-            Err(TryRecvError::Empty) => executor::sleep(LOOK_EVERY).await,
+            Err(TryRecvError::Empty) => executor::sleep(POLL_EVERY).await,
         }
     };
-    telling.cancel().await;
+    task.cancel().await;
     reloading.cancel().await;
     answering.cancel().await;
     site.guard.audit.flush();
@@ -199,9 +199,10 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let writers = Writers { data_dir: dir.path().to_owned(), writer, segment_bytes, segments_max };
     let (segments, maker) = writers
         .start_segments(cores.clone())
-        .map_err(|e| Fatal::JournalWrite(format!("cannot start the segment thread: {e}")))?;
-    let (manifests, keeper) = writers::start_manifest(Arc::clone(&dir), manifest, cores.clone())
-        .map_err(|e| Fatal::ManifestWrite(format!("cannot start its writer thread: {e}")))?;
+        .map_err(|e| Fatal::WalWrite(format!("cannot start the segment thread: {e}")))?;
+    let (manifests, manifest_writer) =
+        writers::start_manifest(Arc::clone(&dir), manifest, cores.clone())
+            .map_err(|e| Fatal::ManifestWrite(format!("cannot start its writer thread: {e}")))?;
     let pagers = Pagers::start(&writers.data_dir, &cores)
         .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
     let (jobs, snapshots) = writers.start_snapshots(Rc::clone(&state));
@@ -213,25 +214,25 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
 
     let mut bell = doorbell(&inbox)?;
     let mut leaders = Leaders::default();
-    while state.leave.get() != Leave::Done && state.fatal.borrow().is_none() {
-        if stop.is_asked() && state.leave.replace(Leave::Resigning) == Leave::Stays {
+    while state.shutdown.get() != Shutdown::Done && state.fatal.borrow().is_none() {
+        if stop.is_asked() && state.shutdown.replace(Shutdown::Resigning) == Shutdown::Running {
             http::spawn(resign(Rc::clone(&state), Arc::clone(site), stop.clone(), resign_within));
         }
         while let Some(message) = inbox.take() {
             match message {
                 ToControl::MakeSegment { engine, slot } => deliver(&segments, (engine, slot)).await,
                 ToControl::SaveSnapshot { engine, part } => {
-                    // Full: wait, and let the engines' messages wait with us.
+                    // A full queue blocks this loop, which applies backpressure to the engines' messages.
                     let _ = jobs.send(Job::Save { engine, part }).await;
                 }
                 ToControl::DropSnapshot { engine, group, index } => {
                     let _ = jobs.send(Job::Drop { engine, group, index }).await;
                 }
                 ToControl::Page { engine, job } => pagers.send(engine, job),
-                ToControl::Note { engine, note } => state.tell(engine, note, &mut leaders),
+                ToControl::Note { engine, note } => state.on_note(engine, note, &mut leaders),
                 ToControl::Audit { event, .. } => site.guard.audit.record(&event),
                 ToControl::Nodes { nodes } => {
-                    if state.learn(&nodes) {
+                    if state.adopt_members(&nodes) {
                         roll.on_members(state.nodes.borrow().clone());
                         deliver(&manifests, nodes).await;
                     }
@@ -245,17 +246,17 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
                 ToControl::Status { ticket, status } => state.queries.answer(ticket, status),
             }
         }
-        tell_leaders(node, &mut leaders);
-        wait_for_mail(&state, &mut bell).await;
+        log_leaders(node, &mut leaders);
+        wait_for_message(&state, &mut bell).await;
     }
 
     cores.stop();
     observer.await;
     snapshots.cancel().await;
     drop((segments, manifests));
-    // They end after the file that they are at; their panics have been told.
+    // Each writer exits after its current file. The panic hook has already reported any panic.
     let _ = maker.join();
-    let _ = keeper.join();
+    let _ = manifest_writer.join();
     pagers.join();
     state.fatal.take().map_or(Ok(()), Err)
 }
@@ -263,14 +264,14 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
 /// Gives the HTTP and Redis ports their first policy, once the engines have the current one or have stopped waiting for it.
 async fn await_policy(state: Rc<State>) {
     while state.guard.awaits_policy() {
-        let engines = state.queries.ask_anew(&state.cores, state.facts.engines).await;
+        let engines = state.queries.ask_uncached(&state.cores, state.facts.engines).await;
         let known = state.nodes.borrow().policy().version;
         let is_ready =
             |it: &&EngineStatus| !it.access.awaits_policy && it.access.policy_version <= known;
         if engines.iter().filter(is_ready).count() == state.facts.engines as usize {
             break;
         }
-        executor::sleep(LOOK_EVERY).await;
+        executor::sleep(POLL_EVERY).await;
     }
     state.guard.set_policy(state.nodes.borrow().policy());
 }
@@ -282,11 +283,11 @@ fn doorbell(inbox: &Inbox<ToControl>) -> Result<Async<File>, Fatal> {
 }
 
 /// Waits for the next message, unless the node is to end.
-async fn wait_for_mail(state: &State, bell: &mut Async<File>) {
+async fn wait_for_message(state: &State, bell: &mut Async<File>) {
     // A data thread records its failure before it rings, so either this check or the wait sees it.
     if let Some((_, reason)) = state.cores.broken() {
         state.fatal.borrow_mut().get_or_insert(reason);
-    } else if state.leave.get() != Leave::Done
+    } else if state.shutdown.get() != Shutdown::Done
         && let Err(e) = wait_for_ring(bell).await
     {
         state.fail(0, Fatal::Ring(format!("waiting for a wake-up event: {e}")));
@@ -299,34 +300,36 @@ async fn wait_for_ring(bell: &mut Async<File>) -> io::Result<()> {
     bell.read_exact(&mut [0; 8]).await
 }
 
-/// How far a stop has come that was asked for.
+/// The progress of a graceful shutdown.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Leave {
-    Stays,
+enum Shutdown {
+    Running,
     Resigning,
     Done,
 }
 
-/// Has every group handed over. The node stops once others lead them and HTTP has answered, or the time is over.
+/// Transfers the leadership of every shard. The node stops once that is done and HTTP requests have finished, or at the
+/// timeout.
 async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration) {
     info!("stopping");
-    systemd::tell_stopping();
+    systemd::notify_stopping();
     site.stop();
     let stays_until = Instant::now() + REDIRECTS_FOR;
     let handed_over = async {
         for engine in 0..state.facts.engines {
-            state.tell_engine(engine, ToCore::Resign { engine }).await;
+            state.send_to_engine(engine, ToCore::Resign { engine }).await;
         }
         loop {
-            // What was gathered before says nothing.
-            let engines = state.queries.ask_anew(&state.cores, state.facts.engines).await;
-            let is_done = |engine: &&EngineStatus| !engine.groups.iter().any(|it| it.awaits_heir);
+            // A cached status may predate the request to transfer leadership.
+            let engines = state.queries.ask_uncached(&state.cores, state.facts.engines).await;
+            let is_done =
+                |engine: &&EngineStatus| !engine.groups.iter().any(|it| it.awaits_new_leader);
             if engines.iter().filter(is_done).count() == state.facts.engines as usize
                 && Instant::now() >= stays_until
             {
                 return;
             }
-            executor::sleep(LOOK_EVERY).await;
+            executor::sleep(POLL_EVERY).await;
         }
     };
     if executor::timeout(REDIRECTS_FOR + within, handed_over).await.is_none() {
@@ -336,23 +339,28 @@ async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration)
     }
     let answers_until = Instant::now() + ANSWERS_FOR;
     while site.is_answering() && Instant::now() < answers_until {
-        executor::sleep(LOOK_EVERY).await;
+        executor::sleep(POLL_EVERY).await;
     }
-    state.leave.set(Leave::Done);
+    state.shutdown.set(Shutdown::Done);
     stop.bell.ring();
 }
 
-/// Groups with their terms, "group@term", by their new leader.
-type Leaders = BTreeMap<Option<NodeId>, Vec<String>>;
+/// The shards whose leader changed, each with its term, by the new leader.
+type Leaders = BTreeMap<Option<NodeId>, Vec<(GroupId, Term)>>;
 
-/// Logs who leads what since the last time, a line for each leader: an election moves many groups.
-fn tell_leaders(me: NodeId, leaders: &mut Leaders) {
-    while let Some((leader, groups)) = leaders.pop_first() {
-        let groups = groups.join(" ");
+/// Logs and clears the collected leader changes. There is one line per leader, because many shards change leader
+/// together.
+fn log_leaders(me: NodeId, leaders: &mut Leaders) {
+    while let Some((leader, changes)) = leaders.pop_first() {
+        let list = |name: fn(GroupId) -> String| {
+            Vec::from_iter(changes.iter().map(|(group, term)| format!("{}@{term}", name(*group))))
+                .join(" ")
+        };
+        let (groups, shards) = (list(|group| group.to_string()), list(GroupId::label));
         match leader {
-            Some(leader) if leader == me => info!(groups, "this node leads"),
-            Some(leader) => info!(groups, "node {leader} leads"),
-            None => debug!(groups, "no leader is known"),
+            Some(leader) if leader == me => info!(groups, shards, "this node leads"),
+            Some(leader) => info!(groups, shards, "node {leader} leads"),
+            None => debug!(groups, shards, "no leader is known"),
         }
     }
 }
@@ -365,18 +373,17 @@ async fn deliver<T>(to: &Sender<T>, mut message: T) {
             Ok(()) | Err(Disconnected(_)) => return,
             Err(Full(back)) => message = back,
         }
-        executor::sleep(FULL_REST).await;
+        executor::sleep(FULL_RETRY).await;
     }
 }
 
-/// The way to the data plane, for as long as there is one. It is held only within a call, so that
-/// its owner can join it.
+/// A weak handle to the data plane. It is upgraded only within a call, so that the owner can join the data plane.
 #[derive(Clone)]
 struct Cores(Weak<DataPlane>);
 
 impl Cores {
-    /// Tells the thread of an engine something, or gives it back when its mailbox is full.
-    fn tell(&self, engine: u32, message: ToCore) -> Result<(), ToCore> {
+    /// Sends a message to an engine's thread. Returns the message if the mailbox is full.
+    fn try_send(&self, engine: u32, message: ToCore) -> Result<(), ToCore> {
         self.0.upgrade().map_or(Ok(()), |plane| plane.send(plane.thread_of(engine), message))
     }
 
@@ -384,21 +391,21 @@ impl Cores {
     fn ask(&self, ticket: u64) {
         let Some(plane) = self.0.upgrade() else { return };
         for thread in 0..plane.threads() {
-            // The answer says how many engines are missing.
+            // The caller detects the engines that do not answer.
             let _ = plane.send(thread, ToCore::Status { ticket });
         }
     }
 
-    /// The node can't go on.
+    /// Reports a fatal error, which stops the node.
     fn fail(&self, engine: u32, reason: Fatal) {
         match self.0.upgrade() {
             Some(plane) => plane.fail(engine, reason),
-            // It is ending already: nobody waits for this.
+            // The node is already stopping, so only log the error.
             None => error!(engine, "{reason}"),
         }
     }
 
-    /// So many bytes of an engine's snapshots were written.
+    /// Counts bytes that were written to an engine's snapshots.
     fn wrote(&self, engine: u32, bytes: u64) {
         if let Some(plane) = self.0.upgrade() {
             plane.counters()[plane.thread_of(engine)].snapshot_bytes_written.add(bytes);
@@ -420,7 +427,7 @@ impl Cores {
     }
 }
 
-/// What the tasks of the control plane share.
+/// The state that the control plane's tasks share.
 struct State {
     facts: Arc<Facts>,
     cores: Cores,
@@ -429,11 +436,11 @@ struct State {
     fatal: RefCell<Option<Fatal>>,
     queries: Queries,
     prober: Prober,
-    /// When people were told that the way to a node is too long.
-    long_way_told: Cell<Option<Instant>>,
-    /// Whether all groups that are to be here were here once.
-    was_whole: Cell<bool>,
-    leave: Cell<Leave>,
+    /// The time of the last warning about a long round-trip time.
+    round_trip_warned_at: Cell<Option<Instant>>,
+    /// True once the node has had all replicas that are placed on it, at any time since its start.
+    had_all_replicas: Cell<bool>,
+    shutdown: Cell<Shutdown>,
     /// The cluster's nodes.
     nodes: RefCell<Meta>,
     guard: Arc<Guard>,
@@ -449,16 +456,16 @@ impl State {
             fatal: RefCell::default(),
             queries: Queries::default(),
             prober: Prober::new(guard.tls().cloned()),
-            long_way_told: Cell::default(),
-            was_whole: Cell::default(),
-            leave: Cell::new(Leave::Stays),
+            round_trip_warned_at: Cell::default(),
+            had_all_replicas: Cell::default(),
+            shutdown: Cell::new(Shutdown::Running),
             nodes: RefCell::new(nodes),
             guard,
         }
     }
 
-    /// Somebody learned who the nodes are. Says whether that is news here.
-    fn learn(&self, nodes: &[u8]) -> bool {
+    /// Adopts a snapshot of the meta shard's state. Returns true if it is newer than the known one.
+    fn adopt_members(&self, nodes: &[u8]) -> bool {
         let Ok(newer) = Meta::restore(nodes) else { return false };
         let mut nodes = self.nodes.borrow_mut();
         if newer.epoch() <= nodes.epoch() {
@@ -485,102 +492,120 @@ impl State {
         if let Err(error) = dir.write_halt(Some(halt)) {
             self.fail(0, Fatal::ManifestWrite(format!("the node conflicts with another cluster and must stay stopped, but recording that failed: {error}")));
         }
-        self.leave.set(Leave::Done);
+        self.shutdown.set(Shutdown::Done);
     }
 
-    /// The node can't go on. The first reason counts.
+    /// Records a fatal error, which stops the node. Only the first one is kept.
     fn fail(&self, engine: u32, reason: Fatal) {
         error!(engine, "{reason}");
         self.fatal.borrow_mut().get_or_insert(reason);
     }
 
-    /// Tells a thread something, once its mailbox has room.
-    async fn tell_engine(&self, engine: u32, mut message: ToCore) {
-        while let Err(back) = self.cores.tell(engine, message) {
+    /// Sends a message to an engine, waiting while its mailbox is full.
+    async fn send_to_engine(&self, engine: u32, mut message: ToCore) {
+        while let Err(back) = self.cores.try_send(engine, message) {
             message = back;
-            executor::sleep(FULL_REST).await;
+            executor::sleep(FULL_RETRY).await;
         }
     }
 
-    /// Counts and logs what an engine found worth telling.
-    fn tell(&self, engine: u32, note: Note, leaders: &mut Leaders) {
-        let mut counts = self.notes.get();
+    /// Counts and logs an event that an engine has reported.
+    fn on_note(&self, engine: u32, note: Note, leaders: &mut Leaders) {
+        self.count_note(&note);
         match note {
             Note::Leader { group, term, leader } => {
-                counts.leader_changes += 1;
-                leaders.entry(leader).or_default().push(format!("{group}@{term}"));
+                leaders.entry(leader).or_default().push((group, term));
             }
             Note::Campaign { group, term } => {
-                counts.campaigns += 1;
-                debug!(%group, %term, engine, "campaigning");
+                debug!(%group, shard = %group.label(), %term, engine, "campaigning");
             }
             Note::SnapshotMade { group, index, bytes } => {
-                counts.snapshots_made += 1;
-                info!(%group, %index, bytes, engine, "created a snapshot");
+                info!(%group, shard = %group.label(), %index, bytes, engine, "created a snapshot");
             }
             Note::SnapshotInstalled { group, index, bytes } => {
-                counts.snapshots_installed += 1;
-                info!(%group, %index, bytes, engine, "installed the leader's snapshot");
+                info!(%group, shard = %group.label(), %index, bytes, engine, "installed the leader's snapshot");
             }
             Note::StateDiffers { group, node, index } => {
-                error!(%group, %node, %index, "{DIVERGED}");
+                error!(%group, shard = %group.label(), %node, %index, "{DIVERGED}");
             }
             Note::SnapshotSent { group, to } => {
-                counts.snapshots_sent += 1;
-                info!(%group, %to, engine, "sending a snapshot to a lagging follower");
+                info!(%group, shard = %group.label(), %to, engine, "sending a snapshot to a lagging follower");
             }
             Note::BackupMade { group, index, bytes } => {
-                counts.snapshots_backed_up += 1;
-                info!(%group, %index, bytes, engine, "created a snapshot for a backup");
+                info!(%group, shard = %group.label(), %index, bytes, engine, "created a snapshot for a backup");
             }
             Note::Outage { group, lasted } => {
-                info!(%group, "the shard was down; counting an outage of {lasted:.1?} toward TTLs and delays");
+                info!(%group, shard = %group.label(), "the shard was down; counting an outage of {lasted:.1?} toward TTLs and delays");
             }
             Note::SessionsExpired { group, sessions } => {
-                counts.sessions_expired += sessions;
-                debug!(%group, sessions, engine, "sessions expired");
+                debug!(%group, shard = %group.label(), sessions, engine, "sessions expired");
             }
             Note::Members { group, index } => {
-                info!(%group, %index, engine, "applied a membership change");
+                info!(%group, shard = %group.label(), %index, engine, "applied a membership change");
             }
-            Note::ChangeAnswered { group, change, answer } => match answer {
-                Ok(index) => info!(%group, ?change, %index, engine, "proposed a membership change"),
-                Err(why) => info!(%group, ?change, %why, engine, "refused a membership change"),
-            },
+            Note::ChangeAnswered { group, change, answer: Ok(index) } => {
+                info!(%group, shard = %group.label(), ?change, %index, engine, "proposed a membership change");
+            }
+            Note::ChangeAnswered { group, change, answer: Err(why) } => {
+                info!(%group, shard = %group.label(), ?change, %why, engine, "refused a membership change");
+            }
             Note::ClockDrift { node, ppm } => {
                 warn!(%node, ppm, engine, "a peer's clock runs at a different rate, so reads are confirmed by a majority for at least 1 minute. Check the clocks of both hosts")
             }
-            Note::LongWay { node, round_trip, timeout_min } => {
-                self.tell_long_way(node, round_trip, timeout_min);
+            Note::SlowLink { node, round_trip, timeout_min } => {
+                self.warn_of_round_trip(node, round_trip, timeout_min);
             }
-            Note::ReplicaMade { group } => info!(%group, engine, "created a replica on this node"),
+            Note::ReplicaMade { group } => {
+                info!(%group, shard = %group.label(), engine, "created a replica on this node")
+            }
             Note::ReplicaRemoved { group } => {
-                info!(%group, engine, "removed a replica from this node")
+                info!(%group, shard = %group.label(), engine, "removed a replica from this node")
             }
-            Note::PageDamaged { group, page } => error!(%group, page, engine, "{PAGE_DAMAGED}"),
+            Note::PageDamaged { group, page } => {
+                error!(%group, shard = %group.label(), page, engine, "{PAGE_DAMAGED}")
+            }
             Note::MessagesLost { group, page, messages } => {
-                error!(%group, page, engine, "{messages} {MESSAGES_LOST}");
+                error!(%group, shard = %group.label(), page, engine, "{messages} {MESSAGES_LOST}");
             }
-            Note::QueuesFull { group, bytes } => warn!(%group, bytes, "{QUEUES_FULL}"),
-            Note::QueuesFillDisk { group, bytes } => warn!(%group, bytes, "{QUEUES_FILL_DISK}"),
-            Note::QueuesHalted { group, partitions } => warn!(%group, partitions, "{HALTED}"),
-            Note::JournalFull { segments } => {
-                counts.journal_full += 1;
-                warn!(segments, engine, "{WAL_FULL}");
+            Note::QueuesFull { group, bytes } => {
+                warn!(%group, shard = %group.label(), bytes, "{QUEUES_FULL}")
             }
+            Note::QueuesFillDisk { group, bytes } => {
+                warn!(%group, shard = %group.label(), bytes, "{QUEUES_FILL_DISK}")
+            }
+            Note::QueuesHalted { group, partitions } => {
+                warn!(%group, shard = %group.label(), partitions, "{HALTED}")
+            }
+            Note::WalFull { segments } => warn!(segments, engine, "{WAL_FULL}"),
+        }
+    }
+
+    fn count_note(&self, note: &Note) {
+        let mut counts = self.notes.get();
+        match note {
+            Note::Leader { .. } => counts.leader_changes += 1,
+            Note::Campaign { .. } => counts.campaigns += 1,
+            Note::SnapshotMade { .. } => counts.snapshots_made += 1,
+            Note::SnapshotInstalled { .. } => counts.snapshots_installed += 1,
+            Note::SnapshotSent { .. } => counts.snapshots_sent += 1,
+            Note::BackupMade { .. } => counts.snapshots_backed_up += 1,
+            Note::SessionsExpired { sessions, .. } => counts.sessions_expired += sessions,
+            Note::WalFull { .. } => counts.journal_full += 1,
+            _ => {}
         }
         self.notes.set(counts);
     }
 
-    /// Engines and their twins find the same: it is told once.
-    fn tell_long_way(&self, node: NodeId, round_trip: Duration, timeout_min: Duration) {
-        let told = self.long_way_told.get();
-        if told.is_some_and(|at: Instant| at.elapsed() < LONG_WAY_TOLD_EVERY) {
+    /// Warns about a long round-trip time. The warning is rate-limited, because every engine reports the same
+    /// condition.
+    fn warn_of_round_trip(&self, node: NodeId, round_trip: Duration, timeout_min: Duration) {
+        let warned_at = self.round_trip_warned_at.get();
+        if warned_at.is_some_and(|at: Instant| at.elapsed() < ROUND_TRIP_WARN_EVERY) {
             return;
         }
-        self.long_way_told.set(Some(Instant::now()));
+        self.round_trip_warned_at.set(Some(Instant::now()));
         let ms = |d: Duration| d.as_millis();
-        // As many as were seen to be enough.
+        // Ten round trips have proved to be a sufficient election timeout.
         let min = ms(round_trip * 10).div_ceil(100) * 100;
         let max = 2 * min;
         warn!(
@@ -599,19 +624,19 @@ impl State {
             |engine: &EngineStatus| engine.groups.iter().filter(|it| !it.has_caught_up).count();
         let lacking = engines.iter().map(|engine| engine.lacking.max(behind(engine))).sum();
         if lacking == 0 && engines.len() == self.facts.engines as usize {
-            self.was_whole.set(true);
+            self.had_all_replicas.set(true);
         }
         let counters = self.cores.counters();
         let at_cores: u64 = counters.iter().map(|it| it.spans_dropped.get()).sum();
         let (spans_exported, spans_dropped) =
             (self.spans.exported(), self.spans.dropped() + at_cores);
         Gathered {
-            // A group that moves here later makes nobody unready.
-            lacking: if self.was_whole.get() { 0 } else { lacking },
+            // A replica that moves here later does not make the node unready.
+            lacking: if self.had_all_replicas.get() { 0 } else { lacking },
             engines,
             counters,
             notes: NoteCounts { spans_exported, spans_dropped, ..self.notes.get() },
-            phase: if fatal.is_some() || self.leave.get() != Leave::Stays {
+            phase: if fatal.is_some() || self.shutdown.get() != Shutdown::Running {
                 Phase::Stopping
             } else {
                 Phase::Running
@@ -623,15 +648,15 @@ impl State {
     }
 }
 
-/// Tells an engine's clients the node's state, which takes a question to every engine: beside the rest.
-/// An engine asks once at a time, so there are no more such tasks than engines.
+/// Sends the status document to an engine whose clients requested it. This queries every engine, so it runs in its own
+/// task. An engine has one such request at a time, which bounds the number of tasks.
 fn report(state: &Rc<State>, engine: u32) {
     let state = Rc::clone(state);
-    let telling = async move {
+    let task = async move {
         let json = Report::new(&state.facts, &state.gathered().await).json_for_frame();
-        state.tell_engine(engine, ToCore::Report { engine, json }).await;
+        state.send_to_engine(engine, ToCore::Report { engine, json }).await;
     };
-    executor::spawn(telling).detach();
+    executor::spawn(task).detach();
 }
 
 /// Starts the task that gathers the node's state for any thread. Each caller awaits its reply, which bounds the queue.

@@ -1,7 +1,7 @@
 //! The two threads that perform the engines' page jobs. One writes and removes pages in order. The other reads them, so that
 //! a read never waits for a sync.
 
-use super::{Cores, FULL_REST};
+use super::{Cores, FULL_RETRY};
 use crossbeam::channel::{Receiver, Sender};
 use engine::effects::PageJob;
 use engine::ids::GroupId;
@@ -15,9 +15,10 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::thread::JoinHandle;
 
-/// The threads. Engines have few reads and writes under way, and no more removals than files.
+/// The two threads. Their queues need no limit: engines have few reads and writes in flight, and at most one removal
+/// per file.
 pub struct Pagers {
-    /// The writer's, and the reader's.
+    /// The job queues of the writer and of the reader, in that order.
     jobs: Vec<Sender<(u32, PageJob)>>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -39,28 +40,28 @@ impl Pagers {
     }
 
     pub fn send(&self, engine: u32, job: PageJob) {
-        // A thread that has ended has stopped the node.
+        // If the thread has exited, it has already stopped the node.
         let _ = self.jobs[usize::from(matches!(job, PageJob::Load { .. }))].send((engine, job));
     }
 
-    /// Waits until they have done what they were given.
+    /// Waits until the threads have finished all queued jobs.
     pub fn join(self) {
         drop(self.jobs);
-        // Their panics have been told.
+        // The panic hook has already reported any panic.
         self.threads.into_iter().for_each(|thread| _ = thread.join());
     }
 }
 
-/// Does jobs a few at a time: those share the sync of their directory.
+/// Runs jobs in small batches, each of which shares a directory sync.
 fn work(
     data_dir: &Path,
     jobs: &Receiver<(u32, PageJob)>,
     cores: &Cores,
 ) -> Result<(), (u32, io::Error)> {
     let tell = |engine, mut message| {
-        while let Err(back) = cores.tell(engine, message) {
+        while let Err(back) = cores.try_send(engine, message) {
             message = back;
-            std::thread::sleep(FULL_REST);
+            std::thread::sleep(FULL_RETRY);
         }
     };
     let mut failing = BTreeSet::new();
@@ -77,13 +78,13 @@ fn work(
                     let file = load(&dir, (group, page), &mut failing);
                     tell(engine, ToCore::PageLoaded { engine, group, page, file });
                 }
-                PageJob::SetAside { group, page } => pages::set_aside(&dir, group, page)
+                PageJob::SetAside { group, page } => pages::quarantine(&dir, group, page)
                     .unwrap_or_else(
-                        |why| tracing::warn!(%group, page, "cannot rename a page of messages: {why}"),
+                        |why| tracing::warn!(%group, shard = %group.label(), page, "cannot rename a page of messages: {why}"),
                     ),
-                // It costs space until the next start, and no more.
+                // A leftover file only wastes space until the next start.
                 PageJob::Remove { group, page } => pages::remove(&dir, group, page).unwrap_or_else(
-                    |why| tracing::warn!(%group, page, "cannot remove a page of messages: {why}"),
+                    |why| tracing::warn!(%group, shard = %group.label(), page, "cannot remove a page of messages: {why}"),
                 ),
             }
         }
@@ -103,7 +104,7 @@ fn load(dir: &Path, id: (GroupId, u64), failing: &mut BTreeSet<(GroupId, u64)>) 
         Err(why) if !pages::is_removed(dir, &why) => {
             if failing.insert(id) {
                 let path = pages::path(dir, group, page);
-                tracing::error!(%group, page, ?path, "cannot read a page of messages: {why}. The read is repeated until it succeeds. Repair the disk, or move the file away to give it up");
+                tracing::error!(%group, shard = %group.label(), page, ?path, "cannot read a page of messages: {why}. The read is repeated until it succeeds. Repair the disk, or move the file away to give it up");
             }
             None
         }

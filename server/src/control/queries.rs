@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 /// How long the engines may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// The questions that are open, and the last answers.
+/// The pending queries, and the cached result of the last one.
 pub struct Queries {
     next_ticket: Cell<u64>,
     open: RefCell<BTreeMap<u64, Sender<EngineStatus>>>,
     last: RefCell<Option<(Instant, Vec<EngineStatus>)>>,
-    /// One question at a time; whoever waited takes its answers.
-    turn: Mutex<()>,
+    /// Serializes queries. A caller that had to wait reuses the cached result.
+    serial: Mutex<()>,
 }
 
 impl Default for Queries {
@@ -28,7 +28,7 @@ impl Default for Queries {
             next_ticket: Cell::new(1),
             open: RefCell::default(),
             last: RefCell::default(),
-            turn: Mutex::new(()),
+            serial: Mutex::new(()),
         }
     }
 }
@@ -36,17 +36,17 @@ impl Default for Queries {
 impl Queries {
     /// The state of the engines that answer in time, in order.
     pub async fn ask(&self, cores: &Cores, engines: u32) -> Vec<EngineStatus> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.serial.lock().await;
         if let Some((at, answers)) = &*self.last.borrow()
             && at.elapsed() < GATHERED_FOR
         {
             return answers.clone();
         }
-        self.ask_anew(cores, engines).await
+        self.ask_uncached(cores, engines).await
     }
 
-    /// The same, as they are after all that they were told so far.
-    pub async fn ask_anew(&self, cores: &Cores, engines: u32) -> Vec<EngineStatus> {
+    /// Queries the engines without using the cache, so the result reflects all messages that were sent to them before.
+    pub async fn ask_uncached(&self, cores: &Cores, engines: u32) -> Vec<EngineStatus> {
         let ticket = self.next_ticket.replace(self.next_ticket.get() + 1);
         let (sender, receiver) = async_channel::bounded(engines as usize);
         self.open.borrow_mut().insert(ticket, sender);
@@ -64,7 +64,7 @@ impl Queries {
         answers
     }
 
-    /// An engine's answer. One that comes too late is thrown away.
+    /// Delivers an engine's answer. A late answer is dropped.
     pub fn answer(&self, ticket: u64, status: EngineStatus) {
         if let Some(open) = self.open.borrow().get(&ticket) {
             // There is room for one answer of each engine.

@@ -20,93 +20,93 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::warn;
 
-/// Between two looks at a node that was not ready yet.
-const STARTING_LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Between two looks at one that was, at most.
-const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
-/// Looks within the watchdog's time, at least: a few may find an engine busy.
-const LOOKS_MIN: u32 = 4;
+/// The polling interval until the node is first ready.
+const STARTING_POLL_EVERY: Duration = Duration::from_millis(100);
+/// The maximum polling interval once the node has been ready.
+const POLL_EVERY_MAX: Duration = Duration::from_secs(1);
+/// The minimum number of polls per watchdog period, since some may find an engine busy.
+const POLLS_MIN: u32 = 4;
 
-/// Tells systemd how the node is, until the task is dropped. Ends at once where nobody listens.
-pub async fn keep_told(site: Arc<Site>) {
+/// Reports the node's state to systemd until the task is dropped. Returns at once without `NOTIFY_SOCKET`.
+pub async fn report_status(site: Arc<Site>) {
     let Some(mut manager) = Manager::of_environment() else { return };
     let watchdog = std::env::var("WATCHDOG_USEC").ok().and_then(|it| it.parse().ok());
-    let every = watchdog.map_or(LOOK_EVERY_MAX, |it| Duration::from_micros(it) / LOOKS_MIN);
-    let mut told = Told::default();
+    let every = watchdog.map_or(POLL_EVERY_MAX, |it| Duration::from_micros(it) / POLLS_MIN);
+    let mut reported = Reported::default();
     loop {
-        let seen = look(&site).await;
-        if manager.send(&told.lacks(&seen)) {
-            told.learn(seen);
+        let seen = poll(&site).await;
+        if manager.send(&reported.notification(&seen)) {
+            reported.record(seen);
         }
-        let rest = if told.ready { LOOK_EVERY_MAX } else { STARTING_LOOK_EVERY };
+        let rest = if reported.ready { POLL_EVERY_MAX } else { STARTING_POLL_EVERY };
         executor::sleep(rest.min(every)).await;
     }
 }
 
 /// Tells systemd that the node has begun to stop.
-pub fn tell_stopping() {
+pub fn notify_stopping() {
     if let Some(mut manager) = Manager::of_environment() {
         manager.send("STOPPING=1\nSTATUS=the node is stopping\n");
     }
 }
 
-/// How the node was at one look.
-struct Seen {
-    /// Why it was not ready.
+/// The result of one poll of the node.
+struct NodeState {
+    /// The reason why the node was not ready.
     unready: Option<String>,
     /// Whether every engine answered.
     answers: bool,
 }
 
-impl Seen {
+impl NodeState {
     fn status(&self) -> &str {
         self.unready.as_deref().unwrap_or("ready")
     }
 }
 
-async fn look(site: &Site) -> Seen {
+async fn poll(site: &Site) -> NodeState {
     let Some(serving) = site.serving.get() else {
-        return Seen { unready: Some(site.startup.why()), answers: false };
+        return NodeState { unready: Some(site.startup.why()), answers: false };
     };
     let gathered = (serving.gather)().await;
     let answers = gathered.engines.len() == serving.facts.engines as usize;
-    Seen { unready: gathered.unready(&serving.facts), answers }
+    NodeState { unready: gathered.unready(&serving.facts), answers }
 }
 
-/// What systemd knows.
+/// The state that was last reported to systemd.
 #[derive(Default)]
-struct Told {
+struct Reported {
     status: String,
     ready: bool,
 }
 
-impl Told {
-    /// What is to be said of a look, a line for each word.
-    fn lacks(&self, seen: &Seen) -> String {
-        let mut words = String::new();
+impl Reported {
+    /// Returns the `sd_notify` lines that bring systemd up to date with a poll.
+    fn notification(&self, seen: &NodeState) -> String {
+        let mut message = String::new();
         if seen.status() != self.status {
-            words += &format!("STATUS={}\n", seen.status().replace('\n', " "));
+            message += &format!("STATUS={}\n", seen.status().replace('\n', " "));
         }
         if seen.unready.is_none() && !self.ready {
-            words += "READY=1\n";
+            message += "READY=1\n";
         }
         if seen.answers {
-            words += "WATCHDOG=1\n";
+            message += "WATCHDOG=1\n";
         }
-        words
+        message
     }
 
-    fn learn(&mut self, seen: Seen) {
+    fn record(&mut self, seen: NodeState) {
         self.ready |= seen.unready.is_none();
         self.status = seen.status().to_owned();
     }
 }
 
-/// The way to systemd.
+/// The socket to systemd.
 struct Manager {
     socket: UnixDatagram,
     address: SocketAddr,
-    /// Whether the last send failed: people are told once.
+    /// True if the last send failed, so that repeated failures are logged once.
     fails: bool,
 }
 
@@ -123,17 +123,17 @@ impl Manager {
             None => SocketAddr::from_pathname(name)?,
         };
         let socket = UnixDatagram::unbound()?;
-        // This thread has other work than to wait for a manager that does not read.
+        // The control thread must not block if systemd does not read.
         socket.set_nonblocking(true)?;
         Ok(Manager { socket, address, fails: false })
     }
 
-    /// Says whether the words went out.
-    fn send(&mut self, words: &str) -> bool {
-        if words.is_empty() {
+    /// Sends a notification. Returns false if that fails.
+    fn send(&mut self, message: &str) -> bool {
+        if message.is_empty() {
             return true;
         }
-        let sent = self.socket.send_to_addr(words.as_bytes(), &self.address);
+        let sent = self.socket.send_to_addr(message.as_bytes(), &self.address);
         if let (Err(e), false) = (&sent, self.fails) {
             warn!(
                 "cannot send the node's status to systemd, which may therefore kill the node: {e}"
@@ -150,12 +150,13 @@ mod tests {
 
     #[test]
     fn the_watchdog_hears_nothing_while_an_engine_is_silent() {
-        let mut told = Told::default();
-        told.learn(Seen { unready: None, answers: true });
-        let silent = Seen { unready: Some("1 of 2 engines did not answer".into()), answers: false };
-        assert_eq!(told.lacks(&silent), "STATUS=1 of 2 engines did not answer\n");
-        told.learn(silent);
-        let again = Seen { unready: None, answers: true };
-        assert_eq!(told.lacks(&again), "STATUS=ready\nWATCHDOG=1\n");
+        let mut reported = Reported::default();
+        reported.record(NodeState { unready: None, answers: true });
+        let silent =
+            NodeState { unready: Some("1 of 2 engines did not answer".into()), answers: false };
+        assert_eq!(reported.notification(&silent), "STATUS=1 of 2 engines did not answer\n");
+        reported.record(silent);
+        let again = NodeState { unready: None, answers: true };
+        assert_eq!(reported.notification(&again), "STATUS=ready\nWATCHDOG=1\n");
     }
 }

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracing::{error, warn};
 
-/// How often the timings are fetched. No doorbell tells of them: that would cost a core a system call.
+/// The interval at which timings are polled. A wake-up would cost the data thread a system call.
 const FETCH_EVERY: Duration = Duration::from_millis(50);
 /// How often slow requests are logged, at most.
-const SLOW_TOLD_EVERY: Duration = Duration::from_secs(1);
+const SLOW_LOGGED_EVERY: Duration = Duration::from_secs(1);
 
-/// Begins to take the timings from the cores. Awaiting what it gives ends that, with the last ones.
+/// Starts collecting timings from the data threads. Awaiting the returned future collects the last ones and stops.
 pub fn observe(state: &State) -> impl Future<Output = ()> + use<> {
     let exporter = state.facts.settings.otlp.clone().and_then(|collector| {
         Exporter::start(collector, &state.facts, Arc::clone(&state.spans))
@@ -23,7 +23,7 @@ pub fn observe(state: &State) -> impl Future<Output = ()> + use<> {
             .ok()
     });
     let cores = state.cores.clone();
-    let observer = Observer { cores, exporter, slowest: None, told_at: None, told: 0 };
+    let observer = Observer { cores, exporter, slowest: None, logged_at: None, logged: 0 };
     let observer = Rc::new(RefCell::new(observer));
     let fetching = executor::spawn(fetch_for_ever(Rc::clone(&observer)));
     async move {
@@ -46,19 +46,20 @@ async fn fetch_for_ever(observer: Rc<RefCell<Observer>>) {
 struct Observer {
     cores: Cores,
     exporter: Option<Exporter>,
-    /// The slowest request since the last line, and its engine.
+    /// The slowest request since the last log line, and its engine.
     slowest: Option<(u32, Timing)>,
     /// When the last line was logged.
-    told_at: Option<Instant>,
-    /// How many slow requests the cores had counted then.
-    told: u64,
+    logged_at: Option<Instant>,
+    /// The data threads' count of slow requests at the last log line.
+    logged: u64,
 }
 
 impl Observer {
     fn fetch(&mut self) {
         let Some(plane) = self.cores.0.upgrade() else { return };
         for (engine, timing) in plane.take_timings() {
-            let is_slower = |(_, it): &(u32, Timing)| timing.unasked() > it.unasked();
+            let is_slower =
+                |(_, it): &(u32, Timing)| timing.latency_without_wait() > it.latency_without_wait();
             if timing.is_slow && self.slowest.as_ref().is_none_or(is_slower) {
                 self.slowest = Some((engine, timing));
             }
@@ -66,19 +67,19 @@ impl Observer {
                 exporter.send(engine, timing);
             }
         }
-        if self.told_at.is_none_or(|at| at.elapsed() >= SLOW_TOLD_EVERY)
+        if self.logged_at.is_none_or(|at| at.elapsed() >= SLOW_LOGGED_EVERY)
             && let Some((engine, timing)) = self.slowest.take()
         {
             let counted = plane.counters().iter().map(|it| it.requests_slow.get()).sum();
-            // One that was counted before the last line may have been fetched after it.
-            tell(engine, &timing, u64::max(counted - self.told, 1));
-            (self.told_at, self.told) = (Some(Instant::now()), counted);
+            // Report at least 1: this request may have been counted before the last log line, but fetched after it.
+            log_slow(engine, &timing, u64::max(counted - self.logged, 1));
+            (self.logged_at, self.logged) = (Some(Instant::now()), counted);
         }
     }
 }
 
 /// Logs the slowest of `count` slow requests.
-fn tell(engine: u32, timing: &Timing, count: u64) {
+fn log_slow(engine: u32, timing: &Timing, count: u64) {
     let ms = |took: Duration| took.as_micros() as f64 / 1e3;
     let part = |part| timing.spent(part).map(ms);
     let trace = match timing.trace {
@@ -96,6 +97,7 @@ fn tell(engine: u32, timing: &Timing, count: u64) {
         reply_ms = part(TimePart::Reply),
         refused = timing.refusal.map(|code| code.slug()),
         group = timing.entry.map(|(group, _)| group.0),
+        shard = timing.entry.map(|(group, _)| tracing::field::display(group.label())),
         engine,
         trace,
         slowest_of = count,

@@ -1,6 +1,6 @@
 //! The background writers of WAL segments, snapshots and the manifest.
 
-use super::{Cores, FULL_REST, State};
+use super::{Cores, FULL_RETRY, State};
 use crossbeam::channel::{Receiver, Select, Sender};
 use engine::effects::SnapshotPart;
 use engine::ids::{GroupId, Index};
@@ -19,29 +19,29 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-/// Segments that wait to be made.
+/// The capacity of the queue of segments to create.
 const SEGMENTS_WAITING_MAX: usize = 256;
-/// Parts of snapshots that wait to be written, and snapshots to be removed.
+/// The capacity of the queue of snapshot jobs.
 const JOBS_WAITING_MAX: usize = 256;
 
-/// Lists of the cluster's nodes that wait to be kept.
+/// The capacity of the queue of membership updates for the manifest.
 const NODES_WAITING_MAX: usize = 64;
 
 /// An engine and the slot of its segment.
 pub type Slot = (u32, u32);
 
-/// The cluster's nodes: a snapshot of the meta group's state.
+/// The cluster's membership, as a snapshot of the meta shard's state.
 pub type Nodes = Arc<[u8]>;
 
 /// A snapshot to write or to remove.
 pub enum Job {
-    /// Write a part of it.
+    /// Write one part of a snapshot.
     Save { engine: u32, part: SnapshotPart },
-    /// Remove it.
+    /// Remove a snapshot.
     Drop { engine: u32, group: GroupId, index: Index },
 }
 
-/// Where and how it is written.
+/// The settings of the background writers.
 #[derive(Clone)]
 pub struct Writers {
     pub data_dir: PathBuf,
@@ -63,30 +63,30 @@ impl Writers {
     fn make_segments(&self, wanted: &Receiver<Slot>, cores: &Cores) {
         for (engine, slot) in wanted {
             let path = segments::path(&segments::engine_dir(&self.data_dir, engine), slot);
-            let pace = Pace::Gently { is_urgent: &|| self.is_urgent(slot, wanted) };
+            let pace = Pace::Throttled { is_urgent: &|| self.is_urgent(slot, wanted) };
             let prepare = || segments::prepare(&path, self.segment_bytes, self.writer, pace);
-            if let Err(e) = files::patiently("a segment", prepare) {
-                // Its engine would wait for ever.
+            if let Err(e) = files::retry_for_descriptor("a segment", prepare) {
+                // Stop the node, because the engine would wait for this segment forever.
                 cores.fail(engine, wal::fatal(&path, &e));
                 return;
             }
             let mut ready = ToCore::SegmentReady { engine, slot };
-            while let Err(back) = cores.tell(engine, ready) {
+            while let Err(back) = cores.try_send(engine, ready) {
                 ready = back;
-                std::thread::sleep(FULL_REST);
+                std::thread::sleep(FULL_RETRY);
             }
         }
     }
 
-    /// Whether a segment is needed soon: the next one is wanted, which is when the one before it was opened, or the node stops.
-    /// Behind the last one none is wanted that would say so.
+    /// True if a segment must be created without throttling: a further request is queued, so the engine has opened the
+    /// preceding segment, or the node is stopping. The last segment is always urgent, because no request can follow it.
     fn is_urgent(&self, slot: u32, wanted: &Receiver<Slot>) -> bool {
-        let mut news = Select::new();
-        news.recv(wanted);
-        slot + 1 >= self.segments_max || news.try_ready().is_ok()
+        let mut select = Select::new();
+        select.recv(wanted);
+        slot + 1 >= self.segments_max || select.try_ready().is_ok()
     }
 
-    /// Starts the task that writes and removes snapshots, in the order in which it is told.
+    /// Starts the task that writes and removes snapshots, in the order of the jobs.
     pub fn start_snapshots(&self, state: Rc<State>) -> (async_channel::Sender<Job>, Task<()>) {
         let (sender, receiver) = async_channel::bounded(JOBS_WAITING_MAX);
         let writers = self.clone();
@@ -110,14 +110,14 @@ impl Writers {
                     state.cores.wrote(engine, bytes);
                     if last {
                         let saved = ToCore::SnapshotSaved { engine, group, index };
-                        state.tell_engine(engine, saved).await;
+                        state.send_to_engine(engine, saved).await;
                     }
                 }
                 Job::Drop { engine, group, index } => {
                     let dir = segments::engine_dir(&self.data_dir, engine);
                     if let Err(e) = unblock(move || snapshots::remove(&dir, group, index)).await {
-                        // It costs space until the next start, and no more.
-                        tracing::warn!(%group, %index, engine, "cannot remove a snapshot: {e}");
+                        // A leftover file only wastes space until the next start.
+                        tracing::warn!(%group, shard = %group.label(), %index, engine, "cannot remove a snapshot: {e}");
                     }
                 }
             }
@@ -125,8 +125,7 @@ impl Writers {
     }
 }
 
-/// Starts the thread that keeps the manifest: with every list of nodes that it is sent. It ends when the sender
-/// is dropped.
+/// Starts the thread that writes membership updates to the manifest. It ends when the sender is dropped.
 pub fn start_manifest(
     dir: Arc<DataDir>,
     mut manifest: Manifest,
@@ -136,8 +135,8 @@ pub fn start_manifest(
     let keep = move || {
         for nodes in receiver {
             manifest.nodes = nodes.to_vec();
-            if let Err(e) = files::patiently("the MANIFEST", || dir.replace(&manifest)) {
-                cores.fail(0, cannot_keep(dir.path(), &e));
+            if let Err(e) = files::retry_for_descriptor("the MANIFEST", || dir.replace(&manifest)) {
+                cores.fail(0, manifest_error(dir.path(), &e));
                 return;
             }
         }
@@ -154,14 +153,14 @@ fn write_part(
 ) -> io::Result<Option<Writing>> {
     let begin = || Writing::begin(engine_dir, part.group, part.index, part.term);
     let mut file = match part.offset {
-        0 => files::patiently("a snapshot", begin)?,
+        0 => files::retry_for_descriptor("a snapshot", begin)?,
         _ => file.expect("a snapshot's first part comes first"),
     };
     file.add(&part.bytes)?;
     if part.last { file.finish().map(|()| None) } else { Ok(Some(file)) }
 }
 
-fn cannot_keep(data_dir: &Path, e: &io::Error) -> Fatal {
+fn manifest_error(data_dir: &Path, e: &io::Error) -> Fatal {
     let text = format!("the MANIFEST in {}: {e}", data_dir.display());
     match e.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Fatal::DiskFull(text),
@@ -170,7 +169,7 @@ fn cannot_keep(data_dir: &Path, e: &io::Error) -> Fatal {
 }
 
 fn cannot_save(engine_dir: &Path, group: GroupId, e: &io::Error) -> Fatal {
-    let text = format!("the snapshot of group {group} in {}: {e}", engine_dir.display());
+    let text = format!("the snapshot of {} in {}: {e}", group.shard_name(), engine_dir.display());
     match e.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Fatal::DiskFull(text),
         _ => Fatal::SnapshotWrite(text),

@@ -12,10 +12,10 @@ use node::storage::wal::{Writer, trial};
 use std::path::Path;
 use tracing::info;
 
-/// Why a journal's writer was taken that the configuration names.
+/// The reason that the manifest records for an explicitly configured WAL writer.
 const CONFIGURED: &str = "configured";
 
-/// Makes the manifest of a node that has none: nobody's yet, but with an incarnation of its own.
+/// Creates the manifest of a new data directory, with a fresh incarnation and no cluster.
 pub(super) fn make(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> {
     let manifest = blank(dir, config)?;
     dir.write(&manifest)?;
@@ -30,7 +30,7 @@ pub(super) fn make(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> 
     Ok(manifest)
 }
 
-/// A data directory that belongs to no cluster yet has nothing in it: it becomes what the configuration wants now.
+/// Updates the manifest to the current configuration. This is safe, because a directory without a cluster has no data.
 pub(super) fn adjust(
     dir: &DataDir,
     config: &Config,
@@ -49,12 +49,12 @@ pub(super) fn adjust(
     Ok(wanted)
 }
 
-/// A manifest of nobody, as the configuration wants it.
+/// Builds a manifest without a cluster from the configuration.
 pub(super) fn blank(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> {
     let (writer, writer_why) = match config.wal {
         Wal::Mapped => (Writer::Mapped, CONFIGURED.to_owned()),
         Wal::Direct => {
-            // The manifest fixes the writer, so one that cannot work must not get there.
+            // The manifest makes the choice permanent, so check first that direct I/O works.
             trial::check_direct(dir.path()).map_err(|e| DirError::Io {
                 path: dir.path().to_owned(),
                 what: format!("opening a file for direct I/O: {e}. Use --wal auto on a file system without O_DIRECT"),
@@ -79,15 +79,15 @@ pub(super) fn blank(dir: &DataDir, config: &Config) -> Result<Manifest, Failure>
         segment_bytes: config.segment_bytes,
         writer,
         writer_why,
-        founders: vec![],
+        initial_members: vec![],
         nodes: vec![],
         renewed: vec![],
     })
 }
 
-/// A writer that a trial chose where it is not known to sync gives way.
-pub(super) fn keep_durable(manifest: &mut Manifest, dir: &Path) {
-    let writer = trial::still(dir, manifest.writer, manifest.writer_why == CONFIGURED);
+/// Replaces an automatically chosen direct writer if the file system is not known to sync direct writes.
+pub(super) fn ensure_durable_writer(manifest: &mut Manifest, dir: &Path) {
+    let writer = trial::safe_writer(dir, manifest.writer, manifest.writer_why == CONFIGURED);
     if writer != manifest.writer {
         manifest.writer = writer;
         "this file system is not known to sync direct writes".clone_into(&mut manifest.writer_why);

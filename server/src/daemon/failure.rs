@@ -13,10 +13,10 @@ use node::storage::data_dir::DirError;
 use std::io;
 use std::net::SocketAddr;
 
-/// What a node ends with whose disk is full: ENOSPC's own number.
+/// The exit code for a full disk. It equals ENOSPC.
 const EXIT_DISK_FULL: u8 = 28;
 
-/// Why the server ends other than in order.
+/// An error that makes the server exit.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     #[error(transparent)]

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 /// How long the node may take to accept, and to answer.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// How much of the answer is read.
+/// The maximum number of response bytes that are read.
 const ANSWER_BYTES_MAX: u64 = 16 << 10;
 
-/// The node is not ready, or does not say.
+/// The node is not ready, or does not respond.
 #[derive(Debug, thiserror::Error)]
 #[error("the node at {address} is not ready: {why}")]
 pub struct Unready {
@@ -42,7 +42,7 @@ fn ask(address: SocketAddr) -> io::Result<String> {
     io::read_to_string(stream.take(ANSWER_BYTES_MAX))
 }
 
-/// What the problem document in an answer says.
+/// Extracts the `detail` of the problem document in a response.
 fn detail(answer: &str) -> Option<String> {
     let (_, body) = answer.split_once("\r\n\r\n")?;
     let problem: serde_json::Value = serde_json::from_str(body).ok()?;

@@ -45,11 +45,11 @@ fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> 
     }
     // A new cluster rises to the highest level by itself.
     let level = if meta.epoch() > 0 { meta.level() } else { config.level_max };
-    if let Some(zone) = config.zone.as_ref().filter(|_| level < Level::GROWTH) {
+    if let Some(zone) = config.zone.as_ref().filter(|_| level < Level::SCALING) {
         let role = if config.is_voting { "" } else { " and --non-voting" };
         warnings.push(format!(
             "ignoring --zone {zone}{role} until the cluster has feature level {}. Upgrade every node, and remove any lower --level-max",
-            Level::GROWTH
+            Level::SCALING
         ));
     }
     let needs = cache.saturating_mul(shards_here(manifest, meta));
@@ -67,7 +67,7 @@ fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> 
 fn shards_here(manifest: &Manifest, meta: &Meta) -> u64 {
     let placed = meta.placement().map(|it| engine::machine::meta::sum_by_node(it, |_| 1));
     placed.and_then(|it| it.get(&manifest.node).copied()).unwrap_or_else(|| {
-        let nodes = meta.keepers().count().max(REPLICATION);
+        let nodes = meta.members().count().max(REPLICATION);
         (u64::from(meta.target_shards()) * REPLICATION as u64).div_ceil(nodes as u64)
     })
 }

@@ -22,11 +22,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracing::warn;
 
-/// How long an address that is in use is tried.
+/// The time for which binding is retried while the address is in use.
 const BIND_WITHIN: Duration = Duration::from_secs(2);
-/// How often.
+/// The interval between attempts to bind.
 const BIND_AGAIN: Duration = Duration::from_millis(20);
-/// What a second signal ends with.
+/// The exit code after a second termination signal.
 const EXIT_SECOND_SIGNAL: i32 = 130;
 
 /// A node that belongs to a cluster and does not serve yet.
@@ -48,8 +48,8 @@ pub(super) struct Node {
     pub security: Option<Arc<tls::Security>>,
 }
 
-/// Takes the data directory and the addresses, and waits until the node belongs to a cluster; `None`
-/// when it is told to stop before.
+/// Locks the data directory, binds the ports, and waits until the node belongs to a cluster. Returns `None` if a stop
+/// is requested first.
 pub(super) fn join(
     config: Config,
     guard: Guard,
@@ -70,16 +70,16 @@ pub(super) fn join(
     let (dir, manifest) = existing.map_or_else(take, Ok)?;
     let manifest = prepare(&config, &dir, manifest)?;
     let http = asked.local_addr().unwrap_or(config.http);
-    startup.say("it is contacting its peers to find its cluster");
+    startup.set("it is contacting its peers to find its cluster");
     let security = guard.tls().cloned();
-    let control = start_control(&config, (asked, redis), startup.clone(), guard)?;
+    let control = start_control(&config, asked, redis, startup.clone(), guard)?;
     let (post, inbox) = mailbox(CONTROL_MAILBOX_MAX)
         .map_err(|e| Failure::System(format!("cannot create the control plane's mailbox: {e}")))?;
     let stop = Stop::new(post.clone());
     watch_signals(&stop)?;
     let bound = listener.local_addr().map_err(|e| Failure::Join(JoinError::Listen(e)))?;
     let advertised = config.advertised(bound);
-    tell_if_moved(&manifest, &advertised);
+    warn_if_moved(&manifest, &advertised);
     let plan = JoinPlan {
         listener: &listener,
         dir: Arc::clone(&dir),
@@ -98,7 +98,7 @@ pub(super) fn join(
         joined => joined.map_err(Failure::Join)?,
     };
     super::ignored::warn_of_flags(&config, &manifest);
-    startup.say("it reads its journals and snapshots");
+    startup.set("it reads its journals and snapshots");
     Ok(Some(Node {
         config,
         started,
@@ -120,7 +120,7 @@ pub(super) fn join(
 /// Creates or adjusts the manifest, and checks that the directory may be served in the configured security mode.
 fn prepare(config: &Config, dir: &DataDir, found: Option<Manifest>) -> Result<Manifest, Failure> {
     let manifest = match found {
-        Some(manifest) if manifest.is_born() => manifest,
+        Some(manifest) if manifest.has_cluster() => manifest,
         Some(manifest) => adjust(dir, config, manifest)?,
         None => make(dir, config)?,
     };
@@ -136,7 +136,8 @@ fn watch_signals(stop: &Stop) -> Result<(), Failure> {
 /// Starts the control plane, which serves HTTP on `listener`, and Redis clients on `redis`.
 fn start_control(
     config: &Config,
-    (listener, redis): (TcpListener, Option<TcpListener>),
+    listener: TcpListener,
+    redis: Option<TcpListener>,
     startup: Startup,
     guard: Guard,
 ) -> Result<ControlPlane, Failure> {
@@ -156,8 +157,8 @@ fn start_control(
     control::start(port).map_err(Failure::System)
 }
 
-/// Says what to do when the cluster sends clients elsewhere than where this node is.
-fn tell_if_moved(manifest: &Manifest, advertised: &str) {
+/// Warns if the cluster has stored another address for this node than the advertised one.
+fn warn_if_moved(manifest: &Manifest, advertised: &str) {
     let (node, nodes) = (manifest.node, manifest.known_nodes());
     let known = nodes.as_ref().and_then(|nodes| nodes.node(node)).map(|known| &known.address);
     if let Some(known) = known.filter(|known| *known != advertised) {
@@ -168,8 +169,8 @@ fn tell_if_moved(manifest: &Manifest, advertised: &str) {
     }
 }
 
-/// Binds an address. One that is in use is tried again for a while: the kernel lets go of a killed
-/// process's io_uring, and with it of its listening sockets, a moment after the process is gone.
+/// Binds an address, retrying briefly while it is in use. The kernel releases a killed process's io_uring, and with it
+/// the listening sockets, shortly after the process has exited.
 fn bind(
     what: &'static str,
     flag: &'static str,

@@ -6,7 +6,7 @@ use clap_complete::Shell;
 use std::io::{self, Write};
 use std::path::Path;
 
-/// What was asked for did not get where it was to go.
+/// A failure to write generated output.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write to {place}: {why}")]
 pub struct Unwritten {
@@ -16,7 +16,7 @@ pub struct Unwritten {
 
 /// Prints a shell's completions.
 pub fn completions(shell: Shell) -> Result<(), Unwritten> {
-    // Into memory first: the generator panics where it can't write.
+    // Generate into a buffer, because the generator panics on a write error.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Arguments::command(), "tercetd", &mut script);
     print(&script)

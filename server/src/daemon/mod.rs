@@ -39,14 +39,15 @@ pub fn main(version: &'static str) -> ExitCode {
     match run(&arguments, started) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            // The one line that must be seen, whatever is logged and however.
+            // The final error is printed regardless of the log filter and format.
             logs::last_line(&wire::text::without_errno(&format!("tercetd: {failure}")));
             ExitCode::from(failure.exit_code())
         }
     }
 }
 
-/// A panic of any thread ends the process, in builds that unwind too: no shard dies alone in a node that goes on.
+/// Makes a panic in any thread abort the process, even in builds that unwind, so that a node never runs on with a dead
+/// shard.
 fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

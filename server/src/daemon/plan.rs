@@ -56,9 +56,9 @@ pub(super) fn divide_files(
     let needs = file_needs(config, &manifest.record());
     let threads = needs.threads;
     let files = descriptors::files_max();
-    let seats = descriptors::seats(files, needs)?;
-    let (clients, newcomers) = (seats.clients, seats.newcomers);
-    if seats == ConnectionLimits::MOST {
+    let limits = descriptors::connection_limits(files, needs)?;
+    let (clients, newcomers) = (limits.clients, limits.newcomers);
+    if limits == ConnectionLimits::MOST {
         info!(target: LOG_TARGET, files, clients, newcomers, "connection limits per thread");
     } else {
         warn!(
@@ -77,17 +77,15 @@ pub(super) fn divide_files(
             "the open-file limit allows only {gateways} of {threads} gateway threads for HTTP. Raise it with ulimit -n, or LimitNOFILE= in a systemd unit"
         );
     }
-    Ok((seats, gateways as usize, descriptors::principals(files, needs) as usize))
+    Ok((limits, gateways as usize, descriptors::principals(files, needs) as usize))
 }
 
 pub(super) fn make_config(config: &Config, manifest: &Manifest) -> Box<data_plane::MakeConfig> {
     let (config, manifest) = (config.clone(), manifest.clone());
-    let journals_bytes =
+    let wal_bytes =
         u64::from(manifest.engines) * u64::from(config.segments_max) * manifest.segment_bytes;
-    let queues = engine::engine::QueueBudget::of(
-        config.queue_bytes(),
-        config.queue_disk_bytes(journals_bytes),
-    );
+    let queues =
+        engine::engine::QueueBudget::of(config.queue_bytes(), config.queue_disk_bytes(wal_bytes));
     let profile = wire::cluster::Profile {
         engines: manifest.engines,
         is_voting: config.is_voting,
@@ -104,7 +102,7 @@ pub(super) fn make_config(config: &Config, manifest: &Manifest) -> Box<data_plan
         engines: manifest.engines,
         shards: manifest.shards,
         replication: REPLICATION,
-        founders: manifest.founders.clone(),
+        initial_members: manifest.initial_members.clone(),
         nodes: manifest.nodes.clone(),
         incarnation: manifest.incarnation,
         seed: environment::random_seed(),

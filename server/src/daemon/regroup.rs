@@ -17,7 +17,7 @@ pub(super) fn regroup(
     dir: &DataDir,
     manifest: Manifest,
 ) -> Result<Manifest, Failure> {
-    dir.settle_engines(&manifest)?;
+    dir.finish_regroup(&manifest)?;
     let (old, cores) = (manifest.engines, config.threads(config.cores));
     let wanted = config.engines_asked.map_or(Wanted::Cores(cores), Wanted::Exactly);
     let asked = config.engines_asked.unwrap_or(cores);
@@ -30,7 +30,9 @@ pub(super) fn regroup(
         return Ok(manifest);
     };
     let (engines, began) = (record.engines, Instant::now());
-    if let Err(why) = descriptors::seats(descriptors::files_max(), file_needs(config, &record)) {
+    if let Err(why) =
+        descriptors::connection_limits(descriptors::files_max(), file_needs(config, &record))
+    {
         keep(&why);
         return Ok(manifest);
     }

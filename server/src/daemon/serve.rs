@@ -1,7 +1,7 @@
 //! The second phase of startup, and shutdown: open the engines, run both planes, and wait for them to end.
 
 use super::LOG_TARGET;
-use super::data_dir::keep_durable;
+use super::data_dir::ensure_durable_writer;
 use super::failure::Failure;
 use super::join::Node;
 use super::plan::{divide_files, make_config, place};
@@ -26,12 +26,12 @@ use tracing::{error, info, warn};
 
 /// How long the data plane may take to end, once it was asked to.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
-/// What a node that does not stop in time ends with.
+/// The exit code if the data plane does not stop in time.
 const EXIT_NOT_STOPPED: i32 = 75;
 
 /// Starts both planes and waits until the node is to stop, or can't go on.
 pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
-    keep_durable(&mut node.manifest, node.dir.path());
+    ensure_durable_writer(&mut node.manifest, node.dir.path());
     node.manifest = regroup(&node.config, &node.dir, node.manifest)?;
     let threads = node.config.threads(node.manifest.engines);
     if threads < node.config.cores {
@@ -49,7 +49,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     let make_config = make_config(&node.config, &node.manifest);
     let nodes = make_config(0).known_nodes();
     let Manifest { writer, segment_bytes, .. } = node.manifest;
-    let (seats, gateway_threads, principals_max) = divide_files(&node.config, &node.manifest)?;
+    let (limits, gateway_threads, principals_max) = divide_files(&node.config, &node.manifest)?;
     let repair = Arc::new(Repair::new(Arc::clone(&node.dir), node.manifest));
     let plan = Plan {
         listener: node.listener,
@@ -62,7 +62,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         make_config,
         peers: node.config.peers.addresses().into_iter().collect(),
         to_control: node.post.clone(),
-        seats,
+        connection_limits: limits,
         load_snapshot: load_snapshot(&data_dir, Arc::clone(&named)),
         repair: Some(Arc::clone(&repair)),
         security: node.security,
@@ -72,7 +72,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     let manifest = repair.manifest();
     facts.renewed = manifest.renewed.clone();
     facts.startup = node.started.elapsed();
-    tell_ready(&facts);
+    log_ready(&facts);
     let ended = node.control.run(Setup {
         inbox: node.inbox,
         facts,
@@ -85,7 +85,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         stop: node.stop,
         gateway_threads,
         principals_max,
-        // One for the hand-over, and one for an election if that fails.
+        // One election timeout for the leadership transfer, and one for an election if the transfer fails.
         resign_within: (2 * node.config.election_timeout_max).min(STOP_WITHIN / 2),
     });
     plane.stop();
@@ -97,7 +97,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Snapshots that were asked for: the engine, the group and the index.
+/// The snapshots that the engines loaded at startup, by engine, group and index.
 type Named = Arc<Mutex<BTreeSet<(u32, GroupId, Index)>>>;
 
 fn load_snapshot(data_dir: &Path, named: Named) -> Box<data_plane::LoadSnapshot> {
@@ -114,7 +114,7 @@ fn remove_unnamed_snapshots(engine_dirs: &[PathBuf], named: &Named) -> Result<()
         let named = named.lock().expect("nobody panics while holding it");
         let of_engine = named.iter().filter(|(e, _, _)| *e == engine);
         let of_engine = of_engine.map(|(_, group, index)| (*group, *index)).collect();
-        snapshots::keep_only(engine_dir, &of_engine)
+        snapshots::remove_unreferenced(engine_dir, &of_engine)
             .map_err(|e| snapshots_failed(engine_dir, &e))?;
     }
     Ok(())
@@ -159,7 +159,7 @@ fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>, io: &Chosen) -> Fa
     }
 }
 
-fn tell_ready(facts: &Facts) {
+fn log_ready(facts: &Facts) {
     info!(
         target: LOG_TARGET,
         node = facts.node.0,
@@ -178,7 +178,7 @@ fn tell_ready(facts: &Facts) {
     );
 }
 
-/// Waits for the data plane to end, but not for ever.
+/// Waits for the data plane to end, for at most [`STOP_WITHIN`].
 fn finish(ended: Result<Option<Fatal>, String>, plane: Arc<DataPlane>) -> Result<(), Failure> {
     let watchdog = std::thread::Builder::new().name("tercet-stop".into()).spawn(|| {
         std::thread::sleep(STOP_WITHIN);

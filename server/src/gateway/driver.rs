@@ -19,7 +19,8 @@ pub async fn connect(config: Config) -> Result<Client, Error> {
         return config.start().await;
     }
     let (client, driver) = config.start_driven()?;
-    // The successor is `unsafe`. Its condition holds: a driver owns one descriptor for as long as it lives.
+    // The replacement for this deprecated call is `unsafe`. Its condition holds: a driver owns one descriptor for as
+    // long as it lives.
     #[allow(deprecated, reason = "this crate has no unsafe code")]
     let driver = AsyncFd::with_interest(driver, Interest::READABLE)
         .map_err(|why| Error::Machine { what: format!("could not watch a poller: {why}") })?;
@@ -40,7 +41,7 @@ async fn drive(mut driver: AsyncFd<Driver>) {
         let Some(rest) = driver.get_mut().turn(context.waker(), is_readable) else {
             return Poll::Ready(());
         };
-        // A timer that fires early costs one idle turn, which is cheaper than moving it in every turn.
+        // A timer that fires early costs one idle iteration, which is cheaper than resetting it in every iteration.
         let due = Instant::now() + rest;
         if timer.is_elapsed() || due < timer.deadline() {
             timer.as_mut().reset(due);

@@ -14,12 +14,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use wire::Code;
 
-/// How long a stream is silent at most: a proxy would end it, and a reader that is gone is noticed.
+/// The idle time after which a stream sends a keep-alive. That prevents proxy timeouts, and detects a disconnected
+/// reader.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The media type of a stream.
 pub const MEDIA_TYPE: &str = "text/event-stream";
 
-/// One event.
+/// Encodes one server-sent event.
 pub fn event(name: &str, data: &str) -> Bytes {
     let lines: String = data.split(['\r', '\n']).map(|line| format!("data: {line}\n")).collect();
     format!("event: {name}\n{lines}\n").into()
@@ -31,21 +32,21 @@ pub fn stream(
     events: impl stream::Stream<Item = Bytes> + 'static,
     within: Option<Duration>,
 ) -> Result<Answer, Problem> {
-    let Some(seat) = gateway.share.stream() else {
+    let Some(slot) = gateway.share.stream() else {
         let why = format!(
             "this node is at its limit of {STREAMS_MAX} event streams, or the caller at its share of them. Use another node"
         );
         return Err(Problem::of(Code::Busy, why));
     };
     let until = within.and_then(|span| Instant::now().checked_add(span));
-    let state = (Box::pin(events), Rc::clone(gateway), seat);
+    let state = (Box::pin(events), Rc::clone(gateway), slot);
     let pieces = stream::unfold(state, move |mut state| async move {
         let left = until.map_or(SILENCE_MAX, |it| it.saturating_duration_since(Instant::now()));
         let silence = async {
             sleep(left.min(SILENCE_MAX)).await;
             Ok((left >= SILENCE_MAX).then_some(Bytes::from_static(b":\n\n")))
         };
-        let (events, gateway, _seat) = &mut state;
+        let (events, gateway, _permit) = &mut state;
         let next = or(async { Ok(events.next().await) }, silence);
         let piece = gateway.unless_stopping(next).await.ok()??;
         (!left.is_zero()).then_some((piece, state))

@@ -134,18 +134,18 @@ impl Gateway {
         near.get_or_try_init(async || Ok(self.client().await?.near_cache(bytes_max)?)).await
     }
 
-    /// Its policy has changed.
+    /// Drops a topic's cached handle, after its policy has changed.
     pub fn forget_topic(&self, name: &[u8]) {
         self.topics.borrow_mut().remove(name);
     }
 
-    /// Where clients reach the cluster's nodes.
+    /// The advertised addresses of the cluster's nodes.
     pub async fn addresses(&self) -> Result<Vec<String>, Problem> {
         let gathered = (self.serving()?.gather)().await;
         Ok(gathered.nodes.nodes().map(|node| node.address.clone()).collect())
     }
 
-    /// Counts a session that is about to be opened, unless too many were lately.
+    /// Counts a session that is about to be opened. Fails if too many were opened recently.
     pub async fn admit_session(&self) -> Result<(), Problem> {
         let nodes = self.client().await?.topology().0.len().max(1);
         if !self.share.session(nodes) {
@@ -161,17 +161,17 @@ impl Gateway {
         call: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
         let turn = self.share.thread().await;
-        let (tell, told) = async_channel::bounded(1);
+        let (sender, receiver) = async_channel::bounded(1);
         let thread = std::thread::Builder::new().name("tercet-call".into()).spawn(move || {
             let _turn = turn;
-            // Whoever asked may have gone.
-            let _gone = tell.send_blocking(call());
+            // The caller may have been cancelled.
+            let _gone = sender.send_blocking(call());
         });
         thread.map_err(|why| Problem::of(Code::Busy, format!("cannot start a thread: {why}")))?;
-        Ok(told.recv().await.expect("a panic ends the process"))
+        Ok(receiver.recv().await.expect("a panic ends the process"))
     }
 
-    /// Gives up what may wait for long when the node stops.
+    /// Awaits `wait`, but fails early if the node begins to stop.
     pub async fn unless_stopping<T>(
         &self,
         wait: impl Future<Output = Result<T, Problem>>,
@@ -183,7 +183,8 @@ impl Gateway {
         futures_lite::future::or(wait, stops).await
     }
 
-    /// Whether a request may be done whose answer may be large, and can't be refused afterwards.
+    /// Fails if too many response bytes are buffered. Call this before a request whose large response could not be
+    /// refused afterwards.
     pub fn has_room_for_answers(&self) -> Result<(), Problem> {
         if self.site.is_clogged() { Err(Problem::of(Code::Busy, http::CLOGGED)) } else { Ok(()) }
     }

@@ -30,7 +30,7 @@ impl Gateway {
         Ok(&self.link().await?.delegate)
     }
 
-    /// The same, or `None` below feature level 15.
+    /// As [`Gateway::delegate`], but returns `None` below feature level 15.
     pub async fn delegate_if_upgraded(&self) -> Result<Option<&Delegate>, Problem> {
         if !self.is_upgraded.get() {
             if (self.serving()?.gather)().await.nodes.level() < Level::GATEWAYS {

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use std::fmt;
 use wire::Code;
 
-/// A problem.
+/// An error that is sent as a problem document.
 #[derive(Clone, Debug)]
 pub struct Problem {
     status: StatusCode,
-    /// What it is.
+    /// The error code.
     pub code: Code,
     detail: String,
     /// Further members of the document.
@@ -22,12 +22,12 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// With a status that only HTTP knows a reason for.
+    /// Creates a problem with an explicit HTTP status.
     pub fn new(status: StatusCode, code: Code, detail: impl Into<String>) -> Problem {
         Problem { status, code, detail: detail.into(), more: Vec::new() }
     }
 
-    /// With the status of its code.
+    /// Creates a problem with the usual HTTP status of its code.
     pub fn of(code: Code, detail: impl Into<String>) -> Problem {
         Problem::new(status_of(code), code, detail)
     }
@@ -37,8 +37,8 @@ impl Problem {
         Problem::new(StatusCode::BAD_REQUEST, Code::BadMessage, detail)
     }
 
-    /// The request fits its schema, and makes no sense.
-    pub fn unfit(detail: impl Into<String>) -> Problem {
+    /// The request matches its schema, but its values are invalid.
+    pub fn invalid(detail: impl Into<String>) -> Problem {
         Problem::of(Code::BadMessage, detail)
     }
 
@@ -54,20 +54,20 @@ impl Problem {
         &self.detail
     }
 
-    /// With one more member.
+    /// Adds a member to the document.
     pub fn and(mut self, name: &'static str, value: Value) -> Problem {
         self.more.push((name, value));
         self
     }
 
-    /// A part was done before this: no proxy is to take it for nothing done.
+    /// Marks the request as partly applied. Its status then keeps proxies from retrying it as if it had no effect.
     pub fn in_part(self) -> Problem {
         let is_unknown = self.code == Code::OutcomeUnknown;
         Problem { status: if is_unknown { self.status } else { StatusCode::CONFLICT }, ..self }
     }
 
-    /// Where the cluster did not answer, it also says what this node knows of that.
-    pub async fn with_what_is_known(mut self, gateway: &Gateway) -> Problem {
+    /// Adds the reason why this node is not ready, if there is one, to a server error.
+    pub async fn with_node_state(mut self, gateway: &Gateway) -> Problem {
         if let (true, Ok(serving)) = (self.status.is_server_error(), gateway.serving())
             && let Some(why) = (serving.gather)().await.unready(&serving.facts)
         {
@@ -76,7 +76,7 @@ impl Problem {
         self
     }
 
-    /// As an answer.
+    /// Converts the problem to an HTTP response.
     pub fn answer(self) -> Answer {
         problem(self.status, self.code, &self.detail, self.more)
     }
@@ -140,14 +140,14 @@ impl From<Refusal> for Problem {
 impl From<client::Error> for Problem {
     fn from(error: client::Error) -> Problem {
         let problem = match &error {
-            // The library would open a new one by itself.
+            // Replace the library's message: unlike the library, an HTTP caller must open a new session itself.
             client::Error::SessionLost { subject, .. }
             | client::Error::Refused { code: Code::OwnerUnknown, subject, .. } => {
                 let why = "the session has ended or never existed, so it holds no locks or \
                     messages. Open a new session, or acquire the lock again";
                 Problem::of(Code::SessionUnknown, format!("{subject}: {why}"))
             }
-            // HTTP callers know it by its earlier code.
+            // The HTTP API keeps the code that its releases used for this error.
             client::Error::Refused { code: Code::KeyUsed, .. } => Problem::key_used(),
             _ => Problem::of(error.code().unwrap_or(Code::Unavailable), error.to_string()),
         };

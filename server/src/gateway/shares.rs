@@ -17,7 +17,7 @@ pub const STREAMS_MAX: usize = 2_048;
 const BLOCKING_MAX: usize = 8;
 /// Sessions that all gateways of a cluster open in a second. A shard remembers 500,000, each for 20 minutes past its end.
 pub const SESSIONS_PER_SECOND: f64 = 200.0;
-/// Those that one node opens at once, after a quiet time.
+/// The burst size: the number of sessions that one node may open at once after an idle period.
 pub const SESSIONS_AT_ONCE: f64 = 5_000.0;
 /// The fraction of a limit that one principal may use.
 const SHARE: f64 = 0.75;
@@ -66,8 +66,8 @@ impl Usage {
         left
     }
 
-    /// Whether forgetting this usage would give its principal nothing.
-    fn is_rested(&self) -> bool {
+    /// True if the session allowance has fully refilled, so that dropping this record cannot bypass the rate limit.
+    fn is_refilled(&self) -> bool {
         let (left, at) = *self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         let slowest = SESSIONS_PER_SECOND * self.fraction / engine::limits::NODES_MAX as f64;
         left + at.elapsed().as_secs_f64() * slowest >= SESSIONS_AT_ONCE * self.fraction
@@ -85,7 +85,7 @@ impl Shares {
     pub fn of(&self, tenant: Option<PrincipalId>) -> Share {
         let own = tenant.map(|principal| {
             let mut all = self.principals.lock().unwrap_or_else(PoisonError::into_inner);
-            all.retain(|_, usage| Arc::strong_count(usage) > 1 || !usage.is_rested());
+            all.retain(|_, usage| Arc::strong_count(usage) > 1 || !usage.is_refilled());
             Arc::clone(all.entry(principal).or_insert_with(|| Usage::new(SHARE)))
         });
         Share { node: Arc::clone(&self.node), own }

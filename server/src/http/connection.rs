@@ -2,7 +2,7 @@
 
 use super::response::as_last_event;
 use super::revocation::while_valid;
-use super::slots::{HEAD_WITHIN, Ousted, Slot};
+use super::slots::{Evicted, HEAD_WITHIN, Slot};
 use super::socket::{AtEof, Socket};
 use super::stream::{Handshakes, Stream};
 use super::{Answer, Body, CLOGGED, Front, Site, monitoring, problem, refused, sleep};
@@ -24,16 +24,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use wire::Code;
 
-/// A request's head, at most, in bytes.
+/// The maximum size of a request line with its headers, in bytes.
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// An answer of more bytes is large.
+/// The size above which a response counts as large, in bytes.
 const SMALL_BYTES_MAX: usize = 32 << 10;
-/// How long what still comes is read and thrown away before a close. Unread bytes would reset the connection, and the last answer with it.
+/// The time for which input is discarded before a close. Unread bytes would reset the connection, and could lose the
+/// last response.
 const LINGER: Duration = Duration::from_secs(1);
 const USE_TLS: &str =
     "this node requires TLS. Use https://, with the cluster's CA file (ca.pem) and a token";
 
-/// Serves a connection until it ends, or is ousted.
+/// Serves a connection until it ends or is evicted.
 pub async fn converse(
     tcp: TcpStream,
     slot: &Arc<Slot>,
@@ -41,12 +42,12 @@ pub async fn converse(
     front: &Front,
     handshakes: &Handshakes,
 ) {
-    // Without it an answer may wait for a delayed acknowledgement; no more depends on it.
+    // A failure only costs latency: a response may then wait for a delayed ACK.
     let _ = tcp.set_nodelay(true);
     let guard = &*site.guard;
     let address = tcp.peer_addr().ok();
     let too_late = async {
-        if slot.ousted().await == Ousted::Slow {
+        if slot.evicted().await == Evicted::Slow {
             guard.on_handshake_failed(
                 address,
                 &format!("it was not complete within {HEAD_WITHIN:?}"),
@@ -66,19 +67,20 @@ pub async fn converse(
             let answer = answer(slot, site, front, visitor, request).await;
             let answer = adapt(answer, visitor, is_event_source);
             at_eof.set(if answer.body().bytes().is_some() { AtEof::Finish } else { AtEof::Cancel });
-            slot.weigh(answer.body().bytes().map_or(0, Bytes::len));
+            slot.set_answer_bytes(answer.body().bytes().map_or(0, Bytes::len));
             Ok::<_, Infallible>(answer.map(|body| Tracked { body, slot: Arc::clone(slot) }))
         })
     });
     let mut http = hyper::server::conn::http1::Builder::new();
     http.max_buf_size(HEAD_BYTES_MAX).half_close(true);
     let mut connection = http.serve_connection(Socket::new(stream, slot, at_eof), service);
-    // A connection that was ousted while idle must not start another request.
-    let ended = or(async { Err(slot.ousted().await) }, async { Ok((&mut connection).await) }).await;
+    // A connection that was evicted while idle must not start another request.
+    let ended =
+        or(async { Err(slot.evicted().await) }, async { Ok((&mut connection).await) }).await;
     let socket = connection.into_parts().io;
     let last = match (ended, socket.withheld) {
-        (Err(Ousted::Silent), _) => return,
-        (Err(Ousted::Slow), _) => {
+        (Err(Evicted::Silent), _) => return,
+        (Err(Evicted::Slow), _) => {
             let detail = format!("the request headers were not complete within {HEAD_WITHIN:?}");
             Some(problem(StatusCode::REQUEST_TIMEOUT, Code::DeadlineExceeded, &detail, []))
         }
@@ -94,10 +96,10 @@ pub async fn converse(
         }
         (Ok(_), None) => None,
     };
-    slot.rest();
+    slot.set_idle();
     visitor.uncount();
     let closed = async { drop(close(socket.stream, last).await) };
-    or(or(closed, sleep(LINGER)), async { _ = slot.ousted().await }).await;
+    or(or(closed, sleep(LINGER)), async { _ = slot.evicted().await }).await;
 }
 
 fn asks_to_wait(request: &Request<Incoming>) -> bool {
@@ -146,7 +148,7 @@ async fn answer(
             Err(refusal) => return closing(refused(&refusal)),
         };
     if let Some(access) = watched {
-        return match site.guard.permit(&caller, access, (request.method(), request.uri().path())) {
+        return match site.guard.permit(&caller, access, request.method(), request.uri().path()) {
             Ok(()) => site.forward(request.into_parts().0, caller).await,
             Err(refusal) => refused(&refusal),
         };
@@ -178,13 +180,13 @@ async fn answer(
     }
 }
 
-/// The last answer of its connection.
+/// Marks a response as the last of its connection.
 fn closing(mut answer: Answer) -> Answer {
     answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     answer
 }
 
-/// Says a last word that hyper does not, and waits for the other side to close.
+/// Writes a final response without hyper, if there is one, and waits for the client to close.
 async fn close(mut stream: Stream, last: Option<Answer>) -> io::Result<()> {
     if let Some(answer) = last.map(closing) {
         let body = answer.body().bytes().expect("a problem is whole");
@@ -220,12 +222,12 @@ impl hyper::body::Body for Tracked {
         if !is_stream {
             return frame;
         }
-        // hyper asks for a piece when it has written nearly all before.
+        // hyper polls for a chunk only when it has written nearly all earlier ones, so only this chunk is counted.
         let bytes = match &frame {
             Poll::Ready(Some(Ok(piece))) => piece.data_ref().map_or(0, Bytes::len),
             _ => 0,
         };
-        self.slot.weigh(bytes);
+        self.slot.set_answer_bytes(bytes);
         match bytes > SMALL_BYTES_MAX && self.slot.is_clogged() {
             true => Poll::Ready(Some(Err(io::Error::other(CLOGGED)))),
             false => frame,

@@ -34,7 +34,7 @@ mod revocation;
 mod connection;
 mod threads;
 
-pub use monitoring::WATCHED;
+pub use monitoring::MONITORING_PATHS;
 pub use response::{Answer, Body, nothing, problem, refused, respond};
 pub use site::{Gather, Serving, Site};
 pub use stream::{Handshakes, Stream};
@@ -57,15 +57,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use threads::{Conversation, Role, Threads};
 
-/// How long what was gathered answers further requests.
+/// The time for which the result of a status query is reused.
 pub const GATHERED_FOR: Duration = Duration::from_millis(20);
-/// What is said while [`Site::is_clogged`].
+/// The error message while [`Site::is_clogged`] is true.
 pub const CLOGGED: &str =
     "too many large responses are waiting to be read by their clients. Retry, or use another node";
-/// The rest after an accept that failed, most likely for want of a descriptor.
-const ACCEPT_REST: Duration = Duration::from_millis(100);
+/// The pause after a failed accept, whose likely cause is a lack of file descriptors.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// What is awaited on this thread.
+/// A boxed future that stays on its thread.
 pub type Later<T> = Pin<Box<dyn Future<Output = T>>>;
 /// Answers all other paths, on a gateway thread, and applies their access rules. Its future is dropped when the caller goes away.
 pub type Front = Box<dyn Fn(Request<Incoming>, Caller) -> Later<Answer>>;
@@ -104,7 +104,7 @@ impl Port {
         guard: Arc<Guard>,
         Handlers { front, pages }: Handlers,
     ) -> io::Result<Port> {
-        // A crowd that connects at once is not to wait for its SYNs to be repeated. If this fails, it does.
+        // Enlarge the backlog, so that a burst of clients need not retransmit SYNs. A failure only delays them.
         let _ = rustix::net::listen(&listener, i32::try_from(connections).unwrap_or(-1));
         let (forwarder, forwarded) = forward::channel();
         let site = Arc::new(Site::new(startup, guard, connections, forwarder));
@@ -169,7 +169,7 @@ async fn accept(
                         "cannot accept {protocol} connections, which wait in the listen backlog: {e}"
                     );
                 }
-                sleep(ACCEPT_REST).await;
+                sleep(ACCEPT_RETRY).await;
             }
         }
     }

@@ -11,7 +11,7 @@ use hyper::{Method, StatusCode};
 use wire::Code;
 
 /// The monitoring paths, and their access rules.
-pub const WATCHED: [(&str, Access); 4] = [
+pub const MONITORING_PATHS: [(&str, Access); 4] = [
     ("/status", Access::ClusterRead),
     ("/metrics", Access::ClusterRead),
     ("/livez", Access::Public),
@@ -19,12 +19,12 @@ pub const WATCHED: [(&str, Access); 4] = [
 ];
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// The access rule of a path, if it is one of [`WATCHED`].
+/// The access rule of a path, if it is one of [`MONITORING_PATHS`].
 pub fn access(path: &str) -> Option<Access> {
-    WATCHED.iter().find(|(watched, _)| *watched == path).map(|(_, access)| *access)
+    MONITORING_PATHS.iter().find(|(watched, _)| *watched == path).map(|(_, access)| *access)
 }
 
-/// Answers one of [`WATCHED`].
+/// Answers one of [`MONITORING_PATHS`].
 pub async fn answer(site: &Site, head: &Parts) -> Answer {
     let (method, path) = (&head.method, head.uri.path());
     if method != Method::GET && method != Method::HEAD {

@@ -13,10 +13,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use wire::Code;
 
-/// What a request is answered with.
+/// An HTTP response.
 pub type Answer = Response<Body>;
 
-/// The body of an answer.
+/// The body of a response.
 pub struct Body(Pieces);
 
 enum Pieces {
@@ -25,17 +25,18 @@ enum Pieces {
 }
 
 impl Body {
-    /// One that is all there.
+    /// A body that is fully in memory.
     pub fn whole(bytes: impl Into<Bytes>) -> Body {
         Body(Pieces::Whole(bytes.into()))
     }
 
-    /// One that comes piece by piece, as fast as it is read.
+    /// A streamed body, produced as fast as the client reads it.
     pub fn stream(pieces: impl Stream<Item = Bytes> + 'static) -> Body {
         Body::fallible(pieces.map(Ok))
     }
 
-    /// The same. An error breaks the connection off, so that nobody takes a part for the whole.
+    /// A streamed body that can fail. An error aborts the connection, so that the client cannot mistake a partial body
+    /// for a complete one.
     pub fn fallible(pieces: impl Stream<Item = io::Result<Bytes>> + 'static) -> Body {
         Body(Pieces::Stream(Box::pin(pieces)))
     }
@@ -56,7 +57,7 @@ impl Body {
         }))
     }
 
-    /// Its bytes, if they are all there.
+    /// The body's bytes, unless it is streamed.
     pub(super) fn bytes(&self) -> Option<&Bytes> {
         match &self.0 {
             Pieces::Whole(bytes) => Some(bytes),
@@ -89,7 +90,7 @@ impl hyper::body::Body for Body {
     }
 }
 
-/// An answer that no cache keeps, and whose type no browser guesses.
+/// Builds a response with caching and MIME sniffing disabled.
 pub fn respond(status: StatusCode, media_type: &'static str, body: impl Into<Bytes>) -> Answer {
     let mut answer = Response::new(Body::whole(body));
     *answer.status_mut() = status;
@@ -107,7 +108,7 @@ pub fn nothing(status: StatusCode) -> Answer {
     answer
 }
 
-/// A problem document (RFC 9457), with the wire's code, and `more` members. 429 and 503 say when to come again.
+/// Builds a problem document (RFC 9457) with an error code and `more` members. Statuses 429 and 503 get `Retry-After`.
 pub fn problem(
     status: StatusCode,
     code: Code,

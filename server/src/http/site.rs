@@ -19,11 +19,11 @@ pub type Gather = Box<dyn Fn() -> Later<Gathered> + Send + Sync>;
 
 /// The node, as HTTP sees it.
 pub struct Site {
-    /// What the node waits for.
+    /// The progress of the node's startup.
     pub startup: Startup,
     /// Its access control.
     pub guard: Arc<Guard>,
-    /// Set once it has started.
+    /// Set once the node has started.
     pub serving: OnceLock<Serving>,
     pub(super) usage: Arc<Usage>,
     /// The number of connections of other ports that have commands in progress.
@@ -33,11 +33,11 @@ pub struct Site {
     stop: (Sender<Infallible>, Receiver<Infallible>),
 }
 
-/// What there is to see of a node that has started.
+/// The state that exists once the node has started.
 pub struct Serving {
-    /// What does not change.
+    /// The node's fixed properties.
     pub facts: Arc<Facts>,
-    /// Where the rest comes from.
+    /// The query for the node's current state.
     pub gather: Gather,
     /// The maximum number of gateway threads.
     pub gateway_threads: usize,
@@ -57,7 +57,7 @@ impl Site {
         Site { startup, guard, serving, usage, others_busy, control, stop }
     }
 
-    /// The node stops: each connection ends after its answer.
+    /// Begins the shutdown: each connection closes after its current response.
     pub fn stop(&self) {
         self.stop.0.close();
     }
@@ -77,7 +77,7 @@ impl Site {
         self.usage.is_clogged()
     }
 
-    /// Whether the front owes anybody an answer.
+    /// True if any HTTP request or Redis command is in progress.
     pub fn is_answering(&self) -> bool {
         self.usage.busy() > 0 || self.others_busy.load(SeqCst) > 0
     }

@@ -20,20 +20,20 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// How long a connection may ask nothing. Proxies end theirs after a minute.
+/// The idle timeout of a connection. It exceeds the one minute after which proxies close theirs.
 pub const IDLE_MAX: Duration = Duration::from_secs(75);
 /// How long a TLS handshake, or a request's head, may take from its first byte on.
 pub const HEAD_WITHIN: Duration = Duration::from_secs(10);
-/// How long a caller may take no byte of its answer.
+/// The time for which a client may read nothing of its response.
 pub const WRITE_WITHIN: Duration = Duration::from_secs(20);
-/// Bytes of answers that are not written yet, past which large ones are refused.
+/// The total size of unwritten responses above which large ones are refused, in bytes.
 pub const ANSWERS_BYTES_MAX: usize = 256 << 20;
-/// How long a connection is idle at least before it makes room: its request may not have been read yet.
+/// The minimum idle time before a connection can be evicted, since its request may not have been read yet.
 const GRACE: Duration = Duration::from_millis(100);
-/// How often a connection that has no slot looks for one.
-const FULL_REST: Duration = Duration::from_millis(1);
-/// How often the times of all connections are looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The interval at which a new connection retries while all slots are taken.
+const FULL_RETRY: Duration = Duration::from_millis(1);
+/// The interval at which the timeouts of all connections are checked.
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// The use of slots by all threads of the node.
 pub struct Usage {
@@ -64,30 +64,30 @@ struct State {
     /// `None` while the slot is busy.
     idle_since: Option<Instant>,
     exchange: Exchange,
-    /// Since when its caller has taken nothing of what there is to write.
+    /// The time since which the client has read none of the pending output.
     stalled: Option<Instant>,
     answer_bytes: usize,
-    ousted: Option<Ousted>,
+    evicted: Option<Evicted>,
     waker: Waker,
 }
 
-/// How far a request and its answer have come.
+/// The progress of a request and its response.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Exchange {
     None,
-    /// The first byte of a head came then.
+    /// The request's head has been arriving since this time.
     Head(Instant),
     Answering,
     /// hyper has all of the answer, and writes it.
     Answered,
 }
 
-/// Why a connection ends.
+/// The reason why the server closes a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Ousted {
-    /// It asks nothing, or reads nothing.
+pub enum Evicted {
+    /// The client sends no request, or does not read its response.
     Silent,
-    /// Its head is not whole in time.
+    /// The request's head did not arrive in time.
     Slow,
 }
 
@@ -98,7 +98,7 @@ impl Usage {
         Usage { most, taken, busy, answers_bytes, freed }
     }
 
-    /// How many the front owes an answer.
+    /// The number of busy slots.
     pub fn busy(&self) -> usize {
         self.busy.load(SeqCst)
     }
@@ -108,7 +108,7 @@ impl Usage {
         Fill::of(self.busy(), self.most - SLOTS_RESERVED)
     }
 
-    /// Whether too much of answers waits to be written.
+    /// True if the unwritten responses exceed [`ANSWERS_BYTES_MAX`].
     pub fn is_clogged(&self) -> bool {
         self.answers_bytes.load(Relaxed) > ANSWERS_BYTES_MAX
     }
@@ -123,11 +123,11 @@ impl Slots {
         Slots { usage, all: RefCell::default(), candidates: RefCell::default() }
     }
 
-    /// A slot, once there is one.
+    /// Waits for a free slot, evicting an idle connection if necessary.
     pub async fn take(&self) -> Arc<Slot> {
         while self.usage.is_full() {
             let freed = self.usage.freed.listen();
-            if self.evict() { freed.await } else { sleep(FULL_REST).await }
+            if self.evict() { freed.await } else { sleep(FULL_RETRY).await }
         }
         self.usage.taken.fetch_add(1, SeqCst);
         let state = State {
@@ -135,7 +135,7 @@ impl Slots {
             exchange: Exchange::None,
             stalled: None,
             answer_bytes: 0,
-            ousted: None,
+            evicted: None,
             waker: Waker::noop().clone(),
         };
         let slot = Arc::new(Slot { usage: Arc::clone(&self.usage), state: Mutex::new(state) });
@@ -143,7 +143,7 @@ impl Slots {
         slot
     }
 
-    /// Ousts the connection that has been idle longest. Returns false if none has been idle for [`GRACE`].
+    /// Evicts the connection that has been idle longest. Returns false if none has been idle for [`GRACE`].
     fn evict(&self) -> bool {
         let mut candidates = self.candidates.borrow_mut();
         if candidates.is_empty() {
@@ -156,27 +156,27 @@ impl Slots {
             let Some(slot) = slot.upgrade() else { continue };
             let mut state = slot.state();
             if state.idle_since == Some(since) {
-                state.oust(Ousted::Silent);
+                state.evict(Evicted::Silent);
                 return true;
             }
         }
         false
     }
 
-    /// Ends the connections whose time is over, for ever.
+    /// Closes connections that have timed out. Never returns.
     pub async fn watch(&self) {
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_EVERY).await;
             let now = Instant::now();
             self.all.borrow_mut().retain(|slot| {
-                slot.upgrade().inspect(|slot| slot.state().oust_if_overdue(now)).is_some()
+                slot.upgrade().inspect(|slot| slot.state().evict_if_overdue(now)).is_some()
             });
         }
     }
 }
 
 impl Slot {
-    /// Bytes came.
+    /// Records that bytes were received.
     pub fn on_read(&self) {
         let mut state = self.state();
         if state.exchange == Exchange::None {
@@ -188,17 +188,17 @@ impl Slot {
     pub fn on_handshake(&self) {
         let mut state = self.state();
         state.exchange = Exchange::None;
-        state.rest(&self.usage);
+        state.set_idle(&self.usage);
     }
 
-    /// A head is whole.
+    /// Records that a request's head is complete.
     pub fn on_request(&self) {
         let mut state = self.state();
         state.exchange = Exchange::Answering;
-        state.rest(&self.usage);
+        state.set_idle(&self.usage);
     }
 
-    /// The request is for the front. False: that has all its slots.
+    /// Marks the slot as busy. Returns false if the limit on busy slots is reached.
     pub fn occupy(&self) -> bool {
         let (mut state, most) = (self.state(), self.usage.most - SLOTS_RESERVED);
         let one_more = |busy: usize| (busy < most).then_some(busy + 1);
@@ -210,9 +210,9 @@ impl Slot {
         state.idle_since.is_none()
     }
 
-    /// Its answer takes so much memory until it is written.
-    pub fn weigh(&self, bytes: usize) {
-        self.state().weigh(&self.usage, bytes);
+    /// Records the memory that the response occupies until it is written.
+    pub fn set_answer_bytes(&self, bytes: usize) {
+        self.state().set_answer_bytes(&self.usage, bytes);
     }
 
     pub fn is_clogged(&self) -> bool {
@@ -224,7 +224,7 @@ impl Slot {
         self.state().exchange = Exchange::Answered;
     }
 
-    /// A write went on, or has to wait.
+    /// Records whether a write made progress or blocked.
     pub fn on_write<T>(&self, wrote: &Poll<T>) {
         let mut state = self.state();
         state.stalled = wrote.is_pending().then(|| state.stalled.unwrap_or_else(Instant::now));
@@ -235,29 +235,29 @@ impl Slot {
         let mut state = self.state();
         if state.exchange == Exchange::Answered {
             state.exchange = Exchange::None;
-            state.weigh(&self.usage, 0);
-            state.rest(&self.usage);
+            state.set_answer_bytes(&self.usage, 0);
+            state.set_idle(&self.usage);
         }
     }
 
-    /// Whether an answer of ours is under way.
+    /// True if a handler's response is being computed or written.
     pub fn is_answering(&self) -> bool {
         matches!(self.state().exchange, Exchange::Answering | Exchange::Answered)
     }
 
-    /// Waits until the connection is to end, and takes the reason.
-    pub async fn ousted(&self) -> Ousted {
+    /// Waits until the connection is evicted, and returns the reason.
+    pub async fn evicted(&self) -> Evicted {
         poll_fn(|context| {
             let mut state = self.state();
             state.waker.clone_from(context.waker());
-            state.ousted.take().map_or(Poll::Pending, Poll::Ready)
+            state.evicted.take().map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
 
-    /// It is idle from now on.
-    pub fn rest(&self) {
-        self.state().rest(&self.usage);
+    /// Marks the slot as idle.
+    pub fn set_idle(&self) {
+        self.state().set_idle(&self.usage);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -266,7 +266,7 @@ impl Slot {
 }
 
 impl State {
-    fn weigh(&mut self, usage: &Usage, bytes: usize) {
+    fn set_answer_bytes(&mut self, usage: &Usage, bytes: usize) {
         let before = std::mem::replace(&mut self.answer_bytes, bytes);
         if bytes != before {
             // Atomic addition wraps, so this also subtracts.
@@ -274,24 +274,24 @@ impl State {
         }
     }
 
-    fn rest(&mut self, usage: &Usage) {
+    fn set_idle(&mut self, usage: &Usage) {
         if self.idle_since.replace(Instant::now()).is_none() {
             usage.busy.fetch_sub(1, SeqCst);
         }
     }
 
-    fn oust_if_overdue(&mut self, now: Instant) {
+    fn evict_if_overdue(&mut self, now: Instant) {
         let is_stalled = self.stalled.is_some_and(|since| now - since >= WRITE_WITHIN);
         let is_idle = self.idle_since.is_some_and(|since| now - since >= IDLE_MAX);
         if matches!(self.exchange, Exchange::Head(since) if now - since >= HEAD_WITHIN) {
-            self.oust(Ousted::Slow);
+            self.evict(Evicted::Slow);
         } else if is_stalled || is_idle {
-            self.oust(Ousted::Silent);
+            self.evict(Evicted::Silent);
         }
     }
 
-    fn oust(&mut self, why: Ousted) {
-        self.ousted = Some(why);
+    fn evict(&mut self, why: Evicted) {
+        self.evicted = Some(why);
         self.waker.wake_by_ref();
     }
 }
@@ -299,8 +299,8 @@ impl State {
 impl Drop for Slot {
     fn drop(&mut self) {
         let mut state = self.state();
-        state.weigh(&self.usage, 0);
-        state.rest(&self.usage);
+        state.set_answer_bytes(&self.usage, 0);
+        state.set_idle(&self.usage);
         self.usage.taken.fetch_sub(1, SeqCst);
         self.usage.freed.notify(1);
     }

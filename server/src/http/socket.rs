@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// How much is read at a time, in bytes.
 const READ_BYTES: usize = 4096;
-/// Where the status stands in the first line of an answer.
+/// The byte range of the status code in a response's first line.
 const STATUS_AT: Range<usize> = 9..12;
 /// The time after a request's last byte within which the end of input counts as a half-close.
 const HALF_CLOSE_WITHIN: Duration = Duration::from_millis(100);
@@ -39,7 +39,8 @@ pub enum AtEof {
 /// A socket that hyper can read and write.
 pub struct Socket<'a> {
     pub stream: Stream,
-    /// hyper answers a head that it can't read by itself, and without a body. That answer is not sent: this is its status.
+    /// The status of the bodiless response that hyper generates for a malformed request. That response is suppressed,
+    /// so that a problem document can replace it.
     pub withheld: Option<StatusCode>,
     slot: &'a Slot,
     /// The buffer for reads, since hyper's own buffer is not initialized.
@@ -51,7 +52,6 @@ pub struct Socket<'a> {
 }
 
 impl<'a> Socket<'a> {
-    /// Takes a stream over.
     pub fn new(stream: Stream, slot: &'a Slot, at_eof: &'a Cell<AtEof>) -> Socket<'a> {
         let (buffer, read_at) = (Box::new([0; READ_BYTES]), Instant::now());
         Socket { stream, withheld: None, slot, buffer, unread: 0..0, read_at, at_eof }
@@ -130,7 +130,7 @@ impl Write for Socket<'_> {
         Poll::Ready(self.check_hang_up(cx))
     }
 
-    /// The connection's task does that, after its last word.
+    /// Does nothing. The connection's task shuts the socket down after its final response.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<()>> {
         Poll::Ready(Ok(()))
     }

@@ -6,7 +6,7 @@
 //! - An unknown key is damage.
 //! - Format 2 is written while the cluster is at the oldest feature level, so that a rollback stays possible.
 
-use engine::engine::Founder;
+use engine::engine::InitialMember;
 use engine::ids::{ClusterId, Incarnation, NodeId};
 use engine::level::Level;
 use engine::machine::meta::Meta;
@@ -44,12 +44,12 @@ struct Form {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     renewed: Vec<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    founders: Vec<FounderForm>,
+    founders: Vec<InitialMemberForm>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct FounderForm {
+struct InitialMemberForm {
     node: u32,
     incarnation: String,
     address: String,
@@ -61,9 +61,9 @@ fn cache_bytes_default() -> u64 {
 
 impl Form {
     fn manifest(self) -> Option<Manifest> {
-        let member = |f: FounderForm| {
+        let member = |f: InitialMemberForm| {
             let incarnation = Incarnation(unhex(&f.incarnation)?);
-            Some(Founder { node: NodeId(f.node), incarnation, address: f.address })
+            Some(InitialMember { node: NodeId(f.node), incarnation, address: f.address })
         };
         let nodes = unhex_all(&self.nodes)?;
         if !nodes.is_empty() && Meta::restore(&nodes).is_err() {
@@ -81,18 +81,18 @@ impl Form {
             segment_bytes: self.segment_bytes,
             writer: Writer::from_name(&self.writer)?,
             writer_why: self.writer_why,
-            founders: self.founders.into_iter().map(member).collect::<Option<_>>()?,
+            initial_members: self.founders.into_iter().map(member).collect::<Option<_>>()?,
         })
     }
 }
 
 fn print(m: &Manifest) -> String {
-    let founder = |f: &Founder| FounderForm {
+    let initial_member = |f: &InitialMember| InitialMemberForm {
         node: f.node.0,
         incarnation: f.incarnation.to_string(),
         address: f.address.clone(),
     };
-    let says_level = m.known_nodes().is_some_and(|nodes| nodes.level() >= Level::SAID);
+    let says_level = m.known_nodes().is_some_and(|nodes| nodes.level() >= Level::STORED_LEVEL);
     let form = Form {
         format: if says_level { FORMAT } else { FORMAT_OLDEST },
         cluster: m.cluster.to_string(),
@@ -106,7 +106,7 @@ fn print(m: &Manifest) -> String {
         writer_why: m.writer_why.clone(),
         nodes: hex(&m.nodes),
         renewed: m.renewed.clone(),
-        founders: m.founders.iter().map(founder).collect(),
+        founders: m.initial_members.iter().map(initial_member).collect(),
     };
     let body = toml::to_string(&form).expect("numbers and texts are all that it holds");
     let body = format!("# Who this node is. Written by tercetd; never edit or copy it.\n{body}\n");

@@ -19,16 +19,24 @@ fn manifest() -> Manifest {
         segment_bytes: 64 << 20,
         writer: Writer::Direct,
         writer_why: "direct 91 us, \"mapped\" 105 us".into(),
-        founders: vec![
-            Founder { node: NodeId(1), incarnation: Incarnation([1; 16]), address: "a:1".into() },
-            Founder { node: NodeId(2), incarnation: Incarnation([9; 16]), address: "b:2".into() },
+        initial_members: vec![
+            InitialMember {
+                node: NodeId(1),
+                incarnation: Incarnation([1; 16]),
+                address: "a:1".into(),
+            },
+            InitialMember {
+                node: NodeId(2),
+                incarnation: Incarnation([9; 16]),
+                address: "b:2".into(),
+            },
         ],
         nodes: nodes(),
         renewed: vec![],
     }
 }
 
-/// What the meta group says of two nodes.
+/// A snapshot of the meta shard with two nodes.
 fn nodes() -> Vec<u8> {
     let node = |id: u8| Node {
         node: NodeId(id.into()),
@@ -38,7 +46,8 @@ fn nodes() -> Vec<u8> {
         address: format!("n{id}:7400"),
     };
     let mut bytes = Vec::new();
-    Meta::founded(ClusterId([7; 16]), 12, [1, 2].map(node).into_iter()).snapshot(&mut bytes);
+    Meta::with_initial_members(ClusterId([7; 16]), 12, [1, 2].map(node).into_iter())
+        .snapshot(&mut bytes);
     bytes
 }
 
@@ -57,10 +66,10 @@ fn a_manifest_reads_back_as_it_was_written() {
     dir.write(&manifest()).unwrap();
     assert_eq!(dir.read(NodeId(2)).unwrap(), Some(manifest()));
     let empty =
-        Manifest { cluster: ClusterId::NONE, founders: vec![], nodes: vec![], ..manifest() };
+        Manifest { cluster: ClusterId::NONE, initial_members: vec![], nodes: vec![], ..manifest() };
     dir.write(&empty).unwrap();
     let back = dir.read(NodeId(2)).unwrap().unwrap();
-    assert!(!back.is_born());
+    assert!(!back.has_cluster());
     assert_eq!(back, empty);
     let renewed = Manifest { renewed: vec![0, 3], ..manifest() };
     dir.write(&renewed).unwrap();
@@ -68,7 +77,7 @@ fn a_manifest_reads_back_as_it_was_written() {
 }
 
 #[test]
-fn a_manifest_of_before_nodes_came_and_went_is_read_and_damaged_nodes_are_refused() {
+fn a_manifest_without_a_member_list_is_read_and_a_damaged_list_is_refused() {
     let temp = TempDir::new();
     let dir = DataDir::take(temp.path(), CODEC).unwrap();
     let rewrite = |change: &dyn Fn(&str) -> String| {
@@ -146,19 +155,23 @@ fn a_manifest_that_lost_a_bit_is_refused() {
 }
 
 #[test]
-fn a_manifest_that_is_gone_empty_zeroed_or_of_before_the_birth_is_no_fresh_start() {
+fn a_missing_empty_zeroed_or_pre_bootstrap_manifest_is_no_fresh_start() {
     let temp = TempDir::new();
     let path = temp.path().join(NAME);
     let dir = DataDir::take(temp.path(), CODEC).unwrap();
-    let unborn =
-        Manifest { cluster: ClusterId::NONE, founders: vec![], nodes: vec![], ..manifest() };
-    dir.write(&unborn).unwrap();
-    assert_eq!(dir.read(NodeId(2)).unwrap(), Some(unborn.clone()), "before its birth it is fresh");
+    let unjoined =
+        Manifest { cluster: ClusterId::NONE, initial_members: vec![], nodes: vec![], ..manifest() };
+    dir.write(&unjoined).unwrap();
+    assert_eq!(
+        dir.read(NodeId(2)).unwrap(),
+        Some(unjoined.clone()),
+        "it is fresh before bootstrap"
+    );
     let before = std::fs::read(&path).unwrap();
     dir.write(&manifest()).unwrap();
     let length = std::fs::metadata(&path).unwrap().len() as usize;
     std::fs::create_dir(engine_dir(temp.path(), 0)).unwrap();
-    assert!(dir.read(NodeId(2)).unwrap().is_some_and(|manifest| manifest.is_born()));
+    assert!(dir.read(NodeId(2)).unwrap().is_some_and(|manifest| manifest.has_cluster()));
     let lost = [(Some(vec![]), "E116"), (Some(vec![0; length]), "E116"), (Some(before), "E134")];
     for (bytes, code) in lost.into_iter().chain([(None, "E117")]) {
         match bytes {

@@ -71,7 +71,9 @@ impl<T: 'static> Batches<T> {
     /// the items. `sender` is called for a new batch, and returns the function that will send it.
     pub fn add<S: AsyncFnOnce(Vec<u8>) -> Result<T, Error> + 'static>(
         &self,
-        (shard, size, is_first): (u32, Size, bool),
+        shard: u32,
+        size: Size,
+        is_first: bool,
         encode: impl FnOnce(&mut Vec<u8>),
         sender: impl FnOnce() -> S,
     ) -> Ticket<T> {

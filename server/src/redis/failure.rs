@@ -41,7 +41,7 @@ fn of_failures(replies: &[Reply], failure: fn(&Reply) -> Option<&[u8]>) -> Optio
     Some(Reply::error(format!("ERR the command was applied to only some of its keys: {text}")))
 }
 
-/// Makes a command's reply of those of its parts, and takes them.
+/// Combines the replies of a command's parts into one, moving them out of `replies`.
 pub fn combine(rule: Combine, writes: bool, replies: &mut [Reply]) -> Reply {
     if let (Combine::Last, [only]) = (rule, &mut *replies) {
         return std::mem::replace(only, Reply::Null);

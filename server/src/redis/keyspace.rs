@@ -28,7 +28,7 @@ pub async fn run(
     match command {
         Keyspace::Keys(pattern) => keys(store, prefix, &pattern).await,
         Keyspace::Scan(cursor, pattern, count) => {
-            scan(store, prefix, &pattern, (cursor, count)).await
+            scan(store, prefix, &pattern, cursor, count).await
         }
         Keyspace::Size => {
             let (mut rest, mut count) = (Some(list(store, prefix).await?), 0);
@@ -56,7 +56,7 @@ pub async fn delete(
     prefix: &[u8],
     selects: impl Fn(&[u8]) -> bool,
 ) -> Result<Reply, Reply> {
-    // The first reply stands for the pages before, if they had keys.
+    // If earlier pages had keys, one reply for them is put first, so that a failure is reported as partial.
     let (mut rest, mut earlier) = (Some(list(store, prefix).await?), None);
     loop {
         let replies = match next_page(&mut rest).await {
@@ -94,7 +94,8 @@ async fn scan(
     store: &Store,
     prefix: &[u8],
     pattern: &Pattern,
-    (cursor, count): (u64, usize),
+    cursor: u64,
+    count: usize,
 ) -> Result<Reply, Reply> {
     let shards = u64::from(SHARDS_MAX);
     let mut list = list(store, &narrowed(prefix, pattern)).await?;

@@ -5,7 +5,7 @@
 
 use super::clients::Registration;
 use super::failure;
-use super::turns::Owner;
+use super::scheduler::Owner;
 use crate::security::{Caller, Guard, Refusal, Standing, Visitor};
 use engine::audit::Outcome;
 use resp::{Part, Reply};

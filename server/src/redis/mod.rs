@@ -10,7 +10,7 @@
 //! | `transactions` | commands that read and then write, queued by hash tag |
 //! | `pipeline` | consecutive scripts of one connection |
 //! | `scripts` | loaded scripts |
-//! | `workers`, `turns` | the Lua threads, and the order in which they take tasks |
+//! | `workers`, `scheduler` | the Lua threads, and the order in which they take tasks |
 //! | `keyspace` | `KEYS`, `SCAN`, `DBSIZE` and the flushes |
 //! | `failure` | the replies for failed requests |
 //! | `clients`, `info` | `CLIENT`, `INFO` and `CONFIG` |
@@ -35,7 +35,7 @@ mod scripts;
 mod session;
 mod store;
 mod transactions;
-mod turns;
+mod scheduler;
 mod workers;
 
 use crate::gateway::{self, Tenants};

@@ -104,7 +104,8 @@ pub async fn command(
 /// Runs a script on an overlay. One that exceeds a limit leaves the overlay as it was.
 pub fn run(
     sandbox: &mut Sandbox,
-    (script, eval): (&Script, &Eval),
+    script: &Script,
+    eval: &Eval,
     overlay: &mut Overlay,
     permit: &Permit,
 ) -> Reply {

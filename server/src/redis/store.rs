@@ -19,7 +19,7 @@ use wire::cache::ops::{Keyed, OP_BYTES, Outcome};
 use wire::limits::APPLY_OPS_MAX;
 
 /// The number of requests that one connection has in flight.
-const UNITS_AT_ONCE: usize = 32;
+const CHUNKS_AT_ONCE: usize = 32;
 /// How often keys are routed again after a split has moved some of them.
 pub const REROUTES_MAX: u32 = 50;
 /// The pause before that, in which the client learns the new layout.
@@ -41,7 +41,7 @@ pub struct Store {
 }
 
 /// Groups of one shard that fit into a request.
-struct Unit {
+struct Chunk {
     shard: u32,
     size: Size,
     members: Vec<Member>,
@@ -86,28 +86,30 @@ impl Store {
         let mut run = Run { parts, replies, due: members, reroutes: 0, read_bytes: 0 };
         let (mut is_first, mut share) = (false, self.budget.share(self.gateway.principal()));
         while !run.due.is_empty() {
-            let (reroutes, Some(units)) = (run.reroutes, run.take_units(delegate)) else {
+            let (reroutes, Some(chunks)) = (run.reroutes, run.take_chunks(delegate)) else {
                 return fail(errors::GROUP_TOO_LARGE);
             };
             if class == Class::Read {
-                let fetch = |unit: &Unit| {
-                    let keys = unit.members.iter().map(|(at, _)| &parts[*at].keys()[0]);
+                let fetch = |chunk: &Chunk| {
+                    let keys = chunk.members.iter().map(|(at, _)| &parts[*at].keys()[0]);
                     self.fetch(delegate, keys, is_first)
                 };
-                for (unit, ticket) in units.iter().zip(units.iter().map(fetch).collect::<Vec<_>>())
+                for (chunk, ticket) in
+                    chunks.iter().zip(chunks.iter().map(fetch).collect::<Vec<_>>())
                 {
-                    run.on_fetched(unit, ticket.offset, ticket.result().await);
+                    run.on_fetched(chunk, ticket.offset, ticket.result().await);
                     if !share.resize(run.read_bytes) {
                         return fail(Reply::error(SHORT_OF_MEMORY));
                     }
                 }
             } else {
-                let apply = |unit: &Unit| {
-                    self.apply(delegate, unit.members.iter().map(|it| keyed(parts, *it)))
+                let apply = |chunk: &Chunk| {
+                    self.apply(delegate, chunk.members.iter().map(|it| keyed(parts, *it)))
                 };
-                for (unit, ticket) in units.iter().zip(units.iter().map(apply).collect::<Vec<_>>())
+                for (chunk, ticket) in
+                    chunks.iter().zip(chunks.iter().map(apply).collect::<Vec<_>>())
                 {
-                    run.on_applied(unit, ticket.offset, ticket.result().await);
+                    run.on_applied(chunk, ticket.offset, ticket.result().await);
                 }
             }
             if run.read_bytes > read_bytes_max {
@@ -135,12 +137,12 @@ impl Store {
         ops: impl Iterator<Item = Keyed<'a>> + Clone,
     ) -> Ticket<Vec<Outcome>> {
         let name = ops.clone().next().expect("there is an operation").key;
-        let place = (delegate.layout().shard(name), size_of_ops(ops.clone()), false);
+        let (shard, size) = (delegate.layout().shard(name), size_of_ops(ops.clone()));
         let sender = || {
             let (delegate, name) = (delegate.clone(), name.to_vec());
             async move |encoded: Vec<u8>| delegate.apply(&name, &encoded).await
         };
-        self.writes.add(place, |out| ops.for_each(|op| op.write(out)), sender)
+        self.writes.add(shard, size, false, |out| ops.for_each(|op| op.write(out)), sender)
     }
 
     /// Reads keys of one shard, which must fit into a request. A reply has a limited size, so it may lack the last keys.
@@ -160,14 +162,14 @@ impl Store {
             }
         };
         let encode = |out: &mut Vec<u8>| keys.for_each(|key| wire::cache::put_key(out, key));
-        self.reads.add((delegate.layout().shard(name), size, is_first), encode, sender)
+        self.reads.add(delegate.layout().shard(name), size, is_first, encode, sender)
     }
 }
 
 impl Run<'_> {
     /// Routes the due groups. Returns `None` if one is too large for a request.
-    fn take_units(&mut self, delegate: &Delegate) -> Option<Vec<Unit>> {
-        let (layout, mut units) = (delegate.layout(), Vec::<Unit>::new());
+    fn take_chunks(&mut self, delegate: &Delegate) -> Option<Vec<Chunk>> {
+        let (layout, mut chunks) = (delegate.layout(), Vec::<Chunk>::new());
         let due = std::mem::take(&mut self.due);
         for group in due.chunk_by(|_, next| next.1) {
             let size = size_of_parts(group.iter().map(|(at, _)| &self.parts[*at]));
@@ -175,41 +177,41 @@ impl Run<'_> {
                 return None;
             }
             let shard = layout.shard(&self.parts[group[0].0].keys()[0]);
-            let is_full = units.len() == UNITS_AT_ONCE;
-            match units.iter_mut().rfind(|unit| unit.shard == shard) {
-                Some(unit) if (unit.size + size).fits() => {
-                    unit.size = unit.size + size;
-                    unit.members.extend(group);
+            let is_full = chunks.len() == CHUNKS_AT_ONCE;
+            match chunks.iter_mut().rfind(|chunk| chunk.shard == shard) {
+                Some(chunk) if (chunk.size + size).fits() => {
+                    chunk.size = chunk.size + size;
+                    chunk.members.extend(group);
                 }
                 _ if is_full => self.due.extend(group),
                 _ => {
                     let mut members = Vec::with_capacity(due.len().min(APPLY_OPS_MAX));
                     members.extend(group);
-                    units.push(Unit { shard, size, members });
+                    chunks.push(Chunk { shard, size, members });
                 }
             }
         }
-        Some(units)
+        Some(chunks)
     }
 
-    fn on_applied(&mut self, unit: &Unit, offset: usize, result: &Result<Vec<Outcome>, Error>) {
+    fn on_applied(&mut self, chunk: &Chunk, offset: usize, result: &Result<Vec<Outcome>, Error>) {
         match result {
             Ok(outcomes) => {
-                for (place, (at, _)) in (offset..).zip(&unit.members) {
+                for (place, (at, _)) in (offset..).zip(&chunk.members) {
                     self.replies[*at] = self.parts[*at].reply(outcomes[place]);
                 }
             }
-            Err(error) => self.on_error(unit, error),
+            Err(error) => self.on_error(chunk, error),
         }
     }
 
-    fn on_fetched(&mut self, unit: &Unit, offset: usize, result: &Result<Snapshot, Error>) {
+    fn on_fetched(&mut self, chunk: &Chunk, offset: usize, result: &Result<Snapshot, Error>) {
         let entries = match result {
             Ok(snapshot) => &snapshot.entries,
-            Err(error) => return self.on_error(unit, error),
+            Err(error) => return self.on_error(chunk, error),
         };
         let mut start = offset;
-        for group in unit.members.chunk_by(|_, next| next.1) {
+        for group in chunk.members.chunk_by(|_, next| next.1) {
             match entries.get(start..start + group.len()) {
                 Some(entries) => {
                     for ((at, _), entry) in group.iter().zip(entries) {
@@ -224,12 +226,12 @@ impl Run<'_> {
         }
     }
 
-    fn on_error(&mut self, unit: &Unit, error: &Error) {
+    fn on_error(&mut self, chunk: &Chunk, error: &Error) {
         if is_moved(error) && self.reroutes < REROUTES_MAX {
             self.reroutes += 1;
-            self.due.extend(&unit.members);
+            self.due.extend(&chunk.members);
         } else {
-            self.fail(&unit.members, &failure::of(error.clone()));
+            self.fail(&chunk.members, &failure::of(error.clone()));
         }
     }
 

@@ -41,7 +41,7 @@ pub type Done = Result<Option<Vec<Reply>>, Reply>;
 pub struct Watched {
     pub key: Bytes,
     pub version: u64,
-    /// The position of its shard then.
+    /// The position of the key's shard at the time of `WATCH`.
     pub mark: u64,
 }
 
@@ -98,7 +98,7 @@ impl Job {
                 Part::Script(eval) => {
                     let sandbox = sandbox.as_deref_mut().expect("a script runs on a Lua thread");
                     match loaded.next().expect("each script was looked up") {
-                        Some(it) => scripts::run(sandbox, (it, eval), &mut changed, &self.permit),
+                        Some(it) => scripts::run(sandbox, it, eval, &mut changed, &self.permit),
                         None => errors::NOSCRIPT,
                     }
                 }

@@ -1,6 +1,6 @@
 //! The threads that run Lua.
 
-use super::turns::{Owner, THREADS_MAX, Turns};
+use super::scheduler::{Owner, Scheduler, THREADS_MAX};
 use lua::{Limits, Sandbox};
 use resp::Reply;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -19,7 +19,7 @@ pub struct Workers {
 
 #[derive(Default)]
 struct State {
-    turns: Turns<Task>,
+    scheduler: Scheduler<Task>,
     threads: usize,
 }
 
@@ -42,7 +42,7 @@ impl Workers {
 
     fn submit(self: &Arc<Self>, owner: Owner, task: Task) -> std::io::Result<()> {
         let mut state = self.state();
-        if state.threads <= state.turns.owners() && state.threads < THREADS_MAX {
+        if state.threads <= state.scheduler.owners() && state.threads < THREADS_MAX {
             let (workers, builder) = (Arc::clone(self), std::thread::Builder::new());
             let builder = builder.name("tercet-lua".into()).stack_size(STACK_BYTES);
             match builder.spawn(move || workers.serve()) {
@@ -51,7 +51,7 @@ impl Workers {
                 Err(_) => {}
             }
         }
-        let needs_thread = state.turns.push(owner, task);
+        let needs_thread = state.scheduler.push(owner, task);
         drop(state);
         if needs_thread {
             self.has_task.notify_one();
@@ -63,14 +63,14 @@ impl Workers {
         let mut sandbox = Sandbox::new(Limits::default()).expect("Lua's libraries load");
         let mut state = self.state();
         loop {
-            let Some((owner, task)) = state.turns.take() else {
+            let Some((owner, task)) = state.scheduler.take() else {
                 state = self.has_task.wait(state).unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
             drop(state);
             task(&mut sandbox);
             state = self.state();
-            state.turns.finish(owner);
+            state.scheduler.finish(owner);
         }
     }
 

@@ -8,7 +8,7 @@ use engine::entry::kind;
 use engine::ids::NodeId;
 use engine::level::Level;
 use engine::machine::meta::Meta;
-use engine::machine::{BodyPage, Cut, Machine, PageNews, QueueRoom, range_payload};
+use engine::machine::{BodyPage, Cut, Machine, PageEvent, QueueRoom, range_payload};
 use engine::raft::Configuration;
 use engine::time::Elapsed;
 use node::testing::TempDir;
@@ -29,21 +29,21 @@ fn request<'a>(machine: &mut Machine, request: impl Into<Request<'a>>) {
     apply(machine, request.facts().kind(), &body);
 }
 
-/// A shard of a cluster that was born with 2, with a message in each of its queues, whose payload is the queue's name.
-pub(super) fn filled(birth: u32, cache_bytes: u64) -> Machine {
+/// One of a cluster's 2 initial shards. Each of its queues has one message, whose payload is the queue's name.
+pub(super) fn filled(shard: u32, cache_bytes: u64) -> Machine {
     let mut machine = Machine::new(machine_config(OLD, cache_bytes, random_secret()));
     apply(&mut machine, kind::LEVEL, &Level::NEWEST.encode());
-    apply(&mut machine, kind::SHARD_RANGE, &range_payload(birth, 2));
+    apply(&mut machine, kind::SHARD_RANGE, &range_payload(shard, 2));
     apply(
         &mut machine,
         kind::QUEUE_ROOM,
-        &QueueRoom { page_bytes: 200, ..QueueRoom::UNSAID }.encode(),
+        &QueueRoom { page_bytes: 200, ..QueueRoom::UNLIMITED }.encode(),
     );
     request(&mut machine, SessionOpen { session: [1; 16], ttl_ms: 10_000 });
     for sequence in 1..=QUEUES {
         let (call, name) =
             (Call { session: [1; 16], sequence, answered_below: 1 }, format!("q{sequence}"));
-        if wire::name::shard(name.as_bytes(), 2) == birth {
+        if wire::name::shard(name.as_bytes(), 2) == shard {
             request(
                 &mut machine,
                 QueuePush { call, priority: 0, name: name.as_bytes(), payload: name.as_bytes() },
@@ -64,11 +64,11 @@ pub(super) fn cut(mut machine: Machine, half: Option<u32>) -> Machine {
 
 /// The files of a machine's sealed pages, and its snapshot.
 pub(super) fn stored(group: GroupId, mut machine: Machine) -> (Vec<(u64, Vec<u8>)>, Vec<u8>) {
-    let sealed = machine.page_news().drain(..).filter_map(|news| match news {
-        PageNews::Sealed(page, bodies) => {
+    let sealed = machine.page_updates().drain(..).filter_map(|event| match event {
+        PageEvent::Sealed(page, bodies) => {
             Some((page, bodies.to_file((group, page), Level::NEWEST, None)))
         }
-        PageNews::Shrunk(_) => None,
+        PageEvent::Shrunk(_) => None,
     });
     let (pages, mut snapshot) = (sealed.collect(), members());
     machine.snapshot_whole(&mut snapshot);
@@ -85,7 +85,7 @@ fn backup_of(dir: &Path, shards: Vec<Machine>) -> PathBuf {
     let head =
         Head { cluster: OLD.0, shards: shards.len() as u32, cache_bytes_max: CACHE, taken_us: 1 };
     let (mut out, mut meta) = (Vec::new(), members());
-    Meta::founded(OLD, 2, std::iter::empty()).snapshot(&mut meta);
+    Meta::with_initial_members(OLD, 2, std::iter::empty()).snapshot(&mut meta);
     let mut writer = wire::backup::Writer::begin(&head, &mut out);
     let sections = (1..).zip(shards).map(|(group, machine)| {
         let (pages, snapshot) = stored(GroupId(group), machine);
@@ -114,7 +114,7 @@ pub(super) fn check_restore(file: &Path, shards: u32) -> Result<(), RestoreError
         open(&made, temp.path(), engine).salvage(&mut |kept| {
             let Some(shard) = kept.group.shard() else { return };
             let machine =
-                Machine::of_survivor(config, Rebirth::state(&kept.snapshot).unwrap()).unwrap();
+                Machine::of_survivor(config, Restoration::state(&kept.snapshot).unwrap()).unwrap();
             let names = (1..=QUEUES).map(|n| format!("q{n}").into_bytes());
             let own: BTreeSet<_> =
                 names.filter(|name| wire::name::shard(name, shards) == shard).collect();

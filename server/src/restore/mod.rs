@@ -6,7 +6,7 @@
 //! 1. [`Backup::open`] reads and validates the whole file before anything is written.
 //! 2. [`DataDir::begin_restore`] marks an empty directory as being restored.
 //! 3. [`Backup::restore`] reads the file again, one group at a time. Each snapshot is converted for the new cluster
-//!    ([`Rebirth`]) and saved. Each engine's WAL is then created with its replicas and snapshots, and closed by a mark, so
+//!    ([`Restoration`]) and saved. Each engine's WAL is then created with its replicas and snapshots, and closed by a mark, so
 //!    that a damaged WAL cannot be mistaken for one that was never written.
 //! 4. The manifest is written. This is the commit point: before it the directory is refused, and after it the node starts
 //!    normally.
@@ -24,13 +24,13 @@ pub mod recover;
 mod shards;
 mod source;
 
-use engine::engine::Founder;
+use engine::engine::InitialMember;
 use engine::ids::{ClusterId, GroupId, Incarnation, Index, Term};
 use engine::machine::meta::{Node, Standing};
 use engine::machine::{Corrupt, Times};
-use engine::restore::{Carried, Rebirth, Source};
-use engine::wal::witness::Witness;
-use engine::wal::{Journal, JournalConfig, JournalError, Record, SEGMENTS_MIN, Write};
+use engine::restore::{BackupPages, Restoration, Source};
+use engine::wal::high_water_mark::HighWaterMark;
+use engine::wal::{Record, SEGMENTS_MIN, Wal, WalConfig, WalError, Write};
 use node::host::environment::{random_secret, random_seed};
 use node::storage::data_dir::{DataDir, DirError, Manifest, new_cluster};
 use node::storage::files::sync_dir;
@@ -50,7 +50,7 @@ use wire::topology::engine_of_group;
 /// How much of a backup is read at a time, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
-/// Why a backup does not become a data directory.
+/// An error of `tercetd restore`.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The file can't be read.
@@ -58,7 +58,7 @@ pub enum RestoreError {
     Unreadable {
         /// The file.
         file: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         why: io::Error,
     },
     /// The file is encrypted, and no key for it is available.
@@ -69,40 +69,40 @@ pub enum RestoreError {
         /// The cause and the remedy.
         what: String,
     },
-    /// It is not what was written.
+    /// The file is corrupt or truncated.
     #[error("E125 {file:?} is not a valid backup: {what}. Use another copy or another backup")]
     Damaged {
         /// The file.
         file: PathBuf,
-        /// What is wrong.
+        /// The description of the damage.
         what: String,
     },
-    /// Another version wrote it.
+    /// An incompatible version wrote the file.
     #[error(
         "E126 this version cannot read the backup {file:?}: {what}. Restore it with the version that wrote it"
     )]
     OtherVersion {
         /// The file.
         file: PathBuf,
-        /// What is not known here.
+        /// The part that this version does not support.
         what: String,
     },
     /// The data directory is refused.
     #[error(transparent)]
     Dir(#[from] DirError),
-    /// The disk.
+    /// Writing to the data directory failed.
     #[error(
         "E127 restoring into {path:?} failed: {why}. Check the disk and its free space, then run the restore again"
     )]
     Write {
         /// The data directory.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         why: io::Error,
     },
 }
 
-/// A backup that was read to its end and found whole.
+/// A backup that has been read to its end and validated.
 #[derive(Debug)]
 pub struct Backup {
     file: PathBuf,
@@ -112,7 +112,7 @@ pub struct Backup {
     bytes: u64,
 }
 
-/// A group that was restored, and where its log goes on.
+/// A restored group, with the log position of its snapshot.
 struct Restored {
     group: GroupId,
     index: Index,
@@ -120,10 +120,10 @@ struct Restored {
 }
 
 impl Backup {
-    /// Reads a backup, all of it. `identities` are age identity files, for a backup that is encrypted.
+    /// Reads and validates a whole backup. `identities` are age identity files, for an encrypted backup.
     ///
     /// # Errors
-    /// [`RestoreError`] when it can't be read, is damaged or not whole, or of another version.
+    /// [`RestoreError`] if the file is unreadable, damaged, truncated, or from an incompatible version.
     pub fn open(file: &Path, identities: &[PathBuf]) -> Result<Backup, RestoreError> {
         let (mut head, mut bytes, mut group, mut meta) = (None, 0, 0, Vec::new());
         read(file, identities, &mut |part| {
@@ -143,19 +143,19 @@ impl Backup {
         Ok(Backup { file: file.to_owned(), identities: identities.to_vec(), head, source, bytes })
     }
 
-    /// What it is of.
+    /// The backup's header.
     pub fn head(&self) -> &Head {
         &self.head
     }
 
-    /// Its shards.
+    /// The shard layout of the cluster that was backed up.
     pub fn source(&self) -> &Source {
         &self.source
     }
 
-    /// Makes a data directory of it, which [`DataDir::begin_restore`] has prepared: for the node that `blank` names,
-    /// which others reach at `address`. `blank` also has the new cluster's cache size, and a number of shards
-    /// that the backup's [can become](Source::can_become). Gives the manifest that was written.
+    /// Restores the backup into a directory that [`DataDir::begin_restore`] has prepared, and returns the written
+    /// manifest. `blank` has the node's identity, the new cache size, and a shard count that [`Source::can_become`]
+    /// accepts. `address` is the node's advertised address.
     ///
     /// # Errors
     /// [`RestoreError`]; then no node starts from the directory.
@@ -173,7 +173,7 @@ impl Backup {
             );
         }
         let (node, incarnation) = (blank.node, blank.incarnation);
-        let rebirth = Rebirth {
+        let conversion = Restoration {
             from: ClusterId(self.head.cluster),
             to: new_cluster(),
             source: self.source,
@@ -197,27 +197,28 @@ impl Backup {
             .try_for_each(|dir| snapshots::prepare(dir).and(pages::prepare(dir).map(drop)))
             .map_err(failed)?;
         let engine_dirs = EngineDirs(engine_dirs);
-        let (groups, nodes) = self.restore_groups(&rebirth, &engine_dirs, &failed)?;
+        let (groups, nodes) = self.restore_groups(&conversion, &engine_dirs, &failed)?;
         for (engine, engine_dir) in (0..).zip(&engine_dirs.0) {
             let here =
                 |restored: &&Restored| engine_of_group(restored.group.0, blank.engines) == engine;
             let here: Vec<&Restored> = groups.iter().filter(here).collect();
-            let begun = begin_journal(engine_dir, &blank, incarnation, &here).map_err(failed)?;
-            high_water::keep(dir.path(), engine, begun).map_err(failed)?;
+            let begun = create_wal(engine_dir, &blank, incarnation, &here).map_err(failed)?;
+            high_water::create(dir.path(), engine, begun).map_err(failed)?;
         }
         sync_dir(dir.path()).map_err(failed)?;
         let manifest = Manifest {
-            cluster: rebirth.to,
-            founders: vec![Founder { node, incarnation, address }],
+            cluster: conversion.to,
+            initial_members: vec![InitialMember { node, incarnation, address }],
             nodes,
             ..blank
         };
         dir.replace(&manifest).map_err(failed)?;
         dir.end_restore()?;
         info!(
-            from = %rebirth.from,
-            cluster = %rebirth.to,
+            from = %conversion.from,
+            cluster = %conversion.to,
             groups = groups.len(),
+            shards = manifest.shards,
             bytes = self.bytes,
             age_s = now_us.saturating_sub(self.head.taken_us) / 1_000_000,
             dir = %dir.path().display(),
@@ -226,16 +227,16 @@ impl Backup {
         Ok(manifest)
     }
 
-    /// Saves every group's snapshot. Gives the groups, and the new cluster's nodes.
+    /// Saves every group's snapshot. Returns the groups, and the new meta shard's state.
     fn restore_groups(
         &self,
-        rebirth: &Rebirth,
+        conversion: &Restoration,
         dirs: &EngineDirs,
         failed: &dyn Fn(io::Error) -> RestoreError,
     ) -> Result<(Vec<Restored>, Vec<u8>), RestoreError> {
         let (mut groups, mut nodes) = (Vec::new(), Vec::new());
         let (mut section, mut bytes, mut carried) =
-            (None::<Section>, Vec::new(), Carried::default());
+            (None::<Section>, Vec::new(), BackupPages::default());
         read(&self.file, &self.identities, &mut |part| {
             match part {
                 Part::Head(head) if head != self.head => {
@@ -262,20 +263,21 @@ impl Backup {
                         return Err(self.damaged("a group's snapshot has log index 0"));
                     }
                     let (bytes, carried) = (take(&mut bytes), take(&mut carried));
-                    for group in rebirth.heirs(source) {
-                        let reborn = rebirth.group(group, &bytes, &carried);
-                        let reborn = reborn.map_err(|why| unknown(&self.file, source, why))?;
-                        for messages in &reborn.lost {
-                            warn!(%group, "{messages} are left out: no survivor had their bodies");
+                    for group in conversion.successors(source) {
+                        let restored = conversion.group(group, &bytes, &carried);
+                        let restored = restored.map_err(|why| unknown(&self.file, source, why))?;
+                        for messages in &restored.lost {
+                            warn!(%group, shard = %group.label(), "{messages} are left out: no survivor had their bodies");
                         }
                         if group == GroupId::META {
-                            nodes = Rebirth::state(&reborn.snapshot).unwrap_or_default().to_vec();
+                            nodes =
+                                Restoration::state(&restored.snapshot).unwrap_or_default().to_vec();
                         }
-                        if rebirth.shards > self.source.birth_shards {
-                            let saved = (source, &carried.pages()[..]);
-                            dirs.divide_pages(saved, group, &reborn).map_err(failed)?;
+                        if conversion.shards > self.source.bootstrap_shards {
+                            dirs.divide_pages(source, &carried.pages(), group, &restored)
+                                .map_err(failed)?;
                         }
-                        dirs.save(group, (index, term), reborn.snapshot).map_err(failed)?;
+                        dirs.save(group, index, term, restored.snapshot).map_err(failed)?;
                         groups.push(Restored { group, index, term });
                     }
                 }
@@ -290,7 +292,7 @@ impl Backup {
     }
 }
 
-/// A group's snapshot is whole, and no state of this version.
+/// The error for a snapshot that is intact in the file but cannot be decoded.
 fn unknown(file: &Path, group: GroupId, why: Corrupt) -> RestoreError {
     let (file, what) = (file.to_owned(), format!("group {group}: {why}"));
     match why {
@@ -299,7 +301,7 @@ fn unknown(file: &Path, group: GroupId, why: Corrupt) -> RestoreError {
     }
 }
 
-/// Hands out a file's parts, and says at the end that it was whole.
+/// Passes each part of a backup file to `each`, and checks that the file is complete.
 pub(super) fn read(
     path: &Path,
     identities: &[PathBuf],
@@ -333,14 +335,14 @@ pub(super) fn read(
     parser.finish().map_err(refused)
 }
 
-/// Makes an engine's segments, with a journal that says that these groups have replicas here, whose snapshots are there.
-/// Gives the journal's witness.
-fn begin_journal(
+/// Creates an engine's WAL, with a replica and a snapshot recorded for each restored group. Returns the WAL's
+/// high-water mark.
+fn create_wal(
     engine_dir: &Path,
     manifest: &Manifest,
     incarnation: Incarnation,
     groups: &[&Restored],
-) -> io::Result<Witness> {
+) -> io::Result<HighWaterMark> {
     let (segment_bytes, writer) = (manifest.segment_bytes, manifest.writer);
     segments::ensure_sparse(engine_dir, segment_bytes, writer)?;
     let mut maps = Vec::new();
@@ -350,25 +352,25 @@ fn begin_journal(
     }
     let blank: Vec<(u32, &[u8])> = maps.iter().map(|(slot, map)| (*slot, &map[..])).collect();
     let of_engine = groups.iter().map(|restored| restored.group).collect();
-    let config = JournalConfig { segment_bytes, segments_max: SEGMENTS_MIN, groups: of_engine };
-    let not_blank = |_: JournalError| io::Error::other("a newly created WAL segment is not empty");
-    let mut journal =
-        Journal::recover(config, random_seed(), &blank, None, &mut |_| {}).map_err(not_blank)?;
+    let config = WalConfig { segment_bytes, segments_max: SEGMENTS_MIN, groups: of_engine };
+    let not_blank = |_: WalError| io::Error::other("a newly created WAL segment is not empty");
+    let mut wal =
+        Wal::recover(config, random_seed(), &blank, None, &mut |_| {}).map_err(not_blank)?;
     for Restored { group, index, term } in groups {
         let (group, index, term) = (*group, *index, *term);
-        journal.append(Record::Replica { group, replica: Some(incarnation) });
-        journal.append(Record::Vote { group, term, vote: None });
-        journal.append(Record::Snapshot { group, index, term });
+        wal.append(Record::Replica { group, replica: Some(incarnation) });
+        wal.append(Record::Vote { group, term, vote: None });
+        wal.append(Record::Snapshot { group, index, term });
     }
-    // The records, and a mark that vouches for them.
-    while let Some(Write { slot, offset, position, .. }) = journal.seal() {
+    // Write the records, and then a mark that confirms that they are durable.
+    while let Some(Write { slot, offset, position, .. }) = wal.seal() {
         let segment = OpenOptions::new().write(true).open(segments::path(engine_dir, slot))?;
-        segment.write_all_at(journal.in_flight(), offset)?;
+        segment.write_all_at(wal.in_flight(), offset)?;
         segment.sync_all()?;
-        journal.on_synced(position);
-        journal.mark();
+        wal.on_synced(position);
+        wal.mark();
     }
-    Ok(journal.witness())
+    Ok(wal.high_water_mark())
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use engine::ids::{GroupId, Index, Term};
 use engine::machine::BodyPage;
-use engine::restore::Reborn;
+use engine::restore::RestoredGroup;
 use node::storage::{pages, snapshots};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,19 +18,20 @@ impl EngineDirs {
         &self.0[engine_of_group(group.0, engines) as usize]
     }
 
-    /// Gives `group` its part of the pages that were saved under `source`. That part replaces them if the two are the same, so the
-    /// source's own turn must come last.
+    /// Gives `group` its part of the pages that were saved under `source`. If the two groups are the same, that
+    /// overwrites the pages, so the source must be processed last.
     pub(super) fn divide_pages(
         &self,
-        (source, saved): (GroupId, &[u64]),
+        source: GroupId,
+        saved: &[u64],
         group: GroupId,
-        reborn: &Reborn,
+        restored: &RestoredGroup,
     ) -> io::Result<()> {
         for &page in saved {
-            if let Some(usage) = reborn.pages.get(&page) {
+            if let Some(usage) = restored.pages.get(&page) {
                 let file = pages::load(self.of(source), source, page)?;
                 let (_, bodies) = BodyPage::from_file(&file).map_err(io::Error::other)?;
-                let file = bodies.to_file((group, page), reborn.level, Some(usage));
+                let file = bodies.to_file((group, page), restored.level, Some(usage));
                 pages::save(self.of(group), group, page, &file)?;
             } else if group == source {
                 pages::remove(self.of(source), source, page)?;
@@ -43,7 +44,8 @@ impl EngineDirs {
     pub(super) fn save(
         &self,
         group: GroupId,
-        (index, term): (Index, Term),
+        index: Index,
+        term: Term,
         snapshot: Vec<u8>,
     ) -> io::Result<()> {
         pages::sync(self.of(group))?;

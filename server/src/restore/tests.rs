@@ -23,7 +23,7 @@ const SHARDS: u32 = 3;
 const ME: NodeId = NodeId(4);
 const SEGMENT: u64 = 20 << 20;
 
-/// A backup of a cluster of three shards that never did anything, in a file.
+/// Writes a backup of an empty cluster with three shards.
 fn backup_in(dir: &Path, of: machine::MachineConfig, taken_us: u64) -> PathBuf {
     let head = Head { cluster: OLD.0, shards: SHARDS, cache_bytes_max: CACHE, taken_us };
     let mut out = Vec::new();
@@ -33,7 +33,9 @@ fn backup_in(dir: &Path, of: machine::MachineConfig, taken_us: u64) -> PathBuf {
         let members = [(NodeId(1), Incarnation([1; 16])), (NodeId(2), Incarnation([2; 16]))];
         Configuration::of_voters(members.into_iter()).encode(&mut snapshot);
         match group {
-            0 => Meta::founded(OLD, SHARDS, std::iter::empty()).snapshot(&mut snapshot),
+            0 => {
+                Meta::with_initial_members(OLD, SHARDS, std::iter::empty()).snapshot(&mut snapshot)
+            }
             _ => Machine::new(of).snapshot(&mut snapshot),
         }
         let (index, term, length) = (100 + u64::from(group), 5, snapshot.len() as u64);
@@ -62,7 +64,7 @@ pub(super) fn blank(engines: u32) -> Manifest {
         segment_bytes: SEGMENT,
         writer: Writer::Direct,
         writer_why: String::new(),
-        founders: vec![],
+        initial_members: vec![],
         nodes: vec![],
         renewed: vec![],
     }
@@ -75,7 +77,7 @@ fn restore(file: &Path, data_dir: &Path, engines: u32) -> Result<Manifest, Resto
     backup.restore(&dir, blank(engines), "a.example:7400".to_owned())
 }
 
-/// Opens an engine as a node does that starts.
+/// Opens an engine as a starting node does.
 pub(super) fn open(manifest: &Manifest, data_dir: &Path, engine: u32) -> Engine {
     let engine_dir = segments::engine_dir(data_dir, engine);
     let maps: Vec<_> = segments::list(&engine_dir)
@@ -87,10 +89,15 @@ pub(super) fn open(manifest: &Manifest, data_dir: &Path, engine: u32) -> Engine 
     let mut snapshot = |group: GroupId, index: Index, each: &mut dyn FnMut(&[u8])| {
         snapshots::load(&engine_dir, group, index, each).unwrap()
     };
-    let witnesses = high_water::load(data_dir, engine).unwrap();
-    let witness = witnesses.copies();
-    let disk =
-        Disk { segments: &slices, sparse: &[], pages: &[], witness, snapshot: &mut snapshot };
+    let marks = high_water::load(data_dir, engine).unwrap();
+    let high_water_mark = marks.copies();
+    let disk = Disk {
+        segments: &slices,
+        sparse: &[],
+        pages: &[],
+        high_water_mark,
+        snapshot: &mut snapshot,
+    };
     let config = EngineConfig {
         cluster: manifest.cluster,
         node: manifest.node,
@@ -98,7 +105,7 @@ pub(super) fn open(manifest: &Manifest, data_dir: &Path, engine: u32) -> Engine 
         engines: manifest.engines,
         shards: manifest.shards,
         replication: 3,
-        founders: manifest.founders.clone(),
+        initial_members: manifest.initial_members.clone(),
         nodes: manifest.nodes.clone(),
         incarnation: manifest.incarnation,
         seed: 1,
@@ -127,14 +134,14 @@ fn a_backup_becomes_a_directory_from_which_each_engine_opens_with_its_groups() {
         let (from, temp) = (TempDir::new(), TempDir::new());
         let path = temp.path().join("data");
         let made = restore(&whole_backup(from.path()), &path, engines).unwrap();
-        assert!(made.is_born() && made.cluster != OLD);
+        assert!(made.has_cluster() && made.cluster != OLD);
         assert_eq!((made.shards, made.cache_bytes_max), (SHARDS, CACHE));
         let dir = DataDir::take(&path, CODEC).unwrap();
         assert_eq!(dir.read(ME).unwrap(), Some(made.clone()), "it is on the disk");
         assert!(!path.join("RESTORING").exists());
         let nodes = made.known_nodes().expect("the cluster's nodes are known");
-        assert_eq!(nodes.keepers().collect::<Vec<_>>(), [ME]);
-        assert_eq!((nodes.cluster(), nodes.birth_shards()), (made.cluster, SHARDS));
+        assert_eq!(nodes.members().collect::<Vec<_>>(), [ME]);
+        assert_eq!((nodes.cluster(), nodes.bootstrap_shards()), (made.cluster, SHARDS));
         let mut seen = Vec::new();
         for engine in 0..engines {
             let opened = open(&made, dir.path(), engine);
@@ -155,7 +162,7 @@ fn a_backup_becomes_a_directory_from_which_each_engine_opens_with_its_groups() {
 }
 
 #[test]
-fn a_restore_that_a_crash_cut_off_is_refused_by_a_node_and_done_anew_by_the_next() {
+fn a_restore_that_a_crash_cut_off_is_refused_by_a_node_and_done_again_by_the_next() {
     let (from, temp) = (TempDir::new(), TempDir::new());
     let file = whole_backup(from.path());
     let dir = DataDir::take(temp.path(), CODEC).unwrap();
@@ -171,7 +178,7 @@ fn a_restore_that_a_crash_cut_off_is_refused_by_a_node_and_done_anew_by_the_next
     assert!(!temp.path().join("engine-07").exists() && !temp.path().join("MANIFEST.new").exists());
     assert_eq!(DataDir::take(temp.path(), CODEC).unwrap().read(ME).unwrap(), Some(made.clone()));
 
-    // Cut off between the manifest and the end: the directory is whole, and nobody's to be cleared.
+    // After a crash that follows the manifest write, the directory is complete, and the next restore must not clear it.
     fs::write(temp.path().join("RESTORING"), "").unwrap();
     assert_eq!(DataDir::take(temp.path(), CODEC).unwrap().read(ME).unwrap(), Some(made));
     let again = restore(&file, temp.path(), 2).unwrap_err();
@@ -209,7 +216,7 @@ fn each_refusal_of_a_file_has_its_number() {
     newer[8..12].copy_from_slice(&sum.to_le_bytes());
     fs::write(&file, &newer).unwrap();
     assert_eq!(number(&file), "E126");
-    // Whole, but its states are not of the cluster that the head names.
+    // The file is intact, but its snapshots are from another cluster than its header names.
     let other = machine_config(ClusterId([8; 16]), CACHE, Secret::new([1; 16]));
     assert_eq!(number(&backup_in(from.path(), other, 1)), "E125");
     assert!(matches!(
@@ -219,27 +226,27 @@ fn each_refusal_of_a_file_has_its_number() {
 }
 
 #[test]
-fn damage_to_a_journal_that_was_just_begun_is_noticed() {
+fn damage_to_a_wal_that_was_just_begun_is_noticed() {
     let (from, temp) = (TempDir::new(), TempDir::new());
     let made = restore(&whole_backup(from.path()), temp.path(), 1).unwrap();
     let segment = segments::path(&segments::engine_dir(temp.path(), 0), 0);
     let mut bytes = fs::read(&segment).unwrap();
     bytes[100] ^= 1;
     let blank = vec![0; bytes.len()];
-    let config = JournalConfig {
+    let config = WalConfig {
         segment_bytes: SEGMENT,
         segments_max: SEGMENTS_MIN,
         groups: (0..=made.shards).map(GroupId).collect(),
     };
     let slices: [(u32, &[u8]); 2] = [(0, &bytes), (1, &blank)];
-    let opened = Journal::recover(config.clone(), 1, &slices, None, &mut |_| {});
-    assert!(matches!(opened, Err(JournalError::Damaged { .. })), "it does not look new");
-    // Nor does it when nothing of it is left.
+    let opened = Wal::recover(config.clone(), 1, &slices, None, &mut |_| {});
+    assert!(matches!(opened, Err(WalError::Damaged { .. })), "it does not look new");
+    // A completely zeroed WAL is also detected, by the high-water mark.
     let found = high_water::load(temp.path(), 0).unwrap();
-    let said = engine::wal::witness::read(found.copies()).unwrap();
+    let mark = engine::wal::high_water_mark::read(found.copies()).unwrap();
     let slices: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
-    let opened = Journal::recover(config, 1, &slices, said, &mut |_| {});
-    assert!(matches!(opened, Err(JournalError::Lost { .. })), "a witness was made with it");
+    let opened = Wal::recover(config, 1, &slices, mark, &mut |_| {});
+    assert!(matches!(opened, Err(WalError::Lost { .. })), "the restore wrote a high-water mark");
 }
 
 /// A backup that is encrypted to a new key, and the identity file of that key.

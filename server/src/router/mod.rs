@@ -46,7 +46,7 @@ fn console_pages(site: Arc<Site>, shared: Arc<gateway::Shared>, settings: Rc<Con
         Box::pin(async move {
             match console::answer(&consoles, &caller, &head).await {
                 Ok(answer) => answer,
-                Err(problem) => problem.with_what_is_known(&consoles.gateway).await.answer(),
+                Err(problem) => problem.with_node_state(&consoles.gateway).await.answer(),
             }
         })
     })
@@ -59,7 +59,7 @@ impl Router {
         let wait_applied = api::wait_applied(&head);
         let mut answer = match self.dispatch(head, body, caller).await {
             Ok(answer) => answer,
-            Err(problem) => problem.with_what_is_known(self.apis.gateway()).await.answer(),
+            Err(problem) => problem.with_node_state(self.apis.gateway()).await.answer(),
         };
         origins::grant(allowed, &mut answer);
         answer.headers_mut().extend(wait_applied);
@@ -72,7 +72,7 @@ impl Router {
         body: Incoming,
         caller: &Caller,
     ) -> Result<Answer, Problem> {
-        self.origins.vet(&head)?;
+        self.origins.validate(&head)?;
         let (path, guard) = (head.uri.path(), &self.site.guard);
         if !(path == "/" || path == "/console" || path.starts_with("/console/")) {
             return self.apis.answer(head, body, caller).await;
@@ -86,7 +86,7 @@ impl Router {
         if !matches!(head.method, Method::GET | Method::HEAD) {
             return Ok(api::other_method(&head, [&Method::GET]));
         }
-        Ok(match guard.permit(caller, console::access(path), (&head.method, "/console")) {
+        Ok(match guard.permit(caller, console::access(path), &head.method, "/console") {
             Ok(()) => self.site.forward(head, caller.clone()).await,
             Err(refusal) => login::refuse(&head, &refusal),
         })

@@ -12,7 +12,7 @@ use wire::Code;
 
 const TAKEN: &str = "Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, Last-Event-ID, Prefer, Tercet-Fence, Tercet-Lock, traceparent";
 
-/// The origins that are named.
+/// The origins in `--cors-origins`.
 pub struct Origins(Vec<String>);
 
 impl Origins {
@@ -21,17 +21,17 @@ impl Origins {
         Origins(each.filter(|origin| !origin.is_empty()).map(String::from).collect())
     }
 
-    /// The request's origin, if that is named.
+    /// The request's origin, if it is listed.
     pub fn allowed(&self, head: &Parts) -> Option<HeaderValue> {
         let origin = head.headers.get(header::ORIGIN)?;
         self.0.iter().any(|named| named == origin).then(|| origin.clone())
     }
 
     /// Refuses a write by a foreign page.
-    pub fn vet(&self, head: &Parts) -> Result<(), Problem> {
+    pub fn validate(&self, head: &Parts) -> Result<(), Problem> {
         let text = |name: &str| head.headers.get(name).map(|it| it.to_str().unwrap_or("?"));
         let Some(origin) = text("origin").filter(|_| !head.method.is_safe()) else { return Ok(()) };
-        // Behind a proxy the host may be another one than the browser asked.
+        // A proxy may rewrite `Host`, so `Sec-Fetch-Site` is accepted too.
         let is_own = origin.split_once("://").map(|(_, host)| host) == text("host")
             || text("sec-fetch-site") == Some("same-origin");
         if is_own || self.allowed(head).is_some() {
@@ -45,7 +45,7 @@ impl Origins {
     }
 }
 
-/// Lets a page of an allowed origin read the answer, or send what it asked about.
+/// Adds the CORS headers for an allowed origin to a response, including a preflight response.
 pub fn grant(origin: Option<HeaderValue>, answer: &mut Answer) {
     let Some(origin) = origin else { return };
     let headers = answer.headers_mut();

@@ -68,7 +68,7 @@ impl Guard {
             &self.counts.credentials_refused
         };
         count.fetch_add(1, Relaxed);
-        self.audit.denied(caller, ("redis command", target), code);
+        self.audit.denied(caller, "redis command", target, code);
     }
 
     /// Applies a path's rule to a caller. A refusal is counted, and a sample is audited.
@@ -78,7 +78,8 @@ impl Guard {
         &self,
         caller: &Caller,
         access: Access,
-        (method, path): (&Method, &str),
+        method: &Method,
+        path: &str,
     ) -> Result<(), Refusal> {
         let refusal = match (&caller.standing, access.verb()) {
             _ if access == Access::Public => return Ok(()),

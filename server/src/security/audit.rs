@@ -103,16 +103,11 @@ impl Audit {
 
     /// Records a refused HTTP request, unless too many were refused in this second.
     pub(super) fn http_denied(&self, caller: &Caller, route: &str, code: Code) {
-        self.denied(caller, ("http request", route), code);
+        self.denied(caller, "http request", route, code);
     }
 
     /// Records a sample of the refused actions.
-    pub(super) fn denied(
-        &self,
-        caller: &Caller,
-        (action, target): (&'static str, &str),
-        code: Code,
-    ) {
+    pub(super) fn denied(&self, caller: &Caller, action: &'static str, target: &str, code: Code) {
         let Some(skipped) = lock(&self.denials).take(Instant::now()) else { return };
         let event = Event { skipped, ..event_of(caller, action, target, Outcome::Denied(code)) };
         self.write(&event, caller.address);

@@ -11,7 +11,7 @@ use std::time::Duration;
 pub const COOKIE_NAME: &str = "__Host-tercet";
 const ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Strict";
 /// The time after which a login expires.
-pub const LOGIN_LIFE: Duration = Duration::from_secs(12 * 3600);
+pub const LOGIN_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
 /// The login in a request's cookie.
 pub fn login(headers: &HeaderMap) -> Option<&[u8]> {

@@ -152,10 +152,10 @@ impl Guard {
     }
 
     /// Signs a console login for a token or a JWT. Returns `None` if the node's files do not accept it.
-    pub fn sign_login(&self, token: &[u8], life: Duration) -> Option<String> {
+    pub fn sign_login(&self, token: &[u8], lifetime: Duration) -> Option<String> {
         let (tls, now) = (self.tls.as_ref()?, unix_ms());
         let verified = tls.verify(&Handshake::ANONYMOUS, token, now).ok()?;
-        tls.sign_login(&Login { verified, expires_unix_ms: now + life.as_secs() * 1000 })
+        tls.sign_login(&Login { verified, expires_unix_ms: now + lifetime.as_secs() * 1000 })
     }
 
     /// Whether nothing has happened that requires authenticating this identity again.

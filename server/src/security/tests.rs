@@ -168,7 +168,8 @@ fn a_tenant_leaves_http_and_redis_connections_to_the_others() {
 #[test]
 fn the_cookie_writes_only_from_the_consoles_own_origin() {
     let node = Secured::new(SecurityMode::Required);
-    let login = node.guard.sign_login(node.cluster.token.as_bytes(), browser::LOGIN_LIFE).unwrap();
+    let login =
+        node.guard.sign_login(node.cluster.token.as_bytes(), browser::LOGIN_LIFETIME).unwrap();
     let cookie = format!("theme=dark; {}={login}", browser::COOKIE_NAME);
     for (method, from, is_allowed) in [
         (Method::GET, ("sec-fetch-site", "cross-site"), true),
@@ -189,7 +190,7 @@ fn the_cookie_writes_only_from_the_consoles_own_origin() {
 fn a_login_is_no_token_and_a_token_is_no_login_even_on_one_connection() {
     let node = Secured::new(SecurityMode::Required);
     let (token, visitor) = (&node.cluster.token, visitor(&node.guard));
-    let login = node.guard.sign_login(token.as_bytes(), browser::LOGIN_LIFE).unwrap();
+    let login = node.guard.sign_login(token.as_bytes(), browser::LOGIN_LIFETIME).unwrap();
     let cookie = |value: &str| headers(&[("cookie", &format!("{}={value}", browser::COOKIE_NAME))]);
     let requests = [cookie(&login), bearer(&login), bearer(token), cookie(token)];
     let accepted = requests.map(|it| who(&visitor, Method::GET, &it).is_ok());
@@ -200,12 +201,12 @@ fn a_login_is_no_token_and_a_token_is_no_login_even_on_one_connection() {
 
 #[test]
 fn a_login_expires_on_an_open_connection() {
-    let (node, life) = (Secured::new(SecurityMode::Required), Duration::from_secs(2));
-    let login = node.guard.sign_login(node.cluster.token.as_bytes(), life).unwrap();
+    let (node, lifetime) = (Secured::new(SecurityMode::Required), Duration::from_secs(2));
+    let login = node.guard.sign_login(node.cluster.token.as_bytes(), lifetime).unwrap();
     let cookie = headers(&[("cookie", &format!("{}={login}", browser::COOKIE_NAME))]);
     let visitor = visitor(&node.guard);
     assert_eq!(who(&visitor, Method::GET, &cookie), Ok("admin".into()));
-    std::thread::sleep(life);
+    std::thread::sleep(lifetime);
     assert_eq!(who(&visitor, Method::GET, &cookie), Err(Code::CredentialExpired));
 }
 
@@ -222,7 +223,7 @@ fn each_rule_admits_exactly_the_callers_with_its_permission() {
         (node.cluster.token.clone(), &all),
     ] {
         let caller = node.caller(&token);
-        let permits = |it: &Access| node.guard.permit(&caller, *it, (&Method::GET, "/")).is_ok();
+        let permits = |it: &Access| node.guard.permit(&caller, *it, &Method::GET, "/").is_ok();
         assert_eq!(Vec::from_iter(all.into_iter().filter(permits)), admitted, "{}", caller.name());
     }
 }

@@ -1,11 +1,11 @@
-//! Every setting of the server stands in `docker/.env.example`, and compose hands it to the nodes.
+//! Every server setting is listed in `docker/.env.example`, and Compose passes it to the nodes.
 
-use super::pages::hold;
+use super::pages::check_generated;
 use super::server::help;
 use clap::{Arg, CommandFactory};
 use server::config::Arguments;
 
-/// What compose or the image decides: ports, volumes and the other nodes rely on these.
+/// The settings that Compose or the image fixes, because ports, volumes and the other nodes depend on them.
 const DECIDED: &[&str] =
     &["config", "defaults", "node", "peers", "data-dir", "listen", "advertise", "http", "resp"];
 
@@ -20,7 +20,7 @@ fn is_decided(arg: &Arg) -> bool {
 }
 
 #[test]
-fn every_setting_stands_in_the_example_of_an_environment() {
+fn every_setting_is_in_the_example_environment() {
     let entry = |(arg, name): &(Arg, String)| {
         let (what, default) = help(arg);
         let value = arg.get_value_names().map_or("", |names| names[0].as_str());
@@ -29,14 +29,14 @@ fn every_setting_stands_in_the_example_of_an_environment() {
     let (decided, free): (Vec<_>, Vec<_>) =
         settings().into_iter().partition(|it| is_decided(&it.0));
     assert_eq!(decided.len(), DECIDED.len(), "each of them is a setting");
-    hold("docker/.env.example", "settings", |_| free.iter().map(entry).collect());
-    hold("docker/.env.example", "decided", |_| decided.iter().map(entry).collect());
+    check_generated("docker/.env.example", "settings", |_| free.iter().map(entry).collect());
+    check_generated("docker/.env.example", "decided", |_| decided.iter().map(entry).collect());
 }
 
 #[test]
 fn compose_hands_every_setting_to_the_nodes_that_it_does_not_decide() {
     let free = settings().into_iter().filter(|(arg, _)| !is_decided(arg));
-    hold("docker/compose.yaml", "settings", |_| {
+    check_generated("docker/compose.yaml", "settings", |_| {
         free.map(|(_, name)| format!("  {name}:\n")).collect()
     });
 }

@@ -1,4 +1,4 @@
-//! Every link between pages leads to a file that is there, and to a heading that is there.
+//! Every link between pages leads to an existing file and heading.
 
 use super::pages::{Page, lines, pages, read, workspace};
 use std::collections::BTreeSet;
@@ -7,7 +7,7 @@ use std::path::{Component, Path};
 /// The page with the table of all pages.
 const INDEX: &str = "README.md";
 
-/// Where the links of a text lead, but for those to other sites.
+/// The targets of a text's links, except external ones.
 fn targets(text: &str) -> Vec<String> {
     let mut found = Vec::new();
     for line in lines(text) {
@@ -40,7 +40,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
     headings.map(|line| anchor(line.trim_start_matches('#').trim())).collect()
 }
 
-/// The path from the workspace of what a page links to, and the heading in it.
+/// Resolves a link to a path relative to the workspace, and an anchor.
 fn resolved(from: &str, target: &str) -> (String, Option<String>) {
     let (file, heading) = match target.split_once('#') {
         Some((file, heading)) => (file, Some(heading.to_string())),

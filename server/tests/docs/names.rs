@@ -3,7 +3,7 @@
 use super::pages::{Page, files, lines, pages, read, workspace};
 use std::collections::BTreeSet;
 
-/// Where paths of the tree begin.
+/// The prefixes that identify a path in the source tree.
 const ROOTS: &[&str] = &[
     "wire/",
     "client/",
@@ -19,18 +19,18 @@ const ROOTS: &[&str] = &[
     "bench-reports/",
     ".ci/",
 ];
-/// Where sources lie.
+/// The directories with source code.
 const SOURCES: &[&str] = &["wire", "client", "cli", "engine", "node", "server", "harness", "tls"];
-/// A name with so many words is a test's: a sentence.
+/// An identifier with at least this many words is assumed to name a test.
 const WORDS_MIN: usize = 5;
 
-/// What a page says in `code`, but in blocks.
+/// The inline code spans of a page. Code blocks are skipped.
 fn spans(page: &Page) -> Vec<String> {
     let spans = lines(&page.text).flat_map(|line| line.split('`').skip(1).step_by(2));
     spans.map(String::from).collect()
 }
 
-/// A path of the tree, or the end of one: the map names a module by its path in its crate.
+/// True for a path in the source tree, or the suffix of one: ARCHITECTURE.md names modules relative to their crate.
 fn is_path(span: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '_' | '-');
     let whole = ROOTS.iter().any(|root| span.starts_with(root));
@@ -39,12 +39,12 @@ fn is_path(span: &str) -> bool {
 
 fn is_claim(span: &str) -> bool {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
-    // What a metric is called, another test holds.
+    // Another test checks the names of metrics.
     let metric = span.starts_with("tercet_");
     !metric && span.chars().all(plain) && span.split('_').count() >= WORDS_MIN
 }
 
-/// Every function of the sources, and every file's name without what stands behind its dot.
+/// The names of all functions in the sources, and of all files without their extensions.
 fn claims() -> BTreeSet<String> {
     let mut known = BTreeSet::new();
     for path in SOURCES.iter().flat_map(|root| files(root)) {
@@ -61,7 +61,7 @@ fn claims() -> BTreeSet<String> {
 }
 
 #[test]
-fn what_a_page_names_is_there() {
+fn every_file_and_test_that_a_page_names_exists() {
     let claims = claims();
     let sources: Vec<String> = SOURCES.iter().flat_map(|root| files(root)).collect();
     let mut found = Vec::new();

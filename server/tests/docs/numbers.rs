@@ -3,7 +3,7 @@
 use super::pages::{cells, files, lines, pages, read};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The page that has a row for each.
+/// The error reference.
 pub const PAGE: &str = "docs/reference/errors.md";
 
 /// The numbers in a text: an E and three digits.
@@ -16,7 +16,7 @@ fn numbers(text: &str) -> BTreeSet<String> {
     words.filter(number).map(String::from).collect()
 }
 
-/// Those that the engine's code can give: what its tests and comments say does not count.
+/// The error numbers in the server's code, excluding tests and comments.
 fn given() -> BTreeSet<String> {
     let sources = ["engine/src", "node/src", "server/src"].into_iter().flat_map(files);
     let sources = sources.filter(|path| path.ends_with(".rs"));
@@ -34,7 +34,7 @@ fn given() -> BTreeSet<String> {
     sources.flat_map(|path| numbers(&code(path))).collect()
 }
 
-/// Where each number opens a row of a table, in all pages: the row's first word is a number.
+/// Maps each error number to the pages that have a table row starting with it.
 fn rows() -> BTreeMap<String, Vec<String>> {
     let mut rows: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for page in pages() {

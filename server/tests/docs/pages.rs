@@ -1,4 +1,4 @@
-//! The pages, and what of them is not prose: code, headings, tables, parts that are written by `make docs`.
+//! Reads the manual's pages, and parses their code blocks, tables and generated sections.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ pub struct Page {
     pub text: String,
 }
 
-/// Where pages lie beside `docs/`. Reports of measurements are written by programs.
+/// The pages outside `docs/`. Benchmark reports are generated, and are not checked.
 const ALSO: &[&str] = &[
     "ARCHITECTURE.md",
     "CHANGELOG.md",
@@ -72,8 +72,8 @@ pub fn cells(line: &str) -> Option<Vec<String>> {
     (!rule).then_some(row)
 }
 
-/// Where the part of a page lies that is between `<!-- make docs: NAME -->` and `<!-- end -->`. A file that is no
-/// Markdown has the same words in its comments: `# make docs: NAME` and `# end`.
+/// The byte range between `<!-- make docs: NAME -->` and `<!-- end -->`. Other files than Markdown use `# make docs:
+/// NAME` and `# end`.
 fn part(page: &Page, name: &str) -> std::ops::Range<usize> {
     let (open, close) = if page.path.ends_with(".md") { ("<!-- ", " -->") } else { ("# ", "") };
     let mark = format!("{open}make docs: {name}{close}\n");
@@ -83,8 +83,8 @@ fn part(page: &Page, name: &str) -> std::ops::Range<usize> {
     start..start + length
 }
 
-/// Holds a part of a page to what the code says, or writes it, if `make docs` asks.
-pub fn hold(path: &str, name: &str, expected: impl FnOnce(&str) -> String) {
+/// Asserts that a generated section is up to date, or rewrites it under `make docs`.
+pub fn check_generated(path: &str, name: &str, expected: impl FnOnce(&str) -> String) {
     let page = read(path);
     let part = part(&page, name);
     let written = &page.text[part.clone()];

@@ -1,7 +1,7 @@
 //! The reference lists every setting, metric and exit code of the server.
 
 use super::numbers::PAGE;
-use super::pages::{cells, hold, lines, read, table};
+use super::pages::{cells, check_generated, lines, read, table};
 use clap::{Arg, CommandFactory};
 use engine::ids::{ClusterId, Incarnation, NodeId};
 use engine::machine::meta::Meta;
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 const SETTINGS: &str = "docs/reference/settings.md";
 const METRICS: &str = "docs/reference/metrics.md";
 
-/// A setting's help, and its default: what stands behind it in brackets.
+/// Splits a setting's help into its description and its bracketed default.
 pub fn help(arg: &Arg) -> (String, String) {
     let help = arg.get_help().expect("every setting has a help").to_string().replace('\n', " ");
     match help.split_once(" [default: ") {
@@ -40,10 +40,10 @@ fn the_reference_lists_every_setting() {
         [format!("`--{name}`"), default, what]
     });
     let rows: Vec<_> = rows.collect();
-    hold(SETTINGS, "settings", |_| table(["setting", "default", "description"], rows));
+    check_generated(SETTINGS, "settings", |_| table(["setting", "default", "description"], rows));
 }
 
-/// What a node counts, as it tells it to whoever asks; there need be nothing to count.
+/// The metrics text of an idle node.
 fn scraped() -> String {
     let facts = Facts {
         node: NodeId(1),
@@ -74,7 +74,7 @@ fn scraped() -> String {
         fatal: None,
         lacking: 0,
         security: Default::default(),
-        nodes: Meta::founded(ClusterId([1; 16]), 1, [].into_iter()),
+        nodes: Meta::with_initial_members(ClusterId([1; 16]), 1, [].into_iter()),
     };
     metrics::text(&facts, &gathered) + &TopicScrape::default().text()
 }
@@ -92,11 +92,11 @@ fn the_reference_lists_every_metric() {
         rows.push([format!("`{name}{total}`"), ty.to_string(), what]);
     }
     assert!(rows.len() > 50, "the metrics were not found");
-    hold(METRICS, "metrics", |_| table(["metric", "type", "description"], rows));
+    check_generated(METRICS, "metrics", |_| table(["metric", "type", "description"], rows));
 }
 
 #[test]
-fn no_setting_and_no_metric_stands_there_twice() {
+fn no_setting_or_metric_is_listed_twice() {
     let text = read(SETTINGS).text + &read(METRICS).text;
     let mut seen = BTreeSet::new();
     for row in lines(&text).filter_map(cells) {
@@ -119,7 +119,7 @@ fn every_exit_code_of_a_number_is_one_that_the_server_explains() {
     }
 }
 
-/// The rows of the numbers: each with its exit codes.
+/// The rows of the table of numbered errors, which include their exit codes.
 fn numbered(page: &str) -> Vec<Vec<String>> {
     let (_, rows) = page.split_once("\n## Server errors\n").expect("the page has the numbers");
     let rows = rows.split("\n## ").next().expect("a split has a first part");
@@ -133,7 +133,7 @@ fn exits(row: &[String]) -> impl Iterator<Item = &str> {
 #[test]
 fn the_server_ends_with_the_exit_code_that_its_number_has_in_the_page() {
     let dir = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("docs-exits");
-    // It is there only after a run that failed.
+    // The directory exists only after a failed run.
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).expect("a directory");
     std::fs::write(dir.join("wrong.toml"), "no-such-key = 1\n").expect("a file");
@@ -159,10 +159,10 @@ fn the_server_ends_with_the_exit_code_that_its_number_has_in_the_page() {
             .current_dir(&dir)
             .output();
         let ended = server.expect("the server starts");
-        let said = String::from_utf8_lossy(&ended.stderr);
+        let printed = String::from_utf8_lossy(&ended.stderr);
         let row = rows.iter().find(|row| row[0] == number).expect("each number has a row");
         let code = ended.status.code().expect("it was not killed").to_string();
-        assert!(said.contains(&format!("{number} ")), "{number}: {said}");
+        assert!(printed.contains(&format!("{number} ")), "{number}: {printed}");
         assert!(exits(row).any(|exit| exit == code), "{number}: it ended with {code}");
     }
     std::fs::remove_dir_all(&dir).expect("the directory goes");

@@ -14,7 +14,7 @@ use x509_parser::certificate::X509Certificate;
 /// Certificates start this far in the past, for machines whose clock is behind.
 pub const BACKDATED_MS: u64 = 3_600_000;
 pub const DAY_MS: u64 = 86_400_000;
-const CA_LIFE_MS: u64 = 3653 * DAY_MS;
+const CA_LIFETIME_MS: u64 = 3653 * DAY_MS;
 
 /// A CA certificate and its key.
 pub struct Authority {
@@ -32,7 +32,7 @@ impl Authority {
     /// A new CA. Its name is unique, so that a certificate's issuer names one CA of several.
     pub fn generate() -> Authority {
         let (name, now) = (format!("Tercet CA {}", hex(&random::<8>())), unix_ms());
-        let mut params = parameters(&name, now, now + CA_LIFE_MS);
+        let mut params = parameters(&name, now, now + CA_LIFETIME_MS);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = new_key();

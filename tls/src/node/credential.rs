@@ -1,4 +1,4 @@
-//! Turns what a client presents into a [`Credential`]. Whether the policy knows it is the engine's question.
+//! Turns what a client presents into a [`Credential`]. The engine then checks that against the policy.
 
 use super::anchor::{Anchor, Handshake, Verified};
 use super::state::State;

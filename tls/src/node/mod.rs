@@ -31,7 +31,7 @@ use wire::Code;
 use wire::auth::Credential;
 
 #[cfg(any(test, feature = "testing"))]
-pub(crate) use state::CERTIFICATE_LIFE_MS;
+pub(crate) use state::CERTIFICATE_LIFETIME_MS;
 
 /// The security settings of a node that is not open.
 #[derive(Clone, Debug)]

@@ -19,8 +19,8 @@ use rustls::{ClientConfig, ServerConfig};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The life of a node's certificate.
-pub const CERTIFICATE_LIFE_MS: u64 = 90 * DAY_MS;
+/// The validity period of a node's certificate.
+pub const CERTIFICATE_LIFETIME_MS: u64 = 90 * DAY_MS;
 
 pub struct State {
     /// For nodes that connect to this one.
@@ -115,7 +115,7 @@ impl State {
     /// Whether the files have changed, or the certificate is due: at half its life, or because the clock was set back.
     pub fn is_outdated(&self, files: &Files, unix_ms: u64) -> bool {
         let from = self.issued_ms.saturating_sub(BACKDATED_MS / 2);
-        let until = self.issued_ms + CERTIFICATE_LIFE_MS / 2;
+        let until = self.issued_ms + CERTIFICATE_LIFETIME_MS / 2;
         files.version != self.files_version || !(from..until).contains(&unix_ms)
     }
 
@@ -159,7 +159,7 @@ impl Choose for State {
     }
 }
 
-/// The choice for the HTTP port, which has no peers.
+/// Chooses the TLS configuration for the HTTP port, which accepts no peers.
 pub struct Http(pub Arc<State>);
 
 impl Choose for Http {
@@ -186,7 +186,7 @@ fn issue(ca: &Authority, node: u32, more: &[String], unix_ms: u64) -> Result<Cer
             names.push(name.to_owned());
         }
     }
-    let params = parameters(&names[0], unix_ms, unix_ms + CERTIFICATE_LIFE_MS);
+    let params = parameters(&names[0], unix_ms, unix_ms + CERTIFICATE_LIFETIME_MS);
     let (certificate, key) = ca.issue(params, &names)?;
     pem::certified(vec![certificate], &key)
 }

@@ -99,8 +99,8 @@ fn debug_output_has_no_key_and_no_hash() {
 #[test]
 fn an_expired_certificate_does_not_replace_a_valid_one_and_is_a_warning_at_the_start() {
     let (cluster, ca) = (Cluster::generate(), Ca::generate());
-    let write = |life_s| {
-        let (chain, key) = ca.issue("node", &["localhost"], life_s);
+    let write = |lifetime_s| {
+        let (chain, key) = ca.issue("node", &["localhost"], lifetime_s);
         let certificate = Some((cluster.write("chain.pem", chain), cluster.write("key.pem", key)));
         Settings { certificate, ..cluster.settings(true) }
     };

@@ -1,7 +1,7 @@
 //! Trust in servers and peers, and the bytes of a session.
 
 use super::*;
-use crate::node::CERTIFICATE_LIFE_MS;
+use crate::node::CERTIFICATE_LIFETIME_MS;
 
 #[test]
 fn a_pinned_ca_is_trusted_under_any_host_name_and_a_ca_file_under_the_certificates_names() {
@@ -61,15 +61,15 @@ fn an_expired_certificate_is_refused_until_the_node_renews_it() {
 }
 
 #[test]
-fn a_certificate_is_renewed_at_half_its_life_and_when_the_clock_is_set_back() {
+fn a_certificate_is_renewed_at_half_its_lifetime_and_when_the_clock_is_set_back() {
     let (cluster, now) = (Cluster::generate(), unix_ms() / 1000 * 1000);
     let node = Security::load_at(cluster.settings(true), 1, now).unwrap();
-    let half = now + CERTIFICATE_LIFE_MS / 2;
+    let half = now + CERTIFICATE_LIFETIME_MS / 2;
     assert_eq!(
         [half - 1, half, half + 1].map(|at| node.reload_at(at).unwrap()),
         [false, true, false]
     );
-    assert_eq!(node.expiries()[0].unix_ms, half + CERTIFICATE_LIFE_MS);
+    assert_eq!(node.expiries()[0].unix_ms, half + CERTIFICATE_LIFETIME_MS);
     let [client, _] = connect(&cluster.connector(), "localhost", node.accept()).unwrap_err();
     assert_says(&client, "not valid yet");
     assert!(node.reload().unwrap());

@@ -200,8 +200,8 @@ impl<'a> Fetched<'a> {
 
 /// Returns the public number of a near cache. It is shown in place of the id, because anyone who knows the id can act as that
 /// near cache.
-pub fn near_cache_number(agent: [u8; 16]) -> u64 {
-    xxhash_rust::xxh64::xxh64(&agent, 0).max(1)
+pub fn near_cache_number(id: [u8; 16]) -> u64 {
+    xxhash_rust::xxh64::xxh64(&id, 0).max(1)
 }
 
 /// Decodes the rows of a cache listing.

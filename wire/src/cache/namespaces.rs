@@ -118,7 +118,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn lines_that_are_written_together_end_all_over_their_jitter() {
+    fn entries_written_together_expire_across_the_whole_jitter_range() {
         let policy = Policy { ttl_ms: 100, jitter_ms: 9, ..Policy::DEFAULT };
         let lives: BTreeSet<u32> = (0..200).map(|key| policy.default_ttl_ms(&[key], 7)).collect();
         assert_eq!(lives, (100..=109).collect());

@@ -7,13 +7,12 @@
 //!
 //! Bit 7 of `kind` joins an operation to the atomic group of the one before it. Fields that a kind does not use must be 0 or empty.
 //!
-//! A shard and a front that runs a script both use [`Entry::apply`], so an operation has the same effect in either place.
+//! A shard and a Redis script both use [`Entry::apply`], so an operation has the same effect in either place.
 
 use super::put_key;
 use crate::bytes::{Put, Reader};
 use crate::error::WireError;
 use crate::limits::{APPLY_TTL_MS_MAX, VALUE_BYTES_MAX};
-use crate::mutant::{self, Mutant};
 use crate::name;
 use crate::queues::Receipt;
 use alloc::borrow::Cow;
@@ -295,7 +294,9 @@ impl<'a> Entry<'a> {
             Op::Check(_) | Op::AbsentSince(_) => return Ok(0),
             Op::Ttl => return Ok(self.left_ms),
             Op::Length => return Ok(self.value_bytes() as u64),
-            Op::Put(_, _, When::Absent) if self.exists() && honours_absent() => return Ok(0),
+            Op::Put(_, _, When::Absent) if self.exists() => {
+                return Ok(0);
+            }
             Op::Put(_, _, When::Present) | Op::Delete | Op::Expire(..) | Op::Persist
                 if !self.exists() =>
             {
@@ -320,7 +321,7 @@ impl<'a> Entry<'a> {
     fn write(&mut self, ttl: Ttl) {
         self.is_changed = true;
         self.left_ms = match ttl {
-            Ttl::Keep if self.exists() && keeps_ttl() => return,
+            Ttl::Keep if self.exists() => return,
             Ttl::Keep | Ttl::None => NO_EXPIRY,
             Ttl::Ms(ttl_ms) => ttl_ms,
         };
@@ -363,16 +364,6 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
     digits.iter().try_fold(0_i64, |number, digit| {
         number.checked_mul(10)?.checked_add(sign * i64::from(char::from(*digit).to_digit(10)?))
     })
-}
-
-/// A put that needs an absent entry leaves an existing one alone.
-fn honours_absent() -> bool {
-    !mutant::on(Mutant::ApplyOverwritesPresent)
-}
-
-/// An increment, an append and a put with [`Ttl::Keep`] leave the TTL alone.
-fn keeps_ttl() -> bool {
-    !mutant::on(Mutant::ApplyDropsTtl)
 }
 
 /// The encoding of an example operation.

@@ -1,4 +1,4 @@
-//! The cache keys in which the Redis front stores its data.
+//! The cache keys in which the Redis port stores its data.
 
 /// The number of databases.
 pub const DATABASES: u8 = 16;

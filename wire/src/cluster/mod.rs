@@ -5,7 +5,7 @@
 //! profile  engines u32 | voting u8 | memory u64 | disk u64 | zone text
 //! node     id u32 | drained u8 | announced u8 | profile | address text
 //! group    leader u32 | voters u8 | voters x node id u32 | observers u8 | observers x node id u32
-//! state    epoch u64 | level u32 | birth shards u32 | base u32 | split u32 | target u32 | settings
+//! state    epoch u64 | level u32 | initial shards u32 | base u32 | split u32 | target u32 | settings
 //!          | nodes u32 | nodes x node | groups u32 | groups x group
 //! ```
 

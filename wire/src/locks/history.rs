@@ -195,15 +195,15 @@ impl<'a> Activity<'a> {
 impl<'a> Deadlock<'a> {
     /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let mut circle = Vec::new();
-        self.circle.encode(&mut circle);
+        let mut cycle = Vec::new();
+        self.circle.encode(&mut cycle);
         out.put_u64(self.ended_ms);
-        put_long(out, &circle);
+        put_long(out, &cycle);
     }
 
     fn read(from: &mut Reader<'a>) -> Result<Deadlock<'a>, WireError> {
-        let (ended_ms, circle) = (from.u64()?, Detail::decode(take_long(from)?)?);
-        Ok(Deadlock { ended_ms, circle: circle.ok_or(WireError::Malformed)? })
+        let (ended_ms, cycle) = (from.u64()?, Detail::decode(take_long(from)?)?);
+        Ok(Deadlock { ended_ms, circle: cycle.ok_or(WireError::Malformed)? })
     }
 }
 
@@ -239,12 +239,12 @@ pub enum Rows<'a> {
 }
 
 impl<'a> Rows<'a> {
-    /// Decodes the rows of the report that `told` selects.
+    /// Decodes the rows of the given report.
     ///
     /// # Errors
     /// [`WireError::Malformed`] if the bytes are not valid rows.
-    pub fn read(told: HistoryReport, rows: &'a [u8]) -> Result<Rows<'a>, WireError> {
-        Ok(match told {
+    pub fn read(report: HistoryReport, rows: &'a [u8]) -> Result<Rows<'a>, WireError> {
+        Ok(match report {
             HistoryReport::Lock => Rows::Stays(all(rows, GrantOrWait::read)?),
             HistoryReport::Busiest => Rows::Busy(all(rows, Activity::read)?),
             HistoryReport::Deadlocks => Rows::Broken(all(rows, Deadlock::read)?),

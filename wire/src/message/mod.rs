@@ -47,12 +47,12 @@ impl fmt::Display for Request<'_> {
 }
 
 impl ShardLayout {
-    /// Returns the message for a layout of a cluster that began with `birth` shards.
-    pub fn of(birth: u32, layout: Layout) -> ShardLayout {
-        ShardLayout { birth, base: layout.base(), split: layout.split() }
+    /// Returns the message for a layout of a cluster that began with `initial_shards`.
+    pub fn of(initial_shards: u32, layout: Layout) -> ShardLayout {
+        ShardLayout { birth: initial_shards, base: layout.base(), split: layout.split() }
     }
 
-    /// Returns the layout, or `None` if no splits lead to it from the birth count.
+    /// Returns the layout, or `None` if no splits lead to it from the initial shard count.
     pub fn layout(&self) -> Option<Layout> {
         let layout = Layout::new(self.base, self.split)?;
         Layout::new(self.birth, 0)?.leads_to(layout).then_some(layout)

@@ -8,7 +8,6 @@
 //! Source: Lamping and Veach, A Fast, Minimal Memory, Consistent Hash Algorithm, 2014, adapted to integer arithmetic.
 
 use super::Policy;
-use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;
 
 /// Returns the name of a topic's partition: the topic's name for partition 0, otherwise that name followed by `#` and the number.
@@ -26,20 +25,20 @@ pub fn topic(name: &[u8], partition: u32) -> &[u8] {
 
 /// Returns the partition that a key belongs to in a topic with this number of partitions.
 pub fn of(key: &[u8], partitions: u32) -> u32 {
-    way(key, partitions).last().unwrap_or(0)
+    route(key, partitions).last().unwrap_or(0)
 }
 
 /// Returns the partition to which a message with this key is sent first.
 pub fn first(key: &[u8], policy: &Policy) -> u32 {
-    of(key, if mutant::on(Mutant::KeyJumpsAhead) { policy.partitions } else { policy.settled })
+    of(key, policy.settled)
 }
 
 /// Returns the partition to try after `moved_from` reported that the key has moved. `None` means that `policy` is out of date.
 pub fn next(key: &[u8], policy: &Policy, moved_from: u32) -> Option<u32> {
-    way(key, policy.partitions).find(|partition| *partition > moved_from)
+    route(key, policy.partitions).find(|partition| *partition > moved_from)
 }
 
-fn way(key: &[u8], partitions: u32) -> impl Iterator<Item = u32> {
+fn route(key: &[u8], partitions: u32) -> impl Iterator<Item = u32> {
     let mut state = xxhash_rust::xxh64::xxh64(key, 0);
     let jump = move |from: &u32| {
         state = state.wrapping_mul(2_862_933_555_777_941_757).wrapping_add(1);
@@ -64,8 +63,8 @@ mod tests {
     }
 
     #[test]
-    fn the_way_of_a_key_and_the_names_of_partitions_never_change() {
-        assert_eq!(way(b"tenant-7", 256).collect::<Vec<_>>(), [0, 1, 11, 17, 20, 102, 146]);
+    fn the_route_of_a_key_and_the_names_of_partitions_never_change() {
+        assert_eq!(route(b"tenant-7", 256).collect::<Vec<_>>(), [0, 1, 11, 17, 20, 102, 146]);
         assert_eq!([name(b"mail", 0), name(b"mail", 12)], [&b"mail"[..], b"mail#12"]);
         assert_eq!([topic(b"mail#1", 0), topic(b"mail#12", 12)], [&b"mail#1"[..], b"mail"]);
     }

@@ -98,7 +98,8 @@ macro_rules! requests {
         /// A client request of any kind. `decode` and `view` return it validated, as far as that needs no server state.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[allow(missing_docs, reason = "each variant is its family")]
-        // The family has a byte of its own. Folded into a kind's spare values, it is worked out anew by each `match`.
+        // Gives the family its own tag byte. With niche layout, every `match` would have to compute it from the inner
+        // enum's tag.
         #[repr(u8)]
         pub enum Request<'a> { $($family($group $(<$glt>)?),)* }
 
@@ -140,7 +141,8 @@ macro_rules! requests {
             ///
             /// # Errors
             /// The same as for [`Request::decode`].
-            // Within its callers it crowds out what is small: measured, 4 % of a put.
+            // Inlining this large function keeps small ones from being inlined into its callers, which costs 4 % of a
+            // put.
             #[cfg(feature = "archive")]
             #[inline(never)]
             pub fn view(kind: Kind, body: &'a [u8]) -> Result<Request<'a>, Code> {
@@ -391,7 +393,7 @@ macro_rules! message {
                 pub fn archived(&self) -> Vec<u8> {
                     let owned = Owned { $($field: self.$field.own(),)* };
                     let bytes = rkyv::to_bytes::<rkyv::rancor::Failure>(&owned);
-                    bytes.expect("memory is all that it needs").into_vec()
+                    bytes.expect("serializing into memory cannot fail").into_vec()
                 }
             }
         };

@@ -103,7 +103,7 @@ fn unbracketed(host: &str) -> &str {
     host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host)
 }
 
-/// With or without brackets and a zone: `[fe80::1%eth0]`.
+/// True for an IPv6 address, with or without brackets and a zone: `[fe80::1%eth0]`.
 fn is_ipv6(host: &str) -> bool {
     let host = unbracketed(host);
     let (ip, zone) = host.split_once('%').unwrap_or((host, "0"));

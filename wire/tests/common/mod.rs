@@ -1,5 +1,5 @@
-//! Every message with example values, and the body layout once more, written from
-//! `docs/reference/protocol.md` alone: the oracle that the crate's own encoding is held to.
+//! An example of every message, and a reference encoder written from `docs/reference/protocol.md` alone. The crate's
+//! encoding is compared with it.
 #![allow(dead_code, reason = "each test binary uses its part")]
 
 use wire::catalog::{self, Message, Reader};
@@ -19,7 +19,7 @@ pub enum Value {
 }
 
 impl Value {
-    /// As it stands in `vectors.txt`: integers in decimal, bytes as quoted hex.
+    /// The value as written in `vectors.txt`: integers in decimal, bytes as quoted hex.
     pub fn text(&self) -> String {
         match self {
             Value::U8(n) => n.to_string(),
@@ -65,7 +65,7 @@ pub type Fields = Vec<(&'static str, Value)>;
 pub struct Example {
     pub message: &'static Message,
     pub fields: Fields,
-    /// As `encode` writes it.
+    /// The output of `encode`.
     pub body: Vec<u8>,
 }
 
@@ -77,7 +77,7 @@ impl Example {
         Example { message, fields, body }
     }
 
-    /// Every way to read a body that this build has.
+    /// All decoders that this build has.
     pub fn readers(&self) -> Vec<Reader> {
         vec![
             self.message.decode,
@@ -99,12 +99,12 @@ pub fn id(first: u8) -> [u8; 16] {
     core::array::from_fn(|i| first.wrapping_add(i as u8))
 }
 
-/// What makes a call exactly-once.
+/// An example call identity.
 pub fn call(sequence: u64, answered_below: u64) -> Call {
     Call { session: id(0x40), sequence, answered_below }
 }
 
-/// Every message as its declaration has an example of it, and a few once more with other values.
+/// The declared example of every message, and further examples of a few.
 pub fn examples() -> Vec<Example> {
     let more = more();
     let of = |message: &'static Message| {

@@ -7,7 +7,7 @@ use crate::Done;
 use crate::args::Common;
 use crate::output::{Failure, Output, name};
 use client::locks::{Graph, Party};
-use client::words::{span, state, who};
+use client::text::{format_duration, lock_state, party_id};
 use serde_json::json;
 use std::fmt::Write;
 use std::process::ExitCode;
@@ -54,7 +54,7 @@ fn text(graph: &Graph, output: &Output) -> String {
     }
     let mut text = String::new();
     for (name, lock) in &graph.locks {
-        let _ = writeln!(text, "{} is {}", name.readable(), state(lock));
+        let _ = writeln!(text, "{} is {}", name.readable(), lock_state(lock));
         for holds in &lock.held {
             let _ = writeln!(text, "  {}", holder(holds, output));
         }
@@ -70,19 +70,20 @@ fn text(graph: &Graph, output: &Output) -> String {
     text + &output.paint(&sum, GREY)
 }
 
-/// In Graphviz' language.
+/// Renders the graph in Graphviz DOT format.
 fn dot(graph: &Graph) -> String {
     let mut text = String::from("digraph waits {\n  rankdir=LR;\n  node [shape=box];\n");
     for (node, party) in graph.parties() {
         let colour = if graph.circles.contains(&node) { ", color=red" } else { "" };
         let label = quoted(&label(party).join("\n"));
-        let _ = writeln!(text, "  {} [label={label}{colour}];", quoted(&who(party)));
+        let _ = writeln!(text, "  {} [label={label}{colour}];", quoted(&party_id(party)));
     }
     for (waits, holds, name) in graph.waits() {
         let colour = if graph.is_caught(waits, holds) { ", color=red" } else { "" };
-        let since = waits.since.map_or(String::new(), |since| format!(" {}", span(since)));
+        let since =
+            waits.since.map_or(String::new(), |since| format!(" {}", format_duration(since)));
         let label = quoted(&format!("{}{since}", name.readable()));
-        let (from, to) = (quoted(&who(waits)), quoted(&who(holds)));
+        let (from, to) = (quoted(&party_id(waits)), quoted(&party_id(holds)));
         let _ = writeln!(text, "  {from} -> {to} [label={label}{colour}];");
     }
     text + "}"
@@ -100,7 +101,7 @@ fn document_of_graph(graph: &Graph) -> serde_json::Value {
     json!({ "waits": graph.waits().map(wait).collect::<Vec<_>>() })
 }
 
-/// What a picture says of somebody, line by line.
+/// The lines of the label of a holder or waiter.
 fn label(party: &Party) -> Vec<String> {
     let note = party.note.readable();
     let all = [format!("{:016x}", party.owner), note];

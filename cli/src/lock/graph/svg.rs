@@ -2,11 +2,11 @@
 
 use super::label;
 use client::locks::Graph;
-use client::words::span;
+use client::text::format_duration;
 use std::fmt::Write;
 use wire::text::Readable;
 
-/// The size of a box, and the room from one to the next, in pixels.
+/// The size of a box, and the grid spacing, in pixels.
 const BOX: (usize, usize) = (190, 44);
 const STEP: (usize, usize) = (360, 64);
 const MARGIN: usize = 20;
@@ -37,7 +37,8 @@ pub fn svg(graph: &Graph) -> String {
             x + bend,
             to_x as i64 - bend as i64,
         );
-        let since = waits.since.map_or(String::new(), |since| format!(" {}", span(since)));
+        let since =
+            waits.since.map_or(String::new(), |since| format!(" {}", format_duration(since)));
         let said = escaped(&format!("{}{since}", lock.readable()));
         let _ = writeln!(text, "<text x=\"{}\" y=\"{}\">{said}</text>", x + 6, y - 4);
     }

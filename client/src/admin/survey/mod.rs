@@ -200,8 +200,8 @@ impl View {
 impl Group {
     fn new(id: u32, rows: &[(u32, &Value)], nodes: &[Node]) -> Group {
         let rows = rows.iter().filter(|(_, row)| number(row, "group") == Some(id));
-        // Who says that it serves; of older versions, who says that it leads. Of several that of the highest term is
-        // the one that can commit.
+        // A leader must report that it serves, unless its version lacks that field. Among several leaders, only the one
+        // with the highest term can commit.
         let leads = |row: &Value| row["role"] == "leader" && row["serves"] != false;
         let hears = |row: &Value| row["role"] == "follower" && row["leader"].is_u64();
         let hears_of_leader = rows.clone().any(|(_, row)| hears(row));
@@ -227,14 +227,14 @@ impl Group {
         let members = row["members"].as_array().into_iter().flatten().filter_map(member);
         let members: Vec<Member> = members.filter(|it| !observers.contains(&it.node)).collect();
         let leader = leads(row).then_some(*node);
-        let told = |node: u32| {
+        let reported = |node: u32| {
             let peers = row["peers"].as_array()?;
             peers.iter().find(|peer| number(peer, "node") == Some(node))?["there"].as_bool()
         };
         let keeps = |node: u32| nodes.iter().any(|it| it.id == node && it.keeps.contains(&id));
         let is_there = |node: u32| match leader {
             Some(leader) if leader == node => row["pages"]["lacking"].as_u64().unwrap_or(0) == 0,
-            Some(_) => told(node).unwrap_or_else(|| keeps(node)),
+            Some(_) => reported(node).unwrap_or_else(|| keeps(node)),
             None => keeps(node),
         };
         let voters = members.iter().filter(|member| member.voter).map(|member| member.node);
@@ -355,14 +355,14 @@ pub fn probe_all(nodes: &[crate::Node]) -> Vec<Result<Probe, crate::Error>> {
 impl Transport {
     /// Like [`probe_all`], through this transport.
     pub fn probe_all(&self, nodes: &[crate::Node]) -> Vec<Result<Probe, crate::Error>> {
-        super::at_once(nodes, |node| self.probe(&node.address))
+        super::in_parallel(nodes, |node| self.probe(&node.address))
     }
 }
 
 /// Parses each probe's status JSON, with `None` for a node that reported none.
 pub fn statuses(probes: &[Result<Probe, crate::Error>]) -> Vec<Option<Value>> {
-    let told = probes.iter().map(|probe| probe.as_ref().ok()?.status.as_ref());
-    told.map(|status| serde_json::from_str(status?).ok()).collect()
+    let reported = probes.iter().map(|probe| probe.as_ref().ok()?.status.as_ref());
+    reported.map(|status| serde_json::from_str(status?).ok()).collect()
 }
 
 /// Returns the number of messages that each group has removed because no replica could read their
@@ -380,20 +380,20 @@ pub fn messages_lost(statuses: &[Option<Value>]) -> BTreeMap<u32, u64> {
     lost
 }
 
-/// How surely a node is dead, by the node that says so most: the detector's phi.
+/// Returns the failure detector's highest suspicion level (phi) that any peer reports for a node.
 fn phi(statuses: &[Option<Value>], node: u32) -> Option<f64> {
-    let twins = statuses.iter().flatten().filter_map(|status| status["twins"].as_array());
-    let of_node = twins.flatten().filter(|twin| twin["node"] == node);
-    of_node.filter_map(|twin| twin["phi"].as_f64()).reduce(f64::max)
+    let peers = statuses.iter().flatten().filter_map(|status| status["twins"].as_array());
+    let of_node = peers.flatten().filter(|peer| peer["node"] == node);
+    of_node.filter_map(|peer| peer["phi"].as_f64()).reduce(f64::max)
 }
 
-/// What the other nodes say of the way to a node, by the farthest of them: each by its nearest engine.
+/// Returns the highest round-trip time from any peer to a node. Each peer counts with its fastest engine.
 fn round_trip_us(statuses: &[Option<Value>], node: u32) -> Option<f64> {
     let of_one = |status: &Value| {
-        let twins = status["twins"].as_array()?.iter();
-        let twins =
-            twins.filter(|twin| number(twin, "node") == Some(node) && twin["linked"] == true);
-        twins.filter_map(|twin| twin["round_trip_us"].as_f64()).reduce(f64::min)
+        let peers = status["twins"].as_array()?.iter();
+        let peers =
+            peers.filter(|peer| number(peer, "node") == Some(node) && peer["linked"] == true);
+        peers.filter_map(|peer| peer["round_trip_us"].as_f64()).reduce(f64::min)
     };
     statuses.iter().flatten().filter_map(of_one).reduce(f64::max)
 }
@@ -402,14 +402,14 @@ fn groups(status: &Value) -> impl Iterator<Item = &Value> {
     status["groups"].as_array().into_iter().flatten()
 }
 
-/// What the nodes' statuses say of a node's standing. One that is to go is told so by the newest.
+/// Returns a node's membership state, from the status with the newest epoch.
 fn standing(statuses: &[Option<Value>], node: u32) -> Option<String> {
-    let told = |status: &Value| {
+    let reported = |status: &Value| {
         let rows = status["members"].as_array()?;
         let row = rows.iter().find(|row| number(row, "node") == Some(node))?;
         Some((epoch(status), text(Some(row), "standing")?))
     };
-    statuses.iter().flatten().filter_map(told).max_by_key(|(epoch, _)| *epoch).map(|(_, s)| s)
+    statuses.iter().flatten().filter_map(reported).max_by_key(|(epoch, _)| *epoch).map(|(_, s)| s)
 }
 
 /// The epoch of the topology that a node knows.
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_is_what_all_nodes_tell() {
+    fn a_view_combines_the_statuses_of_all_nodes() {
         let node = |id: u32| crate::Node { id, engines: 1, address: format!("a:{id}") };
         let nodes = vec![node(1), node(2), node(3)];
         let topology = Topology { epoch: 3, cluster: [1; 16], shards: 1, nodes, placement: vec![] };
@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_does_not_serve_is_none() {
+    fn a_leader_that_does_not_serve_is_not_counted() {
         let voters =
             [member(1, "voter"), member(2, "voter"), member(7, "voter"), member(8, "voter")];
         let mut cut_off = row("leader", 3, &voters);
@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_lacks_a_replica_is_degraded_and_not_settled() {
+    fn a_group_that_lacks_a_replica_is_degraded() {
         let voters = [member(1, "voter"), member(2, "voter"), member(3, "voter")];
         let mut led = row("leader", 3, &voters);
         (led["serves"], led["wanted"]) = (json!(true), json!([1, 2, 3]));
@@ -550,11 +550,11 @@ mod tests {
     }
 
     #[test]
-    fn the_way_between_nodes_is_told_by_the_farthest_and_not_by_the_tool() {
-        let twin =
+    fn a_nodes_round_trip_is_that_from_its_farthest_peer() {
+        let peer =
             |node: u32, us: f64| json!({ "node": node, "linked": true, "round_trip_us": us });
-        let far = json!({ "twins": [twin(3, 9e4), twin(3, 8e4), twin(2, 500.0)] });
-        let near = json!({ "twins": [twin(3, 700.0)] });
+        let far = json!({ "twins": [peer(3, 9e4), peer(3, 8e4), peer(2, 500.0)] });
+        let near = json!({ "twins": [peer(3, 700.0)] });
         let statuses = [Some(far), Some(near), None];
         assert_eq!(round_trip_us(&statuses, 3), Some(8e4));
         assert_eq!(round_trip_us(&statuses, 1), None);
@@ -571,12 +571,12 @@ mod tests {
             !group(&[(2, row("leader", 1, &other))]).is_placed(),
             "it should lead, and is not there"
         );
-        let mut told = row("leader", 1, &voters);
-        told["wanted"] = json!([1, 2, 3]);
-        assert!(!group(&[(1, told.clone())]).is_placed(), "one is missing");
-        told["wanted"] = json!([2, 1]);
-        assert!(group(&[(1, told.clone())]).is_placed());
-        told["changing"] = json!(true);
-        assert!(!group(&[(1, told)]).is_placed());
+        let mut reported = row("leader", 1, &voters);
+        reported["wanted"] = json!([1, 2, 3]);
+        assert!(!group(&[(1, reported.clone())]).is_placed(), "one is missing");
+        reported["wanted"] = json!([2, 1]);
+        assert!(group(&[(1, reported.clone())]).is_placed());
+        reported["changing"] = json!(true);
+        assert!(!group(&[(1, reported)]).is_placed());
     }
 }

@@ -4,7 +4,7 @@
 use super::Near;
 use crate::core::CachedEntries;
 use crate::runtime::background::spawn;
-use crate::runtime::call::{Given, Op};
+use crate::runtime::call::{Op, OwnedReply};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use crate::runtime::io::shared::Shared;
@@ -80,15 +80,15 @@ impl Near {
     }
 
     /// Applies a poll's reply. Returns whether it granted a lease.
-    fn on_news(self: &Arc<Near>, poll: (u32, u64, Moment), given: &Given) -> bool {
-        let Given::News { tenure, lease_ms, last, ref keys } = *given else {
+    fn on_invalidations(self: &Arc<Near>, poll: (u32, u64, Moment), given: &OwnedReply) -> bool {
+        let OwnedReply::Invalidations { tenure, lease_ms, last, ref keys } = *given else {
             unreachable!("a poll is answered with invalidations")
         };
-        let (news, shard) = (CacheNews { tenure, lease_ms, last, keys }, poll.0);
+        let (invalidations, shard) = (CacheNews { tenure, lease_ms, last, keys }, poll.0);
         self.on_recalled(keys);
         let (is_leased, announcement) = self.with_entries(|entries, _| {
             // A malformed reply invalidates nothing, so it grants no lease either.
-            let is_applied = entries.on_invalidations(Moment::now(), poll, &news).is_ok();
+            let is_applied = entries.on_invalidations(Moment::now(), poll, &invalidations).is_ok();
             (is_applied && lease_ms > 0, entries.take_announcement(shard))
         });
         if let Some(request) = announcement {
@@ -105,10 +105,10 @@ async fn poll(near: Weak<Near>, shared: Arc<Shared>, shard: u32) {
     let mut pause = PAUSE_MIN;
     while let Some((request, sent)) = near.upgrade().and_then(|near| near.next_poll(shard)) {
         let wait = Duration::from_millis(u64::from(request.wait_ms));
-        let reply = shared.ask_shard(Op::new(request), shard, wait, |it| Ok(it?.given)).await;
+        let reply = shared.ask_shard(Op::new(request), shard, wait, |it| Ok(it?.reply)).await;
         let is_leased = match (reply, near.upgrade()) {
             (Err(Error::Closed { .. }), _) | (_, None) => return,
-            (Ok(given), Some(near)) => near.on_news((shard, request.epoch, sent), &given),
+            (Ok(given), Some(near)) => near.on_invalidations((shard, request.epoch, sent), &given),
             (Err(_), _) => false,
         };
         if is_leased {

@@ -19,7 +19,7 @@ use self::ownership::Ownership;
 use self::reads::Fetches;
 use super::Entry;
 use crate::core::SessionId;
-use crate::runtime::call::{Given, Outcome};
+use crate::runtime::call::{Outcome, OwnedReply};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::io::closing::WriteBuffer;
@@ -36,7 +36,7 @@ use wire::limits::OWNED_LEASE_MS;
 
 /// The time by which a write's deadline is extended. Giving up a claim or a write-back early would
 /// lose a key.
-const PATIENCE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
+const WRITE_GRACE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
 
 /// An in-process cache in front of the cluster's cache. Created by
 /// [`Client::near_cache`](crate::Client::near_cache). Clones share the same entries, so threads can
@@ -121,13 +121,13 @@ impl NearCache {
 
     /// Returns the number that identifies this near cache in `tercet cache why`.
     pub fn id(&self) -> u64 {
-        wire::lines::agent_number(self.near.id)
+        wire::cache::near_cache_number(self.near.id)
     }
 
     /// Returns the local counts of hits by entry state, misses and writes. `tercet cache stats`
     /// shows the cluster's counts.
     pub fn stats(&self) -> NearStats {
-        self.near.table.tally.stats()
+        self.near.table.counters.stats()
     }
 
     /// Reads a key from memory if it is cached or owned here, and otherwise from the cluster.
@@ -202,8 +202,8 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 /// Returns the token of a write's reply.
 fn token(outcome: Outcome) -> Result<u64, Error> {
-    match outcome?.given {
-        Given::Token(token) => Ok(token),
+    match outcome?.reply {
+        OwnedReply::Token(token) => Ok(token),
         _ => unreachable!("a write is answered with a token"),
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! One timer serves all write-backs and the deadlines of all waiting calls.
 
-use super::stats::Counted;
-use super::{Near, PATIENCE, token};
+use super::stats::Counter;
+use super::{Near, WRITE_GRACE, token};
 use crate::cache::Entry;
 use crate::core::mesi::State;
 use crate::core::{Access, LostWrites, OwnedEntries, WriteBackOutcome, WriteOutcome};
@@ -23,8 +23,8 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 use wire::Code;
+use wire::cache::read_keys;
 use wire::limits::VALUE_BYTES_MAX;
-use wire::lines::read_keys;
 use wire::text::Readable;
 
 /// The minimum delay of the timer, so that a write-back that fails at once is not retried at once.
@@ -55,7 +55,7 @@ pub(super) struct Ownership {
 }
 
 /// A place in a key's queue of writers. Dropping it lets the next writer proceed.
-pub(super) struct Turn {
+pub(super) struct WritePermit {
     near: Arc<Near>,
     pub key: Arc<[u8]>,
     ticket: u64,
@@ -71,15 +71,15 @@ pub(super) struct Intent {
 
 impl Near {
     /// Waits until all earlier writers of a key are done.
-    pub(super) async fn take_turn(self: &Arc<Near>, key: &[u8]) -> Result<Turn, Error> {
+    pub(super) async fn acquire_permit(self: &Arc<Near>, key: &[u8]) -> Result<WritePermit, Error> {
         self.check_process()?;
         let key = Arc::<[u8]>::from(key);
         let (ticket, is_first) = self.ownership().enqueue(&key);
-        let turn = Turn { near: Arc::clone(self), key, ticket };
+        let permit = WritePermit { near: Arc::clone(self), key, ticket };
         if is_first {
-            return Ok(turn);
+            return Ok(permit);
         }
-        let (key, until) = (&turn.key, Moment::now() + self.shared.config.deadline);
+        let (key, until) = (&permit.key, Moment::now() + self.shared.config.deadline);
         let is_first = self.wait(until, |state, waker| {
             if state.writer(key) == Some(ticket) {
                 return Some(());
@@ -88,7 +88,7 @@ impl Near {
             None
         });
         match is_first.await {
-            Some(()) => Ok(turn),
+            Some(()) => Ok(permit),
             None => Err(self.gave_up(Access::Put, key, "other threads are writing the key")),
         }
     }
@@ -128,10 +128,10 @@ impl Near {
             let owned = state.owned.get(now, key).filter(|_| access != Access::Put);
             Some(Ok(owned.map(|(version, value)| {
                 let is_clean = state.owned.state(key) == State::Exclusive;
-                self.table.tally.count(if is_clean {
-                    Counted::Exclusive
+                self.table.counters.count(if is_clean {
+                    Counter::Exclusive
                 } else {
-                    Counted::Modified
+                    Counter::Modified
                 });
                 Entry { version, value: value.clone() }
             })))
@@ -230,8 +230,8 @@ impl Near {
         let next = state.owned.wake_at().min(state.deadline);
         drop(state);
         for send in sends {
-            self.table.tally.count(Counted::WriteBack);
-            let sent = self.shared.call_for_buffer(Op::new(send.request()), PATIENCE, token);
+            self.table.counters.count(Counter::WriteBack);
+            let sent = self.shared.call_for_buffer(Op::new(send.request()), WRITE_GRACE, token);
             let (near, key) = (Arc::clone(self), send.key);
             spawn(async move {
                 let answer = match sent.await {
@@ -415,7 +415,7 @@ impl Ownership {
     }
 }
 
-impl Drop for Turn {
+impl Drop for WritePermit {
     fn drop(&mut self) {
         let mut state = self.near.ownership();
         let queue = state.writers.get_mut(&self.key).expect("it is queued");

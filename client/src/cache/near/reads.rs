@@ -6,12 +6,12 @@
 //!
 //! A fetch does not depend on the future that began it, which may be dropped or never polled again.
 
-use super::stats::Counted;
+use super::stats::Counter;
 use super::{Caller, Near, NearCache};
 use crate::cache::{Cache, Entry, found};
 use crate::core::{FillId, Miss};
 use crate::runtime::background::{Promise, spawn};
-use crate::runtime::call::{Given, Op, Outcome};
+use crate::runtime::call::{Op, Outcome, OwnedReply};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use crate::runtime::io::timer::{before, sleep};
@@ -36,7 +36,7 @@ type Fetched = Option<Result<Option<Entry>, Error>>;
 /// The fetches that reads can join.
 #[derive(Default)]
 pub(super) struct Fetches {
-    /// It is locked after the table.
+    /// The fetches in flight. This mutex is locked after the table's.
     open: Mutex<BTreeMap<FillId, Arc<Promise<Fetched>>>>,
     /// The [`Moment`] until which [`CacheLookup`] is not sent.
     fallback_until: AtomicU64,
@@ -64,14 +64,14 @@ impl NearCache {
     /// [`NearCache::get_async`], it always sends a request, and does not cache a missing key.
     pub fn fetch(&self, key: impl AsRef<[u8]>) -> Pending<Option<Entry>> {
         let (near, key) = (&self.near, key.as_ref());
-        near.table.tally.count(Counted::Miss);
+        near.table.counters.count(Counter::Miss);
         let (shard, (id, request)) = near.with_entries(|entries, layout| {
             let shard = layout.shard(key);
             (shard, entries.begin_fill(Moment::now(), shard, key))
         });
         near.follow(shard);
         let fill = Fill { near: Arc::clone(near), id, result: None };
-        self.handle.call(Op::new(request), Duration::ZERO, None, move |_, it| fill.keep(it))
+        self.handle.call(Op::new(request), Duration::ZERO, None, move |_, it| fill.store(it))
     }
 
     /// Reads a key that has no read-only cached entry.
@@ -112,7 +112,7 @@ impl NearCache {
             Plan::Fetch(id, promise, request) => (id, promise, request),
         };
         if let Some((op, shard)) = request {
-            near.table.tally.count(Counted::Miss);
+            near.table.counters.count(Counter::Miss);
             let is_lookup = op.facts().kind() == CacheLookup::KIND;
             let fill = Fill { near: Arc::clone(near), id, result: None };
             near.follow(shard);
@@ -131,7 +131,7 @@ impl NearCache {
         key: &[u8],
         caller: Caller,
     ) -> Result<Option<Entry>, Error> {
-        self.near.table.tally.count(Counted::Miss);
+        self.near.table.counters.count(Counter::Miss);
         caller.finish(Cache::new(Arc::clone(&self.handle)).get(key)).await
     }
 }
@@ -149,15 +149,15 @@ impl Near {
             if let Some((id, promise)) = joined {
                 return Plan::Fetch(*id, Arc::clone(promise), None);
             }
-            if !entries.admits(|| self.table.tally.sum(Counted::Shared)) {
+            if !entries.admits(|| self.table.counters.sum(Counter::Shared)) {
                 return Plan::Uncached;
             }
             let shard = layout.shard(key);
             let (id, fill) = entries.begin_fill(now, shard, key);
-            let CacheFill { agent, epoch, key } = fill;
+            let CacheFill { agent: near_cache_id, epoch, key } = fill;
             let op = match now.0 < self.fetches.fallback_until.load(Ordering::Relaxed) {
                 true => Op::new(fill),
-                false => Op::new(CacheLookup { agent, epoch, key }),
+                false => Op::new(CacheLookup { agent: near_cache_id, epoch, key }),
             };
             let promise = Promise::new();
             open.insert(id, Arc::clone(&promise));
@@ -174,9 +174,9 @@ impl Fetches {
 
 impl Fill {
     /// Caches the reply if that is allowed, and returns its entry.
-    fn keep(&self, outcome: Outcome) -> Result<Option<Entry>, Error> {
+    fn store(&self, outcome: Outcome) -> Result<Option<Entry>, Error> {
         let Some(answer) = found(outcome)? else { return Ok(None) };
-        let Given::Copy { version, keep_ms, value } = answer.given else {
+        let OwnedReply::Cacheable { version, keep_ms, value } = answer.reply else {
             unreachable!("a fill is answered with an entry")
         };
         self.near.with_entries(|it, _| it.on_filled(self.id, version, keep_ms, value.clone()));
@@ -189,7 +189,7 @@ impl Fill {
             let until = Moment::now() + FALLBACK_FOR;
             return self.near.fetches.fallback_until.store(until.0, Ordering::Relaxed);
         }
-        self.result = Some(self.keep(outcome));
+        self.result = Some(self.store(outcome));
     }
 }
 

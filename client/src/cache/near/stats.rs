@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-/// More threads than these share their counters.
+/// The number of counter sets. Further threads share them.
 const STRIPES: usize = 32;
 
 /// A near cache's counters since its creation. Returned by
@@ -28,9 +28,9 @@ pub struct NearStats {
     pub write_backs: u64,
 }
 
-/// One of those.
+/// The counter for one field of [`NearStats`].
 #[derive(Clone, Copy)]
-pub(crate) enum Counted {
+pub(crate) enum Counter {
     Shared,
     Exclusive,
     Modified,
@@ -42,36 +42,36 @@ pub(crate) enum Counted {
 }
 
 #[derive(Default)]
-pub(crate) struct Tally(Box<[Stripe; STRIPES]>);
+pub(crate) struct Counters(Box<[Stripe; STRIPES]>);
 
-/// Processors fetch two lines of 64 bytes at a time.
+/// One set of counters, aligned to 128 bytes because CPUs prefetch cache lines in pairs.
 #[derive(Default)]
 #[repr(align(128))]
-struct Stripe([AtomicU64; Counted::WriteBack as usize + 1]);
+struct Stripe([AtomicU64; Counter::WriteBack as usize + 1]);
 
-impl Tally {
+impl Counters {
     #[inline]
-    pub fn count(&self, what: Counted) {
+    pub fn count(&self, what: Counter) {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local!(static THREAD: usize = THREADS.fetch_add(1, Relaxed));
         self.0[THREAD.with(|thread| thread % STRIPES)].0[what as usize].fetch_add(1, Relaxed);
     }
 
-    pub fn sum(&self, what: Counted) -> u64 {
+    pub fn sum(&self, what: Counter) -> u64 {
         self.0.iter().map(|it| it.0[what as usize].load(Relaxed)).sum()
     }
 
     pub fn stats(&self) -> NearStats {
         let sum = |what| self.sum(what);
         NearStats {
-            hits_shared: sum(Counted::Shared),
-            hits_exclusive: sum(Counted::Exclusive),
-            hits_modified: sum(Counted::Modified),
-            misses: sum(Counted::Miss),
-            writes_in_memory: sum(Counted::InMemory),
-            claims: sum(Counted::Claim),
-            writes_through: sum(Counted::Through),
-            write_backs: sum(Counted::WriteBack),
+            hits_shared: sum(Counter::Shared),
+            hits_exclusive: sum(Counter::Exclusive),
+            hits_modified: sum(Counter::Modified),
+            misses: sum(Counter::Miss),
+            writes_in_memory: sum(Counter::InMemory),
+            claims: sum(Counter::Claim),
+            writes_through: sum(Counter::Through),
+            write_backs: sum(Counter::WriteBack),
         }
     }
 }

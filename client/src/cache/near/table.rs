@@ -22,7 +22,7 @@
 //!   check must detect.
 //! - A process created by a raw `clone` or `vfork` instead of `fork` is not detected.
 
-use super::stats::{Counted, Tally};
+use super::stats::{Counter, Counters};
 use crate::cache::Entry;
 use crate::core::{CachedEntries, CachedEntry, SessionId};
 use crate::runtime::clock::Moment;
@@ -32,40 +32,40 @@ use foldhash::fast::RandomState;
 use std::hash::{BuildHasher, Hasher};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// There is a slot for so many bytes of copies: about one for each.
+/// The bytes of capacity per slot, which gives about one slot per entry.
 const SLOT_BYTES: usize = 512;
-/// Past so many slots the lists grow longer.
+/// The maximum number of slots. A larger cache has longer lists.
 const SLOTS_MAX: usize = 1 << 20;
 
 /// A table of cached entries that all threads can read concurrently.
 pub struct EntryTable {
-    copies: Mutex<CachedEntries<Bytes>>,
-    /// A power of two.
-    slots: Box<[ArcSwapOption<Listed>]>,
+    entries: Mutex<CachedEntries<Bytes>>,
+    /// The hash slots. Their number is a power of two.
+    slots: Box<[ArcSwapOption<ListNode>]>,
     hasher: RandomState,
-    pub(crate) tally: Tally,
-    /// As it was when this was made.
+    pub(crate) counters: Counters,
+    /// Identifies the process that created the table, to detect a fork.
     process: forkguard::Guard,
 }
 
-/// A copy, and the next one in the same slot.
-struct Listed {
-    /// The copy's: it is compared while the processor still fetches the copy.
+/// A node in a slot's linked list of entries.
+struct ListNode {
+    /// The entry's key, duplicated here so that it can be compared while the CPU still fetches the entry.
     key: Arc<[u8]>,
-    copy: Arc<CachedEntry<Bytes>>,
-    next: Option<Arc<Listed>>,
+    cached: Arc<CachedEntry<Bytes>>,
+    next: Option<Arc<ListNode>>,
 }
 
 impl EntryTable {
     /// Creates an empty table. See [`CachedEntries::new`] for the arguments.
-    pub fn new(agent: SessionId, bytes_max: usize) -> EntryTable {
+    pub fn new(near_cache_id: SessionId, bytes_max: usize) -> EntryTable {
         let slots = (bytes_max / SLOT_BYTES).clamp(1, SLOTS_MAX).next_power_of_two();
         let slots = (0..slots).map(|_| ArcSwapOption::empty()).collect();
-        let copies = Mutex::new(CachedEntries::new(agent, bytes_max));
+        let entries = Mutex::new(CachedEntries::new(near_cache_id, bytes_max));
         EntryTable {
-            copies,
+            entries,
             slots,
-            tally: Tally::default(),
+            counters: Counters::default(),
             hasher: RandomState::default(),
             process: forkguard::new(),
         }
@@ -91,7 +91,7 @@ impl EntryTable {
         let mut next = list.as_deref();
         while let Some(listed) = next {
             if *listed.key == *key {
-                return read(&listed.copy, version_min, &self.tally);
+                return read(&listed.cached, version_min, &self.counters);
             }
             next = listed.next.as_deref();
         }
@@ -101,9 +101,9 @@ impl EntryTable {
     /// Runs `change` with exclusive access to the entries. When it returns, the changes are visible
     /// to all threads.
     pub fn with<R>(&self, change: impl FnOnce(&mut CachedEntries<Bytes>) -> R) -> R {
-        let mut copies = self.copies.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = change(&mut copies);
-        copies.drain_changes().for_each(|copy| self.on_change(copy));
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut entries);
+        entries.drain_changes().for_each(|cached| self.on_change(cached));
         result
     }
 
@@ -114,43 +114,44 @@ impl EntryTable {
     }
 
     #[inline]
-    fn slot(&self, key: &[u8]) -> &ArcSwapOption<Listed> {
+    fn slot(&self, key: &[u8]) -> &ArcSwapOption<ListNode> {
         let mut hasher = self.hasher.build_hasher();
         hasher.write(key);
-        // The lower bits do.
+        // The slot count is a power of two, so the low bits select the slot.
         &self.slots[hasher.finish() as usize & (self.slots.len() - 1)]
     }
 
-    /// A copy came or went: its slot gets a new list, of what is there.
+    /// Rebuilds a slot's list after an entry was added or dropped.
     fn on_change(&self, changed: Arc<CachedEntry<Bytes>>) {
         let slot = self.slot(changed.key());
         let before = slot.load_full();
         let (mut list, mut next) = (None, before.as_deref());
         while let Some(listed) = next {
-            if !listed.copy.is_dropped() {
-                list = Some(Listed::before(list, Arc::clone(&listed.copy)));
+            if !listed.cached.is_dropped() {
+                list = Some(ListNode::before(list, Arc::clone(&listed.cached)));
             }
             next = listed.next.as_deref();
         }
         if !changed.is_dropped() {
-            list = Some(Listed::before(list, changed));
+            list = Some(ListNode::before(list, changed));
         }
         slot.store(list);
     }
 }
 
-impl Listed {
-    fn before(next: Option<Arc<Listed>>, copy: Arc<CachedEntry<Bytes>>) -> Arc<Listed> {
-        Arc::new(Listed { key: Arc::clone(copy.key()), copy, next })
+impl ListNode {
+    fn before(next: Option<Arc<ListNode>>, cached: Arc<CachedEntry<Bytes>>) -> Arc<ListNode> {
+        Arc::new(ListNode { key: Arc::clone(cached.key()), cached, next })
     }
 }
 
-/// The line, if its copy may be used now.
-// Where this is inlined, the line is moved right after it was written. The processor waits for that, for a tenth of a hit.
+/// Returns the entry if it is valid now, and counts the hit.
+// If this is inlined, the result is moved right after it is written. That stall costs a tenth of a hit.
 #[inline(never)]
-fn read(copy: &CachedEntry<Bytes>, version_min: u64, tally: &Tally) -> Option<Entry> {
-    let (version, value) = copy.read(Moment::now).filter(|(version, _)| *version >= version_min)?;
-    tally.count(Counted::Shared);
+fn read(cached: &CachedEntry<Bytes>, version_min: u64, counters: &Counters) -> Option<Entry> {
+    let (version, value) =
+        cached.read(Moment::now).filter(|(version, _)| *version >= version_min)?;
+    counters.count(Counter::Shared);
     Some(Entry { version, value: value.clone() })
 }
 
@@ -163,21 +164,23 @@ mod tests {
 
     const LEASE_MS: u32 = 60_000;
 
-    /// A shard's news, told at once.
-    fn on_news(shelf: &EntryTable, (tenure, epoch): (u64, u64), lease_ms: u32, keys: &[u8]) {
-        let (now, news) = (Moment::now(), CacheNews { tenure, lease_ms, last: 0, keys });
-        shelf.with(|copies| copies.on_invalidations(now, (0, epoch, now), &news)).unwrap();
+    /// Delivers a shard's invalidations and lease without delay.
+    fn on_invalidations(table: &EntryTable, tenure: u64, epoch: u64, lease_ms: u32, keys: &[u8]) {
+        let (now, invalidations) = (Moment::now(), CacheNews { tenure, lease_ms, last: 0, keys });
+        table
+            .with(|entries| entries.on_invalidations(now, (0, epoch, now), &invalidations))
+            .unwrap();
     }
 
-    fn fill(shelf: &EntryTable, key: &[u8], version: u64) {
-        let id = shelf.with(|copies| copies.begin_fill(Moment::now(), 0, key).0);
+    fn fill(table: &EntryTable, key: &[u8], version: u64) {
+        let id = table.with(|entries| entries.begin_fill(Moment::now(), 0, key).0);
         let value = Bytes::from(version.to_le_bytes().to_vec());
-        shelf.with(|copies| copies.on_filled(id, version, u64::MAX, value));
+        table.with(|entries| entries.on_filled(id, version, u64::MAX, value));
     }
 
-    /// The copies in the table, those that were dropped too.
-    fn listed(shelf: &EntryTable) -> usize {
-        let lists = shelf.slots.iter().map(|slot| {
+    /// Counts the entries in the table, including dropped ones.
+    fn listed(table: &EntryTable) -> usize {
+        let lists = table.slots.iter().map(|slot| {
             let list = slot.load_full();
             std::iter::successors(list.as_deref(), |listed| listed.next.as_deref()).count()
         });
@@ -185,46 +188,46 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_share_a_slot_are_all_found_until_they_are_dropped() {
-        let shelf = EntryTable {
+    fn entries_that_share_a_slot_are_all_found_until_they_are_dropped() {
+        let table = EntryTable {
             slots: Box::new([ArcSwapOption::empty()]),
             ..EntryTable::new([1; 16], 9999)
         };
-        on_news(&shelf, (1, 1), LEASE_MS, b"");
-        (1..=9_u8).for_each(|key| fill(&shelf, &[key], key.into()));
-        fill(&shelf, &[5], 55);
-        on_news(&shelf, (1, 1), LEASE_MS, &[1, 0, 1, 1, 0, 9]);
-        let versions = (1..=9_u8).map(|key| shelf.get(&[key]).map_or(0, |line| line.version));
+        on_invalidations(&table, 1, 1, LEASE_MS, b"");
+        (1..=9_u8).for_each(|key| fill(&table, &[key], key.into()));
+        fill(&table, &[5], 55);
+        on_invalidations(&table, 1, 1, LEASE_MS, &[1, 0, 1, 1, 0, 9]);
+        let versions = (1..=9_u8).map(|key| table.get(&[key]).map_or(0, |entry| entry.version));
         assert_eq!(versions.collect::<Vec<_>>(), [0, 2, 3, 4, 55, 6, 7, 8, 0]);
-        assert_eq!(listed(&shelf), 7);
+        assert_eq!(listed(&table), 7);
     }
 
     #[test]
-    fn a_process_that_stood_still_past_its_lease_uses_nothing() {
-        let shelf = EntryTable::new([1; 16], 1 << 20);
-        on_news(&shelf, (1, 1), 1_000, b"");
-        fill(&shelf, b"a", 1);
-        assert!(shelf.get(b"a").is_some());
-        // Nobody tells it anything, and nothing is dropped.
+    fn a_process_that_stalled_past_its_lease_gets_no_hit() {
+        let table = EntryTable::new([1; 16], 1 << 20);
+        on_invalidations(&table, 1, 1, 1_000, b"");
+        fill(&table, b"a", 1);
+        assert!(table.get(b"a").is_some());
+        // No invalidation arrives, so the entry stays in the table.
         std::thread::sleep(Duration::from_millis(1_000));
-        assert_eq!((shelf.get(b"a"), listed(&shelf)), (None, 1));
+        assert_eq!((table.get(b"a"), listed(&table)), (None, 1));
     }
 
-    /// One drops copies, and only then says that a line has a newer version, as a shard does. News drop them, and sometimes another
-    /// leader. Nobody who begins to read after that may find an older one.
+    /// Like a shard, the writer invalidates an entry (sometimes by a leader change) before it publishes the new
+    /// version. A read that begins afterwards must not see an older version.
     #[test]
-    fn no_thread_reads_a_copy_once_it_was_said_to_be_dropped() {
-        const LINES: usize = 4;
-        let shelf = EntryTable::new([1; 16], 1 << 20);
-        let written: [AtomicU64; LINES] = Default::default();
+    fn no_thread_reads_an_entry_after_its_invalidation() {
+        const KEYS: usize = 4;
+        let table = EntryTable::new([1; 16], 1 << 20);
+        let written: [AtomicU64; KEYS] = Default::default();
         let (stops, hits) = (AtomicBool::new(false), AtomicU64::new(0));
         let read = || {
             while !stops.load(Ordering::Relaxed) {
                 for (key, written) in (0_u8..).zip(&written) {
                     let least = written.load(Ordering::Acquire);
-                    let Some(line) = shelf.get(&[key]) else { continue };
-                    assert!(line.version >= least, "{} after {least}", line.version);
-                    assert_eq!(line.value[..], line.version.to_le_bytes());
+                    let Some(entry) = table.get(&[key]) else { continue };
+                    assert!(entry.version >= least, "{} after {least}", entry.version);
+                    assert_eq!(entry.value[..], entry.version.to_le_bytes());
                     hits.fetch_add(1, Ordering::Relaxed);
                 }
             }
@@ -232,24 +235,24 @@ mod tests {
         std::thread::scope(|scope| {
             let readers: Vec<_> = (0..3).map(|_| scope.spawn(read)).collect();
             let (mut epoch, mut version) = (1, 0);
-            on_news(&shelf, (1, epoch), LEASE_MS, b"");
+            on_invalidations(&table, 1, epoch, LEASE_MS, b"");
             let reads = || hits.load(Ordering::Relaxed);
-            // A reader ends early only by a finding, and the scope tells it.
+            // A reader ends early only if an assertion fails. The scope propagates that panic.
             while (reads() < 200_000 || version < 40_000)
                 && !readers.iter().any(|it| it.is_finished())
             {
                 version += 1;
-                let (line, tenure) = (version as usize % LINES, 1 + version / 64 * 64);
-                let key = [line as u8];
-                on_news(&shelf, (tenure, epoch), LEASE_MS, &[&[1, 0], &key[..]].concat());
-                epoch = shelf.with(|copies| copies.follow(Moment::now(), 0).epoch);
-                // A lease, if it was another leader.
-                on_news(&shelf, (tenure, epoch), LEASE_MS, b"");
-                written[line].store(version, Ordering::Release);
-                fill(&shelf, &key, version);
+                let (index, tenure) = (version as usize % KEYS, 1 + version / 64 * 64);
+                let key = [index as u8];
+                on_invalidations(&table, tenure, epoch, LEASE_MS, &[&[1, 0], &key[..]].concat());
+                epoch = table.with(|entries| entries.follow(Moment::now(), 0).epoch);
+                // Obtain a new lease, in case the leader has changed.
+                on_invalidations(&table, tenure, epoch, LEASE_MS, b"");
+                written[index].store(version, Ordering::Release);
+                fill(&table, &key, version);
             }
             stops.store(true, Ordering::Relaxed);
         });
-        assert!(listed(&shelf) <= LINES);
+        assert!(listed(&table) <= KEYS);
     }
 }

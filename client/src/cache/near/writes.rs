@@ -3,10 +3,10 @@
 //! A blocking method and its async counterpart run the same future. A write that has been sent keeps
 //! its place in the key's queue until it is answered, even if its future is dropped.
 
-use super::ownership::{Intent, Turn};
-use super::stats::Counted;
-use super::{Caller, Near, NearCache, PATIENCE, block_on, token};
-use crate::cache::{invalid, lives};
+use super::ownership::{Intent, WritePermit};
+use super::stats::Counter;
+use super::{Caller, Near, NearCache, WRITE_GRACE, block_on, token};
+use crate::cache::{checked_ttl_ms, invalid};
 use crate::core::{Access, LostWrites, WriteBackOutcome, WriteOutcome};
 use crate::runtime::background::Promise;
 use crate::runtime::call::{Expect, Op};
@@ -21,14 +21,14 @@ use wire::{Call, Code};
 
 /// A write to be sent to the cluster.
 struct Write {
-    turn: Arc<Turn>,
+    permit: Arc<WritePermit>,
     /// `None` deletes the key.
     value: Option<Bytes>,
     expect: Expect,
     access: Access,
     /// The TTL in milliseconds; 0 = none is given.
     ttl_ms: u32,
-    /// True if it asks for ownership.
+    /// True if the write requests ownership of the key.
     claims: bool,
 }
 
@@ -156,9 +156,9 @@ impl NearCache {
     }
 
     async fn put_as(&self, key: &[u8], value: Vec<u8>, caller: Caller) -> Result<(), Error> {
-        let ttl_ms = lives(self.ttl).map_err(|what| invalid("put", key, what))?;
-        let turn = Arc::new(self.near.take_turn(key).await?);
-        let write = Write { ttl_ms, ..Write::new(turn, Some(value.into()), Access::Put) };
+        let ttl_ms = checked_ttl_ms(self.ttl).map_err(|what| invalid("put", key, what))?;
+        let permit = Arc::new(self.near.acquire_permit(key).await?);
+        let write = Write { ttl_ms, ..Write::new(permit, Some(value.into()), Access::Put) };
         self.near.admit(key, write.intent()).await?;
         self.write(write, caller).await
     }
@@ -169,8 +169,8 @@ impl NearCache {
         mut next: impl FnMut(Option<&[u8]>) -> Vec<u8>,
         caller: Caller,
     ) -> Result<Bytes, Error> {
-        let ttl_ms = lives(self.ttl).map_err(|what| invalid("update", key, what))?;
-        let turn = Arc::new(self.near.take_turn(key).await?);
+        let ttl_ms = checked_ttl_ms(self.ttl).map_err(|what| invalid("update", key, what))?;
+        let permit = Arc::new(self.near.acquire_permit(key).await?);
         let until = Moment::now() + self.near.shared.config.deadline;
         let intent = Intent { access: Access::Update, is_through: ttl_ms > 0 };
         loop {
@@ -182,7 +182,7 @@ impl NearCache {
             };
             let value = Bytes::from(next(before.as_ref().map(|entry| &entry.value[..])));
             let expect = before.map_or(Expect::Absent, |entry| Expect::Version(entry.version));
-            let write = Write::new(Arc::clone(&turn), Some(value.clone()), Access::Update);
+            let write = Write::new(Arc::clone(&permit), Some(value.clone()), Access::Update);
             match self.write(Write { expect, ttl_ms, ..write }, caller).await {
                 Err(Error::Refused { code: Code::VersionMismatch | Code::KeyUnknown, .. })
                     if Moment::now() < until => {}
@@ -192,24 +192,24 @@ impl NearCache {
     }
 
     async fn delete_as(&self, key: &[u8], caller: Caller) -> Result<bool, Error> {
-        let write = Write::new(Arc::new(self.near.take_turn(key).await?), None, Access::Put);
+        let write = Write::new(Arc::new(self.near.acquire_permit(key).await?), None, Access::Put);
         self.near.admit(key, write.intent()).await?;
-        self.near.table.tally.count(Counted::Through);
+        self.near.table.counters.count(Counter::Through);
         match self.send(write, caller).await {
             Err(Error::Refused { code: Code::KeyUnknown, .. }) => Ok(false),
             done => done.map(|()| true),
         }
     }
 
-    /// Writes a key in memory or in the cluster. An owned key meets the write's condition: it has
-    /// been owned since the turn began, or nobody had claimed it.
+    /// Writes a key in memory or in the cluster. An owned key meets the write's condition: it has been owned since this
+    /// writer got its permit, or nobody had claimed it.
     async fn write(&self, write: Write, caller: Caller) -> Result<(), Error> {
         let value = write.value.as_ref().expect("a deletion is never buffered");
-        let outcome = self.near.buffer(&write.turn.key, value, write.intent());
-        self.near.table.tally.count(match outcome {
-            WriteOutcome::Here => Counted::InMemory,
-            WriteOutcome::Through => Counted::Through,
-            WriteOutcome::Claims => Counted::Claim,
+        let outcome = self.near.buffer(&write.permit.key, value, write.intent());
+        self.near.table.counters.count(match outcome {
+            WriteOutcome::Here => Counter::InMemory,
+            WriteOutcome::Through => Counter::Through,
+            WriteOutcome::Claims => Counter::Claim,
         });
         if outcome == WriteOutcome::Here {
             return Ok(());
@@ -227,8 +227,8 @@ impl NearCache {
 }
 
 impl Write {
-    fn new(turn: Arc<Turn>, value: Option<Bytes>, access: Access) -> Write {
-        Write { turn, value, expect: Expect::Anything, access, ttl_ms: 0, claims: false }
+    fn new(permit: Arc<WritePermit>, value: Option<Bytes>, access: Access) -> Write {
+        Write { permit, value, expect: Expect::Anything, access, ttl_ms: 0, claims: false }
     }
 
     fn intent(&self) -> Intent {
@@ -244,7 +244,7 @@ impl Write {
                 Err(Error::OutcomeUnknown { .. }) => WriteBackOutcome::Unanswered,
                 Err(_) => WriteBackOutcome::Refused,
             };
-            near.on_answer(&self.turn.key, outcome);
+            near.on_answer(&self.permit.key, outcome);
         }
         answer.map(drop)
     }
@@ -252,14 +252,22 @@ impl Write {
     /// Returns the token of the cluster's reply.
     async fn request(&self, near: &Near, caller: Caller) -> Result<u64, Error> {
         let (call, (expect, version)) = (Call::NONE, self.expect.wire());
-        let (agent, key, ttl_ms) = (near.id, &self.turn.key[..], self.ttl_ms);
-        let ask = |op| caller.finish(near.shared.call_for_buffer(op, PATIENCE, token));
+        let (near_cache_id, key, ttl_ms) = (near.id, &self.permit.key[..], self.ttl_ms);
+        let ask = |op| caller.finish(near.shared.call_for_buffer(op, WRITE_GRACE, token));
         let Some(value) = self.value.as_deref() else {
             return ask(Op::new(CacheDelete { call, version, expect, key })).await;
         };
         if self.access == Access::Update && ttl_ms == 0 {
             let (claims, is_older) = (self.claims.into(), &near.is_cluster_older);
-            let op = Op::new(CacheUpdate { call, agent, version, expect, claims, key, value });
+            let op = Op::new(CacheUpdate {
+                call,
+                agent: near_cache_id,
+                version,
+                expect,
+                claims,
+                key,
+                value,
+            });
             let op = if is_older.load(Ordering::Relaxed) { op.at_present_level() } else { op };
             let answer = ask(op).await;
             let code = answer.as_ref().err().and_then(Error::code);
@@ -270,7 +278,7 @@ impl Write {
             }
         }
         let op = match self.claims {
-            true => Op::new(CacheOwn { call, agent, version, expect, key, value }),
+            true => Op::new(CacheOwn { call, agent: near_cache_id, version, expect, key, value }),
             false => Op::new(CachePut { call, version, ttl_ms, expect, key, value }),
         };
         ask(op).await

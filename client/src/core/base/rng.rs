@@ -6,17 +6,17 @@ use siphasher::sip128::{Hasher128, SipHasher24};
 use wire::random::Random;
 
 /// The core's only source of randomness.
-pub(in crate::core) struct Chance {
+pub(in crate::core) struct Rng {
     seed: [u8; 16],
     /// The number of ids generated so far.
     ids: u64,
     pauses: Random,
 }
 
-impl Chance {
-    pub fn new(seed: [u8; 16]) -> Chance {
+impl Rng {
+    pub fn new(seed: [u8; 16]) -> Rng {
         let half = seed.first_chunk::<8>().expect("a seed has 16 bytes");
-        Chance { seed, ids: 0, pauses: Random::new(u64::from_le_bytes(*half)) }
+        Rng { seed, ids: 0, pauses: Random::new(u64::from_le_bytes(*half)) }
     }
 
     /// Returns a new session id. Without the seed, one id reveals nothing about the next.
@@ -34,7 +34,7 @@ impl Chance {
     }
 
     /// A duration between half of `full` and all of it.
-    pub fn part_of(&mut self, full: Duration) -> Duration {
+    pub fn jitter(&mut self, full: Duration) -> Duration {
         let parts = self.pauses.below(1_024);
         full / 2 + full.mul_f64(parts as f64 / 2048.0)
     }

@@ -72,7 +72,7 @@ impl<T> Slab<T> {
             u32::try_from(self.rows.len() - 1).expect("limits keep a table under 4 G rows")
         });
         let row = &mut self.rows[index as usize];
-        assert!(row.value.is_none(), "a free place has no value");
+        assert!(row.value.is_none(), "a free slot has no value");
         row.generation = row.generation.wrapping_add(1).max(1);
         let key = Key { index, generation: row.generation };
         row.value = Some(value());
@@ -139,6 +139,6 @@ impl<T> core::ops::Index<Key> for Slab<T> {
 
     #[inline]
     fn index(&self, key: Key) -> &T {
-        self.get(key).expect("the key is of a row that is there")
+        self.get(key).expect("the key refers to an existing row")
     }
 }

@@ -48,6 +48,6 @@ pub(crate) fn millis(d: Duration) -> u32 {
 
 /// Returns how long the client may rely on a lease that a server grants for `time`. The result is 5
 /// % shorter, because the server's clock may run that much faster.
-pub(crate) fn surely(time: Duration) -> Duration {
+pub(crate) fn minus_drift(time: Duration) -> Duration {
     time - time / 20
 }

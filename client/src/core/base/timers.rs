@@ -18,24 +18,24 @@ use core::cmp::Reverse;
 pub(in crate::core) struct Timers {
     heap: BinaryHeap<Reverse<(Moment, u32)>>,
     /// The time of each index's valid heap entry. A heap entry with any other time is stale.
-    rings: Vec<Moment>,
+    fire_times: Vec<Moment>,
 }
 
 impl Timers {
     /// Ensures that `index` fires no later than `at`.
     #[inline]
     pub fn set(&mut self, index: u32, at: Moment) {
-        if self.rings.get(index as usize).is_none_or(|ring| at < *ring) {
-            self.enter(index, at);
+        if self.fire_times.get(index as usize).is_none_or(|fire_time| at < *fire_time) {
+            self.push(index, at);
         }
     }
 
-    fn enter(&mut self, index: u32, at: Moment) {
+    fn push(&mut self, index: u32, at: Moment) {
         let place = index as usize;
-        if self.rings.len() <= place {
-            self.rings.resize(place + 1, Moment::MAX);
+        if self.fire_times.len() <= place {
+            self.fire_times.resize(place + 1, Moment::MAX);
         }
-        self.rings[place] = at;
+        self.fire_times[place] = at;
         self.heap.push(Reverse((at, index)));
     }
 
@@ -46,9 +46,9 @@ impl Timers {
                 return None;
             }
             self.heap.pop();
-            let ring = &mut self.rings[index as usize];
-            if *ring == at {
-                *ring = Moment::MAX;
+            let fire_time = &mut self.fire_times[index as usize];
+            if *fire_time == at {
+                *fire_time = Moment::MAX;
                 return Some(index);
             }
         }

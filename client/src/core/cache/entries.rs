@@ -33,7 +33,7 @@
 
 use super::admission::Admission;
 use crate::core::SessionId;
-use crate::core::base::time::{Moment, surely};
+use crate::core::base::time::{Moment, minus_drift};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::{Drain, Vec};
@@ -41,40 +41,39 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use core::time::Duration;
 use wire::WireError;
 use wire::cache::EPOCH_CLOSED;
+use wire::cache::read_keys;
 use wire::layout::Layout;
-use wire::limits::COPIES_WAIT_MS_MAX;
-use wire::lines::read_keys;
+use wire::limits::INVALIDATION_WAIT_MS_MAX;
 use wire::message::{CacheAnnounce, CacheFill, CacheFollow, CacheNews};
-use wire::mutant::{self, Mutant};
 
 /// The maximum wait of a poll for invalidations. A poll also waits for at most `1 / FOLLOW_PART` of
 /// the remaining lease, which must last until the next poll is answered.
 const FOLLOW_MS: u32 = 150;
 const FOLLOW_PART: u32 = 3;
 /// The approximate memory use of an entry beyond its key and value, including the readers' index.
-const COPY_OVERHEAD_BYTES: usize = 416;
+const ENTRY_OVERHEAD_BYTES: usize = 416;
 /// The time after its last use for which a shard without cached entries is still polled.
 const FOLLOWED_IDLE: Duration = Duration::from_secs(60);
 /// The number of discarded entries that a shard may still track, in addition to 4 per cached entry.
 /// Beyond that, a new epoch makes the shard forget them.
-const UNTOLD_MAX: usize = 1024;
+const DISCARDED_MAX: usize = 1024;
 /// The maximum number of entries that one eviction scans. No lease is renewed during the scan.
-const SPARED_MAX: usize = 1024;
+const EVICTION_SCAN_MAX: usize = 1024;
 
 /// The entries of one near cache. `V` is the type of a value.
 pub struct CachedEntries<V> {
-    agent: SessionId,
+    near_cache_id: SessionId,
     /// The layout by which entries are assigned to shards, once the driver has given one.
     layout: Option<Layout>,
     shards: BTreeMap<u32, Followed>,
-    lines: BTreeMap<Arc<[u8]>, Arc<CachedEntry<V>>>,
+    by_key: BTreeMap<Arc<[u8]>, Arc<CachedEntry<V>>>,
     /// The keys of all entries by entry number, which is insertion order.
     order: BTreeMap<u64, Arc<[u8]>>,
     /// The SIEVE hand: the entry number at which the next eviction scan starts.
     hand: u64,
     fills: BTreeMap<FillId, Fill>,
     /// The keys that have fills in flight.
-    coming: BTreeMap<Arc<[u8]>, Coming>,
+    key_fills: BTreeMap<Arc<[u8]>, KeyFills>,
     /// The entries added or dropped since the last `drain_changes`.
     changes: Vec<Arc<CachedEntry<V>>>,
     /// The last number assigned to a fill or an entry.
@@ -105,10 +104,10 @@ struct Followed {
     /// The number of the last invalidation applied in this epoch.
     dropped: u64,
     /// The numbers of the entries cached from this shard.
-    copies: BTreeSet<u64>,
+    entries: BTreeSet<u64>,
     /// The number of entries that were evicted or discarded in this epoch. The shard still believes
     /// that they are cached.
-    untold: usize,
+    discarded: usize,
     /// The time of the last `begin_fill` or `listen` for this shard.
     used_at: Moment,
 }
@@ -145,7 +144,7 @@ struct Fill {
 
 /// The fills in flight for one key.
 #[derive(Clone, Default)]
-struct Coming {
+struct KeyFills {
     fills: usize,
     /// The number of the fill that began last.
     newest: u64,
@@ -161,7 +160,7 @@ impl Miss {
     /// 2. Version 2 is written and acknowledged.
     /// 3. Thread B begins a read and joins the fill, whose answer is still in transit.
     pub fn may_use(self, fill: FillId) -> bool {
-        fill.0 > self.0 || mutant::on(Mutant::JoinedFetchTrusted)
+        fill.0 > self.0
     }
 }
 
@@ -172,7 +171,7 @@ impl Lease {
     }
 
     fn is_over(&self, now: Moment) -> bool {
-        self.until().is_some_and(|until| until <= now) && !mutant::on(Mutant::FlushMissed)
+        self.until().is_some_and(|until| until <= now)
     }
 
     /// Extends the lease. With release ordering, a thread that sees the extension also sees every
@@ -232,35 +231,47 @@ impl<V: Clone> Clone for CachedEntries<V> {
             Arc::new(Lease(AtomicU64::new(followed.lease.0.load(Ordering::Acquire))))
         };
         let shard = |(shard, it): (&u32, &Followed)| {
-            let &Followed { epoch, tenure, announced, dropped, untold, used_at, .. } = it;
-            let (lease, copies) = (lease(it), it.copies.clone());
-            (*shard, Followed { epoch, tenure, announced, lease, dropped, copies, untold, used_at })
+            let &Followed { epoch, tenure, announced, dropped, discarded, used_at, .. } = it;
+            let (lease, entries) = (lease(it), it.entries.clone());
+            (
+                *shard,
+                Followed { epoch, tenure, announced, lease, dropped, entries, discarded, used_at },
+            )
         };
         let shards: BTreeMap<u32, Followed> = self.shards.iter().map(shard).collect();
-        let line = |(key, it): (&Arc<[u8]>, &Arc<CachedEntry<V>>)| {
+        let clone_entry = |(key, it): (&Arc<[u8]>, &Arc<CachedEntry<V>>)| {
             let (version, value) = (it.version, it.value.clone());
             let until = AtomicU64::new(it.until.load(Ordering::Acquire));
             let (shard, number) = (it.shard, it.number);
             let (lease, copied) = (Arc::clone(&shards[&shard].lease), Arc::clone(key));
             let is_read = AtomicBool::new(it.is_read.load(Ordering::Relaxed));
-            let copy =
+            let entry =
                 CachedEntry { key: copied, shard, number, version, value, lease, until, is_read };
-            (Arc::clone(key), Arc::new(copy))
+            (Arc::clone(key), Arc::new(entry))
         };
-        let lines = self.lines.iter().map(line).collect();
-        let (order, fills, coming) = (self.order.clone(), self.fills.clone(), self.coming.clone());
-        let CachedEntries { agent, hand, number, bytes, bytes_max, admission, is_closed, .. } =
-            *self;
+        let by_key = self.by_key.iter().map(clone_entry).collect();
+        let (order, fills, key_fills) =
+            (self.order.clone(), self.fills.clone(), self.key_fills.clone());
+        let CachedEntries {
+            near_cache_id,
+            hand,
+            number,
+            bytes,
+            bytes_max,
+            admission,
+            is_closed,
+            ..
+        } = *self;
         let changes = Vec::new();
         CachedEntries {
-            agent,
+            near_cache_id,
             layout: self.layout,
             shards,
-            lines,
+            by_key,
             order,
             hand,
             fills,
-            coming,
+            key_fills,
             changes,
             number,
             bytes,
@@ -272,21 +283,21 @@ impl<V: Clone> Clone for CachedEntries<V> {
 }
 
 impl<V: AsRef<[u8]>> CachedEntries<V> {
-    /// Creates an empty near cache of at most `bytes_max` bytes. `agent` is its id, which must be
+    /// Creates an empty near cache of at most `bytes_max` bytes. `near_cache_id` is its id, which must be
     /// random and unique.
-    pub fn new(agent: SessionId, bytes_max: usize) -> CachedEntries<V> {
-        let (shards, lines, order) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let (fills, coming, changes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    pub fn new(near_cache_id: SessionId, bytes_max: usize) -> CachedEntries<V> {
+        let (shards, by_key, order) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let (fills, key_fills, changes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
         let (hand, number, bytes) = (0, 0, 0);
         CachedEntries {
-            agent,
+            near_cache_id,
             layout: None,
             shards,
-            lines,
+            by_key,
             order,
             hand,
             fills,
-            coming,
+            key_fills,
             changes,
             number,
             bytes,
@@ -309,13 +320,11 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             if !self.shards.contains_key(&parent) {
                 continue;
             }
-            if !mutant::on(Mutant::SplitNearEntriesKept) {
-                self.drop_all(parent);
-            }
+            self.drop_all(parent);
             // The child may have served a moved fill, and so knows the parent's earlier epochs.
             let Followed { epoch, used_at, .. } = *self.shard(parent);
-            let heir = self.shard(child);
-            (heir.epoch, heir.used_at) = (epoch, used_at);
+            let child_state = self.shard(child);
+            (child_state.epoch, child_state.used_at) = (epoch, used_at);
             children.push(child);
         }
         self.layout = Some(known);
@@ -325,7 +334,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// Returns a key's version and value if a valid entry is cached. Concurrent readers use the
     /// driver's index instead.
     pub fn get(&self, now: Moment, key: &[u8]) -> Option<(u64, &V)> {
-        self.lines.get(key)?.read(|| now)
+        self.by_key.get(key)?.read(|| now)
     }
 
     /// Returns the entries added or dropped since the last call. Call it after every change,
@@ -342,7 +351,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// Returns whether a shard is among [`CachedEntries::followed`].
     pub fn is_followed(&self, now: Moment, shard: u32) -> bool {
         let is_used =
-            |it: &Followed| !it.copies.is_empty() || now.since(it.used_at) < FOLLOWED_IDLE;
+            |it: &Followed| !it.entries.is_empty() || now.since(it.used_at) < FOLLOWED_IDLE;
         !self.is_closed && self.shards.get(&shard).is_some_and(is_used)
     }
 
@@ -351,13 +360,12 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     pub fn close(&mut self, now: Moment) -> Vec<(u32, CacheFollow)> {
         let followed: Vec<u32> = self.followed(now).collect();
         self.is_closed = true;
-        if !mutant::on(Mutant::ClosedCacheKeepsEntries) {
-            let all: Vec<u32> = self.shards.keys().copied().collect();
-            all.into_iter().for_each(|shard| self.drop_all(shard));
-        }
+        let all: Vec<u32> = self.shards.keys().copied().collect();
+        all.into_iter().for_each(|shard| self.drop_all(shard));
         // Every thread sees the entries as dropped before a request reports it.
         fence(Ordering::SeqCst);
-        let last = CacheFollow { agent: self.agent, epoch: EPOCH_CLOSED, dropped: 0, wait_ms: 0 };
+        let last =
+            CacheFollow { agent: self.near_cache_id, epoch: EPOCH_CLOSED, dropped: 0, wait_ms: 0 };
         followed.into_iter().map(|shard| (shard, last)).collect()
     }
 
@@ -368,7 +376,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
 
     /// Returns the fill that a miss should wait for instead of sending another one, if any.
     pub fn fill_in_flight(&self, key: &[u8]) -> Option<FillId> {
-        let Coming { newest, void_to, .. } = self.coming.get(key)?;
+        let KeyFills { newest, void_to, .. } = self.key_fills.get(key)?;
         Some(FillId(*newest)).filter(|id| newest > void_to && self.fills.contains_key(id))
     }
 
@@ -380,7 +388,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
 
     /// Returns the near cache's id.
     pub fn id(&self) -> SessionId {
-        self.agent
+        self.near_cache_id
     }
 
     /// Keeps a shard polled for a while even without cached entries, because it may recall a key
@@ -397,7 +405,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         // Every thread sees the entries as dropped before a request reports it.
         fence(Ordering::SeqCst);
         let is_new = core::mem::replace(announced, *tenure) != *tenure;
-        is_new.then_some(CacheAnnounce { agent: self.agent, tenure: *tenure })
+        is_new.then_some(CacheAnnounce { agent: self.near_cache_id, tenure: *tenure })
     }
 
     /// Returns whether a shard's lease is valid, so that a fill that begins now may be cached.
@@ -419,11 +427,11 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         followed.used_at = now;
         // Without a lease, the fill and the next lease could come from different leaders.
         let is_void = followed.lease.until().is_none_or(|until| until <= now);
-        let (epoch, line) = (followed.epoch, Arc::<[u8]>::from(key));
-        let coming = self.coming.entry(Arc::clone(&line)).or_default();
-        (coming.fills, coming.newest) = (coming.fills + 1, id.0);
-        self.fills.insert(id, Fill { shard, epoch, key: line, asked: now, is_void });
-        (id, CacheFill { agent: self.agent, epoch, key })
+        let (epoch, shared_key) = (followed.epoch, Arc::<[u8]>::from(key));
+        let key_fills = self.key_fills.entry(Arc::clone(&shared_key)).or_default();
+        (key_fills.fills, key_fills.newest) = (key_fills.fills + 1, id.0);
+        self.fills.insert(id, Fill { shard, epoch, key: shared_key, asked: now, is_void });
+        (id, CacheFill { agent: self.near_cache_id, epoch, key })
     }
 
     /// Completes a fill, and caches its result if that is allowed. `keep_ms` is the reply's limit
@@ -432,31 +440,30 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         let Some(Fill { shard, key, asked, is_void, .. }) = self.take_fill(id) else { return };
         let until = match keep_ms {
             u64::MAX => Moment::MAX,
-            _ if outlives_line() => Moment::MAX,
-            keep_ms => asked + lasts(keep_ms),
+            keep_ms => asked + safe_duration(keep_ms),
         };
         let cost = cost_of(&key, &value);
         if is_void || keep_ms == 0 || cost > self.bytes_max {
             // If the shard allowed caching, it now believes that the entry is cached.
-            self.shard(shard).untold += usize::from(keep_ms > 0);
+            self.shard(shard).discarded += usize::from(keep_ms > 0);
             return;
         }
-        self.drop_copy(&key);
+        self.drop_entry(&key);
         while self.bytes + cost > self.bytes_max {
-            self.drop_unread();
+            self.evict_one();
         }
         self.number += 1;
         let number = self.number;
         self.order.insert(number, Arc::clone(&key));
         self.bytes += cost;
         let followed = self.shard(shard);
-        followed.copies.insert(number);
+        followed.entries.insert(number);
         let (lease, until) = (Arc::clone(&followed.lease), AtomicU64::new(until.0));
-        let (line, is_read) = (Arc::clone(&key), AtomicBool::new(false));
-        let copy =
+        let (map_key, is_read) = (Arc::clone(&key), AtomicBool::new(false));
+        let entry =
             Arc::new(CachedEntry { key, shard, number, version, value, lease, until, is_read });
-        self.changes.push(Arc::clone(&copy));
-        self.lines.insert(line, copy);
+        self.changes.push(Arc::clone(&entry));
+        self.by_key.insert(map_key, entry);
     }
 
     /// Ends a fill that returned no result.
@@ -467,11 +474,11 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// Removes a fill. Sets its `is_void` if an invalidation or a new epoch came after it began.
     fn take_fill(&mut self, id: FillId) -> Option<Fill> {
         let mut fill = self.fills.remove(&id)?;
-        let line = self.coming.get_mut(&fill.key).expect("it has a fill");
-        line.fills -= 1;
-        fill.is_void |= id.0 <= line.void_to;
-        if line.fills == 0 {
-            self.coming.remove(&fill.key);
+        let in_flight = self.key_fills.get_mut(&fill.key).expect("it has a fill");
+        in_flight.fills -= 1;
+        fill.is_void |= id.0 <= in_flight.void_to;
+        if in_flight.fills == 0 {
+            self.key_fills.remove(&fill.key);
         }
         fill.is_void |= fill.epoch != self.shard(fill.shard).epoch;
         Some(fill)
@@ -479,12 +486,12 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
 
     /// Returns a shard's next poll, which acknowledges invalidations and renews the lease.
     pub fn follow(&mut self, now: Moment, shard: u32) -> CacheFollow {
-        let agent = self.agent;
+        let near_cache_id = self.near_cache_id;
         if self.shard(shard).lease.is_over(now) {
             self.drop_all(shard);
         }
         let followed = self.shard(shard);
-        if followed.untold > 4 * followed.copies.len() + UNTOLD_MAX {
+        if followed.discarded > 4 * followed.entries.len() + DISCARDED_MAX {
             // A new epoch makes the shard stop tracking the discarded entries.
             self.drop_all(shard);
         }
@@ -494,7 +501,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         let (epoch, dropped) = (*epoch, *dropped);
         let left = lease.until().map_or(Duration::ZERO, |until| until.since(now) / FOLLOW_PART);
         let wait_ms = u32::try_from(left.as_millis()).map_or(FOLLOW_MS, |left| left.min(FOLLOW_MS));
-        CacheFollow { agent, epoch, dropped, wait_ms }
+        CacheFollow { agent: near_cache_id, epoch, dropped, wait_ms }
     }
 
     /// Handles the reply to a poll that was sent to `shard` at time `sent` in `epoch`: drops the
@@ -506,30 +513,32 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         &mut self,
         now: Moment,
         (shard, epoch, sent): (u32, u64, Moment),
-        news: &CacheNews<'_>,
+        invalidations: &CacheNews<'_>,
     ) -> Result<(), WireError> {
-        let keys = read_keys(news.keys)?;
+        let keys = read_keys(invalidations.keys)?;
         let is_closed = self.is_closed;
         let followed = self.shard(shard);
-        if is_closed || followed.epoch != epoch || news.lease_ms == 0 {
+        if is_closed || followed.epoch != epoch || invalidations.lease_ms == 0 {
             return Ok(());
         }
-        let is_other = followed.tenure != news.tenure && followed.tenure > 0;
-        if followed.lease.is_over(now) || (is_other && !outlive_tenure()) {
+        // A new leader does not know which entries are cached, so all of them must be dropped.
+        let is_new_leader = followed.tenure != invalidations.tenure && followed.tenure > 0;
+        if followed.lease.is_over(now) || is_new_leader {
             self.drop_all(shard);
-            self.shard(shard).tenure = news.tenure;
+            self.shard(shard).tenure = invalidations.tenure;
             return Ok(());
         }
         self.admission.on_invalidated(keys.len());
         for key in keys {
-            self.drop_copy(key);
-            if let Some(line) = self.coming.get_mut(key).filter(|_| !keeps_late_fills()) {
-                line.void_to = self.number;
+            self.drop_entry(key);
+            if let Some(in_flight) = self.key_fills.get_mut(key) {
+                // A key that is invalidated during its fill must not be cached.
+                in_flight.void_to = self.number;
             }
         }
         let followed = self.shard(shard);
-        (followed.tenure, followed.dropped) = (news.tenure, news.last);
-        followed.lease.extend(sent + lasts(u64::from(news.lease_ms)));
+        (followed.tenure, followed.dropped) = (invalidations.tenure, invalidations.last);
+        followed.lease.extend(sent + safe_duration(u64::from(invalidations.lease_ms)));
         Ok(())
     }
 
@@ -540,10 +549,10 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         followed.lease.end();
         followed.lease = Arc::default();
         followed.epoch += 1;
-        (followed.dropped, followed.untold) = (0, 0);
-        for number in core::mem::take(&mut followed.copies) {
-            let key = Arc::clone(self.order.get(&number).expect("each copy has its turn"));
-            self.drop_copy(&key);
+        (followed.dropped, followed.discarded) = (0, 0);
+        for number in core::mem::take(&mut followed.entries) {
+            let key = Arc::clone(self.order.get(&number).expect("each entry is in `order`"));
+            self.drop_entry(&key);
         }
     }
 
@@ -554,68 +563,51 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             announced: 0,
             lease: Arc::default(),
             dropped: 0,
-            copies: BTreeSet::new(),
-            untold: 0,
+            entries: BTreeSet::new(),
+            discarded: 0,
             used_at: Moment(0),
         })
     }
 
-    fn drop_copy(&mut self, key: &[u8]) {
-        let Some(copy) = self.lines.remove(key) else { return };
-        copy.until.store(0, Ordering::Release);
-        self.bytes -= cost_of(key, &copy.value);
-        self.order.remove(&copy.number);
-        self.shard(copy.shard).copies.remove(&copy.number);
-        self.changes.push(copy);
+    fn drop_entry(&mut self, key: &[u8]) {
+        let Some(entry) = self.by_key.remove(key) else { return };
+        entry.until.store(0, Ordering::Release);
+        self.bytes -= cost_of(key, &entry.value);
+        self.order.remove(&entry.number);
+        self.shard(entry.shard).entries.remove(&entry.number);
+        self.changes.push(entry);
     }
 
-    fn drop_unread(&mut self) {
+    fn evict_one(&mut self) {
         let lap = self.order.range(self.hand..).chain(self.order.range(..self.hand));
-        let mut lap = lap.map(|(_, key)| &self.lines[key]).peekable();
-        let first = *lap.peek().expect("what takes room has its turn");
-        let unread = lap.take(SPARED_MAX).find(|copy| {
-            self.hand = copy.number + 1;
-            !copy.is_read.swap(false, Ordering::Relaxed)
+        let mut lap = lap.map(|(_, key)| &self.by_key[key]).peekable();
+        let first = *lap.peek().expect("a full cache has an entry");
+        let unread = lap.take(EVICTION_SCAN_MAX).find(|entry| {
+            self.hand = entry.number + 1;
+            !entry.is_read.swap(false, Ordering::Relaxed)
         });
-        let copy = unread.unwrap_or(first);
-        let (key, shard) = (Arc::clone(&copy.key), copy.shard);
+        let entry = unread.unwrap_or(first);
+        let (key, shard) = (Arc::clone(&entry.key), entry.shard);
         // Wrap around after the newest entry, so that the next insertion has time to be read.
         if self.order.range(self.hand..).next().is_none() {
             self.hand = 0;
         }
-        self.shard(shard).untold += 1;
-        self.drop_copy(&key);
+        self.shard(shard).discarded += 1;
+        self.drop_entry(&key);
     }
 }
 
 /// Returns the approximate memory use of an entry, in bytes.
 fn cost_of(key: &[u8], value: &impl AsRef<[u8]>) -> usize {
-    key.len() + value.as_ref().len() + COPY_OVERHEAD_BYTES
+    key.len() + value.as_ref().len() + ENTRY_OVERHEAD_BYTES
 }
 
 /// Shortens a duration that a shard has granted by the margin for clock drift.
-fn lasts(ms: u64) -> Duration {
-    let time = surely(Duration::from_millis(ms));
-    if mutant::on(Mutant::CopyUsedTooLong) { time * 2 } else { time }
+fn safe_duration(ms: u64) -> Duration {
+    minus_drift(Duration::from_millis(ms))
 }
 
-/// False except under a planted bug: a key invalidated during its fill must not be cached.
-fn keeps_late_fills() -> bool {
-    mutant::on(Mutant::CopyFilledLate)
-}
-
-/// False except under a planted bug: a cached entry must expire with its key's TTL.
-fn outlives_line() -> bool {
-    mutant::on(Mutant::CopyOutlivesLine)
-}
-
-/// False except under a planted bug: a change of leader must drop the shard's entries, because the
-/// new leader does not know that they are cached.
-fn outlive_tenure() -> bool {
-    mutant::on(Mutant::CopiesOutliveTenure)
-}
-
-const _: () = assert!(FOLLOW_MS <= COPIES_WAIT_MS_MAX);
+const _: () = assert!(FOLLOW_MS <= INVALIDATION_WAIT_MS_MAX);
 
 #[cfg(test)]
 mod tests {
@@ -625,132 +617,132 @@ mod tests {
         Moment(ms * 1_000_000)
     }
 
-    fn news(tenure: u64, last: u64, keys: &[u8]) -> CacheNews<'_> {
+    fn invalidations(tenure: u64, last: u64, keys: &[u8]) -> CacheNews<'_> {
         CacheNews { tenure, lease_ms: 500, last, keys }
     }
 
     /// Returns a near cache that contains "a" and "b", under a lease requested at 0 ms.
     fn two() -> CachedEntries<&'static [u8]> {
-        let mut copies = CachedEntries::new([1; 16], 4 * COPY_OVERHEAD_BYTES);
-        let asked = copies.follow(at(0), 0);
+        let mut entries = CachedEntries::new([1; 16], 4 * ENTRY_OVERHEAD_BYTES);
+        let asked = entries.follow(at(0), 0);
         assert_eq!((asked.epoch, asked.dropped, asked.wait_ms), (1, 0, 0));
-        let (early, _) = copies.begin_fill(at(0), 0, b"a");
-        copies.on_invalidations(at(1), (0, 1, at(0)), &news(7, 0, b"")).unwrap();
-        copies.on_filled(early, 9, u64::MAX, &b"1"[..]);
-        assert_eq!(copies.get(at(1), b"a"), None, "it was asked for before there was a lease");
+        let (early, _) = entries.begin_fill(at(0), 0, b"a");
+        entries.on_invalidations(at(1), (0, 1, at(0)), &invalidations(7, 0, b"")).unwrap();
+        entries.on_filled(early, 9, u64::MAX, &b"1"[..]);
+        assert_eq!(entries.get(at(1), b"a"), None, "it was asked for before there was a lease");
         for (key, value) in [(b"a", &b"1"[..]), (b"b", &b"2"[..])] {
-            let (id, _) = copies.begin_fill(at(1), 0, key);
-            copies.on_filled(id, 9, u64::MAX, value);
+            let (id, _) = entries.begin_fill(at(1), 0, key);
+            entries.on_filled(id, 9, u64::MAX, value);
         }
-        copies
+        entries
     }
 
     #[test]
-    fn a_copy_is_used_until_its_lease_is_over_by_the_clients_clock() {
-        let mut copies = two();
-        assert_eq!(copies.get(at(474), b"a"), Some((9, &&b"1"[..])));
-        assert_eq!(copies.get(at(475), b"a"), None);
+    fn an_entry_is_used_until_its_lease_expires_by_the_clients_clock() {
+        let mut entries = two();
+        assert_eq!(entries.get(at(474), b"a"), Some((9, &&b"1"[..])));
+        assert_eq!(entries.get(at(475), b"a"), None);
         // A new lease does not revive the entries of an expired one.
-        assert_eq!(copies.follow(at(475), 0).epoch, 2);
-        copies.on_invalidations(at(480), (0, 2, at(475)), &news(7, 0, b"")).unwrap();
-        assert_eq!(copies.get(at(481), b"a"), None);
+        assert_eq!(entries.follow(at(475), 0).epoch, 2);
+        entries.on_invalidations(at(480), (0, 2, at(475)), &invalidations(7, 0, b"")).unwrap();
+        assert_eq!(entries.get(at(481), b"a"), None);
     }
 
     #[test]
-    fn what_is_to_be_dropped_is_dropped_and_said_so_also_while_it_comes() {
-        let mut copies = two();
-        let (late, _) = copies.begin_fill(at(2), 0, b"b");
-        copies.on_invalidations(at(3), (0, 1, at(2)), &news(7, 4, b"\x01\0b")).unwrap();
-        copies.on_filled(late, 9, u64::MAX, &b"2"[..]);
-        assert_eq!(copies.get(at(4), b"b"), None);
-        assert_eq!(copies.follow(at(4), 0).dropped, 4);
-        assert!(copies.get(at(4), b"a").is_some());
+    fn an_invalidation_voids_a_fill_in_flight_and_is_acknowledged() {
+        let mut entries = two();
+        let (late, _) = entries.begin_fill(at(2), 0, b"b");
+        entries.on_invalidations(at(3), (0, 1, at(2)), &invalidations(7, 4, b"\x01\0b")).unwrap();
+        entries.on_filled(late, 9, u64::MAX, &b"2"[..]);
+        assert_eq!(entries.get(at(4), b"b"), None);
+        assert_eq!(entries.follow(at(4), 0).dropped, 4);
+        assert!(entries.get(at(4), b"a").is_some());
     }
 
     #[test]
     fn a_miss_may_use_only_the_result_of_a_fill_that_began_after_it() {
-        let mut copies = two();
-        let (early, _) = copies.begin_fill(at(2), 0, b"c");
-        let miss = copies.begin_miss();
-        assert_eq!(copies.fill_in_flight(b"c"), Some(early));
-        copies.on_invalidations(at(3), (0, 1, at(2)), &news(7, 1, b"\x01\0c")).unwrap();
-        assert_eq!(copies.fill_in_flight(b"c"), None, "its result will not be cached");
-        let (late, _) = copies.begin_fill(at(3), 0, b"c");
+        let mut entries = two();
+        let (early, _) = entries.begin_fill(at(2), 0, b"c");
+        let miss = entries.begin_miss();
+        assert_eq!(entries.fill_in_flight(b"c"), Some(early));
+        entries.on_invalidations(at(3), (0, 1, at(2)), &invalidations(7, 1, b"\x01\0c")).unwrap();
+        assert_eq!(entries.fill_in_flight(b"c"), None, "its result will not be cached");
+        let (late, _) = entries.begin_fill(at(3), 0, b"c");
         assert!(!miss.may_use(early) && miss.may_use(late));
     }
 
     #[test]
     fn a_closed_near_cache_serves_nothing_and_accepts_no_lease() {
-        let mut copies = two();
-        let (late, _) = copies.begin_fill(at(2), 0, b"c");
-        let last = copies.close(at(2));
+        let mut entries = two();
+        let (late, _) = entries.begin_fill(at(2), 0, b"c");
+        let last = entries.close(at(2));
         assert!(matches!(last[..], [(0, CacheFollow { epoch: EPOCH_CLOSED, .. })]));
-        copies.on_filled(late, 9, u64::MAX, b"3");
-        copies.on_invalidations(at(3), (0, 2, at(2)), &news(7, 0, b"")).unwrap();
-        assert!(copies.lines.is_empty() && !copies.has_lease(at(3), 0));
-        assert!(copies.close(at(3)).is_empty() && copies.followed(at(3)).next().is_none());
+        entries.on_filled(late, 9, u64::MAX, b"3");
+        entries.on_invalidations(at(3), (0, 2, at(2)), &invalidations(7, 0, b"")).unwrap();
+        assert!(entries.by_key.is_empty() && !entries.has_lease(at(3), 0));
+        assert!(entries.close(at(3)).is_empty() && entries.followed(at(3)).next().is_none());
     }
 
     #[test]
-    fn another_leader_voids_all() {
-        let mut copies = two();
-        copies.on_invalidations(at(3), (0, 1, at(2)), &news(8, 0, b"")).unwrap();
-        assert_eq!(copies.get(at(4), b"a"), None);
-        assert_eq!(copies.follow(at(4), 0).epoch, 2);
+    fn a_leader_change_drops_all_entries() {
+        let mut entries = two();
+        entries.on_invalidations(at(3), (0, 1, at(2)), &invalidations(8, 0, b"")).unwrap();
+        assert_eq!(entries.get(at(4), b"a"), None);
+        assert_eq!(entries.follow(at(4), 0).epoch, 2);
     }
 
     #[test]
-    fn a_copy_lives_no_longer_than_its_line_and_the_oldest_makes_room() {
-        let mut copies = two();
-        let (id, _) = copies.begin_fill(at(10), 0, b"c");
-        copies.on_filled(id, 9, 100, &b"3"[..]);
-        assert!(copies.get(at(104), b"c").is_some() && copies.get(at(105), b"c").is_none());
-        let (id, _) = copies.begin_fill(at(10), 0, b"d");
-        copies.on_filled(id, 9, u64::MAX, &[0; 2 * COPY_OVERHEAD_BYTES][..]);
-        assert!(copies.get(at(11), b"a").is_none() && copies.get(at(11), b"d").is_some());
+    fn an_entry_expires_with_its_ttl_and_the_oldest_is_evicted() {
+        let mut entries = two();
+        let (id, _) = entries.begin_fill(at(10), 0, b"c");
+        entries.on_filled(id, 9, 100, &b"3"[..]);
+        assert!(entries.get(at(104), b"c").is_some() && entries.get(at(105), b"c").is_none());
+        let (id, _) = entries.begin_fill(at(10), 0, b"d");
+        entries.on_filled(id, 9, u64::MAX, &[0; 2 * ENTRY_OVERHEAD_BYTES][..]);
+        assert!(entries.get(at(11), b"a").is_none() && entries.get(at(11), b"d").is_some());
     }
 
     #[test]
-    fn a_copy_that_is_read_outlives_a_scan() {
-        let mut copies = two();
+    fn an_entry_that_is_read_survives_a_scan() {
+        let mut entries = two();
         for key in 0..90_u8 {
-            assert!(copies.get(at(2), b"a").is_some(), "after {key} others");
-            let (id, _) = copies.begin_fill(at(2), 0, &[key]);
-            copies.on_filled(id, 9, u64::MAX, b"once");
+            assert!(entries.get(at(2), b"a").is_some(), "after {key} others");
+            let (id, _) = entries.begin_fill(at(2), 0, &[key]);
+            entries.on_filled(id, 9, u64::MAX, b"once");
         }
-        assert_eq!(copies.get(at(2), b"b"), None);
+        assert_eq!(entries.get(at(2), b"b"), None);
     }
 
     #[test]
-    fn whoever_still_has_a_copy_that_was_dropped_can_not_use_it() {
-        let mut copies = two();
-        let seen: Vec<_> = copies.drain_changes().collect();
-        let reads = |now| seen.iter().filter(|copy| copy.read(|| now).is_some()).count();
+    fn a_dropped_entry_is_unreadable_through_existing_references() {
+        let mut entries = two();
+        let seen: Vec<_> = entries.drain_changes().collect();
+        let reads = |now| seen.iter().filter(|entry| entry.read(|| now).is_some()).count();
         assert_eq!((seen.len(), reads(at(2))), (2, 2));
-        copies.on_invalidations(at(3), (0, 1, at(2)), &news(7, 4, b"\x01\0b")).unwrap();
-        assert_eq!(reads(at(3)), 1, "news said so of one");
-        assert!(copies.drain_changes().all(|copy| copy.is_dropped() && **copy.key() == *b"b"));
-        copies.on_invalidations(at(4), (0, 1, at(3)), &news(8, 0, b"")).unwrap();
+        entries.on_invalidations(at(3), (0, 1, at(2)), &invalidations(7, 4, b"\x01\0b")).unwrap();
+        assert_eq!(reads(at(3)), 1, "one entry was invalidated");
+        assert!(entries.drain_changes().all(|entry| entry.is_dropped() && **entry.key() == *b"b"));
+        entries.on_invalidations(at(4), (0, 1, at(3)), &invalidations(8, 0, b"")).unwrap();
         assert_eq!(reads(at(4)), 0, "another node leads");
-        assert!(copies.drain_changes().all(|copy| copy.is_dropped() && **copy.key() == *b"a"));
-        assert!(copies.lines.is_empty() && copies.order.is_empty() && copies.bytes == 0);
+        assert!(entries.drain_changes().all(|entry| entry.is_dropped() && **entry.key() == *b"a"));
+        assert!(entries.by_key.is_empty() && entries.order.is_empty() && entries.bytes == 0);
     }
 
     #[test]
-    fn news_of_many_lines_with_many_on_their_way_void_those_and_no_others() {
-        let mut copies = CachedEntries::new([1; 16], 1 << 30);
-        copies.on_invalidations(at(0), (0, 1, at(0)), &news(7, 0, b"")).unwrap();
+    fn a_large_invalidation_voids_only_the_fills_of_its_keys() {
+        let mut entries = CachedEntries::new([1; 16], 1 << 30);
+        entries.on_invalidations(at(0), (0, 1, at(0)), &invalidations(7, 0, b"")).unwrap();
         let keys: Vec<[u8; 4]> = (0..20_000_u32).map(u32::to_be_bytes).collect();
-        let ask = |copies: &mut CachedEntries<&'static [u8]>| -> Vec<FillId> {
-            keys.iter().map(|key| copies.begin_fill(at(1), 0, key).0).collect()
+        let ask = |entries: &mut CachedEntries<&'static [u8]>| -> Vec<FillId> {
+            keys.iter().map(|key| entries.begin_fill(at(1), 0, key).0).collect()
         };
-        let early = ask(&mut copies);
+        let early = ask(&mut entries);
         let rows: Vec<u8> = keys[1..].iter().flat_map(|key| [&[4, 0], &key[..]].concat()).collect();
-        copies.on_invalidations(at(2), (0, 1, at(1)), &news(7, 1, &rows)).unwrap();
-        early.into_iter().for_each(|id| copies.on_filled(id, 9, u64::MAX, b"old"));
-        assert_eq!(copies.lines.len(), 1, "all but one were to be dropped");
-        let late = ask(&mut copies);
-        late.into_iter().for_each(|id| copies.on_filled(id, 10, u64::MAX, b"new"));
-        assert_eq!((copies.lines.len(), copies.coming.len()), (keys.len(), 0));
+        entries.on_invalidations(at(2), (0, 1, at(1)), &invalidations(7, 1, &rows)).unwrap();
+        early.into_iter().for_each(|id| entries.on_filled(id, 9, u64::MAX, b"old"));
+        assert_eq!(entries.by_key.len(), 1, "all but one were to be dropped");
+        let late = ask(&mut entries);
+        late.into_iter().for_each(|id| entries.on_filled(id, 10, u64::MAX, b"new"));
+        assert_eq!((entries.by_key.len(), entries.key_fills.len()), (keys.len(), 0));
     }
 }

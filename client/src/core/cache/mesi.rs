@@ -6,8 +6,7 @@
 //! invalidates the writer's cached entry like any other.
 //! [`CachedEntries`](crate::core::CachedEntries) distinguishes the two.
 
-use wire::message::Back;
-use wire::mutant::{self, Mutant};
+use wire::message::WriteBackAction;
 
 /// The ownership state of a key in a near cache.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -59,7 +58,7 @@ pub enum Action {
     /// Send [`CacheOwn`](wire::message::CacheOwn).
     Claim,
     /// Send [`CacheWriteBack`](wire::message::CacheWriteBack).
-    Send(Back),
+    Send(WriteBackAction),
     /// Report to the application that writes may be lost.
     Mourn,
 }
@@ -76,25 +75,25 @@ pub const TRANSITIONS: &[(State, Event, State, Action)] = {
         (Claimed,          Refused,    Unowned,          Nothing),
         (Claimed,          Unanswered, Unowned,          Mourn),
         (Exclusive,        Write,      Modified,         Keep),
-        (Exclusive,        Due,        Leaving,          Send(Back::Unchanged)),
-        (Exclusive,        Wanted,     Leaving,          Send(Back::Unchanged)),
+        (Exclusive,        Due,        Leaving,          Send(WriteBackAction::Unchanged)),
+        (Exclusive,        Wanted,     Leaving,          Send(WriteBackAction::Unchanged)),
         (Modified,         Write,      Modified,         Keep),
-        (Modified,         Due,        Renewing,         Send(Back::Kept)),
-        (Modified,         Wanted,     LeavingModified,  Send(Back::Written)),
+        (Modified,         Due,        Renewing,         Send(WriteBackAction::Kept)),
+        (Modified,         Wanted,     LeavingModified,  Send(WriteBackAction::Written)),
         (Renewing,         Write,      RenewingModified, Keep),
         (Renewing,         Owned,      Exclusive,        Nothing),
         (Renewing,         Refused,    Unowned,          Mourn),
-        (Renewing,         Unanswered, LeavingModified,  Send(Back::Written)),
+        (Renewing,         Unanswered, LeavingModified,  Send(WriteBackAction::Written)),
         (RenewingModified, Write,      RenewingModified, Keep),
         (RenewingModified, Owned,      Modified,         Nothing),
         (RenewingModified, Refused,    Unowned,          Mourn),
-        (RenewingModified, Unanswered, LeavingModified,  Send(Back::Written)),
+        (RenewingModified, Unanswered, LeavingModified,  Send(WriteBackAction::Written)),
         (Leaving,          Released,   Unowned,          Nothing),
         (Leaving,          Refused,    Unowned,          Mourn),
-        (Leaving,          Unanswered, Leaving,          Send(Back::Unchanged)),
+        (Leaving,          Unanswered, Leaving,          Send(WriteBackAction::Unchanged)),
         (LeavingModified,  Released,   Unowned,          Nothing),
         (LeavingModified,  Refused,    Unowned,          Mourn),
-        (LeavingModified,  Unanswered, LeavingModified,  Send(Back::Written)),
+        (LeavingModified,  Unanswered, LeavingModified,  Send(WriteBackAction::Written)),
     ]
 };
 
@@ -102,7 +101,7 @@ impl State {
     /// Returns the next state and the action for an event, or `None` if the table has no such row.
     pub fn on(self, event: Event) -> Option<(State, Action)> {
         let row = TRANSITIONS.iter().find(|row| (row.0, row.1) == (self, event))?;
-        Some((remembered(row.2), row.3))
+        Some((row.2, row.3))
     }
 
     /// Returns whether the key may be read and written in local memory while its lease lasts.
@@ -114,13 +113,6 @@ impl State {
     }
 }
 
-/// Returns `next`, except under a planted bug that forgets a write made during a write-back.
-fn remembered(next: State) -> State {
-    let forgets =
-        next == State::RenewingModified && mutant::on(Mutant::WriteBesideRenewalForgotten);
-    if forgets { State::Renewing } else { next }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -128,7 +120,7 @@ mod tests {
     use alloc::string::String;
 
     #[test]
-    fn the_table_of_transitions_stands_in_the_document() {
+    fn the_guide_shows_the_transition_table() {
         let row = |(from, event, to, action): &(State, Event, State, Action)| {
             let does = match action {
                 Action::Nothing => String::new(),

@@ -15,34 +15,33 @@
 //!   fails the next call for its key ([`OwnedEntries::take_loss`]).
 
 use super::mesi::{Action, Event, State};
-use crate::core::base::time::{Moment, surely};
+use crate::core::base::time::{Moment, minus_drift};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 use wire::Call;
 use wire::limits::OWNED_LEASE_MS;
-use wire::message::{Back, CacheWriteBack};
-use wire::mutant::{self, Mutant};
+use wire::message::{CacheWriteBack, WriteBackAction};
 use wire::text::Readable;
 
 /// The time from an entry's last write to the shard until it is written back or released.
 const RENEW: Duration = Duration::from_millis(400);
 /// The time after a recall during which a key is written through instead of claimed, so that the
 /// other client can use it.
-const REST: Duration = Duration::from_secs(1);
+const COOLDOWN: Duration = Duration::from_secs(1);
 const LEASE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
 /// The maximum number of owned entries. With `BYTES_MAX`, the limit on their values, it ensures
 /// that all of them can be written back well within a lease.
-const LINES_MAX: usize = 1024;
+const ENTRIES_MAX: usize = 1024;
 const BYTES_MAX: usize = 8 << 20;
 /// The number of unreported losses at which the near cache stops claiming keys.
-const UNREPORTED_MAX: usize = 64 * LINES_MAX;
+const UNREPORTED_MAX: usize = 64 * ENTRIES_MAX;
 
 /// The entries that one near cache owns. `V` is the type of a value.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct OwnedEntries<V> {
-    lines: BTreeMap<Arc<[u8]>, OwnedLine<V>>,
+    entries: BTreeMap<Arc<[u8]>, OwnedEntry<V>>,
     bytes: usize,
     bytes_max: usize,
     sends: Vec<WriteBack<V>>,
@@ -63,7 +62,7 @@ pub enum Access {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct OwnedLine<V> {
+struct OwnedEntry<V> {
     state: State,
     /// The version at which the shard granted or last renewed ownership.
     version: u64,
@@ -75,8 +74,8 @@ struct OwnedLine<V> {
     /// True if the entry must be released as soon as it has no request in flight.
     is_wanted: bool,
     /// The earliest time at which the key may be claimed again.
-    rests_until: Moment,
-    /// It was claimed by an update, so its write-backs keep its TTL.
+    cooldown_until: Moment,
+    /// True if an update claimed the key, so that its write-backs keep its TTL.
     keeps_ttl: bool,
 }
 
@@ -111,7 +110,7 @@ pub struct WriteBack<V> {
     /// The version under which the entry is owned.
     pub version: u64,
     /// The kind of write-back: whether it writes the value, and whether it keeps ownership.
-    pub back: Back,
+    pub back: WriteBackAction,
     /// The entry's value.
     pub value: V,
 }
@@ -142,7 +141,7 @@ impl<V: AsRef<[u8]>> WriteBack<V> {
     /// Returns the request to send.
     pub fn request(&self) -> CacheWriteBack<'_> {
         let WriteBack { ref key, version, back, ref value } = *self;
-        let value = if back == Back::Unchanged { &[] } else { value.as_ref() };
+        let value = if back == WriteBackAction::Unchanged { &[] } else { value.as_ref() };
         CacheWriteBack { call: Call::NONE, version, back, key, value }
     }
 }
@@ -150,31 +149,32 @@ impl<V: AsRef<[u8]>> WriteBack<V> {
 impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
     /// Creates an empty set, whose values may occupy at most `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> OwnedEntries<V> {
-        let (lines, sends, lost) = (BTreeMap::new(), Vec::new(), LostWrites::default());
+        let (entries, sends, lost) = (BTreeMap::new(), Vec::new(), LostWrites::default());
         let (bytes_max, unreported) = (bytes_max.min(BYTES_MAX), BTreeMap::new());
-        OwnedEntries { lines, bytes: 0, bytes_max, sends, lost, unreported }
+        OwnedEntries { entries, bytes: 0, bytes_max, sends, lost, unreported }
     }
 
     /// Returns a key's ownership state.
     pub fn state(&self, key: &[u8]) -> State {
-        self.lines.get(key).map_or(State::Unowned, |line| line.state)
+        self.entries.get(key).map_or(State::Unowned, |entry| entry.state)
     }
 
     /// Returns the last version that the shard confirmed and the local value, if the key is owned
     /// and its lease is valid.
     pub fn get(&self, now: Moment, key: &[u8]) -> Option<(u64, &V)> {
-        let line = self.lines.get(key).filter(|line| line.state.is_usable() && now < line.until)?;
-        Some((line.version, &line.value))
+        let entry =
+            self.entries.get(key).filter(|entry| entry.state.is_usable() && now < entry.until)?;
+        Some((entry.version, &entry.value))
     }
 
     /// Returns whether a call must wait until the key is released or renewed, because only then is
     /// it known whether writes were lost. A put also waits for the release of an entry whose
     /// write-backs would keep its TTL. [`OwnedEntries::want`] shortens both waits.
     pub fn must_wait(&self, now: Moment, key: &[u8], access: Access) -> bool {
-        self.lines.get(key).is_some_and(|line| match line.state {
+        self.entries.get(key).is_some_and(|entry| match entry.state {
             State::Unowned | State::Claimed => false,
-            state if state.is_usable() && now < line.until => {
-                access == Access::Put && line.keeps_ttl
+            state if state.is_usable() && now < entry.until => {
+                access == Access::Put && entry.keeps_ttl
             }
             _ => true,
         })
@@ -197,16 +197,13 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
     pub fn update(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
         let wrote = self.write(now, key, value);
         if wrote == WriteOutcome::Claims {
-            self.lines.get_mut(key).expect("it was just claimed").keeps_ttl = true;
+            self.entries.get_mut(key).expect("it was just claimed").keeps_ttl = true;
         }
         wrote
     }
 
     /// Handles a write with a TTL. Claims and write-backs carry no TTL, so it is never buffered.
-    pub fn write_with_ttl(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
-        if mutant::on(Mutant::TtlWriteBuffered) && self.get(now, key).is_some() {
-            return self.write(now, key, value);
-        }
+    pub fn write_with_ttl(&mut self, _now: Moment, key: &[u8], _value: &V) -> WriteOutcome {
         self.want(key);
         WriteOutcome::Through
     }
@@ -219,21 +216,19 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
 
     /// Handles a write by the application: buffers it, claims the key or writes through.
     pub fn write(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
-        let before = self.lines.get(key).map_or(0, |line| line.value.as_ref().len());
+        let before = self.entries.get(key).map_or(0, |entry| entry.value.as_ref().len());
         let bytes = self.bytes - before + value.as_ref().len();
         let has_room = bytes <= self.bytes_max;
-        let may_claim = self.lines.len() < LINES_MAX && self.unreported.len() < UNREPORTED_MAX;
-        if has_room && !self.lines.contains_key(key) && may_claim {
-            self.lines.insert(key.into(), OwnedLine::new(now, value.clone()));
+        let may_claim = self.entries.len() < ENTRIES_MAX && self.unreported.len() < UNREPORTED_MAX;
+        if has_room && !self.entries.contains_key(key) && may_claim {
+            self.entries.insert(key.into(), OwnedEntry::new(now, value.clone()));
         } else if !has_room || self.get(now, key).is_none() {
             // The shard delays the write until the key is released.
             self.want(key);
             return WriteOutcome::Through;
         }
-        let line = self.lines.get_mut(key).expect("it is owned, or was just made");
-        if keeps_write(line.state) {
-            (line.value, self.bytes) = (value.clone(), bytes);
-        }
+        let entry = self.entries.get_mut(key).expect("it is owned, or was just made");
+        (entry.value, self.bytes) = (value.clone(), bytes);
         match self.step(now, key, Event::Write) {
             Action::Claim => WriteOutcome::Claims,
             Action::Keep => WriteOutcome::Here,
@@ -244,68 +239,69 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
     /// Handles an invalidation of `key`, by which the shard recalls an owned entry.
     pub fn on_recalled(&mut self, now: Moment, key: &[u8]) {
         // During a claim, the invalidation concerns this near cache's own read-only entry.
-        if let Some(line) = self.lines.get_mut(key).filter(|line| line.state.is_usable()) {
-            (line.is_wanted, line.rests_until) = (true, now + REST);
+        if let Some(entry) = self.entries.get_mut(key).filter(|entry| entry.state.is_usable()) {
+            (entry.is_wanted, entry.cooldown_until) = (true, now + COOLDOWN);
         }
     }
 
     /// Marks an entry for release.
     pub fn want(&mut self, key: &[u8]) {
-        if let Some(line) = self.lines.get_mut(key) {
-            line.is_wanted = true;
+        if let Some(entry) = self.entries.get_mut(key) {
+            entry.is_wanted = true;
         }
     }
 
     /// Marks all entries for release.
     pub fn want_all(&mut self) {
-        self.lines.values_mut().for_each(|line| line.is_wanted = true);
+        self.entries.values_mut().for_each(|entry| entry.is_wanted = true);
     }
 
     /// Returns whether every entry that was marked for release is no longer owned.
     pub fn is_flushed(&self) -> bool {
-        self.lines.values().all(|line| !line.is_wanted || line.state == State::Unowned)
+        self.entries.values().all(|entry| !entry.is_wanted || entry.state == State::Unowned)
     }
 
     /// Handles the result of a key's claim or write-back.
     pub fn on_answer(&mut self, now: Moment, key: &[u8], answer: WriteBackOutcome) {
-        let line = self.lines.get_mut(key).expect("a line stays while it is asked for");
+        let entry = self.entries.get_mut(key).expect("a key in flight has an entry");
         let event = match answer {
             WriteBackOutcome::Done(0) => Event::Released,
             WriteBackOutcome::Done(version) => {
-                (line.version, line.until) = (version, line.asked + lease());
+                // The margin makes the lease expire on the client before it does in the shard.
+                (entry.version, entry.until) = (version, entry.asked + minus_drift(LEASE));
                 Event::Owned
             }
             WriteBackOutcome::Unanswered
-                if line.state == State::Claimed || now < line.until + LEASE =>
+                if entry.state == State::Claimed || now < entry.until + LEASE =>
             {
                 Event::Unanswered
             }
             WriteBackOutcome::Unanswered | WriteBackOutcome::Refused => Event::Refused,
         };
         // A reply that is not valid in this state is treated as a refusal.
-        let event = if line.state.on(event).is_some() { event } else { Event::Refused };
+        let event = if entry.state.on(event).is_some() { event } else { Event::Refused };
         self.step(now, key, event);
     }
 
     /// Returns the write-backs that are due.
     pub fn take_sends(&mut self, now: Moment) -> Vec<WriteBack<V>> {
-        let due = self.lines.iter().filter(|(_, line)| line.due_at() <= now);
-        let due: Vec<_> = due.map(|(key, line)| (Arc::clone(key), line.is_wanted)).collect();
+        let due = self.entries.iter().filter(|(_, entry)| entry.due_at() <= now);
+        let due: Vec<_> = due.map(|(key, entry)| (Arc::clone(key), entry.is_wanted)).collect();
         for (key, is_wanted) in due {
             self.step(now, &key, if is_wanted { Event::Wanted } else { Event::Due });
         }
         core::mem::take(&mut self.sends)
     }
 
-    /// When [`OwnedEntries::take_sends`] has something to do.
+    /// Returns the time at which [`OwnedEntries::take_sends`] is next due.
     pub fn wake_at(&self) -> Moment {
-        let due = self.lines.values().map(OwnedLine::due_at).min().unwrap_or(Moment::MAX);
+        let due = self.entries.values().map(OwnedEntry::due_at).min().unwrap_or(Moment::MAX);
         if self.sends.is_empty() { due } else { Moment(0) }
     }
 
     /// Like [`OwnedEntries::wake_at`], but ignores the timers of all other keys.
     pub fn wake_at_for(&self, key: &[u8]) -> Moment {
-        let due = self.lines.get(key).map_or(Moment::MAX, OwnedLine::due_at);
+        let due = self.entries.get(key).map_or(Moment::MAX, OwnedEntry::due_at);
         if self.sends.is_empty() { due } else { Moment(0) }
     }
 
@@ -317,56 +313,46 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
 
     /// Applies an event to an entry according to the transition table.
     fn step(&mut self, now: Moment, key: &[u8], event: Event) -> Action {
-        let line = self.lines.get_mut(key).expect("the caller found it");
-        let (next, action) = line.state.on(event).unwrap_or((line.state, Action::Nothing));
-        line.state = next;
+        let entry = self.entries.get_mut(key).expect("the caller found it");
+        let (next, action) = entry.state.on(event).unwrap_or((entry.state, Action::Nothing));
+        entry.state = next;
         match action {
             Action::Nothing | Action::Keep | Action::Claim => {}
             Action::Send(back) => {
-                line.asked = now;
-                let (version, value) = (line.version, line.value.clone());
+                entry.asked = now;
+                let (version, value) = (entry.version, entry.value.clone());
                 self.sends.push(WriteBack { key: key.into(), version, back, value });
             }
             Action::Mourn => {
                 self.lost.lines += 1;
                 self.unreported.insert(key.into(), false);
-                self.lost.keys.extend((self.lost.keys.len() < LINES_MAX).then(|| key.into()));
+                self.lost.keys.extend((self.lost.keys.len() < ENTRIES_MAX).then(|| key.into()));
             }
         }
-        if next == State::Unowned && line.rests_until <= now {
-            self.bytes -= line.value.as_ref().len();
-            self.lines.remove(key);
+        if next == State::Unowned && entry.cooldown_until <= now {
+            self.bytes -= entry.value.as_ref().len();
+            self.entries.remove(key);
         }
         action
     }
 }
 
-impl<V> OwnedLine<V> {
-    fn new(asked: Moment, value: V) -> OwnedLine<V> {
-        let (state, until, rests_until) = (State::Unowned, Moment(0), Moment(0));
+impl<V> OwnedEntry<V> {
+    fn new(asked: Moment, value: V) -> OwnedEntry<V> {
+        let (state, until, cooldown_until) = (State::Unowned, Moment(0), Moment(0));
         let (is_wanted, keeps_ttl) = (false, false);
-        OwnedLine { state, version: 0, value, asked, until, is_wanted, rests_until, keeps_ttl }
+        OwnedEntry { state, version: 0, value, asked, until, is_wanted, cooldown_until, keeps_ttl }
     }
 
     /// Returns when the entry is next due to be written back, released or forgotten.
     fn due_at(&self) -> Moment {
         match self.state {
-            State::Unowned => self.rests_until,
+            State::Unowned => self.cooldown_until,
             State::Exclusive | State::Modified if self.is_wanted => Moment(0),
             State::Exclusive | State::Modified => self.asked + RENEW,
             _ => Moment::MAX,
         }
     }
-}
-
-/// Returns the duration of an ownership lease, shortened so that it expires on the client first.
-fn lease() -> Duration {
-    if mutant::on(Mutant::OwnedTooLong) { LEASE * 2 } else { surely(LEASE) }
-}
-
-/// True except under a planted bug: a buffered write must be visible to the next read.
-fn keeps_write(state: State) -> bool {
-    state != State::Modified || !mutant::on(Mutant::OwnWriteUnseen)
 }
 
 #[cfg(test)]
@@ -386,16 +372,19 @@ mod tests {
         owned
     }
 
-    fn sent(owned: &mut OwnedEntries<&'static str>, ms: u64) -> Option<(Back, &'static str)> {
+    fn sent(
+        owned: &mut OwnedEntries<&'static str>,
+        ms: u64,
+    ) -> Option<(WriteBackAction, &'static str)> {
         owned.take_sends(at(ms)).pop().map(|send| (send.back, send.value))
     }
 
     #[test]
-    fn an_owner_that_is_cut_off_stops_by_its_own_clock_and_tells_of_the_loss() {
+    fn a_disconnected_owner_stops_by_its_own_clock_and_reports_the_loss() {
         let mut owned = modified();
         assert_eq!(
             (sent(&mut owned, 399), sent(&mut owned, 400)),
-            (None, Some((Back::Kept, "two")))
+            (None, Some((WriteBackAction::Kept, "two")))
         );
         assert_eq!(
             (owned.get(at(1_899), b"k"), owned.get(at(1_900), b"k")),
@@ -404,14 +393,14 @@ mod tests {
         assert_eq!(owned.write(at(1_900), b"k", &"late"), WriteOutcome::Through);
         owned.on_answer(at(5_000), b"k", WriteBackOutcome::Unanswered);
         assert_eq!(owned.take_lost().map(|lost| lost.lines), Some(1));
-        assert_eq!((owned.lines.len(), owned.bytes), (0, 0));
+        assert_eq!((owned.entries.len(), owned.bytes), (0, 0));
     }
 
     /// Returns the set after the process has stalled for longer than the lease of "k".
     fn paused() -> OwnedEntries<&'static str> {
         let mut owned = modified();
         assert!(owned.must_wait(at(2_800), b"k", Access::Update), "it may be lost");
-        assert_eq!(sent(&mut owned, 2_800), Some((Back::Kept, "two")));
+        assert_eq!(sent(&mut owned, 2_800), Some((WriteBackAction::Kept, "two")));
         assert!(owned.must_wait(at(2_800), b"k", Access::Get));
         owned.on_answer(at(2_801), b"k", WriteBackOutcome::Refused);
         assert!(!owned.must_wait(at(2_801), b"k", Access::Update));
@@ -437,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_put_does_not_stay_in_a_line_whose_write_backs_keep_the_ttl() {
+    fn a_put_is_not_buffered_in_an_entry_whose_write_backs_keep_the_ttl() {
         let mut owned = OwnedEntries::new(10);
         assert_eq!(owned.update(at(0), b"k", &"one"), WriteOutcome::Claims);
         owned.on_answer(at(1), b"k", WriteBackOutcome::Done(7));
@@ -447,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_that_may_have_been_done_is_told_as_a_loss() {
+    fn an_unanswered_claim_is_reported_as_a_loss() {
         let mut owned = OwnedEntries::new(10);
         owned.write(at(0), b"k", &"one");
         owned.on_answer(at(9_000), b"k", WriteBackOutcome::Unanswered);
@@ -455,10 +444,10 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_somebody_else_wanted_is_given_up_at_once_and_not_claimed_for_a_while() {
+    fn a_recalled_key_is_released_at_once_and_not_claimed_for_a_while() {
         let mut owned = modified();
         owned.on_recalled(at(310), b"k");
-        assert_eq!(sent(&mut owned, 310), Some((Back::Written, "two")));
+        assert_eq!(sent(&mut owned, 310), Some((WriteBackAction::Written, "two")));
         owned.on_answer(at(311), b"k", WriteBackOutcome::Done(0));
         assert_eq!(owned.write(at(312), b"k", &"3"), WriteOutcome::Through);
         assert_eq!((owned.wake_at(), sent(&mut owned, 1_310)), (at(1_310), None));
@@ -466,9 +455,9 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_is_written_through_behind_what_was_written_before() {
+    fn an_oversized_write_goes_through_after_the_buffered_one() {
         let mut owned = modified();
         assert_eq!(owned.write(at(301), b"k", &"far too long"), WriteOutcome::Through);
-        assert_eq!(sent(&mut owned, 301), Some((Back::Written, "two")));
+        assert_eq!(sent(&mut owned, 301), Some((WriteBackAction::Written, "two")));
     }
 }

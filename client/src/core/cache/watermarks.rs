@@ -5,11 +5,10 @@
 //! reached it has every write that preceded the read. "At most 1 s old" therefore means "at or past
 //! the watermark of a read sent within the last second". Only the client's clock is used.
 
-use crate::core::base::time::{Moment, surely};
+use crate::core::base::time::{Moment, minus_drift};
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 use wire::layout::Layout;
-use wire::mutant::{self, Mutant};
 
 /// The staleness that a read tolerates.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -42,23 +41,21 @@ impl Watermarks {
     pub fn at_least(&self, now: Moment, shard: u32, freshness: Freshness) -> u64 {
         match (freshness, self.0.get(&shard)) {
             (Freshness::AtLeast(version), _) => version,
-            (Freshness::AtMost(age), Some((asked, mark))) if is_young(now.since(*asked), age) => {
-                *mark
+            // A watermark's age counts from when its read was sent.
+            (Freshness::AtMost(age), Some((asked, watermark)))
+                if now.since(*asked) < minus_drift(age) =>
+            {
+                *watermark
             }
             _ => 0,
         }
     }
 
     /// Records the watermark from a linearizable read that was sent at `asked`.
-    pub fn on_watermark(&mut self, asked: Moment, shard: u32, mark: u64) {
-        let newest = self.0.entry(shard).or_insert((asked, mark));
-        *newest = (asked, mark).max(*newest);
+    pub fn on_watermark(&mut self, asked: Moment, shard: u32, watermark: u64) {
+        let newest = self.0.entry(shard).or_insert((asked, watermark));
+        *newest = (asked, watermark).max(*newest);
     }
-}
-
-/// Returns whether a watermark is recent enough. Its age counts from when its read was sent.
-fn is_young(age: Duration, age_max: Duration) -> bool {
-    age < surely(age_max) || mutant::on(Mutant::MarkNeverAges)
 }
 
 #[cfg(test)]
@@ -66,15 +63,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_leader_is_asked_once_the_newest_mark_is_too_old() {
-        let (mut marks, at) = (Watermarks::default(), |ms: u64| Moment(ms * 1_000_000));
+    fn the_leader_is_asked_once_the_newest_watermark_is_too_old() {
+        let (mut watermarks, at) = (Watermarks::default(), |ms: u64| Moment(ms * 1_000_000));
         let second = Freshness::AtMost(Duration::from_secs(1));
-        assert_eq!(marks.at_least(at(0), 0, second), 0);
-        marks.on_watermark(at(10), 0, 7);
-        marks.on_watermark(at(5), 0, 6);
-        assert_eq!(marks.at_least(at(959), 0, second), 7);
-        assert_eq!(marks.at_least(at(960), 0, second), 0);
-        assert_eq!(marks.at_least(at(11), 1, second), 0);
-        assert_eq!(marks.at_least(at(960), 0, Freshness::AtMost(Duration::MAX)), 7);
+        assert_eq!(watermarks.at_least(at(0), 0, second), 0);
+        watermarks.on_watermark(at(10), 0, 7);
+        watermarks.on_watermark(at(5), 0, 6);
+        assert_eq!(watermarks.at_least(at(959), 0, second), 7);
+        assert_eq!(watermarks.at_least(at(960), 0, second), 0);
+        assert_eq!(watermarks.at_least(at(11), 1, second), 0);
+        assert_eq!(watermarks.at_least(at(960), 0, Freshness::AtMost(Duration::MAX)), 7);
     }
 }

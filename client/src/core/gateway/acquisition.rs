@@ -7,13 +7,12 @@
 
 use super::Fingerprint;
 use crate::core::SessionId;
-use crate::core::base::time::{Moment, millis, surely};
+use crate::core::base::time::{Moment, millis, minus_drift};
 use alloc::vec::Vec;
 use core::time::Duration;
 use wire::message::{
     LockAcquireAs, LockAcquireFor, LockCancelAs, LockConvertAs, LockMode, OwnerRenew,
 };
-use wire::mutant::{self, Mutant};
 use wire::{Call, Code, Request};
 
 /// A lease is renewed if its grant arrives after more than this fraction of its TTL.
@@ -41,14 +40,14 @@ pub struct Granted {
     pub held_for: Option<Duration>,
 }
 
-/// What follows from the answer to a call.
+/// The next step after a call's reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Progress {
     /// Send [`Acquisition::request`] again.
     Next,
     /// The owner holds the lock.
     Granted(Granted),
-    /// The call's error is the caller's.
+    /// The acquisition has failed. Report the call's error to the caller.
     Failed,
 }
 
@@ -56,7 +55,7 @@ pub enum Progress {
 #[derive(Clone, Debug)]
 pub struct Acquisition {
     order: LockOrder,
-    what: What,
+    action: Action,
     name: Vec<u8>,
     /// The key of the wait if the caller gave none.
     random: Fingerprint,
@@ -68,7 +67,7 @@ pub struct Acquisition {
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum Action {
     /// The encoded [`LockAcquireFor`].
     Acquire(Vec<u8>),
     Convert {
@@ -99,7 +98,7 @@ impl Acquisition {
         let transaction = transaction_number(acquire.transaction, order.key.unwrap_or(random));
         let mut body = Vec::new();
         LockAcquireFor { transaction, ..*acquire }.encode(&mut body);
-        Acquisition::new(now, order, What::Acquire(body), (acquire.name, acquire.wait_ms), random)
+        Acquisition::new(now, order, Action::Acquire(body), acquire.name, acquire.wait_ms, random)
     }
 
     /// Begins a conversion. Only the request's `fence`, `wait_ms`, `mode` and `name` are used.
@@ -113,21 +112,22 @@ impl Acquisition {
             order.ttl_ms == 0 && order.keep_ms == 0,
             "a conversion creates no lease, and keeps no place"
         );
-        let what = What::Convert { fence: convert.fence, mode: convert.mode };
-        Acquisition::new(now, order, what, (convert.name, convert.wait_ms), random)
+        let action = Action::Convert { fence: convert.fence, mode: convert.mode };
+        Acquisition::new(now, order, action, convert.name, convert.wait_ms, random)
     }
 
     fn new(
         now: Moment,
         order: LockOrder,
-        what: What,
-        (name, wait_ms): (&[u8], u32),
+        action: Action,
+        name: &[u8],
+        wait_ms: u32,
         random: [u8; 16],
     ) -> Acquisition {
         let stage = if order.keep_ms > 0 { Stage::Wait } else { Stage::Try };
         Acquisition {
             order,
-            what,
+            action,
             name: name.to_vec(),
             random,
             wait_ms,
@@ -155,8 +155,8 @@ impl Acquisition {
             }
             Stage::Renew(_) => return OwnerRenew { call, owner }.into(),
         };
-        match self.what {
-            What::Acquire(ref request) => LockAcquireAs {
+        match self.action {
+            Action::Acquire(ref request) => LockAcquireAs {
                 call,
                 owner,
                 key,
@@ -168,18 +168,18 @@ impl Acquisition {
                 request,
             }
             .into(),
-            What::Convert { fence, mode } => {
+            Action::Convert { fence, mode } => {
                 LockConvertAs { call, owner, key, fence, wait_ms, mode, name }.into()
             }
         }
     }
 
-    /// Takes the answer to the last call: its token, or its error code if it has one.
+    /// Handles the reply to the last call: its token, or its error code if it has one.
     pub fn on_answer(&mut self, now: Moment, answer: Result<u64, Option<Code>>) -> Progress {
         let ttl = Duration::from_millis(self.order.ttl_ms.into());
-        let renewed = if mutant::on(Mutant::HoldCountedFromAnswer) { now } else { self.sent };
+        let renewed = self.sent;
         // The lease lasts a quarter longer than its TTL, but after a long wait that does not cover a fast local clock.
-        let held_for = (!ttl.is_zero()).then(|| surely(renewed.since(self.begun)) + ttl);
+        let held_for = (!ttl.is_zero()).then(|| minus_drift(renewed.since(self.begun)) + ttl);
         self.stage = match (self.stage, answer) {
             (Stage::Try, Err(Some(Code::LockHeld))) if self.wait_ms > 0 => Stage::Wait,
             // The reply with a grant was lost, and its lease expired just as the wait was repeated. The next call creates a new one.

@@ -25,7 +25,6 @@ use wire::message::{
     CacheOnce, LockAcquireAs, LockReleaseAs, LockRequest, QueueReceive, QueueReceiveAs,
     QueueRequest, QueueRows, QueueSettle, QueueSettleAs, ReleaseScope,
 };
-use wire::mutant::{self, Mutant};
 use wire::queues::{Envelope, Receipt, Row, Settlement};
 use wire::{Call, Request};
 
@@ -92,10 +91,7 @@ pub fn undo<'a>(
         (Request::Lock(LockRequest::LockAcquireAs(it)), Reply::Done { token: fence, .. }) => {
             let LockAcquireAs { owner, is_callers_key, name, .. } = it;
             // With the caller's key, a retry through another gateway may already have this grant's token.
-            let is_released = match is_callers_key > 0 {
-                true => mutant::on(Mutant::AbandonedKeyedGrantReleased),
-                false => !mutant::on(Mutant::AbandonedGrantKept),
-            };
+            let is_released = is_callers_key == 0;
             let scope = ReleaseScope::Acquire;
             is_released.then(|| {
                 LockReleaseAs { call, owner, fence, scope, stores: 0, name, value: &[] }.into()

@@ -1,11 +1,11 @@
-//! The life of a call: submission, dispatch, retries, cancellation and completion.
+//! The lifecycle of a call: submission, dispatch, retries, cancellation and completion.
 //!
 //! `dispatch` advances a call as far as it can go: into its shard's window, to the leader's
 //! connection, and onto the wire once there is credit. A retry puts the call in `Place::Backoff`
 //! and later dispatches it again. Each call has one timer, for its deadline or its next attempt.
 
-use super::links::Sent;
-use super::session::{Asks, Opening};
+use super::links::{Sent, request_id};
+use super::session::{CallClass, Opening};
 use crate::core::base::slab::Key;
 use crate::core::base::time::Moment;
 use crate::core::types::outcome::{
@@ -33,20 +33,20 @@ pub(in crate::core) enum Place {
     /// Waiting for credit on this connection.
     Queued(LinkId),
     /// In flight on this connection.
-    Flying(LinkId),
+    InFlight(LinkId),
 }
 
 /// A call's sequence number, and the incarnation of the session that assigned it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::core) struct Seated {
-    pub life: u32,
+pub(in crate::core) struct WindowSlot {
+    pub incarnation: u32,
     pub sequence: u64,
 }
 
 /// The reason, if any, why a waiting call's window slot was freed early. Such a call must not be
 /// resent with its old sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::core) enum Aside {
+pub(in crate::core) enum FreedEarly {
     No,
     /// The call was blocking the window. If necessary, it is resent with a new sequence number.
     Moved,
@@ -79,17 +79,17 @@ pub(in crate::core) struct Call<A> {
     pub sent: Option<Sent>,
     /// The time at which the call's timer fires.
     pub timer: Moment,
-    pub seated: Option<Seated>,
+    pub slot: Option<WindowSlot>,
     /// The session id to which the call is bound, if any. See `Submission::bound`.
     pub bound: Option<SessionId>,
-    pub aside: Aside,
+    pub freed_early: FreedEarly,
     pub routed: Routed,
     /// True if an earlier attempt may have been applied, and its result will never be known.
     pub ambiguous: bool,
     pub attempts: u32,
     /// The number of backoffs so far, which determines the length of the next one.
     pub pauses: u32,
-    /// The remaining wait beyond that of the current request, in milliseconds. See `cut_wait`.
+    /// The remaining wait beyond that of the current request, in milliseconds. See `cap_wait`.
     pub rest_ms: u32,
     pub first_sent: Option<Moment>,
     /// The most recent reason why the call could not complete. Sending the call clears it.
@@ -100,8 +100,8 @@ impl<A: ShardRequest> Call<A> {
     /// Turns a pop that has given up its window slot into a new call, for the rest of its wait. If
     /// the old call received a message, that is redelivered after its visibility timeout.
     pub fn renew_wait(&mut self, now: Moment) {
-        self.aside = Aside::No;
-        self.seated = None;
+        self.freed_early = FreedEarly::No;
+        self.slot = None;
         self.ambiguous = false;
         if self.is_pop() {
             let passed = crate::core::millis(now.since(self.begun));
@@ -112,17 +112,17 @@ impl<A: ShardRequest> Call<A> {
 
     /// Assigns a sequence number to the call.
     #[inline]
-    pub fn sit(&mut self, life: u32, sequence: u64, asks: Asks) {
-        self.seated = Some(Seated { life, sequence });
-        if asks == Asks::Apart && !wire::Call::is_apart(sequence) {
-            self.cut_wait();
+    pub fn assign_slot(&mut self, incarnation: u32, sequence: u64, class: CallClass) {
+        self.slot = Some(WindowSlot { incarnation, sequence });
+        if class == CallClass::LongWait && !wire::Call::is_in_wait_window(sequence) {
+            self.cap_wait();
         }
     }
 
     /// Caps the wait of a call that overflowed from the wait window into the ordinary window, where
     /// it would block other calls. The rest of the wait is requested later, under a new number.
     #[cold]
-    fn cut_wait(&mut self) {
+    fn cap_wait(&mut self) {
         let all_ms = self.ask.wait_ms() + self.rest_ms;
         self.rest_ms = all_ms.saturating_sub(WAIT_AMONG_OTHERS_MS_MAX);
         if self.rest_ms > 0 {
@@ -130,25 +130,25 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// Returns whether the wait was capped by `cut_wait`, and should continue when it times out.
-    pub fn waits_on(&self) -> bool {
-        self.rest_ms > 0 && self.aside == Aside::No
+    /// Returns whether the wait was capped by `cap_wait`, and should continue when it times out.
+    pub fn has_wait_left(&self) -> bool {
+        self.rest_ms > 0 && self.freed_early == FreedEarly::No
     }
 
-    /// Whether it may have been applied already.
+    /// Returns whether the call may already have been applied.
     pub fn may_be_applied(&self) -> bool {
-        self.seated.is_some() && (self.ambiguous || matches!(self.place, Place::Flying(..)))
+        self.slot.is_some() && (self.ambiguous || matches!(self.place, Place::InFlight(..)))
     }
 
     /// Returns whether the latest attempt is in flight on `link`.
-    pub fn flies_on(&self, link: LinkId) -> bool {
-        self.place == Place::Flying(link)
+    pub fn is_in_flight_on(&self, link: LinkId) -> bool {
+        self.place == Place::InFlight(link)
     }
 
-    /// Returns the connection on which it is queued or was sent.
+    /// Returns the connection on which the call is queued or was sent.
     pub fn link(&self) -> Option<LinkId> {
         match self.place {
-            Place::Queued(link) | Place::Flying(link) => Some(link),
+            Place::Queued(link) | Place::InFlight(link) => Some(link),
             Place::Window | Place::Backoff(_) => None,
         }
     }
@@ -162,7 +162,7 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// Returns whether it is a near cache's request that a new leader may be waiting for.
+    /// Returns whether the call is a near cache's request that a new leader may be waiting for.
     pub fn is_urgent(&self, now: Moment) -> bool {
         matches!(self.ask.kind(), CacheFollow::KIND | CacheAnnounce::KIND)
             && now < self.begun + POLL_URGENT_FOR
@@ -191,7 +191,7 @@ impl<A: ShardRequest> Core<A> {
         };
         if let Some(failure) = refused {
             let none = CallId(Key::NONE);
-            self.tell(none, order.ask, order.caller, Outcome::Failed(failure));
+            self.report(none, order.ask, order.caller, Outcome::Failed(failure));
             return none;
         }
         assert!(self.map.is_some(), "calls are made once the topology is known");
@@ -199,11 +199,11 @@ impl<A: ShardRequest> Core<A> {
             Some(shard) => self.present_shard(shard, order.ask.name()),
             None => self.layout.shard(order.ask.name()),
         };
-        assert!(shard < self.layout.count(), "the caller names a shard that there is");
+        assert!(shard < self.layout.count(), "the shard exists");
         if self.waits.are_used() && order.ask.facts().is_call && order.ask.wait_ms() > 0 {
             order.session = self.wait_session(now, shard);
         }
-        self.take(now, shard, order)
+        self.register(now, shard, order)
     }
 
     /// Returns the failure for a call that would exceed the limit on open calls or on their bytes.
@@ -225,7 +225,7 @@ impl<A: ShardRequest> Core<A> {
 
     /// Registers a call for `shard` and dispatches it, without checking the limits.
     #[inline]
-    pub(in crate::core) fn take(
+    pub(in crate::core) fn register(
         &mut self,
         now: Moment,
         shard: u32,
@@ -235,11 +235,11 @@ impl<A: ShardRequest> Core<A> {
         assert!((session.0 as usize) < self.sessions.len(), "the session is the core's");
         assert!(
             self.phase == Phase::Running || ask.kind() == SessionClose::KIND,
-            "nothing else is asked while the client leaves"
+            "a shutdown only closes sessions"
         );
         self.call_bytes += ask.bytes();
-        self.taken += 1;
-        let number = self.taken;
+        self.accepted += 1;
+        let number = self.accepted;
         let key = self.calls.insert_with(|| Call {
             ask,
             session,
@@ -252,9 +252,9 @@ impl<A: ShardRequest> Core<A> {
             place: Place::Window,
             sent: None,
             timer: Moment::MAX,
-            seated: None,
+            slot: None,
             bound,
-            aside: Aside::No,
+            freed_early: FreedEarly::No,
             routed: Routed::Yes,
             ambiguous: false,
             attempts: 0,
@@ -273,34 +273,34 @@ impl<A: ShardRequest> Core<A> {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         call.routed = Routed::Yes;
         let shard = call.shard;
-        let (mut exact, mut is_open) = (wire::Call::NONE, true);
+        let (mut identity, mut is_open) = (wire::Call::NONE, true);
         if call.ask.facts().is_call {
             let session = &mut self.sessions[call.session.0 as usize];
-            let (of, life) = (session.id, session.life);
-            if call.seated.is_none() && call.bound.is_some_and(|bound| bound != of) {
+            let (of, incarnation) = (session.id, session.incarnation);
+            if call.slot.is_none() && call.bound.is_some_and(|bound| bound != of) {
                 return self.fail(now, id, Failure::SessionLost(SessionLoss::Before));
             }
-            let seat = session.take_seat(shard, now);
-            let sequence = match call.seated {
-                Some(seated) => seated.sequence,
+            let in_shard = session.in_shard_or_insert(shard, now);
+            let sequence = match call.slot {
+                Some(slot) => slot.sequence,
                 None => {
-                    if let Opening::Resumed { .. } = seat.opening {
-                        self.sessions_due = self.sessions_due.min(seat.beat_at);
-                        self.due_at = self.due_at.min(seat.beat_at);
+                    if let Opening::Resumed { .. } = in_shard.opening {
+                        self.sessions_due = self.sessions_due.min(in_shard.beat_at);
+                        self.due_at = self.due_at.min(in_shard.beat_at);
                     }
-                    if let Some(run) = self.guests.run(now, call.session) {
-                        seat.catch_up(run);
+                    if let Some(run) = self.proxied.run(now, call.session) {
+                        in_shard.catch_up(run);
                     }
-                    let asks = Asks::of(&call.ask);
-                    let Some(sequence) = seat.sit(id, asks) else {
-                        return self.stand(now, id);
+                    let class = CallClass::of(&call.ask);
+                    let Some(sequence) = in_shard.try_reserve(id, class) else {
+                        return self.wait_for_slot(now, id);
                     };
-                    call.sit(life, sequence, asks);
+                    call.assign_slot(incarnation, sequence, class);
                     sequence
                 }
             };
-            exact = seat.exact(of, sequence);
-            is_open = seat.opening.is_known();
+            identity = in_shard.identity(of, sequence);
+            is_open = in_shard.opening.is_known();
         }
         // Only the first attempt may go to any replica. Retries go to the leader.
         let is_first = call.attempts == 0 && call.last.is_none();
@@ -308,7 +308,7 @@ impl<A: ShardRequest> Core<A> {
         // The fast path: the session is open, and the leader's connection is up and has credit.
         if is_open
             && !to_any
-            && let Some(Some(to)) = self.ways.get(shard as usize).copied()
+            && let Some(Some(to)) = self.routes.get(shard as usize).copied()
             && let Some(link) = self.links.get_mut(to.0)
             && link.takes_at_once(&call.ask)
         {
@@ -316,17 +316,17 @@ impl<A: ShardRequest> Core<A> {
             self.timers.set(id.0.index() as u32, call.deadline);
             self.requests += 1;
             let epoch = self.map.as_ref().map_or(0, |map| map.epoch);
-            call.fly(now, (to, link), (self.requests, id), epoch, exact);
-            if link.has_news() {
-                self.is_sent(now, to);
+            call.send_attempt(now, to, link, request_id(self.requests, id), epoch, identity);
+            if link.needs_on_sent() {
+                self.on_sent(now, to);
             }
             return;
         }
-        let replica = to_any.then(|| self.way_to_replica(now, shard)).flatten();
-        match replica.map_or_else(|| self.way(now, shard), Ok) {
+        let replica = to_any.then(|| self.replica_link(now, shard)).flatten();
+        match replica.map_or_else(|| self.leader_link(now, shard), Ok) {
             Ok(link) => {
                 let to = self.links.get_mut(link.0).expect("it was just found");
-                to.line(&self.calls[id.0].ask).push_back(id);
+                to.queue_for(&self.calls[id.0].ask).push_back(id);
                 self.place(id, Place::Queued(link));
                 self.pump(now, link);
             }
@@ -351,16 +351,16 @@ impl<A: ShardRequest> Core<A> {
             // The call was not applied, and its caller has abandoned it.
             return self.fail(now, id, Failure::Closed);
         }
-        match call.aside {
-            Aside::No => call.last = Some(why),
-            Aside::Cancelled => {
+        match call.freed_early {
+            FreedEarly::No => call.last = Some(why),
+            FreedEarly::Cancelled => {
                 return self.fail(now, id, Failure::Unknown(UnknownReason::Told(why)));
             }
-            Aside::Moved if call.caller == Caller::Nobody => {
+            FreedEarly::Moved if call.caller == Caller::Nobody => {
                 // The pop was abandoned. Any message that it received will be redelivered.
                 return self.fail(now, id, Failure::Closed);
             }
-            Aside::Moved => {
+            FreedEarly::Moved => {
                 call.last = Some(why);
                 call.renew_wait(now);
             }
@@ -402,7 +402,7 @@ impl<A: ShardRequest> Core<A> {
     pub(in crate::core) fn pause(&mut self, id: CallId) -> Duration {
         let tries = self.calls.get(id.0).map_or(0, |c| c.pauses).min(8);
         let full = (BACKOFF_MIN * (1 << tries)).min(BACKOFF_MAX);
-        self.chance.part_of(full)
+        self.rng.jitter(full)
     }
 
     /// Sets a call's dispatch state and its timer.
@@ -420,10 +420,11 @@ impl<A: ShardRequest> Core<A> {
     /// Ends a call without an answer.
     pub(in crate::core) fn fail(&mut self, now: Moment, id: CallId, failure: Failure) {
         let Some(call) = self.remove(id) else { return };
-        let (session, shard, seated, aside) = (call.session, call.shard, call.seated, call.aside);
-        self.tell(id, call.ask, call.caller, Outcome::Failed(failure));
-        if let Some(seated) = seated.filter(|_| aside == Aside::No) {
-            self.leave_seat(now, session, shard, seated);
+        let (session, shard, slot, freed_early) =
+            (call.session, call.shard, call.slot, call.freed_early);
+        self.report(id, call.ask, call.caller, Outcome::Failed(failure));
+        if let Some(slot) = slot.filter(|_| freed_early == FreedEarly::No) {
+            self.free_slot(now, session, shard, slot);
         }
     }
 
@@ -431,7 +432,7 @@ impl<A: ShardRequest> Core<A> {
     #[inline]
     pub(in crate::core) fn remove(&mut self, id: CallId) -> Option<Call<A>> {
         let call = self.calls.remove(id.0)?;
-        self.put_aside(id, call.place, call.sent);
+        self.retire_attempt(id, call.place, call.sent);
         self.forget(call.ask.bytes());
         Some(call)
     }
@@ -446,7 +447,7 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// Reports a call's outcome, if a caller waits for it.
-    fn tell(&mut self, call: CallId, ask: A, caller: Caller, outcome: Outcome<'static>) {
+    fn report(&mut self, call: CallId, ask: A, caller: Caller, outcome: Outcome<'static>) {
         if caller == Caller::Waits {
             self.out.finished.push_back(Finished { call, ask, outcome });
         }
@@ -465,7 +466,7 @@ impl<A: ShardRequest> Core<A> {
         }
         if call.ask.facts().grants {
             self.orphan(id);
-            self.cancel_apart(now, id);
+            self.cancel_long_wait(now, id);
         }
     }
 
@@ -475,23 +476,23 @@ impl<A: ShardRequest> Core<A> {
     /// been served.
     pub fn cancel(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
-        let Some(Seated { sequence, .. }) = call.seated else { return };
-        if wire::Call::is_apart(sequence) {
-            return self.cancel_apart(now, id);
+        let Some(WindowSlot { sequence, .. }) = call.slot else { return };
+        if wire::Call::is_in_wait_window(sequence) {
+            return self.cancel_long_wait(now, id);
         }
-        if call.aside != Aside::No || !matches!(call.place, Place::Flying(..)) {
+        if call.freed_early != FreedEarly::No || !matches!(call.place, Place::InFlight(..)) {
             return;
         }
-        call.aside = Aside::Cancelled;
+        call.freed_early = FreedEarly::Cancelled;
         let session = &mut self.sessions[call.session.0 as usize];
-        let seat = session.seat_mut(call.shard).expect("its sequence is of a seat");
-        seat.window.free(sequence);
+        let in_shard = session.in_shard_mut(call.shard).expect("a numbered call has a window");
+        in_shard.window.free(sequence);
     }
 
     /// Cancels a call if it is in the wait window. If it has to be resent, it no longer waits.
-    fn cancel_apart(&mut self, now: Moment, id: CallId) {
-        let seated = self.calls.get(id.0).and_then(|call| call.seated);
-        if seated.is_some_and(|seated| wire::Call::is_apart(seated.sequence)) {
+    fn cancel_long_wait(&mut self, now: Moment, id: CallId) {
+        let slot = self.calls.get(id.0).and_then(|call| call.slot);
+        if slot.is_some_and(|slot| wire::Call::is_in_wait_window(slot.sequence)) {
             self.end_wait(now, id);
         }
     }
@@ -504,15 +505,15 @@ impl<A: ShardRequest> Core<A> {
     /// Returns whether a call was sent once, and awaits its reply on a connection that is still open.
     pub fn is_in_first_attempt(&self, id: CallId) -> bool {
         let call = self.calls.get(id.0);
-        call.is_some_and(|call| call.attempts == 1 && matches!(call.place, Place::Flying(_)))
+        call.is_some_and(|call| call.attempts == 1 && matches!(call.place, Place::InFlight(_)))
     }
 
     /// Ends a call's wait with an explicit cancel request, which needs feature level 6. The call
     /// stays open until it is answered.
     pub fn end_wait(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
-        let Some(Seated { sequence, life }) = call.seated else { return };
-        let is_over = life != self.sessions[call.session.0 as usize].life;
+        let Some(WindowSlot { sequence, incarnation }) = call.slot else { return };
+        let is_over = incarnation != self.sessions[call.session.0 as usize].incarnation;
         if call.ask.wait_ms() == 0 || is_over {
             return;
         }
@@ -538,10 +539,10 @@ impl<A: ShardRequest> Core<A> {
     /// shard must tolerate the duplicate.
     pub fn resend(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
-        if call.aside == Aside::No && matches!(call.place, Place::Flying(..)) {
+        if call.freed_early == FreedEarly::No && matches!(call.place, Place::InFlight(..)) {
             call.ambiguous = true;
             let (place, sent) = (call.place, call.sent.take());
-            self.put_aside(id, place, sent);
+            self.retire_attempt(id, place, sent);
             self.dispatch(now, id);
         }
     }
@@ -557,7 +558,7 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// Handles a fired index of the call table. If its call is not due yet, sets the timer again.
-    pub(in crate::core) fn on_ring(&mut self, now: Moment, index: u32) {
+    pub(in crate::core) fn on_timer_fired(&mut self, now: Moment, index: u32) {
         let Some(key) = self.calls.key_at(index) else { return };
         let call = self.calls.get_mut(key).expect("it was just found");
         if call.timer > now {
@@ -572,8 +573,8 @@ impl<A: ShardRequest> Core<A> {
         if now < call.deadline {
             return self.dispatch(now, id);
         }
-        if let Some((by, said)) = self.denial_of(now, call) {
-            return self.deny(now, id, by, said);
+        if let Some((by, node_error)) = self.denial_of(now, call) {
+            return self.deny(now, id, by, node_error);
         }
         let (waited, last) = (now.since(call.begun), call.obstacle());
         if !call.ask.is_owed() && !call.may_be_applied() {
@@ -586,14 +587,14 @@ impl<A: ShardRequest> Core<A> {
     /// may obtain something, goes on without its caller.
     pub(in crate::core) fn leave_in_doubt(&mut self, now: Moment, id: CallId, last: Obstacle) {
         let call = &self.calls[id.0];
-        let (waited, owed) = (now.since(call.begun), call.ask.is_owed());
-        let after = if owed { AfterDeadline::GoesOn } else { AfterDeadline::Nothing };
+        let (waited, is_release) = (now.since(call.begun), call.ask.is_owed());
+        let after = if is_release { AfterDeadline::GoesOn } else { AfterDeadline::Nothing };
         let unknown = Failure::Unknown(UnknownReason::NoAnswer { waited, last, after });
-        if owed || call.ask.facts().grants {
+        if is_release || call.ask.facts().grants {
             let (ask, caller) = (call.ask.clone(), call.caller);
-            self.tell(id, ask, caller, Outcome::Failed(unknown));
+            self.report(id, ask, caller, Outcome::Failed(unknown));
             self.orphan(id);
-            self.cancel_apart(now, id);
+            self.cancel_long_wait(now, id);
         } else {
             self.fail(now, id, unknown);
         }

@@ -22,15 +22,15 @@ use wire::Code;
 pub(in crate::core) struct Denial {
     since: Moment,
     last_at: Moment,
-    said: NodeError<'static>,
+    node_error: NodeError<'static>,
 }
 
 impl Denial {
     /// Returns the series after a connection has ended, or `None` if it ended for another reason.
     pub fn after(earlier: Option<&Denial>, now: Moment, why: &ConnectionError) -> Option<Denial> {
-        let said = why.denial()?.1.clone();
+        let node_error = why.denial()?.1.clone();
         let since = earlier.filter(|it| it.is_recent(now)).map_or(now, |it| it.since);
-        Some(Denial { since, last_at: now, said })
+        Some(Denial { since, last_at: now, node_error })
     }
 
     /// Returns the latest time for the next attempt, so that one is made when the grace ends.
@@ -54,8 +54,8 @@ impl NodeError<'_> {
 impl ConnectionError {
     /// Returns the code and the node's error if the node denied access.
     pub(crate) fn denial(&self) -> Option<(Code, &NodeError<'static>)> {
-        let ConnectionError::Said(said) = self else { return None };
-        Some((said.denial()?, said))
+        let ConnectionError::Said(node_error) = self else { return None };
+        Some((node_error.denial()?, node_error))
     }
 }
 
@@ -73,12 +73,12 @@ impl<A: ShardRequest> Core<A> {
     /// Fails the calls, and any startup, that depend on an address that has just refused the
     /// credential, if the grace period is over.
     pub(in crate::core) fn on_denied(&mut self, now: Moment, address: &Arc<str>) {
-        let denial = self.rests.get(address).and_then(|rest| rest.denial.as_ref());
+        let denial = self.backoffs.get(address).and_then(|backoff| backoff.denial.as_ref());
         if denial.is_none_or(|denial| now < denial.since + CREDENTIAL_GRACE) {
             return;
         }
         if let Some((begun, _)) = self.unready
-            && self.settings.addresses.iter().all(|seed| self.rests.contains_key(seed))
+            && self.settings.addresses.iter().all(|seed| self.backoffs.contains_key(seed))
             && !self.has_open_link()
         {
             self.unready = None;
@@ -89,8 +89,8 @@ impl<A: ShardRequest> Core<A> {
         let can_end = |call: &Call<A>| call.caller == Caller::Waits || call.deadline != Moment::MAX;
         for id in self.calls_that(can_end) {
             let denial = self.calls.get(id.0).and_then(|call| self.denial_of(now, call));
-            if let Some((by, said)) = denial.filter(|(by, _)| by == address) {
-                self.deny(now, id, by, said);
+            if let Some((by, node_error)) = denial.filter(|(by, _)| by == address) {
+                self.deny(now, id, by, node_error);
             }
         }
     }
@@ -105,24 +105,26 @@ impl<A: ShardRequest> Core<A> {
             return None;
         }
         let denial_at = |address: &Arc<str>| {
-            let denial = self.rests.get(address)?.denial.as_ref().filter(|it| it.is_recent(now))?;
-            Some((Arc::clone(address), denial.said.clone()))
+            let denial =
+                self.backoffs.get(address)?.denial.as_ref().filter(|it| it.is_recent(now))?;
+            Some((Arc::clone(address), denial.node_error.clone()))
         };
         match self.route(call.shard) {
             Ok(key) if self.by_key.get(&key).is_some_and(|link| self.links[link.0].up) => None,
             Ok(key) => denial_at(&key.address),
             Err(_) if self.has_open_link() => None,
             // Without any connection, the client cannot learn the leader.
-            Err(_) => self.rests.keys().find_map(denial_at),
+            Err(_) => self.backoffs.keys().find_map(denial_at),
         }
     }
 
     /// Returns the shard's error if it does not allow this client to open a call's session.
     pub(in crate::core) fn denied_opening(&mut self, id: CallId) -> Option<NodeError<'static>> {
         let call = &self.calls[id.0];
-        let seat = self.sessions[call.session.0 as usize].seat_mut(call.shard)?;
-        let said = seat.complaint.as_deref().filter(|said| said.denial().is_some())?;
-        (!seat.opening.is_known()).then(|| said.clone())
+        let in_shard = self.sessions[call.session.0 as usize].in_shard_mut(call.shard)?;
+        let node_error =
+            in_shard.last_error.as_deref().filter(|node_error| node_error.denial().is_some())?;
+        (!in_shard.opening.is_known()).then(|| node_error.clone())
     }
 
     /// Reports a denial to the caller of a call that has no attempt in flight.
@@ -131,14 +133,14 @@ impl<A: ShardRequest> Core<A> {
         now: Moment,
         id: CallId,
         by: Arc<str>,
-        said: NodeError<'static>,
+        node_error: NodeError<'static>,
     ) {
         let call = &self.calls[id.0];
         if call.ask.is_owed() || call.may_be_applied() {
-            return self.leave_in_doubt(now, id, Obstacle::Refused(Arc::new((by, said))));
+            return self.leave_in_doubt(now, id, Obstacle::Refused(Arc::new((by, node_error))));
         }
-        let code = said.denial().expect("the caller checked the code");
-        let finished = self.on_final_refusal(now, id, code, by, said);
+        let code = node_error.denial().expect("the caller checked the code");
+        let finished = self.on_final_refusal(now, id, code, by, node_error);
         self.out.finished.extend(finished);
     }
 

@@ -1,9 +1,8 @@
-//! The life of sessions: opening them in shards, admitting calls to their windows, heartbeats and
-//! expiry.
+//! The lifecycle of sessions: opening them in shards, admitting calls to their windows, heartbeats and expiry.
 
-use super::calls::{Aside, Place, Seated};
-use super::links::{Beat, What};
-use super::session::{Asks, Opening, Renewal, Session};
+use super::calls::{FreedEarly, Place, WindowSlot};
+use super::links::{Beat, Purpose};
+use super::session::{CallClass, Opening, Renewal, Session};
 use crate::core::base::time::{Moment, millis};
 use crate::core::types::outcome::{
     Event, Failure, Obstacle, SessionEnd, SessionLease, UnknownReason,
@@ -25,86 +24,86 @@ const CLOSE_MAX: Duration = Duration::from_secs(10);
 const BEAT_AGAIN_DIVISOR: u32 = 20;
 
 /// The handling of an open call when its session ends.
-enum Fate {
+enum Recovery {
     /// The call may have been applied, so it fails with an unknown outcome.
     Unknown,
     /// The call is dispatched again in the new session. It fails if it is bound to the old one.
-    Anew,
-    /// It is a gateway's wait, which can be sent again whether or not it was applied.
+    Restart,
+    /// The call is a gateway's wait, which can be sent again whether or not it was applied.
     Repeated,
     /// The call is unaffected.
-    Stays,
+    Unaffected,
 }
 
 impl<A: ShardRequest> Core<A> {
     /// Queues a call whose window is full.
-    pub(in crate::core) fn stand(&mut self, now: Moment, id: CallId) {
+    pub(in crate::core) fn wait_for_slot(&mut self, now: Moment, id: CallId) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         call.last = Some(Obstacle::WindowFull);
-        let (key, shard, asks) = (call.session, call.shard, Asks::of(&call.ask));
-        let seat = self.sessions[key.0 as usize].take_seat(shard, now);
-        seat.line(asks).push_back(id);
+        let (key, shard, class) = (call.session, call.shard, CallClass::of(&call.ask));
+        let in_shard = self.sessions[key.0 as usize].in_shard_or_insert(shard, now);
+        in_shard.queue_for(class).push_back(id);
         self.place(id, Place::Window);
-        self.move_aside(key, shard);
+        self.free_blocking_pops(key, shard);
         self.fill_window(now, key, shard);
     }
 
     /// Frees the slots of waiting pops that block the window. The shard then ends each wait, unless
     /// it has just served the pop. The reply shows which happened, and the pop is repeated if
     /// necessary. An acquire would lose its queue position this way, so it uses the wait window.
-    fn move_aside(&mut self, session: SessionKey, shard: u32) {
-        let Some(seat) = self.sessions[session.0 as usize].seat_mut(shard) else { return };
-        while let Some((sequence, index)) = seat.window.oldest() {
+    fn free_blocking_pops(&mut self, session: SessionKey, shard: u32) {
+        let Some(in_shard) = self.sessions[session.0 as usize].in_shard_mut(shard) else { return };
+        while let Some((sequence, index)) = in_shard.window.oldest() {
             let key = self.calls.key_at(index).expect("an open sequence is of an open call");
             let call = self.calls.get_mut(key).expect("it was just found");
             let waits = call.is_pop() && call.ask.wait_ms() > 0;
-            if !waits || !matches!(call.place, Place::Flying(..)) {
+            if !waits || !matches!(call.place, Place::InFlight(..)) {
                 return;
             }
-            call.aside = Aside::Moved;
-            seat.window.free(sequence);
+            call.freed_early = FreedEarly::Moved;
+            in_shard.window.free(sequence);
         }
     }
 
     /// Frees a finished call's window slot, and admits queued calls.
     #[inline]
-    pub(in crate::core) fn leave_seat(
+    pub(in crate::core) fn free_slot(
         &mut self,
         now: Moment,
         key: SessionKey,
         shard: u32,
-        seated: Seated,
+        slot: WindowSlot,
     ) {
         let session = &mut self.sessions[key.0 as usize];
-        if session.life != seated.life {
+        if session.incarnation != slot.incarnation {
             return;
         }
-        let seat = session.seat_mut(shard).expect("a sequence was taken from a seat");
-        if seat.leave(seated.sequence) {
+        let in_shard = session.in_shard_mut(shard).expect("a numbered call has a window");
+        if in_shard.free(slot.sequence) {
             self.fill_window(now, key, shard);
         }
     }
 
     /// Assigns free window slots to queued calls, releases first.
     pub(in crate::core) fn fill_window(&mut self, now: Moment, session: SessionKey, shard: u32) {
-        for asks in [Asks::GiveBack, Asks::Call, Asks::Apart] {
-            self.fill_window_with(now, session, shard, asks);
+        for class in [CallClass::GiveBack, CallClass::Call, CallClass::LongWait] {
+            self.fill_window_with(now, session, shard, class);
         }
     }
 
-    fn fill_window_with(&mut self, now: Moment, key: SessionKey, shard: u32, asks: Asks) {
+    fn fill_window_with(&mut self, now: Moment, key: SessionKey, shard: u32, class: CallClass) {
         loop {
             let session = &mut self.sessions[key.0 as usize];
-            let life = session.life;
-            let Some(seat) = session.seat_mut(shard) else { return };
-            let Some(id) = seat.line(asks).front().copied() else { return };
-            let Some(call) = self.calls.get_mut(id.0).filter(|c| c.seated.is_none()) else {
-                seat.line(asks).pop_front();
+            let incarnation = session.incarnation;
+            let Some(in_shard) = session.in_shard_mut(shard) else { return };
+            let Some(id) = in_shard.queue_for(class).front().copied() else { return };
+            let Some(call) = self.calls.get_mut(id.0).filter(|c| c.slot.is_none()) else {
+                in_shard.queue_for(class).pop_front();
                 continue;
             };
-            let Some(sequence) = seat.reserve(id, asks) else { return };
-            seat.line(asks).pop_front();
-            call.sit(life, sequence, asks);
+            let Some(sequence) = in_shard.reserve(id, class) else { return };
+            in_shard.queue_for(class).pop_front();
+            call.assign_slot(incarnation, sequence, class);
             self.dispatch(now, id);
         }
     }
@@ -119,22 +118,22 @@ impl<A: ShardRequest> Core<A> {
         shard: u32,
     ) {
         let session = &mut self.sessions[key.0 as usize];
-        let (id, life) = (session.id, session.life);
-        let seat = session.take_seat(shard, now);
-        let since = match seat.opening {
+        let (id, incarnation) = (session.id, session.incarnation);
+        let in_shard = session.in_shard_or_insert(shard, now);
+        let since = match in_shard.opening {
             Opening::Confirmed | Opening::Resumed { .. } => return,
             Opening::Sent { on, .. } if on == link => return,
             Opening::Due { since } => since.unwrap_or(now),
             Opening::Sent { since, .. } => since,
         };
-        seat.opening = Opening::Sent { since, on: link };
+        in_shard.opening = Opening::Sent { since, on: link };
         let header = Header { shard, ..Header::new(SessionOpen::KIND, 0) };
         let ttl_ms = millis(self.ttl_of(key));
-        let what = What::Open { session: key, life, shard };
+        let what = Purpose::Open { session: key, incarnation, shard };
         self.send_prompt(now, link, header, what, |out| {
             SessionOpen { session: id, ttl_ms }.encode(out);
         });
-        self.session_due(since + self.tenure_of(key));
+        self.session_due(since + self.lease_of(key));
     }
 
     /// Schedules a check for due heartbeats and expired sessions no later than `at`.
@@ -143,9 +142,10 @@ impl<A: ShardRequest> Core<A> {
         self.due(at);
     }
 
-    /// Returns a session if it is still in incarnation `life`, so that late replies are ignored.
-    fn of_life(&mut self, (key, life): (SessionKey, u32)) -> Option<&mut Session> {
-        Some(&mut self.sessions[key.0 as usize]).filter(|session| session.life == life)
+    /// Returns a session if it still has this incarnation, so that late replies are ignored.
+    fn current_session(&mut self, key: SessionKey, incarnation: u32) -> Option<&mut Session> {
+        Some(&mut self.sessions[key.0 as usize])
+            .filter(|session| session.incarnation == incarnation)
     }
 
     /// Handles a successful reply to `SessionOpen`.
@@ -153,33 +153,36 @@ impl<A: ShardRequest> Core<A> {
         &mut self,
         now: Moment,
         link: LinkId,
-        of: (SessionKey, u32),
+        key: SessionKey,
+        incarnation: u32,
         shard: u32,
     ) {
-        let tenure = self.tenure_of(of.0);
-        let Some(session) = self.of_life(of) else { return };
-        let seat = session.take_seat(shard, now);
-        if let Opening::Sent { since, on } = seat.opening
+        let lease = self.lease_of(key);
+        let Some(session) = self.current_session(key, incarnation) else { return };
+        let in_shard = session.in_shard_or_insert(shard, now);
+        if let Opening::Sent { since, on } = in_shard.opening
             && on == link
         {
-            seat.confirm(since, tenure);
-            let at = seat.beat_at;
+            in_shard.confirm(since, lease);
+            let at = in_shard.beat_at;
             self.session_due(at);
-            self.report_lease(of.0, shard);
+            self.report_lease(key, shard);
         }
     }
 
     /// Reports a session's lease in a shard, and in the shards that it inherited the session from, whose leases depend on it.
     fn report_lease(&mut self, key: SessionKey, shard: u32) {
-        let (session, tenure) = (&self.sessions[key.0 as usize], self.tenure_of(key));
+        let (session, lease) = (&self.sessions[key.0 as usize], self.lease_of(key));
         let mut next = Some(shard);
-        while let Some((shard, seat)) = next.and_then(|shard| Some((shard, session.seat(shard)?))) {
-            if seat.opening == Opening::Confirmed {
-                let until = session.with_heirs(seat, seat.until, tenure);
+        while let Some((shard, in_shard)) =
+            next.and_then(|shard| Some((shard, session.in_shard(shard)?)))
+        {
+            if in_shard.opening == Opening::Confirmed {
+                let until = session.capped_by_children(in_shard, in_shard.until, lease);
                 let standing = SessionLease { session: session.id, shard, until };
                 self.out.events.push_back(Event::Renewed { session: key, standing });
             }
-            next = seat.parent;
+            next = in_shard.parent;
         }
     }
 
@@ -188,15 +191,15 @@ impl<A: ShardRequest> Core<A> {
         &mut self,
         link: LinkId,
         key: SessionKey,
-        life: u32,
+        incarnation: u32,
         shard: u32,
     ) {
-        let Some(session) = self.of_life((key, life)) else { return };
-        if let Some(seat) = session.seat_mut(shard)
-            && let Opening::Sent { since, on } = seat.opening
+        let Some(session) = self.current_session(key, incarnation) else { return };
+        if let Some(in_shard) = session.in_shard_mut(shard)
+            && let Opening::Sent { since, on } = in_shard.opening
             && on == link
         {
-            seat.opening = Opening::Due { since: Some(since) };
+            in_shard.opening = Opening::Due { since: Some(since) };
         }
     }
 
@@ -210,14 +213,14 @@ impl<A: ShardRequest> Core<A> {
         }
         self.close_idle_wait_sessions(now);
         for key in self.session_keys() {
-            let tenure = self.tenure_of(key);
-            if let Some(shard) = self.sessions[key.0 as usize].run_out(now, tenure) {
-                self.end_session(now, key, SessionEnd::Silent { shard, tenure });
+            let lease = self.lease_of(key);
+            if let Some(shard) = self.sessions[key.0 as usize].expired_shard(now, lease) {
+                self.end_session(now, key, SessionEnd::Silent { shard, tenure: lease });
             }
         }
         self.send_heartbeats(now);
         self.sessions_due = Moment::MAX;
-        let wake_at = |key: SessionKey| self.sessions[key.0 as usize].wake_at(self.tenure_of(key));
+        let wake_at = |key: SessionKey| self.sessions[key.0 as usize].wake_at(self.lease_of(key));
         let next = self.session_keys().map(wake_at).min();
         self.session_due(next.unwrap_or(Moment::MAX));
     }
@@ -239,32 +242,33 @@ impl<A: ShardRequest> Core<A> {
     }
 
     fn beat_for(&mut self, now: Moment, key: SessionKey) {
-        let tenure = self.tenure_of(key);
-        let seats = self.sessions[key.0 as usize].seats();
-        let due = seats.filter(|(_, seat)| seat.beat_at <= now);
-        let due: Vec<_> = due.map(|(shard, seat)| (shard, seat.opening.is_known())).collect();
+        let lease = self.lease_of(key);
+        let by_shard = self.sessions[key.0 as usize].by_shard();
+        let due = by_shard.filter(|(_, in_shard)| in_shard.beat_at <= now);
+        let due: Vec<_> =
+            due.map(|(shard, in_shard)| (shard, in_shard.opening.is_known())).collect();
         let mut by_link = BTreeMap::<LinkId, Vec<u32>>::new();
         for (shard, is_open) in due {
-            let again = match self.way(now, shard) {
+            let again = match self.leader_link(now, shard) {
                 // Only a split makes a heartbeat due before the opening is confirmed.
                 Ok(link) if self.links[link.0].up && !is_open => {
                     self.open_ahead(now, link, key, shard);
-                    now + tenure / BEAT_AGAIN_DIVISOR
+                    now + lease / BEAT_AGAIN_DIVISOR
                 }
                 Ok(link) if self.links[link.0].up => {
                     by_link.entry(link).or_default().push(shard);
-                    now + tenure / HEARTBEATS_PER_TTL
+                    now + lease / HEARTBEATS_PER_TTL
                 }
                 // Still connecting. `on_connected` makes the heartbeat due immediately.
-                Ok(_) => now + tenure / BEAT_AGAIN_DIVISOR,
+                Ok(_) => now + lease / BEAT_AGAIN_DIVISOR,
                 Err((_, until)) => {
                     self.want_map(now);
-                    let at = until.unwrap_or(now + tenure / BEAT_AGAIN_DIVISOR);
+                    let at = until.unwrap_or(now + lease / BEAT_AGAIN_DIVISOR);
                     at.max(now + Duration::from_millis(10))
                 }
             };
-            let seat = self.sessions[key.0 as usize].seat_mut(shard);
-            seat.expect("it is due").beat_at = again;
+            let in_shard = self.sessions[key.0 as usize].in_shard_mut(shard);
+            in_shard.expect("it is due").beat_at = again;
             self.session_due(again);
         }
         for (link, shards) in by_link {
@@ -280,9 +284,9 @@ impl<A: ShardRequest> Core<A> {
         key: SessionKey,
         shards: Vec<u32>,
     ) {
-        let Session { id: session, life, .. } = self.sessions[key.0 as usize];
+        let Session { id: session, incarnation, .. } = self.sessions[key.0 as usize];
         let header = Header::new(Heartbeat::KIND, 0);
-        let what = What::Beat(Box::new(Beat { session: key, life, shards }));
+        let what = Purpose::Beat(Box::new(Beat { session: key, incarnation, shards }));
         self.send_prompt(now, link, header, what, |out| Heartbeat { session }.encode(out));
     }
 
@@ -292,21 +296,23 @@ impl<A: ShardRequest> Core<A> {
         &mut self,
         now: Moment,
         sent: Moment,
-        of: (SessionKey, u32),
+        key: SessionKey,
+        incarnation: u32,
         expected: &[u32],
         alive: &[[u8; 4]],
     ) {
-        let tenure = self.tenure_of(of.0);
-        let Some(session) = self.of_life(of) else { return };
+        let lease = self.lease_of(key);
+        let Some(session) = self.current_session(key, incarnation) else { return };
         let (mut late, mut renewed) = (None, Vec::with_capacity(alive.len()));
         for shard in alive {
             let shard = u32::from_le_bytes(*shard);
-            let Some(seat) = session.seat_mut(shard).filter(|s| s.opening.is_known()) else {
+            let Some(in_shard) = session.in_shard_mut(shard).filter(|s| s.opening.is_known())
+            else {
                 continue;
             };
-            match seat.renew(now, sent, tenure) {
+            match in_shard.renew(now, sent, lease) {
                 Renewal::Renewed => {
-                    seat.beat_at = seat.beat_at.max(sent + tenure / HEARTBEATS_PER_TTL);
+                    in_shard.beat_at = in_shard.beat_at.max(sent + lease / HEARTBEATS_PER_TTL);
                     renewed.push(shard);
                 }
                 Renewal::TooLate => late = Some(shard),
@@ -314,38 +320,38 @@ impl<A: ShardRequest> Core<A> {
         }
         let mut missing = false;
         for shard in expected.iter().filter(|s| !alive.contains(&s.to_le_bytes())) {
-            if let Some(seat) = session.seat_mut(*shard) {
-                seat.beat_at = seat.beat_at.min(now + tenure / BEAT_AGAIN_DIVISOR);
+            if let Some(in_shard) = session.in_shard_mut(*shard) {
+                in_shard.beat_at = in_shard.beat_at.min(now + lease / BEAT_AGAIN_DIVISOR);
             }
             missing = true;
         }
-        let wake_at = session.wake_at(tenure);
+        let wake_at = session.wake_at(lease);
         for shard in renewed {
-            self.report_lease(of.0, shard);
+            self.report_lease(key, shard);
         }
         if missing {
             self.want_map(now);
         }
         self.session_due(wake_at);
         if let Some(shard) = late {
-            self.end_session(now, of.0, SessionEnd::Silent { shard, tenure });
+            self.end_session(now, key, SessionEnd::Silent { shard, tenure: lease });
         }
     }
 
     /// Returns whether each shard of each session has confirmed a heartbeat sent at or after
     /// `since`.
     pub fn is_confirmed_since(&self, since: Moment) -> bool {
-        let until = since + self.tenure;
-        let mut seats = self.own_sessions().iter().flat_map(|session| session.seats());
-        seats.all(|(_, seat)| seat.until >= until)
+        let until = since + self.lease;
+        let mut by_shard = self.own_sessions().iter().flat_map(|session| session.by_shard());
+        by_shard.all(|(_, in_shard)| in_shard.until >= until)
     }
 
     /// Makes all heartbeats due no later than `at`.
     pub fn schedule_heartbeats(&mut self, at: Moment) {
         for session in &mut self.sessions[..self.settings.sessions as usize] {
-            for (_, seat) in session.seats_mut() {
-                if seat.opening.is_known() {
-                    seat.beat_at = seat.beat_at.min(at);
+            for (_, in_shard) in session.by_shard_mut() {
+                if in_shard.opening.is_known() {
+                    in_shard.beat_at = in_shard.beat_at.min(at);
                 }
             }
         }
@@ -359,46 +365,50 @@ impl<A: ShardRequest> Core<A> {
 
     /// Ends a session in all shards and starts a new one. Its loss in one shard is enough for this.
     pub(in crate::core) fn end_session(&mut self, now: Moment, key: SessionKey, why: SessionEnd) {
-        let Session { id, life, .. } = self.sessions[key.0 as usize];
-        let shards = self.sessions[key.0 as usize].shards_taken();
+        let Session { id, incarnation, .. } = self.sessions[key.0 as usize];
+        let shards = self.sessions[key.0 as usize].open_shards();
         self.event(Event::Ended { session: key, id, why: why.clone() });
-        let heir = Session::new(self.chance.session_id(), life.wrapping_add(1));
-        self.sessions[key.0 as usize] = heir;
-        for of_it in self.calls_that(|call| call.session == key) {
-            match self.fate(of_it) {
-                Fate::Unknown => {
+        let replacement = Session::new(self.rng.session_id(), incarnation.wrapping_add(1));
+        self.sessions[key.0 as usize] = replacement;
+        for call_id in self.calls_that(|call| call.session == key) {
+            match self.recovery(call_id) {
+                Recovery::Unknown => {
                     let doubt = UnknownReason::SessionEnded(why.clone());
-                    self.fail(now, of_it, Failure::Unknown(doubt));
+                    self.fail(now, call_id, Failure::Unknown(doubt));
                 }
-                Fate::Anew => {
-                    let call = self.calls.get_mut(of_it.0).expect("it has a fate");
-                    call.seated = None;
-                    self.dispatch(now, of_it);
+                Recovery::Restart => {
+                    let call = self.calls.get_mut(call_id.0).expect("the call is open");
+                    call.slot = None;
+                    self.dispatch(now, call_id);
                 }
-                Fate::Repeated => self.repeat_wait(now, of_it),
-                Fate::Stays => {}
+                Recovery::Repeated => self.repeat_wait(now, call_id),
+                Recovery::Unaffected => {}
             }
         }
         for shard in shards {
             let ask = A::close_session(id);
-            self.take(now, shard, close(ask, key, CLOSE_MAX));
+            self.register(now, shard, close(ask, key, CLOSE_MAX));
         }
     }
 
     /// Decides how to handle a call whose session has just ended.
-    fn fate(&self, id: CallId) -> Fate {
-        let Some(call) = self.calls.get(id.0) else { return Fate::Stays };
-        let life = self.sessions[call.session.0 as usize].life;
-        let begun = call.seated.is_some_and(|seated| seated.life != life);
+    fn recovery(&self, id: CallId) -> Recovery {
+        let Some(call) = self.calls.get(id.0) else { return Recovery::Unaffected };
+        let incarnation = self.sessions[call.session.0 as usize].incarnation;
+        let begun = call.slot.is_some_and(|slot| slot.incarnation != incarnation);
         if begun && self.waits.repeats(call) {
-            return Fate::Repeated;
+            return Recovery::Repeated;
         }
         if begun && call.may_be_applied() {
-            return Fate::Unknown;
+            return Recovery::Unknown;
         }
         // Restart a call that was queued for the old session's window, or numbered but not applied.
-        let waits = call.place == Place::Window && call.seated.is_none();
-        if call.ask.facts().is_call && (begun || waits) { Fate::Anew } else { Fate::Stays }
+        let waits = call.place == Place::Window && call.slot.is_none();
+        if call.ask.facts().is_call && (begun || waits) {
+            Recovery::Restart
+        } else {
+            Recovery::Unaffected
+        }
     }
 }
 

@@ -1,9 +1,9 @@
 //! The core's view of connections: flow-control credit, unanswered requests and the detection of
 //! silence.
 
-use super::calls::{Call, Place, Seated};
+use super::calls::{Call, Place, WindowSlot};
 use super::denials::Denial;
-use super::session::Asks;
+use super::session::CallClass;
 use crate::core::base::slab::Slab;
 use crate::core::base::time::Moment;
 use crate::core::types::outcome::{ConnectionError, Event, Obstacle};
@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use wire::Header;
 use wire::limits::{CREDIT_NEAR_BYTES, CREDIT_NEAR_FRAMES, NAME_BYTES_MAX, WINDOW_WAITS_MAX};
-use wire::lines::renews_lease;
+use wire::message::renews_lease;
 use wire::message::{QueueSettle, Topology, Welcome};
 
 /// The destination of a connection.
@@ -34,14 +34,22 @@ pub(in crate::core) struct LinkKey {
 
 /// The number of low bits of a request id that contain the call's index in the call table. The high
 /// bits contain the frame counter.
-const PLACE_BITS: u32 = 24;
+const INDEX_BITS: u32 = 24;
 /// The index in the id of a request that belongs to no call, such as a heartbeat.
-const NO_PLACE: u64 = (1 << PLACE_BITS) - 1;
+const NO_INDEX: u64 = (1 << INDEX_BITS) - 1;
+
+/// Builds a request id from the frame counter and the call's table index.
+#[inline]
+pub(super) fn request_id(counter: u64, call: CallId) -> u64 {
+    let index = call.0.index() as u64;
+    assert!(index < NO_INDEX, "limits keep open calls far under 16 M");
+    counter << INDEX_BITS | index
+}
 
 /// Extracts the call's table index from a request id.
 #[inline]
-pub(in crate::core) fn place_of(request: u64) -> u32 {
-    (request & NO_PLACE) as u32
+pub(in crate::core) fn index_of(request: u64) -> u32 {
+    (request & NO_INDEX) as u32
 }
 
 /// A frame that was sent and not answered.
@@ -53,16 +61,16 @@ pub(in crate::core) struct Sent {
     /// True if the reply is due at once, so that its absence suggests a broken connection.
     prompt: bool,
     /// True if the request may wait for long, and so is counted separately from ordinary credit.
-    apart: bool,
+    long_wait: bool,
 }
 
 /// The purpose of an unanswered frame, other than the latest attempt of an open call.
-pub(in crate::core) enum What {
+pub(in crate::core) enum Purpose {
     /// A superseded attempt, or an attempt of a call that has finished.
     Call(CallId),
     Open {
         session: SessionKey,
-        life: u32,
+        incarnation: u32,
         shard: u32,
     },
     Beat(Box<Beat>),
@@ -76,7 +84,7 @@ pub(in crate::core) enum What {
 /// A heartbeat, and the shards that it should confirm.
 pub(in crate::core) struct Beat {
     pub session: SessionKey,
-    pub life: u32,
+    pub incarnation: u32,
     pub shards: Vec<u32>,
 }
 
@@ -88,21 +96,21 @@ pub(in crate::core) struct Link {
     /// The id of the node that sent the welcome.
     pub node: u32,
     /// True if the connection carries a subscription, so that it is probed even when idle.
-    pub tells: bool,
+    pub has_subscription: bool,
     /// Ordinary calls that wait for credit.
     pub queue: VecDeque<CallId>,
     /// Long-waiting calls, such as acquires, that wait for credit.
-    pub queue_apart: VecDeque<CallId>,
+    pub queue_long: VecDeque<CallId>,
     /// Queued calls that renew a near cache's leases. They have extra credit, and overtake the
-    /// calls in `queue_apart`.
+    /// calls in `queue_long`.
     pub queue_near: VecDeque<CallId>,
     /// Queued calls that release something. They are sent first, and may exceed ordinary credit.
-    pub owed: VecDeque<CallId>,
+    pub releases: VecDeque<CallId>,
     /// The number of unanswered frames that use ordinary credit.
     pub unanswered: usize,
     /// Unanswered frames by request id, which is sending order. The latest attempt of an open call
     /// is stored in `Call::sent` instead.
-    pub others: BTreeMap<u64, (What, Sent)>,
+    pub others: BTreeMap<u64, (Purpose, Sent)>,
     /// The number of unanswered frames whose reply is due at once. `beats` counts the heartbeats.
     prompts: u32,
     beats: u32,
@@ -112,7 +120,7 @@ pub(in crate::core) struct Link {
     pub round_trip: Option<Duration>,
     /// The last error from a topology request or a subscription on this connection. If the
     /// connection closes, this is reported as the cause, unless the credential was refused.
-    pub complaint: Option<ConnectionError>,
+    pub last_error: Option<ConnectionError>,
     /// The output buffer, which the driver sends.
     pub out: Vec<u8>,
     /// True while the connection is listed in `Out::dirty`.
@@ -120,10 +128,10 @@ pub(in crate::core) struct Link {
     credit_frames: usize,
     credit_bytes: usize,
     bytes: usize,
-    /// The number of unanswered long-waiting frames, which use no ordinary credit. `apart_bytes` is
+    /// The number of unanswered long-waiting frames, which use no ordinary credit. `long_wait_bytes` is
     /// their total size.
-    apart: usize,
-    apart_bytes: usize,
+    long_waits: usize,
+    long_wait_bytes: usize,
 }
 
 impl Link {
@@ -132,25 +140,25 @@ impl Link {
             key,
             up: false,
             node: 0,
-            tells: false,
+            has_subscription: false,
             queue: VecDeque::new(),
-            queue_apart: VecDeque::new(),
+            queue_long: VecDeque::new(),
             queue_near: VecDeque::new(),
-            owed: VecDeque::new(),
+            releases: VecDeque::new(),
             unanswered: 0,
             others: BTreeMap::new(),
             prompts: 0,
             beats: 0,
             heard: now,
             round_trip: None,
-            complaint: None,
+            last_error: None,
             out: Vec::new(),
             is_dirty: false,
             credit_frames: 0,
             credit_bytes: 0,
             bytes: 0,
-            apart: 0,
-            apart_bytes: 0,
+            long_waits: 0,
+            long_wait_bytes: 0,
         }
     }
 
@@ -164,8 +172,9 @@ impl Link {
         let more = ask.bytes() + CALL_FRAME_BYTES_MAX;
         if ask.facts().apart {
             let is_near = usize::from(renews_lease(ask.kind()));
-            return self.apart < WINDOW_WAITS_MAX as usize + is_near * CREDIT_NEAR_FRAMES as usize
-                && self.apart_bytes + more
+            return self.long_waits
+                < WINDOW_WAITS_MAX as usize + is_near * CREDIT_NEAR_FRAMES as usize
+                && self.long_wait_bytes + more
                     <= self.credit_bytes + is_near * CREDIT_NEAR_BYTES as usize;
         }
         let bytes = self.bytes + more;
@@ -175,67 +184,69 @@ impl Link {
     /// Returns whether a call can be sent now: the connection is up, has credit and has no queue.
     #[inline]
     pub fn takes_at_once(&self, ask: &impl ShardRequest) -> bool {
-        self.up && !self.has_line() && self.has_credit(ask)
+        self.up && !self.has_queued() && self.has_credit(ask)
     }
 
-    /// Whether calls wait for credit.
+    /// Returns whether any call waits for credit.
     #[inline]
-    pub fn has_line(&self) -> bool {
-        !(self.owed.is_empty()
+    pub fn has_queued(&self) -> bool {
+        !(self.releases.is_empty()
             && self.queue.is_empty()
-            && self.queue_apart.is_empty()
+            && self.queue_long.is_empty()
             && self.queue_near.is_empty())
     }
 
     /// Returns the queue in which a request waits for credit.
-    pub fn line(&mut self, ask: &impl ShardRequest) -> &mut VecDeque<CallId> {
-        match Asks::of(ask) {
-            Asks::Call => &mut self.queue,
-            Asks::GiveBack => &mut self.owed,
-            Asks::Apart if renews_lease(ask.kind()) => &mut self.queue_near,
-            Asks::Apart => &mut self.queue_apart,
+    pub fn queue_for(&mut self, ask: &impl ShardRequest) -> &mut VecDeque<CallId> {
+        match CallClass::of(ask) {
+            CallClass::Call => &mut self.queue,
+            CallClass::GiveBack => &mut self.releases,
+            CallClass::LongWait if renews_lease(ask.kind()) => &mut self.queue_near,
+            CallClass::LongWait => &mut self.queue_long,
         }
     }
 
-    /// Appends a frame to the output buffer and accounts for it. See `Sent` for the tuple's fields.
+    /// Appends a frame to the output buffer and charges it to the connection's credit. `Sent` describes the flags.
     #[inline]
     fn send(
         &mut self,
         header: &Header,
-        (at, prompt, apart): (Moment, bool, bool),
+        at: Moment,
+        prompt: bool,
+        long_wait: bool,
         body: impl FnOnce(&mut Vec<u8>),
     ) -> Sent {
         let before = self.out.len();
         wire::frame(&mut self.out, header, body);
         let bytes = self.out.len() - before;
-        let (frames, all_bytes) = self.taken_by(apart);
+        let (frames, all_bytes) = self.taken_by(long_wait);
         *frames += 1;
         *all_bytes += bytes;
         self.prompts += u32::from(prompt);
         let bytes = u32::try_from(bytes).expect("limits keep a frame under 4 GiB");
-        Sent { request: header.request, at, bytes, prompt, apart }
+        Sent { request: header.request, at, bytes, prompt, long_wait }
     }
 
     /// Returns the counters of unanswered frames and bytes, for long-waiting or ordinary requests.
     #[inline]
-    fn taken_by(&mut self, apart: bool) -> (&mut usize, &mut usize) {
-        match apart {
-            true => (&mut self.apart, &mut self.apart_bytes),
+    fn taken_by(&mut self, long_wait: bool) -> (&mut usize, &mut usize) {
+        match long_wait {
+            true => (&mut self.long_waits, &mut self.long_wait_bytes),
             false => (&mut self.unanswered, &mut self.bytes),
         }
     }
 
-    /// Returns whether the frame just written requires `Core::is_sent`: either the driver does not
+    /// Returns whether the frame just written requires `Core::on_sent`: either the driver does not
     /// know of the output yet, or the silence timer may have to start.
     #[inline]
-    pub fn has_news(&self) -> bool {
+    pub fn needs_on_sent(&self) -> bool {
         !self.is_dirty || self.prompts == 1
     }
 
     /// Frees the credit of an answered frame.
     #[inline]
     fn answered(&mut self, sent: Sent) {
-        let (frames, bytes) = self.taken_by(sent.apart);
+        let (frames, bytes) = self.taken_by(sent.long_wait);
         *frames -= 1;
         *bytes -= sent.bytes as usize;
         self.prompts -= u32::from(sent.prompt);
@@ -249,8 +260,8 @@ impl Link {
         calls: &mut Slab<Call<A>>,
         request: u64,
     ) -> Option<CallId> {
-        let (key, call) = calls.at_mut(place_of(request))?;
-        if !call.flies_on(id) {
+        let (key, call) = calls.at_mut(index_of(request))?;
+        if !call.is_in_flight_on(id) {
             return None;
         }
         let sent = call.sent.take_if(|sent| sent.request == request)?;
@@ -264,8 +275,8 @@ impl Link {
     /// Frees the credit of a call's attempts before the `answered` one. No reply to them can still
     /// come, because a shard answers only the latest attempt of a waiting call.
     fn end_tries(&mut self, of: CallId, answered: u64) {
-        let is_of = |what: &What| matches!(what, What::Call(call) if *call == of);
-        let before = self.others.range(..answered).filter(|(_, (what, _))| is_of(what));
+        let is_of = |purpose: &Purpose| matches!(purpose, Purpose::Call(call) if *call == of);
+        let before = self.others.range(..answered).filter(|(_, (purpose, _))| is_of(purpose));
         let before: Vec<u64> = before.map(|(request, _)| *request).collect();
         for request in before {
             self.other_answered(request);
@@ -273,16 +284,16 @@ impl Link {
     }
 
     /// Removes `request` from `others` and frees its credit. Returns its purpose and sending time.
-    pub fn other_answered(&mut self, request: u64) -> Option<(What, Moment)> {
-        let (what, sent) = self.others.remove(&request)?;
+    pub fn other_answered(&mut self, request: u64) -> Option<(Purpose, Moment)> {
+        let (purpose, sent) = self.others.remove(&request)?;
         self.answered(sent);
-        self.beats -= u32::from(matches!(what, What::Beat(_)));
-        Some((what, sent.at))
+        self.beats -= u32::from(matches!(purpose, Purpose::Beat(_)));
+        Some((purpose, sent.at))
     }
 }
 
 /// The reconnection backoff of an address that has failed.
-pub(in crate::core) struct Rest {
+pub(in crate::core) struct Backoff {
     failures: u32,
     until: Moment,
     /// The most recent error.
@@ -302,10 +313,10 @@ impl<A: ShardRequest> Core<A> {
         if let Some(id) = self.by_key.get(key) {
             return Ok(*id);
         }
-        if let Some(rest) = self.rests.get(&key.address)
-            && rest.until > now
+        if let Some(backoff) = self.backoffs.get(&key.address)
+            && backoff.until > now
         {
-            return Err(rest.until);
+            return Err(backoff.until);
         }
         let id = LinkId(self.links.insert(Link::new(key.clone(), now)));
         self.by_key.insert(key.clone(), id);
@@ -325,11 +336,11 @@ impl<A: ShardRequest> Core<A> {
         let cluster = self.map.as_ref().map(|map| map.cluster);
         let Some(link) = self.links.get_mut(id.0) else { return };
         if cluster.is_some_and(|cluster| cluster != welcome.cluster) {
-            return self.break_off(now, id, ConnectionError::OtherCluster);
+            return self.disconnect(now, id, ConnectionError::OtherCluster);
         }
         if link.key.engine != welcome.engine {
             let (wanted, got) = (link.key.engine, welcome.engine);
-            return self.break_off(now, id, ConnectionError::OtherEngine { wanted, got });
+            return self.disconnect(now, id, ConnectionError::OtherEngine { wanted, got });
         }
         (link.up, link.node) = (true, welcome.node);
         link.heard = now;
@@ -337,7 +348,7 @@ impl<A: ShardRequest> Core<A> {
         link.credit_frames = frames.saturating_sub(CREDIT_RESERVED).max(1);
         let bytes = usize::try_from(welcome.credit_bytes).unwrap_or(usize::MAX);
         link.credit_bytes = bytes.saturating_sub(CREDIT_RESERVED_BYTES);
-        self.rests.remove(&link.key.address);
+        self.backoffs.remove(&link.key.address);
         if let Some(seeds) = &mut self.seeds {
             seeds.on_welcome(now, &link.key.address, welcome.cluster);
         }
@@ -360,45 +371,48 @@ impl<A: ShardRequest> Core<A> {
     pub fn on_closed(&mut self, now: Moment, id: LinkId, why: ConnectionError) {
         let Some(link) = self.links.remove(id.0) else { return };
         self.by_key.remove(&link.key);
-        for way in self.ways.iter_mut().filter(|way| **way == Some(id)) {
-            *way = None;
+        for route in self.routes.iter_mut().filter(|route| **route == Some(id)) {
+            *route = None;
         }
         if self.phase == Phase::Gone {
             return;
         }
         let address = link.key.address;
         self.engine_counts.remove(&address);
-        let earlier = self.rests.get(&address);
-        let denial = Denial::after(earlier.and_then(|rest| rest.denial.as_ref()), now, &why);
-        let why = link.complaint.filter(|_| denial.is_none()).unwrap_or(why);
+        let earlier = self.backoffs.get(&address);
+        let denial = Denial::after(earlier.and_then(|backoff| backoff.denial.as_ref()), now, &why);
+        let why = link.last_error.filter(|_| denial.is_none()).unwrap_or(why);
         let failures = earlier.map_or(0, |r| r.failures) + u32::from(!link.up);
         let full = (Duration::from_millis(10) * (1 << failures.min(8))).min(REST_MAX);
-        let until = now + self.chance.part_of(full);
+        let until = now + self.rng.jitter(full);
         let until = denial.as_ref().map_or(until, |denial| until.min(denial.retry_by(now)));
-        self.rests.insert(Arc::clone(&address), Rest { failures, until, why: why.clone(), denial });
+        self.backoffs
+            .insert(Arc::clone(&address), Backoff { failures, until, why: why.clone(), denial });
         let lost = match link.up {
             true => Obstacle::Lost(Arc::new((Arc::clone(&address), why))),
             false => self.unreachable(Arc::clone(&address)),
         };
         let mut unanswered = link.others;
-        for (key, call) in self.calls.iter().filter(|(_, call)| call.flies_on(id)) {
+        for (key, call) in self.calls.iter().filter(|(_, call)| call.is_in_flight_on(id)) {
             unanswered
-                .extend(call.sent.map(|sent| (sent.request, (What::Call(CallId(key)), sent))));
+                .extend(call.sent.map(|sent| (sent.request, (Purpose::Call(CallId(key)), sent))));
         }
-        for (what, _) in unanswered.into_values() {
-            match what {
-                What::Call(call) => self.on_call_lost(now, id, call, &lost),
-                What::Open { session, life, shard } => self.on_unopened(id, session, life, shard),
-                What::Beat(_)
-                | What::Map
-                | What::Layout
-                | What::Zone
-                | What::Subscription(_)
-                | What::PushesRead => {}
+        for (purpose, _) in unanswered.into_values() {
+            match purpose {
+                Purpose::Call(call) => self.on_call_lost(now, id, call, &lost),
+                Purpose::Open { session, incarnation, shard } => {
+                    self.on_unopened(id, session, incarnation, shard)
+                }
+                Purpose::Beat(_)
+                | Purpose::Map
+                | Purpose::Layout
+                | Purpose::Zone
+                | Purpose::Subscription(_)
+                | Purpose::PushesRead => {}
             }
         }
-        let apart = link.queue_near.into_iter().chain(link.queue_apart);
-        for call in link.owed.into_iter().chain(link.queue).chain(apart) {
+        let long_wait = link.queue_near.into_iter().chain(link.queue_long);
+        for call in link.releases.into_iter().chain(link.queue).chain(long_wait) {
             if self.calls.get(call.0).is_some_and(|c| c.place == Place::Queued(id)) {
                 let pause = self.pause(call);
                 self.retry(now, call, pause, lost.clone());
@@ -407,12 +421,12 @@ impl<A: ShardRequest> Core<A> {
         self.on_denied(now, &address);
         self.schedule_heartbeats(now);
         self.on_fetch_lost(now, id);
-        self.on_teller_lost(now, id);
+        self.on_subscription_link_lost(now, id);
         self.want_map(now);
     }
 
     /// Closes a connection on the core's initiative.
-    pub(in crate::core) fn break_off(&mut self, now: Moment, id: LinkId, why: ConnectionError) {
+    pub(in crate::core) fn disconnect(&mut self, now: Moment, id: LinkId, why: ConnectionError) {
         self.event(Event::Close { link: id });
         self.on_closed(now, id, why);
     }
@@ -425,7 +439,7 @@ impl<A: ShardRequest> Core<A> {
         why: &Obstacle,
     ) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
-        if !call.flies_on(link) {
+        if !call.is_in_flight_on(link) {
             return;
         }
         call.ambiguous = true;
@@ -435,21 +449,26 @@ impl<A: ShardRequest> Core<A> {
 
     /// Sends a connection's queued calls while its credit lasts.
     pub(in crate::core) fn pump(&mut self, now: Moment, id: LinkId) {
-        self.pump_line(now, id, |link| &mut link.owed);
-        self.pump_line(now, id, |link| &mut link.queue);
-        self.pump_line(now, id, |link| &mut link.queue_near);
-        self.pump_line(now, id, |link| &mut link.queue_apart);
+        self.pump_queue(now, id, |link| &mut link.releases);
+        self.pump_queue(now, id, |link| &mut link.queue);
+        self.pump_queue(now, id, |link| &mut link.queue_near);
+        self.pump_queue(now, id, |link| &mut link.queue_long);
     }
 
-    fn pump_line(&mut self, now: Moment, id: LinkId, line: fn(&mut Link) -> &mut VecDeque<CallId>) {
+    fn pump_queue(
+        &mut self,
+        now: Moment,
+        id: LinkId,
+        queue_for: fn(&mut Link) -> &mut VecDeque<CallId>,
+    ) {
         loop {
             let Some(link) = self.links.get_mut(id.0).filter(|l| l.up) else { return };
-            let Some(next) = line(link).front().copied() else { return };
+            let Some(next) = queue_for(link).front().copied() else { return };
             let call = self.calls.get(next.0).filter(|c| c.place == Place::Queued(id));
             if call.is_some_and(|call| !link.has_credit(&call.ask)) {
                 return;
             }
-            line(link).pop_front();
+            queue_for(link).pop_front();
             if call.is_some() {
                 self.send_call(now, id, next);
             }
@@ -460,13 +479,13 @@ impl<A: ShardRequest> Core<A> {
     fn send_call(&mut self, now: Moment, to: LinkId, id: CallId) {
         let call = self.calls.get(id.0).expect("the caller found it");
         let (key, shard) = (call.session, call.shard);
-        let mut exact = wire::Call::NONE;
-        if let Some(Seated { sequence, .. }) = call.seated {
+        let mut identity = wire::Call::NONE;
+        if let Some(WindowSlot { sequence, .. }) = call.slot {
             let session = &mut self.sessions[key.0 as usize];
             let of = session.id;
-            let seat = session.seat_mut(shard).expect("a sequence is of a seat");
-            exact = seat.exact(of, sequence);
-            if !seat.opening.is_known() {
+            let in_shard = session.in_shard_mut(shard).expect("a numbered call has a window");
+            identity = in_shard.identity(of, sequence);
+            if !in_shard.opening.is_known() {
                 self.open_ahead(now, to, key, shard);
             }
         }
@@ -474,12 +493,12 @@ impl<A: ShardRequest> Core<A> {
         let epoch = self.map.as_ref().map_or(0, |map| map.epoch);
         let call = self.calls.get_mut(id.0).expect("an opening ends no call");
         let link = self.links.get_mut(to.0).expect("the caller found it");
-        call.fly(now, (to, link), (self.requests, id), epoch, exact);
-        self.is_sent(now, to);
+        call.send_attempt(now, to, link, request_id(self.requests, id), epoch, identity);
+        self.on_sent(now, to);
     }
 
     /// Notifies the driver of new output on a connection, and starts the silence timer if needed.
-    pub(in crate::core) fn is_sent(&mut self, now: Moment, id: LinkId) {
+    pub(in crate::core) fn on_sent(&mut self, now: Moment, id: LinkId) {
         let link = self.links.get_mut(id.0).expect("the caller found it");
         if !core::mem::replace(&mut link.is_dirty, true) {
             self.out.dirty.push(id);
@@ -492,11 +511,11 @@ impl<A: ShardRequest> Core<A> {
 
     /// Moves an attempt in flight to `Link::others` when it is superseded or its call ends. The
     /// attempt uses credit until it is answered.
-    pub(in crate::core) fn put_aside(&mut self, id: CallId, place: Place, sent: Option<Sent>) {
-        if let (Place::Flying(link), Some(sent)) = (place, sent)
+    pub(in crate::core) fn retire_attempt(&mut self, id: CallId, place: Place, sent: Option<Sent>) {
+        if let (Place::InFlight(link), Some(sent)) = (place, sent)
             && let Some(link) = self.links.get_mut(link.0)
         {
-            link.others.insert(sent.request, (What::Call(id), sent));
+            link.others.insert(sent.request, (Purpose::Call(id), sent));
         }
     }
 
@@ -506,16 +525,16 @@ impl<A: ShardRequest> Core<A> {
         now: Moment,
         id: LinkId,
         mut header: Header,
-        what: What,
+        purpose: Purpose,
         body: impl FnOnce(&mut Vec<u8>),
     ) -> u64 {
         self.requests += 1;
-        header.request = self.requests << PLACE_BITS | NO_PLACE;
+        header.request = self.requests << INDEX_BITS | NO_INDEX;
         let link = self.links.get_mut(id.0).expect("the caller found it");
-        link.beats += u32::from(matches!(what, What::Beat(_)));
-        let sent = link.send(&header, (now, true, false), body);
-        link.others.insert(sent.request, (what, sent));
-        self.is_sent(now, id);
+        link.beats += u32::from(matches!(purpose, Purpose::Beat(_)));
+        let sent = link.send(&header, now, true, false, body);
+        link.others.insert(sent.request, (purpose, sent));
+        self.on_sent(now, id);
         header.request
     }
 
@@ -523,30 +542,30 @@ impl<A: ShardRequest> Core<A> {
     pub(in crate::core) fn send_fetch(&mut self, now: Moment, id: LinkId) {
         let known = self.map.as_ref().map_or(0, |m| m.epoch);
         let header = Header::new(Topology::KIND, 0);
-        self.send_prompt(now, id, header, What::Map, |out| Topology { known }.encode(out));
+        self.send_prompt(now, id, header, Purpose::Map, |out| Topology { known }.encode(out));
     }
 
     /// Returns the time since which a connection has been silent while a reply was due.
     fn waits_since(&self, id: LinkId) -> Option<Moment> {
         let link = self.links.get(id.0)?;
-        let tries = self.calls.iter().filter(|(_, call)| call.flies_on(id));
+        let tries = self.calls.iter().filter(|(_, call)| call.is_in_flight_on(id));
         let tries = tries.filter_map(|(_, call)| call.sent.as_ref());
         let all = link.others.values().map(|(_, sent)| sent).chain(tries);
         let oldest = all.filter(|sent| sent.prompt).map(|sent| sent.at).min()?;
         Some(oldest.max(link.heard))
     }
 
-    /// Probes connections that are silent, and gives up those that stay so.
+    /// Probes silent connections with a heartbeat, and closes those that stay silent.
     pub(in crate::core) fn tick_links(&mut self, now: Moment) {
         let silence = self.silence;
-        let is_due = |link: &Link| link.up && (link.prompts > 0 || link.tells);
+        let is_due = |link: &Link| link.up && (link.prompts > 0 || link.has_subscription);
         let waits = self.links.iter().filter(|(_, link)| is_due(link));
         let waits: Vec<LinkId> = waits.map(|(key, _)| LinkId(key)).collect();
         for id in waits {
             let Some(link) = self.links.get(id.0) else { continue };
             if now.since(link.heard) < self.half_silence {
-                let look_at = link.heard + self.half_silence;
-                self.due(look_at);
+                let check_at = link.heard + self.half_silence;
+                self.due(check_at);
                 continue;
             }
             // No reply is due, so this is an idle subscription. Probe it with a heartbeat.
@@ -556,7 +575,7 @@ impl<A: ShardRequest> Core<A> {
             };
             let quiet = now.since(since);
             if quiet >= silence {
-                self.break_off(now, id, ConnectionError::Silent(quiet));
+                self.disconnect(now, id, ConnectionError::Silent(quiet));
             } else if quiet >= self.half_silence {
                 if self.links[id.0].beats == 0 {
                     self.send_heartbeat(now, id, SessionKey(0), Vec::new());
@@ -570,16 +589,16 @@ impl<A: ShardRequest> Core<A> {
 }
 
 impl<A: ShardRequest> Call<A> {
-    /// Writes an attempt to a connection. The frame counter `number` and the call's `id` form the
-    /// request id.
+    /// Writes an attempt to a connection, under a new request id.
     #[inline]
-    pub(in crate::core) fn fly(
+    pub(in crate::core) fn send_attempt(
         &mut self,
         now: Moment,
-        (to, link): (LinkId, &mut Link),
-        (number, id): (u64, CallId),
+        to: LinkId,
+        link: &mut Link,
+        request: u64,
         epoch: u64,
-        exact: wire::Call,
+        identity: wire::Call,
     ) {
         // The timer is already set to the deadline, and needs no update.
         debug_assert!(self.timer == self.deadline);
@@ -588,14 +607,12 @@ impl<A: ShardRequest> Call<A> {
             at => at.millis_since(now),
         };
         let (shard, kind) = (self.shard, self.ask.kind());
-        let place = id.0.index() as u64;
-        assert!(place < NO_PLACE, "limits keep open calls far under 16 M");
-        let request = number << PLACE_BITS | place;
         let header = Header { kind, request, shard, deadline_ms, epoch, trace: self.ask.trace() };
         let (ask, prompt) = (&self.ask, self.ask.wait_ms() == 0);
-        let sent = (now, prompt, ask.facts().apart);
-        self.sent = Some(link.send(&header, sent, |out| ask.encode(exact, out)));
-        self.place = Place::Flying(to);
+        let long_wait = ask.facts().apart;
+        self.sent =
+            Some(link.send(&header, now, prompt, long_wait, |out| ask.encode(identity, out)));
+        self.place = Place::InFlight(to);
         self.attempts += 1;
         self.first_sent.get_or_insert(now);
         self.last = None;

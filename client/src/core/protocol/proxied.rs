@@ -1,7 +1,7 @@
 //! Sessions that several gateways share, on behalf of callers that run no client. From feature level 15 on,
 //! [`gateway`](crate::core::gateway) needs none of this.
 //!
-//! A *proxied session* (`Guest` in this module) is opened and renewed by its owner. The core only
+//! A *proxied session* is opened and renewed by its owner. The core only
 //! makes calls in it: it sends no heartbeats for it and never closes it. A gateway's own session is
 //! shared too, because any other gateway may ack or nack the messages that it received.
 //!
@@ -11,7 +11,7 @@
 //!
 //! ```text
 //! bit 63    62 .. 22                    21 .. 15    14 .. 0
-//! apart     start of the run, in ms     node        call within the run
+//! wait      start of the run, in ms     node        call within the run
 //! ```
 //!
 //! A later run implies that all calls of earlier runs were answered. The shard therefore refuses
@@ -44,10 +44,10 @@ pub(in crate::core) const RUN_STEP: u64 = RUN_CALLS * NODES;
 /// The epoch of run timestamps: the start of 2025, in Unix milliseconds. They suffice until 2094.
 const EPOCH_MS: u64 = 1_735_689_600_000;
 /// The highest run timestamp that fits in a sequence number.
-const MS_MAX: u64 = wire::Call::APART / RUN_STEP - 1;
+const MS_MAX: u64 = wire::Call::WAIT_WINDOW_START / RUN_STEP - 1;
 /// The minimum time for which a proxied session is kept after its last use. This ensures that its
 /// next run starts in a different millisecond.
-const STAYS: Duration = Duration::from_millis(10);
+const LINGER: Duration = Duration::from_millis(10);
 /// The number of proxied sessions below which unused ones are not swept.
 const SWEEP_MIN: usize = 64;
 
@@ -65,7 +65,7 @@ pub enum Numbering {
 
 /// The gateway's node id, and a reading of its wall clock that was taken at `at`.
 #[derive(Clone, Copy, Debug)]
-struct Calendar {
+struct WallClock {
     node: u32,
     at: Moment,
     /// The Unix time in milliseconds.
@@ -73,7 +73,7 @@ struct Calendar {
 }
 
 /// The numbering and the usage of one proxied session.
-struct Stay {
+struct Usage {
     numbering: Numbering,
     users: u32,
     used_at: Moment,
@@ -81,40 +81,40 @@ struct Stay {
 
 /// The proxied sessions of a core.
 #[derive(Default)]
-pub(in crate::core) struct Guests {
+pub(in crate::core) struct ProxiedSessions {
     /// The wall clock, or `None` if the core does not belong to a gateway.
-    calendar: Option<Calendar>,
-    stays: BTreeMap<SessionKey, Stay>,
+    wall_clock: Option<WallClock>,
+    usages: BTreeMap<SessionKey, Usage>,
     /// The sessions that use `Numbering::Runs`, by id.
     by_id: BTreeMap<SessionId, SessionKey>,
     free: Vec<SessionKey>,
-    /// The size of `stays` that triggers the next sweep of unused sessions.
+    /// The size of `usages` that triggers the next sweep of unused sessions.
     sweep_at: usize,
 }
 
-impl Guests {
+impl ProxiedSessions {
     /// Returns the first sequence number of a run that starts now, or `None` if the session is not
     /// numbered in runs.
     #[inline]
     pub fn run(&self, now: Moment, key: SessionKey) -> Option<u64> {
-        let Calendar { node, at, ms } = self.calendar?;
+        let WallClock { node, at, ms } = self.wall_clock?;
         let ms = ms.saturating_sub(EPOCH_MS) + now.since(at).as_millis() as u64;
         let first = ms.clamp(1, MS_MAX) * RUN_STEP + u64::from(node) % NODES * RUN_CALLS;
         (!self.is_repeated(key)).then_some(first)
     }
 
     pub fn has(&self, key: SessionKey) -> bool {
-        self.stays.contains_key(&key)
+        self.usages.contains_key(&key)
     }
 
     /// Returns whether a session's calls concern only the locks and messages that it holds. Once
     /// such a session has ended, it does not matter whether a call was applied.
     pub fn only_holds(&self, key: SessionKey) -> bool {
-        self.stays.get(&key).is_some_and(|stay| stay.numbering == Numbering::Runs)
+        self.usages.get(&key).is_some_and(|usage| usage.numbering == Numbering::Runs)
     }
 
     fn is_repeated(&self, key: SessionKey) -> bool {
-        self.stays.get(&key).is_some_and(|stay| stay.numbering == Numbering::Repeated)
+        self.usages.get(&key).is_some_and(|usage| usage.numbering == Numbering::Repeated)
     }
 }
 
@@ -122,12 +122,12 @@ impl<A: ShardRequest> Core<A> {
     /// Marks the core as the gateway of `node`, and sets its wall clock to the Unix time `ms`, in
     /// milliseconds. Call it again to update the clock.
     pub fn on_wall_clock(&mut self, now: Moment, node: u32, ms: u64) {
-        self.guests.calendar = Some(Calendar { node, at: now, ms });
+        self.proxied.wall_clock = Some(WallClock { node, at: now, ms });
     }
 
     /// Returns whether `on_wall_clock` has marked the core as a gateway.
     pub fn is_gateway(&self) -> bool {
-        self.guests.calendar.is_some()
+        self.proxied.wall_clock.is_some()
     }
 
     /// Returns the key for making calls in session `id`. The key is valid until it is
@@ -138,78 +138,80 @@ impl<A: ShardRequest> Core<A> {
         id: SessionId,
         numbering: Numbering,
     ) -> SessionKey {
-        assert!(self.is_gateway(), "only a gateway has guests");
+        assert!(self.is_gateway(), "only a gateway has proxied sessions");
         if let Some(own) = self.session_keys().find(|key| self.session_id(*key) == id) {
             return own;
         }
-        let known = self.guests.by_id.get(&id).filter(|_| numbering == Numbering::Runs);
+        let known = self.proxied.by_id.get(&id).filter(|_| numbering == Numbering::Runs);
         let key = known.copied().unwrap_or_else(|| self.admit(now, id, numbering));
-        self.guests.stays.get_mut(&key).expect("it stays").users += 1;
+        self.proxied.usages.get_mut(&key).expect("it is attached").users += 1;
         key
     }
 
     /// Ends one use of an attached session. Its open calls continue.
     pub fn detach_session(&mut self, now: Moment, key: SessionKey) {
-        if let Some(stay) = self.guests.stays.get_mut(&key) {
-            (stay.users, stay.used_at) = (stay.users - 1, now);
+        if let Some(usage) = self.proxied.usages.get_mut(&key) {
+            (usage.users, usage.used_at) = (usage.users - 1, now);
         }
     }
 
     fn admit(&mut self, now: Moment, id: SessionId, numbering: Numbering) -> SessionKey {
-        if self.guests.stays.len() >= self.guests.sweep_at {
+        if self.proxied.usages.len() >= self.proxied.sweep_at {
             self.sweep(now);
         }
-        let key = self.guests.free.pop().unwrap_or(SessionKey(self.sessions.len() as u32));
+        let key = self.proxied.free.pop().unwrap_or(SessionKey(self.sessions.len() as u32));
         match self.sessions.get_mut(key.0 as usize) {
-            Some(before) => *before = Session::guest(id, before.life.wrapping_add(1)),
-            None => self.sessions.push(Session::guest(id, 0)),
+            Some(before) => *before = Session::proxied(id, before.incarnation.wrapping_add(1)),
+            None => self.sessions.push(Session::proxied(id, 0)),
         }
-        self.guests.stays.insert(key, Stay { numbering, users: 0, used_at: now });
+        self.proxied.usages.insert(key, Usage { numbering, users: 0, used_at: now });
         if numbering == Numbering::Runs {
-            self.guests.by_id.insert(id, key);
+            self.proxied.by_id.insert(id, key);
         }
         key
     }
 
-    /// Removes the proxied sessions that have had no user and no open call for `STAYS`.
+    /// Removes the proxied sessions that have had no user and no open call for `LINGER`.
     fn sweep(&mut self, now: Moment) {
         let calling: BTreeSet<SessionKey> = self.calls.iter().map(|(_, it)| it.session).collect();
-        let Guests { stays, by_id, free, sweep_at, .. } = &mut self.guests;
-        stays.retain(|key, stay| {
+        let ProxiedSessions { usages, by_id, free, sweep_at, .. } = &mut self.proxied;
+        usages.retain(|key, usage| {
             if calling.contains(key) {
-                stay.used_at = now;
+                usage.used_at = now;
             }
-            let is_over = stay.users == 0 && now.since(stay.used_at) >= STAYS;
+            let is_over = usage.users == 0 && now.since(usage.used_at) >= LINGER;
             free.extend(is_over.then_some(*key));
             !is_over
         });
-        by_id.retain(|_, key| stays.contains_key(key));
-        *sweep_at = SWEEP_MIN.max(2 * stays.len());
+        by_id.retain(|_, key| usages.contains_key(key));
+        *sweep_at = SWEEP_MIN.max(2 * usages.len());
     }
 
     /// Returns whether a call that was refused as stale was superseded by a later run, and was
     /// certainly not applied.
-    pub(in crate::core) fn was_passed(&self, now: Moment, id: CallId) -> bool {
+    pub(in crate::core) fn was_superseded(&self, now: Moment, id: CallId) -> bool {
         let call = &self.calls[id.0];
-        let life = self.sessions[call.session.0 as usize].life;
-        let is_seated = call.seated.is_some_and(|seated| seated.life == life);
-        is_seated && !call.ambiguous && self.guests.run(now, call.session).is_some()
+        let incarnation = self.sessions[call.session.0 as usize].incarnation;
+        let has_slot = call.slot.is_some_and(|slot| slot.incarnation == incarnation);
+        has_slot && !call.ambiguous && self.proxied.run(now, call.session).is_some()
     }
 
     /// Retries a superseded call under a new sequence number, for the rest of its wait.
-    pub(in crate::core) fn number_anew(&mut self, now: Moment, id: CallId, why: Obstacle) {
+    pub(in crate::core) fn renumber(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let (key, shard) = (call.session, call.shard);
-        let seated = call.seated.take().expect("it was passed");
+        let slot = call.slot.take().expect("it was superseded");
         if call.ask.wait_ms() > 0 {
             let waited = millis(now.since(core::mem::replace(&mut call.begun, now)));
             call.ask.set_wait_ms(call.ask.wait_ms().saturating_sub(waited));
         }
-        let seat = self.sessions[key.0 as usize].seat_mut(shard).expect("a sequence is of a seat");
-        seat.on_passed(seated.sequence);
-        seat.catch_up(self.guests.run(now, key).expect("it was passed"));
+        let in_shard = self.sessions[key.0 as usize]
+            .in_shard_mut(shard)
+            .expect("a numbered call has a window");
+        in_shard.on_superseded(slot.sequence);
+        in_shard.catch_up(self.proxied.run(now, key).expect("it was superseded"));
         let pause = self.pause(id);
         self.retry(now, id, pause, why);
-        self.leave_seat(now, key, shard, seated);
+        self.free_slot(now, key, shard, slot);
     }
 }

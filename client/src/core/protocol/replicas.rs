@@ -3,7 +3,7 @@
 //! A client with a zone uses the replicas in that zone. Otherwise it draws any replica, but not one that is much farther away than the
 //! leader, such as a non-voting replica in another region.
 
-use super::links::What;
+use super::links::Purpose;
 use crate::core::base::time::Moment;
 use crate::core::types::request::ShardRequest;
 use crate::core::{Core, LinkId};
@@ -30,7 +30,7 @@ impl<A: ShardRequest> Core<A> {
         let Some(name) = self.zone.as_ref().map(|zone| zone.name.clone()) else { return };
         let (header, request) =
             (Header::new(ZoneNodes::KIND, 0), ZoneNodes { zone: name.as_bytes() });
-        self.send_prompt(now, link, header, What::Zone, |out| request.encode(out));
+        self.send_prompt(now, link, header, Purpose::Zone, |out| request.encode(out));
     }
 
     pub(in crate::core) fn on_zone(&mut self, body: &[u8]) -> Result<(), WireError> {
@@ -43,12 +43,12 @@ impl<A: ShardRequest> Core<A> {
 
     /// Returns the connection to a random eligible replica of a shard. A missing connection is
     /// opened for later calls, but this call does not wait for it, because the node may be down.
-    pub(in crate::core) fn way_to_replica(&mut self, now: Moment, shard: u32) -> Option<LinkId> {
+    pub(in crate::core) fn replica_link(&mut self, now: Moment, shard: u32) -> Option<LinkId> {
         let replicas = &self.map.as_ref()?.placement.get(&shard)?.replicas;
         let is_local = |node: &u32| self.zone.as_ref().is_some_and(|it| it.nodes.contains(node));
         let has_local = replicas.iter().any(is_local);
         let mut eligible = replicas.iter().filter(|node| !has_local || is_local(node));
-        let drawn = self.chance.number().checked_rem(eligible.clone().count() as u64)?;
+        let drawn = self.rng.number().checked_rem(eligible.clone().count() as u64)?;
         let key = self.route_at(*eligible.nth(usize::try_from(drawn).ok()?)?, shard)?;
         let link = self.link_to(now, &key).ok().filter(|link| self.links[link.0].up)?;
         (has_local || !self.is_distant(link, shard)).then_some(link)
@@ -57,7 +57,7 @@ impl<A: ShardRequest> Core<A> {
     /// Whether a connection's round trip is known to be much longer than that to a shard's leader.
     fn is_distant(&self, link: LinkId, shard: u32) -> bool {
         let round_trip = |link: LinkId| self.links.get(link.0)?.round_trip;
-        let leader = self.ways[shard as usize].and_then(round_trip);
+        let leader = self.routes[shard as usize].and_then(round_trip);
         round_trip(link).zip(leader).is_some_and(|(it, leader)| it > leader + REPLICA_FARTHER_MAX)
     }
 }

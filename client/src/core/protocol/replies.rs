@@ -1,8 +1,8 @@
 //! The handling of received frames. A reply completes its call, or causes a redirect or a retry.
 
-use super::calls::{Aside, Call};
+use super::calls::{Call, FreedEarly};
 use super::denials::is_denial;
-use super::links::{Beat, What};
+use super::links::{Beat, Purpose};
 use super::session::Opening;
 use crate::core::base::time::Moment;
 use crate::core::types::outcome::{
@@ -38,13 +38,13 @@ impl<A: ShardRequest> Core<A> {
         link.heard = now;
         let refusal = match refusal {
             Some(Err(error)) => {
-                self.break_off(now, link_id, ConnectionError::Malformed(error));
+                self.disconnect(now, link_id, ConnectionError::Malformed(error));
                 return None;
             }
             Some(Ok(refusal)) => Some(refusal),
             None => None,
         };
-        let waits = link.has_line();
+        let waits = link.has_queued();
         let finished = match link.answers(link_id, &mut self.calls, header.request) {
             Some(id) => match refusal {
                 None => self.on_answer(now, link_id, id, header, body),
@@ -72,16 +72,16 @@ impl<A: ShardRequest> Core<A> {
     ) {
         let link = self.links.get_mut(link_id.0).expect("the caller found it");
         match (link.other_answered(header.request), refusal) {
-            (Some(asked), refusal) => {
-                let took = now.since(asked.1);
+            (Some((purpose, at)), refusal) => {
+                let took = now.since(at);
                 link.round_trip = Some(link.round_trip.map_or(took, |least| least.min(took)));
-                if let Err(error) = self.on_other_answer(now, link_id, asked, refusal, body) {
-                    self.break_off(now, link_id, ConnectionError::Malformed(error));
+                if let Err(error) = self.on_other_answer(now, link_id, purpose, at, refusal, body) {
+                    self.disconnect(now, link_id, ConnectionError::Malformed(error));
                 }
             }
             (None, Some(refusal)) if header.request == 0 => {
                 // An error with request id 0 concerns the connection itself.
-                self.break_off(
+                self.disconnect(
                     now,
                     link_id,
                     ConnectionError::Said(NodeError::of(&refusal).into_owned()),
@@ -89,10 +89,10 @@ impl<A: ShardRequest> Core<A> {
             }
             (None, None) if header.kind == ShardLayout::KIND => {
                 if let Err(error) = self.on_layout(now, link_id, body) {
-                    self.break_off(now, link_id, ConnectionError::Malformed(error));
+                    self.disconnect(now, link_id, ConnectionError::Malformed(error));
                 }
             }
-            (None, refusal) => self.on_unasked(now, link_id, header, refusal, body),
+            (None, refusal) => self.on_unsolicited(now, link_id, header, refusal, body),
         }
     }
 
@@ -101,45 +101,48 @@ impl<A: ShardRequest> Core<A> {
         &mut self,
         now: Moment,
         link_id: LinkId,
-        (what, at): (What, Moment),
+        purpose: Purpose,
+        at: Moment,
         refusal: Option<Refusal<'_>>,
         body: &[u8],
     ) -> Result<(), WireError> {
-        match (what, refusal) {
+        match (purpose, refusal) {
             // The call has finished, or was resent since.
-            (What::Call(_), _) => {}
-            (What::Open { session, life, shard }, Some(refusal)) => {
-                self.on_open_refused(now, link_id, (session, life), shard, &refusal);
+            (Purpose::Call(_), _) => {}
+            (Purpose::Open { session, incarnation, shard }, Some(refusal)) => {
+                self.on_open_refused(now, link_id, session, incarnation, shard, &refusal);
             }
-            (What::Open { session, life, shard }, None) => {
+            (Purpose::Open { session, incarnation, shard }, None) => {
                 Done::decode(body)?;
-                self.on_opened(now, link_id, (session, life), shard);
+                self.on_opened(now, link_id, session, incarnation, shard);
             }
-            (What::Beat(_) | What::PushesRead | What::Zone, Some(_)) | (What::PushesRead, None) => {
+            (Purpose::Beat(_) | Purpose::PushesRead | Purpose::Zone, Some(_))
+            | (Purpose::PushesRead, None) => {}
+            (Purpose::Subscription(id), Some(refusal)) => {
+                self.on_subscription_refused(now, link_id, id, &refusal)
             }
-            (What::Subscription(id), Some(refusal)) => self.on_cut_off(now, link_id, id, &refusal),
-            (What::Subscription(id), None) => {
+            (Purpose::Subscription(id), None) => {
                 Watching::decode(body)?;
                 self.on_subscribed(link_id, id);
             }
-            (What::Beat(beat), None) => {
-                let Beat { session, life, shards } = *beat;
+            (Purpose::Beat(beat), None) => {
+                let Beat { session, incarnation, shards } = *beat;
                 let (alive, _) = Alive::decode(body)?.shards.as_chunks::<4>();
-                self.on_alive(now, at, (session, life), &shards, alive);
+                self.on_alive(now, at, session, incarnation, &shards, alive);
             }
-            (What::Zone, None) => self.on_zone(body)?,
-            (What::Layout, None) => self.on_layout(now, link_id, body)?,
+            (Purpose::Zone, None) => self.on_zone(body)?,
+            (Purpose::Layout, None) => self.on_layout(now, link_id, body)?,
             // A node too old for this request keeps the feature level too low for splits.
-            (What::Layout, Some(refusal)) if refusal.code == Code::UnknownKind.number() => {}
-            (What::Layout, Some(refusal)) => {
+            (Purpose::Layout, Some(refusal)) if refusal.code == Code::UnknownKind.number() => {}
+            (Purpose::Layout, Some(refusal)) => {
                 let said = NodeError::of(&refusal).into_owned();
-                self.break_off(now, link_id, ConnectionError::Said(said));
+                self.disconnect(now, link_id, ConnectionError::Said(said));
             }
-            (What::Map, Some(refusal)) => {
+            (Purpose::Map, Some(refusal)) => {
                 let said = NodeError::of(&refusal).into_owned();
                 self.on_fetch_refused(now, link_id, ConnectionError::Said(said));
             }
-            (What::Map, None) => {
+            (Purpose::Map, None) => {
                 let reply = TopologyReply::decode(body)?;
                 self.on_map(now, link_id, &reply);
             }
@@ -162,24 +165,24 @@ impl<A: ShardRequest> Core<A> {
             // The call may still have been applied. Retry it as after any broken connection.
             let why = ConnectionError::NoSuchAnswer(header.kind);
             let address = Arc::clone(&self.links[link.0].key.address);
-            self.break_off(now, link, why.clone());
+            self.disconnect(now, link, why.clone());
             self.on_call_lost(now, link, id, &Obstacle::Lost(Arc::new((address, why))));
             return None;
         };
-        let Call { session, shard, caller, seated, aside, .. } = *call;
+        let Call { session, shard, caller, slot, freed_early, .. } = *call;
         // The reply has no grant time, and `now` is unsafe because the client may have stalled
         // since the reply arrived. The first send is the only reliable lower bound.
         let granted_at = call.first_sent.unwrap_or(call.begun);
         let ask = self.calls.remove_with(id.0, |call| call.ask).expect("it was just found");
         self.forget(ask.bytes());
         let of = &mut self.sessions[session.0 as usize];
-        let (mut standing, mut is_awaited, tenure) = (None, false, self.tenure);
-        if let Some(seated) = seated.filter(|seated| seated.life == of.life) {
-            let seat = of.seat(shard).expect("a numbered call has a window");
-            let until = of.with_heirs(seat, seat.holds_until(tenure), tenure);
+        let (mut standing, mut is_awaited, lease) = (None, false, self.lease);
+        if let Some(slot) = slot.filter(|slot| slot.incarnation == of.incarnation) {
+            let in_shard = of.in_shard(shard).expect("a numbered call has a window");
+            let until = of.capped_by_children(in_shard, in_shard.holds_until(lease), lease);
             standing = Some(SessionLease { session: of.id, shard, until });
-            let seat = of.seat_mut(shard).expect("it was just found");
-            is_awaited = aside == Aside::No && seat.leave(seated.sequence);
+            let in_shard = of.in_shard_mut(shard).expect("it was just found");
+            is_awaited = freed_early == FreedEarly::No && in_shard.free(slot.sequence);
         }
         if is_awaited {
             self.fill_window(now, session, shard);
@@ -235,7 +238,7 @@ impl<A: ShardRequest> Core<A> {
         };
         let why = || Obstacle::refused(&address, &refusal);
         let asked_pause = Duration::from_millis(u64::from(refusal.retry_ms));
-        let was_passed = code == Code::SequenceStale && self.was_passed(now, id);
+        let superseded = code == Code::SequenceStale && self.was_superseded(now, id);
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let (shard, attempts, waited) = (call.shard, call.attempts, now.since(call.begun));
         match code {
@@ -256,7 +259,7 @@ impl<A: ShardRequest> Core<A> {
             Code::LevelTooLow if call.ask.awaits_level() && waited < LEVEL_RISES_WITHIN => {
                 self.back_off(now, id, Duration::ZERO, why());
             }
-            Code::SessionUnknown if call.seated.is_some() => match self.denied_opening(id) {
+            Code::SessionUnknown if call.slot.is_some() => match self.denied_opening(id) {
                 Some(said) => return self.on_call_denied(now, id, address, said),
                 None => self.on_session_unknown(now, id, why()),
             },
@@ -275,12 +278,14 @@ impl<A: ShardRequest> Core<A> {
                 // deadline is about to end it. A call without a deadline keeps retrying.
                 self.back_off(now, id, Duration::ZERO, why());
             }
-            Code::MessageUnknown if call.is_pop() => self.pop_anew(now, id, why()),
-            Code::LockTimeout | Code::QueueEmpty if call.waits_on() => self.wait_on(now, id, why()),
-            Code::SequenceStale if call.aside != Aside::No => {
+            Code::MessageUnknown if call.is_pop() => self.repeat_pop(now, id, why()),
+            Code::LockTimeout | Code::QueueEmpty if call.has_wait_left() => {
+                self.wait_on(now, id, why())
+            }
+            Code::SequenceStale if call.freed_early != FreedEarly::No => {
                 self.retry(now, id, Duration::ZERO, why());
             }
-            Code::SequenceStale if was_passed => self.number_anew(now, id, why()),
+            Code::SequenceStale if superseded => self.renumber(now, id, why()),
             Code::OutcomeUnknown | Code::SequenceStale => {
                 self.fail(now, id, Failure::Unknown(UnknownReason::Told(why())));
             }
@@ -305,7 +310,7 @@ impl<A: ShardRequest> Core<A> {
         said: NodeError<'f>,
     ) -> Option<Finished<'f, A>> {
         let call = &self.calls[id.0];
-        if call.seated.is_some() && call.ambiguous {
+        if call.slot.is_some() && call.ambiguous {
             let why = Obstacle::Refused(Arc::new((by, said.into_owned())));
             self.fail(now, id, Failure::Unknown(UnknownReason::Told(why)));
             return None;
@@ -324,8 +329,8 @@ impl<A: ShardRequest> Core<A> {
         said: NodeError<'f>,
     ) -> Option<Finished<'f, A>> {
         let call = self.remove(id).expect("the caller found it");
-        if let Some(seated) = call.seated.filter(|_| call.aside == Aside::No) {
-            self.leave_seat(now, call.session, call.shard, seated);
+        if let Some(slot) = call.slot.filter(|_| call.freed_early == FreedEarly::No) {
+            self.free_slot(now, call.session, call.shard, slot);
         }
         let outcome = Outcome::Refused { code, by, said };
         let waits = call.caller == Caller::Waits;
@@ -334,55 +339,56 @@ impl<A: ShardRequest> Core<A> {
 
     /// Repeats a pop as a new call. Its message became visible to other consumers before the reply
     /// reached this client, so in effect the pop received nothing.
-    fn pop_anew(&mut self, now: Moment, id: CallId, why: Obstacle) {
+    fn repeat_pop(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
-        if call.aside == Aside::Cancelled {
+        if call.freed_early == FreedEarly::Cancelled {
             return self.fail(now, id, Failure::Unknown(UnknownReason::Told(why)));
         }
         let (session, shard) = (call.session, call.shard);
-        let seated = call.seated.filter(|_| call.aside == Aside::No);
+        let slot = call.slot.filter(|_| call.freed_early == FreedEarly::No);
         call.renew_wait(now);
         let pause = self.pause(id);
         self.retry(now, id, pause, why);
-        if let Some(seated) = seated {
-            self.leave_seat(now, session, shard, seated);
+        if let Some(slot) = slot {
+            self.free_slot(now, session, shard, slot);
         }
     }
 
-    /// Continues a wait that `cut_wait` has capped, under a new sequence number.
+    /// Continues a wait that `cap_wait` has capped, under a new sequence number.
     fn wait_on(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
-        let (session, shard, seated) = (call.session, call.shard, call.seated.take());
+        let (session, shard, slot) = (call.session, call.shard, call.slot.take());
         call.ask.set_wait_ms(core::mem::take(&mut call.rest_ms));
         call.ambiguous = false;
         self.retry(now, id, Duration::ZERO, why);
-        self.leave_seat(now, session, shard, seated.expect("it waited under a number"));
+        self.free_slot(now, session, shard, slot.expect("it waited under a number"));
     }
 
     /// Handles a shard's reply that it does not know a call's session.
     fn on_session_unknown(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = &self.calls[id.0];
         let session = call.session;
-        let seat = self.sessions[session.0 as usize].seat_mut(call.shard);
-        let seat = seat.expect("the call has a sequence of it");
-        if !seat.opening.is_known() {
+        let in_shard = self.sessions[session.0 as usize].in_shard_mut(call.shard);
+        let in_shard = in_shard.expect("a numbered call has a window");
+        if !in_shard.opening.is_known() {
             // The preceding `SessionOpen` did not succeed. It is resent with the next attempt.
-            if let Opening::Sent { since, .. } = seat.opening {
-                seat.opening = Opening::Due { since: Some(since) };
+            if let Opening::Sent { since, .. } = in_shard.opening {
+                in_shard.opening = Opening::Due { since: Some(since) };
             }
-            let complaint = seat.complaint.as_ref().map(|said| Obstacle::Unopened(said.clone()));
+            let last_error =
+                in_shard.last_error.as_ref().map(|said| Obstacle::Unopened(said.clone()));
             let pause = self.pause(id);
-            return self.retry(now, id, pause, complaint.unwrap_or(why));
+            return self.retry(now, id, pause, last_error.unwrap_or(why));
         }
         if self.waits.repeats(call) {
             return self.end_session(now, session, SessionEnd::Told(why));
         }
-        let failure = match call.ambiguous && !self.guests.only_holds(session) {
+        let failure = match call.ambiguous && !self.proxied.only_holds(session) {
             true => Failure::Unknown(UnknownReason::Told(why.clone())),
             false => Failure::SessionLost(SessionLoss::Told(why.clone())),
         };
         self.fail(now, id, failure);
-        if !self.guests.has(session) {
+        if !self.proxied.has(session) {
             self.end_session(now, session, SessionEnd::Told(why));
         }
     }
@@ -392,15 +398,16 @@ impl<A: ShardRequest> Core<A> {
         &mut self,
         now: Moment,
         link: LinkId,
-        (session, life): (SessionKey, u32),
+        session: SessionKey,
+        incarnation: u32,
         shard: u32,
         refusal: &Refusal<'_>,
     ) {
-        self.on_unopened(link, session, life, shard);
+        self.on_unopened(link, session, incarnation, shard);
         let of = &mut self.sessions[session.0 as usize];
-        let current = of.life == life;
-        if let Some(seat) = of.seat_mut(shard).filter(|_| current) {
-            seat.complaint = Some(Arc::new(NodeError::of(refusal).into_owned()));
+        let current = of.incarnation == incarnation;
+        if let Some(in_shard) = of.in_shard_mut(shard).filter(|_| current) {
+            in_shard.last_error = Some(Arc::new(NodeError::of(refusal).into_owned()));
         }
         match Code::from_number(refusal.code) {
             Some(Code::NotLeader) => self.set_leader(now, shard, refusal.node),

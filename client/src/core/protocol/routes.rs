@@ -23,15 +23,15 @@ pub(in crate::core) struct Fetch {
     asked: Option<(LinkId, Moment)>,
     not_before: Option<Moment>,
     /// The number of consecutive fetches that returned nothing new.
-    vain: u32,
+    unchanged: u32,
     cursor: usize,
 }
 
 /// The result of a fetch: a changed topology, or nothing new.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Told {
-    News,
-    Nothing,
+enum FetchResult {
+    Changed,
+    Unchanged,
 }
 
 impl Fetch {
@@ -42,29 +42,33 @@ impl Fetch {
 }
 
 /// The reason why a shard has no route, and the earliest time to retry, if that is known.
-pub(in crate::core) type NoWay = (Obstacle, Option<Moment>);
+pub(in crate::core) type NoRoute = (Obstacle, Option<Moment>);
 
 impl<A: ShardRequest> Core<A> {
     /// Returns the connection to a shard's leader, and opens one if necessary.
     #[inline]
-    pub(in crate::core) fn way(&mut self, now: Moment, shard: u32) -> Result<LinkId, NoWay> {
-        match self.ways.get(shard as usize) {
+    pub(in crate::core) fn leader_link(
+        &mut self,
+        now: Moment,
+        shard: u32,
+    ) -> Result<LinkId, NoRoute> {
+        match self.routes.get(shard as usize) {
             Some(Some(link)) => Ok(*link),
-            _ => self.find_way(now, shard),
+            _ => self.find_leader_link(now, shard),
         }
     }
 
-    fn find_way(&mut self, now: Moment, shard: u32) -> Result<LinkId, NoWay> {
+    fn find_leader_link(&mut self, now: Moment, shard: u32) -> Result<LinkId, NoRoute> {
         let key = self.route(shard).map_err(|why| (why, None))?;
         let link = self.link_to(now, &key);
         let link = link.map_err(|until| (self.unreachable(key.address), Some(until)))?;
-        self.ways[shard as usize] = Some(link);
+        self.routes[shard as usize] = Some(link);
         Ok(link)
     }
 
     /// Describes the last failure of an address, and where the address came from if it is no seed.
     pub(in crate::core) fn unreachable(&self, address: Arc<str>) -> Obstacle {
-        let Some(why) = self.rests.get(&address).map(|rest| &rest.why) else {
+        let Some(why) = self.backoffs.get(&address).map(|backoff| &backoff.why) else {
             return Obstacle::Resting(address);
         };
         let why = match why {
@@ -80,7 +84,7 @@ impl<A: ShardRequest> Core<A> {
         Obstacle::Lost(Arc::new((address, why)))
     }
 
-    /// Where a shard's leader is, or why that is not known.
+    /// Returns the destination of a shard's leader, or the reason why it is unknown.
     pub(in crate::core) fn route(&self, shard: u32) -> Result<LinkKey, Obstacle> {
         let map = self.map.as_ref().ok_or(Obstacle::NoMap)?;
         let leader = map.placement.get(&shard).map_or(0, |p| p.leader);
@@ -114,7 +118,7 @@ impl<A: ShardRequest> Core<A> {
     /// Returns to advertised addresses if another node answers at the address of the lone node.
     pub(in crate::core) fn check_lone_node(&mut self, address: &str, node: u32) {
         if self.lone_node.take_if(|(id, at)| **at == *address && *id != node).is_some() {
-            self.ways.fill(None);
+            self.routes.fill(None);
         }
     }
 
@@ -126,19 +130,20 @@ impl<A: ShardRequest> Core<A> {
         if let Some(placement) = map.placement.get_mut(&shard) {
             placement.leader = if known { node } else { 0 };
         }
-        if let Some(way) = self.ways.get_mut(shard as usize) {
-            *way = None;
+        if let Some(route) = self.routes.get_mut(shard as usize) {
+            *route = None;
         }
         if !known {
             self.want_map(now);
         }
     }
 
-    /// Takes a node's number of engines from its welcome. It may have restarted with another one, which the topology shows later.
+    /// Records a node's engine count from its welcome. The node may have restarted with a different count, which the
+    /// topology shows only later.
     pub(in crate::core) fn on_engine_count(&mut self, address: Arc<str>, welcome: &Welcome) {
         self.engine_counts.insert(address, (welcome.node, welcome.engines));
         if self.map.as_mut().is_some_and(|map| set_engines(map, welcome.node, welcome.engines)) {
-            self.ways.fill(None);
+            self.routes.fill(None);
         }
     }
 
@@ -148,7 +153,7 @@ impl<A: ShardRequest> Core<A> {
         self.tick_fetch(now);
     }
 
-    /// Asks for the topology, if it is time.
+    /// Fetches the topology if a fetch is wanted and due.
     pub(in crate::core) fn tick_fetch(&mut self, now: Moment) {
         if self.seeds.is_some() {
             return self.tick_seeds(now);
@@ -173,12 +178,12 @@ impl<A: ShardRequest> Core<A> {
     fn fetch(&mut self, now: Moment) {
         let up = self.links.iter().filter(|(_, link)| link.up);
         let up: Vec<LinkId> = up.map(|(key, _)| LinkId(key)).collect();
-        let turn = self.fetch.cursor;
+        let rotation = self.fetch.cursor;
         self.fetch.cursor += 1;
-        let chosen = if turn.is_multiple_of(2) && !up.is_empty() {
-            Some(up[turn / 2 % up.len()])
+        let chosen = if rotation.is_multiple_of(2) && !up.is_empty() {
+            Some(up[rotation / 2 % up.len()])
         } else {
-            self.any_link(now, 0, turn / 2)
+            self.any_link(now, 0, rotation / 2)
         };
         match chosen {
             Some(link) => {
@@ -188,20 +193,20 @@ impl<A: ShardRequest> Core<A> {
                     self.send_fetch(now, link);
                 }
             }
-            None => self.rest_fetch(now, Told::Nothing),
+            None => self.delay_fetch(now, FetchResult::Unchanged),
         }
     }
 
     /// Returns a connection to `engine` on any node, and opens one if necessary. Addresses are
-    /// tried round-robin from index `turn`, skipping those in backoff.
+    /// tried round-robin from index `rotation`, skipping those in backoff.
     pub(in crate::core) fn any_link(
         &mut self,
         now: Moment,
         engine: u32,
-        turn: usize,
+        rotation: usize,
     ) -> Option<LinkId> {
         let mut addresses = self.addresses();
-        let from = turn % addresses.len();
+        let from = rotation % addresses.len();
         addresses.rotate_left(from);
         addresses
             .into_iter()
@@ -222,19 +227,19 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// Delays the next fetch. The delay grows with each consecutive fetch that returns nothing new.
-    fn rest_fetch(&mut self, now: Moment, told: Told) {
+    fn delay_fetch(&mut self, now: Moment, result: FetchResult) {
         // The backoff starts over after a quiet period.
         let calm = self.fetch.not_before.is_none_or(|at| now > at + FETCH_PAUSE_MAX);
         let is_urgent =
             |call: &Call<A>| matches!(call.place, Place::Backoff(_)) && call.is_urgent(now);
-        self.fetch.vain = match told {
-            Told::News => 0,
-            Told::Nothing if self.calls.iter().any(|(_, call)| is_urgent(call)) => 0,
-            Told::Nothing if calm => 1,
-            Told::Nothing => self.fetch.vain + 1,
+        self.fetch.unchanged = match result {
+            FetchResult::Changed => 0,
+            FetchResult::Unchanged if self.calls.iter().any(|(_, call)| is_urgent(call)) => 0,
+            FetchResult::Unchanged if calm => 1,
+            FetchResult::Unchanged => self.fetch.unchanged + 1,
         };
-        let full = (FETCH_PAUSE_MIN * (1 << self.fetch.vain.min(8))).min(FETCH_PAUSE_MAX);
-        let at = now + self.chance.part_of(full);
+        let full = (FETCH_PAUSE_MIN * (1 << self.fetch.unchanged.min(8))).min(FETCH_PAUSE_MAX);
+        let at = now + self.rng.jitter(full);
         self.fetch.not_before = Some(at);
         self.due(at);
     }
@@ -255,11 +260,11 @@ impl<A: ShardRequest> Core<A> {
         why: ConnectionError,
     ) {
         if let Some(link) = self.links.get_mut(link.0) {
-            link.complaint = Some(why);
+            link.last_error = Some(why);
         }
         if self.fetch.is_from(link) {
             self.fetch.asked = None;
-            self.rest_fetch(now, Told::Nothing);
+            self.delay_fetch(now, FetchResult::Unchanged);
         }
     }
 
@@ -275,7 +280,7 @@ impl<A: ShardRequest> Core<A> {
         let (layout, is_related) = (map.layout(), self.is_related(map.layout()));
         match &self.map {
             Some(old) if old.cluster != map.cluster || !is_related => {
-                return self.break_off(now, link, ConnectionError::OtherCluster);
+                return self.disconnect(now, link, ConnectionError::OtherCluster);
             }
             Some(_) => self.grow(now, layout),
             None if is_related => self.layout = self.layout.max(layout),
@@ -288,10 +293,10 @@ impl<A: ShardRequest> Core<A> {
         self.fetch.asked = None;
         self.fetch.wanted = false;
         let same = self.map.as_ref().is_some_and(|old| *old == map);
-        self.rest_fetch(now, if same { Told::Nothing } else { Told::News });
+        self.delay_fetch(now, if same { FetchResult::Unchanged } else { FetchResult::Changed });
         if self.map.as_ref().is_none_or(|old| old.epoch <= map.epoch) {
-            self.ways.clear();
-            self.ways.resize(self.layout.count() as usize, None);
+            self.routes.clear();
+            self.routes.resize(self.layout.count() as usize, None);
             self.lone_node = self.find_lone_node(&map, link);
             self.map = Some(map);
             self.fetch_zone(now, link);
@@ -316,11 +321,11 @@ impl<A: ShardRequest> Core<A> {
     /// Returns the latest error of each seed address.
     pub(in crate::core) fn tried(&self, now: Moment, since: Moment) -> Tried {
         let tried = self.settings.addresses.iter().map(|address| {
-            let complaint = |(_, link): (_, &Link)| {
-                link.complaint.clone().filter(|_| link.key.address == *address)
+            let last_error = |(_, link): (_, &Link)| {
+                link.last_error.clone().filter(|_| link.key.address == *address)
             };
-            let rest = self.rests.get(address).map(|rest| rest.why.clone());
-            let why = rest.or_else(|| self.links.iter().find_map(complaint));
+            let backoff = self.backoffs.get(address).map(|backoff| backoff.why.clone());
+            let why = backoff.or_else(|| self.links.iter().find_map(last_error));
             (Arc::clone(address), why.unwrap_or(ConnectionError::NoAnswer(now.since(since))))
         });
         tried.collect()

@@ -72,8 +72,8 @@ impl<A: ShardRequest> Core<A> {
         let Some(check) = self.seeds.as_ref().filter(|check| !check.is_over) else { return };
         let Some(first_answer_at) = check.first_answer_at else {
             for key in self.seed_keys() {
-                if let Err(rests_until) = self.link_to(now, &key) {
-                    self.due(rests_until);
+                if let Err(backoff_until) = self.link_to(now, &key) {
+                    self.due(backoff_until);
                 }
             }
             return;
@@ -97,8 +97,8 @@ impl<A: ShardRequest> Core<A> {
         let kept = links.iter().find(|link| self.links[link.0].up && conflict.is_none());
         for link in links.iter().filter(|link| Some(*link) != kept) {
             let address = Arc::clone(&self.links[link.0].key.address);
-            self.break_off(now, *link, ConnectionError::Unwanted);
-            self.rests.remove(&address);
+            self.disconnect(now, *link, ConnectionError::Unwanted);
+            self.backoffs.remove(&address);
         }
         if let Some(tried) = conflict {
             self.unready = None;

@@ -19,7 +19,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
-use wire::mutant::{self, Mutant};
 
 /// The progress of opening a session in a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,30 +50,30 @@ impl Opening {
 
 /// The class of a call, which determines its window and its queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::core) enum Asks {
+pub(in crate::core) enum CallClass {
     /// An ordinary call.
     Call,
     /// A call that releases something, such as a lock or a message.
     GiveBack,
     /// A call that may wait for long. It uses the separate *wait window*, so that it does not block
     /// ordinary calls.
-    Apart,
+    LongWait,
 }
 
-impl Asks {
-    pub fn of(ask: &impl ShardRequest) -> Asks {
+impl CallClass {
+    pub fn of(ask: &impl ShardRequest) -> CallClass {
         match ask.facts() {
-            facts if facts.gives_back => Asks::GiveBack,
-            facts if facts.apart => Asks::Apart,
-            _ => Asks::Call,
+            facts if facts.gives_back => CallClass::GiveBack,
+            facts if facts.apart => CallClass::LongWait,
+            _ => CallClass::Call,
         }
     }
 
     fn room(self) -> u64 {
         match self {
-            Asks::Call => WINDOW_REPLIES_MAX - SLOTS_RESERVED,
-            Asks::GiveBack => WINDOW_REPLIES_MAX,
-            Asks::Apart => WINDOW_WAITS_MAX,
+            CallClass::Call => WINDOW_REPLIES_MAX - SLOTS_RESERVED,
+            CallClass::GiveBack => WINDOW_REPLIES_MAX,
+            CallClass::LongWait => WINDOW_WAITS_MAX,
         }
     }
 }
@@ -89,17 +88,17 @@ pub(in crate::core) enum Renewal {
 
 /// A session's state in one shard: its lease, its windows and its queued calls.
 #[derive(Clone)]
-pub(in crate::core) struct Seat {
+pub(in crate::core) struct ShardSession {
     pub opening: Opening,
     /// The end of the lease, until which the session is guaranteed to be alive in the shard.
     pub until: Moment,
     /// The error with which the shard last refused to open the session.
-    pub complaint: Option<Arc<NodeError<'static>>>,
+    pub last_error: Option<Arc<NodeError<'static>>>,
     /// When the next heartbeat is due.
     pub beat_at: Moment,
     pub window: Window,
     /// The wait window, which is created for the first long-waiting call.
-    apart: Option<Window>,
+    wait_window: Option<Window>,
     /// The first sequence number: 1, the resume point, or the start of the latest run.
     first: u64,
     /// The start of a run as of the last `catch_up`, if the session is numbered in runs.
@@ -107,38 +106,38 @@ pub(in crate::core) struct Seat {
     /// Ordinary calls that are queued for a window slot, oldest first.
     pub waiting: VecDeque<CallId>,
     /// Long-waiting calls that are queued for a window slot.
-    pub waiting_apart: VecDeque<CallId>,
+    pub waiting_long: VecDeque<CallId>,
     /// Releases that are queued for a window slot. They go first, and have reserved slots.
-    pub owed: VecDeque<CallId>,
+    pub releases: VecDeque<CallId>,
     /// The parent shard from which a split copied this state.
     pub parent: Option<u32>,
     /// The child shards to which splits copied this state.
-    heirs: Vec<u32>,
+    children: Vec<u32>,
 }
 
-impl Seat {
-    fn new(origin: Origin, now: Moment) -> Seat {
+impl ShardSession {
+    fn new(origin: Origin, now: Moment) -> ShardSession {
         let (opening, until, beat_at, first) = match origin {
             // Grants are valid while the session is being opened. `holds_until` bounds them.
             Origin::Own => (Opening::Due { since: None }, Moment::MAX, Moment::MAX, 1),
             // The remaining lease of a resumed session is unknown, so a heartbeat is due now.
             Origin::Resumed(first) => (Opening::Resumed { since: now }, Moment(0), now, first),
-            Origin::Guest => (Opening::Confirmed, Moment::MAX, Moment::MAX, 1),
+            Origin::Proxied => (Opening::Confirmed, Moment::MAX, Moment::MAX, 1),
         };
-        Seat {
+        ShardSession {
             opening,
             until,
-            complaint: None,
+            last_error: None,
             beat_at,
             window: Window::new(first),
-            apart: None,
+            wait_window: None,
             first,
             run: None,
             waiting: VecDeque::new(),
-            waiting_apart: VecDeque::new(),
-            owed: VecDeque::new(),
+            waiting_long: VecDeque::new(),
+            releases: VecDeque::new(),
             parent: None,
-            heirs: Vec::new(),
+            children: Vec::new(),
         }
     }
 
@@ -147,74 +146,78 @@ impl Seat {
     pub fn catch_up(&mut self, run: u64) {
         (self.run, self.first) = (Some(run), run);
         self.window.catch_up(run);
-        if let Some(apart) = &mut self.apart {
-            apart.catch_up(wire::Call::APART | run);
+        if let Some(wait_window) = &mut self.wait_window {
+            wait_window.catch_up(wire::Call::WAIT_WINDOW_START | run);
         }
     }
 
-    /// The shard has refused a sequence as stale.
-    pub fn on_passed(&mut self, sequence: u64) {
-        self.window_of(sequence).on_passed(sequence);
+    /// Records that the shard has refused a sequence number as stale.
+    pub fn on_superseded(&mut self, sequence: u64) {
+        self.window_of(sequence).on_superseded(sequence);
     }
 
     /// Whether the wait window has room for another call.
-    pub fn has_room_apart(&self) -> bool {
-        self.apart.as_ref().is_none_or(|apart| apart.has_room(Asks::Apart.room()))
+    pub fn has_wait_room(&self) -> bool {
+        self.wait_window
+            .as_ref()
+            .is_none_or(|wait_window| wait_window.has_room(CallClass::LongWait.room()))
     }
 
     /// Whether no call is open.
     pub fn is_idle(&self) -> bool {
-        self.window.is_empty() && self.apart.as_ref().is_none_or(Window::is_empty)
+        self.window.is_empty() && self.wait_window.as_ref().is_none_or(Window::is_empty)
     }
 
     /// Returns the queue in which calls of a class wait for a window slot.
     #[inline]
-    pub fn line(&mut self, asks: Asks) -> &mut VecDeque<CallId> {
-        match asks {
-            Asks::Call => &mut self.waiting,
-            Asks::GiveBack => &mut self.owed,
-            Asks::Apart => &mut self.waiting_apart,
+    pub fn queue_for(&mut self, class: CallClass) -> &mut VecDeque<CallId> {
+        match class {
+            CallClass::Call => &mut self.waiting,
+            CallClass::GiveBack => &mut self.releases,
+            CallClass::LongWait => &mut self.waiting_long,
         }
     }
 
     /// Like `reserve`, but returns `None` if other calls of the same class are queued.
     #[inline]
-    pub fn sit(&mut self, call: CallId, asks: Asks) -> Option<u64> {
-        if self.line(asks).is_empty() { self.reserve(call, asks) } else { None }
+    pub fn try_reserve(&mut self, call: CallId, class: CallClass) -> Option<u64> {
+        if self.queue_for(class).is_empty() { self.reserve(call, class) } else { None }
     }
 
     /// Assigns the next sequence number to `call`, if the window has room.
     #[inline]
-    pub fn reserve(&mut self, call: CallId, asks: Asks) -> Option<u64> {
-        let index = u32::try_from(call.0.index()).expect("a key's place has 32 bits");
+    pub fn reserve(&mut self, call: CallId, class: CallClass) -> Option<u64> {
+        let index = u32::try_from(call.0.index()).expect("a key's index has 32 bits");
         if let Some(run) = self.run {
-            self.window.keep_within_run(run);
-            self.apart.iter_mut().for_each(|it| it.keep_within_run(wire::Call::APART | run));
+            self.window.renew_exhausted_run(run);
+            self.wait_window
+                .iter_mut()
+                .for_each(|it| it.renew_exhausted_run(wire::Call::WAIT_WINDOW_START | run));
         }
-        if asks == Asks::Apart {
-            let first = wire::Call::APART | self.first;
-            let apart = self.apart.get_or_insert_with(|| Window::new(first));
+        if class == CallClass::LongWait {
+            let first = wire::Call::WAIT_WINDOW_START | self.first;
+            let wait_window = self.wait_window.get_or_insert_with(|| Window::new(first));
             // One very long wait can block the wait window. Then use the ordinary window.
-            return match apart.take(index, asks.room()) {
-                None => self.window.take(index, Asks::Call.room()),
+            return match wait_window.take(index, class.room()) {
+                None => self.window.take(index, CallClass::Call.room()),
                 sequence => sequence,
             };
         }
-        self.window.take(index, asks.room())
+        self.window.take(index, class.room())
     }
 
     /// Returns the window to which a sequence number belongs.
     #[inline]
     fn window_of(&mut self, sequence: u64) -> &mut Window {
-        match wire::Call::is_apart(sequence) {
-            true => self.apart.as_mut().expect("it gave the number"),
+        match wire::Call::is_in_wait_window(sequence) {
+            true => self.wait_window.as_mut().expect("the wait window assigned the number"),
             false => &mut self.window,
         }
     }
 
     /// Returns the call identity by which the shard applies a call exactly once.
     #[inline]
-    pub fn exact(&mut self, session: SessionId, sequence: u64) -> wire::Call {
+    pub fn identity(&mut self, session: SessionId, sequence: u64) -> wire::Call {
         // A sequence number from an earlier run is below the window's `answered_below`.
         let answered_below = self.window_of(sequence).answered_below().min(sequence);
         wire::Call { session, sequence, answered_below }
@@ -222,17 +225,17 @@ impl Seat {
 
     /// Frees a sequence number that will not be sent again. Returns whether any calls are queued.
     #[inline]
-    pub fn leave(&mut self, sequence: u64) -> bool {
+    pub fn free(&mut self, sequence: u64) -> bool {
         self.window_of(sequence).free(sequence);
-        !(self.waiting.is_empty() && self.owed.is_empty() && self.waiting_apart.is_empty())
+        !(self.waiting.is_empty() && self.releases.is_empty() && self.waiting_long.is_empty())
     }
 
     /// Returns the time until which a grant that has just arrived is guaranteed to be valid. Until
     /// `SessionOpen` is confirmed, the lease counts from when that request was first sent.
-    pub fn holds_until(&self, tenure: Duration) -> Moment {
+    pub fn holds_until(&self, lease: Duration) -> Moment {
         match self.opening {
             Opening::Due { since: Some(since) } | Opening::Sent { since, .. } => {
-                self.until.min(since + tenure)
+                self.until.min(since + lease)
             }
             _ => self.until,
         }
@@ -240,22 +243,22 @@ impl Seat {
 
     /// Extends the lease after the shard's leader has confirmed a heartbeat that was sent at
     /// `sent`.
-    pub fn renew(&mut self, now: Moment, sent: Moment, tenure: Duration) -> Renewal {
+    pub fn renew(&mut self, now: Moment, sent: Moment, lease: Duration) -> Renewal {
         if let Opening::Resumed { .. } = self.opening {
-            self.confirm(sent, tenure);
+            self.confirm(sent, lease);
         }
         if now >= self.until {
             return Renewal::TooLate;
         }
-        self.until = self.until.max(sent + tenure);
+        self.until = self.until.max(sent + lease);
         Renewal::Renewed
     }
 
     /// Marks the session as open, with a lease that counts from `sent`.
-    pub fn confirm(&mut self, sent: Moment, tenure: Duration) {
+    pub fn confirm(&mut self, sent: Moment, lease: Duration) {
         self.opening = Opening::Confirmed;
-        self.until = sent + tenure;
-        self.beat_at = sent + tenure / HEARTBEATS_PER_TTL;
+        self.until = sent + lease;
+        self.beat_at = sent + lease / HEARTBEATS_PER_TTL;
     }
 }
 
@@ -263,9 +266,9 @@ impl Seat {
 pub(in crate::core) struct Session {
     pub id: SessionId,
     /// The incarnation: the number of earlier sessions that had the same `SessionKey`.
-    pub life: u32,
+    pub incarnation: u32,
     /// The state in each shard that the session has used, indexed by shard.
-    seats: Vec<Option<Box<Seat>>>,
+    by_shard: Vec<Option<Box<ShardSession>>>,
     origin: Origin,
 }
 
@@ -277,13 +280,13 @@ enum Origin {
     /// sequence number.
     Resumed(u64),
     /// The session is proxied: its owner opens and renews it.
-    Guest,
+    Proxied,
 }
 
 impl Session {
     /// A session that nobody has opened yet.
-    pub fn new(id: SessionId, life: u32) -> Session {
-        Session { id, life, seats: Vec::new(), origin: Origin::Own }
+    pub fn new(id: SessionId, incarnation: u32) -> Session {
+        Session { id, incarnation, by_shard: Vec::new(), origin: Origin::Own }
     }
 
     /// A session that another process left behind. Sequences go on from `sequence`, which must be above
@@ -293,106 +296,116 @@ impl Session {
     }
 
     /// Creates a proxied session, which its owner opens and renews.
-    pub fn guest(id: SessionId, life: u32) -> Session {
-        Session { origin: Origin::Guest, ..Session::new(id, life) }
+    pub fn proxied(id: SessionId, incarnation: u32) -> Session {
+        Session { origin: Origin::Proxied, ..Session::new(id, incarnation) }
     }
 
     /// Returns the session's state in a shard, if it has any.
     #[inline]
-    pub fn seat(&self, shard: u32) -> Option<&Seat> {
-        self.seats.get(shard as usize)?.as_deref()
+    pub fn in_shard(&self, shard: u32) -> Option<&ShardSession> {
+        self.by_shard.get(shard as usize)?.as_deref()
     }
 
     #[inline]
-    pub fn seat_mut(&mut self, shard: u32) -> Option<&mut Seat> {
-        self.seats.get_mut(shard as usize)?.as_deref_mut()
+    pub fn in_shard_mut(&mut self, shard: u32) -> Option<&mut ShardSession> {
+        self.by_shard.get_mut(shard as usize)?.as_deref_mut()
     }
 
     /// Returns the session's state in a shard, and creates it if necessary.
     #[inline]
-    pub fn take_seat(&mut self, shard: u32, now: Moment) -> &mut Seat {
+    pub fn in_shard_or_insert(&mut self, shard: u32, now: Moment) -> &mut ShardSession {
         let at = shard as usize;
-        if self.seats.len() <= at {
-            self.seats.resize_with(at + 1, || None);
+        if self.by_shard.len() <= at {
+            self.by_shard.resize_with(at + 1, || None);
         }
-        self.seats[at].get_or_insert_with(|| Box::new(Seat::new(self.origin, now)))
+        self.by_shard[at].get_or_insert_with(|| Box::new(ShardSession::new(self.origin, now)))
     }
 
     /// Iterates over the shards that the session has used, each with its state.
-    pub fn seats(&self) -> impl Iterator<Item = (u32, &Seat)> {
-        (0u32..).zip(&self.seats).filter_map(|(shard, seat)| Some((shard, seat.as_deref()?)))
+    pub fn by_shard(&self) -> impl Iterator<Item = (u32, &ShardSession)> {
+        (0u32..)
+            .zip(&self.by_shard)
+            .filter_map(|(shard, in_shard)| Some((shard, in_shard.as_deref()?)))
     }
 
-    pub fn seats_mut(&mut self) -> impl Iterator<Item = (u32, &mut Seat)> {
-        let seats = (0u32..).zip(&mut self.seats);
-        seats.filter_map(|(shard, seat)| Some((shard, seat.as_deref_mut()?)))
+    pub fn by_shard_mut(&mut self) -> impl Iterator<Item = (u32, &mut ShardSession)> {
+        let by_shard = (0u32..).zip(&mut self.by_shard);
+        by_shard.filter_map(|(shard, in_shard)| Some((shard, in_shard.as_deref_mut()?)))
     }
 
     /// Copies the session's state in a parent shard, if it has any, to the child of its split.
     pub fn inherit(&mut self, now: Moment, parent: u32, child: u32) {
-        let Some(seat) = self.seat_mut(parent) else { return };
-        let mut heir = Seat { parent: Some(parent), heirs: Vec::new(), ..seat.clone() };
-        if let Opening::Due { since: Some(since) } | Opening::Sent { since, .. } = seat.opening {
+        let Some(in_shard) = self.in_shard_mut(parent) else { return };
+        let mut inherited =
+            ShardSession { parent: Some(parent), children: Vec::new(), ..in_shard.clone() };
+        if let Opening::Due { since: Some(since) } | Opening::Sent { since, .. } = in_shard.opening
+        {
             // One half may get no call that would carry the opening, so it is sent in place of a heartbeat.
-            heir.opening = Opening::Due { since: Some(since) };
-            (seat.beat_at, heir.beat_at) = (now, now);
+            inherited.opening = Opening::Due { since: Some(since) };
+            (in_shard.beat_at, inherited.beat_at) = (now, now);
         }
-        if mutant::on(Mutant::SplitSessionNotInherited) {
-            (heir.opening, heir.until) = (Opening::Due { since: None }, Moment::MAX);
-            heir.beat_at = Moment::MAX;
-        }
-        seat.heirs.push(child);
-        *self.take_seat(child, now) = heir;
+        in_shard.children.push(child);
+        *self.in_shard_or_insert(child, now) = inherited;
     }
 
     /// After a split has copied the window queues, keeps each queued call only in its own shard's.
-    pub fn divide_lines(&mut self, parent: u32, child: u32, has_moved: impl Fn(&CallId) -> bool) {
+    pub fn divide_queues(&mut self, parent: u32, child: u32, has_moved: impl Fn(&CallId) -> bool) {
         for shard in [parent, child] {
-            let Some(seat) = self.seat_mut(shard) else { return };
-            for asks in [Asks::Call, Asks::GiveBack, Asks::Apart] {
-                seat.line(asks).retain(|id| has_moved(id) == (shard == child));
+            let Some(in_shard) = self.in_shard_mut(shard) else { return };
+            for class in [CallClass::Call, CallClass::GiveBack, CallClass::LongWait] {
+                in_shard.queue_for(class).retain(|id| has_moved(id) == (shard == child));
             }
         }
     }
 
     /// Limits the end of a shard's lease to the leases in its child shards, to which some of its grants may have moved.
     #[inline]
-    pub fn with_heirs(&self, seat: &Seat, until: Moment, tenure: Duration) -> Moment {
-        if seat.heirs.is_empty() || mutant::on(Mutant::SplitLeaseFromParent) {
+    pub fn capped_by_children(
+        &self,
+        in_shard: &ShardSession,
+        until: Moment,
+        lease: Duration,
+    ) -> Moment {
+        if in_shard.children.is_empty() {
             return until;
         }
-        let heirs = seat.heirs.iter().filter_map(|shard| self.seat(*shard));
-        heirs.map(|it| self.with_heirs(it, it.holds_until(tenure), tenure)).fold(until, Moment::min)
+        let children = in_shard.children.iter().filter_map(|shard| self.in_shard(*shard));
+        children
+            .map(|it| self.capped_by_children(it, it.holds_until(lease), lease))
+            .fold(until, Moment::min)
     }
 
     /// The shards in which the session is open, or may be.
-    pub fn shards_taken(&self) -> Vec<u32> {
+    pub fn open_shards(&self) -> Vec<u32> {
         let taken = |opening: Opening| !matches!(opening, Opening::Due { since: None });
-        self.seats().filter(|(_, seat)| taken(seat.opening)).map(|(shard, _)| shard).collect()
+        self.by_shard()
+            .filter(|(_, in_shard)| taken(in_shard.opening))
+            .map(|(shard, _)| shard)
+            .collect()
     }
 
     /// Returns a shard in which the session's lease has expired, if there is one.
-    pub fn run_out(&self, now: Moment, tenure: Duration) -> Option<u32> {
-        let out = |seat: &Seat| match seat.opening {
-            Opening::Confirmed => now >= seat.until,
+    pub fn expired_shard(&self, now: Moment, lease: Duration) -> Option<u32> {
+        let out = |in_shard: &ShardSession| match in_shard.opening {
+            Opening::Confirmed => now >= in_shard.until,
             // An unconfirmed `SessionOpen` may have been applied, and its lease may have expired.
             Opening::Due { since: Some(since) }
             | Opening::Sent { since, .. }
-            | Opening::Resumed { since } => now >= since + tenure,
+            | Opening::Resumed { since } => now >= since + lease,
             Opening::Due { since: None } => false,
         };
-        self.seats().find(|(_, seat)| out(seat)).map(|(shard, _)| shard)
+        self.by_shard().find(|(_, in_shard)| out(in_shard)).map(|(shard, _)| shard)
     }
 
     /// Returns the time of the next heartbeat or lease expiry.
-    pub fn wake_at(&self, tenure: Duration) -> Moment {
-        let of = |seat: &Seat| match seat.opening {
-            Opening::Confirmed => seat.beat_at.min(seat.until),
+    pub fn wake_at(&self, lease: Duration) -> Moment {
+        let of = |in_shard: &ShardSession| match in_shard.opening {
+            Opening::Confirmed => in_shard.beat_at.min(in_shard.until),
             Opening::Resumed { since }
             | Opening::Due { since: Some(since) }
-            | Opening::Sent { since, .. } => seat.beat_at.min(since + tenure),
+            | Opening::Sent { since, .. } => in_shard.beat_at.min(since + lease),
             Opening::Due { since: None } => Moment::MAX,
         };
-        self.seats().map(|(_, seat)| of(seat)).min().unwrap_or(Moment::MAX)
+        self.by_shard().map(|(_, in_shard)| of(in_shard)).min().unwrap_or(Moment::MAX)
     }
 }

@@ -22,8 +22,8 @@ impl<A: ShardRequest> Core<A> {
         for key in self.session_keys() {
             let session = &self.sessions[key.0 as usize];
             let id = session.id;
-            for shard in session.shards_taken() {
-                self.take(now, shard, close(A::close_session(id), key, limit));
+            for shard in session.open_shards() {
+                self.register(now, shard, close(A::close_session(id), key, limit));
             }
         }
         if self.calls.is_empty() {
@@ -46,7 +46,7 @@ impl<A: ShardRequest> Core<A> {
             self.event(Event::Close { link });
         }
         self.by_key.clear();
-        self.ways.fill(None);
+        self.routes.fill(None);
     }
 
     /// Reports each session as ended, so that the driver treats its grants as lost.
@@ -60,10 +60,10 @@ impl<A: ShardRequest> Core<A> {
     fn stop_calls(&mut self, now: Moment) {
         // Clear the queues first, so that the slots freed below do not dispatch queued calls.
         for session in &mut self.sessions {
-            for (_, seat) in session.seats_mut() {
-                seat.waiting.clear();
-                seat.waiting_apart.clear();
-                seat.owed.clear();
+            for (_, in_shard) in session.by_shard_mut() {
+                in_shard.waiting.clear();
+                in_shard.waiting_long.clear();
+                in_shard.releases.clear();
             }
         }
         for id in self.calls_that(|_| true) {

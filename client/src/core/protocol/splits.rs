@@ -14,9 +14,9 @@
 //! - A lease that is reported for a shard never outlasts the leases in the shards that inherited the session from it. A driver can
 //!   therefore keep a grant under the shard that made it.
 
-use super::calls::{Aside, Place};
+use super::calls::FreedEarly;
 use super::lifecycle::close;
-use super::links::What;
+use super::links::Purpose;
 use crate::core::base::time::Moment;
 use crate::core::types::map::ClusterMap;
 use crate::core::types::outcome::ConnectionError;
@@ -24,7 +24,6 @@ use crate::core::types::request::ShardRequest;
 use crate::core::{CallId, Caller, Core, LinkId, SessionKey, Submission};
 use wire::layout::{Layout, Range};
 use wire::message::{LayoutFollow, SessionClose, ShardLayout};
-use wire::mutant::{self, Mutant};
 use wire::topology::Placement;
 use wire::{Header, WireError};
 
@@ -36,7 +35,7 @@ impl<A: ShardRequest> Core<A> {
 
     /// The number of shards at the cluster's bootstrap or restore.
     pub fn birth_shards(&self) -> u32 {
-        self.birth_shards.unwrap_or(self.layout.base())
+        self.bootstrap_shards.unwrap_or(self.layout.base())
     }
 
     /// Like [`Core::submit`], for a request that belongs in the shard of `name`, whether or not it contains that name.
@@ -60,12 +59,12 @@ impl<A: ShardRequest> Core<A> {
 
     /// The shard of a request for which the caller has chosen `shard`, perhaps by an earlier layout.
     pub(in crate::core) fn present_shard(&self, shard: u32, name: &[u8]) -> u32 {
-        let birth = self.birth_shards();
-        if self.layout.count() == birth || name.is_empty() {
+        let initial_shards = self.birth_shards();
+        if self.layout.count() == initial_shards || name.is_empty() {
             return shard;
         }
         let hash = wire::name::hash(name);
-        if self.layout.descends(birth, hash, shard) {
+        if self.layout.descends(initial_shards, hash, shard) {
             self.layout.shard_of_hash(hash)
         } else {
             shard
@@ -75,28 +74,28 @@ impl<A: ShardRequest> Core<A> {
     /// Asks for the layouts on a connection, before anything else is sent on it.
     pub(in crate::core) fn follow_layout(&mut self, now: Moment, link: LinkId) {
         let (header, follow) = (Header::new(LayoutFollow::KIND, 0), LayoutFollow { reserved: 0 });
-        self.send_prompt(now, link, header, What::Layout, |out| follow.encode(out));
+        self.send_prompt(now, link, header, Purpose::Layout, |out| follow.encode(out));
     }
 
-    /// Takes a layout that a node has sent, as a reply or as a notification.
+    /// Handles a layout that a node has sent, as a reply or as a notification.
     pub(in crate::core) fn on_layout(
         &mut self,
         now: Moment,
         link: LinkId,
         body: &[u8],
     ) -> Result<(), WireError> {
-        let told = ShardLayout::decode(body)?;
-        let layout = told.layout().ok_or(WireError::Malformed)?;
+        let announced = ShardLayout::decode(body)?;
+        let layout = announced.layout().ok_or(WireError::Malformed)?;
         if self.map.is_none() {
-            // The first topology may come from a node that knows less.
+            // The first topology may come from a node that knows of fewer splits.
             self.layout = self.layout.max(layout);
         } else if self.is_related(layout) {
             self.grow(now, layout);
         } else {
-            self.break_off(now, link, ConnectionError::OtherCluster);
+            self.disconnect(now, link, ConnectionError::OtherCluster);
             return Ok(());
         }
-        self.birth_shards = Some(told.birth);
+        self.bootstrap_shards = Some(announced.birth);
         Ok(())
     }
 
@@ -111,7 +110,7 @@ impl<A: ShardRequest> Core<A> {
             let [parent, child] = self.layout.range(self.layout.split()).halves();
             self.layout = self.layout.next();
             extend(self.map.as_mut().expect("splits are followed from a topology"), self.layout);
-            self.ways.resize(self.layout.count() as usize, None);
+            self.routes.resize(self.layout.count() as usize, None);
             self.follow_split(now, parent.shard, child);
         }
     }
@@ -124,16 +123,16 @@ impl<A: ShardRequest> Core<A> {
         calls.iter().for_each(|id| self.assign(*id, parent, child));
         for session in &mut self.sessions {
             let has_moved = |id: &CallId| self.calls.get(id.0).is_some_and(|it| it.shard != parent);
-            session.divide_lines(parent, child.shard, has_moved);
+            session.divide_queues(parent, child.shard, has_moved);
         }
         // From here on calls are sent, which needs consistent windows.
         for id in calls {
             let Some(call) = self.calls.get(id.0) else { continue };
-            if call.shard == child.shard && call.anchor.is_some() && repeats_nameless_calls() {
+            if call.shard == child.shard && call.anchor.is_some() {
                 self.resend(now, id);
             } else if call.ask.kind() == SessionClose::KIND && call.caller == Caller::Nobody {
                 let order = close(call.ask.clone(), call.session, call.deadline.since(now));
-                self.take(now, child.shard, order);
+                self.register(now, child.shard, order);
             }
         }
         for key in (0..).map(SessionKey).take(self.sessions.len()) {
@@ -152,19 +151,12 @@ impl<A: ShardRequest> Core<A> {
         let (own, other) = if moves { (child.shard, parent) } else { (parent, child.shard) };
         call.shard = own;
         let session = &mut self.sessions[call.session.0 as usize];
-        let seated = call.seated.filter(|it| it.life == session.life && call.aside == Aside::No);
-        let Some(seated) = seated else { return };
-        let mut leave = |shard| {
-            session.seat_mut(shard).expect("both halves have the session").leave(seated.sequence)
-        };
-        leave(other);
-        if moves
-            && mutant::on(Mutant::SplitCallRenumbered)
-            && !matches!(call.place, Place::Queued(_))
-        {
-            leave(own);
-            call.seated = None;
-        }
+        let slot = call.slot.filter(|it| {
+            it.incarnation == session.incarnation && call.freed_early == FreedEarly::No
+        });
+        let Some(slot) = slot else { return };
+        let in_shard = session.in_shard_mut(other).expect("both halves have the session");
+        in_shard.free(slot.sequence);
     }
 }
 
@@ -177,8 +169,4 @@ pub(super) fn extend(map: &mut ClusterMap, layout: Layout) {
         map.placement.insert(shard, Placement { shard, leader, replicas });
     }
     map.shards = map.shards.max(layout.base());
-}
-
-fn repeats_nameless_calls() -> bool {
-    !mutant::on(Mutant::SplitRenewalInParent)
 }

@@ -15,7 +15,7 @@
 //! - A subscription never has more unacknowledged notifications than its credit, across all nodes.
 //!   A node that exceeds the credit is dropped.
 
-use super::links::What;
+use super::links::Purpose;
 use crate::core::base::time::Moment;
 use crate::core::types::outcome::{ConnectionError, Event, NodeError};
 use crate::core::types::request::ShardRequest;
@@ -83,46 +83,46 @@ struct Flow {
     unread: VecDeque<u64>,
     place: Place,
     /// The round-robin position of the next address to try.
-    turn: usize,
+    rotation: usize,
     /// The number of consecutive failed attempts to subscribe.
-    vain: usize,
-    untold: Untold,
+    failures: usize,
+    outage: Outage,
 }
 
 /// The connection state of a subscription.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
     /// Backing off until this time.
-    Nowhere(Moment),
+    Backoff(Moment),
     /// Interrupted. The core subscribes again once all delivered notifications are acknowledged.
     Unread,
     /// The connection is being made.
-    Waits(LinkId),
+    Connecting(LinkId),
     /// Requested on this connection with this request id, which the notifications also carry.
     On(LinkId, u64),
 }
 
 /// The outage state of a subscription. An outage is a period in which no node serves it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Untold {
+enum Outage {
     No,
     Since(Moment),
     /// The outage has been reported to the subscriber.
-    Known,
+    Reported,
 }
 
 /// All subscriptions.
 #[derive(Default)]
-pub(in crate::core) struct Pushes {
+pub(in crate::core) struct Subscriptions {
     flows: Vec<Flow>,
 }
 
-impl Pushes {
+impl Subscriptions {
     /// The subscriptions on a connection.
     fn on(&self, link: LinkId) -> Vec<SubscriptionId> {
         let is_on = |flow: &Flow| match flow.place {
-            Place::Nowhere(_) | Place::Unread => false,
-            Place::Waits(on) | Place::On(on, _) => on == link,
+            Place::Backoff(_) | Place::Unread => false,
+            Place::Connecting(on) | Place::On(on, _) => on == link,
         };
         (0..self.flows.len()).filter(|at| is_on(&self.flows[*at])).map(SubscriptionId).collect()
     }
@@ -139,100 +139,100 @@ impl<A: ShardRequest> Core<A> {
         cursor: u64,
         credit: u32,
     ) -> SubscriptionId {
-        let id = SubscriptionId(self.pushes.flows.len());
-        self.pushes.flows.push(Flow {
+        let id = SubscriptionId(self.subscriptions.flows.len());
+        self.subscriptions.flows.push(Flow {
             feed,
             credit,
             cursor,
             unread: VecDeque::new(),
-            place: Place::Nowhere(now),
-            turn: 0,
-            vain: 0,
-            untold: Untold::Since(now),
+            place: Place::Backoff(now),
+            rotation: 0,
+            failures: 0,
+            outage: Outage::Since(now),
         });
-        self.find_teller(now, id);
+        self.try_next_node(now, id);
         id
     }
 
     /// Acknowledges the notifications up to and including `cursor`, which frees their credit.
     pub fn ack_notifications(&mut self, now: Moment, id: SubscriptionId, cursor: u64) {
-        let flow = &mut self.pushes.flows[id.0];
+        let flow = &mut self.subscriptions.flows[id.0];
         // A repeated acknowledgement frees no credit.
         let read = flow.unread.iter().position(|unread| *unread == cursor);
         let Some(last) = read else { return };
         flow.unread.drain(..=last);
-        let Place::On(link, request) = flow.place else { return self.go_on_elsewhere(now, id) };
+        let Place::On(link, request) = flow.place else { return self.resubscribe(now, id) };
         let read = PushesRead { subscription: request, cursor };
         let header = Header::new(PushesRead::KIND, 0);
-        self.send_prompt(now, link, header, What::PushesRead, |out| read.encode(out));
+        self.send_prompt(now, link, header, Purpose::PushesRead, |out| read.encode(out));
     }
 
     /// Retries the subscriptions whose backoff has ended.
-    pub(in crate::core) fn tick_pushes(&mut self, now: Moment) {
-        for id in (0..self.pushes.flows.len()).map(SubscriptionId) {
-            match self.pushes.flows[id.0].place {
-                Place::Nowhere(until) if until <= now => self.find_teller(now, id),
-                Place::Nowhere(until) => self.due(until),
-                Place::Unread | Place::Waits(_) | Place::On(..) => {}
+    pub(in crate::core) fn tick_subscriptions(&mut self, now: Moment) {
+        for id in (0..self.subscriptions.flows.len()).map(SubscriptionId) {
+            match self.subscriptions.flows[id.0].place {
+                Place::Backoff(until) if until <= now => self.try_next_node(now, id),
+                Place::Backoff(until) => self.due(until),
+                Place::Unread | Place::Connecting(_) | Place::On(..) => {}
             }
         }
     }
 
     /// Subscribes at the next node. Backs off once every address has failed or is in backoff.
-    fn find_teller(&mut self, now: Moment, id: SubscriptionId) {
+    fn try_next_node(&mut self, now: Moment, id: SubscriptionId) {
         if self.phase != Phase::Running {
             return;
         }
-        let asks_on = self.pushes.flows[id.0].vain < self.addresses().len();
-        let flow = &mut self.pushes.flows[id.0];
-        let (engine, turn) = (flow.feed.engine(), flow.turn);
-        flow.turn += 1;
-        let next = if asks_on { self.any_link(now, engine, turn) } else { None };
+        let has_untried = self.subscriptions.flows[id.0].failures < self.addresses().len();
+        let flow = &mut self.subscriptions.flows[id.0];
+        let (engine, rotation) = (flow.feed.engine(), flow.rotation);
+        flow.rotation += 1;
+        let next = if has_untried { self.any_link(now, engine, rotation) } else { None };
         match next {
-            Some(link) if self.links[link.0].up => self.ask_for(now, link, id),
-            Some(link) => self.pushes.flows[id.0].place = Place::Waits(link),
-            None => self.pause_asking(now, id),
+            Some(link) if self.links[link.0].up => self.send_subscribe(now, link, id),
+            Some(link) => self.subscriptions.flows[id.0].place = Place::Connecting(link),
+            None => self.delay_subscription(now, id),
         }
     }
 
-    fn pause_asking(&mut self, now: Moment, id: SubscriptionId) {
-        let again = now + self.chance.part_of(BACKOFF_MAX);
+    fn delay_subscription(&mut self, now: Moment, id: SubscriptionId) {
+        let again = now + self.rng.jitter(BACKOFF_MAX);
         self.due(again);
-        let flow = &mut self.pushes.flows[id.0];
-        flow.place = Place::Nowhere(again);
+        let flow = &mut self.subscriptions.flows[id.0];
+        flow.place = Place::Backoff(again);
         // Report an outage only after a failed attempt: the last node may merely be in backoff.
-        let vain = core::mem::take(&mut flow.vain) > 0;
-        if let Untold::Since(since) = flow.untold
-            && vain
+        let has_failed = core::mem::take(&mut flow.failures) > 0;
+        if let Outage::Since(since) = flow.outage
+            && has_failed
         {
-            flow.untold = Untold::Known;
+            flow.outage = Outage::Reported;
             let tried = self.tried(now, since);
             self.event(Event::Untold { subscription: id, tried });
         }
     }
 
-    fn ask_for(&mut self, now: Moment, on: LinkId, id: SubscriptionId) {
-        let Flow { feed, cursor, credit, .. } = self.pushes.flows[id.0];
-        let (header, what) = (Header::new(feed.kind(), 0), What::Subscription(id));
+    fn send_subscribe(&mut self, now: Moment, on: LinkId, id: SubscriptionId) {
+        let Flow { feed, cursor, credit, .. } = self.subscriptions.flows[id.0];
+        let (header, what) = (Header::new(feed.kind(), 0), Purpose::Subscription(id));
         let request =
             self.send_prompt(now, on, header, what, |out| feed.encode(cursor, credit, out));
-        self.links.get_mut(on.0).expect("it was just sent on it").tells = true;
-        let flow = &mut self.pushes.flows[id.0];
-        assert!(flow.unread.is_empty(), "nobody is asked while something is unread");
+        self.links.get_mut(on.0).expect("it was just sent on it").has_subscription = true;
+        let flow = &mut self.subscriptions.flows[id.0];
+        assert!(flow.unread.is_empty(), "all notifications are acknowledged first");
         flow.place = Place::On(on, request);
     }
 
     /// Requests the subscriptions that were waiting for a connection's handshake.
     pub(in crate::core) fn subscribe_on(&mut self, now: Moment, link: LinkId) {
-        for id in self.pushes.on(link) {
-            self.ask_for(now, link, id);
+        for id in self.subscriptions.on(link) {
+            self.send_subscribe(now, link, id);
         }
     }
 
     /// Handles a node's acceptance of a subscription.
     pub(in crate::core) fn on_subscribed(&mut self, link: LinkId, id: SubscriptionId) {
-        let flow = &mut self.pushes.flows[id.0];
-        (flow.vain, flow.untold) = (0, Untold::No);
+        let flow = &mut self.subscriptions.flows[id.0];
+        (flow.failures, flow.outage) = (0, Outage::No);
         let link = &self.links[link.0];
         let (node, address) = (link.node, Arc::clone(&link.key.address));
         self.event(Event::Subscribed { subscription: id, node, address });
@@ -240,7 +240,7 @@ impl<A: ShardRequest> Core<A> {
 
     /// Handles a frame that matches no unanswered request: a notification, the end of a
     /// subscription, or a late frame, which is ignored.
-    pub(in crate::core) fn on_unasked(
+    pub(in crate::core) fn on_unsolicited(
         &mut self,
         now: Moment,
         link: LinkId,
@@ -249,23 +249,26 @@ impl<A: ShardRequest> Core<A> {
         body: &[u8],
     ) {
         let place = Place::On(link, header.request);
-        let Some(id) =
-            self.pushes.on(link).into_iter().find(|id| self.pushes.flows[id.0].place == place)
+        let Some(id) = self
+            .subscriptions
+            .on(link)
+            .into_iter()
+            .find(|id| self.subscriptions.flows[id.0].place == place)
         else {
             return;
         };
         if let Some(refusal) = refusal {
-            return self.on_cut_off(now, link, id, &refusal);
+            return self.on_subscription_refused(now, link, id, &refusal);
         }
-        let flow = &mut self.pushes.flows[id.0];
+        let flow = &mut self.subscriptions.flows[id.0];
         let cursor = match flow.feed.cursor(header.kind, body) {
             Ok(Some(cursor)) => cursor,
             // Ignore a kind of notification from a later version.
             Ok(None) => return,
-            Err(error) => return self.break_off(now, link, ConnectionError::Malformed(error)),
+            Err(error) => return self.disconnect(now, link, ConnectionError::Malformed(error)),
         };
         if flow.unread.len() >= flow.credit as usize {
-            return self.break_off(now, link, ConnectionError::PushedTooMuch);
+            return self.disconnect(now, link, ConnectionError::PushedTooMuch);
         }
         flow.unread.push_back(cursor);
         flow.cursor = cursor;
@@ -273,40 +276,40 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// Handles a node's refusal or termination of a subscription.
-    pub(in crate::core) fn on_cut_off(
+    pub(in crate::core) fn on_subscription_refused(
         &mut self,
         now: Moment,
         link: LinkId,
         id: SubscriptionId,
         why: &Refusal<'_>,
     ) {
-        let complaint = ConnectionError::Said(NodeError::of(why).into_owned());
-        self.links.get_mut(link.0).expect("it was heard on it").complaint = Some(complaint);
-        self.go_on_elsewhere(now, id);
-        let tells = !self.pushes.on(link).is_empty();
+        let last_error = ConnectionError::Said(NodeError::of(why).into_owned());
+        self.links.get_mut(link.0).expect("it was heard on it").last_error = Some(last_error);
+        self.resubscribe(now, id);
+        let has_subscription = !self.subscriptions.on(link).is_empty();
         if let Some(link) = self.links.get_mut(link.0) {
-            link.tells = tells;
+            link.has_subscription = has_subscription;
         }
     }
 
     /// Moves the subscriptions of a lost connection to other nodes.
-    pub(in crate::core) fn on_teller_lost(&mut self, now: Moment, link: LinkId) {
-        for id in self.pushes.on(link) {
-            self.go_on_elsewhere(now, id);
+    pub(in crate::core) fn on_subscription_link_lost(&mut self, now: Moment, link: LinkId) {
+        for id in self.subscriptions.on(link) {
+            self.resubscribe(now, id);
         }
     }
 
     /// Subscribes at the next node, once all delivered notifications are acknowledged.
-    fn go_on_elsewhere(&mut self, now: Moment, id: SubscriptionId) {
-        let flow = &mut self.pushes.flows[id.0];
+    fn resubscribe(&mut self, now: Moment, id: SubscriptionId) {
+        let flow = &mut self.subscriptions.flows[id.0];
         if !flow.unread.is_empty() {
             flow.place = Place::Unread;
             return;
         }
-        match flow.untold {
-            Untold::No => flow.untold = Untold::Since(now),
-            Untold::Since(_) | Untold::Known => flow.vain += 1,
+        match flow.outage {
+            Outage::No => flow.outage = Outage::Since(now),
+            Outage::Since(_) | Outage::Reported => flow.failures += 1,
         }
-        self.find_teller(now, id);
+        self.try_next_node(now, id);
     }
 }

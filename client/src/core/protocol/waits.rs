@@ -9,7 +9,7 @@
 //! when idle.
 
 use super::calls::Call;
-use crate::core::base::time::{Moment, millis, surely};
+use crate::core::base::time::{Moment, millis, minus_drift};
 use crate::core::protocol::session::Session;
 use crate::core::types::outcome::SessionEnd;
 use crate::core::types::request::ShardRequest;
@@ -17,7 +17,6 @@ use crate::core::{CallId, Core, SessionKey};
 use crate::limits::{WAIT_SESSION_IDLE, WAIT_SESSION_TTL, WAIT_SESSIONS};
 use alloc::vec::Vec;
 use core::time::Duration;
-use wire::mutant::{self, Mutant};
 
 /// The wait sessions of a core. There are none unless it is a gateway's.
 #[derive(Default)]
@@ -65,7 +64,7 @@ impl<A: ShardRequest> Core<A> {
             used_at: alloc::vec![now; WAIT_SESSIONS],
         };
         self.settings.sessions += WAIT_SESSIONS as u32;
-        self.sessions.extend((0..WAIT_SESSIONS).map(|_| Session::new(self.chance.session_id(), 0)));
+        self.sessions.extend((0..WAIT_SESSIONS).map(|_| Session::new(self.rng.session_id(), 0)));
     }
 
     /// Whether a key is that of a wait session.
@@ -78,18 +77,17 @@ impl<A: ShardRequest> Core<A> {
     }
 
     /// The time for which a session certainly lives after a heartbeat was sent.
-    pub(in crate::core) fn tenure_of(&self, key: SessionKey) -> Duration {
-        if self.waits.contains(key) { surely(WAIT_SESSION_TTL) } else { self.tenure }
+    pub(in crate::core) fn lease_of(&self, key: SessionKey) -> Duration {
+        if self.waits.contains(key) { minus_drift(WAIT_SESSION_TTL) } else { self.lease }
     }
 
     /// Chooses the first wait session whose window in a shard has room.
     #[cold]
     pub(in crate::core) fn wait_session(&mut self, now: Moment, shard: u32) -> SessionKey {
-        if mutant::on(Mutant::WaitInLongSession) {
-            return SessionKey(0);
-        }
         let has_room = |key: &SessionKey| {
-            self.sessions[key.0 as usize].seat(shard).is_none_or(|seat| seat.has_room_apart())
+            self.sessions[key.0 as usize]
+                .in_shard(shard)
+                .is_none_or(|in_shard| in_shard.has_wait_room())
         };
         let key = self.waits.keys().find(has_room).unwrap_or(SessionKey(self.waits.first));
         self.waits.used_at[(key.0 - self.waits.first) as usize] = now;
@@ -101,8 +99,8 @@ impl<A: ShardRequest> Core<A> {
         for (at, key) in self.waits.keys().enumerate() {
             let session = &self.sessions[key.0 as usize];
             if now.since(self.waits.used_at[at]) >= WAIT_SESSION_IDLE
-                && session.seats().next().is_some()
-                && session.seats().all(|(_, seat)| seat.is_idle())
+                && session.by_shard().next().is_some()
+                && session.by_shard().all(|(_, in_shard)| in_shard.is_idle())
             {
                 self.end_session(now, key, SessionEnd::Closed);
             }
@@ -119,9 +117,9 @@ impl<A: ShardRequest> Core<A> {
             // Wait at least 1 ms: only a waiting call takes over the earlier wait, and so ends it.
             call.ask.set_wait_ms(all.saturating_sub(waited).max(1));
         }
-        call.seated = None;
+        call.slot = None;
         let (place, sent) = (call.place, call.sent.take());
-        self.put_aside(id, place, sent);
+        self.retire_attempt(id, place, sent);
         self.dispatch(now, id);
     }
 }

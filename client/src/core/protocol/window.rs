@@ -7,20 +7,20 @@ use alloc::vec::Vec;
 use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 
 /// The initial number of slots. The ring grows when the open sequence numbers span more.
-const PLACES: usize = WINDOW_REPLIES_MAX as usize;
+const SLOTS: usize = WINDOW_REPLIES_MAX as usize;
 /// The marker of a free slot. No call has this index.
 const FREE: u32 = u32::MAX;
 
-const _: () = assert!(PLACES.is_power_of_two() && WINDOW_WAITS_MAX.is_power_of_two());
+const _: () = assert!(SLOTS.is_power_of_two() && WINDOW_WAITS_MAX.is_power_of_two());
 
 /// An allocator of sequence numbers. It limits how far they run ahead of the oldest open call,
 /// because a shard remembers only a limited number of replies.
 #[derive(Clone)]
 pub struct Window {
-    /// The first sequence, or that of the present run.
+    /// The window's first sequence number, or the first of the current run.
     first: u64,
     /// Whether another gateway has begun a later run.
-    is_passed: bool,
+    is_superseded: bool,
     /// The oldest open sequence, or the next one when none is open.
     answered_below: u64,
     next: u64,
@@ -34,28 +34,28 @@ impl Window {
     pub fn new(first: u64) -> Window {
         Window {
             first,
-            is_passed: false,
+            is_superseded: false,
             answered_below: first,
             next: first,
-            open: vec![FREE; PLACES],
+            open: vec![FREE; SLOTS],
         }
     }
 
-    /// The shard has refused a sequence as stale.
-    pub(in crate::core) fn on_passed(&mut self, sequence: u64) {
-        self.is_passed |= sequence >= self.first;
+    /// Records that the shard has refused a sequence number as stale.
+    pub(in crate::core) fn on_superseded(&mut self, sequence: u64) {
+        self.is_superseded |= sequence >= self.first;
     }
 
     /// Starts a run at `first`, unless open calls can still succeed in the current run.
     pub(in crate::core) fn catch_up(&mut self, first: u64) {
-        if first > self.next && (self.is_passed || self.answered_below == self.next) {
+        if first > self.next && (self.is_superseded || self.answered_below == self.next) {
             self.begin_run(first);
         }
     }
 
     /// Starts a new run if the current one is exhausted: at `first`, or at this node's next
     /// possible run if that is later.
-    pub(in crate::core) fn keep_within_run(&mut self, first: u64) {
+    pub(in crate::core) fn renew_exhausted_run(&mut self, first: u64) {
         if self.next - self.first >= RUN_CALLS {
             self.begin_run(first.max(self.first + RUN_STEP));
         }
@@ -64,10 +64,11 @@ impl Window {
     /// Starts a run at `first`. Open calls of the previous run lose their slots.
     fn begin_run(&mut self, first: u64) {
         for sequence in self.answered_below..self.next {
-            let at = self.place(sequence);
+            let at = self.slot_of(sequence);
             self.open[at] = FREE;
         }
-        (self.first, self.answered_below, self.next, self.is_passed) = (first, first, first, false);
+        (self.first, self.answered_below, self.next, self.is_superseded) =
+            (first, first, first, false);
     }
 
     /// Returns the sequence number below which every call is answered or will never be resent.
@@ -99,8 +100,8 @@ impl Window {
             self.widen();
         }
         let sequence = self.next;
-        let at = self.place(sequence);
-        assert!(self.open[at] == FREE, "a place has one sequence at a time");
+        let at = self.slot_of(sequence);
+        assert!(self.open[at] == FREE, "a slot has one sequence at a time");
         self.open[at] = call;
         self.next += 1;
         Some(sequence)
@@ -113,10 +114,11 @@ impl Window {
             return;
         }
         assert!(self.answered_below <= sequence && sequence < self.next, "it was taken");
-        let at = self.place(sequence);
+        let at = self.slot_of(sequence);
         assert!(self.open[at] != FREE, "a sequence is freed once");
         self.open[at] = FREE;
-        while self.answered_below < self.next && self.open[self.place(self.answered_below)] == FREE
+        while self.answered_below < self.next
+            && self.open[self.slot_of(self.answered_below)] == FREE
         {
             self.answered_below += 1;
         }
@@ -124,12 +126,12 @@ impl Window {
 
     /// Returns the sequence number and the table index of the oldest open call.
     pub fn oldest(&self) -> Option<(u64, u32)> {
-        let call = self.open[self.place(self.answered_below)];
+        let call = self.open[self.slot_of(self.answered_below)];
         (self.answered_below < self.next).then_some((self.answered_below, call))
     }
 
     #[inline]
-    fn place(&self, sequence: u64) -> usize {
+    fn slot_of(&self, sequence: u64) -> usize {
         sequence as usize & (self.open.len() - 1)
     }
 
@@ -139,7 +141,7 @@ impl Window {
         let before = core::mem::take(&mut self.open);
         self.open = vec![FREE; before.len() * 2];
         for sequence in self.answered_below..self.next {
-            let at = self.place(sequence);
+            let at = self.slot_of(sequence);
             self.open[at] = before[sequence as usize & (before.len() - 1)];
         }
     }

@@ -1,15 +1,15 @@
 //! Tests of the core, with scripted frames and time.
 
 mod denials;
-mod guests;
+mod proxied;
 mod near;
-mod pushes;
+mod subscriptions;
 mod seeds;
 mod splits;
 
 use super::*;
 use crate::limits::SLOTS_RESERVED;
-use crate::runtime::call::{Errand, Op, Slot, To};
+use crate::runtime::call::{CallRequest, Op, Recipient, Slot};
 use wire::limits::{FRAME_BYTES_MAX, WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 use wire::message::*;
 use wire::topology::{Node, Placement, write_node, write_placement};
@@ -22,9 +22,9 @@ fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
 }
 
-/// A core and what a test makes it live through. Node 1 and node 2 keep two shards, and node 1 leads them.
+/// A core in a scripted cluster. Nodes 1 and 2 replicate two shards, and node 1 leads both.
 struct World {
-    core: Core<Errand>,
+    core: Core<CallRequest>,
     now: Moment,
     /// Every frame that was sent.
     all: Vec<u8>,
@@ -39,7 +39,7 @@ struct Frame {
 }
 
 impl Frame {
-    /// The sequence and the answered-below of a put.
+    /// Returns a put's `sequence` and `answered_below`.
     fn put(&self) -> (u64, u64) {
         let put = CachePut::decode(&self.body).unwrap();
         (put.call.sequence, put.call.answered_below)
@@ -74,7 +74,7 @@ fn topology(leader: u32) -> Vec<u8> {
 }
 
 impl World {
-    /// A core that knows where everything is.
+    /// Creates a core that has received the topology.
     fn new(sessions: u32) -> World {
         let now = Moment(1_000_000);
         let core = Core::new(now, settings(sessions));
@@ -121,7 +121,7 @@ impl World {
         self.hear(link, ShardLayout::KIND, header.request, &body);
     }
 
-    /// What was sent since the last look.
+    /// Returns the frames sent since the last call.
     fn sent(&mut self) -> Vec<Frame> {
         let mut frames = Vec::new();
         while let Some(link) = self.core.next_to_send() {
@@ -141,7 +141,7 @@ impl World {
         self.sent().iter().map(|frame| frame.header.kind).collect()
     }
 
-    /// The one frame that was sent since.
+    /// Returns the only new frame, which must have this kind.
     fn only(&mut self, kind: Kind) -> Frame {
         let mut sent = self.sent();
         assert_eq!(sent.iter().map(|frame| frame.header.kind).collect::<Vec<_>>(), [kind]);
@@ -154,7 +154,7 @@ impl World {
         finished.map(|finished| format!("{:?}", finished.outcome))
     }
 
-    /// A node answers that something was done.
+    /// Answers a frame with `Done`.
     fn done(&mut self, frame: &Frame, token: u64) -> Option<String> {
         let mut body = Vec::new();
         Done { token, index: 9 }.encode(&mut body);
@@ -180,7 +180,7 @@ impl World {
 
     fn ask(&mut self, session: SessionKey, shard: u32, op: Op) -> CallId {
         let (limit, caller) = (Duration::from_secs(5), Caller::Waits);
-        let ask = Errand::new(op, To::Caller(Arc::<Slot>::default()));
+        let ask = CallRequest::new(op, Recipient::Caller(Arc::<Slot>::default()));
         let order = Submission { ask, session, shard: Some(shard), limit, bound: None, caller };
         self.core.submit(self.now, order)
     }
@@ -191,7 +191,7 @@ impl World {
         self.ask(session, shard, Op::new(put))
     }
 
-    /// A session that is open in a shard, with one put behind it.
+    /// Opens a session in a shard by completing one put.
     fn open(&mut self, session: SessionKey, shard: u32) {
         self.put(session, shard);
         for frame in self.sent() {
@@ -224,7 +224,7 @@ fn the_opening_goes_ahead_and_an_answer_ends_its_call() {
     assert_eq!(sent[1].put(), (1, 1));
     assert_eq!(world.core.until(ONE, 0), Some(Moment::MAX), "it is being opened");
     assert_eq!(world.done(&sent[0], 0), None);
-    let until = world.now + surely(Duration::from_secs(10));
+    let until = world.now + minus_drift(Duration::from_secs(10));
     assert_eq!(world.core.until(ONE, 0), Some(until));
     let event = world.core.next_event();
     assert!(
@@ -239,20 +239,20 @@ fn the_opening_goes_ahead_and_an_answer_ends_its_call() {
 }
 
 #[test]
-fn what_is_given_before_the_opening_is_confirmed_is_held_for_a_time_to_live_at_most() {
+fn a_grant_in_an_unconfirmed_session_lasts_at_most_one_ttl() {
     let mut world = World::new(1);
     let begun = world.now;
     world.ask(ONE, 0, acquire(5_000));
     let sent = world.sent();
     world.pass(ms(500));
-    // The answer to the opening was lost, or overtaken.
+    // The reply to `SessionOpen` was lost or overtaken.
     let outcome = world.done(&sent[1], 5).unwrap();
-    let until = begun + surely(Duration::from_secs(10));
+    let until = begun + minus_drift(Duration::from_secs(10));
     assert!(outcome.contains(&format!("until: {until:?}")), "{outcome}");
 }
 
 #[test]
-fn a_call_keeps_its_sequence_over_a_lost_connection_and_a_late_answer_is_none() {
+fn a_call_keeps_its_sequence_across_connections_and_ignores_a_late_reply() {
     let mut world = World::new(1);
     world.open(ONE, 0);
     world.put(ONE, 0);
@@ -268,7 +268,7 @@ fn a_call_keeps_its_sequence_over_a_lost_connection_and_a_late_answer_is_none() 
 }
 
 #[test]
-fn a_call_whose_answer_is_none_of_its_kind_is_asked_again_elsewhere() {
+fn a_reply_of_the_wrong_kind_causes_a_retry_on_a_new_connection() {
     let mut world = World::new(1);
     world.open(ONE, 0);
     world.put(ONE, 0);
@@ -286,7 +286,7 @@ fn a_call_whose_answer_is_none_of_its_kind_is_asked_again_elsewhere() {
 }
 
 #[test]
-fn a_core_that_is_told_where_everything_is_asks_nobody() {
+fn a_core_with_a_cluster_map_fetches_no_topology() {
     let map = World::new(1).core.map().cloned();
     let settings = Settings { map, ..settings(1) };
     let core = Core::new(Moment(1_000_000), settings);
@@ -347,7 +347,7 @@ fn sessions_of_a_core_have_windows_and_ends_of_their_own() {
 }
 
 #[test]
-fn a_wait_that_is_given_up_leaves_its_place_and_ends_as_it_is_answered() {
+fn a_cancelled_wait_frees_its_slot_and_ends_with_its_reply() {
     let mut world = World::new(1);
     world.open(ONE, 0);
     let waits = world.ask(ONE, 0, acquire(60_000));
@@ -365,8 +365,8 @@ fn a_wait_that_is_given_up_leaves_its_place_and_ends_as_it_is_answered() {
     assert_eq!(world.sent()[0].put(), (5, 3));
 }
 
-/// An acquire that is numbered apart.
-fn acquire_apart(wait_ms: u32) -> Op {
+/// Returns an acquire that uses the wait window.
+fn acquire_in_wait_window(wait_ms: u32) -> Op {
     Op::new(LockAcquireFor {
         call: Call::NONE,
         transaction: 1,
@@ -388,7 +388,7 @@ fn a_thousand_waits_for_locks_hold_no_other_call_back() {
     let mut world = World::new(1);
     world.open(ONE, 0);
     for _ in 0..1_000 {
-        world.ask(ONE, 0, acquire_apart(60_000));
+        world.ask(ONE, 0, acquire_in_wait_window(60_000));
     }
     assert_eq!(world.sent().len(), 1_000, "a connection's credit of 512 is not theirs");
     for number in 2..600 {
@@ -403,12 +403,12 @@ fn a_thousand_waits_for_locks_hold_no_other_call_back() {
 fn a_wait_that_nobody_wants_any_more_is_cancelled_at_once() {
     let mut world = World::new(1);
     world.open(ONE, 0);
-    let waits = world.ask(ONE, 0, acquire_apart(60_000));
+    let waits = world.ask(ONE, 0, acquire_in_wait_window(60_000));
     let acquire = world.only(LockAcquireFor::KIND);
     world.core.abandon(world.now, waits);
     let cancel = world.only(CallCancel::KIND);
-    assert_eq!(CallCancel::decode(&cancel.body).unwrap().waits, Call::APART + 1);
-    // It was granted a moment before: what nobody wants goes back.
+    assert_eq!(CallCancel::decode(&cancel.body).unwrap().waits, Call::WAIT_WINDOW_START + 1);
+    // The lock was granted just before the cancellation, so the core releases it.
     assert_eq!(world.done(&acquire, 7), None);
     assert_eq!(LockRelease::decode(&world.only(LockRelease::KIND).body).unwrap().fence, 7);
 }
@@ -417,28 +417,28 @@ fn a_wait_that_nobody_wants_any_more_is_cancelled_at_once() {
 fn an_acquire_that_nobody_wants_any_more_is_not_asked_again() {
     let mut world = World::new(1);
     world.open(ONE, 0);
-    let waits = world.ask(ONE, 0, acquire_apart(60_000));
+    let waits = world.ask(ONE, 0, acquire_in_wait_window(60_000));
     let acquire = world.only(LockAcquireFor::KIND);
     world.core.abandon(world.now, waits);
     world.only(CallCancel::KIND);
-    // It was not done: a lock that is held for a time at least would be closed for nobody.
+    // The acquire was not applied. A retry with a minimum hold time would close the lock although no caller wants it.
     assert_eq!(world.refuse(&acquire, Code::Busy, 0), None);
     world.pass(ms(500));
     assert!(!world.kinds().contains(&LockAcquireFor::KIND));
 }
 
 #[test]
-fn a_wait_for_which_there_is_no_number_apart_lasts_a_second_at_a_time() {
+fn a_wait_that_overflows_the_wait_window_lasts_a_second_at_a_time() {
     let mut world = World::new(1);
     world.open(ONE, 0);
-    world.ask(ONE, 0, acquire_apart(600_000));
+    world.ask(ONE, 0, acquire_in_wait_window(600_000));
     world.only(LockAcquireFor::KIND);
     for _ in 1..WINDOW_WAITS_MAX {
-        world.ask(ONE, 0, acquire_apart(0));
+        world.ask(ONE, 0, acquire_in_wait_window(0));
         let granted = world.only(LockAcquireFor::KIND);
         assert!(world.done(&granted, 7).is_some());
     }
-    world.ask(ONE, 0, acquire_apart(2_500));
+    world.ask(ONE, 0, acquire_in_wait_window(2_500));
     for (sequence, wait_ms) in [(2, 1_000), (3, 1_000), (4, 500)] {
         let sent = world.only(LockAcquireFor::KIND);
         let asked = LockAcquireFor::decode(&sent.body).unwrap();
@@ -475,7 +475,7 @@ fn a_call_that_waits_and_was_sent_twice_leaves_nothing_unanswered() {
     let sent = world.sent();
     let unanswered = |world: &World| world.core.links[sent[0].link.0].unanswered;
     assert_eq!((sent.len(), unanswered(&world)), (6, 6));
-    // The shard knows the waiting call once, and answers who asked last. It answers each put.
+    // The shard answers only the latest attempt of the waiting call, but every attempt of the put.
     assert!(world.done(&sent[4], 7).is_some());
     assert_eq!(unanswered(&world), 3);
     for (put, left) in [(&sent[1], 2), (&sent[3], 1), (&sent[5], 0)] {
@@ -498,7 +498,7 @@ fn timers_of_calls_that_were_answered_leave_nothing() {
         world.now = world.now + Duration::from_micros(10);
     }
     assert!(world.core.timers.len() <= 8, "{}", world.core.timers.len());
-    // And a call that is not answered ends at its own deadline, though its place has an older entry.
+    // An unanswered call ends at its own deadline, although its index has an older timer entry.
     world.now = world.now + ms(100);
     let call = world.put(ONE, 0);
     world.sent();
@@ -511,7 +511,7 @@ fn timers_of_calls_that_were_answered_leave_nothing() {
 
 #[test]
 fn the_same_inputs_give_the_same_outputs() {
-    let life = || {
+    let run = || {
         let mut world = World::new(3);
         for n in 0..200 {
             world.put(SessionKey(n % 3), n % SHARDS);
@@ -553,13 +553,13 @@ fn the_same_inputs_give_the_same_outputs() {
         }
         (world.finished(), world.sent(), world.all)
     };
-    let (one, other) = (life(), life());
+    let (one, other) = (run(), run());
     assert!(one.2.len() > 10_000, "{} bytes", one.2.len());
     assert!(one == other);
 }
 
 #[test]
-fn what_is_left_is_closed_and_then_nothing_is() {
+fn a_shutdown_fails_open_calls_and_closes_all_sessions() {
     let mut world = World::new(2);
     world.open(ONE, 0);
     world.open(SessionKey(1), 1);
@@ -589,7 +589,7 @@ mod window {
     use wire::limits::WINDOW_REPLIES_MAX;
 
     #[test]
-    fn answers_out_of_order_move_the_mark_when_the_gap_closes() {
+    fn reordered_replies_advance_answered_below_when_the_gap_closes() {
         let mut window = Window::new(1);
         let taken: Vec<u64> = (0..4).map(|call| window.take(call, 256).unwrap()).collect();
         assert_eq!(taken, [1, 2, 3, 4]);
@@ -621,7 +621,7 @@ mod slab {
     use crate::core::base::slab::{Key, Slab};
 
     #[test]
-    fn a_place_that_is_used_again_has_another_key() {
+    fn a_reused_slot_has_a_new_key() {
         let mut slab = Slab::default();
         let one = slab.insert("one");
         let two = slab.insert("two");
@@ -642,7 +642,7 @@ fn a_write_back_is_sent_although_the_calls_that_wait_for_it_take_all_room() {
     let mut world = World::new(2);
     (0..=crate::limits::CALLS_MAX).for_each(|_| _ = world.put(ONE, 0));
     assert_eq!(world.finished().len(), 1, "the last one found no room");
-    let (call, back) = (Call::NONE, Back::Written);
+    let (call, back) = (Call::NONE, WriteBackAction::Written);
     let written = CacheWriteBack { call, version: 1, back, key: b"k", value: b"v" };
     world.ask(SessionKey(1), 0, Op::new(written));
     assert_eq!(world.kinds().last(), Some(&CacheWriteBack::KIND));

@@ -1,4 +1,4 @@
-//! The requests that keep a near cache's leases.
+//! The requests that renew a near cache's leases.
 
 use super::*;
 
@@ -6,9 +6,9 @@ use super::*;
 fn a_write_back_passes_lock_waits_that_take_all_credit_of_their_connection() {
     let mut world = World::new(2);
     world.open(ONE, 0);
-    (0..WINDOW_WAITS_MAX).for_each(|_| _ = world.ask(ONE, 0, acquire_apart(600_000)));
+    (0..WINDOW_WAITS_MAX).for_each(|_| _ = world.ask(ONE, 0, acquire_in_wait_window(600_000)));
     assert!(world.sent().len() < WINDOW_WAITS_MAX as usize, "some of them wait for credit");
-    let (call, back) = (Call::NONE, Back::Written);
+    let (call, back) = (Call::NONE, WriteBackAction::Written);
     let written = CacheWriteBack { call, version: 1, back, key: b"k", value: &[0; 100_000] };
     world.ask(SessionKey(1), 0, Op::new(written));
     assert_eq!(world.kinds().last(), Some(&CacheWriteBack::KIND));

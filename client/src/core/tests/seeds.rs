@@ -5,7 +5,7 @@ use crate::core::protocol::seeds::{WAIT, WAIT_AFTER_MAJORITY};
 const START: Moment = Moment(1_000_000);
 
 /// A core with three seeds, and its connections to them.
-fn start() -> (Core<Errand>, Vec<LinkId>) {
+fn start() -> (Core<CallRequest>, Vec<LinkId>) {
     let addresses = ["a:1", "b:1", "c:1", "a:1"].map(Arc::from).into();
     let settings = Settings { addresses, ready_within: Duration::from_secs(5), ..settings(1) };
     let mut core = Core::new(START, settings);
@@ -14,16 +14,16 @@ fn start() -> (Core<Errand>, Vec<LinkId>) {
     (core, links)
 }
 
-fn events(core: &mut Core<Errand>) -> Vec<Event> {
+fn events(core: &mut Core<CallRequest>) -> Vec<Event> {
     std::iter::from_fn(|| core.next_event()).collect()
 }
 
-fn connects(core: &mut Core<Errand>) -> Vec<LinkId> {
+fn connects(core: &mut Core<CallRequest>) -> Vec<LinkId> {
     let link = |event| if let Event::Connect { link, .. } = event { Some(link) } else { None };
     events(core).into_iter().filter_map(link).collect()
 }
 
-fn welcome(core: &mut Core<Errand>, now: Moment, link: LinkId, cluster: u8) {
+fn welcome(core: &mut Core<CallRequest>, now: Moment, link: LinkId, cluster: u8) {
     let welcome = Welcome {
         cluster: [cluster; 16],
         node: 1,
@@ -38,7 +38,7 @@ fn welcome(core: &mut Core<Errand>, now: Moment, link: LinkId, cluster: u8) {
     core.on_connected(now, link, &welcome);
 }
 
-fn refusal(core: &mut Core<Errand>) -> Option<Error> {
+fn refusal(core: &mut Core<CallRequest>) -> Option<Error> {
     events(core).into_iter().find_map(|event| match event {
         Event::Unreached { tried } => Some(Error::unreached(&tried)),
         _ => None,

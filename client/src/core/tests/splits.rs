@@ -138,7 +138,7 @@ fn an_opening_that_was_in_flight_is_sent_to_the_child_without_a_call() {
 fn a_nameless_call_for_a_moved_name_is_done_again_in_the_child() {
     let (mut world, link) = World::opened();
     let renew = Op::new(OwnerRenew { call: Call::NONE, owner: [9; 16] });
-    let ask = Errand::new(renew, To::Caller(Arc::<Slot>::default()));
+    let ask = CallRequest::new(renew, Recipient::Caller(Arc::<Slot>::default()));
     let (limit, caller) = (ms(5_000), Caller::Waits);
     let order = Submission { ask, session: ONE, shard: None, limit, bound: None, caller };
     world.core.submit_for(world.now, order, &name_in(CHILD));
@@ -186,8 +186,8 @@ fn a_near_cache_drops_a_parent_s_entries_and_fills_and_polls_the_child() {
     let mut entries = CachedEntries::new([1; 16], usize::MAX);
     entries.on_layout(Layout::even(SHARDS));
     let epoch = entries.follow(now, 0).epoch;
-    let news = CacheNews { tenure: 1, lease_ms: 500, last: 0, keys: &[] };
-    entries.on_invalidations(now, (0, epoch, now), &news).unwrap();
+    let invalidations = CacheNews { tenure: 1, lease_ms: 500, last: 0, keys: &[] };
+    entries.on_invalidations(now, (0, epoch, now), &invalidations).unwrap();
     let (cached, _) = entries.begin_fill(now, 0, &key);
     entries.on_filled(cached, 7, u64::MAX, b"v");
     let (in_flight, _) = entries.begin_fill(now, 0, &key);

@@ -13,120 +13,120 @@ use wire::{Call, Kind, lines, locks, namespaces, past};
 
 /// A request to a shard, kept until it is answered.
 ///
-/// The core knows what each kind means for windows, retries and routes. Where names and payloads are kept is its
-/// driver's affair: the client's are its own, the load generator's lie in tables, the simulator's follow from a number.
+/// The core knows how each kind affects windows, retries and routing. The driver decides where names and payloads are
+/// stored: the client library owns them, the load generator has tables, and the simulator derives them from a number.
 pub trait ShardRequest: Clone {
-    /// What is known of its kind.
+    /// Returns the static properties of the request's kind.
     fn facts(&self) -> &'static Facts;
-    /// The name that decides the shard.
+    /// Returns the name that determines the shard.
     fn name(&self) -> &[u8];
-    /// How long it asks to wait, in milliseconds.
+    /// Returns the time for which the request may wait in the shard, in milliseconds.
     fn wait_ms(&self) -> u32;
-    /// It is to wait for so long instead.
+    /// Replaces the wait time.
     fn set_wait_ms(&mut self, wait_ms: u32);
-    /// Bytes of its name and of what it brings along.
+    /// Returns the size of the name and payload, in bytes.
     fn bytes(&self) -> usize;
-    /// Appends the body of its message; `call` is nothing to one that is no call.
+    /// Appends the message body to `out`. A request without a sequence number ignores `call`.
     fn encode(&self, call: Call, out: &mut Vec<u8>);
-    /// What gives back what an answer gave, if it gave something.
+    /// Returns the request that releases the lock or messages that `reply` granted, if any.
     fn undo(&self, reply: &Reply<'_>) -> Option<Self>;
-    /// What ends the wait of another call of the session, by its number.
+    /// Returns the request that cancels the wait of the session's call with this sequence number.
     fn cancel_call(sequence: u64) -> Self;
-    /// What ends a session in a shard.
+    /// Returns the request that closes a session in a shard.
     fn close_session(session: SessionId) -> Self;
 
-    /// The kind of its message.
+    /// Returns the message kind.
     #[inline]
     fn kind(&self) -> Kind {
         self.facts().kind()
     }
 
-    /// Whether any replica may answer it.
+    /// Returns whether any replica may answer the request.
     #[inline]
     fn is_for_any_replica(&self) -> bool {
         false
     }
 
-    /// The trace that it belongs to; all zero = none.
+    /// Returns the request's trace id; all zeros = none.
     #[inline]
     fn trace(&self) -> [u8; 16] {
         [0; 16]
     }
 
-    /// Whether it is tried again for a while when the cluster has not reached its feature level.
+    /// Returns whether the request is retried for a while if the cluster is below its feature level.
     fn awaits_level(&self) -> bool {
         true
     }
 
-    /// Whether it outlives its caller and its deadline.
+    /// Returns whether the request releases something, and so is retried even after its deadline or without a caller.
     #[inline]
     fn is_owed(&self) -> bool {
         self.facts().gives_back && self.facts().is_call
     }
 
-    /// Reads its answer.
+    /// Decodes the reply. Returns `None` if it is malformed or of the wrong kind.
     #[inline]
     fn answer<'f>(&self, kind: Kind, body: &'f [u8]) -> Option<Reply<'f>> {
         if kind == self.facts().answer { Reply::read(kind, body) } else { None }
     }
 }
 
-/// What a shard answered; its bytes are the frame's.
+/// A shard's decoded reply, which borrows from its frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reply<'f> {
-    /// Something was changed.
+    /// A write was applied.
     Done {
-        /// What the call made: a lock's fence, a pushed message's id, a line's version; 0 = nothing.
+        /// The result: a lock's fencing token, a pushed message's id or a cache entry's version; 0 = none.
         token: u64,
         /// The index up to which the shard's log was applied.
         index: u64,
     },
-    /// A message.
+    /// A delivered queue message.
     Delivery {
-        /// Its id.
+        /// The message's id.
         id: u64,
-        /// How many times it has been delivered.
+        /// The number of deliveries, including this one.
         delivery: u32,
-        /// Its priority.
+        /// The message's priority.
         priority: u8,
-        /// What was pushed.
+        /// The message's payload.
         payload: &'f [u8],
     },
     /// A cache entry. For an [`AuthIdentity`], the principal's number and its encoded policy.
     Value {
-        /// Its version.
+        /// The entry's version.
         version: u64,
-        /// Its value.
+        /// The entry's value.
         value: &'f [u8],
     },
-    /// Who holds a lock and who waits for it. Its rows can be read.
+    /// A lock's holders and waiters. The rows are validated.
     Lock(LockState<'f>),
-    /// What the holder of a lock is told.
+    /// A notification for a lock's holder.
     Notice(LockNotice),
-    /// Some of a shard's locks. Their rows can be read.
+    /// A page of a shard's locks. The rows are validated.
     Locks(LockRows<'f>),
-    /// What happened to locks. Its rows can be read.
+    /// Lock history. The rows are validated.
     Past(LockPast<'f>),
-    /// Some of a shard's lines. Their rows can be read.
+    /// A page of a shard's cache entries. The rows are validated.
     Lines(CacheRows<'f>),
-    /// What changed of lines. Its rows can be read.
+    /// Changes to cache entries. The rows are validated.
     Changes(CacheChanges<'f>),
-    /// A line, perhaps to be kept.
+    /// A cache entry, with the time for which a near cache may keep it.
     Copy(CacheCopy<'f>),
-    /// Which copies of lines are to be dropped.
+    /// Invalidations for a near cache.
     News(CacheNews<'f>),
-    /// Lines at one moment. Their rows can be read.
+    /// A consistent read of several cache entries. The rows are validated.
     Values(CacheLines<'f>),
-    /// The policies of namespaces. Their rows can be read.
+    /// The policies of namespaces. The rows are validated.
     Policies(CachePolicies<'f>),
-    /// How things stand with a line.
+    /// The near-cache state of one key.
     Line(CacheState),
-    /// Rows of queues. Only the request says which, so nobody has read them yet.
+    /// Queue rows. Their type depends on the request, so they are not validated yet.
     Queue(QueueRows<'f>),
 }
 
 impl<'f> Reply<'f> {
-    /// Reads an answer to a call.
+    /// Decodes a reply. Returns `None` if it is malformed or its kind is unknown.
     pub fn read(kind: Kind, body: &'f [u8]) -> Option<Reply<'f>> {
         match kind {
             Done::KIND => {

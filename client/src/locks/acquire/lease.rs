@@ -5,7 +5,7 @@
 //! the lock again with a longer lease.
 
 use super::{Lock, LockGuard};
-use crate::core::surely;
+use crate::core::minus_drift;
 use crate::locks::inspect::LockInfo;
 use crate::locks::watch::Held;
 use crate::runtime::call::Op;
@@ -16,7 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use wire::message::LockShow;
 
-/// The guards of one transaction, by fence. Those of one grant share the longest of their leases, as in the cluster.
+/// The guards of one transaction, by fencing token. Guards of the same grant share the longest of their leases, as in
+/// the cluster.
 #[derive(Default)]
 pub(super) struct Grants(Mutex<BTreeMap<u64, Vec<Arc<Held>>>>);
 
@@ -48,24 +49,25 @@ impl Grants {
 
 /// Asks the cluster when the lease ends, if the wait took more than a tenth of it. `asked` is the acquire, with its owner.
 pub(crate) async fn recount(guard: LockGuard, asked: Lock, lease: Duration) -> LockGuard {
-    let has_waited = guard.held.until().since(Moment::now()) < surely(lease) * 9 / 10;
-    // Without an answer the guard keeps the count that it has.
+    let has_waited = guard.held.until().since(Moment::now()) < minus_drift(lease) * 9 / 10;
+    // Without a reply, the guard keeps its conservative estimate.
     if has_waited && let Ok(Some(until)) = lease_end(&guard, asked).await {
         guard.held.extend(until);
     }
     guard
 }
 
-/// Until when the guard's lease surely lasts. None: the grant is over.
+/// Returns the time until which the guard's lease certainly lasts, or `None` if the grant has ended.
 async fn lease_end(guard: &LockGuard, asked: Lock) -> Result<Option<Moment>, Error> {
     let (sent, show) = (Moment::now(), Op::new(LockShow { name: guard.name() }).at_present_level());
     let seen = guard
         .handle
-        .call(show, Duration::ZERO, None, |_, outcome| Ok(LockInfo::of(outcome?.given)));
+        .call(show, Duration::ZERO, None, |_, outcome| Ok(LockInfo::of(outcome?.reply)));
     let seen = seen.await?;
     if let Some(grant) = seen.held.iter().find(|party| party.number == guard.fence()) {
         // The cluster rounds up to milliseconds.
-        let end = |left: Duration| sent + surely(left.saturating_sub(Duration::from_millis(1)));
+        let end =
+            |left: Duration| sent + minus_drift(left.saturating_sub(Duration::from_millis(1)));
         return Ok(Some(grant.left.map_or(Moment::MAX, end)));
     }
     if seen.held.len() == seen.holders as usize {

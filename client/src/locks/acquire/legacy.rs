@@ -8,7 +8,7 @@ use super::LockGuard;
 use crate::core::Mode;
 use crate::limits::LEVEL_RISES_WITHIN;
 use crate::runtime::call::Op;
-use crate::runtime::call::session::Life;
+use crate::runtime::call::session::SessionState;
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
@@ -43,19 +43,19 @@ struct WaitQueues {
 /// A place in a wait queue. Dropping it lets the next acquire go on.
 pub(crate) struct Place {
     is_exclusive: AtomicBool,
-    /// Once it is granted: its session, and when its lease is certainly over.
-    granted: OnceLock<(Arc<Life>, Moment)>,
+    /// Set by the grant: the holding session, and the time by which the lease has certainly expired.
+    granted: OnceLock<(Arc<SessionState>, Moment)>,
 }
 
 impl Place {
-    /// Its guard may be upgraded, which level 5 allows.
+    /// Marks the place as exclusive before its guard is converted, which feature level 5 allows.
     pub fn make_exclusive(&self) {
         self.is_exclusive.store(true, Ordering::SeqCst);
     }
 
     fn blocks(&self, mode: Mode) -> bool {
-        let is_over = |(life, until): &(Arc<Life>, Moment)| {
-            life.ended.get().is_some() || Moment::now() > *until
+        let is_over = |(session, until): &(Arc<SessionState>, Moment)| {
+            session.ended.get().is_some() || Moment::now() > *until
         };
         let conflicts = self.is_exclusive.load(Ordering::SeqCst) || mode == Mode::Exclusive;
         conflicts && !self.granted.get().is_some_and(is_over)
@@ -78,9 +78,10 @@ impl WaitQueues {
 }
 
 impl Plain {
-    /// Sends `op`, the same acquire in its usual form, and falls back if the cluster does not know that.
+    /// Sends `op`, the current form of this acquire, and falls back to `LockAcquire` if the cluster is too old for it.
     pub fn acquire(self, handle: &Arc<Handle>, op: Op) -> Pending<LockGuard> {
-        // A new cluster reaches its level in a moment. That is waited for once, and only if the call has the time.
+        // A new cluster reaches its feature level shortly after it starts. Wait for that only once, and only if the
+        // deadline allows.
         let is_short = handle.shared().config.deadline + self.wait < LEVEL_RISES_WITHIN * 4 / 3;
         let at_once = is_short || handle.has_fallen_back.load(Ordering::Relaxed);
         let op = if at_once { op.at_present_level() } else { op };
@@ -91,7 +92,7 @@ impl Plain {
             }
             outcome => {
                 let Plain { name, mode, lease, .. } = self;
-                Ok(Next::Done(LockGuard::new(handle, outcome?, name, lease, (mode, true))))
+                Ok(Next::Done(LockGuard::new(handle, outcome?, name, lease, mode, true)))
             }
         })
     }
@@ -109,18 +110,18 @@ impl Plain {
             }
             handle.sleep(Moment::now() + POLL_EVERY).await?;
         }
-        // A wait that is used up still ends as `lock-timeout`.
+        // Wait at least 1 ms, so that an exhausted wait still fails with `lock-timeout`.
         let wait_ms = millis(until.since(Moment::now())).max(u32::from(!wait.is_zero()));
         let (call, lease_ms) = (Call::NONE, lease.map_or(0, millis));
         let op = Op::new(LockAcquire { call, wait_ms, lease_ms, mode, name: &name });
         let granted = handle.call(op, wait, None, move |handle, outcome| {
-            Ok(LockGuard::new(handle, outcome?, name, lease, (mode, true)))
+            Ok(LockGuard::new(handle, outcome?, name, lease, mode, true))
         });
         let mut guard = granted.await?;
-        // The cluster's clock may be slower by a twentieth, and it may end a lease a second late.
+        // The cluster's clock may be 5 % slower, and the cluster may end a lease up to a second late.
         let over = |lease: Duration| Moment::now() + lease * 11 / 10 + Duration::from_secs(1);
-        let life = Arc::clone(&guard.held.tenure.life);
-        place.granted.get_or_init(|| (life, lease.map_or(Moment::MAX, over)));
+        let session = Arc::clone(&guard.held.session_lease.session_state);
+        place.granted.get_or_init(|| (session, lease.map_or(Moment::MAX, over)));
         guard.place = Some(place);
         Ok(guard)
     }

@@ -16,10 +16,10 @@ pub use transaction::Transaction;
 pub(crate) use transaction::Owner;
 
 use super::revocations;
-use super::watch::{Contention, Held, News};
-use crate::core::{CallId, Mode, SessionId, surely};
+use super::watch::{Contention, Held, LockEvent};
+use crate::core::{CallId, Mode, SessionId, minus_drift};
 use crate::limits::BACKOFF_MAX;
-use crate::runtime::call::{Answer, Given, Guard, Op};
+use crate::runtime::call::{Answer, Guard, Op, OwnedReply};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
@@ -50,17 +50,17 @@ use wire::{Call, Code};
 pub struct Lock {
     handle: Arc<Handle>,
     name: Vec<u8>,
-    /// None: each guard is by itself.
+    /// The owning transaction, or `None` if each guard is its own owner.
     owner: Option<Owner>,
-    /// The guards of its [`Transaction`].
+    /// The guards of the owning [`Transaction`].
     grants: Option<Arc<Grants>>,
     mode: Mode,
     wait: Duration,
-    /// The most who may wait for it already.
+    /// The maximum number of waiters that may be ahead of this request.
     ahead_max: u32,
     lease: Option<Duration>,
     hold_min: Duration,
-    /// Of a semaphore: how many there are, and how many are asked for.
+    /// A semaphore's total number of permits. `weight` is the number requested.
     permits: u32,
     weight: u32,
     note: String,
@@ -77,18 +77,16 @@ impl Lock {
         lock
     }
 
-    /// The client that it is of.
     pub(crate) fn handle(&self) -> &Arc<Handle> {
         &self.handle
     }
 
-    /// Its name.
     pub(crate) fn name(&self) -> &[u8] {
         &self.name
     }
 
-    /// Why it can't be acquired together with others, or in place of them.
-    pub(crate) fn stands_alone(&self) -> Option<&'static str> {
+    /// Returns the reason, if any, why this lock cannot be part of `acquire_all` or `acquire_any`.
+    pub(crate) fn unfit_for_set(&self) -> Option<&'static str> {
         if !self.hold_min.is_zero() {
             return Some(
                 "a lock with a minimum hold time would stay closed if the others were unavailable. Acquire it separately",
@@ -104,12 +102,12 @@ impl Lock {
         Lock { mode: Mode::Counted, weight, permits, ..self }
     }
 
-    /// Of a semaphore: how many permits.
+    /// Sets the number of semaphore permits to request.
     pub(crate) fn with_weight(self, weight: u32) -> Lock {
         Lock { weight, ..self }
     }
 
-    /// To be held by a transaction.
+    /// Makes `transaction` the lock's owner.
     pub(crate) fn within(self, transaction: &Transaction) -> Lock {
         Lock { owner: Some(transaction.owner()), grants: Some(transaction.grants()), ..self }
     }
@@ -178,12 +176,12 @@ impl Lock {
     /// Fails with [`Error::Refused`] and the code `LockHeld` or `LockTimeout` if another holder has
     /// it. If the pending call is dropped, any grant that it obtains is released immediately.
     pub fn acquire(self) -> Pending<LockGuard> {
-        let owner = self.owner.unwrap_or_else(|| by_itself(&self.handle));
+        let owner = self.owner.unwrap_or_else(|| standalone_owner(&self.handle));
         let Some(lease) = self.lease.filter(|_| !self.wait.is_zero()) else {
-            return self.ask(owner);
+            return self.send(owner);
         };
         let asked = Lock { owner: Some(owner), ..self.clone() };
-        let granted = self.ask(owner);
+        let granted = self.send(owner);
         let guard = async move { Ok(lease::recount(granted.await?, asked, lease).await) };
         Pending::of_steps(Operation::new(guard))
     }
@@ -195,19 +193,21 @@ impl Lock {
     /// ends, because the transaction's other locks are lost.
     pub fn acquire_within(self, wait: Duration) -> Operation<LockGuard> {
         let (until, longest) = (Moment::now() + wait, Duration::from_millis(WAIT_MS_MAX.into()));
-        let may_resume = self.owner.is_none() && !self.handle.is_guest();
+        let may_resume = self.owner.is_none() && !self.handle.is_proxied();
         Operation::new(async move {
             let mut left = wait;
             loop {
                 let result = self.clone().wait(left.min(longest)).acquire().await;
-                let goes_on = match &result {
-                    Ok(guard) => may_resume && guard.held.tenure.lost(Moment::now()).is_some(),
+                let continues = match &result {
+                    Ok(guard) => {
+                        may_resume && guard.held.session_lease.lost(Moment::now()).is_some()
+                    }
                     Err(error) if error.code() == Some(Code::LockTimeout) => left > longest,
                     Err(error) => may_resume && error.is_transient(),
                 };
                 let again_at = Moment::now() + BACKOFF_MAX;
                 left = until.since(again_at);
-                if !goes_on || left.is_zero() {
+                if !continues || left.is_zero() {
                     return result;
                 }
                 drop(result);
@@ -217,7 +217,7 @@ impl Lock {
     }
 
     /// Sends the acquire.
-    fn ask(self, Owner { transaction, begun_ms }: Owner) -> Pending<LockGuard> {
+    fn send(self, Owner { transaction, begun_ms }: Owner) -> Pending<LockGuard> {
         let Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, .. } = self;
         let Lock { hold_min, permits, weight, .. } = self;
         let (wait_ms, lease_ms) = (millis(wait), lease.map_or(0, millis));
@@ -237,7 +237,7 @@ impl Lock {
                 format!("a minimum hold time needs an exclusive lock and at most 30d; got {got}");
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
-        let stands_alone = owner.is_none();
+        let is_standalone = owner.is_none();
         let op = Op::new(LockAcquireFor {
             call: Call::NONE,
             transaction,
@@ -253,11 +253,12 @@ impl Lock {
             note: note.as_bytes(),
         });
         let is_plain = mode != Mode::Counted && hold_min_ms == 0 && ahead_max == u32::MAX;
-        if is_plain && stands_alone && !handle.is_guest() {
+        if is_plain && is_standalone && !handle.is_proxied() {
             return legacy::Plain { name, mode, wait, lease }.acquire(&handle, op);
         }
         handle.call(op, wait, None, move |handle, outcome| {
-            Ok(LockGuard::new(handle, outcome?, name, lease, (mode, stands_alone)).among(grants))
+            Ok(LockGuard::new(handle, outcome?, name, lease, mode, is_standalone)
+                .in_transaction(grants))
         })
     }
 
@@ -283,8 +284,8 @@ impl Lock {
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
         let note = full_note(&handle.shared().whoami, &self.note);
-        let stands_alone = owner.is_none();
-        let Owner { transaction, begun_ms } = owner.unwrap_or_else(|| by_itself(&handle));
+        let is_standalone = owner.is_none();
+        let Owner { transaction, begun_ms } = owner.unwrap_or_else(|| standalone_owner(&handle));
         let op = Op::new(LockResume {
             call: Call::NONE,
             from,
@@ -296,13 +297,14 @@ impl Lock {
             note: note.as_bytes(),
         });
         handle.call(op, Duration::ZERO, None, move |handle, outcome| {
-            Ok(LockGuard::new(handle, outcome?, name, lease, (mode, stands_alone)).among(grants))
+            Ok(LockGuard::new(handle, outcome?, name, lease, mode, is_standalone)
+                .in_transaction(grants))
         })
     }
 }
 
-/// The owner of a guard that stands alone.
-fn by_itself(handle: &Handle) -> Owner {
+/// Returns a new owner for a guard outside any transaction.
+fn standalone_owner(handle: &Handle) -> Owner {
     let transaction = handle.shared().with(|inner, _| inner.core.new_transaction());
     Owner { transaction, begun_ms: 0 }
 }
@@ -312,7 +314,7 @@ fn wrong_lease(lease: Option<Duration>) -> Option<String> {
     Some(out_of_range("the lease", 1, LEASE_MS_MAX, wrong))
 }
 
-/// Who asks, and what for: as much of it as a note takes.
+/// Joins the requester's identity and its note, truncated to the limit for notes.
 pub(crate) fn full_note(whoami: &str, what_for: &str) -> String {
     let mut note = format!("{whoami} {what_for}");
     let mut whole = (0..=note.len().min(NOTE_BYTES_MAX)).rev();
@@ -336,49 +338,51 @@ pub struct LockGuard {
     handle: Arc<Handle>,
     held: Arc<Held>,
     mode: Mode,
-    /// Whether no other guard can be of the same grant.
-    stands_alone: bool,
-    /// What releases it; none: it is being released, or is to stay.
-    back: Option<Op>,
-    /// The guards of its [`Transaction`], this one among them.
+    /// True if no other guard can share this grant.
+    is_standalone: bool,
+    /// The request that releases the lock, or `None` once the guard is released or detached.
+    release_op: Option<Op>,
+    /// The guards of the owning [`Transaction`], including this one.
     grants: Option<Arc<Grants>>,
-    /// Its conversion that is under way, if other guards can be of the same grant.
+    /// The conversion in flight. It is tracked only if other guards can share the grant.
     converting: Option<Arc<OnceLock<CallId>>>,
-    /// Below feature level 6: its place in the client's own wait queue. It is dropped after the release was sent.
+    /// Below feature level 6: the guard's place in the client's own wait queue. It is dropped after the release is
+    /// sent.
     place: Option<Arc<legacy::Place>>,
 }
 
 impl LockGuard {
-    /// Of a lock that was granted.
+    /// Creates the guard for a grant.
     fn new(
         handle: Arc<Handle>,
         answer: Answer,
         name: Vec<u8>,
         lease: Option<Duration>,
-        (mode, stands_alone): (Mode, bool),
+        mode: Mode,
+        is_standalone: bool,
     ) -> LockGuard {
-        let Given::Token(fence) = answer.given else {
+        let OwnedReply::Token(fence) = answer.reply else {
             unreachable!("a grant is answered with a token")
         };
-        let (back, _) = answer.undo.expect("what was granted can be given back");
-        let tenure = answer.tenure.expect("a grant is stamped");
-        let until = lease.map_or(Moment::MAX, |lease| answer.granted_at + surely(lease));
-        let held = Held::new(name, fence, tenure, until);
+        let (release_op, _) = answer.undo.expect("what was granted can be given back");
+        let session_lease = answer.session_lease.expect("a grant has a session lease");
+        let until = lease.map_or(Moment::MAX, |lease| answer.granted_at + minus_drift(lease));
+        let held = Held::new(name, fence, session_lease, until);
         revocations::register(&handle, &held);
         LockGuard {
             handle,
             held,
             mode,
-            stands_alone,
-            back: Some(back),
+            is_standalone,
+            release_op: Some(release_op),
             grants: None,
             converting: None,
             place: None,
         }
     }
 
-    /// The same, as one of a transaction's guards.
-    fn among(mut self, grants: Option<Arc<Grants>>) -> LockGuard {
+    /// Registers the guard with its transaction, if it has one.
+    fn in_transaction(mut self, grants: Option<Arc<Grants>>) -> LockGuard {
         self.grants = grants.inspect(|grants| grants.add(&self.held));
         self
     }
@@ -388,7 +392,7 @@ impl LockGuard {
         self.held.fence
     }
 
-    /// What a write says that is done only while this guard holds the lock.
+    /// Returns the condition for a write that is applied only while this guard holds the lock.
     pub(crate) fn guard(&self) -> Guard {
         Guard { lock: self.held.name.clone(), fence: self.held.fence }
     }
@@ -400,7 +404,7 @@ impl LockGuard {
 
     /// Returns the id of the session that holds the lock.
     pub fn session(&self) -> SessionId {
-        self.held.tenure.life.id
+        self.held.session_lease.session_state.id
     }
 
     /// Returns a token with which another process can [take over](Lock::resume) the lock. It is
@@ -425,7 +429,7 @@ impl LockGuard {
         let now = Moment::now();
         match self.held.lost(now) {
             Some(_) => Duration::ZERO,
-            None => self.held.until().min(self.held.tenure.until()).since(now),
+            None => self.held.until().min(self.held.session_lease.until()).since(now),
         }
     }
 
@@ -457,7 +461,7 @@ impl LockGuard {
     /// # }
     /// ```
     pub fn until_lost(&self) -> Pending<Error> {
-        self.held.watch(&self.handle, News::Loss, |outcome| match outcome {
+        self.held.watch(&self.handle, LockEvent::Loss, |outcome| match outcome {
             Err(why @ (Error::SessionLost { .. } | Error::Refused { .. })) => Ok(why),
             Err(error) => Err(error),
             Ok(_) => unreachable!("a loss is an error"),
@@ -482,9 +486,9 @@ impl LockGuard {
     /// # }
     /// ```
     pub fn until_contended(&self) -> Pending<Contention> {
-        self.held.watch(&self.handle, News::Waiters, |outcome| match outcome?.given {
-            Given::Notice(notice) => Ok(Contention::of(&notice)),
-            _ => unreachable!("who watches a lock is answered with a notice"),
+        self.held.watch(&self.handle, LockEvent::Waiters, |outcome| match outcome?.reply {
+            OwnedReply::Notice(notice) => Ok(Contention::of(&notice)),
+            _ => unreachable!("a lock watch is answered with a notice"),
         })
     }
 
@@ -515,28 +519,30 @@ impl LockGuard {
             place.make_exclusive();
         }
         let op = Op::new(LockConvert { call, fence, wait_ms, mode, name });
-        let (handle, bound) = (Arc::clone(&self.handle), Some(self.held.tenure.life.id));
-        let converting = (!self.stands_alone).then(Arc::<OnceLock<CallId>>::default);
+        let (handle, bound) =
+            (Arc::clone(&self.handle), Some(self.held.session_lease.session_state.id));
+        let converting = (!self.is_standalone).then(Arc::<OnceLock<CallId>>::default);
         self.converting = converting.clone();
-        // If it comes to nothing the guard is dropped, which releases the lock.
+        // If the call fails, the guard is dropped, which releases the lock.
         let pending = handle.call(op, wait, bound, move |_, outcome| {
             let answer = outcome?;
             self.converting = None;
-            let Given::Token(fence) = answer.given else {
+            let OwnedReply::Token(fence) = answer.reply else {
                 unreachable!("a conversion is answered with a token")
             };
             self.mode = mode;
-            // Under the same fence it is the same grant: what it is released by, and who waits for news of it, stay.
-            if let Some((back, _)) = answer.undo {
-                let Held { name, tenure, .. } = &*self.held;
-                let held = Held::new(name.clone(), fence, Arc::clone(tenure), self.held.until());
+            // An unchanged fencing token means the same grant, which keeps its release request and its watchers.
+            if let Some((release_op, _)) = answer.undo {
+                let Held { name, session_lease, .. } = &*self.held;
+                let held =
+                    Held::new(name.clone(), fence, Arc::clone(session_lease), self.held.until());
                 revocations::register(&self.handle, &held);
                 if let Some(grants) = &self.grants {
                     grants.remove(&self.held);
                     grants.add(&held);
                 }
-                std::mem::replace(&mut self.held, held).leave();
-                self.back = Some(back);
+                std::mem::replace(&mut self.held, held).on_guard_dropped();
+                self.release_op = Some(release_op);
             }
             Ok(self)
         });
@@ -553,8 +559,8 @@ impl LockGuard {
     /// After [`Error::OutcomeUnknown`], or if the pending call is dropped, the client keeps
     /// retrying for as long as its session lasts.
     pub fn release(mut self) -> Pending<()> {
-        let op = self.back.take().expect("a guard is released once");
-        let bound = Some(self.held.tenure.life.id);
+        let op = self.release_op.take().expect("a guard is released once");
+        let bound = Some(self.held.session_lease.session_state.id);
         self.handle.call(op, Duration::ZERO, bound, |_, outcome| outcome.map(|_| ()))
     }
 
@@ -567,7 +573,7 @@ impl LockGuard {
     /// [`Transaction`], which may hold it several times.
     pub fn hand_over(self, to: u64) -> Pending<Option<LockGuard>> {
         let (call, fence, name) = (Call::NONE, self.held.fence, &self.held.name[..]);
-        if !self.stands_alone {
+        if !self.is_standalone {
             let subject = format!("hand lock \"{}\" over", name.readable());
             let what = String::from(
                 "a transaction's lock cannot be handed over. Acquire it outside a transaction",
@@ -576,7 +582,7 @@ impl LockGuard {
         }
         let op = Op::new(LockHandOver { call, fence, to, name });
         let (handle, bound) = (Arc::clone(&self.handle), Some(self.session()));
-        // If it comes to nothing the guard is dropped, which releases the lock.
+        // If the call fails, the guard is dropped, which releases the lock.
         handle.call(op, Duration::ZERO, bound, move |_, outcome| match outcome {
             Ok(_) => {
                 self.detach();
@@ -591,8 +597,8 @@ impl LockGuard {
     /// is none. The value does not change while this guard holds the lock.
     pub fn value(&self) -> Pending<Bytes> {
         let op = Op::new(LockValue { name: &self.held.name });
-        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
-            Given::Value { value, .. } => Ok(value),
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.reply {
+            OwnedReply::Value { value, .. } => Ok(value),
             _ => unreachable!("a read of a value is answered with one"),
         })
     }
@@ -614,18 +620,21 @@ impl LockGuard {
             return Pending::failed(Error::Invalid { subject, what });
         }
         let op = Op::new(LockReleaseWith { call, fence, name: &self.held.name, value });
-        let (handle, bound) = (Arc::clone(&self.handle), Some(self.held.tenure.life.id));
-        // The client goes on trying, whoever waits for it. A release beside that could come first, and the value were lost.
-        let back = self.back.take();
+        let (handle, bound) =
+            (Arc::clone(&self.handle), Some(self.held.session_lease.session_state.id));
+        // The client retries this call even without a caller. A plain release on drop could overtake it and lose the
+        // value.
+        let release_op = self.release_op.take();
         if self.mode != Mode::Exclusive {
-            // A node would take it if another guard of the transaction holds the lock exclusively.
+            // Refuse locally: a node would accept the value if another guard of the transaction holds the lock
+            // exclusively.
             let code = if self.mode == Mode::Shared { Code::HeldShared } else { Code::HeldCounted };
             let (subject, node) = (op.to_string(), String::from("this client"));
             let text = String::from(code.advice());
             let refused = Error::Refused { code, subject, node, text, detail: None };
-            let back = back.expect("a guard is released once");
+            let release_op = release_op.expect("a guard is released once");
             return handle
-                .call(back, Duration::ZERO, bound, |_, outcome| outcome.and(Err(refused)));
+                .call(release_op, Duration::ZERO, bound, |_, outcome| outcome.and(Err(refused)));
         }
         handle.call(op, Duration::ZERO, bound, move |_, outcome| match outcome {
             Ok(_) => {
@@ -634,41 +643,44 @@ impl LockGuard {
             }
             Err(error) => {
                 if !error.is_outcome_unknown() {
-                    self.release_when_dropped(back);
+                    self.release_when_dropped(release_op);
                 }
                 Err(error)
             }
         })
     }
 
-    /// What it was to be released by was refused for good: it is released without a value.
-    fn release_when_dropped(&mut self, back: Option<Op>) {
-        self.back = self.back.take().or(back);
+    /// Restores the plain release after a release with a value was definitely refused.
+    fn release_when_dropped(&mut self, release_op: Option<Op>) {
+        self.release_op = self.release_op.take().or(release_op);
     }
 
     /// Discards the guard without releasing the lock. The lock stays held until its lease expires,
     /// its session ends, or it is released with
     /// [`Client::release_lock`](crate::Client::release_lock).
     pub fn detach(mut self) {
-        self.back = None;
+        self.release_op = None;
     }
 }
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        self.held.leave();
+        self.held.on_guard_dropped();
         if let Some(grants) = &self.grants {
             grants.remove(&self.held);
         }
-        let life = &self.held.tenure.life;
-        let Some(back) = self.back.take().filter(|_| life.ended.get().is_none()) else { return };
-        // The release must not overtake a conversion that was given up:
-        // 1. Guards A and B are of one grant. A's conversion is lost with its connection.
-        // 2. A's release arrives, and the grant is B's alone.
-        // 3. The conversion is sent again. It converts B's grant, and its new fence is released.
+        let session = &self.held.session_lease.session_state;
+        let Some(release_op) = self.release_op.take().filter(|_| session.ended.get().is_none())
+        else {
+            return;
+        };
+        // The release must not overtake an abandoned conversion:
+        // 1. Guards A and B share a grant. A's conversion is lost with its connection.
+        // 2. A's release arrives, and only B holds the grant.
+        // 3. The conversion is resent. It converts B's grant, and its new fence is released.
         match self.converting.as_ref().and_then(|call| call.get()) {
-            Some(call) => self.handle.send_off_after(*call, back, life.id),
-            None => self.handle.send_off(back, life.id),
+            Some(call) => self.handle.send_release_after(*call, release_op, session.id),
+            None => self.handle.send_release(release_op, session.id),
         }
     }
 }

@@ -21,10 +21,10 @@ use std::task::Poll;
 use std::time::Duration;
 use wire::text::Readable;
 
-/// How long locks are tried one after the other. Then the rest are asked for at once.
+/// The time for which locks are tried one by one. The rest are then requested concurrently.
 const TRIES_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Acquires all of some locks for one transaction, within a time. The guards come in the order of the locks.
+/// Acquires all of `locks` for one transaction within `wait`. The guards are in the order of `locks`.
 pub(crate) fn all(
     transaction: Transaction,
     locks: Vec<Lock>,
@@ -44,7 +44,7 @@ pub(crate) fn all(
                 }
             }
         }
-        // While the last ones were waited for, the session may have ended, and the first ones with it.
+        // The session may have ended during a later wait, which loses the earlier locks.
         match together.held().iter().find_map(LockGuard::lost) {
             Some(lost) => Err(lost),
             None => Ok(together.finish()),
@@ -52,7 +52,7 @@ pub(crate) fn all(
     })
 }
 
-/// Acquires one of some locks, within a time. `first`: which one is tried first.
+/// Acquires one of `locks` within `wait`. `first` selects the lock that is tried first.
 pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<LockGuard> {
     let wrong = check(&locks).err();
     Operation::new(async move {
@@ -66,7 +66,7 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<Loc
         for mut tried in tries.by_ref() {
             match before(&mut timeout, &mut tried).await {
                 Some(done @ (Ok(_) | Err(Error::Invalid { .. }))) => return done,
-                // Another one may be free all the same.
+                // Another lock may still be free.
                 Some(Err(error)) => refused = Some(error),
                 None => {
                     open.push(tried);
@@ -77,7 +77,7 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<Loc
         if wait.is_zero() {
             open.extend(tries);
         } else {
-            // Who asked to wait is told that its time is over, however long the tries took.
+            // Wait at least 1 ms, so that the error is a timeout however long the tries took.
             let wait = until.since(Moment::now()).max(Duration::from_millis(1));
             open.extend(locks.into_iter().map(|lock| lock.wait(wait).acquire()));
         }
@@ -100,7 +100,7 @@ async fn before(
     .await
 }
 
-/// The first of some acquires that is granted. If none is: why the last one was not.
+/// Returns the first grant, or the last error if all acquires fail.
 async fn first_of(mut waits: Vec<Pending<LockGuard>>) -> Result<LockGuard, Error> {
     poll_fn(move |context| {
         let mut at = 0;
@@ -108,7 +108,7 @@ async fn first_of(mut waits: Vec<Pending<LockGuard>>) -> Result<LockGuard, Error
             match Pin::new(&mut waits[at]).poll(context) {
                 Poll::Pending => at += 1,
                 Poll::Ready(Err(_)) if waits.len() > 1 => drop(waits.swap_remove(at)),
-                // The others are dropped with this future: what they still bring goes back.
+                // The other acquires are dropped with this future, which releases any late grant.
                 Poll::Ready(done) => return Poll::Ready(done),
             }
         }
@@ -117,7 +117,7 @@ async fn first_of(mut waits: Vec<Pending<LockGuard>>) -> Result<LockGuard, Error
     .await
 }
 
-/// Whether some locks can be acquired together.
+/// Checks that the locks can be acquired together.
 fn check(locks: &[Lock]) -> Result<(), Error> {
     let invalid = |what: String| {
         let subject = format!("acquire {} locks", locks.len());
@@ -126,7 +126,7 @@ fn check(locks: &[Lock]) -> Result<(), Error> {
     if !(1..=LOCKS_AT_ONCE_MAX).contains(&locks.len()) {
         return invalid(format!("the number of locks must be 1 to {LOCKS_AT_ONCE_MAX}"));
     }
-    if let Some(what) = locks.iter().find_map(Lock::stands_alone) {
+    if let Some(what) = locks.iter().find_map(Lock::unfit_for_set) {
         return invalid(String::from(what));
     }
     let mut names: Vec<&[u8]> = locks.iter().map(Lock::name).collect();

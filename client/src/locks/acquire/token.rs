@@ -3,7 +3,7 @@
 use crate::core::{Mode, SessionId};
 use std::fmt;
 
-/// Whose a lock is, under which fence, and how it is held: `session in hex`.`fence`.`mode`.
+/// A grant's session, fencing token and mode. The text form is `SESSION.FENCE.MODE`, with the session in hex.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Token {
     pub session: SessionId,
@@ -12,7 +12,7 @@ pub(crate) struct Token {
 }
 
 impl Token {
-    /// Reads one that was printed. None: it is no token.
+    /// Parses the text form. Returns `None` if it is malformed.
     pub fn read(text: &str) -> Option<Token> {
         let mut parts = text.trim().split('.');
         let [session, fence, mode] = [parts.next()?, parts.next()?, parts.next()?];

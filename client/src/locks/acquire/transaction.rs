@@ -33,17 +33,17 @@ pub struct Transaction {
     grants: Arc<Grants>,
 }
 
-/// Whose a lock is to be, as the cluster is told.
+/// A lock's owner within a session, as sent to the cluster.
 #[derive(Clone, Copy)]
 pub(crate) struct Owner {
     /// The transaction's number.
     pub transaction: u64,
-    /// When it began, in milliseconds since 1970; 0 = it holds one lock at most.
+    /// The transaction's start in Unix milliseconds; 0 = it holds at most one lock.
     pub begun_ms: u64,
 }
 
 impl Transaction {
-    /// One that begins now.
+    /// Begins a transaction now.
     pub(crate) fn new(handle: Arc<Handle>) -> Transaction {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let begun_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX).max(1);
@@ -51,12 +51,10 @@ impl Transaction {
         Transaction { handle, owner: Owner { transaction, begun_ms }, grants: Arc::default() }
     }
 
-    /// Whose its locks are.
     pub(crate) fn owner(&self) -> Owner {
         self.owner
     }
 
-    /// Its guards.
     pub(super) fn grants(&self) -> Arc<Grants> {
         Arc::clone(&self.grants)
     }

@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use wire::Detail;
 
-/// The way is followed over so many locks.
+/// The maximum number of locks that the search inspects.
 const LOCKS_MAX: usize = 32;
-/// Of those who share a lock so many are followed.
+/// The maximum number of holders that are followed per lock.
 const HOLDERS_MAX: usize = 8;
-/// A holder's transaction may wait for nothing while others of its client do: so many of these are followed.
+/// If a holder's transaction waits for nothing, up to this many waits of its client's other transactions are followed.
 const OTHER_WAITS_MAX: usize = 4;
 
 /// An explanation of why a lock is unavailable: the chain of holders and the locks that they wait
@@ -85,13 +85,13 @@ impl Locks {
     /// Explains why a lock is unavailable by following its holders, the locks that they wait for,
     /// the holders of those locks, and so on.
     pub fn explain(&self, name: impl AsRef<[u8]>) -> Operation<Explanation> {
-        let (looks, lock) = (self.clone(), name.as_ref().to_vec());
+        let (inspector, lock) = (self.clone(), name.as_ref().to_vec());
         Operation::new(async move {
             let (steps, path, waits) = (Vec::new(), Vec::new(), BTreeMap::new());
-            let mut way = Way { looks, steps, path, looked_at: BTreeSet::new(), waits };
-            way.follow(lock.clone()).await?;
-            let broken = last_broken(&way.looks, &lock).await;
-            Ok(Explanation { steps: way.steps, broken })
+            let mut search = Search { inspector, steps, path, visited: BTreeSet::new(), waits };
+            search.follow(lock.clone()).await?;
+            let broken = last_broken(&search.inspector, &lock).await;
+            Ok(Explanation { steps: search.steps, broken })
         })
     }
 }
@@ -121,7 +121,7 @@ impl Explanation {
     /// Returns the confirmed deadlock cycles.
     pub fn cycles(&self) -> impl Iterator<Item = &Cycle> {
         self.steps.iter().filter_map(|step| match &step.found {
-            Finding::Circle(circle) => Some(circle),
+            Finding::Circle(cycle) => Some(cycle),
             _ => None,
         })
     }
@@ -156,30 +156,30 @@ impl Cycle {
     }
 }
 
-/// The search.
-struct Way {
-    looks: Locks,
+/// The state of the depth-first search along wait chains.
+struct Search {
+    inspector: Locks,
     steps: Vec<Step>,
-    /// From the first lock to where it is.
+    /// The hops from the requested lock to the current one.
     path: Vec<Hop>,
-    looked_at: BTreeSet<Vec<u8>>,
-    /// What each owner waits for.
+    visited: BTreeSet<Vec<u8>>,
+    /// The waits of each owner that has been queried.
     waits: BTreeMap<u64, Vec<Listed>>,
 }
 
-impl Way {
+impl Search {
     fn note(&mut self, found: Finding) {
         self.steps.push(Step { depth: self.path.len(), found });
     }
 
-    /// Notes who holds a lock, and goes on with what they wait for. It comes back to itself, so its future is boxed.
+    /// Records a lock's holders and follows their waits. The future is boxed because it is recursive.
     fn follow(
         &mut self,
         lock: Vec<u8>,
     ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send + '_>> {
         Box::pin(async move {
-            let seen = self.looks.show(&lock).await?;
-            self.looked_at.insert(lock.clone());
+            let seen = self.inspector.show(&lock).await?;
+            self.visited.insert(lock.clone());
             self.note(Finding::Lock(lock.clone(), seen.clone()));
             for party in seen.held.iter().take(HOLDERS_MAX) {
                 self.note(Finding::Holder(party.clone()));
@@ -193,10 +193,10 @@ impl Way {
         })
     }
 
-    /// Notes what somebody waits for who holds a lock.
+    /// Records and follows the waits of one holder.
     async fn follow_holder(&mut self, lock: &[u8], party: &Party) -> Result<(), Error> {
         if !self.waits.contains_key(&party.owner) {
-            self.waits.insert(party.owner, waits_of(&self.looks, party.owner).await?);
+            self.waits.insert(party.owner, waits_of(&self.inspector, party.owner).await?);
         }
         let all = self.waits[&party.owner].iter().cloned();
         let (own, others): (Vec<Listed>, Vec<Listed>) =
@@ -220,18 +220,18 @@ impl Way {
         Ok(())
     }
 
-    /// Goes on with the lock for which the last one on the path waits.
+    /// Continues with the lock that the path's last hop waits for.
     async fn follow_wait(&mut self) -> Result<(), Error> {
         let next = self.path.last().expect("somebody waits").wait.name.clone();
         let found = if let Some(begins) = self.path.iter().position(|hop| hop.lock == next) {
-            let circle = Cycle { hops: self.path[begins..].to_vec() };
-            match stands(&self.looks, &circle).await? {
-                true => Finding::Circle(circle),
+            let cycle = Cycle { hops: self.path[begins..].to_vec() };
+            match still_exists(&self.inspector, &cycle).await? {
+                true => Finding::Circle(cycle),
                 false => Finding::CircleGone,
             }
-        } else if self.looked_at.contains(&next) {
+        } else if self.visited.contains(&next) {
             Finding::Earlier(next)
-        } else if self.looked_at.len() >= LOCKS_MAX {
+        } else if self.visited.len() >= LOCKS_MAX {
             Finding::TooFar(next)
         } else {
             return self.follow(next).await;
@@ -241,11 +241,11 @@ impl Way {
     }
 }
 
-/// Whether each grant and each wait of a circle is still there.
-async fn stands(looks: &Locks, circle: &Cycle) -> Result<bool, Error> {
-    for Hop { lock, holder, wait } in &circle.hops {
-        let held = looks.show(lock).await?.held;
-        let waits = waits_of(looks, holder.owner).await?;
+/// Returns whether every grant and wait of a cycle still exists.
+async fn still_exists(inspector: &Locks, cycle: &Cycle) -> Result<bool, Error> {
+    for Hop { lock, holder, wait } in &cycle.hops {
+        let held = inspector.show(lock).await?.held;
+        let waits = waits_of(inspector, holder.owner).await?;
         let waits =
             waits.iter().any(|now| now.party.number == wait.party.number && now.name == wait.name);
         if !waits || !held.iter().any(|now| now.number == holder.number) {
@@ -255,22 +255,22 @@ async fn stands(looks: &Locks, circle: &Cycle) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// All that an owner waits for: each lock once for each of its transactions.
-async fn waits_of(looks: &Locks, owner: u64) -> Result<Vec<Listed>, Error> {
-    let mut told = BTreeSet::new();
-    let mut waits = looks.list().waits().owner(owner).first(usize::MAX).await?;
-    waits.retain(|wait| told.insert((wait.name.clone(), wait.party.transaction)));
+/// Lists an owner's waits, at most one per lock and transaction.
+async fn waits_of(inspector: &Locks, owner: u64) -> Result<Vec<Listed>, Error> {
+    let mut seen = BTreeSet::new();
+    let mut waits = inspector.list().waits().owner(owner).first(usize::MAX).await?;
+    waits.retain(|wait| seen.insert((wait.name.clone(), wait.party.transaction)));
     Ok(waits)
 }
 
-/// The last deadlock in which somebody waited for a lock.
-async fn last_broken(looks: &Locks, lock: &[u8]) -> Result<Option<Deadlock>, Error> {
+/// Returns the most recent deadlock that involved a wait for `lock`.
+async fn last_broken(inspector: &Locks, lock: &[u8]) -> Result<Option<Deadlock>, Error> {
     let has_it = |it: &Deadlock| match &it.circle {
         Detail::Circle { members, .. } => members.iter().any(|member| *member.lock == *lock),
         _ => false,
     };
     let mut broken = Vec::new();
-    for shard in looks.deadlocks() {
+    for shard in inspector.deadlocks() {
         broken.extend(shard.await?.into_iter().filter(has_it));
     }
     Ok(broken.into_iter().min_by_key(|it| it.ended))

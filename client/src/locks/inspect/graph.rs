@@ -7,8 +7,8 @@ use super::{LockInfo, Locks, Party};
 use crate::runtime::operation::Operation;
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
-/// Locks that are looked at at a time.
-const LOOKS_AT_ONCE: usize = 64;
+/// The number of locks that are read concurrently.
+const READS_AT_ONCE: usize = 64;
 
 /// The identity of a holder or waiter: its owner number and transaction number.
 pub type PartyId = (u64, u64);
@@ -29,25 +29,25 @@ pub struct Graph {
 impl Locks {
     /// Builds the wait-for graph from at most `waits_max` waits and the locks that they wait for.
     pub fn graph(&self, waits_max: usize) -> Operation<Graph> {
-        let looks = self.clone();
+        let inspector = self.clone();
         Operation::new(async move {
-            let waits = looks.list().waits().first(waits_max.saturating_add(1)).await?;
+            let waits = inspector.list().waits().first(waits_max.saturating_add(1)).await?;
             let is_cut = waits.len() > waits_max;
-            let mut lines: BTreeMap<Vec<u8>, Vec<Party>> = BTreeMap::new();
+            let mut wait_queues: BTreeMap<Vec<u8>, Vec<Party>> = BTreeMap::new();
             for wait in waits.into_iter().take(waits_max) {
-                lines.entry(wait.name).or_default().push(wait.party);
+                wait_queues.entry(wait.name).or_default().push(wait.party);
             }
             let mut locks = BTreeMap::new();
-            while !lines.is_empty() {
-                let some = std::iter::from_fn(|| lines.pop_first()).take(LOOKS_AT_ONCE);
-                let asked: Vec<_> = some.map(|lock| (looks.show(&lock.0), lock)).collect();
+            while !wait_queues.is_empty() {
+                let some = std::iter::from_fn(|| wait_queues.pop_first()).take(READS_AT_ONCE);
+                let asked: Vec<_> = some.map(|lock| (inspector.show(&lock.0), lock)).collect();
                 for (seen, (name, listed)) in asked {
-                    locks.insert(name, with_whole_line(seen.await?, listed));
+                    locks.insert(name, with_all_waiters(seen.await?, listed));
                 }
             }
             locks.retain(|_, lock| !lock.line.is_empty());
-            let circles = circles(&edges(&locks));
-            Ok(Graph { locks, circles, is_cut })
+            let cycles = cycles(&edges(&locks));
+            Ok(Graph { locks, circles: cycles, is_cut })
         })
     }
 }
@@ -60,14 +60,14 @@ impl Graph {
     pub fn by_client(mut self) -> Graph {
         let parties = self.locks.values_mut().flat_map(|it| it.held.iter_mut().chain(&mut it.line));
         parties.for_each(|party| party.transaction = 0);
-        Graph { circles: circles(&edges(&self.locks)), ..self }
+        Graph { circles: cycles(&edges(&self.locks)), ..self }
     }
 
     /// Returns the edges as (waiter, holder, lock name).
     pub fn waits(&self) -> impl Iterator<Item = (&Party, &Party, &[u8])> {
         self.locks.iter().flat_map(|(name, lock)| {
-            let line = lock.line.iter();
-            line.flat_map(move |waits| {
+            let wait_queue = lock.line.iter();
+            wait_queue.flat_map(move |waits| {
                 let holders = lock.held.iter().filter(move |holds| holds.id() != waits.id());
                 holders.map(move |holds| (waits, holds, &name[..]))
             })
@@ -91,14 +91,15 @@ impl Graph {
     pub fn layout(&self) -> BTreeMap<PartyId, (usize, usize)> {
         let mut depths: BTreeMap<PartyId, usize> =
             self.parties().keys().map(|node| (*node, 0)).collect();
-        // Each round brings whoever waits behind somebody a column further; a circle would go on for ever.
+        // Each round moves waiters one column beyond their holders. Edges in a cycle are skipped, because they would
+        // never converge.
         for _ in 0..depths.len().min(16) {
             let before = depths.clone();
             for (waits, holds, _) in
                 self.waits().filter(|(waits, holds, _)| !self.is_in_cycle(waits, holds))
             {
                 let behind = before[&holds.id()] + 1;
-                let depth = depths.get_mut(&waits.id()).expect("everybody has a place");
+                let depth = depths.get_mut(&waits.id()).expect("every party has a depth");
                 *depth = behind.max(*depth);
             }
             if depths == before {
@@ -136,8 +137,8 @@ impl Graph {
     }
 }
 
-/// Of a long line a look shows the first, and the list knows those behind.
-fn with_whole_line(mut seen: LockInfo, mut listed: Vec<Party>) -> LockInfo {
+/// Completes a long wait queue: `show` returns only the first waiters, and the listing supplies the rest.
+fn with_all_waiters(mut seen: LockInfo, mut listed: Vec<Party>) -> LockInfo {
     let last = seen.line.last().map_or(0, |last| last.number);
     listed.retain(|party| party.number > last);
     listed.sort_by_key(|party| party.number);
@@ -146,13 +147,13 @@ fn with_whole_line(mut seen: LockInfo, mut listed: Vec<Party>) -> LockInfo {
     seen
 }
 
-/// Whether a wait lasts until that holder gives the lock back. For permits it does not: any of those who have some may give
-/// back enough.
+/// Returns whether a wait cannot end before this holder releases. That is false for a semaphore, where any holder may
+/// return enough permits.
 fn is_needed(waits: &Party, holds: &Party) -> bool {
     waits.weight == 0 || holds.weight == 0
 }
 
-/// For whom each one waits.
+/// Maps each waiter to the holders that it waits for.
 fn edges(locks: &BTreeMap<Vec<u8>, LockInfo>) -> BTreeMap<PartyId, BTreeSet<PartyId>> {
     let mut edges: BTreeMap<PartyId, BTreeSet<PartyId>> = BTreeMap::new();
     for lock in locks.values() {
@@ -165,9 +166,9 @@ fn edges(locks: &BTreeMap<Vec<u8>, LockInfo>) -> BTreeMap<PartyId, BTreeSet<Part
     edges
 }
 
-/// Who can be reached from itself. Whoever waits for nobody, or for those alone who are in no circle, is in none: so they
-/// are taken away, the last ones first, and then from the other end.
-fn circles(edges: &BTreeMap<PartyId, BTreeSet<PartyId>>) -> BTreeSet<PartyId> {
+/// Returns the parties that are on a cycle. Parties without an outgoing or an incoming edge are pruned repeatedly, and
+/// the rest are checked one by one.
+fn cycles(edges: &BTreeMap<PartyId, BTreeSet<PartyId>>) -> BTreeSet<PartyId> {
     let mut left: BTreeSet<PartyId> = edges.keys().copied().collect();
     loop {
         let awaited: BTreeSet<PartyId> =
@@ -176,27 +177,27 @@ fn circles(edges: &BTreeMap<PartyId, BTreeSet<PartyId>>) -> BTreeSet<PartyId> {
         let still: BTreeSet<PartyId> =
             left.iter().copied().filter(|node| waits(node) && awaited.contains(node)).collect();
         if still.len() == left.len() {
-            // What lies between two circles is left, too.
-            return left.iter().copied().filter(|node| comes_back(edges, &left, *node)).collect();
+            // Parties on a path between two cycles also survive the pruning.
+            return left.iter().copied().filter(|node| is_on_cycle(edges, &left, *node)).collect();
         }
         left = still;
     }
 }
 
-/// Whether the way from somebody comes back.
-fn comes_back(
+/// Returns whether `start` is reachable from itself.
+fn is_on_cycle(
     edges: &BTreeMap<PartyId, BTreeSet<PartyId>>,
     among: &BTreeSet<PartyId>,
     start: PartyId,
 ) -> bool {
-    let (mut seen, mut ways) = (BTreeSet::new(), vec![start]);
-    while let Some(node) = ways.pop() {
+    let (mut seen, mut stack) = (BTreeSet::new(), vec![start]);
+    while let Some(node) = stack.pop() {
         for next in edges[&node].iter().copied().filter(|next| among.contains(next)) {
             if next == start {
                 return true;
             }
             if seen.insert(next) {
-                ways.push(next);
+                stack.push(next);
             }
         }
     }
@@ -221,7 +222,7 @@ mod tests {
             note: Vec::new(),
         };
         let lock = |(waiter, holder)| {
-            let (held, line) = (vec![party(holder)], vec![party(waiter)]);
+            let (held, wait_queue) = (vec![party(holder)], vec![party(waiter)]);
             let (closed, value) = Default::default();
             let seen = LockInfo {
                 holders: 1,
@@ -231,7 +232,7 @@ mod tests {
                 closed,
                 value,
                 held,
-                line,
+                line: wait_queue,
             };
             (format!("{waiter}-{holder}").into_bytes(), seen)
         };
@@ -249,11 +250,11 @@ mod tests {
 
     #[test]
     fn no_edges_of_a_forest_cross() {
-        let mut chance = wire::random::Random::new(7);
+        let mut rng = wire::random::Random::new(7);
         for _ in 0..100 {
             let mut owners: Vec<u64> = (0..14).collect();
-            chance.shuffle(&mut owners);
-            let waits: Vec<_> = (3..14).map(|n| (owners[n], owners[chance.usize(..n)])).collect();
+            rng.shuffle(&mut owners);
+            let waits: Vec<_> = (3..14).map(|n| (owners[n], owners[rng.usize(..n)])).collect();
             let places = graph(waits.clone()).layout();
             assert_eq!(places.values().collect::<BTreeSet<_>>().len(), places.len(), "{waits:?}");
             let edges = waits.iter().map(|(from, to)| (places[&(*from, 0)], places[&(*to, 0)]));
@@ -265,13 +266,13 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_each_other_is_told_from_who_waits_behind_or_between() {
+    fn parties_behind_or_between_cycles_are_not_in_one() {
         let waits = [(1, 2), (2, 1), (3, 1), (2, 4), (4, 5), (5, 6), (6, 5), (7, 8)];
         let mut edges: BTreeMap<PartyId, BTreeSet<PartyId>> = BTreeMap::new();
         for (from, to) in waits {
             edges.entry((from, 0)).or_default().insert((to, 0));
         }
-        let found: Vec<u64> = circles(&edges).into_iter().map(|node| node.0).collect();
+        let found: Vec<u64> = cycles(&edges).into_iter().map(|node| node.0).collect();
         assert_eq!(found, [1, 2, 5, 6]);
     }
 }

@@ -1,13 +1,13 @@
 //! The recent history of locks: finished grants and waits, activity, deadlocks and revocations.
 
 use super::Locks;
-use crate::runtime::call::{Given, Op, Outcome};
+use crate::runtime::call::{Op, Outcome, OwnedReply};
 use crate::runtime::pending::Pending;
 use bytes::Bytes;
 use std::time::Duration;
 use wire::detail::Detail;
 use wire::locks::history::{EndReason, Rows};
-use wire::message::{LockJournal, LockMode, Told};
+use wire::message::{HistoryReport, LockJournal, LockMode};
 use wire::past;
 
 /// A lock's recent history of finished grants and waits. For current ones, see
@@ -28,9 +28,9 @@ impl History {
     /// The estimate per position is the time during which recent grants held the lock, divided by
     /// their number. Overlapping grants of a shared lock or semaphore count their common time once.
     pub fn expected_wait(&self, place: u32) -> Option<Duration> {
-        let grants = self.stays.iter().filter(|stay| !stay.end.is_of_wait());
-        let spans = grants.filter_map(|stay| Some((stay.ended, stay.ended + stay.lasted?)));
-        // From now on backwards.
+        let grants = self.stays.iter().filter(|record| !record.end.is_of_wait());
+        let spans = grants.filter_map(|record| Some((record.ended, record.ended + record.lasted?)));
+        // The times are ages, so sorting puts the most recent grant first.
         let mut spans: Vec<(Duration, Duration)> = spans.collect();
         spans.sort_unstable();
         let (mut held, mut back_to) = (Duration::ZERO, Duration::ZERO);
@@ -112,7 +112,7 @@ impl Locks {
     /// Reads a lock's recent history, as far as its shard's leader retains it.
     pub fn history(&self, name: impl AsRef<[u8]>) -> Pending<History> {
         let lock = name.as_ref();
-        self.look_back((Told::Lock, lock), None, |reaches_ms, rows| {
+        self.read_history(HistoryReport::Lock, lock, None, |reaches_ms, rows| {
             let Rows::Stays(stays) = rows else { unreachable!("{ASKED}") };
             let reaches = (reaches_ms > 0).then(|| Duration::from_millis(reaches_ms));
             History { reaches, stays: stays.iter().map(HistoryRecord::of).collect() }
@@ -122,7 +122,7 @@ impl Locks {
     /// Reads each shard's busiest locks from the history that its leader retains. Returns one
     /// concurrent call per shard.
     pub fn busiest(&self) -> Vec<Pending<Vec<Activity>>> {
-        self.look_back_everywhere(Told::Busiest, |rows| {
+        self.read_all_histories(HistoryReport::Busiest, |rows| {
             let Rows::Busy(rows) = rows else { unreachable!("{ASKED}") };
             rows.iter().map(Activity::of).collect()
         })
@@ -131,7 +131,7 @@ impl Locks {
     /// Reads recently broken deadlocks, each from the shard in which a request was refused. Returns
     /// one concurrent call per shard.
     pub fn deadlocks(&self) -> Vec<Pending<Vec<Deadlock>>> {
-        self.look_back_everywhere(Told::Deadlocks, |rows| {
+        self.read_all_histories(HistoryReport::Deadlocks, |rows| {
             let Rows::Broken(rows) = rows else { unreachable!("{ASKED}") };
             let deadlock = |row: past::Broken<'_>| Deadlock {
                 ended: Duration::from_millis(row.ended_ms),
@@ -143,35 +143,36 @@ impl Locks {
 
     /// Reads recent [revocations](Locks::revoke). Returns one concurrent call per shard.
     pub fn revocations(&self) -> Vec<Pending<Vec<Revocation>>> {
-        self.look_back_everywhere(Told::Taken, |rows| {
+        self.read_all_histories(HistoryReport::Taken, |rows| {
             let Rows::Forced(rows) = rows else { unreachable!("{ASKED}") };
             rows.iter().map(Revocation::of).collect()
         })
     }
 
-    fn look_back_everywhere<T: 'static>(
+    fn read_all_histories<T: 'static>(
         &self,
-        told: Told,
+        report: HistoryReport,
         read: impl Fn(Rows<'_>) -> T + Copy + Send + 'static,
     ) -> Vec<Pending<T>> {
         let shards = 0..self.handle.shards();
-        let ask = |shard| self.look_back((told, &[]), Some(shard), move |_, rows| read(rows));
+        let ask = |shard| self.read_history(report, &[], Some(shard), move |_, rows| read(rows));
         shards.map(ask).collect()
     }
 
     /// Reads the history of a shard, or with `None` that of the lock's shard.
-    fn look_back<T>(
+    fn read_history<T>(
         &self,
-        (told, lock): (Told, &[u8]),
+        report: HistoryReport,
+        lock: &[u8],
         shard: Option<u32>,
         read: impl FnOnce(u64, Rows<'_>) -> T + Send + 'static,
     ) -> Pending<T> {
-        let op = Op::new(LockJournal { told, lock });
+        let op = Op::new(LockJournal { told: report, lock });
         let finish = |_, outcome: Outcome| {
-            let Given::Past { told, reaches_ms, rows } = outcome?.given else {
-                unreachable!("a journal is answered with what happened")
+            let OwnedReply::History { report, reaches_ms, rows } = outcome?.reply else {
+                unreachable!("a history request is answered with history")
             };
-            Ok(read(reaches_ms, rows_of(told, &rows)))
+            Ok(read(reaches_ms, rows_of(report, &rows)))
         };
         match shard {
             Some(shard) => self.handle.call_shard(op, shard, Duration::ZERO, finish),
@@ -180,14 +181,14 @@ impl Locks {
     }
 }
 
-const ASKED: &str = "what is told is what was asked for";
+const ASKED: &str = "the reply has the requested kind of rows";
 
-fn rows_of(told: Told, rows: &Bytes) -> Rows<'_> {
-    Rows::read(told, rows).expect(super::LOOKED_AT)
+fn rows_of(report: HistoryReport, rows: &Bytes) -> Rows<'_> {
+    Rows::read(report, rows).expect(super::VALIDATED)
 }
 
 impl HistoryRecord {
-    fn of(row: &past::Stay<'_>) -> HistoryRecord {
+    fn of(row: &past::GrantOrWait<'_>) -> HistoryRecord {
         HistoryRecord {
             ended: Duration::from_millis(row.ended_ms),
             lasted: (row.lasted_ms > 0).then(|| Duration::from_millis(row.lasted_ms)),
@@ -242,7 +243,7 @@ impl Revocation {
 mod tests {
     use super::*;
 
-    /// A grant that lasted from so many milliseconds ago to so many.
+    /// Returns a grant that began and ended this many milliseconds ago.
     fn held(began: u64, ended: u64) -> HistoryRecord {
         let ms = Duration::from_millis;
         let (ended, lasted) = (ms(ended), Some(ms(began - ended)));
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_expects_the_pace_of_the_last_grants() {
+    fn the_expected_wait_follows_the_duration_of_recent_grants() {
         let expected = |stays| History { reaches: None, stays }.expected_wait(3);
         assert_eq!(expected(Vec::new()), None);
         let one_by_one = vec![held(40, 10), held(100, 90), held(90, 40)];

@@ -9,7 +9,7 @@ pub use self::graph::{Graph, PartyId};
 pub use explain::{Cycle, Explanation, Finding, Hop, Step};
 pub use history::{Activity, Deadlock, History, HistoryRecord, Revocation};
 
-use crate::runtime::call::{Given, Op, Outcome};
+use crate::runtime::call::{Op, Outcome, OwnedReply};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::operation::Operation;
@@ -129,7 +129,7 @@ impl Locks {
     /// Reads a lock's holders and waiters. The read is linearizable.
     pub fn show(&self, name: impl AsRef<[u8]>) -> Pending<LockInfo> {
         let op = Op::new(LockShow { name: name.as_ref() });
-        self.handle.call(op, Duration::ZERO, None, |_, outcome| Ok(LockInfo::of(outcome?.given)))
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| Ok(LockInfo::of(outcome?.reply)))
     }
 
     /// Revokes a grant, which admits the next waiter, and returns the revoked fencing token.
@@ -159,9 +159,9 @@ impl Locks {
         }
         let (call, fence) = (Call::NONE, fence.unwrap_or(0));
         let op = Op::new(LockTake { call, fence, name, reason });
-        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.given {
-            Given::Token(fence) => Ok(fence),
-            _ => unreachable!("who takes a lock away is answered with a token"),
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.reply {
+            OwnedReply::Token(fence) => Ok(fence),
+            _ => unreachable!("a revocation is answered with a token"),
         })
     }
 
@@ -260,7 +260,7 @@ impl List {
         let (op, handle) = (Op::new(list), Arc::clone(&self.pages.handle));
         let is_resumed = self.pages.needs_layout_check();
         let finish = move |_, outcome: Outcome| {
-            let Given::Rows { cursor, rows } = outcome?.given else {
+            let OwnedReply::Rows { cursor, rows } = outcome?.reply else {
                 unreachable!("a list is answered with locks")
             };
             let waits = self.listed == message::Listed::Waits;
@@ -268,10 +268,10 @@ impl List {
                 let wait = if waits { lock.party.number } else { 0 };
                 self.pages.is_new((&lock.name, wait))
             };
-            let rows = read_rows(&rows).expect(LOOKED_AT);
+            let rows = read_rows(&rows).expect(VALIDATED);
             let locks = rows.iter().map(Listed::of).filter(|lock| is_new(lock)).collect();
-            let goes_on = self.pages.turn(shard, cursor);
-            Ok(Page { locks, rest: goes_on.then_some(self) })
+            let continues = self.pages.advance(shard, cursor);
+            Ok(Page { locks, rest: continues.then_some(self) })
         };
         match is_resumed {
             true => paging::ask_resumed(handle, op, shard, finish),
@@ -299,8 +299,8 @@ impl List {
     }
 }
 
-/// Its rows are right: whoever took the answer looked at them.
-const LOOKED_AT: &str = "the rows of an answer are looked at when it comes";
+/// The reason why decoding a reply's rows cannot fail.
+const VALIDATED: &str = "the core has validated the reply's rows";
 
 impl LockInfo {
     /// Returns whether the lock has no holder and is not closed, so that any request is granted
@@ -310,12 +310,12 @@ impl LockInfo {
     }
 
     /// Decodes the answer to a [`LockShow`].
-    pub(super) fn of(given: Given) -> LockInfo {
-        let Given::Lock(state) = given else {
+    pub(super) fn of(given: OwnedReply) -> LockInfo {
+        let OwnedReply::Lock(state) = given else {
             unreachable!("LockShow is answered with a LockState")
         };
         let state = LockState::decode(&state).expect("the runtime encoded it");
-        let parties = |rows| read_parties(rows).expect(LOOKED_AT).iter().map(Party::of).collect();
+        let parties = |rows| read_parties(rows).expect(VALIDATED).iter().map(Party::of).collect();
         LockInfo {
             holders: state.holders,
             waiters: state.waiters,

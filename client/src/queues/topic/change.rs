@@ -12,14 +12,14 @@ use wire::limits::{DELAY_MS_MAX, RECEIVE_MESSAGES_MAX};
 use wire::message::QueueChange;
 use wire::queues::{Action, Receipt};
 
-/// In how many steps a second a redrive keeps its rate.
+/// The number of batches per second in a rate-limited redrive.
 const STEPS_A_SECOND: u32 = 10;
 
 /// A filter that selects messages of a topic. Each condition narrows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use = "it only says which messages are meant"]
 pub struct Selection {
-    pub(super) side: SubQueue,
+    pub(super) sub_queue: SubQueue,
     pub(super) id: Option<MessageId>,
     pub(super) states: u8,
     pub(super) group: Vec<u8>,
@@ -28,8 +28,14 @@ pub struct Selection {
 
 impl Selection {
     /// Selects all messages of a sub-queue: live, dead-letter or retained.
-    pub fn of(side: SubQueue) -> Selection {
-        Selection { side, id: None, states: MessageState::ANY, group: Vec::new(), tag: Vec::new() }
+    pub fn of(sub_queue: SubQueue) -> Selection {
+        Selection {
+            sub_queue,
+            id: None,
+            states: MessageState::ANY,
+            group: Vec::new(),
+            tag: Vec::new(),
+        }
     }
 
     /// Selects only the message with this id.
@@ -56,7 +62,7 @@ impl Selection {
         Selection { states: if tag.is_empty() { 0 } else { self.states }, tag, ..self }
     }
 
-    /// Whether a partition may have some.
+    /// Returns whether a partition can contain selected messages.
     pub(super) fn reaches(&self, partition: u32) -> bool {
         self.states > 0 && self.id.is_none_or(|id| id.partition == partition)
     }
@@ -88,7 +94,7 @@ impl Topic {
     /// Moves the selected dead letters to the end of their queue, at most `rate` per second, and
     /// returns their number.
     pub fn redrive(&self, which: Selection, rate: Option<NonZeroU32>) -> Operation<u64> {
-        let which = Selection { side: SubQueue::Dead, ..which };
+        let which = Selection { sub_queue: SubQueue::Dead, ..which };
         self.steps(|topic| topic.change(which, Action::Redrive, 0, rate))
     }
 
@@ -107,15 +113,15 @@ impl Topic {
         let most = rate
             .map_or(u32::MAX, |rate| rate.get() / STEPS_A_SECOND)
             .clamp(1, RECEIVE_MESSAGES_MAX);
-        let Selection { side, states, ref group, ref tag, id } = which;
+        let Selection { sub_queue, states, ref group, ref tag, id } = which;
         let (call, mut count) = (Call::NONE, 0_u64);
-        for (partition, standing) in (0..).zip(self.stats().await?.partitions) {
+        for (partition, state) in (0..).zip(self.stats().await?.partitions) {
             // A topic that was created below level 14 may name a queue that is not its partition.
-            if partition > 0 && standing.partition != partition {
+            if partition > 0 && state.partition != partition {
                 continue;
             }
             let name = &self.partition(partition);
-            let (mut from, to) = id.map_or((1, standing.mark), |it| (it.id, it.id));
+            let (mut from, to) = id.map_or((1, state.mark), |it| (it.id, it.id));
             while which.reaches(partition) && (1..=to).contains(&from) {
                 let begun = Moment::now();
                 let change = QueueChange {
@@ -125,7 +131,7 @@ impl Topic {
                     most,
                     amount,
                     action,
-                    side,
+                    side: sub_queue,
                     states,
                     group,
                     tag,

@@ -1,7 +1,7 @@
 //! Consumers, which receive from all partitions of a topic.
 
 use super::lanes::Lanes;
-use super::receive::Wish;
+use super::receive::Demand;
 use super::{Fill, Received, SubQueue, Topic, pop};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
@@ -76,20 +76,20 @@ impl Topic {
         most: usize,
         wait: Duration,
     ) -> Operation<Vec<Received>> {
-        let wish = Wish { most, until: Moment::now() + wait };
+        let demand = Demand { most, until: Moment::now() + wait };
         if how.side == SubQueue::Live && how.fill == Fill::Spread && !how.overflow {
             return self.steps(|topic| async move {
-                topic.vet_receive(&how, most)?;
-                pop::run(topic, how, wish).await
+                topic.validate_receive(&how, most)?;
+                pop::run(topic, how, demand).await
             });
         }
         let mut lanes = Lanes::new(self.clone(), ConsumerOptions { prefetch: 0, ..how });
         self.steps(|topic| async move {
             loop {
-                match poll_fn(|context| lanes.poll_or_error(context, wish)).await {
-                    Err(error) if topic.is_transient(&error) && Moment::now() < wish.until => {}
+                match poll_fn(|context| lanes.poll_or_error(context, demand)).await {
+                    Err(error) if topic.is_transient(&error) && Moment::now() < demand.until => {}
                     Ok(none) if none.is_empty() => {
-                        return lanes.trouble.take().map_or(Ok(none), Err);
+                        return lanes.last_error.take().map_or(Ok(none), Err);
                     }
                     result => return result,
                 }
@@ -111,22 +111,23 @@ impl Consumer {
     /// Like `next`, but also returns the [transient](Error::is_transient) errors that `next` waits
     /// through, at most about one deadline after `wait`. The consumer remains usable after them.
     pub fn next_or_error(&mut self, wait: Duration) -> Operation<Option<Received>> {
-        let (lanes, wish) =
-            (Arc::clone(&self.lanes), Wish { most: 1, until: Moment::now() + wait });
-        let batch = poll_fn(move |context| lock(&lanes).poll_or_error(context, wish));
+        let (lanes, demand) =
+            (Arc::clone(&self.lanes), Demand { most: 1, until: Moment::now() + wait });
+        let batch = poll_fn(move |context| lock(&lanes).poll_or_error(context, demand));
         Operation::new(async move { Ok(batch.await?.pop()) })
     }
 
     /// Like `next`, but receives up to `most` messages. It waits only for the first.
     pub fn next_batch(&mut self, most: usize, wait: Duration) -> Operation<Vec<Received>> {
-        let (lanes, wish) = (Arc::clone(&self.lanes), Wish { most, until: Moment::now() + wait });
-        Operation::new(poll_fn(move |context| lock(&lanes).poll(context, wish)))
+        let (lanes, demand) =
+            (Arc::clone(&self.lanes), Demand { most, until: Moment::now() + wait });
+        Operation::new(poll_fn(move |context| lock(&lanes).poll(context, demand)))
     }
 
     /// Returns and clears the last transient error that the consumer continued after, such as a
     /// leaderless partition, a lost session, or a queue without memory for more deliveries.
     pub fn take_error(&mut self) -> Option<Error> {
-        lock(&self.lanes).trouble.take()
+        lock(&self.lanes).last_error.take()
     }
 
     /// Stops receiving and gives back the prefetched messages, without counting a failure against

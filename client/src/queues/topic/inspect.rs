@@ -107,8 +107,8 @@ impl Topics {
 async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>, Error> {
     let (mut found, mut partitions) = (BTreeMap::<Vec<u8>, BTreeMap<u32, _>>::new(), 0);
     for mut pages in listings {
-        let mut goes_on = true;
-        while goes_on && partitions < partitions_max {
+        let mut continues = true;
+        while continues && partitions < partitions_max {
             let (shard, cursor) = pages.next();
             let op = Op::new(QueueList { cursor, prefix: &pages.prefix });
             let page = pages.handle.call_shard(op, shard, Duration::ZERO, |_, it| it.map(Page::of));
@@ -118,7 +118,7 @@ async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>,
                 found.entry(topic).or_default().insert(row.partition, nameless(row));
                 partitions += 1;
             }
-            goes_on = pages.turn(shard, page.cursor);
+            continues = pages.advance(shard, page.cursor);
         }
     }
     let stats = |(name, parts): (_, BTreeMap<_, _>)| Stats::of(name, parts.into_values().collect());
@@ -150,7 +150,7 @@ impl Topic {
     /// Reads the topic's statistics.
     pub fn stats(&self) -> Operation<Stats> {
         self.steps(|topic| async move {
-            let partitions = topic.standings(topic.read().await?.policy.partitions).await?;
+            let partitions = topic.partition_states(topic.read().await?.policy.partitions).await?;
             Ok(Stats::of(topic.name.to_vec(), partitions))
         })
     }
@@ -194,7 +194,7 @@ impl Topic {
         Tail { topic: self.clone(), cursors: Arc::default() }
     }
 
-    pub(super) async fn standings(
+    pub(super) async fn partition_states(
         &self,
         partitions: u32,
     ) -> Result<Vec<QueueState<'static>>, Error> {
@@ -218,7 +218,7 @@ impl Topic {
             for page in &pages {
                 for tally in page.rows()?.into_iter().filter(|it| *it != Tally::NONE) {
                     let share = shares.entry(key(&tally)).or_default();
-                    // A group that emptied and came back between two reads is told twice.
+                    // A group that emptied and refilled between two reads is reported twice.
                     let before = if shown == QueueReport::Groups { 0 } else { share.messages };
                     share.messages = before + tally.messages;
                     share.oldest = share.oldest.max(Duration::from_millis(tally.oldest_ms));
@@ -229,7 +229,7 @@ impl Topic {
         })
     }
 
-    /// All pages of a partition's tallies from its first one on, as one leader gave them.
+    /// Reads the remaining pages of a partition's tallies. Pages from before a leader change are discarded.
     async fn tallies(
         &self,
         partition: u32,
@@ -284,10 +284,10 @@ impl Tail {
     }
 }
 
-fn nameless(standing: QueueState<'_>) -> QueueState<'static> {
-    let QueueState { version, partition, policy, halt, has_strays, mark, totals, .. } = standing;
-    let QueueState { ready, in_flight, delayed, dead, kept, bytes, groups, .. } = standing;
-    let QueueState { waiters, oldest_ms, .. } = standing;
+fn nameless(state: QueueState<'_>) -> QueueState<'static> {
+    let QueueState { version, partition, policy, halt, has_strays, mark, totals, .. } = state;
+    let QueueState { ready, in_flight, delayed, dead, kept, bytes, groups, .. } = state;
+    let QueueState { waiters, oldest_ms, .. } = state;
     QueueState {
         version,
         partition,

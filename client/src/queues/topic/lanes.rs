@@ -2,10 +2,10 @@
 //!
 //! # How it works
 //! Each lane keeps one receive open in its shard, with its share of the prefetch as credit. It
-//! sends the next one once all its messages are handed out. A reply without messages is a *ring*,
-//! which signals that a message is ready: either the credit was 0, or the first message is a
-//! *suspect*, which must be delivered alone. A lane that rang *takes* a message when it has its
-//! turn and the application is waiting. Nothing advances while the application is not waiting.
+//! sends the next one once all its messages are handed out. A reply without messages only signals
+//! that a message is ready: either the credit was 0, or the first message is a *suspect*, which
+//! must be delivered alone. Signalled lanes *take* their messages in round-robin order. Nothing
+//! advances while the application is not waiting.
 //!
 //! # Invariants
 //! - A taken message is handed out alone or given back, so a suspect never shares a batch.
@@ -13,7 +13,7 @@
 //! - An empty result needs each partition's reply that it is empty. That reply either came after
 //!   the end of the wait, or was followed by a long poll that has not been interrupted.
 
-use super::receive::{Stock, Wish};
+use super::receive::{Deliveries, Demand};
 use super::{AckKind, ConsumerOptions, Fill, Received, Topic};
 use crate::limits::{BACKOFF_MAX, OVERFLOW_GRACE, POLICY_READ_EVERY, RECEIVE_WAIT, TAKE_TIMEOUT};
 use crate::runtime::clock::Moment;
@@ -30,83 +30,88 @@ use wire::Code;
 pub(super) struct Lanes {
     topic: Topic,
     how: ConsumerOptions,
-    /// None until the policy is known.
+    /// One lane per partition. Empty until the policy is known.
     lanes: Vec<Lane>,
-    /// Whose turn it is, modulo their count.
-    turn: usize,
-    /// The look at the policy that is under way, and when the next one is due.
-    tending: Option<Operation<u64>>,
-    tend_at: Moment,
-    /// The version of the policy for which nothing is left to do.
-    tended: u64,
+    /// The round-robin position, modulo the number of lanes.
+    rotation: usize,
+    /// The policy reconciliation in progress. The next one is due at `reconcile_at`.
+    reconciling: Option<Operation<u64>>,
+    reconcile_at: Moment,
+    /// The last policy version that needed no reconciliation.
+    reconciled: u64,
     /// The end of the wait that polled last. A reply that the next wait finds may be old.
     polled_until: Moment,
     alarm: Option<(Moment, Sleep)>,
-    pub trouble: Option<Error>,
+    pub last_error: Option<Error>,
 }
 
 enum Lane {
-    /// Until then; after that it looks.
-    Resting(Moment),
-    /// The same, after the partition did not answer.
+    /// Backing off until this time, after which the lane probes its partition.
+    Backoff(Moment),
+    /// Like `Backoff`, after the partition did not answer.
     Unreachable(Moment),
-    Asking(Asked, Pending<Stock>),
-    Rung,
-    Holding(Asked, Stock),
+    Receiving(ReceiveKind, Pending<Deliveries>),
+    Signalled,
+    Holding(ReceiveKind, Deliveries),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Asked {
-    /// For its share, without a wait: nobody is told "nothing" before the answer.
-    Look,
-    /// For its share, with a wait. `empty_at` is the time of the preceding reply, if that was "empty" and its time is known.
-    Stand { empty_at: Option<Moment> },
-    /// A `Stand` whose wait was cancelled at that time. It may still bring messages.
+enum ReceiveKind {
+    /// A receive of the lane's prefetch share, without a wait. No empty result is returned before its reply.
+    Probe,
+    /// A receive of the lane's prefetch share, with a wait. `empty_at` is the time of the preceding reply, if that was
+    /// "empty" and its time is known.
+    LongPoll { empty_at: Option<Moment> },
+    /// A `LongPoll` whose wait was cancelled at that time. It may still return messages.
     Cancelled(Moment),
-    /// For what the application waits for. Other lanes wait until then.
+    /// A receive on behalf of the waiting application. Other lanes are held back until `until` at most.
     Take { most: usize, until: Moment },
 }
 
 impl Lanes {
     pub fn new(topic: Topic, how: ConsumerOptions) -> Lanes {
-        let turn = usize::from(topic.handle.draw() as u16);
+        let rotation = usize::from(topic.handle.random() as u16);
         Lanes {
             topic,
             how,
             lanes: Vec::new(),
-            turn,
-            tending: None,
-            tend_at: Moment(0),
-            tended: 0,
+            rotation,
+            reconciling: None,
+            reconcile_at: Moment(0),
+            reconciled: 0,
             polled_until: Moment(0),
             alarm: None,
-            trouble: None,
+            last_error: None,
         }
     }
 
     pub fn poll(
         &mut self,
         context: &mut Context<'_>,
-        wish: Wish,
+        demand: Demand,
     ) -> Poll<Result<Vec<Received>, Error>> {
-        self.topic.vet_receive(&self.how, wish.most)?;
+        self.topic.validate_receive(&self.how, demand.most)?;
         loop {
             let now = Moment::now();
-            self.tend(now, context)?;
-            let was_waiting = std::mem::replace(&mut self.polled_until, wish.until) == wish.until;
+            self.reconcile(now, context)?;
+            let was_waiting =
+                std::mem::replace(&mut self.polled_until, demand.until) == demand.until;
             for at in 0..self.lanes.len() {
                 while self.advance(now, at, was_waiting, context)? {}
             }
             match self.next_lane(now) {
-                Some(at) if matches!(self.lanes[at], Lane::Rung) => {
-                    self.ask(at, Asked::Take { most: wish.most, until: now + TAKE_TIMEOUT });
+                Some(at) if matches!(self.lanes[at], Lane::Signalled) => {
+                    self.ask(
+                        at,
+                        ReceiveKind::Take { most: demand.most, until: now + TAKE_TIMEOUT },
+                    );
                     continue;
                 }
-                Some(at) => return Poll::Ready(Ok(self.hand_out(at, wish.most))),
-                None if now >= wish.until && self.confirm_empty(now, wish.until) => {
+                Some(at) => return Poll::Ready(Ok(self.hand_out(at, demand.most))),
+                None if now >= demand.until && self.confirm_empty(now, demand.until) => {
                     return Poll::Ready(Ok(Vec::new()));
                 }
-                None => std::task::ready!(self.sleep(now, wish, context)),
+                None => std::task::ready!(self.sleep(now, demand, context)),
             }
         }
     }
@@ -115,13 +120,13 @@ impl Lanes {
     pub fn poll_or_error(
         &mut self,
         context: &mut Context<'_>,
-        wish: Wish,
+        demand: Demand,
     ) -> Poll<Result<Vec<Received>, Error>> {
-        let batch = self.poll(context, wish);
-        match self.trouble.take_if(|it| batch.is_pending() && it.is_transient()) {
+        let batch = self.poll(context, demand);
+        match self.last_error.take_if(|it| batch.is_pending() && it.is_transient()) {
             Some(error) => Poll::Ready(Err(error)),
             None if batch.is_pending() => {
-                self.overdue(wish.until).map_or(Poll::Pending, |error| Poll::Ready(Err(error)))
+                self.overdue(demand.until).map_or(Poll::Pending, |error| Poll::Ready(Err(error)))
             }
             None => batch,
         }
@@ -131,7 +136,7 @@ impl Lanes {
     /// client's deadline. That call's own limit is longer by [`RECEIVE_WAIT`].
     fn overdue(&self, until: Moment) -> Option<Error> {
         self.lanes.iter().enumerate().find_map(|(partition, lane)| {
-            let Lane::Asking(Asked::Cancelled(at), _) = lane else { return None };
+            let Lane::Receiving(ReceiveKind::Cancelled(at), _) = lane else { return None };
             let (now, deadline) = (Moment::now(), self.topic.handle.shared().config.deadline);
             let waited = now.since(*at);
             (now >= until && waited >= deadline).then(|| Error::Deadline {
@@ -145,25 +150,25 @@ impl Lanes {
     pub fn drain(&mut self) -> Operation<()> {
         let lanes = std::mem::take(&mut self.lanes);
         for lane in &lanes {
-            if let Lane::Asking(_, call) = lane {
-                call.cut_short();
+            if let Lane::Receiving(_, call) = lane {
+                call.cancel_wait();
             }
         }
         Operation::new(async move {
             let mut left = Vec::new();
             for lane in lanes {
-                let stock = match lane {
-                    Lane::Asking(_, call) => call.await,
-                    Lane::Holding(_, stock) => Ok(stock),
-                    Lane::Resting(_) | Lane::Unreachable(_) | Lane::Rung => continue,
+                let deliveries = match lane {
+                    Lane::Receiving(_, call) => call.await,
+                    Lane::Holding(_, deliveries) => Ok(deliveries),
+                    Lane::Backoff(_) | Lane::Unreachable(_) | Lane::Signalled => continue,
                 };
-                // A wait that was cut short ends with an error.
-                if let Ok(mut stock) = stock {
-                    left.extend(stock.messages.drain(..));
+                // A cancelled wait ends with an error.
+                if let Ok(mut deliveries) = deliveries {
+                    left.extend(deliveries.messages.drain(..));
                 }
             }
             let results = Received::ack_all_with(&left, AckKind::GiveBack).await?;
-            // After any other error the message is not this consumer's.
+            // After any other error, this consumer no longer holds the message.
             results
                 .into_iter()
                 .filter_map(Result::err)
@@ -172,40 +177,44 @@ impl Lanes {
         })
     }
 
-    /// Looks after the policy, and has a lane for each partition.
-    fn tend(&mut self, now: Moment, context: &mut Context<'_>) -> Result<(), Error> {
-        let (is_first, done) = (self.lanes.is_empty(), self.tended);
-        if self.tending.is_none() && now >= self.tend_at {
-            self.tend_at = now + POLICY_READ_EVERY;
-            self.tending = Some(self.topic.steps(|topic| async move {
-                if is_first { topic.known().await.map(|_| done) } else { topic.tend(done).await }
+    /// Reconciles the policy periodically, and maintains one lane per partition.
+    fn reconcile(&mut self, now: Moment, context: &mut Context<'_>) -> Result<(), Error> {
+        let (is_first, done) = (self.lanes.is_empty(), self.reconciled);
+        if self.reconciling.is_none() && now >= self.reconcile_at {
+            self.reconcile_at = now + POLICY_READ_EVERY;
+            self.reconciling = Some(self.topic.steps(|topic| async move {
+                if is_first {
+                    topic.known().await.map(|_| done)
+                } else {
+                    topic.reconcile(done).await
+                }
             }));
         }
-        let Some(tending) = &mut self.tending else { return Ok(()) };
-        match Pin::new(tending).poll(context) {
+        let Some(reconciling) = &mut self.reconciling else { return Ok(()) };
+        match Pin::new(reconciling).poll(context) {
             Poll::Pending if is_first => return Ok(()),
             Poll::Pending => {}
-            Poll::Ready(Ok(done)) => (self.tending, self.tended) = (None, done),
+            Poll::Ready(Ok(done)) => (self.reconciling, self.reconciled) = (None, done),
             Poll::Ready(Err(error)) => {
-                self.tending = None;
-                return self.bear(error);
+                self.reconciling = None;
+                return self.tolerate(error);
             }
         }
-        let partitions = self.topic.memory().known.map_or(1, |known| known.policy.partitions);
-        self.lanes.resize_with(partitions as usize, || Lane::Resting(Moment(0)));
+        let partitions = self.topic.cache().known.map_or(1, |known| known.policy.partitions);
+        self.lanes.resize_with(partitions as usize, || Lane::Backoff(Moment(0)));
         Ok(())
     }
 
-    /// Goes on from a failure that passes.
-    fn bear(&mut self, error: Error) -> Result<(), Error> {
+    /// Records a transient error, and returns any other error.
+    fn tolerate(&mut self, error: Error) -> Result<(), Error> {
         if !self.topic.is_transient(&error) {
             return Err(error);
         }
-        self.trouble = Some(error);
+        self.last_error = Some(error);
         Ok(())
     }
 
-    /// Whether a lane made a step by itself.
+    /// Advances a lane by one state if a reply or a timer allows it. Returns whether the state changed.
     fn advance(
         &mut self,
         now: Moment,
@@ -213,38 +222,41 @@ impl Lanes {
         was_waiting: bool,
         context: &mut Context<'_>,
     ) -> Result<bool, Error> {
-        // After the wait, only an outage lets a pause end. Refused lanes could otherwise take turns for ever.
-        if matches!(self.lanes[at], Lane::Resting(until) if until > self.polled_until)
+        // Once the application's wait is over, a backoff ends only during an outage. Otherwise refused lanes could
+        // retry alternately and keep the call from returning.
+        if matches!(self.lanes[at], Lane::Backoff(until) if until > self.polled_until)
             && !self.lanes.iter().any(|it| matches!(it, Lane::Unreachable(_)))
         {
             return Ok(false);
         }
         match &mut self.lanes[at] {
-            Lane::Resting(until) | Lane::Unreachable(until) if *until <= now => {
-                self.ask(at, Asked::Look)
+            Lane::Backoff(until) | Lane::Unreachable(until) if *until <= now => {
+                self.ask(at, ReceiveKind::Probe)
             }
-            Lane::Holding(_, stock) if !stock.is_fresh(now) => self.lanes[at] = Lane::Rung,
-            Lane::Asking(asked, call) => match (*asked, Pin::new(call).poll(context)) {
+            Lane::Holding(_, deliveries) if !deliveries.is_fresh(now) => {
+                self.lanes[at] = Lane::Signalled
+            }
+            Lane::Receiving(kind, call) => match (*kind, Pin::new(call).poll(context)) {
                 (_, Poll::Pending) => return Ok(false),
-                (asked, Poll::Ready(Ok(stock))) if !stock.messages.is_empty() => {
-                    self.lanes[at] = Lane::Holding(asked, stock)
+                (kind, Poll::Ready(Ok(deliveries))) if !deliveries.messages.is_empty() => {
+                    self.lanes[at] = Lane::Holding(kind, deliveries)
                 }
-                // Others rang too, and are about to take.
-                (Asked::Stand { .. }, Poll::Ready(Ok(_))) if self.how.overflow => {
-                    self.lanes[at] = Lane::Resting(now + OVERFLOW_GRACE)
+                // Other consumers were signalled too. An overflow consumer lets them take the message first.
+                (ReceiveKind::LongPoll { .. }, Poll::Ready(Ok(_))) if self.how.overflow => {
+                    self.lanes[at] = Lane::Backoff(now + OVERFLOW_GRACE)
                 }
-                (Asked::Cancelled(_), Poll::Ready(_)) => self.ask(at, Asked::Look),
-                (Asked::Look | Asked::Stand { .. }, Poll::Ready(Ok(_))) => {
-                    self.lanes[at] = Lane::Rung
+                (ReceiveKind::Cancelled(_), Poll::Ready(_)) => self.ask(at, ReceiveKind::Probe),
+                (ReceiveKind::Probe | ReceiveKind::LongPoll { .. }, Poll::Ready(Ok(_))) => {
+                    self.lanes[at] = Lane::Signalled
                 }
                 (_, Poll::Ready(Ok(_) | Err(Error::Refused { code: Code::QueueEmpty, .. }))) => {
-                    self.ask(at, Asked::Stand { empty_at: was_waiting.then_some(now) })
+                    self.ask(at, ReceiveKind::LongPoll { empty_at: was_waiting.then_some(now) })
                 }
                 (_, Poll::Ready(Err(error))) => {
                     let paused =
-                        if error.is_transient() { Lane::Unreachable } else { Lane::Resting };
+                        if error.is_transient() { Lane::Unreachable } else { Lane::Backoff };
                     self.lanes[at] = paused(now + BACKOFF_MAX);
-                    self.bear(error)?;
+                    self.tolerate(error)?;
                 }
             },
             _ => return Ok(false),
@@ -261,48 +273,53 @@ impl Lanes {
         }
     }
 
-    fn ask(&mut self, at: usize, asked: Asked) {
-        // What the lane has goes back first.
-        self.lanes[at] = Lane::Rung;
-        let (most, ahead) = match asked {
-            Asked::Take { most, .. } => (most, false),
+    fn ask(&mut self, at: usize, kind: ReceiveKind) {
+        // Dropping the old state gives back the lane's messages before the new request is sent.
+        self.lanes[at] = Lane::Signalled;
+        let (most, ahead) = match kind {
+            ReceiveKind::Take { most, .. } => (most, false),
             _ => (self.share(), self.share() > 0),
         };
-        let wait = if matches!(asked, Asked::Stand { .. }) { RECEIVE_WAIT } else { Duration::ZERO };
+        let wait = if matches!(kind, ReceiveKind::LongPoll { .. }) {
+            RECEIVE_WAIT
+        } else {
+            Duration::ZERO
+        };
         let call = self.topic.receive(at as u32, &self.how, most, ahead, wait);
-        self.lanes[at] = Lane::Asking(asked, call);
+        self.lanes[at] = Lane::Receiving(kind, call);
     }
 
-    /// The lane that is to hand out or to take now.
+    /// Returns the lane that should now hand out or take messages.
     fn next_lane(&self, now: Moment) -> Option<usize> {
-        let has_taken = |lane: &Lane| matches!(lane, Lane::Holding(Asked::Take { .. }, _));
-        let takes = |lane: &Lane| matches!(lane, Lane::Asking(Asked::Take { until, .. }, _) if now < *until);
+        let has_taken = |lane: &Lane| matches!(lane, Lane::Holding(ReceiveKind::Take { .. }, _));
+        let takes = |lane: &Lane| matches!(lane, Lane::Receiving(ReceiveKind::Take { until, .. }, _) if now < *until);
         let taken = self.lanes.iter().position(has_taken);
         if taken.is_some() || self.lanes.iter().any(takes) {
             return taken;
         }
-        let mut in_turn = (0..self.lanes.len()).map(|step| (self.turn + step) % self.lanes.len());
-        in_turn.find(|at| matches!(self.lanes[*at], Lane::Rung | Lane::Holding(..)))
+        let mut in_turn =
+            (0..self.lanes.len()).map(|step| (self.rotation + step) % self.lanes.len());
+        in_turn.find(|at| matches!(self.lanes[*at], Lane::Signalled | Lane::Holding(..)))
     }
 
     fn hand_out(&mut self, first: usize, most: usize) -> Vec<Received> {
         let (count, mut batch) = (self.lanes.len(), Vec::new());
         for at in (first..first + count).map(|at| at % count) {
-            let (asked, stock) = match &mut self.lanes[at] {
-                Lane::Holding(asked, stock) => (*asked, &mut stock.messages),
-                // It is next.
-                Lane::Rung => break,
-                Lane::Resting(_) | Lane::Unreachable(_) | Lane::Asking(..) => continue,
+            let (kind, deliveries) = match &mut self.lanes[at] {
+                Lane::Holding(kind, deliveries) => (*kind, &mut deliveries.messages),
+                // This lane is next in the rotation, and has to take its messages first.
+                Lane::Signalled => break,
+                Lane::Backoff(_) | Lane::Unreachable(_) | Lane::Receiving(..) => continue,
             };
-            batch.extend(stock.drain(..stock.len().min(most - batch.len())));
-            let is_taken = matches!(asked, Asked::Take { .. });
-            if is_taken || stock.is_empty() {
+            batch.extend(deliveries.drain(..deliveries.len().min(most - batch.len())));
+            let is_taken = matches!(kind, ReceiveKind::Take { .. });
+            if is_taken || deliveries.is_empty() {
                 match self.share() {
-                    0 => self.lanes[at] = Lane::Rung,
-                    _ => self.ask(at, Asked::Stand { empty_at: None }),
+                    0 => self.lanes[at] = Lane::Signalled,
+                    _ => self.ask(at, ReceiveKind::LongPoll { empty_at: None }),
                 }
             }
-            self.turn = at + 1;
+            self.rotation = at + 1;
             if is_taken || batch.len() == most {
                 break;
             }
@@ -311,13 +328,13 @@ impl Lanes {
         batch
     }
 
-    /// The application waits no more: what was taken for it goes back.
+    /// Gives back the messages that were taken for a receive that has now returned.
     fn end_takes(&mut self) {
         for at in 0..self.lanes.len() {
-            if let Lane::Asking(Asked::Take { .. }, _) | Lane::Holding(Asked::Take { .. }, _) =
-                self.lanes[at]
+            if let Lane::Receiving(ReceiveKind::Take { .. }, _)
+            | Lane::Holding(ReceiveKind::Take { .. }, _) = self.lanes[at]
             {
-                self.ask(at, Asked::Stand { empty_at: None });
+                self.ask(at, ReceiveKind::LongPoll { empty_at: None });
             }
         }
     }
@@ -328,12 +345,12 @@ impl Lanes {
         let mut is_empty = !self.lanes.is_empty();
         for lane in &mut self.lanes {
             match lane {
-                Lane::Resting(_) => {}
-                Lane::Asking(Asked::Stand { empty_at: Some(at) }, call)
+                Lane::Backoff(_) => {}
+                Lane::Receiving(ReceiveKind::LongPoll { empty_at: Some(at) }, call)
                     if *at >= until || call.is_in_first_attempt() => {}
-                Lane::Asking(asked @ Asked::Stand { .. }, call) => {
-                    call.cut_short();
-                    (*asked, is_empty) = (Asked::Cancelled(now), false);
+                Lane::Receiving(kind @ ReceiveKind::LongPoll { .. }, call) => {
+                    call.cancel_wait();
+                    (*kind, is_empty) = (ReceiveKind::Cancelled(now), false);
                 }
                 _ => is_empty = false,
             }
@@ -341,15 +358,15 @@ impl Lanes {
         is_empty
     }
 
-    /// Is ready when something may be due. One alarm serves many wishes.
-    fn sleep(&mut self, now: Moment, wish: Wish, context: &mut Context<'_>) -> Poll<()> {
+    /// Completes at the next time when something may be due. One timer is reused across receives.
+    fn sleep(&mut self, now: Moment, demand: Demand, context: &mut Context<'_>) -> Poll<()> {
         let lanes = self.lanes.iter().filter_map(|lane| match lane {
-            Lane::Resting(until)
+            Lane::Backoff(until)
             | Lane::Unreachable(until)
-            | Lane::Asking(Asked::Take { until, .. }, _) => Some(*until),
+            | Lane::Receiving(ReceiveKind::Take { until, .. }, _) => Some(*until),
             _ => None,
         });
-        let ahead = lanes.chain([wish.until, self.tend_at]).filter(|at| *at > now);
+        let ahead = lanes.chain([demand.until, self.reconcile_at]).filter(|at| *at > now);
         let due = ahead.fold(now + POLICY_READ_EVERY, Moment::min);
         self.alarm.take_if(|(at, _)| *at > due);
         let (_, alarm) = self.alarm.get_or_insert_with(|| (due, self.topic.handle.sleep(due)));

@@ -2,7 +2,7 @@
 
 use super::{Failure, MessageState, Page, Topic};
 use crate::runtime::call::Op;
-use crate::runtime::call::session::Tenure;
+use crate::runtime::call::session::SharedLease;
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
@@ -17,7 +17,7 @@ use wire::message::{QueueAck, QueueSettle};
 use wire::queues::{Envelope, Header, Receipt, Row, Settlement};
 use wire::{Call, Code};
 
-const SETTLE: &str = "ack or nack in queue";
+const ACK_OR_NACK: &str = "ack or nack in queue";
 
 /// The id of a message in a topic. Its text form is `PARTITION:ID`, or just `ID` in partition 0.
 ///
@@ -74,8 +74,8 @@ pub struct NewMessage {
 #[derive(Clone)]
 pub struct Received {
     pub(super) topic: Topic,
-    pub(super) letter: NewMessage,
-    pub(super) tenure: Arc<Tenure>,
+    pub(super) message: NewMessage,
+    pub(super) session_lease: Arc<SharedLease>,
 }
 
 /// A consumer's response to a delivery, such as an ack or a nack. Each duration is at most 12
@@ -123,7 +123,7 @@ impl NewMessage {
     pub(super) fn all_of(page: &Page, partition: u32) -> Result<Vec<NewMessage>, Error> {
         let keep = |part: &[u8]| page.bytes.slice_ref(part);
         let header = |Header { name, value }| (keep(name), keep(value));
-        let letters = page.rows()?.into_iter().map(|Envelope { label, body }| NewMessage {
+        let messages = page.rows()?.into_iter().map(|Envelope { label, body }| NewMessage {
             id: MessageId { partition, id: label.id },
             first: MessageId { partition, id: body.first },
             delivery: label.delivery,
@@ -138,7 +138,7 @@ impl NewMessage {
             history: Failure::each(label.history).flatten().collect(),
             payload: keep(body.payload),
         });
-        Ok(letters.collect())
+        Ok(messages.collect())
     }
 }
 
@@ -146,20 +146,20 @@ impl std::ops::Deref for Received {
     type Target = NewMessage;
 
     fn deref(&self) -> &NewMessage {
-        &self.letter
+        &self.message
     }
 }
 
 impl fmt::Debug for Received {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.letter.fmt(f)
+        self.message.fmt(f)
     }
 }
 
 impl Received {
     /// Returns the id of the session that received the message.
     pub fn session(&self) -> [u8; 16] {
-        self.topic.handle.owner().unwrap_or(self.tenure.life.id)
+        self.topic.handle.owner().unwrap_or(self.session_lease.session_state.id)
     }
 
     /// Returns how much longer the receiving session is certain to last if no further heartbeat is
@@ -167,10 +167,10 @@ impl Received {
     /// not expired, because a session that ends in one shard is closed in all.
     pub fn session_remaining(&self) -> Duration {
         let now = Moment::now();
-        if self.tenure.lost(now).is_some() {
+        if self.session_lease.lost(now).is_some() {
             Duration::ZERO
         } else {
-            self.tenure.until().since(now)
+            self.session_lease.until().since(now)
         }
     }
 
@@ -216,15 +216,15 @@ impl Received {
         verdict: AckKind,
     ) -> Operation<Vec<Result<(), Error>>> {
         let mut parts = BTreeMap::<_, Vec<usize>>::new();
-        for (at, Received { topic, letter, .. }) in messages.iter().enumerate() {
-            let part = (Arc::as_ptr(&topic.handle), topic.name(), letter.id.partition);
+        for (at, Received { topic, message, .. }) in messages.iter().enumerate() {
+            let part = (Arc::as_ptr(&topic.handle), topic.name(), message.id.partition);
             parts.entry(part).or_default().push(at);
         }
         let parts = parts.values().flat_map(|part| part.chunks(RECEIVE_MESSAGES_MAX as usize));
         let calls = parts.map(|places| {
             let part = places.iter().map(|at| (messages[*at].id, messages[*at].delivery));
             let topic = &messages[places[0]].topic;
-            (places.to_vec(), topic.settle_together(&part.collect::<Vec<_>>(), verdict, Ok))
+            (places.to_vec(), topic.ack_in_partition(&part.collect::<Vec<_>>(), verdict, Ok))
         });
         let (calls, mut results) = (calls.collect::<Vec<_>>(), vec![Ok(()); messages.len()]);
         Operation::new(async move {
@@ -236,7 +236,7 @@ impl Received {
         })
     }
 
-    /// What acknowledges it in a batch.
+    /// Encodes the message's ack, for a batch.
     pub(crate) fn ack_op(&self) -> Op {
         let name = &self.topic.partition(self.id.partition);
         Op::new(QueueAck { call: Call::NONE, id: self.id.id, delivery: self.delivery, name })
@@ -247,11 +247,11 @@ impl Topic {
     /// Like [`Received::ack_with`], but identifies a delivery to this session by its message id and
     /// delivery number.
     pub fn ack_with(&self, id: MessageId, delivery: u32, verdict: AckKind) -> Pending<()> {
-        self.settle_together(&[(id, delivery)], verdict, |mut results| results.remove(0))
+        self.ack_in_partition(&[(id, delivery)], verdict, |mut results| results.remove(0))
     }
 
-    /// Settles deliveries of one partition.
-    fn settle_together<T>(
+    /// Acks or nacks deliveries of one partition in one request.
+    fn ack_in_partition<T>(
         &self,
         part: &[(MessageId, u32)],
         verdict: AckKind,
@@ -268,7 +268,10 @@ impl Topic {
         };
         if time_ms > LEASE_MS_MAX {
             return Pending::failed(
-                topic.invalid(SETTLE, "the delay or visibility timeout must be at most 12 hours"),
+                topic.invalid(
+                    ACK_OR_NACK,
+                    "the delay or visibility timeout must be at most 12 hours",
+                ),
             );
         }
         let (call, name, mut receipts) = (Call::NONE, &topic.partition(partition), Vec::new());
@@ -282,7 +285,7 @@ impl Topic {
                     return Ok(());
                 }
                 let code = number.try_into().ok().and_then(Code::from_number);
-                Err(topic.refused(SETTLE, partition, code.unwrap_or(Code::UnknownKind)))
+                Err(topic.refused(ACK_OR_NACK, partition, code.unwrap_or(Code::UnknownKind)))
             };
             finish(Page::of(outcome?).exactly(count)?.into_iter().map(result).collect())
         })

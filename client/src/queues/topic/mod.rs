@@ -53,7 +53,7 @@ pub use self::{
     NewMessage as Letter, QueueState as Standing, SendStatus as Fate, SubQueue as Side,
 };
 
-use crate::runtime::call::{Answer, Given, Op};
+use crate::runtime::call::{Answer, Op, OwnedReply};
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::operation::Operation;
@@ -72,9 +72,9 @@ use wire::{Code, Request};
 pub struct Topic {
     handle: Arc<Handle>,
     name: Arc<[u8]>,
-    /// Whether its first use makes it.
+    /// True if the first use creates the topic.
     creates: bool,
-    memory: Arc<Mutex<policy::Memory>>,
+    cache: Arc<Mutex<policy::TopicCache>>,
 }
 
 /// An answer with rows.
@@ -85,8 +85,8 @@ struct Page {
 
 impl Topic {
     pub(crate) fn new(handle: Arc<Handle>, name: &[u8]) -> Topic {
-        let memory = Arc::new(Mutex::new(policy::Memory::new(handle.draw())));
-        Topic { handle, name: name.into(), creates: true, memory }
+        let cache = Arc::new(Mutex::new(policy::TopicCache::new(handle.random())));
+        Topic { handle, name: name.into(), creates: true, cache }
     }
 
     /// Returns a handle that never creates the topic. It treats a plain queue as a topic with one
@@ -112,13 +112,13 @@ impl Topic {
         Operation::new(steps(self.clone()))
     }
 
-    /// Asks what is answered with rows.
+    /// Makes a call whose reply contains rows.
     fn ask<'a>(&self, request: impl Into<Request<'a>>) -> Pending<Page> {
         self.handle.call(Op::new(request), Duration::ZERO, None, |_, it| it.map(Page::of))
     }
 
-    /// Asks what is done, or not.
-    fn tell<'a>(&self, request: impl Into<Request<'a>>) -> Pending<()> {
+    /// Makes a call whose reply only reports success.
+    fn execute<'a>(&self, request: impl Into<Request<'a>>) -> Pending<()> {
         self.handle.call(Op::new(request), Duration::ZERO, None, |_, it| it.map(drop))
     }
 
@@ -134,7 +134,7 @@ impl Topic {
         Error::Invalid { subject: self.subject(verb), what: what.into() }
     }
 
-    /// A refusal that came as a row of an answer.
+    /// Returns the error for a refusal that was reported in a reply's row.
     fn refused(&self, verb: &str, partition: u32, code: Code) -> Error {
         let (node, text) = (format!("partition {partition}"), code.advice().into());
         Error::Refused { code, subject: self.subject(verb), node, text, detail: None }
@@ -143,7 +143,7 @@ impl Topic {
 
 impl Page {
     fn of(answer: Answer) -> Page {
-        let Given::Rows { cursor, rows } = answer.given else {
+        let OwnedReply::Rows { cursor, rows } = answer.reply else {
             unreachable!("the core has checked the answer's kind")
         };
         Page { cursor, bytes: rows }
@@ -167,12 +167,13 @@ fn unreadable() -> Error {
     Error::OutcomeUnknown { subject: "a call to a queue".into(), why }
 }
 
-/// A failure after something was done must not say that nothing was.
+/// Reports a failure after partial success as an unknown outcome, because any other error would mean that nothing was
+/// applied.
 fn partly(subject: String, done: &str, error: &Error) -> Error {
     Error::OutcomeUnknown { subject, why: format!("{done}; then {error}") }
 }
 
-/// Makes all calls at once, and gives what each gave.
+/// Starts all calls at once, and collects their results in order.
 fn all<T, F>(calls: impl IntoIterator<Item = F>) -> Operation<Vec<T>>
 where
     F: Future<Output = Result<T, Error>> + Send + 'static,

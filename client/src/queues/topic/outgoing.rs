@@ -138,19 +138,19 @@ impl Outgoing {
         Draft { priority, weight, unique, delay_ms, ttl_ms, group, dedup, tag, headers, payload }
     }
 
-    /// The partition that it is sent to first.
-    pub(super) fn first(&self, policy: &Policy, turn: u64) -> u32 {
+    /// Returns the first partition to try for this message.
+    pub(super) fn first(&self, policy: &Policy, rotation: u64) -> u32 {
         match (self.draft().key(), &self.key[..]) {
-            ([], []) => (turn % u64::from(policy.partitions)) as u32,
+            ([], []) => (rotation % u64::from(policy.partitions)) as u32,
             ([], key) => partition::of(key, policy.partitions),
             (key, _) => partition::first(key, policy),
         }
     }
 
-    /// What is wrong with it.
-    pub(super) fn flaw(&self) -> Option<String> {
+    /// Describes why the message is invalid, if it is.
+    pub(super) fn validation_error(&self) -> Option<String> {
         let draft = self.draft();
-        match draft.vet() {
+        match draft.validate() {
             Ok(()) if self.key.is_empty() || draft.key().is_empty() => None,
             Ok(()) => {
                 Some("the message's group or deduplication id already selects its partition. Remove the key".into())

@@ -23,43 +23,50 @@ use wire::queues::{PolicyAction, QueueReport, Row, partition};
 use wire::text::Readable;
 use wire::{Call, Code};
 
-/// A policy as it was read.
+/// A topic's policy and its version, as read from partition 0.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Known {
-    /// 0 = the name is no topic's.
+pub(super) struct KnownPolicy {
+    /// The policy's version; 0 = the name is not a topic.
     pub version: u64,
     pub policy: Policy,
 }
 
-/// What the clones of a topic share.
-pub(super) struct Memory {
-    pub known: Option<Known>,
+/// The cached policy and the round-robin counters that the clones of a `Topic` share.
+pub(super) struct TopicCache {
+    pub known: Option<KnownPolicy>,
     read_at: Moment,
-    /// Nobody waits for it: a partition 0 without a leader holds no other one up.
+    /// The policy refresh in flight. No call waits for it, so a leaderless partition 0 does not block the others.
     reading: Option<Pending<Page>>,
     /// The lookup that calls share while the policy is unknown, by whether it may create the topic.
-    lookups: [Weak<Joint<Known>>; 2],
-    /// Counts the sends: messages without a key go round.
-    pub turn: u64,
+    lookups: [Weak<Joint<KnownPolicy>>; 2],
+    /// Counts the sends, to distribute messages without a key round-robin.
+    pub rotation: u64,
     /// Counts the pops, whose partitions take turns. A counter shared with sends would make a
     /// caller that alternates between them skip every other partition.
     pub pops: u64,
 }
 
-impl Known {
-    pub const PLAIN: Known = Known { version: 0, policy: Policy::PLAIN };
+impl KnownPolicy {
+    pub const PLAIN: KnownPolicy = KnownPolicy { version: 0, policy: Policy::PLAIN };
 
-    fn of(page: &Page) -> Result<Known, Error> {
+    fn of(page: &Page) -> Result<KnownPolicy, Error> {
         let QueueState { version, partition, policy, .. } = page.only()?;
-        // A later partition that is used by its own name is one queue.
-        Ok(if partition == 0 { Known { version, policy } } else { Known::PLAIN })
+        // A partition other than 0 that is addressed by its own name acts as a plain queue.
+        Ok(if partition == 0 { KnownPolicy { version, policy } } else { KnownPolicy::PLAIN })
     }
 }
 
-impl Memory {
-    pub fn new(turn: u64) -> Memory {
+impl TopicCache {
+    pub fn new(rotation: u64) -> TopicCache {
         let lookups = Default::default();
-        Memory { known: None, read_at: Moment(0), reading: None, lookups, turn, pops: turn }
+        TopicCache {
+            known: None,
+            read_at: Moment(0),
+            reading: None,
+            lookups,
+            rotation,
+            pops: rotation,
+        }
     }
 }
 
@@ -97,9 +104,9 @@ impl Topic {
         let policy = Policy { settled: policy.partitions, ..policy };
         self.steps(|topic| async move {
             if topic.read().await?.version == 0 {
-                topic.vet_names(1..policy.partitions).await?;
+                topic.validate_names(1..policy.partitions).await?;
             }
-            let set = topic.set(Known { version: 0, policy }).await;
+            let set = topic.set(KnownPolicy { version: 0, policy }).await;
             if !is_outdated(&set) {
                 set.clone()?;
             }
@@ -123,7 +130,7 @@ impl Topic {
                 let mut after = before;
                 change(&mut after.policy);
                 after.policy.settled = before.policy.settled;
-                topic.vet_names(before.policy.partitions..after.policy.partitions).await?;
+                topic.validate_names(before.policy.partitions..after.policy.partitions).await?;
                 let set = if after == before { Ok(()) } else { topic.set(after).await };
                 if !is_outdated(&set) {
                     set?;
@@ -155,7 +162,7 @@ impl Topic {
     /// schedules may already be gone.
     pub fn delete(&self) -> Operation<()> {
         self.steps(|topic| async move {
-            topic.vet_no_partition().await?;
+            topic.check_not_partition().await?;
             for schedule in topic.schedules().await? {
                 topic.unschedule(schedule.label).await?;
             }
@@ -164,18 +171,20 @@ impl Topic {
             }
             let known = topic.read().await?;
             let delete = |partition| topic.order(partition, PolicyAction::Delete, known);
-            let standings = topic.standings(known.policy.partitions).await?;
+            let partition_states = topic.partition_states(known.policy.partitions).await?;
             // Another topic may have the name of a partition.
-            let own =
-                (0..).zip(&standings).filter(|(at, it)| it.version == 0 || it.partition == *at);
+            let own = (0..)
+                .zip(&partition_states)
+                .filter(|(at, it)| it.version == 0 || it.partition == *at);
             let later: Vec<u32> = own.map(|(at, _)| at).filter(|at| *at > 0).collect();
             all(later.iter().copied().map(delete)).await?;
             delete(0).await?;
-            topic.memory().known = None;
-            // Below level 14 a producer may have made a partition again until now. What it sent there needs its topic.
+            topic.cache().known = None;
+            // Below level 14, a producer may have recreated a partition meanwhile. If that cannot be deleted, recreate
+            // the topic so that its messages stay reachable.
             let swept = all(later.iter().copied().map(delete)).await;
             if swept.is_err() {
-                topic.revive(known.policy).await?;
+                topic.recreate(known.policy).await?;
             }
             swept.map(drop)
         })
@@ -183,7 +192,7 @@ impl Topic {
 
     /// Refuses new partitions whose names are too long or belong to other queues. From level 14 on the servers check that too,
     /// atomically, but do not say which name it is.
-    async fn vet_names(&self, added: Range<u32>) -> Result<(), Error> {
+    async fn validate_names(&self, added: Range<u32>) -> Result<(), Error> {
         if added.is_empty() || added.end > wire::limits::PARTITIONS_MAX {
             return Ok(());
         }
@@ -213,7 +222,7 @@ impl Topic {
     }
 
     /// Refuses to delete a partition of another topic by its own name.
-    async fn vet_no_partition(&self) -> Result<(), Error> {
+    async fn check_not_partition(&self) -> Result<(), Error> {
         let at = self.show(0, QueueReport::Standing, 0).await?.only::<QueueState<'_>>()?.partition;
         let owner = Topic::new(self.handle.clone(), partition::topic(&self.name, at));
         if at > 0 && at < owner.read().await?.policy.partitions {
@@ -233,22 +242,23 @@ impl Topic {
         Ok(bytes == 0 && waiters == 0)
     }
 
-    /// Makes a topic again that was just deleted, unless somebody else has.
-    async fn revive(&self, policy: Policy) -> Result<(), Error> {
-        let set = self.set(Known { version: 0, policy }).await;
+    /// Recreates a topic that was just deleted, unless another client already has.
+    async fn recreate(&self, policy: Policy) -> Result<(), Error> {
+        let set = self.set(KnownPolicy { version: 0, policy }).await;
         if !is_outdated(&set) {
             set?;
         }
-        self.spread().await.map(drop)
+        self.propagate().await.map(drop)
     }
 
-    pub(super) fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn cache(&self) -> MutexGuard<'_, TopicCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The policy to send by. An old one does no harm: the partitions correct it.
-    pub(super) async fn known(&self) -> Result<Known, Error> {
-        match self.recall().filter(|known| known.version > 0 || !self.creates) {
+    /// Returns the cached policy, or looks it up. A stale policy is harmless, because partitions redirect misrouted
+    /// messages.
+    pub(super) async fn known(&self) -> Result<KnownPolicy, Error> {
+        match self.cached().filter(|known| known.version > 0 || !self.creates) {
             Some(known) => Ok(known),
             None => {
                 let lookup = self.lookup();
@@ -258,9 +268,9 @@ impl Topic {
     }
 
     /// Joins the lookup that is in progress, or begins one.
-    fn lookup(&self) -> Arc<Joint<Known>> {
-        let mut memory = self.memory();
-        let current = &mut memory.lookups[usize::from(self.creates)];
+    fn lookup(&self) -> Arc<Joint<KnownPolicy>> {
+        let mut cache = self.cache();
+        let current = &mut cache.lookups[usize::from(self.creates)];
         current.upgrade().filter(|it| !it.is_done()).unwrap_or_else(|| {
             let new = Arc::new(Joint::new(self.steps(|topic| async move { topic.open().await })));
             *current = Arc::downgrade(&new);
@@ -268,98 +278,99 @@ impl Topic {
         })
     }
 
-    fn recall(&self) -> Option<Known> {
-        let (now, mut memory) = (Moment::now(), self.memory());
-        let known = memory.known?;
-        if let Some(reading) = &mut memory.reading {
+    fn cached(&self) -> Option<KnownPolicy> {
+        let (now, mut cache) = (Moment::now(), self.cache());
+        let known = cache.known?;
+        if let Some(reading) = &mut cache.reading {
             if let Poll::Ready(page) =
                 Pin::new(reading).poll(&mut Context::from_waker(Waker::noop()))
             {
-                let read = page.and_then(|page| Known::of(&page)).ok();
-                memory.known = match read {
+                let read = page.and_then(|page| KnownPolicy::of(&page)).ok();
+                cache.known = match read {
                     Some(read) if read.version > known.version => Some(read),
-                    // It was deleted, or the answer is old.
+                    // The topic was deleted, or the reply is stale.
                     Some(read) if read.version == 0 && known.version > 0 => None,
                     _ => Some(known),
                 };
-                memory.reading = None;
+                cache.reading = None;
             }
-        } else if now.since(memory.read_at) >= POLICY_READ_EVERY {
-            (memory.read_at, memory.reading) = (now, Some(self.show(0, QueueReport::Standing, 0)));
+        } else if now.since(cache.read_at) >= POLICY_READ_EVERY {
+            (cache.read_at, cache.reading) = (now, Some(self.show(0, QueueReport::Standing, 0)));
         }
-        memory.known
+        cache.known
     }
 
-    fn remember(&self, page: &Page) -> Result<Known, Error> {
-        let (known, mut memory) = (Known::of(page)?, self.memory());
-        (memory.known, memory.read_at) = (Some(known), Moment::now());
+    fn remember(&self, page: &Page) -> Result<KnownPolicy, Error> {
+        let (known, mut cache) = (KnownPolicy::of(page)?, self.cache());
+        (cache.known, cache.read_at) = (Some(known), Moment::now());
         Ok(known)
     }
 
-    /// The policy as partition 0 has it now.
-    pub(super) async fn read(&self) -> Result<Known, Error> {
+    /// Reads the current policy from partition 0.
+    pub(super) async fn read(&self) -> Result<KnownPolicy, Error> {
         self.remember(&self.show(0, QueueReport::Standing, 0).await?)
     }
 
-    /// The same, after the topic was made if it is to be.
-    pub(super) async fn open(&self) -> Result<Known, Error> {
+    /// Like `read`, but first creates the topic if it is missing and this handle may create it.
+    pub(super) async fn open(&self) -> Result<KnownPolicy, Error> {
         let known = self.read().await?;
         if known.version > 0 || !self.creates {
             return Ok(known);
         }
         let quota: Quota = self.show(0, QueueReport::Quota, 0).await?.only()?;
         if quota.creates {
-            self.vet_names(1..quota.policy.partitions).await?;
+            self.validate_names(1..quota.policy.partitions).await?;
         }
         self.order(0, PolicyAction::Open, known).await?;
-        self.spread().await
+        self.propagate().await
     }
 
-    /// Some partitions lack the policy, or know a newer one than this client.
-    pub(super) async fn repair(&self, partitions: &[u32]) -> Result<Known, Error> {
+    /// Refreshes the policy, and copies it to the `partitions` that reported being behind.
+    pub(super) async fn repair(&self, partitions: &[u32]) -> Result<KnownPolicy, Error> {
         let known = self.open().await?;
         let later = partitions.iter().filter(|it| (1..known.policy.partitions).contains(it));
         all(later.map(|partition| self.adopt(*partition, known))).await?;
-        // If it was deleted before they adopted it, nobody would read them.
+        // Open again: if the topic was deleted before they adopted the policy, no consumer would read them.
         self.open().await
     }
 
-    /// Spreads a policy that was just set.
+    /// Propagates a policy that was just set in partition 0.
     async fn publish(&self) -> Result<Policy, Error> {
         let half = |error: Error| {
             partly(self.subject("configure topic"), "partition 0 has its policy", &error)
         };
-        Ok(self.spread().await.map_err(half)?.policy)
+        Ok(self.propagate().await.map_err(half)?.policy)
     }
 
-    async fn spread(&self) -> Result<Known, Error> {
+    async fn propagate(&self) -> Result<KnownPolicy, Error> {
         let known = self.read().await?;
         let adopt = |partition| self.adopt(partition, known);
         all((1..known.policy.partitions).map(adopt)).await?;
         Ok(known)
     }
 
-    /// Spreads a policy that is half spread, and settles a topic that grew. `done` and the result: a version that needs neither.
-    pub(super) async fn tend(&self, done: u64) -> Result<u64, Error> {
-        let Known { version, policy } = self.read().await?;
+    /// Finishes an interrupted propagation of the policy, and completes a topic's growth once no unmigrated keys
+    /// remain. `done` and the result are the last version that needed neither.
+    pub(super) async fn reconcile(&self, done: u64) -> Result<u64, Error> {
+        let KnownPolicy { version, policy } = self.read().await?;
         if version == done || version == 0 {
             return Ok(version);
         }
-        let standings = self.standings(policy.partitions).await?;
-        if standings.iter().any(|it| it.version != version) {
-            self.spread().await?;
+        let partition_states = self.partition_states(policy.partitions).await?;
+        if partition_states.iter().any(|it| it.version != version) {
+            self.propagate().await?;
         } else if policy.settled == policy.partitions {
             return Ok(version);
-        } else if standings.iter().all(|it| !it.has_strays) {
+        } else if partition_states.iter().all(|it| !it.has_strays) {
             let policy = Policy { settled: policy.partitions, ..policy };
-            let set = self.set(Known { version, policy }).await;
-            // An unsettled topic works correctly, so this can wait for a consumer that may manage it.
+            let set = self.set(KnownPolicy { version, policy }).await;
+            // A topic works correctly while its growth is incomplete, so leave this to a consumer that may manage it.
             if is_denied(&set) {
                 return Ok(version);
             }
             if !is_outdated(&set) {
                 set?;
-                self.spread().await?;
+                self.propagate().await?;
             }
         }
         Ok(done)
@@ -367,7 +378,7 @@ impl Topic {
 
     /// Has a partition adopt a policy. A principal that may only send or receive waits briefly for
     /// the servers to do that. Its callers retry if the partition is still behind.
-    fn adopt(&self, partition: u32, known: Known) -> Operation<()> {
+    fn adopt(&self, partition: u32, known: KnownPolicy) -> Operation<()> {
         let adopted = self.order(partition, PolicyAction::Adopt, known);
         self.steps(move |topic| async move {
             let adopted = adopted.await;
@@ -387,13 +398,13 @@ impl Topic {
         })
     }
 
-    async fn set(&self, known: Known) -> Result<(), Error> {
+    async fn set(&self, known: KnownPolicy) -> Result<(), Error> {
         self.order(0, PolicyAction::Set, known).await
     }
 
-    fn order(&self, partition: u32, how: PolicyAction, known: Known) -> Pending<()> {
+    fn order(&self, partition: u32, how: PolicyAction, known: KnownPolicy) -> Pending<()> {
         let (name, policy) = (&self.partition(partition), &known.policy.to_bytes());
-        self.tell(QueueConfigure {
+        self.execute(QueueConfigure {
             call: Call::NONE,
             version: known.version,
             partition,
@@ -404,7 +415,7 @@ impl Topic {
     }
 }
 
-/// Whether somebody else changed the policy first.
+/// Returns whether another client changed the policy first.
 fn is_outdated(set: &Result<(), Error>) -> bool {
     matches!(set, Err(Error::Refused { code: Code::TopicChanged, .. }))
 }

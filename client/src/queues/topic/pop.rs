@@ -13,7 +13,7 @@
 //! - Messages that are taken but not returned are given back, also if the pop is dropped.
 
 use super::pop_plan::{Backlog, Take, plan};
-use super::receive::{Stock, Wish};
+use super::receive::{Deliveries, Demand};
 use super::{ConsumerOptions, Policy, Received, Topic};
 use crate::limits::{BACKOFF_MAX, POLICY_READ_EVERY, RECEIVE_WAIT, TAKE_TIMEOUT};
 use crate::runtime::clock::Moment;
@@ -33,19 +33,19 @@ use wire::queues::QueueReport;
 struct Pop {
     topic: Topic,
     how: ConsumerOptions,
-    wish: Wish,
-    batch: Stock,
+    demand: Demand,
+    batch: Deliveries,
     /// The size of the messages that were taken, including any that did not fit in the batch.
     bytes: usize,
     /// The last transient error.
-    trouble: Option<Error>,
+    last_error: Option<Error>,
 }
 
 /// The end of one of the calls that a pop waits for.
 enum Wake {
     /// A partition has a message, or the wait for one has ended without it.
     Partition(u32, Result<(), Error>),
-    /// The result of [`Topic::tend`].
+    /// The result of [`Topic::reconcile`].
     Policy(Result<u64, Error>),
 }
 
@@ -59,24 +59,24 @@ enum Timeout {
 pub(super) async fn run(
     topic: Topic,
     how: ConsumerOptions,
-    wish: Wish,
+    demand: Demand,
 ) -> Result<Vec<Received>, Error> {
-    let batch = Stock { messages: VecDeque::new(), fresh_until: Moment::MAX };
-    let mut pop = Pop { topic, how, wish, batch, bytes: 0, trouble: None };
+    let batch = Deliveries { messages: VecDeque::new(), fresh_until: Moment::MAX };
+    let mut pop = Pop { topic, how, demand, batch, bytes: 0, last_error: None };
     let result = pop.receive().await;
     if pop.is_empty() {
         result?;
-        return pop.trouble.map_or(Ok(Vec::new()), Err);
+        return pop.last_error.map_or(Ok(Vec::new()), Err);
     }
     Ok(by_priority(std::mem::take(&mut pop.batch.messages)))
 }
 
 impl Pop {
     async fn receive(&mut self) -> Result<(), Error> {
-        if Moment::now() < self.wish.until {
+        if Moment::now() < self.demand.until {
             self.take_ready(Some(TAKE_TIMEOUT)).await?;
             self.wait().await?;
-            self.trouble = None;
+            self.last_error = None;
         }
         // A slow partition delays only a pop that would otherwise be empty.
         if self.is_empty() && !self.take_ready(Some(TAKE_TIMEOUT)).await? && self.is_empty() {
@@ -90,7 +90,7 @@ impl Pop {
     }
 
     fn cached_policy(&self) -> Policy {
-        self.topic.memory().known.map_or(Policy::PLAIN, |known| known.policy)
+        self.topic.cache().known.map_or(Policy::PLAIN, |known| known.policy)
     }
 
     fn timeout(&self, at: Moment) -> Timeout {
@@ -102,7 +102,7 @@ impl Pop {
         match result {
             Ok(it) => return Ok(Some(it)),
             Err(Error::Refused { code: Code::QueueEmpty, .. }) => {}
-            Err(error) if self.topic.is_transient(&error) => self.trouble = Some(error),
+            Err(error) if self.topic.is_transient(&error) => self.last_error = Some(error),
             Err(error) => return Err(error),
         }
         Ok(None)
@@ -113,8 +113,8 @@ impl Pop {
         let known = self.topic.known().await;
         let Some(known) = self.tolerate(known)? else { return Ok(true) };
         if known.policy.partitions == 1 {
-            self.take_only(0, self.wish.most).await?;
-            if !self.is_empty() || self.trouble.is_some() {
+            self.take_only(0, self.demand.most).await?;
+            if !self.is_empty() || self.last_error.is_some() {
                 return Ok(true);
             }
             let known = self.topic.read().await;
@@ -131,7 +131,7 @@ impl Pop {
     /// Reads the current policy, and the backlog of each of its partitions. A partition that does
     /// not reply counts as empty.
     async fn read_backlogs(&mut self, timeout: &mut Timeout) -> Result<Vec<Backlog>, Error> {
-        let (topic, most) = (self.topic.clone(), self.wish.most as u64);
+        let (topic, most) = (self.topic.clone(), self.demand.most as u64);
         let read = |partition| topic.show(partition, QueueReport::Priorities, most);
         let mut reads: Vec<_> = (0..self.cached_policy().partitions).map(read).collect();
         if let Some(policy) = timeout.race(topic.policy()).await {
@@ -153,22 +153,23 @@ impl Pop {
 
     /// Fills the batch. Each round takes a message or drops a partition, so it ends.
     async fn take_most_urgent(&mut self, mut backlogs: Vec<Backlog>) -> Result<(), Error> {
-        let turn = {
-            let mut memory = self.topic.memory();
-            memory.pops = memory.pops.wrapping_add(1);
-            memory.pops
+        let rotation = {
+            let mut cache = self.topic.cache();
+            cache.pops = cache.pops.wrapping_add(1);
+            cache.pops
         };
         // The first take is made alone. It may find a suspect, and it shows the size of messages.
         while self.is_empty() {
-            let Some(&Take { partition, most }) = plan(&backlogs, self.wish.most, turn).first()
+            let Some(&Take { partition, most }) =
+                plan(&backlogs, self.demand.most, rotation).first()
             else {
                 return Ok(());
             };
-            let mut sole_take = Some(self.wish.most);
-            if self.wish.most > 1 && backlogs.iter().filter(|it| !it.is_empty()).count() > 1 {
+            let mut sole_take = Some(self.demand.most);
+            if self.demand.most > 1 && backlogs.iter().filter(|it| !it.is_empty()).count() > 1 {
                 let reply = self.take(partition, most, true).await;
                 let is_suspect = reply.as_ref().is_ok_and(|it| it.messages.is_empty());
-                self.keep(reply, &mut backlogs[partition as usize])?;
+                self.add_to_batch(reply, &mut backlogs[partition as usize])?;
                 sole_take = is_suspect.then_some(1);
             }
             if let Some(most) = sole_take {
@@ -179,14 +180,14 @@ impl Pop {
                 backlogs[partition as usize] = Backlog::default();
             }
         }
-        self.take_more(backlogs, turn).await
+        self.take_more(backlogs, rotation).await
     }
 
     /// Adds to a batch, for as long as most of its visibility timeout remains.
-    async fn take_more(&mut self, mut backlogs: Vec<Backlog>, turn: u64) -> Result<(), Error> {
+    async fn take_more(&mut self, mut backlogs: Vec<Backlog>, rotation: u64) -> Result<(), Error> {
         let until = Moment::now() + TAKE_TIMEOUT.max(self.how.visibility / 4);
         loop {
-            let takes = plan(&backlogs, self.room(), turn).into_iter();
+            let takes = plan(&backlogs, self.room(), rotation).into_iter();
             let calls: Vec<_> =
                 takes.map(|it| (it, self.take(it.partition, it.most, true))).collect();
             if calls.is_empty() {
@@ -195,7 +196,7 @@ impl Pop {
             let mut timeout = self.timeout(until);
             for (take, call) in calls {
                 if let Some(reply) = timeout.race(call).await {
-                    self.keep(reply, &mut backlogs[take.partition as usize])?;
+                    self.add_to_batch(reply, &mut backlogs[take.partition as usize])?;
                 }
             }
             if Moment::now() >= until {
@@ -208,33 +209,38 @@ impl Pop {
     fn room(&self) -> usize {
         let count = self.batch.messages.len();
         let fitting = VALUE_BYTES_MAX.saturating_sub(self.bytes) * count / self.bytes.max(1);
-        fitting.min(self.wish.most - count)
+        fitting.min(self.demand.most - count)
     }
 
-    fn take(&self, partition: u32, most: usize, ahead: bool) -> Pending<Stock> {
+    fn take(&self, partition: u32, most: usize, ahead: bool) -> Pending<Deliveries> {
         self.topic.receive(partition, &self.how, most, ahead, Duration::ZERO)
     }
 
     /// Takes the whole batch from one partition.
     async fn take_only(&mut self, partition: u32, most: usize) -> Result<(), Error> {
         let reply = self.take(partition, most, false).await;
-        self.keep(reply, &mut Backlog::default())
+        self.add_to_batch(reply, &mut Backlog::default())
     }
 
     /// Adds the messages of a reply to the batch, and gives back those that exceed its size.
-    fn keep(&mut self, reply: Result<Stock, Error>, backlog: &mut Backlog) -> Result<(), Error> {
-        let Some(mut stock) = self.tolerate(reply)?.filter(|it| !it.messages.is_empty()) else {
+    fn add_to_batch(
+        &mut self,
+        reply: Result<Deliveries, Error>,
+        backlog: &mut Backlog,
+    ) -> Result<(), Error> {
+        let Some(mut deliveries) = self.tolerate(reply)?.filter(|it| !it.messages.is_empty())
+        else {
             *backlog = Backlog::default();
             return Ok(());
         };
-        backlog.remove(stock.messages.len());
-        while let Some(message) = stock.messages.front() {
+        backlog.remove(deliveries.messages.len());
+        while let Some(message) = deliveries.messages.front() {
             let headers = message.headers.iter().map(|(name, value)| name.len() + value.len());
             self.bytes += message.payload.len() + headers.sum::<usize>();
             if self.bytes > VALUE_BYTES_MAX && !self.is_empty() {
                 break;
             }
-            self.batch.messages.extend(stock.messages.pop_front());
+            self.batch.messages.extend(deliveries.messages.pop_front());
         }
         Ok(())
     }
@@ -244,28 +250,28 @@ impl Pop {
         if !self.is_empty() {
             return Ok(());
         }
-        let mut timeout = self.timeout(self.wish.until);
-        let (mut calls, mut partitions, mut tended) = (Vec::new(), 0, 0);
-        while self.is_empty() && Moment::now() < self.wish.until {
+        let mut timeout = self.timeout(self.demand.until);
+        let (mut calls, mut partitions, mut reconciled) = (Vec::new(), 0, 0);
+        while self.is_empty() && Moment::now() < self.demand.until {
             let current = self.cached_policy().partitions;
             if partitions != current {
                 partitions = current;
                 calls = (0..partitions).map(|it| self.watch(it, false)).collect();
-                calls.push(self.tend(tended));
+                calls.push(self.reconcile(reconciled));
             }
             let next = poll_fn(|context| poll_any(&mut calls, context));
             let Some(wake) = timeout.race(next).await else { break };
-            self.trouble = None;
+            self.last_error = None;
             calls.push(match wake? {
                 Wake::Partition(partition, ready) => {
                     if self.tolerate(ready)?.is_some() {
-                        self.take_only(partition, self.wish.most).await?;
+                        self.take_only(partition, self.demand.most).await?;
                     }
-                    self.watch(partition, self.trouble.is_some())
+                    self.watch(partition, self.last_error.is_some())
                 }
                 Wake::Policy(done) => {
-                    tended = self.tolerate(done)?.unwrap_or(tended);
-                    self.tend(tended)
+                    reconciled = self.tolerate(done)?.unwrap_or(reconciled);
+                    self.reconcile(reconciled)
                 }
             });
         }
@@ -285,10 +291,10 @@ impl Pop {
     }
 
     /// Reads the policy again after a while.
-    fn tend(&self, done: u64) -> Operation<Wake> {
+    fn reconcile(&self, done: u64) -> Operation<Wake> {
         self.topic.steps(|topic| async move {
             topic.handle.sleep(Moment::now() + POLICY_READ_EVERY).await?;
-            Ok(Wake::Policy(topic.tend(done).await))
+            Ok(Wake::Policy(topic.reconcile(done).await))
         })
     }
 }

@@ -42,9 +42,9 @@ impl Backlog {
 
 /// Selects the `most` most urgent messages. The first take has the most urgent one.
 ///
-/// Among partitions of equal rank, `turn` selects the one that goes first. It gives all that it has before the next one gives any,
+/// Among partitions of equal rank, `rotation` selects the one that goes first. It gives all that it has before the next one gives any,
 /// because each take is a log write. Successive turns serve the partitions equally.
-pub(super) fn plan(backlogs: &[Backlog], mut most: usize, turn: u64) -> Vec<Take> {
+pub(super) fn plan(backlogs: &[Backlog], mut most: usize, rotation: u64) -> Vec<Take> {
     let mut ranks = BTreeMap::<i64, Vec<(u32, usize)>>::new();
     for (partition, backlog) in (0..).zip(backlogs) {
         for (rank, messages) in &backlog.0 {
@@ -53,7 +53,7 @@ pub(super) fn plan(backlogs: &[Backlog], mut most: usize, turn: u64) -> Vec<Take
     }
     let mut takes = Vec::<Take>::new();
     for mut equals in ranks.into_values() {
-        let first = turn % equals.len() as u64;
+        let first = rotation % equals.len() as u64;
         equals.rotate_left(first as usize);
         for (partition, messages) in equals {
             let count = messages.min(most);
@@ -104,8 +104,8 @@ mod tests {
             let is_urgent = |at: &u32| ranks(&all[*at as usize]).next() == due.first().copied();
             let urgent: Vec<_> = (0..partitions as u32).filter(is_urgent).collect();
             let (start, mut firsts) = (random.u64(..1 << 60), Vec::new());
-            for turn in start..start + urgent.len() as u64 {
-                let takes = planner(&all, most, turn);
+            for rotation in start..start + urgent.len() as u64 {
+                let takes = planner(&all, most, rotation);
                 let taken = |it: &Take| ranks(&all[it.partition as usize]).take(it.most);
                 let mut got: Vec<_> = takes.iter().flat_map(taken).collect();
                 got.sort_unstable();
@@ -129,9 +129,9 @@ mod tests {
 
     #[test]
     fn the_check_catches_a_planner_that_ignores_priority_or_never_rotates() {
-        let flat: Planner = |all, most, turn| {
+        let flat: Planner = |all, most, rotation| {
             let flatten = |it| backlog(&[(0, ranks(it).count() as u64, 0)], 0);
-            plan(&all.iter().map(flatten).collect::<Vec<_>>(), most, turn)
+            plan(&all.iter().map(flatten).collect::<Vec<_>>(), most, rotation)
         };
         assert_eq!(check(flat), Err("it takes the most urgent messages"));
         assert_eq!(check(|all, most, _| plan(all, most, 0)), Err("equal partitions take turns"));

@@ -29,10 +29,10 @@ struct Source {
 
 #[derive(Default)]
 struct Place {
-    /// For each partition, the last id that was passed.
+    /// For each partition, the id after which reading continues.
     passed: BTreeMap<u32, u64>,
     /// The partition that is read next.
-    turn: u32,
+    rotation: u32,
 }
 
 impl Topic {
@@ -76,12 +76,12 @@ impl Reader {
         let (source, most) = (self.source.clone(), most.clamp(1, RECEIVE_MESSAGES_MAX));
         Operation::new(async move {
             let count = source.topic.read().await?.policy.partitions;
-            let first = source.place().turn;
+            let first = source.place().rotation;
             for partition in (first..first + count).map(|it| it % count) {
-                let letters = source.read(partition, most).await?;
-                if !letters.is_empty() {
-                    source.place().turn = partition + 1;
-                    return Ok(letters);
+                let messages = source.read(partition, most).await?;
+                if !messages.is_empty() {
+                    source.place().rotation = partition + 1;
+                    return Ok(messages);
                 }
             }
             Ok(Vec::new())
@@ -93,7 +93,7 @@ impl Reader {
         let Source { topic, name: reader, which, .. } = self.source.clone();
         let passed = self.source.place().passed.clone();
         Operation::new(async move {
-            if reader.is_empty() || which.side != SubQueue::Kept {
+            if reader.is_empty() || which.sub_queue != SubQueue::Kept {
                 return Err(topic.invalid(
                     "commit offset in queue",
                     "only a named replay can commit a position",
@@ -101,7 +101,7 @@ impl Reader {
             }
             let (call, reader) = (Call::NONE, &reader);
             let mark = |(partition, id)| {
-                topic.tell(QueueMark { call, id, name: &topic.partition(partition), reader })
+                topic.execute(QueueMark { call, id, name: &topic.partition(partition), reader })
             };
             all(passed.into_iter().map(mark)).await.map(drop)
         })
@@ -113,21 +113,31 @@ impl Source {
         self.place.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next page of a partition that is not empty, if there is one.
+    /// Reads a partition's next non-empty page, if there is one.
     async fn read(&self, partition: u32, most: u32) -> Result<Vec<NewMessage>, Error> {
-        let Selection { side, states, ref group, ref tag, id } = self.which;
+        let Selection { sub_queue, states, ref group, ref tag, id } = self.which;
         let (name, reader) = (&self.topic.partition(partition), &self.name);
         let (first, last, most) = id.map_or((1, u64::MAX, most), |it| (it.id, it.id, 1));
         let mut from = first.max(self.place().passed.get(&partition).map_or(1, |id| id + 1));
         while self.which.reaches(partition) && (1..=last).contains(&from) {
             let within_ms =
                 self.since.map_or(0, |it| millis(it.elapsed().unwrap_or_default()).max(1));
-            let peek = QueuePeek { from, within_ms, most, side, states, group, tag, reader, name };
+            let peek = QueuePeek {
+                from,
+                within_ms,
+                most,
+                side: sub_queue,
+                states,
+                group,
+                tag,
+                reader,
+                name,
+            };
             let page = self.topic.ask(peek).await?;
-            let letters = NewMessage::all_of(&page, partition)?;
-            if let Some(end) = letters.last().filter(|letter| letter.id.id <= last) {
+            let messages = NewMessage::all_of(&page, partition)?;
+            if let Some(end) = messages.last().filter(|message| message.id.id <= last) {
                 self.place().passed.insert(partition, end.id.id);
-                return Ok(letters);
+                return Ok(messages);
             }
             from = page.cursor;
         }

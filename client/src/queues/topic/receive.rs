@@ -15,20 +15,20 @@ use wire::{Call, Code};
 
 /// The number of messages that the application waits for, and its deadline.
 #[derive(Clone, Copy)]
-pub(super) struct Wish {
+pub(super) struct Demand {
     pub most: usize,
     pub until: Moment,
 }
 
 /// The messages of one reply. Dropping it gives back those that remain.
-pub(super) struct Stock {
+pub(super) struct Deliveries {
     pub messages: VecDeque<Received>,
     /// The time at which half of their visibility timeout has passed.
     pub fresh_until: Moment,
 }
 
 impl Topic {
-    pub(super) fn vet_receive(&self, how: &ConsumerOptions, most: usize) -> Result<(), Error> {
+    pub(super) fn validate_receive(&self, how: &ConsumerOptions, most: usize) -> Result<(), Error> {
         let what = match millis(how.visibility) {
             _ if most == 0 => "request at least 1 message",
             _ if how.side == SubQueue::Kept => {
@@ -43,7 +43,7 @@ impl Topic {
     /// Whether a later receive may succeed after this error.
     pub(super) fn is_transient(&self, error: &Error) -> bool {
         match error {
-            Error::SessionLost { .. } => !self.handle.is_guest(),
+            Error::SessionLost { .. } => !self.handle.is_proxied(),
             Error::Refused { code: Code::QueueMemory, .. } => true,
             _ => error.is_transient(),
         }
@@ -58,7 +58,7 @@ impl Topic {
         most: usize,
         ahead: bool,
         wait: Duration,
-    ) -> Pending<Stock> {
+    ) -> Pending<Deliveries> {
         let ConsumerOptions { visibility, fill, overflow, side, .. } = *how;
         let topic = self.clone();
         let op = Op::new(QueueReceive {
@@ -74,31 +74,33 @@ impl Topic {
         });
         self.handle.call(op, wait, None, move |_, outcome| {
             let answer = outcome?;
-            let (came_at, tenure) =
-                (answer.came_at, answer.tenure.clone().expect("a grant is stamped"));
-            let letters = NewMessage::all_of(&Page::of(answer), partition)?;
-            // An answer that was repeated has less left than was asked for.
-            let left = letters.iter().map(|letter| letter.due).min().unwrap_or(visibility);
-            // With a very short visibility nothing would ever be handed out.
+            let (came_at, session_lease) = (
+                answer.received_at,
+                answer.session_lease.clone().expect("a grant has a session lease"),
+            );
+            let decoded = NewMessage::all_of(&Page::of(answer), partition)?;
+            // A retried call's reply has less of the visibility timeout left than was requested.
+            let left = decoded.iter().map(|message| message.due).min().unwrap_or(visibility);
+            // With a very short visibility timeout, every message would be stale before it could be handed out.
             let left = if !ahead && visibility < TAKE_TIMEOUT { TAKE_TIMEOUT } else { left };
-            let messages = letters.into_iter().map(|letter| Received {
+            let messages = decoded.into_iter().map(|message| Received {
                 topic: topic.clone(),
-                letter,
-                tenure: Arc::clone(&tenure),
+                message,
+                session_lease: Arc::clone(&session_lease),
             });
-            Ok(Stock { messages: messages.collect(), fresh_until: came_at + left / 2 })
+            Ok(Deliveries { messages: messages.collect(), fresh_until: came_at + left / 2 })
         })
     }
 }
 
-impl Stock {
+impl Deliveries {
     pub fn is_fresh(&self, now: Moment) -> bool {
         now < self.fresh_until
-            && self.messages.front().is_none_or(|it| it.tenure.lost(now).is_none())
+            && self.messages.front().is_none_or(|it| it.session_lease.lost(now).is_none())
     }
 }
 
-impl Drop for Stock {
+impl Drop for Deliveries {
     fn drop(&mut self) {
         if !self.messages.is_empty() {
             drop(Received::ack_all_with(self.messages.make_contiguous(), AckKind::GiveBack));

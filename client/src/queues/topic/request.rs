@@ -31,7 +31,7 @@ impl Topic {
         request: impl Into<Outgoing>,
         within: Duration,
     ) -> Operation<Option<NewMessage>> {
-        let correlation = format!("{:016x}{:016x}", self.handle.draw(), self.handle.draw());
+        let correlation = format!("{:016x}{:016x}", self.handle.random(), self.handle.random());
         let request: Outgoing = request.into();
         let (topic, trace_id) = (self.clone(), trace::current());
         // The send begins even if the caller does not poll while the permissions are looked up.
@@ -82,13 +82,13 @@ impl Topic {
             let reply = replies.pop(ConsumerOptions::DEFAULT, until.since(Moment::now())).await;
             let reply = reply.map_err(|error| partly(subject, "the request was sent", &error))?;
             // Should the acknowledgement fail, the reply's time to live removes it.
-            Ok(reply.inspect(|reply| drop(reply.ack())).map(|reply| reply.letter))
+            Ok(reply.inspect(|reply| drop(reply.ack())).map(|reply| reply.message))
         })
     }
 
     fn plain(&self, name: &[u8]) -> Topic {
         let queue = Topic::new(Arc::clone(&self.handle), name).without_creating();
-        queue.memory().known = Some(super::policy::Known::PLAIN);
+        queue.cache().known = Some(super::policy::KnownPolicy::PLAIN);
         queue
     }
 }
@@ -109,8 +109,8 @@ impl Received {
         let (request, reply) = (self.clone(), reply.into());
         Operation::new(async move {
             let to = request.header(REPLY_TO).filter(|to| is_reply_queue(to));
-            let said = (to, request.header(CORRELATION), request.time_left());
-            let (Some(to), Some(correlation), Some(left)) = said else {
+            let fields = (to, request.header(CORRELATION), request.time_left());
+            let (Some(to), Some(correlation), Some(left)) = fields else {
                 return Err(request.topic.invalid(
                     "reply in queue",
                     "the message is not a request, or its reply-to queue is under neither replies/ nor PREFIX.tercet/replies/. Acknowledge it without a reply",

@@ -11,11 +11,11 @@ use wire::message::QueueSchedule;
 use wire::queues::{self, QueueReport};
 use wire::{Call, Code};
 
-/// Where the system keeps its time zones, unless `TZDIR` says otherwise.
+/// The directory of the system's time zones, unless `TZDIR` overrides it.
 const ZONES: &str = "/usr/share/zoneinfo";
-/// How long [`Topic::wait_for_next_tick`] waits at most.
+/// The timeout of [`Topic::wait_for_next_tick`].
 const NEXT_TICK_WITHIN: Duration = Duration::from_secs(2);
-/// How long it pauses between two reads.
+/// The interval at which [`Topic::wait_for_next_tick`] polls.
 const NEXT_TICK_PAUSE: Duration = Duration::from_millis(10);
 
 /// A schedule, by which the cluster sends a message at each tick.
@@ -53,8 +53,8 @@ pub struct Scheduled {
 
 impl Schedule {
     /// Creates a schedule from five cron fields, in UTC. It sends one message for all missed ticks.
-    pub fn cron(line: impl Into<String>, payload: impl Into<Vec<u8>>) -> Schedule {
-        let (when, payload) = (line.into(), payload.into());
+    pub fn cron(expression: impl Into<String>, payload: impl Into<Vec<u8>>) -> Schedule {
+        let (when, payload) = (expression.into(), payload.into());
         Schedule { when, zone: String::new(), missed: Missed::Once, priority: PRIORITY, payload }
     }
 
@@ -109,7 +109,7 @@ impl Topic {
             }
             topic.known().await?;
             match (topic.set_schedule(&label, &schedule).await, rule) {
-                // The cluster is below the feature level of zone names, or only this machine knows the name.
+                // The cluster is below the feature level of zone names, or only this host knows the name.
                 (Err(Error::Refused { code: Code::BadSchedule, .. }), Some(zone)) => {
                     topic.set_schedule(&label, &Schedule { zone, ..schedule }).await
                 }
@@ -159,7 +159,7 @@ impl Topic {
     fn set_schedule(&self, label: &[u8], schedule: &Schedule) -> Pending<()> {
         let Schedule { missed, priority, ref payload, ref when, ref zone } = *schedule;
         let (call, name, when, zone) = (Call::NONE, self.name(), when.as_bytes(), zone.as_bytes());
-        self.tell(QueueSchedule { call, priority, missed, name, label, when, zone, payload })
+        self.execute(QueueSchedule { call, priority, missed, name, label, when, zone, payload })
     }
 }
 

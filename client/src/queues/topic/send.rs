@@ -1,6 +1,6 @@
 //! Sending: each message is routed by its key, and rerouted until a partition accepts it.
 
-use super::policy::Known;
+use super::policy::KnownPolicy;
 use super::{MessageId, Outgoing, Page, SendStatus, Topic, unreadable};
 use crate::limits::{BACKOFF_MAX, POLICY_CHANGES_MAX};
 use crate::runtime::call::Op;
@@ -26,13 +26,13 @@ pub struct Sent {
     pub fate: SendStatus,
 }
 
-/// Messages on their way.
+/// A send in progress.
 struct Sending {
     topic: Topic,
     messages: Vec<Outgoing>,
-    /// By each message's place. None: no partition took it yet.
+    /// The result of each message, or `None` while no partition has accepted or refused it.
     results: Vec<Option<Result<Sent, Error>>>,
-    /// None: each message is routed by its own key.
+    /// The shared routing key, or `None` if each message is routed by its own key.
     batch: Option<BatchKey>,
 }
 
@@ -40,18 +40,18 @@ struct Sending {
 struct BatchKey {
     /// The prefix of their deduplication ids.
     prefix: Vec<u8>,
-    /// The deduplication id of the first one, which therefore goes where it would go alone.
+    /// The first message's deduplication id, so that this message goes to the same partition as it would by itself.
     key: Vec<u8>,
 }
 
-/// For some partitions, the places of the messages that go there.
+/// The indexes of the messages to send to each partition.
 type Round = BTreeMap<u32, Vec<usize>>;
 
 /// A message of a [`Batch`](crate::Batch), and the partition that it is tried at.
 pub(crate) struct Routed {
     topic: Topic,
     message: Outgoing,
-    known: Known,
+    known: KnownPolicy,
     partition: u32,
 }
 
@@ -109,7 +109,7 @@ impl Topic {
         batch: Option<BatchKey>,
     ) -> Operation<Vec<Result<Sent, Error>>> {
         let steps = self.steps(|topic| async move {
-            topic.vet(&messages)?;
+            topic.validate(&messages)?;
             let known = topic.known().await?;
             let mut sending =
                 Sending { topic, results: vec![None; messages.len()], messages, batch };
@@ -121,9 +121,9 @@ impl Topic {
         steps.begun()
     }
 
-    fn vet(&self, messages: &[Outgoing]) -> Result<(), Error> {
-        if let Some(flaw) = messages.iter().find_map(Outgoing::flaw) {
-            return Err(self.invalid(SEND, flaw));
+    fn validate(&self, messages: &[Outgoing]) -> Result<(), Error> {
+        if let Some(validation_error) = messages.iter().find_map(Outgoing::validation_error) {
+            return Err(self.invalid(SEND, validation_error));
         }
         let (count, mut drafts) = (messages.len(), Vec::new());
         let is_over = |message: &Outgoing| {
@@ -139,20 +139,20 @@ impl Topic {
         Ok(())
     }
 
-    fn next_turn(&self) -> u64 {
-        let mut memory = self.memory();
-        memory.turn = memory.turn.wrapping_add(1);
-        memory.turn
+    fn next_rotation(&self) -> u64 {
+        let mut cache = self.cache();
+        cache.rotation = cache.rotation.wrapping_add(1);
+        cache.rotation
     }
 }
 
 impl Sending {
-    async fn run(&mut self, mut known: Known) -> Result<(), Error> {
-        let turn = self.topic.next_turn();
+    async fn run(&mut self, mut known: KnownPolicy) -> Result<(), Error> {
+        let rotation = self.topic.next_rotation();
         for tried in 0..POLICY_CHANGES_MAX {
             let (mut round, mut behind) = (Round::new(), Vec::new());
             for at in (0..self.messages.len()).filter(|at| self.results[*at].is_none()) {
-                round.entry(self.first(at, &known, turn)).or_default().push(at);
+                round.entry(self.first(at, &known, rotation)).or_default().push(at);
             }
             while !round.is_empty() {
                 round = self.round(round, &known, &mut behind).await;
@@ -175,10 +175,10 @@ impl Sending {
     }
 
     /// The partition that a message is sent to first.
-    fn first(&self, at: usize, known: &Known, turn: u64) -> u32 {
+    fn first(&self, at: usize, known: &KnownPolicy, rotation: u64) -> u32 {
         match self.batch_of(at) {
             Some(batch) => partition::first(&batch.key, &known.policy),
-            None => self.messages[at].first(&known.policy, turn),
+            None => self.messages[at].first(&known.policy, rotation),
         }
     }
 
@@ -191,15 +191,16 @@ impl Sending {
         let is_first = |draft: Draft<'_>| self.batch.iter().any(|it| it.key == draft.dedup);
         match receipts {
             Ok(all) => {
-                all[row].fate() == Some(SendStatus::Duplicate)
+                all[row].send_status() == Some(SendStatus::Duplicate)
                     && is_first(self.messages[places[row]].draft())
             }
             Err(error) => matches!(error.code(), Some(Code::LevelTooLow | Code::UnknownKind)),
         }
     }
 
-    /// Sends to some partitions at once. Gives where the messages go that have moved, and notes who lacks the policy.
-    async fn round(&mut self, round: Round, known: &Known, behind: &mut Vec<u32>) -> Round {
+    /// Sends to several partitions at once. Returns the next round, for the redirected messages, and adds partitions
+    /// with an outdated policy to `behind`.
+    async fn round(&mut self, round: Round, known: &KnownPolicy, behind: &mut Vec<u32>) -> Round {
         let calls: Vec<_> =
             round.iter().map(|(to, places)| self.call(*to, places, known)).collect();
         let mut moved = Round::new();
@@ -211,7 +212,7 @@ impl Sending {
             }
             let spreads = self.must_spread(&places, &receipts);
             for (row, at) in places.into_iter().enumerate() {
-                let receipt = receipts.as_ref().map(|all| (all[row].id, all[row].fate()));
+                let receipt = receipts.as_ref().map(|all| (all[row].id, all[row].send_status()));
                 let (own_key, batch) = (self.messages[at].draft().key(), self.batch_of(at));
                 self.results[at] = match receipt {
                     Ok((_, Some(SendStatus::Moved))) | Err(_) if spreads && batch.is_some() => {
@@ -232,8 +233,8 @@ impl Sending {
                     Ok((_, Some(SendStatus::Refused))) => {
                         Some(Err(self.topic.refused(SEND, partition, Code::NotUnique)))
                     }
-                    Ok((id, Some(fate))) => {
-                        Some(Ok(Sent { id: MessageId { partition, id }, fate }))
+                    Ok((id, Some(send_status))) => {
+                        Some(Ok(Sent { id: MessageId { partition, id }, fate: send_status }))
                     }
                     Ok((_, None)) => Some(Err(unreadable())),
                     Err(error) => Some(Err(error.clone())),
@@ -246,7 +247,7 @@ impl Sending {
         moved
     }
 
-    fn call(&self, partition: u32, places: &[usize], known: &Known) -> Pending<Page> {
+    fn call(&self, partition: u32, places: &[usize], known: &KnownPolicy) -> Pending<Page> {
         let (name, mut drafts) = (&self.topic.partition(partition), Vec::new());
         places.iter().for_each(|at| self.messages[*at].draft().write(&mut drafts));
         let (call, version, drafts) = (Call::NONE, known.version, &drafts);
@@ -262,18 +263,18 @@ impl Sending {
 
 impl Routed {
     pub fn new(topic: &Topic, message: Outgoing) -> Routed {
-        Routed { topic: topic.clone(), message, known: Known::PLAIN, partition: 0 }
+        Routed { topic: topic.clone(), message, known: KnownPolicy::PLAIN, partition: 0 }
     }
 
-    /// Finds its first partition.
+    /// Validates the message and chooses its first partition.
     pub async fn begin(&mut self) -> Result<(), Error> {
-        self.topic.vet(std::slice::from_ref(&self.message))?;
+        self.topic.validate(std::slice::from_ref(&self.message))?;
         self.known = self.topic.known().await?;
-        self.partition = self.message.first(&self.known.policy, self.topic.next_turn());
+        self.partition = self.message.first(&self.known.policy, self.topic.next_rotation());
         Ok(())
     }
 
-    /// Its key has moved.
+    /// Chooses the next partition after a reply that the message's key has moved.
     pub async fn follow(&mut self) -> Result<(), Error> {
         match partition::next(self.message.draft().key(), &self.known.policy, self.partition) {
             Some(next) => self.partition = next,
@@ -282,7 +283,7 @@ impl Routed {
         Ok(())
     }
 
-    /// Its partition has another policy.
+    /// Reconciles the policy after a reply that the partition has a different version.
     pub async fn repair(&mut self) -> Result<(), Error> {
         if self.topic.repair(&[self.partition]).await? != self.known {
             self.begin().await?;
@@ -290,7 +291,7 @@ impl Routed {
         Ok(())
     }
 
-    /// What it asks.
+    /// Encodes the request.
     pub fn op(&self) -> Op {
         let (name, drafts) =
             (&self.topic.partition(self.partition), &self.message.draft().to_bytes());

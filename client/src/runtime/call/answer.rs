@@ -1,7 +1,7 @@
-//! A call's reply, with bytes of its own.
+//! A call's reply in owned form.
 
 use super::op::Op;
-use super::session::Tenure;
+use super::session::SharedLease;
 use crate::core::{Reply, SessionLease};
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
@@ -9,15 +9,15 @@ use bytes::Bytes;
 use std::sync::Arc;
 use wire::message::{
     CacheChanges, CacheCopy, CacheLines, CacheNews, CachePolicies, CacheRows, CacheState,
-    LockNotice, LockPast, LockRows, LockState, QueueRows, Told,
+    HistoryReport, LockNotice, LockPast, LockRows, LockState, QueueRows,
 };
 
 /// The result of a call.
 pub(crate) type Outcome = Result<Answer, Error>;
 
-/// What a call gave.
+/// The content of a reply: the owned form of [`Reply`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Given {
+pub(crate) enum OwnedReply {
     Token(u64),
     Delivery {
         id: u64,
@@ -32,9 +32,9 @@ pub(crate) enum Given {
     /// An encoded [`LockState`].
     Lock(Vec<u8>),
     Notice(LockNotice),
-    /// What happened to locks: how far back it goes, and rows that can be read.
-    Past {
-        told: Told,
+    /// Validated rows of lock history, and the age of the oldest history retained.
+    History {
+        report: HistoryReport,
         reaches_ms: u64,
         rows: Bytes,
     },
@@ -44,79 +44,81 @@ pub(crate) enum Given {
         cursor: u64,
         rows: Bytes,
     },
-    /// A line, perhaps to be kept.
-    Copy {
+    /// A cache entry, with the time for which a near cache may keep it.
+    Cacheable {
         version: u64,
         keep_ms: u64,
         value: Bytes,
     },
-    /// Which copies of lines are to be dropped, as [`CacheNews`] says it.
-    News {
+    /// Invalidations for a near cache, with the fields of [`CacheNews`].
+    Invalidations {
         tenure: u64,
         lease_ms: u32,
         last: u64,
         keys: Bytes,
     },
-    Line(Box<CacheState>),
-    /// The client knows where everything is, or a time is over.
+    KeyState(Box<CacheState>),
+    /// The first topology has arrived, or a timer has fired.
     Ready,
 }
 
-impl Given {
-    /// What an answer gave. `keep` makes bytes of the answer last.
-    pub fn of(reply: Reply<'_>, keep: impl Fn(&[u8]) -> Bytes) -> Given {
+impl OwnedReply {
+    /// Converts a borrowed reply. `keep` turns a slice of the frame into owned bytes.
+    pub fn of(reply: Reply<'_>, keep: impl Fn(&[u8]) -> Bytes) -> OwnedReply {
         match reply {
-            Reply::Done { token, .. } => Given::Token(token),
+            Reply::Done { token, .. } => OwnedReply::Token(token),
             Reply::Delivery { id, delivery, priority, payload } => {
-                Given::Delivery { id, delivery, priority, payload: keep(payload) }
+                OwnedReply::Delivery { id, delivery, priority, payload: keep(payload) }
             }
-            Reply::Value { version, value } => Given::Value { version, value: keep(value) },
+            Reply::Value { version, value } => OwnedReply::Value { version, value: keep(value) },
             Reply::Lock(state) => {
                 let slices = state.value.len() + state.held.len() + state.line.len();
                 let mut encoded = Vec::with_capacity(LockState::FIXED + slices);
                 state.encode(&mut encoded);
-                Given::Lock(encoded)
+                OwnedReply::Lock(encoded)
             }
-            Reply::Past(LockPast { told, reaches_ms, rows }) => {
-                Given::Past { told, reaches_ms, rows: keep(rows) }
+            Reply::Past(LockPast { told: report, reaches_ms, rows }) => {
+                OwnedReply::History { report, reaches_ms, rows: keep(rows) }
             }
             Reply::Lines(CacheRows { cursor, rows, .. })
             | Reply::Values(CacheLines { mark: cursor, rows })
             | Reply::Locks(LockRows { cursor, rows, .. })
             | Reply::Queue(QueueRows { cursor, rows })
             | Reply::Changes(CacheChanges { cursor, rows }) => {
-                Given::Rows { cursor, rows: keep(rows) }
+                OwnedReply::Rows { cursor, rows: keep(rows) }
             }
             Reply::Copy(CacheCopy { version, keep_ms, value }) => {
-                Given::Copy { version, keep_ms, value: keep(value) }
+                OwnedReply::Cacheable { version, keep_ms, value: keep(value) }
             }
             Reply::News(CacheNews { tenure, lease_ms, last, keys }) => {
-                Given::News { tenure, lease_ms, last, keys: keep(keys) }
+                OwnedReply::Invalidations { tenure, lease_ms, last, keys: keep(keys) }
             }
-            Reply::Policies(CachePolicies { rows }) => Given::Rows { cursor: 0, rows: keep(rows) },
-            Reply::Line(state) => Given::Line(Box::new(state)),
-            Reply::Notice(notice) => Given::Notice(notice),
+            Reply::Policies(CachePolicies { rows }) => {
+                OwnedReply::Rows { cursor: 0, rows: keep(rows) }
+            }
+            Reply::Line(state) => OwnedReply::KeyState(Box::new(state)),
+            Reply::Notice(notice) => OwnedReply::Notice(notice),
         }
     }
 }
 
-/// A call's answer, and what the caller must know to hold what it was given.
+/// A call's reply, with the data that the caller needs to hold a lock or message that it grants.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
-    pub given: Given,
-    /// The session's standing in the shard, for a call that was stamped.
-    pub tenure: Option<Arc<Tenure>>,
-    /// The earliest that what was granted can have been granted.
+    pub reply: OwnedReply,
+    /// The session's lease in the shard, if the call had a sequence number.
+    pub session_lease: Option<Arc<SharedLease>>,
+    /// A lower bound on the time of any grant in the reply.
     pub granted_at: Moment,
-    /// When the answer came.
-    pub came_at: Moment,
-    /// How to give it back, and by which standing, if nobody takes it.
+    /// The time at which the reply arrived.
+    pub received_at: Moment,
+    /// The request that releases the grant if no caller takes it, and the lease of the session that holds it.
     pub undo: Option<(Op, SessionLease)>,
 }
 
 impl Answer {
-    /// What the client tells by itself.
-    pub fn of_news(now: Moment, given: Given) -> Answer {
-        Answer { given, tenure: None, granted_at: now, came_at: now, undo: None }
+    /// Creates an answer that grants nothing, for a timer or a notification.
+    pub fn without_grant(now: Moment, reply: OwnedReply) -> Answer {
+        Answer { reply, session_lease: None, granted_at: now, received_at: now, undo: None }
     }
 }

@@ -8,15 +8,15 @@
 //! | `session` | the lifetime of the session that owns what a call has granted |
 //! | `answer` | the reply |
 //! | `slot` | the place where the caller finds the reply or the error |
-//! | `errand` | the request with its recipient, as the core stores it |
+//! | `request` | the request with its recipient, as the core stores it |
 
 mod answer;
-mod errand;
+mod request;
 mod op;
 pub(crate) mod session;
 mod slot;
 
-pub(crate) use answer::{Answer, Given, Outcome};
-pub(crate) use errand::{Errand, To};
+pub(crate) use answer::{Answer, Outcome, OwnedReply};
 pub(crate) use op::{Expect, Guard, Op};
+pub(crate) use request::{CallRequest, Recipient};
 pub(crate) use slot::Slot;

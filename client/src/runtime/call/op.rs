@@ -10,25 +10,25 @@ use wire::{Call, Kind, Request, batch};
 /// The initial capacity of a request's body. Most requests fit, and so need one allocation.
 const BODY_BYTES: usize = 256;
 
-/// A request to a shard, encoded once. What makes a call exactly-once is written into it whenever it is sent.
+/// A request to a shard, encoded once. The session and sequence number are filled in for each attempt.
 #[derive(Clone)]
 pub(crate) struct Op {
     facts: &'static Facts,
     pub(super) body: Vec<u8>,
-    /// The place of its name in the body. It is kept, as the wait is, to save decoding the body.
+    /// The position of the name in the body. It is cached, like `wait_ms`, to avoid decoding the body.
     name: Option<Range<u32>>,
     pub(super) wait_ms: u32,
     pub(super) awaits_level: bool,
 }
 
-/// The lock that a write is done under, and the fence under which it is held.
+/// The lock that guards a write, and the holder's fencing token.
 #[derive(Clone, Debug)]
 pub(crate) struct Guard {
     pub lock: Vec<u8>,
     pub fence: u64,
 }
 
-/// What a line must be for a write to be done.
+/// The precondition of a cache write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Expect {
     Anything,
@@ -37,7 +37,7 @@ pub(crate) enum Expect {
 }
 
 impl Expect {
-    /// As a request says it: the choice, and the version that goes with it.
+    /// Returns the request's fields `expect` and `version`.
     pub fn wire(self) -> (message::Expect, u64) {
         match self {
             Expect::Anything => (message::Expect::Any, 0),
@@ -48,7 +48,7 @@ impl Expect {
 }
 
 impl Op {
-    /// What a request asks; a call's number is not looked at.
+    /// Encodes a request. Its `call` field is ignored.
     pub fn new<'a>(request: impl Into<Request<'a>>) -> Op {
         let request = request.into();
         let mut body = Vec::with_capacity(BODY_BYTES);
@@ -57,35 +57,35 @@ impl Op {
         Op { facts: request.facts(), body, name, wait_ms: request.wait_ms(), awaits_level: true }
     }
 
-    /// The same, refused at once by a cluster below its feature level.
+    /// Makes the request fail without retries if the cluster is below its feature level.
     pub fn at_present_level(self) -> Op {
         Op { awaits_level: false, ..self }
     }
 
-    /// The same, done only while a lock is held under a fence.
+    /// Makes the request conditional on a lock being held with a fencing token.
     pub fn guarded(self, guard: Option<&Guard>) -> Op {
         let Some(Guard { lock, fence }) = guard else { return self };
         let (call, fence, kind) = (Call::NONE, *fence, self.facts.kind().0);
         Op::new(LockGuarded { call, fence, kind, name: lock, request: &self.body })
     }
 
-    /// The same, as a gateway sends it.
+    /// Rewrites the request into the form that a gateway sends.
     pub fn on_behalf(self, behalf: Behalf) -> Op {
         let rewritten = behalf.rewrite(&self.request(), &mut Vec::new()).map(Op::new);
         rewritten.unwrap_or(self)
     }
 
-    /// Appends it to writes that are done together.
+    /// Appends the request to the encoded writes of a batch.
     pub fn put_into(&self, writes: &mut Vec<u8>) {
         batch::put(self.facts.kind(), &self.body, writes);
     }
 
-    /// What is known of its kind.
+    /// Returns the static properties of the request's kind.
     pub fn facts(&self) -> &'static Facts {
         self.facts
     }
 
-    /// The write that it is, under a lock or not: what is known of its kind, and its body.
+    /// Returns the properties and the body of the request, unwrapped from any `LockGuarded`.
     fn write(&self) -> (&'static Facts, &[u8]) {
         if self.facts.kind() != LockGuarded::KIND {
             return (self.facts, &self.body);
@@ -96,39 +96,39 @@ impl Op {
         (Request::facts_of(Kind(guarded.kind)).expect("it was encoded here"), guarded.request)
     }
 
-    /// Whether it gives something back, under a lock or not.
+    /// Returns whether the request, guarded or not, releases a lock or a message.
     pub fn gives_back(&self) -> bool {
         self.write().0.gives_back
     }
 
-    /// Bytes of the value that it brings along.
+    /// Returns the size of the request's value, in bytes.
     pub fn value_bytes(&self) -> usize {
         let (facts, body) = self.write();
         let request = Request::read(facts.kind(), body).expect("it was encoded here");
         body.len() - facts.message.fixed - request.name().map_or(0, <[u8]>::len)
     }
 
-    /// What it asks.
+    /// Decodes the request.
     pub fn request(&self) -> Request<'_> {
         Request::read(self.facts.kind(), &self.body).expect("it was encoded here")
     }
 
-    /// The name that decides the shard.
+    /// Returns the name that determines the shard.
     pub fn name(&self) -> &[u8] {
         self.name.as_ref().map_or(&[], |at| &self.body[at.start as usize..at.end as usize])
     }
 
-    /// Whether its name, if its kind has one, is within the limits.
+    /// Returns whether the request's name, if it has one, is within the limits.
     pub fn has_valid_name(&self) -> bool {
         self.name.is_none() || wire::name::is_valid(self.name())
     }
 
-    /// Bytes that it brings along.
+    /// Returns the size of the name and payload, in bytes.
     pub fn bytes(&self) -> usize {
         self.body.len() - self.facts.message.fixed
     }
 
-    /// Appends the body of its message.
+    /// Appends the message body to `out`, with `call` filled in.
     pub fn encode(&self, call: Call, out: &mut Vec<u8>) {
         let begin = out.len();
         out.extend_from_slice(&self.body);

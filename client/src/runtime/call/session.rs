@@ -6,48 +6,48 @@ use crate::runtime::clock::Moment;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// One session from its opening to its end.
+/// One incarnation of the client's session, from its opening to its end.
 #[derive(Debug)]
-pub(crate) struct Life {
+pub(crate) struct SessionState {
     pub id: SessionId,
-    /// Why it ended.
+    /// The reason why the session ended.
     pub ended: OnceLock<String>,
 }
 
-impl Life {
-    pub fn new(id: SessionId) -> Arc<Life> {
-        Arc::new(Life { id, ended: OnceLock::new() })
+impl SessionState {
+    pub fn new(id: SessionId) -> Arc<SessionState> {
+        Arc::new(SessionState { id, ended: OnceLock::new() })
     }
 }
 
-/// A session's standing in one shard, shared with the guards of what it holds there.
+/// A session's lease in one shard, shared with the guards and messages that the session holds there.
 #[derive(Debug)]
-pub(crate) struct Tenure {
-    pub life: Arc<Life>,
+pub(crate) struct SharedLease {
+    pub session_state: Arc<SessionState>,
     until: AtomicU64,
 }
 
-impl Tenure {
-    pub fn new(life: Arc<Life>, until: Moment) -> Arc<Tenure> {
-        Arc::new(Tenure { life, until: AtomicU64::new(until.0) })
+impl SharedLease {
+    pub fn new(session_state: Arc<SessionState>, until: Moment) -> Arc<SharedLease> {
+        Arc::new(SharedLease { session_state, until: AtomicU64::new(until.0) })
     }
 
-    /// The moment up to which the session surely lives in the shard.
+    /// Returns the time until which the session is guaranteed to be alive in the shard.
     pub fn until(&self) -> Moment {
         Moment(self.until.load(Ordering::Acquire))
     }
 
-    /// The core says that it is another one.
+    /// Stores the lease's new end, as reported by the core.
     pub fn set_until(&self, until: Moment) {
         self.until.store(until.0, Ordering::Release);
     }
 
-    /// Why nothing is held under it any more.
+    /// Returns the reason why the session's grants are lost, if they are.
     pub fn lost(&self, now: Moment) -> Option<String> {
-        if let Some(why) = self.life.ended.get() {
+        if let Some(why) = self.session_state.ended.get() {
             return Some(why.clone());
         }
-        // Before the first heartbeat is confirmed nothing is known, neither so nor so.
+        // Before the first confirmed heartbeat, `until` is 0: the lease is neither valid nor lost.
         let until = self.until();
         (until > Moment(0) && now >= until)
             .then(|| String::from("no heartbeat was confirmed in time"))

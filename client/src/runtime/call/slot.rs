@@ -4,7 +4,7 @@ use super::answer::Outcome;
 use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-/// Where an answer is left for whoever waits for it.
+/// A one-shot channel for a call's outcome.
 #[derive(Default)]
 pub(crate) struct Slot {
     stage: Mutex<Stage>,
@@ -14,7 +14,7 @@ pub(crate) struct Slot {
 enum Stage {
     Open(Option<Waker>),
     Done(Outcome),
-    /// Nobody waits any more.
+    /// The caller has taken the outcome or stopped waiting.
     Gone,
 }
 
@@ -25,7 +25,7 @@ impl Default for Stage {
 }
 
 impl Slot {
-    /// Leaves the outcome; gives it back when nobody waits for it.
+    /// Stores the outcome and wakes the caller. Returns the outcome instead if no caller waits.
     pub fn complete(&self, outcome: Outcome) -> Option<Outcome> {
         let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
         let waker = match &mut *stage {
@@ -40,7 +40,7 @@ impl Slot {
         None
     }
 
-    /// Whether somebody still waits for the outcome.
+    /// Returns whether a caller still waits for the outcome.
     pub fn is_awaited(&self) -> bool {
         let stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
         matches!(*stage, Stage::Open(_))
@@ -61,7 +61,7 @@ impl Slot {
         }
     }
 
-    /// Gives the slot up; gives back an outcome that nobody has seen.
+    /// Stops waiting. Returns the outcome if it has arrived but was not taken.
     pub fn abandon(&self) -> Option<Outcome> {
         let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
         match std::mem::replace(&mut *stage, Stage::Gone) {

@@ -49,7 +49,7 @@ pub(crate) fn close(
         until(&shared, begun + limit / 2, || buffers.iter().all(|it| it.is_flushed())).await;
         shared.with(|inner, now| inner.core.begin_shutdown(now, (begun + limit).since(now)));
         until(&shared, begun + limit, || shared.with(|inner, _| inner.core.calls() == 0)).await;
-        shared.with(Inner::vanish);
+        shared.with(Inner::abort);
     })
 }
 

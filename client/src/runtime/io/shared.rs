@@ -293,7 +293,7 @@ impl Shared {
         }
     }
 
-    /// Starts a thread that [`Shared::vanish`] waits for.
+    /// Starts a thread that [`Shared::abort`] waits for.
     fn spawn(
         self: &Arc<Shared>,
         name: &str,
@@ -328,12 +328,12 @@ impl Shared {
         self.with(|inner, now| inner.core.begin_shutdown(now, limit));
         self.flush();
         self.wait_for(limit, |it| it.is_session_closed);
-        self.vanish();
+        self.abort();
     }
 
     /// Ends every call, connection and thread.
-    pub(in crate::runtime) fn vanish(self: &Arc<Shared>) {
-        self.with(|inner, now| inner.vanish(now));
+    pub(in crate::runtime) fn abort(self: &Arc<Shared>) {
+        self.with(|inner, now| inner.abort(now));
         self.wait_for(THREADS_END_MAX, |it| it.io_threads == 0);
         // A lookup cannot be interrupted. If it takes longer, its thread ends by itself.
         self.wait_for(DIALS_END_MAX, |it| it.lookup_threads == 0);

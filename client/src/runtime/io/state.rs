@@ -8,11 +8,11 @@
 use super::task::{Context, Task, Tasks};
 use crate::core::{
     CallId, Caller, ConnectionError, Core, Event, Feed, Finished, LinkId, Numbering,
-    Outcome as Came, Phase, SessionId, SessionKey, SessionLease, Settings, ShardRequest,
+    Outcome as CoreOutcome, Phase, SessionId, SessionKey, SessionLease, Settings, ShardRequest,
     Submission, SubscriptionId,
 };
-use crate::runtime::call::session::{Life, Tenure};
-use crate::runtime::call::{Answer, Errand, Given, Op, Outcome, Slot, To};
+use crate::runtime::call::session::{SessionState, SharedLease};
+use crate::runtime::call::{Answer, CallRequest, Op, Outcome, OwnedReply, Recipient, Slot};
 use crate::runtime::clock::Moment;
 use crate::runtime::config::Config;
 use crate::runtime::error::Error;
@@ -28,27 +28,27 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use wire::Header;
 
-/// The session by which a client asks, and holds what it holds.
+/// The main session, which makes the application's calls and holds its locks and messages.
 pub(crate) const SESSION: SessionKey = SessionKey(0);
 /// The session of write buffers. It holds nothing. In the main session's window, a write-back could
 /// queue behind a call that is waiting for that write-back.
 const BUFFER_SESSION: SessionKey = SessionKey(1);
-/// How many those are. Each is opened only where it is used.
+/// The number of sessions. Each is opened only in the shards where it is used.
 pub(crate) const SESSIONS: u32 = 2;
 
-/// What whoever subscribed is told.
-pub(crate) enum Told {
-    /// This node tells from now on.
-    By {
+/// An event for a subscriber.
+pub(crate) enum FeedEvent {
+    /// This node serves the subscription from now on.
+    Subscribed {
         node: u32,
         address: Arc<str>,
     },
-    Push {
+    Notification {
         cursor: u64,
         body: Box<[u8]>,
     },
-    /// No node tells, until one does.
-    Nothing(Error),
+    /// No node serves the subscription at present.
+    Outage(Error),
 }
 
 /// The shard that a call goes to.
@@ -81,23 +81,23 @@ impl Todo {
     }
 }
 
-/// All that the client knows.
+/// The state under the client's mutex.
 pub(crate) struct Inner {
-    pub core: Core<Errand>,
+    pub core: Core<CallRequest>,
     pub connections: Connections,
     /// The end of the I/O thread's sleep. `None` if it is awake, or is being woken.
     pub io_sleeps_until: Option<Moment>,
     /// The name that the client gives in each hello.
     name: String,
-    life: Arc<Life>,
-    /// The session's standing in each shard.
-    tenures: BTreeMap<u32, Arc<Tenure>>,
-    /// Who waits for the first topology.
+    session_state: Arc<SessionState>,
+    /// The main session's lease in each shard.
+    leases: BTreeMap<u32, Arc<SharedLease>>,
+    /// The slot that the first topology completes.
     ready: Option<Arc<Slot>>,
-    /// Who reads what is pushed. As much as its credit waits for it.
-    readers: Vec<(SubscriptionId, Sender<Told>)>,
+    /// The channel to each subscriber. The subscription's credit bounds the queued notifications.
+    readers: Vec<(SubscriptionId, Sender<FeedEvent>)>,
     tasks: Tasks,
-    /// Who is to be woken, and when.
+    /// The slots of running timers, by expiry time.
     sleepers: BTreeMap<Moment, Vec<Arc<Slot>>>,
     /// Releases that are sent once another call is over.
     deferred: Vec<(CallId, (SessionKey, Op, SessionId))>,
@@ -121,8 +121,8 @@ impl Inner {
             connections: Connections::new(registry, config.transport.clone()),
             io_sleeps_until: None,
             name: config.name.clone(),
-            life: Life::new(core.session_id(SESSION)),
-            tenures: BTreeMap::new(),
+            session_state: SessionState::new(core.session_id(SESSION)),
+            leases: BTreeMap::new(),
             ready: Some(Arc::clone(ready)),
             readers: Vec::new(),
             tasks: Tasks::new(),
@@ -142,16 +142,17 @@ impl Inner {
     pub fn submit(
         &mut self,
         now: Moment,
-        (session, errand): (SessionKey, Errand),
+        session: SessionKey,
+        request: CallRequest,
         target: Target,
         limit: Duration,
         bound: Option<SessionId>,
     ) -> CallId {
-        let caller = match errand.to {
-            To::Caller(_) | To::Task { .. } => Caller::Waits,
-            To::Nobody => Caller::Nobody,
+        let caller = match request.to {
+            Recipient::Caller(_) | Recipient::Task { .. } => Caller::Waits,
+            Recipient::Nobody => Caller::Nobody,
         };
-        let order = |shard| Submission { ask: errand, session, shard, limit, bound, caller };
+        let order = |shard| Submission { ask: request, session, shard, limit, bound, caller };
         match target {
             Target::Named => self.core.submit(now, order(None)),
             Target::Shard(shard) => self.core.submit(now, order(Some(shard))),
@@ -159,19 +160,21 @@ impl Inner {
         }
     }
 
-    /// Ends a call's wait, and gives something back once that call is over.
+    /// Cancels a call's wait, and sends the release `op` once that call has ended.
     pub fn give_back_after(
         &mut self,
         now: Moment,
         call: CallId,
-        back: (SessionKey, Op, SessionId),
+        session: SessionKey,
+        op: Op,
+        bound: SessionId,
     ) {
         self.core.end_wait(now, call);
-        self.deferred.push((call, back));
+        self.deferred.push((call, (session, op, bound)));
     }
 
     /// Makes a call in the session of write buffers.
-    pub fn submit_for_buffer(&mut self, now: Moment, ask: Errand, limit: Duration) {
+    pub fn submit_for_buffer(&mut self, now: Moment, ask: CallRequest, limit: Duration) {
         let (session, caller) = (BUFFER_SESSION, Caller::Waits);
         self.core.submit(now, Submission { ask, session, shard: None, limit, bound: None, caller });
     }
@@ -198,7 +201,7 @@ impl Inner {
         (&mut self.tasks, Context::new(now, &mut self.core, SESSION, &mut self.todo.done))
     }
 
-    /// Time passed.
+    /// Runs all timers that are due.
     pub fn tick(&mut self, now: Moment) {
         self.connections.tick(now);
         self.core.tick(now);
@@ -206,7 +209,7 @@ impl Inner {
         self.wake_until(now);
     }
 
-    /// Has somebody woken at a moment, or when the client is gone.
+    /// Completes `slot` at `until`, or earlier if the client stops.
     pub fn sleep(&mut self, until: Moment, slot: Arc<Slot>) {
         self.sleepers.entry(until).or_default().push(slot);
         if self.core.phase() == Phase::Gone {
@@ -216,38 +219,38 @@ impl Inner {
 
     fn wake_until(&mut self, until: Moment) {
         while let Some(due) = self.sleepers.first_entry().filter(|it| *it.key() <= until) {
-            let woken = |slot| (slot, Ok(Answer::of_news(until, Given::Ready)));
+            let woken = |slot| (slot, Ok(Answer::without_grant(until, OwnedReply::Ready)));
             self.todo.done.extend(due.remove().into_iter().map(woken));
         }
     }
 
-    /// When [`Inner::tick`] wants to be called next.
+    /// Returns the time at which [`Inner::tick`] is next due.
     pub fn wake_at(&self) -> Moment {
         let sleeper = self.sleepers.keys().next().copied().unwrap_or(Moment::MAX);
         self.core.wake_at().min(self.tasks.wake_at()).min(self.connections.wake_at()).min(sleeper)
     }
 
-    /// Subscribes to a feed, of which so many pushes may be unread.
+    /// Subscribes to a feed. `credit` is the maximum number of unacknowledged notifications.
     pub fn subscribe(
         &mut self,
         now: Moment,
         feed: Feed,
         credit: u32,
-    ) -> (SubscriptionId, Receiver<Told>) {
+    ) -> (SubscriptionId, Receiver<FeedEvent>) {
         let (sender, receiver) = mpsc::channel();
         let id = self.core.subscribe(now, feed, 0, credit);
         self.readers.push((id, sender));
         (id, receiver)
     }
 
-    fn tell(&self, subscription: SubscriptionId, told: Told) {
+    fn notify(&self, subscription: SubscriptionId, event: FeedEvent) {
         let reader = self.readers.iter().find(|(id, _)| *id == subscription);
         let (_, sender) = reader.expect("a subscription has a reader");
-        // Whoever read may have gone.
-        let _gone = sender.send(told);
+        // The subscriber may have dropped its receiver.
+        let _gone = sender.send(event);
     }
 
-    /// Gives back what an answer brought and nobody took.
+    /// Releases the lock or messages in an answer that no caller took.
     pub fn undo(&mut self, now: Moment, answer: Answer) {
         let Some((op, standing)) = answer.undo else { return };
         let session = match self.core.is_gateway() {
@@ -258,8 +261,8 @@ impl Inner {
         self.core.detach_session(now, session);
     }
 
-    /// Tells the core of a node's gateway what the calendar says.
-    pub fn read_calendar(&mut self, now: Moment, node: u32) {
+    /// Passes the wall-clock time to the core, and marks it as the gateway of `node`.
+    pub fn read_wall_clock(&mut self, now: Moment, node: u32) {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.core.on_wall_clock(now, node, u64::try_from(since.as_millis()).unwrap_or(0));
     }
@@ -272,7 +275,7 @@ impl Inner {
             let (link, mut is_greeting) = (read.link, read.is_greeting);
             let framed = read.inbox.frames(|header, body| {
                 if std::mem::take(&mut is_greeting) {
-                    self.connections.on_greeted(now, link, (header, body.bytes()), &mut self.core);
+                    self.connections.on_greeted(now, link, header, body.bytes(), &mut self.core);
                 } else {
                     self.on_frame(now, link, header, &body);
                 }
@@ -291,15 +294,15 @@ impl Inner {
 
     fn on_frame(&mut self, now: Moment, link: LinkId, header: &Header, body: &Body<'_>) {
         let finished = self.core.on_frame(now, link, header, body.bytes());
-        // Whatever else came of it comes first: an answer is by the session that is there after it.
+        // Handle the frame's events first, so that the answer refers to the updated session state.
         self.drain(now);
         if let Some(finished) = finished {
-            self.settle(now, finished, |part| body.keep(part));
+            self.complete(now, finished, |part| body.to_bytes(part));
         }
     }
 
     /// Ends every call and connection.
-    pub fn vanish(&mut self, now: Moment) {
+    pub fn abort(&mut self, now: Moment) {
         self.core.abort(now);
         self.each_task(now, |task, cx| task.on_shutdown(cx));
         self.wake_until(Moment::MAX);
@@ -314,7 +317,7 @@ impl Inner {
     pub fn take_todo(&mut self, now: Moment) -> Todo {
         while let Some(at) = self.deferred.iter().position(|(call, _)| !self.core.is_open(*call)) {
             let (_, (session, op, bound)) = self.deferred.swap_remove(at);
-            self.submit(now, (session, op.into()), Target::Named, Duration::MAX, Some(bound));
+            self.submit(now, session, op.into(), Target::Named, Duration::MAX, Some(bound));
         }
         self.drain(now);
         self.todo.write = self.connections.collect(&mut self.core);
@@ -337,9 +340,9 @@ impl Inner {
                 self.core.on_closed(now, link, why);
                 continue;
             }
-            // What it came to may make another call, and that an event.
+            // An outcome may start another call, which may cause further events.
             let Some(finished) = self.core.next_finished() else { return };
-            self.settle(now, finished, Bytes::copy_from_slice);
+            self.complete(now, finished, Bytes::copy_from_slice);
         }
     }
 
@@ -350,7 +353,7 @@ impl Inner {
             }
             Event::Close { link } => self.connections.close(link),
             Event::Ready => {
-                let answer = Answer::of_news(now, Given::Ready);
+                let answer = Answer::without_grant(now, OwnedReply::Ready);
                 self.todo.done.extend(self.ready.take().map(|slot| (slot, Ok(answer))));
             }
             Event::Unreached { tried } => {
@@ -358,29 +361,29 @@ impl Inner {
                 self.todo.done.extend(self.ready.take().map(|slot| (slot, Err(error))));
             }
             Event::Subscribed { subscription, node, address } => {
-                self.tell(subscription, Told::By { node, address });
+                self.notify(subscription, FeedEvent::Subscribed { node, address });
             }
             Event::Pushed { subscription, cursor, body } => {
-                self.tell(subscription, Told::Push { cursor, body });
+                self.notify(subscription, FeedEvent::Notification { cursor, body });
             }
             Event::Untold { subscription, tried } => {
-                self.tell(subscription, Told::Nothing(Error::unreached(&tried)));
+                self.notify(subscription, FeedEvent::Outage(Error::unreached(&tried)));
             }
             Event::Renewed { session: BUFFER_SESSION, .. }
             | Event::Ended { session: BUFFER_SESSION, .. } => {}
             Event::Renewed { session, .. } | Event::Ended { session, .. }
                 if self.core.is_wait_session(session) => {}
             Event::Renewed { standing, .. } => {
-                if let Some(tenure) = self.tenures.get(&standing.shard) {
-                    tenure.set_until(standing.until);
+                if let Some(shared_lease) = self.leases.get(&standing.shard) {
+                    shared_lease.set_until(standing.until);
                 }
             }
             Event::Ended { why, .. } => {
-                // It can be set once; the first reason is the one to tell.
-                let _already = self.life.ended.set(why.to_string());
-                self.tenures.clear();
-                if self.session() != self.life.id {
-                    self.life = Life::new(self.session());
+                // Only the first reason is kept.
+                let _already = self.session_state.ended.set(why.to_string());
+                self.leases.clear();
+                if self.session() != self.session_state.id {
+                    self.session_state = SessionState::new(self.session());
                 }
                 self.each_task(now, |task, cx| task.on_session_ended(cx));
             }
@@ -388,18 +391,18 @@ impl Inner {
         }
     }
 
-    /// Leaves what a call came to for whoever waits for it.
-    fn settle(
+    /// Passes a finished call's outcome to its caller or task.
+    fn complete(
         &mut self,
         now: Moment,
-        finished: Finished<'_, Errand>,
+        finished: Finished<'_, CallRequest>,
         keep: impl Fn(&[u8]) -> Bytes,
     ) {
-        let Errand { op, to, .. } = &finished.ask;
+        let CallRequest { op, to, .. } = &finished.ask;
         let slot = match to {
-            To::Caller(slot) => slot,
-            To::Nobody => return,
-            To::Task { task, token } => {
+            Recipient::Caller(slot) => slot,
+            Recipient::Nobody => return,
+            Recipient::Task { task, token } => {
                 let (tasks, mut cx) = self.tasks(now);
                 return tasks.run(*task, &mut cx, |task, cx| {
                     task.on_outcome(*token, op, finished.outcome, cx)
@@ -407,27 +410,36 @@ impl Inner {
             }
         };
         let outcome = match finished.outcome {
-            Came::Done { reply, standing, granted_at } => {
+            CoreOutcome::Done { reply, standing, granted_at } => {
                 let buffers = self.core.session_id(BUFFER_SESSION);
                 let standing = standing.filter(|standing| standing.session != buffers);
                 let undo = standing.and_then(|it| Some((finished.ask.undo(&reply)?.op, it)));
-                let tenure = standing.map(|standing| self.tenure(&standing));
-                Ok(Answer { given: Given::of(reply, keep), tenure, granted_at, came_at: now, undo })
+                let shared_lease = standing.map(|standing| self.shared_lease(&standing));
+                Ok(Answer {
+                    reply: OwnedReply::of(reply, keep),
+                    session_lease: shared_lease,
+                    granted_at,
+                    received_at: now,
+                    undo,
+                })
             }
-            Came::Refused { code, by, said } => Err(Error::refused(op, code, &by, &said)),
-            Came::Failed(failure) => Err(Error::failed(op, failure)),
+            CoreOutcome::Refused { code, by, said } => Err(Error::refused(op, code, &by, &said)),
+            CoreOutcome::Failed(failure) => Err(Error::failed(op, failure)),
         };
         self.todo.done.push((Arc::clone(slot), outcome));
     }
 
-    /// What guards of a shard know of the session.
-    fn tenure(&mut self, standing: &SessionLease) -> Arc<Tenure> {
-        if standing.session != self.life.id {
-            // It is a proxied session, whose owner knows how long it lives, or a wait session, which holds nothing.
-            return Tenure::new(Life::new(standing.session), Moment::MAX);
+    /// Returns the lease that the guards in a shard share.
+    fn shared_lease(&mut self, standing: &SessionLease) -> Arc<SharedLease> {
+        if standing.session != self.session_state.id {
+            // This is a proxied session, whose owner tracks its lifetime, or a wait session, which holds nothing.
+            return SharedLease::new(SessionState::new(standing.session), Moment::MAX);
         }
-        let tenure = self.tenures.entry(standing.shard);
-        let life = &self.life;
-        Arc::clone(tenure.or_insert_with(|| Tenure::new(Arc::clone(life), standing.until)))
+        let shared_lease = self.leases.entry(standing.shard);
+        let session_state = &self.session_state;
+        Arc::clone(
+            shared_lease
+                .or_insert_with(|| SharedLease::new(Arc::clone(session_state), standing.until)),
+        )
     }
 }

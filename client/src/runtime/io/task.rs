@@ -9,7 +9,7 @@
 //!   Ordinary calls read that time and never enter a task.
 
 use crate::core::{self, Caller, Core, SessionKey, Submission};
-use crate::runtime::call::{Errand, Op, Outcome, Slot, To};
+use crate::runtime::call::{CallRequest, Op, Outcome, Recipient, Slot};
 use crate::runtime::clock::Moment;
 use std::any::Any;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub(crate) trait Task: Any + Send {
 /// A task's access to the client.
 pub(crate) struct Context<'a> {
     pub now: Moment,
-    core: &'a mut Core<Errand>,
+    core: &'a mut Core<CallRequest>,
     session: SessionKey,
     done: &'a mut Vec<(Arc<Slot>, Outcome)>,
     /// The index of the running task.
@@ -42,7 +42,7 @@ pub(crate) struct Context<'a> {
 impl<'a> Context<'a> {
     pub(super) fn new(
         now: Moment,
-        core: &'a mut Core<Errand>,
+        core: &'a mut Core<CallRequest>,
         session: SessionKey,
         done: &'a mut Vec<(Arc<Slot>, Outcome)>,
     ) -> Context<'a> {
@@ -51,7 +51,7 @@ impl<'a> Context<'a> {
 
     /// Makes a call whose outcome goes to [`Task::on_outcome`] with `token`.
     pub fn submit(&mut self, token: u64, op: Op, limit: Duration) {
-        let ask = Errand::own(op, To::Task { task: self.task, token });
+        let ask = CallRequest::own(op, Recipient::Task { task: self.task, token });
         let (session, caller) = (self.session, Caller::Waits);
         self.core
             .submit(self.now, Submission { ask, session, shard: None, limit, bound: None, caller });

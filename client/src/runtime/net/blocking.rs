@@ -52,7 +52,8 @@ impl Channel {
     pub fn ask_as_peer(
         transport: &Transport,
         address: &str,
-        (header, within): (Header, Duration),
+        header: Header,
+        within: Duration,
         body: impl Fn(&mut Vec<u8>),
     ) -> Result<(Kind, Vec<u8>), ConnectionError> {
         let first = |credentials: Option<&[u8]>| {

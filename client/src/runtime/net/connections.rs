@@ -51,7 +51,7 @@ pub(crate) struct Connections {
     /// The number of lookup threads, including one that is wanted.
     resolvers: usize,
     wants_resolver: bool,
-    /// No connection's deadline is earlier.
+    /// A lower bound on the deadlines of all connections.
     wake_at: Moment,
     /// Whether a caller may write its own request. See [`Connections::collect`].
     pub allows_direct_writes: bool,
@@ -61,7 +61,7 @@ struct Connection {
     link: LinkId,
     address: Arc<str>,
     stage: Stage,
-    /// The end of the current stage's time.
+    /// The deadline of the current stage.
     deadline: Moment,
     socket: Option<Arc<TcpStream>>,
     /// The socket's remote address, until its attempt has succeeded or failed.
@@ -76,13 +76,13 @@ struct Connection {
     outbox: Option<Outbox>,
     /// Whether the socket's send buffer is full.
     is_blocked: bool,
-    /// Whether it is in `unsent`.
+    /// True while the connection is in `unsent`.
     is_listed: bool,
 }
 
 enum Stage {
     LookingUp,
-    /// With the socket addresses to try if this one fails, in reverse order.
+    /// Connecting. The list has the socket addresses to try next, in reverse order.
     Connecting(Vec<SocketAddr>),
     Greeting,
     Open,
@@ -235,7 +235,7 @@ impl Connections {
         }
     }
 
-    /// Closes a connection, unless that is done.
+    /// Closes a connection if it is still open.
     pub fn close(&mut self, link: LinkId) {
         self.end_attempt(link, false);
         let place = self.table.get_mut(link.0.index());
@@ -393,7 +393,8 @@ impl Connections {
         &mut self,
         now: Moment,
         link: LinkId,
-        (header, body): (&Header, &[u8]),
+        header: &Header,
+        body: &[u8],
         core: &mut Core<A>,
     ) {
         if self.get(link).is_none() {
@@ -435,7 +436,7 @@ impl Connections {
         Some(Read { link, inbox, is_greeting, decryptor, socket, is_closing, result: Ok(false) })
     }
 
-    /// Takes a read back, after its frames were handled.
+    /// Returns a read's buffers to its connection, after the frames were handled.
     pub fn on_read(&mut self, read: Read) {
         let Some(connection) = self.get(read.link) else { return };
         connection.inbox = Some(read.inbox);
@@ -517,7 +518,7 @@ impl Connections {
         Some(Write { link, socket, outbox, error: None })
     }
 
-    /// Takes a write back.
+    /// Returns a write's buffer to its connection, and handles the write's result.
     pub fn on_written<A: ShardRequest>(&mut self, write: Write, core: &mut Core<A>) {
         let Write { link, socket, outbox, error } = write;
         let Some(connection) = self.get(link) else { return };

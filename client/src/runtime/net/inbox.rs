@@ -10,40 +10,40 @@ use std::io::{ErrorKind, Read};
 use wire::limits::FRAME_BYTES_MAX;
 use wire::{HEADER_BYTES, Header};
 
-/// The size of the buffer at first; it grows up to a frame.
+/// The initial size of the buffer, which grows up to the largest frame.
 const READ_BYTES: usize = 64 << 10;
-/// A frame that is one of at most so many parts of the buffer's memory keeps it.
+/// A frame that fills at least `1 / PARTS_MAX` of the allocation shares it instead of being copied.
 const PARTS_MAX: usize = 4;
 
 /// The bytes that were read from a connection and not used yet.
 pub(crate) struct Inbox {
     buffer: BytesMut,
     filled: usize,
-    /// The size of the memory that the buffer is a part of.
+    /// The size of the allocation that `buffer` is a part of.
     whole: usize,
 }
 
-/// The bytes of an answer's frame.
+/// The body of a received frame.
 pub(crate) enum Body<'a> {
-    /// They are gone once the frame was read.
-    Passing(&'a [u8]),
-    /// They stay.
-    Lasting(&'a Bytes),
+    /// Bytes that are valid only while the frame is handled.
+    Borrowed(&'a [u8]),
+    /// Reference-counted bytes that can outlive the frame.
+    Shared(&'a Bytes),
 }
 
 impl<'a> Body<'a> {
     pub fn bytes(&self) -> &'a [u8] {
         match self {
-            Body::Passing(bytes) => bytes,
-            Body::Lasting(bytes) => bytes,
+            Body::Borrowed(bytes) => bytes,
+            Body::Shared(bytes) => bytes,
         }
     }
 
-    /// Makes a part of them last.
-    pub fn keep(&self, part: &[u8]) -> Bytes {
+    /// Returns a part of the body as owned bytes, and copies only if necessary.
+    pub fn to_bytes(&self, part: &[u8]) -> Bytes {
         match self {
-            Body::Passing(_) => Bytes::copy_from_slice(part),
-            Body::Lasting(bytes) => bytes.slice_ref(part),
+            Body::Borrowed(_) => Bytes::copy_from_slice(part),
+            Body::Shared(bytes) => bytes.slice_ref(part),
         }
     }
 }
@@ -88,10 +88,10 @@ impl Inbox {
         }
     }
 
-    /// Gives every whole frame to `on_frame`.
+    /// Passes every complete frame to `on_frame`.
     ///
     /// # Errors
-    /// What is wrong with the bytes.
+    /// Fails if a frame is malformed.
     pub fn frames(
         &mut self,
         mut on_frame: impl FnMut(&Header, Body<'_>),
@@ -100,7 +100,7 @@ impl Inbox {
         while let Some(frame) = wire::split(&self.buffer[used..self.filled], FRAME_BYTES_MAX)? {
             let (header, length) = (frame.header, frame.used);
             if length * PARTS_MAX < self.whole {
-                on_frame(&header, Body::Passing(frame.body));
+                on_frame(&header, Body::Borrowed(frame.body));
                 used += length;
                 continue;
             }
@@ -108,7 +108,7 @@ impl Inbox {
             self.filled -= used + length;
             let body = cut.slice(used + HEADER_BYTES..);
             used = 0;
-            on_frame(&header, Body::Lasting(&body));
+            on_frame(&header, Body::Shared(&body));
         }
         self.buffer.copy_within(used..self.filled, 0);
         self.filled -= used;
@@ -135,10 +135,10 @@ mod tests {
         (stream, bodies)
     }
 
-    /// Reads at most so many bytes at a time.
-    struct Drops<'a>(&'a [u8], usize);
+    /// A reader that returns at most the given number of bytes per read.
+    struct Chunked<'a>(&'a [u8], usize);
 
-    impl Read for &mut Drops<'_> {
+    impl Read for &mut Chunked<'_> {
         fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
             let n = self.1.min(into.len()).min(self.0.len());
             into[..n].copy_from_slice(&self.0[..n]);
@@ -152,18 +152,18 @@ mod tests {
         let lengths = [0, 5, 70_000, 100, 20_000, 20_000, 1 << 20, 1, 60_000, 3];
         let (stream, bodies) = frames_of(&lengths);
         for step in [1_000, 65_536, stream.len()] {
-            let (mut inbox, mut drops) = (Inbox::new(), Drops(&stream, step));
+            let (mut inbox, mut chunked) = (Inbox::new(), Chunked(&stream, step));
             let mut kept = Vec::new();
             while kept.len() < bodies.len() {
-                inbox.read(&mut drops).unwrap();
+                inbox.read(&mut chunked).unwrap();
                 let read = inbox.frames(|header, body| {
                     assert_eq!(header.request, kept.len() as u64);
-                    kept.push(body.keep(body.bytes()));
+                    kept.push(body.to_bytes(body.bytes()));
                 });
                 read.unwrap();
             }
             assert!(kept == bodies, "step {step}");
-            assert!(inbox.read(&mut drops).is_err(), "the end");
+            assert!(inbox.read(&mut chunked).is_err(), "the end");
         }
     }
 
@@ -176,7 +176,7 @@ mod tests {
         let within =
             |bytes: &Bytes| (memory..memory + READ_BYTES).contains(&(bytes.as_ptr() as usize));
         let mut kept = Vec::new();
-        inbox.frames(|_, body| kept.push(body.keep(&body.bytes()[..1]))).unwrap();
+        inbox.frames(|_, body| kept.push(body.to_bytes(&body.bytes()[..1]))).unwrap();
         assert!(within(&kept[0]) && !within(&kept[1]));
     }
 }

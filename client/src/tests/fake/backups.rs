@@ -1,23 +1,23 @@
-//! What the fake's nodes know of backups: a group's snapshot is its own bytes, and the nodes forget it with `gone`.
+//! The fake cluster's backups. Each group's snapshot is a distinct byte pattern.
 
 use super::{Memory, refusal};
 use std::collections::BTreeMap;
 use wire::message::{BackupBegin, BackupPiece, BackupRead, BackupReady};
 use wire::{Code, Kind};
 
-/// Bytes of a piece.
+/// The size of a snapshot piece, in bytes.
 const PIECE: usize = 1000;
 
-/// Snapshots that are kept: by node and group, for which backup.
+/// The backup id of each retained snapshot, by node and group.
 pub type Kept = BTreeMap<(u32, u32), [u8; 16]>;
 
-/// What a group's snapshot is.
+/// Returns a group's snapshot.
 pub fn snapshot(group: u32) -> Vec<u8> {
     (0..2_500 + 700 * group).map(|at| (at * 7 + group) as u8).collect()
 }
 
 impl Memory {
-    /// Answers what is about backups.
+    /// Answers a backup request, or returns `None` for any other kind.
     pub(super) fn on_backup(
         &mut self,
         node: u32,

@@ -1,30 +1,30 @@
-//! Locks as a test sets them up, for whoever looks at them.
+//! The fake cluster's lock inspection, which reports the locks that a test has set up.
 
 use super::Fake;
 use std::collections::BTreeMap;
 use std::io::Write;
 use wire::locks::{Party, Row};
 use wire::message::{
-    Error, Listed, LockJournal, LockList, LockMode, LockNotice, LockPast, LockRows, LockShow,
+    Error, LockFilter, LockJournal, LockList, LockMode, LockNotice, LockPast, LockRows, LockShow,
     LockState, LockWatch,
 };
 use wire::{Code, Header, Kind};
 
-/// A page has so many rows at most.
+/// The maximum number of rows in a page.
 const ROWS_MAX: usize = 2;
 
-/// Who holds a lock, and who waits for it.
+/// A lock's holders and waiters.
 pub type Parties = (Vec<Party<'static>>, Vec<Party<'static>>);
 
-/// What there is to be seen.
+/// The lock state that inspection requests report.
 #[derive(Default)]
-pub struct Looks {
+pub struct LockTable {
     pub locks: BTreeMap<Vec<u8>, Parties>,
-    /// Changes when another node leads: cursors of before lead nowhere then.
+    /// A number that changes with the leader, which invalidates earlier cursors.
     pub tenure: u64,
 }
 
-/// Somebody who holds a lock under a fence, or waits with a number.
+/// Returns a holder or a waiter. `number` is its fencing token or its wait number.
 pub fn party(owner: u64, transaction: u64, number: u64, acquires: u32) -> Party<'static> {
     Party {
         owner,
@@ -39,39 +39,49 @@ pub fn party(owner: u64, transaction: u64, number: u64, acquires: u32) -> Party<
     }
 }
 
-impl Looks {
-    /// A lock is held by one, and others wait for it.
-    pub fn set(&mut self, name: &str, holder: Party<'static>, line: &[Party<'static>]) {
-        self.locks.insert(name.as_bytes().to_vec(), (vec![holder], line.to_vec()));
+impl LockTable {
+    /// Sets a lock's only holder and its waiters.
+    pub fn set(&mut self, name: &str, holder: Party<'static>, wait_queue: &[Party<'static>]) {
+        self.locks.insert(name.as_bytes().to_vec(), (vec![holder], wait_queue.to_vec()));
     }
 
-    /// Answers a look.
-    pub fn on_look(
+    /// Answers an inspection request, or returns `None` for any other kind.
+    pub fn on_inspect(
         &self,
-        (shard, shards): (u32, u32),
+        shard: u32,
+        shards: u32,
         kind: Kind,
         body: &[u8],
     ) -> Option<(Kind, Vec<u8>)> {
         let mut out = Vec::new();
         if kind == LockJournal::KIND {
-            let told = LockJournal::decode(body).unwrap().told;
-            LockPast { told, reaches_ms: 0, rows: &[] }.encode(&mut out);
+            let reported = LockJournal::decode(body).unwrap().told;
+            LockPast { told: reported, reaches_ms: 0, rows: &[] }.encode(&mut out);
             return Some((LockPast::KIND, out));
         }
         if kind == LockShow::KIND {
             let show = LockShow::decode(body).unwrap();
-            let (held, line) = self.locks.get(show.name).cloned().unwrap_or_default();
+            let (held, wait_queue) = self.locks.get(show.name).cloned().unwrap_or_default();
             let count = |parties: &[Party<'_>]| u32::try_from(parties.len()).unwrap();
-            let (holders, waiters) = (count(&held), count(&line));
+            let (holders, waiters) = (count(&held), count(&wait_queue));
             let rows = |parties: &[Party<'_>]| {
                 let mut rows = Vec::new();
                 parties.iter().for_each(|party| party.write(&mut rows));
                 rows
             };
-            let (held, line, value) = (&rows(&held)[..], &rows(&line)[..], &b""[..]);
+            let (held, wait_queue, value) = (&rows(&held)[..], &rows(&wait_queue)[..], &b""[..]);
             let (permits, taken, closed_ms) = (0, 0, 0);
-            LockState { holders, waiters, permits, taken, closed_ms, value, held, line }
-                .encode(&mut out);
+            LockState {
+                holders,
+                waiters,
+                permits,
+                taken,
+                closed_ms,
+                value,
+                held,
+                line: wait_queue,
+            }
+            .encode(&mut out);
             return Some((LockState::KIND, out));
         }
         if kind != LockList::KIND {
@@ -81,13 +91,13 @@ impl Looks {
         let own = |name: &[u8]| wire::name::shard(name, shards) == shard;
         let locks =
             self.locks.iter().filter(|(name, _)| own(name) && name.starts_with(list.prefix));
-        let rows = locks.flat_map(|(name, (held, line))| {
+        let rows = locks.flat_map(|(name, (held, wait_queue))| {
             let parties = match list.listed {
-                Listed::Waits => &line[..],
-                Listed::Awaited if line.is_empty() => &[],
-                Listed::Held | Listed::Awaited => &held[..1],
+                LockFilter::Waits => &wait_queue[..],
+                LockFilter::Awaited if wait_queue.is_empty() => &[],
+                LockFilter::Held | LockFilter::Awaited => &held[..1],
             };
-            let (holders, waiters) = (1, u32::try_from(line.len()).unwrap());
+            let (holders, waiters) = (1, u32::try_from(wait_queue.len()).unwrap());
             parties.iter().map(move |party| Row { name, holders, waiters, party: *party })
         });
         let rows = rows.filter(|row| list.owner == 0 || list.owner == row.party.owner);
@@ -104,20 +114,20 @@ impl Looks {
 }
 
 impl Fake {
-    /// So many wait for each lock: its holders are told, if they want to be.
+    /// Notifies the holders that watch for contention that their locks have this many waiters.
     pub fn tell_waiters(&self, waiters: u32) {
         let (since_ms, mode) = (1_500, LockMode::Exclusive);
         self.tell(LockNotice::KIND, waiters, |b| LockNotice { waiters, since_ms, mode }.encode(b));
     }
 
-    /// Every lock is taken away, and its holders are told.
+    /// Notifies all watching holders that their locks were revoked.
     pub fn take_locks(&self) {
         let (code, text) = (Code::Taken.number(), &b"so says the fake"[..]);
         let error = Error { code, retry_ms: 0, node: 0, engine: 0, text };
         self.tell(Error::KIND, u32::MAX, |b| error.encode(b));
     }
 
-    /// Answers whoever waits for that many waiters, or fewer.
+    /// Answers the watches whose `waiters_min` is at most `waiters`.
     fn tell(&self, kind: Kind, waiters: u32, answer: impl Fn(&mut Vec<u8>)) {
         let mut memory = self.memory.lock().unwrap();
         memory.watches.retain_mut(|(stream, request, body)| {
@@ -125,7 +135,7 @@ impl Fake {
             if !waits {
                 let mut out = Vec::new();
                 wire::frame(&mut out, &Header::new(kind, *request), &answer);
-                // Its client may have gone.
+                // The client may have disconnected.
                 let _ = stream.write_all(&out);
             }
             waits

@@ -1,5 +1,4 @@
-//! The fake cluster's nodes come and go: what it knows of them, and what it answers. Every node that belongs
-//! to it keeps every group.
+//! The fake cluster's membership, and the requests that read or change it. Every member has a replica of every group.
 
 use super::{Memory, done, refusal};
 use serde_json::json;
@@ -14,16 +13,16 @@ const MOVE_TIME: Duration = Duration::from_millis(400);
 
 #[derive(Default)]
 pub struct Nodes {
-    /// The node that leads the cluster's own group; 0 = node 1.
+    /// The leader of the meta shard; 0 = node 1.
     pub meta_leader: u32,
-    /// Nodes that run, but are not the cluster's.
+    /// Nodes that run but are not members.
     pub outside: BTreeSet<u32>,
-    /// Nodes that belong to no cluster by their own word.
+    /// Nodes that report that they have not joined a cluster.
     pub unborn: BTreeSet<u32>,
     pub drained: BTreeSet<u32>,
-    /// The data directories that nodes have by their own word, where it is another than at first.
+    /// The incarnation that each node reports, if it differs from the initial one.
     pub lives: BTreeMap<u32, u8>,
-    /// The same, as the cluster knows them.
+    /// The incarnations that the cluster has recorded, if they differ from the initial ones.
     known: BTreeMap<u32, u8>,
     /// Groups whose leader can't serve.
     pub mute: BTreeSet<u32>,
@@ -37,7 +36,7 @@ impl Nodes {
         self.epoch + 1
     }
 
-    fn life(lives: &BTreeMap<u32, u8>, node: u32) -> u8 {
+    fn incarnation(lives: &BTreeMap<u32, u8>, node: u32) -> u8 {
         lives.get(&node).copied().unwrap_or(node as u8)
     }
 
@@ -54,9 +53,9 @@ impl Nodes {
 
     fn add(&mut self, body: &[u8], addresses: &[String]) -> (Kind, Vec<u8>) {
         let add = NodeAdd::decode(body).unwrap();
-        let (node, life) = (add.node, add.incarnation[0]);
+        let (node, incarnation) = (add.node, add.incarnation[0]);
         assert_eq!(addresses[node as usize - 1].as_bytes(), add.address);
-        let same = Nodes::life(&self.known, node) == life;
+        let same = Nodes::incarnation(&self.known, node) == incarnation;
         if !self.outside.contains(&node) {
             match (same, add.replaces) {
                 (false, 0) => return refusal(Code::NodeKnown, 0, 0),
@@ -64,7 +63,7 @@ impl Nodes {
                 _ => {}
             }
         }
-        self.known.insert(node, life);
+        self.known.insert(node, incarnation);
         self.outside.remove(&node);
         self.unborn.remove(&node);
         self.drained.remove(&node);
@@ -102,7 +101,7 @@ impl Nodes {
 }
 
 impl Memory {
-    /// The answer, if the frame is about nodes.
+    /// Answers a request about nodes, or returns `None` for any other kind.
     pub(super) fn on_nodes(
         &mut self,
         node: u32,
@@ -115,11 +114,11 @@ impl Memory {
         let elsewhere = (meta_leader != node).then(|| refusal(Code::NotLeader, 0, meta_leader));
         Some(match kind {
             Hello::KIND if unborn => refusal(Code::NotReady, 100, 0),
-            // As a version does that is older than the question.
+            // Behave like a release that predates this request.
             Reach::KIND => refusal(Code::BadMessage, 0, 0),
             PeerHello::KIND if !unborn => refusal(Code::WrongCluster, 0, 0),
             PeerHello::KIND => {
-                let incarnation = [Nodes::life(&self.nodes.lives, node); 16];
+                let incarnation = [Nodes::incarnation(&self.nodes.lives, node); 16];
                 let (cluster, engine, engines, version) = ([0; 16], 0, 1, 1);
                 let hello = PeerHello { cluster, incarnation, node, engine, engines, version };
                 let mut out = Vec::new();
@@ -182,7 +181,7 @@ impl Memory {
                     "commit": 1, "members": members, "serves": serves && leader == node,
                 })
             });
-        let life = format!("{:02x}", Nodes::life(&nodes.lives, node)).repeat(16);
-        json!({ "node": node, "incarnation": life, "groups": groups.collect::<Vec<_>>() })
+        let incarnation = format!("{:02x}", Nodes::incarnation(&nodes.lives, node)).repeat(16);
+        json!({ "node": node, "incarnation": incarnation, "groups": groups.collect::<Vec<_>>() })
     }
 }

@@ -3,14 +3,13 @@
 
 use super::{Bootstrap, BootstrapAction, BootstrapError};
 use crate::cluster::NodeRecord;
-use crate::cluster::limits::{CACHE_BYTES_MAX, CACHE_BYTES_MIN, FOUNDERS_MAX, SHARDS_MAX};
+use crate::cluster::limits::{CACHE_BYTES_MAX, CACHE_BYTES_MIN, INITIAL_MEMBERS_MAX, SHARDS_MAX};
 use crate::effects::Outdated;
-use crate::engine::Founder;
+use crate::engine::InitialMember;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::level::Level;
 use crate::machine::Corrupt;
 use crate::machine::meta::Meta;
-use crate::mutant::{self, Mutant};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -21,7 +20,7 @@ use wire::peer::{Birth, Nodes};
 impl Bootstrap {
     /// Takes an announcement. `nodes` is the content of the [`Nodes`] frame before it, or empty. `engines` is the engine
     /// count in the sender's greeting.
-    pub fn on_announcement(&mut self, birth: &Birth<'_>, nodes: &[u8], engines: u32) {
+    pub fn on_announcement(&mut self, announcement: &Birth<'_>, nodes: &[u8], engines: u32) {
         if self.is_finished {
             return;
         }
@@ -35,10 +34,12 @@ impl Bootstrap {
         if self.record.has_cluster() {
             return;
         }
-        let cluster = ClusterId(birth.cluster);
-        let agrees =
-            |members: &Meta| (members.cluster(), members.birth_shards()) == (cluster, birth.shards);
-        let Some(rows) = read_founders(birth).filter(|_| members.as_ref().is_none_or(agrees))
+        let cluster = ClusterId(announcement.cluster);
+        let agrees = |members: &Meta| {
+            (members.cluster(), members.bootstrap_shards()) == (cluster, announcement.shards)
+        };
+        let Some(rows) =
+            read_initial_members(announcement).filter(|_| members.as_ref().is_none_or(agrees))
         else {
             let text = String::from("a malformed announcement of a cluster was ignored");
             return self.act(BootstrapAction::Warn(text));
@@ -47,10 +48,10 @@ impl Bootstrap {
             Some(members) => members.node(self.record.node).map(|it| it.incarnation),
             None => rows.iter().find(|(node, _)| *node == self.record.node).map(|(_, it)| *it),
         };
-        if !self.is_this_directory(listed) {
+        if listed != Some(self.record.incarnation) {
             return self.ask_for_admission(&format!("cluster {cluster}"));
         }
-        let engines = match members.as_ref().filter(|it| it.level() >= Level::GROWTH) {
+        let engines = match members.as_ref().filter(|it| it.level() >= Level::SCALING) {
             Some(members) => {
                 self.config.engines_asked.unwrap_or(self.engines_own.min(members.layout().count()))
             }
@@ -58,42 +59,40 @@ impl Bootstrap {
             // This node restarted with its own count since it was listed. The next round adopts the cluster's again.
             None => return,
         };
-        let founders = match self.with_addresses(rows, members.as_ref()) {
-            Ok(founders) => founders,
+        let initial_members = match self.with_addresses(rows, members.as_ref()) {
+            Ok(initial_members) => initial_members,
             Err(node) => {
                 return self.act(BootstrapAction::Warn(format!(
                     "the announcement of cluster {cluster} was ignored: --peers does not name its initial member {node}. Give all nodes the same --peers"
                 )));
             }
         };
-        let (shards, cache_bytes_max) = (birth.shards, birth.cache_bytes_max);
+        let (shards, cache_bytes_max) = (announcement.shards, announcement.cache_bytes_max);
         let own = self.record.clone();
-        let mut record = NodeRecord { cluster, engines, shards, cache_bytes_max, founders, ..own };
-        // A founder that is told late has not served yet, but a saved member list would say that it has.
-        if !record.is_founder() {
+        let mut record =
+            NodeRecord { cluster, engines, shards, cache_bytes_max, initial_members, ..own };
+        // An initial member that gets the announcement late has not served yet, but a saved member list would imply
+        // that it has.
+        if !record.is_initial_member() {
             record.nodes = nodes.to_vec();
         }
         self.join(record);
     }
 
-    fn is_this_directory(&self, listed: Option<Incarnation>) -> bool {
-        listed.is_some_and(|it| it == self.record.incarnation || mutant::on(Mutant::WipedNodeJoins))
-    }
-
-    /// Adds addresses to the founders, or names one whose address is unknown.
+    /// Adds addresses to the initial members. The error is a member whose address is unknown.
     fn with_addresses(
         &self,
         rows: Vec<(NodeId, Incarnation)>,
         members: Option<&Meta>,
-    ) -> Result<Vec<Founder>, NodeId> {
-        let founder = |(node, incarnation)| {
-            // A founder that was removed since needs no address.
+    ) -> Result<Vec<InitialMember>, NodeId> {
+        let initial_member = |(node, incarnation)| {
+            // An initial member that has since been removed needs no address.
             let listed = |members: &Meta| members.node(node).map(|it| it.address.clone());
             let listed = || members.map(|members| listed(members).unwrap_or_default());
             let address = self.configured_address(node).or_else(listed).ok_or(node)?;
-            Ok(Founder { node, incarnation, address })
+            Ok(InitialMember { node, incarnation, address })
         };
-        rows.into_iter().map(founder).collect()
+        rows.into_iter().map(initial_member).collect()
     }
 
     /// A refusal saves nothing, so the node can join once its configuration is corrected.
@@ -113,12 +112,13 @@ impl Bootstrap {
     }
 }
 
-/// Appends an announcement. `nodes` is a snapshot of the meta shard, or empty if the members are the founders.
+/// Appends an announcement. `nodes` is a snapshot of the meta shard, or empty if the members are still the initial
+/// ones.
 pub fn write_announcement(
     cluster: ClusterId,
     shards: u32,
     cache_bytes_max: u64,
-    founders: &[Founder],
+    initial_members: &[InitialMember],
     nodes: &[u8],
     out: &mut Vec<u8>,
 ) {
@@ -126,21 +126,21 @@ pub fn write_announcement(
         wire::frame(out, &Header::new(Nodes::KIND, 0), |body| Nodes { nodes }.encode(body));
     }
     let mut rows = Vec::new();
-    for founder in founders {
-        rows.put_u32(founder.node.0);
-        rows.put(&founder.incarnation.0);
+    for initial_member in initial_members {
+        rows.put_u32(initial_member.node.0);
+        rows.put(&initial_member.incarnation.0);
     }
-    let birth = Birth { cluster: cluster.0, shards, cache_bytes_max, founders: &rows };
-    wire::frame(out, &Header::new(Birth::KIND, 0), |body| birth.encode(body));
+    let announcement = Birth { cluster: cluster.0, shards, cache_bytes_max, founders: &rows };
+    wire::frame(out, &Header::new(Birth::KIND, 0), |body| announcement.encode(body));
 }
 
-fn read_founders(birth: &Birth<'_>) -> Option<Vec<(NodeId, Incarnation)>> {
-    let (rows, rest) = birth.founders.as_chunks::<20>();
+fn read_initial_members(announcement: &Birth<'_>) -> Option<Vec<(NodeId, Incarnation)>> {
+    let (rows, rest) = announcement.founders.as_chunks::<20>();
     let is_valid = rest.is_empty()
-        && birth.cluster != ClusterId::NONE.0
-        && (1..=FOUNDERS_MAX).contains(&rows.len())
-        && (1..=SHARDS_MAX).contains(&birth.shards)
-        && (CACHE_BYTES_MIN..=CACHE_BYTES_MAX).contains(&birth.cache_bytes_max);
-    let founder = |row: &[u8; 20]| (NodeId(u32_at(row, 0)), Incarnation(array_at(row, 4)));
-    is_valid.then(|| rows.iter().map(founder).collect())
+        && announcement.cluster != ClusterId::NONE.0
+        && (1..=INITIAL_MEMBERS_MAX).contains(&rows.len())
+        && (1..=SHARDS_MAX).contains(&announcement.shards)
+        && (CACHE_BYTES_MIN..=CACHE_BYTES_MAX).contains(&announcement.cache_bytes_max);
+    let initial_member = |row: &[u8; 20]| (NodeId(u32_at(row, 0)), Incarnation(array_at(row, 4)));
+    is_valid.then(|| rows.iter().map(initial_member).collect())
 }

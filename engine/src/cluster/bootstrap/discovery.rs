@@ -4,9 +4,8 @@ use super::{Bootstrap, BootstrapAction, PeerAnswer, write_announcement};
 use crate::cluster::limits::ENGINES_MAX;
 use crate::cluster::roll_call::LISTEN_FOR;
 use crate::cluster::{NodeRecord, Origin};
-use crate::engine::Founder;
+use crate::engine::InitialMember;
 use crate::ids::{ClusterId, Incarnation, NodeId};
-use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Time};
 use alloc::format;
 use alloc::string::String;
@@ -15,7 +14,7 @@ use wire::Code;
 use wire::topology::{NODE_ID_SPAN, ids_collide};
 
 /// The pause between the rounds of the node that is to found the cluster.
-const FOUNDER_ASKS_EVERY: Duration = Duration::from_millis(50);
+const LOWEST_ID_ASKS_EVERY: Duration = Duration::from_millis(50);
 /// The pause between the rounds of any other node.
 const OTHERS_ASK_EVERY: Duration = Duration::from_secs(1);
 /// The time after a roll call during which the called node founds nothing.
@@ -34,7 +33,7 @@ pub(super) struct Discovery {
     cluster_seen_at: Option<Time>,
     /// The start of a disagreement about the engine count that nobody resolves.
     mismatch_since: Option<Time>,
-    /// The peers that the node waits for, in words.
+    /// A description of the peers that the node waits for.
     waiting_for: String,
     /// Whether the operator was told to add or replace this node.
     has_asked_for_admission: bool,
@@ -45,9 +44,9 @@ pub(super) struct Discovery {
 struct Findings {
     /// The peers that are empty and have this node's engine count.
     empty: Vec<(NodeId, Incarnation)>,
-    /// The peers that prevent founding, in words.
+    /// Descriptions of the peers that prevent founding.
     obstacles: Vec<String>,
-    /// A cluster that some peer belongs to, in words.
+    /// A description of a cluster that some peer belongs to.
     cluster: Option<String>,
     /// Whether a peer has an engine count that this node did not adopt.
     has_mismatch: bool,
@@ -55,7 +54,7 @@ struct Findings {
 
 impl Bootstrap {
     pub(super) fn start_discovery(&mut self, now: Time) {
-        if self.must_listen() {
+        if self.is_lone() {
             self.act(BootstrapAction::Status(String::from(
                 "listening for an existing cluster before bootstrapping a new one",
             )));
@@ -65,18 +64,14 @@ impl Bootstrap {
         }
     }
 
-    fn must_listen(&self) -> bool {
-        self.is_lone() && !mutant::on(Mutant::LoneNodeFoundsAtOnce)
-    }
-
-    /// Lets time pass. The driver calls it every few milliseconds.
+    /// Starts the next round if it is due. The driver calls this every few milliseconds.
     pub fn tick(&mut self, now: Time) {
         if !self.is_finished && self.discovery.next_round.take_if(|at| *at <= now).is_some() {
             self.start_round(now);
         }
     }
 
-    /// The peers that the node waits for, in words, or an empty string.
+    /// A description of the peers that the node waits for, or an empty string.
     pub fn waiting_for(&self) -> &str {
         &self.discovery.waiting_for
     }
@@ -112,18 +107,18 @@ impl Bootstrap {
         if let Some(cluster) = findings.cluster {
             self.see_cluster(now, &cluster);
         }
-        let pause = if may_found { FOUNDER_ASKS_EVERY } else { OTHERS_ASK_EVERY };
+        let pause = if may_found { LOWEST_ID_ASKS_EVERY } else { OTHERS_ASK_EVERY };
         self.discovery.next_round = Some(now + pause);
     }
 
     fn is_lowest(&self) -> bool {
         let lowest = self.config.peers.keys().next();
-        lowest.is_none_or(|node| *node == self.record.node) || mutant::on(Mutant::AnyNodeFounds)
+        lowest.is_none_or(|node| *node == self.record.node)
     }
 
     fn was_called(&self, now: Time) -> bool {
         let is_recent = |at: Time| now.since(at) < CALL_HOLDS_FOR;
-        self.discovery.called_at.is_some_and(is_recent) && !mutant::on(Mutant::CalledNodeFounds)
+        self.discovery.called_at.is_some_and(is_recent)
     }
 
     fn read_answer(&mut self, node: NodeId, answer: PeerAnswer, findings: &mut Findings) {
@@ -152,9 +147,8 @@ impl Bootstrap {
                     findings.cluster.get_or_insert_with(|| String::from("a cluster"));
                 }
                 match engines.filter(|engines| *engines != self.record.engines) {
-                    Some(engines) => {
-                        self.reconcile_engines(node, engines, members_decide_engines(), findings)
-                    }
+                    // A running member refuses a node that it does not list, but its engine count is the cluster's.
+                    Some(engines) => self.reconcile_engines(node, engines, true, findings),
                     None => format!("node {node} at {address} (refused: {text})"),
                 }
             }
@@ -223,11 +217,11 @@ impl Bootstrap {
     fn found(&mut self, mut members: Vec<(NodeId, Incarnation)>) {
         members.push((self.record.node, self.record.incarnation));
         members.sort_unstable();
-        let founder = |(node, incarnation)| {
+        let initial_member = |(node, incarnation)| {
             let address = self.configured_address(node).expect("only configured peers are asked");
-            Founder { node, incarnation, address }
+            InitialMember { node, incarnation, address }
         };
-        let founders: Vec<Founder> = members.into_iter().map(founder).collect();
+        let initial_members: Vec<InitialMember> = members.into_iter().map(initial_member).collect();
         let cluster = self.config.new_cluster;
         let cache_bytes_max = self.config.cache_bytes_asked.unwrap_or(self.record.cache_bytes_max);
         // The origin comes first: a crash must not leave an implicit cluster that looks explicit.
@@ -235,24 +229,40 @@ impl Bootstrap {
             if self.config.peers.is_empty() { Origin::Implicit } else { Origin::Explicit };
         self.act(BootstrapAction::SaveOrigin(self.origin));
         let record = self.record.clone();
-        self.save(NodeRecord { cluster, cache_bytes_max, founders: founders.clone(), ..record });
-        let text =
-            format!("bootstrapped cluster {cluster} with {} initial members", founders.len());
+        self.save(NodeRecord {
+            cluster,
+            cache_bytes_max,
+            initial_members: initial_members.clone(),
+            ..record
+        });
+        let text = format!(
+            "bootstrapped cluster {cluster} with {} initial members",
+            initial_members.len()
+        );
         self.act(BootstrapAction::Info(text));
-        self.warn_of_colliding_ids(&founders);
+        self.warn_of_colliding_ids(&initial_members);
         let mut frames = Vec::new();
-        write_announcement(cluster, record.shards, cache_bytes_max, &founders, &[], &mut frames);
-        for Founder { address, .. } in founders.into_iter().filter(|it| it.node != record.node) {
+        write_announcement(
+            cluster,
+            record.shards,
+            cache_bytes_max,
+            &initial_members,
+            &[],
+            &mut frames,
+        );
+        for InitialMember { address, .. } in
+            initial_members.into_iter().filter(|it| it.node != record.node)
+        {
             let (hello, frames) = (self.hello(), frames.clone());
             self.act(BootstrapAction::Announce { address, hello, frames });
         }
         self.succeed();
     }
 
-    fn warn_of_colliding_ids(&mut self, founders: &[Founder]) {
-        for (at, first) in founders.iter().enumerate() {
+    fn warn_of_colliding_ids(&mut self, initial_members: &[InitialMember]) {
+        for (at, first) in initial_members.iter().enumerate() {
             for second in
-                founders[at + 1..].iter().filter(|it| ids_collide(it.node.0, first.node.0))
+                initial_members[at + 1..].iter().filter(|it| ids_collide(it.node.0, first.node.0))
             {
                 self.act(BootstrapAction::Warn(format!(
                     "the ids of nodes {} and {} differ by a multiple of {NODE_ID_SPAN}, so their HTTP gateways can confuse the calls of a session. Replace one of them with a node of another id",
@@ -261,9 +271,4 @@ impl Bootstrap {
             }
         }
     }
-}
-
-/// A running member refuses a node that it does not list, but its engine count is the cluster's.
-fn members_decide_engines() -> bool {
-    !mutant::on(Mutant::JoinerKeepsEngines)
 }

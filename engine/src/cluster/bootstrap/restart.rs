@@ -3,7 +3,6 @@
 use super::{Bootstrap, BootstrapError, PeerAnswer};
 use crate::cluster::Halt;
 use crate::ids::{ClusterId, NodeId};
-use crate::mutant::{self, Mutant};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -31,10 +30,10 @@ impl Bootstrap {
     }
 
     pub(super) fn end_restart(&mut self, reports: Vec<PeerReport>) {
-        if let Some(halt) = self.find_successor(&reports).filter(|_| successors_halt()) {
+        if let Some(halt) = self.find_successor(&reports) {
             return self.halt(halt);
         }
-        match self.check_strangers(reports) {
+        match self.check_foreign_peers(reports) {
             Ok(()) => self.succeed(),
             Err(error) => self.finish(Err(error)),
         }
@@ -55,33 +54,29 @@ impl Bootstrap {
         Some(Halt::Superseded { cluster: ClusterId(reply.cluster), member })
     }
 
-    /// Fails if more of the peers that answer belong to another cluster than to this node's, counting the node itself. So
-    /// one stranger, which may be the one that is wrong, stops nobody.
-    fn check_strangers(&self, reports: Vec<PeerReport>) -> Result<(), BootstrapError> {
+    /// Fails if more of the peers that answer belong to another cluster than to this node's, counting the node itself.
+    /// A single foreign peer, which may itself be misconfigured, therefore stops no member.
+    fn check_foreign_peers(&self, reports: Vec<PeerReport>) -> Result<(), BootstrapError> {
         let is_member = self.record.members().node(self.record.node).is_some();
         let mut same = usize::from(is_member);
-        let mut strangers: Vec<String> = Vec::new();
+        let mut foreign_peers: Vec<String> = Vec::new();
         for (node, answer, _) in reports {
             match answer {
                 PeerAnswer::Hello(hello) => match ClusterId(hello.cluster) {
                     ClusterId::NONE => {}
                     cluster if cluster == self.record.cluster => same += 1,
-                    other => strangers.push(format!("node {node} belongs to cluster {other}")),
+                    other => foreign_peers.push(format!("node {node} belongs to cluster {other}")),
                 },
                 PeerAnswer::Refused { code, text, .. } if code == Code::WrongCluster.number() => {
-                    strangers.push(format!("node {node} says: {text}"));
+                    foreign_peers.push(format!("node {node} says: {text}"));
                 }
                 PeerAnswer::Refused { .. } | PeerAnswer::Silent => {}
             }
         }
-        match (strangers.len() > same, is_member) {
+        match (foreign_peers.len() > same, is_member) {
             (false, _) => Ok(()),
             (true, false) => Err(BootstrapError::Removed),
-            (true, true) => Err(BootstrapError::OtherCluster { why: strangers.swap_remove(0) }),
+            (true, true) => Err(BootstrapError::OtherCluster { why: foreign_peers.swap_remove(0) }),
         }
     }
-}
-
-fn successors_halt() -> bool {
-    !mutant::on(Mutant::SupersededNodeStarts)
 }

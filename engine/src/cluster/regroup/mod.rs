@@ -41,7 +41,7 @@ pub enum Limit {
     /// Older builds link only to nodes with their own count.
     #[error(
         "the cluster is at feature level {0}, and all nodes have the same number of engines below level {growth}. Upgrade every node, then restart this one",
-        growth = Level::GROWTH
+        growth = Level::SCALING
     )]
     Level(Level),
     /// An engine without a shard would be idle.
@@ -74,7 +74,7 @@ pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
     if possible == record.engines {
         return Decision { record: None, limit };
     }
-    if level < Level::GROWTH {
+    if level < Level::SCALING {
         let limit = if record.nodes.is_empty() { Limit::Bootstrap } else { Limit::Level(level) };
         return Decision { record: None, limit: Some(limit) };
     }

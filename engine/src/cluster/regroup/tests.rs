@@ -1,10 +1,10 @@
 use super::*;
-use crate::engine::Founder;
+use crate::engine::InitialMember;
 use crate::entry::{self, EntryHeader, kind};
 use crate::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Term};
 use crate::time::Elapsed;
-use crate::wal::witness::{self, Copies};
-use crate::wal::{Journal, JournalConfig, JournalError, Record, Replay, Write};
+use crate::wal::high_water_mark::{self, Copies};
+use crate::wal::{Record, Replay, Wal, WalConfig, WalError, Write};
 use std::collections::BTreeMap;
 use wire::random::Random;
 use wire::topology::engine_of_group;
@@ -21,7 +21,7 @@ fn record(engines: u32, level: Level) -> NodeRecord {
         engines,
         shards: 4,
         cache_bytes_max: 1 << 20,
-        founders: vec![Founder { node, incarnation, address: "a:1".into() }],
+        initial_members: vec![InitialMember { node, incarnation, address: "a:1".into() }],
         nodes: vec![],
         renewed: vec![],
     };
@@ -34,48 +34,41 @@ fn record(engines: u32, level: Level) -> NodeRecord {
 #[derive(Clone, Default)]
 struct Files {
     segments: BTreeMap<u32, Vec<u8>>,
-    witness: Option<Vec<u8>>,
+    high_water_mark: Option<Vec<u8>>,
 }
 
 impl Files {
     /// A WAL whose groups have up to `entries` entries each, behind a snapshot or not, and partly uncommitted.
-    fn random(chance: &mut Random, groups: impl Iterator<Item = u32>, entries: u64) -> Files {
+    fn random(rng: &mut Random, groups: impl Iterator<Item = u32>, entries: u64) -> Files {
         let mut files = Files::default();
-        let (mut journal, _) = files.recover().unwrap();
+        let (mut wal, _) = files.recover().unwrap();
         for group in groups.map(GroupId) {
-            let (term, snapshot) = (Term(chance.u64(1..9)), chance.u64(..3) * 50);
-            journal.append(Record::Replica { group, replica: Some(Incarnation(chance.id())) });
-            journal.append(Record::Vote { group, term, vote: chance.bool().then_some(NodeId(2)) });
-            journal.append(Record::Snapshot { group, index: Index(snapshot), term });
-            files.sync(&mut journal);
-            for index in (snapshot + 1..=snapshot + chance.u64(entries / 2..=entries)).map(Index) {
+            let (term, snapshot) = (Term(rng.u64(1..9)), rng.u64(..3) * 50);
+            wal.append(Record::Replica { group, replica: Some(Incarnation(rng.id())) });
+            wal.append(Record::Vote { group, term, vote: rng.bool().then_some(NodeId(2)) });
+            wal.append(Record::Snapshot { group, index: Index(snapshot), term });
+            files.sync(&mut wal);
+            for index in (snapshot + 1..=snapshot + rng.u64(entries / 2..=entries)).map(Index) {
                 let (kind, time, mut bytes) = (kind::LEVEL, Elapsed::ZERO, Vec::new());
                 let header = EntryHeader { group, kind, term, index, time, principal: 0 };
-                entry::write(&header, &vec![index.0 as u8; chance.usize(3_000..3_900)], &mut bytes);
+                entry::write(&header, &vec![index.0 as u8; rng.usize(3_000..3_900)], &mut bytes);
                 let (first, last, commit) = (index, index, Index(index.0.saturating_sub(2)));
                 let bytes = &bytes;
-                journal.append(Record::Entries {
-                    group,
-                    first,
-                    last,
-                    last_term: term,
-                    commit,
-                    bytes,
-                });
-                files.sync(&mut journal);
+                wal.append(Record::Entries { group, first, last, last_term: term, commit, bytes });
+                files.sync(&mut wal);
             }
         }
-        files.witness = Some(journal.witness().to_bytes().into());
+        files.high_water_mark = Some(wal.high_water_mark().to_bytes().into());
         files
     }
 
-    fn sync(&mut self, journal: &mut Journal) {
+    fn sync(&mut self, wal: &mut Wal) {
         let mut slots = Vec::new();
-        journal.take_wanted_segments(&mut |slot| slots.push(slot));
-        slots.into_iter().for_each(|slot| journal.on_segment_ready(slot));
-        let write = journal.seal().unwrap();
-        self.write(write, journal.in_flight());
-        journal.on_synced(write.position);
+        wal.take_wanted_segments(&mut |slot| slots.push(slot));
+        slots.into_iter().for_each(|slot| wal.on_segment_ready(slot));
+        let write = wal.seal().unwrap();
+        self.write(write, wal.in_flight());
+        wal.on_synced(write.position);
     }
 
     fn write(&mut self, at: Write, bytes: &[u8]) {
@@ -88,40 +81,42 @@ impl Files {
     }
 
     fn copies(&self) -> Copies<'_> {
-        [self.witness.as_deref(); 2]
+        [self.high_water_mark.as_deref(); 2]
     }
 
-    fn recover(&self) -> Result<(Journal, Vec<String>), JournalError> {
+    fn recover(&self) -> Result<(Wal, Vec<String>), WalError> {
         let WalShape { segment_bytes, segments_max, .. } = SHAPE;
         let (config, mut found) =
-            (JournalConfig { segment_bytes, segments_max, groups: vec![] }, Vec::new());
+            (WalConfig { segment_bytes, segments_max, groups: vec![] }, Vec::new());
         let mut visit = |it: Replay<'_>| match it {
             Replay::Entry(it) => {
                 found.push(format!("{:?} {}", it.header, crc32c::crc32c(it.bytes)))
             }
             other => found.push(format!("{other:?}")),
         };
-        let witness = witness::read(self.copies())?;
-        let journal = Journal::recover(config, 1, &self.slots(), witness, &mut visit)?;
-        Ok((journal, found))
+        let high_water_mark = high_water_mark::read(self.copies())?;
+        let wal = Wal::recover(config, 1, &self.slots(), high_water_mark, &mut visit)?;
+        Ok((wal, found))
     }
 }
 
-fn node(chance: &mut Random, engines: u32, groups: u32, entries: u64) -> Vec<Files> {
+fn node(rng: &mut Random, engines: u32, groups: u32, entries: u64) -> Vec<Files> {
     let of = |engine| (0..groups).filter(move |group| engine_of_group(*group, engines) == engine);
-    (0..engines).map(|engine| Files::random(chance, of(engine), entries)).collect()
+    (0..engines).map(|engine| Files::random(rng, of(engine), entries)).collect()
 }
 
 fn rewrite(record: &NodeRecord, old: &[Files], engines: u32) -> Result<Vec<Files>, RegroupError> {
     let slots = Vec::from_iter(old.iter().map(Files::slots));
-    let old =
-        old.iter().zip(&slots).map(|(it, segments)| OldWal { segments, witness: it.copies() });
+    let old = old
+        .iter()
+        .zip(&slots)
+        .map(|(it, segments)| OldWal { segments, high_water_mark: it.copies() });
     let mut new = vec![Files::default(); engines as usize];
     let mut write = |engine: u32, at, bytes: &[u8]| new[engine as usize].write(at, bytes);
     let wals = rewrite_wals(record, &Vec::from_iter(old), engines, SHAPE, &mut write)?;
     for (files, wal) in new.iter_mut().zip(wals) {
         assert_eq!(files.segments.len(), wal.segments as usize);
-        files.witness = Some(wal.witness.to_bytes().into());
+        files.high_water_mark = Some(wal.high_water_mark.to_bytes().into());
     }
     Ok(new)
 }
@@ -135,28 +130,28 @@ fn contents(node: &[Files]) -> Vec<String> {
 #[test]
 fn every_record_arrives_at_the_engine_of_its_group() {
     for seed in 0..40 {
-        let mut chance = Random::new(seed);
-        let (from, to) = (chance.u32(1..=4), chance.u32(1..=6));
+        let mut rng = Random::new(seed);
+        let (from, to) = (rng.u32(1..=4), rng.u32(1..=6));
         // Splits have added 4 groups to those of the record.
-        let old = node(&mut chance, from, 9, 10);
-        let new = rewrite(&record(from, Level::GROWTH), &old, to).unwrap();
+        let old = node(&mut rng, from, 9, 10);
+        let new = rewrite(&record(from, Level::SCALING), &old, to).unwrap();
         assert_eq!(contents(&new), contents(&old), "seed {seed}");
-        // The way back refuses a replica on a wrong engine.
-        let back = rewrite(&record(to, Level::GROWTH), &new, from).unwrap();
+        // Regrouping back would fail if a replica were on the wrong engine.
+        let back = rewrite(&record(to, Level::SCALING), &new, from).unwrap();
         assert_eq!(contents(&back), contents(&old), "seed {seed}");
     }
 }
 
 #[test]
 fn an_engine_without_replicas_gets_a_wal_that_founds_nothing() {
-    let new = rewrite(&record(1, Level::GROWTH), &node(&mut Random::new(1), 1, 2, 4), 2).unwrap();
-    let (journal, found) = new[1].recover().unwrap();
-    assert!(found.is_empty() && !journal.is_fresh());
+    let new = rewrite(&record(1, Level::SCALING), &node(&mut Random::new(1), 1, 2, 4), 2).unwrap();
+    let (wal, found) = new[1].recover().unwrap();
+    assert!(found.is_empty() && !wal.is_fresh());
 }
 
 #[test]
 fn a_damaged_lost_or_misplaced_wal_is_refused_unless_its_repair_has_begun() {
-    let (mut record, intact) = (record(2, Level::GROWTH), node(&mut Random::new(1), 2, 5, 10));
+    let (mut record, intact) = (record(2, Level::SCALING), node(&mut Random::new(1), 2, 5, 10));
     let changed = |record: &NodeRecord, change: fn(&mut [Files])| {
         let mut old = intact.clone();
         change(&mut old);
@@ -180,19 +175,19 @@ fn a_damaged_lost_or_misplaced_wal_is_refused_unless_its_repair_has_begun() {
 #[test]
 fn logs_that_exceed_one_wal_are_refused() {
     let old = node(&mut Random::new(1), 4, 5, 70);
-    let refusal = rewrite(&record(4, Level::GROWTH), &old, 1).map(drop);
+    let refusal = rewrite(&record(4, Level::SCALING), &old, 1).map(drop);
     assert_eq!(refusal, Err(RegroupError::TooLong { engine: 0 }));
 }
 
 #[test]
 fn the_count_follows_more_cores_and_any_explicit_value_up_to_the_shards() {
-    let older = Level(Level::GROWTH.0 - 1);
+    let older = Level(Level::SCALING.0 - 1);
     for (level, wanted, engines, limit) in [
-        (Level::GROWTH, Wanted::Cores(3), Some(3), None),
-        (Level::GROWTH, Wanted::Cores(1), None, None),
-        (Level::GROWTH, Wanted::Exactly(1), Some(1), None),
-        (Level::GROWTH, Wanted::Exactly(2), None, None),
-        (Level::GROWTH, Wanted::Cores(9), Some(4), Some(Limit::Shards(4))),
+        (Level::SCALING, Wanted::Cores(3), Some(3), None),
+        (Level::SCALING, Wanted::Cores(1), None, None),
+        (Level::SCALING, Wanted::Exactly(1), Some(1), None),
+        (Level::SCALING, Wanted::Exactly(2), None, None),
+        (Level::SCALING, Wanted::Cores(9), Some(4), Some(Limit::Shards(4))),
         (older, Wanted::Cores(3), None, Some(Limit::Level(older))),
         (older, Wanted::Cores(1), None, None),
     ] {
@@ -200,6 +195,6 @@ fn the_count_follows_more_cores_and_any_explicit_value_up_to_the_shards() {
         let expected = engines.map(|engines| NodeRecord { engines, ..record(2, level) });
         assert_eq!(decision, Decision { record: expected, limit }, "{wanted:?}");
     }
-    let new = NodeRecord { nodes: vec![], ..record(2, Level::GROWTH) };
+    let new = NodeRecord { nodes: vec![], ..record(2, Level::SCALING) };
     assert_eq!(decide(&new, Wanted::Cores(3)).limit, Some(Limit::Bootstrap));
 }

@@ -5,9 +5,8 @@ use crate::cluster::NodeRecord;
 use crate::cluster::repair::may_found_groups;
 use crate::entry::Entry;
 use crate::ids::{GroupId, Index, Term};
-use crate::mutant::{self, Mutant};
-use crate::wal::witness::{self, Copies, Witness};
-use crate::wal::{Journal, JournalConfig, JournalError, Record, Replay, Write};
+use crate::wal::high_water_mark::{self, Copies, HighWaterMark};
+use crate::wal::{Record, Replay, Wal, WalConfig, WalError, Write};
 use alloc::vec::Vec;
 use wire::topology::engine_of_group;
 
@@ -33,7 +32,7 @@ pub struct OldWal<'a> {
     /// Every segment, with its slot.
     pub segments: &'a [(u32, &'a [u8])],
     /// The copies of the high-water mark.
-    pub witness: Copies<'a>,
+    pub high_water_mark: Copies<'a>,
 }
 
 /// A new engine's WAL, once all its batches are written.
@@ -42,7 +41,7 @@ pub struct NewWal {
     /// The number of segments. They are in the slots from 0 on.
     pub segments: u32,
     /// The high-water mark, to be saved in both copies.
-    pub witness: Witness,
+    pub high_water_mark: HighWaterMark,
 }
 
 /// The reason why the WALs cannot be rewritten.
@@ -54,7 +53,7 @@ pub enum RegroupError {
         /// The old engine.
         engine: u32,
         /// The cause.
-        error: JournalError,
+        error: WalError,
     },
     /// An initial member's WAL is empty: it is lost, or its groups are yet to be founded.
     #[error("the WAL of engine {engine} is empty")]
@@ -93,17 +92,18 @@ pub fn rewrite_wals(
             let group = group_of(&replay);
             if engine_of_group(group.0, record.engines) != engine {
                 let what = "the WAL holds a replica that belongs to another engine";
-                return Err(unreadable(JournalError::Damaged { slot: 0, offset: 0, what }));
+                return Err(unreadable(WalError::Damaged { slot: 0, offset: 0, what }));
             }
             writers[engine_of_group(group.0, engines) as usize].copy(replay, write)
         };
-        let witness = witness::read(wal.witness).map_err(unreadable)?;
-        let journal = Journal::recover(shape.config(), 0, wal.segments, witness, &mut |replay| {
-            copied = copied.and_then(|()| copy(replay));
-        });
-        let is_empty = journal.map_err(unreadable)?.is_fresh();
+        let high_water_mark = high_water_mark::read(wal.high_water_mark).map_err(unreadable)?;
+        let recovered =
+            Wal::recover(shape.config(), 0, wal.segments, high_water_mark, &mut |replay| {
+                copied = copied.and_then(|()| copy(replay));
+            });
+        let is_empty = recovered.map_err(unreadable)?.is_fresh();
         copied?;
-        if is_empty && record.is_founder() && may_found_groups(record, engine) {
+        if is_empty && record.is_initial_member() && may_found_groups(record, engine) {
             return Err(RegroupError::Empty { engine });
         }
     }
@@ -111,9 +111,9 @@ pub fn rewrite_wals(
 }
 
 impl WalShape {
-    fn config(self) -> JournalConfig {
+    fn config(self) -> WalConfig {
         let WalShape { segment_bytes, segments_max, .. } = self;
-        JournalConfig { segment_bytes, segments_max, groups: Vec::new() }
+        WalConfig { segment_bytes, segments_max, groups: Vec::new() }
     }
 }
 
@@ -132,7 +132,7 @@ type Sink<'a> = dyn FnMut(u32, Write, &[u8]) + 'a;
 /// A new engine's WAL while it is written. Groups arrive one after the other.
 struct Writer {
     engine: u32,
-    journal: Journal,
+    wal: Wal,
     batch_bytes_max: usize,
     /// The number of slots that were written to.
     segments: u32,
@@ -156,17 +156,17 @@ struct Run {
 impl Writer {
     fn new(engine: u32, shape: WalShape) -> Writer {
         let seed = shape.seed ^ u64::from(engine);
-        let journal = Journal::recover(shape.config(), seed, &[], None, &mut |_| {});
-        let mut journal = journal.expect("a WAL without segments is new");
+        let wal = Wal::recover(shape.config(), seed, &[], None, &mut |_| {});
+        let mut wal = wal.expect("a WAL without segments is new");
         // This record changes nothing, except that the WAL is not empty even without replicas.
-        journal.append(Record::Replica { group: GroupId::of_shard(engine), replica: None });
+        wal.append(Record::Replica { group: GroupId::of_shard(engine), replica: None });
         Writer {
             engine,
             batch_bytes_max: BATCH_BYTES_MAX.min(shape.segment_bytes / BATCHES_MIN) as usize,
             segments: 0,
             // A running engine keeps to half of this, apart from a leader's own entries.
-            tail_bytes_left: journal.tail_bytes_max().saturating_mul(2),
-            journal,
+            tail_bytes_left: wal.tail_bytes_max().saturating_mul(2),
+            wal,
             commit: Index::ZERO,
             entries: Vec::new(),
             run: None,
@@ -184,26 +184,22 @@ impl Writer {
                 self.append_run(write)?;
                 self.seal(write)?;
                 self.commit = Index::ZERO;
-                if !self.journal.can_keep(group) {
+                if !self.wal.can_add_group(group) {
                     return Err(self.too_long());
                 }
                 Record::Replica { group, replica: Some(replica) }
             }
-            Replay::Vote { group, term, vote } => {
-                Record::Vote { group, term, vote: vote.filter(|_| keeps_votes()) }
-            }
+            Replay::Vote { group, term, vote } => Record::Vote { group, term, vote },
             Replay::Snapshot { group, index, term } => Record::Snapshot { group, index, term },
         };
-        self.journal.append(record);
+        self.wal.append(record);
         Ok(())
     }
 
     fn copy_entry(&mut self, entry: Entry<'_>, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let (group, index) = (entry.header.group, entry.header.index);
+        // An entry that is not known to be committed is copied too, because it may have been acknowledged.
         if index > self.commit {
-            if !keeps_tails() {
-                return Ok(());
-            }
             let left = self.tail_bytes_left.checked_sub(entry.bytes.len());
             self.tail_bytes_left = left.ok_or(self.too_long())?;
         }
@@ -220,11 +216,11 @@ impl Writer {
     fn append_run(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let Some(Run { group, first, last, last_term }) = self.run.take() else { return Ok(()) };
         // A leader's own entry may be larger than a client's.
-        if !self.journal.has_room(0) || !self.journal.has_own_room(self.entries.len()) {
+        if !self.wal.has_room(0) || !self.wal.has_internal_room(self.entries.len()) {
             return Err(self.too_long());
         }
         let (commit, bytes) = (self.commit.min(last), &self.entries);
-        self.journal.append(Record::Entries { group, first, last, last_term, commit, bytes });
+        self.wal.append(Record::Entries { group, first, last, last_term, commit, bytes });
         self.entries.clear();
         self.seal(write)
     }
@@ -232,14 +228,14 @@ impl Writer {
     /// Hands out the pending batch, if there is one.
     fn seal(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let mut slots = Vec::new();
-        self.journal.take_wanted_segments(&mut |slot| slots.push(slot));
-        slots.into_iter().for_each(|slot| self.journal.on_segment_ready(slot));
-        if let Some(batch) = self.journal.seal() {
-            write(self.engine, batch, self.journal.in_flight());
-            self.journal.on_synced(batch.position);
+        self.wal.take_wanted_segments(&mut |slot| slots.push(slot));
+        slots.into_iter().for_each(|slot| self.wal.on_segment_ready(slot));
+        if let Some(batch) = self.wal.seal() {
+            write(self.engine, batch, self.wal.in_flight());
+            self.wal.on_synced(batch.position);
             self.segments = self.segments.max(batch.slot + 1);
         }
-        let is_written = self.journal.appended() == self.journal.synced();
+        let is_written = self.wal.appended() == self.wal.synced();
         if is_written { Ok(()) } else { Err(self.too_long()) }
     }
 
@@ -247,22 +243,13 @@ impl Writer {
         self.append_run(write)?;
         self.seal(write)?;
         // The engine must be able to open a term, or nothing commits and nothing is freed.
-        if !self.journal.has_room(0) {
+        if !self.wal.has_room(0) {
             return Err(self.too_long());
         }
-        Ok(NewWal { segments: self.segments, witness: self.journal.witness() })
+        Ok(NewWal { segments: self.segments, high_water_mark: self.wal.high_water_mark() })
     }
 
     fn too_long(&self) -> RegroupError {
         RegroupError::TooLong { engine: self.engine }
     }
-}
-
-fn keeps_votes() -> bool {
-    !mutant::on(Mutant::GrowthRegroupForgetsVote)
-}
-
-/// An entry that is not known to be committed may have been acknowledged.
-fn keeps_tails() -> bool {
-    !mutant::on(Mutant::GrowthRegroupDropsTail)
 }

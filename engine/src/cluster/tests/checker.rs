@@ -2,13 +2,13 @@
 
 use super::world::{Flags, HOSTS};
 use crate::cluster::{Halt, NodeDisk, NodeRecord};
-use crate::engine::Founder;
+use crate::engine::InitialMember;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::time::{Duration, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::peer::{RollCall, RollCallReply};
 
-/// The time within which a member that expects a node has made itself heard.
+/// The time within which a member's roll call must reach a node that the member expects.
 const HEARD_WITHIN: Duration = Duration::from_millis(480);
 
 /// The cases that the seeds must reach, or the checks would pass without checking anything.
@@ -53,14 +53,14 @@ pub struct Checker {
     runs: [RunFacts; HOSTS],
     /// By host: the members of other clusters that expect it, and since when without a break.
     expected: [BTreeMap<usize, Time>; HOSTS],
-    /// The founders and the engine count of each cluster.
+    /// The initial members and the engine count of each cluster.
     shapes: BTreeMap<ClusterId, (Vec<Incarnation>, u32)>,
     admitted: BTreeSet<(ClusterId, Incarnation)>,
     pub coverage: Coverage,
 }
 
-fn incarnations(founders: &[Founder]) -> Vec<Incarnation> {
-    founders.iter().map(|founder| founder.incarnation).collect()
+fn incarnations(initial_members: &[InitialMember]) -> Vec<Incarnation> {
+    initial_members.iter().map(|initial_member| initial_member.incarnation).collect()
 }
 
 impl Checker {
@@ -70,7 +70,7 @@ impl Checker {
     }
 
     pub fn on_restored(&mut self, host: usize, record: &NodeRecord, from: ClusterId) {
-        self.shapes.insert(record.cluster, (incarnations(&record.founders), record.engines));
+        self.shapes.insert(record.cluster, (incarnations(&record.initial_members), record.engines));
         self.disks[host].cluster = Some(record.cluster);
         self.disks[host].restored_from = Some(from);
     }
@@ -82,7 +82,7 @@ impl Checker {
     pub fn on_start(&mut self, host: usize, flags: &Flags, disk: &NodeDisk) {
         let (node, peers) = (Some(flags.node), flags.peers.len());
         self.runs[host] = RunFacts { node, peers, ..RunFacts::default() };
-        // The way out that the error names.
+        // The error message advises giving an empty node `--peers`, which lifts the halt.
         self.disks[host].is_halted &= disk.record.has_cluster() || peers < 2;
     }
 
@@ -108,13 +108,13 @@ impl Checker {
             return;
         }
         self.disks[host].cluster = Some(record.cluster);
-        let shape = (incarnations(&record.founders), record.engines);
+        let shape = (incarnations(&record.initial_members), record.engines);
         match self.shapes.get(&record.cluster) {
             Some(known) => {
                 assert_eq!(*known, shape, "members disagree about founders or engines");
                 let is_admitted = self.admitted.contains(&(record.cluster, record.incarnation));
-                let is_founder = shape.0.contains(&record.incarnation);
-                assert!(is_admitted || is_founder, "a node joins that was never admitted");
+                let is_initial_member = shape.0.contains(&record.incarnation);
+                assert!(is_admitted || is_initial_member, "a node joins that was never admitted");
                 self.coverage.insert("joined");
             }
             None => {
@@ -124,9 +124,9 @@ impl Checker {
         }
     }
 
-    fn on_founded(&mut self, now: Time, host: usize, founders: &[Incarnation]) {
+    fn on_founded(&mut self, now: Time, host: usize, initial_members: &[Incarnation]) {
         let run = &self.runs[host];
-        let is_second = self.shapes.values().any(|(known, _)| known == founders);
+        let is_second = self.shapes.values().any(|(known, _)| known == initial_members);
         assert!(!is_second, "the same data directories found two clusters");
         let was_called = run.called_at.is_some_and(|at| now.since(at) < Duration::from_secs(1));
         assert!(!was_called, "a node founds a cluster just after its old one called it");
@@ -172,7 +172,8 @@ impl Checker {
         }
     }
 
-    /// Takes, for each host, who expects it and how many members its cluster has if it serves.
+    /// Checks one step. For each host, `hosts` has the foreign members that expect it, and the size of its cluster if
+    /// it serves.
     pub fn on_step(&mut self, now: Time, hosts: &[(BTreeSet<usize>, Option<usize>)]) {
         for (host, (expected_by, members)) in hosts.iter().enumerate() {
             let since = |by: &usize| (*by, self.expected[host].get(by).copied().unwrap_or(now));

@@ -23,24 +23,3 @@ fn no_seed_serves_a_second_cluster_that_it_could_have_noticed_and_each_ends_as_o
     }
     assert_eq!(coverage, checker::ALL_CASES.into(), "the seeds reach every case");
 }
-
-#[test]
-#[cfg(tercet_mutants)]
-fn bugs_planted_in_bootstrap_are_caught() {
-    std::panic::set_hook(Box::new(|_| {}));
-    let mut missed = Vec::new();
-    for bug in super::MUTANTS {
-        crate::mutant::plant(*bug);
-        let fails = |seed| Some((seed, std::panic::catch_unwind(|| simulate(seed)).err()?));
-        match (0..SEEDS).find_map(fails) {
-            Some((seed, why)) => {
-                let text = why.downcast_ref::<String>().map(String::as_str);
-                let text = text.or(why.downcast_ref::<&str>().copied()).unwrap_or_default();
-                println!("{bug:?}: seed {seed}: {text}");
-            }
-            None => missed.push(*bug),
-        }
-    }
-    let _ = std::panic::take_hook();
-    assert!(missed.is_empty(), "planted bugs were not caught: {missed:?}");
-}

@@ -1,9 +1,10 @@
-//! A seed's story: an operator builds a cluster, faults strike, and the operator repairs it as the errors advise.
+//! The scenario of one seed: an operator builds a cluster, faults occur, and the operator repairs it as the errors
+//! advise.
 
 use super::checker::Coverage;
 use super::world::{Flags, HOSTS, Process, World, address};
 use crate::cluster::{NodeDisk, NodeRecord, Origin};
-use crate::engine::Founder;
+use crate::engine::InitialMember;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::machine::Outcome;
 use crate::time::Duration;
@@ -21,23 +22,23 @@ pub fn simulate(seed: u64) -> Coverage {
     let mut world = World::new(seed);
     let mut hosts = Vec::from_iter(0..HOSTS);
     world.random.shuffle(&mut hosts);
-    let (founders, joiners) = hosts.split_at(world.random.usize(..=3).max(1));
-    let is_implicit = founders.len() == 1 && world.random.below(4) > 0;
-    for host in founders {
-        configure(&mut world, *host, if is_implicit { &[] } else { founders });
+    let (initial_members, joiners) = hosts.split_at(world.random.usize(..=3).max(1));
+    let is_implicit = initial_members.len() == 1 && world.random.below(4) > 0;
+    for host in initial_members {
+        configure(&mut world, *host, if is_implicit { &[] } else { initial_members });
     }
     let cluster = run_until(&mut world, "no cluster is founded", |world| {
-        founders.iter().map(|host| Some(world.member(*host)?.cluster)).reduce(Option::and)?
+        initial_members.iter().map(|host| Some(world.member(*host)?.cluster)).reduce(Option::and)?
     });
     for host in joiners {
-        configure(&mut world, *host, &[founders[0], *host]);
+        configure(&mut world, *host, &[initial_members[0], *host]);
     }
     let faults_end = world.now + FAULTS_FOR;
     while world.now < faults_end {
         world.step();
         admit(&mut world, cluster);
         if world.random.below(STEPS_PER_FAULT) == 0 {
-            strike(&mut world, cluster, founders[0]);
+            inject_fault(&mut world, cluster, initial_members[0]);
         }
     }
     heal(&mut world);
@@ -92,12 +93,12 @@ fn admit(world: &mut World, cluster: ClusterId) {
     }
 }
 
-fn strike(world: &mut World, cluster: ClusterId, first_founder: usize) {
-    let host = if world.random.bool() { first_founder } else { world.random.usize(..HOSTS) };
+fn inject_fault(world: &mut World, cluster: ClusterId, founding_host: usize) {
+    let host = if world.random.bool() { founding_host } else { world.random.usize(..HOSTS) };
     match world.random.below(22) {
         0..=3 => world.kill(host),
         4..=7 => world.wipe(host),
-        8 => [first_founder, host].into_iter().for_each(|host| world.wipe(host)),
+        8 => [founding_host, host].into_iter().for_each(|host| world.wipe(host)),
         9..=11 => world.sides[host] = true,
         12..=16 => world.sides = [false; HOSTS],
         17 => {
@@ -122,10 +123,10 @@ fn restore(world: &mut World, host: usize, from: ClusterId) {
     configure(world, host, &[]);
     let flags = world.hosts[host].flags.clone().unwrap();
     let empty = world.empty_record(&flags);
-    let founder =
-        Founder { node: empty.node, incarnation: empty.incarnation, address: address(host) };
+    let initial_member =
+        InitialMember { node: empty.node, incarnation: empty.incarnation, address: address(host) };
     let cluster = ClusterId(world.random.id());
-    let record = NodeRecord { cluster, founders: vec![founder], ..empty };
+    let record = NodeRecord { cluster, initial_members: vec![initial_member], ..empty };
     world.clusters.insert(cluster, record.members());
     world.checker.on_restored(host, &record, from);
     world.hosts[host].disk =
@@ -135,18 +136,19 @@ fn restore(world: &mut World, host: usize, from: ClusterId) {
 /// Ends the faults, keeps the cluster of one running node, and brings every other host into it.
 fn heal(world: &mut World) {
     (world.sides, world.crashes_in_saves) = ([false; HOSTS], false);
-    let settled_at = world.now + Duration::from_secs(3);
-    run_until(world, "time passes", |world| (world.now >= settled_at).then_some(()));
+    let stable_at = world.now + Duration::from_secs(3);
+    run_until(world, "time passes", |world| (world.now >= stable_at).then_some(()));
     let everybody = Vec::from_iter(0..HOSTS);
     let is_regular = |host: &usize| world.member(*host).is_some_and(|it| it.node == node_of(*host));
     let kept = everybody.iter().copied().find(is_regular);
-    let founders =
-        kept.and_then(|host| world.member(host)).map_or(vec![], |it| it.founders.clone());
+    let initial_members =
+        kept.and_then(|host| world.member(host)).map_or(vec![], |it| it.initial_members.clone());
     for host in (0..HOSTS).filter(|host| Some(*host) != kept) {
-        // A founder must keep the `--peers` that it founded with until it has served.
+        // An initial member must keep its original `--peers` until it has served.
         let is_reusable = |NodeDisk { record, .. }: &NodeDisk| {
-            let is_founder = founders.iter().any(|it| it.incarnation == record.incarnation);
-            !record.has_cluster() && record.node == node_of(host) && !is_founder
+            let is_initial_member =
+                initial_members.iter().any(|it| it.incarnation == record.incarnation);
+            !record.has_cluster() && record.node == node_of(host) && !is_initial_member
         };
         if !world.hosts[host].disk.as_ref().is_some_and(is_reusable) {
             world.wipe(host);

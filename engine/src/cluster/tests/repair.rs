@@ -2,7 +2,7 @@
 
 use crate::cluster::NodeRecord;
 use crate::cluster::repair::{self, DAMAGED_MAX, RepairRefusal, RepairStep};
-use crate::engine::Founder;
+use crate::engine::InitialMember;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use wire::random::Random;
 
@@ -19,7 +19,7 @@ struct Files {
     record: NodeRecord,
     directory: Directory,
     /// Whether the high-water mark beside the directory shows that the WAL was written to.
-    has_witness: bool,
+    has_high_water_mark: bool,
     set_aside: Vec<u32>,
     has_founded: bool,
 }
@@ -31,8 +31,13 @@ struct Files {
 pub fn simulate(seed: u64) {
     let mut random = Random::new(seed);
     let (record, directory) = (record(random.u8(1..=4)), Directory::Absent);
-    let mut files =
-        Files { record, directory, has_witness: false, set_aside: vec![], has_founded: false };
+    let mut files = Files {
+        record,
+        directory,
+        has_high_water_mark: false,
+        set_aside: vec![],
+        has_founded: false,
+    };
     for _ in 0..30 {
         files.start(random.usize(..5));
         match random.below(6) {
@@ -48,8 +53,8 @@ pub fn simulate(seed: u64) {
     }
 }
 
-fn record(founders: u8) -> NodeRecord {
-    let founder = |id: u8| Founder {
+fn record(initial_members: u8) -> NodeRecord {
+    let initial_member = |id: u8| InitialMember {
         node: NodeId(id.into()),
         incarnation: Incarnation([id; 16]),
         address: String::new(),
@@ -61,7 +66,7 @@ fn record(founders: u8) -> NodeRecord {
         engines: 2,
         shards: 4,
         cache_bytes_max: 1 << 20,
-        founders: (1..=founders).map(founder).collect(),
+        initial_members: (1..=initial_members).map(initial_member).collect(),
         nodes: vec![],
         renewed: vec![],
     }
@@ -72,7 +77,7 @@ impl Files {
     fn start(&mut self, steps_max: usize) {
         if self.directory == Directory::Damaged {
             let plan = repair::plan(&self.record, ENGINE, &self.set_aside);
-            let expected = match (self.record.founders.len(), self.set_aside.len()) {
+            let expected = match (self.record.initial_members.len(), self.set_aside.len()) {
                 (..3, _) => Some(RepairRefusal::TooFewPeers),
                 (_, kept) => (kept == DAMAGED_MAX as usize).then_some(RepairRefusal::TooOften),
             };
@@ -84,19 +89,20 @@ impl Files {
             }
         }
         if self.directory == Directory::Absent {
-            let may_open = repair::may_start_empty(&self.record, ENGINE) && !self.has_witness;
+            let may_open =
+                repair::may_start_empty(&self.record, ENGINE) && !self.has_high_water_mark;
             assert!(may_open, "a crash during a repair leaves a node that does not start");
             let founds = repair::may_found_groups(&self.record, ENGINE);
             assert!(!(founds && self.has_founded), "an engine that forgot its votes founds again");
             self.has_founded |= founds;
         }
-        (self.directory, self.has_witness) = (Directory::Intact, true);
+        (self.directory, self.has_high_water_mark) = (Directory::Intact, true);
     }
 
     fn perform(&mut self, step: &RepairStep) {
         match step {
             RepairStep::SaveRecord(record) => self.record = record.clone(),
-            RepairStep::RemoveWitness => self.has_witness = false,
+            RepairStep::RemoveHighWaterMark => self.has_high_water_mark = false,
             RepairStep::MoveAside(number) => {
                 assert!(!self.set_aside.contains(number), "a damaged directory is overwritten");
                 self.set_aside.push(*number);

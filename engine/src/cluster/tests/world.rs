@@ -144,7 +144,7 @@ impl World {
             engines: flags.engines,
             shards: 4,
             cache_bytes_max: 1 << 20,
-            founders: vec![],
+            initial_members: vec![],
             nodes: vec![],
             renewed: vec![],
         }
@@ -274,7 +274,7 @@ impl World {
         let roll = Attendance::new(record.clone(), disk.origin, flags.peers.clone());
         let NodeRecord { cluster, node, incarnation, engines, shards, cache_bytes_max, .. } =
             record;
-        let (nodes, founders) = (record.members(), record.founders);
+        let (nodes, initial_members) = (record.members(), record.initial_members);
         let identity = Identity {
             cluster,
             node,
@@ -282,7 +282,7 @@ impl World {
             engines,
             shards,
             cache_bytes_max,
-            founders,
+            initial_members,
             nodes,
         };
         let member = Member { identity, roll, next_call: BTreeMap::new() };
@@ -298,7 +298,7 @@ impl World {
             return;
         };
         let committed = &self.clusters[&member.identity.cluster];
-        if self.random.below(10) == 0 && member.identity.follow(committed.clone()) {
+        if self.random.below(10) == 0 && member.identity.update_members(committed.clone()) {
             member.roll.on_members(committed.clone());
             disk.record.nodes.clear();
             committed.snapshot(&mut disk.record.nodes);
@@ -330,11 +330,13 @@ impl World {
             };
             let hello = disk.record.hello();
             match &self.hosts[at].process {
-                Process::Serving(_) if own.judge(&hello) == Admission::Welcome(peer) => {
+                Process::Serving(_) if own.check_hello(&hello) == Admission::Welcome(peer) => {
                     linked.insert(peer);
                 }
                 Process::Starting(_)
-                    if dials && peer < own.node && own.judge(&hello) == Admission::Unborn(peer) =>
+                    if dials
+                        && peer < own.node
+                        && own.check_hello(&hello) == Admission::Uninformed(peer) =>
                 {
                     unaware.push(at);
                 }
@@ -351,7 +353,7 @@ impl World {
     pub fn send_announcement(&mut self, from: usize, to: usize) {
         let Some(member) = self.member(from) else { return };
         let (mut frames, engines) = (Vec::new(), member.engines);
-        member.write_birth(&mut frames);
+        member.write_announcement(&mut frames);
         self.send(to, Packet::Announcement { frames, engines });
     }
 
@@ -399,9 +401,9 @@ impl World {
             Process::Down => return None,
             Process::Starting(bootstrap) => bootstrap.hello(),
             Process::Serving(member) => {
-                match member.identity.judge(hello) {
+                match member.identity.check_hello(hello) {
                     Admission::Welcome(_) => {}
-                    Admission::Unborn(_) => member.identity.write_birth(&mut frames),
+                    Admission::Uninformed(_) => member.identity.write_announcement(&mut frames),
                     Admission::Refused(code, text) => {
                         let (code, engines) = (code.number(), Some(member.identity.engines));
                         return Some((PeerAnswer::Refused { code, text, engines }, frames));
@@ -434,8 +436,8 @@ impl World {
             if frame.header.kind == Nodes::KIND {
                 nodes = Nodes::view(frame.body).unwrap().nodes;
             } else {
-                let birth = Birth::view(frame.body).unwrap();
-                self.feed(host, |it, _| it.on_announcement(&birth, nodes, engines));
+                let bootstrap = Birth::view(frame.body).unwrap();
+                self.feed(host, |it, _| it.on_announcement(&bootstrap, nodes, engines));
             }
         }
     }

@@ -31,14 +31,14 @@ pub struct Liveness {
 
 impl Engine {
     /// Sends the reports and proposes the rebalancing that are due.
-    pub(super) fn keep_liveness(&mut self, now: Time, effects: &mut Effects) {
+    pub(super) fn check_liveness(&mut self, now: Time, effects: &mut Effects) {
         if self.nodes.level() < Level::ZONE_SHARING {
             return;
         }
         if self.leads_group(GroupId::META) {
             let votes = |node: &NodeId| self.nodes.profile(*node).is_some_and(|it| it.is_voting);
             let since = |node: NodeId| self.liveness.down_since.get(&node).copied().unwrap_or(now);
-            let down = self.nodes.keepers().filter(|node| votes(node) && !self.is_up(*node));
+            let down = self.nodes.members().filter(|node| votes(node) && !self.is_up(*node));
             let down_since = down.map(|node| (node, since(node))).collect();
             self.liveness.down_since = down_since;
             self.restore_balance(now, effects);
@@ -58,8 +58,8 @@ impl Engine {
         let Some(voters) = read_node_ids(report.voters).filter(|it| it.len() <= VOTERS_MAX) else {
             return;
         };
-        let patience = self.config.balance_after * 2;
-        let overdue = self.liveness.down_since.iter().filter(|(_, at)| now.since(**at) >= patience);
+        let timeout = self.config.balance_after * 2;
+        let overdue = self.liveness.down_since.iter().filter(|(_, at)| now.since(**at) >= timeout);
         let down = overdue.map(|(node, _)| *node).filter(|node| !self.is_up(*node)).collect();
         let blocked = Blocked { group: GroupId(report.group), voters, down };
         if self.led_meta().is_some_and(|meta| meta.redirected(&blocked).is_some()) {
@@ -86,10 +86,10 @@ impl Engine {
                 let mut voters: Vec<u8> = Vec::new();
                 members.voters().for_each(|voter| voters.put_u32(voter.node.0));
                 let report = MoveBlocked { group, voters: &voters };
-                self.shared.parcels.put(GroupId::META, MoveBlocked::KIND, |b| report.encode(b));
+                self.shared.envelopes.put(GroupId::META, MoveBlocked::KIND, |b| report.encode(b));
             }
         }
-        self.send_parcels(now, effects);
+        self.send_envelopes(now, effects);
     }
 
     fn restore_balance(&mut self, now: Time, effects: &mut Effects) {

@@ -1,6 +1,6 @@
 //! The engine's part in cluster settings, node profiles and the progress of splits.
 //!
-//! This file has the entries and messages that nobody asks for. Each is repeated until the state shows it, so a loss or a leader change
+//! This file has the entries and messages that the engine generates by itself. Each is repeated until the state shows it, so a loss or a leader change
 //! only delays it.
 //!
 //! - The meta leader records the settings of the bootstrap, the profiles that nodes announce, and each finished split.
@@ -22,7 +22,6 @@ use crate::level::Level;
 use crate::limits::{LOCKS_MAX, QUEUES_MAX, WAITERS_MAX};
 use crate::machine::meta::{self, Meta};
 use crate::machine::{Machine, ShardSettings, range_payload};
-use crate::mutant::{self, Mutant};
 use crate::shard::state::State;
 use crate::time::{Duration, Time};
 use alloc::string::String;
@@ -40,7 +39,7 @@ const ANNOUNCE_RETRY: Duration = Duration::from_millis(200);
 
 impl EngineConfig {
     /// The settings of the bootstrap.
-    pub fn birth_settings(&self) -> Settings {
+    pub fn bootstrap_settings(&self) -> Settings {
         let number = |value: usize| u32::try_from(value).expect("a default is small");
         Settings {
             version: 0,
@@ -75,10 +74,10 @@ impl Engine {
     }
 
     /// Proposes the entries and sends the announcement that are due.
-    pub(super) fn keep_settings(&mut self, now: Time, effects: &mut Effects) {
+    pub(super) fn propagate_settings(&mut self, now: Time, effects: &mut Effects) {
         for at in 0..self.shards.len() {
             let shard = &self.shards[at];
-            if !shard.raft().is_leader() || shard.state().level() < Level::GROWTH {
+            if !shard.raft().is_leader() || shard.state().level() < Level::SCALING {
                 continue;
             }
             let due = match (shard.state(), shard.group().shard()) {
@@ -89,24 +88,24 @@ impl Engine {
                 self.with_shard(now, shard.group(), effects, |it, step| {
                     it.propose_setting(step, kind, &payload);
                 });
-                self.leads_at = self.leads_at.min(now + PROPOSE_RETRY);
+                self.broadcast_at = self.broadcast_at.min(now + PROPOSE_RETRY);
             }
         }
         if self.owes_profile(&self.nodes) {
             let mut profile = Vec::new();
             self.config.own_profile().encode(&mut profile);
             let message = NodeProfile { node: self.config.node.0, profile: &profile };
-            self.shared.parcels.put(GroupId::META, NodeProfile::KIND, |b| message.encode(b));
-            self.send_parcels(now, effects);
-            self.leads_at = self.leads_at.min(now + ANNOUNCE_RETRY);
+            self.shared.envelopes.put(GroupId::META, NodeProfile::KIND, |b| message.encode(b));
+            self.send_envelopes(now, effects);
+            self.broadcast_at = self.broadcast_at.min(now + ANNOUNCE_RETRY);
         }
-        self.keep_liveness(now, effects);
+        self.check_liveness(now, effects);
     }
 
     fn due_in_meta(&self, meta: &Meta) -> Option<(Kind, Vec<u8>)> {
         (!meta.has_settings()).then(|| {
             let mut payload = Vec::new();
-            meta.settings_or(&self.config.birth_settings()).encode(&mut payload);
+            meta.settings_or(&self.config.bootstrap_settings()).encode(&mut payload);
             (kind::META_SETTINGS, payload)
         })
     }
@@ -120,13 +119,15 @@ impl Engine {
             self.nodes.settings();
         let settings =
             ShardSettings { version, cache_total_bytes, locks_max, queues_max, waiters_max };
-        let is_due = self.nodes.has_settings() && lags(machine, version) && !machine.is_paused();
+        let is_due = self.nodes.has_settings()
+            && machine.settings_version() < version
+            && !machine.is_paused();
         is_due.then(|| (kind::SHARD_SETTINGS, settings.encode()))
     }
 
     /// The applied state of the meta shard, if this engine leads it.
     fn led_meta(&self) -> Option<&Meta> {
-        let shard = &self.shards[self.place_of(GroupId::META)?];
+        let shard = &self.shards[self.position_of(GroupId::META)?];
         shard.state().meta().filter(|_| shard.raft().is_leader())
     }
 
@@ -162,9 +163,4 @@ impl Engine {
             });
         }
     }
-}
-
-/// A shard takes every version of the settings that is newer than its own.
-fn lags(machine: &Machine, version: u64) -> bool {
-    machine.settings_version() < version && !mutant::on(Mutant::GrowthSettingsUnsent)
 }

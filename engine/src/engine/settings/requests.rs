@@ -56,10 +56,10 @@ impl Engine {
         State {
             epoch: meta.epoch(),
             level: meta.level().0,
-            birth_shards: meta.birth_shards(),
+            birth_shards: meta.bootstrap_shards(),
             layout: meta.layout(),
             target_shards: meta.target_shards(),
-            settings: meta.settings_or(&self.config.birth_settings()),
+            settings: meta.settings_or(&self.config.bootstrap_settings()),
             nodes: meta.nodes().map(member).collect(),
             groups: self.placement.iter().take(meta.groups() as usize).map(wanted).collect(),
         }
@@ -68,7 +68,7 @@ impl Engine {
     pub(in crate::engine) fn on_cluster_read(&mut self, caller: Caller, effects: &mut Effects) {
         let mut state = Vec::new();
         self.cluster_state().encode(&mut state);
-        if self.takes(caller, state.len(), effects) {
+        if self.check_reply_room(caller, state.len(), effects) {
             let reply = ClusterState { state: &state };
             self.shared.responder(effects).reply(caller, ClusterState::KIND, |b| reply.encode(b));
         }
@@ -83,7 +83,7 @@ impl Engine {
         let is_there =
             |node: &NodeId| self.nodes.profile(*node).is_some_and(|it| it.zone.as_bytes() == zone);
         let mut nodes = Vec::new();
-        self.nodes.keepers().filter(is_there).for_each(|node| nodes.put_u32(node.0));
+        self.nodes.members().filter(is_there).for_each(|node| nodes.put_u32(node.0));
         let reply = ZoneMembers { nodes: &nodes };
         self.shared.responder(effects).reply(caller, ZoneMembers::KIND, |b| reply.encode(b));
     }
@@ -102,7 +102,7 @@ impl Engine {
                 meta.check_not_splitting("adding a node").err()
             }
             AdminRequest::NodeDrain(drain) => {
-                let node = meta.keepers().find(|node| node.0 == drain.node && self.is_up(*node));
+                let node = meta.members().find(|node| node.0 == drain.node && self.is_up(*node));
                 node.and_then(|_| meta.check_not_splitting("draining a running node").err())
                     .or_else(|| meta.check_drain(NodeId(drain.node)).err())
             }
@@ -122,17 +122,17 @@ impl Engine {
         request: AdminRequest<'_>,
         effects: &mut Effects,
     ) {
-        let Some(at) = self.place_of(GroupId::META).filter(|_| self.leads_group(GroupId::META))
+        let Some(at) = self.position_of(GroupId::META).filter(|_| self.leads_group(GroupId::META))
         else {
-            return self.send_away(frame.caller, GroupId::META, effects);
+            return self.redirect(frame.caller, GroupId::META, effects);
         };
         let shard = &self.shards[at];
         // Below the level, the proposal is refused with the usual advice.
-        if shard.state().level() < Level::GROWTH {
+        if shard.state().level() < Level::SCALING {
             return self.propose_to_meta(now, frame, request, effects);
         }
-        let is_settled = shard.raft().last_index() == shard.applied();
-        let meta = shard.state().meta().filter(|meta| is_settled && meta.has_settings());
+        let is_applied = shard.raft().last_index() == shard.applied();
+        let meta = shard.state().meta().filter(|meta| is_applied && meta.has_settings());
         let reviewed = meta.map(|meta| review(meta, request, self.survey.findings(now, meta)));
         let refusal = match reviewed {
             Some(Ok(())) => None,

@@ -1,7 +1,7 @@
 //! The survey with which the meta leader checks that every node can afford a split, or more replicas.
 //!
 //! Shard sizes, free memory and free disk space change all the time, so they are not replicated. The leader asks for them when a change
-//! arrives, and answers `busy` until all have replied or [`PATIENCE`] has passed. A cluster that does not change sends nothing.
+//! arrives, and answers `busy` until all have replied or [`TIMEOUT`] has passed. A cluster that does not change sends nothing.
 
 use crate::effects::Effects;
 use crate::engine::Engine;
@@ -15,7 +15,7 @@ use wire::peer::{MoveBlocked, NodeHeadroom, NodeProfile, ShardUsage, UsageAsk};
 use wire::{Code, Header, Kind, WireError};
 
 /// The time for which a survey waits for missing replies.
-const PATIENCE: Duration = Duration::from_millis(1_500);
+const TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The age from which a survey is not used any more.
 const STALE_AFTER: Duration = Duration::from_secs(5);
 /// The shortest time between two rounds of questions.
@@ -59,7 +59,7 @@ impl Survey {
     pub(super) fn findings(&self, now: Time, meta: &Meta) -> Option<&Findings> {
         let it = self.running.as_ref().filter(|it| now.since(it.began) < STALE_AFTER)?;
         let is_complete = it.silent_node(meta).is_none() && it.silent_shard(meta).is_none();
-        (is_complete || now.since(it.began) >= PATIENCE).then_some(it)
+        (is_complete || now.since(it.began) >= TIMEOUT).then_some(it)
     }
 
     /// Discards the findings. Each decision has a survey of its own.
@@ -149,7 +149,7 @@ impl Findings {
     /// A voting node that has not replied. Neither change concerns the others.
     fn silent_node(&self, meta: &Meta) -> Option<NodeId> {
         let votes = |node: &NodeId| meta.profile(*node).is_some_and(|profile| profile.is_voting);
-        meta.keepers().filter(votes).find(|node| !self.nodes.contains_key(node))
+        meta.members().filter(votes).find(|node| !self.nodes.contains_key(node))
     }
 
     fn silent_shard(&self, meta: &Meta) -> Option<u32> {
@@ -185,7 +185,7 @@ impl Engine {
         }
         for shard in (0..self.nodes.target_shards()).filter(|it| !findings.shards.contains_key(it))
         {
-            self.shared.parcels.put(GroupId::of_shard(shard), UsageAsk::KIND, |b| ask.encode(b));
+            self.shared.envelopes.put(GroupId::of_shard(shard), UsageAsk::KIND, |b| ask.encode(b));
         }
     }
 
@@ -208,7 +208,9 @@ impl Engine {
     pub(in crate::engine) fn on_settings_message(
         &mut self,
         now: Time,
-        (from, header, body): (NodeId, &Header, &[u8]),
+        from: NodeId,
+        header: &Header,
+        body: &[u8],
         effects: &mut Effects,
     ) -> Result<(), WireError> {
         match (header.kind, GroupId(header.shard).shard()) {
@@ -243,11 +245,11 @@ impl Engine {
 
     fn report_usage(&mut self, now: Time, shard: u32, ask: UsageAsk, effects: &mut Effects) {
         let group = GroupId::of_shard(shard);
-        let Some(at) = self.place_of(group).filter(|_| self.leads_group(group)) else { return };
+        let Some(at) = self.position_of(group).filter(|_| self.leads_group(group)) else { return };
         let led = &self.shards[at];
         let (status, machine) = (led.status(now), led.state().status());
         let rows = machine.sessions + machine.locks + machine.lock_grants + machine.lock_waiters;
-        let state_bytes = machine.line_bytes + machine.queue_memory + rows * ROW_BYTES;
+        let state_bytes = machine.cache_bytes + machine.queue_memory + rows * ROW_BYTES;
         let usage = ShardUsage {
             survey: ask.survey,
             memory_bytes: state_bytes + status.pages.memory_bytes,
@@ -256,7 +258,7 @@ impl Engine {
             shard,
             is_moving: (!led.has_its_voters()).into(),
         };
-        self.shared.parcels.put(GroupId::META, ShardUsage::KIND, |b| usage.encode(b));
-        self.send_parcels(now, effects);
+        self.shared.envelopes.put(GroupId::META, ShardUsage::KIND, |b| usage.encode(b));
+        self.send_envelopes(now, effects);
     }
 }

@@ -1,4 +1,4 @@
-//! Answers that are large, many of them, and clients that do not read: bounded, and nobody loses one.
+//! Output stays bounded and no reply is lost, despite large replies and clients that do not read.
 
 use super::*;
 use crate::limits::{
@@ -17,7 +17,7 @@ fn other(index: u32) -> ConnId {
     ConnId { index, generation: 7 }
 }
 
-/// What one turn answered: bytes by connection, and the frames' kinds.
+/// The replies of one iteration: bytes by connection, and the frames' kinds.
 #[derive(Default)]
 struct Turn {
     bytes: Vec<(u32, usize)>,
@@ -65,8 +65,8 @@ impl Node {
         self.engine.on(self.now, input, &mut self.effects);
     }
 
-    /// A node that keeps a line as large as one may be.
-    fn with_a_large_line() -> Node {
+    /// A node with one cache entry of the maximum size.
+    fn with_a_large_entry() -> Node {
         let mut node = Node::new();
         node.put(node.now, 1, 0, &[7; VALUE_BYTES_MAX]);
         assert_eq!(node.codes(), [None]);
@@ -76,7 +76,7 @@ impl Node {
 
 #[test]
 fn large_reads_with_ttls_wait_for_their_reader_and_all_are_answered() {
-    let (mut node, fetch) = (Node::with_a_large_line(), CacheFetch { key: b"key", more: b"" });
+    let (mut node, fetch) = (Node::with_a_large_entry(), CacheFetch { key: b"key", more: b"" });
     (0..20).for_each(|_| node.ask(CONN, CacheFetch::KIND, |b| fetch.encode(b)));
     let turns = Vec::from_iter((0..20).map(|_| node.one_turn()));
     assert!(turns.iter().all(|turn| turn.all() <= ANSWERS_CLIENT_BYTES_MAX + FRAME_BYTES_MAX));
@@ -85,13 +85,13 @@ fn large_reads_with_ttls_wait_for_their_reader_and_all_are_answered() {
 
 #[test]
 fn large_answers_within_the_credit_come_over_many_turns_and_all_come() {
-    let mut node = Node::with_a_large_line();
+    let mut node = Node::with_a_large_entry();
     (0..CREDIT_FRAMES).for_each(|_| node.get(CONN));
     let mut served = 0;
     while served < CREDIT_FRAMES as usize {
         node.ask(CONN, Heartbeat::KIND, |b| Heartbeat { session: SESSION }.encode(b));
         let turn = node.one_turn();
-        assert_eq!(turn.of(Alive::KIND), 1, "a sign of life waits for nothing");
+        assert_eq!(turn.of(Alive::KIND), 1, "a heartbeat is never deferred");
         assert!(turn.of(Value::KIND) > 0, "{served} were served, and the rest is stuck");
         assert!(turn.all() <= ANSWERS_CLIENT_BYTES_MAX + 2 * FRAME_BYTES_MAX);
         served += turn.of(Value::KIND);
@@ -103,8 +103,8 @@ fn large_answers_within_the_credit_come_over_many_turns_and_all_come() {
 }
 
 #[test]
-fn many_clients_together_get_no_more_in_a_turn_than_a_turn_answers() {
-    let mut node = Node::with_a_large_line();
+fn replies_to_all_clients_are_bounded_per_turn() {
+    let mut node = Node::with_a_large_entry();
     for index in 1..=OTHERS {
         node.on(Input::Opened { conn: other(index), request: 1, version: PROTOCOL_MAX });
         (0..3).for_each(|_| node.get(other(index)));
@@ -119,8 +119,8 @@ fn many_clients_together_get_no_more_in_a_turn_than_a_turn_answers() {
 }
 
 #[test]
-fn whoever_does_not_read_gets_nothing_large_until_it_has_and_others_do() {
-    let mut node = Node::with_a_large_line();
+fn large_replies_are_deferred_only_for_the_client_that_does_not_read() {
+    let mut node = Node::with_a_large_entry();
     node.on(Input::Opened { conn: other(1), request: 1, version: PROTOCOL_MAX });
     node.on(Input::Filled { conn: CONN });
     (0..10).for_each(|_| node.get(CONN));
@@ -141,22 +141,22 @@ fn whoever_does_not_read_gets_nothing_large_until_it_has_and_others_do() {
 }
 
 #[test]
-fn what_waits_for_a_client_that_is_gone_is_forgotten() {
-    let mut node = Node::with_a_large_line();
+fn deferred_replies_are_dropped_with_their_connection() {
+    let mut node = Node::with_a_large_entry();
     node.on(Input::Filled { conn: CONN });
     (0..10).for_each(|_| node.get(CONN));
     node.one_turn();
     assert!(node.engine.shards.iter().any(|shard| shard.has_deferred()));
     node.on(Input::Closed { conn: CONN });
     assert!(!node.engine.shards.iter().any(|shard| shard.has_deferred()));
-    // Nor does a read wait that was to be answered when it went.
+    // A read that was still pending when its connection closed is dropped too.
     node.on(Input::Opened { conn: other(1), request: 1, version: PROTOCOL_MAX });
     node.on(Input::Filled { conn: other(1) });
     node.get(other(1));
     node.on(Input::Closed { conn: other(1) });
     node.one_turn();
     assert!(!node.engine.shards.iter().any(|shard| shard.has_deferred()));
-    // The next one at its place is not served in its stead.
+    // The next connection in the same slot does not get the old connection's replies.
     let next = ConnId { generation: CONN.generation + 1, ..CONN };
     node.on(Input::Opened { conn: next, request: 1, version: PROTOCOL_MAX });
     node.on(Input::Drained { conn: CONN });
@@ -164,8 +164,8 @@ fn what_waits_for_a_client_that_is_gone_is_forgotten() {
 }
 
 #[test]
-fn while_too_much_waits_for_all_nobody_gets_what_is_large() {
-    let mut node = Node::with_a_large_line();
+fn all_large_replies_are_deferred_while_total_output_is_over_its_limit() {
+    let mut node = Node::with_a_large_entry();
     node.on(Input::Opened { conn: other(1), request: 1, version: PROTOCOL_MAX });
     node.on(Input::Crowded);
     node.get(CONN);
@@ -212,7 +212,7 @@ fn large_messages_that_many_pops_take_at_once_are_delivered_one_after_the_other(
 }
 
 #[test]
-fn a_topology_that_is_asked_for_without_end_is_refused_once_enough_is_told() {
+fn a_flood_of_topology_requests_is_refused_at_the_output_limit() {
     let mut node = Node::with(EngineConfig { shards: 512, ..config() });
     assert!(CREDIT_FRAMES as usize * 100 < CREDIT_BYTES as usize);
     (0..CREDIT_FRAMES).for_each(|_| {
@@ -229,7 +229,7 @@ fn a_topology_that_is_asked_for_without_end_is_refused_once_enough_is_told() {
 }
 
 #[test]
-fn the_node_s_state_is_refused_to_who_does_not_read_and_told_once_it_has() {
+fn a_status_request_is_refused_until_its_client_reads() {
     let mut node = Node::with(EngineConfig { shards: 512, ..config() });
     let status = |node: &mut Node| {
         node.ask(CONN, Status::KIND, |b| Status { reserved: 0 }.encode(b));

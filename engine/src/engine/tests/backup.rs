@@ -1,4 +1,4 @@
-//! A group's snapshot for a backup, asked for by hand.
+//! The requests that create and read a group's snapshot for a backup.
 
 use super::*;
 use crate::limits::{BACKUP_IDLE_MS_MAX, SNAPSHOT_PIECE_BYTES_MAX};
@@ -21,7 +21,7 @@ impl Node {
         answers.remove(0)
     }
 
-    /// Does slices until none is left; gives what was answered meanwhile.
+    /// Finishes all background work, and returns the replies sent meanwhile.
     fn work_on(&mut self) -> Vec<Answer> {
         let mut answers = self.answers();
         while self.engine.has_work() {
@@ -39,10 +39,10 @@ impl Node {
     }
 
     fn shard(&self) -> &crate::shard::Shard {
-        &self.engine.shards[self.engine.place_of(GROUP).unwrap()]
+        &self.engine.shards[self.engine.position_of(GROUP).unwrap()]
     }
 
-    /// What a snapshot of the group would be now.
+    /// The expected snapshot of the group's current state.
     fn whole(&self) -> Vec<u8> {
         let (mut whole, shard) = (Vec::new(), self.shard());
         shard.raft().log().configuration_at(shard.applied()).encode(&mut whole);
@@ -51,10 +51,10 @@ impl Node {
     }
 }
 
-/// A node with more than a piece of lines.
-fn with_lines() -> Node {
+/// A node whose cache entries exceed one snapshot piece.
+fn with_entries() -> Node {
     let mut node = Node::new();
-    (1..=600).for_each(|sequence| put_line(&mut node, sequence));
+    (1..=600).for_each(|sequence| put_key(&mut node, sequence));
     let value = vec![7; SNAPSHOT_PIECE_BYTES_MAX];
     let put = put_of(SESSION, 601, b"large", &value);
     node.send(CachePut::KIND, 0, |b| put.encode(b));
@@ -64,7 +64,7 @@ fn with_lines() -> Node {
 
 #[test]
 fn a_backup_reads_the_snapshot_piece_by_piece_while_others_write() {
-    let mut node = with_lines();
+    let mut node = with_entries();
     let (whole, index) = (node.whole(), node.shard().applied());
     node.begin(BACKUP, GROUP);
     let ready = node.ready();
@@ -78,7 +78,7 @@ fn a_backup_reads_the_snapshot_piece_by_piece_while_others_write() {
         assert_eq!(piece.offset, bytes.len() as u64);
         assert!(!piece.bytes.is_empty() && piece.bytes.len() <= SNAPSHOT_PIECE_BYTES_MAX);
         bytes.extend_from_slice(piece.bytes);
-        put_line(&mut node, sequence);
+        put_key(&mut node, sequence);
         sequence += 1;
     }
     assert!(sorted(&bytes) == whole, "it stands for the moment at which it began");
@@ -89,18 +89,18 @@ fn a_backup_reads_the_snapshot_piece_by_piece_while_others_write() {
 
 #[test]
 fn a_request_that_is_sent_again_takes_the_first_one_s_place() {
-    let mut node = with_lines();
+    let mut node = with_entries();
     node.begin(BACKUP, GROUP);
     node.begin(BACKUP, GROUP);
     let first = node.ready();
-    put_line(&mut node, 602);
+    put_key(&mut node, 602);
     node.begin(BACKUP, GROUP);
     assert_eq!(node.ready(), first, "the same snapshot, by whatever connection");
 }
 
 #[test]
 fn another_backup_is_busy_until_nobody_reads_the_first() {
-    let mut node = with_lines();
+    let mut node = with_entries();
     node.begin(BACKUP, GROUP);
     let total = node.ready().total;
     for group in [GROUP, GroupId::META] {
@@ -121,8 +121,8 @@ fn another_backup_is_busy_until_nobody_reads_the_first() {
 }
 
 #[test]
-fn a_piece_is_refused_to_who_does_not_read_and_is_there_once_it_has() {
-    let mut node = with_lines();
+fn a_piece_is_refused_until_its_client_reads() {
+    let mut node = with_entries();
     node.begin(BACKUP, GROUP);
     node.ready();
     for (full, free) in [
@@ -139,13 +139,13 @@ fn a_piece_is_refused_to_who_does_not_read_and_is_there_once_it_has() {
 
 #[test]
 fn a_backup_that_goes_on_to_another_group_leaves_nothing_of_the_one_before() {
-    let mut node = with_lines();
+    let mut node = with_entries();
     node.begin(BACKUP, GROUP);
     let total = node.ready().total;
     node.begin(BACKUP, GroupId::META);
     assert!(node.ready().total < total);
     assert_eq!(node.read(0).code, Some(Code::BackupGone));
-    // One that still waits is answered.
+    // A pending request for the previous group gets a reply too.
     node.begin(BACKUP, GROUP);
     node.turn();
     node.begin(BACKUP, GroupId::META);
@@ -156,8 +156,8 @@ fn a_backup_that_goes_on_to_another_group_leaves_nothing_of_the_one_before() {
 
 #[test]
 fn a_snapshot_for_the_disk_and_one_for_a_backup_are_made_one_after_the_other() {
-    let mut node = with_lines();
-    let at = node.engine.place_of(GROUP).unwrap();
+    let mut node = with_entries();
+    let at = node.engine.position_of(GROUP).unwrap();
     assert!(node.engine.shards.touch(at).replica.make_snapshot());
     node.begin(BACKUP, GROUP);
     let index = node.shard().applied();
@@ -180,10 +180,10 @@ fn a_backup_of_what_is_not_there_is_refused() {
 }
 
 #[test]
-fn a_replica_that_ends_answers_who_waits_for_its_snapshot() {
-    let mut node = with_lines();
+fn a_removed_replica_answers_its_pending_backup_request() {
+    let mut node = with_entries();
     node.begin(BACKUP, GROUP);
-    node.engine.on_remove(GROUP, Incarnation([1; 16]), &mut node.effects);
+    node.engine.remove_replica(GROUP, Incarnation([1; 16]), &mut node.effects);
     assert_eq!(node.codes(), [Some(Code::Unavailable)]);
     assert_eq!(node.read(0).code, Some(Code::BackupGone));
 }

@@ -29,7 +29,7 @@ fn every_replica_names_the_one_whose_state_differs() {
     let [follower, _] = trio.others(trio.leader());
     let (engine, mut body) = (&mut trio.engines[follower], Vec::new());
     put_of(SESSION, 1, b"key", b"stray").encode(&mut body);
-    let at = engine.place_of(G).unwrap();
+    let at = engine.position_of(G).unwrap();
     let State::Data(machine) = engine.shards.touch(at).state_mut() else { unreachable!() };
     machine.apply(machine.clock(), CachePut::KIND, &body, &mut Vec::new());
 

@@ -1,4 +1,4 @@
-//! What a leader does when writes are faster than eviction.
+//! A leader's behaviour when writes are faster than eviction.
 
 use super::*;
 
@@ -16,8 +16,8 @@ fn value_of(node: &mut Node, key: &str) -> Option<Vec<u8>> {
     (answer.kind == Value::KIND).then(|| Value::decode(&answer.body).unwrap().value.to_vec())
 }
 
-fn line_bytes(node: &Node) -> u64 {
-    node.engine.shards()[1].state().status().line_bytes
+fn cache_bytes(node: &Node) -> u64 {
+    node.engine.shards()[1].state().status().cache_bytes
 }
 
 /// A node whose cache holds the key "hot", and far more than its budget.
@@ -31,7 +31,7 @@ fn outrun() -> Node {
     }
     assert!(value_of(&mut node, "hot").is_some());
     (0..30).for_each(|number| put(&mut node, &format!("page{number}"), &[0; 100_000]));
-    while line_bytes(&node) < BUDGET {
+    while cache_bytes(&node) < BUDGET {
         node.half_turn();
     }
     node
@@ -48,7 +48,7 @@ fn writes_wait_in_their_order_until_eviction_has_caught_up() {
     node.pass(Duration::from_millis(30));
     assert_eq!(node.codes(), [None; 32]);
     assert_eq!(value_of(&mut node, "hot").as_deref(), Some(&b"third"[..]));
-    assert!(line_bytes(&node) <= BUDGET);
+    assert!(cache_bytes(&node) <= BUDGET);
 }
 
 #[test]
@@ -56,6 +56,6 @@ fn a_leader_wakes_by_itself_to_evict_and_spares_what_is_read() {
     let mut node = outrun();
     assert!(node.engine.shards()[1].wake_at() <= node.now);
     node.turn();
-    assert!(line_bytes(&node) <= BUDGET && node.engine.shards()[1].wake_at() > node.now);
+    assert!(cache_bytes(&node) <= BUDGET && node.engine.shards()[1].wake_at() > node.now);
     assert!(value_of(&mut node, "hot").is_some());
 }

@@ -13,9 +13,9 @@ fn a_requested_transfer_waits_until_the_target_has_room() {
     let mut trio = Trio::new(60_000);
     let [target, _] = trio.others(trio.leader());
     fill(&mut trio, target, true);
-    assert_eq!(trio.hand_over(target), Some(Code::Busy));
+    assert_eq!(trio.transfer_leadership(target), Some(Code::Busy));
     fill(&mut trio, target, false);
-    assert_eq!(trio.hand_over(target), None);
+    assert_eq!(trio.transfer_leadership(target), None);
     trio.until(1_000, |trio| trio.leads(target));
 }
 
@@ -26,7 +26,7 @@ fn leadership_returns_to_the_preferred_node_only_once_it_has_room() {
     let preferred = trio.leader();
     let [other, _] = trio.others(preferred);
     fill(&mut trio, preferred, true);
-    assert_eq!(trio.hand_over(other), None);
+    assert_eq!(trio.transfer_leadership(other), None);
     trio.pass(10_000);
     assert_eq!(trio.leader(), other);
     fill(&mut trio, preferred, false);
@@ -58,20 +58,20 @@ fn exhaust(trio: &mut Trio, at: usize) {
 fn a_leader_without_free_connections_hands_over_only_to_a_node_with_room() {
     let mut trio = Trio::new(60_000);
     let leader = trio.leader();
-    let sheds = |trio: &Trio| trio.engines[leader].status(trio.now).sheds_clients;
+    let offloads = |trio: &Trio| trio.engines[leader].status(trio.now).should_offload_clients;
     let term = trio.shard(leader).raft().term();
     (0..3).for_each(|at| fill(&mut trio, at, true));
     (0..3).for_each(|at| exhaust(&mut trio, at));
     trio.pass(5_000);
     assert_eq!((trio.leader(), trio.shard(leader).raft().term()), (leader, term));
-    assert!(!sheds(&trio), "no other node could serve its clients");
+    assert!(!offloads(&trio), "no other node could serve its clients");
 
     let [other, _] = trio.others(leader);
     fill(&mut trio, other, false);
     trio.until(1_000, |trio| trio.leads(other));
-    assert!(sheds(&trio));
+    assert!(offloads(&trio));
     fill(&mut trio, leader, false);
-    assert!(!sheds(&trio));
+    assert!(!offloads(&trio));
 }
 
 #[test]

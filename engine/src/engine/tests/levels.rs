@@ -1,9 +1,9 @@
-//! What came with a level is asked for before the group is at it.
+//! Requests that need a higher feature level than their group has.
 
 use super::*;
 use wire::message::{CacheDelete, Expect};
 
-/// A build that knows deletes of lines since level 3, in a cluster that goes up to `level_max`.
+/// A build in which level 3 introduced cache deletes, in a cluster that goes up to `level_max`.
 fn node(build: Level, level_max: Level) -> Node {
     let kinds = Kinds::of_build(build, CacheDelete::KIND, Level(3));
     let mut node = Node::with(EngineConfig { level_max, kinds, ..config() });
@@ -30,7 +30,7 @@ fn delete(node: &mut Node, sequence: u64) -> Answer {
 }
 
 #[test]
-fn what_came_with_a_level_is_refused_below_it_and_the_log_never_sees_it() {
+fn a_request_is_refused_and_not_logged_below_its_level() {
     let mut node = node(Level::NEWEST, Level(2));
     node.put(node.now, 1, 0, b"value");
     assert_eq!(node.codes(), [None]);
@@ -46,7 +46,7 @@ fn what_came_with_a_level_is_refused_below_it_and_the_log_never_sees_it() {
 }
 
 #[test]
-fn what_came_with_a_level_is_done_at_it() {
+fn a_request_is_applied_at_its_level() {
     let mut node = node(Level::NEWEST, Level(3));
     node.put(node.now, 1, 0, b"value");
     assert_eq!(node.codes(), [None]);

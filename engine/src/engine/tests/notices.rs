@@ -1,14 +1,14 @@
-//! Holders of locks who wait for something to be told, in the leader alone.
+//! Lock watches, through which the leader notifies holders.
 
 use super::*;
 use crate::limits::WATCHES_CLIENT_MAX;
 use wire::message::{LockConvert, LockNotice, LockRelease, LockWatch};
 
-/// Who else wants the lock.
+/// The session that competes for the lock.
 const OTHER: [u8; 16] = [6; 16];
 
 impl Node {
-    /// A node at whose only lock, held by [`SESSION`], somebody looks; the lock's fence.
+    /// A node with one lock, held by [`SESSION`], and that lock's fencing token.
     fn with_a_lock() -> (Node, u64) {
         let mut node = Node::without_clients(config());
         node.open(CONN);
@@ -37,7 +37,7 @@ impl Node {
         self.send(LockWatch::KIND, 0, |b| watch.encode(b));
     }
 
-    /// How many wait, by each notice.
+    /// The number of waiters in each notice that was sent.
     fn notices(&mut self) -> Vec<u32> {
         let notices = self.answers().into_iter().filter(|it| it.kind == LockNotice::KIND);
         notices.map(|it| LockNotice::decode(&it.body).unwrap().waiters).collect()
@@ -57,7 +57,7 @@ fn a_holder_is_told_in_the_turn_in_which_somebody_begins_to_wait() {
 }
 
 #[test]
-fn a_holder_for_whom_nothing_comes_up_is_told_that_once_its_time_is_over() {
+fn a_watch_without_events_is_answered_at_its_timeout() {
     let (mut node, fence) = Node::with_a_lock();
     node.watch(fence, 0);
     assert_eq!(node.notices(), [0]);
@@ -69,7 +69,7 @@ fn a_holder_for_whom_nothing_comes_up_is_told_that_once_its_time_is_over() {
 }
 
 #[test]
-fn whoever_waits_is_told_when_the_lock_is_released_and_forgotten_when_it_is_gone() {
+fn a_watch_is_answered_on_release_and_dropped_on_disconnect() {
     let (mut node, fence) = Node::with_a_lock();
     let waits = |node: &Node| node.engine.shards.iter().any(|shard| shard.has_clients());
     node.watch(fence, 60_000);
@@ -115,7 +115,7 @@ fn a_holder_that_begins_to_watch_while_its_upgrade_waits_is_told_when_its_fence_
 }
 
 #[test]
-fn a_client_has_only_so_many_wait_and_the_next_one_is_told_to_come_again() {
+fn watches_beyond_a_clients_limit_are_refused() {
     let (mut node, fence) = Node::with_a_lock();
     for _ in 0..WATCHES_CLIENT_MAX {
         node.watch(fence, 60_000);
@@ -123,7 +123,7 @@ fn a_client_has_only_so_many_wait_and_the_next_one_is_told_to_come_again() {
     assert_eq!(node.codes(), []);
     node.watch(fence, 60_000);
     assert_eq!(node.codes(), [Some(Code::Busy)]);
-    // What else it asks is not held up, and all are told.
+    // The client's other requests are not blocked, and every watch gets its notice.
     node.put(node.now, 2, 0, b"value");
     assert_eq!(node.codes(), [None]);
     node.acquire(OTHER, 30_000);

@@ -1,4 +1,4 @@
-//! What a full journal still takes.
+//! The entries that a full WAL still accepts.
 
 use super::*;
 use crate::entry::{EntryHeader, kind};
@@ -7,7 +7,7 @@ use crate::wal::{SEGMENT_BYTES_MIN, SEGMENTS_MIN};
 use wire::peer::Append;
 
 #[test]
-fn a_full_follower_takes_what_a_leader_made_by_itself() {
+fn a_follower_with_a_full_wal_accepts_internal_entries() {
     let config = EngineConfig {
         segment_bytes: SEGMENT_BYTES_MIN,
         segments_max: SEGMENTS_MIN,
@@ -38,7 +38,7 @@ fn a_full_follower_takes_what_a_leader_made_by_itself() {
         let header = Header { shard: trio::G.0, ..Header::new(Append::KIND, 0) };
         let input = Input::Peer { peer: NodeId(2), header, body: &body };
         node.engine.on(node.now, input, &mut node.effects);
-        // What is not committed is carried on and on: no turn is the last.
+        // Uncommitted entries are carried forward endlessly, so run a fixed number of iterations.
         for _ in 0..4 {
             node.half_turn();
         }

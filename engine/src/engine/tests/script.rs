@@ -1,7 +1,7 @@
-//! Scripts: one behaviour of an engine each, the file's name is the claim, the output is what clients are answered.
+//! Golden scripts. Each tests the behaviour that its file name states, and records the replies to clients.
 //!
-//! Three engines whose disks work at once ([`Trio`]); a node is named by its number.
-//! `UPDATE_GOLDENFILES=1 cargo test -p engine engine::tests::script` writes the outputs anew; read the difference.
+//! They run on three engines ([`Trio`]), which are named by their node ids. `UPDATE_GOLDENFILES=1 cargo test -p engine
+//! engine::tests::script` regenerates the outputs; review the diff.
 
 use super::trio::{G, Trio};
 use super::*;
@@ -11,13 +11,13 @@ use wire::message::LockRelease;
 
 type Lines = Result<String, Box<dyn std::error::Error>>;
 
-struct Play {
+struct ScriptRunner {
     trio: Trio,
-    /// Who led when the last command ended.
+    /// The leaders at the end of the last command.
     led: Vec<usize>,
 }
 
-impl Runner for Play {
+impl Runner for ScriptRunner {
     type Command = Command;
 
     fn run(&mut self, command: &Command, _: &Context) -> Lines {
@@ -41,7 +41,7 @@ impl Runner for Play {
         if command.name == "status" {
             for at in 0..3 {
                 let shard = self.trio.shard(at);
-                let (raft, lines) = (shard.raft(), shard.state().status().lines);
+                let (raft, lines) = (shard.raft(), shard.state().status().cache_entries);
                 let (role, applied) = (raft.role().as_str(), shard.applied());
                 writeln!(out, "{}: {role}, applied {applied}, {lines} lines", at + 1)?;
             }
@@ -50,7 +50,7 @@ impl Runner for Play {
     }
 }
 
-impl Play {
+impl ScriptRunner {
     fn perform(
         &mut self,
         name: &str,
@@ -73,15 +73,15 @@ impl Play {
                 self.trio.cut.extend([(a, b), (b, a)]);
             }
             "heal" => self.trio.cut.clear(),
-            // A node takes no turn, and what is said to it waits.
+            // Pauses a node. Messages to it are queued.
             "still" => {
                 let at = node(args)?;
-                self.trio.still.insert(at);
+                self.trio.paused.insert(at);
             }
             "wake" => {
                 let at = node(args)?;
-                self.trio.still.remove(&at);
-                self.trio.hear_kept(at);
+                self.trio.paused.remove(&at);
+                self.trio.deliver_queued(at);
                 self.trio.deliver();
             }
             "move" => {
@@ -96,7 +96,7 @@ impl Play {
         Ok(())
     }
 
-    /// A client asks a node for something.
+    /// Sends a client's request to a node.
     fn ask(
         &mut self,
         name: &str,
@@ -144,7 +144,7 @@ fn node(args: &mut ArgumentConsumer<'_>) -> Result<usize, Box<dyn std::error::Er
     if (1..=3).contains(&number) { Ok(number - 1) } else { Err("nodes are 1 to 3".into()) }
 }
 
-/// A number that a key names.
+/// Parses the numeric argument `key`.
 fn number<T: core::str::FromStr>(
     args: &mut ArgumentConsumer<'_>,
     key: &str,
@@ -188,7 +188,7 @@ fn every_script_plays_as_written() {
     assert!(paths.len() >= 8, "scripts are missing");
     for path in paths {
         println!("{}", path.display());
-        let mut play = Play { trio: Trio::new(60_000), led: Vec::new() };
+        let mut play = ScriptRunner { trio: Trio::new(60_000), led: Vec::new() };
         play.trio.answers.clear();
         goldenscript::run(&mut play, &path).expect("the script plays as written");
     }

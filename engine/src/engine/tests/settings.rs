@@ -10,7 +10,7 @@ use wire::message::{
     ZoneNodes,
 };
 
-/// One founder for each zone. The zone "far" is non-voting.
+/// One initial member for each zone. The zone "far" is non-voting.
 fn cluster(zones: &[&str]) -> Trio {
     let mut trio = Trio::started_with(zones.len(), |config| {
         let zone = zones[config.node.0 as usize - 1];
@@ -18,12 +18,12 @@ fn cluster(zones: &[&str]) -> Trio {
         EngineConfig { profile, balance_after: Duration::from_millis(200), ..config }
     });
     trio.pass(2_000);
-    settle(&mut trio);
+    await_placement(&mut trio);
     trio
 }
 
 /// Waits until the shard's members and leader are those of the placement.
-fn settle(trio: &mut Trio) {
+fn await_placement(trio: &mut Trio) {
     trio.until(20_000, |trio| {
         let mut groups = trio.engines.iter().flat_map(|it| it.shards());
         let placed = groups
@@ -88,7 +88,7 @@ fn put(trio: &mut Trio, sequence: u64) -> Option<Code> {
 fn a_new_cache_size_reaches_every_replica_even_if_the_leader_was_cut_off() {
     let mut trio = cluster(&["", "", ""]);
     let away = trio.others(meta_leader(&trio))[0];
-    assert_eq!(trio.hand_over(away), None);
+    assert_eq!(trio.transfer_leadership(away), None);
     trio.pass(20);
     trio.isolate(away);
     assert_eq!(set(&mut trio, Change::CacheSize(5 << 20)).code, None);
@@ -110,7 +110,7 @@ fn the_replication_factor_goes_up_and_down_while_the_shard_serves() {
     let mut trio = cluster(&["a", "b", "c", "d", "e"]);
     for (sequence, replicas) in (1..).zip([5, 1, 3]) {
         assert_eq!(set(&mut trio, Change::Replicas(replicas)).code, None);
-        settle(&mut trio);
+        await_placement(&mut trio);
         assert_eq!(members(&trio, Suffrage::Voter).len() as u64, replicas);
         assert_eq!(put(&mut trio, sequence), None);
     }
@@ -120,7 +120,7 @@ fn the_replication_factor_goes_up_and_down_while_the_shard_serves() {
 fn a_shard_moves_although_its_old_and_new_voters_together_exceed_the_limit() {
     let mut trio = cluster(&[""; 10]);
     assert_eq!(set(&mut trio, Change::Replicas(5)).code, None);
-    settle(&mut trio);
+    await_placement(&mut trio);
     let old = members(&trio, Suffrage::Voter);
     let new: Vec<_> = (1..=10).filter(|node| !old.contains(node)).collect();
     assert!(old.len() + new.len() > crate::limits::VOTERS_MAX);
@@ -129,9 +129,9 @@ fn a_shard_moves_although_its_old_and_new_voters_together_exceed_the_limit() {
     for engine in &mut trio.engines {
         engine.placement[G.0 as usize] = wanted.clone();
         let replicas = engine.shards.touch_all().filter(|it| it.group() == G);
-        replicas.for_each(|it| it.replica.aim(&wanted));
+        replicas.for_each(|it| it.replica.set_placement(&wanted));
     }
-    settle(&mut trio);
+    await_placement(&mut trio);
     assert_eq!(members(&trio, Suffrage::Voter), new);
 }
 
@@ -166,13 +166,13 @@ fn a_drain_in_a_lost_zone_is_redirected_and_the_replica_returns_with_the_zone() 
     assert_eq!(epoch(&trio), before, "an outage alone moves nothing");
     assert_eq!(ask(&mut trio, NodeDrain::KIND, |b| NodeDrain { node }.encode(b)).code, None);
     trio.pass(4_000);
-    settle(&mut trio);
+    await_placement(&mut trio);
     let voters = members(&trio, Suffrage::Voter);
     assert!(voters.len() == 3 && !voters.contains(&node) && !voters.contains(&spare), "{voters:?}");
 
     trio.cut.clear();
     trio.pass(4_000);
-    settle(&mut trio);
+    await_placement(&mut trio);
     assert!(members(&trio, Suffrage::Voter).contains(&spare));
 }
 
@@ -190,12 +190,12 @@ fn a_move_is_not_redirected_while_its_target_is_down_briefly() {
 }
 
 #[test]
-fn founders_move_their_replicas_apart_and_the_leader_into_its_zone() {
+fn initial_members_move_their_replicas_apart_and_the_leader_into_its_zone() {
     let mut trio = cluster(&["a", "a", "a", "b", "c"]);
     assert_eq!(members(&trio, Suffrage::Voter)[1..], [4, 5]);
     for (zone, at) in [("b", 3), ("c", 4)] {
         assert_eq!(set(&mut trio, Change::LeaderZone(zone.into())).code, None);
-        settle(&mut trio);
+        await_placement(&mut trio);
         assert_eq!((trio.leader(), meta_leader(&trio)), (at, at));
     }
     let zone = ask(&mut trio, ZoneNodes::KIND, |b| ZoneNodes { zone: b"b" }.encode(b));
@@ -203,7 +203,7 @@ fn founders_move_their_replicas_apart_and_the_leader_into_its_zone() {
 }
 
 #[test]
-fn a_non_voting_founder_becomes_an_observer_that_neither_delays_nor_makes_a_majority() {
+fn a_non_voting_initial_member_becomes_an_observer_that_neither_delays_nor_makes_a_majority() {
     let mut trio = cluster(&["a", "b", "far"]);
     assert_eq!(
         (members(&trio, Suffrage::Voter), members(&trio, Suffrage::Learner)),
@@ -213,8 +213,8 @@ fn a_non_voting_founder_becomes_an_observer_that_neither_delays_nor_makes_a_majo
     assert_eq!(put(&mut trio, 1), None);
     trio.cut.clear();
     trio.pass(2_000);
-    assert_eq!(trio.shard(2).state().status().lines, 1);
-    assert_eq!(trio.hand_over(2), Some(Code::NodeUnknown));
+    assert_eq!(trio.shard(2).state().status().cache_entries, 1);
+    assert_eq!(trio.transfer_leadership(2), Some(Code::NodeUnknown));
 
     // The shard is idle, and the observer still answers heartbeats.
     let leader = trio.leader();
@@ -266,7 +266,7 @@ fn a_split_is_refused_while_a_node_is_silent_or_replicas_move() {
         &format!("node {} does not answer", away + 1),
     );
     trio.cut.clear();
-    settle(&mut trio);
+    await_placement(&mut trio);
     let node = *voters.iter().find(|node| !leaders.contains(&(**node as usize - 1))).unwrap();
     assert_eq!(ask(&mut trio, NodeDrain::KIND, |b| NodeDrain { node }.encode(b)).code, None);
     assert_refused(&split(&mut trio), Code::ChangeInProgress, "shard 0 are still moving");

@@ -1,28 +1,28 @@
-//! Claims about the engines of one node: what one learned the others know.
+//! The engines of one node share what they learn about leaders.
 
 use super::*;
 use wire::bytes::Put;
 
-/// Shard 1 is another engine's: this one is told who leads it.
+/// Shard 1 belongs to another engine, which reports its leader to this one.
 const ELSEWHERE: GroupId = GroupId(2);
 const PEER: NodeId = NodeId(2);
 
-/// The first engine of two. Its node is one of five, so that some groups are kept by others alone.
+/// The first engine of two. Its node is one of five, so some groups have no replica on it.
 fn one_of_five() -> (Engine, Effects) {
-    let founder = |node: u8| Founder {
+    let initial_member = |node: u8| InitialMember {
         node: NodeId(u32::from(node)),
         incarnation: Incarnation([node; 16]),
         address: alloc::format!("node{node}:7400"),
     };
-    let founders = (1..=5).map(founder).collect();
-    let config = EngineConfig { engines: 2, shards: 9, founders, ..config() };
+    let initial_members = (1..=5).map(initial_member).collect();
+    let config = EngineConfig { engines: 2, shards: 9, initial_members, ..config() };
     let blank = vec![0; usize::try_from(SEGMENT).unwrap()];
     let segments: [(u32, &[u8]); 2] = [(0, &blank), (1, &blank)];
     let disk = Disk {
         segments: &segments,
         sparse: &[],
         pages: &[],
-        witness: [None; 2],
+        high_water_mark: [None; 2],
         snapshot: &mut |_, _, _| false,
     };
     let mut effects = Effects::default();
@@ -30,15 +30,15 @@ fn one_of_five() -> (Engine, Effects) {
     (engine, effects)
 }
 
-/// What the other engines are told of who leads what.
-fn told(effects: &mut Effects) -> Vec<News> {
-    effects.notes.drain(..).filter_map(|note| News::of(&note)).collect()
+/// The leader updates for the node's other engines.
+fn told(effects: &mut Effects) -> Vec<EngineUpdate> {
+    effects.notes.drain(..).filter_map(|note| EngineUpdate::of(&note)).collect()
 }
 
 #[test]
-fn a_link_that_breaks_does_not_take_what_another_engine_said() {
+fn a_broken_link_keeps_the_leaders_that_another_engine_reported() {
     let (mut engine, mut effects) = one_of_five();
-    let hint = News::Leader { group: ELSEWHERE, leader: Some(PEER) };
+    let hint = EngineUpdate::Leader { group: ELSEWHERE, leader: Some(PEER) };
     engine.on(Time(2), Input::PeerUp { peer: PEER }, &mut effects);
     engine.on(Time(2), Input::of(&hint), &mut effects);
     engine.on(Time(3), Input::PeerDown { peer: PEER }, &mut effects);
@@ -50,7 +50,11 @@ fn a_link_that_breaks_does_not_take_what_another_engine_said() {
 fn the_leader_of_a_child_is_remembered_before_its_split_is_known() {
     let (mut engine, mut effects) = one_of_five();
     let child = GroupId::of_shard(9);
-    engine.on(Time(2), Input::of(&News::Leader { group: child, leader: Some(PEER) }), &mut effects);
+    engine.on(
+        Time(2),
+        Input::of(&EngineUpdate::Leader { group: child, leader: Some(PEER) }),
+        &mut effects,
+    );
     assert_eq!(engine.leader_of(child), Some(PEER));
 }
 
@@ -58,7 +62,7 @@ fn the_leader_of_a_child_is_remembered_before_its_split_is_known() {
 fn other_engines_hear_that_a_leader_is_known_no_more() {
     let (mut engine, mut effects) = one_of_five();
     let kept_elsewhere =
-        |group: &GroupId| engine.is_ours(*group) && engine.place_of(*group).is_none();
+        |group: &GroupId| engine.is_ours(*group) && engine.position_of(*group).is_none();
     let group = (0..=9).map(GroupId).find(kept_elsewhere).expect("five nodes keep three of each");
     let mut rows = Vec::new();
     rows.put_u32(group.0);
@@ -69,7 +73,7 @@ fn other_engines_hear_that_a_leader_is_known_no_more() {
     let header = Header::new(Leads::KIND, 0);
     engine.on(Time(2), Input::PeerUp { peer: PEER }, &mut effects);
     engine.on(Time(2), Input::Peer { peer: PEER, header, body: &body }, &mut effects);
-    assert_eq!(told(&mut effects), [News::Leader { group, leader: Some(PEER) }]);
+    assert_eq!(told(&mut effects), [EngineUpdate::Leader { group, leader: Some(PEER) }]);
     engine.on(Time(3), Input::PeerDown { peer: PEER }, &mut effects);
-    assert_eq!(told(&mut effects), [News::Leader { group, leader: None }]);
+    assert_eq!(told(&mut effects), [EngineUpdate::Leader { group, leader: None }]);
 }

@@ -1,4 +1,4 @@
-//! The group's clock, what is vouched for by it, and leases: over leader changes, under load, by nodes of different
+//! The replicated clock, session confirmation and read leases, across leader changes, under load and with unequal
 //! settings.
 
 use super::trio::{G, Trio};
@@ -36,7 +36,7 @@ fn a_session_ends_in_time_however_often_leadership_moves() {
     for changes in 0..7 {
         let mut trio = Trio::new(TTL);
         let leader = trio.leader();
-        assert!(trio.vouches(leader));
+        assert!(trio.confirms_session(leader));
         trio.deliver();
         let renewed = trio.now;
         trio.expired.clear();
@@ -46,7 +46,7 @@ fn a_session_ends_in_time_however_often_leadership_moves() {
                 break;
             }
             let to = (trio.leader() + 1) % 3;
-            assert_eq!(trio.hand_over(to), None);
+            assert_eq!(trio.transfer_leadership(to), None);
             trio.pass(100);
             assert!(trio.leads(to));
         }
@@ -58,7 +58,7 @@ fn a_session_ends_in_time_however_often_leadership_moves() {
 }
 
 #[test]
-fn who_steps_down_goes_on_by_the_clock_that_it_had() {
+fn a_leader_that_steps_down_keeps_its_clock() {
     let mut trio = Trio::new(60_000);
     let leader = trio.leader();
     let (shown, began) = (trio.shard(leader).clock(trio.now), trio.now);
@@ -69,7 +69,7 @@ fn who_steps_down_goes_on_by_the_clock_that_it_had() {
 }
 
 #[test]
-fn a_term_s_first_entry_carries_the_clock_of_who_opens_it() {
+fn the_first_entry_of_a_term_carries_its_leaders_clock() {
     let mut trio = Trio::new(60_000);
     let from = trio.leader();
     trio.pass(3_000);
@@ -85,7 +85,7 @@ fn a_term_s_first_entry_carries_the_clock_of_who_opens_it() {
 }
 
 #[test]
-fn what_the_clock_shows_is_told_now_and_then_while_something_is_due_some_day() {
+fn the_clock_is_logged_periodically_while_a_timer_is_pending() {
     let mut trio = Trio::new(600_000);
     let leader = trio.leader();
     for _ in 0..5 {
@@ -99,32 +99,32 @@ fn what_the_clock_shows_is_told_now_and_then_while_something_is_due_some_day() {
 // ---- Sessions ----
 
 #[test]
-fn nobody_vouches_for_a_session_before_it_has_committed_in_its_term() {
+fn a_leader_confirms_no_session_before_it_has_committed_in_its_term() {
     let mut trio = Trio::new(3_000);
     let leader = trio.leader();
-    assert!(trio.vouches(leader), "it does, usually");
+    assert!(trio.confirms_session(leader), "it does, usually");
     trio.deliver();
     trio.pass(350);
-    // 1. Everybody is alone, and the leader steps down.
+    // 1. All nodes are isolated, and the leader steps down.
     (0..3).for_each(|at| trio.isolate(at));
     trio.pass(800);
-    // 2. It is elected again, but what opens its term reaches nobody.
+    // 2. It is elected again, but the first entry of its term reaches no follower.
     trio.cut.clear();
-    trio.dozing = trio.others(leader).into();
+    trio.without_ticks = trio.others(leader).into();
     trio.mute.insert(leader);
     trio.until(1_000, |trio| trio.leads(leader));
-    // 3. Whoever leads next never heard of it, nor of its clock.
-    assert!(!trio.vouches(leader));
+    // 3. It must not confirm the session, because the next leader may never learn of its clock.
+    assert!(!trio.confirms_session(leader));
 }
 
 #[test]
-fn nobody_vouches_for_a_session_while_no_majority_follows() {
+fn a_leader_confirms_no_session_without_a_majority() {
     let mut trio = Trio::new(10_000);
     let leader = trio.leader();
     trio.isolate(leader);
     trio.pass(200);
     assert!(trio.leads(leader), "it does not know yet");
-    assert!(!trio.vouches(leader));
+    assert!(!trio.confirms_session(leader));
 }
 
 #[test]
@@ -146,11 +146,11 @@ fn renewals_find_room_when_clients_have_filled_theirs() {
     let (value, mut pending) = (vec![1u8; 1_000_000], None);
     for turn in 0..200u64 {
         node.now = node.now + Duration::from_millis(20);
-        // 1. The disk says that the last write is there.
+        // 1. The previous write is synced.
         if let Some(position) = pending.take() {
             node.engine.on(node.now, Input::Synced { position }, &mut node.effects);
         }
-        // 2. Clients, who keep their credit full, fill all that may be uncommitted.
+        // 2. Clients use their whole credit, and reach the limit on uncommitted bytes.
         for conn in &loaders {
             for nth in 0..4 {
                 let sequence = 4 * turn + nth + 1;
@@ -161,7 +161,7 @@ fn renewals_find_room_when_clients_have_filled_theirs() {
                 node.engine.on(node.now, input, &mut node.effects);
             }
         }
-        // 3. A session of one second gives a sign of life, six times a second.
+        // 3. A session with a TTL of one second sends six heartbeats a second.
         if turn % 8 == 0 {
             node.send(Heartbeat::KIND, 0, |b| Heartbeat { session: SESSION }.encode(b));
         }
@@ -172,7 +172,7 @@ fn renewals_find_room_when_clients_have_filled_theirs() {
     }
 }
 
-/// Ends a turn whose write stays under way: its position.
+/// Ends an iteration without completing its WAL write, and returns that write's position.
 fn turn_without_sync(node: &mut Node) -> Option<Position> {
     node.engine.end_turn(node.now, &mut node.effects);
     for slot in core::mem::take(&mut node.effects.segments) {
@@ -211,7 +211,7 @@ fn calls_keep_each_session_of_a_connection_alive_in_each_of_its_shards() {
         }
     }
     assert!(node.codes().iter().all(Option::is_none));
-    // None of them sends a heartbeat.
+    // No session sends a heartbeat.
     for round in 1..=20 {
         node.pass(Duration::from_millis(250));
         for (shard, key) in (0..).zip(&keys) {
@@ -232,10 +232,10 @@ fn a_renewal_that_was_refused_is_taken_up_again() {
     let [to, _] = trio.others(leader);
     let before = deadline(trio.shard(leader));
     trio.pass(2_000);
-    // While leadership is being handed over nothing is proposed.
-    trio.still.insert(to);
-    assert_eq!(trio.hand_over(to), None);
-    trio.vouches(leader);
+    // Nothing is proposed during a leadership transfer.
+    trio.paused.insert(to);
+    assert_eq!(trio.transfer_leadership(to), None);
+    trio.confirms_session(leader);
     trio.pass(100);
     assert_eq!(deadline(trio.shard(leader)), before);
     trio.pass(400);
@@ -245,7 +245,7 @@ fn a_renewal_that_was_refused_is_taken_up_again() {
 
 // ---- Leases and reads ----
 
-fn with_a_patient_node_1(config: EngineConfig) -> EngineConfig {
+fn with_long_timeouts_on_node_1(config: EngineConfig) -> EngineConfig {
     match config.node {
         NodeId(1) => EngineConfig {
             election_timeout_min: 3 * SECOND,
@@ -257,10 +257,10 @@ fn with_a_patient_node_1(config: EngineConfig) -> EngineConfig {
 }
 
 #[test]
-fn a_lease_rests_on_what_was_agreed_and_not_on_what_its_leader_is_told() {
-    let mut trio = Trio::with(60_000, with_a_patient_node_1);
+fn a_lease_depends_on_the_logged_stickiness_and_not_on_local_settings() {
+    let mut trio = Trio::with(60_000, with_long_timeouts_on_node_1);
     if !trio.leads(0) {
-        assert_eq!(trio.hand_over(0), None);
+        assert_eq!(trio.transfer_leadership(0), None);
         trio.until(1_000, |trio| trio.leads(0));
     }
     trio.pass(1_000);
@@ -272,14 +272,14 @@ fn a_lease_rests_on_what_was_agreed_and_not_on_what_its_leader_is_told() {
 }
 
 #[test]
-fn where_a_build_does_not_know_what_is_agreed_there_is_no_lease_and_reads_are_answered() {
+fn without_logged_stickiness_reads_are_answered_without_a_lease() {
     let older = |config: EngineConfig| match config.node {
-        NodeId(2) => EngineConfig { level_max: Level::SAID, ..config },
+        NodeId(2) => EngineConfig { level_max: Level::STORED_LEVEL, ..config },
         _ => config,
     };
     let mut trio = Trio::with(60_000, older);
     let leader = trio.leader();
-    assert_eq!(trio.shard(leader).state().level(), Level::SAID);
+    assert_eq!(trio.shard(leader).state().level(), Level::STORED_LEVEL);
     assert_eq!(trio.engines[leader].lease_until(G), None);
     put(&mut trio, leader, 1, b"value");
     get(&mut trio, leader);
@@ -288,7 +288,7 @@ fn where_a_build_does_not_know_what_is_agreed_there_is_no_lease_and_reads_are_an
 }
 
 #[test]
-fn who_resumes_with_old_echoes_and_a_new_read_answers_nothing_old() {
+fn a_resumed_leader_with_old_echoes_serves_no_stale_read() {
     for (reads, echoes_first) in [
         (ReadMode::Lease, true),
         (ReadMode::Lease, false),
@@ -298,25 +298,25 @@ fn who_resumes_with_old_echoes_and_a_new_read_answers_nothing_old() {
         let mut trio = Trio::with(60_000, |config| EngineConfig { reads, ..config });
         let leader = trio.leader();
         put(&mut trio, leader, 1, b"old");
-        // 1. The leader sends a round, and stands still; the echoes come.
+        // 1. The leader sends a round of heartbeats and is paused. The replies queue up.
         trio.now = trio.now + Duration::from_millis(50);
         trio.engines[leader].on(trio.now, Input::Tick, &mut trio.effects[leader]);
         trio.turn(leader);
-        trio.still.insert(leader);
+        trio.paused.insert(leader);
         trio.deliver();
-        // 2. It is cut off. Another leads, and acknowledges a write.
+        // 2. It is isolated. Another node is elected, and acknowledges a write.
         trio.isolate(leader);
         trio.until(5_000, |trio| trio.others(leader).iter().any(|at| trio.leads(*at)));
         trio.pass(200);
         let next = trio.others(leader).into_iter().find(|at| trio.leads(*at)).unwrap();
         put(&mut trio, next, 2, b"new");
-        // 3. It goes on: the echoes lie there, and a read that was asked just now.
+        // 3. The old leader resumes, and finds the old replies together with a new read.
         if echoes_first {
-            assert!(trio.hear_kept(leader) > 0);
+            assert!(trio.deliver_queued(leader) > 0);
             get(&mut trio, leader);
         } else {
             get(&mut trio, leader);
-            assert!(trio.hear_kept(leader) > 0);
+            assert!(trio.deliver_queued(leader) > 0);
         }
         trio.turn(leader);
         let value = trio.answers.iter().find(|(_, answer)| answer.kind == Value::KIND);
@@ -324,31 +324,35 @@ fn who_resumes_with_old_echoes_and_a_new_read_answers_nothing_old() {
     }
 }
 
-// ---- Hand-over on demand ----
+// ---- Requested leadership transfers ----
 
 #[test]
-fn leadership_is_not_handed_to_who_is_not_heard() {
+fn leadership_is_not_transferred_to_a_silent_node() {
     let mut trio = Trio::new(60_000);
     let leader = trio.leader();
     let [to, _] = trio.others(leader);
     trio.isolate(to);
     trio.pass(1_000);
-    assert_eq!(trio.hand_over(to), Some(Code::NodeBehind));
+    assert_eq!(trio.transfer_leadership(to), Some(Code::NodeBehind));
     put(&mut trio, leader, 1, b"nothing is in its way");
 }
 
 #[test]
-fn leadership_is_handed_over_on_demand_once_in_a_while() {
+fn requested_leadership_transfers_are_rate_limited() {
     let mut trio = Trio::new(60_000);
     let leader = trio.leader();
     let [to, other] = trio.others(leader);
-    trio.still.insert(to);
-    assert_eq!(trio.hand_over(to), None);
+    trio.paused.insert(to);
+    assert_eq!(trio.transfer_leadership(to), None);
     trio.pass(400);
-    assert_eq!(trio.hand_over(other), Some(Code::Busy), "it was tried a moment ago");
+    assert_eq!(trio.transfer_leadership(other), Some(Code::Busy), "it was tried a moment ago");
     trio.pass(700);
-    assert_eq!(trio.hand_over(other), None);
+    assert_eq!(trio.transfer_leadership(other), None);
     trio.pass(50);
     assert!(trio.leads(other));
-    assert_eq!(trio.hand_over(leader), Some(Code::Busy), "it leads only since a moment ago");
+    assert_eq!(
+        trio.transfer_leadership(leader),
+        Some(Code::Busy),
+        "it leads only since a moment ago"
+    );
 }

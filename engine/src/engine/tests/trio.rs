@@ -1,4 +1,4 @@
-//! Three engines whose disks work at once, and links that can be cut.
+//! A test cluster of three engines, with instant disks and links that can be cut.
 
 use super::*;
 use crate::shard::Shard;
@@ -15,21 +15,21 @@ pub(super) struct Trio {
     pub engines: Vec<Engine>,
     pub effects: Vec<Effects>,
     pub now: Time,
-    /// Links that let nothing through, from and to.
+    /// The links that drop all messages, as (from, to).
     pub cut: BTreeSet<(usize, usize)>,
-    /// Their entries and heartbeats of the group go nowhere.
+    /// The nodes whose appends and heartbeats for the shard are dropped.
     pub mute: BTreeSet<usize>,
-    /// They take no turn: what is said to them waits.
-    pub still: BTreeSet<usize>,
-    /// They hear and answer, but do not notice that time passes.
-    pub dozing: BTreeSet<usize>,
+    /// The paused nodes. Messages to them are queued.
+    pub paused: BTreeSet<usize>,
+    /// The nodes that handle messages, but get no ticks.
+    pub without_ticks: BTreeSet<usize>,
     pub answers: Vec<(usize, Answer)>,
-    /// When a leader ended a session.
+    /// The times at which a leader expired a session.
     pub expired: Vec<Time>,
     request: u64,
-    mail: VecDeque<(usize, usize, Vec<u8>)>,
-    /// What was said to who stands still.
-    kept: Vec<(usize, usize, Vec<u8>)>,
+    in_transit: VecDeque<(usize, usize, Vec<u8>)>,
+    /// The messages queued for paused nodes.
+    queued: Vec<(usize, usize, Vec<u8>)>,
 }
 
 impl Trio {
@@ -38,7 +38,7 @@ impl Trio {
         Trio::with(ttl_ms, |config| config)
     }
 
-    /// The same; each node's configuration may be another.
+    /// Like `new`, with each node's configuration adjusted by `config_of`.
     pub fn with(ttl_ms: u32, config_of: impl Fn(EngineConfig) -> EngineConfig) -> Trio {
         let mut trio = Trio::started(config_of);
         trio.pass(4_000);
@@ -54,14 +54,14 @@ impl Trio {
         Trio::started_with(3, config_of)
     }
 
-    /// The same with another number of nodes.
+    /// Like `started`, with `count` nodes.
     pub fn started_with(count: usize, config_of: impl Fn(EngineConfig) -> EngineConfig) -> Trio {
         let now = Time(1_000_000_000);
         let (mut engines, mut effects) = (Vec::new(), Vec::new());
         for node in (0..count).map(id) {
             let mut all = Effects::default();
-            let founders = (0..count).map(|at| founder(id(at).0)).collect();
-            let config = EngineConfig { founders, ..config_of_node(node.0) };
+            let initial_members = (0..count).map(|at| initial_member(id(at).0)).collect();
+            let config = EngineConfig { initial_members, ..config_of_node(node.0) };
             engines.push(open(config_of(config), now, &mut all));
             effects.push(all);
         }
@@ -71,13 +71,13 @@ impl Trio {
             now,
             cut: BTreeSet::new(),
             mute: BTreeSet::new(),
-            still: BTreeSet::new(),
-            dozing: BTreeSet::new(),
+            paused: BTreeSet::new(),
+            without_ticks: BTreeSet::new(),
             answers: Vec::new(),
             expired: Vec::new(),
             request: 0,
-            mail: VecDeque::new(),
-            kept: Vec::new(),
+            in_transit: VecDeque::new(),
+            queued: Vec::new(),
         };
         for at in 0..count {
             for other in (0..count).filter(|other| *other != at) {
@@ -93,7 +93,7 @@ impl Trio {
         trio
     }
 
-    /// Who leads the group.
+    /// The index of the shard's leader.
     pub fn leader(&self) -> usize {
         (0..self.engines.len()).find(|at| self.leads(*at)).expect("somebody leads")
     }
@@ -120,7 +120,7 @@ impl Trio {
         self.engines[at].on(self.now, input, &mut self.effects[at]);
     }
 
-    /// Ends a node's turn, and gathers what it sends.
+    /// Ends a node's iteration, and collects its output.
     pub fn turn(&mut self, at: usize) {
         loop {
             self.engines[at].end_turn(self.now, &mut self.effects[at]);
@@ -136,7 +136,7 @@ impl Trio {
             let synced = Input::Synced { position: write.position };
             self.engines[at].on(self.now, synced, &mut self.effects[at]);
         }
-        let (mail, cut, mute) = (&mut self.mail, &self.cut, &self.mute);
+        let (in_transit, cut, mute) = (&mut self.in_transit, &self.cut, &self.mute);
         self.effects[at].peers.drain(|to, bytes| {
             let to = to as usize - 1;
             let mut left = &bytes[..];
@@ -145,7 +145,7 @@ impl Trio {
                 let entries = frame.header.kind == Append::KIND && frame.header.shard == G.0;
                 let muted = entries && mute.contains(&at);
                 if !muted && !cut.contains(&(at, to)) {
-                    mail.push_back((at, to, left[..frame.used].to_vec()));
+                    in_transit.push_back((at, to, left[..frame.used].to_vec()));
                 }
                 left = &left[frame.used..];
             }
@@ -156,37 +156,37 @@ impl Trio {
         });
     }
 
-    /// Ends everybody's turn and lets all that is said arrive at once.
+    /// Ends every running node's iteration, and delivers all messages without delay.
     pub fn deliver(&mut self) {
         for at in 0..self.engines.len() {
-            if !self.still.contains(&at) {
+            if !self.paused.contains(&at) {
                 self.turn(at);
             }
         }
-        while let Some((from, to, bytes)) = self.mail.pop_front() {
+        while let Some((from, to, bytes)) = self.in_transit.pop_front() {
             if self.cut.contains(&(from, to)) {
                 continue;
             }
-            if self.still.contains(&to) {
-                self.kept.push((from, to, bytes));
+            if self.paused.contains(&to) {
+                self.queued.push((from, to, bytes));
                 continue;
             }
-            self.hear(from, to, &bytes);
+            self.receive(from, to, &bytes);
             self.turn(to);
         }
     }
 
-    /// What was said to a node that stands still arrives, in one turn that has not ended: how much it was.
-    pub fn hear_kept(&mut self, at: usize) -> usize {
-        let kept = core::mem::take(&mut self.kept);
-        for (from, to, bytes) in &kept {
+    /// Delivers a paused node's queued messages without ending its iteration. Returns their number.
+    pub fn deliver_queued(&mut self, at: usize) -> usize {
+        let queued = core::mem::take(&mut self.queued);
+        for (from, to, bytes) in &queued {
             assert_eq!(*to, at, "only it stood still");
-            self.hear(*from, *to, bytes);
+            self.receive(*from, *to, bytes);
         }
-        kept.len()
+        queued.len()
     }
 
-    fn hear(&mut self, from: usize, to: usize, bytes: &[u8]) {
+    fn receive(&mut self, from: usize, to: usize, bytes: &[u8]) {
         let frame = wire::split(bytes, PEER_FRAME_BYTES_MAX).unwrap().unwrap();
         let input = Input::Peer { peer: id(from), header: frame.header, body: frame.body };
         self.engines[to].on(self.now, input, &mut self.effects[to]);
@@ -197,7 +197,7 @@ impl Trio {
         while self.now < until {
             self.now = self.now + STEP;
             for at in 0..self.engines.len() {
-                if !self.still.contains(&at) && !self.dozing.contains(&at) {
+                if !self.paused.contains(&at) && !self.without_ticks.contains(&at) {
                     self.engines[at].on(self.now, Input::Tick, &mut self.effects[at]);
                 }
             }
@@ -205,7 +205,7 @@ impl Trio {
         }
     }
 
-    /// Lets time pass until something is so.
+    /// Advances time until the condition is true.
     pub fn until(&mut self, ms_max: u64, is: impl Fn(&Trio) -> bool) {
         let latest = self.now + Duration::from_millis(ms_max);
         while !is(self) {
@@ -214,15 +214,15 @@ impl Trio {
         }
     }
 
-    /// A node hears nobody, and nobody hears it.
+    /// Cuts all of a node's links, in both directions.
     pub fn isolate(&mut self, at: usize) {
         for other in (0..self.engines.len()).filter(|other| *other != at) {
             self.cut.extend([(at, other), (other, at)]);
         }
     }
 
-    /// The session's heartbeat is sent to a node: whether it vouches.
-    pub fn vouches(&mut self, at: usize) -> bool {
+    /// Sends the session's heartbeat to a node, and returns true if the node confirms the session.
+    pub fn confirms_session(&mut self, at: usize) -> bool {
         self.answers.clear();
         self.send(at, Heartbeat::KIND, |b| Heartbeat { session: SESSION }.encode(b));
         self.turn(at);
@@ -231,8 +231,8 @@ impl Trio {
         !Alive::decode(&alive.body).unwrap().shards.is_empty()
     }
 
-    /// Leadership is to go to a node: what the leader answers.
-    pub fn hand_over(&mut self, to: usize) -> Option<Code> {
+    /// Requests a leadership transfer, and returns the leader's error, if any.
+    pub fn transfer_leadership(&mut self, to: usize) -> Option<Code> {
         let leader = self.leader();
         self.answers.clear();
         let body = LeaderMove { group: G.0, node: id(to).0 };
@@ -246,18 +246,18 @@ fn id(at: usize) -> NodeId {
     NodeId(at as u32 + 1)
 }
 
-fn founder(node: u32) -> Founder {
+fn initial_member(node: u32) -> InitialMember {
     let incarnation = Incarnation([node as u8; 16]);
-    Founder { node: NodeId(node), incarnation, address: "node:7400".into() }
+    InitialMember { node: NodeId(node), incarnation, address: "node:7400".into() }
 }
 
 pub(super) fn config_of_node(node: u32) -> EngineConfig {
     EngineConfig {
         node: NodeId(node),
         incarnation: Incarnation([node as u8; 16]),
-        founders: (1..=3).map(founder).collect(),
+        initial_members: (1..=3).map(initial_member).collect(),
         seed: u64::from(node),
-        // Nobody is handed leadership back.
+        // Leadership never returns to the preferred node during a test.
         balance_after: Duration::from_secs(100_000),
         check_every: crate::limits::CHECK_EVERY,
         ..config()
@@ -271,7 +271,7 @@ pub(super) fn open(config: EngineConfig, now: Time, effects: &mut Effects) -> En
         segments: &segments,
         sparse: &[],
         pages: &[],
-        witness: [None; 2],
+        high_water_mark: [None; 2],
         snapshot: &mut |_, _, _| false,
     };
     Engine::open(config, now, disk, effects).unwrap()

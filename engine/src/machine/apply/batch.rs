@@ -12,8 +12,7 @@ use crate::limits::BATCH_WRITES_MAX;
 use crate::machine::cache::budget::Growth;
 use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::queues::Pushed;
-use crate::machine::{Machine, Outcome, Turn};
-use crate::mutant::{self, Mutant};
+use crate::machine::{ApplyContext, Machine, Outcome};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -23,55 +22,52 @@ use wire::queues::{Draft, Row, Unique};
 use wire::{Code, Detail, Kind, Request, batch, name};
 
 impl Machine {
-    /// Does what a batch asks for, all of it or nothing.
+    /// Applies all of a batch's writes, or none of them.
     #[cold]
-    pub(in crate::machine) fn write_together(
+    pub(in crate::machine) fn apply_batch(
         &mut self,
-        asked: SessionCall,
-        together: &CacheBatch<'_>,
-        turn: &mut Turn<'_>,
+        caller: SessionCall,
+        request: &CacheBatch<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Outcome {
-        let refused = self.refuse_batch(asked, together, turn).err();
-        if let Some(refused) = &refused
-            && !does_half()
-        {
-            return refused.clone();
+        if let Err(refused) = self.validate_batch(caller, request, context) {
+            return refused;
         }
         self.cache.begin_batch();
         self.queues.begin_batch();
-        for write in batch::split(together.writes) {
-            let Ok(write) = self.write_of(asked, together, write) else { break };
-            let Verdict::Now(Outcome::Done { .. } | Outcome::Receipts(_)) =
-                self.serve(asked, &write, turn)
-            else {
-                assert!(does_half(), "what was not refused is done");
-                break;
-            };
+        for write in batch::split(request.writes) {
+            let write =
+                self.decode_batch_write(caller, request, write).expect("the write was validated");
+            let verdict = self.serve(caller, &write, context);
+            assert!(
+                matches!(verdict, Verdict::Now(Outcome::Done { .. } | Outcome::Receipts(_))),
+                "a validated write succeeds"
+            );
         }
         self.queues.end_batch();
-        self.cache.end_batch(&mut self.ledger);
-        refused.unwrap_or(Outcome::Done { token: 0 })
+        self.cache.end_batch(&mut self.registry);
+        Outcome::Done { token: 0 }
     }
 
-    /// Looks whether one of the writes would be refused.
-    fn refuse_batch(
+    /// Validates every write of a batch, and returns the first refusal.
+    fn validate_batch(
         &mut self,
-        asked: SessionCall,
-        of: &CacheBatch<'_>,
-        turn: &mut Turn<'_>,
+        caller: SessionCall,
+        request: &CacheBatch<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), Outcome> {
-        let (mut lines, mut messages, mut groups) = (Vec::new(), Vec::new(), BTreeSet::new());
-        let (mut line_bytes, mut pushed) = (Vec::new(), BTreeMap::new());
+        let (mut keys, mut messages, mut groups) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let (mut pool_bytes, mut pushed) = (Vec::new(), BTreeMap::new());
         let mut growth = Growth::default();
-        for (place, write) in batch::split(of.writes).enumerate() {
-            let refused = match self.write_of(asked, of, write) {
+        for (place, write) in batch::split(request.writes).enumerate() {
+            let refused = match self.decode_batch_write(caller, request, write) {
                 Ok(_) if place >= BATCH_WRITES_MAX => Err(Outcome::refused(Code::BadMessage)),
                 Ok(Request::Cache(write)) => {
                     let key = Request::Cache(write).name().unwrap_or_default();
-                    let is_new = !lines.contains(&key);
-                    lines.push(key);
-                    match is_new && self.cache.has_room(&write, &mut line_bytes) {
-                        true => self.cache.vet(&mut self.ledger, &write, &mut growth),
+                    let is_new = !keys.contains(&key);
+                    keys.push(key);
+                    match is_new && self.cache.has_room(&write, &mut pool_bytes) {
+                        true => self.cache.validate_write(&mut self.registry, &write, &mut growth),
                         false if is_new => Err(Outcome::refused(Code::OverBudget)),
                         false => Err(Outcome::refused(Code::BadMessage)),
                     }
@@ -80,40 +76,49 @@ impl Machine {
                     let is_new = message_of(&write).is_none_or(|id| !messages.contains(&id));
                     messages.extend(message_of(&write));
                     match is_new {
-                        true => self.vet_in_queue(asked.session, write, &mut pushed, turn),
+                        true => {
+                            self.validate_queue_write(caller.session, write, &mut pushed, context)
+                        }
                         false => Err(Code::BadMessage),
                     }
-                    .and_then(|()| vet_unique(write, &mut groups))
+                    .and_then(|()| validate_unique(write, &mut groups))
                     .map_err(Outcome::refused)
                 }
-                Ok(_) => unreachable!("it takes nothing else"),
+                Ok(_) => unreachable!("a batch has only cache and queue writes"),
                 Err(refused) => Err(refused),
             };
             refused.map_err(|refused| in_batch(refused, place))?;
         }
-        let is_empty = lines.is_empty() && pushed.is_empty();
+        let is_empty = keys.is_empty() && pushed.is_empty();
         if is_empty { Err(Outcome::refused(Code::BadMessage)) } else { Ok(()) }
     }
 
-    /// Looks at a write to a queue, beside what is pushed to each queue before it. Below [`Level::TOPICS`] all count as one.
-    fn vet_in_queue<'a>(
+    /// Validates a queue write. `pushed` counts what the batch's earlier writes push to each queue. Below
+    /// [`Level::TOPICS`], all queues share one count.
+    fn validate_queue_write<'a>(
         &mut self,
         by: u32,
         write: QueueRequest<'a>,
         pushed: &mut BTreeMap<Option<&'a [u8]>, Pushed>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
-        let name = Request::Queue(write).name().filter(|_| self.ledger.level() >= Level::TOPICS);
-        self.queues.vet(&mut self.ledger, by, &write, pushed.entry(name).or_default(), turn)?;
+        let name = Request::Queue(write).name().filter(|_| self.registry.level() >= Level::TOPICS);
+        self.queues.validate(
+            &mut self.registry,
+            by,
+            &write,
+            pushed.entry(name).or_default(),
+            context,
+        )?;
         let count: usize = pushed.values().map(|it| it.count).sum();
         if count > SEND_MESSAGES_MAX { Err(Code::TooLarge) } else { Ok(()) }
     }
 
-    /// One of the writes, if a batch takes it, with the batch's own number.
-    fn write_of<'a>(
+    /// Decodes one write of a batch, checks that the batch may contain it, and gives it the batch's call number.
+    fn decode_batch_write<'a>(
         &self,
-        asked: SessionCall,
-        of: &CacheBatch<'a>,
+        caller: SessionCall,
+        request: &CacheBatch<'a>,
         write: Result<(Kind, &'a [u8]), Code>,
     ) -> Result<Request<'a>, Outcome> {
         use CacheRequest::{CacheCheck, CacheDelete, CacheIncrement, CachePut, CacheTouch};
@@ -121,13 +126,15 @@ impl Machine {
         let write = write.and_then(|(kind, body)| self.read_write(kind, body));
         let mut write = write.map_err(Outcome::refused)?;
         if let Request::Lock(LockRequest::LockGuarded(mut guarded)) = write {
-            guarded.call = of.call;
+            guarded.call = request.call;
             write = self.guarded(&guarded).map_err(|code| match code {
-                Code::GuardStale => self.ledger.refused_under(asked.session, guarded.fence, code),
+                Code::GuardStale => {
+                    self.registry.refused_under(caller.session, guarded.fence, code)
+                }
                 _ => Outcome::refused(code),
             })?;
         }
-        let takes = match write {
+        let is_allowed = match write {
             Request::Cache(write) => matches!(
                 write,
                 CachePut(_) | CacheDelete(_) | CacheTouch(_) | CacheIncrement(_) | CacheCheck(_)
@@ -137,17 +144,17 @@ impl Machine {
             }
             _ => false,
         };
-        if !takes {
+        if !is_allowed {
             return Err(Outcome::refused(Code::BadMessage));
         }
-        write.set_call(of.call);
-        write.vet().map_err(Outcome::refused)?;
-        let is_beside = write.name().map(name::tag) == Some(name::tag(of.name));
-        if is_beside { Ok(write) } else { Err(Outcome::refused(Code::BatchApart)) }
+        write.set_call(request.call);
+        write.validate().map_err(Outcome::refused)?;
+        let has_same_tag = write.name().map(name::tag) == Some(name::tag(request.name));
+        if has_same_tag { Ok(write) } else { Err(Outcome::refused(Code::BatchApart)) }
     }
 }
 
-/// The message that a write takes away.
+/// The id of the message that a write acks or nacks.
 fn message_of(write: &QueueRequest<'_>) -> Option<u64> {
     match write {
         QueueRequest::QueueAck(it) => Some(it.id),
@@ -156,7 +163,7 @@ fn message_of(write: &QueueRequest<'_>) -> Option<u64> {
     }
 }
 
-/// A refusal, with which of the writes it is of.
+/// Adds the position of the refused write to a refusal.
 fn in_batch(refused: Outcome, place: usize) -> Outcome {
     let Outcome::Refused { code, detail } = refused else { unreachable!("it is a refusal") };
     let version = match detail.as_deref() {
@@ -167,20 +174,16 @@ fn in_batch(refused: Outcome, place: usize) -> Outcome {
     Outcome::Refused { code, detail: Some(Box::new(Detail::InBatch { place, version })) }
 }
 
-/// None is done where one is refused.
-fn does_half() -> bool {
-    mutant::on(Mutant::BatchHalfDone)
-}
-
-/// A message that would be refused for an earlier one of the same batch refuses the batch. `groups` has their queues and groups.
-fn vet_unique<'a>(
+/// Refuses a unique message whose group already has a message earlier in the batch. `groups` collects the (queue,
+/// group) pairs seen so far.
+fn validate_unique<'a>(
     write: QueueRequest<'a>,
     groups: &mut BTreeSet<[&'a [u8]; 2]>,
 ) -> Result<(), Code> {
     let QueueRequest::QueueSend(send) = write else { return Ok(()) };
     let mut drafts = Draft::each(send.drafts).flatten();
-    let meets =
+    let conflicts =
         drafts.any(|it| !groups.insert([send.name, it.group]) && it.unique == Unique::Refuse);
     assert!(groups.len() <= SEND_MESSAGES_MAX, "the batch's messages were counted");
-    if meets { Err(Code::NotUnique) } else { Ok(()) }
+    if conflicts { Err(Code::NotUnique) } else { Ok(()) }
 }

@@ -5,72 +5,71 @@
 
 use crate::ids::SessionId;
 use crate::machine::Machine;
-use crate::machine::context::Turn;
+use crate::machine::context::ApplyContext;
 use crate::machine::sessions::{Owner, Transaction};
-use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::Detail;
 use wire::bytes::{Put, Reader, Short};
 
-/// A transaction, as every shard knows it. The greatest is the youngest.
+/// The cluster-wide identity of a transaction. The youngest transaction compares greatest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct TransactionId {
-    /// When it began, by its client's clock, in milliseconds.
+    /// The start time by the client's clock, in milliseconds.
     pub begun_ms: u64,
-    /// Whose it is.
+    /// The session that owns the transaction.
     pub session: SessionId,
-    /// Its number in the session.
+    /// The transaction's number within its session.
     pub number: u64,
 }
 
-/// A call by which a transaction waits for a lock. No other call of its shard is ever called the same.
+/// Identifies a call in which a transaction waits for a lock. A shard never reuses an id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct WaitId {
-    /// Who waits.
+    /// The waiting transaction.
     pub by: TransactionId,
     /// The number of the call in its session.
     pub sequence: u64,
 }
 
-/// A wait as its own shard finds it again, at once.
+/// A handle with which this shard finds one of its own waits in constant time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct WaitHere {
-    /// Its number: later waits have higher ones.
+pub struct LocalWait {
+    /// The wait's ticket. Later waits have higher tickets.
     pub ticket: u64,
     slot: u32,
-    /// When it began; [`Elapsed::ZERO`] if that is not known.
+    /// The start of the wait, or [`Elapsed::ZERO`] if unknown.
     pub since: Elapsed,
-    /// What others call it.
+    /// The id by which other shards refer to the wait.
     pub id: WaitId,
 }
 
-/// Whose grant comes next of a lock that many hold: how far somebody came with asking for all of them.
-pub type GrantsTurn = (u32, u64);
+/// The position at which a scan over a lock's many holders continues.
+pub type HolderCursor = (u32, u64);
 
-/// What an entry says that breaks a circle.
+/// The payload of an entry that breaks a deadlock cycle.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Deadlock<'a> {
-    /// The wait that ends.
+    /// The victim's wait, which the entry ends.
     pub wait: WaitId,
-    /// Who holds what it is for.
+    /// The transaction that holds the lock for which the victim waits.
     pub holder: TransactionId,
-    /// What the call is told.
-    pub circle: Detail<'a>,
+    /// The description of the cycle, for the victim's error reply.
+    pub cycle: Detail<'a>,
 }
 
 impl TransactionId {
-    /// Its size, in bytes.
+    /// The encoded size, in bytes.
     pub const BYTES: usize = 8 + 16 + 8;
 
-    /// Appends its bytes.
+    /// Appends the encoded id.
     pub fn put(&self, out: &mut Vec<u8>) {
         out.put_u64(self.begun_ms);
         out.put(&self.session.0);
         out.put_u64(self.number);
     }
 
-    /// Takes one off the front.
+    /// Decodes an id from the reader.
     ///
     /// # Errors
     /// [`Short`].
@@ -81,16 +80,16 @@ impl TransactionId {
 }
 
 impl WaitId {
-    /// Its size, in bytes.
+    /// The encoded size, in bytes.
     pub const BYTES: usize = TransactionId::BYTES + 8;
 
-    /// Appends its bytes.
+    /// Appends the encoded id.
     pub fn put(&self, out: &mut Vec<u8>) {
         self.by.put(out);
         out.put_u64(self.sequence);
     }
 
-    /// Takes one off the front.
+    /// Decodes an id from the reader.
     ///
     /// # Errors
     /// [`Short`].
@@ -100,105 +99,103 @@ impl WaitId {
 }
 
 impl<'a> Deadlock<'a> {
-    /// Appends its bytes, the payload of an entry.
+    /// Appends the encoded payload.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.wait.put(out);
         self.holder.put(out);
-        self.circle.encode(out);
+        self.cycle.encode(out);
     }
 
-    /// Reads that payload. `None`: it is none.
+    /// Decodes a payload. Returns `None` if it is malformed.
     pub fn decode(payload: &'a [u8]) -> Option<Deadlock<'a>> {
         let mut from = Reader::new(payload);
         let (wait, holder) = (WaitId::take(&mut from), TransactionId::take(&mut from));
-        let circle = Detail::decode(from.rest()).ok()??;
-        Some(Deadlock { wait: wait.ok()?, holder: holder.ok()?, circle })
+        let cycle = Detail::decode(from.rest()).ok()??;
+        Some(Deadlock { wait: wait.ok()?, holder: holder.ok()?, cycle })
     }
 }
 
 impl Machine {
-    /// Whether a transaction waits that may hold something elsewhere. This is asked in each turn.
+    /// True if a transaction that may hold locks in other shards is waiting here. Called in every loop iteration.
     #[inline]
     pub fn has_waits(&self) -> bool {
-        self.ledger.has_tracked_waits()
+        self.registry.has_tracked_waits()
     }
 
-    /// The waits of transactions that may hold something elsewhere: those that began after the one with this ticket, in
-    /// order.
+    /// The waits with a ticket above `ticket`, in order, of transactions that may hold locks in other shards.
     #[inline]
-    pub fn waits_after(&self, ticket: u64) -> impl Iterator<Item = WaitHere> {
-        let waits = self.ledger.tracked_waits_after(ticket);
+    pub fn waits_after(&self, ticket: u64) -> impl Iterator<Item = LocalWait> {
+        let waits = self.registry.tracked_waits_after(ticket);
         waits.map(|(ticket, slot)| {
-            let since = self.ledger.waiter(slot).wait.since;
-            WaitHere { ticket, slot, since, id: self.wait_id(slot) }
+            let since = self.registry.waiter(slot).wait.since;
+            LocalWait { ticket, slot, since, id: self.wait_id(slot) }
         })
     }
 
-    /// Since when somebody holds that for which a call waits, without a break; [`Elapsed::MAX`] = nobody does now. `None`:
-    /// the call waits no more.
-    pub fn kept_since(&self, wait: &WaitHere) -> Option<Elapsed> {
-        let waiter = self.ledger.waiter_at(wait.slot).filter(|it| it.ticket == wait.ticket);
-        waiter.map(|_| self.locks.kept_since(&self.ledger, wait.slot))
+    /// The time since which the awaited lock has been held continuously, or [`Elapsed::MAX`] if it has no holder now.
+    /// Returns `None` if the wait has ended.
+    pub fn blocked_since(&self, wait: &LocalWait) -> Option<Elapsed> {
+        let waiter = self.registry.waiter_at(wait.slot).filter(|it| it.ticket == wait.ticket);
+        waiter.map(|_| self.locks.oldest_grant_time(&self.registry, wait.slot))
     }
 
-    /// The name of the lock for which a call waits, and the fence by which a transaction keeps it waiting, if both are so.
-    pub fn kept_waiting(&self, wait: &WaitId, by: &TransactionId) -> Option<(&[u8], u64)> {
-        let slot = self.find_wait(wait, |sequence| sequence == wait.sequence)?;
-        let fence = self.locks.fence_against(&self.ledger, slot, self.owner(by)?)?;
-        Some((&self.ledger.waiter(slot).wait.name, fence))
+    /// The lock's name and the fence of `by`'s grant, if the call still waits and that grant blocks it.
+    pub fn blocked_by(&self, wait: &WaitId, by: &TransactionId) -> Option<(&[u8], u64)> {
+        let slot = self.find_wait(wait)?;
+        let fence = self.locks.blocking_fence(&self.registry, slot, self.owner(by)?)?;
+        Some((&self.registry.waiter(slot).wait.name, fence))
     }
 
-    /// The transactions that keep a call waiting, each with its fence. Of many holders so many are looked at, in turns.
-    pub fn holders_against(
+    /// The transactions that block a call, each with its fence. Inspects up to `most` holders from `cursor` on, so that
+    /// repeated calls cover all of them.
+    pub fn blocking_holders(
         &self,
         wait: &WaitId,
-        turn: &mut GrantsTurn,
+        cursor: &mut HolderCursor,
         most: usize,
     ) -> Vec<(TransactionId, u64)> {
-        let slot = self.find_wait(wait, |sequence| sequence == wait.sequence);
-        let Some(slot) = slot else { return Vec::new() };
-        let holders = self.locks.holders_against(&self.ledger, slot, turn, most).into_iter();
+        let Some(slot) = self.find_wait(wait) else { return Vec::new() };
+        let holders = self.locks.blocking_holders(&self.registry, slot, cursor, most).into_iter();
         let tracked = holders.filter(|(owner, _)| owner.transaction.is_tracked());
         tracked.map(|(owner, fence)| (self.transaction_id(owner), fence)).collect()
     }
 
-    /// An entry ends a wait of a circle, if it is still one.
-    pub(in crate::machine) fn end_deadlock(&mut self, payload: &[u8], turn: &mut Turn<'_>) {
-        let Some(Deadlock { wait, holder, circle }) = Deadlock::decode(payload) else { return };
-        let slot = self.find_wait(&wait, |sequence| is_meant(&wait, sequence));
+    /// Applies a [`Deadlock`] entry: refuses the victim's call if the named holder still blocks it.
+    pub(in crate::machine) fn end_deadlock(
+        &mut self,
+        payload: &[u8],
+        context: &mut ApplyContext<'_>,
+    ) {
+        let Some(Deadlock { wait, holder, cycle }) = Deadlock::decode(payload) else { return };
+        let slot = self.find_wait(&wait);
         let (Some(slot), Some(holder)) = (slot, self.owner(&holder)) else { return };
-        if self.locks.fence_against(&self.ledger, slot, holder).is_some() {
-            self.locks.refuse_for(&mut self.ledger, slot, circle.into_owned(), turn);
+        if self.locks.blocking_fence(&self.registry, slot, holder).is_some() {
+            self.locks.refuse_deadlocked(&mut self.registry, slot, cycle.into_owned(), context);
         }
     }
 
     fn wait_id(&self, slot: u32) -> WaitId {
-        let wait = &self.ledger.waiter(slot).wait;
+        let wait = &self.registry.waiter(slot).wait;
         let owner = wait.ask.owner(wait.session).expect("a transaction waits for locks");
         WaitId { by: self.transaction_id(owner), sequence: wait.sequence }
     }
 
     fn transaction_id(&self, owner: Owner) -> TransactionId {
         let Owner { session, transaction: Transaction { begun_ms, id } } = owner;
-        TransactionId { begun_ms, session: self.ledger.session_id(session), number: id }
+        TransactionId { begun_ms, session: self.registry.session_id(session), number: id }
     }
 
-    /// The same, as this shard knows it: while its session lives. A paused shard knows none, because the other half of its split
-    /// may have ended its waits.
+    /// The local owner for a transaction id, while its session is live. A paused shard returns `None`, because the
+    /// other half of its split may have ended the transaction's waits.
     fn owner(&self, id: &TransactionId) -> Option<Owner> {
         let transaction = Transaction { begun_ms: id.begun_ms, id: id.number };
-        let session = self.ledger.find_session(id.session).filter(|_| !self.is_paused())?;
+        let session = self.registry.find_session(id.session).filter(|_| !self.is_paused())?;
         Some(Owner { session, transaction })
     }
 
-    /// A wait of a transaction, by the number of its call: its slot.
-    fn find_wait(&self, wait: &WaitId, is: impl Fn(u64) -> bool) -> Option<u32> {
-        let mut waits = self.ledger.waits_in(self.owner(&wait.by)?).iter().copied();
-        waits.find(|slot| is(self.ledger.waiter(*slot).wait.sequence))
+    /// The slot of exactly this call's wait. A later wait of the same transaction does not match.
+    fn find_wait(&self, wait: &WaitId) -> Option<u32> {
+        let mut waits = self.registry.waits_in(self.owner(&wait.by)?).iter().copied();
+        waits.find(|slot| self.registry.waiter(*slot).wait.sequence == wait.sequence)
     }
-}
-
-/// An entry that ends a wait means this call, and no later one.
-fn is_meant(wait: &WaitId, sequence: u64) -> bool {
-    sequence == wait.sequence || mutant::on(Mutant::DeadlockOfLaterWait)
 }

@@ -2,7 +2,7 @@
 //!
 //! An ending session gives back all that it owns, a freed lock may admit thousands, and many timers may be due at once. An entry
 //! spends at most [`STEPS_PER_ENTRY_MAX`](crate::limits::STEPS_PER_ENTRY_MAX) steps on that, and a tick more. The remainder is
-//! recorded in the ledger (`sessions/unfinished.rs`) for later entries. While any is left, [`Machine::next_deadline`] asks for a tick.
+//! recorded in the registry (`sessions/unfinished.rs`) for later entries. While any is left, [`Machine::next_deadline`] asks for a tick.
 //!
 //! Clients never observe a half-done job:
 //!
@@ -16,81 +16,84 @@
 //! - Each entry continues the few jobs with the lowest numbers, and gives them equal shares.
 
 use crate::limits::{STEPS_PER_TIMER_MAX, UNFINISHED_AT_ONCE};
-use crate::machine::sessions::{Timer, Unfinished};
-use crate::machine::{Machine, Turn};
+use crate::machine::sessions::{DeferredJob, Timer};
+use crate::machine::{ApplyContext, Machine};
 
 impl Machine {
-    /// Fires what is due and goes on with what is unfinished, each with half of so many steps, or all that the other
-    /// leaves.
+    /// Fires due timers and continues deferred work. Each gets half of `steps`, plus whatever the other leaves unused.
     #[inline]
-    pub(in crate::machine) fn go_on(&mut self, steps: u32, turn: &mut Turn<'_>) {
-        if self.ledger.is_overdue(turn.now) || self.ledger.has_unfinished() {
-            self.fire_and_finish(steps, turn);
+    pub(in crate::machine) fn run_due_work(&mut self, steps: u32, context: &mut ApplyContext<'_>) {
+        if self.registry.is_overdue(context.now) || self.registry.has_unfinished() {
+            self.fire_and_continue(steps, context);
         }
     }
 
-    fn fire_and_finish(&mut self, steps: u32, turn: &mut Turn<'_>) {
-        turn.steps = steps / 2;
-        self.fire_due(turn);
-        turn.steps += steps - steps / 2;
-        self.go_on_unfinished(turn);
-        self.fire_due(turn);
+    fn fire_and_continue(&mut self, steps: u32, context: &mut ApplyContext<'_>) {
+        context.steps = steps / 2;
+        self.fire_due(context);
+        context.steps += steps - steps / 2;
+        self.continue_deferred(context);
+        self.fire_due(context);
     }
 
-    /// Fires the first timer that is due. False: none is.
-    pub(in crate::machine) fn fire_next(&mut self, turn: &mut Turn<'_>) -> bool {
-        let Some((number, timer)) = self.ledger.take_due(turn.now) else { return false };
-        turn.step();
+    /// Fires the earliest due timer. Returns false if none is due.
+    pub(in crate::machine) fn fire_next(&mut self, context: &mut ApplyContext<'_>) -> bool {
+        let Some((number, timer)) = self.registry.take_due(context.now) else { return false };
+        context.step();
         match timer {
-            Timer::SessionEnd(session) => self.expire_session(session, turn),
-            Timer::SessionForget(session) => self.ledger.forget_session(session),
-            Timer::Records(batch) => self.ledger.drop_records(batch, turn),
-            Timer::Wait(waiter) => self.wait_ended(waiter, turn),
-            Timer::LockLease(grant) => self.locks.lease_ended(&mut self.ledger, grant, turn),
-            Timer::LockOpens(lock) => self.locks.opens(&mut self.ledger, lock, turn),
+            Timer::SessionEnd(session) => self.expire_session(session, context),
+            Timer::SessionForget(session) => self.registry.forget_session(session),
+            Timer::Records(batch) => self.registry.drop_records(batch, context),
+            Timer::Wait(waiter) => self.wait_ended(waiter, context),
+            Timer::LockLease(grant) => self.locks.lease_ended(&mut self.registry, grant, context),
+            Timer::LockOpens(lock) => self.locks.on_hold_expired(&mut self.registry, lock, context),
             Timer::Message | Timer::MessageExpiry => {
-                self.queues.on_message_due(&mut self.ledger, number, turn);
+                self.queues.on_message_due(&mut self.registry, number, context);
             }
-            Timer::Queue(timer, slot) => self.queues.on_due(&mut self.ledger, timer, slot, turn),
-            Timer::LineExpiry(line) => self.cache.line_due(&mut self.ledger, line),
-            Timer::OwnerLapse(owner) => self.cache.owner_due(&mut self.ledger, owner),
+            Timer::Queue(timer, slot) => {
+                self.queues.on_due(&mut self.registry, timer, slot, context)
+            }
+            Timer::EntryExpiry(entry) => self.cache.expire_entry(&mut self.registry, entry),
+            Timer::OwnerLapse(owner) => self.cache.expire_owner(&mut self.registry, owner),
         }
         true
     }
 
-    fn fire_due(&mut self, turn: &mut Turn<'_>) {
+    fn fire_due(&mut self, context: &mut ApplyContext<'_>) {
         let mut fires = true;
-        while turn.steps > 0 && fires {
-            self.within(STEPS_PER_TIMER_MAX, turn, |machine, turn| fires = machine.fire_next(turn));
+        while context.steps > 0 && fires {
+            self.with_step_limit(STEPS_PER_TIMER_MAX, context, |machine, context| {
+                fires = machine.fire_next(context)
+            });
         }
     }
 
-    /// Does something with so many steps at most, of those that are left. What it takes beyond them counts too.
-    fn within(
+    /// Runs `work` with at most `share` of the remaining steps. Any overrun is charged to the entry too.
+    fn with_step_limit(
         &mut self,
         share: u32,
-        turn: &mut Turn<'_>,
-        what: impl FnOnce(&mut Machine, &mut Turn<'_>),
+        context: &mut ApplyContext<'_>,
+        work: impl FnOnce(&mut Machine, &mut ApplyContext<'_>),
     ) {
-        let (had, taken) = (turn.steps, turn.taken);
-        turn.steps = had.min(share);
-        what(self, turn);
-        turn.steps = had.saturating_sub(turn.taken - taken);
+        let (had, taken) = (context.steps, context.taken);
+        context.steps = had.min(share);
+        work(self, context);
+        context.steps = had.saturating_sub(context.taken - taken);
     }
 
-    /// Goes on with what is unfinished, as far as the steps go.
-    pub(in crate::machine) fn go_on_unfinished(&mut self, turn: &mut Turn<'_>) {
-        while turn.steps > 0 && self.ledger.has_unfinished() {
-            let first = self.ledger.first_unfinished(UNFINISHED_AT_ONCE);
-            let share = turn.steps.div_ceil(first.len() as u32);
-            for (number, thing) in first {
-                // Another one may have finished it.
-                if !self.ledger.is_unfinished(number, thing) {
+    /// Continues deferred jobs until the steps run out.
+    pub(in crate::machine) fn continue_deferred(&mut self, context: &mut ApplyContext<'_>) {
+        while context.steps > 0 && self.registry.has_unfinished() {
+            let first = self.registry.first_unfinished(UNFINISHED_AT_ONCE);
+            let share = context.steps.div_ceil(first.len() as u32);
+            for (number, job) in first {
+                // An earlier job in this round may have finished this one.
+                if !self.registry.is_unfinished(number, job) {
                     continue;
                 }
-                self.within(share, turn, |machine, turn| match thing {
-                    Unfinished::Session(session) => machine.give_back(session, turn),
-                    Unfinished::Next(resource) => machine.advance_one(resource, turn),
+                self.with_step_limit(share, context, |machine, context| match job {
+                    DeferredJob::Session(session) => machine.release_owned(session, context),
+                    DeferredJob::Next(resource) => machine.advance_one(resource, context),
                 });
             }
         }

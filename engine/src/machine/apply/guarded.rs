@@ -8,25 +8,25 @@
 
 use crate::level::Level;
 use crate::machine::Machine;
-use crate::mutant::{self, Mutant};
 use wire::message::{CacheRequest, LockGuarded, QueueRequest};
 use wire::{Code, Kind, Request, name};
 
 impl Machine {
-    /// A write within another request. What came with topics is not known before them, as it is not to an older build.
+    /// Decodes a write that is nested in another request. A kind introduced at [`Level::TOPICS`] or later is unknown
+    /// below its level, just as it is to an older build.
     pub(in crate::machine) fn read_write<'a>(
         &self,
         kind: Kind,
         body: &'a [u8],
     ) -> Result<Request<'a>, Code> {
         let since = Request::facts_of(kind).map_or(Level::OLDEST, |facts| Level(facts.level));
-        match since >= Level::TOPICS && since > self.ledger.level() {
+        match since >= Level::TOPICS && since > self.registry.level() {
             true => Err(Code::UnknownKind),
             false => Request::read(kind, body),
         }
     }
 
-    /// The write that a lock guards, if it is to be done.
+    /// Decodes and validates a guarded write, and returns it if the lock is still held under the given fence.
     pub(in crate::machine) fn guarded<'a>(
         &self,
         guarded: &LockGuarded<'a>,
@@ -47,18 +47,13 @@ impl Machine {
             return Err(Code::BadMessage);
         }
         write.set_call(call);
-        write.vet()?;
+        write.validate()?;
         if write.name().map(name::tag) != Some(name::tag(lock)) {
             return Err(Code::GuardApart);
         }
-        match self.locks.is_held_under(&self.ledger, lock, fence) || !refuses_stale() {
+        match self.locks.is_held_under(&self.registry, lock, fence) {
             true => Ok(write),
             false => Err(Code::GuardStale),
         }
     }
-}
-
-/// Nothing is written for a holder that has been replaced.
-fn refuses_stale() -> bool {
-    !mutant::on(Mutant::StaleGuardWrites)
 }

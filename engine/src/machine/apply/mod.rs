@@ -15,8 +15,8 @@ mod request;
 mod sessions;
 
 use super::cache::adoption::Adoption;
-use super::queues::schedules::Strike;
-use super::{Applied, Machine, Outcome, Turn, Wake, read_roll};
+use super::queues::schedules::ScheduleTick;
+use super::{Applied, ApplyContext, Machine, Outcome, Wake, decode_lease_holders};
 use crate::entry::kind;
 use crate::ids::SessionId;
 use crate::level::{Kinds, Level};
@@ -39,59 +39,64 @@ impl Machine {
         if self.is_paused() {
             return self.apply_paused(time, kind, payload);
         }
-        let now = self.ledger.advance_clock(time);
-        let turn = &mut Turn { now, steps: u32::MAX, taken: 0, wakes };
-        self.begin_entry(kind, turn);
-        self.end_entry(kind, payload, turn)
+        let now = self.registry.advance_clock(time);
+        let context = &mut ApplyContext { now, steps: u32::MAX, taken: 0, wakes };
+        self.begin_entry(kind, context);
+        self.end_entry(kind, payload, context)
     }
 
     /// Fires due timers and continues deferred work, before the entry itself is applied.
     #[inline(always)]
-    pub(super) fn begin_entry(&mut self, kind: Kind, turn: &mut Turn<'_>) {
-        if self.ledger.level() < Level::BOUNDED {
-            return self.fire_timers_at_once(turn);
+    pub(super) fn begin_entry(&mut self, kind: Kind, context: &mut ApplyContext<'_>) {
+        if self.registry.level() < Level::BOUNDED_WORK {
+            return self.fire_timers_at_once(context);
         }
         let tick = kind == kind::TICK;
-        self.go_on(if tick { STEPS_PER_TICK_MAX } else { STEPS_PER_ENTRY_MAX }, turn);
+        self.run_due_work(if tick { STEPS_PER_TICK_MAX } else { STEPS_PER_ENTRY_MAX }, context);
     }
 
     /// Applies the entry itself, and breaks any deadlock cycle that it closed.
     #[inline(always)]
-    pub(super) fn end_entry(&mut self, kind: Kind, payload: &[u8], turn: &mut Turn<'_>) -> Applied {
-        if self.ledger.level() >= Level::BOUNDED {
-            turn.steps = STEPS_PER_CALL_MAX;
+    pub(super) fn end_entry(
+        &mut self,
+        kind: Kind,
+        payload: &[u8],
+        context: &mut ApplyContext<'_>,
+    ) -> Applied {
+        if self.registry.level() >= Level::BOUNDED_WORK {
+            context.steps = STEPS_PER_CALL_MAX;
         }
-        let applied = self.apply_in(kind, payload, turn);
-        self.locks.break_circles(&mut self.ledger, turn);
-        self.ledger.remove_unused_leases();
+        let applied = self.apply_in(kind, payload, context);
+        self.locks.break_cycles(&mut self.registry, context);
+        self.registry.remove_unused_leases();
         #[cfg(test)]
         {
-            self.most_steps = self.most_steps.max(turn.taken);
+            self.most_steps = self.most_steps.max(context.taken);
         }
         applied
     }
 
-    fn apply_in(&mut self, kind: Kind, payload: &[u8], turn: &mut Turn<'_>) -> Applied {
+    fn apply_in(&mut self, kind: Kind, payload: &[u8], context: &mut ApplyContext<'_>) -> Applied {
         match kind {
             kind::NOOP | kind::TICK | kind::MEMBERS => Applied::Nothing,
             kind::LEVEL => {
-                let before = self.ledger.level();
-                self.ledger.raise_level(Level::decode(payload).unwrap_or_default());
-                if before < Level::WATCHED && self.ledger.level() >= Level::WATCHED {
-                    self.cache.begin_changes(&self.ledger);
+                let before = self.registry.level();
+                self.registry.raise_level(Level::decode(payload).unwrap_or_default());
+                if before < Level::CACHE_WATCHES && self.registry.level() >= Level::CACHE_WATCHES {
+                    self.cache.begin_changes(&self.registry);
                 }
                 Applied::Nothing
             }
             kind::RENEW => {
                 for id in payload.as_chunks::<16>().0 {
-                    self.renew(SessionId(*id), turn);
+                    self.renew(SessionId(*id), context);
                 }
                 Applied::Nothing
             }
             _ => match &Request::view(kind, payload) {
-                Ok(request) => self.request(request, turn),
+                Ok(request) => self.request(request, context),
                 Err(code) => self
-                    .apply_internal(kind, payload, turn)
+                    .apply_internal(kind, payload, context)
                     .unwrap_or(Applied::Done(Outcome::refused(*code))),
             },
         }
@@ -103,25 +108,25 @@ impl Machine {
         &mut self,
         kind: Kind,
         payload: &[u8],
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Option<Applied> {
-        if self.ledger.level() < Kinds::REAL.since(kind)? {
+        if self.registry.level() < Kinds::REAL.since(kind)? {
             return None;
         }
         match kind {
-            kind::MAIL => self.take_mail(payload, turn),
-            kind::MAIL_TAKEN => self.forget_mail(payload),
-            kind::COPIES => {
-                if let Some((until, agents)) = read_roll(payload) {
-                    self.ledger.allow_copies(until, agents);
+            kind::OUTBOX_DELIVER => self.accept_messages(payload, context),
+            kind::OUTBOX_ACK => self.remove_acknowledged(payload),
+            kind::NEAR_CACHE_LEASE => {
+                if let Some((until, near_caches)) = decode_lease_holders(payload) {
+                    self.registry.extend_near_cache_lease(until, near_caches);
                 }
             }
             kind::EVICT => {
                 if let Some((_, victims)) = payload.split_first_chunk::<8>() {
-                    self.cache.evict_chosen(&mut self.ledger, victims);
+                    self.cache.evict_chosen(&mut self.registry, victims);
                 }
             }
-            kind::OUTAGE => self.count_outage(payload, turn),
+            kind::OUTAGE => self.count_outage(payload, context),
             kind::ADOPT => {
                 if let Some(adoption) = payload.get(8..).and_then(Adoption::decode) {
                     self.cache.adopt(&adoption);
@@ -133,25 +138,25 @@ impl Machine {
             kind::SPLIT => self.freeze(payload),
             kind::SPLIT_DROP | kind::SPLIT_END => self.apply_sweeping(kind, payload),
             kind::QUEUE_ROOM => self.queues.set_room(payload),
-            kind::STRIKE => {
-                if let Some(strike) = Strike::decode(payload) {
-                    self.queues.strike(&mut self.ledger, strike, turn);
+            kind::SCHEDULE_FIRE => {
+                if let Some(strike) = ScheduleTick::decode(payload) {
+                    self.queues.fire_schedule(&mut self.registry, strike, context);
                 }
             }
-            kind::PAGE_LOST => self.queues.lose(&mut self.ledger, payload, turn),
-            kind::TOPICS => self.tend_topics(payload, turn),
-            kind::DEADLOCK => self.end_deadlock(payload, turn),
+            kind::PAGE_LOST => self.queues.lose(&mut self.registry, payload, context),
+            kind::TOPICS => self.send_topic_messages(payload, context),
+            kind::DEADLOCK => self.end_deadlock(payload, context),
             #[cfg(any(test, feature = "simulator"))]
-            kind::MAIL_WRITE => return Some(Applied::Done(self.write_mail(payload))),
+            kind::OUTBOX_SEND => return Some(Applied::Done(self.write_outbox(payload))),
             _ => return None,
         }
         Some(Applied::Nothing)
     }
 
-    /// Moves the expiry clock on, and ends what has expired by it.
+    /// Advances the expiry clock past an outage, and expires whatever is then due.
     #[cold]
-    fn count_outage(&mut self, payload: &[u8], turn: &mut Turn<'_>) {
-        self.ledger.count_outage(Elapsed(Reader::new(payload).u64().unwrap_or(0)));
-        self.go_on(STEPS_PER_TICK_MAX, turn);
+    fn count_outage(&mut self, payload: &[u8], context: &mut ApplyContext<'_>) {
+        self.registry.count_outage(Elapsed(Reader::new(payload).u64().unwrap_or(0)));
+        self.run_due_work(STEPS_PER_TICK_MAX, context);
     }
 }

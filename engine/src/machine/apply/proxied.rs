@@ -12,8 +12,7 @@ use crate::ids::SessionId;
 use crate::level::Level;
 use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::sessions::{Lease, Owner, Proxy, Transaction};
-use crate::machine::{Applied, Machine, Outcome, Turn};
-use crate::mutant::{self, Mutant};
+use crate::machine::{Applied, ApplyContext, Machine, Outcome};
 use wire::limits::{LEASE_MS_MAX, SESSION_TTL_MS_MIN};
 use wire::message::{
     CacheOnce, CacheRequest, LockAcquireAs, LockAcquireFor, LockCancelAs, LockConvert,
@@ -34,7 +33,7 @@ struct Attempt<'a> {
     name: &'a [u8],
     wait_ms: u32,
     proxy: Proxy,
-    /// Whether it has found its earlier grant without a record.
+    /// True if the grant of an earlier attempt was found without a record.
     has_grant: bool,
 }
 
@@ -45,29 +44,29 @@ impl Machine {
         &mut self,
         call: SessionCall,
         request: &Request<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Verdict {
         let verdict = match request {
-            _ if self.ledger.level() < Level::GATEWAYS => Err(Code::UnknownKind),
+            _ if self.registry.level() < Level::GATEWAYS => Err(Code::UnknownKind),
             Request::Session(SessionRequest::OwnerRenew(it)) => {
-                self.renew_owner(call, it.owner, None, turn).map(|owner| {
-                    let token = self.ledger.session_ttl(owner).as_millis() as u64;
+                self.renew_owner(call, it.owner, None, context).map(|owner| {
+                    let token = self.registry.session_ttl(owner).as_millis() as u64;
                     Verdict::Now(Outcome::Done { token })
                 })
             }
-            Request::Lock(LockRequest::LockAcquireAs(it)) => self.acquire_as(call, it, turn),
-            Request::Lock(LockRequest::LockConvertAs(it)) => self.convert_as(call, it, turn),
-            Request::Lock(LockRequest::LockReleaseAs(it)) => self.release_as(call, it, turn),
-            Request::Lock(LockRequest::LockCancelAs(it)) => self.cancel_as(call, it, turn),
+            Request::Lock(LockRequest::LockAcquireAs(it)) => self.acquire_as(call, it, context),
+            Request::Lock(LockRequest::LockConvertAs(it)) => self.convert_as(call, it, context),
+            Request::Lock(LockRequest::LockReleaseAs(it)) => self.release_as(call, it, context),
+            Request::Lock(LockRequest::LockCancelAs(it)) => self.cancel_as(call, it, context),
             Request::Queue(QueueRequest::QueueReceiveAs(it)) => {
                 enclosed(QueueReceive::KIND, it.request, it.name)
-                    .and_then(|receive| self.serve_as(call, (it.owner, it.leases), &receive, turn))
+                    .and_then(|receive| self.serve_as(call, it.owner, it.leases, &receive, context))
             }
             Request::Queue(QueueRequest::QueueSettleAs(it)) => {
                 enclosed(QueueSettle::KIND, it.request, it.name)
-                    .and_then(|settle| self.serve_as(call, (it.owner, it.leases), &settle, turn))
+                    .and_then(|settle| self.serve_as(call, it.owner, it.leases, &settle, context))
             }
-            Request::Cache(CacheRequest::CacheOnce(it)) => self.write_once(call, it, turn),
+            Request::Cache(CacheRequest::CacheOnce(it)) => self.write_once(call, it, context),
             _ => unreachable!("only a gateway's requests are routed here"),
         };
         verdict.unwrap_or_else(|code| Verdict::Now(Outcome::refused(code)))
@@ -79,20 +78,18 @@ impl Machine {
         call: SessionCall,
         id: [u8; 16],
         lease: Option<(u32, Lease)>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<u32, Code> {
-        let Some(owner) = self.live_session(SessionId(id), turn) else {
+        let Some(owner) = self.live_session(SessionId(id), context) else {
             let (ttl_ms, lease) = lease.ok_or(Code::OwnerUnknown)?;
-            let principal = self.ledger.principal(call.session);
-            return self.ledger.create_lease(SessionId(id), ttl_ms, lease, principal);
+            let principal = self.registry.principal(call.session);
+            return self.registry.create_lease(SessionId(id), ttl_ms, lease, principal);
         };
         if owner == call.session {
             return Err(Code::BadMessage);
         }
-        self.ledger.keep_session(owner);
-        if call_renews_owner() {
-            self.ledger.renew(owner);
-        }
+        self.registry.save_session(owner);
+        self.registry.renew(owner);
         Ok(owner)
     }
 
@@ -100,42 +97,48 @@ impl Machine {
     fn serve_as(
         &mut self,
         call: SessionCall,
-        (id, leases): ([u8; 16], u8),
+        id: [u8; 16],
+        leases: u8,
         request: &Request<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
         assert!(request.wait_ms() == 0, "only lock requests wait for an owner");
         // Each receive or extension renews the lease, which therefore outlasts any visibility timeout.
         let lease = (leases > 0).then_some((LEASE_MS_MAX, Lease::Plain));
-        let session = self.renew_owner(call, id, lease, turn)?;
-        Ok(self.serve(SessionCall { session, ..call }, request, turn))
+        let session = self.renew_owner(call, id, lease, context)?;
+        Ok(self.serve(SessionCall { session, ..call }, request, context))
     }
 
     fn acquire_as(
         &mut self,
         call: SessionCall,
         it: &LockAcquireAs<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
         let Request::Lock(LockRequest::LockAcquireFor(acquire)) =
             enclosed(LockAcquireFor::KIND, it.request, it.name)?
         else {
-            unreachable!("it has that kind")
+            unreachable!("the request was decoded as this kind")
         };
         if (1..SESSION_TTL_MS_MIN).contains(&it.ttl_ms) {
             return Err(Code::BadMessage);
         }
         let lease = if it.is_callers_key > 0 { Lease::Keyed } else { Lease::Plain };
-        let owner =
-            self.renew_owner(call, it.owner, (it.ttl_ms > 0).then_some((it.ttl_ms, lease)), turn)?;
-        // A wait that keeps its place joins the line even if its caller does not wait.
+        let owner = self.renew_owner(
+            call,
+            it.owner,
+            (it.ttl_ms > 0).then_some((it.ttl_ms, lease)),
+            context,
+        )?;
+        // A wait that keeps its place joins the wait queue even if its caller does not wait.
         let wait_ms = it.wait_ms.max(u32::from(it.keep_ms > 0));
         let (has_key, is_single) = (it.key != NO_KEY, acquire.begun_ms == 0);
-        let may_come_late = it.is_callers_key > 0 && self.ledger.level() >= Level::CLAIMS;
-        let is_recorded =
-            has_key && (!is_single || (may_come_late && it.ttl_ms == 0 && records_single_locks()));
+        let may_come_late =
+            it.is_callers_key > 0 && self.registry.level() >= Level::PROVISIONAL_GRANTS;
+        // A session's keyed acquire is recorded too, so that a late copy is not granted again after the release.
+        let is_recorded = has_key && (!is_single || (may_come_late && it.ttl_ms == 0));
         if may_come_late && !is_recorded {
-            let recorded = self.ledger.recorded(self.ledger.principal(owner), it.key);
+            let recorded = self.registry.recorded(self.registry.principal(owner), it.key);
             if recorded == Some(Outcome::refused(CANCELLED)) {
                 return Err(Code::KeyUsed);
             }
@@ -144,15 +147,17 @@ impl Machine {
         let holder = holder_of(owner, acquire.transaction);
         let has_grant = is_recorded
             && is_single
-            && self.locks.live_grant(&self.ledger, it.name, holder).is_some();
-        let (asked, acquire) =
+            && self.locks.live_grant(&self.registry, it.name, holder).is_some();
+        let (caller, acquire) =
             (SessionCall { session: owner, ..call }, LockAcquireFor { wait_ms, ..acquire });
         self.attempt(
             Attempt { call, owner, name: it.name, wait_ms, proxy, has_grant },
-            turn,
-            |machine, turn| match has_key && is_single {
-                true => machine.locks.acquire_once(&mut machine.ledger, asked, &acquire, turn),
-                false => machine.serve(asked, &acquire.into(), turn),
+            context,
+            |machine, context| match has_key && is_single {
+                true => {
+                    machine.locks.acquire_once(&mut machine.registry, caller, &acquire, context)
+                }
+                false => machine.serve(caller, &acquire.into(), context),
             },
         )
     }
@@ -161,15 +166,15 @@ impl Machine {
         &mut self,
         call: SessionCall,
         it: &LockConvertAs<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
         let &LockConvertAs { key, fence, wait_ms, mode, name, .. } = it;
-        let owner = self.renew_owner(call, it.owner, None, turn)?;
+        let owner = self.renew_owner(call, it.owner, None, context)?;
         let convert = LockConvert { call: it.call, fence, wait_ms, mode, name }.into();
         let proxy = Proxy::new(key, key != NO_KEY, 0);
         let attempt = Attempt { call, owner, name, wait_ms, proxy, has_grant: false };
-        self.attempt(attempt, turn, |machine, turn| {
-            machine.serve(SessionCall { session: owner, ..call }, &convert, turn)
+        self.attempt(attempt, context, |machine, context| {
+            machine.serve(SessionCall { session: owner, ..call }, &convert, context)
         })
     }
 
@@ -177,40 +182,40 @@ impl Machine {
     fn attempt(
         &mut self,
         attempt: Attempt<'_>,
-        turn: &mut Turn<'_>,
-        request: impl FnOnce(&mut Machine, &mut Turn<'_>) -> Verdict,
+        context: &mut ApplyContext<'_>,
+        request: impl FnOnce(&mut Machine, &mut ApplyContext<'_>) -> Verdict,
     ) -> Result<Verdict, Code> {
-        if let Some(verdict) = self.take_over_wait(&attempt, turn)? {
+        if let Some(verdict) = self.take_over_wait(&attempt, context)? {
             return Ok(verdict);
         }
         let Attempt { call, owner, name, wait_ms, proxy, has_grant } = attempt;
-        let principal = self.ledger.principal(owner);
+        let principal = self.registry.principal(owner);
         if proxy.is_recorded && !has_grant {
-            match self.ledger.recorded(principal, proxy.key) {
+            match self.registry.recorded(principal, proxy.key) {
                 Some(Outcome::Done { token })
-                    if self.locks.is_held_by(&self.ledger, owner, name, token) =>
+                    if self.locks.is_held_by(&self.registry, owner, name, token) =>
                 {
                     return Ok(Verdict::Now(Outcome::Done { token }));
                 }
                 Some(_) => return Err(Code::KeyUsed),
-                None if self.ledger.are_records_full() => return Err(Code::StateFull),
+                None if self.registry.are_records_full() => return Err(Code::StateFull),
                 None => {}
             }
         }
         if wait_ms > 0 && proxy.key == NO_KEY {
             return Err(Code::BadMessage);
         }
-        if wait_ms > 0 && self.ledger.has_all_waits(owner) {
+        if wait_ms > 0 && self.registry.has_all_waits(owner) {
             return Err(Code::WaitersFull);
         }
-        let verdict = request(self, turn);
+        let verdict = request(self, context);
         match &verdict {
             Verdict::Now(granted @ Outcome::Done { .. }) if proxy.is_recorded => {
-                self.ledger.record(principal, proxy.key, granted);
+                self.registry.record(principal, proxy.key, granted);
             }
             Verdict::Later(waiter) => {
-                self.ledger.make_proxied(*waiter, proxy);
-                self.ledger.attach_call(*waiter, call, wait_ms, turn);
+                self.registry.make_proxied(*waiter, proxy);
+                self.registry.attach_call(*waiter, call, wait_ms, context);
             }
             Verdict::Now(_) | Verdict::NotYet => {}
         }
@@ -221,24 +226,23 @@ impl Machine {
     fn take_over_wait(
         &mut self,
         attempt: &Attempt<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<Option<Verdict>, Code> {
-        let Some(waiter) = self.ledger.proxied_wait(attempt.owner, attempt.proxy.key) else {
+        let Some(waiter) = self.registry.proxied_wait(attempt.owner, attempt.proxy.key) else {
             return Ok(None);
         };
-        let requeued = (!retry_keeps_place()).then_some(Code::LockTimeout);
-        if let Some(code) = self.ledger.wait_is_over(waiter, turn.now).or(requeued) {
-            let left = self.end_wait(waiter, Outcome::refused(code), turn);
-            self.advance(&[left], turn);
+        if let Some(code) = self.registry.wait_is_over(waiter, context.now) {
+            let left = self.end_wait(waiter, Outcome::refused(code), context);
+            self.advance(&[left], context);
             return Ok(None);
         }
-        if *self.ledger.waiter(waiter).wait.name != *attempt.name {
+        if *self.registry.waiter(waiter).wait.name != *attempt.name {
             return Err(Code::BadMessage);
         }
         if attempt.wait_ms == 0 {
             return Err(Code::LockHeld);
         }
-        self.ledger.attach_call(waiter, attempt.call, attempt.wait_ms, turn);
+        self.registry.attach_call(waiter, attempt.call, attempt.wait_ms, context);
         Ok(Some(Verdict::Later(waiter)))
     }
 
@@ -247,29 +251,31 @@ impl Machine {
         &mut self,
         call: SessionCall,
         it: &LockCancelAs<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
-        if self.ledger.level() < Level::CLAIMS {
+        if self.registry.level() < Level::PROVISIONAL_GRANTS {
             return Err(Code::UnknownKind);
         }
         if it.key == NO_KEY {
             return Err(Code::BadMessage);
         }
-        let owner = self.renew_owner(call, it.owner, None, turn)?;
-        if let Some(waiter) = self.ledger.proxied_wait(owner, it.key) {
-            if *self.ledger.waiter(waiter).wait.name != *it.name {
+        let owner = self.renew_owner(call, it.owner, None, context)?;
+        if let Some(waiter) = self.registry.proxied_wait(owner, it.key) {
+            if *self.registry.waiter(waiter).wait.name != *it.name {
                 return Err(Code::BadMessage);
             }
-            let left = self.end_wait(waiter, Outcome::refused(Code::KeyUsed), turn);
-            self.advance(&[left], turn);
+            let left = self.end_wait(waiter, Outcome::refused(Code::KeyUsed), context);
+            self.advance(&[left], context);
         }
-        let grant = self.locks.live_grant(&self.ledger, it.name, holder_of(owner, it.transaction));
-        let held =
-            grant.and_then(|slot| self.locks.cancel_grant(&mut self.ledger, slot, it.key, turn));
-        let principal = self.ledger.principal(owner);
-        // A full table must not keep a caller from leaving the line.
-        if held.is_none() && !self.ledger.are_records_full() && records_cancellations() {
-            self.ledger.record(principal, it.key, &Outcome::refused(CANCELLED));
+        let grant =
+            self.locks.live_grant(&self.registry, it.name, holder_of(owner, it.transaction));
+        let held = grant
+            .and_then(|slot| self.locks.cancel_grant(&mut self.registry, slot, it.key, context));
+        let principal = self.registry.principal(owner);
+        // The record refuses a late copy of the acquire. It is skipped if the table is full, so that a caller can
+        // always leave the wait queue.
+        if held.is_none() && !self.registry.are_records_full() {
+            self.registry.record(principal, it.key, &Outcome::refused(CANCELLED));
         }
         Ok(Verdict::Now(Outcome::Done { token: held.unwrap_or(0) }))
     }
@@ -278,12 +284,12 @@ impl Machine {
         &mut self,
         call: SessionCall,
         it: &LockReleaseAs<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
-        let owner = self.renew_owner(call, it.owner, None, turn)?;
-        let outcome = self.locks.release_for(&mut self.ledger, owner, it, turn);
+        let owner = self.renew_owner(call, it.owner, None, context)?;
+        let outcome = self.locks.release_for(&mut self.registry, owner, it, context);
         if it.scope == ReleaseScope::Owner && matches!(outcome, Outcome::Done { .. }) {
-            self.end_session(owner, turn);
+            self.end_session(owner, context);
         }
         Ok(Verdict::Now(outcome))
     }
@@ -292,7 +298,7 @@ impl Machine {
         &mut self,
         call: SessionCall,
         once: &CacheOnce<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
         use CacheRequest::{
             CacheAppend, CacheBatch, CacheDelete, CacheIncrement, CachePut, CacheTouch,
@@ -306,21 +312,21 @@ impl Machine {
         else {
             return Err(Code::BadMessage);
         };
-        let (principal, key) = (self.ledger.principal(call.session), SessionId(once.key));
-        if let Some(outcome) = self.ledger.recorded(principal, once.key) {
+        let (principal, key) = (self.registry.principal(call.session), SessionId(once.key));
+        if let Some(outcome) = self.registry.recorded(principal, once.key) {
             return Ok(Verdict::Now(outcome));
         }
-        if self.ledger.remembers(key) && !self.ledger.is_foreign(key, principal) {
-            return self.write_in_key_session(once, &write, turn);
+        if self.registry.remembers(key) && !self.registry.is_foreign(key, principal) {
+            return self.write_in_key_session(once, &write, context);
         }
-        if self.ledger.are_records_full() {
+        if self.registry.are_records_full() {
             return Err(Code::StateFull);
         }
-        let verdict = self.operate(call, &write, turn);
+        let verdict = self.operate(call, &write, context);
         match &verdict {
-            // A limit may be gone when the caller retries.
+            // These refusals are temporary, so they are not recorded: a retry may succeed.
             Verdict::Now(Outcome::Refused { code: Code::StateFull, .. }) | Verdict::NotYet => {}
-            Verdict::Now(outcome) => self.ledger.record(principal, once.key, outcome),
+            Verdict::Now(outcome) => self.registry.record(principal, once.key, outcome),
             Verdict::Later(_) => unreachable!("no write waits"),
         }
         Ok(verdict)
@@ -332,14 +338,14 @@ impl Machine {
         &mut self,
         once: &CacheOnce<'_>,
         write: &Request<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
         if once.key == once.call.session {
             return Err(Code::BadMessage);
         }
         let first = Call { session: once.key, sequence: 1, answered_below: 1 };
-        let applied = self.call(first, turn, |machine, session, turn| {
-            machine.operate(SessionCall { session, sequence: 1 }, write, turn)
+        let applied = self.call(first, context, |machine, session, context| {
+            machine.operate(SessionCall { session, sequence: 1 }, write, context)
         });
         match applied {
             Applied::Done(Outcome::Refused { code: Code::Busy, .. }) => Ok(Verdict::NotYet),
@@ -367,24 +373,4 @@ fn enclosed<'a>(kind: Kind, body: &'a [u8], name: &[u8]) -> Result<Request<'a>, 
 /// The owner by which a transaction's grant is looked up. The transaction's start time plays no part in that.
 fn holder_of(session: u32, id: u64) -> Owner {
     Owner { session, transaction: Transaction { id, begun_ms: 0 } }
-}
-
-/// A session's keyed acquire is granted once.
-fn records_single_locks() -> bool {
-    !mutant::on(Mutant::LateAcquireLocksAgain)
-}
-
-/// A late copy of a cancelled acquire is refused.
-fn records_cancellations() -> bool {
-    !mutant::on(Mutant::CancelledAcquireReturns)
-}
-
-/// Every call on behalf of an owner renews it.
-fn call_renews_owner() -> bool {
-    !mutant::on(Mutant::CallDoesNotRenewOwner)
-}
-
-/// A retry keeps its earlier wait's place in line.
-fn retry_keeps_place() -> bool {
-    !mutant::on(Mutant::RetryQueuesAnew)
 }

@@ -9,66 +9,69 @@
 use crate::ids::SessionId;
 use crate::level::Level;
 use crate::machine::context::{SessionCall, Verdict};
-use crate::machine::{Applied, Machine, Outcome, Turn};
+use crate::machine::{Applied, ApplyContext, Machine, Outcome};
 use wire::auth::PrincipalId;
 use wire::message::{CacheRequest, LockGuarded, LockRequest, QueueRequest, SessionRequest};
 use wire::{Code, Request};
 
 impl Machine {
-    /// Does what a request asks for.
+    /// Applies a client's request.
     pub(in crate::machine) fn request(
         &mut self,
         request: &Request<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Applied {
         if self.refuses_write(request) {
             return Applied::Done(Outcome::refused(Code::Busy));
         }
         if let Some(call) = request.call() {
-            return self.call(call, turn, |machine, session, turn| {
-                let asked = SessionCall { session, sequence: call.sequence };
-                machine.operate(asked, request, turn)
+            return self.call(call, context, |machine, session, context| {
+                let caller = SessionCall { session, sequence: call.sequence };
+                machine.operate(caller, request, context)
             });
         }
         Applied::Done(match *request {
             Request::Session(SessionRequest::SessionOpen(it)) => {
-                self.open(SessionId(it.session), it.ttl_ms, PrincipalId::ANONYMOUS, turn)
+                self.open(SessionId(it.session), it.ttl_ms, PrincipalId::ANONYMOUS, context)
             }
             Request::Session(SessionRequest::SessionOpenFor(it))
-                if self.ledger.level() >= Level::PRINCIPALS =>
+                if self.registry.level() >= Level::PRINCIPALS =>
             {
-                self.open(SessionId(it.session), it.ttl_ms, PrincipalId(it.principal), turn)
+                self.open(SessionId(it.session), it.ttl_ms, PrincipalId(it.principal), context)
             }
             Request::Session(SessionRequest::SessionClose(it)) => {
-                self.close(SessionId(it.session), turn)
+                self.close(SessionId(it.session), context)
             }
-            // A read is never proposed; one that is all the same reads nothing. Nor is what is no shard's.
+            // Reads and requests that are not addressed to a shard are never proposed. Refuse any that appears in the
+            // log anyway.
             _ => Outcome::refused(Code::UnknownKind),
         })
     }
 
     pub(super) fn operate(
         &mut self,
-        asked: SessionCall,
+        caller: SessionCall,
         request: &Request<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Verdict {
-        if self.ledger.level() < Level::BOUNDED
-            && let Some(code) = self.settle_at_once(*request, turn)
+        if self.registry.level() < Level::BOUNDED_WORK
+            && let Some(code) = self.expire_due_at_once(*request, context)
         {
             return Verdict::Now(Outcome::refused(code));
         }
         match request {
-            Request::Lock(LockRequest::LockGuarded(it)) => self.operate_guarded(asked, it, turn),
+            Request::Lock(LockRequest::LockGuarded(it)) => {
+                self.operate_guarded(caller, it, context)
+            }
             Request::Cache(CacheRequest::CacheBatch(it)) => {
-                match self.write_together(asked, it, turn) {
+                match self.apply_batch(caller, it, context) {
                     Outcome::Refused { code: Code::Busy, .. } => Verdict::NotYet,
                     outcome => Verdict::Now(outcome),
                 }
             }
             // A leader logs the shard's range soon after the shard begins.
             Request::Cache(CacheRequest::CacheApply(it)) => match self.range() {
-                Some(range) => self.cache.apply(&mut self.ledger, range, it),
+                Some(range) => self.cache.apply(&mut self.registry, range, it),
                 None => Verdict::NotYet,
             },
             Request::Session(SessionRequest::OwnerRenew(_))
@@ -79,27 +82,27 @@ impl Machine {
                 | LockRequest::LockConvertAs(_)
                 | LockRequest::LockReleaseAs(_)
                 | LockRequest::LockCancelAs(_),
-            ) => self.operate_proxied(asked, request, turn),
-            _ => self.serve(asked, request, turn),
+            ) => self.operate_proxied(caller, request, context),
+            _ => self.serve(caller, request, context),
         }
     }
 
-    /// Does what a lock guards, if the lock is held.
+    /// Applies a guarded write if its lock is still held.
     #[cold]
     fn operate_guarded(
         &mut self,
-        asked: SessionCall,
+        caller: SessionCall,
         guarded: &LockGuarded<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Verdict {
         match self.guarded(guarded) {
-            // A send has receipts to tell, and this answer has no room for them.
+            // A send returns receipts, which the reply to a guarded write cannot carry.
             Ok(Request::Queue(QueueRequest::QueueSend(_))) => {
                 Verdict::Now(Outcome::refused(Code::BadMessage))
             }
-            Ok(write) => self.serve(asked, &write, turn),
+            Ok(write) => self.serve(caller, &write, context),
             Err(code @ Code::GuardStale) => {
-                Verdict::Now(self.ledger.refused_under(asked.session, guarded.fence, code))
+                Verdict::Now(self.registry.refused_under(caller.session, guarded.fence, code))
             }
             Err(code) => Verdict::Now(Outcome::refused(code)),
         }
@@ -108,16 +111,20 @@ impl Machine {
     #[inline(always)]
     pub(in crate::machine) fn serve(
         &mut self,
-        asked: SessionCall,
+        caller: SessionCall,
         request: &Request<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Verdict {
         match request {
-            Request::Lock(request) => self.locks.request(&mut self.ledger, asked, request, turn),
-            Request::Queue(request) => self.queues.request(&mut self.ledger, asked, request, turn),
-            Request::Cache(request) => self.cache.request(&mut self.ledger, *request),
+            Request::Lock(request) => {
+                self.locks.request(&mut self.registry, caller, request, context)
+            }
+            Request::Queue(request) => {
+                self.queues.request(&mut self.registry, caller, request, context)
+            }
+            Request::Cache(request) => self.cache.request(&mut self.registry, *request),
             Request::Session(SessionRequest::CallCancel(it)) => {
-                Verdict::Now(self.cancel(asked.session, it.waits, turn))
+                Verdict::Now(self.cancel(caller.session, it.waits, context))
             }
             Request::Session(_) | Request::Connection(_) | Request::Admin(_) => {
                 Verdict::Now(Outcome::refused(Code::UnknownKind))

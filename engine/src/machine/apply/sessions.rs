@@ -1,4 +1,4 @@
-//! The lifecycle of sessions and their calls, and its effects on the services. The rows themselves are in the ledger.
+//! The lifecycle of sessions and their calls, and its effects on the services. The rows themselves are in the registry.
 //!
 //! # Invariants
 //!
@@ -16,15 +16,13 @@
 use crate::ids::SessionId;
 use crate::level::Level;
 use crate::machine::context::Verdict;
-use crate::machine::sessions::{
-    Owned, Recalled, Remembered, Resource, cancels_waits, gives_grants_back,
-};
-use crate::machine::{Applied, Machine, Outcome, Turn};
+use crate::machine::sessions::{CallState, CallStatus, Owned, Resource};
+use crate::machine::{Applied, ApplyContext, Machine, Outcome};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use wire::auth::PrincipalId;
 use wire::limits::WINDOW_REPLIES_MAX;
-use wire::past::Ended;
+use wire::locks::history::EndReason;
 use wire::{Call, Code};
 
 impl Machine {
@@ -34,257 +32,293 @@ impl Machine {
         id: SessionId,
         ttl_ms: u32,
         principal: PrincipalId,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Outcome {
-        if !self.ledger.remembers(id) {
-            return self.ledger.open(id, ttl_ms, principal);
+        if !self.registry.remembers(id) {
+            return self.registry.open(id, ttl_ms, principal);
         }
-        match self.renew(id, turn) {
+        match self.renew(id, context) {
             true => Outcome::Done { token: 0 },
             false => Outcome::refused(Code::SessionUnknown),
         }
     }
 
-    /// Ends a session. One that is not there has ended already.
-    pub(in crate::machine) fn close(&mut self, id: SessionId, turn: &mut Turn<'_>) -> Outcome {
-        if let Some(slot) = self.ledger.find_session(id) {
-            self.end_session(slot, turn);
+    /// Closes a session. Closing an unknown session succeeds, because it has already ended.
+    pub(in crate::machine) fn close(
+        &mut self,
+        id: SessionId,
+        context: &mut ApplyContext<'_>,
+    ) -> Outcome {
+        if let Some(slot) = self.registry.find_session(id) {
+            self.end_session(slot, context);
         }
         Outcome::Done { token: 0 }
     }
 
-    /// Takes a sign of life; says whether the session lives.
-    pub(in crate::machine) fn renew(&mut self, id: SessionId, turn: &mut Turn<'_>) -> bool {
-        let Some(slot) = self.live_session(id, turn) else {
+    /// Renews a session after a heartbeat. Returns false if the session has ended.
+    pub(in crate::machine) fn renew(
+        &mut self,
+        id: SessionId,
+        context: &mut ApplyContext<'_>,
+    ) -> bool {
+        let Some(slot) = self.live_session(id, context) else {
             return false;
         };
-        self.ledger.renew(slot);
+        self.registry.renew(slot);
         true
     }
 
-    /// The slot of a session that lives. One whose end is due but has not fired ends here.
+    /// The slot of a live session. A session that is past its deadline is expired here, even if its timer has not
+    /// fired.
     #[inline(always)]
-    pub(super) fn live_session(&mut self, id: SessionId, turn: &mut Turn<'_>) -> Option<u32> {
-        let slot = self.ledger.find_caller(id)?;
-        if self.ledger.session_deadline(slot) <= turn.now {
-            self.expire_session(slot, turn);
+    pub(super) fn live_session(
+        &mut self,
+        id: SessionId,
+        context: &mut ApplyContext<'_>,
+    ) -> Option<u32> {
+        let slot = self.registry.find_caller(id)?;
+        if self.registry.session_deadline(slot) <= context.now {
+            self.expire_session(slot, context);
             return None;
         }
         Some(slot)
     }
 
-    /// Does a call exactly once: `op` runs unless the call is remembered.
+    /// Applies a call exactly once: `op` runs only if the session does not remember the call.
     pub(in crate::machine) fn call(
         &mut self,
         call: Call,
-        turn: &mut Turn<'_>,
-        op: impl FnOnce(&mut Machine, u32, &mut Turn<'_>) -> Verdict,
+        context: &mut ApplyContext<'_>,
+        op: impl FnOnce(&mut Machine, u32, &mut ApplyContext<'_>) -> Verdict,
     ) -> Applied {
-        let Some(slot) = self.live_session(SessionId(call.session), turn) else {
+        let Some(slot) = self.live_session(SessionId(call.session), context) else {
             return Applied::Done(Outcome::refused(Code::SessionUnknown));
         };
-        self.ledger.keep_session(slot);
-        if Call::is_apart(call.sequence) {
-            self.forget_answered_apart(slot, call.answered_below, turn);
-        } else if self.ledger.on_answered(slot, call.answered_below) {
-            self.forget_answered(slot, turn);
+        self.registry.save_session(slot);
+        if Call::is_in_wait_window(call.sequence) {
+            self.forget_answered_separate(slot, call.answered_below, context);
+        } else if self.registry.on_answered(slot, call.answered_below) {
+            self.forget_answered(slot, context);
         }
-        match self.ledger.recall(slot, call.sequence) {
-            Recalled::New if Call::is_apart(call.sequence) && !self.ledger.has_room_apart(slot) => {
+        match self.registry.recall(slot, call.sequence) {
+            CallStatus::New
+                if Call::is_in_wait_window(call.sequence)
+                    && !self.registry.has_room_for_separate_call(slot) =>
+            {
                 return Applied::Done(Outcome::refused(Code::Busy));
             }
-            Recalled::New => {}
-            Recalled::Stale => return Applied::Done(Outcome::refused(Code::SequenceStale)),
-            Recalled::Done(outcome) => return Applied::Done(outcome),
-            Recalled::Waits => return Applied::Waiting,
+            CallStatus::New => {}
+            CallStatus::Stale => return Applied::Done(Outcome::refused(Code::SequenceStale)),
+            CallStatus::Done(outcome) => return Applied::Done(outcome),
+            CallStatus::Waits => return Applied::Waiting,
         }
-        let what = match op(self, slot, turn) {
-            Verdict::Now(outcome) => Remembered::Outcome(outcome),
-            Verdict::Later(waiter) => Remembered::Waiting(waiter),
+        let what = match op(self, slot, context) {
+            Verdict::Now(outcome) => CallState::Outcome(outcome),
+            Verdict::Later(waiter) => CallState::Waiting(waiter),
             Verdict::NotYet => return Applied::Done(Outcome::refused(Code::Busy)),
         };
         let applied = match &what {
-            Remembered::Outcome(outcome) => Applied::Done(outcome.clone()),
-            Remembered::Waiting(_) => Applied::Waiting,
+            CallState::Outcome(outcome) => Applied::Done(outcome.clone()),
+            CallState::Waiting(_) => Applied::Waiting,
         };
-        self.ledger.remember(slot, call.sequence, what);
+        self.registry.remember(slot, call.sequence, what);
         applied
     }
 
-    /// Ends the wait of a session's call, if it waits.
+    /// Cancels a session's call if it is still waiting.
     pub(in crate::machine) fn cancel(
         &mut self,
         session: u32,
         sequence: u64,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Outcome {
-        if let Some(waiter) = self.ledger.waiter_of(session, sequence).filter(|_| cancels_waits()) {
-            let wait = &self.ledger.waiter(waiter).wait;
-            assert!(wait.session == session || wait.proxy.is_some(), "it is the session's own");
-            let left = self.end_call(waiter, Outcome::refused(Code::SequenceStale), turn);
-            self.advance(&[left], turn);
+        if let Some(waiter) = self.registry.waiter_of(session, sequence) {
+            let wait = &self.registry.waiter(waiter).wait;
+            assert!(
+                wait.session == session || wait.proxy.is_some(),
+                "a session cancels only its own or a proxied wait"
+            );
+            let left = self.end_call(waiter, Outcome::refused(Code::SequenceStale), context);
+            self.advance(&[left], context);
         }
         Outcome::Done { token: 0 }
     }
 
-    /// Forgets the calls that were answered. One that still waits is cancelled.
-    fn forget_answered(&mut self, slot: u32, turn: &mut Turn<'_>) {
-        if let Some(first) = self.ledger.take_answered(slot) {
-            self.cancel_answered(slot, first, turn);
+    /// Forgets the calls that the client has declared answered, and cancels those that are still waiting.
+    fn forget_answered(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
+        if let Some(first) = self.registry.take_answered(slot) {
+            self.cancel_answered(slot, first, context);
         }
     }
 
-    /// Goes on with that from the first call that still waits.
+    /// The slow path of `forget_answered`, starting at the first call that is still waiting.
     #[cold]
-    fn cancel_answered(&mut self, slot: u32, first: u32, turn: &mut Turn<'_>) {
+    fn cancel_answered(&mut self, slot: u32, first: u32, context: &mut ApplyContext<'_>) {
         let (mut next, mut left) = (Some(first), Vec::new());
         while let Some(waiter) = next {
-            left.push(self.end_call(waiter, Outcome::refused(Code::SequenceStale), turn));
-            next = self.ledger.take_answered(slot);
+            left.push(self.end_call(waiter, Outcome::refused(Code::SequenceStale), context));
+            next = self.registry.take_answered(slot);
         }
-        self.advance(&left, turn);
+        self.advance(&left, context);
     }
 
     /// Ends a session whose time ran out.
-    pub(in crate::machine) fn expire_session(&mut self, slot: u32, turn: &mut Turn<'_>) {
-        if self.ledger.expire(slot) {
-            self.end_session(slot, turn);
-        }
+    pub(in crate::machine) fn expire_session(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
+        self.registry.count_expired(slot);
+        self.end_session(slot, context);
     }
 
-    /// The same of calls that are numbered apart. Of many that wait so many are cancelled, and others with the next call.
-    fn forget_answered_apart(&mut self, slot: u32, below: u64, turn: &mut Turn<'_>) {
+    /// Like `forget_answered`, for separately numbered calls. Cancels at most [`WINDOW_REPLIES_MAX`] waits, and leaves
+    /// the rest to the next call.
+    fn forget_answered_separate(&mut self, slot: u32, below: u64, context: &mut ApplyContext<'_>) {
         let mut left = Vec::new();
         while left.len() < WINDOW_REPLIES_MAX as usize
-            && let Some(waiter) = self.ledger.take_answered_apart(slot, below)
+            && let Some(waiter) = self.registry.take_answered_separate(slot, below)
         {
-            left.push(self.end_call(waiter, Outcome::refused(Code::SequenceStale), turn));
+            left.push(self.end_call(waiter, Outcome::refused(Code::SequenceStale), context));
         }
-        self.advance(&left, turn);
+        self.advance(&left, context);
     }
 
-    /// Ends a session: its waiters leave, and what it has is given back over the entries that it takes. Those whose calls are
-    /// numbered apart leave with that.
-    pub(super) fn end_session(&mut self, slot: u32, turn: &mut Turn<'_>) {
-        self.ledger.keep_session(slot);
-        if self.ledger.level() < Level::BOUNDED {
-            return self.end_session_at_once(slot, turn);
+    /// Ends a session. Its ordinary waits end now. Its grants, messages and separately numbered waits are released over
+    /// as many entries as needed.
+    pub(super) fn end_session(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
+        self.registry.save_session(slot);
+        if self.registry.level() < Level::BOUNDED_WORK {
+            return self.end_session_at_once(slot, context);
         }
         let mut left = Vec::new();
-        for waiter in self.ledger.waits_of(slot) {
-            left.push(self.end_call(waiter, Outcome::refused(Code::SessionUnknown), turn));
+        for waiter in self.registry.waits_of(slot) {
+            left.push(self.end_call(waiter, Outcome::refused(Code::SessionUnknown), context));
         }
-        self.ledger.end_session(slot);
-        self.advance(&left, turn);
-        self.give_back(slot, turn);
+        self.registry.end_session(slot);
+        self.advance(&left, context);
+        self.release_owned(slot, context);
     }
 
-    /// Gives back what an ended session has, as far as half of the steps go; with the others who is next is served.
-    /// So of several messages that come back together the first by priority is served first.
-    pub(in crate::machine) fn give_back(&mut self, slot: u32, turn: &mut Turn<'_>) {
-        let (others, mut left) = (turn.steps / 2, Vec::new());
-        while turn.steps > others {
-            let Some((number, thing)) = self.ledger.first_owned(slot) else { break };
-            turn.step();
+    /// Releases what an ended session owns, using up to half of the steps, and then serves waiters with the rest.
+    /// Serving comes last so that messages which return together are redelivered in priority order.
+    pub(in crate::machine) fn release_owned(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
+        let (others, mut left) = (context.steps / 2, Vec::new());
+        while context.steps > others {
+            let Some((number, thing)) = self.registry.first_owned(slot) else { break };
+            context.step();
             match thing {
-                Owned::Waiter(waiter) if self.ledger.waiter(waiter).wait.session != slot => {
-                    left.push(self.end_call(waiter, Outcome::refused(Code::SessionUnknown), turn));
+                Owned::Waiter(waiter) if self.registry.waiter(waiter).wait.session != slot => {
+                    left.push(self.end_call(
+                        waiter,
+                        Outcome::refused(Code::SessionUnknown),
+                        context,
+                    ));
                 }
                 Owned::Waiter(waiter) => {
-                    left.push(self.end_wait(waiter, Outcome::refused(Code::SessionUnknown), turn));
+                    left.push(self.end_wait(
+                        waiter,
+                        Outcome::refused(Code::SessionUnknown),
+                        context,
+                    ));
                 }
-                Owned::Grant(_) if !gives_grants_back() => self.ledger.disown(slot, number, thing),
-                Owned::Grant(grant) => left.push(Resource::Lock(self.locks.drop_grant(
-                    &mut self.ledger,
-                    grant,
-                    Ended::Orphaned,
-                ))),
+                Owned::Grant(grant) => {
+                    let lock =
+                        self.locks.drop_grant(&mut self.registry, grant, EndReason::Orphaned);
+                    left.push(Resource::Lock(lock));
+                }
                 Owned::Message => {
-                    left.push(Resource::Queue(self.queues.orphan(&mut self.ledger, number)))
+                    left.push(Resource::Queue(self.queues.orphan(&mut self.registry, number)))
                 }
             }
         }
-        self.ledger.note_ended(slot);
-        self.advance(&left, turn);
+        self.registry.note_ended(slot);
+        self.advance(&left, context);
     }
 
-    /// Ends every session, the oldest first. Who waits leaves before anything becomes free, so that nobody is served
-    /// on his way out: no message is delivered once more.
-    pub(in crate::machine) fn end_sessions(&mut self, turn: &mut Turn<'_>) {
-        self.go_on_unfinished(turn);
-        let sessions = self.ledger.all_living();
+    /// Ends every session, oldest first. All waits end before anything is released, so that no message is redelivered
+    /// to a session that is about to end.
+    pub(in crate::machine) fn end_sessions(&mut self, context: &mut ApplyContext<'_>) {
+        self.continue_deferred(context);
+        let sessions = self.registry.all_live();
         let mut left = Vec::new();
-        for (_, waiter) in self.ledger.all_waiters() {
-            left.push(self.end_wait(waiter, Outcome::refused(Code::SessionUnknown), turn));
+        for (_, waiter) in self.registry.all_waiters() {
+            left.push(self.end_wait(waiter, Outcome::refused(Code::SessionUnknown), context));
         }
-        self.advance(&left, turn);
-        self.queues.return_deliveries(&mut self.ledger, turn);
+        self.advance(&left, context);
+        self.queues.return_deliveries(&mut self.registry, context);
         for (_, session) in sessions {
-            self.end_session(session, turn);
+            self.end_session(session, context);
         }
-        self.ledger.remove_unused_leases();
+        self.registry.remove_unused_leases();
     }
 
     /// Ends a waiting call. Its wait ends too, unless that is to keep its place for a later call.
-    fn end_call(&mut self, waiter: u32, outcome: Outcome, turn: &mut Turn<'_>) -> Resource {
-        if !self.ledger.keeps_place(waiter) {
-            return self.end_wait(waiter, outcome, turn);
+    fn end_call(
+        &mut self,
+        waiter: u32,
+        outcome: Outcome,
+        context: &mut ApplyContext<'_>,
+    ) -> Resource {
+        if !self.registry.keeps_place(waiter) {
+            return self.end_wait(waiter, outcome, context);
         }
-        self.ledger.detach_call(waiter, outcome, turn);
-        self.ledger.waiter(waiter).resource
+        self.registry.detach_call(waiter, outcome, context);
+        self.registry.waiter(waiter).resource
     }
 
-    /// Ends a wait with its outcome: somebody is told. What it waited for is named, and others may be next there.
+    /// Ends a wait and wakes its caller with `outcome`. Returns the awaited resource, whose next waiters may now be
+    /// served.
     pub(in crate::machine) fn end_wait(
         &mut self,
         waiter: u32,
         outcome: Outcome,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Resource {
-        let resource = self.ledger.waiter(waiter).resource;
+        let resource = self.registry.waiter(waiter).resource;
         let waitlist = match resource {
             Resource::Lock(lock) => self.locks.waitlist(lock),
             Resource::Queue(queue) => {
-                self.queues.waitlist(queue, self.ledger.waiter(waiter).wait.ask)
+                self.queues.waitlist(queue, self.registry.waiter(waiter).wait.ask)
             }
         };
-        self.ledger.end_wait(waitlist, waiter, outcome, turn);
+        self.registry.end_wait(waitlist, waiter, outcome, context);
         resource
     }
 
-    /// A wait's time ran out: whoever stood behind it may be next.
-    pub(in crate::machine) fn wait_ended(&mut self, waiter: u32, turn: &mut Turn<'_>) {
-        let outcome = self.timeout(waiter, turn);
-        let left = self.end_call(waiter, outcome, turn);
-        self.advance(&[left], turn);
+    /// Times a wait out, and serves the waiters that it was blocking.
+    pub(in crate::machine) fn wait_ended(&mut self, waiter: u32, context: &mut ApplyContext<'_>) {
+        let outcome = self.timeout(waiter, context);
+        let left = self.end_call(waiter, outcome, context);
+        self.advance(&[left], context);
     }
 
-    /// What the call is told whose time to wait ran out.
-    fn timeout(&self, waiter: u32, turn: &Turn<'_>) -> Outcome {
-        let code = self.ledger.timeout(waiter, turn.now);
-        match self.ledger.waiter(waiter).resource {
-            Resource::Lock(lock) => self.locks.refusal(&self.ledger, lock, code),
+    /// The outcome of a call whose wait has timed out.
+    fn timeout(&self, waiter: u32, context: &ApplyContext<'_>) -> Outcome {
+        let code = self.registry.timeout(waiter, context.now);
+        match self.registry.waiter(waiter).resource {
+            Resource::Lock(lock) => self.locks.refusal(&self.registry, lock, code),
             Resource::Queue(_) => Outcome::refused(code),
         }
     }
 
-    /// Serves who is next in all that was left, each once, in the order given. An advance may forget
-    /// what it advances, but nothing else: so what is left stays there until its turn.
-    pub(super) fn advance(&mut self, left: &[Resource], turn: &mut Turn<'_>) {
+    /// Serves the next waiters of each resource in `left`, once each and in order. Serving a resource may remove its
+    /// own row but no other, so the remaining slots stay valid.
+    pub(super) fn advance(&mut self, left: &[Resource], context: &mut ApplyContext<'_>) {
         if left.is_empty() {
             return;
         }
         let mut seen = BTreeSet::new();
         for resource in left.iter().filter(|resource| seen.insert(**resource)) {
-            self.advance_one(*resource, turn);
+            self.advance_one(*resource, context);
         }
     }
 
-    /// Serves who is next for a resource.
-    pub(in crate::machine) fn advance_one(&mut self, resource: Resource, turn: &mut Turn<'_>) {
+    /// Serves the next waiters of one resource.
+    pub(in crate::machine) fn advance_one(
+        &mut self,
+        resource: Resource,
+        context: &mut ApplyContext<'_>,
+    ) {
         match resource {
-            Resource::Lock(lock) => self.locks.advance(&mut self.ledger, lock, turn),
-            Resource::Queue(queue) => self.queues.advance(&mut self.ledger, queue, turn),
+            Resource::Lock(lock) => self.locks.advance(&mut self.registry, lock, context),
+            Resource::Queue(queue) => self.queues.advance(&mut self.registry, queue, context),
         }
     }
 }

@@ -2,16 +2,16 @@
 
 use super::budget::Growth;
 use super::compat::writes_evict;
-use super::{Cache, LINE_OVERHEAD_BYTES, NUMBER_BYTES_MAX, Precondition};
+use super::{Cache, ENTRY_OVERHEAD_BYTES, NUMBER_BYTES_MAX, Precondition};
 use crate::machine::Outcome;
-use crate::machine::sessions::Ledger;
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 use wire::Code;
 use wire::message::{CacheIncrement, CachePut, CacheRequest, CacheTouch};
 
 impl Cache {
-    /// Whether the line that a write leaves has room beside those of the writes before it. `taken`: what those take of each pool.
+    /// True if the written entry fits its pool's budget together with those of the batch's earlier writes. `taken`
+    /// accumulates their bytes by pool.
     pub(in crate::machine) fn has_room(
         &self,
         write: &CacheRequest<'_>,
@@ -20,25 +20,25 @@ impl Cache {
         let (key, value_bytes) = match *write {
             CacheRequest::CachePut(CachePut { key, value, .. }) => (key, value.len()),
             CacheRequest::CacheIncrement(CacheIncrement { key, .. }) => (key, NUMBER_BYTES_MAX),
-            // Without budgets of namespaces a line that is there has its room.
+            // An existing entry always fits, unless a namespace budget moves it to another pool.
             CacheRequest::CacheTouch(CacheTouch { key, .. }) if self.pools.len() > 1 => {
-                (key, self.lines.find(key).map_or(0, |slot| self.lines[slot].value().len()))
+                (key, self.entries.find(key).map_or(0, |slot| self.entries[slot].value().len()))
             }
             _ => return true,
         };
         let pool = self.pool_of(key, u64::MAX);
         taken.resize(self.pools.len(), 0);
-        taken[pool] += (key.len() + value_bytes) as u64 + LINE_OVERHEAD_BYTES;
+        taken[pool] += (key.len() + value_bytes) as u64 + ENTRY_OVERHEAD_BYTES;
         taken[pool] <= self.pools[pool].bytes_max
     }
 
-    /// Whether a write would be done now, beside what the `earlier` ones add.
+    /// Checks that a write would succeed now, on top of the growth from the batch's `earlier` writes.
     ///
     /// # Errors
-    /// What it would be refused with.
-    pub(in crate::machine) fn vet(
+    /// The refusal that the write would get.
+    pub(in crate::machine) fn validate_write(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         write: &CacheRequest<'_>,
         earlier: &mut Growth,
     ) -> Result<(), Outcome> {
@@ -50,13 +50,15 @@ impl Cache {
             CacheRequest::CacheDelete(it) => {
                 (it.key, Precondition::of(it.expect, it.version), true)
             }
-            CacheRequest::CacheCheck(it) => (it.key, checked(it.expect, it.version), false),
+            CacheRequest::CacheCheck(it) => {
+                (it.key, Precondition::of(it.expect, it.version), false)
+            }
             CacheRequest::CacheTouch(it) => (it.key, Precondition::Any, true),
             CacheRequest::CacheIncrement(it) => (it.key, Precondition::Any, false),
             _ => return Err(Outcome::refused(Code::UnknownKind)),
         };
-        let found = self.live_line(ledger, &self.lines.probe(key), key);
-        if let Some(refused) = self.refusal(ledger, found, expect) {
+        let found = self.live_entry(registry, &self.entries.probe(key), key);
+        if let Some(refused) = self.refusal(registry, found, expect) {
             return Err(refused);
         }
         if is_needed && found.is_none() {
@@ -70,32 +72,24 @@ impl Cache {
             },
             _ => return Ok(()),
         };
-        match self.is_full_beside(ledger, found, (key, value_bytes), Some(earlier)) {
+        match self.is_full_after(registry, found, key, value_bytes, Some(earlier)) {
             true => Err(Outcome::refused(Code::StateFull)),
             false => Ok(()),
         }
     }
 
-    /// Several writes begin, each of which was vetted.
+    /// Begins a batch of validated writes.
     pub(in crate::machine) fn begin_batch(&mut self) {
         assert!(!self.is_batch, "one batch ends before the next begins");
         self.is_batch = true;
     }
 
-    /// All of them are done.
-    pub(in crate::machine) fn end_batch(&mut self, ledger: &mut Ledger) {
-        assert!(self.is_batch, "it was begun");
+    /// Ends the batch, and runs any eviction that its writes postponed.
+    pub(in crate::machine) fn end_batch(&mut self, registry: &mut SessionRegistry) {
+        assert!(self.is_batch, "a batch is in progress");
         self.is_batch = false;
-        if writes_evict(ledger) {
-            (0..self.pools.len()).for_each(|pool| self.make_room(ledger, pool, 0));
+        if writes_evict(registry) {
+            (0..self.pools.len()).for_each(|pool| self.make_room(registry, pool, 0));
         }
     }
-}
-
-/// What is only checked is looked at as what is written is.
-pub(super) fn checked(expect: wire::message::Expect, version: u64) -> Precondition {
-    if mutant::on(Mutant::BatchUnchecked) {
-        return Precondition::Any;
-    }
-    Precondition::of(expect, version)
 }

@@ -1,6 +1,6 @@
 //! Budgets: when the leader has to evict, when writes wait for that, and when a write is refused.
 //!
-//! From [`Level::EVICTION`] on only the leader evicts, and a pool may exceed its budget until the eviction is applied:
+//! From [`Level::EVICTION_CONTROL`] on only the leader evicts, and a pool may exceed its budget until the eviction is applied:
 //!
 //! | the pool holds | the leader |
 //! |---|---|
@@ -15,27 +15,26 @@ use super::entry::cost::Charge;
 use super::namespaces::COMMON_PART;
 use super::{COMMON, Cache, Pool};
 use crate::level::Level;
-use crate::machine::sessions::Ledger;
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::SessionRegistry;
 use alloc::collections::BTreeMap;
 
-/// Room is made once less than this part of the budget is left: one in so many.
-pub(super) const CROWDED: u64 = 32;
-/// Until this part is left. Writes wait once the budget is exceeded by as much.
-pub(super) const ROOMY: u64 = 16;
+/// Eviction starts when less than 1/32 of the budget is free.
+pub(super) const EVICT_START_DIVISOR: u64 = 32;
+/// Eviction stops when 1/16 of the budget is free. Writes wait once the budget is exceeded by the same fraction.
+pub(super) const EVICT_STOP_DIVISOR: u64 = 16;
 
-/// What the earlier writes of a batch add.
+/// The entries and bytes that a batch's earlier writes add.
 #[derive(Default)]
 pub(in crate::machine) struct Growth {
-    lines: usize,
+    entries: usize,
     /// Bytes by pool.
     bytes: BTreeMap<usize, u64>,
 }
 
 impl Cache {
-    /// Whether the leader has entries to name: little room is left in some pool, or a namespace adopts.
+    /// True if the leader must choose entries to evict or to adopt.
     #[inline]
-    pub(in crate::machine) fn is_crowded(&self) -> bool {
+    pub(in crate::machine) fn needs_eviction(&self) -> bool {
         match &self.pools[..] {
             [only] => only.surplus(only.bytes_max, 0) > 0,
             _ => self.is_adopting() || self.surpluses().any(|bytes| bytes > 0),
@@ -45,14 +44,14 @@ impl Cache {
     /// Whether writes have outrun eviction in some pool.
     pub(in crate::machine) fn is_overfull(&self) -> bool {
         self.limits().any(|(pool, limit)| {
-            pool.evicts && pool.bytes > limit.max(pool.tolerated) + limit / ROOMY
+            pool.evicts && pool.bytes > limit.max(pool.tolerated) + limit / EVICT_STOP_DIVISOR
         })
     }
 
     /// The bytes that are to be evicted from each pool now.
     pub(super) fn surpluses(&self) -> impl Iterator<Item = u64> {
         self.limits().enumerate().map(|(number, (pool, limit))| {
-            // What is too much there may be about to leave for another pool.
+            // The common pool's excess may be about to be adopted into another pool, so it is not evicted yet.
             let floor = if number == COMMON && self.is_adopting() { pool.tolerated } else { 0 };
             if pool.evicts { pool.surplus(limit, floor) } else { 0 }
         })
@@ -68,66 +67,69 @@ impl Cache {
         [(common, limit)].into_iter().chain(others.iter().map(|pool| (pool, pool.bytes_max)))
     }
 
-    /// Whether a write must be refused that leaves a key, which was `found` so, with a value of this length.
+    /// True if writing a value of this length must be refused for lack of room. `found` is the key's current slot, if
+    /// any.
     #[inline]
     pub(super) fn is_full(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         found: Option<u32>,
         key: &[u8],
         value_bytes: usize,
     ) -> bool {
-        let may_be = self.pools.len() > 1 || self.lines.len() >= self.lines_max;
-        // The writes of a batch were vetted together.
-        may_be && !self.is_batch && self.is_full_beside(ledger, found, (key, value_bytes), None)
+        let may_be = self.pools.len() > 1 || self.entries.len() >= self.entries_max;
+        // The writes of a batch were already validated together.
+        may_be && !self.is_batch && self.is_full_after(registry, found, key, value_bytes, None)
     }
 
-    /// The same beside the earlier writes of a batch, to which it is added. A write that grows nothing is never refused.
+    /// Like `is_full`, but on top of a batch's `earlier` growth, to which this write is added. A write that grows
+    /// nothing is never refused.
     #[inline(never)]
-    pub(super) fn is_full_beside(
+    pub(super) fn is_full_after(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         found: Option<u32>,
-        (key, value_bytes): (&[u8], usize),
+        key: &[u8],
+        value_bytes: usize,
         earlier: Option<&mut Growth>,
     ) -> bool {
-        if ledger.level() < Level::EVICTION {
+        if registry.level() < Level::EVICTION_CONTROL {
             return false;
         }
         let (pool, length) = (self.pool_of(key, u64::MAX), key.len() + value_bytes);
         let cost = |charge: Charge| charge.after_write(length).cost(length, false);
-        let grown = match found.map(|slot| &self.lines[slot]) {
+        let grown = match found.map(|slot| &self.entries[slot]) {
             None => cost(Charge::FLAT),
-            Some(line) if length <= line.length() => 0,
-            Some(line) => cost(line.charge).saturating_sub(line.charge.cost(line.length(), false)),
+            Some(entry) if length <= entry.length() => 0,
+            Some(entry) => {
+                cost(entry.charge).saturating_sub(entry.charge.cost(entry.length(), false))
+            }
         };
-        let (mut lines, mut bytes) = (usize::from(found.is_none()), grown);
+        let (mut entries, mut bytes) = (usize::from(found.is_none()), grown);
         if let Some(earlier) = earlier {
-            earlier.lines += lines;
+            earlier.entries += entries;
             let of_pool = earlier.bytes.entry(pool).or_default();
             *of_pool += grown;
-            (lines, bytes) = (earlier.lines, *of_pool);
+            (entries, bytes) = (earlier.entries, *of_pool);
         }
         let pool = &self.pools[pool];
-        (found.is_none() && self.lines.len() + lines > self.lines_max)
+        (found.is_none() && self.entries.len() + entries > self.entries_max)
             || (grown > 0 && pool.refuses(bytes))
     }
 }
 
 impl Pool {
-    /// The bytes that are to be evicted under a limit. So many stay in any case.
+    /// The bytes to evict under `limit`. The pool never shrinks below `floor` bytes.
     #[inline]
     fn surplus(&self, limit: u64, floor: u64) -> u64 {
-        match self.bytes > floor.max(limit - limit / CROWDED) {
-            true => self.bytes - floor.max(limit - limit / ROOMY),
+        match self.bytes > floor.max(limit - limit / EVICT_START_DIVISOR) {
+            true => self.bytes - floor.max(limit - limit / EVICT_STOP_DIVISOR),
             false => 0,
         }
     }
 
     /// A pool that never evicts does not grow past its budget.
     fn refuses(&self, more: u64) -> bool {
-        !self.evicts
-            && self.bytes + more > self.bytes_max
-            && !mutant::on(Mutant::FullNamespaceGrows)
+        !self.evicts && self.bytes + more > self.bytes_max
     }
 }

@@ -1,21 +1,22 @@
 //! The cache's rows in a snapshot.
 //!
 //! ```text
-//! line:       version u64 | deadline u64 | key | value [ | charge u8 ]
+//! entry:      version u64 | deadline u64 | key | value [ | charge u8 ]
 //! namespace:  policy | since u64 | pool u8 | pooled above u64 | name [ | on full u8 | adopts u8 [ | the principal that set the budget u32 ] ]
-//! owner:      agent 16 | version u64 | number u64 | deadline u64 | key [ | the line's deadline u64 ]
+//! owner:      near cache 16 | version u64 | number u64 | deadline u64 | key [ | the entry's deadline u64 ]
 //! ```
 //!
-//! A row has the fields in brackets only if they say something, which none does below level 14. A principal is stored from level 19 on.
+//! Fields in brackets are omitted when they have their default values, as they always do below level 14. A principal is
+//! stored from level 19 on.
 
 use super::entry::cost::Charge;
 use super::namespaces::Namespace;
-use super::owners::LineOwner;
-use super::{Blocks, Cache, HitCounts, Line};
-use crate::machine::codec::{Corrupt, Part, RowReader, kept, put_bytes, put_owed, walk};
+use super::owners::EntryOwner;
+use super::{Blocks, Cache, CacheEntry, HitCounts};
+use crate::machine::codec::{Corrupt, Part, RowReader, put_bytes, put_owed, saved_row, walk};
 use crate::machine::collections::slice::{Slice, SliceProgress};
 use crate::machine::collections::table::Row;
-use crate::machine::sessions::Ledger;
+use crate::machine::sessions::SessionRegistry;
 use crate::machine::tenancy::Setter;
 use alloc::vec::Vec;
 use wire::auth::PrincipalId;
@@ -24,7 +25,7 @@ use wire::message::OnFull;
 
 impl Cache {
     pub(in crate::machine) fn begin_walk(&mut self) {
-        self.lines.begin_walk();
+        self.entries.begin_walk();
     }
 
     pub(in crate::machine) fn walk(
@@ -32,17 +33,17 @@ impl Cache {
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> SliceProgress {
-        walk(&mut self.lines, slice, out, |table, owed, out| {
-            put_owed(out, owed, |out| put_line(out, &table[owed.slot]));
+        walk(&mut self.entries, slice, out, |table, owed, out| {
+            put_owed(out, owed, |out| put_entry(out, &table[owed.slot]));
         })
     }
 
-    /// A line is about to change.
+    /// Saves an entry for the running snapshot, if needed. Must be called before the entry changes.
     #[inline]
-    pub(super) fn keep_line(&mut self, slot: u32) {
-        if self.lines.owes(slot) {
-            let bytes = kept(|out| put_line(out, &self.lines[slot]));
-            self.lines.keep(slot, bytes);
+    pub(super) fn save_entry(&mut self, slot: u32) {
+        if self.entries.owes(slot) {
+            let bytes = saved_row(|out| put_entry(out, &self.entries[slot]));
+            self.entries.save(slot, bytes);
         }
     }
 
@@ -51,39 +52,39 @@ impl Cache {
         let (key, value) = (from.bytes()?, from.bytes()?);
         let charge = if from.left() > 0 { from.u8()? } else { 0 };
         let charge = Charge::from_number(charge).ok_or(Corrupt::Malformed)?;
-        let probe = self.lines.probe(key);
+        let probe = self.entries.probe(key);
         let slot =
-            self.lines.insert_by(probe, |it| it.insert(key, value, version, deadline, charge));
-        self.read.insert(version, slot);
+            self.entries.insert_by(probe, |it| it.insert(key, value, version, deadline, charge));
+        self.unlinked.insert(version, slot);
         Ok(Part::Last)
     }
 
-    /// Puts the first of the lines that were read in the order of eviction.
-    pub(in crate::machine) fn order(&mut self, ledger: &mut Ledger) -> SliceProgress {
-        let Some((_, slot)) = self.read.pop_first() else {
-            self.begin_changes(ledger);
+    /// Links the oldest of the entries loaded from a snapshot into its pool's eviction order.
+    pub(in crate::machine) fn order(&mut self, registry: &mut SessionRegistry) -> SliceProgress {
+        let Some((_, slot)) = self.unlinked.pop_first() else {
+            self.begin_changes(registry);
             return SliceProgress::Done;
         };
-        let line = &self.lines[slot];
-        let pool = self.pool_of(line.key(), line.version);
-        self.pools[pool].link(pool, ledger, slot, self.lines.row_mut(slot));
+        let entry = &self.entries[slot];
+        let pool = self.pool_of(entry.key(), entry.version);
+        self.pools[pool].link(pool, registry, slot, self.entries.row_mut(slot));
         SliceProgress::More
     }
 
-    /// Frees some of the lines. True: none is left.
-    pub(in crate::machine) fn shed(&mut self, slice: &mut Slice) -> bool {
-        self.lines.shed_by(slice, Blocks::shed)
-            && self.pools.iter_mut().all(|pool| pool.by_version.shed(slice))
+    /// Frees a slice of the entries. Returns true once none is left.
+    pub(in crate::machine) fn free_slice(&mut self, slice: &mut Slice) -> bool {
+        self.entries.free_slice_with(slice, Blocks::free_slice)
+            && self.pools.iter_mut().all(|pool| pool.by_version.free_slice(slice))
     }
 }
 
-pub(super) fn put_line(out: &mut Vec<u8>, line: &Line) {
-    out.put_u64(line.version);
-    out.put_u64(line.deadline.0);
-    put_bytes(out, line.key());
-    put_bytes(out, line.value());
-    if line.charge != Charge::FLAT {
-        out.put_u8(line.charge.number());
+pub(super) fn put_entry(out: &mut Vec<u8>, entry: &CacheEntry) {
+    out.put_u64(entry.version);
+    out.put_u64(entry.deadline.0);
+    put_bytes(out, entry.key());
+    put_bytes(out, entry.value());
+    if entry.charge != Charge::FLAT {
+        out.put_u8(entry.charge.number());
     }
 }
 
@@ -108,11 +109,11 @@ impl Cache {
         })
     }
 
-    /// Its row is about to change.
-    pub(super) fn keep_namespace(&mut self, slot: u32) {
+    /// Saves a namespace for the running snapshot, if needed. Must be called before its row changes.
+    pub(super) fn save_namespace(&mut self, slot: u32) {
         if self.namespaces.owes(slot) {
-            let bytes = kept(|out| put_namespace(out, &self.namespaces[slot]));
-            self.namespaces.keep(slot, bytes);
+            let bytes = saved_row(|out| put_namespace(out, &self.namespaces[slot]));
+            self.namespaces.save(slot, bytes);
         }
     }
 
@@ -175,34 +176,34 @@ impl Cache {
         })
     }
 
-    /// Its row is about to change.
-    pub(super) fn keep_owner(&mut self, slot: u32) {
+    /// Saves an owner for the running snapshot, if needed. Must be called before its row changes.
+    pub(super) fn save_owner(&mut self, slot: u32) {
         if self.owners.owes(slot) {
-            let bytes = kept(|out| put_owner(out, &self.owners[slot]));
-            self.owners.keep(slot, bytes);
+            let bytes = saved_row(|out| put_owner(out, &self.owners[slot]));
+            self.owners.save(slot, bytes);
         }
     }
 
     pub(in crate::machine) fn read_owner(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
-        let (agent, version, number) = (from.session()?, from.u64()?, from.u64()?);
+        let (near_cache, version, number) = (from.session()?, from.u64()?, from.u64()?);
         let (deadline, key) = (from.time()?, from.bytes()?.into());
         let ends = if from.left() > 0 { Some(from.time()?) } else { None };
-        self.add_owner(ledger, LineOwner { key, agent, version, number, deadline, ends });
+        self.add_owner(registry, EntryOwner { key, near_cache, version, number, deadline, ends });
         Ok(Part::Last)
     }
 
-    /// Frees some of them. True: none is left.
-    pub(in crate::machine) fn shed_owners(&mut self, slice: &mut Slice) -> bool {
-        self.owners.shed(slice, |_, _| true)
+    /// Frees a slice of the owners. Returns true once none is left.
+    pub(in crate::machine) fn free_owners_slice(&mut self, slice: &mut Slice) -> bool {
+        self.owners.free_slice(slice, |_, _| true)
     }
 }
 
-pub(super) fn put_owner(out: &mut Vec<u8>, owner: &LineOwner) {
-    out.put(&owner.agent.0);
+pub(super) fn put_owner(out: &mut Vec<u8>, owner: &EntryOwner) {
+    out.put(&owner.near_cache.0);
     out.put_u64(owner.version);
     out.put_u64(owner.number);
     out.put_u64(owner.deadline.0);

@@ -3,22 +3,22 @@
 use super::Cache;
 use super::entry::Blocks;
 use crate::machine::collections::table::Row;
-use crate::machine::sessions::Ledger;
+use crate::machine::sessions::SessionRegistry;
 
 impl Cache {
-    /// The number of slots: that of each entry is below it.
+    /// An exclusive upper bound on the slots of entries.
     pub(in crate::machine) fn slots(&self) -> u32 {
-        self.lines.slots()
+        self.entries.slots()
     }
 
-    /// The same of owners.
+    /// An exclusive upper bound on the slots of owners.
     pub(in crate::machine) fn owner_slots(&self) -> u32 {
         self.owners.slots()
     }
 
     /// The key of the entry in a slot.
     pub(in crate::machine) fn key_at(&self, slot: u32) -> Option<&[u8]> {
-        self.lines.get(slot).map(Row::key)
+        self.entries.get(slot).map(Row::key)
     }
 
     /// The key of the owner in a slot.
@@ -27,20 +27,20 @@ impl Cache {
     }
 
     /// Drops the ownership of an entry.
-    pub(in crate::machine) fn drop_owner(&mut self, ledger: &mut Ledger, key: &[u8]) {
+    pub(in crate::machine) fn drop_owner(&mut self, registry: &mut SessionRegistry, key: &[u8]) {
         if let Some(slot) = self.owners.find(key) {
-            self.remove_owner(ledger, slot);
+            self.remove_owner(registry, slot);
         }
     }
 
     /// Drops an entry.
-    pub(in crate::machine) fn drop_line(&mut self, ledger: &mut Ledger, key: &[u8]) {
-        let probe = self.lines.probe(key);
-        let Some(slot) = self.lines.find_at(&probe, key) else { return };
-        self.keep_line(slot);
-        let line = &self.lines[slot];
-        self.pools[usize::from(line.pool)].unlink(ledger, slot, line);
-        self.lines.remove_by(probe, slot, Blocks::remove);
-        self.lines.trim(&probe);
+    pub(in crate::machine) fn drop_entry(&mut self, registry: &mut SessionRegistry, key: &[u8]) {
+        let probe = self.entries.probe(key);
+        let Some(slot) = self.entries.find_at(&probe, key) else { return };
+        self.save_entry(slot);
+        let entry = &self.entries[slot];
+        self.pools[usize::from(entry.pool)].unlink(registry, slot, entry);
+        self.entries.remove_by(probe, slot, Blocks::remove);
+        self.entries.trim(&probe);
     }
 }

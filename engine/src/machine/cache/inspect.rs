@@ -1,7 +1,7 @@
-//! What only the simulator and the tests look at: the cache's invariants, and its rows in one order.
+//! Invariant checks and sorted snapshot rows of the cache, for the simulator and tests.
 
-use super::codec::{put_line, put_namespace, put_owner};
-use super::{Cache, LineTable, Pool};
+use super::codec::{put_entry, put_namespace, put_owner};
+use super::{Cache, EntryTable, Pool};
 use crate::level::Level;
 use crate::machine::codec::{put_sorted, row};
 use crate::machine::collections::table::Row;
@@ -10,51 +10,52 @@ use crate::time::Elapsed;
 use alloc::vec::Vec;
 
 impl Pool {
-    /// Those of its lines, in the order of eviction.
-    pub(super) fn slots(&self, lines: &LineTable) -> impl Iterator<Item = u32> {
+    /// The slots of the pool's entries, in eviction order.
+    pub(super) fn slots(&self, entries: &EntryTable) -> impl Iterator<Item = u32> {
         core::iter::successors(self.by_version.first(), |slot| {
-            self.by_version.after(lines[*slot].rank)
+            self.by_version.after(entries[*slot].rank)
         })
     }
 }
 
 impl Cache {
-    /// Looks at every line.
+    /// Checks the invariants of every entry and pool.
     ///
     /// # Panics
     /// When an invariant does not hold.
     pub(in crate::machine) fn verify(&self, level: Level, census: &mut Census) {
-        for (slot, line) in self.lines.iter() {
-            census.timers += usize::from(line.deadline != Elapsed::MAX);
-            assert_eq!(self.lines.find(line.key()), Some(slot));
-            assert_eq!(usize::from(line.pool), self.pool_of(line.key(), line.version));
+        for (slot, entry) in self.entries.iter() {
+            census.timers += usize::from(entry.deadline != Elapsed::MAX);
+            assert_eq!(self.entries.find(entry.key()), Some(slot));
+            assert_eq!(usize::from(entry.pool), self.pool_of(entry.key(), entry.version));
         }
         census.timers += self.owners.len();
-        assert!(self.read.is_empty(), "a line that was read is in order");
+        assert!(self.unlinked.is_empty(), "every loaded entry is linked");
         assert_eq!(
-            self.lines.len(),
+            self.entries.len(),
             self.pools.iter().map(|pool| pool.by_version.len()).sum::<usize>()
         );
         for pool in &self.pools {
-            let lines = || pool.slots(&self.lines).map(|slot| &self.lines[slot]);
+            let entries = || pool.slots(&self.entries).map(|slot| &self.entries[slot]);
             assert_eq!(
                 pool.bytes,
-                lines().map(|line| line.cost()).sum::<u64>(),
+                entries().map(|entry| entry.cost()).sum::<u64>(),
                 "bytes are counted"
             );
-            // Only a budget of a namespace lowers another one.
-            let may_exceed = self.pools.len() > 1 || level >= Level::EVICTION;
+            // Below `Level::EVICTION_CONTROL`, a pool can exceed its budget only after a namespace policy has lowered that
+            // budget.
+            let may_exceed = self.pools.len() > 1 || level >= Level::EVICTION_CONTROL;
             assert!(pool.bytes <= pool.bytes_max || may_exceed, "the budget is kept");
             assert_eq!(pool.owed_bytes, 0, "an entry makes the room that it needs");
-            assert!(lines().is_sorted_by_key(|line| line.version));
-            pool.verify_replacement(&self.lines);
+            assert!(entries().is_sorted_by_key(|entry| entry.version));
+            pool.verify_replacement(&self.entries);
         }
     }
 
-    /// Lowers the limit of lines, which no test could reach.
+    /// Lowers the limit on entries, because no test could reach the real one.
     #[cfg(test)]
-    pub(in crate::machine) fn limit_lines(&mut self, lines_max: usize) {
-        self.lines_max = lines_max;
+    pub(in crate::machine) fn limit_entries(&mut self, entries_max: usize) {
+        self.entries_max = entries_max;
     }
 
     /// Appends every namespace, sorted by its bytes.
@@ -67,8 +68,8 @@ impl Cache {
         put_sorted(out, self.owners.iter().map(|(_, it)| row(|out| put_owner(out, it))));
     }
 
-    /// Appends every line, sorted by its bytes.
+    /// Appends every entry, sorted by its bytes.
     pub(in crate::machine) fn put_sorted(&self, out: &mut Vec<u8>) {
-        put_sorted(out, self.lines.iter().map(|(_, line)| row(|out| put_line(out, line))));
+        put_sorted(out, self.entries.iter().map(|(_, entry)| row(|out| put_entry(out, entry))));
     }
 }

@@ -1,24 +1,23 @@
-//! Namespaces that have a policy: how long their lines live, what they may take, what agents may do with them.
+//! Namespace policies: a default TTL, a budget, and how near caches may share the entries.
 //!
-//! A budget is a [`Pool`] of its own, cut out of the common one. Lines get there as they are written, and those of before by
-//! [`adoption`](super::adoption), if the policy was set at [`Level::EVICTION`] or later. A pool is never taken away, since that would have to move its lines.
+//! A namespace with a budget has its own [`Pool`], whose bytes are taken from the common pool. Entries join it when
+//! they are written. Older entries join by [`adoption`](super::adoption), if the policy was set at [`Level::EVICTION_CONTROL`]
+//! or later. A pool is never removed, because its entries would have to move.
 //!
 //! # Invariants
 //!
 //! - The budgets of all pools add up to the shard's, or to twice that until a split has ended.
-//! - Where no namespace has a policy, no key is looked up here.
+//! - If no namespace has a policy, no key is looked up here.
 
-use super::adoption::covers_older_lines;
 use super::compat::writes_evict;
-use super::{COMMON, Cache, HitCounts, Pool, line_deadline};
+use super::{COMMON, Cache, HitCounts, Pool, entry_deadline};
 use crate::level::Level;
 use crate::limits::NAMESPACES_MAX;
 use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::collections::table::{Row, Table};
-use crate::machine::sessions::Ledger;
+use crate::machine::sessions::SessionRegistry;
 use crate::machine::tenancy::Setter;
 use crate::machine::{Outcome, View};
-use crate::mutant::{self, Mutant};
 use crate::share::Fill;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
@@ -26,11 +25,11 @@ use core::cell::Cell;
 use wire::auth::{Need, Rights, Scope, Verb};
 use wire::cache::redis;
 use wire::limits::VALUE_BYTES_MAX;
-use wire::message::{CachePolicies, Eviction, OnFull, Sharing};
+use wire::message::{CachePolicies, Eviction, NearCacheMode, OnFull};
 use wire::namespaces::{self, Policy};
 use wire::{Code, name};
 
-/// The part of a shard's budget that stays common: one in so many.
+/// At least `1 / COMMON_PART` of a shard's budget stays with the common pool.
 pub(super) const COMMON_PART: u64 = 8;
 
 /// A namespace that has a policy.
@@ -40,12 +39,12 @@ pub(super) struct Namespace {
     /// The principal that set its budget, if it has one.
     pub setter: Setter,
     pub on_full: OnFull,
-    /// When that was set.
+    /// The time at which the policy was set.
     pub since: Elapsed,
-    /// Where its lines are whose versions are above `pooled_above`.
+    /// The pool of the namespace's entries with versions above `pooled_above`. Older ones are in the common pool.
     pub pool: usize,
     pub pooled_above: u64,
-    /// Its older lines are being moved there.
+    /// True while older entries are being moved into `pool`.
     pub adopts: bool,
     pub reads: HitCounts,
 }
@@ -66,33 +65,33 @@ impl Table<Namespace> {
 }
 
 impl Cache {
-    /// What agents may do with a line, and since when that is so.
-    pub(in crate::machine) fn sharing(&self, key: &[u8]) -> (Sharing, Elapsed) {
-        let unsaid = (Policy::DEFAULT.sharing, Elapsed::ZERO);
-        self.namespace_of(key).map_or(unsaid, |it| (it.policy.sharing, it.since))
+    /// The near-cache sharing mode for a key, and the time at which it was set.
+    pub(in crate::machine) fn sharing(&self, key: &[u8]) -> (NearCacheMode, Elapsed) {
+        let default_sharing = (Policy::DEFAULT.sharing, Elapsed::ZERO);
+        self.namespace_of(key).map_or(default_sharing, |it| (it.policy.sharing, it.since))
     }
 
-    /// What a line that is written now may take with all that it has to make room among, in bytes.
+    /// The budget, in bytes, of the pool that a write of this key would go to.
     #[inline]
     pub(super) fn budget_of(&self, key: &[u8]) -> u64 {
         self.pools[self.pool_of(key, u64::MAX)].bytes_max
     }
 
-    /// The pool of a line that has this version.
+    /// The pool of the entry with this key and version.
     #[inline]
     pub(super) fn pool_of(&self, key: &[u8], version: u64) -> usize {
         let namespace = self.namespace_of(key).filter(|it| version > it.pooled_above);
-        namespace.filter(|_| keeps_budgets()).map_or(COMMON, |it| it.pool)
+        namespace.map_or(COMMON, |it| it.pool)
     }
 
-    /// When a line ends that is written now with this time to live.
+    /// The expiry time of an entry that is written `now`. A `ttl_ms` of 0 selects the namespace's default TTL.
     #[inline]
     pub(super) fn deadline_of(&self, key: &[u8], ttl_ms: u32, now: Elapsed) -> Elapsed {
-        let namespace = self.namespace_of(key).filter(|_| lives_by_policy(ttl_ms));
-        line_deadline(namespace.map_or(ttl_ms, |it| it.policy.lives_ms(key, now.0)), now)
+        let namespace = self.namespace_of(key).filter(|_| ttl_ms == 0);
+        entry_deadline(namespace.map_or(ttl_ms, |it| it.policy.lives_ms(key, now.0)), now)
     }
 
-    /// Counts a read, for the shard and for the line's namespace.
+    /// Counts a read, for the shard and for the key's namespace.
     #[inline]
     pub(super) fn count_read(&self, key: &[u8], which: impl Fn(&HitCounts) -> &Cell<u64>) {
         which(&self.reads).update(|reads| reads + 1);
@@ -106,7 +105,8 @@ impl Cache {
         if self.namespaces.len() == 0 { None } else { self.find_namespace(key) }
     }
 
-    /// A write asks several times, and consecutive keys mostly share a namespace. So the last one is tried before hashing.
+    /// Finds a key's namespace. The previous result is tried before hashing, because a write looks its namespace up
+    /// several times and consecutive keys usually share one.
     #[inline(never)]
     fn find_namespace(&self, key: &[u8]) -> Option<&Namespace> {
         let name = name::namespace(key);
@@ -117,11 +117,12 @@ impl Cache {
         })
     }
 
-    /// Sets the policy of a namespace. Without `on_full` that stays as it is: a client that does not know of it must not undo it.
+    /// Sets a namespace's policy. If `on_full` is `None`, that setting is kept, so that an older client does not reset
+    /// it.
     #[cold]
     pub(super) fn configure(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         name: &[u8],
         policy: Policy,
         on_full: Option<OnFull>,
@@ -130,29 +131,28 @@ impl Cache {
         let found = self.namespaces.find(name);
         let on_full = on_full.or(found.map(|slot| self.namespaces[slot].on_full));
         let on_full = on_full.unwrap_or(OnFull::Evict);
-        if let Err(code) = self.vet_policy(name, (policy, on_full), found) {
+        if let Err(code) = self.validate_policy(name, policy, on_full, found) {
             return Outcome::refused(code);
         }
         let before = found.map(|slot| {
-            self.keep_namespace(slot);
+            self.save_namespace(slot);
             self.namespaces.remove(slot)
         });
         let (pool, pooled_above) = match &before {
             Some(before) if before.pool != COMMON => (before.pool, before.pooled_above),
-            _ if policy.bytes_max > 0 => (self.pools.len(), ledger.issued()),
+            _ if policy.bytes_max > 0 => (self.pools.len(), registry.issued()),
             _ => (COMMON, 0),
         };
         assert_eq!(pool == COMMON, policy.bytes_max == 0, "a budget is a pool");
         if policy != Policy::DEFAULT {
-            let (name, since) = (name.into(), ledger.clock());
+            let (name, since) = (name.into(), registry.clock());
             let earlier = before
                 .as_ref()
                 .filter(|it| it.pool != COMMON)
                 .map_or(Setter::NOBODY, |it| it.setter);
-            let setter = earlier.followed_by(setter, ledger.level());
+            let setter = earlier.followed_by(setter, registry.level());
             let reads = before.map(|before| before.reads).unwrap_or_default();
-            let adopts =
-                ledger.level() >= Level::EVICTION && pooled_above > 0 && covers_older_lines();
+            let adopts = registry.level() >= Level::EVICTION_CONTROL && pooled_above > 0;
             self.add_namespace(Namespace {
                 name,
                 policy,
@@ -166,22 +166,22 @@ impl Cache {
             });
         }
         for pool in [COMMON, pool] {
-            if writes_evict(ledger) {
-                // As much as one write may have to. The leader names the lines that are still too many.
-                self.make_room(ledger, pool, VALUE_BYTES_MAX as u64);
+            if writes_evict(registry) {
+                // Evict no more than the largest write could. The leader evicts the remaining excess later.
+                self.make_room(registry, pool, VALUE_BYTES_MAX as u64);
             }
             self.pools[pool].tolerated = self.pools[pool].bytes;
         }
-        assert!(self.namespaces.len() <= NAMESPACES_MAX, "they are bounded");
+        assert!(self.namespaces.len() <= NAMESPACES_MAX, "namespaces are bounded");
         Outcome::Done { token: 0 }
     }
 
-    /// Gives a Redis database a budget that never evicts. False if there is no room for one.
+    /// Gives a Redis database a budget that never evicts, because its keys may be locks. False if there is no room.
     ///
     /// The first database gets 1/2 of the shard's cache, the second 1/8, and each further one half as much, down to 1/128. So
     /// all of them fit into the assignable part.
     #[cold]
-    pub(super) fn reserve_database(&mut self, ledger: &mut Ledger, name: &[u8]) -> bool {
+    pub(super) fn reserve_database(&mut self, registry: &mut SessionRegistry, name: &[u8]) -> bool {
         let is_reserved = |it: &Namespace| it.pool != COMMON && redis::is_database(&it.name);
         let halvings = match self.namespaces.iter().filter(|(_, it)| is_reserved(it)).count() {
             0 => 1,
@@ -193,14 +193,15 @@ impl Cache {
         let policy = Policy { bytes_max, ..before.unwrap_or(Policy::DEFAULT) };
         assert!(before.is_none_or(|it| it.bytes_max == 0), "an operator's budget stays");
         bytes_max > 0
-            && self.configure(ledger, name, policy, Some(database_on_full()), Setter::NOBODY)
+            && self.configure(registry, name, policy, Some(OnFull::Refuse), Setter::NOBODY)
                 == Outcome::Done { token: 0 }
     }
 
-    fn vet_policy(
+    fn validate_policy(
         &self,
         name: &[u8],
-        (policy, on_full): (Policy, OnFull),
+        policy: Policy,
+        on_full: OnFull,
         found: Option<u32>,
     ) -> Result<(), Code> {
         if name.contains(&b'/') {
@@ -218,17 +219,17 @@ impl Cache {
         if fits { Ok(()) } else { Err(Code::BudgetUnfit) }
     }
 
-    /// Takes a namespace in, and gives its pool what its policy says.
+    /// Inserts a namespace, and configures its pool from its policy.
     pub(super) fn add_namespace(&mut self, namespace: Namespace) {
         let Namespace { policy, on_full, pool, adopts, .. } = namespace;
         self.namespaces.insert(namespace);
         if pool == COMMON {
             return;
         }
-        // A snapshot has them in any order.
+        // A snapshot lists namespaces in any order, so lower-numbered pools may not exist yet.
         self.pools.resize_with(self.pools.len().max(pool + 1), || Pool::new(0));
         (self.pools[pool].evicts, self.pools[pool].adopts) = (evicts(on_full), adopts);
-        self.pools[pool].replacement.go_by(policy.eviction);
+        self.pools[pool].replacement.set_policy(policy.eviction);
         self.size_pools();
     }
 
@@ -259,7 +260,7 @@ impl Cache {
         self.bytes_max - self.bytes_max / COMMON_PART
     }
 
-    /// The sum of their budgets.
+    /// The sum of the namespaces' budgets.
     fn assigned(&self) -> u64 {
         self.namespaces.iter().map(|(_, it)| it.policy.bytes_max).fold(0, u64::saturating_add)
     }
@@ -277,22 +278,23 @@ impl Cache {
         self.pools[COMMON].bytes_max = common.saturating_mul(factor);
     }
 
-    /// Sets the shard's budget. Nothing is evicted here: the leader names the excess, and none in a namespace that never evicts.
+    /// Sets the shard's budget. Nothing is evicted here: the leader evicts the excess later, except from namespaces
+    /// that never evict.
     pub(in crate::machine) fn set_budget(&mut self, bytes_max: u64, is_doubled: bool) {
         if (self.bytes_max, self.is_doubled) != (bytes_max, is_doubled) {
             (self.bytes_max, self.is_doubled) = (bytes_max, is_doubled);
-            self.lines.rows_mut().set_budget(bytes_max);
+            self.entries.rows_mut().set_budget(bytes_max);
             self.size_pools();
-            self.forget_reads();
+            self.reset_replacement();
         }
     }
 
-    /// Divides each namespace's budget among so many shards.
+    /// Divides each namespace's budget by `shards`.
     pub(in crate::machine) fn divide_namespace_budgets(&mut self, shards: u32) {
-        let shards = if mutant::on(Mutant::SplitKeepsBudgets) { 1 } else { u64::from(shards) };
+        let shards = u64::from(shards);
         for slot in 0..self.namespaces.slots() {
             if self.namespaces.get(slot).is_some_and(|it| it.pool != COMMON) {
-                self.keep_namespace(slot);
+                self.save_namespace(slot);
                 let policy = &mut self.namespaces.row_mut(slot).policy;
                 policy.bytes_max = (policy.bytes_max / shards).max(1);
             }
@@ -300,7 +302,7 @@ impl Cache {
         self.size_pools();
     }
 
-    /// All of them, or those that do this when they are full.
+    /// Lists the namespaces that have a policy, optionally only those with the given `OnFull` setting.
     pub(super) fn list_namespaces(&self, only: Option<OnFull>) -> View<'static> {
         let (mut rows, mut body) = (Vec::new(), Vec::new());
         let all =
@@ -308,36 +310,16 @@ impl Cache {
         for (_, Namespace { name, policy, pool, reads, .. }) in all {
             let bytes = if *pool == COMMON { 0 } else { self.pools[*pool].bytes };
             let (hits, misses) = (reads.hits.get(), reads.misses.get());
-            namespaces::Row { name, policy: listed(*policy), bytes, hits, misses }.write(&mut rows);
+            namespaces::Row { name, policy: *policy, bytes, hits, misses }.write(&mut rows);
         }
         CachePolicies { rows: &rows }.encode(&mut body);
         View::Answer { kind: CachePolicies::KIND, body }
     }
 }
 
-/// A line without a time to live of its own has its namespace's.
-fn lives_by_policy(ttl_ms: u32) -> bool {
-    ttl_ms == 0 && !mutant::on(Mutant::DefaultTimeIgnored)
-}
-
-/// A namespace that refuses writes when it is full loses no line to eviction.
+/// True if a namespace with this setting allows eviction.
 fn evicts(on_full: OnFull) -> bool {
-    on_full == OnFull::Evict || mutant::on(Mutant::NeverEvictIgnored)
-}
-
-/// A Redis database holds locks, so it refuses writes when it is full.
-fn database_on_full() -> OnFull {
-    if mutant::on(Mutant::ApplyDatabaseEvicts) { OnFull::Evict } else { OnFull::Refuse }
-}
-
-/// A policy is listed as it was set.
-fn listed(policy: Policy) -> Policy {
-    if mutant::on(Mutant::PolicyUnlisted) { Policy::DEFAULT } else { policy }
-}
-
-/// The lines of a namespace with a budget make room for each other.
-fn keeps_budgets() -> bool {
-    !mutant::on(Mutant::BudgetIgnored)
+    on_full == OnFull::Evict
 }
 
 const _: () = assert!(NAMESPACES_MAX <= u8::MAX as usize);

@@ -5,17 +5,16 @@
 //!
 //! # Invariants
 //!
-//! - Every key is checked against the shard's range, because the keys need not share a hash tag. [`Ledger::owns`] does not
+//! - Every key is checked against the shard's range, because the keys need not share a hash tag. [`SessionRegistry::owns`] does not
 //!   suffice: it accepts every name in a shard that was never split.
 //! - No list writes to a Redis database that has no budget of its own, where memory pressure could evict a lock.
 
 use super::budget::Growth;
-use super::{Became, COMMON, Cache};
+use super::{COMMON, Cache, ChangeKind, Lookup};
 use crate::machine::collections::table::Probe;
 use crate::machine::context::Verdict;
-use crate::machine::sessions::Ledger;
+use crate::machine::sessions::SessionRegistry;
 use crate::machine::{Outcome, ReadAt, View};
-use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Elapsed};
 use alloc::vec::Vec;
 use wire::cache::ops::{self, Entry, Failure, Keyed, NO_EXPIRY, Op};
@@ -39,7 +38,7 @@ impl Cache {
     #[inline(never)]
     pub(in crate::machine) fn apply(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         range: Range,
         list: &CacheApply<'_>,
     ) -> Verdict {
@@ -54,18 +53,18 @@ impl Cache {
         if ops.iter().any(|it| self.owner_of(it.key).is_some()) {
             return Verdict::NotYet;
         }
-        assert!(ledger.range().is_none_or(|it| it == range), "the ledger has the same range");
+        assert!(registry.range().is_none_or(|it| it == range), "the registry has the same range");
         if ops.iter().any(|it| matches!(it.op, Op::AbsentSince(_))) {
-            self.removals.start(ledger);
+            self.removals.start(registry);
         }
         let (mut results, mut drafts) = (Vec::with_capacity(ops.len()), Vec::new());
-        let probes = self.warm_all(ops.iter().map(|it| it.key));
+        let probes = self.prefetch_all(ops.iter().map(|it| it.key));
         for group in ops.chunk_by(|_, next| next.joins) {
             let before = results.len();
             let probed = group.iter().zip(&probes[before..]);
-            let evaluated = self.evaluate(ledger, probed, &mut drafts, &mut results);
-            match evaluated.and_then(|()| self.find_room(ledger, &drafts)) {
-                Ok(()) => drafts.drain(..).for_each(|draft| self.store(ledger, &draft)),
+            let evaluated = self.evaluate(registry, probed, &mut drafts, &mut results);
+            match evaluated.and_then(|()| self.find_room(registry, &drafts)) {
+                Ok(()) => drafts.drain(..).for_each(|draft| self.store(registry, &draft)),
                 Err(failure) => {
                     drafts.clear();
                     results.truncate(before);
@@ -79,7 +78,7 @@ impl Cache {
 
     fn evaluate<'a>(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         group: impl Iterator<Item = (&'a Keyed<'a>, &'a Probe)>,
         drafts: &mut Vec<Draft<'a>>,
         results: &mut Vec<Receipt>,
@@ -87,45 +86,60 @@ impl Cache {
         assert!(drafts.is_empty(), "a group starts from the stored entries");
         for (&Keyed { key, op, .. }, &probe) in group {
             let at = drafts.iter().position(|it| it.key == key).unwrap_or_else(|| {
-                drafts.push(self.draft(ledger, probe, key));
+                drafts.push(self.draft(registry, probe, key));
                 drafts.len() - 1
             });
-            let line = drafts[at].found.map(|slot| &self.lines[slot]);
+            let cached = drafts[at].found.map(|slot| &self.entries[slot]);
             let holds = match op {
-                Op::Check(expected) => passes(expected, line.map_or(0, |line| line.version)),
-                Op::AbsentSince(mark) => line.is_none() && !self.removals.may_have(key, mark),
+                // An absent key has version 0.
+                Op::Check(expected) => expected == cached.map_or(0, |cached| cached.version),
+                Op::AbsentSince(mark) => {
+                    cached.is_none() && !self.removals.may_have_removed(key, mark)
+                }
                 _ => true,
             };
             if !holds {
                 return Err(Failure::Conflict);
             }
-            let stored = line.map_or(&[][..], |line| line.value());
+            let stored = cached.map_or(&[][..], |cached| cached.value());
             results.push(ops::to_receipt(drafts[at].entry.apply(stored, op)));
         }
         Ok(())
     }
 
-    fn draft<'a>(&mut self, ledger: &mut Ledger, probe: Probe, key: &'a [u8]) -> Draft<'a> {
-        let found = self.live_line(ledger, &probe, key);
-        let entry = found.map(|slot| &self.lines[slot]).map_or(Entry::stored(0, 0), |line| {
-            Entry::stored(line.value().len(), remaining_ms(line.deadline, ledger.expiry_clock()))
+    fn draft<'a>(
+        &mut self,
+        registry: &mut SessionRegistry,
+        probe: Probe,
+        key: &'a [u8],
+    ) -> Draft<'a> {
+        let found = self.live_entry(registry, &probe, key);
+        let entry = found.map(|slot| &self.entries[slot]).map_or(Entry::stored(0, 0), |cached| {
+            Entry::stored(
+                cached.value().len(),
+                remaining_ms(cached.deadline, registry.expiry_clock()),
+            )
         });
         Draft { key, probe, found, entry }
     }
 
     /// Checks that the budgets have room for all of a group's writes together.
-    fn find_room(&mut self, ledger: &mut Ledger, drafts: &[Draft<'_>]) -> Result<(), Failure> {
+    fn find_room(
+        &mut self,
+        registry: &mut SessionRegistry,
+        drafts: &[Draft<'_>],
+    ) -> Result<(), Failure> {
         let mut earlier = (drafts.len() > 1).then(Growth::default);
         for draft in drafts.iter().filter(|it| it.entry.is_changed && it.entry.exists()) {
             let (key, value_bytes) = (draft.key, draft.entry.value_bytes());
             if self.pool_of(key, u64::MAX) == COMMON
                 && redis::is_database(name::namespace(key))
-                && !self.reserve_database(ledger, name::namespace(key))
+                && !self.reserve_database(registry, name::namespace(key))
             {
                 return Err(Failure::Full);
             }
-            if !self.may_have(key, value_bytes)
-                || self.is_full_beside(ledger, draft.found, (key, value_bytes), earlier.as_mut())
+            if !self.fits_budget(key, value_bytes)
+                || self.is_full_after(registry, draft.found, key, value_bytes, earlier.as_mut())
             {
                 return Err(Failure::Full);
             }
@@ -133,27 +147,27 @@ impl Cache {
         Ok(())
     }
 
-    fn store(&mut self, ledger: &mut Ledger, draft: &Draft<'_>) {
+    fn store(&mut self, registry: &mut SessionRegistry, draft: &Draft<'_>) {
         let &Draft { key, probe, found, ref entry } = draft;
         assert!(entry.kept == 0 || found.is_some(), "only a stored value can be kept");
         let deadline = match (found, entry.left_ms) {
             _ if !entry.is_changed => return,
             (None, 0) => return,
             (Some(slot), 0) => {
-                self.remove_line(ledger, slot, Became::Deleted);
+                self.remove_entry(registry, slot, ChangeKind::Deleted);
                 return;
             }
-            (Some(slot), _) if !entry.has_new_ttl => self.lines[slot].deadline,
+            (Some(slot), _) if !entry.has_new_ttl => self.entries[slot].deadline,
             (_, NO_EXPIRY) => Elapsed::MAX,
-            (_, ttl_ms) => ledger.expiry_clock() + Duration::from_millis(ttl_ms),
+            (_, ttl_ms) => registry.expiry_clock() + Duration::from_millis(ttl_ms),
         };
-        self.write(ledger, (probe, found), (key, entry.kept, &entry.tail), deadline);
+        self.write(registry, Lookup { key, probe, found }, entry.kept, &entry.tail, deadline);
     }
 
     /// Reads the first entries of a list at one moment: as many as fit into a reply, and at least one.
     pub(in crate::machine) fn read_with_ttls(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         range: Range,
         fetch: &CacheFetch<'_>,
         at: ReadAt,
@@ -163,14 +177,14 @@ impl Cache {
             return View::Refused(Code::BatchApart);
         }
         let (mut entries, mut bytes) = (Vec::with_capacity(keys.len()), 0);
-        for (probe, key) in self.warm_all(keys.iter().copied()).into_iter().zip(keys) {
-            let fetched = match self.view(ledger, probe, key, at.clock) {
-                View::Line { version, value } => {
-                    let slot = self.lines.find_at(&probe, key).expect("it was just read");
-                    let now = ledger.expiry_time(at.clock);
+        for (probe, key) in self.prefetch_all(keys.iter().copied()).into_iter().zip(keys) {
+            let fetched = match self.view(registry, probe, key, at.clock) {
+                View::Entry { version, value } => {
+                    let slot = self.entries.find_at(&probe, key).expect("it was just read");
+                    let now = registry.expiry_time(at.clock);
                     Fetched {
                         version,
-                        left_ms: remaining_ms(self.lines[slot].deadline, now),
+                        left_ms: remaining_ms(self.entries[slot].deadline, now),
                         value,
                     }
                 }
@@ -184,7 +198,7 @@ impl Cache {
             entries.push(fetched);
         }
         assert!(!entries.is_empty(), "a read makes progress");
-        View::Fetched { mark: ledger.issued(), entries: entries.into() }
+        View::Fetched { mark: registry.issued(), entries: entries.into() }
     }
 }
 
@@ -204,16 +218,8 @@ fn remaining_ms(deadline: Elapsed, now: Elapsed) -> u64 {
     }
 }
 
-/// A check compares versions, and absence is version 0.
-fn passes(expected: u64, version: u64) -> bool {
-    expected == version
-        || mutant::on(Mutant::ApplyUnchecked)
-        || (expected == 0 && mutant::on(Mutant::ApplyAbsenceUnchecked))
-}
-
-/// The sender may have an outdated layout, or a split may have separated the keys while the request was in flight.
+/// True if every key is in the shard's range. The sender may have an outdated layout, or a split may have separated the
+/// keys while the request was in flight.
 fn has_every_key<'a>(range: Range, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
-    range.modulus == 1
-        || keys.all(|key| range.contains(key))
-        || mutant::on(Mutant::ApplyTakesForeignKeys)
+    range.modulus == 1 || keys.all(|key| range.contains(key))
 }

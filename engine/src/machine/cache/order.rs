@@ -1,44 +1,45 @@
-//! The order in which lines were written: a queue of their slots, in which stale places are skipped.
+//! The order in which entries were written: a queue of their slots, in which vacated places are skipped.
 //!
-//! In a linked list a write would wait for the memory of two neighbours. Here it clears a bit, and all bits lie close together.
-//! The queue is cut into runs of 16 places, and a run goes with its last line. So no step skips more than a run.
+//! In a linked list, each write would take CPU cache misses on two neighbours. Here a write clears one bit in a dense
+//! bitmap. The queue consists of runs of 16 places, and a run is freed with its last entry, so no step skips more than
+//! one run.
 //!
 //! # Cost
 //!
-//! About 17 bytes a line where lines are written at random, and 78 where each is alone in its run. So runs are merged once they have
-//! fewer than three lines on average and take a thirteenth of the budget.
+//! About 17 bytes per entry under random writes, and 78 if each entry is alone in its run. Runs are therefore merged
+//! once they average fewer than three entries and take a thirteenth of the budget.
 
 use crate::machine::collections::slab::{Linked, Links, List, Slab};
 use crate::machine::collections::slice::Slice;
 use alloc::vec::Vec;
 
-/// Places of a run: a bit for each.
+/// The number of places in a run, which tracks them in a `u16` bitmap.
 const RUN: u32 = u16::BITS;
 
-/// Where a line stands: its run, and its place there.
+/// An entry's position in the order: its run, and its place in that run.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Rank(u32);
 
-/// The most lines that a shard keeps: each may be alone in its run, and a [`Rank`] has 32 bits.
-pub(super) const LINES_MAX: usize = (u32::MAX / RUN) as usize;
+/// The most entries in a shard. Each may be alone in its run, and a [`Rank`] has 32 bits.
+pub(super) const ENTRIES_MAX: usize = (u32::MAX / RUN) as usize;
 
-/// Slots of lines, the oldest first.
-pub(super) struct LineOrder {
-    runs: Slab<LineRun>,
+/// The slots of a pool's entries, oldest first.
+pub(super) struct EntryOrder {
+    runs: Slab<EntryRun>,
     list: List,
-    /// By run: a bit for each place that is not stale. Each run of the list has one.
+    /// A bitmap of occupied places for each run. Every run in the list has at least one bit set.
     live: Vec<u16>,
     len: usize,
-    /// The run that is next merged with its successor, unless it is gone.
+    /// The next run to merge with its successor, unless it has been freed.
     merged: u32,
 }
 
-struct LineRun {
+struct EntryRun {
     slots: [u32; RUN as usize],
     links: Links,
 }
 
-impl Linked for LineRun {
+impl Linked for EntryRun {
     fn links(&self) -> &Links {
         &self.links
     }
@@ -47,9 +48,9 @@ impl Linked for LineRun {
     }
 }
 
-impl LineOrder {
-    pub(super) const EMPTY: LineOrder =
-        LineOrder { runs: Slab::new(), list: List::EMPTY, live: Vec::new(), len: 0, merged: 0 };
+impl EntryOrder {
+    pub(super) const EMPTY: EntryOrder =
+        EntryOrder { runs: Slab::new(), list: List::EMPTY, live: Vec::new(), len: 0, merged: 0 };
 
     pub(super) fn len(&self) -> usize {
         self.len
@@ -64,13 +65,13 @@ impl LineOrder {
         Some(self.runs[run].slots[self.end_of(run) as usize - 1])
     }
 
-    /// Who stands behind a line.
+    /// The slot of the next newer entry.
     pub(super) fn after(&self, Rank(rank): Rank) -> Option<u32> {
         let (run, place) = (rank / RUN, rank % RUN);
         self.first_from(run, place + 1).or_else(|| self.first_from(self.runs[run].links.next()?, 0))
     }
 
-    /// Who stands before a line.
+    /// The slot of the next older entry.
     pub(super) fn before(&self, Rank(rank): Rank) -> Option<u32> {
         let (mut run, place) = (rank / RUN, rank % RUN);
         let mut live = self.live[run as usize] & ((1 << place) - 1);
@@ -81,20 +82,20 @@ impl LineOrder {
         Some(self.runs[run].slots[live.ilog2() as usize])
     }
 
-    /// The first line of a run from a place on.
+    /// The slot of a run's first entry at or after `place`.
     fn first_from(&self, run: u32, place: u32) -> Option<u32> {
         let live = u32::from(self.live[run as usize]);
-        assert!(live != 0, "a run goes with its last line");
+        assert!(live != 0, "an empty run is freed");
         self.runs[run].slots.get((live >> place << place).trailing_zeros() as usize).copied()
     }
 
-    /// The place behind the last line of a run.
+    /// The place after a run's last entry.
     #[inline]
     fn end_of(&self, run: u32) -> u32 {
         RUN - self.live[run as usize].leading_zeros()
     }
 
-    /// A line becomes the last.
+    /// Adds an entry as the newest.
     #[inline]
     pub(super) fn push(&mut self, slot: u32) -> Rank {
         let run = self.list.last().filter(|run| self.end_of(*run) < RUN);
@@ -102,7 +103,7 @@ impl LineOrder {
         self.put(run, self.end_of(run), slot)
     }
 
-    /// A line becomes the first.
+    /// Adds an entry as the oldest.
     pub(super) fn push_first(&mut self, slot: u32) -> Rank {
         let run = self.list.first().filter(|run| self.live[*run as usize] & 1 == 0);
         let run = run.unwrap_or_else(|| self.begin_run(List::push_first));
@@ -117,23 +118,23 @@ impl LineOrder {
         Rank(run * RUN + place)
     }
 
-    fn begin_run(&mut self, link: impl FnOnce(&mut List, &mut Slab<LineRun>, u32)) -> u32 {
-        let run = self.runs.insert(LineRun { slots: [0; RUN as usize], links: Links::NONE });
+    fn begin_run(&mut self, link: impl FnOnce(&mut List, &mut Slab<EntryRun>, u32)) -> u32 {
+        let run = self.runs.insert(EntryRun { slots: [0; RUN as usize], links: Links::NONE });
         assert!(run <= u32::MAX / RUN, "there are fewer than 2^28 runs");
         if run as usize == self.live.len() {
             self.live.push(0);
         }
-        assert!(self.live[run as usize] == 0, "nobody stands in it yet");
+        assert!(self.live[run as usize] == 0, "a new run is empty");
         link(&mut self.list, &mut self.runs, run);
         run
     }
 
-    /// A line leaves its place.
+    /// Vacates an entry's place, and frees its run if that is now empty.
     #[inline]
     pub(super) fn remove(&mut self, Rank(rank): Rank) {
         let (run, bit) = (rank / RUN, 1 << (rank % RUN));
         let live = &mut self.live[run as usize];
-        assert!(*live & bit != 0, "it stood there");
+        assert!(*live & bit != 0, "the place is occupied");
         *live &= !bit;
         self.len -= 1;
         if *live == 0 {
@@ -142,13 +143,14 @@ impl LineOrder {
         }
     }
 
-    /// Whether its runs are so empty that they should be merged, in a pool with this budget.
+    /// True if the runs waste enough memory to be worth merging, in a pool with this budget.
     #[inline]
     pub(super) fn is_sparse(&self, budget: u64) -> bool {
         self.list.len() as u64 > budget >> 10 && 3 * self.list.len() > self.len
     }
 
-    /// Merges the next two runs if their lines fit in one, and tells `moved` the new rank of each. The order stays as it is.
+    /// Merges the next two runs if their entries fit in one, and calls `moved` with each entry's new rank. The order is
+    /// preserved.
     #[cold]
     pub(super) fn merge_next(&mut self, mut moved: impl FnMut(u32, Rank)) {
         let Some(first) = self.list.first() else { return };
@@ -168,22 +170,23 @@ impl LineOrder {
                 place += 1;
             }
         }
-        assert!((2..=RUN).contains(&place), "each had a line, and all fit in one run");
+        assert!((2..=RUN).contains(&place), "neither run was empty, and both fit in one");
         (self.live[run as usize], self.live[next as usize]) = (u16::MAX >> (RUN - place), 0);
         self.list.unlink(&mut self.runs, next);
         self.runs.remove(next);
         self.merged = run;
     }
 
-    /// Has the processor fetch what [`LineOrder::remove`] changes. What it gives means nothing.
+    /// Prefetches the bitmap that [`EntryOrder::remove`] changes. The result only keeps the load from being optimized
+    /// away.
     #[inline]
     pub(super) fn touch(&self, Rank(rank): Rank) -> u8 {
         self.live[(rank / RUN) as usize] as u8
     }
 
-    /// Frees some of it. True: nothing is left.
-    pub(super) fn shed(&mut self, slice: &mut Slice) -> bool {
-        self.runs.shed(slice, |_, _| true)
+    /// Frees a slice of the runs. Returns true once none is left.
+    pub(super) fn free_slice(&mut self, slice: &mut Slice) -> bool {
+        self.runs.free_slice(slice, |_, _| true)
     }
 }
 
@@ -193,16 +196,16 @@ mod tests {
     use wire::random::Random;
 
     #[test]
-    fn lines_stand_as_in_a_plain_list_whatever_comes_and_goes() {
-        let (mut order, mut chance) = (LineOrder::EMPTY, Random::new(1));
+    fn the_order_matches_a_plain_list() {
+        let (mut order, mut rng) = (EntryOrder::EMPTY, Random::new(1));
         let (mut plain, mut ranks) = (Vec::new(), [Rank::default(); 50]);
         for step in 0..20_000 {
-            // The first ones more often, so that others are left alone in their runs.
-            let slot = chance.u32(..50).min(chance.u32(..50));
+            // Favour low slots, so that the others end up alone in their runs.
+            let slot = rng.u32(..50).min(rng.u32(..50));
             if let Some(at) = plain.iter().position(|other| *other == slot) {
                 order.remove(ranks[plain.remove(at) as usize]);
             }
-            if step / 1_000 % 3 < 2 && chance.u32(..4) == 0 {
+            if step / 1_000 % 3 < 2 && rng.u32(..4) == 0 {
                 ranks[slot as usize] = order.push_first(slot);
                 plain.insert(0, slot);
             } else if step / 1_000 % 3 < 2 {
@@ -224,8 +227,8 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_are_written_once_among_hot_ones_do_not_keep_a_run_each() {
-        let (mut order, mut ranks) = (LineOrder::EMPTY, alloc::vec![None; 5_015]);
+    fn entries_that_are_written_once_among_hot_ones_do_not_keep_a_run_each() {
+        let (mut order, mut ranks) = (EntryOrder::EMPTY, alloc::vec![None; 5_015]);
         for slot in (15..5_015).flat_map(|cold| (0..15).chain([cold])) {
             ranks[slot as usize].take().into_iter().for_each(|rank| order.remove(rank));
             ranks[slot as usize] = Some(order.push(slot));

@@ -1,55 +1,59 @@
-//! Lines that an agent owns: it reads and writes them in its own memory, and the shard's value may be old.
+//! Entries that a near cache owns. The owner reads and writes them in its own memory, so the shard's value may be
+//! stale.
 //!
 //! # How it works
 //!
-//! - A first write goes through to the shard, and makes its agent the owner for a lease. Like any write it was proposed only when
-//!   nobody had a copy any more.
-//! - Nobody else reads or writes the line from then on: they are told `busy`, and the leader tells the owner to give it up.
-//! - Each write-back names the version under which the line is owned, and makes the next one. So none overtakes another.
-//! - When a lease runs out, the owner may have had a newer value. The line is removed, and whoever watches it is told *lost*.
-//! - A line that was claimed by an update keeps its TTL through all write-backs. No lease on it lasts until that TTL ends.
+//! - The first write goes through to the shard, and gives the near cache an ownership lease. Like any write, it is
+//!   proposed only after all cached copies have been invalidated.
+//! - From then on, other readers and writers get `busy`, and the leader asks the owner to give the entry up.
+//! - Each write-back names the owned version and creates the next one, so write-backs cannot be reordered.
+//! - If the lease expires, the owner may have had a newer value. The entry is removed, and watchers see it as *lost*.
+//! - An entry that was claimed by an update keeps its TTL through all write-backs. Every lease on it ends before that
+//!   TTL does.
 //!
-//! Who owns a line is a row apart from the line. The line may expire or be evicted under its owner, and nobody gets in by that.
+//! Ownership is a separate row. If the entry expires or is evicted while it is owned, other clients stay locked out.
 //!
 //! # Invariants
 //!
-//! - A line has one owner at most, and no copy beside it: none is given out of what can't be read.
-//! - No read shows a value that an owner may have written over.
+//! - An entry has at most one owner. No other near cache has a copy meanwhile, because an owned entry cannot be read.
+//! - No read returns a value that an owner may have overwritten.
 //!
 //! # Sources
 //!
-//! Goodman: Using cache memory to reduce processor-memory traffic, 1983: the first write goes through. Gray, Cheriton: Leases, 1989.
+//! Goodman: Using cache memory to reduce processor-memory traffic, 1983: the first write goes through. Gray, Cheriton:
+//! Leases, 1989.
 
-use super::{Became, Cache, Precondition};
+use super::{Cache, ChangeKind, Lookup, Precondition};
 use crate::ids::SessionId;
-use crate::limits::OWNED_LINES_MAX;
+use crate::limits::OWNED_ENTRIES_MAX;
 use crate::machine::Outcome;
 use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::collections::table::Row;
-use crate::machine::sessions::{Ledger, Timer};
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::{SessionRegistry, Timer};
 use crate::time::{Elapsed, millis};
 use wire::limits::OWNED_LEASE_MS;
-use wire::message::{Back, CacheOwn, CacheRequest, CacheUpdate, CacheWriteBack, Sharing};
+use wire::message::{
+    CacheOwn, CacheRequest, CacheUpdate, CacheWriteBack, NearCacheMode, WriteBackAction,
+};
 use wire::{Code, Request};
 
-/// What is answered to whoever does not own the line afterwards.
+/// The outcome of a successful write after which the caller does not own the entry.
 const UNOWNED: Outcome = Outcome::Done { token: 0 };
 
-/// Who owns a line.
-pub(super) struct LineOwner {
+/// A near cache's ownership lease on one key.
+pub(super) struct EntryOwner {
     pub key: SmallBytes,
-    pub agent: SessionId,
-    /// Of its last write that the shard has.
+    pub near_cache: SessionId,
+    /// The version of the owner's last write that reached the shard.
     pub version: u64,
-    /// Of its timer: the line's own has the version.
+    /// The number of the lease's timer. It cannot be the version, which numbers the entry's expiry timer.
     pub number: u64,
     pub deadline: Elapsed,
-    /// The line's deadline, if write-backs keep it.
+    /// The entry's expiry time, if write-backs preserve it.
     pub ends: Option<Elapsed>,
 }
 
-impl Row for LineOwner {
+impl Row for EntryOwner {
     type Key = [u8];
     fn key(&self) -> &[u8] {
         &self.key
@@ -57,198 +61,191 @@ impl Row for LineOwner {
 }
 
 impl Cache {
-    /// How many lines are owned.
+    /// The number of owned entries.
     pub(in crate::machine) fn owned(&self) -> usize {
         self.owners.len()
     }
 
-    /// How many were written back since the start.
+    /// The number of write-backs since this replica started.
     pub(in crate::machine) fn write_backs(&self) -> u64 {
         self.write_backs
     }
 
-    /// How many were lost with their owners since the start.
+    /// The number of ownership leases that have expired since this replica started.
     pub(in crate::machine) fn lost(&self) -> u64 {
         self.lost
     }
 
-    /// The agent that owns a line.
+    /// The near cache that owns an entry.
     #[inline]
     pub(in crate::machine) fn owner_of(&self, key: &[u8]) -> Option<SessionId> {
-        if self.owned() == 0 { None } else { Some(self.owners[self.owners.find(key)?].agent) }
+        if self.owned() == 0 { None } else { Some(self.owners[self.owners.find(key)?].near_cache) }
     }
 
-    /// Nobody reads from the shard what an agent owns.
-    #[inline]
-    pub(super) fn is_hidden(&self, key: &[u8]) -> bool {
-        self.owner_of(key).is_some() && !mutant::on(Mutant::OwnedLineRead)
-    }
-
-    /// Only its owner writes a line that is owned.
+    /// True if a write must wait because its key is owned. Only write-backs may change an owned entry.
     #[inline]
     pub(super) fn awaits_owner(&self, write: &CacheRequest<'_>) -> bool {
         self.owned() > 0
             && !matches!(write, CacheRequest::CacheWriteBack(_))
             && Request::Cache(*write).name().is_some_and(|key| self.owner_of(key).is_some())
-            && !mutant::on(Mutant::OwnedLineWritten)
     }
 
-    /// Writes a line, and lets its agent own it where that may be.
+    /// Writes an entry, and makes the near cache its owner if the policy and the limit on owners allow that.
     #[inline(never)]
-    pub(super) fn own(&mut self, ledger: &mut Ledger, asked: &CacheOwn<'_>) -> Outcome {
-        let &CacheOwn { agent, version, expect, key, value, .. } = asked;
+    pub(super) fn own(
+        &mut self,
+        registry: &mut SessionRegistry,
+        request: &CacheOwn<'_>,
+    ) -> Outcome {
+        let &CacheOwn { agent: near_cache, version, expect, key, value, .. } = request;
         let may_own = self.may_own(key);
-        match self.put(ledger, key, value, 0, claimed(Precondition::of(expect, version))) {
+        match self.put(registry, key, value, 0, Precondition::of(expect, version)) {
             Outcome::Done { token } if may_own => {
-                self.lease(ledger, key, SessionId(agent), token, None)
+                self.lease(registry, key, SessionId(near_cache), token, None)
             }
             Outcome::Done { .. } => UNOWNED,
             refused => refused,
         }
     }
 
-    /// Writes a line and keeps its TTL. Its agent owns it if it asks for that, and the TTL is far from its end.
+    /// Writes an entry and keeps its TTL. The near cache becomes the owner if it asks to, and the entry is not about to
+    /// expire.
     #[inline(never)]
-    pub(super) fn update(&mut self, ledger: &mut Ledger, asked: &CacheUpdate<'_>) -> Outcome {
-        let &CacheUpdate { agent, version, expect, claims, key, value, .. } = asked;
-        let found = self.live_line(ledger, &self.lines.probe(key), key);
-        let ends = found.map(|slot| self.lines[slot].deadline);
-        let written = self.put_until(ledger, (key, value), ends, Precondition::of(expect, version));
+    pub(super) fn update(
+        &mut self,
+        registry: &mut SessionRegistry,
+        request: &CacheUpdate<'_>,
+    ) -> Outcome {
+        let &CacheUpdate { agent: near_cache, version, expect, claims, key, value, .. } = request;
+        let found = self.live_entry(registry, &self.entries.probe(key), key);
+        let ends = found.map(|slot| self.entries[slot].deadline);
+        let written = self.put_until(registry, key, value, ends, Precondition::of(expect, version));
         let Outcome::Done { token } = written else { return written };
-        match self.ends(key) {
-            Some(ends) if claims > 0 && self.may_own(key) && outlasts(ledger, ends, 2) => {
-                self.lease(ledger, key, SessionId(agent), token, Some(ends))
+        match self.deadline(key) {
+            Some(ends) if claims > 0 && self.may_own(key) && outlasts(registry, ends, 2) => {
+                self.lease(registry, key, SessionId(near_cache), token, Some(ends))
             }
             _ => UNOWNED,
         }
     }
 
-    /// Writes a line with a deadline that it had before; without one, as a put without a TTL does.
+    /// Writes an entry that expires at `ends`. If that is `None`, behaves like a put without a TTL.
     fn put_until(
         &mut self,
-        ledger: &mut Ledger,
-        (key, value): (&[u8], &[u8]),
+        registry: &mut SessionRegistry,
+        key: &[u8],
+        value: &[u8],
         ends: Option<Elapsed>,
         expect: Precondition,
     ) -> Outcome {
-        let Some(ends) = ends.filter(|_| keeps_ttl()) else {
-            return self.put(ledger, key, value, 0, expect);
+        let Some(ends) = ends else {
+            return self.put(registry, key, value, 0, expect);
         };
-        if !self.may_have(key, value.len()) {
+        if !self.fits_budget(key, value.len()) {
             return Outcome::refused(Code::OverBudget);
         }
-        let probe = self.lines.probe(key);
-        let found = self.live_line(ledger, &probe, key);
-        if let Some(refused) = self.refusal(ledger, found, expect) {
+        let probe = self.entries.probe(key);
+        let found = self.live_entry(registry, &probe, key);
+        if let Some(refused) = self.refusal(registry, found, expect) {
             return refused;
         }
-        if self.is_full(ledger, found, key, value.len()) {
+        if self.is_full(registry, found, key, value.len()) {
             return Outcome::refused(Code::StateFull);
         }
-        Outcome::Done { token: self.write(ledger, (probe, found), (key, 0, value), ends) }
+        Outcome::Done { token: self.write(registry, Lookup { key, probe, found }, 0, value, ends) }
     }
 
     fn may_own(&self, key: &[u8]) -> bool {
-        self.sharing(key).0 == Sharing::WriteBack && self.owned() < OWNED_LINES_MAX
+        self.sharing(key).0 == NearCacheMode::WriteBack && self.owned() < OWNED_ENTRIES_MAX
     }
 
-    /// The owner of a line, if it is to give the line up: its namespace is write-back no more, or its TTL ends soon.
-    pub(in crate::machine) fn overstaying(&self, ledger: &Ledger, key: &[u8]) -> Option<SessionId> {
+    /// The owner of an entry, if it must give the entry up: the namespace is no longer write-back, or the entry expires
+    /// soon.
+    pub(in crate::machine) fn overstaying(
+        &self,
+        registry: &SessionRegistry,
+        key: &[u8],
+    ) -> Option<SessionId> {
         let owner = &self.owners[self.owners.find(key)?];
-        let may_stay = self.sharing(key).0 == Sharing::WriteBack
-            && owner.ends.is_none_or(|ends| outlasts(ledger, ends, 2));
-        (!may_stay).then_some(owner.agent)
+        let may_stay = self.sharing(key).0 == NearCacheMode::WriteBack
+            && owner.ends.is_none_or(|ends| outlasts(registry, ends, 2));
+        (!may_stay).then_some(owner.near_cache)
     }
 
-    /// Takes a line from its owner. One that is refused leaves the lease as it is: the owner counts on that.
+    /// Applies an owner's write-back. A refused write-back leaves the lease unchanged, which the owner relies on.
     #[inline(never)]
     pub(super) fn write_back(
         &mut self,
-        ledger: &mut Ledger,
-        asked: &CacheWriteBack<'_>,
+        registry: &mut SessionRegistry,
+        request: &CacheWriteBack<'_>,
     ) -> Outcome {
-        let &CacheWriteBack { mut version, back, key, value, .. } = asked;
-        let found = self.owners.find(key).filter(|slot| is_current(&self.owners[*slot], version));
+        let &CacheWriteBack { mut version, back, key, value, .. } = request;
+        let found = self.owners.find(key).filter(|slot| self.owners[*slot].version == version);
         let Some(slot) = found else { return Outcome::refused(Code::NotOwner) };
         let ends = self.owners[slot].ends;
-        // The leader recalled the line a lease ago. To release it now would leave its owner using it beside others.
-        if back == Back::Kept && ends.is_some_and(|ends| !outlasts(ledger, ends, 1)) {
+        // The entry expires too soon for a renewal, and the leader recalled it one lease period ago. Releasing it here
+        // instead of refusing would let others in while the owner still uses it.
+        if back == WriteBackAction::Kept && ends.is_some_and(|ends| !outlasts(registry, ends, 1)) {
             return Outcome::refused(Code::NotOwner);
         }
-        if back != Back::Unchanged {
-            version = match self.put_until(ledger, (key, value), ends, Precondition::Any) {
+        if back != WriteBackAction::Unchanged {
+            version = match self.put_until(registry, key, value, ends, Precondition::Any) {
                 Outcome::Done { token } => token,
                 refused => return refused,
             };
-            assert!(version > self.owners[slot].version, "the same one is not taken twice");
+            assert!(version > self.owners[slot].version, "a write-back raises the version");
             self.write_backs += 1;
         }
-        let LineOwner { agent, .. } = self.remove_owner(ledger, slot);
-        if back == Back::Kept { self.lease(ledger, key, agent, version, ends) } else { UNOWNED }
+        let EntryOwner { near_cache, .. } = self.remove_owner(registry, slot);
+        if back == WriteBackAction::Kept {
+            self.lease(registry, key, near_cache, version, ends)
+        } else {
+            UNOWNED
+        }
     }
 
-    /// An owner's lease ran out.
-    pub(in crate::machine) fn owner_due(&mut self, ledger: &mut Ledger, slot: u32) {
-        let LineOwner { key, deadline, .. } = self.remove_owner(ledger, slot);
-        assert!(deadline <= ledger.clock(), "a lease never ends early");
+    /// Ends an expired ownership lease. The entry is removed, because the owner may have had a newer value.
+    pub(in crate::machine) fn expire_owner(&mut self, registry: &mut SessionRegistry, slot: u32) {
+        let EntryOwner { key, deadline, .. } = self.remove_owner(registry, slot);
+        assert!(deadline <= registry.clock(), "a lease never ends early");
         self.lost += 1;
-        if let Some(line) = self.lines.find(&key).filter(|_| removes_lost_lines()) {
-            self.remove_line(ledger, line, Became::Lost);
+        if let Some(entry) = self.entries.find(&key) {
+            self.remove_entry(registry, entry, ChangeKind::Lost);
         }
     }
 
     fn lease(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         key: &[u8],
-        agent: SessionId,
+        near_cache: SessionId,
         version: u64,
         ends: Option<Elapsed>,
     ) -> Outcome {
-        assert!(self.owner_of(key).is_none(), "a line has one owner");
-        assert!(self.owned() < OWNED_LINES_MAX, "owners are bounded");
-        let (number, deadline) = (ledger.issue(), ledger.clock() + millis(OWNED_LEASE_MS));
+        assert!(self.owner_of(key).is_none(), "an entry has one owner");
+        assert!(self.owned() < OWNED_ENTRIES_MAX, "owners are bounded");
+        let (number, deadline) = (registry.issue(), registry.clock() + millis(OWNED_LEASE_MS));
         self.add_owner(
-            ledger,
-            LineOwner { key: key.into(), agent, version, number, deadline, ends },
+            registry,
+            EntryOwner { key: key.into(), near_cache, version, number, deadline, ends },
         );
         Outcome::Done { token: version }
     }
 
-    pub(super) fn add_owner(&mut self, ledger: &mut Ledger, owner: LineOwner) {
-        let LineOwner { deadline, number, .. } = owner;
-        ledger.arm(deadline, number, Timer::OwnerLapse(self.owners.insert(owner)));
+    pub(super) fn add_owner(&mut self, registry: &mut SessionRegistry, owner: EntryOwner) {
+        let EntryOwner { deadline, number, .. } = owner;
+        registry.arm(deadline, number, Timer::OwnerLapse(self.owners.insert(owner)));
     }
 
-    pub(super) fn remove_owner(&mut self, ledger: &mut Ledger, slot: u32) -> LineOwner {
-        self.keep_owner(slot);
+    pub(super) fn remove_owner(&mut self, registry: &mut SessionRegistry, slot: u32) -> EntryOwner {
+        self.save_owner(slot);
         let owner = self.owners.remove(slot);
-        ledger.disarm(owner.deadline, owner.number);
+        registry.disarm(owner.deadline, owner.number);
         owner
     }
 }
 
-/// Whether a line that ends then lives for more than so many leases from now.
-fn outlasts(ledger: &Ledger, ends: Elapsed, leases: u32) -> bool {
-    ends > ledger.expiry_clock() + millis(leases * OWNED_LEASE_MS)
-}
-
-/// An update and its write-backs leave the TTL as it is.
-fn keeps_ttl() -> bool {
-    !mutant::on(Mutant::UpdateDropsTtl)
-}
-
-/// Who claims a line expects of it what any write may.
-fn claimed(expect: Precondition) -> Precondition {
-    if mutant::on(Mutant::ClaimExpectsNothing) { Precondition::Any } else { expect }
-}
-
-/// A write-back is taken under the newest version only.
-fn is_current(owner: &LineOwner, version: u64) -> bool {
-    owner.version == version || mutant::on(Mutant::OldWriteBackTaken)
-}
-
-/// What may be old is not shown as if it were not.
-fn removes_lost_lines() -> bool {
-    !mutant::on(Mutant::LostLineStays)
+/// True if the expiry time `ends` is more than `leases` lease periods away.
+fn outlasts(registry: &SessionRegistry, ends: Elapsed, leases: u32) -> bool {
+    ends > registry.expiry_clock() + millis(leases * OWNED_LEASE_MS)
 }

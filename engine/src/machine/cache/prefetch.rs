@@ -5,16 +5,16 @@
 //! takes each step together: a core waits about as long for a few dozen loads as for one.
 
 use super::Cache;
-use crate::machine::collections::table::{Probe, WARM_MAX};
+use crate::machine::collections::table::{PREFETCH_MAX, Probe};
 use alloc::vec::Vec;
 use core::hint::black_box;
 
-/// Where keys that were looked at are found, in their order: so that none is hashed twice.
+/// The probes of prefetched keys, in order, so that no key is hashed twice.
 #[derive(Default)]
-pub struct Warm(Vec<Probe>);
+pub struct Prefetched(Vec<Probe>);
 
-impl Warm {
-    /// Where the key number `nth` is found, if it was looked at.
+impl Prefetched {
+    /// The probe of the `nth` key, if that key was prefetched.
     #[inline]
     pub(crate) fn probe(&self, nth: usize) -> Option<Probe> {
         self.0.get(nth).copied()
@@ -22,44 +22,44 @@ impl Warm {
 }
 
 impl Cache {
-    /// Looks at the first [`WARM_MAX`] of some lines. Says in `warm` where their keys are found.
-    pub(in crate::machine) fn warm<'k>(
+    /// Prefetches the entries of the first [`PREFETCH_MAX`] keys, and stores their probes in `prefetched`.
+    pub(in crate::machine) fn prefetch<'k>(
         &self,
         keys: impl Iterator<Item = &'k [u8]>,
-        warm: &mut Warm,
+        prefetched: &mut Prefetched,
     ) {
-        warm.0.clear();
-        warm.0.extend(keys.take(WARM_MAX).map(|key| self.lines.probe(key)));
-        // A few are not worth it: what is asked for next waits as long.
-        if warm.0.len() > 2 {
-            self.fetch(&warm.0);
+        prefetched.0.clear();
+        prefetched.0.extend(keys.take(PREFETCH_MAX).map(|key| self.entries.probe(key)));
+        // With one or two keys, prefetching would stall as long as the lookups themselves.
+        if prefetched.0.len() > 2 {
+            self.fetch(&prefetched.0);
         }
     }
 
     /// Prefetches the entries of a request's keys, and returns the probe of each.
-    pub(super) fn warm_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Probe> {
-        let probes: Vec<_> = keys.map(|key| self.lines.probe(key)).collect();
-        probes.chunks(WARM_MAX).filter(|it| it.len() > 2).for_each(|it| self.fetch(it));
+    pub(super) fn prefetch_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Probe> {
+        let probes: Vec<_> = keys.map(|key| self.entries.probe(key)).collect();
+        probes.chunks(PREFETCH_MAX).filter(|it| it.len() > 2).for_each(|it| self.fetch(it));
         probes
     }
 
-    /// Each loop is short and waits for nothing that it loads: so all of its loads are under way together.
+    /// Runs each lookup step for all probes. The loads within a loop are independent, so the CPU overlaps them.
     fn fetch(&self, probes: &[Probe]) {
-        black_box(probes.iter().map(|probe| self.lines.touch_bucket(probe)).sum::<usize>());
-        let (mut slots, mut lines) = ([None; WARM_MAX], [None; WARM_MAX]);
+        black_box(probes.iter().map(|probe| self.entries.touch_bucket(probe)).sum::<usize>());
+        let (mut slots, mut entries) = ([None; PREFETCH_MAX], [None; PREFETCH_MAX]);
         for (slot, probe) in slots.iter_mut().zip(probes) {
-            *slot = self.lines.guess(probe);
+            *slot = self.entries.guess(probe);
         }
         let slots = slots[..probes.len()].iter().flatten().map(|slot| **slot);
         black_box(slots.clone().fold(0, |all, slot| all ^ slot));
-        for (line, slot) in lines.iter_mut().zip(slots) {
-            *line = self.lines.get(slot);
+        for (entry, slot) in entries.iter_mut().zip(slots) {
+            *entry = self.entries.get(slot);
         }
-        let lines = lines[..probes.len()].iter().flatten();
-        black_box(lines.clone().fold(0, |all, line| all ^ line.touch_block()));
-        black_box(lines.fold(0, |all, line| {
-            all ^ line.touch_apart()
-                ^ self.pools[usize::from(line.pool)].by_version.touch(line.rank)
+        let entries = entries[..probes.len()].iter().flatten();
+        black_box(entries.clone().fold(0, |all, entry| all ^ entry.touch_block()));
+        black_box(entries.fold(0, |all, entry| {
+            all ^ entry.touch_spilled()
+                ^ self.pools[usize::from(entry.pool)].by_version.touch(entry.rank)
         }));
     }
 }

@@ -1,4 +1,4 @@
-//! What a replica remembers of the reads of each entry: how many there were, and whether the last one is recent.
+//! Read tracking for eviction: how often each entry was read, and whether its last read is recent.
 //!
 //! Counts alone do not separate hot keys from warm ones. Where every entry was read, the hand clears all counts and comes round
 //! again within a millisecond, before a hot key's next read. So each read also stamps its entry with the pool's generation.
@@ -7,14 +7,15 @@
 //!
 //! Stamps have six bits and repeat, so a few entries seem recent and are spared for one more lap. None of this is state.
 
-use super::Line;
+use super::CacheEntry;
 use core::cell::Cell;
 
-/// More reads of an entry count as so many. It is also the mask of the count in [`Line::reads`]; the other bits are the stamp.
+/// The value at which a read count saturates. It is also the count's mask in [`CacheEntry::reads`]; the other bits are
+/// the stamp.
 pub(super) const READS_MAX: u8 = 3;
 /// The lowest stamp, and the step to the next. The stamp 0 is never recent.
 const STAMP_STEP: u8 = READS_MAX + 1;
-/// A generation has one in so many of the pool's entries.
+/// A generation ends once `1 / GENERATION_PART` of the pool's entries have been used.
 const GENERATION_PART: usize = 8;
 
 /// The last two generations of a pool.
@@ -31,21 +32,21 @@ impl Recency {
         Recency { stamp: first.clone(), stamp_before: first, used: Cell::new(0) }
     }
 
-    /// An entry was read or overwritten, in a pool of so many.
+    /// Records that an entry was read or overwritten. `entries` is the size of its pool.
     #[inline]
-    pub(super) fn on_read(&self, line: &Line, lines: usize) {
-        let (before, stamp) = (line.reads.get(), self.stamp.get());
-        line.reads.set(stamp | ((before & READS_MAX) + 1).min(READS_MAX));
+    pub(super) fn on_read(&self, entry: &CacheEntry, entries: usize) {
+        let (before, stamp) = (entry.reads.get(), self.stamp.get());
+        entry.reads.set(stamp | ((before & READS_MAX) + 1).min(READS_MAX));
         if before & !READS_MAX != stamp {
-            self.on_used(lines);
+            self.on_used(entries);
         }
     }
 
-    /// One more entry was used in this generation, in a pool of so many.
+    /// Counts one more entry as used in this generation. `entries` is the size of the pool.
     #[inline]
-    pub(super) fn on_used(&self, lines: usize) {
+    pub(super) fn on_used(&self, entries: usize) {
         self.used.update(|used| used + 1);
-        if self.used.get() > lines / GENERATION_PART {
+        if self.used.get() > entries / GENERATION_PART {
             let stamp = self.stamp.get();
             self.stamp_before.set(stamp);
             self.stamp.set(stamp.checked_add(STAMP_STEP).unwrap_or(STAMP_STEP));
@@ -53,11 +54,12 @@ impl Recency {
         }
     }
 
-    /// The hand passes an entry, and lowers its count by `by`. Returns the count that it had, and whether it is recent.
-    pub(super) fn pass(&self, line: &Line, by: u8) -> (u8, bool) {
-        let (reads, stamp) = (line.reads.get() & READS_MAX, line.reads.get() & !READS_MAX);
+    /// Lowers an entry's read count by `by` as the clock hand passes. Returns the previous count, and whether the entry
+    /// is recent.
+    pub(super) fn pass(&self, entry: &CacheEntry, by: u8) -> (u8, bool) {
+        let (reads, stamp) = (entry.reads.get() & READS_MAX, entry.reads.get() & !READS_MAX);
         let is_recent = stamp == self.stamp.get() || stamp == self.stamp_before.get();
-        line.reads.set(if is_recent { stamp } else { 0 } | reads.saturating_sub(by));
+        entry.reads.set(if is_recent { stamp } else { 0 } | reads.saturating_sub(by));
         (reads, is_recent)
     }
 }

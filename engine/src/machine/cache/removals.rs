@@ -9,8 +9,7 @@
 
 use super::Cache;
 use crate::machine::codec::{Corrupt, RowReader, put_count};
-use crate::machine::sessions::Ledger;
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 use wire::bytes::Put;
 
@@ -22,9 +21,9 @@ pub(super) struct Removals(Vec<u64>);
 
 impl Removals {
     /// Starts the table unless it exists. Earlier removals are unknown, so every bucket gets a number above all marks so far.
-    pub(super) fn start(&mut self, ledger: &mut Ledger) {
+    pub(super) fn start(&mut self, registry: &mut SessionRegistry) {
         if self.0.is_empty() {
-            self.0.resize(BUCKETS, ledger.issue());
+            self.0.resize(BUCKETS, registry.issue());
         }
     }
 
@@ -36,19 +35,17 @@ impl Removals {
     /// Records the removal of an entry.
     #[inline(never)]
     pub(super) fn note(&mut self, key: &[u8], version: u64) {
-        if !mutant::on(Mutant::ApplyForgetsRemovals) {
-            let highest = &mut self.0[bucket(key)];
-            *highest = version.max(*highest);
-        }
+        let highest = &mut self.0[bucket(key)];
+        *highest = version.max(*highest);
     }
 
-    /// Whether a key may have been written after a mark, and then removed.
-    pub(super) fn may_have(&self, key: &[u8], mark: u64) -> bool {
+    /// True if a key may have been written with a version above `mark`, and then removed.
+    pub(super) fn may_have_removed(&self, key: &[u8], mark: u64) -> bool {
         self.0[bucket(key)] > mark
     }
 }
 
-/// All replicas must agree on it, so it cannot use the secret of the hash tables.
+/// A key's bucket. All replicas must agree on it, so the hash tables' per-process secret cannot be used.
 fn bucket(key: &[u8]) -> usize {
     crc32c::crc32c(key) as usize % BUCKETS
 }

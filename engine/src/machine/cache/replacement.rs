@@ -1,69 +1,74 @@
-//! Which lines go when room runs out: those that nobody reads.
+//! The replacement policy: chooses which entries to evict when a pool runs out of room.
 //!
 //! # How it works
 //!
-//! - Reads are in no log, so replicas can't agree on them. The leader chooses, and names the lines that are to go in an entry
-//!   ([`kind::EVICT`](crate::entry::kind::EVICT)). When to do so is decided in [`room`](super::budget).
-//! - It is S3-FIFO on the one list that there is, that of versions. The last tenth of the budget is *young*. A line that nobody read
-//!   while it was young goes. A *hand* walks round the old ones, and takes those that were not read since it last came by.
-//! - A key whose line went young is remembered for a while. If it is written again, that counts as a read.
-//! - A lap of the hand ends at the line that was the last old one when the lap began. What became old meanwhile waits for its turn.
-//! - Under [`Eviction::Lru`] nobody goes young, and a line counts as read once at most. That is the clock algorithm.
-//! - The hand spares [recent](super::recency) lines, and lines of which a near cache has a copy: the leader does not see those reads.
-//! - Where copies pin a quarter of a pool, the next lap is a *probe*: it has all copies dropped. The hand then rests, so that near
-//!   caches fetch again what they still read. A new leader's hand rests too. Meanwhile young lines make room.
-//! - After laps that found nothing to evict, the hand stops sparing copies, and then recent lines. So it always finds a line.
-//! - Each pool has all of this for itself.
+//! - Reads are not logged, so replicas cannot agree on them. The leader chooses the victims, and lists them in a
+//!   [`kind::EVICT`](crate::entry::kind::EVICT) log entry. [`budget`](super::budget) decides when.
+//! - The policy is S3-FIFO on a single list in version order. The newest tenth of the budget is *young*. An entry that
+//!   was not read while young is evicted. A clock *hand* sweeps the old entries, and evicts those that were not read
+//!   since its last pass.
+//! - A key that was evicted young is remembered for a while as a *ghost*. Writing it again counts as a read.
+//! - A *lap* of the hand covers the entries that were old when the lap began. Entries that become old meanwhile wait
+//!   for the next lap.
+//! - Under [`Eviction::Lru`], no entry is evicted young, and at most one read counts. That is the clock algorithm.
+//! - The hand spares [recent](super::recency) entries, and entries that a near cache has, because the leader does not
+//!   see their reads.
+//! - If near-cache copies pin a quarter of a pool, the next lap is a *probe*, which invalidates all copies. The hand
+//!   then pauses, so that near caches can fetch again what they still use. A new leader's hand pauses too. Meanwhile
+//!   only young entries are evicted.
+//! - After several laps without a victim, the hand stops sparing copied entries, and then recent ones. So it always
+//!   finds a victim.
+//! - Each pool has its own hand and ghosts.
 //!
-//! None of this is state: no snapshot has it, and a leader who knows nothing of reads takes what is old.
+//! None of this is replicated or stored in a snapshot. A leader that has seen no reads evicts the oldest entries.
 //!
 //! # Invariants
 //!
-//! - Lines up to the version `grown` are old, and those behind it are young: the list is in the order of versions.
-//! - A line that was written since it was chosen stays.
+//! - Entries with versions up to `last_old_version` are old, and later ones are young.
+//! - An entry that was written after it was chosen is not evicted.
 //!
 //! # Sources
 //!
 //! Yang, Zhang, Qiu, Yue, Rashmi: FIFO queues are all you need for cache eviction, 2023.
 
-use super::budget::{CROWDED, ROOMY};
+use super::budget::{EVICT_START_DIVISOR, EVICT_STOP_DIVISOR};
 use super::recency::READS_MAX;
 use super::shadow::Shadow;
-use super::{Became, COMMON, Cache, Line, LineOrder, LineTable, Pool};
-use crate::limits::{LINES_EVICTED_BYTES_MAX, LINES_LOOKED_MAX};
+use super::{COMMON, Cache, CacheEntry, ChangeKind, EntryOrder, EntryTable, Pool};
+use crate::limits::{CACHE_SCANNED_MAX, EVICTED_KEYS_BYTES_MAX};
 use crate::machine::collections::table::{Probe, Row as _};
-use crate::machine::sessions::Ledger;
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::SessionRegistry;
 use crate::status::ShadowStatus;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use wire::bytes::{Put, Reader, Short};
-use wire::lines::put_key;
+use wire::cache::put_key;
 use wire::message::Eviction;
 
-/// The young lines' part of the budget: one in so many.
+/// Young entries get `1 / YOUNG` of the budget.
 pub(super) const YOUNG: u64 = 10;
-/// Lines that one round inspects, at most.
-const LOOKED_MAX: usize = 4 * LINES_LOOKED_MAX;
-/// A probe follows a lap in which more than one byte in so many had a copy.
+/// The most entries that one round inspects.
+const INSPECTED_MAX: usize = 4 * CACHE_SCANNED_MAX;
+/// A probe follows a lap in which near caches had copies of more than `1 / COPIED` of the pool's bytes.
 const COPIED: u64 = 4;
-/// After so many laps without a victim all counts have run down, also those of what a probe had fetched again: copies are spared no more.
+/// The number of laps without a victim after which copied entries are no longer spared. By then all read counts have
+/// reached 0, even those of entries that were fetched again after a probe.
 const COPIES_SPARED_LAPS: u8 = READS_MAX + 3;
-/// After so many, recent lines are not spared either.
+/// The number of laps without a victim after which recent entries are no longer spared either.
 const RECENT_SPARED_LAPS: u8 = COPIES_SPARED_LAPS + 1;
-/// Places that remember keys of lines that went young, at least and at most: powers of two.
+/// The bounds on the size of the ghost table. Both are powers of two.
 const GHOSTS_MIN: usize = 1 << 10;
 const GHOSTS_MAX: usize = 1 << 20;
 
-/// One round of the leader's choice: what it knows beside the state, and what comes of it.
+/// The inputs and results of one round in which the leader chooses victims.
 #[derive(Default)]
 pub struct EvictionRound {
-    /// Readers have not had time to show what they want, since the leader began or had copies dropped.
+    /// True if readers have not yet had time to show which entries they use, since the election or the last probe.
     pub awaits_readers: bool,
-    /// The lines that are to go are appended here: see [`read_victims`].
+    /// The chosen victims, in the format of [`read_victims`].
     pub victims: Vec<u8>,
-    /// The keys whose copies are to be dropped.
+    /// The keys that near caches must drop.
     pub probed: Vec<Box<[u8]>>,
     /// The round ended at its limit of work, so the next one need not wait.
     pub is_cut_short: bool,
@@ -72,46 +77,46 @@ pub struct EvictionRound {
 /// One lap of the hand.
 #[derive(Clone, Copy, Default)]
 struct Lap {
-    /// Its last version.
+    /// The highest version that the lap covers.
     end: u64,
-    /// The laps without a victim since the last one, this lap included.
-    fruitless: u8,
-    /// The cost of the lines that it passed with a copy.
+    /// The number of consecutive laps without a victim, including this one.
+    without_victim: u8,
+    /// The total cost of the entries passed so far that a near cache has.
     copied_bytes: u64,
     spares_copies: bool,
     spares_recent: bool,
-    /// It has copies dropped, and the hand rests at its end.
+    /// True if this lap invalidates near-cache copies. The hand pauses at its end.
     probes: bool,
 }
 
 impl Lap {
-    /// The lap after this one, up to the version `end`, in a pool that holds so many bytes.
+    /// The lap after this one, up to version `end`, in a pool that holds `bytes`.
     fn next(self, end: u64, bytes: u64) -> Lap {
         // One probe is enough until there is a victim again: what was fetched since then is in use.
-        let probes = !self.probes && self.fruitless <= 1 && self.copied_bytes > bytes / COPIED;
-        let fruitless = self.fruitless.saturating_add(1);
-        let spares_copies = fruitless <= COPIES_SPARED_LAPS;
-        let spares_recent = fruitless <= RECENT_SPARED_LAPS;
-        Lap { end, fruitless, copied_bytes: 0, spares_copies, spares_recent, probes }
+        let probes = !self.probes && self.without_victim <= 1 && self.copied_bytes > bytes / COPIED;
+        let without_victim = self.without_victim.saturating_add(1);
+        let spares_copies = without_victim <= COPIES_SPARED_LAPS;
+        let spares_recent = without_victim <= RECENT_SPARED_LAPS;
+        Lap { end, without_victim, copied_bytes: 0, spares_copies, spares_recent, probes }
     }
 }
 
-/// What the leader goes by. Nothing is noted before room first ran out.
+/// The leader's replacement state for one pool. Tracking starts when the pool first runs out of room.
 #[derive(Default)]
 pub(super) struct Replacement {
-    /// Nobody goes young.
+    /// True under [`Eviction::Lru`], which evicts no entry for being unread while young.
     is_lru: bool,
-    /// Lines up to this version are old.
-    grown: u64,
-    /// The first young line.
+    /// Entries up to this version are old.
+    last_old_version: u64,
+    /// The slot of the oldest young entry.
     young: Option<u32>,
     young_bytes: u64,
-    /// The old line at which the hand looks next.
+    /// The slot of the old entry that the hand inspects next.
     hand: Option<u32>,
     lap: Lap,
-    /// By place: a part of the hash of a key whose line went young; 0 = none. Empty: nothing is noted yet.
+    /// A direct-mapped table of fingerprints of keys that were evicted young; 0 = vacant. Empty until tracking starts.
     ghosts: Vec<u32>,
-    /// Reads feed it, and they change no state.
+    /// A simulation of the other policy. It is in a `RefCell` because reads update it through a shared reference.
     shadow: Option<Box<RefCell<Shadow>>>,
 }
 
@@ -121,63 +126,63 @@ impl Replacement {
         !self.ghosts.is_empty()
     }
 
-    /// From now on it is noted what is young: nothing is yet.
-    fn begin(&mut self, lines: usize, newest: u64, bytes_max: u64) {
-        let places = lines.next_power_of_two().clamp(GHOSTS_MIN, GHOSTS_MAX);
+    /// Starts tracking. All existing entries count as old.
+    fn begin(&mut self, entries: usize, newest: u64, bytes_max: u64) {
+        let places = entries.next_power_of_two().clamp(GHOSTS_MIN, GHOSTS_MAX);
         self.forget();
-        (self.grown, self.ghosts) = (newest, alloc::vec![0; places]);
-        // A leader that has just begun knows as little of readers as one that had all copies dropped.
+        (self.last_old_version, self.ghosts) = (newest, alloc::vec![0; places]);
+        // A new leader knows as little about readers as one that has just probed, so its hand pauses too.
         self.lap.probes = true;
         let other = if self.is_lru { Eviction::S3Fifo } else { Eviction::Lru };
-        let shadow = Shadow::new(other, lines, bytes_max - bytes_max / ROOMY);
+        let shadow = Shadow::new(other, entries, bytes_max - bytes_max / EVICT_STOP_DIVISOR);
         self.shadow = Some(Box::new(RefCell::new(shadow)));
     }
 
-    /// Tells the shadow something, once there is one.
+    /// Calls `update` on the shadow cache, if there is one.
     #[inline]
-    pub(super) fn in_shadow(&self, tell: impl FnOnce(&mut Shadow)) {
+    pub(super) fn update_shadow(&self, update: impl FnOnce(&mut Shadow)) {
         if let Some(shadow) = &self.shadow {
-            tell(&mut shadow.borrow_mut());
+            update(&mut shadow.borrow_mut());
         }
     }
 
-    /// Nothing is noted any more.
+    /// Stops tracking, and discards everything except the policy.
     fn forget(&mut self) {
         *self = Replacement { is_lru: self.is_lru, ..Replacement::default() };
     }
 
-    /// Lines are chosen so from now on.
-    pub(super) fn go_by(&mut self, eviction: Eviction) {
+    /// Sets the policy, and resets the tracking.
+    pub(super) fn set_policy(&mut self, eviction: Eviction) {
         self.is_lru = eviction == Eviction::Lru;
         self.forget();
     }
 
-    /// A line became the newest one.
+    /// Counts the pool's newest entry as young.
     pub(super) fn on_linked(&mut self, slot: u32, cost: u64) {
         self.young.get_or_insert(slot);
         self.young_bytes += cost;
     }
 
-    /// A line leaves the order in which it stands.
-    pub(super) fn on_unlinked(&mut self, slot: u32, line: &Line, order: &LineOrder) {
-        if line.version > self.grown {
-            assert!(self.young_bytes >= line.cost(), "young lines are counted");
-            self.young_bytes -= line.cost();
+    /// Updates the young total and the cursors before an entry is removed from `order`.
+    pub(super) fn on_unlinked(&mut self, slot: u32, entry: &CacheEntry, order: &EntryOrder) {
+        if entry.version > self.last_old_version {
+            assert!(self.young_bytes >= entry.cost(), "young entries are counted");
+            self.young_bytes -= entry.cost();
         }
         for at in [&mut self.young, &mut self.hand] {
             if *at == Some(slot) {
-                *at = order.after(line.rank);
+                *at = order.after(entry.rank);
             }
         }
     }
 
-    fn is_lap_over(&self, lines: &LineTable) -> bool {
-        self.hand.is_none_or(|slot| lines[slot].version > self.lap.end)
+    fn is_lap_over(&self, entries: &EntryTable) -> bool {
+        self.hand.is_none_or(|slot| entries[slot].version > self.lap.end)
     }
 
-    /// Whether the hand stands at the end of a probe.
-    fn rests(&self, lines: &LineTable) -> bool {
-        self.lap.probes && self.is_lap_over(lines)
+    /// True if the hand has reached the end of a probe.
+    fn rests(&self, entries: &EntryTable) -> bool {
+        self.lap.probes && self.is_lap_over(entries)
     }
 
     fn ghost(&self, key: &Probe) -> (usize, u32) {
@@ -187,8 +192,8 @@ impl Replacement {
         (place & (self.ghosts.len() - 1), part | 1)
     }
 
-    /// Whether the line of a key went young a while ago.
-    fn takes_back(&mut self, key: &Probe) -> bool {
+    /// Removes a key's ghost. Returns true if it had one, that is, if it was recently evicted young.
+    fn take_ghost(&mut self, key: &Probe) -> bool {
         let (place, part) = self.ghost(key);
         let is_known = self.ghosts[place] == part;
         if is_known {
@@ -199,138 +204,147 @@ impl Replacement {
 }
 
 impl Pool {
-    /// A line is new in this pool.
+    /// Records a new key in this pool. A key that has a ghost counts as read.
     #[inline]
-    pub(super) fn note_added(&mut self, key: &Probe, line: &Line) {
+    pub(super) fn note_added(&mut self, key: &Probe, entry: &CacheEntry) {
         if !self.replacement.is_on() {
             return;
         }
-        match self.replacement.takes_back(key) {
-            true => self.note_read(line),
+        match self.replacement.take_ghost(key) {
+            true => self.note_read(entry),
             false => self.recency.on_used(self.by_version.len()),
         }
     }
 
-    /// Names lines that cost `wanted` bytes together, or as many as one round may.
+    /// Chooses victims that cost `wanted` bytes together, or as many as the round's limits allow.
     fn choose(
         &mut self,
-        lines: &LineTable,
-        (wanted, looked_max): (u64, usize),
-        (is_copied, is_protected): (impl Fn(&[u8]) -> bool, impl Fn(&[u8]) -> bool),
+        entries: &EntryTable,
+        wanted: u64,
+        inspected_max: usize,
+        is_copied: impl Fn(&[u8]) -> bool,
+        is_protected: impl Fn(&[u8]) -> bool,
         choice: &mut EvictionRound,
     ) {
         if !self.replacement.is_on() {
-            let newest = self.by_version.last().map_or(0, |slot| lines[slot].version);
+            let newest = self.by_version.last().map_or(0, |slot| entries[slot].version);
             self.replacement.begin(self.by_version.len(), newest, self.bytes_max);
         }
-        let (mut freed, mut looked) = (0, 0);
+        let (mut freed, mut inspected) = (0, 0);
         while freed < wanted {
-            if looked >= looked_max || choice.victims.len() >= LINES_EVICTED_BYTES_MAX {
+            if inspected >= inspected_max || choice.victims.len() >= EVICTED_KEYS_BYTES_MAX {
                 choice.is_cut_short = true;
                 return;
             }
-            looked += 1;
+            inspected += 1;
             let awaits_readers = choice.awaits_readers || !choice.probed.is_empty();
-            let rests = awaits_readers && self.replacement.rests(lines);
-            // In a new lap the hand would meet the victims of this round again.
-            let Some((slot, is_young)) = self.next_looked_at(lines, rests, freed == 0) else {
+            let rests = awaits_readers && self.replacement.rests(entries);
+            // Start a new lap only if nothing was chosen yet, or the hand would meet this round's victims again.
+            let Some((slot, is_young)) = self.next_candidate(entries, rests, freed == 0) else {
                 return;
             };
-            let line = &lines[slot];
+            let entry = &entries[slot];
             let stays = match is_young {
-                // The hand goes by its count later.
+                // Under LRU the entry keeps its read count, and the hand decides later.
                 true if self.replacement.is_lru && !rests => true,
-                // Whoever grows up begins anew.
-                true => self.recency.pass(line, READS_MAX).0 > 0 || is_copied(line.key()),
-                false => self.hand_spares(line, is_copied(line.key()), choice),
+                // An entry that becomes old starts with a read count of 0.
+                true => self.recency.pass(entry, READS_MAX).0 > 0 || is_copied(entry.key()),
+                false => self.hand_spares(entry, is_copied(entry.key()), choice),
             };
-            if stays || is_protected(line.key()) {
+            if stays || is_protected(entry.key()) {
                 continue;
             }
-            freed += line.cost();
-            put_victim(&mut choice.victims, line);
+            freed += entry.cost();
+            put_victim(&mut choice.victims, entry);
             if is_young {
-                let (place, part) = self.replacement.ghost(&lines.probe(line.key()));
+                let (place, part) = self.replacement.ghost(&entries.probe(entry.key()));
                 self.replacement.ghosts[place] = part;
             } else {
-                self.replacement.lap.fruitless = 0;
+                self.replacement.lap.without_victim = 0;
             }
         }
     }
 
-    /// The hand passes an old line. Whether it stays.
-    fn hand_spares(&mut self, line: &Line, is_copied: bool, choice: &mut EvictionRound) -> bool {
+    /// Moves the hand past an old entry. Returns true if the entry is spared.
+    fn hand_spares(
+        &mut self,
+        entry: &CacheEntry,
+        is_copied: bool,
+        choice: &mut EvictionRound,
+    ) -> bool {
         let Replacement { is_lru, lap, .. } = &mut self.replacement;
-        let (reads, is_recent) = self.recency.pass(line, if *is_lru { READS_MAX } else { 1 });
+        let (reads, is_recent) = self.recency.pass(entry, if *is_lru { READS_MAX } else { 1 });
         if is_copied {
-            lap.copied_bytes += line.cost();
-            choice.probed.extend(lap.probes.then(|| line.key().into()));
+            lap.copied_bytes += entry.cost();
+            choice.probed.extend(lap.probes.then(|| entry.key().into()));
         }
         reads > 0 || (is_copied && lap.spares_copies) || (is_recent && lap.spares_recent)
     }
 
-    /// The next line that may have to go, and whether it was young until now.
-    fn next_looked_at(
+    /// The slot of the next eviction candidate, and whether it was young until now.
+    fn next_candidate(
         &mut self,
-        lines: &LineTable,
+        entries: &EntryTable,
         rests: bool,
         may_begin_lap: bool,
     ) -> Option<(u32, bool)> {
         let it = &mut self.replacement;
-        let old = self.by_version.first().filter(|slot| lines[*slot].version <= it.grown);
+        let old =
+            self.by_version.first().filter(|slot| entries[*slot].version <= it.last_old_version);
         let young_bytes_max = match (rests, it.is_lru) {
-            (true, _) => self.bytes_max / CROWDED,
+            (true, _) => self.bytes_max / EVICT_START_DIVISOR,
             (false, true) => 0,
             (false, false) => self.bytes_max / YOUNG,
         };
         if it.young_bytes > young_bytes_max || old.is_none() {
             let slot = it.young?;
-            let line = &lines[slot];
-            assert!(line.version > it.grown, "it is young");
-            (it.grown, it.young) = (line.version, self.by_version.after(line.rank));
-            it.young_bytes -= line.cost();
+            let entry = &entries[slot];
+            assert!(entry.version > it.last_old_version, "the young cursor is at a young entry");
+            (it.last_old_version, it.young) = (entry.version, self.by_version.after(entry.rank));
+            it.young_bytes -= entry.cost();
             return Some((slot, true));
         }
-        if it.is_lap_over(lines) {
+        if it.is_lap_over(entries) {
             if rests || !may_begin_lap {
                 return None;
             }
-            (it.hand, it.lap) = (old, it.lap.next(it.grown, self.bytes));
+            (it.hand, it.lap) = (old, it.lap.next(it.last_old_version, self.bytes));
         }
         let slot = it.hand?;
-        it.hand = self.by_version.after(lines[slot].rank);
+        it.hand = self.by_version.after(entries[slot].rank);
         Some((slot, false))
     }
 
-    /// Looks at what is noted.
+    /// Checks the replacement state against the pool's entries.
     ///
     /// # Panics
     /// When an invariant does not hold.
     #[cfg(any(test, feature = "simulator"))]
-    pub(super) fn verify_replacement(&self, lines: &LineTable) {
+    pub(super) fn verify_replacement(&self, entries: &EntryTable) {
         let it = &self.replacement;
         if !it.is_on() {
             return;
         }
-        let young = || self.slots(lines).filter(|slot| lines[*slot].version > it.grown);
-        assert_eq!(young().next(), it.young, "the first young line is known");
-        assert_eq!(young().map(|slot| lines[slot].cost()).sum::<u64>(), it.young_bytes);
-        assert!(it.lap.end <= it.grown, "the hand walks among the old");
+        let young =
+            || self.slots(entries).filter(|slot| entries[*slot].version > it.last_old_version);
+        assert_eq!(young().next(), it.young, "the cursor is at the oldest young entry");
+        assert_eq!(young().map(|slot| entries[slot].cost()).sum::<u64>(), it.young_bytes);
+        assert!(it.lap.end <= it.last_old_version, "a lap covers only old entries");
     }
 }
 
 impl Cache {
-    /// What the other policy would have served, over all pools.
+    /// The hit counts of the shadow caches, summed over all pools.
     pub(in crate::machine) fn shadows(&self) -> ShadowStatus {
         let mut all = ShadowStatus::default();
         for pool in &self.pools {
-            pool.replacement.in_shadow(|shadow| shadow.add_to(&mut all));
+            pool.replacement.update_shadow(|shadow| shadow.add_to(&mut all));
         }
         all
     }
 
-    /// Begins anew: nothing is young.
-    pub(in crate::machine) fn forget_reads(&mut self) {
+    /// Resets the replacement and adoption progress of every pool.
+    pub(in crate::machine) fn reset_replacement(&mut self) {
         self.adoption = None;
         for pool in &mut self.pools {
             pool.replacement.forget();
@@ -338,7 +352,7 @@ impl Cache {
         }
     }
 
-    /// Names lines that are to go, of each pool in which little room is left.
+    /// Chooses victims from each pool that is nearly full.
     pub(in crate::machine) fn choose(
         &mut self,
         is_copied: impl Fn(&[u8]) -> bool,
@@ -347,37 +361,48 @@ impl Cache {
         self.pools.iter_mut().for_each(|pool| pool.tolerated = pool.tolerated.min(pool.bytes));
         let surpluses = self.surpluses().enumerate().filter(|(_, wanted)| *wanted > 0);
         let surpluses: Vec<(usize, u64)> = surpluses.collect();
-        let looked_max = LOOKED_MAX / surpluses.len().max(1);
+        let inspected_max = INSPECTED_MAX / surpluses.len().max(1);
         for (pool, wanted) in surpluses {
             let is_protected = |key: &[u8]| pool == COMMON && self.namespaces.protects(key);
-            let asks = (&is_copied, is_protected);
-            self.pools[pool].choose(&self.lines, (wanted, looked_max), asks, choice);
+            self.pools[pool].choose(
+                &self.entries,
+                wanted,
+                inspected_max,
+                &is_copied,
+                is_protected,
+                choice,
+            );
         }
     }
 
-    /// Evicts what the leader named, unless it was written since.
-    pub(in crate::machine) fn evict_chosen(&mut self, ledger: &mut Ledger, victims: &[u8]) {
+    /// Evicts the victims that the leader chose. Local read counts must play no part here, because they differ between
+    /// replicas.
+    pub(in crate::machine) fn evict_chosen(
+        &mut self,
+        registry: &mut SessionRegistry,
+        victims: &[u8],
+    ) {
         for (version, key) in read_victims(victims) {
-            let found = self.live_line(ledger, &self.lines.probe(key), key);
-            // What was written since stays.
-            let found = found.filter(|slot| self.lines[*slot].version == version);
-            // Its namespace may have forbidden it since.
+            let found = self.live_entry(registry, &self.entries.probe(key), key);
+            // An entry that was overwritten after it was chosen stays.
+            let found = found.filter(|slot| self.entries[*slot].version == version);
+            // The namespace may have forbidden eviction after the entry was chosen.
             let found = found.filter(|_| !self.namespaces.protects(key));
-            if let Some(slot) = found.filter(|slot| !spares(&self.lines[*slot])) {
-                self.remove_line(ledger, slot, Became::Evicted);
+            if let Some(slot) = found {
+                self.remove_entry(registry, slot, ChangeKind::Evicted);
                 self.evictions += 1;
             }
         }
     }
 }
 
-/// Appends a line to those that an entry names.
-pub(super) fn put_victim(out: &mut Vec<u8>, line: &Line) {
-    out.put_u64(line.version);
-    put_key(out, line.key());
+/// Appends a cache entry's version and key to a list of victims.
+pub(super) fn put_victim(out: &mut Vec<u8>, entry: &CacheEntry) {
+    out.put_u64(entry.version);
+    put_key(out, entry.key());
 }
 
-/// The lines that an entry names: version and key of each.
+/// Decodes a list of victims into the version and key of each.
 pub fn read_victims(victims: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     fn next<'a>(from: &mut Reader<'a>) -> Result<(u64, &'a [u8]), Short> {
         let (version, length) = (from.u64()?, from.u16()?);
@@ -385,9 +410,4 @@ pub fn read_victims(victims: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     }
     let mut rest = Reader::new(victims);
     core::iter::from_fn(move || next(&mut rest).ok())
-}
-
-/// Who was read is no state: all replicas evict the same.
-fn spares(line: &Line) -> bool {
-    mutant::on(Mutant::ChosenStay) && line.reads.get() & READS_MAX > 0
 }

@@ -1,38 +1,39 @@
-//! What reads show of many lines: which there are, what they were at one moment, and what changed.
+//! Reads that cover many entries: lists, multi-key reads and watches.
 //!
-//! A page, and what is told of changes at a time, costs no more than its limits say, however many lines there are.
+//! The cost of one page of a list, or one batch of changes, is bounded regardless of the number of entries.
 
-use super::changes::Noted;
-use super::{Became, Cache};
-use crate::limits::{LINES_LOOKED_MAX, LINES_TOLD_BYTES_MAX};
+use super::changes::LoggedChange;
+use super::{Cache, ChangeKind};
+use crate::limits::{CACHE_LIST_BYTES_MAX, CACHE_SCANNED_MAX};
 use crate::machine::collections::table::Row as _;
 use crate::machine::pagination::{ListPage, PageLimits};
-use crate::machine::sessions::{Ledger, left_ms};
+use crate::machine::sessions::{SessionRegistry, left_ms};
 use crate::machine::{ReadAsk, ReadAt, View};
-use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
-use wire::limits::{NAME_BYTES_MAX, READ_LINES_MAX, VALUE_BYTES_MAX};
-use wire::lines::{Change, Row, agent_number, read_keys};
+use wire::cache::{Change, Row, near_cache_number, read_keys};
+use wire::limits::{NAME_BYTES_MAX, READ_KEYS_MAX, VALUE_BYTES_MAX};
 use wire::message::{
     CacheChanges, CacheList, CacheRead, CacheRequest, CacheRows, CacheState, CacheWatch, OnFull,
 };
 use wire::{Code, Request, name};
 
 impl Cache {
-    /// What a read of many lines shows.
-    // Reads of one line share its caller, and are quick.
+    /// Serves a read that covers many entries.
+    // Not inlined, to keep the caller's path for single-key reads fast.
     #[inline(never)]
-    pub(in crate::machine) fn look(
+    pub(in crate::machine) fn serve_read(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         ask: ReadAsk<'_>,
         at: ReadAt,
     ) -> View<'_> {
         match Request::read(ask.kind, ask.body) {
-            Ok(Request::Cache(CacheRequest::CacheList(it))) => self.list(ledger, &it, at),
-            Ok(Request::Cache(CacheRequest::CacheWatch(it))) => self.watch(ledger, &it),
-            Ok(Request::Cache(CacheRequest::CacheRead(it))) => self.read_together(ledger, &it, at),
+            Ok(Request::Cache(CacheRequest::CacheList(it))) => self.list(registry, &it, at),
+            Ok(Request::Cache(CacheRequest::CacheWatch(it))) => self.watch(registry, &it),
+            Ok(Request::Cache(CacheRequest::CacheRead(it))) => {
+                self.read_together(registry, &it, at)
+            }
             Ok(Request::Cache(CacheRequest::CacheNamespaces(_))) => self.list_namespaces(None),
             Ok(Request::Cache(CacheRequest::CacheNeverEvicting(_))) => {
                 self.list_namespaces(Some(OnFull::Refuse))
@@ -46,17 +47,22 @@ impl Cache {
         self.changes.last()
     }
 
-    /// How things stand with a line, but for its copies.
-    pub(in crate::machine) fn show(&self, ledger: &Ledger, key: &[u8], at: Elapsed) -> CacheState {
-        let now = ledger.expiry_time(at);
-        let line = self.lines.find(key).map(|slot| &self.lines[slot]);
-        let line = line.filter(|line| line.deadline > now);
-        let owner = self.owners.find(key).filter(|_| shows_owners()).map(|slot| &self.owners[slot]);
+    /// The state of an entry. The fields about near-cache copies are left for the leader to fill in.
+    pub(in crate::machine) fn show(
+        &self,
+        registry: &SessionRegistry,
+        key: &[u8],
+        at: Elapsed,
+    ) -> CacheState {
+        let now = registry.expiry_time(at);
+        let entry = self.entries.find(key).map(|slot| &self.entries[slot]);
+        let entry = entry.filter(|entry| entry.deadline > now);
+        let owner = self.owners.find(key).map(|slot| &self.owners[slot]);
         CacheState {
-            version: line.map_or(0, |line| line.version),
-            left_ms: line.map_or(0, |line| left_ms(line.deadline, now)),
+            version: entry.map_or(0, |entry| entry.version),
+            left_ms: entry.map_or(0, |entry| left_ms(entry.deadline, now)),
             owned_ms: owner.map_or(0, |owner| left_ms(owner.deadline, at).max(1)),
-            agent: owner.map_or(0, |owner| agent_number(owner.agent.0)),
+            agent: owner.map_or(0, |owner| near_cache_number(owner.near_cache.0)),
             sharing: self.sharing(key).0,
             waited_ms: 0,
             closed_ms: 0,
@@ -65,65 +71,70 @@ impl Cache {
         }
     }
 
-    /// Several lines. Whatever keeps one of them from being shown keeps all.
-    fn read_together(&self, ledger: &Ledger, read: &CacheRead<'_>, at: ReadAt) -> View<'_> {
+    /// Reads several entries at one moment. If any of them cannot be read now, the whole read fails.
+    fn read_together(
+        &self,
+        registry: &SessionRegistry,
+        read: &CacheRead<'_>,
+        at: ReadAt,
+    ) -> View<'_> {
         let keys = match keys_of(read) {
             Ok(keys) => keys,
             Err(code) => return View::Refused(code),
         };
-        assert!(keys.len() <= READ_LINES_MAX, "a read is bounded");
-        let mut lines = Vec::with_capacity(keys.len());
+        assert!(keys.len() <= READ_KEYS_MAX, "a read is bounded");
+        let mut entries = Vec::with_capacity(keys.len());
         for key in keys {
-            lines.push(match self.view(ledger, self.probe(key), key, at.clock) {
-                View::Line { version, value } => (version, value),
+            entries.push(match self.view(registry, self.probe(key), key, at.clock) {
+                View::Entry { version, value } => (version, value),
                 View::Refused(Code::KeyUnknown) => (0, &[][..]),
                 other => return other,
             });
         }
-        if lines.iter().map(|(_, value)| value.len()).sum::<usize>() > VALUE_BYTES_MAX {
+        if entries.iter().map(|(_, value)| value.len()).sum::<usize>() > VALUE_BYTES_MAX {
             return View::Refused(Code::TooLarge);
         }
-        View::Lines { mark: ledger.issued(), lines: lines.into() }
+        View::Entries { mark: registry.issued(), entries: entries.into() }
     }
 
-    /// A page of what is there.
-    fn list(&self, ledger: &Ledger, list: &CacheList<'_>, at: ReadAt) -> View<'static> {
-        let now = ledger.expiry_time(at.clock);
-        let slots = u32::try_from(LINES_LOOKED_MAX).expect("it is a small number");
-        let limits = PageLimits { slots, rows: list.rows_max, bytes: LINES_TOLD_BYTES_MAX };
-        let from = (list.cursor, at.tenure);
-        let ListPage { cursor, anew, rows } =
-            ListPage::read(from, self.lines.slots(), &limits, |slot, rows| {
-                let line = self.lines.get(slot).filter(|line| line.deadline > now);
-                if let Some(line) = line.filter(|line| line.key().starts_with(list.prefix))
-                    && !ledger.is_foreign_row(line.key())
+    /// One page of the keys with a prefix.
+    fn list(&self, registry: &SessionRegistry, list: &CacheList<'_>, at: ReadAt) -> View<'static> {
+        let now = registry.expiry_time(at.clock);
+        let slots = u32::try_from(CACHE_SCANNED_MAX).expect("the limit fits a u32");
+        let limits = PageLimits { slots, rows: list.rows_max, bytes: CACHE_LIST_BYTES_MAX };
+        let ListPage { cursor, restarted, rows } =
+            ListPage::read(list.cursor, at.tenure, self.entries.slots(), &limits, |slot, rows| {
+                let entry = self.entries.get(slot).filter(|entry| entry.deadline > now);
+                if let Some(entry) = entry.filter(|entry| entry.key().starts_with(list.prefix))
+                    && !registry.is_foreign_row(entry.key())
                 {
                     let value_bytes =
-                        u32::try_from(line.value().len()).expect("a value has its limit");
-                    let (version, left_ms) = (line.version, left_ms(line.deadline, now));
-                    Row { key: line.key(), version, left_ms, value_bytes }.write(rows);
+                        u32::try_from(entry.value().len()).expect("a value has its limit");
+                    let (version, left_ms) = (entry.version, left_ms(entry.deadline, now));
+                    Row { key: entry.key(), version, left_ms, value_bytes }.write(rows);
                 }
             });
         let mut body = Vec::new();
-        CacheRows { cursor, anew, rows: &rows }.encode(&mut body);
+        CacheRows { cursor, anew: restarted, rows: &rows }.encode(&mut body);
         View::Answer { kind: CacheRows::KIND, body }
     }
 
-    /// What changed since a cursor.
-    fn watch(&self, ledger: &Ledger, watch: &CacheWatch<'_>) -> View<'static> {
-        // All that is known now comes before that.
-        let end = ledger.issued() + 1;
+    /// The changes since a watch's cursor.
+    fn watch(&self, registry: &SessionRegistry, watch: &CacheWatch<'_>) -> View<'static> {
+        // Every change so far has a number below `end`.
+        let end = registry.issued() + 1;
         let (mut cursor, mut rows) = (end, Vec::new());
         if watch.cursor > 0 {
-            // Another history may have come further than this one.
+            // A cursor beyond `end` comes from a different history, such as another cluster's.
             let known =
                 self.changes.since(watch.cursor, watch.prefix).filter(|_| watch.cursor <= end);
             let Some(changes) = known else { return View::Refused(Code::ChangesForgotten) };
-            for (looked, noted) in changes.enumerate() {
-                let is_full = looked >= LINES_LOOKED_MAX || rows.len() >= LINES_TOLD_BYTES_MAX;
-                let is_watched = noted.key.starts_with(watch.prefix) && is_own(ledger, noted.key);
-                if is_full || (is_watched && !self.tell(&noted, &mut rows)) {
-                    cursor = noted.number;
+            for (inspected, change) in changes.enumerate() {
+                let is_full = inspected >= CACHE_SCANNED_MAX || rows.len() >= CACHE_LIST_BYTES_MAX;
+                // Both halves of a split have the changes from before it. Each reports only its own keys.
+                let is_watched = change.key.starts_with(watch.prefix) && registry.owns(change.key);
+                if is_full || (is_watched && !self.append_change(&change, &mut rows)) {
+                    cursor = change.number;
                     break;
                 }
             }
@@ -131,27 +142,24 @@ impl Cache {
                 return View::Quiet;
             }
         }
-        assert!(cursor <= end, "what is told comes before what is to come");
-        if !rows.is_empty() && tells_last_again() {
-            cursor -= 1;
-        }
+        assert!(cursor <= end, "the cursor is not in the future");
         let mut body = Vec::new();
         CacheChanges { cursor, rows: &rows }.encode(&mut body);
         View::Answer { kind: CacheChanges::KIND, body }
     }
 
-    /// Appends what became of a line. False: there is no room for its value beside others.
-    fn tell(&self, noted: &Noted<'_>, rows: &mut Vec<u8>) -> bool {
-        let &Noted { number, became, key } = noted;
+    /// Appends a change to `rows`. Returns false if its value does not fit beside the earlier rows.
+    fn append_change(&self, change: &LoggedChange<'_>, rows: &mut Vec<u8>) -> bool {
+        let &LoggedChange { number, became, key } = change;
         let (mut became, mut value) = (became, &[][..]);
-        if became == Became::Written {
-            let line = self.lines.find(key).map(|slot| &self.lines[slot]);
-            match line.filter(|line| line.version == number) {
-                Some(line) => value = line.value(),
-                None => became = Became::Passed,
+        if became == ChangeKind::Written {
+            let entry = self.entries.find(key).map(|slot| &self.entries[slot]);
+            match entry.filter(|entry| entry.version == number) {
+                Some(entry) => value = entry.value(),
+                None => became = ChangeKind::Passed,
             }
         }
-        if !rows.is_empty() && rows.len() + value.len() > LINES_TOLD_BYTES_MAX {
+        if !rows.is_empty() && rows.len() + value.len() > CACHE_LIST_BYTES_MAX {
             return false;
         }
         Change { number, became, key, value }.write(rows);
@@ -159,31 +167,16 @@ impl Cache {
     }
 }
 
-/// The keys of lines that are read together, or why they can't be.
+/// Decodes and validates the keys of a multi-key read.
 pub(in crate::machine) fn keys_of<'a>(read: &CacheRead<'a>) -> Result<Vec<&'a [u8]>, Code> {
-    if read.more.len() > READ_LINES_MAX * NAME_BYTES_MAX {
+    if read.more.len() > READ_KEYS_MAX * NAME_BYTES_MAX {
         return Err(Code::BadMessage);
     }
     let mut keys = read_keys(read.more).map_err(|_| Code::BadMessage)?;
     keys.insert(0, read.key);
-    if keys.len() > READ_LINES_MAX || !keys.iter().all(|key| name::is_valid(key)) {
+    if keys.len() > READ_KEYS_MAX || !keys.iter().all(|key| name::is_valid(key)) {
         return Err(Code::BadMessage);
     }
     let are_together = keys.iter().all(|key| name::tag(key) == name::tag(read.key));
     if are_together { Ok(keys) } else { Err(Code::BatchApart) }
-}
-
-/// Whoever looks at a line sees who owns it.
-fn shows_owners() -> bool {
-    !mutant::on(Mutant::OwnerUnshown)
-}
-
-/// Both halves of a split have the changes from before it. Each reports those of its own keys.
-fn is_own(ledger: &Ledger, key: &[u8]) -> bool {
-    ledger.owns(key) || mutant::on(Mutant::SplitWatchesForeign)
-}
-
-/// Each change is told once.
-fn tells_last_again() -> bool {
-    mutant::on(Mutant::ChangeToldAgain)
 }

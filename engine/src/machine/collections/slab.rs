@@ -11,12 +11,12 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut};
 
-/// No row.
+/// The slot number that means "no row".
 pub(in crate::machine) const NIL: u32 = u32::MAX;
 /// Rows in one chunk.
 const CHUNK_ROWS: u32 = 256;
 
-/// Where a table's rows lie. Each keeps its slot.
+/// The storage for a table's rows. A row never changes its slot.
 pub(in crate::machine) trait Slots: IndexMut<u32> {
     fn len(&self) -> usize;
     /// Every row's slot is below this.
@@ -27,9 +27,9 @@ pub(in crate::machine) trait Slots: IndexMut<u32> {
 
 /// Rows of one size by slot.
 pub(in crate::machine) struct Slab<T> {
-    /// Each is whole from its birth: the way to a row has one bound to check.
+    /// Chunks are allocated at full size, so that indexing needs only one bounds check.
     chunks: Vec<Box<[Cell<T>; CHUNK_ROWS as usize]>>,
-    /// How many were used so far. Those behind are free, and on no list.
+    /// The number of slots used so far. Higher slots are free, but not on the free list.
     slots: u32,
     /// The slot that was freed last, or [`NIL`].
     free: u32,
@@ -51,14 +51,14 @@ impl<T> Slab<T> {
         self.len as usize
     }
 
-    /// How many slots were used so far: every row's slot is below.
+    /// The number of slots used so far: an exclusive upper bound on every row's slot.
     pub(in crate::machine) fn slots(&self) -> usize {
         self.slots as usize
     }
 
-    /// Frees the last rows, each once `empty` has emptied it of what it holds itself and spent what that
-    /// costs. The slab is of no use afterwards. True: no row is left.
-    pub(in crate::machine) fn shed(
+    /// Frees a slice of the rows, highest slots first. `empty` frees what a row owns, charges the slice, and returns
+    /// true when done. The slab is unusable afterwards. Returns true once no row is left.
+    pub(in crate::machine) fn free_slice(
         &mut self,
         slice: &mut Slice,
         empty: fn(&mut T, &mut Slice) -> bool,
@@ -95,7 +95,7 @@ impl<T> Slab<T> {
         assert!(self.slots < NIL, "limits keep rows under 2^32");
         if self.slots.is_multiple_of(CHUNK_ROWS) {
             let cells: Vec<_> = (0..CHUNK_ROWS).map(|_| Cell::Free(NIL)).collect();
-            let Ok(chunk) = cells.try_into() else { unreachable!("they are so many") };
+            let Ok(chunk) = cells.try_into() else { unreachable!("a chunk has CHUNK_ROWS cells") };
             self.chunks.push(chunk);
         }
         self.slots += 1;
@@ -180,15 +180,15 @@ pub(in crate::machine) struct Links {
 }
 
 impl Links {
-    /// In no list.
+    /// The links of a row that is in no list.
     pub(in crate::machine) const NONE: Links = Links { prev: NIL, next: NIL };
 
-    /// The next one's slot.
+    /// The next row's slot.
     pub(in crate::machine) fn next(&self) -> Option<u32> {
         (self.next != NIL).then_some(self.next)
     }
 
-    /// The previous one's slot.
+    /// The previous row's slot.
     pub(in crate::machine) fn prev(&self) -> Option<u32> {
         (self.prev != NIL).then_some(self.prev)
     }
@@ -200,7 +200,7 @@ pub(in crate::machine) trait Linked {
     fn links_mut(&mut self) -> &mut Links;
 }
 
-/// Rows of one slab in an order of their own.
+/// An intrusive doubly linked list of rows in one slab.
 #[derive(Clone, Copy)]
 pub(in crate::machine) struct List {
     head: u32,
@@ -285,7 +285,7 @@ impl List {
         self.len += 1;
     }
 
-    /// Takes the row at `slot`, which is in this list, out of it.
+    /// Removes the row at `slot`, which must be in this list.
     #[inline]
     pub(in crate::machine) fn unlink<T: Linked>(
         &mut self,

@@ -3,30 +3,31 @@
 use crate::limits::{SLICE_BYTES_MAX, SLICE_ROWS_MAX};
 use alloc::collections::BTreeMap;
 
-/// Bytes that are freed at the cost of one that is copied: their pages go back to the system.
-const FREED_A_BYTE: usize = 16;
+/// Freeing this many bytes costs about as much as copying one, because their pages are returned to the operating
+/// system.
+const FREED_PER_COPIED_BYTE: usize = 16;
 
-/// How much one slice may do.
+/// The work budget of one slice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Slice {
-    /// Rows.
+    /// The number of rows left.
     pub rows: usize,
-    /// Bytes.
+    /// The number of bytes left.
     pub bytes: usize,
 }
 
 impl Slice {
-    /// One slice of a turn: about 0.1 ms in the mean, and no more than a few rows over its budget.
+    /// The budget for one loop iteration: about 0.1 ms on average. A slice overruns it by a few rows at most.
     pub const SHORT: Slice = Slice { rows: SLICE_ROWS_MAX, bytes: SLICE_BYTES_MAX };
-    /// All at once.
+    /// An unlimited budget.
     pub const WHOLE: Slice = Slice { rows: usize::MAX, bytes: usize::MAX };
 
-    /// Spends what it costs to free so many bytes of one row.
+    /// Charges the cost of freeing `bytes` of one row.
     pub(in crate::machine) fn spend_freed(&mut self, bytes: usize) {
-        self.bytes = self.bytes.saturating_sub(bytes / FREED_A_BYTE);
+        self.bytes = self.bytes.saturating_sub(bytes / FREED_PER_COPIED_BYTE);
     }
 
-    /// Spends some of it. False: nothing is left.
+    /// Charges rows and bytes. Returns false once the budget is used up.
     pub(in crate::machine) fn spend(&mut self, rows: usize, bytes: usize) -> bool {
         self.rows = self.rows.saturating_sub(rows);
         self.bytes = self.bytes.saturating_sub(bytes);
@@ -34,23 +35,26 @@ impl Slice {
     }
 }
 
-/// How far something that is done in slices has come.
+/// The state of a job after one slice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SliceProgress {
     /// There is more to do.
     More,
-    /// That was all.
+    /// The job is complete.
     Done,
 }
 
-/// A row with so many bytes may be freed.
-pub(in crate::machine) fn shed_bytes(bytes: u64, slice: &mut Slice) -> bool {
+/// Charges the slice for freeing a row of `bytes`. Always returns true, so that it can end a `free_slice` callback.
+pub(in crate::machine) fn charge_freed_row(bytes: u64, slice: &mut Slice) -> bool {
     slice.spend_freed(usize::try_from(bytes).unwrap_or(usize::MAX));
     true
 }
 
-/// Frees some of a tree. True: it is empty.
-pub(in crate::machine) fn shed_map<K: Ord, V>(map: &mut BTreeMap<K, V>, slice: &mut Slice) -> bool {
+/// Frees a slice of a map. Returns true once the map is empty.
+pub(in crate::machine) fn free_map_slice<K: Ord, V>(
+    map: &mut BTreeMap<K, V>,
+    slice: &mut Slice,
+) -> bool {
     while map.pop_first().is_some() {
         if !slice.spend(1, 0) {
             break;

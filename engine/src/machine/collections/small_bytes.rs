@@ -6,31 +6,30 @@
 use alloc::boxed::Box;
 use core::ops::Deref;
 
-/// How many bytes lie in the row itself: with them it is as large as with an address, a length and eight bytes more.
-const IN_ROW_MAX: usize = 22;
+/// The inline capacity. It makes the type 24 bytes, which a tag and a boxed slice would take anyway.
+const INLINE_MAX: usize = 22;
 
-/// Some bytes, which never change.
+/// An immutable byte string.
 #[derive(Clone)]
 pub(in crate::machine) enum SmallBytes {
-    InRow { length: u8, bytes: [u8; IN_ROW_MAX] },
-    Apart(Box<[u8]>),
+    Inline { length: u8, bytes: [u8; INLINE_MAX] },
+    Heap(Box<[u8]>),
 }
 
 impl SmallBytes {
-    /// None.
     pub(in crate::machine) const EMPTY: SmallBytes =
-        SmallBytes::InRow { length: 0, bytes: [0; IN_ROW_MAX] };
+        SmallBytes::Inline { length: 0, bytes: [0; INLINE_MAX] };
 }
 
 impl From<&[u8]> for SmallBytes {
     fn from(from: &[u8]) -> SmallBytes {
         match u8::try_from(from.len()) {
-            Ok(length) if from.len() <= IN_ROW_MAX => {
-                let mut bytes = [0; IN_ROW_MAX];
+            Ok(length) if from.len() <= INLINE_MAX => {
+                let mut bytes = [0; INLINE_MAX];
                 bytes[..from.len()].copy_from_slice(from);
-                SmallBytes::InRow { length, bytes }
+                SmallBytes::Inline { length, bytes }
             }
-            _ => SmallBytes::Apart(from.into()),
+            _ => SmallBytes::Heap(from.into()),
         }
     }
 }
@@ -40,8 +39,8 @@ impl Deref for SmallBytes {
     #[inline]
     fn deref(&self) -> &[u8] {
         match self {
-            SmallBytes::InRow { length, bytes } => &bytes[..usize::from(*length)],
-            SmallBytes::Apart(bytes) => bytes,
+            SmallBytes::Inline { length, bytes } => &bytes[..usize::from(*length)],
+            SmallBytes::Heap(bytes) => bytes,
         }
     }
 }
@@ -52,12 +51,12 @@ mod tests {
     use alloc::vec;
 
     #[test]
-    fn bytes_are_the_same_in_their_row_and_apart() {
+    fn inline_and_heap_bytes_round_trip() {
         for length in 0..64 {
             let bytes = vec![length as u8; length];
             let small = SmallBytes::from(&bytes[..]);
             assert_eq!(*small, bytes[..]);
-            assert_eq!(matches!(small, SmallBytes::InRow { .. }), length <= IN_ROW_MAX);
+            assert_eq!(matches!(small, SmallBytes::Inline { .. }), length <= INLINE_MAX);
         }
         assert_eq!(size_of::<SmallBytes>(), 24);
     }

@@ -2,13 +2,13 @@
 //!
 //! A B-tree that is filled in order stays half empty, and one long array is copied when it grows. This one stores items in short runs.
 
-use super::slice::{Slice, shed_map};
+use super::slice::{Slice, free_map_slice};
 use alloc::collections::{BTreeMap, VecDeque};
 
-/// Things in one run. Up to half of them move when one leaves from within.
+/// The most items in one run. Removing an item from the middle moves up to half of them.
 const RUN_MAX: usize = 64;
 
-/// What has a place in the order.
+/// An item with a sort key.
 pub(in crate::machine) trait Ranked: Copy {
     fn rank(&self) -> u64;
 }
@@ -19,9 +19,9 @@ impl Ranked for u64 {
     }
 }
 
-/// Things by rank, each rank once.
+/// Items in order of rank. Ranks are unique.
 pub(in crate::machine) struct Sorted<T> {
-    /// All runs but the last, none empty, by the highest rank that belongs there.
+    /// All runs except the last, each keyed by the highest rank that belongs in it. None is empty.
     runs: BTreeMap<u64, VecDeque<T>>,
     last: VecDeque<T>,
 }
@@ -52,29 +52,29 @@ impl<T: Ranked> Sorted<T> {
         run.get(place(run, rank)).copied().filter(|it| it.rank() == rank)
     }
 
-    /// Those of this rank or a higher one.
+    /// The items whose rank is at least `rank`.
     pub(in crate::machine) fn from(&self, rank: u64) -> impl Iterator<Item = T> {
         let runs = self.runs.range(rank..).map(|(_, run)| run).chain([&self.last]);
         runs.flat_map(move |run| run.range(place(run, rank)..).copied())
     }
 
     #[inline]
-    pub(in crate::machine) fn insert(&mut self, thing: T) {
-        let is_last = self.last.back().map_or(self.runs.is_empty(), |it| it.rank() < thing.rank());
+    pub(in crate::machine) fn insert(&mut self, item: T) {
+        let is_last = self.last.back().map_or(self.runs.is_empty(), |it| it.rank() < item.rank());
         if is_last && self.last.len() < RUN_MAX {
-            self.last.push_back(thing);
+            self.last.push_back(item);
         } else {
-            self.insert_within(thing);
+            self.insert_within(item);
         }
     }
 
-    fn insert_within(&mut self, thing: T) {
-        let rank = thing.rank();
+    fn insert_within(&mut self, item: T) {
+        let rank = item.rank();
         let run = self.runs.range_mut(rank..).next().map_or(&mut self.last, |(_, run)| run);
         let at = place(run, rank);
         assert!(run.get(at).is_none_or(|it| it.rank() > rank), "a rank is there once");
         if run.len() < RUN_MAX {
-            return run.insert(at, thing);
+            return run.insert(at, item);
         }
         let lower: VecDeque<T> = match at {
             RUN_MAX => core::mem::replace(run, VecDeque::with_capacity(RUN_MAX)),
@@ -82,10 +82,10 @@ impl<T: Ranked> Sorted<T> {
         };
         let before = self.runs.insert(lower[lower.len() - 1].rank(), lower);
         assert!(before.is_none(), "no two runs end at one rank");
-        self.insert_within(thing);
+        self.insert_within(item);
     }
 
-    /// Removes one that is there.
+    /// Removes the item with this rank, which must exist.
     #[inline]
     pub(in crate::machine) fn remove(&mut self, rank: u64) {
         if self.last.front().is_some_and(|it| it.rank() == rank) {
@@ -113,17 +113,18 @@ impl<T: Ranked> Sorted<T> {
         }
     }
 
-    /// Frees some of it. True: little is left.
-    pub(in crate::machine) fn shed(&mut self, slice: &mut Slice) -> bool {
-        shed_map(&mut self.runs, slice)
+    /// Frees a slice of the runs. Returns true once only the last run is left.
+    pub(in crate::machine) fn free_slice(&mut self, slice: &mut Slice) -> bool {
+        free_map_slice(&mut self.runs, slice)
     }
 }
 
-/// Where a rank stands in a run, or would.
+/// The index of `rank` in a run, or the index at which it would be inserted.
 #[inline]
 fn place<T: Ranked>(run: &VecDeque<T>, rank: u64) -> usize {
     let Some(last) = run.back().filter(|_| run[0].rank() < rank) else { return 0 };
-    // Mostly none is missing behind it. A search waits for memory at each step.
+    // Ranks are usually consecutive up to the end, so try that index first. A binary search would miss the CPU cache at
+    // each step.
     let gap = usize::try_from(last.rank().saturating_sub(rank)).unwrap_or(usize::MAX);
     match (run.len() - 1).checked_sub(gap) {
         Some(guess) if run[guess].rank() == rank => guess,
@@ -137,10 +138,10 @@ mod tests {
     use alloc::collections::BTreeSet;
 
     #[test]
-    fn it_has_what_a_tree_has_whatever_comes_and_goes() {
+    fn it_matches_a_btree_set() {
         let (mut sorted, mut tree) = (Sorted::default(), BTreeSet::new());
-        let mut chance = wire::random::Random::new(1);
-        let ranks = (0..2_000).map(|n| 2 * n).chain((0..20_000).map(|_| chance.u64(..5_000)));
+        let mut rng = wire::random::Random::new(1);
+        let ranks = (0..2_000).map(|n| 2 * n).chain((0..20_000).map(|_| rng.u64(..5_000)));
         for rank in ranks {
             assert_eq!(sorted.get(rank), tree.get(&rank).copied());
             if tree.remove(&rank) {

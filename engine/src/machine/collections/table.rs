@@ -16,7 +16,6 @@ use super::slab::{Slab, Slots};
 use super::slice::Slice;
 use super::walk::{Walk, WalkStep};
 use crate::ids::SessionId;
-use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -24,20 +23,21 @@ use core::ops::Index;
 use hashbrown::HashTable;
 
 /// The most keys that are prefetched together: about as many loads as a core keeps in flight.
-pub const WARM_MAX: usize = 32;
+pub const PREFETCH_MAX: usize = 32;
 /// Buckets of a table. A power of two; a million rows give buckets of about a thousand.
 const BUCKETS: usize = 1 << BUCKETS_BITS;
 const BUCKETS_BITS: u32 = 10;
-/// Numbers in a row that share a bucket.
+/// The number of consecutive integer keys that share a bucket.
 const NEIGHBOURS: u64 = 64;
-/// The largest room of an empty bucket that is used again, in bytes: it is wiped each time.
+/// The largest allocation of an empty bucket that is kept for reuse, in bytes. It is limited because each reuse clears
+/// the allocation.
 const SPARE_BYTES_MAX: usize = 4 << 10;
-/// Spare places that a bucket keeps however empty it is.
+/// The spare capacity that a bucket may keep without being shrunk.
 const TRIMMED_ABOVE: usize = 16;
 /// Spreads the 32 bits that a bucket keeps over the 64 that hashbrown looks at (2^64 / phi).
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// What a row is found by.
+/// A key by which rows are looked up.
 pub(in crate::machine) trait Key: Eq {
     fn hash(&self, secret: &Secret) -> u64;
 }
@@ -54,8 +54,8 @@ impl Key for SessionId {
     }
 }
 
-/// A number that the machine issued: nobody chooses it, and so it needs no secret. Neighbours come and go together, so they
-/// share a bucket, and lie side by side there: that is one wait for memory, and not one for each.
+/// Integer keys are issued by the state machine, not chosen by clients, so their hash needs no secret. Consecutive keys
+/// are usually used together, so they are adjacent in one bucket and share a CPU cache miss.
 impl Key for u64 {
     fn hash(&self, _: &Secret) -> u64 {
         (self / NEIGHBOURS).wrapping_mul(SPREAD).wrapping_add(self % NEIGHBOURS)
@@ -69,7 +69,7 @@ pub(in crate::machine) trait Row {
     fn key(&self) -> &Self::Key;
 }
 
-/// Where a row lies, and a part of its hash.
+/// A row's slot, and 32 bits of its hash.
 #[derive(Clone, Copy)]
 struct BucketEntry {
     tag: u32,
@@ -77,7 +77,7 @@ struct BucketEntry {
 }
 
 impl BucketEntry {
-    /// The low bits say where it lies, the high ones tell it from its neighbours.
+    /// The hash for hashbrown, which takes the position from the low bits and its control byte from the high bits.
     fn spread(&self) -> u64 {
         u64::from(self.tag).wrapping_mul(SPREAD) >> 32 << 32 | u64::from(self.tag)
     }
@@ -91,20 +91,20 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    /// Of a key with this hash.
+    /// The probe of a key with this hash.
     pub(in crate::machine) fn of(hash: u64) -> Probe {
         let tag = u32::try_from(hash & 0xffff_ffff).expect("32 bits are a u32");
         let bucket = u16::try_from(hash >> (64 - BUCKETS_BITS)).expect("a few bits are a u16");
         Probe { tag, bucket }
     }
 
-    /// That of another row with the same key. No probe finds the other one's row.
+    /// The probe for the `nth` of several rows that have the same key. Each such probe finds only its own row.
     #[inline]
     pub(in crate::machine) fn beside(self, nth: u8) -> Probe {
         Probe { tag: self.tag ^ u32::from(nth), ..self }
     }
 
-    /// All of it as a number: two keys have the same one by chance at most.
+    /// The probe as an integer. Different keys get the same integer only by a random collision.
     pub(in crate::machine) fn number(&self) -> u64 {
         u64::from(self.bucket) << 32 | u64::from(self.tag)
     }
@@ -113,7 +113,7 @@ impl Probe {
         usize::from(self.bucket)
     }
 
-    /// What a bucket keeps of the row at `slot`.
+    /// The bucket entry for the row at `slot`.
     fn entry(&self, slot: u32) -> BucketEntry {
         BucketEntry { tag: self.tag, slot }
     }
@@ -127,10 +127,11 @@ impl Probe {
 pub(in crate::machine) struct Table<R: Row + ?Sized, S: Slots<Output = R> = Slab<R>> {
     secret: Secret,
     buckets: Box<[HashTable<BucketEntry>]>,
-    /// The room of buckets that became empty, the last one last: the next that needs some finds it in the processor's cache.
+    /// The allocations of buckets that became empty. The most recent is reused first, as it is likely still in the CPU
+    /// cache.
     spare: Vec<HashTable<BucketEntry>>,
     rows: S,
-    /// The snapshot that is being made, if one is.
+    /// The walk of the running snapshot, if any.
     walk: Option<Box<Walk>>,
 }
 
@@ -139,38 +140,38 @@ impl<R: Row> Table<R> {
         Table::of(secret, Slab::new())
     }
 
-    /// Adds a row whose key is not in the table, and says where it lies.
+    /// Adds a row whose key is not in the table, and returns its slot.
     pub(in crate::machine) fn insert(&mut self, row: R) -> u32 {
         self.insert_at(self.probe(row.key()), row)
     }
 
-    /// The same, with a probe of its key.
+    /// Like [`Table::insert`], with the key already hashed.
     pub(in crate::machine) fn insert_at(&mut self, probe: Probe, row: R) -> u32 {
         self.insert_by(probe, |rows| rows.insert(row))
     }
 
-    /// Removes the row at `slot`, which no walk owes.
+    /// Removes the row at `slot`. If a running snapshot needs the row, it must be saved first.
     pub(in crate::machine) fn remove(&mut self, slot: u32) -> R {
         self.remove_at(self.probe(self.rows[slot].key()), slot)
     }
 
-    /// The same, with a probe of its key.
+    /// Like [`Table::remove`], with the key already hashed.
     pub(in crate::machine) fn remove_at(&mut self, probe: Probe, slot: u32) -> R {
         self.remove_by(probe, slot, Slab::remove)
     }
 
-    /// Frees some of what the table holds ([`Slab::shed`]). True: nothing is left.
-    pub(in crate::machine) fn shed(
+    /// Frees a slice of the table ([`Slab::free_slice`]). Returns true once nothing is left.
+    pub(in crate::machine) fn free_slice(
         &mut self,
         slice: &mut Slice,
         empty: fn(&mut R, &mut Slice) -> bool,
     ) -> bool {
-        self.shed_by(slice, |rows, slice| rows.shed(slice, empty))
+        self.free_slice_with(slice, |rows, slice| rows.free_slice(slice, empty))
     }
 }
 
 impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
-    /// One whose rows are to lie there.
+    /// Creates a table on the given empty storage.
     pub(in crate::machine) fn of(secret: Secret, rows: S) -> Table<R, S> {
         assert_eq!(rows.len(), 0, "each row is in a bucket");
         let buckets = (0..BUCKETS).map(|_| HashTable::new()).collect();
@@ -181,7 +182,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         self.rows.len()
     }
 
-    /// How many slots were used so far: every row's slot is below.
+    /// The number of slots used so far: an exclusive upper bound on every row's slot.
     pub(in crate::machine) fn slots(&self) -> u32 {
         u32::try_from(self.rows.slots()).expect("limits keep rows under 2^32")
     }
@@ -191,7 +192,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         self.find_at(&self.probe(key), key)
     }
 
-    /// The same, of a key whose probe is known.
+    /// Like [`Table::find`], with the key already hashed.
     pub(in crate::machine) fn find_at(&self, probe: &Probe, key: &R::Key) -> Option<u32> {
         let entry = self.buckets[probe.bucket()].find(probe.spread(), |entry| {
             entry.tag == probe.tag && self.rows[entry.slot].key() == key
@@ -199,23 +200,24 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         entry.map(|entry| entry.slot)
     }
 
-    /// Where a key would be.
+    /// Hashes a key for a later lookup.
     pub(in crate::machine) fn probe(&self, key: &R::Key) -> Probe {
         Probe::of(key.hash(&self.secret))
     }
 
-    /// Looks at the bucket of a probe: the first step of [`Table::find`]. What it gives means nothing.
+    /// Prefetches a probe's bucket, the first step of [`Table::find`]. The result only keeps the load from being
+    /// optimized away.
     pub(in crate::machine) fn touch_bucket(&self, probe: &Probe) -> usize {
         self.buckets[probe.bucket()].len()
     }
 
-    /// Where the slot of a probe's row most likely stands, without reading it: the second step.
+    /// The likely slot of a probe's row, as a reference that is not loaded yet. This is the second step of prefetching.
     #[inline]
     pub(in crate::machine) fn guess(&self, probe: &Probe) -> Option<&u32> {
         self.buckets[probe.bucket()].find(probe.spread(), |_| true).map(|entry| &entry.slot)
     }
 
-    /// Adds a row whose key is not in the table: `add` lays it down, and says where.
+    /// Adds a row whose key is not in the table. `add` stores the row and returns its slot.
     #[inline]
     pub(in crate::machine) fn insert_by(
         &mut self,
@@ -225,23 +227,22 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         let entry = probe.entry(add(&mut self.rows));
         #[cfg(any(test, feature = "simulator"))]
         assert!(self.find_at(&probe, self[entry.slot].key()).is_none(), "a key is inserted once");
-        if let Some(walk) = &mut self.walk
-            && hides_new_rows()
-        {
-            walk.settle(entry.slot);
+        if let Some(walk) = &mut self.walk {
+            // A snapshot must not include rows that were added after it began.
+            walk.exclude(entry.slot);
         }
         let bucket = &mut self.buckets[probe.bucket()];
         if bucket.is_empty()
             && let Some(spare) = self.spare.pop()
         {
-            assert!(spare.is_empty(), "only room is passed on");
+            assert!(spare.is_empty(), "a spare bucket is empty");
             *bucket = spare;
         }
         bucket.insert_unique(entry.spread(), entry, BucketEntry::spread);
         entry.slot
     }
 
-    /// Removes the row at `slot`, which no walk owes, by `take`.
+    /// Removes the row at `slot` with `take`. If a running snapshot needs the row, it must be saved first.
     #[inline]
     pub(in crate::machine) fn remove_by<T>(
         &mut self,
@@ -249,7 +250,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         slot: u32,
         take: impl FnOnce(&mut S, u32) -> T,
     ) -> T {
-        assert!(!self.owes(slot), "a row that is owed is kept before it goes");
+        assert!(!self.owes(slot), "a row is saved before it is removed");
         let row = take(&mut self.rows, slot);
         let bucket = &mut self.buckets[probe.bucket()];
         let found = bucket.find_entry(probe.spread(), |entry| entry.slot == slot);
@@ -258,7 +259,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         if bucket.is_empty() {
             let mut room = core::mem::take(bucket);
             if room.allocation_size() <= SPARE_BYTES_MAX {
-                // That takes the marks away which removals left.
+                // Draining clears the tombstones that removals left.
                 drop(room.drain());
                 self.spare.push(room);
             }
@@ -275,10 +276,10 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         }
     }
 
-    /// The row at `slot`, which no walk owes, to be changed.
+    /// Borrows the row at `slot` mutably. If a running snapshot needs the row, it must be saved first.
     #[inline]
     pub(in crate::machine) fn row_mut(&mut self, slot: u32) -> &mut R {
-        assert!(!self.owes(slot), "a row that is owed is kept before it changes");
+        assert!(!self.owes(slot), "a row is saved before it changes");
         &mut self.rows[slot]
     }
 
@@ -287,7 +288,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         self.rows.get(slot)
     }
 
-    /// The rows, to change in them what is in no snapshot.
+    /// Borrows the storage mutably. Only fields that snapshots do not store may be changed through it.
     #[inline]
     pub(in crate::machine) fn rows_mut(&mut self) -> &mut S {
         &mut self.rows
@@ -298,7 +299,7 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         (0..self.slots()).filter_map(|slot| Some((slot, self.get(slot)?)))
     }
 
-    // ---- The walk of a snapshot that is made in slices ----
+    // ---- Incremental snapshots ----
 
     /// Begins a walk over the rows as they are now.
     pub(in crate::machine) fn begin_walk(&mut self) {
@@ -306,29 +307,30 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         self.walk = Some(Box::new(Walk::new(self.rows.slots())));
     }
 
-    /// Whether a walk owes the row at `slot`: it is to be kept before it changes.
+    /// True if the running snapshot still needs the row at `slot`, which must then be saved before it changes.
     #[inline]
     pub(in crate::machine) fn owes(&self, slot: u32) -> bool {
         match &self.walk {
             None => false,
-            Some(walk) => walk.owes(slot) && keeps_before_writes(),
+            Some(walk) => walk.owes(slot),
         }
     }
 
-    /// Keeps the row at `slot`, which is owed, as these bytes.
-    pub(in crate::machine) fn keep(&mut self, slot: u32, bytes: Vec<u8>) {
+    /// Saves the encoded row at `slot` for the running snapshot.
+    pub(in crate::machine) fn save(&mut self, slot: u32, bytes: Vec<u8>) {
         let walk = self.walk.as_mut().expect("a row is owed to a walk");
-        walk.keep(slot, bytes);
+        walk.save(slot, bytes);
     }
 
-    /// Only some of the row at `slot`, which was handed out, was written: the rest is owed. `None`: no such row.
+    /// Marks the row that the walk yielded last as only partly written, so that the walk still owes it. `None` clears
+    /// the mark.
     pub(in crate::machine) fn set_open(&mut self, slot: Option<u32>) {
         let walk = self.walk.as_mut().expect("a row is handed out by a walk");
         walk.open = slot;
     }
 
-    /// What the walk comes to next. It is over after [`WalkStep::End`].
-    pub(in crate::machine) fn walk_on(&mut self) -> WalkStep {
+    /// Advances the walk by one step. The walk is over after [`WalkStep::End`].
+    pub(in crate::machine) fn advance_walk(&mut self) -> WalkStep {
         let Some(walk) = &mut self.walk else { return WalkStep::End };
         let next = walk.next(&self.rows);
         if matches!(next, WalkStep::End) {
@@ -337,14 +339,14 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         next
     }
 
-    /// Frees some of what the table holds, its rows by `shed`. True: nothing is left.
-    pub(in crate::machine) fn shed_by(
+    /// Frees a slice of the table, using `free_rows` for the storage. Returns true once nothing is left.
+    pub(in crate::machine) fn free_slice_with(
         &mut self,
         slice: &mut Slice,
-        shed: impl FnOnce(&mut S, &mut Slice) -> bool,
+        free_rows: impl FnOnce(&mut S, &mut Slice) -> bool,
     ) -> bool {
-        let kept = self.walk.as_mut().is_some_and(|walk| !walk.shed(slice));
-        if kept || !shed(&mut self.rows, slice) {
+        let saved = self.walk.as_mut().is_some_and(|walk| !walk.free_slice(slice));
+        if saved || !free_rows(&mut self.rows, slice) {
             return false;
         }
         let mut buckets = core::mem::take(&mut self.buckets).into_vec();
@@ -357,16 +359,6 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         self.buckets = buckets.into_boxed_slice();
         self.buckets.is_empty()
     }
-}
-
-/// A walk does not show what came after it began.
-fn hides_new_rows() -> bool {
-    !mutant::on(Mutant::WalkShowsNewRows)
-}
-
-/// A row that is owed is kept before it changes.
-fn keeps_before_writes() -> bool {
-    !mutant::on(Mutant::WriteWithoutCopy)
 }
 
 impl<R: Row + ?Sized, S: Slots<Output = R>> Index<u32> for Table<R, S> {
@@ -438,7 +430,7 @@ mod tests {
         assert_eq!((table.len(), rooms.count()), (100, 3));
     }
 
-    /// Keys that share all 64 bits of their XXH64 under a seed that is known.
+    /// The `n`th of a family of keys that all have the same XXH64 hash under a known seed.
     fn colliding(seed: u64, n: u64) -> Vec<u8> {
         const P1: u64 = 0x9e37_79b1_85eb_ca87;
         const P2: u64 = 0xc2b2_ae3d_27d4_eb4f;
@@ -456,8 +448,8 @@ mod tests {
     }
 
     #[test]
-    fn whoever_knows_the_cluster_can_not_choose_keys_that_lie_in_one_place() {
-        // What tables were seeded with until each process had a secret.
+    fn the_cluster_id_does_not_let_a_client_choose_colliding_keys() {
+        // A seed that a client could derive from the cluster id.
         let seed = xxhash_rust::xxh64::xxh64(&[7; 16], 0);
         let keys: Vec<Vec<u8>> = (0..1_000).map(|n| colliding(seed, n)).collect();
         let hashes: BTreeSet<u64> =
@@ -480,7 +472,7 @@ mod tests {
         }
     }
 
-    /// A key that has the hash of all others, and a row of it.
+    /// A key type whose values all have the same hash.
     #[derive(PartialEq, Eq)]
     struct Alike(u64);
     struct OfAlike(Alike);
@@ -509,7 +501,7 @@ mod tests {
         table.begin_walk();
         let (mut rows, mut skipped) = (BTreeSet::new(), 0);
         loop {
-            match table.walk_on() {
+            match table.advance_walk() {
                 WalkStep::Row(owed) => assert!(rows.insert(owed.slot), "each once"),
                 WalkStep::Skipped(slots) => skipped += slots,
                 WalkStep::End => break,
@@ -527,9 +519,9 @@ mod tests {
             table.remove(slot);
         });
         table.begin_walk();
-        assert!(matches!(table.walk_on(), WalkStep::Row(owed) if owed.slot == 0));
+        assert!(matches!(table.advance_walk(), WalkStep::Row(owed) if owed.slot == 0));
         let mut steps = 0;
-        while let WalkStep::Skipped(slots) = table.walk_on() {
+        while let WalkStep::Skipped(slots) = table.advance_walk() {
             assert!(slots <= 64);
             steps += 1;
         }

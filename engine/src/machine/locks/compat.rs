@@ -2,17 +2,17 @@
 //! lock end before an operation on it. `apply/compat.rs` drives these functions, because sessions may end too.
 
 use super::Locks;
-use crate::machine::Turn;
-use crate::machine::sessions::Ledger;
+use crate::machine::ApplyContext;
+use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 
 impl Locks {
     /// The fences of a lock's grants whose lease or session has expired.
     #[cold]
-    pub(in crate::machine) fn due(&self, ledger: &Ledger, name: &[u8]) -> Vec<u64> {
+    pub(in crate::machine) fn due(&self, registry: &SessionRegistry, name: &[u8]) -> Vec<u64> {
         let Some(lock) = self.locks.find(name) else { return Vec::new() };
         let due = self.locks[lock].grants.iter(&self.grants);
-        let due = due.filter(|grant| self.is_grant_over(ledger, *grant));
+        let due = due.filter(|grant| self.is_grant_expired(registry, *grant));
         due.map(|grant| self.grants[grant].fence()).collect()
     }
 
@@ -20,17 +20,17 @@ impl Locks {
     #[cold]
     pub(in crate::machine) fn end_due(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         name: &[u8],
         fence: u64,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Option<u32> {
         let grants = self.locks[self.locks.find(name)?].grants;
         let grant = grants.iter(&self.grants).find(|grant| self.grants[*grant].fence() == fence)?;
-        if self.grants[grant].deadline > turn.now {
+        if self.grants[grant].deadline > context.now {
             return Some(self.grants[grant].session());
         }
-        self.lease_ended(ledger, grant, turn);
+        self.lease_ended(registry, grant, context);
         None
     }
 
@@ -38,12 +38,12 @@ impl Locks {
     #[cold]
     pub(in crate::machine) fn advance_named(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         name: &[u8],
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) {
         if let Some(lock) = self.locks.find(name) {
-            self.advance(ledger, lock, turn);
+            self.advance(registry, lock, context);
         }
     }
 }

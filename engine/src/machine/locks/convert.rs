@@ -1,36 +1,36 @@
-//! Conversion: a shared grant becomes exclusive, or an exclusive one shared.
+//! Conversion: upgrading a shared grant to exclusive, or downgrading an exclusive grant to shared.
 //!
-//! - Who shares a lock and wants it alone waits ahead of the line, until all others gave it back: whoever stands behind
-//!   could not be served before. Two that wait so would wait for each other, so the second one is refused at once.
-//! - The grant has another fence then: others held the lock since the first one was issued.
-//! - Who is alone and lets others in keeps the fence. Those next in line are served with the same entry.
-//! - A grant that stands for several acquires is not converted: whoever made the others counts on its mode, and on its
-//!   fence. For the same reason nothing is granted again to whoever waits to have it alone.
+//! - An upgrade waits at the front of the waitlist until the other holders have released the lock, because no other
+//!   waiter could be served first. Two waiting upgrades would deadlock, so the second is refused at once.
+//! - An upgraded grant gets a new fence, because others have held the lock since the old fence was issued.
+//! - A downgraded grant keeps its fence. The same entry serves the waiters that can now share the lock.
+//! - A grant that counts several acquires is not converted, because the other callers rely on its mode and fence. For
+//!   the same reason, an owner cannot acquire the lock again while its upgrade waits.
 
 use super::deadlocks::member_of;
 use super::{Grant, Locks, owner_of};
 use crate::level::Level;
 use crate::machine::context::{SessionCall, Verdict};
-use crate::machine::sessions::{Ask, Ledger, Owner};
-use crate::machine::{Outcome, Turn};
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::{Owner, SessionRegistry, WaitRequest};
+use crate::machine::{ApplyContext, Outcome};
+use crate::time::millis;
+use wire::locks::history::EndReason;
 use wire::message::{LockConvert, LockMode};
-use wire::past::Ended;
 use wire::{Code, Detail};
 
 impl Locks {
     pub(super) fn convert(
         &mut self,
-        ledger: &mut Ledger,
-        asked: SessionCall,
+        registry: &mut SessionRegistry,
+        call: SessionCall,
         convert: &LockConvert<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Verdict {
         let &LockConvert { fence, wait_ms, mode, name, .. } = convert;
-        let slot = match self.grant_under(ledger, asked.session, (name, fence), turn) {
+        let slot = match self.grant_with_fence(registry, call.session, name, fence, context) {
             Ok(slot) => slot,
             Err(code) => {
-                return Verdict::Now(ledger.refused_under(asked.session, fence, code));
+                return Verdict::Now(registry.refused_under(call.session, fence, code));
             }
         };
         let (owner, &Grant { lock, count, .. }) = (self.grants[slot].owner(), &self.grants[slot]);
@@ -44,91 +44,79 @@ impl Locks {
             return Verdict::Now(Outcome::refused(Code::HeldAgain));
         }
         if mode == LockMode::Shared {
-            self.keep_lock(ledger, lock);
+            self.save_lock(registry, lock);
             self.locks.row_mut(lock).mode = LockMode::Shared;
-            if ledger.level() >= Level::MENDED {
-                // Below it came back with an upgrade.
+            if registry.level() >= Level::LOCK_FIXES {
+                // Below this level, the minimum hold takes effect again after an upgrade.
                 self.grants[slot].forget_hold();
             }
-            if lets_others_in() {
-                self.advance(ledger, lock, turn);
-            }
+            self.advance(registry, lock, context);
             return Verdict::Now(Outcome::Done { token: fence });
         }
-        if self.is_alone(lock) {
-            let outcome = self.upgrade(ledger, lock, owner);
-            if ledger.level() >= Level::MENDED {
-                // Whoever was being let in waits now.
-                self.note_next(ledger, lock);
+        if self.has_single_grant(lock) {
+            let outcome = self.upgrade(registry, lock, owner);
+            if registry.level() >= Level::LOCK_FIXES {
+                // A waiter whose admission was deferred is now blocked again.
+                self.update_unserved(registry, lock);
             }
             return Verdict::Now(outcome);
         }
-        let first = ledger.first_in(&self.locks[lock].waitlist);
-        let upgrader = first.filter(|first| matches!(first.wait.ask, Ask::Upgrade { .. }));
-        if let Some(other) = upgrader.filter(|_| refuses_second()).map(owner_of) {
-            let members = [owner, other].map(|it| member_of(ledger, it, name));
-            ledger.note_deadlock(&Detail::circle(members.into()));
+        let first = registry.first_in(&self.locks[lock].waitlist);
+        let upgrader = first.filter(|first| matches!(first.wait.ask, WaitRequest::Upgrade { .. }));
+        // Two waiting upgrades would deadlock.
+        if let Some(other) = upgrader.map(owner_of) {
+            let members = [owner, other].map(|it| member_of(registry, it, name));
+            registry.note_deadlock(&Detail::cycle(members.into()));
             self.deadlocks += 1;
-            return Verdict::Now(self.refusal(ledger, lock, Code::Deadlock));
+            return Verdict::Now(self.refusal(registry, lock, Code::Deadlock));
         }
         if wait_ms == 0 {
-            return Verdict::Now(self.refusal(ledger, lock, Code::LockHeld));
+            return Verdict::Now(self.refusal(registry, lock, Code::LockHeld));
         }
-        let ask = Ask::Upgrade { transaction: owner.transaction };
+        let ask = WaitRequest::Upgrade { transaction: owner.transaction };
         let note = self.grants[slot].note().to_vec();
-        let waiter = self.start_wait(ledger, lock, (asked, ask, wait_ms), &note, turn);
-        if ledger.level() >= Level::LOCKS {
-            // It stands ahead of who was next.
-            self.note_next(ledger, lock);
+        let deadline = context.now + millis(wait_ms);
+        let waiter = self.start_wait(registry, lock, call, ask, deadline, &note);
+        if registry.level() >= Level::EXTENDED_LOCKS {
+            // The upgrade has become the first waiter.
+            self.update_unserved(registry, lock);
         }
         Verdict::Later(waiter)
     }
 
-    /// Whether a lock has one grant, and no other.
-    fn is_alone(&self, lock: u32) -> bool {
-        self.locks[lock].grants.len() == 1 || mutant::on(Mutant::UpgradeBesideOthers)
+    /// True if a lock has exactly one grant.
+    fn has_single_grant(&self, lock: u32) -> bool {
+        self.locks[lock].grants.len() == 1
     }
 
-    /// Whether the wait of an owner that wants a lock alone is over: it is alone, or it holds the lock no more.
+    /// True if an owner's upgrade can stop waiting: the owner is the only holder, or no longer holds the lock.
     pub(super) fn ends_upgrade(&self, lock: u32, owner: Owner) -> bool {
-        self.is_alone(lock) || self.grant_of(lock, owner).is_none()
+        self.has_single_grant(lock) || self.grant_of(lock, owner).is_none()
     }
 
-    /// Whether an owner waits to have a lock alone.
-    pub(super) fn upgrades(&self, ledger: &Ledger, lock: u32, owner: Owner) -> bool {
-        let first = ledger.first_in(&self.locks[lock].waitlist);
-        let first = first.filter(|first| matches!(first.wait.ask, Ask::Upgrade { .. }));
+    /// True if an owner is waiting to upgrade its grant of a lock.
+    pub(super) fn upgrades(&self, registry: &SessionRegistry, lock: u32, owner: Owner) -> bool {
+        let first = registry.first_in(&self.locks[lock].waitlist);
+        let first = first.filter(|first| matches!(first.wait.ask, WaitRequest::Upgrade { .. }));
         first.is_some_and(|first| owner_of(first).is(owner))
     }
 
-    /// Has an owner hold alone what only it shares, under another fence. It may hold the lock no more.
-    pub(super) fn upgrade(&mut self, ledger: &mut Ledger, lock: u32, owner: Owner) -> Outcome {
+    /// Makes the only grant of a lock exclusive, with a new fence. Refuses if `owner` no longer holds the lock.
+    pub(super) fn upgrade(
+        &mut self,
+        registry: &mut SessionRegistry,
+        lock: u32,
+        owner: Owner,
+    ) -> Outcome {
         let Some(slot) = self.grant_of(lock, owner) else {
             return Outcome::refused(Code::NotHolder);
         };
-        assert!(self.is_alone(lock), "an exclusive grant stands alone");
-        let mut grant = self.take_grant(ledger, slot, Ended::Upgraded);
+        assert!(self.has_single_grant(lock), "an exclusive grant is the only grant");
+        let mut grant = self.take_grant(registry, slot, EndReason::Upgraded);
         self.locks.row_mut(lock).mode = LockMode::Exclusive;
-        if !keeps_fence() {
-            grant.set_fence(ledger.issue());
-        }
+        grant.set_fence(registry.issue());
         let (fence, slot) = (grant.fence(), self.grants.insert(grant));
-        self.link_grant(ledger, slot);
+        self.link_grant(registry, slot);
         Outcome::Done { token: fence }
     }
-}
-
-/// Others held the lock since the grant's fence was issued, so it gets another one.
-fn keeps_fence() -> bool {
-    mutant::on(Mutant::UpgradeKeepsFence)
-}
-
-/// Whoever may share a lock that was exclusive is served at once.
-fn lets_others_in() -> bool {
-    !mutant::on(Mutant::SharingWakesNobody)
-}
-
-/// Of two who share a lock only one waits to have it alone.
-fn refuses_second() -> bool {
-    !mutant::on(Mutant::UpgradesWait)
 }

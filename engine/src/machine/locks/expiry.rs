@@ -1,122 +1,121 @@
 //! Lazy expiry: an operation on a lock first ends its overdue grants and waits, so it sees the true state even when timers are late.
 
 use super::Locks;
-use super::rules::lapsed;
 use crate::level::Level;
-use crate::machine::Turn;
+use crate::machine::ApplyContext;
 use crate::machine::collections::table::Probe;
-use crate::machine::sessions::{Ledger, Owner};
+use crate::machine::sessions::{Owner, SessionRegistry};
+use wire::locks::history::EndReason;
 use wire::message::LockMode;
-use wire::past::Ended;
 
-/// At how many grants of a semaphore it is looked whether they are over.
-const LOOKS_MAX: usize = 64;
+/// The number of a semaphore's oldest grants that are checked for expiry.
+const CHECKED_GRANTS_MAX: usize = 64;
 
 impl Locks {
-    /// Finds a lock. If something of it is due or unfinished, it happens here, as far as the steps go.
-    pub(super) fn settled_lock(
+    /// Finds a lock, and completes its overdue expiries and deferred work within the entry's step budget.
+    pub(super) fn find_and_expire(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         probe: &Probe,
         name: &[u8],
-        turn: &mut Turn<'_>,
-    ) -> Settled {
-        let Some(lock) = self.locks.find_at(probe, name) else { return Settled::Free };
-        let nothing = !ledger.is_overdue(turn.now) && !ledger.has_unfinished();
-        // Below that level all that was due of it happened already.
-        if nothing || ledger.level() < Level::BOUNDED {
-            return Settled::Held(lock);
+        context: &mut ApplyContext<'_>,
+    ) -> LockLookup {
+        let Some(lock) = self.locks.find_at(probe, name) else { return LockLookup::Free };
+        let is_nothing_due = !registry.is_overdue(context.now) && !registry.has_unfinished();
+        // Below `BOUNDED_WORK`, `apply/compat.rs` has already expired everything that was due.
+        if is_nothing_due || registry.level() < Level::BOUNDED_WORK {
+            return LockLookup::Held(lock);
         }
-        self.settle(ledger, lock, name, turn)
+        self.expire_due(registry, lock, name, context)
     }
 
-    /// Takes from the lock the grants that are over, first to last up to one that is not: with that one it is held,
-    /// whatever comes behind, unless it is a semaphore. Who is next is served.
-    fn settle(
+    /// Ends a lock's expired grants, oldest first, and serves its waiters. Stops at the first live grant, because that
+    /// grant alone keeps the lock held. For a semaphore, later grants are checked too.
+    fn expire_due(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         lock: u32,
         name: &[u8],
-        turn: &mut Turn<'_>,
-    ) -> Settled {
+        context: &mut ApplyContext<'_>,
+    ) -> LockLookup {
         loop {
             let row = &self.locks[lock];
-            let first = self.first_over(ledger, lock);
-            let gone = ledger.first_is_over(&row.waitlist, turn.now);
-            let opens = self.opens_at(lock).is_some_and(|until| until <= turn.now);
+            let first = self.first_expired_grant(registry, lock);
+            let gone = registry.first_is_over(&row.waitlist, context.now);
+            let opens = self.opens_at(lock).is_some_and(|until| until <= context.now);
             if first.is_none() && !gone && row.waitlist.unserved() == 0 && !opens {
-                return Settled::Held(lock);
+                return LockLookup::Held(lock);
             }
-            if turn.steps == 0 {
-                return Settled::Unfinished(lock);
+            if context.steps == 0 {
+                return LockLookup::Unfinished(lock);
             }
             if opens {
-                turn.step();
-                self.open(ledger, lock);
+                context.step();
+                self.open(registry, lock);
             }
             if let Some(grant) = first {
-                turn.step();
-                let lapses = self.grants[grant].deadline <= turn.now;
-                let end = if lapses { lapsed() } else { Ended::Orphaned };
-                self.drop_grant(ledger, grant, end);
+                context.step();
+                let lapses = self.grants[grant].deadline <= context.now;
+                let end = if lapses { EndReason::Lapsed } else { EndReason::Orphaned };
+                self.drop_grant(registry, grant, end);
             }
-            self.advance(ledger, lock, turn);
+            self.advance(registry, lock, context);
             if self.locks.find(name) != Some(lock) {
-                return Settled::Free;
+                return LockLookup::Free;
             }
         }
     }
 
-    /// The first grant of a lock, if it is over; of a semaphore one of the first few.
-    fn first_over(&self, ledger: &Ledger, lock: u32) -> Option<u32> {
+    /// The oldest grant of a lock, if it has expired. For a semaphore, the first expired one among its oldest grants.
+    fn first_expired_grant(&self, registry: &SessionRegistry, lock: u32) -> Option<u32> {
         let row = &self.locks[lock];
-        let few = row.mode == LockMode::Counted && ledger.level() >= Level::MENDED;
-        let looks = if few { LOOKS_MAX } else { 1 };
-        let mut first = row.grants.iter(&self.grants).take(looks);
-        first.find(|grant| self.is_grant_over(ledger, *grant))
+        let is_semaphore = row.mode == LockMode::Counted && registry.level() >= Level::LOCK_FIXES;
+        let checked = if is_semaphore { CHECKED_GRANTS_MAX } else { 1 };
+        let mut first = row.grants.iter(&self.grants).take(checked);
+        first.find(|grant| self.is_grant_expired(registry, *grant))
     }
 
-    pub(super) fn is_grant_over(&self, ledger: &Ledger, grant: u32) -> bool {
-        let now = ledger.clock();
+    pub(super) fn is_grant_expired(&self, registry: &SessionRegistry, grant: u32) -> bool {
+        let now = registry.clock();
         let grant = &self.grants[grant];
-        grant.deadline <= now || ledger.is_session_over(grant.session(), now)
+        grant.deadline <= now || registry.is_session_over(grant.session(), now)
     }
 
     /// Ends the owner's own grant of a lock if its lease is due.
     pub(super) fn end_own_lease(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         name: &[u8],
         owner: Owner,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) {
-        if ledger.level() < Level::BOUNDED || !ledger.is_overdue(turn.now) {
+        if registry.level() < Level::BOUNDED_WORK || !registry.is_overdue(context.now) {
             return;
         }
         let grant = self.locks.find(name).and_then(|lock| self.grant_of(lock, owner));
-        if let Some(grant) = grant.filter(|grant| self.grants[*grant].deadline <= turn.now) {
-            turn.step();
-            self.lease_ended(ledger, grant, turn);
+        if let Some(grant) = grant.filter(|grant| self.grants[*grant].deadline <= context.now) {
+            context.step();
+            self.lease_ended(registry, grant, context);
         }
     }
 }
 
-/// A lock as an acquire finds it.
+/// The state of a lock after lazy expiry.
 #[derive(Clone, Copy)]
-pub(super) enum Settled {
-    /// Nobody holds it: it has no record.
+pub(super) enum LockLookup {
+    /// The lock has no row, and so no holder.
     Free,
-    /// It has one, and nothing of it is due.
+    /// The lock has a row in this slot, and no overdue work.
     Held(u32),
-    /// There is more to settle than one entry does.
+    /// The step budget ran out before the lock's overdue work was done.
     Unfinished(u32),
 }
 
-impl Settled {
+impl LockLookup {
     pub(super) fn lock(self) -> Option<u32> {
         match self {
-            Settled::Free => None,
-            Settled::Held(lock) | Settled::Unfinished(lock) => Some(lock),
+            LockLookup::Free => None,
+            LockLookup::Held(lock) | LockLookup::Unfinished(lock) => Some(lock),
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Dropping the locks that a split has given to another shard.
 
 use super::Locks;
-use crate::machine::context::{Found, Turn};
-use crate::machine::sessions::Ledger;
-use wire::past::Ended;
+use crate::machine::context::{ApplyContext, Found};
+use crate::machine::sessions::SessionRegistry;
+use wire::locks::history::EndReason;
 
 impl Locks {
-    /// The number of slots: each lock's is below it.
+    /// The exclusive upper bound of the lock table's slots.
     pub(in crate::machine) fn slots(&self) -> u32 {
         self.locks.slots()
     }
@@ -23,30 +23,34 @@ impl Locks {
     }
 
     /// The slot of the first call that waits for a lock.
-    pub(in crate::machine) fn first_waiter(&self, ledger: &Ledger, lock: u32) -> Option<u32> {
-        ledger.line(&self.locks[lock].waitlist).next()
+    pub(in crate::machine) fn first_waiter(
+        &self,
+        registry: &SessionRegistry,
+        lock: u32,
+    ) -> Option<u32> {
+        registry.waitlist_slots(&self.locks[lock].waitlist).next()
     }
 
-    /// Drops a lock's grants as far as the steps go, and then its value, its minimum hold and its row.
+    /// Drops a lock's grants within the step budget, and then its value, its minimum hold and its row.
     pub(in crate::machine) fn drop_lock(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         name: &[u8],
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) {
         let Some(lock) = self.locks.find(name) else { return };
         while let Some(grant) = self.locks[lock].grants.first() {
-            if turn.steps == 0 {
+            if context.steps == 0 {
                 return;
             }
-            turn.step();
-            self.take_grant(ledger, grant, Ended::Released);
+            context.step();
+            self.take_grant(registry, grant, EndReason::Released);
         }
         if self.is_closed(lock) {
-            self.unclose(ledger, lock);
+            self.force_open(registry, lock);
         }
-        self.keep_lock(ledger, lock);
-        self.locks.row_mut(lock).remains = None;
-        self.advance(ledger, lock, &mut turn.without_steps());
+        self.save_lock(registry, lock);
+        self.locks.row_mut(lock).extras = None;
+        self.advance(registry, lock, &mut context.without_steps());
     }
 }

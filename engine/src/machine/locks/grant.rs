@@ -1,7 +1,7 @@
 //! A grant: an owner's hold on a lock.
 //!
-//! There are millions of them, and each release and each acquire looks at one. So a grant is a cache line, and what only
-//! some have lies apart.
+//! A shard can have millions of grants, and every acquire and release touches one. So a grant fits in one CPU cache
+//! line, and its rarely used fields are boxed.
 
 use crate::machine::collections::slab::{Linked, Links};
 use crate::machine::collections::small_bytes::SmallBytes;
@@ -14,35 +14,35 @@ use core::num::NonZeroU64;
 pub(super) struct Grant {
     /// The lock's slot.
     pub(super) lock: u32,
-    /// The owner's session, a slot, and its transaction's number.
+    /// The slot of the owner's session. Together with `transaction`, it identifies the owner.
     session: u32,
     transaction: u64,
     fence: NonZeroU64,
     /// The end of its lease, or of the time in which a provisional grant can be claimed; [`Elapsed::MAX`] = never.
     pub(super) deadline: Elapsed,
-    /// When it was granted; [`Elapsed::ZERO`] if that was below [`Level::LOCKS`](crate::level::Level::LOCKS).
+    /// The time of the grant; [`Elapsed::ZERO`] if it was made below [`Level::LOCKS`](crate::level::Level::LOCKS).
     pub(super) since: Elapsed,
     /// The number of its acquires; 0 = it is provisional (`proxied.rs`).
     pub(super) count: u32,
-    /// How many permits it has.
+    /// The number of semaphore permits that the grant has taken.
     pub(super) weight: u32,
     extras: Option<Box<Extras>>,
     pub(super) links: Links,
 }
 
-/// What only some grants have.
+/// The rarely used fields of a grant.
 #[derive(Clone)]
 struct Extras {
-    /// When its transaction began, if that may hold several locks.
+    /// The start time of the owner's transaction; 0 unless the transaction may hold several locks.
     begun_ms: u64,
-    /// Until when it keeps others out, whatever ends it.
+    /// The end of the minimum hold time. Others are excluded until then, even if the grant ends earlier.
     held_until: Elapsed,
-    /// Who holds it and what for, for people to see.
+    /// The holder's free-text note, for diagnosis.
     note: SmallBytes,
 }
 
 impl Grant {
-    /// One that nobody holds again yet, and that stands in no list.
+    /// Creates an unlinked grant that counts one acquire.
     #[inline]
     pub(super) fn new(
         lock: u32,
@@ -68,24 +68,21 @@ impl Grant {
         }
     }
 
-    /// Whether a call has been answered with it. Until then it is provisional.
+    /// True once the grant has been returned to a caller. Until then it is provisional.
     #[inline]
     pub(super) fn is_claimed(&self) -> bool {
         self.count > 0
     }
 
-    /// Its fence.
     #[inline]
     pub(super) fn fence(&self) -> u64 {
         self.fence.get()
     }
 
-    /// Gives it another fence.
     pub(super) fn set_fence(&mut self, fence: u64) {
         self.fence = fence_number(fence);
     }
 
-    /// Whose it is.
     #[inline]
     pub(super) fn owner(&self) -> Owner {
         let begun_ms = self.extras.as_ref().map_or(0, |extras| extras.begun_ms);
@@ -93,19 +90,19 @@ impl Grant {
         Owner { session: self.session, transaction }
     }
 
-    /// The owner's session, a slot.
+    /// The slot of the owner's session.
     #[inline]
     pub(super) fn session(&self) -> u32 {
         self.session
     }
 
-    /// Until when it keeps others out, whatever ends it.
+    /// The end of the minimum hold time; [`Elapsed::ZERO`] if there is none.
     #[inline]
     pub(super) fn held_until(&self) -> Elapsed {
         self.extras.as_ref().map_or(Elapsed::ZERO, |extras| extras.held_until)
     }
 
-    /// It keeps others out until then, if it did not do so for longer.
+    /// Extends the minimum hold time to `until`. Never shortens it.
     pub(super) fn hold_until(&mut self, until: Elapsed) {
         if until > self.held_until() {
             let (begun_ms, note) = (0, SmallBytes::EMPTY);
@@ -114,21 +111,21 @@ impl Grant {
         }
     }
 
-    /// It keeps others out no longer than it lasts.
+    /// Cancels the minimum hold time.
     pub(super) fn forget_hold(&mut self) {
         if let Some(extras) = &mut self.extras {
             extras.held_until = Elapsed::ZERO;
         }
     }
 
-    /// Who holds it and what for, for people to see.
+    /// The holder's free-text note, for diagnosis.
     #[inline]
     pub(super) fn note(&self) -> &[u8] {
         self.extras.as_ref().map_or(&[], |extras| &extras.note)
     }
 }
 
-/// No fence is 0: so a free place among the grants takes no room to say so.
+/// Fences are never 0. That niche lets the slab mark a free slot without an extra byte.
 fn fence_number(fence: u64) -> NonZeroU64 {
     NonZeroU64::new(fence).expect("the first number that is issued is 1")
 }
@@ -147,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_grant_is_a_cache_line() {
+    fn a_grant_fits_in_64_bytes() {
         assert_eq!(size_of::<Option<Grant>>(), 64);
     }
 }

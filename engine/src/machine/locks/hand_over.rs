@@ -1,85 +1,69 @@
-//! Hand-over: who holds a lock alone releases it to one of those who wait, ahead of the line.
+//! Hand-over: an exclusive holder releases a lock to a chosen waiter, ahead of the other waiters.
 //!
-//! - The one is named by the number that stands for its session, as a look at the lock shows it, and stands among those that
-//!   a look shows: so no long line is searched.
-//! - If it does not wait there any more, the lock stays held: its holder decides anew.
-//! - A time for which the lock was to be held at least is given up with that, as with a conversion.
+//! - The recipient is named by its session's public owner number, as `LockShow` reports it. It must be among the
+//!   waiters that `LockShow` lists, so a long waitlist is never searched.
+//! - If the recipient no longer waits, the request is refused and the holder keeps the lock.
+//! - A hand-over cancels the grant's minimum hold time, as a downgrade does.
 
-use super::rules::keeps_value;
+use super::rules::refusal_unless_exclusive;
 use super::{Grant, Locks, owner_of};
 use crate::limits::LOCK_PARTIES_SHOWN_MAX;
 use crate::machine::context::SessionCall;
-use crate::machine::sessions::{Ask, Claim, Ledger, Owner};
-use crate::machine::{Outcome, Turn};
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::{Claim, Owner, SessionRegistry, WaitRequest};
+use crate::machine::{ApplyContext, Outcome};
+use wire::locks::history::EndReason;
 use wire::message::LockHandOver;
-use wire::past::Ended;
 use wire::{Code, detail};
 
 impl Locks {
     pub(super) fn hand_over(
         &mut self,
-        ledger: &mut Ledger,
-        asked: SessionCall,
+        registry: &mut SessionRegistry,
+        call: SessionCall,
         hand_over: &LockHandOver<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Outcome {
         let &LockHandOver { fence, to, name, .. } = hand_over;
-        let slot = match self.grant_under(ledger, asked.session, (name, fence), turn) {
+        let slot = match self.grant_with_fence(registry, call.session, name, fence, context) {
             Ok(slot) => slot,
-            Err(code) => return ledger.refused_under(asked.session, fence, code),
+            Err(code) => return registry.refused_under(call.session, fence, code),
         };
         let Grant { lock, count, .. } = self.grants[slot];
-        if let Some(code) = keeps_value(self.locks[lock].mode) {
+        if let Some(code) = refusal_unless_exclusive(self.locks[lock].mode) {
             return Outcome::refused(code);
         }
         if count > 1 {
             return Outcome::refused(Code::HeldAgain);
         }
-        let heir = self.heir(ledger, lock, to, turn);
-        if heir.is_none() && stays_held() {
+        let Some((waiter, owner, claim)) = self.find_recipient(registry, lock, to, context) else {
             return Outcome::refused(Code::NotWaiting);
-        }
-        turn.step();
-        self.take_grant(ledger, slot, Ended::HandedOver);
+        };
+        context.step();
+        self.take_grant(registry, slot, EndReason::HandedOver);
         assert!(self.locks[lock].grants.is_empty(), "it was held by nobody else");
-        if let Some(heir) = heir {
-            self.serve(ledger, lock, heir, turn);
-        }
-        self.advance(ledger, lock, turn);
-        match heir {
-            Some(_) => Outcome::Done { token: 0 },
-            None => Outcome::refused(Code::NotWaiting),
-        }
+        self.serve(registry, lock, waiter, owner, claim, context);
+        self.advance(registry, lock, context);
+        Outcome::Done { token: 0 }
     }
 
-    /// The first wait of a session for a lock, if it can be served once nobody holds the lock.
-    fn heir(
+    /// The first wait of the session with owner number `to` that can be served once the lock is free.
+    fn find_recipient(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         lock: u32,
         to: u64,
-        turn: &Turn<'_>,
+        context: &ApplyContext<'_>,
     ) -> Option<(u32, Owner, Claim)> {
         let row = &self.locks[lock];
-        let line = ledger.line(&row.waitlist).take(LOCK_PARTIES_SHOWN_MAX);
-        let mut heirs = line.filter_map(|slot| {
-            let waiter = ledger.waiter(slot);
-            let Ask::Lock { claim, .. } = waiter.wait.ask else { return None };
-            let served = ledger.wait_is_over(slot, turn.now).is_none() && row.has_enough(&claim);
-            let named = is_named(detail::owner(ledger.session_id(waiter.wait.session).0), to);
+        let waiting = registry.waitlist_slots(&row.waitlist).take(LOCK_PARTIES_SHOWN_MAX);
+        let mut recipients = waiting.filter_map(|slot| {
+            let waiter = registry.waiter(slot);
+            let WaitRequest::Lock { claim, .. } = waiter.wait.ask else { return None };
+            let served =
+                registry.wait_is_over(slot, context.now).is_none() && row.has_enough(&claim);
+            let named = detail::owner(registry.session_id(waiter.wait.session).0) == to;
             (served && named).then(|| (slot, owner_of(waiter), claim))
         });
-        heirs.next()
+        recipients.next()
     }
-}
-
-/// Whoever is named gets the lock, and nobody else.
-fn is_named(owner: u64, to: u64) -> bool {
-    owner == to || mutant::on(Mutant::HandOverToNext)
-}
-
-/// A lock that can't be handed over is still held.
-fn stays_held() -> bool {
-    !mutant::on(Mutant::HandOverLetsGo)
 }

@@ -1,40 +1,39 @@
-//! Locks: shared and exclusive, strictly first come, first served; owned by sessions, or by their transactions.
+//! Shared and exclusive locks, granted strictly first come, first served to sessions or their transactions.
 //!
 //! # How it works
 //!
-//! - An acquire is granted at once if nobody waits and the holders admit it; else it is refused (a
-//!   try) or stands in line. A shared one behind a waiting exclusive one waits: nobody starves.
-//! - **Owners.** A grant is owned by a transaction of a session, or by the session itself, as calls without a transaction
-//!   have it. Transactions of one session exclude each other as others do.
-//! - **Re-entrant.** An owner that asks for what it holds gets it at once, ahead of the line, with the
-//!   same fence, and the grant counts one more. Exclusive covers shared. The longer lease
-//!   counts. A release takes one off; the lock is free when as many releases came as acquires. Asking
-//!   for exclusive while holding shared is refused: it would wait for itself.
-//! - **Conversion** (`convert.rs`) makes a shared grant exclusive, ahead of the line, or an exclusive one shared.
-//! - **Semaphores** (`permits.rs`): counted grants stand beside each other as long as there are permits.
-//! - A value, and a time for which others are kept out, may remain when nobody holds it (`retained.rs`).
+//! - An acquire is granted at once if nobody waits and its mode is compatible with the holders'. Otherwise it waits, or
+//!   is refused if it has no wait time. A shared acquire queues behind a waiting exclusive one, so neither starves.
+//! - **Owners.** A grant belongs to a transaction of a session, or to the session itself if the call names no
+//!   transaction. Transactions of the same session exclude each other like any other owners.
+//! - **Re-entrancy.** An owner that acquires a lock that it holds succeeds at once, with the same fence, and the
+//!   grant's count rises. An exclusive grant covers a shared acquire, and the longer lease applies. Each release lowers
+//!   the count, and the grant ends at zero. An exclusive acquire by a shared holder is refused, because it would wait
+//!   for itself.
+//! - **Conversion** (`convert.rs`) upgrades a shared grant ahead of the waiters, or downgrades an exclusive one.
+//! - **Semaphores** (`permits.rs`) admit grants in counted mode while permits are left.
+//! - **Retained state** (`retained.rs`): a lock's value and minimum hold time can outlast its last grant.
 //! - **Deadlock cycles** among transactions are broken by the entry that closes them (`deadlocks.rs`).
-//! - **Lease.** It ends the grant, whatever its count. Without one the grant lasts as long as the session.
+//! - **A lease** ends its grant regardless of the count. A grant without a lease lasts as long as its session.
 //! - **Provisional grants** (`proxied.rs`) go to waits that are between two polls, and lapse unless a poll claims them.
-//! - **Force** (`take.rs`) takes a lock away from whoever holds it.
-//! - **Resuming** (`resume.rs`) makes a grant another session's, of the same owner.
-//! - **Hand-over** (`hand_over.rs`) releases a lock to one of those who wait, ahead of the line.
-//! - **Reads** (`show.rs`) show who holds a lock and who waits for it, and list locks.
-//! - **Notices** (`notice.rs`) tell a holder that others wait, or that it holds the lock no more.
-//! - **Fences** come from the machine's counter, so they rise over all locks.
-//! - Before a grant the waiter is looked at again: one whose wait or session has run out is not
-//!   granted even if its timer has not fired.
+//! - **Revocation** (`take.rs`) ends another owner's grant by force.
+//! - **Resuming** (`resume.rs`) moves a grant to the new session of a restarted client.
+//! - **Hand-over** (`hand_over.rs`) releases a lock to a chosen waiter.
+//! - **Reads** (`show.rs`) list locks, holders and waiters.
+//! - **Notices** (`notice.rs`) tell a holder that others wait, or that it has lost the lock.
+//! - **Fences** (fencing tokens) come from the state machine's counter, so they increase across all its locks.
+//! - A waiter whose wait or session has expired gets no grant, even if its timer has not fired yet.
 //!
 //! # Invariants
 //!
-//! - Holders are one exclusive, any number of shared grants, or counted ones; one grant per owner and lock.
-//! - An owner never waits for a lock that it holds, but to have it alone; one at a time waits for that.
-//! - A lock that nobody holds has no waiters, and no record; but for one that is unfinished
-//!   (`apply/deferred.rs`), whose next waiter is admitted, and for one of which something remains.
+//! - A lock has one exclusive grant, or only shared grants, or only counted ones. An owner has at most one of them.
+//! - A holder waits for its own lock only to upgrade it, and at most one upgrade waits at a time.
+//! - A lock without holders has no waiters and no row, unless it has retained state or serving its next waiter was
+//!   deferred (`apply/deferred.rs`).
 //!
 //! # Left out
 //!
-//! Locks of several names at once: clients acquire them one after the other.
+//! Acquiring several locks atomically. Clients acquire them one after the other.
 
 mod grant;
 mod convert;
@@ -56,74 +55,73 @@ mod compat;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 
-use self::codec::OpenLock;
+use self::codec::PartialLock;
 use self::grant::Grant;
 use self::permits::Permits;
-use self::retained::{Remains, held_until};
-use self::rules::{
-    after_release, claimed_lease, covers, excludes, given_back, is_any_fence_right, is_next,
-    is_try, keeps_value, lapsed, lease_deadline, longer_lease, most_ahead,
-};
+use self::retained::{LockExtras, held_until};
+use self::rules::{lease_deadline, refusal_unless_exclusive};
 
-use self::expiry::Settled;
+use self::expiry::LockLookup;
 use super::collections::slab::{List, Slab};
 use super::collections::small_bytes::SmallBytes;
 use super::collections::table::{Probe, Row, Table};
 use super::context::{SessionCall, Verdict};
 use super::sessions::{
-    Ask, Claim, EndsNow, Ledger, Owned, Owner, Resource, Timer, Transaction, Wait, Waiter, Waitlist,
+    Claim, HistoryEvent, Owned, Owner, Resource, SessionRegistry, Timer, Transaction, Wait,
+    WaitRequest, Waiter, Waitlist,
 };
 use crate::level::Level;
 use crate::limits::{GRANTS_MAX, LOCKS_MAX, WAITERS_MAX};
-use crate::machine::{Outcome, Turn};
+use crate::machine::{ApplyContext, Outcome};
 use crate::secret::Secret;
 use crate::status::MachineStatus;
-use crate::time::millis;
+use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use wire::locks::history::EndReason;
 use wire::message::{LockAcquire, LockAcquireFor, LockAcquireIn, LockMode, LockRequest};
-use wire::past::Ended;
 use wire::{Code, Detail};
 
-/// A lock with so many grants is searched from end to end; of one with more each grant stands in [`Locks::crowded`].
+/// The most grants of one lock that are searched linearly. Above this, they are indexed in [`Locks::grant_index`].
 const FEW_GRANTS: usize = 8;
 
 /// One shard's locks.
 pub(super) struct Locks {
     locks: Table<Lock>,
     grants: Slab<Grant>,
-    /// The grants of locks with more than [`FEW_GRANTS`], by lock and owner: slots, which decide nothing.
-    crowded: BTreeMap<(u32, (u32, u64)), u32>,
-    /// Who holds something and began to wait, or waits and was granted something, with the entry that is being applied.
+    /// Grant slots by lock and owner, for locks with more than [`FEW_GRANTS`]. Slots differ between replicas, so no
+    /// outcome may depend on the order of this map.
+    grant_index: BTreeMap<(u32, (u32, u64)), u32>,
+    /// Owners that may have closed a deadlock cycle during the current entry, by starting a wait or getting a grant.
     suspects: Vec<Owner>,
-    /// Since they were made or read: grants that ended with their lease, and calls that were refused as a deadlock.
+    /// Metrics since this state was created or loaded: expired leases, and calls refused because of a deadlock.
     leases_expired: u64,
     deadlocks: u64,
-    /// The limits of the cluster's settings: locks, their grants and waits together, and the waiters of one lock.
+    /// Limits from the cluster's settings: on locks, on grants plus waits, and on the waiters of one lock.
     locks_max: usize,
     claims_max: usize,
     waiters_max: usize,
-    /// The level at which the snapshot that is being made was begun.
+    /// The feature level at the start of the running snapshot.
     walk_level: Level,
-    /// The row of which only some was written to the snapshot that is being made.
-    open: Option<OpenLock>,
-    /// A lock of which only some was read from a snapshot, and how many grants are to come.
+    /// The lock that is partly written to the running snapshot.
+    open: Option<PartialLock>,
+    /// The slot of a lock that is partly read from a snapshot, and the number of its grants still to read.
     read: Option<(u32, u32)>,
 }
 
-/// A lock that somebody holds, or of which something remains.
+/// The row of a lock that has holders or retained state.
 struct Lock {
     name: SmallBytes,
-    /// Of its name.
+    /// The cached hash of `name`.
     probe: Probe,
-    /// Of the grants.
+    /// The mode of all current grants.
     mode: LockMode,
-    /// What the notes of its grants take, in bytes.
+    /// The total size of the grants' notes.
     note_bytes: u32,
-    /// What few locks have.
-    remains: Option<Box<Remains>>,
-    /// By fence.
+    /// Rarely used fields: permits, value and minimum hold.
+    extras: Option<Box<LockExtras>>,
+    /// The grants, in fence order.
     grants: List,
     waitlist: Waitlist,
 }
@@ -138,29 +136,28 @@ impl Row for Lock {
 impl Lock {
     fn new(name: &[u8], probe: Probe, mode: LockMode) -> Lock {
         let (grants, waitlist) = (List::EMPTY, Waitlist::EMPTY);
-        let (note_bytes, remains) = (0, None);
+        let (note_bytes, extras) = (0, None);
         let name = name.into();
-        Lock { name, probe, mode, note_bytes, remains, grants, waitlist }
+        Lock { name, probe, mode, note_bytes, extras, grants, waitlist }
     }
 
-    /// Whether the holders let somebody in.
+    /// True if `claim` is compatible with the current grants.
     fn admits(&self, claim: &Claim) -> bool {
-        let beside = match (self.mode, claim.mode) {
+        let is_compatible = match (self.mode, claim.mode) {
             (LockMode::Shared, LockMode::Shared) => true,
             (LockMode::Counted, LockMode::Counted) => self.has_permits(claim.weight),
             _ => false,
         };
-        self.grants.is_empty() || beside || !excludes(self.mode)
+        self.grants.is_empty() || is_compatible
     }
 }
 
 impl Locks {
-    /// No locks.
     pub(super) fn new(secret: Secret) -> Locks {
         Locks {
             locks: Table::new(secret),
             grants: Slab::new(),
-            crowded: BTreeMap::new(),
+            grant_index: BTreeMap::new(),
             suspects: Vec::new(),
             leases_expired: 0,
             deadlocks: 0,
@@ -173,18 +170,18 @@ impl Locks {
         }
     }
 
-    /// Sets the most locks, and the most waiters of each.
+    /// Sets the maximum number of locks, and of waiters per lock.
     pub(super) fn set_limits(&mut self, locks_max: usize, waiters_max: usize) {
         (self.locks_max, self.waiters_max) = (locks_max, waiters_max);
         self.claims_max = GRANTS_MAX.max(GRANTS_MAX / LOCKS_MAX * locks_max);
     }
 
-    /// How many locks are held, or have a value, or are closed.
+    /// The number of locks that are held, have a value, or are closed by a minimum hold.
     pub(super) fn len(&self) -> usize {
         self.locks.len()
     }
 
-    /// How many there are of everything that locks have.
+    /// The lock counters of the state machine's status.
     pub(super) fn status(&self) -> MachineStatus {
         MachineStatus {
             locks: self.locks.len() as u64,
@@ -195,39 +192,51 @@ impl Locks {
         }
     }
 
-    /// Whether nobody holds anything.
+    /// True if no lock has a grant.
     pub(super) fn is_free(&self) -> bool {
         self.grants.len() == 0
     }
 
-    /// Who waits for a lock.
     pub(super) fn waitlist(&mut self, lock: u32) -> &mut Waitlist {
         &mut self.locks.rows_mut()[lock].waitlist
     }
 
-    /// Does what a call asks for.
+    /// Applies a lock request.
     pub(super) fn request(
         &mut self,
-        ledger: &mut Ledger,
-        asked: SessionCall,
+        registry: &mut SessionRegistry,
+        call: SessionCall,
         request: &LockRequest<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Verdict {
         match request {
-            LockRequest::LockAcquire(it) => self.acquire(ledger, asked, &by_session(*it), turn),
-            LockRequest::LockAcquireIn(it) => self.acquire(ledger, asked, &for_nothing(*it), turn),
-            LockRequest::LockAcquireFor(it) => self.acquire(ledger, asked, it, turn),
+            LockRequest::LockAcquire(it) => {
+                self.acquire(registry, call, &without_transaction(*it), context)
+            }
+            LockRequest::LockAcquireIn(it) => {
+                self.acquire(registry, call, &with_default_options(*it), context)
+            }
+            LockRequest::LockAcquireFor(it) => self.acquire(registry, call, it, context),
             LockRequest::LockRelease(it) => {
-                Verdict::Now(self.release(ledger, asked.session, (it.name, it.fence), None, turn))
+                Verdict::Now(self.release(registry, call.session, it.name, it.fence, None, context))
             }
             LockRequest::LockReleaseWith(it) => {
-                let (grant, value) = ((it.name, it.fence), Some(it.value));
-                Verdict::Now(self.release(ledger, asked.session, grant, value, turn))
+                let value = Some(it.value);
+                Verdict::Now(self.release(
+                    registry,
+                    call.session,
+                    it.name,
+                    it.fence,
+                    value,
+                    context,
+                ))
             }
-            LockRequest::LockConvert(it) => self.convert(ledger, asked, it, turn),
-            LockRequest::LockTake(it) => self.take(ledger, asked, it, turn),
-            LockRequest::LockHandOver(it) => Verdict::Now(self.hand_over(ledger, asked, it, turn)),
-            LockRequest::LockResume(it) => Verdict::Now(self.resume(ledger, asked, it, turn)),
+            LockRequest::LockConvert(it) => self.convert(registry, call, it, context),
+            LockRequest::LockTake(it) => self.take(registry, call, it, context),
+            LockRequest::LockHandOver(it) => {
+                Verdict::Now(self.hand_over(registry, call, it, context))
+            }
+            LockRequest::LockResume(it) => Verdict::Now(self.resume(registry, call, it, context)),
             // `apply/` unwraps guarded writes and calls on behalf of an owner. A read is never proposed.
             LockRequest::LockGuarded(_)
             | LockRequest::LockAcquireAs(_)
@@ -245,258 +254,275 @@ impl Locks {
 
     fn acquire(
         &mut self,
-        ledger: &mut Ledger,
-        asked: SessionCall,
+        registry: &mut SessionRegistry,
+        call: SessionCall,
         acquire: &LockAcquireFor<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Verdict {
         let &LockAcquireFor { name, wait_ms, lease_ms, mode, ahead_max, note, .. } = acquire;
         let &LockAcquireFor { hold_min_ms, permits, weight, .. } = acquire;
         let claim = Claim { mode, lease_ms, hold_min_ms, weight };
-        if let Some(code) = claim.vet(permits) {
+        if let Some(code) = claim.validate(permits) {
             return Verdict::Now(Outcome::refused(code));
         }
         let transaction = Transaction { id: acquire.transaction, begun_ms: acquire.begun_ms };
-        let owner = Owner { session: asked.session, transaction };
-        self.end_own_lease(ledger, name, owner, turn);
+        let owner = Owner { session: call.session, transaction };
+        self.end_own_lease(registry, name, owner, context);
         if mode == LockMode::Counted {
-            self.set_permits(ledger, name, permits, turn);
+            self.set_permits(registry, name, permits, context);
         }
         let probe = self.locks.probe(name);
-        let settled = self.settled_lock(ledger, &probe, name, turn);
-        let claims = self.grants.len() + ledger.lock_waiters() as usize;
-        let full = claims >= self.claims_max && ledger.level() >= Level::BOUNDED;
-        let Some(lock) = settled.lock() else {
+        let lookup = self.find_and_expire(registry, &probe, name, context);
+        let claims = self.grants.len() + registry.lock_waiters() as usize;
+        let full = claims >= self.claims_max && registry.level() >= Level::BOUNDED_WORK;
+        let Some(lock) = lookup.lock() else {
             if self.locks.len() >= self.locks_max || full {
                 return Verdict::Now(Outcome::refused(Code::StateFull));
             }
             let mut row = Lock::new(name, probe, mode);
             row.set_permits(permits);
             let lock = self.locks.insert_at(probe, row);
-            return Verdict::Now(self.grant(ledger, lock, owner, claim, note));
+            return Verdict::Now(self.grant(registry, lock, owner, claim, note));
         };
         if let Some(grant) = self.grant_of(lock, owner) {
-            return Verdict::Now(self.grant_again(ledger, grant, claim));
+            return Verdict::Now(self.grant_again(registry, grant, claim));
         }
         if full {
             return Verdict::Now(Outcome::refused(Code::StateFull));
         }
         let row = &self.locks[lock];
-        if is_next(&row.waitlist) && row.admits(&claim) && !self.is_closed(lock) {
-            return Verdict::Now(self.grant(ledger, lock, owner, claim, note));
+        if row.waitlist.is_empty() && row.admits(&claim) && !self.is_closed(lock) {
+            return Verdict::Now(self.grant(registry, lock, owner, claim, note));
         }
-        if is_try(wait_ms) {
-            return match settled {
-                Settled::Unfinished(_) => Verdict::NotYet,
-                _ => Verdict::Now(self.refusal(ledger, lock, Code::LockHeld)),
+        if wait_ms == 0 {
+            return match lookup {
+                LockLookup::Unfinished(_) => Verdict::NotYet,
+                _ => Verdict::Now(self.refusal(registry, lock, Code::LockHeld)),
             };
         }
-        let is_full = row.waitlist.len() >= self.waiters_max.min(most_ahead(ahead_max));
-        if is_full || ledger.waits_too_often(owner) {
+        let is_full =
+            row.waitlist.len() >= self.waiters_max.min((ahead_max as usize).saturating_add(1));
+        if is_full || registry.is_at_wait_limit(owner) {
             return Verdict::Now(Outcome::refused(Code::WaitersFull));
         }
-        let ask = Ask::Lock { claim, transaction };
-        Verdict::Later(self.start_wait(ledger, lock, (asked, ask, wait_ms), note, turn))
+        let ask = WaitRequest::Lock { claim, transaction };
+        Verdict::Later(self.start_wait(
+            registry,
+            lock,
+            call,
+            ask,
+            context.now + millis(wait_ms),
+            note,
+        ))
     }
 
-    /// Puts a call in a lock's line. Perhaps that closes a circle.
+    /// Adds a call to a lock's waitlist, and marks its owner for the deadlock check. Returns the waiter's slot.
     fn start_wait(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         lock: u32,
-        (asked, ask, wait_ms): (SessionCall, Ask, u32),
+        call: SessionCall,
+        ask: WaitRequest,
+        deadline: Elapsed,
         note: &[u8],
-        turn: &Turn<'_>,
     ) -> u32 {
-        let SessionCall { session, sequence } = asked;
+        let SessionCall { session, sequence } = call;
         let name = self.locks[lock].name.clone();
-        let (deadline, since, note) = (turn.now + millis(wait_ms), ledger.since(), note.into());
+        let (since, note) = (registry.since(), note.into());
         let wait = Wait { session, sequence, deadline, ask, name, note, since, proxy: None };
-        let waiter = ledger.start_wait(self.waitlist(lock), Resource::Lock(lock), wait);
+        let waiter = registry.start_wait(self.waitlist(lock), Resource::Lock(lock), wait);
         if let Some(owner) = ask.owner(session) {
-            self.suspect(ledger, owner);
+            self.suspect(registry, owner);
         }
         waiter
     }
 
-    /// Releases a lock; with a value, which only who holds it exclusively may leave.
+    /// Releases one acquire of a grant, and stores `value` if given. Only an exclusive holder may store a value.
     fn release(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         session: u32,
-        grant: (&[u8], u64),
+        name: &[u8],
+        fence: u64,
         value: Option<&[u8]>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Outcome {
-        // What is due of others' is no matter of a release.
-        let slot = match self.grant_under(ledger, session, grant, turn) {
+        // A release does not need to expire the grants of other owners first.
+        let slot = match self.grant_with_fence(registry, session, name, fence, context) {
             Ok(slot) => slot,
             Err(code) => {
-                self.leave_lost_value(ledger, grant, value);
-                return ledger.refused_under(session, grant.1, code);
+                return registry.refused_under(session, fence, code);
             }
         };
         let (fence, &Grant { lock, count, .. }) = (self.grants[slot].fence(), &self.grants[slot]);
         if let Some(value) = value {
-            if let Some(code) = keeps_value(self.locks[lock].mode) {
+            if let Some(code) = refusal_unless_exclusive(self.locks[lock].mode) {
                 return Outcome::refused(code);
             }
-            self.leave_value(ledger, lock, fence, value);
+            self.store_value(registry, lock, fence, value);
         }
-        let left = after_release(count);
+        assert!(count > 0, "a claimed grant counts at least one acquire");
+        let left = count - 1;
         if left > 0 {
-            self.keep_lock(ledger, lock);
+            self.save_lock(registry, lock);
             self.grants[slot].count = left;
         } else {
-            let lock = self.drop_grant(ledger, slot, Ended::Released);
-            self.advance(ledger, lock, turn);
+            let lock = self.drop_grant(registry, slot, EndReason::Released);
+            self.advance(registry, lock, context);
         }
         Outcome::Done { token: 0 }
     }
 
-    /// The grant that a session has on a lock under a fence. One whose lease is due ends here.
-    fn grant_under(
+    /// Finds a session's grant by lock name and fence. If its lease has expired, ends the grant and returns an error.
+    fn grant_with_fence(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         session: u32,
-        (name, fence): (&[u8], u64),
-        turn: &mut Turn<'_>,
+        name: &[u8],
+        fence: u64,
+        context: &mut ApplyContext<'_>,
     ) -> Result<u32, Code> {
-        let other = || self.any_grant(self.locks.find(name)?, session);
-        let slot = match self.numbered_grant(ledger, name, session, fence) {
-            Some(slot) => slot,
-            None => match other().filter(|slot| self.grants[*slot].deadline > turn.now) {
-                Some(slot) if is_any_fence_right() => slot,
-                Some(_) => return Err(Code::StaleFence),
-                None => return Err(Code::NotHolder),
-            },
+        let Some(slot) = self.numbered_grant(registry, name, session, fence) else {
+            let other = self.locks.find(name).and_then(|lock| self.any_grant(lock, session));
+            let other = other.filter(|slot| self.grants[*slot].deadline > context.now);
+            return Err(if other.is_some() { Code::StaleFence } else { Code::NotHolder });
         };
-        if self.grants[slot].deadline <= turn.now {
-            turn.step();
-            self.lease_ended(ledger, slot, turn);
+        if self.grants[slot].deadline <= context.now {
+            context.step();
+            self.lease_ended(registry, slot, context);
             return Err(Code::NotHolder);
         }
         Ok(slot)
     }
 
-    /// A refusal that says who holds the lock, if somebody does.
-    pub(super) fn refusal(&self, ledger: &Ledger, lock: u32, code: Code) -> Outcome {
+    /// Builds a refusal whose detail describes the lock's oldest grant, or a semaphore's permits.
+    pub(super) fn refusal(&self, registry: &SessionRegistry, lock: u32, code: Code) -> Outcome {
         let row = &self.locks[lock];
         let Lock { mode, grants, .. } = row;
         match grants.first().map(|oldest| self.grants[oldest].fence()) {
             Some(_) if *mode == LockMode::Counted => {
                 let Permits { taken, permits } = row.permits();
-                ledger.refused_for(code, Detail::Permits { taken, permits })
+                registry.refused_for(code, Detail::Permits { taken, permits })
             }
             Some(fence) => {
                 assert!(fence > 0, "a grant has a fence");
-                ledger.refused_for(code, Detail::Holder { fence, mode: *mode })
+                registry.refused_for(code, Detail::Holder { fence, mode: *mode })
             }
             None => Outcome::refused(code),
         }
     }
 
-    /// A lease ran out.
-    pub(super) fn lease_ended(&mut self, ledger: &mut Ledger, grant: u32, turn: &mut Turn<'_>) {
-        assert!(self.grants[grant].deadline <= turn.now, "a lease never ends early");
-        let lock = self.drop_grant(ledger, grant, lapsed());
-        self.advance(ledger, lock, turn);
+    /// Ends a grant whose lease has expired, and serves the lock's waiters.
+    pub(super) fn lease_ended(
+        &mut self,
+        registry: &mut SessionRegistry,
+        grant: u32,
+        context: &mut ApplyContext<'_>,
+    ) {
+        assert!(self.grants[grant].deadline <= context.now, "a lease never ends early");
+        let lock = self.drop_grant(registry, grant, EndReason::Lapsed);
+        self.advance(registry, lock, context);
     }
 
-    /// Grants the lock, which admits it, to an owner that does not hold it.
+    /// Creates a grant for an owner that has none on this lock. The lock must admit `claim`.
     fn grant(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         lock: u32,
         owner: Owner,
         claim: Claim,
         note: &[u8],
     ) -> Outcome {
-        assert!(self.locks[lock].admits(&claim), "an exclusive grant stands alone");
-        self.keep_lock(ledger, lock);
+        assert!(self.locks[lock].admits(&claim), "an exclusive grant is the only grant");
+        self.save_lock(registry, lock);
         self.locks.row_mut(lock).mode = claim.mode;
-        let (fence, now) = (ledger.issue(), ledger.clock());
+        let (fence, now) = (registry.issue(), registry.clock());
         let held_until = held_until(claim.hold_min_ms, now);
         let mut grant = Grant::new(lock, owner, fence, held_until, note);
         grant.weight = claim.weight;
         grant.deadline = lease_deadline(claim.lease_ms, now);
-        grant.since = ledger.since();
+        grant.since = registry.since();
         let slot = self.grants.insert(grant);
-        self.link_grant(ledger, slot);
+        self.link_grant(registry, slot);
         Outcome::Done { token: fence }
     }
 
-    /// Ties a grant to its lock, its session and its timer.
+    /// Links a grant to its lock and its session, and arms its lease timer.
     #[inline]
-    fn link_grant(&mut self, ledger: &mut Ledger, slot: u32) {
+    fn link_grant(&mut self, registry: &mut SessionRegistry, slot: u32) {
         let grant = &self.grants[slot];
-        let (owner, note_bytes) = (grant.owner(), length(grant.note()));
+        let (owner, note_bytes) = (grant.owner(), note_length(grant.note()));
         let (fence, &Grant { lock, deadline, weight, .. }) = (grant.fence(), grant);
         let row = self.locks.row_mut(lock);
         row.take_permits(weight);
         row.note_bytes += note_bytes;
         row.grants.push(&mut self.grants, slot);
-        ledger.arm(deadline, fence, Timer::LockLease(slot));
-        self.crowd(lock, slot);
-        ledger.own(owner.session, fence, Owned::Grant(slot));
-        ledger.note_grant(owner);
+        registry.arm(deadline, fence, Timer::LockLease(slot));
+        self.index_grant(lock, slot);
+        registry.own(owner.session, fence, Owned::Grant(slot));
+        registry.note_grant(owner);
     }
 
     /// Grants a lock again to an owner that holds it. This claims a provisional grant.
-    fn grant_again(&mut self, ledger: &mut Ledger, slot: u32, claim: Claim) -> Outcome {
+    fn grant_again(&mut self, registry: &mut SessionRegistry, slot: u32, claim: Claim) -> Outcome {
         let (owner, &Grant { lock, count, weight, .. }) =
             (self.grants[slot].owner(), &self.grants[slot]);
         let held = self.locks[lock].mode;
-        if let Some(code) = permits::refuses_again((held, weight), &claim) {
+        if let Some(code) = permits::reentry_refusal(held, weight, &claim) {
             return Outcome::refused(code);
         }
-        if !covers(held, claim.mode) || count == u32::MAX {
+        if !held.covers(claim.mode) || count == u32::MAX {
             let converts = owner.transaction != Transaction::NONE;
             let code = if converts { Code::HeldShared } else { Code::LockHeld };
-            return self.refusal(ledger, lock, code);
+            return self.refusal(registry, lock, code);
         }
-        if self.upgrades(ledger, lock, owner) {
+        if self.upgrades(registry, lock, owner) {
             return Outcome::refused(Code::HeldAgain);
         }
-        self.keep_lock(ledger, lock);
-        let (grant, now) = (&mut self.grants[slot], ledger.clock());
+        self.save_lock(registry, lock);
+        let (grant, now) = (&mut self.grants[slot], registry.clock());
         let is_claim = !grant.is_claimed();
         grant.count += 1;
         grant.hold_until(held_until(claim.hold_min_ms, now));
         let (fence, before) = (grant.fence(), grant.deadline);
-        let asked = lease_deadline(claim.lease_ms, now);
-        let deadline =
-            if is_claim { claimed_lease(asked, before) } else { longer_lease(asked, before) };
+        let requested = lease_deadline(claim.lease_ms, now);
+        // A claim replaces the provisional deadline. Otherwise the longer lease applies.
+        let deadline = if is_claim { requested } else { requested.max(before) };
         if deadline != before {
             grant.deadline = deadline;
-            ledger.disarm(before, fence);
-            ledger.arm(deadline, fence, Timer::LockLease(slot));
+            registry.disarm(before, fence);
+            registry.arm(deadline, fence, Timer::LockLease(slot));
         }
         Outcome::Done { token: fence }
     }
 
-    /// Ends a grant and names its lock, which the caller advances.
-    pub(super) fn drop_grant(&mut self, ledger: &mut Ledger, slot: u32, end: Ended) -> u32 {
-        let grant = self.take_grant(ledger, slot, end);
+    /// Ends a grant. Returns its lock's slot, for which the caller must call [`Locks::advance`].
+    pub(super) fn drop_grant(
+        &mut self,
+        registry: &mut SessionRegistry,
+        slot: u32,
+        end: EndReason,
+    ) -> u32 {
+        let grant = self.take_grant(registry, slot, end);
         let (lock, held_until) = (grant.lock, grant.held_until());
-        self.leases_expired += u64::from(grant.deadline <= ledger.clock());
-        if held_until > ledger.clock() && self.locks[lock].mode == LockMode::Exclusive {
-            self.close(ledger, lock, held_until, grant.fence());
+        self.leases_expired += u64::from(grant.deadline <= registry.clock());
+        if held_until > registry.clock() && self.locks[lock].mode == LockMode::Exclusive {
+            self.close(registry, lock, held_until, grant.fence());
         }
         lock
     }
 
-    /// Unties a grant from its lock, its session and its timer.
+    /// Removes a grant from its lock and its session, disarms its timer, and records it in the history.
     #[inline(always)]
-    fn take_grant(&mut self, ledger: &mut Ledger, slot: u32, end: Ended) -> Grant {
+    fn take_grant(&mut self, registry: &mut SessionRegistry, slot: u32, end: EndReason) -> Grant {
         let lock = self.grants[slot].lock;
-        self.keep_lock(ledger, lock);
+        self.save_lock(registry, lock);
         self.locks.row_mut(lock).grants.unlink(&mut self.grants, slot);
         let grant = self.grants.remove(slot);
         let (row, owner) = (self.locks.row_mut(lock), grant.owner());
-        row.give_back_permits(given_back(grant.weight));
-        row.note_bytes -= length(grant.note());
-        ledger.note_over(&EndsNow {
+        row.give_back_permits(grant.weight);
+        row.note_bytes -= note_length(grant.note());
+        registry.record_history(&HistoryEvent {
             lock: &row.name,
             probe: Some(row.probe),
             owner,
@@ -507,162 +533,173 @@ impl Locks {
             end,
             note: grant.note(),
         });
-        ledger.disarm(grant.deadline, grant.fence());
-        ledger.disown(owner.session, grant.fence(), Owned::Grant(slot));
-        ledger.note_grant_over(owner);
-        self.uncrowd(lock, owner);
+        registry.disarm(grant.deadline, grant.fence());
+        registry.disown(owner.session, grant.fence(), Owned::Grant(slot));
+        registry.note_grant_over(owner);
+        self.unindex_grant(lock, owner);
         grant
     }
 
-    /// A lock has one grant more.
+    /// Updates the grant index after the grant in `slot` was added to a lock.
     #[inline]
-    fn crowd(&mut self, lock: u32, slot: u32) {
+    fn index_grant(&mut self, lock: u32, slot: u32) {
         let (grants, rows) = (&self.locks[lock].grants, &self.grants);
         if grants.len() <= FEW_GRANTS {
             return;
         }
         let fresh = if grants.len() == FEW_GRANTS + 1 { grants.first() } else { Some(slot) };
         for slot in List::iter_from(fresh, rows) {
-            let before = self.crowded.insert((lock, rows[slot].owner().key()), slot);
+            let before = self.grant_index.insert((lock, rows[slot].owner().key()), slot);
             assert!(before.is_none(), "an owner has one grant of a lock");
         }
     }
 
-    /// A lock has one grant less: that of `owner`.
+    /// Updates the grant index after `owner`'s grant was removed from a lock.
     #[inline]
-    fn uncrowd(&mut self, lock: u32, owner: Owner) {
+    fn unindex_grant(&mut self, lock: u32, owner: Owner) {
         let grants = self.locks[lock].grants;
         if grants.len() < FEW_GRANTS {
             return;
         }
-        let held = self.crowded.remove(&(lock, owner.key()));
-        assert!(held.is_some(), "a grant of a crowded lock is found by its owner");
+        let held = self.grant_index.remove(&(lock, owner.key()));
+        assert!(held.is_some(), "a lock with many grants has them all indexed");
         if grants.len() == FEW_GRANTS {
             for slot in grants.iter(&self.grants) {
-                self.crowded.remove(&(lock, self.grants[slot].owner().key()));
+                self.grant_index.remove(&(lock, self.grants[slot].owner().key()));
             }
         }
     }
 
-    /// Grants the lock to whoever is next, as long as it admits them and the steps go; forgets it when nobody
-    /// holds it.
-    pub(super) fn advance(&mut self, ledger: &mut Ledger, lock: u32, turn: &mut Turn<'_>) {
-        while let Some(waiter) = ledger.next_waiter(self.waitlist(lock), turn) {
-            let row = ledger.waiter(waiter);
+    /// Serves waiters in order, while the lock admits them and the step budget lasts. Then removes the lock's row if it
+    /// is unused.
+    pub(super) fn advance(
+        &mut self,
+        registry: &mut SessionRegistry,
+        lock: u32,
+        context: &mut ApplyContext<'_>,
+    ) {
+        while let Some(waiter) = registry.next_waiter(self.waitlist(lock), context) {
+            let row = registry.waiter(waiter);
             if !self.admits_next(lock, row) {
                 break;
             }
             let owner = owner_of(row);
-            let Ask::Lock { claim, .. } = row.wait.ask else {
-                let outcome = self.upgrade(ledger, lock, owner);
-                ledger.end_wait(self.waitlist(lock), waiter, outcome, turn);
+            let WaitRequest::Lock { claim, .. } = row.wait.ask else {
+                let outcome = self.upgrade(registry, lock, owner);
+                registry.end_wait(self.waitlist(lock), waiter, outcome, context);
                 continue;
             };
             if !self.locks[lock].has_enough(&claim) {
                 let outcome = Outcome::refused(Code::WeightTooLarge);
-                ledger.end_wait(self.waitlist(lock), waiter, outcome, turn);
+                registry.end_wait(self.waitlist(lock), waiter, outcome, context);
                 continue;
             }
-            self.serve(ledger, lock, (waiter, owner, claim), turn);
+            self.serve(registry, lock, waiter, owner, claim, context);
         }
-        self.note_next(ledger, lock);
+        self.update_unserved(registry, lock);
         let row = &self.locks[lock];
-        if row.grants.is_empty() && row.waitlist.unserved() == 0 && !row.remains() {
+        if row.grants.is_empty() && row.waitlist.unserved() == 0 && !row.has_retained_state() {
             assert!(row.waitlist.is_empty(), "a free lock has no waiters");
             let probe = row.probe;
-            self.keep_lock(ledger, lock);
+            self.save_lock(registry, lock);
             self.locks.remove_at(probe, lock);
         }
     }
 
-    /// Grants the lock to somebody who waits for it.
+    /// Grants the lock to a waiter.
     #[inline]
     fn serve(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         lock: u32,
-        (waiter, owner, claim): (u32, Owner, Claim),
-        turn: &mut Turn<'_>,
+        waiter: u32,
+        owner: Owner,
+        claim: Claim,
+        context: &mut ApplyContext<'_>,
     ) {
-        let note = ledger.waiter(waiter).wait.note.clone();
-        let outcome = self.grant(ledger, lock, owner, claim, &note);
-        if let Some(until) = ledger.provisional_until(waiter) {
-            self.make_provisional(ledger, lock, owner, until);
+        let note = registry.waiter(waiter).wait.note.clone();
+        let outcome = self.grant(registry, lock, owner, claim, &note);
+        if let Some(until) = registry.provisional_until(waiter) {
+            self.make_provisional(registry, lock, owner, until);
         }
-        ledger.end_wait(self.waitlist(lock), waiter, outcome, turn);
-        // Perhaps it waits for that or another one, too.
-        if ledger.session_waits(owner.session) {
-            self.grant_other_waits(ledger, lock, owner, turn);
-            self.suspect(ledger, owner);
+        registry.end_wait(self.waitlist(lock), waiter, outcome, context);
+        // The owner may have further waits, for this lock or for others.
+        if registry.session_waits(owner.session) {
+            self.grant_other_waits(registry, lock, owner, context);
+            self.suspect(registry, owner);
         }
     }
 
-    /// Notes whether who is next is admitted and was not served.
-    fn note_next(&mut self, ledger: &mut Ledger, lock: u32) {
-        let unserved = self.admitted(ledger, lock);
+    /// Updates the lock's deferred job, which exists while its first waiter is admissible but not yet served.
+    fn update_unserved(&mut self, registry: &mut SessionRegistry, lock: u32) {
+        let unserved = self.admitted(registry, lock);
         let row = &self.locks[lock];
         if row.waitlist.unserved() != unserved {
             let waitlist = self.waitlist(lock);
-            ledger.note_next(waitlist, Resource::Lock(lock), unserved);
+            registry.update_unserved(waitlist, Resource::Lock(lock), unserved);
         }
     }
 
-    /// An owner that was granted a lock and waits for it by other calls too holds it now: those
-    /// calls are answered as if they came now.
+    /// Answers the other waiting calls of an owner that has just got the lock, as if they were new re-entrant acquires.
     fn grant_other_waits(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         lock: u32,
         owner: Owner,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) {
-        for waiter in ledger.waits_by(owner) {
-            let row = ledger.waiter(waiter);
-            let Ask::Lock { claim, .. } = row.wait.ask else { continue };
+        for waiter in registry.waits_by(owner) {
+            let row = registry.waiter(waiter);
+            let WaitRequest::Lock { claim, .. } = row.wait.ask else { continue };
             if row.resource != Resource::Lock(lock) || !owner_of(row).is(owner) {
                 continue;
             }
-            let outcome = match ledger.wait_is_over(waiter, turn.now) {
+            let outcome = match registry.wait_is_over(waiter, context.now) {
                 Some(code) => Outcome::refused(code),
                 None => {
                     let grant = self.grant_of(lock, owner).expect("it was just granted");
-                    match ledger.provisional_until(waiter) {
-                        Some(until) => self.await_claim(ledger, grant, until),
-                        None => self.grant_again(ledger, grant, claim),
+                    match registry.provisional_until(waiter) {
+                        Some(until) => self.await_claim(registry, grant, until),
+                        None => self.grant_again(registry, grant, claim),
                     }
                 }
             };
-            ledger.end_wait(self.waitlist(lock), waiter, outcome, turn);
+            registry.end_wait(self.waitlist(lock), waiter, outcome, context);
         }
     }
 
-    /// Whether somebody holds a lock alone under this fence, and nothing of that is due.
-    pub(super) fn is_held_under(&self, ledger: &Ledger, name: &[u8], fence: u64) -> bool {
+    /// True if a lock has a claimed, unexpired, exclusive grant with this fence.
+    pub(super) fn is_held_under(
+        &self,
+        registry: &SessionRegistry,
+        name: &[u8],
+        fence: u64,
+    ) -> bool {
         let Some(lock) = self.locks.find(name).map(|lock| &self.locks[lock]) else { return false };
         let grant = lock.grants.first().filter(|_| lock.mode == LockMode::Exclusive);
         let grant = grant.filter(|grant| self.grants[*grant].fence() == fence);
-        grant.is_some_and(|it| self.grants[it].is_claimed() && !self.is_grant_over(ledger, it))
+        grant.is_some_and(|it| self.grants[it].is_claimed() && !self.is_grant_expired(registry, it))
     }
 
     /// The grant that an owner has on a lock.
     fn grant_of(&self, lock: u32, owner: Owner) -> Option<u32> {
         let grants = &self.locks[lock].grants;
         if grants.len() > FEW_GRANTS {
-            return self.crowded.get(&(lock, owner.key())).copied();
+            return self.grant_index.get(&(lock, owner.key())).copied();
         }
         grants.iter(&self.grants).find(|grant| self.grants[*grant].owner().is(owner))
     }
 
-    /// The claimed grant that a session has on a lock under a fence, whichever transaction's it is.
-    /// The session knows it by its fence, so the name is compared and need not be hashed.
+    /// The claimed grant with this fence that a session, or any of its transactions, has on a lock. The session indexes
+    /// its grants by fence, so the name is only compared, not hashed.
     fn numbered_grant(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         name: &[u8],
         session: u32,
         fence: u64,
     ) -> Option<u32> {
-        let Some(Owned::Grant(slot)) = ledger.owned(session, fence) else { return None };
+        let Some(Owned::Grant(slot)) = registry.owned(session, fence) else { return None };
         let grant = &self.grants[slot];
         (grant.is_claimed() && *self.locks[grant.lock].name == *name).then_some(slot)
     }
@@ -672,50 +709,52 @@ impl Locks {
         let grants = &self.locks[lock].grants;
         if grants.len() > FEW_GRANTS {
             let all = (lock, (session, 0))..=(lock, (session, u64::MAX));
-            return self.crowded.range(all).next().map(|(_, slot)| *slot);
+            return self.grant_index.range(all).next().map(|(_, slot)| *slot);
         }
         grants.iter(&self.grants).find(|slot| self.grants[*slot].session() == session)
     }
 
-    /// Whether who is next for a lock can be served: admitted, or told that it waits in vain.
+    /// True if the first waiter can be answered now: with a grant, or with a refusal because it can never succeed.
     fn admits_next(&self, lock: u32, next: &Waiter) -> bool {
         match next.wait.ask {
-            Ask::Lock { ref claim, .. } => {
+            WaitRequest::Lock { ref claim, .. } => {
                 let row = &self.locks[lock];
                 !row.has_enough(claim) || (row.admits(claim) && !self.is_closed(lock))
             }
-            Ask::Upgrade { .. } => self.ends_upgrade(lock, owner_of(next)),
-            Ask::Pop { .. } | Ask::Receive(_) => unreachable!("a lock's waiters ask for the lock"),
+            WaitRequest::Upgrade { .. } => self.ends_upgrade(lock, owner_of(next)),
+            WaitRequest::Pop { .. } | WaitRequest::Receive(_) => {
+                unreachable!("a lock's waiters ask for the lock")
+            }
         }
     }
 
-    /// The ticket of who is next, if that one can be served; else 0.
-    fn admitted(&self, ledger: &Ledger, lock: u32) -> u64 {
-        let next = ledger.first_in(&self.locks[lock].waitlist);
+    /// The ticket of the first waiter if it can be answered now, or else 0.
+    fn admitted(&self, registry: &SessionRegistry, lock: u32) -> u64 {
+        let next = registry.first_in(&self.locks[lock].waitlist);
         next.filter(|next| self.admits_next(lock, next)).map_or(0, |next| next.ticket)
     }
 }
 
-/// Who waits for a lock.
+/// The owner of a wait for a lock.
 fn owner_of(waiter: &Waiter) -> Owner {
     let owner = waiter.wait.ask.owner(waiter.wait.session);
     owner.expect("a lock's waiters ask for the lock")
 }
 
-/// An acquire that names no transaction: the session itself is to own the lock.
+/// Converts an acquire without a transaction to the general form. The session itself becomes the owner.
 #[inline(always)]
-fn by_session(
+fn without_transaction(
     LockAcquire { call, wait_ms, lease_ms, mode, name }: LockAcquire<'_>,
 ) -> LockAcquireFor<'_> {
     let (transaction, begun_ms, ahead_max) = (0, 0, u32::MAX);
     #[rustfmt::skip]
-    let in_none = LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, ahead_max, mode, name };
-    for_nothing(in_none)
+    let acquire = LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, ahead_max, mode, name };
+    with_default_options(acquire)
 }
 
-/// An acquire that says no more than it did below [`Level::LOCKS`].
+/// Converts an acquire to the general form, with defaults for the fields that [`Level::LOCKS`] added.
 #[inline(always)]
-fn for_nothing(acquire: LockAcquireIn<'_>) -> LockAcquireFor<'_> {
+fn with_default_options(acquire: LockAcquireIn<'_>) -> LockAcquireFor<'_> {
     let LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, .. } = acquire;
     LockAcquireFor {
         call,
@@ -733,7 +772,6 @@ fn for_nothing(acquire: LockAcquireIn<'_>) -> LockAcquireFor<'_> {
     }
 }
 
-/// A note's bytes.
-fn length(note: &[u8]) -> u32 {
+fn note_length(note: &[u8]) -> u32 {
     u32::try_from(note.len()).expect("a note has its limit")
 }

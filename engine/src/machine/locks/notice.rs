@@ -1,23 +1,22 @@
-//! What the holder of a lock is told without doing anything: that others wait for it, or that it holds it no more.
+//! Notices to a holder that watches its lock: that others are waiting, or that it has lost the lock.
 //!
-//! It follows from the state as the last entry left it, and from no clock: so it changes only with an entry. What ends by
-//! itself (a lease, a session) its holder knows by a clock of its own.
+//! A notice depends on the applied state and not on a clock, so only an entry can change it. The holder tracks the
+//! expiry of its lease and session with its own clock.
 
 use super::show::{count, since_ms};
 use super::{Locks, owner_of};
 use crate::ids::SessionId;
-use crate::machine::sessions::{Ask, Ledger, Waiter};
+use crate::machine::sessions::{SessionRegistry, WaitRequest, Waiter};
 use crate::machine::{Outcome, ReadAsk, ReadAt, View};
-use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;
 use wire::Code;
 use wire::message::{LockMode, LockNotice, LockWatch};
 
 impl Locks {
-    /// What a holder is to be told now, if there is something.
+    /// The notice for a watching holder, or [`View::Quiet`] if there is nothing to report.
     pub(in crate::machine) fn watch(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         ask: ReadAsk<'_>,
         at: ReadAt,
     ) -> View<'static> {
@@ -25,30 +24,27 @@ impl Locks {
         else {
             return View::Refused(Code::BadMessage);
         };
-        let Some(session) = ledger.find_session(SessionId(session)) else {
+        let Some(session) = registry.find_session(SessionId(session)) else {
             return View::Refused(Code::SessionUnknown);
         };
         let lock = self.locks.find(name);
-        let held = lock.and_then(|lock| {
-            let any = || self.locks[lock].grants.first().filter(|_| takes_any_holder());
-            self.numbered_grant(ledger, name, session, fence).or_else(any)
-        });
+        let held = self.numbered_grant(registry, name, session, fence);
         let (Some(lock), Some(grant)) = (lock, held) else {
-            return match ledger.refused_under(session, fence, Code::NotHolder) {
+            return match registry.refused_under(session, fence, Code::NotHolder) {
                 Outcome::Refused { code, detail: Some(detail) } => View::RefusedFor(code, detail),
                 _ => View::Refused(Code::NotHolder),
             };
         };
         assert!(self.grants[grant].lock == lock, "it is a grant of this lock");
-        // Who waits to have alone what it shares stands first, and is not told of itself.
-        let upgrades = self.upgrades(ledger, lock, self.grants[grant].owner());
-        let own = usize::from(upgrades && leaves_itself_out());
+        // The holder's own upgrade is first in the waitlist, and is not reported to the holder.
+        let upgrades = self.upgrades(registry, lock, self.grants[grant].owner());
+        let own = usize::from(upgrades);
         let waitlist = &self.locks[lock].waitlist;
-        assert!(waitlist.len() >= own, "who waits stands in the line");
+        assert!(waitlist.len() >= own, "the upgrade is in the waitlist");
         let waiters = count(waitlist.len() - own);
-        match ledger.line(waitlist).nth(own) {
+        match registry.waitlist_slots(waitlist).nth(own) {
             Some(next) if waiters >= waiters_min => {
-                let next = ledger.waiter(next);
+                let next = registry.waiter(next);
                 let notice = LockNotice {
                     waiters,
                     since_ms: since_ms(next.wait.since, at.clock),
@@ -63,30 +59,24 @@ impl Locks {
     }
 
     /// The fence of the shared grant that waits to hold a lock exclusively, if there is one.
-    pub(in crate::machine) fn upgrading_fence(&self, ledger: &Ledger, name: &[u8]) -> Option<u64> {
+    pub(in crate::machine) fn upgrading_fence(
+        &self,
+        registry: &SessionRegistry,
+        name: &[u8],
+    ) -> Option<u64> {
         let lock = self.locks.find(name)?;
-        let owner = owner_of(ledger.first_in(&self.locks[lock].waitlist)?);
-        let grant = self.grant_of(lock, owner).filter(|_| self.upgrades(ledger, lock, owner))?;
+        let owner = owner_of(registry.first_in(&self.locks[lock].waitlist)?);
+        let grant = self.grant_of(lock, owner).filter(|_| self.upgrades(registry, lock, owner))?;
         Some(self.grants[grant].fence())
     }
 }
 
-/// How somebody who waits wants to hold the lock.
+/// The mode that a waiter has requested.
 fn wanted_by(waiter: &Waiter) -> LockMode {
     match waiter.wait.ask {
-        Ask::Lock { claim, .. } => claim.mode,
-        Ask::Upgrade { .. } | Ask::Pop { .. } | Ask::Receive(_) => LockMode::Exclusive,
+        WaitRequest::Lock { claim, .. } => claim.mode,
+        WaitRequest::Upgrade { .. } | WaitRequest::Pop { .. } | WaitRequest::Receive(_) => {
+            LockMode::Exclusive
+        }
     }
-}
-
-// ---- The rules, each of which a bug may be planted in ----
-
-/// Only who has the fence holds the lock so.
-fn takes_any_holder() -> bool {
-    mutant::on(Mutant::LossUntold)
-}
-
-/// Nobody is told that it waits itself.
-fn leaves_itself_out() -> bool {
-    !mutant::on(Mutant::OwnWaitTold)
 }

@@ -1,28 +1,30 @@
-//! Semaphores: counted grants stand beside each other as long as there are permits.
+//! Semaphores: locks that admit concurrent grants while permits are left.
 //!
-//! - A semaphore is a lock that is held in the mode *counted*. Each grant has as many permits as its weight. All else is as
-//!   with locks: the line, first come, first served; leases; fences; transactions.
-//! - How many permits there are is what the newest acquire said. So the number changes while the semaphore is used: with
-//!   more of them who waits is served at once, with fewer the holders stay, and others wait until enough came back.
-//! - Who waits for more than there are any more is refused when it is next: it would wait for ever, and all behind it.
-//! - A wait for permits closes no circle: any of the holders may give back what is needed.
+//! - A semaphore is a lock in *counted* mode. Each grant takes as many permits as its weight. Wait order, leases,
+//!   fences and transactions work as for other locks.
+//! - The latest acquire sets the total number of permits, so the total can change while the semaphore is in use. An
+//!   increase serves waiters at once. After a decrease, holders keep their grants, and waiters wait until enough
+//!   permits are returned.
+//! - A waiter whose weight exceeds the new total is refused when it reaches the front. Otherwise it would block the
+//!   waitlist for ever.
+//! - A wait for permits is never part of a deadlock cycle, because any holder may return the permits that it needs.
 
 use super::{Lock, Locks};
-use crate::machine::Turn;
-use crate::machine::sessions::{Claim, Ledger};
-use crate::mutant::{self, Mutant};
+use crate::machine::ApplyContext;
+use crate::machine::sessions::{Claim, SessionRegistry};
 use wire::Code;
 use wire::message::LockMode;
 
 impl Claim {
-    /// What is wrong with it by itself, of a semaphore with so many permits.
-    pub(super) fn vet(&self, permits: u32) -> Option<Code> {
+    /// Returns an error code if the claim's fields are inconsistent with each other or with the total of `permits`.
+    pub(super) fn validate(&self, permits: u32) -> Option<Code> {
         let counted = self.mode == LockMode::Counted;
         if counted && (self.weight == 0 || self.hold_min_ms > 0) {
             return Some(Code::BadMessage);
         }
-        let alone = self.mode == LockMode::Exclusive;
-        if !counted && ((self.weight, permits) != (0, 0) || (self.hold_min_ms > 0 && !alone)) {
+        let is_exclusive = self.mode == LockMode::Exclusive;
+        if !counted && ((self.weight, permits) != (0, 0) || (self.hold_min_ms > 0 && !is_exclusive))
+        {
             return Some(Code::BadMessage);
         }
         (counted && self.weight > permits).then_some(Code::WeightTooLarge)
@@ -32,76 +34,74 @@ impl Claim {
 /// A semaphore's permits.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Permits {
-    /// How many there are.
+    /// The total number of permits.
     pub(super) permits: u32,
-    /// How many of them its grants have.
+    /// The number of permits that grants have taken.
     pub(super) taken: u32,
 }
 
 impl Lock {
-    /// Its permits: none if it is no semaphore.
+    /// The lock's permits; zero unless it is a semaphore.
     pub(super) fn permits(&self) -> Permits {
-        self.remains.as_ref().map_or(Permits::default(), |remains| remains.permits)
+        self.extras.as_ref().map_or(Permits::default(), |extras| extras.permits)
     }
 
-    /// It has so many from now on.
+    /// Sets the total number of permits.
     pub(super) fn set_permits(&mut self, permits: u32) {
         if self.permits().permits != permits {
-            self.remains.get_or_insert_default().permits.permits = permits;
+            self.extras.get_or_insert_default().permits.permits = permits;
         }
     }
 
-    /// A grant takes so many of them: none, of a lock that is no semaphore.
+    /// Takes the permits of a new grant. `weight` is 0 unless the lock is a semaphore.
     #[inline]
     pub(super) fn take_permits(&mut self, weight: u32) {
         if weight > 0 {
-            self.remains.get_or_insert_default().permits.taken += weight;
+            self.extras.get_or_insert_default().permits.taken += weight;
         }
     }
 
-    /// A grant gives so many of them back.
+    /// Returns the permits of a grant that has ended.
     #[inline]
     pub(super) fn give_back_permits(&mut self, weight: u32) {
         if weight > 0 {
-            let remains = self.remains.as_mut().expect("who gives permits back had taken them");
-            remains.permits.taken -= weight;
+            let extras = self.extras.as_mut().expect("returned permits were taken before");
+            extras.permits.taken -= weight;
         }
     }
 
-    /// Whether so many permits are left.
+    /// True if at least `weight` permits are free.
     pub(super) fn has_permits(&self, weight: u32) -> bool {
         let Permits { taken, permits } = self.permits();
-        u64::from(taken) + u64::from(asks_for(weight)) <= u64::from(permits)
+        u64::from(taken) + u64::from(weight) <= u64::from(permits)
     }
 
-    /// Whether there are as many permits as are asked for, taken or not.
+    /// False if `claim` asks for more than the total number of permits, and so can never be granted.
     pub(super) fn has_enough(&self, claim: &Claim) -> bool {
-        claim.mode != LockMode::Counted
-            || claim.weight <= self.permits().permits
-            || !refuses_too_many()
+        claim.mode != LockMode::Counted || claim.weight <= self.permits().permits
     }
 }
 
 impl Locks {
-    /// Says how many permits a semaphore has from now on, if it has a record. With more of them others may be served.
+    /// Sets a semaphore's total number of permits, if it has a row, and serves the waiters that now fit.
     pub(super) fn set_permits(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         name: &[u8],
         permits: u32,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) {
         let Some(lock) = self.locks.find(name) else { return };
-        if self.locks[lock].permits().permits != permits && changes_live() {
-            self.keep_lock(ledger, lock);
+        if self.locks[lock].permits().permits != permits {
+            self.save_lock(registry, lock);
             self.locks.row_mut(lock).set_permits(permits);
-            self.advance(ledger, lock, turn);
+            self.advance(registry, lock, context);
         }
     }
 }
 
-/// Why somebody who holds something of a name is not granted more of it, as far as semaphores are concerned.
-pub(super) fn refuses_again((held, weight): (LockMode, u32), claim: &Claim) -> Option<Code> {
+/// The error, if any, with which the semaphore rules refuse a re-entrant acquire of a grant with this mode and weight.
+pub(super) fn reentry_refusal(held: LockMode, weight: u32, claim: &Claim) -> Option<Code> {
     match (held, claim.mode) {
         (LockMode::Counted, LockMode::Counted) => {
             (claim.weight > weight).then_some(Code::WeightTooLarge)
@@ -109,19 +109,4 @@ pub(super) fn refuses_again((held, weight): (LockMode, u32), claim: &Claim) -> O
         (LockMode::Counted, _) | (_, LockMode::Counted) => Some(Code::HeldCounted),
         _ => None,
     }
-}
-
-/// An acquire takes as many permits as it asks for.
-fn asks_for(weight: u32) -> u32 {
-    if mutant::on(Mutant::WeightIgnored) { 1 } else { weight }
-}
-
-/// Who asks for more than there are does not stand in everybody's way.
-fn refuses_too_many() -> bool {
-    !mutant::on(Mutant::TooManyPermitsWait)
-}
-
-/// A semaphore has as many permits as the newest acquire says.
-fn changes_live() -> bool {
-    !mutant::on(Mutant::PermitsNeverChange)
 }

@@ -1,6 +1,6 @@
 //! What locks do differently for a gateway's calls, which `apply/proxied.rs` dispatches.
 //!
-//! A wait that keeps its place (a *ticket*) may reach the front of the line between two polls. No call can be told then, and the caller
+//! A wait that keeps its place (a *ticket*) may reach the front of the waitlist between two polls. No call can be told then, and the caller
 //! may never return. So the grant is *provisional*: it excludes others, but counts no acquire and lapses when the ticket would have
 //! expired. The owner's next acquire *claims* it, which starts its lease and its minimum hold time.
 //!
@@ -11,28 +11,28 @@
 
 use super::Locks;
 use crate::machine::context::{SessionCall, Verdict};
-use crate::machine::sessions::{Ledger, Owner, Timer, Transaction};
-use crate::machine::{Outcome, Turn};
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::{Owner, SessionRegistry, Timer, Transaction};
+use crate::machine::{ApplyContext, Outcome};
 use crate::time::Elapsed;
+use wire::locks::history::EndReason;
 use wire::message::{LockAcquireFor, LockReleaseAs, ReleaseScope};
-use wire::past::Ended;
 
 impl Locks {
     /// Acquires a lock. If the transaction already holds it, this is a retry: it extends the grant's lease, but does not count.
     pub(in crate::machine) fn acquire_once(
         &mut self,
-        ledger: &mut Ledger,
-        asked: SessionCall,
+        registry: &mut SessionRegistry,
+        call: SessionCall,
         acquire: &LockAcquireFor<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Verdict {
-        let verdict = self.acquire(ledger, asked, acquire, turn);
-        if matches!(verdict, Verdict::Now(Outcome::Done { .. })) && retry_is_uncounted() {
+        let verdict = self.acquire(registry, call, acquire, context);
+        if matches!(verdict, Verdict::Now(Outcome::Done { .. })) {
             let transaction = Transaction { id: acquire.transaction, begun_ms: acquire.begun_ms };
-            let owner = Owner { session: asked.session, transaction };
+            let owner = Owner { session: call.session, transaction };
             let grant = self.locks.find(acquire.name).and_then(|lock| self.grant_of(lock, owner));
             let grant = &mut self.grants[grant.expect("it was just granted")];
+            // One release must free the grant, however often the acquire was retried.
             grant.count = (grant.count - 1).max(1);
         }
         verdict
@@ -42,7 +42,7 @@ impl Locks {
     #[cold]
     pub(super) fn make_provisional(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         lock: u32,
         owner: Owner,
         until: Elapsed,
@@ -52,69 +52,69 @@ impl Locks {
         assert!(grant.count == 1, "no call has been answered with it");
         grant.count = 0;
         grant.forget_hold();
-        self.lapse_at(ledger, slot, until);
+        self.lapse_at(registry, slot, until);
     }
 
     /// Serves another ticket of an owner that has just received a grant. The ticket's next poll will count as an acquire.
     #[cold]
     pub(super) fn await_claim(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         slot: u32,
         until: Elapsed,
     ) -> Outcome {
         if !self.grants[slot].is_claimed() && self.grants[slot].deadline < until {
-            self.lapse_at(ledger, slot, until);
+            self.lapse_at(registry, slot, until);
         }
         Outcome::Done { token: self.grants[slot].fence() }
     }
 
-    fn lapse_at(&mut self, ledger: &mut Ledger, slot: u32, until: Elapsed) {
+    fn lapse_at(&mut self, registry: &mut SessionRegistry, slot: u32, until: Elapsed) {
         let grant = &mut self.grants[slot];
         assert!(!grant.is_claimed(), "only a provisional grant lapses with its ticket");
-        ledger.disarm(grant.deadline, grant.fence());
+        registry.disarm(grant.deadline, grant.fence());
         grant.deadline = until;
-        ledger.arm(until, grant.fence(), Timer::LockLease(slot));
+        registry.arm(until, grant.fence(), Timer::LockLease(slot));
     }
 
     /// Ends a grant if it is provisional. Otherwise returns its fencing token, if the acquire with this key counts in it.
     pub(in crate::machine) fn cancel_grant(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         slot: u32,
         key: [u8; 16],
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Option<u64> {
         let grant = &self.grants[slot];
         if grant.is_claimed() {
             let (Owner { session, transaction }, token) = (grant.owner(), grant.fence());
-            let recorded = ledger.recorded(ledger.principal(session), key);
+            let recorded = registry.recorded(registry.principal(session), key);
             let counts = !transaction.is_tracked() || recorded == Some(Outcome::Done { token });
             return counts.then_some(token);
         }
-        turn.step();
-        let lock = self.drop_grant(ledger, slot, Ended::Released);
-        self.advance(ledger, lock, turn);
+        context.step();
+        let lock = self.drop_grant(registry, slot, EndReason::Released);
+        self.advance(registry, lock, context);
         None
     }
 
     /// Releases one acquire of an owner's grant, or all of them.
     pub(in crate::machine) fn release_for(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         owner: u32,
         release: &LockReleaseAs<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Outcome {
         let &LockReleaseAs { fence, scope, stores, name, value, .. } = release;
         let outcome =
-            self.release(ledger, owner, (name, fence), (stores > 0).then_some(value), turn);
+            self.release(registry, owner, name, fence, (stores > 0).then_some(value), context);
         let is_whole = scope != ReleaseScope::Acquire && matches!(outcome, Outcome::Done { .. });
-        match self.numbered_grant(ledger, name, owner, fence).filter(|_| is_whole) {
+        match self.numbered_grant(registry, name, owner, fence).filter(|_| is_whole) {
             Some(grant) => {
                 assert!(self.grants[grant].count > 0, "other acquires are left");
                 self.grants[grant].count = 1;
-                self.release(ledger, owner, (name, fence), None, turn)
+                self.release(registry, owner, name, fence, None, context)
             }
             None => outcome,
         }
@@ -128,27 +128,23 @@ impl Locks {
     /// The slot of an owner's grant of a lock, claimed or not, unless it is due to end.
     pub(in crate::machine) fn live_grant(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         name: &[u8],
         owner: Owner,
     ) -> Option<u32> {
-        self.grant_of(self.locks.find(name)?, owner).filter(|it| !self.is_grant_over(ledger, *it))
+        self.grant_of(self.locks.find(name)?, owner)
+            .filter(|it| !self.is_grant_expired(registry, *it))
     }
 
     /// Whether an owner holds a lock with this fencing token, and the grant is not due to end.
     pub(in crate::machine) fn is_held_by(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         owner: u32,
         name: &[u8],
         fence: u64,
     ) -> bool {
-        let grant = self.numbered_grant(ledger, name, owner, fence);
-        grant.is_some_and(|grant| !self.is_grant_over(ledger, grant))
+        let grant = self.numbered_grant(registry, name, owner, fence);
+        grant.is_some_and(|grant| !self.is_grant_expired(registry, grant))
     }
-}
-
-/// One release frees a grant, however often its acquire was retried.
-fn retry_is_uncounted() -> bool {
-    !mutant::on(Mutant::RetryCountsAgain)
 }

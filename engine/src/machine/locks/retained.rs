@@ -9,126 +9,126 @@
 
 use super::permits::Permits;
 use super::{Lock, Locks};
-use crate::machine::sessions::{Ledger, Timer};
-use crate::machine::{Turn, View};
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::{SessionRegistry, Timer};
+use crate::machine::{ApplyContext, View};
 use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
 
-/// What few locks have.
+/// The rarely used fields of a lock.
 #[derive(Default)]
-pub(super) struct Remains {
-    /// As a semaphore. Nothing of that remains when nobody holds it.
+pub(super) struct LockExtras {
+    /// A semaphore's permits. Unlike the other fields, they do not keep the row alive after its last grant.
     pub(super) permits: Permits,
-    /// What its last exclusive holder left; empty = nothing.
+    /// The value that an exclusive holder last stored; empty if there is none.
     pub(super) value: Box<[u8]>,
-    /// The fence under which that was written; 0 = it never was.
+    /// The fence of the grant that stored `value`; 0 if none did.
     pub(super) written: u64,
-    /// Since its last grant is over: until when nobody gets it, and that grant's fence.
+    /// The end of the minimum hold time and the fence of its grant, if that grant has already ended.
     pub(super) closed: Option<(Elapsed, u64)>,
 }
 
 impl Lock {
-    /// Whether something remains of it when nobody holds it.
-    pub(super) fn remains(&self) -> bool {
-        self.remains.as_ref().is_some_and(|it| !it.value.is_empty() || it.closed.is_some())
+    /// True if the lock has a value or is closed, and so needs its row even without holders.
+    pub(super) fn has_retained_state(&self) -> bool {
+        self.extras.as_ref().is_some_and(|it| !it.value.is_empty() || it.closed.is_some())
     }
 }
 
 impl Locks {
-    /// Whether nobody is granted the lock for now, although nobody holds it.
+    /// True while the minimum hold time of an ended grant prevents new grants.
     pub(super) fn is_closed(&self, lock: u32) -> bool {
         self.opens_at(lock).is_some()
     }
 
-    /// When a closed lock opens.
+    /// The time at which a closed lock opens.
     pub(super) fn opens_at(&self, lock: u32) -> Option<Elapsed> {
-        self.locks[lock].remains.as_ref()?.closed.map(|(until, _)| until)
+        self.locks[lock].extras.as_ref()?.closed.map(|(until, _)| until)
     }
 
     /// The fence of the grant whose minimum hold time keeps a lock closed.
     pub(super) fn closed_by(&self, lock: u32) -> Option<u64> {
-        self.locks[lock].remains.as_ref()?.closed.map(|(_, fence)| fence)
+        self.locks[lock].extras.as_ref()?.closed.map(|(_, fence)| fence)
     }
 
-    /// An exclusive grant is over that was to keep others out until then.
-    pub(super) fn close(&mut self, ledger: &mut Ledger, lock: u32, until: Elapsed, fence: u64) {
-        assert!(!self.is_closed(lock), "a closed lock is not granted");
-        let remains = self.locks.row_mut(lock).remains.get_or_insert_default();
-        remains.closed = Some((until, fence));
-        ledger.arm(until, fence, Timer::LockOpens(lock));
-    }
-
-    /// The time is over for which a lock was kept from others: who is next is served.
-    pub(in crate::machine) fn opens(
+    /// Closes a lock for the rest of the minimum hold time of an exclusive grant that has ended.
+    pub(super) fn close(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         lock: u32,
-        turn: &mut Turn<'_>,
+        until: Elapsed,
+        fence: u64,
     ) {
-        self.open(ledger, lock);
-        self.advance(ledger, lock, turn);
+        assert!(!self.is_closed(lock), "a closed lock is not granted");
+        let extras = self.locks.row_mut(lock).extras.get_or_insert_default();
+        extras.closed = Some((until, fence));
+        registry.arm(until, fence, Timer::LockOpens(lock));
     }
 
-    /// Opens a closed lock whose time for that has come. The caller advances it.
-    pub(super) fn open(&mut self, ledger: &mut Ledger, lock: u32) {
-        assert!(self.opens_at(lock) <= Some(ledger.clock()), "a lock never opens early by itself");
-        self.unclose(ledger, lock);
-    }
-
-    /// Opens a closed lock, whatever is left of its time. The caller advances it.
-    pub(super) fn unclose(&mut self, ledger: &mut Ledger, lock: u32) {
-        self.keep_lock(ledger, lock);
-        let remains = self.locks.row_mut(lock).remains.as_mut();
-        let (until, fence) = remains.and_then(|it| it.closed.take()).expect("it was closed");
-        ledger.disarm(until, fence);
-        self.drop_remains(lock);
-    }
-
-    /// An exclusive holder leaves a value: none takes away the one before.
-    pub(super) fn leave_value(&mut self, ledger: &Ledger, lock: u32, fence: u64, value: &[u8]) {
-        self.keep_lock(ledger, lock);
-        let remains = self.locks.row_mut(lock).remains.get_or_insert_default();
-        (remains.value, remains.written) = (value.into(), fence);
-        self.drop_remains(lock);
-    }
-
-    /// Whoever lost a lock leaves nothing with it: else that is a bug.
-    pub(super) fn leave_lost_value(
+    /// Handles the timer of a minimum hold: opens the lock and serves its waiters.
+    pub(in crate::machine) fn on_hold_expired(
         &mut self,
-        ledger: &Ledger,
-        (name, fence): (&[u8], u64),
-        value: Option<&[u8]>,
+        registry: &mut SessionRegistry,
+        lock: u32,
+        context: &mut ApplyContext<'_>,
     ) {
-        if let Some(value) = value.filter(|_| mutant::on(Mutant::LostGrantLeavesValue))
-            && let Some(lock) = self.locks.find(name)
-        {
-            self.leave_value(ledger, lock, fence, value);
-        }
+        self.open(registry, lock);
+        self.advance(registry, lock, context);
     }
 
-    /// Forgets that something remains, if nothing does.
-    fn drop_remains(&mut self, lock: u32) {
+    /// Opens a closed lock whose minimum hold time has passed. The caller must call [`Locks::advance`].
+    pub(super) fn open(&mut self, registry: &mut SessionRegistry, lock: u32) {
+        assert!(
+            self.opens_at(lock) <= Some(registry.clock()),
+            "a lock never opens early by itself"
+        );
+        self.force_open(registry, lock);
+    }
+
+    /// Opens a closed lock, even before its minimum hold time has passed. The caller must call [`Locks::advance`].
+    pub(super) fn force_open(&mut self, registry: &mut SessionRegistry, lock: u32) {
+        self.save_lock(registry, lock);
+        let extras = self.locks.row_mut(lock).extras.as_mut();
+        let (until, fence) = extras.and_then(|it| it.closed.take()).expect("it was closed");
+        registry.disarm(until, fence);
+        self.drop_extras(lock);
+    }
+
+    /// Stores an exclusive holder's value in the lock. An empty value removes the previous one.
+    pub(super) fn store_value(
+        &mut self,
+        registry: &SessionRegistry,
+        lock: u32,
+        fence: u64,
+        value: &[u8],
+    ) {
+        self.save_lock(registry, lock);
+        let extras = self.locks.row_mut(lock).extras.get_or_insert_default();
+        (extras.value, extras.written) = (value.into(), fence);
+        self.drop_extras(lock);
+    }
+
+    /// Frees a lock's extras if they are all empty.
+    fn drop_extras(&mut self, lock: u32) {
         let row = self.locks.row_mut(lock);
-        if !row.remains() && row.permits() == Permits::default() {
-            row.remains = None;
+        if !row.has_retained_state() && row.permits() == Permits::default() {
+            row.extras = None;
         }
     }
 
-    /// The value that a lock keeps.
+    /// A lock's stored value. Its version is the fence of the grant that stored it.
     pub(in crate::machine) fn value(&self, name: &[u8]) -> View<'_> {
         let lock = self.locks.find(name).map(|lock| &self.locks[lock]);
-        let remains = lock.and_then(|lock| lock.remains.as_deref());
-        match remains.filter(|remains| !remains.value.is_empty()) {
-            Some(Remains { value, written, .. }) => View::Line { version: *written, value },
-            None => View::Line { version: 0, value: &[] },
+        let extras = lock.and_then(|lock| lock.extras.as_deref());
+        match extras.filter(|extras| !extras.value.is_empty()) {
+            Some(LockExtras { value, written, .. }) => View::Entry { version: *written, value },
+            None => View::Entry { version: 0, value: &[] },
         }
     }
 }
 
-/// Until when a grant keeps others out, whatever ends it.
+/// The end of the minimum hold time of a grant that starts `now`; [`Elapsed::ZERO`] if it has none.
 pub(super) fn held_until(hold_min_ms: u32, now: Elapsed) -> Elapsed {
-    if hold_min_ms == 0 || mutant::on(Mutant::HoldEndsWithRelease) {
+    if hold_min_ms == 0 {
         return Elapsed::ZERO;
     }
     now + millis(hold_min_ms)

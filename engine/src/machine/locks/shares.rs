@@ -1,7 +1,7 @@
-//! The use of the lock tables, by everybody and by one tenant.
+//! The usage of the lock tables, in total and per tenant.
 
 use super::Locks;
-use crate::machine::sessions::Ledger;
+use crate::machine::sessions::SessionRegistry;
 use crate::machine::tenancy::{Holder, Tally};
 use crate::share::Fill;
 use wire::auth::Verb;
@@ -11,8 +11,8 @@ impl Locks {
         Fill::of(self.locks.len(), self.locks_max)
     }
 
-    pub(in crate::machine) fn grants_fill(&self, ledger: &Ledger) -> Fill {
-        Fill::of(self.grants.len() + ledger.lock_waiters() as usize, self.claims_max)
+    pub(in crate::machine) fn grants_fill(&self, registry: &SessionRegistry) -> Fill {
+        Fill::of(self.grants.len() + registry.lock_waiters() as usize, self.claims_max)
     }
 
     /// Whether an acquire of this name would add a row.
@@ -23,14 +23,14 @@ impl Locks {
     /// Continues to count a tenant's locks. A held lock belongs to its oldest holder.
     pub(in crate::machine) fn count_of(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         holder: Holder<'_>,
         tally: Tally,
     ) -> Tally {
         tally.step(self.locks.slots(), |slot| {
             let lock = self.locks.get(slot)?;
             let is_own = match lock.grants.first() {
-                Some(grant) => ledger.principal(self.grants[grant].session()) == holder.principal,
+                Some(grant) => registry.principal(self.grants[grant].session()) == holder.principal,
                 None => holder.rights.allows(Verb::LockUse, &lock.name),
             };
             Some(is_own.into())

@@ -1,15 +1,15 @@
-//! What reads show of locks: who holds one and who waits for it, and which there are.
+//! Reads of locks: the holders and waiters of one lock, and lists of locks.
 //!
 //! # How it works
 //!
-//! - A look at one lock shows its oldest grants and the first of its line, and says how many there are of each. What is
-//!   over by the reader's clock is never shown: the read waits for the entry that ends it.
-//! - A list walks the rows by their slots (`machine/pagination.rs`), so many a page, and shows each as the last entry left it.
+//! - A read of one lock returns its oldest grants and first waiters, and the total of each. It never shows a grant or
+//!   wait that has expired by the reader's clock. Instead, the read waits for the entry that ends it.
+//! - A list pages through the rows by slot (`machine/pagination.rs`), and shows each as of the last applied entry.
 //!
 //! # Invariants
 //!
-//! - A page costs no more than its limits say, however many locks there are.
-//! - No session's id is shown: who knows it can act for it.
+//! - The cost of a page is bounded by its limits, however many locks there are.
+//! - Session ids are never shown, because anyone who knows an id can act for that session.
 
 use super::permits::Permits;
 use super::{Grant, Lock, Locks, owner_of};
@@ -17,20 +17,21 @@ use crate::ids::SessionId;
 use crate::limits::{LOCK_LIST_BYTES_MAX, LOCK_LIST_SLOTS_MAX, LOCK_PARTIES_SHOWN_MAX};
 use crate::machine::pagination::{ListPage, PageLimits};
 use crate::machine::sessions::{
-    Ask, Ledger, Owned, Owner, Resource, Waiter, left_ms, millis_since,
+    Owned, Owner, Resource, SessionRegistry, WaitRequest, Waiter, left_ms, millis_since,
 };
 use crate::machine::{ReadAsk, ReadAt, View};
-use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::locks::{Party, Row};
-use wire::message::{Listed, LockList, LockListOwned, LockMode, LockRequest, LockRows, LockState};
+use wire::message::{
+    LockFilter, LockList, LockListOwned, LockMode, LockRequest, LockRows, LockState,
+};
 use wire::{Code, Request, detail};
 
 /// The most rows in a page of an owner's grants.
 const OWNED_ROWS_MAX: usize = 256;
 
-/// A lock that nobody knows.
+/// The state that is shown for a lock without a row.
 const FREE: LockState<'static> = LockState {
     holders: 0,
     waiters: 0,
@@ -43,46 +44,46 @@ const FREE: LockState<'static> = LockState {
 };
 
 impl Locks {
-    /// What a read of locks shows.
-    pub(in crate::machine) fn look(
+    /// Answers a read request about locks.
+    pub(in crate::machine) fn answer_read(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         ask: ReadAsk<'_>,
         at: ReadAt,
     ) -> View<'static> {
         match Request::read(ask.kind, ask.body) {
-            Ok(Request::Lock(LockRequest::LockShow(it))) => self.show(ledger, it.name, at.clock),
-            Ok(Request::Lock(LockRequest::LockList(it))) => self.list(ledger, &it, at),
+            Ok(Request::Lock(LockRequest::LockShow(it))) => self.show(registry, it.name, at.clock),
+            Ok(Request::Lock(LockRequest::LockList(it))) => self.list(registry, &it, at),
             Ok(Request::Lock(LockRequest::LockListOwned(it))) => {
-                self.list_owned(ledger, &it, at.clock)
+                self.list_owned(registry, &it, at.clock)
             }
-            Ok(Request::Lock(LockRequest::LockJournal(it))) => ledger.look_back(&it, at.clock),
+            Ok(Request::Lock(LockRequest::LockJournal(it))) => registry.read_history(&it, at.clock),
             _ => View::Refused(Code::UnknownKind),
         }
     }
 
-    /// A lock, who holds it and who waits for it.
-    fn show(&self, ledger: &Ledger, name: &[u8], now: Elapsed) -> View<'static> {
-        let (mut held, mut line) = (Vec::new(), Vec::new());
+    /// The state of one lock, with its holders and waiters.
+    fn show(&self, registry: &SessionRegistry, name: &[u8], now: Elapsed) -> View<'static> {
+        let (mut held, mut waiting) = (Vec::new(), Vec::new());
         let mut state = FREE;
         if let Some(slot) = self.locks.find(name) {
             let lock = &self.locks[slot];
-            let Lock { mode, grants, waitlist, remains, .. } = lock;
+            let Lock { mode, grants, waitlist, extras, .. } = lock;
             if waitlist.unserved() > 0 || self.opens_at(slot).is_some_and(|opens| opens <= now) {
                 return View::Due;
             }
-            for slot in grants.iter(&self.grants).take(holders_shown()) {
+            for slot in grants.iter(&self.grants).take(LOCK_PARTIES_SHOWN_MAX) {
                 let grant = &self.grants[slot];
-                if grant.deadline <= now || ledger.is_session_over(grant.session(), now) {
+                if grant.deadline <= now || registry.is_session_over(grant.session(), now) {
                     return View::Due;
                 }
-                held_by(ledger, grant, *mode, now).write(&mut held);
+                held_by(registry, grant, *mode, now).write(&mut held);
             }
-            for slot in ledger.line(waitlist).skip(served_next()).take(LOCK_PARTIES_SHOWN_MAX) {
-                if ledger.wait_is_over(slot, now).is_some() {
+            for slot in registry.waitlist_slots(waitlist).take(LOCK_PARTIES_SHOWN_MAX) {
+                if registry.wait_is_over(slot, now).is_some() {
                     return View::Due;
                 }
-                awaited_by(ledger, ledger.waiter(slot), now).write(&mut line);
+                awaited_by(registry, registry.waiter(slot), now).write(&mut waiting);
             }
             let Permits { taken, permits } = lock.permits();
             state = LockState {
@@ -91,53 +92,58 @@ impl Locks {
                 permits: if taken > 0 { permits } else { 0 },
                 taken,
                 closed_ms: self.opens_at(slot).map_or(0, |opens| left_ms(opens, now)),
-                value: remains.as_ref().map_or(&[], |remains| &remains.value),
+                value: extras.as_ref().map_or(&[], |extras| &extras.value),
                 ..FREE
             };
         }
         let mut body = Vec::new();
-        LockState { held: &held, line: &line, ..state }.encode(&mut body);
+        LockState { held: &held, line: &waiting, ..state }.encode(&mut body);
         View::Answer { kind: LockState::KIND, body }
     }
 
-    /// A page of what is there.
-    fn list(&self, ledger: &Ledger, list: &LockList<'_>, at: ReadAt) -> View<'static> {
+    /// A page of locks or of waits.
+    fn list(&self, registry: &SessionRegistry, list: &LockList<'_>, at: ReadAt) -> View<'static> {
         let slots = match list.listed {
-            Listed::Held | Listed::Awaited => self.locks.slots(),
-            Listed::Waits => ledger.waiter_slots(),
+            LockFilter::Held | LockFilter::Awaited => self.locks.slots(),
+            LockFilter::Waits => registry.waiter_slots(),
         };
         let (rows, bytes) = (list.rows_max, LOCK_LIST_BYTES_MAX);
         let limits = PageLimits { slots: LOCK_LIST_SLOTS_MAX, rows, bytes };
-        let from = (list.cursor, at.tenure);
-        let ListPage { cursor, anew, rows } = ListPage::read(from, slots, &limits, |slot, rows| {
-            if let Some(row) = self.row_at(ledger, list, slot, at.clock) {
-                row.write(rows);
-            }
-        });
+        let ListPage { cursor, restarted, rows } =
+            ListPage::read(list.cursor, at.tenure, slots, &limits, |slot, rows| {
+                if let Some(row) = self.row_at(registry, list, slot, at.clock) {
+                    row.write(rows);
+                }
+            });
         let mut body = Vec::new();
-        LockRows { cursor, anew, rows: &rows }.encode(&mut body);
+        LockRows { cursor, anew: restarted, rows: &rows }.encode(&mut body);
         View::Answer { kind: LockRows::KIND, body }
     }
 
     /// A page of an owner's grants. Its cursor is a fencing token, so it survives a leader change.
-    fn list_owned(&self, ledger: &Ledger, list: &LockListOwned, now: Elapsed) -> View<'static> {
-        let Some(owner) = ledger.find_session(SessionId(list.owner)) else {
+    fn list_owned(
+        &self,
+        registry: &SessionRegistry,
+        list: &LockListOwned,
+        now: Elapsed,
+    ) -> View<'static> {
+        let Some(owner) = registry.find_session(SessionId(list.owner)) else {
             return View::Refused(Code::OwnerUnknown);
         };
         let (owned, mut rows) =
-            (ledger.owned_after(owner, list.cursor, OWNED_ROWS_MAX), Vec::new());
-        for (_, thing) in &owned {
-            let Owned::Grant(slot) = *thing else { continue };
+            (registry.owned_after(owner, list.cursor, OWNED_ROWS_MAX), Vec::new());
+        for (_, object) in &owned {
+            let Owned::Grant(slot) = *object else { continue };
             let (grant, lock) = (&self.grants[slot], &self.locks[self.grants[slot].lock]);
             // A caller may rely on a listed grant, and a read cannot claim one.
-            if ledger.is_foreign_row(&lock.name) || !grant.is_claimed() {
+            if registry.is_foreign_row(&lock.name) || !grant.is_claimed() {
                 continue;
             }
-            if grant.deadline <= now || ledger.is_session_over(owner, now) {
+            if grant.deadline <= now || registry.is_session_over(owner, now) {
                 return View::Due;
             }
             let (holders, waiters) = (count(lock.grants.len()), count(lock.waitlist.len()));
-            let party = held_by(ledger, grant, lock.mode, now);
+            let party = held_by(registry, grant, lock.mode, now);
             Row { name: &lock.name, holders, waiters, party }.write(&mut rows);
         }
         let cursor = owned.get(OWNED_ROWS_MAX - 1).map_or(0, |(number, _)| *number);
@@ -146,42 +152,50 @@ impl Locks {
         View::Answer { kind: LockRows::KIND, body }
     }
 
-    /// What a list says of a slot, if it is to say something.
+    /// The list row for a slot, if the slot is in use and matches the request's filters.
     fn row_at<'a>(
         &'a self,
-        ledger: &'a Ledger,
+        registry: &'a SessionRegistry,
         list: &LockList<'_>,
         slot: u32,
         now: Elapsed,
     ) -> Option<Row<'a>> {
         let (lock, party) = match list.listed {
-            Listed::Waits => {
-                let waiter = ledger.waiter_at(slot)?;
+            LockFilter::Waits => {
+                let waiter = registry.waiter_at(slot)?;
                 let Resource::Lock(lock) = waiter.resource else { return None };
-                (&self.locks[lock], awaited_by(ledger, waiter, now))
+                (&self.locks[lock], awaited_by(registry, waiter, now))
             }
-            Listed::Held | Listed::Awaited => {
+            LockFilter::Held | LockFilter::Awaited => {
                 let lock = self.locks.get(slot)?;
                 let party = match lock.grants.first() {
-                    Some(oldest) => held_by(ledger, &self.grants[oldest], lock.mode, now),
-                    // Else only its value is left, or who is next was not served yet.
-                    None => kept_closed(lock.remains.as_ref()?.closed?, now),
+                    Some(oldest) => held_by(registry, &self.grants[oldest], lock.mode, now),
+                    // A lock without grants is listed only if it is closed, not for a value or a deferred waiter.
+                    None => {
+                        let (opens, fence) = lock.extras.as_ref()?.closed?;
+                        closed_placeholder(opens, fence, now)
+                    }
                 };
                 (lock, party)
             }
         };
         let is_wanted = lock.name.starts_with(list.prefix)
-            && !ledger.is_foreign_row(&lock.name)
+            && !registry.is_foreign_row(&lock.name)
             && (list.owner == 0 || list.owner == party.owner)
-            && (list.listed != Listed::Awaited || !lock.waitlist.is_empty());
+            && (list.listed != LockFilter::Awaited || !lock.waitlist.is_empty());
         let (holders, waiters) = (count(lock.grants.len()), count(lock.waitlist.len()));
         is_wanted.then_some(Row { name: &lock.name, holders, waiters, party })
     }
 }
 
-/// Who holds a lock.
-fn held_by<'a>(ledger: &Ledger, grant: &'a Grant, mode: LockMode, now: Elapsed) -> Party<'a> {
-    let (owner, transaction) = said_of(ledger, grant.owner());
+/// Describes the holder of a grant.
+fn held_by<'a>(
+    registry: &SessionRegistry,
+    grant: &'a Grant,
+    mode: LockMode,
+    now: Elapsed,
+) -> Party<'a> {
+    let (owner, transaction) = public_ids(registry, grant.owner());
     Party {
         owner,
         transaction,
@@ -196,8 +210,8 @@ fn held_by<'a>(ledger: &Ledger, grant: &'a Grant, mode: LockMode, now: Elapsed) 
     }
 }
 
-/// Nobody, since a lock is kept from others after its grant.
-fn kept_closed((opens, fence): (Elapsed, u64), now: Elapsed) -> Party<'static> {
+/// The placeholder that is listed as the holder of a lock that a minimum hold keeps closed.
+fn closed_placeholder(opens: Elapsed, fence: u64, now: Elapsed) -> Party<'static> {
     Party {
         owner: 0,
         transaction: 0,
@@ -211,13 +225,15 @@ fn kept_closed((opens, fence): (Elapsed, u64), now: Elapsed) -> Party<'static> {
     }
 }
 
-/// Who waits for a lock.
-fn awaited_by<'a>(ledger: &Ledger, waiter: &'a Waiter, now: Elapsed) -> Party<'a> {
-    let (owner, transaction) = said_of(ledger, owner_of(waiter));
+/// Describes a waiter for a lock.
+fn awaited_by<'a>(registry: &SessionRegistry, waiter: &'a Waiter, now: Elapsed) -> Party<'a> {
+    let (owner, transaction) = public_ids(registry, owner_of(waiter));
     let (mode, weight) = match waiter.wait.ask {
-        Ask::Lock { claim, .. } => (claim.mode, claim.weight),
-        Ask::Upgrade { .. } => (LockMode::Exclusive, 0),
-        Ask::Pop { .. } | Ask::Receive(_) => unreachable!("a lock's waiters ask for the lock"),
+        WaitRequest::Lock { claim, .. } => (claim.mode, claim.weight),
+        WaitRequest::Upgrade { .. } => (LockMode::Exclusive, 0),
+        WaitRequest::Pop { .. } | WaitRequest::Receive(_) => {
+            unreachable!("a lock's waiters ask for the lock")
+        }
     };
     Party {
         owner,
@@ -232,28 +248,16 @@ fn awaited_by<'a>(ledger: &Ledger, waiter: &'a Waiter, now: Elapsed) -> Party<'a
     }
 }
 
-/// The numbers that stand for somebody.
-fn said_of(ledger: &Ledger, owner: Owner) -> (u64, u64) {
-    (detail::owner(ledger.session_id(owner.session).0), owner.transaction.id)
+/// An owner's public owner number and its transaction number.
+fn public_ids(registry: &SessionRegistry, owner: Owner) -> (u64, u64) {
+    (detail::owner(registry.session_id(owner.session).0), owner.transaction.id)
 }
 
-/// How long ago something began, in milliseconds begun; 0 = not known.
+/// The milliseconds since `began`, rounded up; 0 if `began` is unknown.
 pub(super) fn since_ms(began: Elapsed, now: Elapsed) -> u64 {
     if began == Elapsed::ZERO { 0 } else { millis_since(began, now) }
 }
 
 pub(super) fn count(rows: usize) -> u32 {
     u32::try_from(rows).expect("limits keep rows under 2^32")
-}
-
-// ---- The rules, each of which a bug may be planted in ----
-
-/// All who hold a lock are shown, as far as there is room.
-fn holders_shown() -> usize {
-    if mutant::on(Mutant::OneHolderShown) { 1 } else { LOCK_PARTIES_SHOWN_MAX }
-}
-
-/// Of those who wait the next one to be served is shown first.
-fn served_next() -> usize {
-    usize::from(mutant::on(Mutant::NextIsNotShown))
 }

@@ -67,7 +67,7 @@ impl Meta {
         let candidates = self.candidates();
         let remaining = candidates.iter().filter(|it| it.0 != node && it.1.is_voting).count();
         let shrinks = self.placement().unwrap_or(&[]).iter().any(|it| it.nodes.len() > remaining);
-        let Some(new) = self.keepers().find(|it| shrinks && self.profile(*it).is_none()) else {
+        let Some(new) = self.members().find(|it| shrinks && self.profile(*it).is_none()) else {
             return Ok(());
         };
         let text = format!(
@@ -103,7 +103,7 @@ impl Meta {
             );
             return Err(Refusal::new(Code::SettingInvalid, text));
         }
-        if let Some(node) = self.keepers().find(|node| self.profile(*node).is_none()) {
+        if let Some(node) = self.members().find(|node| self.profile(*node).is_none()) {
             let text = format!("node {node} is still being added. Start it, or remove it");
             return Err(Refusal::new(Code::ChangeInProgress, text));
         }

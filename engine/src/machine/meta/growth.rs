@@ -1,4 +1,4 @@
-//! The part of the meta shard's state that comes with [`Level::GROWTH`]: settings, split progress, profiles and the placement.
+//! The part of the meta shard's state that comes with [`Level::SCALING`]: settings, split progress, profiles and the placement.
 //!
 //! ```text
 //! META_SETTINGS  settings, as in wire::cluster
@@ -23,7 +23,6 @@ use super::{Corrupt, Meta, MetaChange, Node, Standing};
 use crate::ids::NodeId;
 use crate::level::Level;
 use crate::limits::ENGINES_MAX;
-use crate::mutant::{self, Mutant};
 use crate::placement::{self, Candidate, Replicas};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -43,7 +42,7 @@ pub(super) struct Growth {
 }
 
 impl Meta {
-    /// The shards whose split is recorded. It must not be called before the cluster's birth.
+    /// The layout after all recorded splits. Must not be called before bootstrap.
     pub fn layout(&self) -> Layout {
         self.growth.as_ref().map_or_else(|| Layout::even(self.shards), |growth| growth.layout)
     }
@@ -69,19 +68,19 @@ impl Meta {
         &self.settings
     }
 
-    /// Whether the settings are recorded. That follows the rise to [`Level::GROWTH`] at once, and precedes any change.
+    /// Whether the settings are recorded. That follows the rise to [`Level::SCALING`] at once, and precedes any change.
     pub fn has_settings(&self) -> bool {
         self.growth.is_some()
     }
 
     /// The settings, with the values of the bootstrap where none are recorded.
-    pub fn settings_or(&self, birth: &Settings) -> Settings {
+    pub fn settings_or(&self, bootstrap: &Settings) -> Settings {
         let own = self.settings.clone();
         match (self.has_settings(), own.replicas) {
             (true, _) => own,
-            (false, 0) => birth.clone(),
+            (false, 0) => bootstrap.clone(),
             // A restore keeps all but the cache size.
-            (false, _) => Settings { cache_total_bytes: birth.cache_total_bytes, ..own },
+            (false, _) => Settings { cache_total_bytes: bootstrap.cache_total_bytes, ..own },
         }
     }
 
@@ -97,7 +96,7 @@ impl Meta {
 
     /// The nodes that may get replicas.
     pub(super) fn candidates(&self) -> Vec<Candidate<'_>> {
-        self.keepers().filter_map(|node| Some((node, self.profile(node)?))).collect()
+        self.members().filter_map(|node| Some((node, self.profile(node)?))).collect()
     }
 
     /// Adapts the placement to a change of the nodes or settings.
@@ -110,7 +109,8 @@ impl Meta {
         }
     }
 
-    /// The same, unless shards are splitting: a split waits for its shard's moves, and the last one rebalances anyway.
+    /// Rebalances unless shards are splitting: a split waits for its shard's moves, and the last split rebalances
+    /// anyway.
     pub(super) fn rebalance_unless_splitting(&mut self) {
         if self.splitting().is_none() {
             self.rebalance();
@@ -120,11 +120,11 @@ impl Meta {
     /// Applies META_SETTINGS.
     pub(super) fn record_settings(&mut self, payload: &[u8]) -> Option<MetaChange> {
         let settings = whole(payload, |from| Settings::read(from).ok())?;
-        let keepers: Vec<_> = self.keepers().collect();
-        let is_due = self.level >= Level::GROWTH && !self.has_settings() && !keepers.is_empty();
+        let members: Vec<_> = self.members().collect();
+        let is_due = self.level >= Level::SCALING && !self.has_settings() && !members.is_empty();
         let layout = Layout::new(self.shards, 0).filter(|_| is_due && settings.replicas > 0)?;
         let placement =
-            placement::place(self.groups(), &keepers, settings.replicas as usize, self.level);
+            placement::place(self.groups(), &members, settings.replicas as usize, self.level);
         assert_eq!(placement.len(), self.shards as usize + 1, "every group is placed");
         let profiles = self.nodes().map(|it| (it.node, Profile::plain(it.engines))).collect();
         let (target, placement) = (self.shards, placement.into());
@@ -163,7 +163,8 @@ impl Meta {
     pub(super) fn record_split(&mut self, payload: &[u8]) -> Option<MetaChange> {
         let layout = whole(payload, take_layout)?;
         let next = self.splitting()?.layout_after_split();
-        if !is_next(layout, next) {
+        // A split may be reported repeatedly. Only the first report counts.
+        if layout != next {
             return None;
         }
         assert_eq!(next.count(), self.layout().count() + 1, "a split adds one shard");
@@ -199,7 +200,7 @@ impl Meta {
         }
     }
 
-    /// Reads this part of a snapshot. A base of 0 ends it before META_SETTINGS.
+    /// Reads this part of a snapshot. A base of 0 means that META_SETTINGS was not applied yet, and nothing follows.
     pub(super) fn read_growth(&mut self, from: &mut Reader<'_>) -> Result<(), Corrupt> {
         self.settings = Settings::read(from).map_err(|_| Corrupt::Malformed)?;
         if let base @ 1.. = from.u32()? {
@@ -207,11 +208,6 @@ impl Meta {
         }
         Ok(())
     }
-}
-
-/// A report of a split is repeated, and only the first one counts.
-fn is_next(reported: Layout, next: Layout) -> bool {
-    reported == next || mutant::on(Mutant::SplitRecordedTwice)
 }
 
 /// Appends the payload of a [`META_PROFILE`](crate::entry::kind::META_PROFILE) entry.
@@ -226,7 +222,7 @@ pub fn write_split(layout: Layout, out: &mut Vec<u8>) {
     out.put_u32(layout.split());
 }
 
-/// Reads a payload that has nothing behind its value.
+/// Decodes a payload with `take`, and rejects trailing bytes.
 fn whole<T>(payload: &[u8], take: impl FnOnce(&mut Reader<'_>) -> Option<T>) -> Option<T> {
     let mut from = Reader::new(payload);
     take(&mut from).filter(|_| from.is_empty())

@@ -19,15 +19,15 @@ fn row(id: u32) -> Node {
     Node { node: NodeId(id), incarnation, engines: 1, standing, address: "a:1".into() }
 }
 
-fn birth_settings() -> Settings {
+fn bootstrap_settings() -> Settings {
     Settings { cache_total_bytes: 24 << 20, replicas: 3, locks_max: 9, ..Settings::default() }
 }
 
 /// A cluster of 3 shards that has just recorded its settings.
 fn grown(nodes: u32) -> Meta {
-    let mut meta = Meta::founded(ClusterId([1; 16]), 3, (1..=nodes).map(row));
-    meta.apply(kind::LEVEL, &Level::GROWTH.encode());
-    meta.apply(kind::META_SETTINGS, &payload(|out| birth_settings().encode(out)));
+    let mut meta = Meta::with_initial_members(ClusterId([1; 16]), 3, (1..=nodes).map(row));
+    meta.apply(kind::LEVEL, &Level::SCALING.encode());
+    meta.apply(kind::META_SETTINGS, &payload(|out| bootstrap_settings().encode(out)));
     meta
 }
 
@@ -83,16 +83,16 @@ fn reaching_the_level_with_equal_nodes_and_no_zones_moves_nothing() {
         for node in 1..=count {
             announce(&mut meta, node, &Profile { memory_bytes: GIB, ..Profile::plain(1) });
         }
-        let ring = place(4, &Vec::from_iter(meta.keepers()), 3, Level::PRINCIPALS);
+        let ring = place(4, &Vec::from_iter(meta.members()), 3, Level::PRINCIPALS);
         assert_eq!(meta.placement(), Some(&ring[..]));
     }
 }
 
 #[test]
 fn below_the_level_nothing_is_recorded_and_the_snapshot_keeps_its_version() {
-    let mut meta = Meta::founded(ClusterId([1; 16]), 3, (1..=3).map(row));
+    let mut meta = Meta::with_initial_members(ClusterId([1; 16]), 3, (1..=3).map(row));
     meta.apply(kind::LEVEL, &Level::PRINCIPALS.encode());
-    apply(&mut meta, kind::META_SETTINGS, |out| birth_settings().encode(out));
+    apply(&mut meta, kind::META_SETTINGS, |out| bootstrap_settings().encode(out));
     announce(&mut meta, 1, &in_zone("a"));
     assert_eq!(
         (split(&mut meta, 6), add(&mut meta, 4, 2)),
@@ -165,7 +165,7 @@ fn splits_are_recorded_in_order_and_once_and_nothing_moves_before_the_last() {
         }
         assert_eq!(meta.layout(), next);
     }
-    assert_eq!((meta.layout(), meta.birth_shards()), (Layout::even(12), 3));
+    assert_eq!((meta.layout(), meta.bootstrap_shards()), (Layout::even(12), 3));
     let loads = sum_by_node(meta.placement().unwrap(), |_| 1);
     assert!(loads.len() == 5 && loads.values().all(|load| (7..=8).contains(load)), "{loads:?}");
 }
@@ -201,7 +201,7 @@ fn one_bad_value_refuses_all_changes_of_a_request() {
         assert_eq!(set(&mut meta, &[WaitersMax(7), QueuesMax(8)]), None);
         assert_eq!(
             meta.settings(),
-            &Settings { version: 3, waiters_max: 7, queues_max: 8, ..birth_settings() }
+            &Settings { version: 3, waiters_max: 7, queues_max: 8, ..bootstrap_settings() }
         );
     }
 }
@@ -224,7 +224,7 @@ fn more_replicas_need_as_many_nodes_and_zones() {
     );
 }
 
-/// A cluster with one node for each letter, which is its zone.
+/// A cluster with one node for each character of `zones`, which names the node's zone.
 fn zoned(zones: &str, level: Level) -> Meta {
     let mut meta = grown(zones.len() as u32);
     meta.apply(kind::LEVEL, &level.encode());
@@ -321,8 +321,8 @@ fn a_restored_cluster_keeps_its_limits_and_takes_the_cache_of_its_manifest() {
     let mut old = grown(3);
     set(&mut old, &[Change::LocksMax(5), Change::Replicas(1)]);
     split(&mut old, 6);
-    let mut meta = old.reborn(ClusterId([2; 16]), 18, row(1));
-    let settings = meta.settings_or(&Settings { cache_total_bytes: GIB, ..birth_settings() });
+    let mut meta = old.for_restore(ClusterId([2; 16]), 18, row(1));
+    let settings = meta.settings_or(&Settings { cache_total_bytes: GIB, ..bootstrap_settings() });
     apply(&mut meta, kind::META_SETTINGS, |out| settings.encode(out));
     assert_eq!(meta.settings(), &Settings { cache_total_bytes: GIB, ..old.settings().clone() });
     assert_eq!((meta.layout(), meta.splitting(), meta.groups()), (Layout::even(18), None, 19));

@@ -1,67 +1,66 @@
-//! The rows of mail in a snapshot, from version 5 on.
+//! The outbox's rows in a snapshot, from version 5 on.
 //!
 //! ```text
-//! sent:  0 | group u32 | last number u64
-//! mail:  1 | group u32 | number u64 | bytes
-//! taken: 2 | group u32 | last number u64
+//! sent:     0 | group u32 | last number u64
+//! message:  1 | group u32 | number u64 | bytes
+//! accepted: 2 | group u32 | last number u64
 //! ```
 //!
-//! There is little of it, and mail does not change: a walk begins with a copy that shares the mail.
+//! The outbox is small and its messages are immutable, so a walk begins with a shallow copy of all rows.
 
-use super::{Mails, Sent};
+use super::{Outbox, Sent};
 use crate::ids::GroupId;
 use crate::machine::codec::{Corrupt, Part, RowReader, begin_row, end_row, put_bytes};
-use crate::machine::collections::slice::{Slice, SliceProgress, shed_bytes};
-use crate::mutant::{self, Mutant};
+use crate::machine::collections::slice::{Slice, SliceProgress, charge_freed_row};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wire::bytes::Put;
 
 const SENT: u8 = 0;
-const MAIL: u8 = 1;
-const TAKEN: u8 = 2;
+const MESSAGE: u8 = 1;
+const ACCEPTED: u8 = 2;
 
-/// A row.
-pub(super) enum MailRow {
+/// A snapshot row of the outbox.
+pub(super) enum OutboxRow {
     Sent(GroupId, u64),
-    Mail(GroupId, u64, Arc<[u8]>),
-    Taken(GroupId, u64),
+    Message(GroupId, u64, Arc<[u8]>),
+    Accepted(GroupId, u64),
 }
 
 /// Rows that are still to be written.
-pub(super) type Rows = VecDeque<MailRow>;
+pub(super) type Rows = VecDeque<OutboxRow>;
 
-impl MailRow {
+impl OutboxRow {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         let (tag, group, number) = match self {
-            MailRow::Sent(group, last) => (SENT, group, last),
-            MailRow::Mail(group, number, _) => (MAIL, group, number),
-            MailRow::Taken(group, last) => (TAKEN, group, last),
+            OutboxRow::Sent(group, last) => (SENT, group, last),
+            OutboxRow::Message(group, number, _) => (MESSAGE, group, number),
+            OutboxRow::Accepted(group, last) => (ACCEPTED, group, last),
         };
         out.push(tag);
         out.put_u32(group.0);
         out.put_u64(*number);
-        if let MailRow::Mail(_, _, bytes) = self {
+        if let OutboxRow::Message(_, _, bytes) = self {
             put_bytes(out, bytes);
         }
     }
 }
 
-impl Mails {
-    /// How many rows there are.
+impl Outbox {
+    /// The number of snapshot rows.
     pub(in crate::machine) fn rows(&self) -> usize {
-        self.sent.len() + self.taken.len() + if is_mail_written() { self.count } else { 0 }
+        self.sent.len() + self.accepted.len() + self.count
     }
 
-    pub(super) fn each_row(&self) -> impl Iterator<Item = MailRow> {
-        let sent = self.sent.iter().map(|(to, sent)| MailRow::Sent(*to, sent.last));
-        let taken = self.taken.iter().map(|(from, last)| MailRow::Taken(*from, *last));
-        let waiting = self.sent.iter().filter(|_| is_mail_written());
-        let mail = waiting.flat_map(|(to, sent)| {
-            sent.waiting.iter().map(|(number, mail)| MailRow::Mail(*to, *number, Arc::clone(mail)))
+    pub(super) fn each_row(&self) -> impl Iterator<Item = OutboxRow> {
+        let sent = self.sent.iter().map(|(to, sent)| OutboxRow::Sent(*to, sent.last));
+        let accepted = self.accepted.iter().map(|(from, last)| OutboxRow::Accepted(*from, *last));
+        let message = self.sent.iter().flat_map(|(to, sent)| {
+            let waiting = sent.waiting.iter();
+            waiting.map(|(number, message)| OutboxRow::Message(*to, *number, Arc::clone(message)))
         });
-        sent.chain(mail).chain(taken)
+        sent.chain(message).chain(accepted)
     }
 
     pub(in crate::machine) fn begin_walk(&mut self) {
@@ -93,20 +92,20 @@ impl Mails {
                 let sent: &mut Sent = self.sent.entry(group).or_default();
                 core::mem::replace(&mut sent.last, number) != 0
             }
-            MAIL => {
-                let mail = from.bytes()?;
+            MESSAGE => {
+                let message = from.bytes()?;
                 self.count += 1;
-                self.bytes += mail.len();
+                self.bytes += message.len();
                 let waiting: &mut BTreeMap<_, _> = &mut self.sent.entry(group).or_default().waiting;
-                waiting.insert(number, mail.into()).is_some()
+                waiting.insert(number, message.into()).is_some()
             }
-            TAKEN => self.taken.insert(group, number).is_some(),
+            ACCEPTED => self.accepted.insert(group, number).is_some(),
             _ => return Err(Corrupt::Malformed),
         };
         if again { Err(Corrupt::Malformed) } else { Ok(Part::Last) }
     }
 
-    /// Looks at what was read, once all rows were: numbers have no gap.
+    /// Checks, after all rows are loaded, that the sequence numbers have no gap.
     pub(in crate::machine) fn check_read(&mut self) -> Result<SliceProgress, Corrupt> {
         let whole = self.sent.values().all(|sent| {
             let first = sent.waiting.first_key_value().map(|(number, _)| *number);
@@ -118,12 +117,12 @@ impl Mails {
         if whole { Ok(SliceProgress::Done) } else { Err(Corrupt::Malformed) }
     }
 
-    /// Frees some of the mail. True: none is left.
-    pub(in crate::machine) fn shed(&mut self, slice: &mut Slice) -> bool {
+    /// Frees a slice of the messages. Returns true once none is left.
+    pub(in crate::machine) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         self.walk = None;
         while let Some(mut sent) = self.sent.first_entry() {
             match sent.get_mut().waiting.pop_first() {
-                Some((_, mail)) => _ = shed_bytes(mail.len() as u64, slice),
+                Some((_, message)) => _ = charge_freed_row(message.len() as u64, slice),
                 None => _ = sent.remove(),
             }
             if !slice.spend(1, 0) {
@@ -132,8 +131,4 @@ impl Mails {
         }
         true
     }
-}
-
-fn is_mail_written() -> bool {
-    !mutant::on(Mutant::MailNotInSnapshot)
 }

@@ -1,17 +1,19 @@
-//! Mail, as tests and the simulator look at it: its rows in order, its invariants.
+//! Invariant checks and sorted snapshot rows of the outbox, for the simulator and tests.
 
-use super::Mails;
+use super::Outbox;
 use crate::level::Level;
-use crate::limits::{MAIL_BATCH_MAX, MAIL_BYTES_MAX, MAIL_MAX, MAIL_WAITING_BYTES_MAX};
+use crate::limits::{
+    OUTBOX_BATCH_MAX, OUTBOX_BYTES_MAX, OUTBOX_MESSAGE_BYTES_MAX, OUTBOX_MESSAGES_MAX,
+};
 use crate::machine::codec::{put_sorted, row};
 use alloc::vec::Vec;
 
-impl Mails {
+impl Outbox {
     pub(in crate::machine) fn put_sorted(&self, out: &mut Vec<u8>) {
         put_sorted(out, self.each_row().map(|next| row(|out| next.put(out))));
     }
 
-    /// Looks at all mail of a group at a level, which has at most so many children.
+    /// Checks the outbox of a shard that is at `level` and has split off at most `children` shards.
     ///
     /// # Panics
     /// When an invariant does not hold.
@@ -21,13 +23,16 @@ impl Mails {
             let first = sent.last + 1 - sent.waiting.len() as u64;
             assert!(sent.waiting.keys().copied().eq(first..=sent.last), "no number is left out");
             count += sent.waiting.len();
-            bytes += sent.waiting.values().map(|mail| mail.len()).sum::<usize>();
+            bytes += sent.waiting.values().map(|message| message.len()).sum::<usize>();
         }
-        assert_eq!((count, bytes), (self.count, self.bytes), "what waits is counted");
-        let forwarded = children * MAIL_BATCH_MAX;
-        assert!(count <= MAIL_MAX + forwarded, "mail is bounded");
-        assert!(bytes <= MAIL_WAITING_BYTES_MAX + forwarded * MAIL_BYTES_MAX, "mail is bounded");
-        let none = self.sent.is_empty() && self.taken.is_empty();
-        assert!(none || level >= Level::OUTBOX, "mail comes with its level");
+        assert_eq!((count, bytes), (self.count, self.bytes), "waiting messages are counted");
+        let forwarded = children * OUTBOX_BATCH_MAX;
+        assert!(count <= OUTBOX_MESSAGES_MAX + forwarded, "the outbox is bounded");
+        assert!(
+            bytes <= OUTBOX_BYTES_MAX + forwarded * OUTBOX_MESSAGE_BYTES_MAX,
+            "the outbox is bounded"
+        );
+        let none = self.sent.is_empty() && self.accepted.is_empty();
+        assert!(none || level >= Level::OUTBOX, "the outbox is empty below its level");
     }
 }

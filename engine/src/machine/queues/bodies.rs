@@ -1,7 +1,7 @@
 //! The bodies of messages, in numbered pages.
 //!
-//! A body is appended to the *open* page, which is state. A full page is *sealed*: its bytes leave the machine, which only knows
-//! which of its bodies are in use. No entry reads a body. So a page may lie in a file, and go as soon as nothing is in use.
+//! A body is appended to the *open* page, which is state. A full page is *sealed*: its bytes leave the state machine, which tracks only
+//! which of its bodies are in use. No entry reads a body. So a sealed page can be stored in a file, and deleted once it is unused.
 //!
 //! ```text
 //! file:  magic "TCPV" | length of all of it u32 | version u32 | group u32 | page u64 | ( place u16 | `Body` )...
@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The version is 2. Later versions keep the magic, the length, the version and the checksum where they are. Version 1, which is
-//! written below [`Level::SALVAGE`], has the magic "TCPG" and no version field.
+//! written below [`Level::PAGE_SALVAGE`], has the magic "TCPG" and no version field.
 //!
 //! # Invariants
 //!
@@ -22,7 +22,6 @@ use crate::ids::GroupId;
 use crate::level::Level;
 use crate::limits::PAGE_BODIES_MAX;
 use crate::machine::codec::Corrupt;
-use crate::mutant::{self, Mutant};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader, put_u32_at, u32_at};
@@ -32,15 +31,15 @@ const MAGIC: &[u8; 4] = b"TCPV";
 /// The magic of version 1.
 const MAGIC_UNVERSIONED: &[u8; 4] = b"TCPG";
 const VERSION: u32 = 2;
-/// Where a body begins that a copy lacks.
+/// The offset of a body that this copy of the page lacks.
 const ABSENT: u32 = u32::MAX;
 
-/// Where a body lies: its page, and its place there.
+/// The location of a body: its page number, and its place (index) in that page.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct BodyAt(pub(super) u64);
 
 impl BodyAt {
-    /// In the message's own row: it was pushed before there were pages.
+    /// Marks a body that is stored in its message's row, because it was pushed at a feature level without pages.
     pub(super) const INLINE: BodyAt = BodyAt(0);
 
     /// The page's number, from 1.
@@ -48,7 +47,7 @@ impl BodyAt {
         self.0 >> 16
     }
 
-    /// Its place in the page, from 0.
+    /// The body's index in its page, from 0.
     pub fn place(self) -> usize {
         (self.0 & 0xffff) as usize
     }
@@ -58,12 +57,12 @@ impl BodyAt {
 #[derive(Default)]
 pub struct BodyPage {
     pub(super) bytes: Vec<u8>,
-    /// Where each body begins, by its place.
+    /// The offset of each body in `bytes`, indexed by place.
     starts: Vec<u32>,
 }
 
 impl BodyPage {
-    /// What it takes of memory, in bytes.
+    /// The page's allocated memory, in bytes.
     pub fn memory(&self) -> u64 {
         (self.bytes.capacity() + self.starts.capacity() * size_of::<u32>()) as u64
     }
@@ -92,12 +91,13 @@ impl BodyPage {
         body.write(&mut self.bytes);
     }
 
-    /// Takes all bodies out, in little more room than they need. This one goes on with room for a page of so many bytes.
+    /// Moves all bodies into a new page with little spare capacity. Leaves this page empty, with a capacity of
+    /// `page_bytes`.
     fn take(&mut self, page_bytes: u32) -> BodyPage {
         assert!(!self.starts.is_empty(), "a page that is sealed has a body");
         let room = Vec::with_capacity(page_bytes as usize);
         let mut bytes = core::mem::replace(&mut self.bytes, room);
-        // The allocator would keep much of it, if it were asked to shrink it.
+        // Copy the buffer, because the allocator would retain much of the spare memory after a shrink.
         if bytes.capacity() - bytes.len() > bytes.len() / 16 {
             bytes = bytes.clone();
         }
@@ -106,9 +106,9 @@ impl BodyPage {
         page
     }
 
-    /// Its file, in the format of a feature level: with the bodies that are in use, or with all.
+    /// Encodes the page's file in the format of a feature level. With `usage`, only the bodies in use are included.
     pub fn to_file(&self, name: (GroupId, u64), level: Level, usage: Option<&PageUse>) -> Vec<u8> {
-        let bodies = self.bodies().filter(|(place, _)| is_written(usage, *place));
+        let bodies = self.bodies().filter(|(place, _)| usage.is_none_or(|usage| usage.has(*place)));
         let out = Vec::with_capacity(self.bytes.len() + 2 * self.starts.len() + 32);
         BodyPage::write_file(out, name, level, bodies)
     }
@@ -121,7 +121,7 @@ impl BodyPage {
         bodies: impl Iterator<Item = (usize, Body<'a>)>,
     ) -> Vec<u8> {
         assert!(out.is_empty(), "a file begins with its magic");
-        if level >= Level::SALVAGE {
+        if level >= Level::PAGE_SALVAGE {
             out.put(MAGIC);
             out.put_u32(0);
             out.put_u32(VERSION);
@@ -141,19 +141,21 @@ impl BodyPage {
         out
     }
 
-    /// The length of the file with which some bytes begin, if they do.
+    /// The length of the page file at the start of `bytes`; `None` if they do not start with a page header.
     pub fn file_bytes(bytes: &[u8]) -> Option<usize> {
         let rest = bytes.strip_prefix(MAGIC).or_else(|| bytes.strip_prefix(MAGIC_UNVERSIONED))?;
         Some(Reader::new(rest).u32().ok()? as usize)
     }
 
-    /// The group and the page that a file names, and its bodies.
+    /// Decodes a page file into its Raft group and page number, and its bodies.
     ///
     /// # Errors
     /// [`Corrupt::Version`] for an intact file of a later version. Any other error means that the file is damaged.
     pub fn from_file(file: &[u8]) -> Result<((GroupId, u64), BodyPage), Corrupt> {
         let (summed, sum) = file.split_last_chunk::<4>().ok_or(Corrupt::Checksum)?;
-        if BodyPage::file_bytes(summed) != Some(file.len()) || !is_right(summed, u32_at(sum, 0)) {
+        if BodyPage::file_bytes(summed) != Some(file.len())
+            || crc32c::crc32c(summed) != u32_at(sum, 0)
+        {
             return Err(Corrupt::Checksum);
         }
         let mut from = Reader::new(&summed[MAGIC.len() + 4..]);
@@ -166,14 +168,14 @@ impl BodyPage {
         let name = (GroupId(from.u32()?), from.u64()?);
         let mut starts = Vec::new();
         while !from.is_empty() {
-            starts.resize(place_read(from.u16()?), ABSENT);
+            starts.resize(usize::from(from.u16()?), ABSENT);
             starts.push((summed.len() - from.rest().len()) as u32);
             Body::read(&mut from).map_err(|_| Corrupt::Malformed)?;
         }
         Ok((name, BodyPage { bytes: summed.to_vec(), starts }))
     }
 
-    /// The bodies in the file of this page.
+    /// Decodes a page file, and checks that it is the page called `name`.
     ///
     /// # Errors
     /// As [`BodyPage::from_file`]. The file of another page counts as damaged.
@@ -183,7 +185,7 @@ impl BodyPage {
     }
 }
 
-/// Which bodies of a page are in use.
+/// The set of a page's bodies that messages still refer to.
 #[derive(Clone, Default, Debug)]
 pub struct PageUse {
     /// A bit for each place.
@@ -192,12 +194,12 @@ pub struct PageUse {
 }
 
 impl PageUse {
-    /// What they take, in bytes.
+    /// The total size of the bodies in use.
     pub fn bytes(&self) -> u32 {
         self.bytes
     }
 
-    /// Whether the body at a place is.
+    /// True if the body at `place` is in use.
     pub fn has(&self, place: usize) -> bool {
         self.places.get(place / 64).is_some_and(|word| word & (1 << (place % 64)) != 0)
     }
@@ -218,33 +220,33 @@ impl PageUse {
 
     #[inline]
     fn take(&mut self, place: usize, bytes: u32) {
-        assert!(self.has(place), "a body is one message's");
+        assert!(self.has(place), "each body in use belongs to one message");
         self.places[place / 64] &= !(1 << (place % 64));
         self.bytes -= bytes;
     }
 }
 
-/// What became of a page: for whoever keeps its bytes.
-pub enum PageNews {
-    /// It is full.
+/// A change to a page, reported to the layer that stores sealed pages.
+pub enum PageEvent {
+    /// The page with this number is full, and its bytes leave the state machine.
     Sealed(u64, BodyPage),
-    /// Much less of it is in use than was, or nothing.
+    /// The bytes in use of this page have fallen below another power of two, possibly to zero.
     Shrunk(u64),
 }
 
 /// A shard's pages.
 #[derive(Default)]
 pub struct Bodies {
-    /// How many were sealed: the open one has the next number.
+    /// The number of pages sealed so far. The open page has the next number.
     pub(super) count: u64,
-    /// Messages that were removed because no copy of their page was left. In snapshots from [`Level::SALVAGE`] on.
+    /// Messages that were removed because no copy of their page was left. In snapshots from [`Level::PAGE_SALVAGE`] on.
     pub(super) lost: u64,
     pub(super) open: BodyPage,
     open_use: PageUse,
-    /// Those of which something is in use.
+    /// The sealed pages that still have a body in use, by number.
     sealed: BTreeMap<u64, PageUse>,
-    /// Until somebody takes it: no state.
-    pub(super) news: Vec<PageNews>,
+    /// Page events that the shard has not collected yet. Not replicated state.
+    pub(super) events: Vec<PageEvent>,
 }
 
 impl Bodies {
@@ -268,17 +270,17 @@ impl Bodies {
         self.sealed.range(page..).map(|(page, _)| *page)
     }
 
-    /// What is in use of a sealed page, if anything is.
+    /// The bodies in use in a sealed page; `None` if there are none.
     pub fn usage(&self, page: u64) -> Option<&PageUse> {
         self.sealed.get(&page)
     }
 
-    /// Whether a page is never needed again.
+    /// True if a page is sealed and has no body in use, so that it is never needed again.
     pub fn is_spent(&self, page: u64) -> bool {
         page <= self.count && !self.sealed.contains_key(&page)
     }
 
-    /// Appends a body. Pages have so many bytes, but for one with a single body.
+    /// Appends a body to the open page. A page exceeds `page_bytes` only if it has a single body.
     #[inline]
     pub(super) fn put(&mut self, body: &Body<'_>, page_bytes: u32) -> BodyAt {
         let (bodies, bytes) = (self.open.starts.len(), self.open.bytes.len() + body.bytes());
@@ -293,23 +295,23 @@ impl Bodies {
 
     #[cold]
     fn seal(&mut self, page_bytes: u32) {
-        assert!(self.open_use.bytes > 0, "a page of which nothing is in use begins anew");
+        assert!(self.open_use.bytes > 0, "an unused open page is cleared, not sealed");
         self.count += 1;
         let page = self.open.take(page_bytes);
         self.sealed.insert(self.count, core::mem::take(&mut self.open_use));
-        self.news.push(PageNews::Sealed(self.count, page));
+        self.events.push(PageEvent::Sealed(self.count, page));
     }
 
-    /// A message that was read from a snapshot has this body.
+    /// Marks a body as in use by a message that was read from a snapshot.
     pub(super) fn hold(&mut self, at: BodyAt, bytes: u32) {
-        assert!(at != BodyAt::INLINE, "it lies in a page");
+        assert!(at != BodyAt::INLINE, "the body is in a page");
         match at.page() > self.count {
             true => self.open_use.add(at.place(), bytes),
             false => self.sealed.entry(at.page()).or_default().add(at.place(), bytes),
         }
     }
 
-    /// A body is not in use any more.
+    /// Marks a body as no longer in use.
     #[inline]
     pub(super) fn release(&mut self, at: BodyAt, bytes: u32) {
         if at.page() > self.count {
@@ -323,7 +325,7 @@ impl Bodies {
             let before = usage.bytes.leading_zeros();
             usage.take(at.place(), bytes);
             if usage.bytes.leading_zeros() > before {
-                self.news.push(PageNews::Shrunk(at.page()));
+                self.events.push(PageEvent::Shrunk(at.page()));
             }
             if usage.bytes == 0 {
                 self.sealed.remove(&at.page());
@@ -331,27 +333,11 @@ impl Bodies {
         }
     }
 
-    /// What all bodies take that are in use, in bytes.
+    /// The total size of all bodies in use.
     #[cfg(any(test, feature = "simulator"))]
     pub(super) fn bytes(&self) -> u64 {
         self.sealed.values().chain([&self.open_use]).map(|usage| u64::from(usage.bytes)).sum()
     }
-}
-
-/// Each body that is in use is written.
-fn is_written(usage: Option<&PageUse>, place: usize) -> bool {
-    let is_lost = |usage: &PageUse| mutant::on(Mutant::PageThinnedTooFar) && !usage.has(0);
-    usage.is_none_or(|usage| usage.has(place) && !is_lost(usage))
-}
-
-/// A file is believed only as far as its checksum goes.
-fn is_right(summed: &[u8], sum: u32) -> bool {
-    crc32c::crc32c(summed) == sum || mutant::on(Mutant::PageUnchecked)
-}
-
-/// A body is found at the place at which it was written.
-fn place_read(place: u16) -> usize {
-    usize::from(place) + usize::from(mutant::on(Mutant::PageOfAnother))
 }
 
 #[cfg(test)]
@@ -369,7 +355,7 @@ mod tests {
 
     #[test]
     fn a_file_has_a_version_from_its_level_on_and_both_formats_are_read() {
-        let (old, new) = (file_at(Level::BACKLOGS), file_at(Level::SALVAGE));
+        let (old, new) = (file_at(Level::BACKLOG_BUDGETS), file_at(Level::PAGE_SALVAGE));
         assert_eq!((&old[..4], u32_at(&old, 8)), (&b"TCPG"[..], 7), "the group follows the length");
         assert_eq!((&new[..4], u32_at(&new, 8), u32_at(&new, 12)), (&b"TCPV"[..], 2, 7));
         for file in [old, new] {
@@ -381,8 +367,8 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_is_told_apart_from_damage() {
-        let mut file = file_at(Level::SALVAGE);
+    fn a_later_version_is_distinguished_from_damage() {
+        let mut file = file_at(Level::PAGE_SALVAGE);
         put_u32_at(&mut file, 8, VERSION + 1);
         assert_eq!(BodyPage::from_file(&file).err(), Some(Corrupt::Checksum));
         let end = file.len() - 4;
@@ -395,13 +381,16 @@ mod tests {
     fn a_sealed_page_takes_little_more_than_its_bodies_however_large_those_are() {
         for payload_bytes in [0, 128, 6_000, 40_000, 70_000] {
             let (mut bodies, payload) = (Bodies::default(), alloc::vec![7; payload_bytes]);
-            while bodies.news.len() < 3 {
+            while bodies.events.len() < 3 {
                 bodies.put(&Draft::of(&payload).body(1), 64 << 10);
             }
-            for news in &bodies.news {
-                let PageNews::Sealed(_, page) = news else { panic!("nothing was released") };
-                let (needs, takes) = (page.bytes.len(), page.bytes.capacity());
-                assert!(takes <= needs + needs / 16, "{takes} for {needs} of {payload_bytes}");
+            for event in &bodies.events {
+                let PageEvent::Sealed(_, page) = event else { panic!("nothing was released") };
+                let (needs, allocated) = (page.bytes.len(), page.bytes.capacity());
+                assert!(
+                    allocated <= needs + needs / 16,
+                    "{allocated} for {needs} of {payload_bytes}"
+                );
             }
         }
     }

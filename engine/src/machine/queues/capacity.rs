@@ -5,43 +5,44 @@
 
 use super::{Queue, Queues};
 use crate::limits::{
-    DELIVERY_SHARE_OF_FREE, NAMESPACES_MAX, PAGE_BYTES_MAX, QUEUE_FLIGHTS_MIN, QUEUE_SHARE_OF_FREE,
+    DELIVERY_SHARE_OF_FREE, NAMESPACES_MAX, PAGE_BYTES_MAX, QUEUE_IN_FLIGHT_MIN,
+    QUEUE_SHARE_OF_FREE,
 };
-use crate::machine::sessions::Ledger;
+use crate::machine::sessions::SessionRegistry;
 use crate::machine::tenancy::Setter;
-use crate::mutant::{self, Mutant};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
 use wire::message::QueueQuota;
-use wire::queues::{Draft, Policy, Quota, Row, Side, WhenFull};
+use wire::queues::{Draft, Policy, Quota, Row, WhenFull};
 use wire::{Code, name};
 
-/// What rows are counted as, in bytes, with their places in tables, orders and timers.
+/// The memory that is charged for each kind of row, including its entries in tables, indexes and timers.
 pub(super) const HANDLE_BYTES: i64 = 48;
-pub(super) const DOSSIER_BYTES: i64 = 384;
+pub(super) const MESSAGE_ROW_BYTES: i64 = 384;
 pub(super) const GROUP_BYTES: i64 = 384;
 pub(super) const MEMO_BYTES: i64 = 256;
 pub(super) const SCHEDULE_BYTES: i64 = 5 << 10;
 
-/// A shard's share of the memory and the disk for queues, as its leader said: the payload of a
-/// [`QUEUE_ROOM`](crate::entry::kind::QUEUE_ROOM) entry.
+/// A shard's share of the memory and disk for queues. The leader sets it with a
+/// [`QUEUE_ROOM`](crate::entry::kind::QUEUE_ROOM) entry, of which this is the payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueueRoom {
-    /// What the rows of all queues may take, in bytes.
+    /// The memory limit for the rows of all queues, in bytes.
     pub rows_bytes: u64,
     /// The size of a page of bodies.
     pub page_bytes: u32,
-    /// What the bodies of all queues may take, in bytes. Level 12 knows no such limit, and none is not written.
+    /// The limit for the bodies of all queues, in bytes. Level 12 has no such limit; `u64::MAX` (no limit) is not
+    /// encoded.
     pub bodies_bytes: u64,
 }
 
 impl QueueRoom {
-    /// Before a leader said anything.
-    pub const UNSAID: QueueRoom =
+    /// The value until a leader sets the shard's share.
+    pub const UNLIMITED: QueueRoom =
         QueueRoom { rows_bytes: u64::MAX, page_bytes: PAGE_BYTES_MAX, bodies_bytes: u64::MAX };
 
-    /// Its bytes.
+    /// Encodes the entry's payload.
     pub fn encode(self) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_u64(self.rows_bytes);
@@ -62,7 +63,7 @@ impl QueueRoom {
     }
 }
 
-/// A namespace that has a quota, and what its queues have.
+/// A namespace's quota, and the current usage of its queues.
 pub(super) struct QuotaRow {
     pub(super) name: Box<[u8]>,
     pub(super) quota: Quota,
@@ -71,7 +72,7 @@ pub(super) struct QuotaRow {
     pub(super) bytes: u64,
 }
 
-/// What those pushes bring that are done together.
+/// The number and total size of the messages that one send or batch of writes pushes.
 #[derive(Clone, Copy, Default, Debug)]
 pub(in crate::machine) struct Pushed {
     pub(in crate::machine) count: usize,
@@ -87,23 +88,23 @@ impl Pushed {
 }
 
 impl Queues {
-    /// What the rows of all queues take, and what they may.
+    /// The memory that the rows of all queues use, and the shard's limits.
     #[inline]
     pub(in crate::machine) fn room(&self) -> (u64, QueueRoom) {
         (self.memory, self.room)
     }
 
-    /// What the bodies of all queues take, in bytes.
+    /// The total size of the message bodies in all queues.
     #[inline]
     pub(in crate::machine) fn bodies_bytes(&self) -> u64 {
         self.counts.iter().map(|side| side.bytes).sum()
     }
 
-    /// What all sides of a queue have of something.
+    /// Sums a quantity over a queue's sub-queues: live, dead-letter and retained.
     #[inline]
-    pub(super) fn of_sides(&self, queue: Option<u32>, has: impl Fn(&Queue) -> u64) -> u64 {
-        queue.map_or(0, |queue| match self.queues[queue].sides {
-            Some(sides) => sides.iter().map(|side| has(&self.queues[*side])).sum(),
+    pub(super) fn sum_sub_queues(&self, queue: Option<u32>, has: impl Fn(&Queue) -> u64) -> u64 {
+        queue.map_or(0, |queue| match self.queues[queue].sub_queues {
+            Some(sub_queues) => sub_queues.iter().map(|side| has(&self.queues[*side])).sum(),
             None => has(&self.queues[queue]),
         })
     }
@@ -112,9 +113,9 @@ impl Queues {
         self.room = QueueRoom::decode(payload).unwrap_or(self.room);
     }
 
-    /// Whether a queue takes so much more.
+    /// Checks that the `pushed` messages fit within all capacity limits of a queue.
     #[inline(always)]
-    pub(super) fn vet_room(
+    pub(super) fn validate_room(
         &self,
         name: &[u8],
         queue: Option<u32>,
@@ -134,16 +135,14 @@ impl Queues {
             if !quota.creates && self.version(queue) == 0 {
                 return Err(Code::TopicUnknown);
             }
-            if messages + for_quota(count) > quota.messages_max
-                || bytes + pushed.bytes > quota.bytes_max
-            {
+            if messages + count > quota.messages_max || bytes + pushed.bytes > quota.bytes_max {
                 return full(Code::NamespaceFull);
             }
         }
-        // Dead letters and kept messages take their room on the disk, too.
-        let bytes = self.of_sides(queue, |side| side.counts.bytes);
+        // Dead letters and retained messages use disk space too.
+        let bytes = self.sum_sub_queues(queue, |side| side.counts.bytes);
         match row {
-            None => self.vet_queues(1)?,
+            None => self.validate_queues(1)?,
             Some(row)
                 if row.counts.messages() + count > policy.messages_max
                     || bytes + pushed.bytes > policy.bytes_max =>
@@ -153,33 +152,34 @@ impl Queues {
             Some(_) => {}
         }
         let free = self.room.bodies_bytes.saturating_sub(self.bodies_bytes() + pushed.bytes);
-        if for_disk(bytes) / QUEUE_SHARE_OF_FREE >= free {
+        if bytes / QUEUE_SHARE_OF_FREE >= free {
             return full(Code::QueueDisk);
         }
-        self.vet_memory(queue).or_else(full)
+        self.validate_memory(queue).or_else(full)
     }
 
-    /// Whether a queue may have more rows. One call may take it past its share.
+    /// Checks that a queue is within its share of memory. One call may then take it past that share.
     #[inline]
-    pub(super) fn vet_memory(&self, queue: Option<u32>) -> Result<(), Code> {
-        let has = self.of_sides(queue, |side| side.memory);
+    pub(super) fn validate_memory(&self, queue: Option<u32>) -> Result<(), Code> {
+        let has = self.sum_sub_queues(queue, |side| side.memory);
         assert!(has <= self.memory, "a queue's rows are among those of all");
-        let free = self.room.rows_bytes.saturating_sub(for_memory(self.memory, has));
+        let free = self.room.rows_bytes.saturating_sub(self.memory);
         if has / QUEUE_SHARE_OF_FREE < free { Ok(()) } else { Err(Code::QueueMemory) }
     }
 
-    /// Whether a queue may deliver messages that have no row yet. It may always have a few: else a full one would stay full.
-    /// Only those count that come back by themselves: so no refusal lasts.
+    /// True if a queue has the memory to deliver messages that have no row yet. A few deliveries are always allowed, or
+    /// a full queue could never drain. Only messages in flight or awaiting a retry count towards those few. They become
+    /// ready again on their own, so no refusal is permanent.
     #[inline]
     pub(super) fn affords_delivery(&self, queue: u32) -> bool {
         let free = self.room.rows_bytes.saturating_sub(self.memory);
 
         let row = &self.queues[queue];
-        row.counts.in_flight + row.retries < QUEUE_FLIGHTS_MIN
-            || self.of_sides(Some(queue), |side| side.memory) / DELIVERY_SHARE_OF_FREE < free
+        row.counts.in_flight + row.retries < QUEUE_IN_FLIGHT_MIN
+            || self.sum_sub_queues(Some(queue), |side| side.memory) / DELIVERY_SHARE_OF_FREE < free
     }
 
-    /// The place of the quota that holds for a name.
+    /// The index in `quotas` of the quota that applies to a name.
     #[inline]
     pub(super) fn quota_of(&self, name: &[u8]) -> Option<usize> {
         if self.quotas.is_empty() { None } else { self.find_quota(name::namespace(name)).ok() }
@@ -202,11 +202,15 @@ impl Queues {
         (is_higher || (new.creates && !old.creates)).then_some(*setter)
     }
 
-    pub(super) fn set_quota(&mut self, ledger: &Ledger, it: &QueueQuota<'_>) -> Result<(), Code> {
-        let after = |before: Setter| before.followed_by(ledger.setter(it.call), ledger.level());
-        let said = (!it.quota.is_empty())
+    pub(super) fn set_quota(
+        &mut self,
+        registry: &SessionRegistry,
+        it: &QueueQuota<'_>,
+    ) -> Result<(), Code> {
+        let after = |before: Setter| before.followed_by(registry.setter(it.call), registry.level());
+        let requested = (!it.quota.is_empty())
             .then(|| Quota::only(it.quota).ok().filter(|it| it.policy.is_fit()));
-        match (self.find_quota(it.namespace), said) {
+        match (self.find_quota(it.namespace), requested) {
             _ if it.namespace.contains(&b'/') => return Err(Code::BadMessage),
             (_, Some(None)) => return Err(Code::PolicyUnfit),
             (Err(_), None) => {}
@@ -228,38 +232,19 @@ impl Queues {
         Ok(())
     }
 
-    /// A quota came or went: looks at each queue once.
+    /// Recomputes each queue's quota index and each quota's usage, after a quota was added or removed.
     fn recount_quotas(&mut self) {
         assert!(self.quotas.len() <= NAMESPACES_MAX, "quotas are few");
         self.quotas.iter_mut().for_each(|row| (row.messages, row.bytes) = (0, 0));
         for slot in 0..self.queues.slots() {
             let Some(row) = self.queues.get(slot) else { continue };
             let quota = self.quota_of(&row.name);
-            if let Some(at) = quota.filter(|_| is_in_quota(row.side)) {
+            // Dead letters and retained messages count towards the quota too.
+            if let Some(at) = quota {
                 self.quotas[at].messages += row.counts.messages();
                 self.quotas[at].bytes += row.counts.bytes;
             }
             self.queues.rows_mut()[slot].quota = quota;
         }
     }
-}
-
-/// All messages of a send must fit a quota.
-fn for_quota(count: u64) -> u64 {
-    if mutant::on(Mutant::QuotaPassed) { 1 } else { count }
-}
-
-/// A queue leaves some of the disk to its neighbours.
-fn for_disk(has: u64) -> u64 {
-    if mutant::on(Mutant::DiskShareIgnored) { 0 } else { has }
-}
-
-/// Memory is free that no queue takes.
-fn for_memory(all: u64, own: u64) -> u64 {
-    if mutant::on(Mutant::MemoryOfOthersIgnored) { own } else { all }
-}
-
-/// All sides count for a quota.
-fn is_in_quota(side: Side) -> bool {
-    side == Side::Live || !mutant::on(Mutant::QuotaForgetsDead)
 }

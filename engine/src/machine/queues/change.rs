@@ -1,22 +1,23 @@
-//! What people do to messages: remove, redrive, delay, give another priority. A call looks at a page of them, and says where to go on.
+//! Administrative changes to messages: remove, redrive, delay and reprioritize. Each call handles one page of messages,
+//! and returns a cursor for the next.
 
 use super::Queues;
 use super::bodies::BodyAt;
-use super::messages::{MessageHandle, MessageState, QueueMessage, Rare};
+use super::messages::{MessageExtras, MessageHandle, MessageState, QueueMessage};
 use super::produce::expires;
-use crate::limits::MESSAGES_LOOKED_MAX;
+use crate::limits::MESSAGES_SCANNED_MAX;
 use crate::machine::collections::slab::NIL;
-use crate::machine::sessions::Ledger;
-use crate::machine::{Outcome, Turn};
+use crate::machine::sessions::SessionRegistry;
+use crate::machine::{ApplyContext, Outcome};
 use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::Code;
 use wire::message::QueueChange;
-use wire::queues::{Action, Event, Receipt, Side, Stage};
+use wire::queues::{Action, Event, Receipt, Stage, SubQueue};
 
-/// Which messages are meant.
-pub(super) struct Choice<'a> {
+/// The criteria that select messages for a change or a peek.
+pub(super) struct MessageFilter<'a> {
     pub(super) ids: (u64, u64),
     pub(super) most: u32,
     pub(super) states: u8,
@@ -25,22 +26,26 @@ pub(super) struct Choice<'a> {
 }
 
 impl Queues {
-    /// A page of the messages that are meant, and the id from which to go on, or 0.
-    pub(super) fn choose(&self, queue: u32, choice: &Choice<'_>) -> (Vec<QueueMessage>, u64) {
-        assert!(choice.most > 0, "a request is vetted");
+    /// Returns a page of matching messages, and the id at which to continue (0 at the end).
+    pub(super) fn choose(
+        &self,
+        queue: u32,
+        choice: &MessageFilter<'_>,
+    ) -> (Vec<QueueMessage>, u64) {
+        assert!(choice.most > 0, "the request was validated");
         let ((from, to), mut chosen) = (choice.ids, Vec::new());
-        for (looked, handle) in
+        for (scanned, handle) in
             self.queues[queue].backlog.from(from).take_while(|it| it.id <= to).enumerate()
         {
-            if looked == MESSAGES_LOOKED_MAX || chosen.len() == choice.most as usize {
+            if scanned == MESSAGES_SCANNED_MAX || chosen.len() == choice.most as usize {
                 return (chosen, handle.id);
             }
             let message = self.message_of(queue, handle);
-            let is_meant = self.state(&message).stage().bit() & choice.states > 0
+            let is_match = self.state(&message).stage().bit() & choice.states > 0
                 && (choice.group.is_empty() || self.group_name(&message) == choice.group)
                 && (choice.tag.is_empty()
-                    || self.rare(&message).is_some_and(|it| *it.tag == *choice.tag));
-            chosen.extend(is_meant.then_some(message));
+                    || self.extras(&message).is_some_and(|it| *it.tag == *choice.tag));
+            chosen.extend(is_match.then_some(message));
         }
         (chosen, 0)
     }
@@ -48,16 +53,16 @@ impl Queues {
     /// The group that a message is in, or that a dead letter was in.
     pub(super) fn group_name(&self, message: &QueueMessage) -> &[u8] {
         match message.handle.group {
-            NIL => self.rare(message).map_or(&[], |rare| &rare.group),
+            NIL => self.extras(message).map_or(&[], |extras| &extras.group),
             group => self.groups[group].name(),
         }
     }
 
     pub(super) fn change(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         it: &QueueChange<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<Outcome, Code> {
         let &QueueChange {
             from, to, most, amount, action, side, mut states, group, tag, name, ..
@@ -65,7 +70,8 @@ impl Queues {
         match (action, side) {
             (Action::Remove, _) => {}
             (Action::Prioritize, _) if amount > u8::MAX.into() => return Err(Code::BadMessage),
-            (Action::Redrive, Side::Dead) | (Action::Delay | Action::Prioritize, Side::Live) => {
+            (Action::Redrive, SubQueue::Dead)
+            | (Action::Delay | Action::Prioritize, SubQueue::Live) => {
                 states &= !Stage::InFlight.bit()
             }
             _ => return Err(Code::BadMessage),
@@ -73,50 +79,59 @@ impl Queues {
         let mut receipt = Receipt { id: 0, number: 0 };
         if let Some(queue) = self.find(name, side) {
             if action == Action::Delay && (amount > 0 || states & Stage::Ready.bit() != 0) {
-                self.vet_memory(Some(queue))?;
+                self.validate_memory(Some(queue))?;
             }
             let (chosen, next) =
-                self.choose(queue, &Choice { ids: (from, to), most, states, group, tag });
+                self.choose(queue, &MessageFilter { ids: (from, to), most, states, group, tag });
             receipt = Receipt { id: next, number: chosen.len() as u32 };
-            chosen.into_iter().for_each(|message| self.change_one(ledger, message, action, amount));
-            self.advance(ledger, queue, turn);
+            chosen
+                .into_iter()
+                .for_each(|message| self.change_one(registry, message, action, amount));
+            self.advance(registry, queue, context);
         }
         Ok(Outcome::Receipts([receipt][..].into()))
     }
 
     fn change_one(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         mut message: QueueMessage,
         action: Action,
         amount: u32,
     ) {
         match action {
-            Action::Remove => return self.remove(ledger, &message),
-            Action::Redrive => return self.redrive(ledger, &message),
-            Action::Delay => self.reschedule(ledger, &mut message, amount),
+            Action::Remove => return self.remove(registry, &message),
+            Action::Redrive => return self.redrive(registry, &message),
+            Action::Delay => self.reschedule(registry, &mut message, amount),
             Action::Prioritize => {
-                self.unlink(ledger, &message);
+                self.unlink(registry, &message);
                 self.prioritize(&mut message, amount as u8);
-                self.link(ledger, &message);
+                self.link(registry, &message);
             }
         }
-        self.note(ledger, &message, Event::Changed, 0);
+        self.record_event(registry, &message, Event::Changed, 0);
     }
 
-    /// What is left of a time to live begins when the new delay ends.
-    fn reschedule(&mut self, ledger: &mut Ledger, message: &mut QueueMessage, delay_ms: u32) {
-        let (now, state) = (ledger.expiry_clock(), self.state(message));
-        assert!(!matches!(state, MessageState::InFlight { .. }), "a delivery is its consumer's");
+    /// Gives a message a new delay. Its remaining time to live starts when that delay ends.
+    fn reschedule(
+        &mut self,
+        registry: &mut SessionRegistry,
+        message: &mut QueueMessage,
+        delay_ms: u32,
+    ) {
+        let (now, state) = (registry.expiry_clock(), self.state(message));
+        assert!(!matches!(state, MessageState::InFlight { .. }), "a delivery is not rescheduled");
         let ready = match state {
             MessageState::Delayed { deadline, .. } => deadline.max(now),
             _ => now,
         };
-        self.unlink(ledger, message);
-        if let Some(at) = self.dossier(message).rare.as_mut().and_then(|it| it.expires.as_mut()) {
+        self.unlink(registry, message);
+        if let Some(at) =
+            self.message_row(message).extras.as_mut().and_then(|it| it.expires.as_mut())
+        {
             *at = Elapsed(now.0 + at.0.saturating_sub(ready.0)) + millis(delay_ms);
         }
-        self.come_back(ledger, message, delay_ms);
+        self.requeue(registry, message, delay_ms);
     }
 
     /// Every message of every queue.
@@ -126,51 +141,57 @@ impl Queues {
         })
     }
 
-    /// Removes the messages of sealed pages whose bodies nobody has. Says how many they were.
+    /// Removes the messages of sealed pages for whose bodies `has` is false. Returns their number.
     pub(in crate::machine) fn remove_bodiless(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         has: impl Fn(BodyAt) -> bool,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> u64 {
         let lacks = |at: BodyAt| self.bodies.usage(at.page()).is_some() && !has(at);
         let bodiless: Vec<_> = self.all_messages().filter(|it| lacks(it.handle.body)).collect();
         for message in &bodiless {
-            self.remove(ledger, message);
-            self.advance(ledger, message.queue, turn);
+            self.remove(registry, message);
+            self.advance(registry, message.queue, context);
         }
         bodiless.len() as u64
     }
 
-    /// A message is gone, although nobody handled it.
-    pub(super) fn remove(&mut self, ledger: &mut Ledger, message: &QueueMessage) {
-        self.unlink(ledger, message);
+    /// Deletes a message without an acknowledgement.
+    pub(super) fn remove(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
+        self.unlink(registry, message);
         self.discard(message);
-        self.note(ledger, message, Event::Removed, 0);
+        self.record_event(registry, message, Event::Removed, 0);
     }
 
-    /// A dead letter begins anew. It needs no room: it had that all the while.
-    fn redrive(&mut self, ledger: &mut Ledger, message: &QueueMessage) {
-        let live = self.queues[message.queue].side(Side::Live).expect("it is a partition's");
+    /// Moves a dead letter back to the live queue as a new message. No capacity is checked, because the dead letter was
+    /// already counted.
+    fn redrive(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
+        let live =
+            self.queues[message.queue].side(SubQueue::Live).expect("the queue is a partition");
         assert!(live != message.queue, "it is a dead letter");
-        self.unlink(ledger, message);
-        let Rare { tag, group: name, keeps_group, inline, .. } =
+        self.unlink(registry, message);
+        let MessageExtras { tag, group: name, keeps_group, inline, .. } =
             *self.take(message).unwrap_or_default();
         // Only a message that was dead-lettered below level 14 can find that its group has moved away.
         let joins = !name.is_empty()
-            && (keeps_group || !self.is_stray(live, &name) || self.holds(live, &name));
+            && (keeps_group
+                || !self.is_unmigrated_key(live, &name)
+                || self.must_keep_group(live, &name));
         let mut group = NIL;
         if joins || (!name.is_empty() && self.partition(live).is_managed) {
-            group = self.group(ledger, live, &name);
-            self.pace(group).is_detached = !joins;
+            group = self.group(registry, live, &name);
+            self.group_state(group).is_detached = !joins;
         }
-        let expires = expires(ledger.expiry_clock(), self.queues[live].policy().ttl_ms);
-        let is_rare = expires.is_some() || !tag.is_empty() || message.handle.body == BodyAt::INLINE;
-        let rare = is_rare.then(|| Box::new(Rare { expires, tag, inline, ..Rare::default() }));
-        let id = self.append(ledger, live, MessageHandle { group, ..message.handle }, rare);
+        let expires = expires(registry.expiry_clock(), self.queues[live].policy().ttl_ms);
+        let has_extras =
+            expires.is_some() || !tag.is_empty() || message.handle.body == BodyAt::INLINE;
+        let extras = has_extras
+            .then(|| Box::new(MessageExtras { expires, tag, inline, ..MessageExtras::default() }));
+        let id = self.append(registry, live, MessageHandle { group, ..message.handle }, extras);
         if joins {
-            self.note_key(ledger, live, &name);
+            self.note_key(registry, live, &name);
         }
-        self.note(ledger, message, Event::Redriven, id);
+        self.record_event(registry, message, Event::Redriven, id);
     }
 }

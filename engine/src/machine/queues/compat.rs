@@ -4,21 +4,21 @@
 //! |---|---|
 //! | [`Level::BOUNDED`] | An ack or a nack first ends the consumer's session, if that has expired (`apply/compat.rs`). |
 //! | [`Level::TOPICS`] | There are no pages: a message's payload is *inline*, in its row. Failures are not recorded. |
-//! | [`Level::INCARNATIONS`] | A topic has no coordinator. Clients carry its policy to each partition. |
+//! | [`Level::TOPIC_INCARNATIONS`] | A topic has no coordinator. Clients carry its policy to each partition. |
 
 use super::bodies::BodyAt;
-use super::messages::{MessageHandle, MessageState, Rare};
+use super::messages::{MessageExtras, MessageHandle, MessageState};
 use super::topics::{PolicyId, decode_policy};
 use super::{Pushed, Queues};
 use crate::level::Level;
 use crate::limits::INLINE_BYTES_MAX;
-use crate::machine::Turn;
+use crate::machine::ApplyContext;
 use crate::machine::collections::slab::NIL;
-use crate::machine::sessions::Ledger;
+use crate::machine::sessions::SessionRegistry;
 use crate::time::Elapsed;
 use wire::Code;
 use wire::message::{QueueAck, QueueConfigure, QueueNack, QueuePush};
-use wire::queues::{Body, Configuring, Draft, Event, Policy, Side};
+use wire::queues::{Body, Draft, Event, Policy, PolicyAction, SubQueue};
 
 /// The bytes that an inline message is charged in addition to its payload.
 const INLINE_OVERHEAD_BYTES: u64 = 128;
@@ -30,14 +30,16 @@ impl Queues {
     #[cold]
     pub(in crate::machine) fn outlived(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         name: &[u8],
         id: u64,
     ) -> Option<u32> {
-        let dossier = &self.dossiers[self.dossiers.find(&id)?];
-        let MessageState::InFlight { session, deadline, .. } = dossier.state else { return None };
-        let (named, now) = (*self.queues[dossier.queue].name == *name, ledger.clock());
-        (named && deadline > now && ledger.is_session_over(session, now)).then_some(session)
+        let message_row = &self.message_rows[self.message_rows.find(&id)?];
+        let MessageState::InFlight { session, deadline, .. } = message_row.state else {
+            return None;
+        };
+        let (named, now) = (*self.queues[message_row.queue].name == *name, registry.clock());
+        (named && deadline > now && registry.is_session_over(session, now)).then_some(session)
     }
 }
 
@@ -48,27 +50,31 @@ impl Queues {
     #[cold]
     pub(super) fn push_inline(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         push: &QueuePush<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
-        assert!(ledger.level() < Level::TOPICS, "newer levels store bodies in pages");
-        let found = self.find_called(push.name, Side::Live);
-        self.vet_push(ledger, push, found.ok(), &mut Pushed::default())?;
-        let queue = found.unwrap_or_else(|probe| self.make_queue(probe, push.name, Side::Live));
-        let handle = MessageHandle::inline(ledger.issue(), push.priority, push.payload);
+        assert!(registry.level() < Level::TOPICS, "newer levels store bodies in pages");
+        let found = self.find_cached(push.name, SubQueue::Live);
+        self.validate_push(registry, push, found.ok(), &mut Pushed::default())?;
+        let queue = found.unwrap_or_else(|probe| self.make_queue(probe, push.name, SubQueue::Live));
+        let handle = MessageHandle::inline(registry.issue(), push.priority, push.payload);
         let mut message = self.insert(queue, handle);
-        self.dossier(&mut message).rare = Some(Rare::of_inline(push.payload.into()));
+        self.message_row(&mut message).extras = Some(MessageExtras::of_inline(push.payload.into()));
         assert!(self.state(&message) == MessageState::Ready, "nothing is pushed with a delay");
-        self.link(ledger, &message);
-        self.note(ledger, &message, Event::Pushed, 0);
-        self.advance(ledger, queue, turn);
+        self.link(registry, &message);
+        self.record_event(registry, &message, Event::Pushed, 0);
+        self.advance(registry, queue, context);
         Ok(handle.id)
     }
 
     /// Checks that a queue has room for more inline messages. All queues share one limit.
     #[cold]
-    pub(super) fn vet_room_inline(&self, queue: Option<u32>, pushed: &Pushed) -> Result<(), Code> {
+    pub(super) fn validate_room_inline(
+        &self,
+        queue: Option<u32>,
+        pushed: &Pushed,
+    ) -> Result<(), Code> {
         let ([all, ..], count) = (&self.counts, pushed.count as u64);
         let overhead = (all.messages() + count) * (INLINE_OVERHEAD_BYTES - Body::FIXED as u64);
         let messages = queue.map_or(0, |queue| self.queues[queue].counts.messages()) + count;
@@ -77,20 +83,20 @@ impl Queues {
         {
             return Err(Code::QueueFull);
         }
-        // Each may need a queue that is not there yet.
-        if queue.is_some() { Ok(()) } else { self.vet_queues(pushed.count) }
+        // Each push of a batch may create a different queue.
+        if queue.is_some() { Ok(()) } else { self.validate_queues(pushed.count) }
     }
 
     /// Acknowledges a delivery, and serves no waiter.
     #[cold]
     pub(super) fn ack_inline(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         ack: &QueueAck<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
-        let message = self.delivered(ledger, None, ack.name, ack.id, ack.delivery, turn)?;
-        self.finish(ledger, message);
+        let message = self.delivered(registry, None, ack.name, ack.id, ack.delivery, context)?;
+        self.finish(registry, message);
         self.prune_queue(message.queue);
         Ok(())
     }
@@ -99,14 +105,14 @@ impl Queues {
     #[cold]
     pub(super) fn nack_inline(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         nack: &QueueNack<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
-        let message = self.delivered(ledger, None, nack.name, nack.id, nack.delivery, turn)?;
-        self.fail(ledger, message, Event::Nacked, nack.delay_ms);
+        let message = self.delivered(registry, None, nack.name, nack.id, nack.delivery, context)?;
+        self.fail(registry, message, Event::Nacked, nack.delay_ms);
         if nack.delay_ms == 0 {
-            self.advance(ledger, message.queue, turn);
+            self.advance(registry, message.queue, context);
         }
         Ok(())
     }
@@ -120,39 +126,39 @@ impl MessageHandle {
     }
 }
 
-// ---- Below `INCARNATIONS` ----
+// ---- Below `TOPIC_INCARNATIONS` ----
 
 impl Queues {
     /// Sets or removes the policy of one partition, without involving the others. Returns the policy's version.
     #[cold]
     pub(super) fn configure_uncoordinated(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         it: &QueueConfigure<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
-        assert!(ledger.level() < Level::INCARNATIONS, "newer levels have a coordinator");
+        assert!(registry.level() < Level::TOPIC_INCARNATIONS, "newer levels have a coordinator");
         let found = self.queues.find(it.name);
         let known = self.version(found);
         let policy = match it.how {
-            Configuring::Delete => {
-                return found.map_or(Ok(0), |queue| self.delete(ledger, queue, turn));
+            PolicyAction::Delete => {
+                return found.map_or(Ok(0), |queue| self.delete(registry, queue, context));
             }
-            Configuring::Open if known > 0 => return Ok(known),
-            Configuring::Adopt if it.version <= known => return Ok(known),
-            Configuring::Adopt => self.adopted_policy(it, found)?,
-            Configuring::Open | Configuring::Set => self.requested_policy(it, found)?,
+            PolicyAction::Open if known > 0 => return Ok(known),
+            PolicyAction::Adopt if it.version <= known => return Ok(known),
+            PolicyAction::Adopt => self.adopted_policy(it, found)?,
+            PolicyAction::Open | PolicyAction::Set => self.requested_policy(it, found)?,
         };
         if known == 0 {
-            self.vet_queues(Side::ALL.len())?;
+            self.validate_queues(SubQueue::ALL.len())?;
         }
-        let queue = self.queue(it.name, Side::Live);
+        let queue = self.queue(it.name, SubQueue::Live);
         let (version, place) = match it.how {
-            Configuring::Adopt => (it.version, it.partition),
-            _ => (ledger.issue(), 0),
+            PolicyAction::Adopt => (it.version, it.partition),
+            _ => (registry.issue(), 0),
         };
-        self.set_policy(ledger, queue, PolicyId { incarnation: 0, version, place }, policy);
-        self.advance(ledger, queue, turn);
+        self.set_policy(registry, queue, PolicyId { incarnation: 0, version, place }, policy);
+        self.advance(registry, queue, context);
         Ok(version)
     }
 

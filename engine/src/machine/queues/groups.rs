@@ -1,13 +1,14 @@
-//! Groups: messages that are delivered in their order, and take turns with other groups.
+//! Message groups. A group's messages are delivered in order, and groups are served by weighted round-robin.
 //!
-//! A group's turn is a number of the ledger: the lowest goes first, and a new one is behind all. A group keeps its turn while it
-//! can't deliver, until it had its share. So weights hold with one message in flight, too.
+//! A group's *turn* is a number from the state machine's counter. The lowest turn is served first, so a new turn puts
+//! the group last. A group keeps its turn until it has had as many deliveries as its weight, even while it cannot
+//! deliver. So weights also work with only one message in flight.
 //!
 //! # Invariants
 //!
-//! - A group stands among its queue's turns exactly when its first message can be delivered. That follows from the group alone,
-//!   so a new policy looks at none.
-//! - A group that has no message and does not rest has no row.
+//! - A group is listed in its queue's `turns` exactly when its first message is deliverable. That depends only on the
+//!   group's own state, so a policy change need not visit any group.
+//! - A group that has no message and is not paused has no row.
 
 use super::capacity::GROUP_BYTES;
 use super::messages::{MessageState, QueueMessage};
@@ -16,45 +17,45 @@ use crate::machine::collections::slab::NIL;
 use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::collections::sorted::Sorted;
 use crate::machine::collections::table::Row;
-use crate::machine::sessions::{Ledger, QueueTimer, Timer};
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::{QueueTimer, SessionRegistry, Timer};
 use crate::time::{Duration, Elapsed};
 use wire::queues::{Draft, Event, Unique};
 
-/// A group that has messages, or rests.
+/// The row of a message group that has messages or is paused.
 pub(super) struct MessageGroup {
     /// A [`LabelKey`].
     key: SmallBytes,
     pub(super) queue: u32,
-    pub(super) pace: Pace,
-    /// The ids of its messages that are ready, or hold others back.
-    pub(super) line: Sorted<u64>,
+    pub(super) group_state: GroupState,
+    /// The ids of the group's ready messages, and of the delayed ones that block it.
+    pub(super) pending: Sorted<u64>,
     pub(super) messages: u64,
     pub(super) in_flight: u64,
-    /// Where it stands among its queue's turns.
+    /// The group's key in its queue's `turns`, while it is listed there.
     pub(super) listed: Option<(u8, u64)>,
-    /// How long its messages waited lately, in microseconds: no state.
+    /// A moving average of the group's dwell time, in microseconds. Not replicated state.
     pub(super) dwell_us: u64,
 }
 
-/// What does not follow from a group's messages.
+/// The part of a group's state that cannot be derived from its messages, and so is stored in snapshots.
 #[derive(Clone, Copy)]
-pub(super) struct Pace {
+pub(super) struct GroupState {
     pub(super) number: u64,
     pub(super) turn: u64,
     pub(super) weight: u8,
-    /// How many deliveries it had in this turn.
+    /// The number of deliveries in the group's current turn.
     pub(super) served: u8,
-    pub(super) flights: u32,
+    pub(super) in_flight_max: u32,
     pub(super) is_unique: bool,
-    /// It has only redriven dead letters of a group that moved to another partition. They keep their order, and attract no others.
+    /// True if the group has moved to another partition, and this row has only its redriven dead letters. They keep
+    /// their order, but do not keep the group's new messages in this partition.
     pub(super) is_detached: bool,
-    /// The id of the message that came last.
+    /// The id of the last message that was pushed to the group.
     pub(super) last: u64,
-    /// Its messages up to this id follow a dead letter.
-    pub(super) doomed: u64,
-    /// It delivers nothing before its timer has fired then; [`Elapsed::MAX`] = it does not rest.
-    pub(super) rests_until: Elapsed,
+    /// The group's messages up to this id are to be dead-lettered, because one of its messages was.
+    pub(super) dead_letter_through: u64,
+    /// The deadline of the group's timer. The group delivers nothing until it fires. [`Elapsed::MAX`] = not paused.
+    pub(super) paused_until: Elapsed,
 }
 
 impl Row for MessageGroup {
@@ -69,9 +70,9 @@ impl MessageGroup {
         &self.key[LabelKey::LABEL_AT..]
     }
 
-    /// A group has no more in flight than it may.
+    /// True if the group is below its limit of messages in flight.
     fn has_room(&self) -> bool {
-        self.in_flight < u64::from(self.pace.flights) || mutant::on(Mutant::GroupInTwoHands)
+        self.in_flight < u64::from(self.group_state.in_flight_max)
     }
 }
 
@@ -80,171 +81,183 @@ impl Queues {
         if name.is_empty() { None } else { self.groups.find(LabelKey::new(queue, 0, name).get()) }
     }
 
-    /// The group of a name, made if need be. Whoever makes one puts a message in.
-    pub(super) fn group(&mut self, ledger: &mut Ledger, queue: u32, name: &[u8]) -> u32 {
+    /// Finds or creates a message group. The caller must add a message to a new group.
+    pub(super) fn group(&mut self, registry: &mut SessionRegistry, queue: u32, name: &[u8]) -> u32 {
         self.find_group(queue, name).unwrap_or_else(|| {
-            let (number, flights) = (ledger.issue(), self.queues[queue].policy().group_flights);
-            let pace = Pace {
+            let (number, in_flight_max) =
+                (registry.issue(), self.queues[queue].policy().group_flights);
+            let group_state = GroupState {
                 number,
                 turn: number,
                 weight: 1,
                 served: 0,
-                flights,
+                in_flight_max,
                 is_unique: false,
                 is_detached: false,
                 last: 0,
-                doomed: 0,
-                rests_until: Elapsed::MAX,
+                dead_letter_through: 0,
+                paused_until: Elapsed::MAX,
             };
-            self.make_group(ledger, queue, name, pace)
+            self.make_group(registry, queue, name, group_state)
         })
     }
 
     pub(super) fn make_group(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         queue: u32,
         name: &[u8],
-        pace: Pace,
+        group_state: GroupState,
     ) -> u32 {
-        let (key, line) = (LabelKey::new(queue, 0, name).get().into(), Sorted::default());
+        let (key, pending) = (LabelKey::new(queue, 0, name).get().into(), Sorted::default());
         let slot = self.groups.insert(MessageGroup {
             key,
             queue,
-            pace,
-            line,
+            group_state,
+            pending,
             messages: 0,
             in_flight: 0,
             listed: None,
             dwell_us: 0,
         });
-        ledger.arm(pace.rests_until, pace.number, Timer::Queue(QueueTimer::Group, slot));
+        registry.arm(
+            group_state.paused_until,
+            group_state.number,
+            Timer::Queue(QueueTimer::Group, slot),
+        );
         self.queues.rows_mut()[queue].groups += 1;
         self.charge(queue, GROUP_BYTES);
         slot
     }
 
-    pub(super) fn pace(&mut self, group: u32) -> &mut Pace {
-        self.keep_group(group);
-        &mut self.groups.row_mut(group).pace
+    pub(super) fn group_state(&mut self, group: u32) -> &mut GroupState {
+        self.save_group(group);
+        &mut self.groups.row_mut(group).group_state
     }
 
-    /// A message is pushed to a group.
+    /// Updates a group's state for a newly pushed message.
     pub(super) fn join_group(&mut self, group: u32, id: u64, draft: &Draft<'_>) {
-        let flights = self.queues[self.groups[group].queue].policy().group_flights;
-        let pace = self.pace(group);
-        assert!(pace.last < id, "ids rise");
-        (pace.last, pace.weight, pace.is_unique) = (id, draft.weight, draft.unique != Unique::No);
-        pace.flights = if pace.is_unique { 1 } else { flights };
-        pace.is_detached = false;
+        let in_flight_max = self.queues[self.groups[group].queue].policy().group_flights;
+        let group_state = self.group_state(group);
+        assert!(group_state.last < id, "ids rise");
+        (group_state.last, group_state.weight, group_state.is_unique) =
+            (id, draft.weight, draft.unique != Unique::No);
+        group_state.in_flight_max = if group_state.is_unique { 1 } else { in_flight_max };
+        group_state.is_detached = false;
     }
 
-    /// A group's first message, if it is ready and the group does not rest.
+    /// A group's first message, if it is ready and the group is not paused.
     pub(super) fn group_head(&self, group: u32) -> Option<QueueMessage> {
         let row = &self.groups[group];
-        let id = row.line.first().filter(|_| row.pace.rests_until == Elapsed::MAX)?;
+        let id = row.pending.first().filter(|_| row.group_state.paused_until == Elapsed::MAX)?;
         Some(self.message(row.queue, id)).filter(|head| self.state(head) == MessageState::Ready)
     }
 
-    /// Where a group is to stand among its queue's turns.
+    /// The key that a group should have in its queue's `turns`; `None` if it cannot deliver.
     pub(super) fn turn_of(&self, group: u32) -> Option<(u8, u64)> {
         let row = Some(&self.groups[group]).filter(|row| row.has_room())?;
-        Some((self.group_head(group)?.handle.priority(), row.pace.turn))
+        Some((self.group_head(group)?.handle.priority(), row.group_state.turn))
     }
 
-    /// Something happened to a group: it takes its place among the turns, leaves it, or is forgotten.
-    pub(super) fn review_group(&mut self, group: u32) {
+    /// Updates a group's entry in its queue's `turns` after a change, and removes the group if it is unused.
+    pub(super) fn refresh_group(&mut self, group: u32) {
         let listed = self.turn_of(group);
         let row = &mut self.groups.rows_mut()[group];
         let (queue, before) = (row.queue, core::mem::replace(&mut row.listed, listed));
         if listed != before {
             let turns = &mut self.queues.rows_mut()[queue].turns;
-            assert!(before.is_none_or(|it| turns.remove(&it) == Some(group)), "it stood there");
+            assert!(
+                before.is_none_or(|it| turns.remove(&it) == Some(group)),
+                "the group was listed"
+            );
             turns.extend(listed.map(|at| (at, group)));
         }
-        if row.messages == 0 && row.pace.rests_until == Elapsed::MAX {
-            self.keep_group(group);
+        if row.messages == 0 && row.group_state.paused_until == Elapsed::MAX {
+            self.save_group(group);
             self.groups.remove(group);
             self.charge(queue, -GROUP_BYTES);
-            self.keep_queue(queue);
+            self.save_queue(queue);
             let row = self.queues.row_mut(queue);
             row.groups -= 1;
             if row.groups == 0 {
-                row.loose_turns.clear();
+                row.ungrouped_turns.clear();
             }
         }
     }
 
-    /// A message of a queue that has groups is being delivered: who had its share goes to the end.
-    pub(super) fn take_turn(&mut self, ledger: &mut Ledger, message: &QueueMessage) {
+    /// Counts a delivery for round-robin. A group that has used up its weight goes last. The ungrouped messages of each
+    /// priority act as one group of weight 1.
+    pub(super) fn take_turn(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
         let (queue, group) = (message.queue, message.handle.group);
         assert!(self.queues[queue].groups > 0, "without groups there are no turns");
         if group == NIL {
-            self.keep_queue(queue);
+            self.save_queue(queue);
             self.queues
                 .row_mut(queue)
-                .loose_turns
-                .insert(message.handle.priority(), ledger.issue());
+                .ungrouped_turns
+                .insert(message.handle.priority(), registry.issue());
             return;
         }
-        let pace = self.pace(group);
-        pace.served = pace.served.saturating_add(1);
-        if had_share(pace) {
-            (pace.served, pace.turn) = (0, ledger.issue());
+        let group_state = self.group_state(group);
+        group_state.served = group_state.served.saturating_add(1);
+        if group_state.served >= group_state.weight {
+            (group_state.served, group_state.turn) = (0, registry.issue());
         }
         let gap_us = self.queues[queue].policy().group_gap_us;
-        if rests(gap_us) {
-            self.rest(ledger, group, ledger.clock() + Duration::from_micros(gap_us.into()));
+        if gap_us > 0 {
+            self.pause_group(
+                registry,
+                group,
+                registry.clock() + Duration::from_micros(gap_us.into()),
+            );
         }
     }
 
-    /// All that waits in a group is to follow a dead letter: one with each step, by the group's timer.
-    pub(super) fn doom(&mut self, ledger: &mut Ledger, group: u32) {
-        if !mutant::on(Mutant::GroupStaysBehind) {
-            self.pace(group).doomed = ledger.issued();
-            self.rest(ledger, group, ledger.clock());
+    /// Starts to dead-letter all current messages of a group. The group's timer moves one message per step.
+    pub(super) fn dead_letter_group(&mut self, registry: &mut SessionRegistry, group: u32) {
+        self.group_state(group).dead_letter_through = registry.issued();
+        self.pause_group(registry, group, registry.clock());
+    }
+
+    /// Restarts the dead-lettering of a group when a message returns that was in flight or delayed at the time.
+    pub(super) fn resume_dead_lettering(
+        &mut self,
+        registry: &mut SessionRegistry,
+        group: u32,
+        id: u64,
+    ) {
+        if group != NIL && id <= self.groups[group].group_state.dead_letter_through {
+            self.pause_group(registry, group, registry.clock());
         }
     }
 
-    /// A message that was away when its group was buried follows when it comes back.
-    pub(super) fn doom_again(&mut self, ledger: &mut Ledger, group: u32, id: u64) {
-        if group != NIL && id <= self.groups[group].pace.doomed {
-            self.rest(ledger, group, ledger.clock());
-        }
+    pub(super) fn pause_group(
+        &mut self,
+        registry: &mut SessionRegistry,
+        group: u32,
+        until: Elapsed,
+    ) {
+        let group_state = self.group_state(group);
+        registry
+            .disarm(core::mem::replace(&mut group_state.paused_until, until), group_state.number);
+        registry.arm(until, group_state.number, Timer::Queue(QueueTimer::Group, group));
     }
 
-    pub(super) fn rest(&mut self, ledger: &mut Ledger, group: u32, until: Elapsed) {
-        let pace = self.pace(group);
-        ledger.disarm(core::mem::replace(&mut pace.rests_until, until), pace.number);
-        ledger.arm(until, pace.number, Timer::Queue(QueueTimer::Group, group));
-    }
-
-    /// A group's timer fired. Names its queue.
-    pub(super) fn group_due(&mut self, ledger: &mut Ledger, group: u32) -> u32 {
-        let MessageGroup { queue, pace, ref line, .. } = self.groups[group];
-        assert!(pace.rests_until <= ledger.clock(), "a group never wakes early");
-        if let Some(id) = line.first().filter(|id| *id <= pace.doomed) {
+    /// Handles a group's timer: dead-letters one more message, or ends the pause. Returns the queue's slot.
+    pub(super) fn group_due(&mut self, registry: &mut SessionRegistry, group: u32) -> u32 {
+        let MessageGroup { queue, group_state, ref pending, .. } = self.groups[group];
+        assert!(group_state.paused_until <= registry.clock(), "a group never wakes early");
+        if let Some(id) = pending.first().filter(|id| *id <= group_state.dead_letter_through) {
             let mut message = self.message(queue, id);
-            self.rest(ledger, group, ledger.clock());
-            self.unlink(ledger, &message);
-            self.note(ledger, &message, Event::Followed, 0);
-            self.record(ledger, &mut message, Event::Followed);
-            self.bury(ledger, &message);
+            self.pause_group(registry, group, registry.clock());
+            self.unlink(registry, &message);
+            self.record_event(registry, &message, Event::Followed, 0);
+            self.record_failure(registry, &mut message, Event::Followed);
+            self.dead_letter(registry, &message);
         } else {
-            self.rest(ledger, group, Elapsed::MAX);
-            self.review_group(group);
+            self.pause_group(registry, group, Elapsed::MAX);
+            self.refresh_group(group);
         }
         queue
     }
-}
-
-/// A group's share of a round is its weight.
-fn had_share(pace: &Pace) -> bool {
-    let had = pace.served >= pace.weight || mutant::on(Mutant::GroupWeightIgnored);
-    had && !mutant::on(Mutant::GroupKeepsTurn)
-}
-
-/// A group rests after a delivery, if its policy says so.
-fn rests(gap_us: u32) -> bool {
-    gap_us > 0 && !mutant::on(Mutant::GroupNeverRests)
 }

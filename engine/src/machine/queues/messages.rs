@@ -1,33 +1,32 @@
-//! A message, and all that is tied to its state: counts, its place in the order, its timer, its owner.
+//! Messages, and the structures that depend on a message's state: counts, delivery order, timers and ownership.
 //!
-//! Whoever changes a message unlinks it, changes it, and links it again or takes it out.
+//! To change a message, *unlink* it from those structures, change it, and then *link* it again or remove it.
 
 use super::bodies::BodyAt;
-use super::capacity::{DOSSIER_BYTES, HANDLE_BYTES};
+use super::capacity::{HANDLE_BYTES, MESSAGE_ROW_BYTES};
 use super::{Queue, Queues};
 use crate::machine::collections::slab::NIL;
 use crate::machine::collections::sorted::Ranked;
 use crate::machine::collections::table::Row;
-use crate::machine::sessions::{Ledger, Owned, Timer};
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::{Owned, SessionRegistry, Timer};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::queues::Stage;
 
-/// Ids have so many bits: with a priority they are one number.
+/// The width of a message id, which leaves room for a priority in the same `u64`.
 pub(super) const ID_BITS: u32 = 56;
 
-/// All that is in memory of most messages.
+/// A message's entry in its queue's backlog. Most messages need nothing else in the state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct MessageHandle {
     pub(super) id: u64,
     pub(super) body: BodyAt,
-    /// When it came to its queue; [`Elapsed::ZERO`] = not known.
+    /// The time at which the message entered this queue; [`Elapsed::ZERO`] if unknown.
     pub(super) pushed: Elapsed,
-    /// Its group's slot, or [`NIL`].
+    /// The slot of the message's group, or [`NIL`].
     pub(super) group: u32,
-    /// The size of its body, and in the lowest byte its priority.
+    /// The body's size in the upper three bytes, and the priority in the lowest.
     pub(super) packed: u32,
 }
 
@@ -35,7 +34,7 @@ const _: () = assert!(size_of::<MessageHandle>() + size_of::<u64>() < HANDLE_BYT
 
 impl MessageHandle {
     pub(super) fn pack(bytes: usize, priority: u8) -> u32 {
-        assert!(bytes < 1 << 24, "a body is vetted");
+        assert!(bytes < 1 << 24, "the body's size was validated");
         (bytes as u32) << 8 | u32::from(priority)
     }
 
@@ -47,10 +46,9 @@ impl MessageHandle {
         self.packed as u8
     }
 
-    /// Who stands before whom among the loose: the lower priority number, and then the lower id.
+    /// The sort key of an ungrouped message: lower priority numbers come first, then lower ids.
     pub(super) fn order(&self) -> u64 {
-        let priority = if mutant::on(Mutant::PriorityIgnored) { 0 } else { self.priority() };
-        u64::from(priority) << ID_BITS | self.id
+        u64::from(self.priority()) << ID_BITS | self.id
     }
 }
 
@@ -60,46 +58,46 @@ impl Ranked for MessageHandle {
     }
 }
 
-/// The row of a message that does more than wait for its first delivery.
-pub(super) struct Dossier {
+/// Additional state for a message that has been delivered or delayed, or has [`MessageExtras`].
+pub(super) struct MessageRow {
     pub(super) handle: MessageHandle,
     pub(super) queue: u32,
-    /// How many times it was delivered.
+    /// The number of deliveries so far.
     pub(super) delivery: u32,
     pub(super) state: MessageState,
-    pub(super) rare: Option<Box<Rare>>,
+    pub(super) extras: Option<Box<MessageExtras>>,
 }
 
-/// What few messages have.
+/// The rarely used fields of a message.
 #[derive(Default)]
-pub(super) struct Rare {
-    /// When its time to live is over.
+pub(super) struct MessageExtras {
+    /// The end of the message's time to live.
     pub(super) expires: Option<Elapsed>,
     pub(super) failures: u32,
-    /// It was lost with a consumer: it may be why.
+    /// True if a delivery timed out or lost its consumer. The message may have caused that.
     pub(super) is_suspect: bool,
-    /// Rows of its last failures.
+    /// The most recent failures, as encoded `Failure` rows.
     pub(super) history: Vec<u8>,
     pub(super) tag: Box<[u8]>,
-    /// Of a dead letter: the group that it was in.
+    /// For a dead letter, the name of its former group.
     pub(super) group: Box<[u8]>,
-    /// Of a dead letter: its group stays in this partition for it.
+    /// For a dead letter, true if it prevents its group from moving to another partition.
     pub(super) keeps_group: bool,
-    /// Its payload, where that is in no page.
+    /// The payload, if it is not stored in a page.
     pub(super) inline: Box<[u8]>,
 }
 
-/// What a message waits for: a consumer, an acknowledgement, or its time.
+/// A message's delivery state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum MessageState {
     Ready,
-    /// `is_alone`: its consumer asked for it when it was about to handle it, and got no other.
+    /// Delivered and not yet acknowledged. `is_sole` is true if it was neither prefetched nor delivered with others.
     InFlight {
         session: u32,
         deadline: Elapsed,
-        is_alone: bool,
+        is_sole: bool,
     },
-    /// `blocks`: the rest of its group waits for it.
+    /// Not deliverable before `deadline`. With `blocks`, the later messages of its group wait too.
     Delayed {
         deadline: Elapsed,
         blocks: bool,
@@ -116,42 +114,41 @@ impl MessageState {
     }
 }
 
-impl Row for Dossier {
+impl Row for MessageRow {
     type Key = u64;
     fn key(&self) -> &u64 {
         &self.handle.id
     }
 }
 
-impl Dossier {
+impl MessageRow {
     pub(super) fn expires(&self) -> Elapsed {
-        self.rare.as_ref().and_then(|rare| rare.expires).unwrap_or(Elapsed::MAX)
+        self.extras.as_ref().and_then(|extras| extras.expires).unwrap_or(Elapsed::MAX)
     }
 
-    /// When something is due for it: in flight by the group's clock, else by the expiry clock.
+    /// The deadline of the message's timer: on the shard's clock while in flight, otherwise on the expiry clock.
     #[inline]
     pub(super) fn due(&self) -> Elapsed {
         match self.state {
             MessageState::InFlight { deadline, .. } => deadline,
-            MessageState::Delayed { .. } if mutant::on(Mutant::DelayUnarmed) => Elapsed::MAX,
             MessageState::Delayed { deadline, .. } => deadline.min(self.expires()),
             MessageState::Ready => self.expires(),
         }
     }
 }
 
-/// A message, wherever its parts lie.
+/// A reference to a message: its queue's slot, its handle, and the slot of its [`MessageRow`] if it has one.
 #[derive(Clone, Copy)]
 pub(super) struct QueueMessage {
     pub(super) queue: u32,
     pub(super) handle: MessageHandle,
-    pub(super) dossier: Option<u32>,
+    pub(super) message_row: Option<u32>,
 }
 
 impl Queue {
-    /// So many more are ready at a priority.
+    /// Adds 1 or -1 to the count of ready messages at a priority.
     #[inline]
-    fn deepen(&mut self, priority: u8, by: i64) {
+    fn adjust_depth(&mut self, priority: u8, by: i64) {
         match self.depths.iter().position(|depth| depth.0 == priority) {
             None => self.depths.push((priority, 1)),
             Some(at) if by < 0 && self.depths[at].1 == 1 => drop(self.depths.swap_remove(at)),
@@ -161,7 +158,7 @@ impl Queue {
 }
 
 impl Queues {
-    /// A message that is there.
+    /// Looks up a message that must exist.
     #[inline(always)]
     pub(super) fn message(&self, queue: u32, id: u64) -> QueueMessage {
         let handle = self.queues[queue].backlog.get(id).expect("a message is in its backlog");
@@ -170,40 +167,40 @@ impl Queues {
 
     #[inline]
     pub(super) fn message_of(&self, queue: u32, handle: MessageHandle) -> QueueMessage {
-        QueueMessage { queue, handle, dossier: self.dossiers.find(&handle.id) }
+        QueueMessage { queue, handle, message_row: self.message_rows.find(&handle.id) }
     }
 
     #[inline]
-    pub(super) fn message_at(&self, dossier: u32) -> QueueMessage {
-        let Dossier { queue, handle, .. } = self.dossiers[dossier];
-        QueueMessage { queue, handle, dossier: Some(dossier) }
+    pub(super) fn message_at(&self, message_row: u32) -> QueueMessage {
+        let MessageRow { queue, handle, .. } = self.message_rows[message_row];
+        QueueMessage { queue, handle, message_row: Some(message_row) }
     }
 
     #[inline]
     pub(super) fn state(&self, message: &QueueMessage) -> MessageState {
-        message.dossier.map_or(MessageState::Ready, |slot| self.dossiers[slot].state)
+        message.message_row.map_or(MessageState::Ready, |slot| self.message_rows[slot].state)
     }
 
     #[inline]
-    pub(super) fn rare(&self, message: &QueueMessage) -> Option<&Rare> {
-        self.dossiers[message.dossier?].rare.as_deref()
+    pub(super) fn extras(&self, message: &QueueMessage) -> Option<&MessageExtras> {
+        self.message_rows[message.message_row?].extras.as_deref()
     }
 
-    /// The row of a message that is not linked, made if need be.
+    /// Finds or creates the row of an unlinked message.
     #[inline]
-    pub(super) fn dossier(&mut self, message: &mut QueueMessage) -> &mut Dossier {
+    pub(super) fn message_row(&mut self, message: &mut QueueMessage) -> &mut MessageRow {
         let QueueMessage { queue, handle, .. } = *message;
-        let slot = *message.dossier.get_or_insert_with(|| {
-            self.charge(queue, DOSSIER_BYTES);
-            self.dossiers.insert(Dossier {
+        let slot = *message.message_row.get_or_insert_with(|| {
+            self.charge(queue, MESSAGE_ROW_BYTES);
+            self.message_rows.insert(MessageRow {
                 handle,
                 queue,
                 delivery: 0,
                 state: MessageState::Ready,
-                rare: None,
+                extras: None,
             })
         });
-        &mut self.dossiers.rows_mut()[slot]
+        &mut self.message_rows.rows_mut()[slot]
     }
 
     /// Adds a message to its queue. The caller links it.
@@ -212,61 +209,62 @@ impl Queues {
         assert!(handle.id >> ID_BITS == 0, "2^56 numbers are never used up");
         self.queues.rows_mut()[queue].backlog.insert(handle);
         self.count(queue, &handle, 1);
-        QueueMessage { queue, handle, dossier: None }
+        QueueMessage { queue, handle, message_row: None }
     }
 
     /// Takes a message that is not linked out of its queue. Its body stays in use.
     #[inline(always)]
-    pub(super) fn take(&mut self, message: &QueueMessage) -> Option<Box<Rare>> {
-        let QueueMessage { queue, handle, dossier } = *message;
+    pub(super) fn take(&mut self, message: &QueueMessage) -> Option<Box<MessageExtras>> {
+        let QueueMessage { queue, handle, message_row } = *message;
         self.queues.rows_mut()[queue].backlog.remove(handle.id);
         self.count(queue, &handle, -1);
-        if handle.group != NIL && wakes_group() {
-            self.review_group(handle.group);
+        // The group's next message may now be deliverable.
+        if handle.group != NIL {
+            self.refresh_group(handle.group);
         }
-        let dossier = self.dossiers.remove(dossier?);
-        self.charge(queue, -DOSSIER_BYTES);
-        dossier.rare.inspect(|rare| self.count_dead(queue, rare, -1))
+        let message_row = self.message_rows.remove(message_row?);
+        self.charge(queue, -MESSAGE_ROW_BYTES);
+        message_row.extras.inspect(|extras| self.count_dead(queue, extras, -1))
     }
 
-    /// A message that is not linked is gone for good.
+    /// Deletes an unlinked message, and releases its body.
     #[inline(always)]
     pub(super) fn discard(&mut self, message: &QueueMessage) {
         self.take(message);
         self.bodies.release(message.handle.body, message.handle.bytes());
     }
 
-    /// Appends a message that was taken out to another side of its partition, ready. Gives its id there.
+    /// Appends a message that was taken from another sub-queue of the same partition, as ready. Returns its new id.
     pub(super) fn append(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         queue: u32,
         was: MessageHandle,
-        rare: Option<Box<Rare>>,
+        extras: Option<Box<MessageExtras>>,
     ) -> u64 {
-        assert!(self.queues[queue].sides.is_some(), "messages move within a partition");
-        let handle = MessageHandle { id: ledger.issue(), pushed: ledger.clock(), ..was };
+        assert!(self.queues[queue].sub_queues.is_some(), "messages move within a partition");
+        let handle = MessageHandle { id: registry.issue(), pushed: registry.clock(), ..was };
         let mut message = self.insert(queue, handle);
-        if let Some(rare) = rare {
-            self.count_dead(queue, &rare, 1);
-            self.dossier(&mut message).rare = Some(rare);
+        if let Some(extras) = extras {
+            self.count_dead(queue, &extras, 1);
+            self.message_row(&mut message).extras = Some(extras);
         }
-        self.link(ledger, &message);
+        self.link(registry, &message);
         handle.id
     }
 
-    /// Gives a message that is not linked another priority.
+    /// Changes the priority of an unlinked message.
     pub(super) fn prioritize(&mut self, message: &mut QueueMessage, priority: u8) {
         message.handle.packed = MessageHandle::pack(message.handle.bytes() as usize, priority);
         let backlog = &mut self.queues.rows_mut()[message.queue].backlog;
         backlog.remove(message.handle.id);
         backlog.insert(message.handle);
-        if let Some(slot) = message.dossier {
-            self.dossiers.rows_mut()[slot].handle = message.handle;
+        if let Some(slot) = message.message_row {
+            self.message_rows.rows_mut()[slot].handle = message.handle;
         }
     }
 
-    /// A queue has one message more, or less.
+    /// Updates sizes, memory and quota usage for a message that is added (1) or removed (-1).
     #[inline(always)]
     fn count(&mut self, queue: u32, handle: &MessageHandle, by: i64) {
         let (row, bytes) = (&mut self.queues.rows_mut()[queue], by * i64::from(handle.bytes()));
@@ -283,52 +281,53 @@ impl Queues {
         }
     }
 
-    /// A queue's rows take so many bytes more.
+    /// Adds `bytes`, which may be negative, to the memory that is charged to a queue.
     #[inline]
     pub(super) fn charge(&mut self, queue: u32, bytes: i64) {
         add(&mut self.queues.rows_mut()[queue].memory, bytes);
         add(&mut self.memory, bytes);
     }
 
-    /// Ties a message to what its state needs.
+    /// Registers a message according to its state: with its timer, its session, and its queue's counts and delivery
+    /// order.
     #[inline(always)]
-    pub(super) fn link(&mut self, ledger: &mut Ledger, message: &QueueMessage) {
+    pub(super) fn link(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
         let (id, mut state) = (message.handle.id, MessageState::Ready);
-        if let Some(slot) = message.dossier {
-            let dossier = &self.dossiers[slot];
-            state = dossier.state;
+        if let Some(slot) = message.message_row {
+            let message_row = &self.message_rows[slot];
+            state = message_row.state;
             if let MessageState::InFlight { session, deadline, .. } = state {
-                ledger.arm(deadline, id, Timer::Message);
-                ledger.own(session, id, Owned::Message);
+                registry.arm(deadline, id, Timer::Message);
+                registry.own(session, id, Owned::Message);
             } else {
-                ledger.arm(dossier.due(), id, Timer::MessageExpiry);
+                registry.arm(message_row.due(), id, Timer::MessageExpiry);
             }
         }
         self.place(message, state, 1);
         if message.handle.group != NIL {
-            self.review_group(message.handle.group);
+            self.refresh_group(message.handle.group);
         }
     }
 
-    /// Unties a message: it is about to change.
+    /// Undoes [`Queues::link`] before a message changes, and saves the message for the running snapshot.
     #[inline(always)]
-    pub(super) fn unlink(&mut self, ledger: &mut Ledger, message: &QueueMessage) {
-        self.keep_message(ledger, message);
+    pub(super) fn unlink(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
+        self.save_message(registry, message);
         let (id, mut state) = (message.handle.id, MessageState::Ready);
-        if let Some(slot) = message.dossier {
-            let dossier = &self.dossiers[slot];
-            state = dossier.state;
+        if let Some(slot) = message.message_row {
+            let message_row = &self.message_rows[slot];
+            state = message_row.state;
             if let MessageState::InFlight { session, deadline, .. } = state {
-                ledger.disarm_message(deadline, id);
-                ledger.disown(session, id, Owned::Message);
+                registry.disarm_message(deadline, id);
+                registry.disown(session, id, Owned::Message);
             } else {
-                ledger.disarm_expiry(dossier.due(), id);
+                registry.disarm_expiry(message_row.due(), id);
             }
         }
         self.place(message, state, -1);
     }
 
-    /// A message takes its place in its queue's counts and order, or leaves it.
+    /// Adds a message to its queue's counts and delivery order (1), or removes it (-1).
     #[inline(always)]
     fn place(&mut self, message: &QueueMessage, state: MessageState, by: i64) {
         let (row, handle) = (&mut *self.queues.rows_mut()[message.queue], &message.handle);
@@ -340,30 +339,25 @@ impl Queues {
             }
         }
         if state == MessageState::Ready {
-            row.deepen(handle.priority(), by);
+            row.adjust_depth(handle.priority(), by);
         } else if matches!(state, MessageState::Delayed { .. })
-            && message.dossier.is_some_and(|slot| self.dossiers[slot].delivery > 0)
+            && message.message_row.is_some_and(|slot| self.message_rows[slot].delivery > 0)
         {
             add(&mut row.retries, by);
         }
-        let (line, rank) = match (handle.group, state) {
-            (NIL, MessageState::Ready) => (&mut row.loose, handle.order()),
+        let (pending, rank) = match (handle.group, state) {
+            (NIL, MessageState::Ready) => (&mut row.ungrouped, handle.order()),
             (NIL, _) | (_, MessageState::Delayed { blocks: false, .. }) => return,
             (group, MessageState::InFlight { .. }) => {
                 return add(&mut self.groups.rows_mut()[group].in_flight, by);
             }
-            (group, _) => (&mut self.groups.rows_mut()[group].line, handle.id),
+            (group, _) => (&mut self.groups.rows_mut()[group].pending, handle.id),
         };
-        if by > 0 { line.insert(rank) } else { line.remove(rank) }
+        if by > 0 { pending.insert(rank) } else { pending.remove(rank) }
     }
 }
 
 #[inline(always)]
 fn add(count: &mut u64, by: i64) {
     *count = count.wrapping_add_signed(by);
-}
-
-/// When a message has gone, the next one of its group may be delivered.
-fn wakes_group() -> bool {
-    !mutant::on(Mutant::GroupNeverWakes)
 }

@@ -8,7 +8,7 @@
 //! - A message is pushed (`produce.rs`), delivered, and then acknowledged or failed (`delivery/`). (id, delivery) identifies a
 //!   delivery for as long as it is in flight.
 //! - A queue with a policy is a partition of a topic (`topics/`). Its dead letters and its retained messages are two more queues of the
-//!   same name. The three sub-queues are its *sides*.
+//!   same name. [`SubQueue`] selects one of these three *sub-queues*.
 //!
 //! # Invariants
 //!
@@ -51,12 +51,12 @@ pub(super) use self::capacity::Pushed;
 pub(super) use self::codec::QueueTable;
 pub(super) use self::codec::normal::QueueRows;
 
-use self::bodies::{Bodies, PageNews};
+use self::bodies::{Bodies, PageEvent};
 use self::capacity::{QueueRoom, QuotaRow};
 use self::codec::QueuesWalk;
 use self::groups::MessageGroup;
 use self::labels::Memo;
-use self::messages::{Dossier, MessageHandle};
+use self::messages::{MessageHandle, MessageRow};
 use self::schedules::Schedules;
 use self::topics::Partition;
 use self::topics::coordinator::Change;
@@ -66,10 +66,10 @@ use super::collections::small_bytes::SmallBytes;
 use super::collections::sorted::Sorted;
 use super::collections::table::{Probe, Row, Table};
 use super::context::{SessionCall, Verdict};
-use super::sessions::{Ask, Ledger, QueueTimer, Waitlist, Want};
+use super::sessions::{QueueTimer, ReceiveOptions, SessionRegistry, WaitRequest, Waitlist};
 use crate::level::Level;
 use crate::limits::{QUEUES_MAX, QUEUES_SPARE_MAX, SHARD_PARTITIONS_MAX, WAITERS_MAX};
-use crate::machine::{Outcome, Turn};
+use crate::machine::{ApplyContext, Outcome};
 use crate::secret::Secret;
 use crate::time::Elapsed;
 use alloc::boxed::Box;
@@ -78,51 +78,51 @@ use alloc::vec::Vec;
 use wire::Code;
 use wire::limits::LABEL_BYTES_MAX;
 use wire::message::QueueRequest;
-use wire::queues::{Policy, Receipt, Side, Totals};
+use wire::queues::{Policy, Receipt, SubQueue, Totals};
 
 /// One shard's queues and their messages.
 pub(super) struct Queues {
     queues: Table<Box<Queue>>,
-    /// Rows of queues that are gone, with their memory: many a queue is empty after each message.
+    /// Rows of removed queues, kept to reuse their allocations. Many queues become empty after every message.
     #[allow(clippy::vec_box, reason = "they go back into the table as they are")]
     spare: Vec<Box<Queue>>,
-    dossiers: Table<Dossier>,
+    message_rows: Table<MessageRow>,
     groups: Table<MessageGroup>,
     memos: Table<Memo>,
     schedules: Schedules,
     bodies: Bodies,
-    /// By name.
+    /// Namespace quotas, sorted by name.
     quotas: Vec<QuotaRow>,
     room: QueueRoom,
-    /// What all queues take of that.
+    /// The memory that the rows of all queues use, in bytes. `room` limits it.
     memory: u64,
-    /// The limits of the cluster's settings: plain queues, and the waiters of one queue.
+    /// Limits from the cluster's settings: on plain queues, and on the waiters of one queue.
     queues_max: usize,
     waiters_max: usize,
-    /// By side.
+    /// Message counts over all queues, indexed by [`SubQueue`].
     counts: [Counts; 3],
-    /// How many queues are partitions, and how many of them deliver nothing for their breaker or their dead letters.
+    /// The number of partitions, and of those halted by their circuit breaker or dead-letter limit.
     partitions: usize,
     halted: u64,
     /// How many partitions are managed ([`Partition::is_managed`]).
     managed: usize,
     /// The creations, growths and deletions that this shard coordinates, by topic.
     changes: BTreeMap<Box<[u8]>, Change>,
-    /// The slots of partitions that have mail to send, by [`Partition::due`] and number.
-    agenda: BTreeMap<(Elapsed, u64), u32>,
-    /// Of all queues that there were: no state.
+    /// The slots of partitions that have control messages to send, by [`Partition::due`] and number.
+    due_partitions: BTreeMap<(Elapsed, u64), u32>,
+    /// Metrics over all queues, including removed ones. Not replicated state.
     totals: Totals,
     transitions: Transitions,
-    /// Writes are being done together, and were looked at before.
+    /// True while a batch of writes is applied, which was validated as a whole beforehand.
     is_batch: bool,
-    /// The queue of the last call: often the next one is of the same. A slot, which decides nothing.
+    /// The slot of the queue that the last call used. Only a lookup cache: the next call often uses the same queue.
     last: u32,
-    /// Where a call's receipts are gathered: no state.
+    /// A scratch buffer for a call's receipts.
     gathered: Vec<Receipt>,
     walk: QueuesWalk,
 }
 
-/// How many messages there are, by where they are, and what their bodies take.
+/// The number of messages in each state, and the total size of their bodies.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct Counts {
     ready: u64,
@@ -137,44 +137,44 @@ impl Counts {
     }
 }
 
-/// A plain queue that has something, or a side of a partition.
+/// The row of a plain queue that is in use, or of one sub-queue of a partition.
 struct Queue {
     name: SmallBytes,
-    side: Side,
-    /// Of its name and its side.
+    side: SubQueue,
+    /// The cached hash of `name` and `side`.
     probe: Probe,
-    /// All its messages.
+    /// All messages, by id.
     backlog: Sorted<MessageHandle>,
-    /// Those that are ready and in no group, by priority and id.
-    loose: Sorted<u64>,
-    /// The groups that can deliver, by priority and turn.
+    /// The ready messages that have no group, by priority and id.
+    ungrouped: Sorted<u64>,
+    /// The message groups that can deliver, by priority and round-robin turn.
     turns: BTreeMap<(u8, u64), u32>,
-    /// The turn of the loose ones among groups, by priority; none = at once.
-    loose_turns: BTreeMap<u8, u64>,
-    /// How many are ready, by priority.
+    /// The round-robin turn of the ungrouped messages at each priority. Without an entry they go first.
+    ungrouped_turns: BTreeMap<u8, u64>,
+    /// The number of ready messages at each priority.
     depths: Vec<(u8, u64)>,
     counts: Counts,
-    /// How many are delayed after a delivery.
+    /// The number of messages that are delayed after a failed delivery.
     retries: u64,
     groups: u64,
-    /// What all its rows take, in bytes: 0 = it has none.
+    /// The memory charged for the queue's messages, groups, memos and schedules, in bytes; 0 if it has none.
     memory: u64,
     waitlist: Waitlist,
-    /// Who gets only what those leave.
+    /// Waiting overflow consumers, which are served only while `waitlist` is empty.
     overflow: Waitlist,
-    /// Of a partition's live side.
+    /// Set only in the live sub-queue of a partition.
     partition: Option<Box<Partition>>,
-    /// Of each side of a partition: the slots of all three.
-    sides: Option<[u32; 3]>,
-    /// Its place among the quotas.
+    /// The slots of the partition's three sub-queues, indexed by [`SubQueue`]. Set in each of them.
+    sub_queues: Option<[u32; 3]>,
+    /// The index of the namespace's quota in [`Queues::quotas`].
     quota: Option<usize>,
-    /// It takes no message and no schedule until a change of its topic has ended.
+    /// True while the queue accepts no message or schedule, because a change of its topic is in progress.
     is_held: bool,
-    /// Its memos up to this number belong to a topic that was deleted.
+    /// Memos up to this number are void, because they belong to a deleted topic.
     voided: u64,
-    /// How many of its memos are not void.
+    /// The number of the queue's memos that are not void.
     memos: u64,
-    /// No state.
+    /// Metrics. Not replicated state.
     totals: Totals,
 }
 
@@ -190,12 +190,12 @@ impl Queue {
     fn empty(probe: Probe) -> Box<Queue> {
         Box::new(Queue {
             name: SmallBytes::EMPTY,
-            side: Side::Live,
+            side: SubQueue::Live,
             probe,
             backlog: Sorted::default(),
-            loose: Sorted::default(),
+            ungrouped: Sorted::default(),
             turns: BTreeMap::new(),
-            loose_turns: BTreeMap::new(),
+            ungrouped_turns: BTreeMap::new(),
             depths: Vec::new(),
             counts: Counts::default(),
             retries: 0,
@@ -204,7 +204,7 @@ impl Queue {
             waitlist: Waitlist::EMPTY,
             overflow: Waitlist::EMPTY,
             partition: None,
-            sides: None,
+            sub_queues: None,
             quota: None,
             is_held: false,
             voided: 0,
@@ -218,10 +218,10 @@ impl Queue {
         self.partition.as_ref().map_or(&Policy::PLAIN, |it| &it.policy)
     }
 
-    /// The slot of one of its partition's sides.
+    /// The slot of one of the partition's sub-queues; `None` for a plain queue.
     #[inline]
-    fn side(&self, side: Side) -> Option<u32> {
-        self.sides.map(|sides| sides[side as usize])
+    fn side(&self, side: SubQueue) -> Option<u32> {
+        self.sub_queues.map(|sub_queues| sub_queues[side as usize])
     }
 
     #[inline]
@@ -230,7 +230,7 @@ impl Queue {
     }
 }
 
-/// What a row is found by that has a label in a queue: the queue's slot, a kind, the label.
+/// The table key of a group, memo or schedule: its queue's slot, a kind byte, and its label.
 struct LabelKey {
     bytes: [u8; LabelKey::LABEL_AT + LABEL_BYTES_MAX],
     length: usize,
@@ -240,7 +240,7 @@ impl LabelKey {
     const LABEL_AT: usize = 4 + 1;
 
     fn new(queue: u32, kind: u8, label: &[u8]) -> LabelKey {
-        assert!(label.len() <= LABEL_BYTES_MAX, "a label is vetted");
+        assert!(label.len() <= LABEL_BYTES_MAX, "the label was validated");
         let (mut bytes, length) =
             ([kind; LabelKey::LABEL_AT + LABEL_BYTES_MAX], LabelKey::LABEL_AT + label.len());
         wire::bytes::put_u32_at(&mut bytes, 0, queue);
@@ -254,18 +254,17 @@ impl LabelKey {
 }
 
 impl Queues {
-    /// No queues.
     pub(super) fn new(secret: Secret) -> Queues {
         Queues {
             queues: Table::new(secret),
             spare: Vec::new(),
-            dossiers: Table::new(secret),
+            message_rows: Table::new(secret),
             groups: Table::new(secret),
             memos: Table::new(secret),
             schedules: Schedules::new(secret),
             bodies: Bodies::default(),
             quotas: Vec::new(),
-            room: QueueRoom::UNSAID,
+            room: QueueRoom::UNLIMITED,
             memory: 0,
             queues_max: QUEUES_MAX,
             waiters_max: WAITERS_MAX,
@@ -274,7 +273,7 @@ impl Queues {
             halted: 0,
             managed: 0,
             changes: BTreeMap::new(),
-            agenda: BTreeMap::new(),
+            due_partitions: BTreeMap::new(),
             totals: Totals::NONE,
             transitions: Transitions::default(),
             is_batch: false,
@@ -284,7 +283,7 @@ impl Queues {
         }
     }
 
-    /// Sets the most plain queues, and the most waiters of each queue.
+    /// Sets the maximum number of plain queues, and of waiters per queue.
     pub(super) fn set_limits(&mut self, queues_max: usize, waiters_max: usize) {
         (self.queues_max, self.waiters_max) = (queues_max, waiters_max);
     }
@@ -293,61 +292,62 @@ impl Queues {
         &self.bodies
     }
 
-    /// What became of pages, until somebody takes it.
+    /// The page events that the shard has not collected yet.
     #[inline]
-    pub(super) fn page_news(&mut self) -> &mut Vec<PageNews> {
-        &mut self.bodies.news
+    pub(super) fn page_events(&mut self) -> &mut Vec<PageEvent> {
+        &mut self.bodies.events
     }
 
-    /// Where a call waits that asks this of a queue.
-    pub(super) fn waitlist(&mut self, queue: u32, ask: Ask) -> &mut Waitlist {
+    /// The waitlist, ordinary or overflow, in which this request waits.
+    pub(super) fn waitlist(&mut self, queue: u32, ask: WaitRequest) -> &mut Waitlist {
         let row = &mut self.queues.rows_mut()[queue];
-        if ask.want().is_overflow { &mut row.overflow } else { &mut row.waitlist }
+        if ask.options().is_overflow { &mut row.overflow } else { &mut row.waitlist }
     }
 
-    /// Does what a call asks for.
+    /// Applies a queue request.
     pub(super) fn request(
         &mut self,
-        ledger: &mut Ledger,
-        asked: SessionCall,
+        registry: &mut SessionRegistry,
+        call: SessionCall,
         request: &QueueRequest<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Verdict {
         let done = |token| Outcome::Done { token };
         let outcome = match request {
             QueueRequest::QueuePop(it) => {
-                let ask = Ask::Pop { visibility_ms: it.visibility_ms };
-                return self.receive(ledger, asked, (it.name, it.wait_ms), ask, turn);
+                let ask = WaitRequest::Pop { visibility_ms: it.visibility_ms };
+                return self.receive(registry, call, it.name, it.wait_ms, ask, context);
             }
-            QueueRequest::QueuePush(it) => self.push(ledger, it, turn).map(done),
+            QueueRequest::QueuePush(it) => self.push(registry, it, context).map(done),
             QueueRequest::QueueAck(it) => {
-                self.ack(ledger, asked.session, it, turn).map(|()| done(0))
+                self.ack(registry, call.session, it, context).map(|()| done(0))
             }
             QueueRequest::QueueNack(it) => {
-                self.nack(ledger, asked.session, it, turn).map(|()| done(0))
+                self.nack(registry, call.session, it, context).map(|()| done(0))
             }
-            _ if ledger.level() < Level::TOPICS => Err(Code::UnknownKind),
+            _ if registry.level() < Level::TOPICS => Err(Code::UnknownKind),
             QueueRequest::QueueReceive(it) => {
-                if ledger.level() >= Level::INCARNATIONS {
-                    ledger.forget_ended_deliveries(asked.session, |it| self.is_in_flight(it));
+                if registry.level() >= Level::TOPIC_INCARNATIONS {
+                    registry.forget_ended_deliveries(call.session, |it| self.is_in_flight(it));
                 }
                 return self.receive(
-                    ledger,
-                    asked,
-                    (it.name, it.wait_ms),
-                    Ask::Receive(Want::of(it)),
-                    turn,
+                    registry,
+                    call,
+                    it.name,
+                    it.wait_ms,
+                    WaitRequest::Receive(ReceiveOptions::of(it)),
+                    context,
                 );
             }
-            QueueRequest::QueueSend(it) => self.send(ledger, it, None, turn),
-            QueueRequest::QueueSendKeyed(it) => self.send_keyed(ledger, it, turn),
-            QueueRequest::QueueSettle(it) => self.settle(ledger, asked.session, it, turn),
-            QueueRequest::QueueChange(it) => self.change(ledger, it, turn),
-            QueueRequest::QueueConfigure(it) => self.configure(ledger, it, turn).map(done),
+            QueueRequest::QueueSend(it) => self.send(registry, it, None, context),
+            QueueRequest::QueueSendKeyed(it) => self.send_keyed(registry, it, context),
+            QueueRequest::QueueSettle(it) => self.ack_or_nack(registry, call.session, it, context),
+            QueueRequest::QueueChange(it) => self.change(registry, it, context),
+            QueueRequest::QueueConfigure(it) => self.configure(registry, it, context).map(done),
             QueueRequest::QueueSchedule(it) if self.is_held(it.name) => Err(Code::Busy),
-            QueueRequest::QueueSchedule(it) => self.schedule(ledger, it).map(|()| done(0)),
-            QueueRequest::QueueMark(it) => self.mark(ledger, it).map(|()| done(0)),
-            QueueRequest::QueueQuota(it) => self.set_quota(ledger, it).map(|()| done(0)),
+            QueueRequest::QueueSchedule(it) => self.schedule(registry, it).map(|()| done(0)),
+            QueueRequest::QueueMark(it) => self.mark(registry, it).map(|()| done(0)),
+            QueueRequest::QueueQuota(it) => self.set_quota(registry, it).map(|()| done(0)),
             // `apply/proxied.rs` unwraps these two.
             QueueRequest::QueueReceiveAs(_)
             | QueueRequest::QueueSettleAs(_)
@@ -362,36 +362,36 @@ impl Queues {
         }
     }
 
-    /// Whether a write would be done now, beside pushes before it.
+    /// Checks that one write of a batch would succeed, given the batch's earlier pushes in `pushed`.
     ///
     /// # Errors
-    /// What it would be refused with.
-    pub(super) fn vet(
+    /// The code with which the write would be refused.
+    pub(super) fn validate(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         by: u32,
         write: &QueueRequest<'_>,
         pushed: &mut Pushed,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
         match write {
             QueueRequest::QueuePush(it) => {
-                self.vet_push(ledger, it, self.queues.find(it.name), pushed)
+                self.validate_push(registry, it, self.queues.find(it.name), pushed)
             }
-            QueueRequest::QueueSend(it) => self.vet_send_in_batch(ledger, it, pushed),
+            QueueRequest::QueueSend(it) => self.validate_send_in_batch(registry, it, pushed),
             QueueRequest::QueueAck(it) => {
-                self.delivered(ledger, Some(by), it.name, it.id, it.delivery, turn).map(drop)
+                self.delivered(registry, Some(by), it.name, it.id, it.delivery, context).map(drop)
             }
             QueueRequest::QueueNack(it) => {
-                self.delivered(ledger, Some(by), it.name, it.id, it.delivery, turn).map(drop)
+                self.delivered(registry, Some(by), it.name, it.id, it.delivery, context).map(drop)
             }
             _ => Err(Code::UnknownKind),
         }
     }
 
-    /// The writes that follow were looked at together: none is refused for what those before it did.
+    /// Starts a batch of writes that were validated together. None is then refused because of an earlier one's effects.
     pub(super) fn begin_batch(&mut self) {
-        assert!(!self.is_batch, "no batch has a batch");
+        assert!(!self.is_batch, "batches do not nest");
         self.is_batch = true;
     }
 
@@ -400,44 +400,49 @@ impl Queues {
         self.is_batch = false;
     }
 
-    /// A message's timer fired.
-    pub(super) fn on_message_due(&mut self, ledger: &mut Ledger, id: u64, turn: &mut Turn<'_>) {
-        let queue = self.message_due(ledger, id);
-        self.advance(ledger, queue, turn);
+    /// Handles a message's timer.
+    pub(super) fn on_message_due(
+        &mut self,
+        registry: &mut SessionRegistry,
+        id: u64,
+        context: &mut ApplyContext<'_>,
+    ) {
+        let queue = self.message_due(registry, id);
+        self.advance(registry, queue, context);
     }
 
-    /// Another timer fired.
+    /// Handles the timer of a group, partition or memo.
     pub(super) fn on_due(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         timer: QueueTimer,
         slot: u32,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) {
         let queue = match timer {
-            QueueTimer::Group => self.group_due(ledger, slot),
-            QueueTimer::Partition => self.partition_due(ledger, slot),
-            QueueTimer::Memo => self.forget(ledger, slot),
+            QueueTimer::Group => self.group_due(registry, slot),
+            QueueTimer::Partition => self.partition_due(registry, slot),
+            QueueTimer::Memo => self.forget(registry, slot),
         };
-        self.advance(ledger, queue, turn);
+        self.advance(registry, queue, context);
     }
 
     #[inline]
-    fn probe(&self, name: &[u8], side: Side) -> Probe {
+    fn probe(&self, name: &[u8], side: SubQueue) -> Probe {
         self.queues.probe(name).beside(side.number())
     }
 
     #[inline]
-    fn find(&self, name: &[u8], side: Side) -> Option<u32> {
+    fn find(&self, name: &[u8], side: SubQueue) -> Option<u32> {
         self.queues.find_at(&self.probe(name, side), name)
     }
 
-    /// The same, of the queue that a call names.
+    /// Like [`Queues::find`], but first tries the queue of the previous call.
     ///
     /// # Errors
-    /// Where it would be.
+    /// The probe with which to insert the queue, if it does not exist.
     #[inline]
-    fn find_called(&mut self, name: &[u8], side: Side) -> Result<u32, Probe> {
+    fn find_cached(&mut self, name: &[u8], side: SubQueue) -> Result<u32, Probe> {
         if !self.queues.get(self.last).is_some_and(|row| row.side == side && *row.name == *name) {
             let probe = self.probe(name, side);
             self.last = self.queues.find_at(&probe, name).ok_or(probe)?;
@@ -445,43 +450,43 @@ impl Queues {
         Ok(self.last)
     }
 
-    /// Whether there is room for so many more queues. Managed partitions have a limit of their own.
+    /// Checks that `more` queues can be created. Managed partitions have their own limit.
     #[inline]
-    fn vet_queues(&self, more: usize) -> Result<(), Code> {
+    fn validate_queues(&self, more: usize) -> Result<(), Code> {
         if self.plain_queues() + more <= self.queues_max { Ok(()) } else { Err(Code::StateFull) }
     }
 
     #[inline]
     fn plain_queues(&self) -> usize {
-        self.queues.len() - Side::ALL.len() * self.managed
+        self.queues.len() - SubQueue::ALL.len() * self.managed
     }
 
-    /// Whether there is room for another partition. Changes in progress may pass the limit by what they reserved.
-    fn vet_partition(&self) -> Result<(), Code> {
+    /// Checks that another partition can be created. Partitions that are already reserved may exceed the limit.
+    fn validate_partition(&self) -> Result<(), Code> {
         if self.partitions < SHARD_PARTITIONS_MAX { Ok(()) } else { Err(Code::StateFull) }
     }
 
-    /// The queue of a name, made if need be. Whoever makes one puts something in.
-    fn queue(&mut self, name: &[u8], side: Side) -> u32 {
-        self.find_called(name, side).unwrap_or_else(|probe| self.make_queue(probe, name, side))
+    /// Finds or creates a queue. The caller must not leave a new queue unused.
+    fn queue(&mut self, name: &[u8], side: SubQueue) -> u32 {
+        self.find_cached(name, side).unwrap_or_else(|probe| self.make_queue(probe, name, side))
     }
 
     #[inline]
-    fn make_queue(&mut self, probe: Probe, name: &[u8], side: Side) -> u32 {
+    fn make_queue(&mut self, probe: Probe, name: &[u8], side: SubQueue) -> u32 {
         let mut row = self.spare.pop().unwrap_or_else(|| Queue::empty(probe));
         (row.name, row.side, row.probe, row.quota) =
             (name.into(), side, probe, self.quota_of(name));
         self.queues.insert_at(probe, row)
     }
 
-    /// Forgets a plain queue with nothing left in it.
+    /// Removes the row of a plain queue if it is unused.
     #[inline]
     fn prune_queue(&mut self, queue: u32) {
         let row = &self.queues[queue];
-        if row.memory == 0 && row.sides.is_none() && !row.is_awaited() && !row.is_held {
+        if row.memory == 0 && row.sub_queues.is_none() && !row.is_awaited() && !row.is_held {
             assert!(row.backlog.is_empty(), "a message takes memory");
             let probe = row.probe;
-            self.keep_queue(queue);
+            self.save_queue(queue);
             let mut row = self.queues.remove_at(probe, queue);
             (row.totals, row.voided) = (Totals::NONE, 0);
             if self.spare.len() < QUEUES_SPARE_MAX {
@@ -490,7 +495,7 @@ impl Queues {
         }
     }
 
-    /// Counts something for people.
+    /// Updates the metrics of a queue and of the whole shard.
     #[inline]
     fn total(&mut self, queue: u32, count: impl Fn(&mut Totals)) {
         count(&mut self.queues.rows_mut()[queue].totals);

@@ -1,20 +1,20 @@
-//! How messages come: alone or several at once, unless they were seen before, are not unique, or belong elsewhere by now.
+//! Pushing messages, singly or in batches, with the checks for duplicates, uniqueness and keys that have moved to
+//! another partition.
 
 use super::labels::MemoKind;
-use super::messages::{MessageHandle, Rare};
+use super::messages::{MessageExtras, MessageHandle};
 use super::prefetch::warm_rows;
 use super::{Pushed, Queues};
 use crate::level::Level;
 use crate::machine::collections::slab::NIL;
-use crate::machine::sessions::Ledger;
-use crate::machine::{Outcome, Turn};
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::SessionRegistry;
+use crate::machine::{ApplyContext, Outcome};
 use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
 use wire::Code;
 use wire::limits::SEND_MESSAGES_MAX;
 use wire::message::{QueuePush, QueueSend, QueueSendKeyed};
-use wire::queues::{Draft, Event, Fate, Receipt, Row, Side, Unique};
+use wire::queues::{Draft, Event, Receipt, Row, SendStatus, SubQueue, Unique};
 
 /// The routing of a keyed batch.
 pub(super) struct BatchKey<'a> {
@@ -26,85 +26,85 @@ pub(super) struct BatchKey<'a> {
 }
 
 impl Queues {
-    /// Appends a message that says nothing but its priority. Gives its id.
+    /// Appends a message whose only option is its priority. Returns its id.
     pub(super) fn push(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         push: &QueuePush<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
-        if ledger.level() < Level::TOPICS {
-            return self.push_inline(ledger, push, turn);
+        if registry.level() < Level::TOPICS {
+            return self.push_inline(registry, push, context);
         }
-        let found = self.find_called(push.name, Side::Live);
-        self.vet_push(ledger, push, found.ok(), &mut Pushed::default())?;
-        let queue = found.unwrap_or_else(|probe| self.make_queue(probe, push.name, Side::Live));
+        let found = self.find_cached(push.name, SubQueue::Live);
+        self.validate_push(registry, push, found.ok(), &mut Pushed::default())?;
+        let queue = found.unwrap_or_else(|probe| self.make_queue(probe, push.name, SubQueue::Live));
         let draft = Draft { priority: push.priority, ..Draft::of(push.payload) };
-        let id = self.enqueue(ledger, queue, &draft);
-        self.advance(ledger, queue, turn);
+        let id = self.enqueue(registry, queue, &draft);
+        self.advance(registry, queue, context);
         Ok(id)
     }
 
     #[inline]
-    pub(super) fn vet_push(
+    pub(super) fn validate_push(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         push: &QueuePush<'_>,
         queue: Option<u32>,
         pushed: &mut Pushed,
     ) -> Result<(), Code> {
         pushed.add(&Draft::of(push.payload));
-        if ledger.level() < Level::TOPICS {
-            return self.vet_room_inline(queue, pushed);
+        if registry.level() < Level::TOPICS {
+            return self.validate_room_inline(queue, pushed);
         }
-        self.vet_room(push.name, queue, pushed)
+        self.validate_room(push.name, queue, pushed)
     }
 
     /// Appends several messages, of which some share a routing key.
     pub(super) fn send_keyed(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         send: &QueueSendKeyed<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<Outcome, Code> {
         let &QueueSendKeyed { call, version, name, prefix, key, drafts } = send;
         if key.is_empty() {
             return Err(Code::BadMessage);
         }
-        let recall = |queue| self.recall(ledger.clock(), queue, MemoKind::Dedup, key);
-        let is_retry = self.queues.find(name).and_then(recall).is_some() && recognises_retries();
+        let recall = |queue| self.recall(registry.clock(), queue, MemoKind::Dedup, key);
+        // A batch that an earlier attempt spread over the partitions must not be queued again.
+        let is_retry = self.queues.find(name).and_then(recall).is_some();
         let batch = Some(&BatchKey { prefix, key, is_retry });
-        self.send(ledger, &QueueSend { call, version, name, drafts }, batch, turn)
+        self.send(registry, &QueueSend { call, version, name, drafts }, batch, context)
     }
 
     /// Appends several messages.
     pub(super) fn send(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         send: &QueueSend<'_>,
         batch: Option<&BatchKey<'_>>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<Outcome, Code> {
         warm_rows(send.drafts);
-        let found = self.find_called(send.name, Side::Live).ok();
-        let count = self.vet_send(ledger, send, batch, found, &mut Pushed::default());
-        let count = count.inspect_err(|code| self.forget_refused(ledger, send, found, *code))?;
-        let queue = found.unwrap_or_else(|| self.queue(send.name, Side::Live));
+        let found = self.find_cached(send.name, SubQueue::Live).ok();
+        let count = self.validate_send(registry, send, batch, found, &mut Pushed::default())?;
+        let queue = found.unwrap_or_else(|| self.queue(send.name, SubQueue::Live));
         let receipts = self.gather(|queues, receipts| {
             for draft in Draft::each(send.drafts).flatten() {
-                let (fate, id) = queues.admit(ledger, queue, &draft, batch);
-                receipts.push(Receipt { id, number: fate.number().into() });
+                let (send_status, id) = queues.admit(registry, queue, &draft, batch);
+                receipts.push(Receipt { id, number: send_status.number().into() });
             }
         });
         assert_eq!(receipts.iter().len(), count, "each has a receipt");
-        self.advance(ledger, queue, turn);
+        self.advance(registry, queue, context);
         Ok(Outcome::Receipts(receipts))
     }
 
-    /// Whether a send is taken. Says how many messages it has.
-    fn vet_send(
+    /// Checks that a send is well-formed, correctly routed and within capacity. Returns the number of its messages.
+    fn validate_send(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         send: &QueueSend<'_>,
         batch: Option<&BatchKey<'_>>,
         queue: Option<u32>,
@@ -113,7 +113,7 @@ impl Queues {
         let (mut count, before) = (0, *pushed);
         for draft in Draft::each(send.drafts) {
             let draft = draft.map_err(|_| Code::BadMessage)?;
-            draft.vet()?;
+            draft.validate()?;
             pushed.add(&draft);
             count += 1;
             if pushed.count > SEND_MESSAGES_MAX {
@@ -130,167 +130,171 @@ impl Queues {
         {
             return Err(Code::TopicBehind);
         }
-        self.vet_room(send.name, queue, pushed).map(|()| count).or_else(|full| {
-            // What is not queued needs no room: a producer that asks again learns that it was taken.
+        self.validate_room(send.name, queue, pushed).map(|()| count).or_else(|full| {
+            // Only messages that would be queued need capacity. So a retrying producer learns that its messages were
+            // accepted, even if the queue is full.
             let (queue, mut needed) = (queue.ok_or(full)?, before);
             let mut remembers = false;
             for draft in Draft::each(send.drafts).flatten() {
-                match self.fate(ledger, queue, &draft, batch).0 {
-                    Fate::Queued => needed.add(&draft),
-                    Fate::Coalesced => remembers |= remembers_coalesced(ledger, &draft),
-                    Fate::Duplicate | Fate::Moved | Fate::Refused => {}
+                match self.send_status(registry, queue, &draft, batch).0 {
+                    SendStatus::Queued => needed.add(&draft),
+                    SendStatus::Coalesced => remembers |= remembers_coalesced(registry, &draft),
+                    SendStatus::Duplicate | SendStatus::Moved | SendStatus::Refused => {}
                 }
             }
             if needed.count > before.count {
-                self.vet_room(send.name, Some(queue), &needed)?;
+                self.validate_room(send.name, Some(queue), &needed)?;
             } else if remembers && !self.is_batch {
-                self.vet_memory(Some(queue))?;
+                self.validate_memory(Some(queue))?;
             }
             Ok(count)
         })
     }
 
-    /// The same beside other writes, where nobody is told of each message.
-    pub(super) fn vet_send_in_batch(
+    /// Validates a send within a batch of writes. A batch has no per-message receipts, so a moved or refused message
+    /// fails the whole send.
+    pub(super) fn validate_send_in_batch(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         send: &QueueSend<'_>,
         pushed: &mut Pushed,
     ) -> Result<(), Code> {
         let queue = self.queues.find(send.name);
-        self.vet_send(ledger, send, None, queue, pushed)?;
+        self.validate_send(registry, send, None, queue, pushed)?;
         let Some(queue) = queue else { return Ok(()) };
         Draft::each(send.drafts).flatten().try_for_each(|it| {
-            match self.fate(ledger, queue, &it, None).0 {
-                Fate::Moved => Err(Code::TopicChanged),
-                Fate::Refused => Err(Code::NotUnique),
-                Fate::Queued | Fate::Duplicate | Fate::Coalesced => Ok(()),
+            match self.send_status(registry, queue, &it, None).0 {
+                SendStatus::Moved => Err(Code::TopicChanged),
+                SendStatus::Refused => Err(Code::NotUnique),
+                SendStatus::Queued | SendStatus::Duplicate | SendStatus::Coalesced => Ok(()),
             }
         })
     }
 
-    /// What would become of a message, and the id of the one that it meets, or 0.
+    /// The status that a message would get, and the id of the message that it duplicates, conflicts with or replaces (0
+    /// if none).
     #[inline]
-    fn fate(
+    fn send_status(
         &self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         queue: u32,
         draft: &Draft<'_>,
         batch: Option<&BatchKey<'_>>,
-    ) -> (Fate, u64) {
+    ) -> (SendStatus, u64) {
         if draft.key().is_empty() {
-            return (Fate::Queued, 0);
+            return (SendStatus::Queued, 0);
         }
-        if let Some(id) = self.recall(ledger.clock(), queue, MemoKind::Dedup, draft.dedup) {
-            return (Fate::Duplicate, id);
+        if let Some(id) = self.recall(registry.clock(), queue, MemoKind::Dedup, draft.dedup) {
+            return (SendStatus::Duplicate, id);
         }
         if batch.is_some_and(|it| it.is_retry && draft.follows_batch_key(it.prefix)) {
-            return (Fate::Moved, 0);
+            return (SendStatus::Moved, 0);
         }
         let key = routing_key(draft, batch);
-        if !self.is_batch && self.is_stray(queue, key) && !self.holds(queue, draft.group) {
-            return (Fate::Moved, 0);
+        if !self.is_batch
+            && self.is_unmigrated_key(queue, key)
+            && !self.must_keep_group(queue, draft.group)
+        {
+            return (SendStatus::Moved, 0);
         }
-        match (draft.unique, self.queued_beside(queue, draft)) {
-            (Unique::Refuse, Some(id)) => (Fate::Refused, id),
-            (Unique::Coalesce, Some(id)) => (Fate::Coalesced, id),
-            (_, replaced) => (Fate::Queued, replaced.unwrap_or(0)),
+        match (draft.unique, self.conflicting_message(queue, draft)) {
+            (Unique::Refuse, Some(id)) => (SendStatus::Refused, id),
+            (Unique::Coalesce, Some(id)) => (SendStatus::Coalesced, id),
+            (_, replaced) => (SendStatus::Queued, replaced.unwrap_or(0)),
         }
     }
 
-    /// A partition keeps a group as long as it has messages or dead letters of it.
-    pub(super) fn holds(&self, queue: u32, group: &[u8]) -> bool {
+    /// True if a group must stay in this partition, because it still has messages or dead letters here.
+    pub(super) fn must_keep_group(&self, queue: u32, group: &[u8]) -> bool {
         let row = self.find_group(queue, group).map(|slot| &self.groups[slot]);
         let partition = self.queues[queue].partition.as_ref();
-        let has = row.is_some_and(|it| it.messages > 0 && !it.pace.is_detached)
-            || partition.is_some_and(|it| it.dead.groups.contains_key(group));
-        has && !mutant::on(Mutant::GroupLeftBehind)
+        row.is_some_and(|it| it.messages > 0 && !it.group_state.is_detached)
+            || partition.is_some_and(|it| it.dead.groups.contains_key(group))
     }
 
-    /// Of a unique message: the last one of its group, if that still waits for its first delivery.
-    fn queued_beside(&self, queue: u32, draft: &Draft<'_>) -> Option<u64> {
-        if draft.unique == Unique::No || mutant::on(Mutant::UniqueTwice) {
+    /// The message that a unique message conflicts with: the last of its group, if that has never been delivered.
+    fn conflicting_message(&self, queue: u32, draft: &Draft<'_>) -> Option<u64> {
+        if draft.unique == Unique::No {
             return None;
         }
-        let pace = &self.groups[self.find_group(queue, draft.group)?].pace;
-        let last = Some(pace.last).filter(|last| *last > pace.doomed)?;
+        let group_state = &self.groups[self.find_group(queue, draft.group)?].group_state;
+        let last = Some(group_state.last).filter(|last| *last > group_state.dead_letter_through)?;
         self.queues[queue].backlog.get(last)?;
-        self.dossiers.find(&last).is_none_or(|it| self.dossiers[it].delivery == 0).then_some(last)
+        self.message_rows
+            .find(&last)
+            .is_none_or(|it| self.message_rows[it].delivery == 0)
+            .then_some(last)
     }
 
     fn admit(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         queue: u32,
         draft: &Draft<'_>,
         batch: Option<&BatchKey<'_>>,
-    ) -> (Fate, u64) {
-        let (fate, met) = self.fate(ledger, queue, draft, batch);
-        if fate != Fate::Queued {
-            if fate == Fate::Coalesced && remembers_coalesced(ledger, draft) {
-                self.remember_push(ledger, queue, draft.dedup, met);
-                self.note_key(ledger, queue, draft.key());
+    ) -> (SendStatus, u64) {
+        let (send_status, existing) = self.send_status(registry, queue, draft, batch);
+        if send_status != SendStatus::Queued {
+            if send_status == SendStatus::Coalesced && remembers_coalesced(registry, draft) {
+                self.remember_push(registry, queue, draft.dedup, existing);
+                self.note_key(registry, queue, draft.key());
             }
-            self.total(queue, |it| it.duplicates += u64::from(fate == Fate::Duplicate));
-            return (fate, met);
+            self.total(queue, |it| {
+                it.duplicates += u64::from(send_status == SendStatus::Duplicate)
+            });
+            return (send_status, existing);
         }
-        let id = self.enqueue(ledger, queue, draft);
-        if met > 0 {
-            self.remove(ledger, &self.message(queue, met));
+        let id = self.enqueue(registry, queue, draft);
+        if existing > 0 {
+            self.remove(registry, &self.message(queue, existing));
         }
         if !draft.key().is_empty() {
-            self.remember_push(ledger, queue, draft.dedup, id);
-            self.note_key(ledger, queue, routing_key(draft, batch));
+            self.remember_push(registry, queue, draft.dedup, id);
+            self.note_key(registry, queue, routing_key(draft, batch));
         }
-        (fate, id)
+        (send_status, id)
     }
 
-    /// Appends a message for which there is room. Gives its id.
+    /// Appends a message, after the caller has checked capacity. Returns its id.
     #[inline(always)]
-    pub(super) fn enqueue(&mut self, ledger: &mut Ledger, queue: u32, draft: &Draft<'_>) -> u64 {
-        let (id, pushed, mut group) = (ledger.issue(), ledger.clock(), NIL);
+    pub(super) fn enqueue(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: u32,
+        draft: &Draft<'_>,
+    ) -> u64 {
+        let (id, pushed, mut group) = (registry.issue(), registry.clock(), NIL);
         if !draft.group.is_empty() {
-            group = self.group(ledger, queue, draft.group);
+            group = self.group(registry, queue, draft.group);
             self.join_group(group, id, draft);
         }
         let packed = MessageHandle::pack(draft.body(id).bytes(), draft.priority);
         let body = self.bodies.put(&draft.body(id), self.room.page_bytes);
         let mut message = self.insert(queue, MessageHandle { id, body, pushed, group, packed });
-        if is_delayed(draft) {
-            self.dossier(&mut message).state =
-                self.delayed(queue, ledger.expiry_clock() + millis(draft.delay_ms));
+        if draft.delay_ms > 0 {
+            self.message_row(&mut message).state =
+                self.delayed(queue, registry.expiry_clock() + millis(draft.delay_ms));
         }
         let ttl_ms =
             if draft.ttl_ms > 0 { draft.ttl_ms } else { self.queues[queue].policy().ttl_ms };
         if ttl_ms > 0 || !draft.tag.is_empty() {
-            let expires = expires(ledger.expiry_clock() + millis(draft.delay_ms), ttl_ms);
-            self.dossier(&mut message).rare =
-                Some(Box::new(Rare { expires, tag: draft.tag.into(), ..Rare::default() }));
+            let expires = expires(registry.expiry_clock() + millis(draft.delay_ms), ttl_ms);
+            self.message_row(&mut message).extras = Some(Box::new(MessageExtras {
+                expires,
+                tag: draft.tag.into(),
+                ..MessageExtras::default()
+            }));
         }
-        self.link(ledger, &message);
-        self.note(ledger, &message, Event::Pushed, 0);
+        self.link(registry, &message);
+        self.record_event(registry, &message, Event::Pushed, 0);
         id
-    }
-
-    /// Nothing is remembered of a send that was refused.
-    fn forget_refused(
-        &mut self,
-        ledger: &mut Ledger,
-        send: &QueueSend<'_>,
-        queue: Option<u32>,
-        code: Code,
-    ) {
-        if let Some(queue) = queue.filter(|_| remembers_refused(code)) {
-            let (drafts, id) = (Draft::each(send.drafts).flatten(), ledger.issued());
-            drafts.for_each(|draft| self.remember_push(ledger, queue, draft.dedup, id));
-        }
     }
 }
 
-impl Rare {
-    /// Nothing but such a payload.
-    pub(super) fn of_inline(inline: Box<[u8]>) -> Box<Rare> {
-        Box::new(Rare { inline, ..Rare::default() })
+impl MessageExtras {
+    /// Creates extras that have only an inline payload.
+    pub(super) fn of_inline(inline: Box<[u8]>) -> Box<MessageExtras> {
+        Box::new(MessageExtras { inline, ..MessageExtras::default() })
     }
 }
 
@@ -298,32 +302,16 @@ impl Rare {
 #[inline]
 fn routing_key<'a>(draft: &Draft<'a>, batch: Option<&BatchKey<'a>>) -> &'a [u8] {
     let batch = batch.filter(|it| draft.follows_batch_key(it.prefix));
-    batch.filter(|_| !mutant::on(Mutant::KeyedBatchSplits)).map_or(draft.key(), |it| it.key)
+    batch.map_or(draft.key(), |it| it.key)
 }
 
-/// A keyed batch that an earlier attempt spread over the partitions is not queued again.
-fn recognises_retries() -> bool {
-    !mutant::on(Mutant::SpreadBatchQueuedAgain)
+/// True if a coalesced message's deduplication id is recorded. The id then maps to the message that absorbed it, so a
+/// retry queues nothing even after that message is gone.
+fn remembers_coalesced(registry: &SessionRegistry, draft: &Draft<'_>) -> bool {
+    registry.level() >= Level::GATEWAYS && !draft.dedup.is_empty()
 }
 
-/// A coalesced message's deduplication id stands for the message that it met, so a retry queues nothing after that one is gone.
-fn remembers_coalesced(ledger: &Ledger, draft: &Draft<'_>) -> bool {
-    ledger.level() >= Level::GATEWAYS
-        && !draft.dedup.is_empty()
-        && !mutant::on(Mutant::CoalescedForgotten)
-}
-
-/// A deduplication id is remembered only with its message.
-fn remembers_refused(code: Code) -> bool {
-    mutant::on(Mutant::DedupWithoutMessage) && !matches!(code, Code::TooLarge | Code::BadMessage)
-}
-
-/// A message that is pushed with a delay is not ready before it.
-fn is_delayed(draft: &Draft<'_>) -> bool {
-    draft.delay_ms > 0 && !mutant::on(Mutant::PushDelayIgnored)
-}
-
-/// A time to live ends.
+/// The end of a time to live that starts at `from`; `None` if `ttl_ms` is 0.
 pub(super) fn expires(from: Elapsed, ttl_ms: u32) -> Option<Elapsed> {
-    (ttl_ms > 0 && !mutant::on(Mutant::MessageLivesOn)).then(|| from + millis(ttl_ms))
+    (ttl_ms > 0).then(|| from + millis(ttl_ms))
 }

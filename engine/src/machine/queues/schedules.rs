@@ -1,17 +1,17 @@
-//! Schedules: a message at each tick.
+//! Schedules, which push a message at each of their ticks.
 //!
-//! The machine has no calendar, and does not read what a schedule says. Whoever leads works the ticks out, and says each in a
-//! [`Strike`]. That is taken only if it names the tick that is next here: so each tick is taken once, whatever clocks say.
+//! The state machine has no calendar, and does not interpret a schedule's expression. The leader computes the ticks,
+//! and proposes each as a [`ScheduleTick`]. The entry takes effect only if it names the schedule's next tick, so each
+//! tick fires once, even if clocks disagree.
 
 use super::capacity::SCHEDULE_BYTES;
 use super::{LabelKey, Pushed, Queues};
 use crate::limits::SCHEDULES_MAX;
-use crate::machine::Turn;
+use crate::machine::ApplyContext;
 use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::collections::table;
 use crate::machine::collections::table::Table;
-use crate::machine::sessions::Ledger;
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::SessionRegistry;
 use crate::secret::Secret;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -20,21 +20,21 @@ use wire::bytes::{Put, Reader};
 use wire::message::QueueSchedule;
 use wire::queues::{Draft, Row, Schedule};
 
-/// A schedule's tick has come: the payload of a [`STRIKE`](crate::entry::kind::STRIKE) entry.
+/// A due tick of a schedule: the payload of a [`SCHEDULE_FIRE`](crate::entry::kind::SCHEDULE_FIRE) entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Strike {
+pub struct ScheduleTick {
     /// The schedule's number.
     pub schedule: u64,
-    /// The tick, in milliseconds since 1970; 0 = none was worked out so far.
+    /// The time of the tick, in Unix milliseconds; 0 if the schedule's first tick has not been computed yet.
     pub tick_ms: u64,
-    /// The one after it.
+    /// The time of the following tick.
     pub next_ms: u64,
-    /// Whether a message is pushed for it.
+    /// True if this tick pushes a message, false if it is skipped.
     pub pushes: bool,
 }
 
-impl Strike {
-    /// Its bytes.
+impl ScheduleTick {
+    /// Encodes the entry's payload.
     pub fn encode(self) -> Vec<u8> {
         let mut out = Vec::new();
         [self.schedule, self.tick_ms, self.next_ms].into_iter().for_each(|it| out.put_u64(it));
@@ -42,11 +42,11 @@ impl Strike {
         out
     }
 
-    /// Reads them.
-    pub fn decode(bytes: &[u8]) -> Option<Strike> {
+    /// Decodes the entry's payload.
+    pub fn decode(bytes: &[u8]) -> Option<ScheduleTick> {
         let mut from = Reader::new(bytes);
         let (schedule, tick_ms, next_ms) = (from.u64().ok()?, from.u64().ok()?, from.u64().ok()?);
-        Some(Strike { schedule, tick_ms, next_ms, pushes: from.u8().ok()? > 0 })
+        Some(ScheduleTick { schedule, tick_ms, next_ms, pushes: from.u8().ok()? > 0 })
     }
 }
 
@@ -55,7 +55,7 @@ pub(super) struct Schedules {
     pub(super) table: Table<Scheduled>,
     /// Slots, by next tick and number.
     by_tick: BTreeMap<(u64, u64), u32>,
-    /// The same, by queue and number.
+    /// Slots, by queue and number.
     by_queue: BTreeMap<(u32, u64), u32>,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Scheduled {
     key: SmallBytes,
     pub(super) queue: u32,
     pub(super) number: u64,
-    /// A [`Schedule`].
+    /// An encoded [`Schedule`].
     pub(super) bytes: Vec<u8>,
 }
 
@@ -87,14 +87,14 @@ impl Schedules {
         Schedules { table: Table::new(secret), by_tick: BTreeMap::new(), by_queue: BTreeMap::new() }
     }
 
-    /// Those of a queue, from a number on.
+    /// The schedules of a queue whose number is at least `from`.
     pub(super) fn of(&self, queue: u32, from: u64) -> impl Iterator<Item = &Scheduled> {
         self.by_queue.range((queue, from)..=(queue, u64::MAX)).map(|(_, slot)| &self.table[*slot])
     }
 }
 
 impl Queues {
-    /// All schedules with their numbers, the one first that ticks next.
+    /// All schedules with their numbers, ordered by next tick.
     pub(in crate::machine) fn next_ticks(&self) -> impl Iterator<Item = (u64, Schedule<'_>)> {
         self.schedules
             .by_tick
@@ -102,10 +102,11 @@ impl Queues {
             .map(|((_, number), slot)| (*number, self.schedules.table[*slot].get()))
     }
 
-    /// Makes, replaces or ends a schedule. One that ticks as before keeps its next tick.
+    /// Creates, replaces or removes a schedule. A replacement with the same expression and time zone keeps its next
+    /// tick.
     pub(super) fn schedule(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         it: &QueueSchedule<'_>,
     ) -> Result<(), Code> {
         let &QueueSchedule { priority, missed, name, label, when, zone, payload, .. } = it;
@@ -118,11 +119,13 @@ impl Queues {
             None if !self.quota(name).creates && self.version(found) == 0 => {
                 return Err(Code::TopicUnknown);
             }
-            None => self.vet_queues(usize::from(found.is_none())).and(self.vet_memory(found))?,
+            None => self
+                .validate_queues(usize::from(found.is_none()))
+                .and(self.validate_memory(found))?,
             Some(_) => {}
         }
         let (queue, before) = (
-            self.queue(name, wire::queues::Side::Live),
+            self.queue(name, wire::queues::SubQueue::Live),
             before.map(|slot| self.take_schedule(slot)),
         );
         if when.is_empty() {
@@ -135,35 +138,35 @@ impl Queues {
             same.map_or((0, 0, 0), |it| (it.next_ms, it.pushed, it.skipped));
         let schedule =
             Schedule { next_ms, pushed, skipped, priority, missed, label, when, zone, payload };
-        self.insert_schedule(queue, ledger.issue(), &schedule);
+        self.insert_schedule(queue, registry.issue(), &schedule);
         Ok(())
     }
 
-    /// A leader says that a tick has come.
-    pub(in crate::machine) fn strike(
+    /// Applies a tick that a leader has proposed.
+    pub(in crate::machine) fn fire_schedule(
         &mut self,
-        ledger: &mut Ledger,
-        strike: Strike,
-        turn: &mut Turn<'_>,
+        registry: &mut SessionRegistry,
+        tick: ScheduleTick,
+        context: &mut ApplyContext<'_>,
     ) {
-        let found = self.schedules.by_tick.get(&(strike.tick_ms, strike.schedule)).copied();
-        let Some(slot) = found.filter(|_| strike.next_ms > strike.tick_ms) else { return };
+        let found = self.schedules.by_tick.get(&(tick.tick_ms, tick.schedule)).copied();
+        let Some(slot) = found.filter(|_| tick.next_ms > tick.tick_ms) else { return };
         let row = self.take_schedule(slot);
-        let mut schedule = Schedule { next_ms: next_tick(strike), ..row.get() };
+        let mut schedule = Schedule { next_ms: tick.next_ms, ..row.get() };
         let (draft, mut pushed) = (
             Draft { priority: schedule.priority, ..Draft::of(schedule.payload) },
             Pushed::default(),
         );
         pushed.add(&draft);
-        let pushes = strike.pushes && !ledger.is_foreign_row(&self.queues[row.queue].name);
-        if pushes && self.vet_room(&[], Some(row.queue), &pushed).is_ok() {
-            self.enqueue(ledger, row.queue, &draft);
+        let pushes = tick.pushes && !registry.is_foreign_row(&self.queues[row.queue].name);
+        if pushes && self.validate_room(&[], Some(row.queue), &pushed).is_ok() {
+            self.enqueue(registry, row.queue, &draft);
             schedule.pushed += 1;
         } else {
-            schedule.skipped += u64::from(strike.tick_ms > 0);
+            schedule.skipped += u64::from(tick.tick_ms > 0);
         }
         self.insert_schedule(row.queue, row.number, &schedule);
-        self.advance(ledger, row.queue, turn);
+        self.advance(registry, row.queue, context);
     }
 
     pub(super) fn insert_schedule(&mut self, queue: u32, number: u64, schedule: &Schedule<'_>) {
@@ -175,29 +178,23 @@ impl Queues {
         self.charge(queue, SCHEDULE_BYTES);
     }
 
-    /// Ends a queue's schedules, as far as the steps go.
-    pub(super) fn drop_schedules(&mut self, queue: u32, turn: &mut Turn<'_>) {
+    /// Removes a queue's schedules, within the step budget.
+    pub(super) fn drop_schedules(&mut self, queue: u32, context: &mut ApplyContext<'_>) {
         let all = (queue, 0)..=(queue, u64::MAX);
-        while turn.steps > 0
+        while context.steps > 0
             && let Some((_, &slot)) = self.schedules.by_queue.range(all.clone()).next()
         {
-            turn.step();
+            context.step();
             self.take_schedule(slot);
         }
     }
 
     fn take_schedule(&mut self, slot: u32) -> Scheduled {
-        self.keep_schedule(slot);
+        self.save_schedule(slot);
         let row = self.schedules.table.remove(slot);
         assert_eq!(self.schedules.by_tick.remove(&(row.get().next_ms, row.number)), Some(slot));
         assert_eq!(self.schedules.by_queue.remove(&(row.queue, row.number)), Some(slot));
         self.charge(row.queue, -SCHEDULE_BYTES);
         row
     }
-}
-
-/// A tick that was taken is not the next one any more, also if it came late.
-fn next_tick(strike: Strike) -> u64 {
-    let stays = mutant::on(Mutant::TickDoubled) && strike.pushes;
-    if stays { strike.tick_ms } else { strike.next_ms }
 }

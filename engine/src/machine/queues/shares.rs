@@ -1,4 +1,4 @@
-//! The use of the queue tables, by everybody and by one tenant, and what a request adds to them.
+//! The usage of the queue tables, in total and per tenant, and the growth that a request would cause.
 
 use super::capacity::{HANDLE_BYTES, MEMO_BYTES, SCHEDULE_BYTES};
 use super::{LabelKey, Queue, Queues};
@@ -9,9 +9,9 @@ use wire::auth::{Need, Rights, Scope, Verb, Verbs};
 use wire::message::{
     QueueConfigure, QueuePop, QueuePush, QueueReceive, QueueRequest, QueueSend, QueueSendKeyed,
 };
-use wire::queues::{PolicyAction, Side};
+use wire::queues::{PolicyAction, SubQueue};
 
-/// The verbs with which a tenant can make a queue take room.
+/// The permissions with which a tenant can increase a queue's usage.
 const FILLING: Verbs = Verbs::of(&[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage]);
 
 impl Queues {
@@ -43,7 +43,7 @@ impl Queues {
             tally.step(self.queues.slots(), |slot| own(slot).map(|it| weigh(it)))
         };
         match table {
-            SharedTable::Queues => sum(|it| it.sides.is_none().into()),
+            SharedTable::Queues => sum(|it| it.sub_queues.is_none().into()),
             SharedTable::Partitions => sum(|it| it.partition.is_some().into()),
             SharedTable::QueueMemory => sum(|it| it.memory),
             SharedTable::QueueDisk => sum(|it| it.counts.bytes),
@@ -86,15 +86,16 @@ impl Queues {
                 add(SharedTable::Queues, self.find(name, side).is_none().into());
             }
             Q::QueueSchedule(it) if !it.when.is_empty() => {
-                let key =
-                    self.find(it.name, Side::Live).map(|queue| LabelKey::new(queue, 0, it.label));
+                let key = self
+                    .find(it.name, SubQueue::Live)
+                    .map(|queue| LabelKey::new(queue, 0, it.label));
                 if key.is_none_or(|key| self.schedules.table.find(key.get()).is_none()) {
                     add(SharedTable::Schedules, 1);
                     add(SharedTable::Queues, new_queues(it.name));
                     add(SharedTable::QueueMemory, SCHEDULE_BYTES as u64);
                 }
             }
-            Q::QueueMark(it) if !self.has_mark(it.name, it.reader) => {
+            Q::QueueMark(it) if !self.has_offset(it.name, it.reader) => {
                 add(SharedTable::QueueMemory, MEMO_BYTES as u64);
             }
             Q::QueueConfigure(it) => self.topic_growth(&it, add),

@@ -1,22 +1,24 @@
-//! What happened to messages lately, and how often. It is no state: each replica notes what it applies.
+//! Message metrics, and a sampled trace of recent state transitions. Neither is replicated state: each replica records
+//! what it applies.
 
 use super::Queues;
 use super::messages::{MessageHandle, MessageState, QueueMessage};
-use crate::limits::{MESSAGES_LOOKED_MAX, TRANSITIONS_MAX};
+use crate::limits::{MESSAGES_SCANNED_MAX, TRANSITIONS_MAX};
 use crate::machine::collections::slab::NIL;
-use crate::machine::sessions::Ledger;
+use crate::machine::sessions::SessionRegistry;
 use crate::time::Elapsed;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use wire::queues::{Event, Row, Transition};
 
-/// A cursor is an entry's index, and in so many bits the how manieth transition of it: the same on every replica.
+/// The low bits of a cursor, which number the transitions within one entry. The high bits are the entry's index, so
+/// cursors are the same on every replica.
 const NTH_BITS: u32 = 16;
 
 /// The last transitions of a shard's messages.
 #[derive(Default)]
 pub(super) struct Transitions {
-    /// The index of the entry that is being applied, as far as anybody said.
+    /// The index of the entry that is being applied, as last given to [`Queues::set_index`].
     index: u64,
     noted: VecDeque<NotedTransition>,
 }
@@ -32,7 +34,7 @@ struct NotedTransition {
 }
 
 impl MessageHandle {
-    /// For how long it has been in its queue, in microseconds; 0 = not known.
+    /// The time since the message entered its queue, in microseconds; 0 if unknown.
     #[inline]
     pub(super) fn age_us(&self, now: Elapsed) -> u64 {
         if self.pushed == Elapsed::ZERO { 0 } else { now.0.saturating_sub(self.pushed.0) / 1_000 }
@@ -45,17 +47,17 @@ impl Queues {
         self.transitions.index
     }
 
-    /// The entry of this index is applied next.
+    /// Sets the index of the entry that is about to be applied.
     #[inline]
     pub(in crate::machine) fn set_index(&mut self, index: u64) {
         self.transitions.index = index;
     }
 
-    /// Something happened to a message.
+    /// Counts a message's event in the metrics, and traces it if the queue is a partition.
     #[inline(always)]
-    pub(super) fn note(
+    pub(super) fn record_event(
         &mut self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         message: &QueueMessage,
         event: Event,
         other: u64,
@@ -70,27 +72,30 @@ impl Queues {
                 _ => {}
             }
         }
-        if let Some([live, ..]) = row.sides {
-            self.trace(ledger, live, message, event, other);
+        if let Some([live, ..]) = row.sub_queues {
+            self.trace(registry, live, message, event, other);
         }
     }
 
     fn trace(
         &mut self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         live: u32,
         message: &QueueMessage,
         event: Event,
         other: u64,
     ) {
-        let (it, id) =
-            (self.queues[live].partition.as_ref().expect("it has sides"), message.handle.id);
-        // Ids may come in strides.
+        let (it, id) = (
+            self.queues[live].partition.as_ref().expect("the queue is a partition"),
+            message.handle.id,
+        );
+        // Hash the id before sampling, because a queue's ids may have a regular stride.
         let drawn = (id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
         if drawn.checked_rem(it.policy.trace_one_in) != Some(0) {
             return;
         }
-        let other = if event == Event::Delivered { self.consumer(ledger, message) } else { other };
+        let other =
+            if event == Event::Delivered { self.consumer(registry, message) } else { other };
         let Transitions { index, noted } = &mut self.transitions;
         let cursor = noted.back().map_or(0, |last| last.cursor + 1).max(*index << NTH_BITS);
         if noted.len() == TRANSITIONS_MAX {
@@ -99,38 +104,43 @@ impl Queues {
         noted.push_back(NotedTransition {
             cursor,
             partition: it.number,
-            at: ledger.clock(),
+            at: registry.clock(),
             id,
             other,
             event,
         });
     }
 
-    /// What stands for the session that has a message; 0 = none has.
-    pub(super) fn consumer(&self, ledger: &Ledger, message: &QueueMessage) -> u64 {
+    /// The public owner number of the session that has a message in flight; 0 if it is not in flight.
+    pub(super) fn consumer(&self, registry: &SessionRegistry, message: &QueueMessage) -> u64 {
         match self.state(message) {
             MessageState::InFlight { session, .. } => {
-                wire::detail::owner(ledger.session_id(session).0)
+                wire::detail::owner(registry.session_id(session).0)
             }
             MessageState::Ready | MessageState::Delayed { .. } => 0,
         }
     }
 
-    /// A message is delivered for the so manieth time.
+    /// Records the dwell time of a first delivery, or counts a redelivery.
     #[inline(always)]
-    pub(super) fn note_dwell(&mut self, ledger: &Ledger, message: &QueueMessage, delivery: u32) {
+    pub(super) fn note_dwell(
+        &mut self,
+        registry: &SessionRegistry,
+        message: &QueueMessage,
+        delivery: u32,
+    ) {
         if delivery > 1 {
             return self.total(message.queue, |it| it.redelivered += 1);
         }
-        let dwell_us = message.handle.age_us(ledger.clock());
+        let dwell_us = message.handle.age_us(registry.clock());
         self.total(message.queue, |it| it.dwell_us = it.dwell_us.wrapping_add(dwell_us));
         if message.handle.group != NIL {
-            let lately = &mut self.groups.rows_mut()[message.handle.group].dwell_us;
-            *lately = if *lately == 0 { dwell_us } else { (*lately * 7 + dwell_us) / 8 };
+            let average = &mut self.groups.rows_mut()[message.handle.group].dwell_us;
+            *average = if *average == 0 { dwell_us } else { (*average * 7 + dwell_us) / 8 };
         }
     }
 
-    /// Appends a partition's transitions from a cursor on. Says where to go on.
+    /// Writes a partition's transitions, starting at the cursor `from`. Returns the next cursor.
     pub(super) fn put_transitions(
         &self,
         queue: u32,
@@ -142,7 +152,7 @@ impl Queues {
             (&self.transitions.noted, self.queues[queue].partition.as_ref().map(|it| it.number));
         let later = noted.range(noted.partition_point(|it| it.cursor < from)..);
         for (count, it) in later.filter(|it| Some(it.partition) == number).enumerate() {
-            if count == MESSAGES_LOOKED_MAX {
+            if count == MESSAGES_SCANNED_MAX {
                 return it.cursor;
             }
             let (index, ago_us) = (it.cursor >> NTH_BITS, now.0.saturating_sub(it.at.0) / 1_000);

@@ -1,8 +1,8 @@
-//! Compatibility with feature levels below [`Level::BOUNDED`], at which a session's row is
+//! Compatibility with feature levels below [`Level::BOUNDED_WORK`], at which a session's row is
 //! removed when the session ends. Only the ids of the last [`SESSIONS_ENDED_MAX`] ended sessions are remembered.
 
-use super::rows::{Session, SessionState, remembered};
-use super::{Ledger, Owned, Timer, gives_grants_back};
+use super::rows::{Session, SessionState, retention_deadline};
+use super::{Owned, SessionRegistry, Timer};
 use crate::ids::SessionId;
 use crate::level::Level;
 use crate::limits::SESSIONS_ENDED_MAX;
@@ -37,7 +37,7 @@ impl EndedIds {
     }
 }
 
-impl Ledger {
+impl SessionRegistry {
     /// Everything that a session owns, ordered by number.
     #[cold]
     pub(in crate::machine) fn all_owned(&self, session: u32) -> Vec<(u64, Owned)> {
@@ -47,23 +47,23 @@ impl Ledger {
     /// Removes a session that owns nothing, and remembers its id.
     #[cold]
     pub(in crate::machine) fn remove_session(&mut self, slot: u32) {
-        assert!(self.level < Level::BOUNDED, "at newer levels an ended session keeps its row");
+        assert!(self.level < Level::BOUNDED_WORK, "at newer levels an ended session keeps its row");
         let session = self.sessions.table.remove(slot);
-        assert!(session.owned.is_empty() || !gives_grants_back(), "an ended session has nothing");
+        assert!(session.owned.is_empty(), "an ended session has nothing");
         assert!(session.waits == 0, "an ended session waits for nothing");
         self.timers.disarm_session(session.deadline, session.number);
         self.sessions.ended.remember(session.id);
     }
 
-    /// Turns the remembered ids into rows that expire by time. Called when the shard reaches `BOUNDED`.
+    /// Turns the remembered ids into rows that expire by time. Called when the shard reaches `BOUNDED_WORK`.
     #[cold]
     pub(super) fn remember_by_time(&mut self) {
         for id in core::mem::take(&mut self.sessions.ended).order {
-            let (number, deadline) = (self.issue(), remembered(self.clock));
+            let (number, deadline) = (self.issue(), retention_deadline(self.clock));
             let ended = SessionState::Ended;
             let row = Session { state: ended, ..Session::new(id, number, 0, deadline) };
             let slot = self.sessions.table.insert(row);
-            self.sessions.over += 1;
+            self.sessions.ended_count += 1;
             self.timers.arm(deadline, number, Timer::SessionForget(slot));
         }
     }
@@ -74,7 +74,7 @@ impl Ledger {
         self.sessions.ended.order.iter().for_each(|id| out.put(&id.0));
     }
 
-    /// Reads one of those ids.
+    /// Reads the id of one ended session from a snapshot's header.
     #[cold]
     pub(in crate::machine) fn read_ended(
         &mut self,

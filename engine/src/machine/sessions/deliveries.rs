@@ -3,26 +3,26 @@
 //! One waiting receive keeps up to 16,384 later outcomes in the window, each with up to 256 receipts. A repeated receive is answered
 //! only with the deliveries that are still in flight. Once none is, the receipts can be dropped without changing any answer.
 
-use super::Ledger;
-use super::window::Remembered;
+use super::SessionRegistry;
+use super::window::CallState;
 use crate::machine::Outcome;
 use wire::queues::Receipt;
 
-/// How many calls follow an outcome before it is first looked at. It is looked at again whenever that number has doubled.
-const FIRST_LOOK: usize = 256;
+/// The age, in later calls, at which an outcome is first checked. It is checked again each time its age doubles.
+const FIRST_CHECK_AGE: usize = 256;
 
-impl Ledger {
-    /// A session makes another receive: frees the receipts of a few older ones whose deliveries have all ended.
+impl SessionRegistry {
+    /// Frees the receipts of a few older receives whose deliveries have all ended. Called for each new receive.
     #[inline]
     pub(in crate::machine) fn forget_ended_deliveries(
         &mut self,
         session: u32,
         is_in_flight: impl Fn(Receipt) -> bool,
     ) {
-        let Some(window) = &mut self.sessions.table.row_mut(session).apart else { return };
-        let mut age = FIRST_LOOK;
+        let Some(window) = &mut self.sessions.table.row_mut(session).separate else { return };
+        let mut age = FIRST_CHECK_AGE;
         while let Some(at) = window.calls.len().checked_sub(age) {
-            if let Remembered::Outcome(Outcome::Deliveries(rows)) = &mut window.calls[at].1
+            if let CallState::Outcome(Outcome::Deliveries(rows)) = &mut window.calls[at].1
                 && rows.is_listed()
                 && !rows.iter().any(&is_in_flight)
             {

@@ -6,50 +6,49 @@
 //! - Rows are stored in ring buffers, selected by the lock's name. A busy lock displaces the history of only the few locks in its ring.
 //! - Deadlocks and revocations have rings of their own, which ordinary traffic does not displace.
 
-use super::{Ask, Ledger, Owner, Wait};
+use super::{Owner, SessionRegistry, Wait, WaitRequest};
 use crate::ids::SessionId;
 use crate::limits::{
-    LOCK_BUSY_SHOWN_MAX, LOCK_DEADLOCKS_NOTED_MAX, LOCK_LIST_BYTES_MAX, LOCK_PAST_RINGS,
-    LOCK_PAST_ROWS, LOCK_TAKEN_NOTED_MAX,
+    LOCK_BUSY_SHOWN_MAX, LOCK_HISTORY_DEADLOCKS_MAX, LOCK_HISTORY_REVOCATIONS_MAX,
+    LOCK_HISTORY_RINGS, LOCK_HISTORY_ROWS, LOCK_LIST_BYTES_MAX,
 };
 use crate::machine::collections::table::Probe;
 use crate::machine::{Outcome, View};
-use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
-use crate::status::Stays;
+use crate::status::DurationTotals;
 use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use wire::message::{LockJournal, LockMode, LockPast, Told};
-use wire::past::{Broken, Busy, Ended, Forced, Stay};
+use wire::message::{HistoryReport, LockJournal, LockMode, LockPast};
+use wire::past::{Activity, Deadlock, EndReason, Forced, GrantOrWait};
 use wire::{Code, Detail, detail};
 
-/// Bytes of a lock's name and of a note that a row keeps.
+/// The lengths to which a row truncates a lock's name and a note.
 const NAME_BYTES: usize = 39;
 const NOTE_BYTES: usize = 47;
 
-/// What happened lately.
-pub(super) struct Past {
-    /// When the first row was written.
+/// The recent history of a shard's locks.
+pub(super) struct LockHistory {
+    /// The time at which the first row was written.
     begun: Elapsed,
-    /// All rings, one behind the other; none before the first row.
-    rows: Vec<Over>,
-    /// Of the locks' table: a name stands here for what it is found by there.
+    /// All ring buffers, concatenated. Allocated with the first row.
+    rows: Vec<HistoryRow>,
+    /// The hash key of the lock table, so that a lock's cached hash identifies it here too.
     secret: Secret,
     /// How many rows were written to each ring.
-    written: [u64; LOCK_PAST_RINGS],
+    written: [u64; LOCK_HISTORY_RINGS],
     deadlocks: VecDeque<(Elapsed, Detail<'static>)>,
-    taken: VecDeque<TakenAway>,
-    /// All grants that are over, and all waits.
-    held: Stays,
-    waited: Stays,
+    taken: VecDeque<Revocation>,
+    /// Duration statistics of all finished grants, and of all finished waits.
+    held: DurationTotals,
+    waited: DurationTotals,
 }
 
-/// A grant or a wait that is over.
+/// A finished grant or wait.
 #[derive(Clone, Copy)]
-struct Over {
-    /// Stands for the lock's name.
+struct HistoryRow {
+    /// The hash of the lock's name.
     lock: u64,
     since: Elapsed,
     until: Elapsed,
@@ -58,48 +57,48 @@ struct Over {
     number: u64,
     weight: u32,
     mode: LockMode,
-    end: Ended,
+    end: EndReason,
     name: Text<NAME_BYTES>,
     note: Text<NOTE_BYTES>,
 }
 
-/// The beginning of a text.
+/// The first `N` bytes of a text.
 #[derive(Clone, Copy, Debug)]
 struct Text<const N: usize> {
-    /// Of the whole text.
+    /// The length before truncation.
     length: u16,
     bytes: [u8; N],
 }
 
-/// A lock that was taken away by force.
-struct TakenAway {
+/// The record of a lock that was revoked by force.
+struct Revocation {
     at: Elapsed,
     fence: u64,
-    /// None: nobody held it, and it was closed.
+    /// The holder's session; `None` if the lock was only closed by a minimum hold.
     from: Option<SessionId>,
     by: SessionId,
     name: Box<[u8]>,
     reason: Box<[u8]>,
 }
 
-/// A grant or a wait that ends now.
-pub(in crate::machine) struct EndsNow<'a> {
+/// A grant or wait that is ending, as passed to the history.
+pub(in crate::machine) struct HistoryEvent<'a> {
     pub(in crate::machine) lock: &'a [u8],
-    /// Of its name, if that is known.
+    /// The hash of the lock's name, if the caller has it.
     pub(in crate::machine) probe: Option<Probe>,
     pub(in crate::machine) owner: Owner,
     pub(in crate::machine) number: u64,
     pub(in crate::machine) since: Elapsed,
     pub(in crate::machine) mode: LockMode,
     pub(in crate::machine) weight: u32,
-    pub(in crate::machine) end: Ended,
+    pub(in crate::machine) end: EndReason,
     pub(in crate::machine) note: &'a [u8],
 }
 
 impl<const N: usize> Text<N> {
     const NONE: Text<N> = Text { length: 0, bytes: [0; N] };
 
-    /// Becomes the beginning of another text.
+    /// Stores the first `N` bytes of `text`.
     fn set(&mut self, text: &[u8]) {
         let kept = text.len().min(N);
         self.bytes[..kept].copy_from_slice(&text[..kept]);
@@ -115,59 +114,59 @@ impl<const N: usize> Text<N> {
     }
 }
 
-impl Past {
-    pub(super) const fn new(secret: Secret) -> Past {
-        Past {
+impl LockHistory {
+    pub(super) const fn new(secret: Secret) -> LockHistory {
+        LockHistory {
             begun: Elapsed::ZERO,
             rows: Vec::new(),
             secret,
-            written: [0; LOCK_PAST_RINGS],
+            written: [0; LOCK_HISTORY_RINGS],
             deadlocks: VecDeque::new(),
             taken: VecDeque::new(),
-            held: Stays::NONE,
-            waited: Stays::NONE,
+            held: DurationTotals::NONE,
+            waited: DurationTotals::NONE,
         }
     }
 
-    /// The next row of a lock's ring, to be written.
-    fn next_row(&mut self, lock: u64, now: Elapsed) -> &mut Over {
+    /// Advances a lock's ring, and returns the row to overwrite.
+    fn next_row(&mut self, lock: u64, now: Elapsed) -> &mut HistoryRow {
         if self.rows.is_empty() {
             self.begun = now;
-            self.rows = alloc::vec![Over::NOTHING; LOCK_PAST_RINGS * LOCK_PAST_ROWS];
+            self.rows = alloc::vec![HistoryRow::NOTHING; LOCK_HISTORY_RINGS * LOCK_HISTORY_ROWS];
         }
-        assert!(now >= self.begun, "what is over later is written later");
+        assert!(now >= self.begun, "rows are written in time order");
         let ring = ring_of(lock);
-        let at = ring * LOCK_PAST_ROWS + place(self.written[ring]);
+        let at = ring * LOCK_HISTORY_ROWS + place(self.written[ring]);
         self.written[ring] += 1;
         &mut self.rows[at]
     }
 
-    /// What stands for a lock's name.
+    /// The hash that identifies a lock's rows. A collision only mixes the histories of two locks.
     fn lock(&self, name: &[u8]) -> u64 {
-        stands_for(&Probe::of(self.secret.hash(name)))
+        Probe::of(self.secret.hash(name)).number()
     }
 
-    /// The rows of a ring, the last one first.
-    fn ring(&self, ring: usize) -> impl Iterator<Item = &Over> {
+    /// The rows of a ring, newest first.
+    fn ring(&self, ring: usize) -> impl Iterator<Item = &HistoryRow> {
         let written = self.written[ring];
-        let kept = written.min(LOCK_PAST_ROWS as u64);
+        let kept = written.min(LOCK_HISTORY_ROWS as u64);
         let places = (written - kept..written).rev().map(place);
-        places.map(move |place| &self.rows[ring * LOCK_PAST_ROWS + place])
+        places.map(move |place| &self.rows[ring * LOCK_HISTORY_ROWS + place])
     }
 
-    /// From when on a ring has all that happened.
-    fn reaches(&self, ring: usize) -> Elapsed {
-        match self.written[ring] > LOCK_PAST_ROWS as u64 {
+    /// The time since which a ring's history is complete.
+    fn complete_since(&self, ring: usize) -> Elapsed {
+        match self.written[ring] > LOCK_HISTORY_ROWS as u64 {
             true => self.ring(ring).last().map_or(self.begun, |oldest| oldest.until),
             false => self.begun,
         }
     }
 
-    /// The busiest locks, as far as the rings tell: those with the most grants and waits in a time.
-    fn busiest(&self, now: Elapsed) -> Vec<Busy<'_>> {
+    /// The locks with the highest rate of grants and waits in the recorded history.
+    fn busiest(&self, now: Elapsed) -> Vec<Activity<'_>> {
         let mut all = Vec::new();
-        for ring in 0..LOCK_PAST_RINGS {
-            let within_ms = millis_since(self.reaches(ring), now);
+        for ring in 0..LOCK_HISTORY_RINGS {
+            let within_ms = millis_since(self.complete_since(ring), now);
             let first = all.len();
             let mut locks: Vec<u64> = Vec::new();
             for row in self.ring(ring) {
@@ -176,7 +175,14 @@ impl Past {
                 if known.is_none() {
                     let (name, is_cut) = (row.name.get(), u8::from(row.name.is_cut()));
                     locks.push(row.lock);
-                    all.push(Busy { grants: 0, waits: 0, waited_ms: 0, within_ms, is_cut, name });
+                    all.push(Activity {
+                        grants: 0,
+                        waits: 0,
+                        waited_ms: 0,
+                        within_ms,
+                        is_cut,
+                        name,
+                    });
                 }
                 let busy = &mut all[first + at];
                 if row.end.is_of_wait() {
@@ -187,15 +193,15 @@ impl Past {
                 }
             }
         }
-        let rate = |it: &Busy<'_>| u64::from(it.grants + it.waits) * 1_000_000 / it.within_ms;
+        let rate = |it: &Activity<'_>| u64::from(it.grants + it.waits) * 1_000_000 / it.within_ms;
         all.sort_by_key(|busy| core::cmp::Reverse((rate(busy), busy.name)));
         all.truncate(LOCK_BUSY_SHOWN_MAX);
         all
     }
 }
 
-impl Over {
-    const NOTHING: Over = Over {
+impl HistoryRow {
+    const NOTHING: HistoryRow = HistoryRow {
         lock: 0,
         since: Elapsed::ZERO,
         until: Elapsed::ZERO,
@@ -204,7 +210,7 @@ impl Over {
         number: 0,
         weight: 0,
         mode: LockMode::Shared,
-        end: Ended::Released,
+        end: EndReason::Released,
         name: Text::NONE,
         note: Text::NONE,
     };
@@ -213,8 +219,8 @@ impl Over {
         if self.since == Elapsed::ZERO { 0 } else { millis_since(self.since, self.until) }
     }
 
-    fn told(&self, now: Elapsed) -> Stay<'_> {
-        Stay {
+    fn as_wire(&self, now: Elapsed) -> GrantOrWait<'_> {
+        GrantOrWait {
             ended_ms: millis_since(self.until, now),
             lasted_ms: self.lasted_ms(),
             owner: detail::owner(self.session.0),
@@ -228,20 +234,22 @@ impl Over {
     }
 }
 
-impl Ledger {
-    /// A grant or a wait is over.
+impl SessionRegistry {
+    /// Records a finished grant or wait.
     #[inline(never)]
-    pub(in crate::machine) fn note_over(&mut self, it: &EndsNow<'_>) {
-        assert!(it.since <= self.clock, "what is over had begun");
+    pub(in crate::machine) fn record_history(&mut self, it: &HistoryEvent<'_>) {
+        assert!(it.since <= self.clock, "a grant or wait starts before it ends");
         if self.is_foreign_row(it.lock) {
             return;
         }
         let (session, until) = (self.session_id(it.owner.session), self.clock);
-        let lock = it.probe.as_ref().map_or_else(|| self.past.lock(it.lock), stands_for);
-        let all = if it.end.is_of_wait() { &mut self.past.waited } else { &mut self.past.held };
+        let lock =
+            it.probe.as_ref().map_or_else(|| self.history.lock(it.lock), |probe| probe.number());
+        let all =
+            if it.end.is_of_wait() { &mut self.history.waited } else { &mut self.history.held };
         all.add(it.since, until);
-        // A row is written where it lies: it is large, and written with each release.
-        let row = self.past.next_row(lock, until);
+        // Update the row in place, because it is large and every release writes one.
+        let row = self.history.next_row(lock, until);
         (row.lock, row.since, row.until, row.session) = (lock, it.since, until, session);
         (row.transaction, row.number) = (it.owner.transaction.id, it.number);
         (row.weight, row.mode, row.end) = (it.weight, it.mode, it.end);
@@ -249,20 +257,22 @@ impl Ledger {
         row.note.set(it.note);
     }
 
-    /// The grants that are over, and the waits, since this replica began.
-    pub(in crate::machine) fn stays(&self) -> [Stays; 2] {
-        [self.past.held, self.past.waited]
+    /// Duration statistics of finished grants and of finished waits, since this replica started.
+    pub(in crate::machine) fn lock_durations(&self) -> [DurationTotals; 2] {
+        [self.history.held, self.history.waited]
     }
 
-    /// A wait is over, perhaps one for a lock.
+    /// Records a finished wait, if it was for a lock.
     pub(super) fn note_waited(&mut self, number: u64, wait: &Wait, outcome: &Outcome) {
         let Some(owner) = wait.ask.owner(wait.session) else { return };
         let (mode, weight) = match wait.ask {
-            Ask::Lock { claim, .. } => (claim.mode, claim.weight),
-            Ask::Upgrade { .. } | Ask::Pop { .. } | Ask::Receive(_) => (LockMode::Exclusive, 0),
+            WaitRequest::Lock { claim, .. } => (claim.mode, claim.weight),
+            WaitRequest::Upgrade { .. } | WaitRequest::Pop { .. } | WaitRequest::Receive(_) => {
+                (LockMode::Exclusive, 0)
+            }
         };
         let (lock, note, since, end) = (&wait.name, &wait.note, wait.since, end_of(outcome));
-        self.note_over(&EndsNow {
+        self.record_history(&HistoryEvent {
             lock,
             probe: None,
             owner,
@@ -275,45 +285,49 @@ impl Ledger {
         });
     }
 
-    /// A deadlock was broken.
-    pub(in crate::machine) fn note_deadlock(&mut self, circle: &Detail<'static>) {
-        let report = (self.clock, circle.clone());
-        keep_last(&mut self.past.deadlocks, report, LOCK_DEADLOCKS_NOTED_MAX);
+    /// Records a deadlock that was broken.
+    pub(in crate::machine) fn note_deadlock(&mut self, cycle: &Detail<'static>) {
+        let report = (self.clock, cycle.clone());
+        push_bounded(&mut self.history.deadlocks, report, LOCK_HISTORY_DEADLOCKS_MAX);
     }
 
-    /// A lock was taken away by force.
+    /// Records that session `by` has revoked a lock from session `from`.
     pub(in crate::machine) fn note_forced(
         &mut self,
-        (name, fence): (&[u8], u64),
-        (from, by): (Option<u32>, u32),
+        name: &[u8],
+        fence: u64,
+        from: Option<u32>,
+        by: u32,
         reason: &[u8],
     ) {
         assert!(fence <= self.issued, "a fence was issued");
         let (from, by) = (from.map(|from| self.session_id(from)), self.session_id(by));
         let (at, name, reason) = (self.clock, name.into(), reason.into());
-        let taken = TakenAway { at, fence, from, by, name, reason };
-        keep_last(&mut self.past.taken, taken, LOCK_TAKEN_NOTED_MAX);
+        let taken = Revocation { at, fence, from, by, name, reason };
+        push_bounded(&mut self.history.taken, taken, LOCK_HISTORY_REVOCATIONS_MAX);
     }
 
-    /// What a read shows of what happened.
-    pub(in crate::machine) fn look_back(
+    /// Answers a read of the lock history.
+    pub(in crate::machine) fn read_history(
         &self,
         asked: &LockJournal<'_>,
         now: Elapsed,
     ) -> View<'static> {
-        let (past, mut rows) = (&self.past, Vec::new());
-        let lock = past.lock(asked.lock);
+        let (history, mut rows) = (&self.history, Vec::new());
+        let lock = history.lock(asked.lock);
         match asked.told {
-            Told::Lock => {
-                let of_lock = past.ring(ring_of(lock)).filter(|row| row.lock == lock);
-                of_lock.for_each(|row| row.told(now).write(&mut rows));
+            HistoryReport::Lock => {
+                let of_lock = history.ring(ring_of(lock)).filter(|row| row.lock == lock);
+                of_lock.for_each(|row| row.as_wire(now).write(&mut rows));
             }
-            Told::Busiest => past.busiest(now).iter().for_each(|busy| busy.write(&mut rows)),
-            Told::Deadlocks => past.deadlocks.iter().rev().for_each(|(at, circle)| {
-                let (ended_ms, circle) = (millis_since(*at, now), circle.clone());
-                Broken { ended_ms, circle }.write(&mut rows);
+            HistoryReport::Busiest => {
+                history.busiest(now).iter().for_each(|busy| busy.write(&mut rows))
+            }
+            HistoryReport::Deadlocks => history.deadlocks.iter().rev().for_each(|(at, cycle)| {
+                let (ended_ms, cycle) = (millis_since(*at, now), cycle.clone());
+                Deadlock { ended_ms, circle: cycle }.write(&mut rows);
             }),
-            Told::Taken => past.taken.iter().rev().for_each(|it| {
+            HistoryReport::Taken => history.taken.iter().rev().for_each(|it| {
                 let (ended_ms, fence) = (millis_since(it.at, now), it.fence);
                 let [owner, by] = [it.from, Some(it.by)]
                     .map(|it| it.map_or(0, |session| detail::owner(session.0)));
@@ -321,65 +335,62 @@ impl Ledger {
                 Forced { ended_ms, fence, owner, by, name, reason }.write(&mut rows);
             }),
         }
-        // A ring that is full has forgotten what was before its oldest row.
+        // A full ring covers only the time since its oldest row.
         let since = match asked.told {
-            Told::Lock => past.reaches(ring_of(lock)),
-            Told::Deadlocks if past.deadlocks.len() == LOCK_DEADLOCKS_NOTED_MAX => {
-                past.deadlocks[0].0
+            HistoryReport::Lock => history.complete_since(ring_of(lock)),
+            HistoryReport::Deadlocks if history.deadlocks.len() == LOCK_HISTORY_DEADLOCKS_MAX => {
+                history.deadlocks[0].0
             }
-            Told::Taken if past.taken.len() == LOCK_TAKEN_NOTED_MAX => past.taken[0].at,
-            _ => past.begun,
+            HistoryReport::Taken if history.taken.len() == LOCK_HISTORY_REVOCATIONS_MAX => {
+                history.taken[0].at
+            }
+            _ => history.begun,
         };
-        assert!(rows.len() <= LOCK_LIST_BYTES_MAX, "what is told is bounded");
-        let reaches_ms = if past.rows.is_empty() { 0 } else { millis_since(since, now) };
+        assert!(rows.len() <= LOCK_LIST_BYTES_MAX, "the reply is bounded");
+        let reaches_ms = if history.rows.is_empty() { 0 } else { millis_since(since, now) };
         let mut body = Vec::new();
         LockPast { told: asked.told, reaches_ms, rows: &rows }.encode(&mut body);
         View::Answer { kind: LockPast::KIND, body }
     }
 }
 
-/// What tells a lock's rows from others: at worst two locks share theirs.
-fn stands_for(probe: &Probe) -> u64 {
-    if mutant::on(Mutant::JournalOfOthers) { 0 } else { probe.number() }
-}
-
 fn ring_of(lock: u64) -> usize {
-    usize::try_from(lock % LOCK_PAST_RINGS as u64).expect("there are few rings")
+    usize::try_from(lock % LOCK_HISTORY_RINGS as u64).expect("there are few rings")
 }
 
 fn place(written: u64) -> usize {
-    usize::try_from(written % LOCK_PAST_ROWS as u64).expect("a ring is short")
+    usize::try_from(written % LOCK_HISTORY_ROWS as u64).expect("a ring is short")
 }
 
-fn keep_last<T>(ring: &mut VecDeque<T>, thing: T, most: usize) {
+fn push_bounded<T>(ring: &mut VecDeque<T>, object: T, most: usize) {
     if ring.len() == most {
         ring.pop_front();
     }
-    ring.push_back(thing);
+    ring.push_back(object);
     assert!(ring.len() <= most, "only the last are kept");
 }
 
-/// In milliseconds begun, at least one.
+/// The milliseconds between two times, rounded up, and at least 1.
 pub(in crate::machine) fn millis_since(from: Elapsed, to: Elapsed) -> u64 {
     to.0.saturating_sub(from.0).div_ceil(1_000_000).max(1)
 }
 
-/// When something ends, in milliseconds begun; 0 = never by itself.
+/// The milliseconds until `deadline`, rounded up; 0 if there is no deadline.
 pub(in crate::machine) fn left_ms(deadline: Elapsed, now: Elapsed) -> u64 {
     if deadline == Elapsed::MAX { 0 } else { millis_since(now, deadline) }
 }
 
-/// How a wait ended that came to this.
-fn end_of(outcome: &Outcome) -> Ended {
+/// Maps a wait's outcome to the reason that the history shows.
+fn end_of(outcome: &Outcome) -> EndReason {
     match outcome {
-        Outcome::Refused { code: Code::LockTimeout, .. } => Ended::TimedOut,
-        Outcome::Refused { code: Code::SequenceStale, .. } => Ended::GivenUp,
-        Outcome::Refused { code: Code::SessionUnknown, .. } => Ended::LeftLine,
-        Outcome::Refused { code: Code::Deadlock, .. } => Ended::Deadlocked,
-        Outcome::Refused { .. } => Ended::Refused,
+        Outcome::Refused { code: Code::LockTimeout, .. } => EndReason::TimedOut,
+        Outcome::Refused { code: Code::SequenceStale, .. } => EndReason::GivenUp,
+        Outcome::Refused { code: Code::SessionUnknown, .. } => EndReason::LeftLine,
+        Outcome::Refused { code: Code::Deadlock, .. } => EndReason::Deadlocked,
+        Outcome::Refused { .. } => EndReason::Refused,
         Outcome::Done { .. }
         | Outcome::Delivered { .. }
         | Outcome::Deliveries(_)
-        | Outcome::Receipts(_) => Ended::Granted,
+        | Outcome::Receipts(_) => EndReason::Granted,
     }
 }

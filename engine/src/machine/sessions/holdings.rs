@@ -1,17 +1,17 @@
 //! The index of what a session owns: grants by fence, waiters by ticket, and messages in flight by id.
 
 use super::numbers::Numbers;
-use crate::machine::collections::slice::{Slice, shed_map};
+use crate::machine::collections::slice::{Slice, free_map_slice};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-/// The bit of a slot that says it is a waiter's. Limits keep slots far below.
+/// The flag that marks a packed slot as a waiter's. The limits keep slots far below this bit.
 const WAITER: u32 = 1 << 31;
 /// The most grants and waiters in [`Holdings::newer`].
 const NEWER_MAX: usize = 32;
 
-/// Something that a session has: by slot, or a message, which its number finds.
+/// An object that a session owns. Grants and waiters are given by slot; a message is found by its id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) enum Owned {
     Grant(u32),
@@ -19,12 +19,14 @@ pub(in crate::machine) enum Owned {
     Message,
 }
 
-/// All that one session has.
+/// The objects that one session owns, by number.
 #[derive(Default)]
 pub(super) struct Holdings {
-    /// Grants, and waiters with the bit [`WAITER`]: in four bytes, since there are millions of them.
+    /// The slots of grants, and of waiters with the [`WAITER`] flag. Each is packed into four bytes, because there can
+    /// be millions.
     older: BTreeMap<u64, u32>,
-    /// The same for the latest ones. A lock that is held briefly then costs no search of all that the session holds.
+    /// Like `older`, for the latest insertions. A briefly held lock then needs no search of everything that the session
+    /// holds.
     newer: BTreeMap<u64, u32>,
     messages: Numbers<()>,
 }
@@ -50,11 +52,11 @@ impl Holdings {
     }
 
     #[inline(always)]
-    pub(super) fn insert(&mut self, number: u64, thing: Owned) {
-        match thing {
+    pub(super) fn insert(&mut self, number: u64, object: Owned) {
+        match object {
             Owned::Grant(slot) => self.insert_slot(number, pack(slot, 0)),
             Owned::Waiter(slot) => self.insert_slot(number, pack(slot, WAITER)),
-            Owned::Message => assert!(self.messages.insert((), number), "it is had once"),
+            Owned::Message => assert!(self.messages.insert((), number), "a message is owned once"),
         }
     }
 
@@ -65,17 +67,17 @@ impl Holdings {
         self.newer.insert(number, packed);
     }
 
-    /// Removes one that is there.
+    /// Removes an object, which must be present.
     #[inline(always)]
-    pub(super) fn remove(&mut self, number: u64, thing: Owned) {
-        let was_there = match thing {
+    pub(super) fn remove(&mut self, number: u64, object: Owned) {
+        let was_there = match object {
             Owned::Message => self.messages.remove((), number),
             _ => {
                 let packed = self.newer.remove(&number).or_else(|| self.older.remove(&number));
-                packed.map(unpack) == Some(thing)
+                packed.map(unpack) == Some(object)
             }
         };
-        assert!(was_there, "a session knows what it has");
+        assert!(was_there, "the session owns the object");
     }
 
     pub(super) fn get(&self, number: u64) -> Option<Owned> {
@@ -88,7 +90,7 @@ impl Holdings {
             .or_else(message)
     }
 
-    /// The one with the lowest number.
+    /// The object with the lowest number.
     pub(super) fn first(&self) -> Option<(u64, Owned)> {
         let firsts = [&self.older, &self.newer].into_iter().filter_map(BTreeMap::first_key_value);
         let slots = firsts.map(|(number, it)| (*number, unpack(*it)));
@@ -106,7 +108,7 @@ impl Holdings {
         found
     }
 
-    /// All of them, in the order of their numbers.
+    /// All objects, ordered by number.
     pub(super) fn all(&self) -> Vec<(u64, Owned)> {
         let slots = self.older.iter().chain(&self.newer).map(|(number, it)| (*number, unpack(*it)));
         let messages = self.messages.iter().map(|((), id)| (id, Owned::Message));
@@ -115,11 +117,11 @@ impl Holdings {
         all
     }
 
-    /// Frees some of it. True: nothing is left.
-    pub(super) fn shed(&mut self, slice: &mut Slice) -> bool {
-        shed_map(&mut self.older, slice)
-            && shed_map(&mut self.newer, slice)
-            && self.messages.shed(slice)
+    /// Frees as many entries as `slice` allows. Returns true when none is left.
+    pub(super) fn free_slice(&mut self, slice: &mut Slice) -> bool {
+        free_map_slice(&mut self.older, slice)
+            && free_map_slice(&mut self.newer, slice)
+            && self.messages.free_slice(slice)
     }
 }
 
@@ -128,8 +130,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn things_of_all_kinds_are_given_back_in_the_order_of_their_numbers() {
-        let things = [
+    fn objects_of_all_kinds_are_given_back_in_the_order_of_their_numbers() {
+        let objects = [
             (3, Owned::Message),
             (4, Owned::Grant(7)),
             (5, Owned::Message),
@@ -137,14 +139,14 @@ mod tests {
             (200, Owned::Message),
         ];
         let mut holdings = Holdings::default();
-        things.iter().rev().for_each(|(number, thing)| holdings.insert(*number, *thing));
-        assert_eq!(holdings.all(), things);
-        for (number, thing) in things {
+        objects.iter().rev().for_each(|(number, object)| holdings.insert(*number, *object));
+        assert_eq!(holdings.all(), objects);
+        for (number, object) in objects {
             assert_eq!(
                 (holdings.first(), holdings.get(number)),
-                (Some((number, thing)), Some(thing))
+                (Some((number, object)), Some(object))
             );
-            holdings.remove(number, thing);
+            holdings.remove(number, object);
         }
         assert!(holdings.is_empty());
     }
@@ -163,7 +165,7 @@ mod tests {
                 model.insert(number, grant);
                 holdings.insert(number, grant);
             }
-            let all: Vec<_> = model.iter().map(|(number, thing)| (*number, *thing)).collect();
+            let all: Vec<_> = model.iter().map(|(number, object)| (*number, *object)).collect();
             assert_eq!((holdings.first(), holdings.len()), (all.first().copied(), all.len()));
             assert_eq!(holdings.all(), all);
         }

@@ -14,18 +14,17 @@
 //! # Invariants
 //!
 //! - A record is never dropped before its time. At [`IDEMPOTENCY_RECORDS_MAX`], new keys are refused.
-//! - The index is derived, and decides nothing but speed. It has many small tables, so that growing one is a short pause.
+//! - The index is derived, and affects only speed. It has many small tables, so that growing one is a short pause.
 
 use super::codec::{put_outcome, put_principal, read_outcome, read_principal};
-use super::{Ledger, Timer};
+use super::{SessionRegistry, Timer};
 use crate::level::Level;
 use crate::limits::IDEMPOTENCY_RECORDS_MAX;
-use crate::machine::codec::{Corrupt, Part, RowReader, kept, put_count, put_owed, walk};
+use crate::machine::codec::{Corrupt, Part, RowReader, put_count, put_owed, saved_row, walk};
 use crate::machine::collections::slice::{Slice, SliceProgress};
 use crate::machine::collections::table::{Row, Table};
 use crate::machine::tenancy::Tally;
-use crate::machine::{Outcome, Turn};
-use crate::mutant::{self, Mutant};
+use crate::machine::{ApplyContext, Outcome};
 use crate::secret::Secret;
 use crate::share::Fill;
 use crate::time::{Elapsed, millis};
@@ -149,15 +148,15 @@ impl Records {
     }
 
     /// Saves a batch for a running snapshot, before it changes.
-    fn keep(&mut self, slot: u32, level: Level) {
+    fn save_batch(&mut self, slot: u32, level: Level) {
         if self.batches.owes(slot) {
-            let bytes = kept(|out| self.batches[slot].put(out, level));
-            self.batches.keep(slot, bytes);
+            let bytes = saved_row(|out| self.batches[slot].put(out, level));
+            self.batches.save(slot, bytes);
         }
     }
 }
 
-impl Ledger {
+impl SessionRegistry {
     /// The outcome that is recorded under a key, as a principal sees it.
     pub(in crate::machine) fn recorded(
         &self,
@@ -193,11 +192,11 @@ impl Ledger {
         key: [u8; 16],
         outcome: &Outcome,
     ) {
-        let (principal, key) = (recorded_for(principal), array_at(&key, 0));
+        let key = array_at(&key, 0);
         if self.records.find(principal, &key).is_some() {
             return;
         }
-        let until = self.clock + millis(retention_ms());
+        let until = self.clock + millis(IDEMPOTENCY_MS);
         let is_open =
             |batch: &Batch| batch.records.len() < BATCH_RECORDS as usize && batch.deadline >= until;
         let newest = self.records.newest.get(&principal).copied();
@@ -208,7 +207,7 @@ impl Ledger {
                 self.add_batch(number, until + millis(BATCH_OPEN_MS), principal)
             }
         };
-        self.records.keep(slot, self.sessions.walk_level);
+        self.records.save_batch(slot, self.sessions.walk_level);
         self.records.push(slot, key, outcome);
     }
 
@@ -225,17 +224,17 @@ impl Ledger {
     }
 
     /// Drops a batch whose timer has fired.
-    pub(in crate::machine) fn drop_records(&mut self, slot: u32, turn: &mut Turn<'_>) {
+    pub(in crate::machine) fn drop_records(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         let records = &mut self.records;
-        records.keep(slot, self.sessions.walk_level);
+        records.save_batch(slot, self.sessions.walk_level);
         let batch = records.batches.remove(slot);
-        assert!(batch.deadline <= turn.now, "no record is dropped early");
+        assert!(batch.deadline <= context.now, "no record is dropped early");
         for (place, record) in (slot * BATCH_RECORDS..).zip(&batch.records) {
             let hash = records.secret.hash(&record.key);
             let table = &mut records.index[table_of(hash)];
             table.find_entry(hash, |it| *it == place).expect("each record is indexed").remove();
         }
-        (0..batch.records.len() / RECORDS_PER_STEP).for_each(|_| turn.step());
+        (0..batch.records.len() / RECORDS_PER_STEP).for_each(|_| context.step());
         records.len -= batch.records.len();
         if records.newest.get(&batch.principal) == Some(&slot) {
             records.newest.remove(&batch.principal);
@@ -277,15 +276,15 @@ impl Ledger {
         }
         let slot = self.add_batch(number, deadline, principal);
         for _ in 0..count {
-            let key = restored(from.array()?);
+            let key = from.array()?;
             self.records.push(slot, key, &read_outcome(from)?);
         }
         Ok(Part::Last)
     }
 
     /// Frees some of the records. True if none is left.
-    pub(in crate::machine) fn shed_records(&mut self, slice: &mut Slice) -> bool {
-        self.records.batches.shed(slice, |_, _| true)
+    pub(in crate::machine) fn free_records_slice(&mut self, slice: &mut Slice) -> bool {
+        self.records.batches.free_slice(slice, |_, _| true)
     }
 
     /// Appends every batch, sorted by its bytes.
@@ -310,25 +309,9 @@ impl Ledger {
         records.batches.len()
     }
 
-    /// Makes the ledger believe that it has this many records.
+    /// Overrides the record count, to test the limit.
     #[cfg(test)]
     pub(in crate::machine) fn pretend_records(&mut self, count: usize) {
         self.records.len = count;
     }
-}
-
-/// A record lasts for its whole retention.
-fn retention_ms() -> u32 {
-    if mutant::on(Mutant::KeyForgottenEarly) { 0 } else { IDEMPOTENCY_MS }
-}
-
-/// A record belongs to the principal whose request left it.
-fn recorded_for(principal: PrincipalId) -> PrincipalId {
-    if mutant::on(Mutant::AuthKeysShared) { PrincipalId::ANONYMOUS } else { principal }
-}
-
-/// A record that was loaded is found by its key.
-fn restored(mut key: Key) -> Key {
-    key[0] ^= u8::from(mutant::on(Mutant::KeysNotRestored));
-    key
 }

@@ -1,49 +1,53 @@
-//! Checks of the ledger's invariants, and its rows in sorted order, for tests and the simulator.
+//! Checks of the registry's invariants, and its rows in sorted order, for tests and the simulator.
 
 use super::codec::put_session;
 use super::rows::SessionState;
 use super::timers::Timers;
-use super::waiters::{Ask, Waiter};
-use super::{Ledger, Owned, Remembered, Resource, Unfinished, Waitlist};
-use crate::limits::GRANTS_TAKEN_REMEMBERED_MAX;
+use super::waiters::{WaitRequest, Waiter};
+use super::{CallState, DeferredJob, Owned, Resource, SessionRegistry, Waitlist};
+use crate::limits::REVOKED_GRANTS_REMEMBERED_MAX;
 use crate::machine::codec::{put_sorted, row};
 use alloc::vec::Vec;
 use wire::limits::WINDOW_REPLIES_MAX;
 
-/// What the services' checks count, to be compared with what the ledger has of it.
+/// Counts from the services' own checks, which must match the registry's.
 #[derive(Default)]
 pub(in crate::machine) struct Census {
     pub(in crate::machine) timers: usize,
     pub(in crate::machine) grants: usize,
-    /// Grants of transactions that may be in a circle.
+    /// Grants of transactions that are tracked for deadlock detection.
     pub(in crate::machine) tracked: usize,
     pub(in crate::machine) messages: usize,
-    /// Who stands in a waitlist.
+    /// Waiters in all waitlists.
     pub(in crate::machine) waiters: usize,
     /// Resources whose next waiter could be served.
     pub(in crate::machine) unserved: usize,
 }
 
-impl Ledger {
-    /// Looks at every session and at every call that waits; `census` is what the services have.
+impl SessionRegistry {
+    /// Checks every session and waiter, and compares their totals with the services' counts in `census`.
     ///
     /// # Panics
     /// When an invariant does not hold.
     pub(in crate::machine) fn verify(&self, census: &Census) {
         let (mut grants, mut waiters, mut messages) = (0, 0, 0);
-        let (mut over, mut unfinished, mut apart) = (0, 0, 0);
+        let (mut over, mut unfinished, mut separate) = (0, 0, 0);
         for (slot, session) in self.sessions.table.iter() {
             assert_eq!(self.sessions.table.find(&session.id), Some(slot));
             let ended = session.state == SessionState::Ended;
             over += usize::from(ended && session.lease.is_none());
-            let stands = self.unfinished.contains_key(&session.number);
-            assert_eq!(stands, ended && !session.owned.is_empty(), "it gives back what it has");
-            unfinished += usize::from(stands);
+            let is_listed = self.unfinished.contains_key(&session.number);
+            assert_eq!(
+                is_listed,
+                ended && !session.owned.is_empty(),
+                "pending releases have a deferred job"
+            );
+            unfinished += usize::from(is_listed);
             assert!(!ended || session.window.calls.is_empty(), "an ended one has no calls");
             let mut waits = 0;
-            for (number, thing) in session.owned.all() {
+            for (number, object) in session.owned.all() {
                 assert!(number <= self.issued, "a number was issued");
-                match thing {
+                match object {
                     Owned::Grant(_) => grants += 1,
                     Owned::Message => messages += 1,
                     Owned::Waiter(waiter) => {
@@ -54,24 +58,24 @@ impl Ledger {
             }
             assert_eq!(waits, session.waits, "a session's waits are counted");
             assert!(!session.is_unused_lease(), "an unused lease is removed");
-            assert!(session.taken.len() <= GRANTS_TAKEN_REMEMBERED_MAX, "few are remembered");
+            assert!(session.taken.len() <= REVOKED_GRANTS_REMEMBERED_MAX, "few are remembered");
             assert!(session.taken.iter().all(|taken| session.owned.get(taken.fence).is_none()));
             let calls = &session.window.calls;
             assert!(calls.len() as u64 <= WINDOW_REPLIES_MAX, "a window is bounded");
             assert!(calls.iter().is_sorted_by(|a, b| a.0 < b.0), "a window is in order");
             assert!(calls.iter().all(|(s, _)| *s >= session.window.answered_below));
-            let windows = [Some(&session.window), session.apart.as_deref()];
+            let windows = [Some(&session.window), session.separate.as_deref()];
             let waiting = windows.into_iter().flatten().flat_map(|window| window.waiting());
             let waiting = waiting.count() + self.waiters.proxied_of(slot).count();
             assert_eq!(waiting, waits as usize, "a call that waits has a waiter");
-            apart += session.apart_count();
+            separate += session.separate_count();
         }
-        assert_eq!(over, self.sessions.over, "ended sessions are counted");
-        assert_eq!(apart, self.sessions.apart, "calls that are numbered apart are counted");
+        assert_eq!(over, self.sessions.ended_count, "ended sessions are counted");
+        assert_eq!(separate, self.sessions.separate, "separately numbered calls are counted");
         assert_eq!(
             self.unfinished.len(),
             unfinished + census.unserved,
-            "what is unfinished is there"
+            "each deferred job has pending work"
         );
         assert_eq!(grants, census.grants, "every grant has an owner");
         assert_eq!(messages, census.messages, "every message in flight has an owner");
@@ -80,8 +84,8 @@ impl Ledger {
         let for_locks = self.waiters.rows.iter();
         let for_locks =
             for_locks.filter(|(_, waiter)| matches!(waiter.resource, Resource::Lock(_))).count();
-        assert_eq!(for_locks as u64, self.waiters.for_locks, "who waits for a lock is counted");
-        assert!(self.waiters.read.is_empty(), "a wait that was read is in line");
+        assert_eq!(for_locks as u64, self.waiters.for_locks, "lock waiters are counted");
+        assert!(self.waiters.read.is_empty(), "every loaded wait is in a waitlist");
         self.verify_transactions(census.tracked);
         self.verify_usage();
         let leases = self.sessions.table.iter().filter(|(_, it)| it.lease.is_some());
@@ -109,25 +113,28 @@ impl Ledger {
         };
         assert_eq!(call.0, session);
         let window = self.sessions.table[session].window_of(call.1).expect("it waits");
-        assert_eq!(window.get(call.1), Some(&Remembered::Waiting(waiter)));
+        assert_eq!(window.get(call.1), Some(&CallState::Waiting(waiter)));
         row.wait.proxy.is_none()
     }
 
     fn verify_transactions(&self, tracked: usize) {
-        let grants: u32 = self.transactions.values().map(|stake| stake.grants).sum();
+        let grants: u32 = self.transactions.values().map(|activity| activity.grants).sum();
         assert_eq!(grants as usize, tracked, "what a transaction has is counted");
-        for (key, stake) in &self.transactions {
-            assert!(stake.grants > 0 || !stake.waits.is_empty(), "who has nothing has no row");
-            for wait in &stake.waits {
+        for (key, activity) in &self.transactions {
+            assert!(
+                activity.grants > 0 || !activity.waits.is_empty(),
+                "an idle transaction has no row"
+            );
+            for wait in &activity.waits {
                 let row = &self.waiters.rows[*wait];
                 let owner = row.wait.ask.owner(row.wait.session).expect("it waits for a lock");
                 assert_eq!(owner.key(), *key, "a transaction knows its waits");
             }
         }
-        let waits: usize = self.transactions.values().map(|stake| stake.waits.len()).sum();
+        let waits: usize = self.transactions.values().map(|activity| activity.waits.len()).sum();
         let by_ticket = |(ticket, wait): (&u64, &u32)| self.waiters.rows[*wait].ticket == *ticket;
         assert!(self.tracked_waits.iter().all(by_ticket), "a wait is found by its ticket");
-        assert_eq!(waits, self.tracked_waits.len(), "and each of them is");
+        assert_eq!(waits, self.tracked_waits.len(), "every tracked wait is indexed");
         let tracked = self.waiters.rows.iter().filter(|(_, waiter)| {
             let owner = waiter.wait.ask.owner(waiter.wait.session);
             owner.is_some_and(|owner| owner.transaction.is_tracked())
@@ -135,7 +142,7 @@ impl Ledger {
         assert_eq!(waits, tracked.count(), "each wait of a transaction is known");
     }
 
-    /// Looks at a resource's waitlist. `unserved` is the ticket of who is next, if that one could be served.
+    /// Checks a resource's waitlist. `unserved` is the first waiter's ticket if that waiter could be served, or else 0.
     ///
     /// # Panics
     /// When an invariant does not hold.
@@ -146,15 +153,15 @@ impl Ledger {
         unserved: u64,
         census: &mut Census,
     ) {
-        assert_eq!(waitlist.unserved(), unserved, "who could be served is served, or next");
-        let stands = self.is_unfinished(unserved, Unfinished::Next(resource));
-        assert_eq!(stands, unserved > 0, "who is next is served in time");
-        census.unserved += usize::from(stands);
+        assert_eq!(waitlist.unserved(), unserved, "a servable waiter is recorded");
+        let is_listed = self.is_unfinished(unserved, DeferredJob::Next(resource));
+        assert_eq!(is_listed, unserved > 0, "a servable waiter has a deferred job");
+        census.unserved += usize::from(is_listed);
         let mut last = 0;
         for (at, waiter) in self.waiters_in(waitlist).enumerate() {
             census.waiters += 1;
-            let ahead = matches!(waiter.wait.ask, Ask::Upgrade { .. });
-            assert!(!ahead || at == 0, "one waits ahead of the others");
+            let ahead = matches!(waiter.wait.ask, WaitRequest::Upgrade { .. });
+            assert!(!ahead || at == 0, "an upgrade is the first waiter");
             assert!(ahead || waiter.ticket > last, "waiters are in the order of their tickets");
             assert!(waiter.resource == resource, "a waiter is in its resource's waitlist");
             last = if ahead { 0 } else { waiter.ticket };
@@ -164,21 +171,22 @@ impl Ledger {
     /// Appends every session, sorted by its bytes.
     pub(in crate::machine) fn put_sorted(&self, out: &mut Vec<u8>) {
         let rows = self.sessions.table.iter();
-        let write = |session| row(|out| put_session(out, session, &self.waiters, self.level));
+        let write =
+            |(slot, session)| row(|out| put_session(out, slot, session, &self.waiters, self.level));
         put_sorted(out, rows.map(write));
     }
 
-    /// Who waits in `waitlist`, in order.
+    /// The waiters in `waitlist`, in order.
     pub(in crate::machine) fn waiters_in(
         &self,
         waitlist: &Waitlist,
     ) -> impl Iterator<Item = &Waiter> {
-        self.line(waitlist).map(|slot| self.waiter(slot))
+        self.waitlist_slots(waitlist).map(|slot| self.waiter(slot))
     }
 }
 
 impl Timers {
-    /// How many are armed.
+    /// The number of armed timers.
     fn len(&self) -> usize {
         let expiries = self.expiries.keys.len() + self.expiries.messages.len();
         self.sessions.len() + self.messages.len() + self.others.len() + expiries

@@ -8,11 +8,10 @@
 //! - It counts towards [`LEASES_MAX`], not towards the limits of sessions.
 
 use super::rows::{Session, SessionState, session_time};
-use super::{Ledger, Timer};
+use super::{SessionRegistry, Timer};
 use crate::ids::SessionId;
 use crate::limits::LEASES_MAX;
 use crate::machine::Outcome;
-use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use wire::Code;
 use wire::auth::PrincipalId;
@@ -20,9 +19,9 @@ use wire::auth::PrincipalId;
 /// The kind of a lease. The numbers are those of the snapshot format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) enum Lease {
-    /// It lasts while it owns something.
+    /// A lease that is removed as soon as it owns nothing.
     Plain = 2,
-    /// Its caller may retry, so it lasts until it is released or expires.
+    /// A lease whose caller may retry, so that it must last until it is released or expires.
     Keyed = 4,
 }
 
@@ -34,7 +33,7 @@ impl Session {
     }
 }
 
-impl Ledger {
+impl SessionRegistry {
     /// Creates a lease under an id that has no live owner, and returns its slot.
     pub(in crate::machine) fn create_lease(
         &mut self,
@@ -43,7 +42,8 @@ impl Ledger {
         lease: Lease,
         principal: PrincipalId,
     ) -> Result<u32, Code> {
-        let is_used = self.recorded(principal, id.0).is_some() && ended_lease_stays_ended();
+        // A late retry must not recreate a keyed lease that has ended.
+        let is_used = self.recorded(principal, id.0).is_some();
         if is_used || self.sessions.table.find(&id).is_some() {
             return Err(if lease == Lease::Keyed { Code::KeyUsed } else { Code::OwnerUnknown });
         }
@@ -68,8 +68,7 @@ impl Ledger {
     pub(super) fn outlast_wait(&mut self, owner: u32, until: Elapsed) {
         let row = &self.sessions.table[owner];
         assert!(row.waits > 0, "it waits");
-        let is_extended = row.lease.is_some() && !mutant::on(Mutant::LeaseExpiresInLine);
-        if is_extended && !row.is_over(self.clock) {
+        if row.lease.is_some() && !row.is_over(self.clock) {
             self.set_deadline(owner, row.deadline.max(until + session_time(row.ttl_ms)));
         }
     }
@@ -90,15 +89,10 @@ impl Ledger {
         let Session { deadline, number, state, .. } = *row;
         assert!(!self.unfinished.contains_key(&number), "it has nothing to give back");
         match state {
-            SessionState::Lives => self.timers.disarm_session(deadline, number),
+            SessionState::Live => self.timers.disarm_session(deadline, number),
             SessionState::Ended => self.timers.disarm(deadline, number),
         }
-        self.keep_session(slot);
+        self.save_session(slot);
         self.remove_row(slot);
     }
-}
-
-/// A late retry does not create a keyed lease again.
-fn ended_lease_stays_ended() -> bool {
-    !mutant::on(Mutant::EndedLeaseReturns)
 }

@@ -1,7 +1,8 @@
-//! Sessions, and the [`Ledger`] that holds them with everything else the services share: the clock, the counter, timers and waiters.
+//! Sessions, and the [`SessionRegistry`], which holds them and the other state that services share: the clock, the
+//! counter, timers and waiters.
 //!
-//! A service takes the ledger as an argument, and changes it only through its methods. The ledger sees no service's rows: it refers to
-//! them by slot, and to messages by id.
+//! A service takes the registry as an argument, and changes it only through its methods. The registry sees no service's
+//! rows: it refers to them by slot, and to messages by id.
 //!
 //! # Invariants
 //!
@@ -30,29 +31,30 @@ mod principals;
 mod proxied;
 mod range;
 
-pub(super) use self::history::{EndsNow, left_ms, millis_since};
+pub(super) use self::history::{HistoryEvent, left_ms, millis_since};
 pub(super) use self::holdings::Owned;
 #[cfg(any(test, feature = "simulator"))]
 pub(super) use self::inspect::Census;
 pub(super) use self::leases::Lease;
 pub use self::principals::Usage;
 pub(super) use self::proxied::Proxy;
-pub(super) use self::rows::{Recalled, cancels_waits, gives_grants_back};
+pub(super) use self::rows::CallStatus;
 pub(super) use self::timers::{QueueTimer, Timer};
 pub(super) use self::transactions::{Owner, Transaction};
-pub(super) use self::unfinished::Unfinished;
-pub(super) use self::waiters::{Ask, Claim, Resource, Wait, Waiter, Waitlist, Want};
-pub(super) use self::window::Remembered;
+pub(super) use self::unfinished::DeferredJob;
+pub(super) use self::waiters::{
+    Claim, ReceiveOptions, Resource, Wait, WaitRequest, Waiter, Waitlist,
+};
+pub(super) use self::window::CallState;
 
-use self::history::Past;
+use self::history::LockHistory;
 use self::idempotency::Records;
 use self::rows::Sessions;
 use self::timers::Timers;
-use self::transactions::{LoneWaits, Transactions};
+use self::transactions::{Transactions, UntrackedWaits};
 use self::waiters::Waiters;
 use crate::level::Level;
 use crate::machine::Outcome;
-use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
 use crate::time::{Duration, Elapsed};
 use alloc::boxed::Box;
@@ -61,9 +63,9 @@ use wire::auth::PrincipalId;
 use wire::layout::Range;
 use wire::{Code, Detail};
 
-/// What all services share.
-pub(super) struct Ledger {
-    /// The highest time of an entry applied.
+/// State shared by locks, queues and the cache: sessions, waiters, timers, the clock and the counter.
+pub(super) struct SessionRegistry {
+    /// The highest timestamp of any applied entry.
     clock: Elapsed,
     /// The last number issued as a fence, version, id, ticket or session number.
     issued: u64,
@@ -75,25 +77,25 @@ pub(super) struct Ledger {
     /// Each principal's locks and waits, derived from the rows.
     usage: BTreeMap<PrincipalId, Usage>,
     transactions: Transactions,
-    lone_waits: LoneWaits,
-    /// The waits of tracked transactions, by ticket: slots.
+    untracked_waits: UntrackedWaits,
+    /// The slots of the waits of transactions that are tracked for deadlock detection, by ticket.
     tracked_waits: BTreeMap<u64, u32>,
-    /// Up to when agents may keep copies of lines, at the latest.
-    copies_until: Elapsed,
-    /// Who they are, in order; none = anybody.
-    agents: Box<[[u8; 16]]>,
-    /// What takes more than one entry, by number.
-    unfinished: BTreeMap<u64, Unfinished>,
-    /// What happened to locks lately: no state.
-    past: Past,
-    /// The shard's names, once it was split, and whether the services still have rows of others. Both are derived.
+    /// The latest time until which near caches may hold cached entries.
+    near_cache_lease_until: Elapsed,
+    /// The sorted ids of the near caches that may hold entries. Empty means that any may.
+    near_caches: Box<[[u8; 16]]>,
+    /// Deferred jobs, which need more than one entry, by number.
+    unfinished: BTreeMap<u64, DeferredJob>,
+    /// The recent history of locks. Not replicated state.
+    history: LockHistory,
+    /// The shard's range of names after a split, and whether the services still have rows outside it. Both are derived.
     range: Option<Range>,
     has_foreign_rows: bool,
 }
 
-impl Ledger {
-    pub(super) fn new(secret: Secret) -> Ledger {
-        Ledger {
+impl SessionRegistry {
+    pub(super) fn new(secret: Secret) -> SessionRegistry {
+        SessionRegistry {
             clock: Elapsed::ZERO,
             issued: 0,
             level: Level::OLDEST,
@@ -103,43 +105,43 @@ impl Ledger {
             records: Records::new(secret),
             usage: BTreeMap::new(),
             transactions: Transactions::new(),
-            lone_waits: LoneWaits::new(),
+            untracked_waits: UntrackedWaits::new(),
             tracked_waits: BTreeMap::new(),
-            copies_until: Elapsed::ZERO,
-            agents: Box::default(),
+            near_cache_lease_until: Elapsed::ZERO,
+            near_caches: Box::default(),
             unfinished: BTreeMap::new(),
-            past: Past::new(secret),
+            history: LockHistory::new(secret),
             range: None,
             has_foreign_rows: false,
         }
     }
 
-    /// The highest time of an entry applied.
+    /// The highest timestamp of any applied entry.
     #[inline]
     pub(super) fn clock(&self) -> Elapsed {
         self.clock
     }
 
-    /// Moves the clock to the time of an entry, which may be an earlier one; says what it is then.
+    /// Advances the clock to an entry's timestamp, unless that is earlier. Returns the new clock.
     #[inline]
     pub(super) fn advance_clock(&mut self, time: Elapsed) -> Elapsed {
         self.clock = self.clock.max(time);
         self.clock
     }
 
-    /// The clock of TTLs and delays: the group's clock plus its outages.
+    /// The clock of TTLs and delays: the shard's clock plus its outages.
     #[inline]
     pub(super) fn expiry_clock(&self) -> Elapsed {
         self.expiry_time(self.clock)
     }
 
-    /// A moment of the group's clock, by the expiry clock.
+    /// Converts a time from the shard's clock to the expiry clock.
     #[inline]
     pub(super) fn expiry_time(&self, at: Elapsed) -> Elapsed {
         Elapsed(at.0.saturating_add(self.timers.expiries.downtime))
     }
 
-    /// A moment of the expiry clock, by the group's clock.
+    /// Converts a time from the expiry clock to the shard's clock.
     pub(super) fn group_time(&self, deadline: Elapsed) -> Elapsed {
         self.timers.expiries.group_time(deadline)
     }
@@ -149,12 +151,10 @@ impl Ledger {
         Duration::from_nanos(self.timers.expiries.downtime)
     }
 
-    /// Counts an outage: the expiry clock shows at least `time` from here on.
+    /// Counts an outage by advancing the expiry clock to at least `time`. The shard's clock does not move, so no lease
+    /// or session expires.
     pub(super) fn count_outage(&mut self, time: Elapsed) {
         assert!(self.level >= Level::OUTAGES, "an older snapshot has no place for it");
-        if outage_ends_leases() {
-            self.advance_clock(time);
-        }
         if time > self.expiry_clock() {
             self.timers.set_downtime(time.0 - self.clock.0);
         }
@@ -166,51 +166,51 @@ impl Ledger {
         !self.timers.expiries.keys.is_empty()
     }
 
-    /// The group's feature level.
+    /// The shard's feature level.
     #[inline]
     pub(super) fn level(&self) -> Level {
         self.level
     }
 
-    /// A refusal that says how things stood, if the level knows that.
+    /// Builds a refusal, with `detail` if the feature level supports details.
     pub(super) fn refused_for(&self, code: Code, detail: Detail<'static>) -> Outcome {
-        let detail = (self.level >= Level::DETAIL).then(|| Box::new(detail));
+        let detail = (self.level >= Level::ERROR_DETAILS).then(|| Box::new(detail));
         Outcome::Refused { code, detail }
     }
 
-    /// The moment from which something lasts, where the level knows that; else [`Elapsed::ZERO`].
+    /// The start time for a new grant or wait; [`Elapsed::ZERO`] at feature levels that do not store it.
     pub(super) fn since(&self) -> Elapsed {
-        if self.level >= Level::LOCKS { self.clock } else { Elapsed::ZERO }
+        if self.level >= Level::EXTENDED_LOCKS { self.clock } else { Elapsed::ZERO }
     }
 
-    /// Raises the feature level: what it changes of the sessions changes here.
+    /// Raises the feature level, and migrates the session state that depends on it.
     pub(super) fn raise_level(&mut self, level: Level) {
         let before = self.level;
         self.level = before.max(level);
-        if before < Level::BOUNDED && self.level >= Level::BOUNDED {
+        if before < Level::BOUNDED_WORK && self.level >= Level::BOUNDED_WORK {
             self.remember_by_time();
         }
     }
 
-    /// Up to when agents may keep copies of lines, at the latest.
-    pub(super) fn copies_until(&self) -> Elapsed {
-        self.copies_until
+    /// The latest time until which near caches may hold cached entries.
+    pub(super) fn near_cache_lease_until(&self) -> Elapsed {
+        self.near_cache_lease_until
     }
 
-    /// Who they are, in order; none = anybody.
-    pub(super) fn agents(&self) -> &[[u8; 16]] {
-        &self.agents
+    /// The sorted ids of the near caches that may hold entries. Empty means that any may.
+    pub(super) fn near_caches(&self) -> &[[u8; 16]] {
+        &self.near_caches
     }
 
-    /// An entry says that these agents may keep copies up to then.
-    pub(super) fn allow_copies(&mut self, until: Elapsed, agents: &[[u8; 16]]) {
-        if self.level >= Level::OWNED {
-            self.agents = agents.into();
+    /// Records that these near caches may hold cached entries up to the time `until`.
+    pub(super) fn extend_near_cache_lease(&mut self, until: Elapsed, near_caches: &[[u8; 16]]) {
+        if self.level >= Level::CACHE_OWNERSHIP {
+            self.near_caches = near_caches.into();
         }
-        self.copies_until = self.copies_until.max(until);
+        self.near_cache_lease_until = self.near_cache_lease_until.max(until);
     }
 
-    /// The next number.
+    /// Issues the counter's next number.
     #[inline]
     pub(super) fn issue(&mut self) -> u64 {
         self.issued = self.issued.checked_add(1).expect("2^64 numbers are never used up");
@@ -222,7 +222,7 @@ impl Ledger {
         self.issued
     }
 
-    /// Goes on above `issued`, which is above all that was issued.
+    /// Advances the counter to `issued`, so that all later numbers are higher.
     pub(super) fn skip_to(&mut self, issued: u64) {
         assert!(issued >= self.issued, "no number is issued twice");
         self.issued = issued;
@@ -230,19 +230,19 @@ impl Ledger {
 
     // ---- Timers ----
 
-    /// Arms the timer of thing `number`. A deadline of [`Elapsed::MAX`] is never.
+    /// Arms the timer of the object with this number. Does nothing for a deadline of [`Elapsed::MAX`].
     #[inline]
     pub(super) fn arm(&mut self, deadline: Elapsed, number: u64, timer: Timer) {
         self.timers.arm(deadline, number, timer);
     }
 
-    /// Disarms the timer of thing `number`, which is no session, message or cache entry, if it has not fired.
+    /// Disarms the timer of an object other than a session, message or cache entry, unless it has fired.
     #[inline]
     pub(super) fn disarm(&mut self, deadline: Elapsed, number: u64) {
         self.timers.disarm(deadline, number);
     }
 
-    /// The same of a TTL or a delay.
+    /// Disarms the timer of a TTL or a delay, unless it has fired.
     #[inline]
     pub(super) fn disarm_expiry(&mut self, deadline: Elapsed, number: u64) {
         if deadline != Elapsed::MAX {
@@ -250,32 +250,27 @@ impl Ledger {
         }
     }
 
-    /// The same of a message in flight.
+    /// Disarms the visibility timer of a message in flight, unless it has fired.
     #[inline]
     pub(super) fn disarm_message(&mut self, deadline: Elapsed, id: u64) {
         self.timers.disarm_message(deadline, id);
     }
 
-    /// Takes the first timer that is due at `now`, with the number of its thing.
+    /// Removes the first timer that is due at `now`, and returns it with its object's number.
     pub(super) fn take_due(&mut self, now: Elapsed) -> Option<(u64, Timer)> {
         self.timers.take_due(now)
     }
 
-    /// Whether something due at `now` has not fired.
+    /// True if a timer that is due at `now` has not fired yet.
     #[inline]
     pub(super) fn is_overdue(&self, now: Elapsed) -> bool {
         self.timers.is_overdue(now)
     }
 
-    /// When something is due by itself: now, if something is unfinished.
+    /// The earliest timer deadline, or at most the current clock while a deferred job is pending.
     #[inline]
     pub(super) fn next_deadline(&self) -> Option<Elapsed> {
         let unfinished = (!self.unfinished.is_empty()).then_some(self.clock);
         self.timers.next_deadline().into_iter().chain(unfinished).min()
     }
-}
-
-/// An outage moves only the expiry clock, so it ends no lease and no session.
-fn outage_ends_leases() -> bool {
-    mutant::on(Mutant::OutageEndsLeases)
 }

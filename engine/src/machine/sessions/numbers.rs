@@ -1,14 +1,14 @@
 //! Compact sets of issued numbers. Numbers that come and go together are adjacent, so 64 of them share one word as a bitmap.
 
-use crate::machine::collections::slice::{Slice, shed_map};
+use crate::machine::collections::slice::{Slice, free_map_slice};
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
 
 const WORD_BITS: u64 = u64::BITS as u64;
 
-/// Numbers, each under a key, in the order of keys and then of numbers.
+/// An ordered set of (key, number) pairs.
 pub(super) struct Numbers<K> {
-    /// By key and the number of the lowest bit. None is 0.
+    /// Bitmaps, by key and the number that their lowest bit represents. No stored bitmap is 0.
     words: BTreeMap<(K, u64), u64>,
     len: usize,
 }
@@ -19,7 +19,7 @@ impl<K> Default for Numbers<K> {
     }
 }
 
-/// The word of a number, and its bit there.
+/// The map key of a number's bitmap, and the number's bit in it.
 #[inline]
 fn place<K>(key: K, number: u64) -> ((K, u64), u64) {
     ((key, number - number % WORD_BITS), 1 << (number % WORD_BITS))
@@ -35,11 +35,11 @@ impl<K: Ord + Copy> Numbers<K> {
         self.words.get(&at).is_some_and(|word| word & bit != 0)
     }
 
-    /// False: it was there.
+    /// Returns false if the number was already present.
     #[inline]
     pub(super) fn insert(&mut self, key: K, number: u64) -> bool {
         let (at, bit) = place(key, number);
-        // Mostly it is the newest.
+        // New numbers usually belong in the last bitmap.
         let word = match self.words.last_entry() {
             Some(last) if *last.key() == at => last.into_mut(),
             _ => self.words.entry(at).or_default(),
@@ -51,7 +51,7 @@ impl<K: Ord + Copy> Numbers<K> {
         is_new
     }
 
-    /// False: it was not there.
+    /// Returns false if the number was absent.
     #[inline]
     pub(super) fn remove(&mut self, key: K, number: u64) -> bool {
         let (at, bit) = place(key, number);
@@ -68,7 +68,7 @@ impl<K: Ord + Copy> Numbers<K> {
     #[inline]
     pub(super) fn first(&self) -> Option<(K, u64)> {
         let (&(key, lowest), word) = self.words.first_key_value()?;
-        assert!(*word != 0, "a word goes with its last number");
+        assert!(*word != 0, "empty bitmaps are removed");
         Some((key, lowest + u64::from(word.trailing_zeros())))
     }
 
@@ -79,9 +79,9 @@ impl<K: Ord + Copy> Numbers<K> {
         })
     }
 
-    /// Frees some of it, which is of no use afterwards. True: nothing is left.
-    pub(super) fn shed(&mut self, slice: &mut Slice) -> bool {
-        shed_map(&mut self.words, slice)
+    /// Frees as many bitmaps as `slice` allows, which leaves the set unusable. Returns true when none is left.
+    pub(super) fn free_slice(&mut self, slice: &mut Slice) -> bool {
+        free_map_slice(&mut self.words, slice)
     }
 }
 
@@ -91,14 +91,14 @@ mod tests {
     use alloc::collections::BTreeSet;
 
     #[test]
-    fn it_has_what_a_tree_has_whatever_comes_and_goes() {
+    fn the_set_matches_a_btree_under_random_inserts_and_removals() {
         let (mut numbers, mut tree) = (Numbers::default(), BTreeSet::new());
-        let mut chance = wire::random::Random::new(1);
+        let mut random = wire::random::Random::new(1);
         for round in 0..20_000 {
-            let (key, number) = (chance.below(3), chance.below(200));
+            let (key, number) = (random.below(3), random.below(200));
             assert_eq!(numbers.contains(key, number), tree.contains(&(key, number)));
-            // Full and empty by turns.
-            if (chance.below(100) > 0) == (round / 5_000 % 2 == 0) {
+            // Alternate between phases that fill the set and phases that empty it.
+            if (random.below(100) > 0) == (round / 5_000 % 2 == 0) {
                 assert_eq!(numbers.insert(key, number), tree.insert((key, number)));
             } else {
                 assert_eq!(numbers.remove(key, number), tree.remove(&(key, number)));

@@ -4,9 +4,9 @@
 //! with different copies of the policy stay equal. The counts are derived, and are in no snapshot.
 
 use super::rows::SessionState;
-use super::{Ask, Ledger};
+use super::{SessionRegistry, WaitRequest};
 use crate::ids::SessionId;
-use crate::limits::{CALLS_APART_MAX, LEASES_MAX, SESSIONS_MAX, SESSIONS_REMEMBERED_MAX};
+use crate::limits::{LEASES_MAX, SESSIONS_MAX, SESSIONS_REMEMBERED_MAX, WAIT_CALLS_MAX};
 use crate::machine::tenancy::{Setter, SharedTable, Tally};
 use crate::share::Fill;
 use wire::Call;
@@ -26,8 +26,8 @@ impl Usage {
     pub(super) const GRANT: Usage = Usage { locks: 1, waiters: 0 };
 
     /// The usage of one wait. An upgrade's lock is already counted as a grant.
-    pub(super) fn of_wait(ask: Ask) -> Usage {
-        Usage { locks: matches!(ask, Ask::Lock { .. }).into(), waiters: 1 }
+    pub(super) fn of_wait(ask: WaitRequest) -> Usage {
+        Usage { locks: matches!(ask, WaitRequest::Lock { .. }).into(), waiters: 1 }
     }
 
     /// Adds `other`.
@@ -45,7 +45,7 @@ impl Usage {
     }
 }
 
-impl Ledger {
+impl SessionRegistry {
     /// The principal of the session or lease in a slot.
     #[inline]
     pub(in crate::machine) fn principal(&self, slot: u32) -> PrincipalId {
@@ -85,19 +85,19 @@ impl Ledger {
         oldest.is_some_and(|(sequence, _)| *sequence < call.answered_below)
     }
 
-    /// The use of one of the limits of the session table.
+    /// The usage and capacity of one of the session limits.
     pub(in crate::machine) fn fill_of(&self, table: SharedTable) -> Fill {
         let (rows, leases) = (self.sessions.table.len(), self.sessions.leases);
         match table {
-            SharedTable::Sessions => Fill::of(self.living(), SESSIONS_MAX),
+            SharedTable::Sessions => Fill::of(self.live_count(), SESSIONS_MAX),
             SharedTable::RecentSessions => Fill::of(rows - leases, SESSIONS_REMEMBERED_MAX),
             SharedTable::Leases => Fill::of(leases, LEASES_MAX),
-            SharedTable::WaitingCalls => Fill::of(self.sessions.apart, CALLS_APART_MAX),
+            SharedTable::WaitingCalls => Fill::of(self.sessions.separate, WAIT_CALLS_MAX),
             _ => unreachable!("{table:?} is not about sessions"),
         }
     }
 
-    /// Continues to count a principal's part of that.
+    /// Continues to count a principal's usage of one of the session limits.
     pub(in crate::machine) fn count(
         &self,
         table: SharedTable,
@@ -108,11 +108,11 @@ impl Ledger {
             let row = self.sessions.table.get(slot).filter(|row| row.principal == principal)?;
             Some(match table {
                 SharedTable::Sessions => {
-                    (row.lease.is_none() && row.state == SessionState::Lives).into()
+                    (row.lease.is_none() && row.state == SessionState::Live).into()
                 }
                 SharedTable::RecentSessions => row.lease.is_none().into(),
                 SharedTable::Leases => row.lease.is_some().into(),
-                SharedTable::WaitingCalls => row.apart_count() as u64,
+                SharedTable::WaitingCalls => row.separate_count() as u64,
                 _ => unreachable!("{table:?} is not about sessions"),
             })
         })
@@ -140,7 +140,7 @@ impl Ledger {
         let rows = self.sessions.table.iter().map(|(_, row)| row);
         for row in rows.filter(|row| row.principal != PrincipalId::ANONYMOUS) {
             let owned = row.owned.all().into_iter();
-            let grants = owned.filter(|(_, thing)| matches!(thing, super::Owned::Grant(_)));
+            let grants = owned.filter(|(_, object)| matches!(object, super::Owned::Grant(_)));
             grants.for_each(|_| counted.entry(row.principal).or_default().add(Usage::GRANT));
         }
         for (_, waiter) in self.waiters.rows.iter() {

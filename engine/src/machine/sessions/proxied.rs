@@ -2,7 +2,7 @@
 //!
 //! The waiter belongs to its owner, so grants, deadlock detection and the owner's end treat it like any other. The gateway's call is
 //! *attached* to it, and gets its outcome. When that call ends first (by timeout, by cancellation or with the gateway's session), a
-//! plain wait ends too. A wait with `keep_ms` stays in line that long, and a later call with the same key attaches to it.
+//! plain wait ends too. A wait with `keep_ms` stays queued that long, and a later call with the same key attaches to it.
 //! A grant to a wait without a call is provisional (`locks/proxied.rs`).
 //!
 //! # Invariants
@@ -12,12 +12,11 @@
 //! - The waiter's deadline is the end of the attached call, or else the end of `keep_ms`.
 
 use super::waiters::{Waiter, Waiters};
-use super::{Ledger, Owned, Timer};
+use super::{Owned, SessionRegistry, Timer};
 use crate::ids::SessionId;
 use crate::level::Level;
 use crate::machine::context::SessionCall;
-use crate::machine::{Outcome, Turn};
-use crate::mutant::{self, Mutant};
+use crate::machine::{ApplyContext, Outcome};
 use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
 use wire::Code;
@@ -43,13 +42,12 @@ pub(super) struct Caller {
 
 impl Proxy {
     pub(in crate::machine) fn new(key: [u8; 16], is_recorded: bool, keep_ms: u32) -> Proxy {
-        let is_kept = keep_ms == 0 && mutant::on(Mutant::WaitOutlivesGateway);
-        Proxy { key, is_recorded, keep_ms: if is_kept { 30_000 } else { keep_ms }, caller: None }
+        Proxy { key, is_recorded, keep_ms, caller: None }
     }
 
     /// Whether the wait outlasts its attached call.
     fn keeps_place(&self) -> bool {
-        self.caller.is_some() && self.keep_ms > 0 && !mutant::on(Mutant::TicketLosesPlace)
+        self.caller.is_some() && self.keep_ms > 0
     }
 }
 
@@ -61,13 +59,13 @@ impl Waiters {
     }
 }
 
-impl Ledger {
+impl SessionRegistry {
     /// The wait that a gateway began for an owner under a key.
     pub(in crate::machine) fn proxied_wait(&self, owner: u32, key: [u8; 16]) -> Option<u32> {
         self.waiters.proxied.get(&(owner, key)).copied()
     }
 
-    /// Whether an owner has as many waits as one session may have.
+    /// True if an owner has reached the limit of waits per session.
     pub(in crate::machine) fn has_all_waits(&self, owner: u32) -> bool {
         u64::from(self.sessions.table[owner].waits) >= wire::limits::WINDOW_WAITS_MAX
     }
@@ -86,14 +84,14 @@ impl Ledger {
         waiter: u32,
         call: SessionCall,
         wait_ms: u32,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) {
         assert!(self.waiters.rows[waiter].wait.session != call.session, "a gateway is no owner");
-        self.detach_call(waiter, Outcome::refused(Code::LockTimeout), turn);
+        self.detach_call(waiter, Outcome::refused(Code::LockTimeout), context);
         let (id, SessionCall { session, sequence }) = (self.session_id(call.session), call);
         self.proxy_mut(waiter).caller = Some(Caller { id, session, sequence });
         self.list_with_caller(waiter, session);
-        self.move_deadline(waiter, turn.now + millis(wait_ms));
+        self.move_deadline(waiter, context.now + millis(wait_ms));
     }
 
     pub(super) fn list_with_caller(&mut self, waiter: u32, session: u32) {
@@ -115,25 +113,23 @@ impl Ledger {
     }
 
     fn needs_claim(&self, proxy: &Proxy) -> bool {
-        proxy.caller.is_none()
-            && self.level() >= Level::CLAIMS
-            && !mutant::on(Mutant::UnclaimedGrantStays)
+        proxy.caller.is_none() && self.level() >= Level::PROVISIONAL_GRANTS
     }
 
-    /// Answers the attached call, if there is one, and leaves the wait in line for its `keep_ms`.
+    /// Answers the attached call, if there is one, and leaves the wait in its waitlist for `keep_ms`.
     pub(in crate::machine) fn detach_call(
         &mut self,
         waiter: u32,
         outcome: Outcome,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) {
-        self.keep_sessions_of(waiter);
+        self.save_sessions_of(waiter);
         let proxy = self.proxy_mut(waiter);
         let (Some(caller), keep_ms) = (proxy.caller.take(), proxy.keep_ms) else { return };
-        turn.step();
+        context.step();
         let ticket = self.waiters.rows[waiter].ticket;
-        self.answer_wait((caller.session, caller.sequence), (ticket, waiter), outcome, turn);
-        self.move_deadline(waiter, kept_until(keep_ms, turn.now));
+        self.answer_wait(caller.session, caller.sequence, ticket, waiter, outcome, context);
+        self.move_deadline(waiter, context.now + millis(keep_ms));
     }
 
     fn move_deadline(&mut self, waiter: u32, deadline: Elapsed) {
@@ -151,16 +147,16 @@ impl Ledger {
 
     /// Saves the sessions that list a waiter for a running snapshot, before the waiter changes.
     #[inline]
-    pub(super) fn keep_sessions_of(&mut self, waiter: u32) {
+    pub(super) fn save_sessions_of(&mut self, waiter: u32) {
         let wait = &self.waiters.rows[waiter].wait;
         let (owner, caller) = (wait.session, wait.proxy.as_ref().and_then(|proxy| proxy.caller));
-        self.keep_session(owner);
+        self.save_session(owner);
         if let Some(caller) = caller {
-            self.keep_session(caller.session);
+            self.save_session(caller.session);
         }
     }
 
-    /// Why a proxied wait of a live owner may no longer be served, although its timer has not fired.
+    /// The error for a live owner's proxied wait that has expired, even if its timer has not fired yet.
     #[cold]
     pub(super) fn proxied_wait_is_over(
         &self,
@@ -177,15 +173,16 @@ impl Ledger {
         (deadline <= now).then_some(Code::LockTimeout)
     }
 
-    /// Finishes a proxied wait that has left its line.
+    /// Finishes a proxied wait that was removed from its waitlist.
     #[cold]
     pub(super) fn end_proxied(
         &mut self,
         owner: u32,
         proxy: &Proxy,
-        (ticket, waiter): (u64, u32),
+        ticket: u64,
+        waiter: u32,
         mut outcome: Outcome,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) {
         let listed = self.waiters.proxied.remove(&(owner, proxy.key));
         assert!(listed == Some(waiter), "a proxied wait is found by its key");
@@ -193,7 +190,7 @@ impl Ledger {
         self.disown(owner, ticket, Owned::Waiter(waiter));
         // The lease of a provisional grant keeps the deadline of its wait, so that it lasts until the next poll.
         let is_provisional = matches!(outcome, Outcome::Done { .. }) && self.needs_claim(proxy);
-        if self.is_session_over(owner, turn.now) {
+        if self.is_session_over(owner, context.now) {
             // `SessionUnknown` would tell the gateway that its own session has ended.
             outcome = Outcome::refused(Code::OwnerUnknown);
         } else if self.sessions.table[owner].lease.is_some() && !is_provisional {
@@ -201,21 +198,11 @@ impl Ledger {
         }
         // A provisional grant is recorded by the poll that claims it.
         let is_granted = matches!(outcome, Outcome::Done { .. }) && !is_provisional;
-        if is_granted && proxy.is_recorded && records_waited_grants() {
+        if is_granted && proxy.is_recorded {
             self.record(self.principal(owner), proxy.key, &outcome);
         }
         if let Some(caller) = proxy.caller {
-            self.answer_wait((caller.session, caller.sequence), (ticket, waiter), outcome, turn);
+            self.answer_wait(caller.session, caller.sequence, ticket, waiter, outcome, context);
         }
     }
-}
-
-/// A wait that nobody polls expires.
-fn kept_until(keep_ms: u32, now: Elapsed) -> Elapsed {
-    now + millis(if mutant::on(Mutant::TicketNeverExpires) { u32::MAX } else { keep_ms })
-}
-
-/// A grant after a wait is recorded like an immediate one.
-fn records_waited_grants() -> bool {
-    !mutant::on(Mutant::WaitedGrantUnrecorded)
 }

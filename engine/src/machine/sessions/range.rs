@@ -1,18 +1,17 @@
-//! The ledger's part in a split: the names that the services may show, and the renewal of sessions after the pause.
+//! The registry's part in a split: the names that the services may show, and the renewal of sessions after the pause.
 
-use super::Ledger;
-use crate::mutant::{self, Mutant};
+use super::SessionRegistry;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::layout::Range;
 
-impl Ledger {
-    /// Sets the shard's names; `None` = it was never split, and owns all that it has.
+impl SessionRegistry {
+    /// Sets the shard's range of names. `None` means that the shard was never split, and owns all its rows.
     pub(in crate::machine) fn set_range(&mut self, range: Option<Range>, has_foreign_rows: bool) {
         (self.range, self.has_foreign_rows) = (range, has_foreign_rows);
     }
 
-    /// The shard's names, once it was split.
+    /// The shard's range of names, if it was ever split.
     pub(in crate::machine) fn range(&self) -> Option<Range> {
         self.range
     }
@@ -23,10 +22,11 @@ impl Ledger {
         self.range.is_none_or(|range| range.contains(name))
     }
 
-    /// Whether the row of this name only waits to be dropped. It hashes the name only during a split.
+    /// True if a split has given this name to another shard, so that its row will be dropped. Hashes the name only
+    /// during a split.
     #[inline]
     pub(in crate::machine) fn is_foreign_row(&self, name: &[u8]) -> bool {
-        self.has_foreign_rows && !self.owns(name) && !mutant::on(Mutant::SplitShowsForeignRows)
+        self.has_foreign_rows && !self.owns(name)
     }
 
     /// A session's number.
@@ -36,13 +36,13 @@ impl Ledger {
 
     /// Moves the clock past a pause, in which no client could renew its session, and renews the sessions.
     ///
-    /// One whose end was due before the pause stays over, because its locks may have gone to others. A lease is not renewed, because
+    /// A session that expired before the pause stays expired, because its locks may have gone to others. A lease is not renewed, because
     /// its TTL is that of its lock.
     pub(in crate::machine) fn resume_at(&mut self, time: Elapsed) {
-        let rows = self.sessions.table.iter().filter(|_| !mutant::on(Mutant::SplitRenewsNoSession));
-        let living = rows.filter(|(_, it)| it.lease.is_none() && !it.is_over(self.clock));
-        let living: Vec<u32> = living.map(|(slot, _)| slot).collect();
+        let rows = self.sessions.table.iter();
+        let live = rows.filter(|(_, it)| it.lease.is_none() && !it.is_over(self.clock));
+        let live: Vec<u32> = live.map(|(slot, _)| slot).collect();
         self.advance_clock(time);
-        living.into_iter().for_each(|slot| self.renew(slot));
+        live.into_iter().for_each(|slot| self.renew(slot));
     }
 }

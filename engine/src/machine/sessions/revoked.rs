@@ -3,35 +3,35 @@
 //! A session remembers its most recent ones for as long as it lives. It no longer owns them: a call with such a fence is refused, with
 //! the reason for the revocation.
 
-use super::Ledger;
-use crate::limits::GRANTS_TAKEN_REMEMBERED_MAX;
+use super::SessionRegistry;
+use crate::limits::REVOKED_GRANTS_REMEMBERED_MAX;
 use crate::machine::Outcome;
-use crate::mutant::{self, Mutant};
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use wire::{Code, Detail};
 
-/// A grant that was taken away from its session.
-pub(super) struct Taken {
+/// A grant that was revoked from its session.
+pub(super) struct RevokedGrant {
     pub(super) fence: u64,
-    /// Why, as whoever took it says.
+    /// The reason that the revoking caller gave.
     pub(super) reason: Box<[u8]>,
 }
 
-impl Ledger {
-    /// A session's grant is taken away.
-    pub(in crate::machine) fn note_taken(&mut self, session: u32, fence: u64, reason: &[u8]) {
+impl SessionRegistry {
+    /// Records that a session's grant was revoked.
+    pub(in crate::machine) fn note_revoked(&mut self, session: u32, fence: u64, reason: &[u8]) {
         assert!(fence <= self.issued, "a fence was issued");
-        self.keep_session(session);
+        self.save_session(session);
         let taken = &mut self.sessions.table.row_mut(session).taken;
-        if taken.len() == GRANTS_TAKEN_REMEMBERED_MAX {
+        if taken.len() == REVOKED_GRANTS_REMEMBERED_MAX {
             taken.remove(0);
         }
-        taken.push(Taken { fence, reason: reason.into() });
-        assert!(taken.len() <= GRANTS_TAKEN_REMEMBERED_MAX, "few are remembered");
+        taken.push(RevokedGrant { fence, reason: reason.into() });
+        assert!(taken.len() <= REVOKED_GRANTS_REMEMBERED_MAX, "few are remembered");
     }
 
-    /// Refuses a call under a fence that is not its session's: with `code`, or since the grant was taken away.
+    /// Refuses a call whose session has no grant with this fence: with the reason if the grant was revoked, otherwise
+    /// with `code`.
     pub(in crate::machine) fn refused_under(
         &self,
         session: u32,
@@ -39,17 +39,12 @@ impl Ledger {
         code: Code,
     ) -> Outcome {
         let mut taken = self.sessions.table[session].taken.iter();
-        match taken.find(|taken| taken.fence == fence && tells_taken()) {
-            Some(Taken { reason, .. }) => {
+        match taken.find(|taken| taken.fence == fence) {
+            Some(RevokedGrant { reason, .. }) => {
                 let reason = Cow::Owned(reason.to_vec());
                 self.refused_for(Code::Taken, Detail::Reason(reason))
             }
             None => Outcome::refused(code),
         }
     }
-}
-
-/// From whom a lock was taken is told so.
-fn tells_taken() -> bool {
-    !mutant::on(Mutant::TakenUntold)
 }

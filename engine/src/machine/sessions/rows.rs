@@ -5,16 +5,15 @@
 use super::compat::EndedIds;
 use super::holdings::{Holdings, Owned};
 use super::leases::Lease;
-use super::revoked::Taken;
-use super::window::{Remembered, Window};
-use super::{Ledger, Timer, Unfinished, Usage};
+use super::revoked::RevokedGrant;
+use super::window::{CallState, Window};
+use super::{DeferredJob, SessionRegistry, Timer, Usage};
 use crate::ids::SessionId;
 use crate::level::Level;
-use crate::limits::{CALLS_APART_MAX, SESSIONS_MAX, SESSIONS_REMEMBERED_MAX};
+use crate::limits::{SESSIONS_MAX, SESSIONS_REMEMBERED_MAX, WAIT_CALLS_MAX};
 use crate::machine::Outcome;
 use crate::machine::collections::slab::NIL;
 use crate::machine::collections::table::{Row, Table};
-use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
 use crate::time::{Duration, Elapsed, millis};
 use alloc::boxed::Box;
@@ -30,17 +29,17 @@ const RECENT: usize = 256;
 
 /// Every session, and the ids of those that ended last.
 pub(super) struct Sessions {
-    /// Those that live, and those that ended and are remembered.
+    /// Live sessions, and ended ones that are still remembered.
     pub(super) table: Table<Session>,
-    /// How many of them ended, not counting leases.
-    pub(super) over: usize,
-    /// How many of them are leases.
+    /// The number of ended sessions in `table`, not counting leases.
+    pub(super) ended_count: usize,
+    /// The number of leases in `table`.
     pub(super) leases: usize,
     /// The leases that may have become unused during the current entry.
     pub(super) idle: Vec<u32>,
-    /// How many calls are remembered that were numbered apart.
-    pub(super) apart: usize,
-    /// How many ended without being closed, since the start: no state.
+    /// The number of separately numbered calls ([`Call::WAIT_WINDOW_START`]) that all sessions remember.
+    pub(super) separate: usize,
+    /// The number of sessions that have expired since this replica started. Not replicated state.
     expired: u64,
     /// The slots of recent callers, by [`recent_place`]. A hit saves the keyed hash and two cache misses. Each is verified against
     /// its row, so colliding ids only fall back to the table. They are cells, because a leader's read-only check of ownership is the
@@ -48,11 +47,11 @@ pub(super) struct Sessions {
     recent: Box<[Cell<u32>; RECENT]>,
     /// Empty from [`Level::BOUNDED`] on.
     pub(super) ended: EndedIds,
-    /// The level at which the snapshot that is being made was begun.
+    /// The feature level at the start of the running snapshot.
     pub(super) walk_level: Level,
 }
 
-/// A session.
+/// The row of a session or a lease.
 pub(super) struct Session {
     pub(super) id: SessionId,
     pub(super) number: u64,
@@ -61,23 +60,22 @@ pub(super) struct Session {
     pub(super) lease: Option<Lease>,
     /// The principal that may use it. Anybody may use the session of [`PrincipalId::ANONYMOUS`].
     pub(super) principal: PrincipalId,
-    /// When it ends; when it is forgotten, if it has ended.
+    /// The time at which the session expires or, if it has ended, at which its row is removed.
     pub(super) deadline: Elapsed,
     pub(super) window: Window,
-    /// The calls that are numbered apart, if there were any.
-    pub(super) apart: Option<Box<Window>>,
+    /// The window of separately numbered calls ([`Call::WAIT_WINDOW_START`]), allocated on first use.
+    pub(super) separate: Option<Box<Window>>,
     pub(super) owned: Holdings,
     /// How many of `owned` are waiters.
     pub(super) waits: u32,
-    /// What was taken away from it, the last one last.
-    pub(super) taken: Vec<Taken>,
+    /// The session's recently revoked grants, oldest first.
+    pub(super) taken: Vec<RevokedGrant>,
 }
 
-/// Whether a session lives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) enum SessionState {
-    Lives = 0,
-    /// What it still has is as good as given back.
+    Live = 0,
+    /// The session has ended. Anything that it still owns is about to be released.
     Ended = 1,
 }
 
@@ -89,10 +87,10 @@ impl Row for Session {
 }
 
 impl Session {
-    /// One that has nothing yet.
+    /// Creates a live session that owns nothing.
     pub(super) fn new(id: SessionId, number: u64, ttl_ms: u32, deadline: Elapsed) -> Session {
-        let (state, window, waits) = (SessionState::Lives, Window::default(), 0);
-        let (owned, apart, taken) = (Holdings::default(), None, Vec::new());
+        let (state, window, waits) = (SessionState::Live, Window::default(), 0);
+        let (owned, separate, taken) = (Holdings::default(), None, Vec::new());
         let (lease, principal) = (None, PrincipalId::ANONYMOUS);
         Session {
             id,
@@ -103,37 +101,41 @@ impl Session {
             principal,
             deadline,
             window,
-            apart,
+            separate,
             owned,
             waits,
             taken,
         }
     }
 
-    /// Whether it has ended, or its end is due.
+    /// True if the session has ended or its deadline has passed.
     #[inline]
     pub(super) fn is_over(&self, now: Elapsed) -> bool {
         self.state == SessionState::Ended || self.deadline <= now
     }
 
-    /// The window in which a call has its number.
+    /// The window to which a call's sequence number belongs.
     #[inline]
     pub(super) fn window_of(&self, sequence: u64) -> Option<&Window> {
-        if Call::is_apart(sequence) { self.apart.as_deref() } else { Some(&self.window) }
+        if Call::is_in_wait_window(sequence) {
+            self.separate.as_deref()
+        } else {
+            Some(&self.window)
+        }
     }
 
-    /// The same, to be changed.
+    /// Like [`Session::window_of`], but mutable. Creates the window if necessary.
     #[inline]
     pub(super) fn window_of_mut(&mut self, sequence: u64) -> &mut Window {
-        match Call::is_apart(sequence) {
-            true => self.apart.get_or_insert_default(),
+        match Call::is_in_wait_window(sequence) {
+            true => self.separate.get_or_insert_default(),
             false => &mut self.window,
         }
     }
 
-    /// How many calls that are numbered apart are remembered.
-    pub(super) fn apart_count(&self) -> usize {
-        self.apart.as_ref().map_or(0, |apart| apart.calls.len())
+    /// The number of separately numbered calls that the session remembers.
+    pub(super) fn separate_count(&self) -> usize {
+        self.separate.as_ref().map_or(0, |separate| separate.calls.len())
     }
 }
 
@@ -141,10 +143,10 @@ impl Sessions {
     pub(super) fn new(secret: Secret) -> Sessions {
         Sessions {
             table: Table::new(secret),
-            over: 0,
+            ended_count: 0,
             leases: 0,
             idle: Vec::new(),
-            apart: 0,
+            separate: 0,
             expired: 0,
             recent: Box::new([const { Cell::new(NIL) }; RECENT]),
             ended: EndedIds::default(),
@@ -157,12 +159,12 @@ impl Sessions {
     pub(super) fn find_recent(&self, id: SessionId) -> Option<(u32, &Session)> {
         let slot = self.recent[recent_place(id)].get();
         let session = self.table.get(slot)?;
-        (session.id == id && session.state == SessionState::Lives).then_some((slot, session))
+        (session.id == id && session.state == SessionState::Live).then_some((slot, session))
     }
 
-    /// How many live.
-    fn living(&self) -> usize {
-        self.table.len() - self.over - self.leases
+    /// The number of live sessions, not counting leases.
+    fn live_count(&self) -> usize {
+        self.table.len() - self.ended_count - self.leases
     }
 }
 
@@ -173,21 +175,20 @@ fn recent_place(id: SessionId) -> usize {
     (folded.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - u8::BITS)) as usize
 }
 
-// ---- What services ask, and what they give to sessions and take from them ----
+// ---- Queries and ownership, for the services ----
 
-impl Ledger {
-    /// A session's id.
+impl SessionRegistry {
     pub(in crate::machine) fn session_id(&self, slot: u32) -> SessionId {
         self.sessions.table[slot].id
     }
 
-    /// Whether a session has ended, or its end is due.
+    /// True if a session has ended or its deadline has passed.
     #[inline]
     pub(in crate::machine) fn is_session_over(&self, slot: u32, now: Elapsed) -> bool {
         self.sessions.table[slot].is_over(now)
     }
 
-    /// Whether a session has ended, and only gives back what it had.
+    /// True if a session has ended. It may still own objects whose release was deferred.
     #[inline]
     pub(super) fn has_ended(&self, slot: u32) -> bool {
         self.sessions.table[slot].state == SessionState::Ended
@@ -204,37 +205,38 @@ impl Ledger {
         self.sessions.table[slot].owned.len() - self.sessions.table[slot].waits as usize
     }
 
-    /// A session has thing `number` from now on.
+    /// Records that a session owns the object with this number.
     #[inline(always)]
-    pub(in crate::machine) fn own(&mut self, session: u32, number: u64, thing: Owned) {
+    pub(in crate::machine) fn own(&mut self, session: u32, number: u64, object: Owned) {
         let row = &mut self.sessions.table.rows_mut()[session];
-        row.owned.insert(number, thing);
+        row.owned.insert(number, object);
         let principal = row.principal;
-        if matches!(thing, Owned::Grant(_)) && principal != PrincipalId::ANONYMOUS {
+        if matches!(object, Owned::Grant(_)) && principal != PrincipalId::ANONYMOUS {
             self.add_usage(principal, Usage::GRANT);
         }
     }
 
-    /// A session does not have thing `number` any more.
+    /// Records that a session no longer owns the object with this number.
     #[inline(always)]
-    pub(in crate::machine) fn disown(&mut self, session: u32, number: u64, thing: Owned) {
+    pub(in crate::machine) fn disown(&mut self, session: u32, number: u64, object: Owned) {
         let row = &mut self.sessions.table.rows_mut()[session];
-        row.owned.remove(number, thing);
+        row.owned.remove(number, object);
         let principal = row.principal;
         if row.lease.is_some() {
             self.sessions.idle.push(session);
         }
-        if matches!(thing, Owned::Grant(_)) && principal != PrincipalId::ANONYMOUS {
+        if matches!(object, Owned::Grant(_)) && principal != PrincipalId::ANONYMOUS {
             self.subtract_usage(principal, Usage::GRANT);
         }
-        // Below that level one that others took the last thing from stood there until its turn came. A replica that was
-        // restored meanwhile did not know that, and shared its steps otherwise.
-        if self.has_ended(session) && self.level >= Level::MENDED {
+        // Below this level, an ended session whose last object was removed by another operation stays in the list of
+        // deferred jobs. A replica that loads a snapshot meanwhile lacks that job, and divides its step budget
+        // differently.
+        if self.has_ended(session) && self.level >= Level::LOCK_FIXES {
             self.note_ended(session);
         }
     }
 
-    /// What a session has under `number`.
+    /// The object with this number, if the session owns it.
     pub(in crate::machine) fn owned(&self, session: u32, number: u64) -> Option<Owned> {
         self.sessions.table[session].owned.get(number)
     }
@@ -249,41 +251,41 @@ impl Ledger {
         self.sessions.table[session].owned.after(number, most)
     }
 
-    /// The first thing that a session has, with its number.
+    /// The lowest-numbered object that a session owns, with its number.
     pub(in crate::machine) fn first_owned(&self, session: u32) -> Option<(u64, Owned)> {
         self.sessions.table[session].owned.first()
     }
 }
 
-// ---- Their lives ----
+// ---- Session lifecycle ----
 
-impl Ledger {
-    /// How many sessions live.
-    pub(in crate::machine) fn living(&self) -> usize {
-        self.sessions.living()
+impl SessionRegistry {
+    /// The number of live sessions, not counting leases.
+    pub(in crate::machine) fn live_count(&self) -> usize {
+        self.sessions.live_count()
     }
 
-    /// How many ended without being closed, since the start.
+    /// The number of sessions that have expired since this replica started.
     pub(in crate::machine) fn expired(&self) -> u64 {
         self.sessions.expired
     }
 
-    /// The sessions that live: numbers with slots, the oldest first.
-    pub(in crate::machine) fn all_living(&self) -> Vec<(u64, u32)> {
+    /// The number and slot of each live session, oldest first.
+    pub(in crate::machine) fn all_live(&self) -> Vec<(u64, u32)> {
         let rows = self.sessions.table.iter();
-        let living = rows.filter(|(_, session)| session.state == SessionState::Lives);
-        let mut living: Vec<_> = living.map(|(slot, session)| (session.number, slot)).collect();
-        living.sort_unstable();
-        living
+        let live = rows.filter(|(_, session)| session.state == SessionState::Live);
+        let mut live: Vec<_> = live.map(|(slot, session)| (session.number, slot)).collect();
+        live.sort_unstable();
+        live
     }
 
     /// The slot of a session that has not ended, although its end may be due.
     pub(in crate::machine) fn find_session(&self, id: SessionId) -> Option<u32> {
         let slot = self.sessions.table.find(&id)?;
-        (self.sessions.table[slot].state == SessionState::Lives).then_some(slot)
+        (self.sessions.table[slot].state == SessionState::Live).then_some(slot)
     }
 
-    /// Like [`Ledger::find_session`], but tries the recent callers first.
+    /// Like [`SessionRegistry::find_session`], but tries the recent callers first.
     #[inline(always)]
     pub(in crate::machine) fn find_caller(&self, id: SessionId) -> Option<u32> {
         if let Some((slot, _)) = self.sessions.find_recent(id) {
@@ -300,13 +302,12 @@ impl Ledger {
         Some(slot)
     }
 
-    /// Whether there is a row of this id: of a session that lives, or of one that ended.
-    pub(in crate::machine) fn remembers(&mut self, id: SessionId) -> bool {
-        let Some(slot) = self.sessions.table.find(&id) else { return false };
-        refuses_ended() || !self.forgets(slot)
+    /// True if this id has a row, live or ended.
+    pub(in crate::machine) fn remembers(&self, id: SessionId) -> bool {
+        self.sessions.table.find(&id).is_some()
     }
 
-    /// When a session ends; when it is forgotten, if it has ended.
+    /// The time at which a session expires or, if it has ended, at which its row is removed.
     #[inline]
     pub(in crate::machine) fn session_deadline(&self, slot: u32) -> Elapsed {
         self.sessions.table[slot].deadline
@@ -317,7 +318,7 @@ impl Ledger {
         millis(self.sessions.table[slot].ttl_ms)
     }
 
-    /// Opens a session of whose id there is no row.
+    /// Opens a session. Its id must have no row.
     pub(in crate::machine) fn open(
         &mut self,
         id: SessionId,
@@ -326,10 +327,10 @@ impl Ledger {
     ) -> Outcome {
         // Below level 15, a keyed write opens a session that is named by its key. It must not repeat a write that has a record.
         let is_recorded = self.recorded(principal, id.0).is_some();
-        if (self.sessions.ended.contains(id) && refuses_ended()) || is_recorded {
+        if self.sessions.ended.contains(id) || is_recorded {
             return Outcome::refused(Code::SessionUnknown);
         }
-        if self.sessions.living() >= SESSIONS_MAX {
+        if self.sessions.live_count() >= SESSIONS_MAX {
             return Outcome::refused(Code::StateFull);
         }
         if self.sessions.table.len() - self.sessions.leases >= SESSIONS_REMEMBERED_MAX {
@@ -343,7 +344,7 @@ impl Ledger {
         Outcome::Done { token: 0 }
     }
 
-    /// A session that lives gave a sign of life.
+    /// Extends a live session's deadline after a heartbeat.
     pub(in crate::machine) fn renew(&mut self, slot: u32) {
         let session = &self.sessions.table[slot];
         let deadline = self.clock + session_time(session.ttl_ms);
@@ -354,258 +355,195 @@ impl Ledger {
         }
     }
 
-    /// Moves the end of a live session.
+    /// Sets a live session's deadline, and rearms its timer.
     pub(super) fn set_deadline(&mut self, slot: u32, deadline: Elapsed) {
         let Session { deadline: before, number, .. } = self.sessions.table[slot];
         if deadline != before {
-            self.keep_session(slot);
+            self.save_session(slot);
             self.sessions.table.row_mut(slot).deadline = deadline;
             self.timers.disarm_session(before, number);
             self.timers.arm(deadline, number, Timer::SessionEnd(slot));
         }
     }
 
-    /// A session's time ran out, and its timer fired. False: it lives on, which is a bug.
-    pub(in crate::machine) fn expire(&mut self, slot: u32) -> bool {
+    /// Counts a session whose deadline has passed. The caller then ends it.
+    pub(in crate::machine) fn count_expired(&mut self, slot: u32) {
         assert!(self.sessions.table[slot].deadline <= self.clock, "a session never ends early");
-        if !self.ends_by_time(slot) {
-            self.live_on(slot);
-            return false;
-        }
         self.sessions.expired += 1;
-        true
     }
 
-    /// A session ends by its time, whatever it waits for.
-    fn ends_by_time(&self, slot: u32) -> bool {
-        !(mutant::on(Mutant::WaitersKeepSession) && self.session_waits(slot))
-    }
-
-    /// A session that should end lives a little longer, which is a bug.
-    fn live_on(&mut self, slot: u32) {
-        let (number, later) = (self.sessions.table[slot].number, self.clock + millis(100));
-        self.sessions.table.row_mut(slot).deadline = later;
-        self.timers.arm(later, number, Timer::SessionEnd(slot));
-    }
-
-    /// Ends a session. What it has is given back over the entries that it takes, and so end the waits of its calls that
-    /// are numbered apart: it has no others any more. Its row stays, so that its id is refused.
+    /// Ends a session whose ordinary waiting calls have already ended. Releasing its objects and ending its other waits
+    /// is a deferred job, which may take several entries. The row stays, so that the id is refused.
     pub(in crate::machine) fn end_session(&mut self, slot: u32) {
-        let until = remembered(self.clock);
+        let until = retention_deadline(self.clock);
         let session = self.sessions.table.row_mut(slot);
         let (before, number) = (session.deadline, session.number);
         session.state = SessionState::Ended;
         session.deadline = until;
         session.window = Window::default();
         session.taken = Vec::new();
-        self.sessions.apart -= session.apart_count();
-        if let Some(apart) = &mut session.apart {
-            apart.calls.retain(|(_, what)| matches!(what, Remembered::Waiting(_)));
+        self.sessions.separate -= session.separate_count();
+        if let Some(separate) = &mut session.separate {
+            separate.calls.retain(|(_, call_state)| matches!(call_state, CallState::Waiting(_)));
         }
-        self.sessions.apart += session.apart_count();
-        let lasting = session.apart_count() + self.waiters.proxied_of(slot).count();
+        self.sessions.separate += session.separate_count();
+        let lasting = session.separate_count() + self.waiters.proxied_of(slot).count();
         assert!(session.waits as usize == lasting, "all others have ended");
         match session.lease {
             Some(_) => self.sessions.idle.push(slot),
-            None => self.sessions.over += 1,
+            None => self.sessions.ended_count += 1,
         }
         self.timers.disarm_session(before, number);
         self.timers.arm(until, number, Timer::SessionForget(slot));
         self.note_ended(slot);
     }
 
-    /// Notes whether an ended session still has something.
+    /// Updates an ended session's deferred job, which exists while the session still owns something.
     pub(in crate::machine) fn note_ended(&mut self, slot: u32) {
         let session = &self.sessions.table[slot];
-        assert!(session.state == SessionState::Ended, "only an ended one gives everything back");
+        assert!(session.state == SessionState::Ended, "the session has ended");
         let (number, has) = (session.number, !session.owned.is_empty());
         let before = if self.unfinished.contains_key(&number) { number } else { 0 };
-        self.note_unfinished(before, if has { number } else { 0 }, Unfinished::Session(slot));
+        self.note_unfinished(before, if has { number } else { 0 }, DeferredJob::Session(slot));
     }
 
-    /// A session has something: it is unfinished if it ended.
+    /// Updates a session's deferred job if the session has ended. Called when an object of it is loaded from a
+    /// snapshot.
     pub(in crate::machine) fn note_if_ended(&mut self, slot: u32) {
         if self.has_ended(slot) {
             self.note_ended(slot);
         }
     }
 
-    /// An ended session was remembered long enough. One that still has something, by some chance, is kept on.
+    /// Removes an ended session's row when its retention is over. If it still owns something, extends the retention
+    /// instead.
     pub(in crate::machine) fn forget_session(&mut self, slot: u32) {
         let session = &self.sessions.table[slot];
         assert!(session.deadline <= self.clock, "an ended session is never forgotten early");
         let number = session.number;
-        self.keep_session(slot);
+        self.save_session(slot);
         if self.sessions.table[slot].owned.is_empty() {
             self.remove_row(slot);
         } else {
-            let deadline = remembered(self.clock);
+            let deadline = retention_deadline(self.clock);
             self.sessions.table.row_mut(slot).deadline = deadline;
             self.timers.arm(deadline, number, Timer::SessionForget(slot));
         }
-    }
-
-    /// Forgets an ended session at once, which is a bug. False: it can't.
-    fn forgets(&mut self, slot: u32) -> bool {
-        let session = &self.sessions.table[slot];
-        let forgets = session.state == SessionState::Ended && session.owned.is_empty();
-        if forgets {
-            let (deadline, number) = (session.deadline, session.number);
-            self.keep_session(slot);
-            self.timers.disarm(deadline, number);
-            self.remove_row(slot);
-        }
-        forgets
     }
 
     /// Removes the row of an ended session or of a lease. It owns nothing, and has no timer.
     pub(super) fn remove_row(&mut self, slot: u32) {
         let row = self.sessions.table.remove(slot);
         assert!(row.owned.is_empty(), "nothing refers to a removed row");
-        self.sessions.apart -= row.apart_count();
+        self.sessions.separate -= row.separate_count();
         match row.lease {
             Some(_) => self.sessions.leases -= 1,
-            None => self.sessions.over -= 1,
+            None => self.sessions.ended_count -= 1,
         }
     }
 }
 
-// ---- Their calls ----
+// ---- Call deduplication ----
 
-/// What the ledger knows of a call.
-pub(in crate::machine) enum Recalled {
-    /// Nothing: it is to be done.
+/// The status of a call in its session's window.
+pub(in crate::machine) enum CallStatus {
+    /// The call is unknown, and must be applied.
     New,
-    /// Its client said that it was answered.
+    /// The client has already confirmed that it got the reply.
     Stale,
-    /// It was done, with this outcome.
+    /// The call was applied, with this outcome.
     Done(Outcome),
-    /// It waits.
+    /// The call is still waiting.
     Waits,
 }
 
-impl Ledger {
-    /// Says that a session's calls below `below` were answered. Whoever says so takes out of the window by
-    /// [`Ledger::take_answered`] what is below. False: it is no news.
+impl SessionRegistry {
+    /// Records that the client has the replies to its calls below `below`. Returns false if that was already known.
+    /// Otherwise the caller must remove those calls with [`SessionRegistry::take_answered`].
     #[inline]
     pub(in crate::machine) fn on_answered(&mut self, slot: u32, below: u64) -> bool {
         if below <= self.sessions.table[slot].window.answered_below {
             return false;
         }
         let window = &mut self.sessions.table.row_mut(slot).window;
-        window.answered_below = forgotten_below(below);
+        window.answered_below = below;
         true
     }
 
-    /// Takes out what was answered of the calls that are numbered apart, up to one that waits: that one is cancelled.
-    pub(in crate::machine) fn take_answered_apart(&mut self, slot: u32, below: u64) -> Option<u32> {
-        let window = self.sessions.table.row_mut(slot).window_of_mut(Call::APART);
-        while let Some(what) = window.take_below(below) {
-            self.sessions.apart -= 1;
-            if let Remembered::Waiting(waiter) = what {
+    /// Removes separately numbered calls below `below`. Stops at a waiting call, and returns its waiter for the caller
+    /// to cancel.
+    pub(in crate::machine) fn take_answered_separate(
+        &mut self,
+        slot: u32,
+        below: u64,
+    ) -> Option<u32> {
+        let window = self.sessions.table.row_mut(slot).window_of_mut(Call::WAIT_WINDOW_START);
+        while let Some(call_state) = window.take_below(below) {
+            self.sessions.separate -= 1;
+            if let CallState::Waiting(waiter) = call_state {
                 return Some(waiter);
             }
         }
         None
     }
 
-    /// Whether another call of a session can be remembered that is numbered apart. What was answered behind one that waits
-    /// is remembered as long as that.
-    pub(in crate::machine) fn has_room_apart(&self, slot: u32) -> bool {
-        let of_session = self.sessions.table[slot].apart_count() as u64;
-        of_session < WINDOW_WAITS_MAX && self.sessions.apart < CALLS_APART_MAX
+    /// True if a session can remember another separately numbered call. One waiting call keeps all later calls in the
+    /// window, even answered ones.
+    pub(in crate::machine) fn has_room_for_separate_call(&self, slot: u32) -> bool {
+        let of_session = self.sessions.table[slot].separate_count() as u64;
+        of_session < WINDOW_WAITS_MAX && self.sessions.separate < WAIT_CALLS_MAX
     }
 
     /// The waiter of a session's call, if it waits.
     pub(in crate::machine) fn waiter_of(&self, slot: u32, sequence: u64) -> Option<u32> {
         match self.sessions.table[slot].window_of(sequence)?.get(sequence)? {
-            Remembered::Waiting(waiter) => Some(*waiter),
-            Remembered::Outcome(_) => None,
+            CallState::Waiting(waiter) => Some(*waiter),
+            CallState::Outcome(_) => None,
         }
     }
 
-    /// Takes out of a session's window what was answered, up to a call that waits: that one is cancelled.
+    /// Removes answered calls from a session's window. Stops at a waiting call, and returns its waiter for the caller
+    /// to cancel.
     #[inline]
     pub(in crate::machine) fn take_answered(&mut self, slot: u32) -> Option<u32> {
         let window = &mut self.sessions.table.row_mut(slot).window;
-        while let Some(what) = window.take_answered() {
-            if let Remembered::Waiting(waiter) = what
-                && cancels_waits()
-            {
+        while let Some(call_state) = window.take_answered() {
+            if let CallState::Waiting(waiter) = call_state {
                 return Some(waiter);
             }
         }
         None
     }
 
-    /// What is known of a session's call.
+    /// Looks a call up in its session's window.
     #[inline(always)]
-    pub(in crate::machine) fn recall(&self, slot: u32, sequence: u64) -> Recalled {
+    pub(in crate::machine) fn recall(&self, slot: u32, sequence: u64) -> CallStatus {
         let session = &self.sessions.table[slot];
-        let Some(window) = session.window_of(sequence) else { return Recalled::New };
+        let Some(window) = session.window_of(sequence) else { return CallStatus::New };
         if sequence < window.answered_below {
-            return Recalled::Stale;
+            return CallStatus::Stale;
         }
-        match window.get(own_call(window, sequence)) {
-            Some(Remembered::Outcome(_)) if !is_done_once() => Recalled::New,
-            Some(Remembered::Outcome(outcome)) => Recalled::Done(outcome.clone()),
-            Some(Remembered::Waiting(_)) => Recalled::Waits,
-            None => Recalled::New,
+        match window.get(sequence) {
+            Some(CallState::Outcome(outcome)) => CallStatus::Done(outcome.clone()),
+            Some(CallState::Waiting(_)) => CallStatus::Waits,
+            None => CallStatus::New,
         }
     }
 
-    /// Remembers a session's call, which was kept.
+    /// Stores a call in its session's window. The session must already be saved for any running snapshot.
     #[inline(always)]
-    pub(in crate::machine) fn remember(&mut self, slot: u32, sequence: u64, what: Remembered) {
-        self.sessions.apart += usize::from(Call::is_apart(sequence));
-        self.sessions.table.row_mut(slot).window_of_mut(sequence).set(sequence, what);
+    pub(in crate::machine) fn remember(&mut self, slot: u32, sequence: u64, call_state: CallState) {
+        self.sessions.separate += usize::from(Call::is_in_wait_window(sequence));
+        self.sessions.table.row_mut(slot).window_of_mut(sequence).set(sequence, call_state);
     }
 }
 
-/// Until when a session that ends now is remembered.
-pub(super) fn remembered(now: Elapsed) -> Elapsed {
+/// The time until which a session that ends `now` is remembered.
+pub(super) fn retention_deadline(now: Elapsed) -> Elapsed {
     now + millis(SESSION_ENDED_MS)
-}
-
-/// A session's end gives its locks back.
-pub(in crate::machine) fn gives_grants_back() -> bool {
-    !mutant::on(Mutant::GrantsOutliveSession)
-}
-
-/// An ended session is not opened again.
-fn refuses_ended() -> bool {
-    !mutant::on(Mutant::EndedIsOpened)
-}
-
-/// What the client says was answered, and nothing else, is forgotten.
-fn forgotten_below(answered_below: u64) -> u64 {
-    if mutant::on(Mutant::ReplyOfAnother) { answered_below - 1 } else { answered_below }
-}
-
-/// A call that its client gave up leaves its waitlist.
-pub(in crate::machine) fn cancels_waits() -> bool {
-    !mutant::on(Mutant::CancelLeavesWaiter)
-}
-
-/// A call is answered with what is remembered of that call.
-fn own_call(window: &Window, sequence: u64) -> u64 {
-    match window.calls.back() {
-        Some((last, Remembered::Outcome(_))) if mutant::on(Mutant::ReplyOfAnother) => *last,
-        _ => sequence,
-    }
-}
-
-/// A call that is remembered as done is not done again.
-fn is_done_once() -> bool {
-    !mutant::on(Mutant::DedupOff)
 }
 
 /// How long a session lives after a renewal: its TTL, and the quarter by which renewals may lag.
 pub(super) fn session_time(ttl_ms: u32) -> Duration {
-    let lasts = millis(ttl_ms) + millis(ttl_ms) / 4;
-    match () {
-        () if mutant::on(Mutant::SessionLate) => lasts + millis(ttl_ms),
-        () if mutant::on(Mutant::SessionShort) => lasts / 2,
-        () => lasts,
-    }
+    millis(ttl_ms) + millis(ttl_ms) / 4
 }

@@ -1,11 +1,11 @@
 //! Timers, ordered by deadline.
 //!
-//! A timer belongs to one object, which stores its deadline and has a number from the ledger's counter. (deadline, number) orders the
+//! A timer belongs to one object, which stores its deadline and has a number from the registry's counter. (deadline, number) orders the
 //! timers and identifies one for removal. No object has two timers. Snapshots hold none: loading one arms them from the objects.
 //!
-//! Separate orders keep the common cases cheap:
+//! Separate maps keep the common cases cheap:
 //!
-//! - Sessions are many and seldom move, while the timers of calls come and go in an order that stays short.
+//! - Sessions are many and seldom move, while the timers of calls change often, in a map that stays small.
 //! - Messages that are delivered together share a deadline and have adjacent ids, so each takes one bit.
 //! - TTLs and delays use the expiry clock, which is ahead of the shard's clock by the sum of its outages ([`crate::outage`]). An
 //!   outage moves all of them at once.
@@ -15,7 +15,7 @@ use crate::machine::collections::slice::Slice;
 use crate::time::{Duration, Elapsed};
 use alloc::collections::BTreeMap;
 
-/// What is to happen, and the slot of what it happens to.
+/// The event that a timer triggers, with the slot of the affected row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) enum Timer {
     /// A session ends.
@@ -24,42 +24,42 @@ pub(in crate::machine) enum Timer {
     SessionForget(u32),
     /// A batch of idempotency records is dropped.
     Records(u32),
-    /// A grant of a lock ends.
+    /// The lease of a lock's grant expires.
     LockLease(u32),
-    /// A lock that was kept from others after its grant may be granted again.
+    /// A closed lock's minimum hold time ends.
     LockOpens(u32),
     /// The wait for a lock or a message ends.
     Wait(u32),
-    /// A message's visibility timeout ends. Its number finds it.
+    /// A message's visibility timeout ends. The timer's number is the message's id.
     Message,
-    /// A message's delay or time to live ends, by the expiry clock. Its number finds it.
+    /// A message's delay or time to live ends, by the expiry clock. The timer's number is the message's id.
     MessageExpiry,
-    /// Something is due for another row of the queues.
+    /// The timer of a message group, partition or memo.
     Queue(QueueTimer, u32),
-    /// A cache entry ends, by the expiry clock.
-    LineExpiry(u32),
-    /// The lease of a line's owner ends.
+    /// A cache entry's time to live ends, by the expiry clock.
+    EntryExpiry(u32),
+    /// The lease of a cache entry's owner expires.
     OwnerLapse(u32),
 }
 
-/// What is due in a queue.
+/// The timers of the queue service that do not belong to a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) enum QueueTimer {
-    /// A group has rested.
+    /// A message group's pause ends.
     Group,
-    /// A breaker shuts, or a retention ends.
+    /// A circuit breaker closes, or retained messages expire.
     Partition,
-    /// A deduplication id or a position is forgotten.
+    /// A deduplication id or a reader's offset expires.
     Memo,
 }
 
-/// Every timer.
+/// All armed timers of a shard.
 pub(super) struct Timers {
     pub(super) sessions: BTreeMap<(Elapsed, u64), u32>,
     pub(super) messages: Numbers<Elapsed>,
     pub(super) others: BTreeMap<(Elapsed, u64), Timer>,
     pub(super) expiries: Expiries,
-    /// The earliest deadline of all, by the group's clock: each entry asks for it, some more than once.
+    /// The earliest deadline of all, by the shard's clock. Cached, because every entry reads it at least once.
     earliest: Elapsed,
 }
 
@@ -67,9 +67,9 @@ pub(super) struct Timers {
 pub(super) struct Expiries {
     pub(super) keys: BTreeMap<(Elapsed, u64), u32>,
     pub(super) messages: Numbers<Elapsed>,
-    /// The lead of the expiry clock over the group's clock, in nanoseconds.
+    /// The lead of the expiry clock over the shard's clock, in nanoseconds.
     pub(super) downtime: u64,
-    /// The earliest of these deadlines, by the group's clock.
+    /// The earliest of these deadlines, by the shard's clock.
     earliest: Elapsed,
 }
 
@@ -91,7 +91,7 @@ impl Expiries {
         key.min(self.messages.first().unwrap_or(NO_TIMER))
     }
 
-    /// A moment of the expiry clock, by the group's clock.
+    /// Converts a time from the expiry clock to the shard's clock.
     #[inline]
     pub(super) fn group_time(&self, deadline: Elapsed) -> Elapsed {
         deadline.saturating_sub(Duration::from_nanos(self.downtime))
@@ -99,7 +99,7 @@ impl Expiries {
 }
 
 impl Timers {
-    /// Arms the timer of thing `number`. A deadline of [`Elapsed::MAX`] is never.
+    /// Arms the timer of the object with this number. Does nothing for a deadline of [`Elapsed::MAX`].
     #[inline]
     pub(super) fn arm(&mut self, deadline: Elapsed, number: u64, timer: Timer) {
         if deadline == Elapsed::MAX {
@@ -108,12 +108,12 @@ impl Timers {
         let before = match timer {
             Timer::SessionEnd(slot) => self.sessions.insert((deadline, number), slot).is_some(),
             Timer::Message => !self.messages.insert(deadline, number),
-            Timer::LineExpiry(_) | Timer::MessageExpiry => {
+            Timer::EntryExpiry(_) | Timer::MessageExpiry => {
                 return self.arm_expiry(deadline, number, timer);
             }
             _ => self.others.insert((deadline, number), timer).is_some(),
         };
-        assert!(!before, "a thing has one timer");
+        assert!(!before, "an object has one timer");
         self.earliest = self.earliest.min(deadline);
     }
 
@@ -121,19 +121,19 @@ impl Timers {
         assert!(deadline != Elapsed::MAX, "what never ends has no timer");
         let expiries = &mut self.expiries;
         let before = match timer {
-            Timer::LineExpiry(slot) => expiries.keys.insert((deadline, number), slot).is_some(),
+            Timer::EntryExpiry(slot) => expiries.keys.insert((deadline, number), slot).is_some(),
             _ => !expiries.messages.insert(deadline, number),
         };
-        assert!(!before, "a thing has one timer");
+        assert!(!before, "an object has one timer");
         expiries.earliest = expiries.earliest.min(expiries.group_time(deadline));
         self.earliest = self.earliest.min(expiries.earliest);
     }
 
-    /// Disarms a timer on the expiry clock, if it has not fired. Gives the timer.
+    /// Disarms and returns a timer on the expiry clock, unless it has fired.
     pub(super) fn disarm_expiry(&mut self, deadline: Elapsed, number: u64) -> Option<Timer> {
         let timer = match self.expiries.messages.remove(deadline, number) {
             true => Timer::MessageExpiry,
-            false => Timer::LineExpiry(self.expiries.keys.remove(&(deadline, number))?),
+            false => Timer::EntryExpiry(self.expiries.keys.remove(&(deadline, number))?),
         };
         if self.expiries.group_time(deadline) == self.expiries.earliest {
             self.set_downtime(self.expiries.downtime);
@@ -149,7 +149,7 @@ impl Timers {
         self.earliest = self.first().0.min(self.expiries.earliest);
     }
 
-    /// Disarms the timer of thing `number`, if it has not fired.
+    /// Disarms the timer of the object with this number, unless it has fired.
     pub(super) fn disarm(&mut self, deadline: Elapsed, number: u64) {
         if deadline != Elapsed::MAX {
             self.others.remove(&(deadline, number));
@@ -157,7 +157,7 @@ impl Timers {
         }
     }
 
-    /// Disarms the timer of session `number`, which lives, if it has not fired.
+    /// Disarms the expiry timer of a live session, unless it has fired.
     pub(super) fn disarm_session(&mut self, deadline: Elapsed, number: u64) {
         self.sessions.remove(&(deadline, number));
         self.on_gone(deadline);
@@ -172,7 +172,7 @@ impl Timers {
         }
     }
 
-    /// A timer with this deadline is gone.
+    /// Updates the cached earliest deadline after a timer with `deadline` was removed.
     #[inline]
     fn on_gone(&mut self, deadline: Elapsed) {
         if deadline == self.earliest {
@@ -180,14 +180,14 @@ impl Timers {
         }
     }
 
-    /// The deadline and the number of the first timer on the group's clock; [`Elapsed::MAX`] if there is none.
+    /// The deadline and the number of the first timer on the shard's clock; [`Elapsed::MAX`] if there is none.
     fn first(&self) -> (Elapsed, u64) {
         let session = self.sessions.first_key_value().map_or(NO_TIMER, |(key, _)| *key);
         let other = self.others.first_key_value().map_or(NO_TIMER, |(key, _)| *key);
         session.min(other).min(self.messages.first().unwrap_or(NO_TIMER))
     }
 
-    /// Takes the first timer that is due at `now`, with the number of its thing.
+    /// Removes the first timer that is due at `now`, and returns it with its object's number.
     pub(super) fn take_due(&mut self, now: Elapsed) -> Option<(u64, Timer)> {
         if !self.is_overdue(now) {
             return None;
@@ -210,8 +210,8 @@ impl Timers {
         Some((number, taken))
     }
 
-    /// Frees some of them. True: none is left.
-    pub(super) fn shed(&mut self, slice: &mut Slice) -> bool {
+    /// Frees as many timers as `slice` allows. Returns true when none is left.
+    pub(super) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         while self.take_due(Elapsed::MAX).is_some() {
             if !slice.spend(1, 0) {
                 return false;
@@ -226,7 +226,7 @@ impl Timers {
         (self.earliest != Elapsed::MAX).then_some(self.earliest)
     }
 
-    /// Whether something due at `now` has not fired.
+    /// True if a timer that is due at `now` has not fired yet.
     #[inline]
     pub(super) fn is_overdue(&self, now: Elapsed) -> bool {
         self.earliest <= now

@@ -3,35 +3,34 @@
 //! Only a transaction that may hold several locks has a row. One with a single lock cannot be in a cycle, and costs nothing here. The
 //! index is derived from the grants and waiters, and is in no snapshot.
 
-use super::Ledger;
-use super::waiters::Ask;
+use super::SessionRegistry;
+use super::waiters::WaitRequest;
 use crate::limits::TRANSACTION_WAITS_MAX;
-use crate::mutant::{self, Mutant};
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-/// A transaction as its client names it.
+/// A lock transaction, as its client identifies it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(in crate::machine) struct Transaction {
-    /// When it began, by its client's clock, in milliseconds; 0 = it holds one lock at most.
+    /// The start time by the client's clock, in milliseconds; 0 if the transaction holds at most one lock.
     pub(in crate::machine) begun_ms: u64,
-    /// Its number in its session.
+    /// The transaction's number within its session.
     pub(in crate::machine) id: u64,
 }
 
 impl Transaction {
-    /// The session itself, as calls without a transaction have it.
+    /// No transaction: the session itself is the owner.
     pub(in crate::machine) const NONE: Transaction = Transaction { begun_ms: 0, id: 0 };
 
-    /// Whether it may be in a circle.
+    /// True if the transaction may hold several locks, and so is tracked for deadlock detection.
     pub(in crate::machine) fn is_tracked(self) -> bool {
         self.begun_ms > 0
     }
 }
 
-/// Whose a grant or a wait is.
+/// The owner of a grant or a lock wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) struct Owner {
     /// The session's slot.
@@ -40,39 +39,36 @@ pub(in crate::machine) struct Owner {
 }
 
 impl Owner {
-    /// What tells it from all others.
+    /// The owner's identity: its session's slot and its transaction's number.
     #[inline]
     pub(in crate::machine) fn key(self) -> (u32, u64) {
-        match mutant::on(Mutant::TransactionsAreOne) {
-            true => (self.session, 0),
-            false => (self.session, self.transaction.id),
-        }
+        (self.session, self.transaction.id)
     }
 
-    /// Whether both are one.
+    /// True if both are the same owner, ignoring their start times.
     #[inline]
     pub(in crate::machine) fn is(self, other: Owner) -> bool {
         self.key() == other.key()
     }
 }
 
-/// What the tracked transactions have and wait for, by session and number.
-pub(super) type Transactions = BTreeMap<(u32, u64), Stake>;
+/// The grants and waits of tracked transactions, by session slot and transaction number.
+pub(super) type Transactions = BTreeMap<(u32, u64), TransactionActivity>;
 
-/// The waits of the others: session, number, and the waiter's slot.
-pub(super) type LoneWaits = BTreeMap<(u32, u64, u32), ()>;
+/// The waits of untracked transactions, as (session slot, transaction number, waiter slot).
+pub(super) type UntrackedWaits = BTreeMap<(u32, u64, u32), ()>;
 
-/// What one of them has and waits for.
+/// The grants and waits of one tracked transaction.
 #[derive(Default)]
-pub(super) struct Stake {
-    /// How many grants it has.
+pub(super) struct TransactionActivity {
+    /// The number of grants.
     pub(super) grants: u32,
-    /// Its waits, as slots: the first that began first.
+    /// The slots of the waits, oldest first.
     pub(super) waits: Vec<u32>,
 }
 
-impl Ledger {
-    /// A transaction was granted a lock.
+impl SessionRegistry {
+    /// Counts a new grant, if its transaction is tracked.
     #[inline]
     pub(in crate::machine) fn note_grant(&mut self, owner: Owner) {
         if owner.transaction.is_tracked() {
@@ -80,43 +76,49 @@ impl Ledger {
         }
     }
 
-    /// A grant of a transaction is over.
+    /// Removes an ended grant from its transaction's count.
     #[inline]
     pub(in crate::machine) fn note_grant_over(&mut self, owner: Owner) {
         if owner.transaction.is_tracked() {
-            self.change_stake(owner, |stake| stake.grants -= 1);
+            self.change_activity(owner, |activity| activity.grants -= 1);
         }
     }
 
-    /// A transaction waits from now on.
+    /// Adds a new wait to the index, if it belongs to a transaction.
     #[inline]
-    pub(super) fn note_wait(&mut self, session: u32, ask: Ask, (ticket, waiter): (u64, u32)) {
+    pub(super) fn note_wait(&mut self, session: u32, ask: WaitRequest, ticket: u64, waiter: u32) {
         let Some(owner) = ask.owner(session) else { return };
         if owner.transaction.is_tracked() {
             self.transactions.entry(owner.key()).or_default().waits.push(waiter);
             self.tracked_waits.insert(ticket, waiter);
         } else if owner.transaction != Transaction::NONE {
             let (session, number) = owner.key();
-            let before = self.lone_waits.insert((session, number, waiter), ());
+            let before = self.untracked_waits.insert((session, number, waiter), ());
             assert!(before.is_none(), "a wait begins once");
         }
     }
 
-    /// A wait of a transaction is over.
+    /// Removes an ended wait from the index.
     #[inline]
-    pub(super) fn note_wait_over(&mut self, session: u32, ask: Ask, (ticket, waiter): (u64, u32)) {
+    pub(super) fn note_wait_over(
+        &mut self,
+        session: u32,
+        ask: WaitRequest,
+        ticket: u64,
+        waiter: u32,
+    ) {
         let Some(owner) = ask.owner(session) else { return };
         if owner.transaction.is_tracked() {
-            self.change_stake(owner, |stake| stake.waits.retain(|slot| *slot != waiter));
+            self.change_activity(owner, |activity| activity.waits.retain(|slot| *slot != waiter));
             self.tracked_waits.remove(&ticket);
         } else if owner.transaction != Transaction::NONE {
             let (session, number) = owner.key();
-            let was = self.lone_waits.remove(&(session, number, waiter));
+            let was = self.untracked_waits.remove(&(session, number, waiter));
             assert!(was.is_some(), "a wait that ends had begun");
         }
     }
 
-    fn change_stake(&mut self, owner: Owner, change: impl FnOnce(&mut Stake)) {
+    fn change_activity(&mut self, owner: Owner, change: impl FnOnce(&mut TransactionActivity)) {
         let Entry::Occupied(mut row) = self.transactions.entry(owner.key()) else {
             unreachable!("a transaction that has something has a row");
         };
@@ -126,39 +128,41 @@ impl Ledger {
         }
     }
 
-    /// Whether a transaction holds something and waits for something: others can't be in a circle.
+    /// True if a transaction has both a grant and a wait. Only then can it be in a deadlock cycle.
     #[inline]
     pub(in crate::machine) fn holds_and_waits(&self, owner: Owner) -> bool {
-        let stake = self.transactions.get(&owner.key());
-        stake.is_some_and(|stake| stake.grants > 0 && !stake.waits.is_empty())
+        let activity = self.transactions.get(&owner.key());
+        activity.is_some_and(|activity| activity.grants > 0 && !activity.waits.is_empty())
     }
 
-    /// The waits of a transaction that may hold several locks, as slots: the first that began first. With its session they
-    /// are over.
+    /// The slots of a tracked transaction's waits, oldest first. Empty once its session has ended.
     pub(in crate::machine) fn waits_in(&self, owner: Owner) -> &[u32] {
         match self.transactions.get(&owner.key()) {
-            Some(stake) if !self.has_ended(owner.session) => &stake.waits,
+            Some(activity) if !self.has_ended(owner.session) => &activity.waits,
             _ => &[],
         }
     }
 
-    /// Whether a transaction waits by so many calls that one more would make its grants too much work.
-    pub(in crate::machine) fn waits_too_often(&self, owner: Owner) -> bool {
+    /// True if a transaction has reached its limit of waits. Each new grant visits all of them, so the limit bounds
+    /// that work.
+    pub(in crate::machine) fn is_at_wait_limit(&self, owner: Owner) -> bool {
         let (session, number) = owner.key();
-        let lone = self.lone_waits.range((session, number, 0)..=(session, number, u32::MAX));
-        self.waits_in(owner).len() + lone.take(TRANSACTION_WAITS_MAX).count()
+        let untracked =
+            self.untracked_waits.range((session, number, 0)..=(session, number, u32::MAX));
+        self.waits_in(owner).len() + untracked.take(TRANSACTION_WAITS_MAX).count()
             >= TRANSACTION_WAITS_MAX
     }
 
-    /// All calls by which an owner waits, as slots: the first that began first.
+    /// The slots of all of an owner's waits, oldest first.
     pub(in crate::machine) fn waits_by(&self, owner: Owner) -> Vec<u32> {
         if owner.transaction == Transaction::NONE {
             return self.waits_of(owner.session);
         }
         let (session, number) = owner.key();
-        let lone = self.lone_waits.range((session, number, 0)..=(session, number, u32::MAX));
+        let untracked =
+            self.untracked_waits.range((session, number, 0)..=(session, number, u32::MAX));
         let mut waits = self.waits_in(owner).to_vec();
-        waits.extend(lone.map(|((_, _, waiter), ())| *waiter));
+        waits.extend(untracked.map(|((_, _, waiter), ())| *waiter));
         waits.sort_unstable_by_key(|waiter| self.waiter(*waiter).ticket);
         waits
     }
@@ -169,7 +173,7 @@ impl Ledger {
         !self.tracked_waits.is_empty()
     }
 
-    /// The waits of tracked transactions that began after the one with this ticket: tickets with slots, in order.
+    /// The ticket and slot of each wait of a tracked transaction that began after `ticket`, in order.
     #[inline]
     pub(in crate::machine) fn tracked_waits_after(
         &self,

@@ -6,48 +6,48 @@
 //!   whose next waiter can be admitted, or a queue with both a ready message and a waiter.
 //! - A job's key is the same on every replica: a session's number, or the ticket of the next waiter of a lock or queue.
 
-use super::{Ledger, Resource};
+use super::{Resource, SessionRegistry};
 use alloc::vec::Vec;
 
-/// What takes more than one entry.
+/// A job that needs more than one entry's step budget.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::machine) enum Unfinished {
-    /// A session that ended, by slot, gives back what it has.
+pub(in crate::machine) enum DeferredJob {
+    /// Release the objects of the ended session in this slot.
     Session(u32),
-    /// A lock lets in who is next, a queue serves who is next.
+    /// Serve the next waiters of a lock or queue.
     Next(Resource),
 }
 
-impl Ledger {
-    /// Whether something is unfinished.
+impl SessionRegistry {
+    /// True if any deferred job is pending.
     #[inline]
     pub(in crate::machine) fn has_unfinished(&self) -> bool {
         !self.unfinished.is_empty()
     }
 
-    /// The first few things that are unfinished.
-    pub(in crate::machine) fn first_unfinished(&self, count: usize) -> Vec<(u64, Unfinished)> {
+    /// The first `count` deferred jobs, with their keys.
+    pub(in crate::machine) fn first_unfinished(&self, count: usize) -> Vec<(u64, DeferredJob)> {
         let first = self.unfinished.iter().take(count);
-        first.map(|(number, thing)| (*number, *thing)).collect()
+        first.map(|(number, job)| (*number, *job)).collect()
     }
 
-    /// Whether `thing` still stands here under `number`.
-    pub(in crate::machine) fn is_unfinished(&self, number: u64, thing: Unfinished) -> bool {
-        self.unfinished.get(&number) == Some(&thing)
+    /// True if `job` is still pending under the key `number`.
+    pub(in crate::machine) fn is_unfinished(&self, number: u64, job: DeferredJob) -> bool {
+        self.unfinished.get(&number) == Some(&job)
     }
 
-    /// Something stands here under `now` instead of under `before`; 0 = not at all.
-    pub(super) fn note_unfinished(&mut self, before: u64, now: u64, thing: Unfinished) {
-        if before == now {
+    /// Moves a job from the key `before` to the key `after`. A key of 0 means that the job is not listed.
+    pub(super) fn note_unfinished(&mut self, before: u64, after: u64, job: DeferredJob) {
+        if before == after {
             return;
         }
         if before > 0 {
             let was = self.unfinished.remove(&before);
-            assert!(was == Some(thing), "a thing stands under its own number");
+            assert!(was == Some(job), "a job is listed under its own key");
         }
-        if now > 0 {
-            let was = self.unfinished.insert(now, thing);
-            assert!(was.is_none(), "a number is one thing's");
+        if after > 0 {
+            let was = self.unfinished.insert(after, job);
+            assert!(was.is_none(), "a key has one job");
         }
     }
 }

@@ -4,9 +4,9 @@
 //!
 //! - A call that cannot be satisfied now joins the [`Waitlist`] in its resource's row. The waiters themselves are stored here, so every
 //!   wait ends in the same way: by timeout, by cancellation, with its session, or by being served.
-//! - A service gets the next waiter from [`Ledger::next_waiter`]. With [`Ledger::note_next`] it reports whether a waiter could be
-//!   served but was not yet.
-//! - A waiter stores its resource's name, because the session's snapshot row needs it and the ledger sees no service's rows.
+//! - A service gets the next waiter from [`SessionRegistry::next_waiter`]. With [`SessionRegistry::update_unserved`] it reports
+//!   whether a waiter could be served but was not yet.
+//! - A waiter stores its resource's name, because the session's snapshot row needs it and the registry sees no service's rows.
 //!
 //! # Invariants
 //!
@@ -16,11 +16,10 @@
 
 use super::proxied::Proxy;
 use super::rows::SessionState;
-use super::{Ledger, Owned, Owner, Remembered, Timer, Transaction, Unfinished, Usage};
+use super::{CallState, DeferredJob, Owned, Owner, SessionRegistry, Timer, Transaction, Usage};
 use crate::machine::collections::slab::{Linked, Links, List, Slab};
 use crate::machine::collections::small_bytes::SmallBytes;
-use crate::machine::{Outcome, Turn, Wake};
-use crate::mutant::{self, Mutant};
+use crate::machine::{ApplyContext, Outcome, Wake};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -28,14 +27,14 @@ use alloc::vec::Vec;
 use wire::Code;
 use wire::auth::PrincipalId;
 use wire::message::{LockMode, QueueReceive};
-use wire::queues::{Fill, Side};
+use wire::queues::{Fill, SubQueue};
 
-/// Everybody who waits.
+/// All waiting calls of a shard.
 pub(super) struct Waiters {
     pub(super) rows: Slab<Waiter>,
-    /// How many of them wait for a lock.
+    /// The number of waiters for locks.
     pub(super) for_locks: u64,
-    /// Waits that were read from a snapshot and stand in no waitlist yet, by ticket.
+    /// Waits that were read from a snapshot and are not in a waitlist yet, by ticket.
     pub(super) read: BTreeMap<u64, Wait>,
     /// The waits that gateways began, by their owner's slot and their idempotency key.
     pub(super) proxied: BTreeMap<(u32, [u8; 16]), u32>,
@@ -43,129 +42,138 @@ pub(super) struct Waiters {
 
 /// A call that waits.
 pub(in crate::machine) struct Waiter {
-    /// Its number; its place in the waitlist too.
+    /// The waiter's number from the counter, which also orders the waitlist.
     pub(in crate::machine) ticket: u64,
     pub(in crate::machine) resource: Resource,
     pub(in crate::machine) wait: Wait,
     links: Links,
 }
 
-/// Who waits, until when, and what for.
+/// The caller, deadline and request of a wait.
 pub(in crate::machine) struct Wait {
     /// The session's slot.
     pub(in crate::machine) session: u32,
     pub(in crate::machine) sequence: u64,
     pub(in crate::machine) deadline: Elapsed,
-    pub(in crate::machine) ask: Ask,
+    pub(in crate::machine) ask: WaitRequest,
     /// The resource's name.
     pub(in crate::machine) name: SmallBytes,
-    /// Who asks and what for, for people to see.
+    /// The caller's free-text note, for diagnosis.
     pub(in crate::machine) note: SmallBytes,
-    /// When it began; [`Elapsed::ZERO`] if that was below [`Level::LOCKS`](crate::level::Level::LOCKS).
+    /// The start of the wait; [`Elapsed::ZERO`] if it began below [`Level::LOCKS`](crate::level::Level::LOCKS).
     pub(in crate::machine) since: Elapsed,
     /// Present if a gateway began it. `session` is then the owner, and `sequence` is the ticket.
     pub(in crate::machine) proxy: Option<Box<Proxy>>,
 }
 
-/// How a lock is asked for.
+/// The options of a lock acquire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) struct Claim {
     pub(in crate::machine) mode: LockMode,
     /// How long the grant lasts; 0 = as long as the session.
     pub(in crate::machine) lease_ms: u32,
-    /// For how long from its grant on nobody else gets the lock.
+    /// The minimum time, from the grant, during which no other owner gets the lock.
     pub(in crate::machine) hold_min_ms: u32,
-    /// How many permits of a semaphore.
+    /// The number of semaphore permits to take.
     pub(in crate::machine) weight: u32,
 }
 
-/// What is asked for.
+/// The operation for which a call waits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::machine) enum Ask {
+pub(in crate::machine) enum WaitRequest {
     Lock {
         claim: Claim,
         transaction: Transaction,
     },
-    /// To have alone the lock that the transaction shares.
+    /// An upgrade of the transaction's shared grant to exclusive.
     Upgrade {
         transaction: Transaction,
     },
     Pop {
         visibility_ms: u32,
     },
-    Receive(Want),
+    Receive(ReceiveOptions),
 }
 
-/// How messages are asked for, as [`QueueReceive`] tells.
+/// The options of a receive; [`QueueReceive`] documents them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::machine) struct Want {
+pub(in crate::machine) struct ReceiveOptions {
     pub(in crate::machine) visibility_ms: u32,
     pub(in crate::machine) most: u16,
-    pub(in crate::machine) side: Side,
+    pub(in crate::machine) side: SubQueue,
     pub(in crate::machine) fill: Fill,
     pub(in crate::machine) is_ahead: bool,
     pub(in crate::machine) is_overflow: bool,
 }
 
-impl Want {
-    pub(in crate::machine) fn of(receive: &QueueReceive<'_>) -> Want {
+impl ReceiveOptions {
+    pub(in crate::machine) fn of(receive: &QueueReceive<'_>) -> ReceiveOptions {
         let &QueueReceive { visibility_ms, most, side, fill, ahead, overflow, .. } = receive;
-        let most = u16::try_from(most).expect("a request is vetted");
-        Want { visibility_ms, most, side, fill, is_ahead: ahead > 0, is_overflow: overflow > 0 }
+        let most = u16::try_from(most).expect("the request was validated");
+        ReceiveOptions {
+            visibility_ms,
+            most,
+            side,
+            fill,
+            is_ahead: ahead > 0,
+            is_overflow: overflow > 0,
+        }
     }
 }
 
-impl Ask {
-    /// How it asks for messages, which it does.
+impl WaitRequest {
+    /// The options of a pop or a receive. Panics for a lock request.
     #[inline]
-    pub(in crate::machine) fn want(self) -> Want {
+    pub(in crate::machine) fn options(self) -> ReceiveOptions {
         match self {
-            Ask::Pop { visibility_ms } => Want {
+            WaitRequest::Pop { visibility_ms } => ReceiveOptions {
                 visibility_ms,
                 most: 1,
-                side: Side::Live,
+                side: SubQueue::Live,
                 fill: Fill::Spread,
                 is_ahead: false,
                 is_overflow: false,
             },
-            Ask::Receive(want) => want,
-            Ask::Lock { .. } | Ask::Upgrade { .. } => unreachable!("it asks for a message"),
+            WaitRequest::Receive(options) => options,
+            WaitRequest::Lock { .. } | WaitRequest::Upgrade { .. } => {
+                unreachable!("it asks for a message")
+            }
         }
     }
 
-    /// Whose it is, if it is for a lock and of this session.
+    /// The owner of this request when `session` makes it; `None` unless it is for a lock.
     pub(in crate::machine) fn owner(self, session: u32) -> Option<Owner> {
         match self {
-            Ask::Lock { transaction, .. } | Ask::Upgrade { transaction } => {
+            WaitRequest::Lock { transaction, .. } | WaitRequest::Upgrade { transaction } => {
                 Some(Owner { session, transaction })
             }
-            Ask::Pop { .. } | Ask::Receive(_) => None,
+            WaitRequest::Pop { .. } | WaitRequest::Receive(_) => None,
         }
     }
 
-    /// What a call is told whose wait ran out.
+    /// The error that this request gets when its wait times out.
     fn timeout(self) -> Code {
         match self {
-            Ask::Lock { .. } | Ask::Upgrade { .. } => Code::LockTimeout,
-            Ask::Pop { .. } | Ask::Receive(_) => Code::QueueEmpty,
+            WaitRequest::Lock { .. } | WaitRequest::Upgrade { .. } => Code::LockTimeout,
+            WaitRequest::Pop { .. } | WaitRequest::Receive(_) => Code::QueueEmpty,
         }
     }
 }
 
-/// What is waited for, by slot.
+/// The awaited lock or queue, by slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(in crate::machine) enum Resource {
     Lock(u32),
     Queue(u32),
 }
 
-/// Who waits for one resource.
+/// The wait queue of one lock or queue.
 #[derive(Clone, Copy)]
 #[repr(C, packed(4))]
 pub(in crate::machine) struct Waitlist {
-    /// By ticket.
+    /// The waiters, in ticket order.
     pub(super) list: List,
-    /// The ticket of who is next, as long as that one could be served and was not; else 0.
+    /// The first waiter's ticket while serving it is a deferred job, or else 0.
     unserved: u64,
 }
 
@@ -181,7 +189,7 @@ impl Waitlist {
         self.list.len()
     }
 
-    /// The ticket of who is next, as long as that one could be served and was not; else 0.
+    /// The first waiter's ticket while serving it is a deferred job, or else 0.
     #[inline]
     pub(in crate::machine) fn unserved(&self) -> u64 {
         self.unserved
@@ -203,23 +211,25 @@ impl Waiters {
     }
 }
 
-impl Ledger {
-    /// A call that waits.
+impl SessionRegistry {
     pub(in crate::machine) fn waiter(&self, slot: u32) -> &Waiter {
         &self.waiters.rows[slot]
     }
 
-    /// Who waits in `waitlist`, in order: slots.
-    pub(in crate::machine) fn line(&self, waitlist: &Waitlist) -> impl Iterator<Item = u32> {
+    /// The slots of the waiters in `waitlist`, in order.
+    pub(in crate::machine) fn waitlist_slots(
+        &self,
+        waitlist: &Waitlist,
+    ) -> impl Iterator<Item = u32> {
         waitlist.list.iter(&self.waiters.rows)
     }
 
-    /// How many slots calls had so far that waited: each one's slot is below.
+    /// The exclusive upper bound of the waiters' slots.
     pub(in crate::machine) fn waiter_slots(&self) -> u32 {
         u32::try_from(self.waiters.rows.slots()).expect("limits keep rows under 2^32")
     }
 
-    /// The call that waits at a slot, if one does.
+    /// The waiter in a slot, unless the slot is free.
     pub(in crate::machine) fn waiter_at(&self, slot: u32) -> Option<&Waiter> {
         self.waiters.rows.get(slot)
     }
@@ -234,13 +244,13 @@ impl Ledger {
         self.waiters.for_locks
     }
 
-    /// Has the ledger believe that so many calls wait for a lock.
+    /// Overrides the count of lock waiters, to test the limit.
     #[cfg(test)]
     pub(in crate::machine) fn pretend_lock_waiters(&mut self, count: u64) {
         self.waiters.for_locks = count;
     }
 
-    /// Everybody who waits: tickets with slots, the first that came first.
+    /// The ticket and slot of every waiter, oldest first.
     pub(in crate::machine) fn all_waiters(&self) -> Vec<(u64, u32)> {
         let waiters = self.waiters.rows.iter().map(|(slot, waiter)| (waiter.ticket, slot));
         let mut waiters: Vec<_> = waiters.collect();
@@ -248,7 +258,7 @@ impl Ledger {
         waiters
     }
 
-    /// The calls of a session that wait, by ticket, but for those that are numbered apart.
+    /// The slots of a session's waiting calls in ticket order, without the separately numbered calls.
     pub(in crate::machine) fn waits_of(&self, session: u32) -> Vec<u32> {
         let session = &self.sessions.table[session];
         if session.waits == 0 {
@@ -259,19 +269,18 @@ impl Ledger {
         waits
     }
 
-    /// Puts a call in line.
+    /// Issues a ticket for a wait and adds it to `waitlist`. Returns the waiter's slot.
     pub(in crate::machine) fn start_wait(
         &mut self,
         waitlist: &mut Waitlist,
         resource: Resource,
-        mut wait: Wait,
+        wait: Wait,
     ) -> u32 {
         let ticket = self.issue();
-        wait.deadline = waits_until(wait.deadline, self.clock);
         self.link_wait(waitlist, resource, ticket, wait)
     }
 
-    /// Ties a wait to its waitlist, its session and its timer.
+    /// Links a wait to its waitlist and its session, and arms its timer.
     pub(super) fn link_wait(
         &mut self,
         waitlist: &mut Waitlist,
@@ -282,12 +291,12 @@ impl Ledger {
         let (session, deadline, ask) = (wait.session, wait.deadline, wait.ask);
         let slot = self.waiters.rows.insert(Waiter { ticket, resource, wait, links: Links::NONE });
         match ask {
-            Ask::Upgrade { .. } => waitlist.list.push_first(&mut self.waiters.rows, slot),
-            Ask::Lock { .. } | Ask::Pop { .. } | Ask::Receive(_) => {
+            WaitRequest::Upgrade { .. } => waitlist.list.push_first(&mut self.waiters.rows, slot),
+            WaitRequest::Lock { .. } | WaitRequest::Pop { .. } | WaitRequest::Receive(_) => {
                 waitlist.list.push(&mut self.waiters.rows, slot)
             }
         }
-        self.note_wait(session, ask, (ticket, slot));
+        self.note_wait(session, ask, ticket, slot);
         self.waiters.for_locks += u64::from(matches!(resource, Resource::Lock(_)));
         self.timers.arm(deadline, ticket, Timer::Wait(slot));
         let session = &mut self.sessions.table.rows_mut()[session];
@@ -300,16 +309,16 @@ impl Ledger {
         slot
     }
 
-    /// Ends a wait with its outcome: somebody is told. What it waited for is not looked at.
+    /// Ends a wait, and answers its call with `outcome`. Does not serve the resource's other waiters.
     pub(in crate::machine) fn end_wait(
         &mut self,
         waitlist: &mut Waitlist,
         slot: u32,
         outcome: Outcome,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) {
-        turn.step();
-        self.keep_sessions_of(slot);
+        context.step();
+        self.save_sessions_of(slot);
         waitlist.list.unlink(&mut self.waiters.rows, slot);
         let Waiter { ticket, resource, wait, .. } = self.waiters.rows.remove(slot);
         self.waiters.for_locks -= u64::from(matches!(resource, Resource::Lock(_)));
@@ -318,22 +327,24 @@ impl Ledger {
         if principal != PrincipalId::ANONYMOUS {
             self.subtract_usage(principal, Usage::of_wait(wait.ask));
         }
-        self.note_wait_over(wait.session, wait.ask, (ticket, slot));
+        self.note_wait_over(wait.session, wait.ask, ticket, slot);
         self.note_waited(ticket, &wait, &outcome);
         match wait.proxy {
-            None => self.answer_wait((wait.session, wait.sequence), (ticket, slot), outcome, turn),
-            Some(proxy) => self.end_proxied(wait.session, &proxy, (ticket, slot), outcome, turn),
+            None => self.answer_wait(wait.session, wait.sequence, ticket, slot, outcome, context),
+            Some(proxy) => self.end_proxied(wait.session, &proxy, ticket, slot, outcome, context),
         }
     }
 
-    /// Ends a waiting call, given by its session's slot and its sequence number, with an outcome.
+    /// Answers a waiting call with `outcome`, and removes the waiter from the call's session.
     #[inline]
     pub(super) fn answer_wait(
         &mut self,
-        (caller, sequence): (u32, u64),
-        (ticket, slot): (u64, u32),
+        caller: u32,
+        sequence: u64,
+        ticket: u64,
+        slot: u32,
         outcome: Outcome,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) {
         let session = self.sessions.table.row_mut(caller);
         session.owned.remove(ticket, Owned::Waiter(slot));
@@ -345,23 +356,23 @@ impl Ledger {
         let window = session.window_of_mut(sequence);
         if ended == SessionState::Ended {
             window.forget(sequence);
-            self.sessions.apart -= 1;
+            self.sessions.separate -= 1;
             self.note_ended(caller);
         } else if sequence >= window.answered_below {
             // A cancelled call is out of the window already.
-            window.set(sequence, Remembered::Outcome(outcome.clone()));
+            window.set(sequence, CallState::Outcome(outcome.clone()));
         }
-        turn.wakes.push(Wake { session: id, sequence, outcome });
+        context.wakes.push(Wake { session: id, sequence, outcome });
     }
 
-    /// Why the call is refused whose time to wait ran out.
+    /// The error for a wait whose deadline has passed.
     pub(in crate::machine) fn timeout(&self, slot: u32, now: Elapsed) -> Code {
         let wait = &self.waiters.rows[slot].wait;
         assert!(wait.deadline <= now, "a wait never ends early");
         wait.ask.timeout()
     }
 
-    /// Why the waiter may not be served any more, although its timer has not fired.
+    /// The error for a waiter whose wait or session has expired, even if the timer has not fired yet.
     pub(in crate::machine) fn wait_is_over(&self, slot: u32, now: Elapsed) -> Option<Code> {
         let wait = &self.waiters.rows[slot].wait;
         if self.sessions.table[wait.session].is_over(now) {
@@ -373,88 +384,52 @@ impl Ledger {
         (wait.deadline <= now).then_some(wait.ask.timeout())
     }
 
-    /// Whether the wait of who is next is over.
+    /// True if the first waiter's wait or session has expired.
     pub(in crate::machine) fn first_is_over(&self, waitlist: &Waitlist, now: Elapsed) -> bool {
         waitlist.list.first().is_some_and(|first| self.wait_is_over(first, now).is_some())
     }
 
-    /// Who is next.
+    /// The first waiter in `waitlist`.
     #[inline]
     pub(in crate::machine) fn first_in(&self, waitlist: &Waitlist) -> Option<&Waiter> {
         Some(&self.waiters.rows[waitlist.list.first()?])
     }
 
-    /// Who is next to be served, as long as there are steps: a slot. Those whose wait is over leave on the way.
+    /// The slot of the next waiter to serve, after refusing any expired ones before it. `None` if there is none or the
+    /// step budget has run out.
     #[inline]
     pub(in crate::machine) fn next_waiter(
         &mut self,
         waitlist: &mut Waitlist,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Option<u32> {
-        // Mostly nobody waits.
-        if waitlist.is_empty() { None } else { self.first_in_time(waitlist, turn) }
+        // Fast path: most waitlists are empty.
+        if waitlist.is_empty() { None } else { self.first_unexpired(waitlist, context) }
     }
 
-    fn first_in_time(&mut self, waitlist: &mut Waitlist, turn: &mut Turn<'_>) -> Option<u32> {
-        while turn.steps > 0 {
-            let first = self.next_in(waitlist)?;
-            let over = self.wait_is_over(first, turn.now).filter(|code| leaves_late(*code));
+    fn first_unexpired(
+        &mut self,
+        waitlist: &mut Waitlist,
+        context: &mut ApplyContext<'_>,
+    ) -> Option<u32> {
+        while context.steps > 0 {
+            let first = waitlist.list.first()?;
+            let over = self.wait_is_over(first, context.now);
             let Some(code) = over else { return Some(first) };
-            self.end_wait(waitlist, first, Outcome::refused(code), turn);
+            self.end_wait(waitlist, first, Outcome::refused(code), context);
         }
         None
     }
 
-    /// Who is next: first come, first served.
-    fn next_in(&self, waitlist: &Waitlist) -> Option<u32> {
-        let first = waitlist.list.first()?;
-        let mut all = waitlist.list.iter(&self.waiters.rows);
-        match self.waiters.rows[first].resource {
-            resource if !serves_first(resource) => all.last(),
-            Resource::Lock(_) if !keeps_sharers_in_turn() => {
-                let shares =
-                    |ask| matches!(ask, Ask::Lock { claim, .. } if claim.mode == LockMode::Shared);
-                all.find(|slot| shares(self.waiters.rows[*slot].wait.ask)).or(Some(first))
-            }
-            _ => Some(first),
-        }
-    }
-
-    /// Notes under which ticket the next one in `waitlist` could be served and was not: 0 = nobody could.
-    pub(in crate::machine) fn note_next(
+    /// Updates a resource's deferred job. `unserved` is the first waiter's ticket if that waiter could be served, or
+    /// else 0.
+    pub(in crate::machine) fn update_unserved(
         &mut self,
         waitlist: &mut Waitlist,
         resource: Resource,
         unserved: u64,
     ) {
-        self.note_unfinished(waitlist.unserved, unserved, Unfinished::Next(resource));
+        self.note_unfinished(waitlist.unserved, unserved, DeferredJob::Next(resource));
         waitlist.unserved = unserved;
     }
-}
-
-/// A wait lasts as long as it was asked to, and no longer.
-fn waits_until(deadline: Elapsed, now: Elapsed) -> Elapsed {
-    match () {
-        () if mutant::on(Mutant::WaitForEver) => Elapsed::MAX,
-        () if mutant::on(Mutant::WaitShort) => Elapsed(now.0 + (deadline.0 - now.0) / 2),
-        () => deadline,
-    }
-}
-
-/// Whose wait is over, or whose session, is granted nothing any more.
-fn leaves_late(code: Code) -> bool {
-    match code {
-        Code::SessionUnknown => !mutant::on(Mutant::DeadWaiterServed),
-        _ => !mutant::on(Mutant::LateWaiterServed),
-    }
-}
-
-/// Who wants to share a lock stands behind who came before.
-fn keeps_sharers_in_turn() -> bool {
-    !mutant::on(Mutant::SharersOvertake)
-}
-
-/// Who waited first is served first, whatever for.
-fn serves_first(resource: Resource) -> bool {
-    !mutant::on(Mutant::PopsLifo) || matches!(resource, Resource::Lock(_))
 }

@@ -10,28 +10,27 @@
 //!   senders and receivers may disagree about what was written and what was delivered.
 //! - Cache entries and queued messages stay. A TTL continues from where it was at the backup.
 
-use crate::machine::{Corrupt, Machine, MachineConfig, Turn};
-use crate::mutant::{self, Mutant};
+use crate::machine::{ApplyContext, Corrupt, Machine, MachineConfig};
 use alloc::vec::Vec;
 
-/// How far above the highest number that can have been issued the counter goes on.
+/// The safety margin between the highest number that the old cluster can have issued and the restored counter.
 pub const TOKENS_SKIPPED: u64 = 1 << 32;
 
-/// No counter begins above this: the id of a message has 56 bits.
+/// The limit on a restored counter, which leaves headroom in the 56 bits of a message id.
 const TOKENS_BEGUN_MAX: u64 = 1 << 55;
 
-/// When a backup was taken and when it is used: Unix time in microseconds.
+/// The times of a backup and of its restore, as Unix time in microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Times {
-    /// When it was begun.
+    /// The start of the backup.
     pub taken_us: u64,
-    /// Now.
+    /// The time of the restore.
     pub now_us: u64,
 }
 
 impl Times {
-    /// Above what a counter can have issued until now that stood at `issued` when the backup was taken. A clock that
-    /// went back counts for nothing: the later of the two is now. `None`: no counter stands so high.
+    /// A number above any that the old cluster can have issued by now, given that its counter was `issued` at the
+    /// backup. If the clock went back, the backup's time counts as now. Returns `None` if the result is too large.
     fn above(self, issued: u64) -> Option<u64> {
         let now_us = self.now_us.max(self.taken_us);
         let since = issued.checked_add(now_us - self.taken_us)?;
@@ -40,7 +39,7 @@ impl Times {
 }
 
 impl Machine {
-    /// The machine that wrote these bytes, unchanged, so that a recovery can inspect its messages.
+    /// Loads a snapshot unchanged, so that a recovery can inspect its messages.
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
@@ -48,33 +47,36 @@ impl Machine {
         Machine::restore_from(config, config, bytes)
     }
 
-    /// The machine that wrote these bytes when it was made with `origin`, for another cluster: made with `config`,
-    /// without sessions, and with a counter above all that was issued.
+    /// Loads a snapshot that was written under `origin` into a new cluster with `config`. All sessions end, and the
+    /// counter is raised above every number that can have been issued.
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
-    pub fn reborn(
+    pub fn from_backup(
         origin: MachineConfig,
         config: MachineConfig,
         times: Times,
         bytes: &[u8],
     ) -> Result<Machine, Corrupt> {
         let mut machine = Machine::restore_from(origin, config, bytes)?;
-        machine.mails.clear();
+        machine.outbox.clear();
         let mut wakes = Vec::new();
-        let now = machine.ledger.clock();
-        machine.end_sessions(&mut Turn { now, steps: u32::MAX, taken: 0, wakes: &mut wakes });
-        let issued = machine.ledger.issued();
-        machine.ledger.skip_to(goes_on_above(issued, times).ok_or(Corrupt::Malformed)?);
-        machine.queues.reconcile_topics(&mut machine.ledger);
-        assert!(machine.ledger.living() == 0, "no session is left");
-        assert!(!machine.ledger.has_unfinished(), "all was given back");
-        assert!(!machine.ledger.has_waiters() && machine.locks.is_free(), "nobody holds anything");
+        let now = machine.registry.clock();
+        machine.end_sessions(&mut ApplyContext {
+            now,
+            steps: u32::MAX,
+            taken: 0,
+            wakes: &mut wakes,
+        });
+        let issued = machine.registry.issued();
+        machine.registry.skip_to(times.above(issued).ok_or(Corrupt::Malformed)?);
+        machine.queues.reconcile_topics(&mut machine.registry);
+        assert!(machine.registry.live_count() == 0, "no session is left");
+        assert!(!machine.registry.has_unfinished(), "all was given back");
+        assert!(
+            !machine.registry.has_waiters() && machine.locks.is_free(),
+            "nobody holds anything"
+        );
         Ok(machine)
     }
-}
-
-/// No number comes again that was issued before the backup, or can have been issued since.
-fn goes_on_above(issued: u64, times: Times) -> Option<u64> {
-    if mutant::on(Mutant::NumbersComeAgain) { Some(issued) } else { times.above(issued) }
 }

@@ -26,23 +26,23 @@ pub struct Digest {
 impl Machine {
     /// Begins to hash the state as it is now. `None` while a snapshot is being made. No snapshot may begin until the hash is done.
     pub fn digest_begin(&mut self) -> Option<Digest> {
-        if self.making.is_some() {
+        if self.snapshot_cursor.is_some() {
             return None;
         }
         let mut head = Vec::new();
         self.snapshot_begin(&mut head);
-        assert!(self.making.is_some(), "a hash keeps snapshots from beginning");
+        assert!(self.snapshot_cursor.is_some(), "a hash keeps snapshots from beginning");
         Some(Digest { sum: xxh64(&head, 0), unread: Vec::new(), queues: QueueRows::default() })
     }
 
     /// Hashes a slice of the state. Returns the hash once it is complete.
     pub fn digest_slice(&mut self, digest: &mut Digest, mut slice: Slice) -> Option<u64> {
-        let mut cursor = self.making.take().expect("a hash was begun");
+        let mut cursor = self.snapshot_cursor.take().expect("a hash was begun");
         while let Some(table) = SECTIONS.get(cursor.section) {
             let progress = (table.walk)(self, &mut slice, &mut digest.unread);
             digest.add_rows(cursor.section, table.queues);
             if progress == SliceProgress::More {
-                self.making = Some(cursor);
+                self.snapshot_cursor = Some(cursor);
                 return None;
             }
             assert!(digest.unread.is_empty(), "a table ends with a whole row");
@@ -53,7 +53,7 @@ impl Machine {
 }
 
 impl Digest {
-    /// Adds the rows that are whole.
+    /// Adds the complete rows in `unread` to the hash.
     fn add_rows(&mut self, section: usize, table: Option<QueueTable>) {
         let (mut rest, sum) = (&self.unread[..], &mut self.sum);
         let mut add = |row: &[u8]| *sum = sum.wrapping_add(xxh64(row, section as u64 + 1));

@@ -4,7 +4,7 @@
 //! head:     magic "TCSM" | version u32
 //! then rows, each: length u32 | content
 //! first:    level u32, from version 3 on | cluster u64 | cache budget u64 | clock u64 | last number u64
-//!             | copies until u64, from version 8 on | the ids of agents, from version 9 on
+//!             | copies until u64, from version 8 on | the ids of near caches, from version 9 on
 //!             | the sum of outages, in ns, u64, from version 12 on
 //!             | the split (`split/codec.rs`) | the recent changes of keys, only for a child or a follower, from version 15 on
 //!             | the versions of removed cache entries (`cache/removals.rs`), from version 16 on
@@ -22,7 +22,7 @@
 //! # How it works
 //!
 //! [`Machine::snapshot_begin`] fixes the moment: it writes the head and starts a walk on every table. [`Machine::snapshot_slice`]
-//! writes some rows between any two entries, until none is owed. Code that changes an owed row saves it first (`keep_*`): a session
+//! writes some rows between any two entries, until none is owed. Code that changes an owed row saves it first: a session
 //! before its call, a lock before a grant, a message before it moves. Anything that a row refers to, such as a session's id or a lock's
 //! name, is removed only after that row has changed. So the bytes represent that one moment, however long they take to write.
 //!
@@ -41,9 +41,9 @@ pub(super) mod restore;
 use super::Machine;
 use super::codec::{
     Corrupt, Part, RowReader, VERSION_CLAIMS, VERSION_COPIES, VERSION_ENDED, VERSION_GATEWAYS,
-    VERSION_LOCKS, VERSION_MAIL, VERSION_OLDEST, VERSION_OUTAGES, VERSION_OWNED,
-    VERSION_PRINCIPALS, VERSION_REMOVALS, VERSION_RUNS, VERSION_SAID, VERSION_SPLITS,
-    VERSION_TOPICS, VERSION_TRANSACTIONS, begin_row, end_row, put_bytes, put_count,
+    VERSION_LEVELS, VERSION_LOCKS, VERSION_OLDEST, VERSION_OUTAGES, VERSION_OUTBOX, VERSION_OWNED,
+    VERSION_PRINCIPALS, VERSION_REMOVALS, VERSION_RUNS, VERSION_SPLITS, VERSION_TOPICS,
+    VERSION_TRANSACTIONS, begin_row, end_row, put_bytes, put_count,
 };
 use super::collections::slice::{Slice, SliceProgress};
 use super::queues::QueueTable;
@@ -55,27 +55,27 @@ pub(super) const MAGIC: u32 = u32::from_le_bytes(*b"TCSM");
 /// Size of the checksum at the end.
 pub const TAIL_BYTES: usize = 4;
 
-/// Puts one row in its order; says whether there are more.
+/// Links one loaded row into its order, and reports whether more remain.
 type Order = fn(&mut Machine) -> Result<SliceProgress, Corrupt>;
 
-/// What a table has to do with snapshots.
+/// The snapshot operations of one table.
 pub(super) struct Section {
-    /// The first version that has it.
+    /// The first format version that has this table.
     pub(super) since: u32,
-    /// The queues' table that it is, if any.
+    /// The queue table that this section stores, if any.
     queues: Option<QueueTable>,
-    /// How many rows there are.
+    /// Counts the rows.
     rows: fn(&Machine) -> usize,
     /// Begins a walk over the rows as they are now.
     begin: fn(&mut Machine),
-    /// Goes on with the walk.
+    /// Continues the walk for one slice.
     walk: fn(&mut Machine, &mut Slice, &mut Vec<u8>) -> SliceProgress,
     /// Reads a row, or a part of one.
     pub(super) read: fn(&mut Machine, &mut RowReader<'_>) -> Result<Part, Corrupt>,
-    /// Puts a row that was read in its order, once all rows of all tables were read.
+    /// Links loaded rows into their order, after all tables have been read.
     pub(super) order: Option<Order>,
-    /// Frees some of the table. True: nothing is left.
-    pub(super) shed: fn(&mut Machine, &mut Slice) -> bool,
+    /// Frees a slice of the table. Returns true once nothing is left.
+    pub(super) free_slice: fn(&mut Machine, &mut Slice) -> bool,
 }
 
 /// One of the queues' tables.
@@ -85,36 +85,36 @@ macro_rules! of_queues {
             since: $since,
             queues: Some(QueueTable::$table),
             rows: |m| m.queues.rows(QueueTable::$table),
-            begin: |m| m.queues.begin_walk(&m.ledger, QueueTable::$table),
-            walk: |m, slice, out| m.queues.walk(&m.ledger, QueueTable::$table, slice, out),
-            read: |m, from| m.queues.read(&mut m.ledger, QueueTable::$table, from),
+            begin: |m| m.queues.begin_walk(&m.registry, QueueTable::$table),
+            walk: |m, slice, out| m.queues.walk(&m.registry, QueueTable::$table, slice, out),
+            read: |m, from| m.queues.read(&mut m.registry, QueueTable::$table, from),
             order: None,
-            shed: |m, slice| m.queues.shed(QueueTable::$table, slice),
+            free_slice: |m, slice| m.queues.free_slice(QueueTable::$table, slice),
         }
     };
 }
 
-/// The tables, in the order of the bytes.
+/// The tables, in the order in which a snapshot stores them.
 pub(super) const SECTIONS: [Section; 13] = [
     Section {
         since: VERSION_OLDEST,
         queues: None,
-        rows: |m| m.ledger.session_rows(),
-        begin: |m| m.ledger.begin_walk(),
-        walk: |m, slice, out| m.ledger.walk(slice, out),
-        read: |m, from| m.ledger.read_session(from),
+        rows: |m| m.registry.session_rows(),
+        begin: |m| m.registry.begin_walk(),
+        walk: |m, slice, out| m.registry.walk(slice, out),
+        read: |m, from| m.registry.read_session(from),
         order: Some(Machine::order_wait),
-        shed: |m, slice| m.ledger.shed(slice),
+        free_slice: |m, slice| m.registry.free_slice(slice),
     },
     Section {
         since: VERSION_OLDEST,
         queues: None,
         rows: |m| m.locks.len(),
-        begin: |m| m.locks.begin_walk(&m.ledger),
-        walk: |m, slice, out| m.locks.walk(&m.ledger, slice, out),
-        read: |m, from| m.locks.read(&mut m.ledger, from),
+        begin: |m| m.locks.begin_walk(&m.registry),
+        walk: |m, slice, out| m.locks.walk(&m.registry, slice, out),
+        read: |m, from| m.locks.read(&mut m.registry, from),
         order: None,
-        shed: |m, slice| m.locks.shed(slice),
+        free_slice: |m, slice| m.locks.free_slice(slice),
     },
     of_queues!(Common, VERSION_TOPICS),
     of_queues!(Queues, VERSION_OLDEST),
@@ -129,18 +129,18 @@ pub(super) const SECTIONS: [Section; 13] = [
         begin: |m| m.cache.begin_walk(),
         walk: |m, slice, out| m.cache.walk(slice, out),
         read: |m, from| m.cache.read(from),
-        order: Some(|m| Ok(m.cache.order(&mut m.ledger))),
-        shed: |m, slice| m.cache.shed(slice),
+        order: Some(|m| Ok(m.cache.order(&mut m.registry))),
+        free_slice: |m, slice| m.cache.free_slice(slice),
     },
     Section {
-        since: VERSION_MAIL,
+        since: VERSION_OUTBOX,
         queues: None,
-        rows: |m| m.mails.rows(),
-        begin: |m| m.mails.begin_walk(),
-        walk: |m, slice, out| m.mails.walk(slice, out),
-        read: |m, from| m.mails.read(from),
-        order: Some(|m| m.mails.check_read()),
-        shed: |m, slice| m.mails.shed(slice),
+        rows: |m| m.outbox.rows(),
+        begin: |m| m.outbox.begin_walk(),
+        walk: |m, slice, out| m.outbox.walk(slice, out),
+        read: |m, from| m.outbox.read(from),
+        order: Some(|m| m.outbox.check_read()),
+        free_slice: |m, slice| m.outbox.free_slice(slice),
     },
     Section {
         since: VERSION_OWNED,
@@ -150,8 +150,8 @@ pub(super) const SECTIONS: [Section; 13] = [
         walk: |m, slice, out| m.cache.walk_namespaces(slice, out),
         read: |m, from| m.cache.read_namespace(from),
         order: None,
-        // They are few.
-        shed: |_, _| true,
+        // Namespaces are few, so they are dropped at once with the state machine.
+        free_slice: |_, _| true,
     },
     Section {
         since: VERSION_OWNED,
@@ -159,32 +159,32 @@ pub(super) const SECTIONS: [Section; 13] = [
         rows: |m| m.cache.owned(),
         begin: |m| m.cache.begin_walk_owners(),
         walk: |m, slice, out| m.cache.walk_owners(slice, out),
-        read: |m, from| m.cache.read_owner(&mut m.ledger, from),
+        read: |m, from| m.cache.read_owner(&mut m.registry, from),
         order: None,
-        shed: |m, slice| m.cache.shed_owners(slice),
+        free_slice: |m, slice| m.cache.free_owners_slice(slice),
     },
     Section {
         since: VERSION_GATEWAYS,
         queues: None,
-        rows: |m| m.ledger.record_batches(),
-        begin: |m| m.ledger.begin_walk_records(),
-        walk: |m, slice, out| m.ledger.walk_records(slice, out),
-        read: |m, from| m.ledger.read_records(from),
+        rows: |m| m.registry.record_batches(),
+        begin: |m| m.registry.begin_walk_records(),
+        walk: |m, slice, out| m.registry.walk_records(slice, out),
+        read: |m, from| m.registry.read_records(from),
         order: None,
-        shed: |m, slice| m.ledger.shed_records(slice),
+        free_slice: |m, slice| m.registry.free_records_slice(slice),
     },
 ];
 
-/// How far a snapshot that is being made has come.
+/// The progress of a running snapshot.
 pub(super) struct SnapshotCursor {
-    /// Which of [`SECTIONS`] is being written.
+    /// The index in [`SECTIONS`] of the table being written.
     section: usize,
-    /// The checksum of what was given out.
+    /// The checksum of the bytes written so far.
     sum: u32,
 }
 
 impl Machine {
-    /// Appends the whole state to `out`, in one go, as slices would give it.
+    /// Appends a complete snapshot to `out`, with the same bytes as if it were written in slices.
     pub fn snapshot_whole(&mut self, out: &mut Vec<u8>) {
         self.snapshot_begin(out);
         while self.snapshot_slice(Slice::WHOLE, out) == SliceProgress::More {}
@@ -197,23 +197,25 @@ impl Machine {
         self.begin_with(&[], out);
     }
 
-    /// The same for a snapshot that seeds a child or a follower. It also has the recent changes of keys, so that watches go on there.
+    /// Begins a snapshot that seeds a child or a follower. It includes the recent cache changes, so that watches can
+    /// continue there.
     pub fn seed_begin(&mut self, out: &mut Vec<u8>) {
         self.begin_with(&self.cache.recent_changes(), out);
     }
 
     fn begin_with(&mut self, changes: &[u8], out: &mut Vec<u8>) {
-        assert!(self.making.is_none(), "one snapshot at a time");
+        assert!(self.snapshot_cursor.is_none(), "one snapshot at a time");
         let start = out.len();
         self.put_head(changes, out);
         SECTIONS.iter().for_each(|section| (section.begin)(self));
-        self.making = Some(SnapshotCursor { section: 0, sum: crc32c::crc32c(&out[start..]) });
+        self.snapshot_cursor =
+            Some(SnapshotCursor { section: 0, sum: crc32c::crc32c(&out[start..]) });
     }
 
-    /// Appends the snapshot's next bytes: with the rows that [`Machine::snapshot`] would have given when it began.
+    /// Appends the snapshot's next slice. Rows are written as they were when the snapshot began.
     pub fn snapshot_slice(&mut self, mut slice: Slice, out: &mut Vec<u8>) -> SliceProgress {
         let SnapshotCursor { mut section, mut sum } =
-            self.making.take().expect("a snapshot was begun");
+            self.snapshot_cursor.take().expect("a snapshot was begun");
         let start = out.len();
         while let Some(table) = SECTIONS.get(section) {
             if (table.walk)(self, &mut slice, out) == SliceProgress::More {
@@ -226,19 +228,19 @@ impl Machine {
             out.put_u32(sum);
             return SliceProgress::Done;
         }
-        self.making = Some(SnapshotCursor { section, sum });
+        self.snapshot_cursor = Some(SnapshotCursor { section, sum });
         SliceProgress::More
     }
 
     pub(super) fn put_head(&self, changes: &[u8], out: &mut Vec<u8>) {
         out.put_u32(MAGIC);
-        let version = version(self.ledger.level());
+        let version = version(self.registry.level());
         out.put_u32(version);
         let at = begin_row(out);
-        self.ledger.put_level(out);
+        self.registry.put_level(out);
         out.put_u64(self.config.cluster);
         out.put_u64(self.config.cache_bytes_max);
-        self.ledger.put_head(out);
+        self.registry.put_head(out);
         if version >= VERSION_SPLITS {
             self.put_split(out);
             put_bytes(out, changes);
@@ -248,7 +250,7 @@ impl Machine {
         }
         let sections = SECTIONS.iter().filter(|section| section.since <= version);
         sections.for_each(|section| put_count(out, (section.rows)(self)));
-        self.ledger.put_ended(out);
+        self.registry.put_ended(out);
         end_row(out, at);
     }
 }
@@ -256,21 +258,21 @@ impl Machine {
 /// The version of a snapshot at a level.
 fn version(level: Level) -> u32 {
     match level {
-        level if level >= Level::CLAIMS => VERSION_CLAIMS,
+        level if level >= Level::PROVISIONAL_GRANTS => VERSION_CLAIMS,
         level if level >= Level::REDIS => VERSION_REMOVALS,
-        level if level >= Level::GROWTH => VERSION_SPLITS,
+        level if level >= Level::SCALING => VERSION_SPLITS,
         level if level >= Level::PRINCIPALS => VERSION_PRINCIPALS,
         level if level >= Level::GATEWAYS => VERSION_GATEWAYS,
         level if level >= Level::OUTAGES => VERSION_OUTAGES,
-        level if level >= Level::BACKLOGS => VERSION_RUNS,
+        level if level >= Level::BACKLOG_BUDGETS => VERSION_RUNS,
         level if level >= Level::TOPICS => VERSION_TOPICS,
-        level if level >= Level::OWNED => VERSION_OWNED,
-        level if level >= Level::COPIES => VERSION_COPIES,
-        level if level >= Level::LOCKS => VERSION_LOCKS,
+        level if level >= Level::CACHE_OWNERSHIP => VERSION_OWNED,
+        level if level >= Level::NEAR_CACHES => VERSION_COPIES,
+        level if level >= Level::EXTENDED_LOCKS => VERSION_LOCKS,
         level if level >= Level::TRANSACTIONS => VERSION_TRANSACTIONS,
-        level if level >= Level::OUTBOX => VERSION_MAIL,
-        level if level >= Level::BOUNDED => VERSION_ENDED,
-        level if level >= Level::SAID => VERSION_SAID,
+        level if level >= Level::OUTBOX => VERSION_OUTBOX,
+        level if level >= Level::BOUNDED_WORK => VERSION_ENDED,
+        level if level >= Level::STORED_LEVEL => VERSION_LEVELS,
         _ => VERSION_OLDEST,
     }
 }

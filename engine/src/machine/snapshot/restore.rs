@@ -9,7 +9,7 @@ use crate::machine::codec::{
     VERSION_SPLITS,
 };
 use crate::machine::collections::slice::{Slice, SliceProgress};
-use crate::machine::sessions::Ask;
+use crate::machine::sessions::WaitRequest;
 use crate::machine::{Machine, MachineConfig};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -17,20 +17,20 @@ use wire::bytes::{Reader, u32_at};
 
 /// Size of the magic and the version.
 const OPENING_BYTES: usize = 8;
-/// How much is fed at a time when all is there.
+/// The size of the pieces in which a snapshot that is already in memory is loaded.
 const FEED_BYTES: usize = 1 << 20;
 
-/// The checksum of a snapshot that comes piece by piece: its last bytes say what that of the others is.
+/// Verifies a snapshot that arrives in pieces against the checksum in its last bytes.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Checksum {
     sum: u32,
-    /// The last bytes so far, which may be the tail.
+    /// The last bytes so far. They are not yet in `sum`, because they may be the stored checksum.
     last: [u8; TAIL_BYTES],
     count: usize,
 }
 
 impl Checksum {
-    /// The next piece.
+    /// Adds the next piece.
     pub fn add(&mut self, piece: &[u8]) {
         let Some(body) = piece.len().checked_sub(TAIL_BYTES) else {
             return piece.iter().for_each(|byte| self.push(*byte));
@@ -51,33 +51,33 @@ impl Checksum {
         self.count += 1;
     }
 
-    /// Whether the bytes so far are whole and undamaged.
-    pub fn is_right(&self) -> bool {
+    /// True if the bytes so far end with a matching checksum.
+    pub fn is_valid(&self) -> bool {
         self.count == TAIL_BYTES && u32_at(&self.last, 0) == self.sum
     }
 }
 
-/// A machine that is being made from a snapshot.
+/// A state machine that is being loaded from a snapshot.
 pub struct Restore {
     machine: Box<Machine>,
-    /// What the machine that wrote the bytes was made with.
+    /// The configuration under which the snapshot was written.
     origin: MachineConfig,
-    /// What was fed and not dropped yet; read up to `at`.
+    /// The buffered input, which has been read up to `at`.
     fed: Vec<u8>,
     at: usize,
     next: RestoreStep,
-    /// The bytes' version.
+    /// The snapshot's format version.
     version: u32,
     /// Rows of each of [`SECTIONS`] that are still to come.
     left: [u32; SECTIONS.len()],
 }
 
-/// What comes next.
+/// The next step of a restore.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum RestoreStep {
     Opening,
     Head,
-    /// The head's ended ids, which are so many bytes more.
+    /// The ended session ids in the head, of which `bytes` bytes remain.
     Ended {
         bytes: usize,
     },
@@ -85,7 +85,7 @@ enum RestoreStep {
     Row {
         section: usize,
     },
-    /// The rest of one, which is so many bytes.
+    /// The remaining `bytes` of a partly read row.
     Rest {
         section: usize,
         bytes: usize,
@@ -97,19 +97,19 @@ enum RestoreStep {
     End,
 }
 
-/// What a slice of a restore came to.
+/// The state of a restore after one slice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Restored {
     /// There is more to do.
     More,
-    /// It needs the next piece.
-    Hungry,
-    /// The machine is whole.
+    /// The restore needs the next piece of input.
+    NeedsInput,
+    /// The state machine is complete.
     Whole,
 }
 
 impl Machine {
-    /// The machine that wrote these bytes when it was made with `origin`, made with `config`.
+    /// Loads a snapshot that was written under `origin` into a state machine with `config`.
     pub(in crate::machine) fn restore_from(
         origin: MachineConfig,
         config: MachineConfig,
@@ -121,7 +121,7 @@ impl Machine {
         restore.slice(Slice::WHOLE)?;
         let mut sum = Checksum::default();
         sum.add(bytes);
-        if !sum.is_right() {
+        if !sum.is_valid() {
             return Err(Corrupt::Checksum);
         }
         for piece in bytes[length.min(OPENING_BYTES)..].chunks(FEED_BYTES) {
@@ -146,24 +146,25 @@ impl Machine {
         Err(Corrupt::NoSnapshot)
     }
 
-    /// Frees some of what the machine holds, which is of no use afterwards. A large one takes long to free.
-    pub fn shed(&mut self, mut slice: Slice) -> SliceProgress {
-        let empty = SECTIONS.iter().all(|section| (section.shed)(self, &mut slice));
+    /// Frees a slice of the state, because dropping a large state at once would stall the thread. The state machine is
+    /// unusable afterwards.
+    pub fn free_slice(&mut self, mut slice: Slice) -> SliceProgress {
+        let empty = SECTIONS.iter().all(|section| (section.free_slice)(self, &mut slice));
         if empty { SliceProgress::Done } else { SliceProgress::More }
     }
 
-    /// Puts the first of the waits that were read in line, behind those with lower tickets.
+    /// Appends the loaded wait with the lowest ticket to its wait queue.
     pub(in crate::machine) fn order_wait(&mut self) -> Result<SliceProgress, Corrupt> {
-        let Some((ticket, mut wait)) = self.ledger.take_read_wait() else {
+        let Some((ticket, mut wait)) = self.registry.take_read_wait() else {
             return Ok(SliceProgress::Done);
         };
-        self.ledger.find_caller_of(&mut wait)?;
+        self.registry.find_caller_of(&mut wait)?;
         match wait.ask {
-            Ask::Lock { .. } | Ask::Upgrade { .. } => {
-                self.locks.read_wait(&mut self.ledger, ticket, wait)?;
+            WaitRequest::Lock { .. } | WaitRequest::Upgrade { .. } => {
+                self.locks.read_wait(&mut self.registry, ticket, wait)?;
             }
-            Ask::Pop { .. } | Ask::Receive(_) => {
-                self.queues.read_wait(&mut self.ledger, ticket, wait)?
+            WaitRequest::Pop { .. } | WaitRequest::Receive(_) => {
+                self.queues.read_wait(&mut self.registry, ticket, wait)?
             }
         }
         Ok(SliceProgress::More)
@@ -171,7 +172,7 @@ impl Machine {
 }
 
 impl Restore {
-    /// A machine of which nothing was read yet.
+    /// Begins a restore.
     pub fn new(config: MachineConfig) -> Restore {
         Restore {
             machine: Box::new(Machine::new(config)),
@@ -184,19 +185,19 @@ impl Restore {
         }
     }
 
-    /// Takes the next piece.
+    /// Buffers the next piece of the snapshot.
     pub fn feed(&mut self, piece: &[u8]) {
         self.fed.drain(..core::mem::take(&mut self.at));
         self.fed.extend_from_slice(piece);
     }
 
-    /// Reads some more.
+    /// Loads one slice of the buffered input.
     ///
     /// # Errors
-    /// [`Corrupt`]: then it is of no use any more.
+    /// [`Corrupt`], after which the restore cannot continue.
     pub fn slice(&mut self, mut slice: Slice) -> Result<Restored, Corrupt> {
         while self.next != RestoreStep::End {
-            let Some(bytes) = self.step()? else { return Ok(Restored::Hungry) };
+            let Some(bytes) = self.step()? else { return Ok(Restored::NeedsInput) };
             if !slice.spend(1, bytes) {
                 return Ok(Restored::More);
             }
@@ -204,7 +205,7 @@ impl Restore {
         Ok(Restored::Whole)
     }
 
-    /// Reads a row, or what is less. Says how many bytes that was; `None`: it needs the next piece.
+    /// Reads at most one row, and returns the number of bytes read. Returns `None` if more input is needed.
     fn step(&mut self) -> Result<Option<usize>, Corrupt> {
         let read = match self.next {
             RestoreStep::Opening | RestoreStep::Head => return self.read_head(),
@@ -240,21 +241,21 @@ impl Restore {
         Ok(Some(read))
     }
 
-    /// The machine, once all was read.
+    /// Returns the loaded state machine.
     ///
     /// # Errors
-    /// [`Corrupt::Malformed`] when it is not whole, or something was left.
+    /// [`Corrupt::Malformed`] if the snapshot was incomplete, or had extra bytes.
     pub fn finish(self) -> Result<Machine, Corrupt> {
         let whole = self.next == RestoreStep::End && self.fed.len() - self.at == TAIL_BYTES;
         if whole { Ok(*self.machine) } else { Err(Corrupt::Malformed) }
     }
 
-    /// Where the next row lies, if all of it is here. It counts as read.
+    /// Consumes the next row and returns its range in the buffer, if all of it has arrived.
     fn whole_row(&mut self) -> Option<core::ops::Range<usize>> {
         let rest = &self.fed[self.at..];
         let length = Reader::new(rest).u32().ok()? as usize;
         let from = self.at + LENGTH_BYTES;
-        // The tail stays behind the last row: what reaches into it is not whole.
+        // The rest of the row has not arrived yet.
         if rest.len() < LENGTH_BYTES + length {
             return None;
         }
@@ -281,11 +282,11 @@ impl Restore {
         let Some(row) = self.whole_row() else { return Ok(None) };
         let mut from = RowReader::new(&self.fed[row.clone()], self.version);
         let (machine, origin) = (&mut self.machine, self.origin);
-        machine.ledger.read_level(&mut from)?;
+        machine.registry.read_level(&mut from)?;
         if from.u64()? != origin.cluster || from.u64()? != origin.cache_bytes_max {
             return Err(Corrupt::Config);
         }
-        machine.ledger.read_head(&mut from)?;
+        machine.registry.read_head(&mut from)?;
         if self.version >= VERSION_SPLITS {
             machine.read_split(&mut from)?;
             machine.cache.inherit_changes(from.bytes()?)?;
@@ -304,17 +305,17 @@ impl Restore {
         Ok(Some(row.len() - bytes))
     }
 
-    /// Reads an ended id, of so many bytes of them. Says how many it took.
+    /// Reads one ended session id from the remaining `bytes`. Returns the number of bytes read.
     fn read_ended(&mut self, bytes: usize) -> Result<usize, Corrupt> {
         let mut from = RowReader::new(&self.fed[self.at..self.at + bytes], self.version);
-        self.machine.ledger.read_ended(&mut from)?;
+        self.machine.registry.read_ended(&mut from)?;
         let left = from.left();
         self.at += bytes - left;
         self.next = RestoreStep::Ended { bytes: left };
         Ok(bytes - left)
     }
 
-    /// Reads a row, or a part of one, of which so many bytes are left. Says how many it took.
+    /// Reads all or part of the remaining `bytes` of a row. Returns the number of bytes read.
     fn read_part(&mut self, section: usize, bytes: usize) -> Result<usize, Corrupt> {
         let mut from = RowReader::new(&self.fed[self.at..self.at + bytes], self.version);
         let part = (SECTIONS[section].read)(&mut self.machine, &mut from)?;
@@ -334,7 +335,7 @@ impl Restore {
     }
 }
 
-/// From `section` on, the first whose rows are put in an order.
+/// The ordering step of the first table from `section` on that needs one.
 fn order(section: usize) -> RestoreStep {
     let ordered = |section: &usize| SECTIONS[*section].order.is_some();
     match (section..SECTIONS.len()).find(ordered) {

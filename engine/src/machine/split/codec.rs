@@ -1,7 +1,7 @@
 //! The range, the phase and the settings in the head of a snapshot, from version 15 on.
 //!
 //! ```text
-//! split:  birth shards u32, 0 if the range is unknown and nothing follows
+//! split:  bootstrap shards u32, 0 if the range is unknown and nothing follows
 //!           | shard u32 | modulus u32 | phase u8 | settings, as in their entry
 //!           | has a cut u8 [ | its index u64 | the last number before it u64 | the cut, as in its entry ]
 //! ```
@@ -14,10 +14,11 @@ use wire::layout::{Range, SHARDS_MAX};
 
 impl Machine {
     pub(in crate::machine) fn put_split(&self, out: &mut Vec<u8>) {
-        let SplitState { range, birth_shards, phase, cut, issued_at_cut, settings } = &self.split;
-        assert_eq!(range.is_some(), *birth_shards > 0, "a count of 0 encodes an unknown range");
+        let SplitState { range, bootstrap_shards, phase, cut, issued_at_cut, settings } =
+            &self.split;
+        assert_eq!(range.is_some(), *bootstrap_shards > 0, "a count of 0 encodes an unknown range");
         assert!(cut.is_some() || *issued_at_cut == 0, "the last number is stored only with a cut");
-        out.put_u32(*birth_shards);
+        out.put_u32(*bootstrap_shards);
         let Some(range) = range else { return };
         out.put_u32(range.shard);
         out.put_u32(range.modulus);
@@ -36,8 +37,8 @@ impl Machine {
         &mut self,
         from: &mut RowReader<'_>,
     ) -> Result<(), Corrupt> {
-        let birth_shards = from.u32()?;
-        if birth_shards == 0 {
+        let bootstrap_shards = from.u32()?;
+        if bootstrap_shards == 0 {
             return Ok(());
         }
         let range = Range { shard: from.u32()?, modulus: from.u32()? };
@@ -52,12 +53,18 @@ impl Machine {
         }
         let is_range = range.shard < range.modulus
             && range.modulus <= SHARDS_MAX
-            && range.modulus.is_multiple_of(birth_shards);
+            && range.modulus.is_multiple_of(bootstrap_shards);
         if !is_range || (phase != Phase::Serving && cut.is_none()) {
             return Err(Corrupt::Malformed);
         }
-        self.split =
-            SplitState { range: Some(range), birth_shards, phase, cut, issued_at_cut, settings };
+        self.split = SplitState {
+            range: Some(range),
+            bootstrap_shards,
+            phase,
+            cut,
+            issued_at_cut,
+            settings,
+        };
         self.enter(phase);
         Ok(())
     }

@@ -14,12 +14,11 @@ use super::{Machine, Phase};
 use crate::entry::kind;
 use crate::limits::{SPLIT_DROP_BYTES_MAX, SPLIT_SLOTS_MAX, STEPS_PER_TICK_MAX};
 use crate::machine::Outcome;
-use crate::machine::context::{Found, Turn};
+use crate::machine::context::{ApplyContext, Found};
 use crate::machine::sessions::Resource;
-use crate::mutant::{self, Mutant};
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
-use wire::lines::put_key;
+use wire::cache::put_key;
 use wire::{Code, Kind};
 
 /// The operations of a split on one table.
@@ -30,60 +29,61 @@ struct Table {
     slots: fn(&Machine) -> u32,
     /// The row in a slot.
     row: fn(&Machine, u32) -> Option<Found<'_>>,
-    /// Drops the row with a name and a label, as far as the steps go.
-    drop: fn(&mut Machine, &[u8], &[u8], &mut Turn<'_>),
+    /// Drops the row with a name and a label, or as much of it as the remaining steps allow.
+    drop: fn(&mut Machine, &[u8], &[u8], &mut ApplyContext<'_>),
 }
 
-/// The tables, by their numbers in an entry. A queue's memos and groups keep its row, so they need tables of their own here.
+/// The tables, indexed by their numbers in an entry. Memos and groups keep their queue's row alive, so they are listed
+/// separately.
 const TABLES: [Table; 7] = [
     Table {
         phase: Phase::Clearing,
-        slots: |m| m.ledger.waiter_slots(),
-        row: |m, slot| m.ledger.waiter_at(slot).map(|it| Found::named(&it.wait.name)),
-        drop: |m, name, _, turn| m.drop_waits(name, turn),
+        slots: |m| m.registry.waiter_slots(),
+        row: |m, slot| m.registry.waiter_at(slot).map(|it| Found::named(&it.wait.name)),
+        drop: |m, name, _, context| m.drop_waits(name, context),
     },
     Table {
         phase: Phase::Clearing,
         slots: |m| m.cache.owner_slots(),
         row: |m, slot| m.cache.owned_key_at(slot).map(Found::named),
-        drop: |m, key, _, _| m.cache.drop_owner(&mut m.ledger, key),
+        drop: |m, key, _, _| m.cache.drop_owner(&mut m.registry, key),
     },
     Table {
         phase: Phase::Sweeping,
         slots: |m| m.locks.slots(),
         row: |m, slot| m.locks.lock_at(slot),
-        drop: |m, name, _, turn| m.locks.drop_lock(&mut m.ledger, name, turn),
+        drop: |m, name, _, context| m.locks.drop_lock(&mut m.registry, name, context),
     },
     Table {
         phase: Phase::Sweeping,
         slots: |m| m.queues.memo_slots(),
         row: |m, slot| m.queues.memo_at(slot),
-        drop: |m, name, label, _| m.queues.drop_memo(&mut m.ledger, name, label),
+        drop: |m, name, label, _| m.queues.drop_memo(&mut m.registry, name, label),
     },
     Table {
         phase: Phase::Sweeping,
         slots: |m| m.queues.slots(),
         row: |m, slot| m.queues.queue_at(slot),
-        drop: |m, name, _, turn| m.queues.drop_queue(&mut m.ledger, name, turn),
+        drop: |m, name, _, context| m.queues.drop_queue(&mut m.registry, name, context),
     },
     Table {
         phase: Phase::Sweeping,
         slots: |m| m.queues.group_slots(),
         row: |m, slot| m.queues.group_at(slot),
-        drop: |m, name, label, _| m.queues.drop_group(&mut m.ledger, name, label),
+        drop: |m, name, label, _| m.queues.drop_group(&mut m.registry, name, label),
     },
     Table {
         phase: Phase::Sweeping,
         slots: |m| m.cache.slots(),
         row: |m, slot| m.cache.key_at(slot).map(Found::named),
-        drop: |m, key, _, _| m.cache.drop_line(&mut m.ledger, key),
+        drop: |m, key, _, _| m.cache.drop_entry(&mut m.registry, key),
     },
 ];
 
 /// The position of a leader's walk for foreign rows.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct SplitCursor {
-    /// The modulus and the phase for which the walk began. It begins again in any other.
+    /// The modulus and the phase in which the walk began. The walk restarts if either changes.
     begun: (u32, Phase),
     table: usize,
     slot: u32,
@@ -122,7 +122,7 @@ impl Machine {
         );
         let (mut slots_left, mut steps_left) = (SPLIT_SLOTS_MAX, u64::from(STEPS_PER_TICK_MAX));
         while let Some(table) = TABLES.get(cursor.table) {
-            let is_walked = table.phase == cursor.begun.1 && is_dropped(cursor.table);
+            let is_walked = table.phase == cursor.begun.1;
             while is_walked && cursor.slot < (table.slots)(self) {
                 if slots_left == 0 || payload.len() >= SPLIT_DROP_BYTES_MAX {
                     return false;
@@ -153,24 +153,25 @@ impl Machine {
 
     fn drop_rows(&mut self, phase: Phase, payload: &[u8]) {
         let (from, wakes) = (&mut Reader::new(payload), &mut Vec::new());
-        let turn = &mut Turn { now: self.clock(), steps: STEPS_PER_TICK_MAX, taken: 0, wakes };
-        while turn.steps > 0
+        let context =
+            &mut ApplyContext { now: self.clock(), steps: STEPS_PER_TICK_MAX, taken: 0, wakes };
+        while context.steps > 0
             && let (Ok(table), Some(name), Some(label)) =
                 (from.u8(), read_key(from), read_key(from))
         {
             let table = TABLES.get(usize::from(table)).filter(|it| it.phase == phase);
             if let Some(table) = table.filter(|_| !self.owns(name)) {
-                (table.drop)(self, name, label, turn);
+                (table.drop)(self, name, label, context);
             }
-            turn.step();
+            context.step();
         }
-        self.ledger.remove_unused_leases();
+        self.registry.remove_unused_leases();
     }
 
     /// Drops every foreign row at once, for a restore.
     pub(super) fn drop_all_foreign(&mut self) {
-        assert!(self.ledger.range().is_some(), "the range to keep is set first");
-        self.queues.drop_foreign_changes(&self.ledger);
+        assert!(self.registry.range().is_some(), "the range to keep is set first");
+        self.queues.drop_foreign_changes(&self.registry);
         for phase in [Phase::Clearing, Phase::Sweeping] {
             let (mut cursor, mut payload) =
                 (SplitCursor { begun: (0, phase), ..SplitCursor::default() }, Vec::new());
@@ -182,22 +183,23 @@ impl Machine {
     }
 
     /// Ends the waits for the lock and the queues of a name, and serves nobody.
-    fn drop_waits(&mut self, name: &[u8], turn: &mut Turn<'_>) {
+    fn drop_waits(&mut self, name: &[u8], context: &mut ApplyContext<'_>) {
         let lock = self.locks.find(name).map(Resource::Lock);
-        let queues = self.queues.sides_of(name).map(|side| side.map(Resource::Queue));
+        let queues =
+            self.queues.sub_queues_of(name).map(|sub_queue| sub_queue.map(Resource::Queue));
         for resource in [lock].into_iter().chain(queues).flatten() {
             let first = |m: &Machine| match resource {
-                Resource::Lock(lock) => m.locks.first_waiter(&m.ledger, lock),
-                Resource::Queue(queue) => m.queues.first_waiter(&m.ledger, queue),
+                Resource::Lock(lock) => m.locks.first_waiter(&m.registry, lock),
+                Resource::Queue(queue) => m.queues.first_waiter(&m.registry, queue),
             };
-            while let Some(waiter) = first(self).filter(|_| turn.steps > 0) {
-                self.end_wait(waiter, Outcome::refused(Code::Busy), turn);
+            while let Some(waiter) = first(self).filter(|_| context.steps > 0) {
+                self.end_wait(waiter, Outcome::refused(Code::Busy), context);
             }
-            self.advance_one(resource, &mut turn.without_steps());
+            self.advance_one(resource, &mut context.without_steps());
         }
     }
 
-    /// Checks that the phase has no row that an earlier one had to drop.
+    /// Checks that no foreign row remains which an earlier phase should have dropped.
     #[cfg(any(test, feature = "simulator"))]
     pub(in crate::machine) fn verify_range(&self) {
         let is_done = |table: &&Table| match self.phase() {
@@ -215,13 +217,4 @@ impl Machine {
 fn read_key<'a>(from: &mut Reader<'a>) -> Option<&'a [u8]> {
     let length = from.u16().ok()?;
     from.take(length.into()).ok()
-}
-
-/// The foreign rows of every table are dropped.
-fn is_dropped(table: usize) -> bool {
-    match table {
-        0 => !mutant::on(Mutant::SplitKeepsWaiters),
-        4 => !mutant::on(Mutant::SplitKeepsQueues),
-        _ => true,
-    }
 }

@@ -20,7 +20,7 @@
 //! - The clock of a paused shard stands still, and no timer fires.
 //! - A request for a foreign name, or to a paused shard, is refused before its session's window is consulted, and is not remembered.
 //!   Both halves inherit the windows, so a retried call finds its outcome in the half that owns its name.
-//! - A foreign row is inert after the pause: nobody waits for it, no read shows it, and it sends no mail.
+//! - A foreign row is inert after the pause: nobody waits for it, no read shows it, and it sends no cross-shard message.
 
 mod codec;
 mod drops;
@@ -32,7 +32,6 @@ pub use self::settings::ShardSettings;
 use super::{Applied, Corrupt, Machine, Outcome, ReadAsk};
 use crate::entry::kind;
 use crate::ids::SessionId;
-use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -71,8 +70,8 @@ impl Cut {
 }
 
 /// The payload of a [`SHARD_RANGE`](kind::SHARD_RANGE) entry.
-pub fn range_payload(shard: u32, birth_shards: u32) -> Vec<u8> {
-    [u32_bytes(shard), u32_bytes(birth_shards)].concat()
+pub fn range_payload(shard: u32, bootstrap_shards: u32) -> Vec<u8> {
+    [u32_bytes(shard), u32_bytes(bootstrap_shards)].concat()
 }
 
 fn read_range(from: &mut Reader<'_>) -> Option<Range> {
@@ -107,7 +106,7 @@ pub(super) struct SplitState {
     /// Unknown before the [`SHARD_RANGE`](kind::SHARD_RANGE) entry. Until then the shard owns every name that it is sent.
     range: Option<Range>,
     /// The cluster's number of shards at its bootstrap or restore; 0 while the range is unknown.
-    birth_shards: u32,
+    bootstrap_shards: u32,
     phase: Phase,
     /// The latest cut, in both halves.
     cut: Option<Cut>,
@@ -138,15 +137,16 @@ impl Machine {
         self.cut().map(|cut| cut.range.layout_after_split())
     }
 
-    /// How often the range has been halved since the cluster's birth.
+    /// The number of times that the range has been halved since bootstrap.
     pub fn halvings(&self) -> u32 {
-        self.range().map_or(0, |range| (range.modulus / self.split.birth_shards).ilog2())
+        self.range().map_or(0, |range| (range.modulus / self.split.bootstrap_shards).ilog2())
     }
 
-    /// Whether a [`SPLIT`](kind::SPLIT) entry would take effect. The outbox must be empty, because the child starts without mail.
+    /// True if a [`SPLIT`](kind::SPLIT) entry would take effect. The outbox must be empty, because the child starts
+    /// with an empty one.
     pub fn may_split(&self) -> bool {
         let can_double = self.range().is_some_and(|range| 2 * range.modulus <= SHARDS_MAX);
-        can_double && self.phase() == Phase::Serving && !self.mails.is_waiting()
+        can_double && self.phase() == Phase::Serving && !self.outbox.is_waiting()
     }
 
     /// Whether the shard refuses all requests for now.
@@ -155,18 +155,18 @@ impl Machine {
         matches!(self.split.phase, Phase::Frozen | Phase::Clearing)
     }
 
-    /// Whether a name is the shard's. One that was never split does not check.
+    /// True if a name belongs to this shard. A shard that was never split accepts every name.
     #[inline]
     pub fn owns(&self, name: &[u8]) -> bool {
-        self.ledger.owns(name)
+        self.registry.owns(name)
     }
 
     /// Whether a live session was opened before the shard's latest cut. It may then hold names that the other half has.
     pub fn has_outlived_split(&self, session: SessionId) -> bool {
-        let number = |slot| self.ledger.session_number(slot);
+        let number = |slot| self.registry.session_number(slot);
         self.split.cut.is_some()
             && self
-                .ledger
+                .registry
                 .find_session(session)
                 .map(number)
                 .is_some_and(|number| number <= self.split.issued_at_cut)
@@ -180,14 +180,15 @@ impl Machine {
 
     #[inline(never)]
     fn refuses_after_cut(&self, ask: ReadAsk<'_>) -> bool {
-        let name = match ask.line() {
+        let name = match ask.key() {
             [] => Request::read(ask.kind, ask.body).ok().and_then(|request| request.name()),
             key => Some(key),
         };
         self.is_paused() || name.is_some_and(|name| !self.owns(name))
     }
 
-    /// The same of a write. The writes within a batch, a guarded write or a gateway's call have the tag of its name.
+    /// True if a write must be refused because its name is foreign. Checking the outer name suffices, because nested
+    /// writes share its hash tag.
     #[inline]
     pub(super) fn refuses_write(&self, request: &Request<'_>) -> bool {
         self.split.cut.is_some() && self.is_for_foreign_name(request)
@@ -198,15 +199,15 @@ impl Machine {
         request.name().is_some_and(|name| !self.owns(name))
     }
 
-    /// The number of shards to which mail is addressed, if the log has recorded it.
-    pub(super) fn birth_shards(&self) -> Option<u32> {
-        self.range().map(|_| self.split.birth_shards)
+    /// The number of shards at bootstrap, by which cross-shard messages are addressed, if the log has recorded it.
+    pub(super) fn bootstrap_shards(&self) -> Option<u32> {
+        self.range().map(|_| self.split.bootstrap_shards)
     }
 
     /// The child that took a foreign name from this shard. It may have given the name to a child of its own since.
-    pub(super) fn heir_of(&self, name: &[u8]) -> Option<u32> {
+    pub(super) fn child_owning(&self, name: &[u8]) -> Option<u32> {
         let range = self.range().filter(|_| !self.owns(name))?;
-        let moduli = core::iter::successors(Some(self.split.birth_shards), |it| Some(2 * it));
+        let moduli = core::iter::successors(Some(self.split.bootstrap_shards), |it| Some(2 * it));
         let mut owners =
             moduli.take_while(|it| *it <= range.modulus).map(|it| wire::name::shard(name, it));
         owners.find(|shard| *shard > range.shard)
@@ -218,7 +219,7 @@ impl Machine {
             read_range(&mut Reader::new(payload)).filter(|_| self.range().is_none())
         {
             assert!(self.cut().is_none(), "a shard learns its range before any split");
-            (self.split.range, self.split.birth_shards) = (Some(range), range.modulus);
+            (self.split.range, self.split.bootstrap_shards) = (Some(range), range.modulus);
         }
     }
 
@@ -226,7 +227,7 @@ impl Machine {
     pub(super) fn freeze(&mut self, payload: &[u8]) {
         let cut = Cut::decode(self.queues.index(), payload);
         if cut.as_ref().is_some_and(|cut| Some(cut.range) == self.range()) && self.may_split() {
-            (self.split.cut, self.split.issued_at_cut) = (cut, self.ledger.issued());
+            (self.split.cut, self.split.issued_at_cut) = (cut, self.registry.issued());
             self.enter(Phase::Frozen);
         }
     }
@@ -254,19 +255,20 @@ impl Machine {
         let Some(half) = whole.halves().into_iter().find(|half| Ok(half.shard) == shard) else {
             return;
         };
-        if half.shard != whole.shard && child_starts_without_mail() {
-            self.mails.clear();
+        // The child numbers its cross-shard messages from 1, as receivers expect of a new sender.
+        if half.shard != whole.shard {
+            self.outbox.clear();
         }
         self.split.range = Some(half);
         self.cache.divide_namespace_budgets(2);
         self.enter(Phase::Clearing);
-        assert_eq!(self.ledger.range(), Some(half), "the services see only the new half");
-        self.queues.drop_foreign_changes(&self.ledger);
+        assert_eq!(self.registry.range(), Some(half), "the services see only the new half");
+        self.queues.drop_foreign_changes(&self.registry);
     }
 
     fn resume(&mut self, time: Elapsed) {
         assert_eq!(self.phase(), Phase::Clearing, "a pause ends only after the range is halved");
-        self.ledger.resume_at(time);
+        self.registry.resume_at(time);
         self.enter(Phase::Sweeping);
     }
 
@@ -280,16 +282,16 @@ impl Machine {
         }
     }
 
-    /// Sets the phase, and all that follows from it, the range and the settings.
+    /// Sets the phase, and updates everything that is derived from the phase, the range and the settings.
     fn enter(&mut self, phase: Phase) {
         assert!(phase == Phase::Serving || self.cut().is_some(), "a split begins with a cut");
         assert!(
-            self.range().is_none_or(|it| it.modulus.is_multiple_of(self.split.birth_shards)),
-            "a range is a part of the range at birth"
+            self.range().is_none_or(|it| it.modulus.is_multiple_of(self.split.bootstrap_shards)),
+            "a range is a part of the range at bootstrap"
         );
         self.split.phase = phase;
-        let narrowed = self.range().filter(|range| range.modulus > self.split.birth_shards);
-        self.ledger.set_range(narrowed, self.has_foreign_rows());
+        let narrowed = self.range().filter(|range| range.modulus > self.split.bootstrap_shards);
+        self.registry.set_range(narrowed, self.has_foreign_rows());
         self.enforce_settings();
     }
 
@@ -297,29 +299,25 @@ impl Machine {
         matches!(self.phase(), Phase::Clearing | Phase::Sweeping)
     }
 
-    /// Turns a [reborn](Machine::reborn) state into that of the new cluster's shard with this `range`. `birth` is the old shard's range
-    /// unless its log has recorded one. Like a shard that was just bootstrapped, the new one has no recorded range and no settings.
+    /// Turns a [restored](Machine::from_backup) state into that of the new cluster's shard with this `range`.
+    /// `initial_range` is the old shard's range unless its log has recorded one. Like a shard that was just
+    /// bootstrapped, the new one has no recorded range and no settings.
     ///
     /// # Errors
     /// [`Corrupt::Split`] if the state lacks some names of the range.
-    pub fn become_shard(&mut self, birth: Range, range: Range) -> Result<(), Corrupt> {
-        let had = self.range().unwrap_or(birth);
+    pub fn become_shard(&mut self, initial_range: Range, range: Range) -> Result<(), Corrupt> {
+        let had = self.range().unwrap_or(initial_range);
         if !had.leads_to(range.shard) || !range.modulus.is_multiple_of(had.modulus) {
             return Err(Corrupt::Split);
         }
         self.cache.divide_namespace_budgets(range.modulus / had.modulus);
         if had != range || self.has_foreign_rows() {
-            self.ledger.set_range(Some(range), true);
+            self.registry.set_range(Some(range), true);
             self.drop_all_foreign();
         }
         self.split = SplitState::default();
         self.enter(Phase::Serving);
-        assert!(self.ledger.range().is_none(), "a restored shard owns all that it has");
+        assert!(self.registry.range().is_none(), "a restored shard owns all that it has");
         Ok(())
     }
-}
-
-/// The child numbers its mail from 1, as its receivers expect of a new sender.
-fn child_starts_without_mail() -> bool {
-    !mutant::on(Mutant::SplitChildInheritsMail)
 }

@@ -13,7 +13,7 @@ use wire::bytes::{Put, Reader};
 pub struct ShardSettings {
     /// Orders the settings: a shard takes only newer ones than it has.
     pub version: u64,
-    /// The cache budget of all shards together, in bytes. By default it is that of the cluster's birth.
+    /// The cache budget of all shards together, in bytes. The default is the budget at bootstrap.
     pub cache_total_bytes: u64,
     /// The most locks in a shard.
     pub locks_max: u32,
@@ -24,7 +24,7 @@ pub struct ShardSettings {
 }
 
 impl ShardSettings {
-    /// Its bytes: the fields in order.
+    /// Encodes the fields in order.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_u64(self.version);
@@ -35,7 +35,7 @@ impl ShardSettings {
         out
     }
 
-    /// Reads them.
+    /// Decodes the settings. Returns `None` if the payload is too short.
     pub fn decode(payload: &[u8]) -> Option<ShardSettings> {
         let mut from = Reader::new(payload);
         Some(ShardSettings {
@@ -58,7 +58,9 @@ impl Machine {
     pub fn cache_bytes_max(&self) -> u64 {
         let Some(range) = self.range() else { return self.config.cache_bytes_max };
         match self.split.settings.cache_total_bytes {
-            0 => self.config.cache_bytes_max / u64::from(range.modulus / self.split.birth_shards),
+            0 => {
+                self.config.cache_bytes_max / u64::from(range.modulus / self.split.bootstrap_shards)
+            }
             total => total / u64::from(range.modulus),
         }
     }

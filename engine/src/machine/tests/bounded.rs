@@ -1,4 +1,4 @@
-//! Claims about what one entry does at most, from the level on at which it is bounded; steps are counted, not time.
+//! Tests that the work of one entry is bounded from [`Level::BOUNDED_WORK`] on. They count steps, not time.
 
 use super::kit::*;
 use crate::entry::kind;
@@ -12,7 +12,7 @@ use wire::message::{
 };
 use wire::{Call, Code};
 
-/// What an entry may do that asks for something: what was due, what it asks for, and the waits of the last session.
+/// The most steps for a request's entry: due work, the request itself, and the waits of the last session that it ends.
 const ENTRY: u32 = STEPS_PER_ENTRY_MAX + STEPS_PER_CALL_MAX + 2 * WINDOW_REPLIES_MAX as u32;
 const TICK: u32 = STEPS_PER_TICK_MAX + 2 * WINDOW_REPLIES_MAX as u32;
 
@@ -54,7 +54,7 @@ fn acquire(kit: &mut Kit, n: u32, name: &[u8], mode: LockMode, wait_ms: u32) -> 
     kit.apply(LockAcquire::KIND, &b)
 }
 
-/// Session 1 holds so many locks.
+/// Makes session 1 hold `locks` locks.
 fn hold_many(kit: &mut Kit, locks: u32) {
     for n in 0..locks {
         kit.answered_below = u64::from(n);
@@ -63,7 +63,7 @@ fn hold_many(kit: &mut Kit, locks: u32) {
     kit.answered_below = 0;
 }
 
-/// So many sessions hold the lock "l" together: the first half for long, the others for a second.
+/// Makes `sessions` sessions share the lock "l". The first half have a long TTL, and the others expire after a second.
 fn share_many(kit: &mut Kit, sessions: u32) {
     for n in 0..sessions {
         assert_eq!(open(kit, n, if n < sessions / 2 { 600_000 } else { 1_000 }), done(0));
@@ -71,8 +71,8 @@ fn share_many(kit: &mut Kit, sessions: u32) {
     }
 }
 
-/// Ticks until nothing is due or unfinished; each tick is bounded.
-fn settle(kit: &mut Kit) -> u32 {
+/// Ticks until no timer or deferred work is due, and checks that each tick is bounded. Returns the number of ticks.
+fn tick_until_idle(kit: &mut Kit) -> u32 {
     let mut ticks = 0;
     while kit.machine.next_deadline().is_some_and(|due| due <= kit.now) {
         kit.machine.most_steps = 0;
@@ -100,11 +100,11 @@ fn a_session_with_many_locks_has_ended_for_everybody_with_the_first_entry() {
     kit.answered_below = 0;
     assert_eq!(kit.open(1), refused(Code::SessionUnknown));
     assert!(kit.machine.status().locks > 10_000, "most of it is still to be given back");
-    // A lock that was not given back yet is free for whoever asks.
+    // A lock that the ended session has not released yet can be acquired at once.
     token(kit.acquire(3, "18000", EXCLUSIVE, 0, 0));
     assert!(kit.machine.most_steps <= ENTRY, "{} steps", kit.machine.most_steps);
-    // Who waits in line for another one gets that, in time.
-    let ticks = settle(&mut kit);
+    // A waiter for another of the session's locks gets that lock eventually.
+    let ticks = tick_until_idle(&mut kit);
     assert!(ticks >= 15, "{ticks} ticks");
     let wakes: BTreeSet<u8> = kit.wakes().into_iter().map(|(session, ..)| session).collect();
     assert_eq!(wakes, BTreeSet::from([2]));
@@ -123,7 +123,7 @@ fn sessions_with_many_locks_that_end_together_end_side_by_side() {
     kit.apply(kind::TICK, &[]);
     let wakes = kit.wakes();
     assert!(matches!(wakes[..], [(3, 1, Outcome::Done { .. })]), "{wakes:?}");
-    settle(&mut kit);
+    tick_until_idle(&mut kit);
     assert_eq!(kit.machine.status().locks, 1);
 }
 
@@ -139,17 +139,17 @@ fn a_lock_that_lets_thousands_in_does_so_over_entries_and_in_their_order() {
     assert_eq!(kit.release(1, "l", fence), done(0));
     assert!(kit.machine.most_steps <= ENTRY, "{} steps", kit.machine.most_steps);
     kit.machine.verify();
-    // Nobody slips in before those who wait.
+    // A newcomer cannot overtake the waiters.
     assert_eq!(kit.acquire(2, "l", EXCLUSIVE, 0, 0), refused(Code::Busy));
     assert_eq!(kit.acquire(2, "l", SHARED, 60_000, 0), Applied::Waiting);
-    settle(&mut kit);
+    tick_until_idle(&mut kit);
     let order: Vec<[u8; 16]> = kit.wakes.iter().map(|wake| wake.session.0).collect();
-    let line = (0..5_000).map(session).chain([id(2).0]);
-    assert_eq!(order, line.collect::<Vec<_>>());
+    let wait_order = (0..5_000).map(session).chain([id(2).0]);
+    assert_eq!(order, wait_order.collect::<Vec<_>>());
 }
 
 #[test]
-fn what_is_refused_since_something_is_unfinished_is_done_when_it_comes_again() {
+fn a_call_refused_during_deferred_work_succeeds_on_retry() {
     let mut kit = bounded(1);
     share_many(&mut kit, 10_000);
     (0..5_000).for_each(|n| close(&mut kit, n));
@@ -157,12 +157,12 @@ fn what_is_refused_since_something_is_unfinished_is_done_when_it_comes_again() {
     kit.machine.most_steps = 0;
     assert_eq!(kit.acquire_as(1, 1, "l", EXCLUSIVE, 0, 0), refused(Code::Busy));
     assert!(kit.machine.most_steps <= ENTRY, "{} steps", kit.machine.most_steps);
-    settle(&mut kit);
+    tick_until_idle(&mut kit);
     token(kit.acquire_as(1, 1, "l", EXCLUSIVE, 0, 0));
 }
 
 #[test]
-fn who_comes_to_a_lock_does_not_pay_for_its_holders_that_are_due() {
+fn an_acquire_does_not_pay_for_all_expired_holders() {
     let mut kit = bounded(1);
     share_many(&mut kit, 10_000);
     kit.pass(1_250);
@@ -170,12 +170,12 @@ fn who_comes_to_a_lock_does_not_pay_for_its_holders_that_are_due() {
     token(kit.acquire(1, "l", SHARED, 0, 0));
     assert_eq!(refusal_code(kit.acquire(1, "l", EXCLUSIVE, 0, 0)), Code::LockHeld);
     assert!(kit.machine.most_steps <= ENTRY, "{} steps", kit.machine.most_steps);
-    settle(&mut kit);
+    tick_until_idle(&mut kit);
     assert_eq!(kit.machine.sessions(), 5_001);
 }
 
 #[test]
-fn a_queue_serves_who_waits_before_who_comes_while_an_end_gives_messages_back() {
+fn waiters_precede_new_pops_while_an_ended_session_returns_messages() {
     let mut kit = bounded(3);
     for n in 0..3_000u32 {
         kit.answered_below = u64::from(2 * n);
@@ -189,12 +189,12 @@ fn a_queue_serves_who_waits_before_who_comes_while_an_end_gives_messages_back() 
     assert!(kit.machine.most_steps <= ENTRY, "{} steps", kit.machine.most_steps);
     let wakes = kit.wakes();
     assert!(matches!(wakes[..], [(2, 1, Outcome::Delivered { .. })]), "{wakes:?}");
-    settle(&mut kit);
+    tick_until_idle(&mut kit);
     assert_eq!(kit.machine.status().messages_ready, 2_999);
 }
 
 #[test]
-fn a_snapshot_taken_in_the_middle_of_an_end_goes_on_with_it_alike() {
+fn a_snapshot_resumes_a_half_finished_session_end() {
     let mut kit = bounded(3);
     hold_many(&mut kit, 3_000);
     assert_eq!(kit.acquire(2, "2999", EXCLUSIVE, 60_000, 0), Applied::Waiting);
@@ -207,14 +207,14 @@ fn a_snapshot_taken_in_the_middle_of_an_end_goes_on_with_it_alike() {
         kit.apply(kind::TICK, &[]);
         sliced = kit.machine.snapshot_slice(Slice { rows: 100, ..Slice::WHOLE }, &mut bytes);
     }
-    let mut twin = Kit::with(CONFIG);
-    twin.machine = Machine::restore(CONFIG, &bytes).expect("it is a snapshot");
-    twin.machine.verify();
-    assert_eq!(twin.snapshot(), whole);
-    settle(&mut kit);
-    settle(&mut twin);
-    assert_eq!(twin.snapshot(), kit.snapshot());
-    assert_eq!(twin.machine.status().locks, 1, "who waited has it");
+    let mut replica = Kit::with(CONFIG);
+    replica.machine = Machine::restore(CONFIG, &bytes).expect("it is a snapshot");
+    replica.machine.verify();
+    assert_eq!(replica.snapshot(), whole);
+    tick_until_idle(&mut kit);
+    tick_until_idle(&mut replica);
+    assert_eq!(replica.snapshot(), kit.snapshot());
+    assert_eq!(replica.machine.status().locks, 1, "who waited has it");
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn an_ended_id_is_refused_for_its_time_however_many_end_after_it() {
     assert_eq!(kit.open(1), refused(Code::SessionUnknown));
     kit.tick(1);
     assert_eq!(kit.open(1), done(0), "nobody may ask so late");
-    settle(&mut kit);
+    tick_until_idle(&mut kit);
     assert_eq!(kit.machine.status().messages_ready, 1);
 }
 
@@ -245,7 +245,7 @@ fn an_ended_id_is_refused_for_its_time_however_many_end_after_it() {
 fn ids_that_ended_before_the_level_are_remembered_by_time_after_it() {
     let mut kit = Kit::open_at(Level::OLDEST, 1);
     kit.close(1);
-    kit.raise(Level::BOUNDED);
+    kit.raise(Level::BOUNDED_WORK);
     assert_eq!(kit.open(1), refused(Code::SessionUnknown));
     kit.tick(SESSION_ENDED_MS - 1);
     assert_eq!(kit.open(1), refused(Code::SessionUnknown));
@@ -254,7 +254,7 @@ fn ids_that_ended_before_the_level_are_remembered_by_time_after_it() {
 }
 
 #[test]
-fn a_line_whose_end_is_in_the_log_reads_missing_without_another_tick() {
+fn a_key_expired_by_the_log_clock_reads_missing_without_another_tick() {
     let mut kit = bounded(1);
     for n in 0..2_000u64 {
         kit.answered_below = n;
@@ -263,7 +263,7 @@ fn a_line_whose_end_is_in_the_log_reads_missing_without_another_tick() {
     kit.pass(1_000);
     assert_eq!(kit.machine.get(b"1999", kit.now), View::Due, "its end is in no entry yet");
     kit.apply(kind::TICK, &[]);
-    assert!(kit.machine.status().lines > 900, "its timer did not fire");
+    assert!(kit.machine.status().cache_entries > 900, "its timer did not fire");
     assert_eq!(kit.machine.get(b"1999", kit.now), View::Refused(Code::KeyUnknown));
 }
 
@@ -275,25 +275,31 @@ fn a_snapshot_that_was_begun_below_the_level_stays_one_that_older_builds_read() 
     token(kit.acquire(1, "l", EXCLUSIVE, 0, 0));
     let (whole, mut bytes) = (kit.snapshot(), Vec::new());
     kit.machine.snapshot_begin(&mut bytes);
-    kit.raise(Level::BOUNDED);
+    kit.raise(Level::BOUNDED_WORK);
     kit.close(1);
     kit.renew(&[2]);
     while kit.machine.snapshot_slice(Slice::SHORT, &mut bytes) == SliceProgress::More {}
-    let mut twin = Kit::with(CONFIG);
-    twin.machine = Machine::restore(CONFIG, &bytes).expect("it is a snapshot");
-    assert_eq!(twin.snapshot(), whole);
+    let mut replica = Kit::with(CONFIG);
+    replica.machine = Machine::restore(CONFIG, &bytes).expect("it is a snapshot");
+    assert_eq!(replica.snapshot(), whole);
     assert_eq!(bytes[4..8], 3u32.to_le_bytes());
-    twin.raise(Level::BOUNDED);
-    twin.close(1);
-    twin.renew(&[2]);
-    assert_eq!(twin.snapshot(), kit.snapshot());
+    replica.raise(Level::BOUNDED_WORK);
+    replica.close(1);
+    replica.renew(&[2]);
+    assert_eq!(replica.snapshot(), kit.snapshot());
 }
 
-// ---- What is not finished yet, and who asks meanwhile ----
+// ---- Requests that arrive while deferred work is pending ----
 
 /// An acquire by a transaction that may hold several locks.
-fn acquire_within(kit: &mut Kit, n: u32, sequence: u64, ask: (&[u8], LockMode, u32)) -> Applied {
-    let (name, mode, wait_ms) = ask;
+fn acquire_within(
+    kit: &mut Kit,
+    n: u32,
+    sequence: u64,
+    name: &[u8],
+    mode: LockMode,
+    wait_ms: u32,
+) -> Applied {
     let call = Call { session: session(n), sequence, answered_below: 1 };
     let (transaction, begun_ms, lease_ms, ahead_max) = (1, u64::from(n) + 1, 0, u32::MAX);
     let mut b = Vec::new();
@@ -304,8 +310,8 @@ fn acquire_within(kit: &mut Kit, n: u32, sequence: u64, ask: (&[u8], LockMode, u
 
 #[test]
 fn an_ended_session_from_which_others_took_the_last_lock_is_finished() {
-    // Others wait for all that the two other sessions hold, so each entry gives back only some of the first one's locks. With
-    // some of these numbers one is left, and whoever acquires that one takes it away.
+    // All locks of the two other sessions have waiters, so each entry releases only some of the first session's locks.
+    // For some counts in this range exactly one lock is left, which an acquire then takes over.
     for locks in 170..190 {
         let mut kit = Kit::open_to(4);
         kit.verify = Verify::Never;
@@ -329,7 +335,7 @@ fn an_ended_session_from_which_others_took_the_last_lock_is_finished() {
 }
 
 #[test]
-fn a_permit_that_is_as_good_as_given_back_is_free_for_who_tries() {
+fn a_try_gets_a_permit_whose_release_is_deferred() {
     let mut kit = Kit::open_to(3);
     kit.verify = Verify::Never;
     let try_permit = |kit: &mut Kit, n| {
@@ -354,28 +360,26 @@ fn a_permit_that_is_as_good_as_given_back_is_free_for_who_tries() {
 }
 
 #[test]
-fn nobody_is_refused_as_a_deadlock_for_a_lock_whose_line_moves() {
+fn a_wait_queue_that_is_being_served_causes_no_deadlock() {
     let mut kit = Kit::open_to(1);
     kit.verify = Verify::Never;
     let (last, sharers) = (600, 600);
     (0..=last).for_each(|n| assert_eq!(open(&mut kit, n, 60_000), done(0)));
     let fence = token(kit.acquire(1, "l", EXCLUSIVE, 0, 0));
-    token(acquire_within(&mut kit, last, 1, (b"m", EXCLUSIVE, 0)));
+    token(acquire_within(&mut kit, last, 1, b"m", EXCLUSIVE, 0));
     for n in 0..sharers {
         assert_eq!(
-            acquire_within(&mut kit, n, 1, (b"l", LockMode::Shared, 60_000)),
+            acquire_within(&mut kit, n, 1, b"l", LockMode::Shared, 60_000),
             Applied::Waiting
         );
     }
-    assert_eq!(
-        acquire_within(&mut kit, last, 2, (b"l", LockMode::Shared, 60_000)),
-        Applied::Waiting
-    );
+    assert_eq!(acquire_within(&mut kit, last, 2, b"l", LockMode::Shared, 60_000), Applied::Waiting);
     assert_eq!(kit.release(1, "l", fence), done(0));
-    // The first one has the lock by now. The last one, who holds what it wants, stands behind many who are let in.
-    let wants = acquire_within(&mut kit, 0, 2, (b"m", EXCLUSIVE, 60_000));
+    // Session 0 has the shared lock by now. The last session, which holds "m", is queued behind many waiters that are
+    // being admitted.
+    let wants = acquire_within(&mut kit, 0, 2, b"m", EXCLUSIVE, 60_000);
     assert_eq!(wants, Applied::Waiting);
-    settle(&mut kit);
+    tick_until_idle(&mut kit);
     let refused = |(_, _, outcome): &(u8, u64, Outcome)| matches!(outcome, Outcome::Refused { .. });
     assert_eq!(kit.wakes().iter().filter(|wake| refused(wake)).count(), 0);
 }

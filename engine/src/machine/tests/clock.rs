@@ -1,4 +1,4 @@
-//! Claims about time: the budget of timers, and what is due but has not fired.
+//! Tests of the step budget for timers, and of timers that are due but have not fired.
 
 use super::kit::*;
 use crate::entry::kind;
@@ -6,16 +6,16 @@ use crate::limits::{STEPS_PER_ENTRY_MAX, STEPS_PER_TICK_MAX};
 use crate::machine::{Applied, Outcome, View};
 use wire::Code;
 
-/// A machine with so many lines that end at 1 ms that their timers keep one entry busy.
+/// A state machine in which enough keys expire at 1 ms to use up one log entry's step budget.
 fn crowded(sessions: u8) -> Kit {
     crowded_by(STEPS_PER_ENTRY_MAX, sessions)
 }
 
-fn crowded_by(lines: u32, sessions: u8) -> Kit {
+fn crowded_by(entries: u32, sessions: u8) -> Kit {
     let mut kit = Kit::open_to(sessions);
     kit.open(99);
     kit.verify = Verify::Never;
-    for n in 0..lines {
+    for n in 0..entries {
         token(kit.put_if(99, &format!("line-{n}"), b"", 1, (0, 0)));
         kit.answered_below += 1;
     }
@@ -31,7 +31,7 @@ fn the_clock_never_goes_back() {
     kit.now = at(1_000);
     token(kit.put_if(1, "k", b"v", 1_000, (0, 0)));
     assert_eq!(kit.machine.clock(), at(5_000));
-    assert!(matches!(kit.machine.get(b"k", at(5_999)), View::Line { .. }));
+    assert!(matches!(kit.machine.get(b"k", at(5_999)), View::Entry { .. }));
     assert_eq!(kit.machine.get(b"k", at(6_000)), View::Due);
 }
 
@@ -41,15 +41,15 @@ fn what_one_entry_does_not_fire_stays_due() {
     token(kit.put_if(1, "one-more", b"", 2, (0, 0)));
     kit.pass(2);
     kit.apply(kind::TICK, &[]);
-    assert_eq!(kit.machine.status().lines, 1);
+    assert_eq!(kit.machine.status().cache_entries, 1);
     assert_eq!(kit.machine.next_deadline(), Some(at(2)));
     kit.apply(kind::TICK, &[]);
-    assert_eq!(kit.machine.status().lines, 0);
+    assert_eq!(kit.machine.status().cache_entries, 0);
     assert!(kit.machine.next_deadline().is_some_and(|session_end| session_end > kit.now));
 }
 
 #[test]
-fn a_line_that_is_due_but_did_not_fire_is_not_there() {
+fn a_key_that_is_due_but_did_not_fire_is_absent() {
     let mut kit = crowded(1);
     token(kit.put_if(1, "k", b"old", 2, (0, 0)));
     kit.pass(2);
@@ -59,7 +59,7 @@ fn a_line_that_is_due_but_did_not_fire_is_not_there() {
     kit.pass(2);
     token(kit.put_if(1, "k", b"new", 0, (1, 0)));
     kit.tick(10);
-    assert_eq!(kit.get(b"k").map(|line| line.1), Some(b"new".to_vec()));
+    assert_eq!(kit.get(b"k").map(|entry| entry.1), Some(b"new".to_vec()));
 }
 
 #[test]

@@ -123,7 +123,7 @@ fn a_lease_is_no_session_and_leaves_no_row() {
     let mut kit = kit();
     let fence = token(acquire(&mut kit, 1, lease(9)));
     assert_eq!(refusal_code(acquire(&mut kit, 1, lease(10))), Code::LockHeld);
-    assert_eq!((kit.machine.sessions(), kit.machine.ledger.session_rows()), (4, 5));
+    assert_eq!((kit.machine.sessions(), kit.machine.registry.session_rows()), (4, 5));
     kit.close(1);
     kit.tick(4_000);
     restart(&mut kit);
@@ -133,7 +133,7 @@ fn a_lease_is_no_session_and_leaves_no_row() {
     assert_eq!(release(&mut kit, 9, fence, ReleaseScope::Owner), refused(Code::OwnerUnknown));
     token(acquire(&mut kit, 2, lease(10)));
     kit.tick(5_000);
-    assert_eq!((parties(&kit), kit.machine.ledger.session_rows()), ((0, 0), 4));
+    assert_eq!((parties(&kit), kit.machine.registry.session_rows()), ((0, 0), 4));
 }
 
 #[test]
@@ -275,16 +275,16 @@ fn a_key_is_remembered_for_its_whole_time_and_a_full_table_refuses_new_ones() {
         assert_eq!(increment(&mut kit, 1, key(n)), done(n + 1));
     }
     kit.answered_below = 0;
-    kit.machine.ledger.pretend_records(IDEMPOTENCY_RECORDS_MAX);
+    kit.machine.registry.pretend_records(IDEMPOTENCY_RECORDS_MAX);
     assert_eq!(increment(&mut kit, 2, key(5_000)), refused(Code::StateFull));
     assert_eq!(increment(&mut kit, 2, key(7)), done(8));
-    kit.machine.ledger.pretend_records(3_000);
+    kit.machine.registry.pretend_records(3_000);
     kit.tick(IDEMPOTENCY_MS);
     restart(&mut kit);
     kit.open(5);
     assert_eq!([0, 2_999].map(|n| increment(&mut kit, 5, key(n))), [done(1), done(3_000)]);
     kit.tick(10_000);
-    assert_eq!(kit.machine.ledger.record_batches(), 0);
+    assert_eq!(kit.machine.registry.record_batches(), 0);
 }
 
 #[test]
@@ -319,18 +319,18 @@ fn a_running_snapshot_shows_its_own_moment_and_a_restore_ends_every_lease() {
     while kit.machine.snapshot_slice(Slice::WHOLE, &mut bytes) == SliceProgress::More {}
     assert_eq!(kit.sorted(&bytes), before);
     let restored =
-        Machine::reborn(CONFIG, CONFIG, Times { taken_us: 1, now_us: 2 }, &bytes).unwrap();
+        Machine::from_backup(CONFIG, CONFIG, Times { taken_us: 1, now_us: 2 }, &bytes).unwrap();
     restored.verify();
-    assert_eq!(restored.ledger.session_rows(), 4);
+    assert_eq!(restored.registry.session_rows(), 4);
 }
 
-/// A poll of a session, of a transaction and of a lease.
+/// Three polling acquires: for a session, for a transaction and for a lease.
 fn tickets() -> [Ask; 3] {
     let ticket = Ask { wait_ms: 1_000, keep_ms: 5_000, ..by(4, 2) };
     [ticket, Ask { begun_ms: 7, ..ticket }, Ask { owner: 9, ttl_ms: 600_000, ..ticket }]
 }
 
-/// Lets a ticket's turn come just after its poll has timed out.
+/// Grants the lock to a polling acquire just after its poll has timed out.
 fn granted_between_polls(level: Level, ticket: Ask) -> Kit {
     let mut kit = kit_at(level);
     let fence = token(acquire(&mut kit, 2, by(3, 1)));
@@ -347,7 +347,7 @@ fn granted_between_polls(level: Level, ticket: Ask) -> Kit {
 fn an_unclaimed_grant_lapses_with_its_ticket_and_leaves_no_minimum_hold() {
     for ticket in tickets() {
         let ticket = Ask { hold_min_ms: 60_000, ..ticket };
-        let mut kit = granted_between_polls(Level::CLAIMS, ticket);
+        let mut kit = granted_between_polls(Level::PROVISIONAL_GRANTS, ticket);
         assert_eq!(acquire(&mut kit, 2, Ask { wait_ms: 50_000, ..by(3, 3) }), Applied::Waiting);
         kit.tick(4_999);
         assert_eq!(parties(&kit), (1, 1));
@@ -360,7 +360,7 @@ fn an_unclaimed_grant_lapses_with_its_ticket_and_leaves_no_minimum_hold() {
 #[test]
 fn a_claimed_grant_stays_and_counts_as_one_acquire() {
     for ticket in tickets() {
-        let mut kit = granted_between_polls(Level::CLAIMS, ticket);
+        let mut kit = granted_between_polls(Level::PROVISIONAL_GRANTS, ticket);
         kit.tick(4_999);
         let fence = token(acquire(&mut kit, 2, ticket));
         restart(&mut kit);
@@ -374,7 +374,7 @@ fn a_claimed_grant_stays_and_counts_as_one_acquire() {
 #[test]
 fn a_lease_and_a_minimum_hold_count_from_the_claim() {
     let ticket = Ask { lease_ms: 1_000, hold_min_ms: 2_000, ..tickets()[0] };
-    let mut kit = granted_between_polls(Level::CLAIMS, ticket);
+    let mut kit = granted_between_polls(Level::PROVISIONAL_GRANTS, ticket);
     kit.tick(3_000);
     assert_eq!(parties(&kit), (1, 0));
     token(acquire(&mut kit, 2, ticket));
@@ -388,7 +388,7 @@ fn a_lease_and_a_minimum_hold_count_from_the_claim() {
 #[test]
 fn a_provisional_grant_outlasts_a_ttl_that_is_shorter_than_its_ticket() {
     let ticket = Ask { ttl_ms: 1_000, ..tickets()[2] };
-    let mut kit = granted_between_polls(Level::CLAIMS, ticket);
+    let mut kit = granted_between_polls(Level::PROVISIONAL_GRANTS, ticket);
     kit.tick(4_999);
     token(acquire(&mut kit, 2, ticket));
     kit.tick(1_250);
@@ -398,9 +398,10 @@ fn a_provisional_grant_outlasts_a_ttl_that_is_shorter_than_its_ticket() {
 #[test]
 fn a_provisional_fence_cannot_be_used() {
     let ticket = tickets()[0];
-    let fence = token(acquire(&mut granted_between_polls(Level::CLAIMS, ticket), 2, ticket));
-    let mut kit = granted_between_polls(Level::CLAIMS, ticket);
-    assert!(!kit.machine.locks.is_held_under(&kit.machine.ledger, LOCK, fence));
+    let fence =
+        token(acquire(&mut granted_between_polls(Level::PROVISIONAL_GRANTS, ticket), 2, ticket));
+    let mut kit = granted_between_polls(Level::PROVISIONAL_GRANTS, ticket);
+    assert!(!kit.machine.locks.is_held_under(&kit.machine.registry, LOCK, fence));
     assert_eq!(refusal_code(release(&mut kit, 4, fence, ReleaseScope::Grant)), Code::StaleFence);
     assert_eq!(acquire(&mut kit, 2, ticket), done(fence));
 }
@@ -425,14 +426,14 @@ fn of_a_transactions_tickets_only_the_polled_ones_count() {
 #[test]
 fn a_grant_from_below_level_19_needs_no_claim() {
     let mut kit = granted_between_polls(Level::REDIS, tickets()[0]);
-    kit.raise(Level::CLAIMS);
+    kit.raise(Level::PROVISIONAL_GRANTS);
     kit.tick(60_000);
     assert_eq!(parties(&kit), (1, 0));
 }
 
 #[test]
 fn a_sessions_keyed_acquire_is_not_granted_again_from_level_19_on() {
-    for (level, holders) in [(Level::REDIS, 1), (Level::CLAIMS, 0)] {
+    for (level, holders) in [(Level::REDIS, 1), (Level::PROVISIONAL_GRANTS, 0)] {
         let (mut kit, waits) = (kit_at(level), Ask { wait_ms: 1_000, ..by(4, 2) });
         let first = token(acquire(&mut kit, 2, by(3, 1)));
         assert_eq!(acquire(&mut kit, 2, waits), Applied::Waiting);
@@ -460,7 +461,7 @@ fn a_sessions_retry_extends_its_lease_but_does_not_revive_it() {
 }
 
 #[test]
-fn a_cancelled_wait_leaves_the_line_and_does_not_return() {
+fn a_cancelled_wait_leaves_the_wait_queue_and_does_not_return() {
     for ticket in tickets() {
         let mut kit = kit();
         token(acquire(&mut kit, 2, by(3, 1)));
@@ -477,9 +478,9 @@ fn a_cancelled_wait_leaves_the_line_and_does_not_return() {
 #[test]
 fn cancelling_ends_a_provisional_grant_but_only_reports_a_claimed_one() {
     for ticket in tickets() {
-        let mut kit = granted_between_polls(Level::CLAIMS, ticket);
+        let mut kit = granted_between_polls(Level::PROVISIONAL_GRANTS, ticket);
         assert_eq!((cancel(&mut kit, ticket), parties(&kit)), (done(0), (0, 0)));
-        let mut kit = granted_between_polls(Level::CLAIMS, ticket);
+        let mut kit = granted_between_polls(Level::PROVISIONAL_GRANTS, ticket);
         let fence = token(acquire(&mut kit, 1, ticket));
         assert_eq!((cancel(&mut kit, ticket), parties(&kit)), (done(fence), (1, 0)));
         assert_eq!(cancel(&mut kit_at(Level::REDIS), ticket), refused(Code::UnknownKind));

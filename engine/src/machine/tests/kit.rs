@@ -1,4 +1,4 @@
-//! A machine and the little that a test needs around it.
+//! The test fixture: a state machine, its clock, and helpers that build requests.
 
 use crate::entry::kind;
 use crate::ids::SessionId;
@@ -18,7 +18,7 @@ pub const EXCLUSIVE: LockMode = LockMode::Exclusive;
 /// The time to live of a session that [`Kit::open`] opens, in milliseconds.
 pub const TTL_MS: u32 = 10_000;
 
-/// Whether all invariants are looked at after each entry.
+/// Selects whether all invariants are checked after each entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Verify {
     Always,
@@ -32,7 +32,7 @@ pub struct Kit {
     pub wakes: Vec<Wake>,
     /// The last sequence of each session.
     pub sequences: BTreeMap<u8, u64>,
-    /// What a call names as `answered_below`.
+    /// The value that calls send as `answered_below`.
     pub answered_below: u64,
 }
 
@@ -102,7 +102,7 @@ impl Kit {
         Kit::open_at(Level::NEWEST, sessions)
     }
 
-    /// The same at an earlier level.
+    /// Like [`Kit::open_to`], at an earlier level.
     pub fn open_at(level: Level, sessions: u8) -> Kit {
         let mut kit = Kit::at(level, CONFIG);
         for n in 1..=sessions {
@@ -156,7 +156,7 @@ impl Kit {
         bytes
     }
 
-    /// The state's hash, computed in slices of so many rows.
+    /// The state's hash, computed in slices of `rows` rows.
     pub fn digest(&mut self, rows: usize) -> u64 {
         let mut digest = self.machine.digest_begin().expect("no snapshot is being made");
         let slice = crate::machine::Slice { rows, bytes: 100 * rows };
@@ -165,7 +165,7 @@ impl Kit {
             .unwrap()
     }
 
-    /// The bytes of a snapshot in slices, as [`Kit::snapshot`] has them.
+    /// Converts a snapshot that was written in slices to the sorted form of [`Kit::snapshot`].
     pub fn sorted(&self, bytes: &[u8]) -> Vec<u8> {
         let (machine, mut sorted) = (Machine::restore(self.machine.config, bytes), Vec::new());
         machine.expect("it is a snapshot").snapshot(&mut sorted);
@@ -174,10 +174,10 @@ impl Kit {
 
     pub fn get(&self, key: &[u8]) -> Option<(u64, Vec<u8>)> {
         match self.machine.get(key, self.now) {
-            View::Line { version, value } => Some((version, value.to_vec())),
+            View::Entry { version, value } => Some((version, value.to_vec())),
             View::Refused(_) => None,
-            View::Due => panic!("the line is due"),
-            other => panic!("a line is shown in place, not {other:?}"),
+            View::Due => panic!("the entry is due to expire"),
+            other => panic!("expected a cache entry, got {other:?}"),
         }
     }
 
@@ -368,7 +368,7 @@ impl Kit {
     }
 }
 
-/// A duration in milliseconds, as the machine's clock counts.
+/// The time `ms` milliseconds after the start of the replicated clock.
 pub fn at(ms: u64) -> Elapsed {
     Elapsed::ZERO + Duration::from_millis(ms)
 }

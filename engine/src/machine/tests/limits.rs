@@ -1,4 +1,4 @@
-//! Claims about limits: each is reached, and refused by its own code.
+//! Tests that each limit can be reached, and that exceeding it gives the right error code.
 
 use super::kit::*;
 use crate::entry::kind;
@@ -70,7 +70,7 @@ fn the_ended_sessions_that_are_remembered_are_limited() {
 #[test]
 fn sessions_that_ended_are_remembered_up_to_a_limit_and_none_is_opened_past_it() {
     let mut machine = Machine::new(CONFIG);
-    raise(&mut machine, Level::BOUNDED);
+    raise(&mut machine, Level::BOUNDED_WORK);
     open(&mut machine, 0);
     for n in 1..SESSIONS_REMEMBERED_MAX {
         assert_eq!(open(&mut machine, n), done(0));
@@ -90,12 +90,12 @@ fn sessions_that_ended_are_remembered_up_to_a_limit_and_none_is_opened_past_it()
 
 #[test]
 fn grants_and_calls_that_wait_for_one_are_limited_together() {
-    for (level, full) in [(Level::BOUNDED, true), (Level(Level::BOUNDED.0 - 1), false)] {
+    for (level, full) in [(Level::BOUNDED_WORK, true), (Level(Level::BOUNDED_WORK.0 - 1), false)] {
         let mut kit = Kit::open_at(level, 2);
         kit.verify = Verify::Never;
         let fence = token(kit.acquire(1, "held", EXCLUSIVE, 0, 0));
-        // So many wait, as far as the sum of them knows: the calls themselves would take gigabytes.
-        kit.machine.ledger.pretend_lock_waiters(GRANTS_MAX as u64 - 2);
+        // Fake the count of waiters, because real ones would take gigabytes.
+        kit.machine.registry.pretend_lock_waiters(GRANTS_MAX as u64 - 2);
         let last = token(kit.acquire(1, "last", EXCLUSIVE, 0, 0));
         assert_eq!(kit.acquire(2, "new", EXCLUSIVE, 0, 0) == refused(Code::StateFull), full);
         assert_eq!(kit.acquire(2, "held", SHARED, 60_000, 0) == refused(Code::StateFull), full);
@@ -122,7 +122,7 @@ fn waiters_are_limited() {
     open(&mut machine, last);
     assert_eq!(acquire(&mut machine, last, 1), refused(Code::WaitersFull));
     machine.verify();
-    // The end of the holder and of every waiter but the last is no harder than one by one.
+    // Close the sessions of the holder and of every waiter but the last, one by one.
     for n in 0..last - 1 {
         close(&mut machine, n);
     }

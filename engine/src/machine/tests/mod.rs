@@ -4,7 +4,7 @@ mod batch;
 mod bounded;
 mod cache;
 mod clock;
-mod crowded;
+mod late_timers;
 mod gateways;
 mod kit;
 mod limits;

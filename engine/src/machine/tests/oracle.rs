@@ -1,10 +1,10 @@
-//! The dumb twin: the same meaning with lists that are searched from front to back.
+//! The reference model: the state machine's semantics, implemented with linearly searched lists.
 //!
-//! It has no timers: at each step it looks through everything for what is due first. It has no limits
-//! but the cache's budget, and fires without a budget: the random histories stay far below.
+//! The model has no timers, and scans everything for the earliest deadline at each step. Its only limit is the cache
+//! budget. It has no step budget, because the random histories stay far below the real one.
 
 mod calls;
-mod circles;
+mod cycles;
 
 use super::kit::id;
 use crate::level::Level;
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::message::LockMode;
 use wire::{Code, Detail};
 
-/// What a random history is made of. Sessions are numbers, names a digit, times milliseconds.
+/// An operation in a random history. Sessions are numbers, names are digits, and times are milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub enum Op {
     /// Acquires a lock for a transaction of the session; 0 = for the session itself.
@@ -31,7 +31,7 @@ pub enum Op {
         by: u8,
         back: usize,
     },
-    /// Holds the lock alone, or lets others in.
+    /// Converts a grant to exclusive or to shared.
     Convert {
         name: u8,
         by: u8,
@@ -75,9 +75,9 @@ pub enum Op {
 const NEVER: u64 = u64::MAX;
 
 /// A session, and one of its transactions; 0 = the session itself.
-type Who = (u8, u8);
+type OwnerId = (u8, u8);
 
-/// When a transaction began. The last one says that it holds one lock at most.
+/// The start time of transaction `by`. The last has 0, which declares that it holds at most one lock.
 pub fn begun(by: u8) -> u64 {
     [0, 1_000, 2_000, 0][by as usize]
 }
@@ -90,9 +90,9 @@ struct Wait {
     sequence: u64,
     deadline: u64,
     exclusive: bool,
-    /// It holds the lock, and wants it alone.
+    /// True if the waiter has a shared grant and wants to make it exclusive.
     upgrades: bool,
-    /// The lease or the visibility.
+    /// The duration of the lease or of the visibility timeout.
     span: u64,
 }
 
@@ -114,7 +114,7 @@ enum Where {
 }
 
 #[derive(Clone)]
-struct Letter {
+struct Message {
     id: u64,
     name: u8,
     priority: u8,
@@ -127,7 +127,7 @@ struct Owner {
     ttl: u64,
     deadline: u64,
     answered_below: u64,
-    /// `None`: it waits.
+    /// The outcome of each call by sequence number; `None` while the call waits.
     calls: BTreeMap<u64, Option<Outcome>>,
 }
 
@@ -140,12 +140,12 @@ pub struct Oracle {
     ended: BTreeSet<u8>,
     holds: BTreeMap<u8, Vec<Hold>>,
     lock_waits: BTreeMap<u8, Vec<Wait>>,
-    /// Who may have closed a circle.
-    suspects: Vec<Who>,
-    letters: Vec<Letter>,
+    /// The owners that may have closed a deadlock cycle.
+    suspects: Vec<OwnerId>,
+    messages: Vec<Message>,
     pop_waits: BTreeMap<u8, Vec<Wait>>,
     /// Name, version, deadline, size; the oldest version first.
-    lines: Vec<(u8, u64, u64, usize)>,
+    entries: Vec<(u8, u64, u64, usize)>,
     cache_bytes_max: u64,
     pub wakes: Vec<Wake>,
     pub fences: Vec<u64>,
@@ -158,11 +158,11 @@ enum Due {
     Lease(u8, u64),
     LockWait(u8, u64),
     PopWait(u8, u64),
-    Letter(u64),
-    Line(u64),
+    Message(u64),
+    Entry(u64),
 }
 
-/// What somebody left: others may be next there.
+/// A resource that a holder or waiter has left, and whose next waiters may now be served.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Left {
     Lock(u8),
@@ -179,14 +179,14 @@ impl Oracle {
         self.issued
     }
 
-    /// A line ended: that has a number, if the level knows it.
+    /// Issues the change number for a removed cache entry, at the levels that support watches.
     fn number_end(&mut self) {
-        if self.level >= Level::WATCHED {
+        if self.level >= Level::CACHE_WATCHES {
             self.issue();
         }
     }
 
-    /// Lets all happen that is due, first things first.
+    /// Expires everything that is due, in order of deadline.
     pub fn fire(&mut self, now: u64) {
         self.now = now;
         while let Some(due) = self.first_due() {
@@ -208,14 +208,14 @@ impl Oracle {
                     let wait = take(waits, |w| w.ticket == ticket);
                     self.wake(&wait, Outcome::refused(Code::QueueEmpty));
                 }
-                Due::Letter(id) => {
-                    let letter = self.letters.iter_mut().find(|l| l.id == id).expect("it is due");
-                    letter.at = Where::Ready;
-                    let name = letter.name;
+                Due::Message(id) => {
+                    let message = self.messages.iter_mut().find(|l| l.id == id).expect("it is due");
+                    message.at = Where::Ready;
+                    let name = message.name;
                     self.advance_queue(name);
                 }
-                Due::Line(version) => {
-                    self.lines.retain(|l| l.1 != version);
+                Due::Entry(version) => {
+                    self.entries.retain(|l| l.1 != version);
                     self.number_end();
                 }
             }
@@ -236,13 +236,13 @@ impl Oracle {
             let each = |w: &Wait| (w.deadline, w.ticket, Due::PopWait(*name, w.ticket));
             all.extend(waits.iter().map(each));
         }
-        all.extend(self.letters.iter().filter_map(|l| match l.at {
+        all.extend(self.messages.iter().filter_map(|l| match l.at {
             Where::Ready => None,
             Where::Held { deadline, .. } | Where::Delayed { deadline } => {
-                Some((deadline, l.id, Due::Letter(l.id)))
+                Some((deadline, l.id, Due::Message(l.id)))
             }
         }));
-        all.extend(self.lines.iter().map(|l| (l.2, l.1, Due::Line(l.1))));
+        all.extend(self.entries.iter().map(|l| (l.2, l.1, Due::Entry(l.1))));
         let first = all.into_iter().min_by_key(|(deadline, number, _)| (*deadline, *number))?;
         (first.0 <= self.now && first.0 != NEVER).then_some(first.2)
     }
@@ -271,7 +271,7 @@ impl Oracle {
         if !self.sessions.contains_key(&n) {
             return;
         }
-        // What it leaves behind, by number: locks and queues mixed.
+        // The locks and queues that the session leaves, each with the number of its grant, wait or message.
         let mut left: Vec<(u64, Left)> = Vec::new();
         let mut mine: Vec<Wait> = Vec::new();
         for (name, waits) in &mut self.lock_waits {
@@ -286,7 +286,7 @@ impl Oracle {
         }
         mine.sort_by_key(|w| w.ticket);
         mine.iter().for_each(|w| self.wake(w, Outcome::refused(Code::SessionUnknown)));
-        if self.level >= Level::BOUNDED {
+        if self.level >= Level::BOUNDED_WORK {
             self.advance(std::mem::take(&mut left));
         }
         for (name, holds) in &mut self.holds {
@@ -294,10 +294,10 @@ impl Oracle {
             left.extend(own.map(|h| (h.fence, Left::Lock(*name))));
             holds.retain(|h| h.session != n);
         }
-        for letter in &mut self.letters {
-            if matches!(letter.at, Where::Held { session, .. } if session == n) {
-                letter.at = Where::Ready;
-                left.push((letter.id, Left::Queue(letter.name)));
+        for message in &mut self.messages {
+            if matches!(message.at, Where::Held { session, .. } if session == n) {
+                message.at = Where::Ready;
+                left.push((message.id, Left::Queue(message.name)));
             }
         }
         self.sessions.remove(&n);
@@ -305,7 +305,7 @@ impl Oracle {
         self.advance(left);
     }
 
-    /// Serves who is next in what was left, by its numbers.
+    /// Serves the next waiters of each resource, in the order of the numbers.
     fn advance(&mut self, mut left: Vec<(u64, Left)>) {
         left.sort_unstable();
         for (_, left) in left {
@@ -316,7 +316,7 @@ impl Oracle {
         }
     }
 
-    /// Tells whoever waited, who is no longer in any line.
+    /// Reports the outcome of a wait that has already been removed from its wait queue.
     fn wake(&mut self, wait: &Wait, outcome: Outcome) {
         let session = self.sessions.get_mut(&wait.session).expect("a waiter's session lives");
         if wait.sequence >= session.answered_below {
@@ -325,13 +325,13 @@ impl Oracle {
         self.wakes.push(Wake { session: id(wait.session), sequence: wait.sequence, outcome });
     }
 
-    /// A refusal, with how things stood where the level knows that.
+    /// A refusal, with its detail at the levels that support details.
     fn refused(&self, code: Code, detail: Option<Detail<'static>>) -> Outcome {
-        let detail = detail.filter(|_| self.level >= Level::DETAIL);
+        let detail = detail.filter(|_| self.level >= Level::ERROR_DETAILS);
         Outcome::Refused { code, detail: detail.map(Box::new) }
     }
 
-    /// A refusal that names who has held a lock for longest.
+    /// A refusal that names the lock's oldest holder.
     fn held(&self, name: u8, code: Code) -> Outcome {
         let oldest = self.holds.get(&name).into_iter().flatten().next();
         let mode = |hold: &Hold| match hold.exclusive {
@@ -342,7 +342,7 @@ impl Oracle {
         self.refused(code, oldest.map(holder))
     }
 
-    /// Why a waiter can't be served.
+    /// The refusal for a waiter whose session or wait has expired.
     fn over(&self, wait: &Wait, timeout: Code) -> Option<Outcome> {
         if self.sessions[&wait.session].deadline <= self.now {
             return Some(Outcome::refused(Code::SessionUnknown));
@@ -395,7 +395,7 @@ impl Oracle {
         if span == 0 { NEVER } else { self.now + span }
     }
 
-    fn grant(&mut self, name: u8, who: Who, exclusive: bool, lease: u64) -> Outcome {
+    fn grant(&mut self, name: u8, who: OwnerId, exclusive: bool, lease: u64) -> Outcome {
         let fence = self.issue();
         assert!(self.fences.iter().all(|earlier| *earlier < fence), "fences rise");
         self.fences.push(fence);
@@ -406,7 +406,7 @@ impl Oracle {
         Outcome::Done { token: fence }
     }
 
-    fn again(&mut self, name: u8, who: Who, exclusive: bool, lease: u64) -> Outcome {
+    fn again(&mut self, name: u8, who: OwnerId, exclusive: bool, lease: u64) -> Outcome {
         let deadline = self.lease(lease);
         let holds = self.holds.get_mut(&name).expect("it is held");
         let hold = holds.iter_mut().find(|hold| hold.who() == who).expect("it is held");
@@ -424,7 +424,7 @@ impl Oracle {
 
     fn advance_queue(&mut self, name: u8) {
         while let Some(wait) = self.pop_waits.entry(name).or_default().first().cloned() {
-            if !self.letters.iter().any(|l| l.name == name && l.at == Where::Ready) {
+            if !self.messages.iter().any(|l| l.name == name && l.at == Where::Ready) {
                 return;
             }
             self.pop_waits.entry(name).or_default().remove(0);
@@ -438,12 +438,12 @@ impl Oracle {
 
     fn deliver(&mut self, name: u8, session: u8, visibility: u64) -> Outcome {
         let deadline = self.now + visibility;
-        let ready = self.letters.iter_mut().filter(|l| l.name == name && l.at == Where::Ready);
-        let letter = ready.min_by_key(|l| (l.priority, l.id)).expect("one is ready");
-        letter.delivery += 1;
-        letter.at = Where::Held { session, deadline };
-        self.deliveries.push((letter.id, letter.delivery));
-        Outcome::Delivered { id: letter.id, delivery: letter.delivery }
+        let ready = self.messages.iter_mut().filter(|l| l.name == name && l.at == Where::Ready);
+        let message = ready.min_by_key(|l| (l.priority, l.id)).expect("one is ready");
+        message.delivery += 1;
+        message.at = Where::Held { session, deadline };
+        self.deliveries.push((message.id, message.delivery));
+        Outcome::Delivered { id: message.id, delivery: message.delivery }
     }
 }
 

@@ -17,7 +17,7 @@ fn kit() -> Kit {
     kit
 }
 
-/// The expiry clock shows at least this many milliseconds.
+/// Records an outage that advances the expiry clock to at least `ms`.
 fn outage_until(kit: &mut Kit, ms: u64) {
     kit.apply(kind::OUTAGE, &u64_bytes(at(ms).0));
 }
@@ -29,15 +29,15 @@ fn a_ttl_counts_an_outage_and_a_later_one_lasts_its_whole_time() {
     token(kit.put_if(1, "long", b"v", 40_000, (0, 0)));
     token(kit.put(1, "for-ever", b"v"));
     outage_until(&mut kit, 40_000);
-    assert_eq!(kit.machine.status().lines, 2);
-    assert_eq!(kit.machine.show_line(b"long", kit.now).left_ms, 10_000);
-    assert_eq!(kit.machine.line_ends(b"long"), Some(at(20_000)));
+    assert_eq!(kit.machine.status().cache_entries, 2);
+    assert_eq!(kit.machine.show_entry(b"long", kit.now).left_ms, 10_000);
+    assert_eq!(kit.machine.entry_deadline(b"long"), Some(at(20_000)));
     token(kit.put_if(1, "later", b"v", 5_000, (0, 0)));
     assert_eq!(kit.machine.next_deadline(), Some(at(15_000)));
-    assert!(matches!(kit.machine.get(b"later", at(14_999)), View::Line { .. }));
+    assert!(matches!(kit.machine.get(b"later", at(14_999)), View::Entry { .. }));
     assert_eq!(kit.machine.get(b"later", at(15_000)), View::Due);
     kit.tick(10_000);
-    assert_eq!(kit.machine.status().lines, 1);
+    assert_eq!(kit.machine.status().cache_entries, 1);
 }
 
 #[test]

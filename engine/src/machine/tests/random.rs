@@ -1,4 +1,5 @@
-//! Random histories: the machine against its dumb twin, against its own snapshots, and against itself.
+//! Random histories that compare the state machine with the reference model, with its own snapshots, and with a second
+//! instance.
 
 use super::kit::*;
 use super::oracle::{Op, Oracle, begun};
@@ -9,7 +10,7 @@ use proptest::prelude::*;
 use wire::Code;
 use wire::message::{LockAcquireIn, LockConvert, LockMode};
 
-/// A few lines fit, so that eviction happens.
+/// Only a few cache entries fit, so that eviction happens.
 const SMALL: MachineConfig = MachineConfig { cluster: 3, cache_bytes_max: 500, secret: SECRET };
 
 /// One step of a history.
@@ -28,16 +29,16 @@ pub enum Step {
     Renew {
         session: u8,
     },
-    /// A new call, or one of the last ones again.
+    /// A new call, or a retry of a recent one.
     Call {
         session: u8,
         again: u64,
         forget: u64,
         op: Op,
     },
-    /// Goes on with what a snapshot restores.
+    /// Replaces the state machine with one restored from its snapshot.
     Restore,
-    /// Begins a snapshot, or goes on with the one that was begun.
+    /// Begins a snapshot, or writes the next slice of the running one.
     Slice {
         rows: usize,
     },
@@ -81,7 +82,7 @@ fn step() -> impl Strategy<Value = Step> {
     let forget = prop_oneof![8 => Just(u64::MAX), 1 => 0..4u64];
     prop_oneof![
         6 => prop_oneof![0..20u32, 100..1_500u32].prop_map(|ms| Step::Pass { ms }),
-        // The twin counts whole milliseconds, and a session lives a quarter longer than its TTL.
+        // The reference model counts whole milliseconds, and a session lives a quarter longer than its TTL.
         3 => (1..9u8, 250..1_000u32)
             .prop_map(|(session, quarter_ms)| Step::Open { session, ttl_ms: 4 * quarter_ms }),
         1 => (1..9u8).prop_map(|session| Step::Close { session }),
@@ -93,14 +94,14 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The machine under test, one that is never restored, and the twin.
+/// The state machine under test, a second one that is never restored, and the reference model.
 pub struct Trio {
     kit: Kit,
     steady: Kit,
     pub oracle: Oracle,
-    /// How many waits ended as those of the youngest in a circle.
+    /// The number of waits that ended as deadlock victims.
     pub deadlocks: usize,
-    /// What a snapshot that was begun is to come to, and what it came to so far.
+    /// The expected bytes of the running snapshot, and the bytes written so far.
     sliced: Option<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -111,13 +112,17 @@ impl Trio {
         Trio { kit, steady, oracle, deadlocks: 0, sliced: None }
     }
 
-    /// Lets both machines and the twin do the same, and holds their answers equal.
-    fn both(&mut self, each: impl Fn(&mut Kit) -> Applied, twin: impl Fn(&mut Oracle) -> Applied) {
+    /// Runs the same operation on both state machines and the reference model, and asserts that the results are equal.
+    fn both(
+        &mut self,
+        each: impl Fn(&mut Kit) -> Applied,
+        reference_model: impl Fn(&mut Oracle) -> Applied,
+    ) {
         let got = each(&mut self.kit);
         assert_eq!(got, each(&mut self.steady), "a restore changes nothing");
         self.oracle.fire(self.kit.now.0 / 1_000_000);
-        assert_eq!(got, twin(&mut self.oracle), "the twin says so too");
-        self.oracle.break_circles();
+        assert_eq!(got, reference_model(&mut self.oracle), "the reference model agrees");
+        self.oracle.break_cycles();
         let wakes = std::mem::take(&mut self.kit.wakes);
         assert_eq!(
             wakes,
@@ -131,10 +136,10 @@ impl Trio {
         for name in 0..6 {
             let key = name_of(name);
             match self.kit.machine.get(key.as_bytes(), self.kit.now) {
-                View::Line { version, .. } => assert_eq!(Some(version), self.oracle.line(name)),
-                View::Refused(_) => assert_eq!(None, self.oracle.line(name)),
+                View::Entry { version, .. } => assert_eq!(Some(version), self.oracle.entry(name)),
+                View::Refused(_) => assert_eq!(None, self.oracle.entry(name)),
                 View::Due => panic!("what is due has fired"),
-                other => panic!("a line is shown in place, not {other:?}"),
+                other => panic!("expected a cache entry, got {other:?}"),
             }
         }
     }
@@ -149,12 +154,12 @@ impl Trio {
             }
             Step::Open { session, ttl_ms } => self.both(
                 |kit| kit.open_for(session, ttl_ms),
-                |twin| Applied::Done(twin.open(session, ttl_ms.into())),
+                |reference_model| Applied::Done(reference_model.open(session, ttl_ms.into())),
             ),
             Step::Close { session } => self.both(
                 |kit| kit.close(session),
-                |twin| {
-                    twin.end(session);
+                |reference_model| {
+                    reference_model.end(session);
                     done(0)
                 },
             ),
@@ -163,8 +168,8 @@ impl Trio {
                     kit.renew(&[session]);
                     Applied::Nothing
                 },
-                |twin| {
-                    twin.renew(session);
+                |reference_model| {
+                    reference_model.renew(session);
                     Applied::Nothing
                 },
             ),
@@ -184,7 +189,7 @@ impl Trio {
         }
     }
 
-    /// The bytes of slices are those of the moment at which the first was made.
+    /// Writes a slice. Checks that the finished snapshot has the state of the moment at which it began.
     fn slice(&mut self, rows: usize) {
         let machine = &mut self.kit.machine;
         let Some((whole, mut bytes)) = self.sliced.take() else {
@@ -214,27 +219,27 @@ impl Trio {
             kit.answered_below = sequence.saturating_sub(forget.min(200));
         }
         let below = self.kit.answered_below;
-        let twin_op = self.concrete(session, op);
+        let reference_model_op = self.concrete(session, op);
         let deliveries = self.oracle.deliveries.clone();
         self.both(
-            |kit| call(kit, session, sequence, twin_op, &deliveries),
-            |twin| twin.call(session, sequence, below, twin_op),
+            |kit| call(kit, session, sequence, reference_model_op, &deliveries),
+            |reference_model| reference_model.call(session, sequence, below, reference_model_op),
         );
     }
 
-    /// Transactions came with their level.
+    /// The transaction to use: 0, the session itself, below the level that introduced transactions.
     fn by(&self, by: u8) -> u8 {
         if self.kit.machine.level() >= Level::TRANSACTIONS { by } else { 0 }
     }
 
-    /// The fence that an owner has, or with `back` one that was granted so many grants ago.
+    /// The owner's current fence, or else the one that was granted `back` grants ago.
     fn fence(&self, name: u8, who: (u8, u8), back: usize) -> usize {
         let nth_last = || self.oracle.fences.iter().rev().nth(back).copied();
         let own = self.oracle.fence(name, who).filter(|_| back == 0);
         own.or_else(nth_last).unwrap_or(0) as usize
     }
 
-    /// What an operation refers back to: the fence, the delivery's place, the version.
+    /// Resolves an operation's back-reference to a fence, a delivery's index or a version.
     fn concrete(&self, session: u8, op: Op) -> Op {
         let nth_last = |list: &[u64], back: usize| {
             let at = list.len().checked_sub(back + 1);
@@ -250,7 +255,7 @@ impl Trio {
                 Op::Release { name, by, back: self.fence(name, (session, by), back) }
             }
             Op::Convert { name, by, exclusive, wait, back } => match self.by(by) {
-                // Conversion came with transactions.
+                // Conversion needs a transaction, so release instead.
                 0 => Op::Release { name, by: 0, back: self.fence(name, (session, 0), back) },
                 by => {
                     let back = self.fence(name, (session, by), back);
@@ -342,7 +347,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_machine_and_its_twin_agree(
+    fn the_machine_and_its_reference_model_agree(
         level in 1..=Level::NEWEST.0,
         steps in prop::collection::vec(step(), 1..150),
     ) {

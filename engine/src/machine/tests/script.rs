@@ -1,9 +1,9 @@
-//! Scripts: one behaviour of a machine each, the file's name is the claim, the output is what calls are answered.
+//! Golden scripts. Each tests one behaviour, which its file name states, and records the replies to its calls.
 //!
-//! `acquire 2 l wait=500` is a call of session 2; what it came to stands under its number, `2/1`, and so does what it
-//! is told later. Every script is played a second time with a machine that is restored from a snapshot after each
-//! command: it says the same. `UPDATE_GOLDENFILES=1 cargo test -p engine machine::tests::script` writes the outputs
-//! anew; read the difference.
+//! `acquire 2 l wait=500` is a call by session 2. Its outcome, immediate or later, is labelled with the session and the
+//! call number, as in `2/1`. Every script runs a second time with a snapshot and restore after each command, and must
+//! give the same output. `UPDATE_GOLDENFILES=1 cargo test -p engine machine::tests::script` regenerates the outputs;
+//! review the diff.
 
 use super::kit::*;
 use crate::machine::{Applied, Machine, MachineConfig, Outcome, ReadAsk, ReadAt, View};
@@ -18,7 +18,7 @@ use wire::{Call, Kind};
 
 type Failure = Box<dyn Error>;
 
-/// What happens after each command.
+/// The action after each command.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Between {
     Nothing,
@@ -54,26 +54,26 @@ impl Play {
 
     fn perform(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Result<String, Failure> {
         match name {
-            // An empty machine, whose lines may take so many bytes.
+            // Starts an empty state machine with the given cache budget.
             "machine" => self.kit = machine(number(args, "bytes")?.unwrap_or(1 << 20)),
-            // The same at a feature level.
+            // Starts an empty state machine at the given feature level.
             "level" => {
                 let level = crate::level::Level(word(args)?.parse()?);
                 self.kit = Kit::at(level, self.kit.machine.config);
             }
-            // Time passes, and no entry comes.
+            // Advances time without applying an entry.
             "pass" => self.kit.now = self.kit.now + millis(word(args)?.parse()?),
-            // Time passes, and a tick does what is due.
+            // Advances time, and ticks to fire the due timers.
             "tick" => self.kit.tick(word(args)?.parse()?),
             "open" => {
                 let (n, ttl_ms) = (word(args)?.parse()?, number(args, "ttl")?);
                 let applied = self.kit.open_for(n, ttl_ms.unwrap_or(TTL_MS));
-                return Ok(format!("{n} opens: {}\n", self.told(applied)));
+                return Ok(format!("{n} opens: {}\n", self.describe_applied(applied)));
             }
             "close" => {
                 let n = word(args)?.parse()?;
                 let applied = self.kit.close(n);
-                return Ok(format!("{n} closes: {}\n", self.told(applied)));
+                return Ok(format!("{n} closes: {}\n", self.describe_applied(applied)));
             }
             "renew" => {
                 let n = word(args)?.parse()?;
@@ -83,7 +83,7 @@ impl Play {
             "get" => {
                 let key = word(args)?;
                 return Ok(match self.kit.machine.get(key.as_bytes(), self.kit.now) {
-                    View::Line { version, value } => {
+                    View::Entry { version, value } => {
                         format!("{} at version {version}\n", String::from_utf8_lossy(value))
                     }
                     View::Refused(_) => "nothing\n".into(),
@@ -97,8 +97,8 @@ impl Play {
                 let ask = ReadAsk { kind: LockValue::KIND, body: &body };
                 let at = ReadAt { clock: self.kit.now, tenure: 0 };
                 return Ok(match self.kit.machine.read(None, ask, at) {
-                    View::Line { version: 0, .. } => "none\n".into(),
-                    View::Line { version, value } => {
+                    View::Entry { version: 0, .. } => "none\n".into(),
+                    View::Entry { version, value } => {
                         format!("{} of fence {version}\n", String::from_utf8_lossy(value))
                     }
                     other => format!("{other:?}\n"),
@@ -111,7 +111,7 @@ impl Play {
                 return Ok(format!(
                     "{} sessions; {} locks, {} wait; {} queues: {ready} ready, {hidden} in flight, {delayed} delayed; \
                      {} lines\n",
-                    s.sessions, s.locks, s.lock_waiters, s.queues, s.lines
+                    s.sessions, s.locks, s.lock_waiters, s.queues, s.cache_entries
                 ));
             }
             _ => return self.call(name, args),
@@ -119,7 +119,7 @@ impl Play {
         Ok(String::new())
     }
 
-    /// A session calls.
+    /// Runs a command that is a session's call.
     fn call(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Result<String, Failure> {
         let n: u8 = word(args)?.parse()?;
         let sequence = match number(args, "call")? {
@@ -138,10 +138,10 @@ impl Play {
             kind = LockGuarded::KIND;
         }
         let applied = self.kit.apply(kind, &body);
-        Ok(format!("{n}/{sequence}: {}\n", self.told(applied)))
+        Ok(format!("{n}/{sequence}: {}\n", self.describe_applied(applied)))
     }
 
-    /// The machine goes on from a snapshot of it, as another process that keeps its tables in another order.
+    /// Restores the state machine from its snapshot with a different hash secret, as another process would.
     fn restore(&mut self) -> Result<(), Failure> {
         let (kit, mut bytes) = (&mut self.kit, Vec::new());
         kit.machine.snapshot_whole(&mut bytes);
@@ -153,7 +153,7 @@ impl Play {
         Ok(())
     }
 
-    fn told(&self, applied: Applied) -> String {
+    fn describe_applied(&self, applied: Applied) -> String {
         match applied {
             Applied::Done(outcome) => self.describe(outcome),
             Applied::Waiting => "waits".into(),
@@ -178,12 +178,12 @@ impl Play {
     }
 }
 
-/// A machine at the newest level, whose lines may take so many bytes.
+/// A state machine at the newest level with the given cache budget.
 fn machine(cache_bytes_max: u64) -> Kit {
     Kit::with(MachineConfig { cache_bytes_max, ..CONFIG })
 }
 
-/// Appends what a command asks for.
+/// Appends the encoded request for a command.
 fn request(
     call: Call,
     command: &str,
@@ -297,7 +297,7 @@ fn request(
     }
 }
 
-/// What a write expects of its line: `absent`, `version=7`, or anything.
+/// Parses a write's precondition: `absent`, `version=7`, or none.
 fn expected(args: &mut ArgumentConsumer<'_>) -> Result<(Expect, u64), Failure> {
     if let Some(version) = number(args, "version")? {
         return Ok((Expect::Version, version));
@@ -310,7 +310,7 @@ fn word<'a>(args: &mut ArgumentConsumer<'a>) -> Result<&'a str, Failure> {
     Ok(args.next_pos().ok_or("a word is missing")?)
 }
 
-/// A number that a key names.
+/// Parses an optional `key=number` argument.
 fn number<T: FromStr>(args: &mut ArgumentConsumer<'_>, key: &str) -> Result<Option<T>, T::Err> {
     args.take_key(key).map(str::parse).transpose()
 }
@@ -327,7 +327,8 @@ fn play(between: Between) {
     }
 }
 
-/// One test for both: where outputs are written anew, one would read the file that the other has just emptied.
+/// Both modes run in one test. Otherwise, while outputs are regenerated, one could read a file that the other has just
+/// truncated.
 #[test]
 fn every_script_plays_as_written_also_if_the_machine_is_restored_after_each_command() {
     play(Between::Nothing);

@@ -1,4 +1,4 @@
-//! Claims about sessions: their life, the window of remembered outcomes, vetting.
+//! Tests of sessions: their lifecycle, the window of remembered outcomes, and validation.
 
 use super::kit::*;
 use crate::machine::{Applied, Outcome, Slice, SliceProgress};
@@ -154,20 +154,21 @@ fn acquire_for(number: u64) -> LockAcquireFor<'static> {
     }
 }
 
-/// Acquires a lock by the session's call of this number, of those that are numbered apart.
-fn acquire_apart(kit: &mut Kit, n: u8, number: u64, name: &str) -> Applied {
-    let call = Call { session: id(n).0, sequence: Call::APART + number, answered_below: 0 };
+/// Acquires a lock with a separately numbered call.
+fn acquire_separate(kit: &mut Kit, n: u8, number: u64, name: &str) -> Applied {
+    let call =
+        Call { session: id(n).0, sequence: Call::WAIT_WINDOW_START + number, answered_below: 0 };
     let acquire = LockAcquireFor { call, name: name.as_bytes(), ..acquire_for(number) };
     let (kind, body) = body(LockAcquireFor::KIND, |out| acquire.encode(out));
     kit.apply(kind, &body)
 }
 
 #[test]
-fn calls_that_are_numbered_apart_hold_no_other_one_back_and_are_remembered_as_others_are() {
+fn separately_numbered_calls_block_no_others_and_are_remembered() {
     let mut kit = Kit::open_to(2);
     let fence = token(kit.acquire(2, "l", EXCLUSIVE, 0, 0));
     for number in 1..=2 * WINDOW_REPLIES_MAX {
-        assert_eq!(acquire_apart(&mut kit, 1, number, "l"), Applied::Waiting);
+        assert_eq!(acquire_separate(&mut kit, 1, number, "l"), Applied::Waiting);
     }
     for number in 1..=2 * WINDOW_REPLIES_MAX {
         kit.answered_below = number;
@@ -175,25 +176,25 @@ fn calls_that_are_numbered_apart_hold_no_other_one_back_and_are_remembered_as_ot
     }
     kit.answered_below = 0;
     assert_eq!(
-        acquire_apart(&mut kit, 1, WINDOW_WAITS_MAX, "l"),
+        acquire_separate(&mut kit, 1, WINDOW_WAITS_MAX, "l"),
         refused(Code::Busy),
         "as far ahead as that none is remembered"
     );
     kit.release(2, "l", fence);
     let wakes = kit.wakes();
     let [(1, sequence, Outcome::Done { token })] = wakes[..] else { panic!("{wakes:?}") };
-    assert_eq!(sequence, Call::APART + 1, "who came first is served first");
-    assert_eq!(acquire_apart(&mut kit, 1, 1, "l"), done(token), "it is answered again");
+    assert_eq!(sequence, Call::WAIT_WINDOW_START + 1, "who came first is served first");
+    assert_eq!(acquire_separate(&mut kit, 1, 1, "l"), done(token), "it is answered again");
 }
 
 #[test]
-fn a_wait_that_is_numbered_apart_is_cancelled_by_a_call_of_its_own() {
+fn a_separately_numbered_wait_is_cancelled_by_a_cancel_call() {
     let mut kit = Kit::open_to(2);
     let fence = token(kit.acquire(2, "l", EXCLUSIVE, 0, 0));
     for number in 1..=3 {
-        assert_eq!(acquire_apart(&mut kit, 1, number, "l"), Applied::Waiting);
+        assert_eq!(acquire_separate(&mut kit, 1, number, "l"), Applied::Waiting);
     }
-    let waits = Call::APART + 2;
+    let waits = Call::WAIT_WINDOW_START + 2;
     let cancel = |call| body(CallCancel::KIND, |out| CallCancel { call, waits }.encode(out));
     assert_eq!(kit.call(1, cancel), done(0));
     assert_eq!(kit.wakes(), [(1, waits, Outcome::refused(Code::SequenceStale))]);
@@ -204,7 +205,7 @@ fn a_wait_that_is_numbered_apart_is_cancelled_by_a_call_of_its_own() {
     let [(1, first, Outcome::Done { token })] = wakes[..] else { panic!("{wakes:?}") };
     kit.release(1, "l", token);
     let third = kit.wakes()[0].1;
-    assert_eq!([first, third], [1, 3].map(|number| Call::APART + number));
+    assert_eq!([first, third], [1, 3].map(|number| Call::WAIT_WINDOW_START + number));
 }
 
 #[test]
@@ -213,7 +214,7 @@ fn a_session_that_waits_a_thousand_times_ends_over_several_entries_and_none_of_i
     let mut kit = Kit::open_to(3);
     let fence = token(kit.acquire(3, "l", EXCLUSIVE, 0, 0));
     for number in 1..=1_000 {
-        assert_eq!(acquire_apart(&mut kit, 1, number, "l"), Applied::Waiting);
+        assert_eq!(acquire_separate(&mut kit, 1, number, "l"), Applied::Waiting);
     }
     assert_eq!(kit.acquire(2, "l", EXCLUSIVE, 60_000, 0), Applied::Waiting);
     kit.close(1);
@@ -237,13 +238,13 @@ fn a_session_that_waits_a_thousand_times_ends_over_several_entries_and_none_of_i
 }
 
 #[test]
-fn whoever_says_that_a_wait_was_answered_cancels_it_and_goes_on() {
+fn a_call_that_declares_a_wait_answered_cancels_it_and_is_applied() {
     let mut kit = Kit::open_to(2);
     kit.verify = Verify::Never;
     token(kit.acquire(2, "l", EXCLUSIVE, 0, 0));
-    assert_eq!(acquire_apart(&mut kit, 1, 1, "l"), Applied::Waiting);
+    assert_eq!(acquire_separate(&mut kit, 1, 1, "l"), Applied::Waiting);
     for number in 2..=WINDOW_WAITS_MAX + 9 {
-        let answered_below = Call::APART + number;
+        let answered_below = Call::WAIT_WINDOW_START + number;
         let call = Call { session: id(1).0, sequence: answered_below, answered_below };
         let name = &number.to_be_bytes()[..];
         let (kind, body) = body(LockAcquireFor::KIND, |out| {
@@ -251,7 +252,10 @@ fn whoever_says_that_a_wait_was_answered_cancels_it_and_goes_on() {
         });
         token(kit.apply(kind, &body));
     }
-    assert_eq!(kit.wakes(), [(1, Call::APART + 1, Outcome::refused(Code::SequenceStale))]);
+    assert_eq!(
+        kit.wakes(),
+        [(1, Call::WAIT_WINDOW_START + 1, Outcome::refused(Code::SequenceStale))]
+    );
 }
 
 #[test]
@@ -259,7 +263,7 @@ fn a_snapshot_may_begin_while_a_lock_loses_those_who_waited_for_it() {
     let mut kit = Kit::open_to(1);
     token(kit.acquire(1, "l", EXCLUSIVE, 0, 0));
     for number in 1..=1_000 {
-        assert_eq!(acquire_apart(&mut kit, 1, number, "l"), Applied::Waiting);
+        assert_eq!(acquire_separate(&mut kit, 1, number, "l"), Applied::Waiting);
     }
     kit.close(1);
     let (before, mut bytes) = (kit.snapshot(), Vec::new());

@@ -1,4 +1,4 @@
-//! What applying costs. Not a test: `cargo test --release -p engine --lib timing -- --ignored --nocapture`.
+//! Benchmarks of applying entries: `cargo test --release -p engine --lib timing -- --ignored --nocapture`.
 
 use super::kit::*;
 use crate::machine::{Applied, Machine, MachineConfig, Outcome};
@@ -10,7 +10,7 @@ use wire::{Call, Kind};
 const CALLS: u64 = 200_000;
 const SESSIONS: u64 = 64;
 
-/// The processor time of this thread: others may use the machine too.
+/// Measures this thread's CPU time, so that other load on the host does not count.
 struct Timer(Duration);
 
 impl Timer {
@@ -48,7 +48,7 @@ impl Script {
         self.entries.push((kind, start, self.bytes.len()));
     }
 
-    /// The next call of a session: id, sequence, all answered below.
+    /// The session id, sequence number and `answered_below` for a session's next call.
     fn call(&mut self, n: u64) -> ([u8; 16], u64, u64) {
         let n = 1 + n % SESSIONS;
         let sequence = &mut self.sequences[n as usize];
@@ -145,7 +145,7 @@ fn timing_of_locks() {
             if held > 0 {
                 script.run(&format!("acquire and keep, lease {lease_ms}"), &mut machine);
             }
-            // The fences are known beforehand: one number each, in turn.
+            // Fences are consecutive, so they can be predicted.
             let mut fence = last_number(&machine);
             for chunk in 0..CALLS / SESSIONS {
                 for n in 0..SESSIONS {
@@ -253,7 +253,7 @@ fn timing_of_queues() {
 fn timing_of_queues_that_are_short() {
     let mut script = Script::new();
     let mut machine = machine(&mut script);
-    // The ids are known beforehand: one number each, in turn.
+    // Message ids are consecutive, so they can be predicted.
     let mut last = last_number(&machine);
     for _ in 0..CALLS / SESSIONS {
         (0..SESSIONS).for_each(|n| push(&mut script, n));
@@ -267,7 +267,7 @@ fn timing_of_queues_that_are_short() {
     assert!(applied.iter().all(|a| !matches!(outcome(a), Outcome::Refused { .. })));
 }
 
-/// Pages of this process in memory, in bytes.
+/// The resident memory of this process, in bytes.
 fn resident() -> usize {
     let pages = std::fs::read_to_string("/proc/self/statm").expect("the kernel says it");
     let pages = pages.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok());
@@ -278,7 +278,7 @@ fn resident() -> usize {
 #[ignore = "measures"]
 fn what_a_held_lock_takes_in_memory() {
     const LOCKS: u64 = 1_000_000;
-    // None is freed before all were measured: what is free is used again.
+    // Keep every state machine until the end, because reuse of freed memory would distort the measurement.
     let mut kits = Vec::new();
     for note in [&b""[..], b"build-17 31045"] {
         let mut kit = Kit::open_to(200);

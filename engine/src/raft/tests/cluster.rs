@@ -1,11 +1,11 @@
 //! A few replicas, their disks, their clocks and the network between them, in virtual time.
 //!
-//! What happens is an event in a list ordered by (time, number); nothing else moves the time. All that
-//! must never happen is checked as it would happen, by [`Witness`].
+//! Time advances only through a queue of events, ordered by (time, sequence number). [`Checker`] verifies the safety
+//! properties as the events happen.
 
 use super::config;
 use super::disk::{Disk, Record};
-use super::words::{Packet, describe_event, describe_persist};
+use super::packet::{Packet, describe_event, describe_persist};
 use crate::entry;
 use crate::ids::{GroupId, Incarnation, Index, NodeId, Term};
 use crate::raft::ReadMode;
@@ -19,7 +19,7 @@ pub const GROUP: GroupId = GroupId(1);
 pub const COMMAND: Kind = Kind(0x30);
 pub const MS: u64 = 1_000_000;
 
-/// How the world behaves. Times in nanoseconds, chances in a thousand.
+/// The behaviour of the network and the disks. Times are in nanoseconds, and probabilities per thousand.
 #[derive(Clone)]
 pub struct World {
     pub latency: (u64, u64),
@@ -34,7 +34,7 @@ pub struct World {
 }
 
 impl World {
-    /// Nothing is lost, all takes its time.
+    /// A world with fixed latencies and no faults.
     pub fn calm() -> World {
         World {
             latency: (MS, MS),
@@ -51,11 +51,11 @@ impl World {
 }
 
 pub enum Event {
-    Arrive { from: NodeId, to: NodeId, packet: Packet, life: u32 },
-    Synced { node: NodeId, life: u32 },
-    Wake { node: NodeId, life: u32 },
-    Flush { node: NodeId, life: u32 },
-    Installed { node: NodeId, life: u32, index: Index, term: Term },
+    Arrive { from: NodeId, to: NodeId, packet: Packet, run_id: u32 },
+    Synced { node: NodeId, run_id: u32 },
+    Wake { node: NodeId, run_id: u32 },
+    Flush { node: NodeId, run_id: u32 },
+    Installed { node: NodeId, run_id: u32, index: Index, term: Term },
 }
 
 /// The state that commands build: how many there were, and a digest of all of them in order.
@@ -67,24 +67,24 @@ pub struct Machine {
 
 pub struct Node {
     pub id: NodeId,
-    /// The life of its disk, from 1. One that did not found the group joins it.
-    pub disk_life: u8,
-    pub founder: bool,
+    /// The generation of the node's disk, from 1. A disk that was not an initial member must join the group.
+    pub disk_generation: u8,
+    pub is_initial_member: bool,
     pub raft: Option<Raft>,
     pub disk: Disk,
     pub machine: Machine,
     pub paused_until: u64,
-    /// How many times it was started: what was meant for an earlier life is dropped.
-    pub life: u32,
-    /// A disk that stalls ends no sync.
+    /// The number of starts. Events for an earlier run are dropped.
+    pub run_id: u32,
+    /// True while the disk completes no sync.
     pub stalled: bool,
-    /// How long its syncs take, if not as long as others'.
+    /// The range of this node's sync times, if it overrides the world's.
     pub sync: Option<(u64, u64)>,
     held: VecDeque<(u64, NodeId, Packet)>,
     incoming: Vec<u8>,
     /// The snapshot that its followers get.
     offered: Vec<u8>,
-    /// Its clock runs this much in a million faster than the world's.
+    /// The rate by which the node's clock is faster than the world's, in parts per million.
     pub skew: i64,
     woken_at: u64,
     pub reads: Vec<(Time, Index)>,
@@ -92,7 +92,7 @@ pub struct Node {
     made: Vec<(u64, Index, Term)>,
 }
 
-/// What becomes of what is said of each event.
+/// The destination of the event trace.
 #[derive(Default)]
 pub enum Trace {
     #[default]
@@ -101,7 +101,7 @@ pub enum Trace {
     Print,
 }
 
-/// What is said something about.
+/// A category of the event trace.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Topic {
     Note,
@@ -117,21 +117,21 @@ pub struct Cluster {
     pub random: Random,
     /// Links that are cut, from and to.
     pub cut: Vec<(NodeId, NodeId)>,
-    pub witness: Witness,
+    pub checker: Checker,
     pub trace: Trace,
     pub shown: Vec<Topic>,
-    founders: u32,
+    initial_members: u32,
     number: u64,
     seed: u64,
     out: Output,
 }
 
-/// What has been seen, against which all that happens is held.
-pub struct Witness {
+/// The observed history, against which each new event is checked.
+pub struct Checker {
     pub leaders: BTreeMap<Term, NodeId>,
-    /// Every entry ever journaled: (index, term) to its checksum and the term before it.
+    /// Every entry ever written to a WAL: (index, term) to its checksum and the previous entry's term.
     entries: BTreeMap<(Index, Term), (u32, Term)>,
-    /// What was committed: index to term, and in which term that was counted.
+    /// The committed entries: index to the entry's term and the term in which it was committed.
     pub committed: BTreeMap<Index, (Term, Term)>,
     pub applied: BTreeMap<u64, u64>,
     pub reads_by_lease: u64,
@@ -140,13 +140,13 @@ pub struct Witness {
     pub elections: u64,
     /// Changes of members that were proposed.
     pub changes: u64,
-    /// Who belongs to the group by the newest committed entry that says so, and where that stands.
+    /// The newest committed configuration, with its index.
     pub members: (Index, Configuration),
 }
 
-impl Default for Witness {
-    fn default() -> Witness {
-        Witness {
+impl Default for Checker {
+    fn default() -> Checker {
+        Checker {
             leaders: BTreeMap::new(),
             entries: BTreeMap::new(),
             committed: BTreeMap::new(),
@@ -161,16 +161,16 @@ impl Default for Witness {
     }
 }
 
-impl Witness {
+impl Checker {
     pub fn commit(&self) -> Index {
         self.committed.keys().next_back().copied().unwrap_or(Index::ZERO)
     }
 }
 
-/// The life of a replica on a node whose disk was lost so often.
-fn incarnation(id: NodeId, disk_life: u8) -> Incarnation {
+/// The incarnation of a node's replica on the given generation of its disk.
+fn incarnation(id: NodeId, disk_generation: u8) -> Incarnation {
     let mut bytes = [id.0 as u8; 16];
-    bytes[0] = disk_life;
+    bytes[0] = disk_generation;
     Incarnation(bytes)
 }
 
@@ -179,18 +179,18 @@ impl Cluster {
         Cluster::with_spares(size, 0, seed, world)
     }
 
-    /// A group of so many founders, and nodes that may join it.
+    /// A group of `size` initial members, and `spares` nodes that may join it.
     pub fn with_spares(size: u32, spares: u32, seed: u64, world: World) -> Cluster {
         let nodes = (1..=size + spares)
             .map(|id| Node {
                 id: NodeId(id),
-                disk_life: 1,
-                founder: id <= size,
+                disk_generation: 1,
+                is_initial_member: id <= size,
                 raft: None,
                 disk: Disk::new(),
                 machine: Machine::default(),
                 paused_until: 0,
-                life: 0,
+                run_id: 0,
                 stalled: false,
                 sync: None,
                 held: VecDeque::new(),
@@ -209,10 +209,10 @@ impl Cluster {
             events: BTreeMap::new(),
             random: Random::new(seed),
             cut: Vec::new(),
-            witness: Witness::default(),
+            checker: Checker::default(),
             trace: Trace::Off,
             shown: vec![Topic::Note, Topic::Packet, Topic::Disk],
-            founders: size,
+            initial_members: size,
             number: 0,
             seed,
             out: Output::default(),
@@ -232,10 +232,10 @@ impl Cluster {
     }
 
     pub fn incarnation(&self, id: NodeId) -> Incarnation {
-        incarnation(id, self.nodes[id.0 as usize - 1].disk_life)
+        incarnation(id, self.nodes[id.0 as usize - 1].disk_generation)
     }
 
-    /// The node's disk is gone: it may join again, as another.
+    /// Erases a node's disk. The node may join again with a new incarnation.
     pub fn wipe(&mut self, id: NodeId) {
         if self.runs(id) {
             self.crash(id);
@@ -243,10 +243,10 @@ impl Cluster {
         let node = self.node(id);
         node.disk = Disk::new();
         node.machine = Machine::default();
-        (node.disk_life, node.founder) = (node.disk_life + 1, false);
+        (node.disk_generation, node.is_initial_member) = (node.disk_generation + 1, false);
     }
 
-    /// The clock of a node: its own rate, its own beginning.
+    /// Reads a node's clock, which has its own rate and origin.
     pub fn clock(&self, id: NodeId) -> Time {
         let node = &self.nodes[id.0 as usize - 1];
         let scaled = i128::from(self.now) * i128::from(1_000_000 + node.skew) / 1_000_000;
@@ -260,7 +260,7 @@ impl Cluster {
         u64::try_from(local * 1_000_000 / i128::from(1_000_000 + node.skew) + 1).expect("small")
     }
 
-    pub fn say(&mut self, topic: Topic, line: impl FnOnce() -> String) {
+    pub fn log_event(&mut self, topic: Topic, line: impl FnOnce() -> String) {
         if !self.shown.contains(&topic) {
             return;
         }
@@ -276,7 +276,7 @@ impl Cluster {
         self.events.insert((self.now + after, self.number), event);
     }
 
-    pub fn chance(&mut self, in_a_thousand: u64) -> bool {
+    pub fn happens_with(&mut self, in_a_thousand: u64) -> bool {
         self.random.draw() % 1000 < in_a_thousand
     }
 
@@ -286,11 +286,12 @@ impl Cluster {
 
     pub fn start(&mut self, id: NodeId) {
         let now = self.clock(id);
-        let seed = self.seed.wrapping_mul(1000) + u64::from(self.node(id).life);
+        let seed = self.seed.wrapping_mul(1000) + u64::from(self.node(id).run_id);
         let world = self.world.clone();
-        let founders = (1..=self.founders).map(|n| (NodeId(n), incarnation(NodeId(n), 1)));
-        let founders = if self.node(id).founder {
-            Configuration::of_voters(founders).with_loyalty(Duration::from_millis(150))
+        let initial_members =
+            (1..=self.initial_members).map(|n| (NodeId(n), incarnation(NodeId(n), 1)));
+        let initial_members = if self.node(id).is_initial_member {
+            Configuration::of_voters(initial_members).with_stickiness(Duration::from_millis(150))
         } else {
             Configuration::UNKNOWN
         };
@@ -299,13 +300,13 @@ impl Cluster {
             reads: world.reads,
             preference: if preferred { Preference::Preferred } else { Preference::Ordinary },
             seed,
-            ..config(GROUP, (id, self.incarnation(id)), founders)
+            ..config(GROUP, id, self.incarnation(id), initial_members)
         };
         let node = self.node(id);
         assert!(node.raft.is_none(), "a node is started once");
         let restored = node.disk.restore(world.chunk_bytes);
         let snapshot = restored.snapshot_index();
-        // A file that the journal does not name was not finished.
+        // A snapshot file that the WAL does not refer to is incomplete.
         node.disk.files.retain(|index, _| *index == snapshot);
         node.machine = Machine::default();
         if snapshot > Index::ZERO {
@@ -315,7 +316,7 @@ impl Cluster {
         let mut raft = Raft::new(config, restored, now);
         raft.limits = world.limits;
         node.raft = Some(raft);
-        node.life += 1;
+        node.run_id += 1;
         node.woken_at = u64::MAX;
         let others: Vec<NodeId> = self.nodes.iter().map(|n| n.id).filter(|n| *n != id).collect();
         self.apply(id);
@@ -343,7 +344,7 @@ impl Cluster {
         self.cut.contains(&(a, b)) || self.cut.contains(&(b, a))
     }
 
-    /// The power fails.
+    /// Simulates a power failure of one node.
     pub fn crash(&mut self, id: NodeId) {
         let node = self.node(id);
         node.raft = None;
@@ -359,7 +360,7 @@ impl Cluster {
         }
     }
 
-    /// One call into a replica, and the whole turn after it: that is, what the engine does.
+    /// Calls into a replica, then finishes the loop iteration as the engine does.
     pub fn turn(&mut self, id: NodeId, call: impl FnOnce(&mut Raft, Time, &mut Output)) {
         self.step(id, call);
         self.step(id, |raft, now, out| raft.flush(now, out));
@@ -367,7 +368,7 @@ impl Cluster {
         self.wake(id);
     }
 
-    /// One call into a replica; what comes out is carried out.
+    /// Calls into a replica, and carries out its output.
     pub fn step(&mut self, id: NodeId, call: impl FnOnce(&mut Raft, Time, &mut Output)) {
         let now = self.clock(id);
         let mut out = core::mem::take(&mut self.out);
@@ -394,7 +395,7 @@ impl Cluster {
             }
         }
         for event in out.events.drain(..) {
-            self.say(Topic::Note, || describe_event(id, &event));
+            self.log_event(Topic::Note, || describe_event(id, &event));
         }
         if out.snapshot_wanted.take().is_some() {
             self.snapshot(id);
@@ -421,7 +422,7 @@ impl Cluster {
                     let mut before = log.term_at(first.prev()).expect("it is there");
                     while !bytes.is_empty() {
                         let e = entry::read(bytes).expect("the log holds entries");
-                        self.witness.saw(&e, before);
+                        self.checker.saw(&e, before);
                         before = e.header.term;
                         position = Some(node.disk.write(Record::Entry(e.bytes.to_vec())));
                         bytes = &bytes[e.bytes.len()..];
@@ -437,7 +438,7 @@ impl Cluster {
                     position = Some(node.disk.write(Record::Snapshot(index, term)));
                 }
             }
-            self.say(Topic::Disk, || describe_persist(id, &persist));
+            self.log_event(Topic::Disk, || describe_persist(id, &persist));
         }
         if let Some(position) = position {
             self.raft(id).on_appended(position);
@@ -448,9 +449,9 @@ impl Cluster {
         let sync = self.node(id).sync.unwrap_or(self.world.sync);
         let took = self.between(sync);
         let node = self.node(id);
-        let life = node.life;
+        let run_id = node.run_id;
         if node.raft.is_some() && !node.stalled && node.disk.begin_sync() {
-            self.schedule(took, Event::Synced { node: id, life });
+            self.schedule(took, Event::Synced { node: id, run_id });
         }
     }
 
@@ -459,27 +460,27 @@ impl Cluster {
         let at = raft.deadline();
         let at = self.world_time(id, at).max(self.now);
         let node = self.node(id);
-        let life = node.life;
+        let run_id = node.run_id;
         if at < node.woken_at || node.woken_at <= self.now {
             self.node(id).woken_at = at;
-            self.schedule(at - self.now, Event::Wake { node: id, life });
+            self.schedule(at - self.now, Event::Wake { node: id, run_id });
         }
     }
 
     pub fn transmit(&mut self, from: NodeId, to: NodeId, packet: Packet) {
-        self.say(Topic::Packet, || format!("{from} -> {to}: {}", packet.describe()));
-        if self.cut.contains(&(from, to)) || self.chance(self.world.lose) {
+        self.log_event(Topic::Packet, || format!("{from} -> {to}: {}", packet.describe()));
+        if self.cut.contains(&(from, to)) || self.happens_with(self.world.lose) {
             return;
         }
-        let copies = if self.chance(self.world.double) { 2 } else { 1 };
+        let copies = if self.happens_with(self.world.double) { 2 } else { 1 };
         for _ in 0..copies {
             let mut after = self.between(self.world.latency);
-            if self.chance(self.world.late) {
+            if self.happens_with(self.world.late) {
                 after += self.between((MS, 900 * MS));
             }
-            let life = self.node(to).life;
+            let run_id = self.node(to).run_id;
             let packet = packet.clone();
-            self.schedule(after, Event::Arrive { from, to, packet, life });
+            self.schedule(after, Event::Arrive { from, to, packet, run_id });
         }
     }
 
@@ -491,19 +492,18 @@ impl Cluster {
             let index = Index(node.machine.applied + 1);
             let e = raft.log().entry(index).expect("what is not applied is in memory");
             node.machine.apply(e.bytes);
-            let seen = *self.witness.applied.entry(index.0).or_insert(node.machine.digest);
+            let seen = *self.checker.applied.entry(index.0).or_insert(node.machine.digest);
             assert_eq!(seen, node.machine.digest, "node {id} applied something else at {index}");
         }
         let known = raft.change_in_flight().is_none();
         let at = raft.log().configuration_index();
-        if known && at > self.witness.members.0 {
-            self.witness.members = (at, raft.configuration().clone());
+        if known && at > self.checker.members.0 {
+            self.checker.members = (at, raft.configuration().clone());
         }
         raft.on_applied(Index(node.machine.applied));
     }
 
-    /// Makes a snapshot of what is applied; its record is written, and free is what it frees once that
-    /// is durable.
+    /// Snapshots the applied state and appends the snapshot's record. The log is freed once that record is durable.
     pub fn snapshot(&mut self, id: NodeId) {
         let node = self.node(id);
         let Some(raft) = &node.raft else { return };
@@ -527,7 +527,7 @@ impl Cluster {
     pub fn change(&mut self, id: NodeId, change: MemberChange) -> Result<Index, ChangeError> {
         let mut done = Err(ChangeError::NotLeader);
         self.step(id, |raft, _, _| done = raft.change(change));
-        self.witness.changes += u64::from(done.is_ok());
+        self.checker.changes += u64::from(done.is_ok());
         if let (Ok(index), Trace::Print) = (done, &self.trace) {
             println!("{:.3} {id} {change:?} at {index}", self.now as f64 / MS as f64);
         }
@@ -536,7 +536,7 @@ impl Cluster {
 
     pub fn read(&mut self, id: NodeId) -> Read {
         let now = self.clock(id);
-        let committed = self.witness.commit();
+        let committed = self.checker.commit();
         let read = {
             let reads = self.world.reads;
             self.raft(id).read(now, reads)
@@ -545,7 +545,7 @@ impl Cluster {
             Read::Ready => {
                 let there = self.raft(id).commit();
                 assert!(there >= committed, "stale: {id} has {there}, {committed} is committed");
-                self.witness.reads_by_lease += 1;
+                self.checker.reads_by_lease += 1;
             }
             Read::After(at) => self.node(id).reads.push((at, committed)),
             Read::NotLeader => {}
@@ -561,16 +561,16 @@ impl Cluster {
         };
         self.now = first.key().0;
         let event = first.remove();
-        let (id, life) = match &event {
-            Event::Arrive { to, life, .. } => (*to, *life),
-            Event::Synced { node, life }
-            | Event::Wake { node, life }
-            | Event::Flush { node, life }
-            | Event::Installed { node, life, .. } => (*node, *life),
+        let (id, run_id) = match &event {
+            Event::Arrive { to, run_id, .. } => (*to, *run_id),
+            Event::Synced { node, run_id }
+            | Event::Wake { node, run_id }
+            | Event::Flush { node, run_id }
+            | Event::Installed { node, run_id, .. } => (*node, *run_id),
         };
         let node = self.node(id);
         let paused_until = node.paused_until;
-        if node.raft.is_none() || node.life != life {
+        if node.raft.is_none() || node.run_id != run_id {
             return true;
         }
         if paused_until > self.now {
@@ -599,7 +599,7 @@ impl Cluster {
 
     fn arrive(&mut self, id: NodeId, from: NodeId, packet: &Packet) {
         if packet.kind == wire::peer::Leave::KIND {
-            // The engine ends a replica, not consensus.
+            // The engine handles `Leave`, not Raft.
             return;
         }
         let now = self.clock(id);
@@ -616,18 +616,18 @@ impl Cluster {
             assert_eq!(node.incoming.len() as u64, install.offset, "pieces come in order");
             node.incoming.extend_from_slice(piece.bytes);
             if node.incoming.len() as u64 == install.total {
-                let life = node.life;
+                let run_id = node.run_id;
                 let (index, term) = (install.index, install.term);
                 let after = self.between(self.world.sync);
-                self.schedule(after, Event::Installed { node: id, life, index, term });
+                self.schedule(after, Event::Installed { node: id, run_id, index, term });
             }
         }
         self.carry_out(id, &mut out);
         self.out = out;
-        // Sometimes more than one message makes a turn.
-        if self.world.double > 0 && self.chance(300) {
-            let life = self.node(id).life;
-            self.schedule(MS / 10, Event::Flush { node: id, life });
+        // Sometimes delay the flush, so that one iteration handles several messages.
+        if self.world.double > 0 && self.happens_with(300) {
+            let run_id = self.node(id).run_id;
+            self.schedule(MS / 10, Event::Flush { node: id, run_id });
         } else {
             self.turn(id, |_, _, _| {});
         }
@@ -641,12 +641,12 @@ impl Cluster {
         let bytes = core::mem::take(&mut node.incoming);
         node.disk.files.insert(index, (term, bytes));
         node.made.clear();
-        let seen = self.witness.applied[&index.0];
+        let seen = self.checker.applied[&index.0];
         assert_eq!(seen, self.node(id).machine.digest, "a snapshot is what was applied");
-        self.witness.snapshots_installed += 1;
-        self.say(Topic::Note, || format!("{id} installed the snapshot at {index}"));
+        self.checker.snapshots_installed += 1;
+        self.log_event(Topic::Note, || format!("{id} installed the snapshot at {index}"));
         self.turn(id, |raft, now, out| {
-            raft.on_snapshot_installed(now, (index, term), configuration, out);
+            raft.on_snapshot_installed(now, index, term, configuration, out);
         });
     }
 
@@ -654,7 +654,7 @@ impl Cluster {
         let chunk_bytes = self.world.chunk_bytes;
         let node = self.node(id);
         let position = node.disk.end_sync();
-        self.say(Topic::Disk, || format!("{id} synced unit {position}"));
+        self.log_event(Topic::Disk, || format!("{id} synced unit {position}"));
         let node = self.node(id);
         while let Some((unit, ..)) = node.made.first().copied().filter(|m| m.0 <= position.0) {
             let (_, index, term) = node.made.remove(0);
@@ -682,25 +682,25 @@ impl Cluster {
             return;
         }
         let (term, log, commit) = (raft.term(), raft.log(), raft.commit());
-        let first = !self.witness.leaders.contains_key(&term);
-        let leader = *self.witness.leaders.entry(term).or_insert(id);
+        let first = !self.checker.leaders.contains_key(&term);
+        let leader = *self.checker.leaders.entry(term).or_insert(id);
         assert_eq!(leader, id, "two leaders in term {term}");
         if first {
-            self.witness.elections += 1;
-            for (index, (of, counted)) in &self.witness.committed {
+            self.checker.elections += 1;
+            for (index, (of, counted)) in &self.checker.committed {
                 let there = *index < log.first_index() || log.term_at(*index) == Some(*of);
                 assert!(there || *counted >= term, "leader {id} of {term} lacks {index}");
             }
         }
-        let mut index = self.witness.commit().next();
+        let mut index = self.checker.commit().next();
         while index <= commit {
             if let Some(of) = log.term_at(index) {
                 let voters = raft.configuration();
-                let counts = |n: &Node| voters.is_voter(n.id, incarnation(n.id, n.disk_life));
+                let counts = |n: &Node| voters.is_voter(n.id, incarnation(n.id, n.disk_generation));
                 let here = self.nodes.iter().filter(|n| counts(n) && n.disk.holds(index, of));
                 let here = here.count();
                 assert!(here >= voters.majority(), "{index} is committed on {here} disks");
-                self.witness.committed.insert(index, (of, term));
+                self.checker.committed.insert(index, (of, term));
             }
             index = index.next();
         }
@@ -723,11 +723,11 @@ impl Cluster {
             }
             !ready
         });
-        self.witness.reads_by_index += served;
+        self.checker.reads_by_index += served;
     }
 }
 
-impl Witness {
+impl Checker {
     fn saw(&mut self, e: &entry::Entry<'_>, before: Term) {
         let sum = u32::from_le_bytes(e.bytes[..4].try_into().expect("four bytes"));
         let seen = *self.entries.entry((e.header.index, e.header.term)).or_insert((sum, before));

@@ -1,4 +1,4 @@
-//! A journal of one group: a live half and a durable half.
+//! A simulated WAL of one group, which distinguishes written records from durable ones.
 
 use super::cluster::Machine;
 use crate::entry;
@@ -6,7 +6,7 @@ use crate::ids::{Index, NodeId, Position, Term};
 use crate::raft::{Log, PersistentState};
 use std::collections::BTreeMap;
 
-/// A record of the journal.
+/// A WAL record.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Record {
     Entry(Vec<u8>),
@@ -16,19 +16,19 @@ pub enum Record {
     Commit(Index),
 }
 
-/// A disk: what was written, of which a prefix is durable.
+/// The written records, of which a prefix is durable.
 #[derive(Default)]
 pub struct Disk {
     records: Vec<(u64, Record)>,
-    /// The unit that is being filled.
+    /// The batch that is being filled.
     open: u64,
-    /// Units that are durable.
+    /// The last durable batch.
     pub synced: u64,
-    /// The unit that is being synced.
+    /// The batch that is being synced.
     pub syncing: Option<u64>,
     /// Snapshot files: durable at once.
     pub files: BTreeMap<Index, (Term, Vec<u8>)>,
-    /// What a restart would find: index to term, above the snapshot.
+    /// The durable entries after the snapshot: index to term.
     shadow: BTreeMap<Index, Term>,
     shadow_base: Option<Index>,
 }
@@ -38,13 +38,13 @@ impl Disk {
         Disk { open: 1, ..Disk::default() }
     }
 
-    /// The unit that holds what is written now.
+    /// Appends a record, and returns its batch.
     pub fn write(&mut self, record: Record) -> Position {
         self.records.push((self.open, record));
         Position(self.open)
     }
 
-    /// The unit whose sync makes everything written so far durable.
+    /// The batch whose sync makes everything written so far durable.
     pub fn covers_all(&self) -> u64 {
         self.records.last().map_or(0, |(at, _)| *at)
     }
@@ -94,7 +94,7 @@ impl Disk {
         self.open = self.synced + 1;
     }
 
-    /// Frees what the newest durable snapshot stands for: what is durable is put in short.
+    /// Compacts the durable records, dropping those that the newest durable snapshot replaces.
     pub fn reclaim(&mut self, chunk_bytes: usize) {
         let synced = self.synced;
         let live = self.records.iter().filter(|(at, _)| *at > synced).cloned().collect();
@@ -118,7 +118,7 @@ impl Disk {
         self.files = self.files.split_off(&snapshot);
     }
 
-    /// Replays what is there.
+    /// Replays all records.
     pub fn restore(&self, chunk_bytes: usize) -> PersistentState {
         let mut restored =
             PersistentState { log: Log::new(chunk_bytes), ..PersistentState::default() };
@@ -149,7 +149,7 @@ impl Disk {
     }
 }
 
-/// The log was cut: the journal hands out only what is alive, this disk what was written.
+/// Replays a truncation. The real WAL returns only live entries, but this disk returns every record.
 pub fn cut(restored: &mut PersistentState, from: Index) {
     assert!(from > restored.commit, "what is committed is never cut");
     restored.log.truncate(from);

@@ -1,15 +1,14 @@
-//! What Raft promises, tested: scripts whose file name is the claim, simulations that a seed decides,
-//! and small tests of the parts.
+//! Tests of Raft: golden scripts, seeded simulations, a model checker and unit tests.
 
-mod chance;
+mod simulation;
 mod cluster;
 mod disk;
-mod loyalty;
+mod stickiness;
 mod model;
 mod parts;
 mod quiet;
 mod script;
-mod words;
+mod packet;
 
 use super::{Configuration, Preference, RaftConfig};
 use crate::ids::{GroupId, Incarnation, NodeId};
@@ -17,17 +16,18 @@ use crate::level::Level;
 use crate::raft::ReadMode;
 use crate::time::Duration;
 
-/// What a replica is told: short timeouts, nothing limited.
+/// A replica's configuration with short timeouts and no size limits.
 fn config(
     group: GroupId,
-    (node, incarnation): (NodeId, Incarnation),
-    founders: Configuration,
+    node: NodeId,
+    incarnation: Incarnation,
+    initial_members: Configuration,
 ) -> RaftConfig {
     RaftConfig {
         group,
         node,
         incarnation,
-        founders,
+        initial_members,
         election_timeout_min: Duration::from_millis(150),
         election_timeout_max: Duration::from_millis(300),
         heartbeat: Duration::from_millis(50),

@@ -1,4 +1,4 @@
-//! The parts, each alone.
+//! Unit tests of Raft's components.
 
 use super::config;
 use super::disk::cut;
@@ -30,14 +30,14 @@ fn read(bytes: &[u8]) -> Entry<'_> {
     entry::read(bytes).expect("an entry")
 }
 
-/// The log as a list: what the real one is held against.
+/// A reference model of the log: a plain list of entries.
 #[derive(Default)]
-struct Twin {
+struct ReferenceModel {
     base: (u64, u64),
     entries: Vec<(u64, Vec<u8>)>,
 }
 
-impl Twin {
+impl ReferenceModel {
     fn last(&self) -> (u64, u64) {
         let last = self.entries.last();
         (self.base.0 + self.entries.len() as u64, last.map_or(self.base.1, |e| e.0))
@@ -57,13 +57,13 @@ impl Twin {
             after -= bytes.len();
             assert_eq!(log.entry(index).expect("it is there").bytes, bytes);
             assert_eq!(log.term_at(index), Some(Term(*term)));
-            // A run is what lies side by side, and as long as it can be.
+            // A run is contiguous, and as long as the limit allows.
             let end = log.run_end(index, log.last_index(), 300);
             let run = log.bytes(index, end);
             let count = (end.0 - index.0 + 1) as usize;
-            let twin: Vec<u8> =
+            let reference_model: Vec<u8> =
                 self.entries[at..at + count].iter().flat_map(|e| e.1.clone()).collect();
-            assert_eq!(run, twin);
+            assert_eq!(run, reference_model);
             assert!(run.len() <= 300 || count == 1);
         }
     }
@@ -74,10 +74,10 @@ fn a_log_is_a_list_of_entries_whatever_is_done_to_it() {
     for seed in 0..200 {
         let mut random = Random::new(seed);
         let mut log = Log::new(400);
-        let mut twin = Twin::default();
+        let mut reference_model = ReferenceModel::default();
         for _ in 0..60 {
-            let (last, last_term) = twin.last();
-            let first = twin.base.0 + 1;
+            let (last, last_term) = reference_model.last();
+            let first = reference_model.base.0 + 1;
             let any = first + random.draw() % (last + 2 - first);
             match random.draw() % 10 {
                 0..=3 => {
@@ -89,7 +89,7 @@ fn a_log_is_a_list_of_entries_whatever_is_done_to_it() {
                         let length = if large { 700 } else { random.draw() % 60 };
                         let bytes = entry_bytes(last + 1 + n, term, &vec![9; length as usize]);
                         run.extend_from_slice(&bytes);
-                        twin.entries.push((term, bytes));
+                        reference_model.entries.push((term, bytes));
                     }
                     log.extend(&run);
                 }
@@ -97,26 +97,28 @@ fn a_log_is_a_list_of_entries_whatever_is_done_to_it() {
                     let term = last_term + 1;
                     let bytes = entry_bytes(last + 1, term, b"one");
                     log.append(&read(&bytes).header, b"one");
-                    twin.entries.push((term, bytes));
+                    reference_model.entries.push((term, bytes));
                 }
                 7 => {
                     log.truncate(Index(any));
-                    twin.entries.truncate((any - first) as usize);
+                    reference_model.entries.truncate((any - first) as usize);
                 }
                 8 if any <= last => {
                     log.drop_to(Index(any));
-                    let cut: Vec<_> = twin.entries.drain(..=(any - first) as usize).collect();
-                    twin.base = (any, cut.last().expect("one is cut").0);
+                    let cut: Vec<_> =
+                        reference_model.entries.drain(..=(any - first) as usize).collect();
+                    reference_model.base = (any, cut.last().expect("one is cut").0);
                 }
                 9 if random.draw().is_multiple_of(4) => {
                     log.reset(Index(last + 5), Term(last_term + 1), Configuration::UNKNOWN);
-                    twin = Twin { base: (last + 5, last_term + 1), entries: Vec::new() };
+                    reference_model =
+                        ReferenceModel { base: (last + 5, last_term + 1), entries: Vec::new() };
                 }
                 _ => {}
             }
-            twin.agrees(&log);
+            reference_model.agrees(&log);
             for term in 0..last_term + 2 {
-                let mut terms = (twin.base.0..=any.min(twin.last().0)).rev();
+                let mut terms = (reference_model.base.0..=any.min(reference_model.last().0)).rev();
                 let at = |i: u64| log.term_at(Index(i)).expect("in memory");
                 let found = terms.find(|i| at(*i).0 <= term).map(Index);
                 assert_eq!(log.last_with_term_at_most(Index(any), Term(term)), found);
@@ -126,7 +128,7 @@ fn a_log_is_a_list_of_entries_whatever_is_done_to_it() {
 }
 
 #[test]
-fn what_is_kept_is_as_much_as_was_asked_and_hardly_more() {
+fn trimming_keeps_just_over_the_requested_bytes() {
     let mut log = Log::new(1000);
     for index in 1..=100 {
         log.extend(&entry_bytes(index, 1, &[0; 52]));
@@ -138,7 +140,7 @@ fn what_is_kept_is_as_much_as_was_asked_and_hardly_more() {
 }
 
 #[test]
-fn a_late_sync_says_nothing_about_what_was_cut() {
+fn a_late_sync_does_not_count_for_truncated_entries() {
     let mut d = Durability::new(Index(4));
     d.on_emitted(Index(9));
     d.on_appended(Position(70));
@@ -152,7 +154,7 @@ fn a_late_sync_says_nothing_about_what_was_cut() {
 }
 
 #[test]
-fn a_cut_takes_back_what_was_durable() {
+fn truncation_lowers_the_durable_index() {
     let mut d = Durability::new(Index(9));
     d.on_truncated(Index(5));
     assert_eq!(d.durable(), Index(4));
@@ -185,7 +187,7 @@ fn a_majority_reaches_the_middle_value() {
 }
 
 #[test]
-fn a_configuration_reads_back_and_nothing_else_is_one() {
+fn a_configuration_round_trips_and_invalid_ones_are_refused() {
     let member =
         |n, suffrage| Member { node: NodeId(n), incarnation: Incarnation([9; 16]), suffrage };
     let all = [member(7, Suffrage::Learner), member(2, Suffrage::Voter)];
@@ -200,7 +202,7 @@ fn a_configuration_reads_back_and_nothing_else_is_one() {
     let longer = [&bytes[..], &[0]].concat();
     assert_eq!(Configuration::decode(&longer), None);
     assert_eq!(Configuration::split(&longer), Some((configuration, &[0][..])));
-    // A suffrage that is not known, a node twice, nobody who votes.
+    // An unknown suffrage, a duplicate node, and no voter.
     for (at, value) in [(8, 3), (4, 7), (8, 2)] {
         let mut bad = bytes.clone();
         bad[at] = value;
@@ -211,7 +213,7 @@ fn a_configuration_reads_back_and_nothing_else_is_one() {
 }
 
 #[test]
-fn a_journal_that_tells_no_whole_story_is_refused() {
+fn inconsistent_wal_records_are_refused() {
     let (one, two) = (entry_bytes(1, 1, b"a"), entry_bytes(2, 1, b"b"));
     let mut r = PersistentState::default();
     r.on_entry(read(&one)).expect("the first");
@@ -257,9 +259,9 @@ fn a_snapshot_drops_the_log_up_to_it_and_what_contradicts_it() {
 
 fn replica(voters: u32) -> Raft {
     let incarnation = Incarnation([1; 16]);
-    let founders = Configuration::of_voters((1..=voters).map(|n| (NodeId(n), incarnation)))
-        .with_loyalty(Duration::from_millis(150));
-    let config = config(GROUP, (NodeId(1), incarnation), founders);
+    let initial_members = Configuration::of_voters((1..=voters).map(|n| (NodeId(n), incarnation)))
+        .with_stickiness(Duration::from_millis(150));
+    let config = config(GROUP, NodeId(1), incarnation, initial_members);
     Raft::new(config, PersistentState::default(), Time(1000))
 }
 
@@ -274,7 +276,7 @@ fn leader_of_one() -> (Raft, Output) {
 }
 
 #[test]
-fn a_leader_takes_so_much_that_is_uncommitted_and_no_more() {
+fn a_leader_limits_its_uncommitted_bytes() {
     let (mut raft, mut out) = leader_of_one();
     let payload = vec![0; 1 << 20];
     for size in [1 << 20, 1 << 10, 0] {
@@ -285,7 +287,7 @@ fn a_leader_takes_so_much_that_is_uncommitted_and_no_more() {
     assert!(left < ENTRY_HEADER_BYTES as u64, "none goes past it, and nothing is left over");
     let renewals = vec![0; crate::limits::RENEWALS_PER_ENTRY_MAX * 16];
     for _ in 0..2 {
-        let own = raft.propose_own(Time(2000), kind::RENEW, &renewals);
+        let own = raft.propose_internal(Time(2000), kind::RENEW, &renewals);
         own.expect("its own entries have room beside them");
     }
     raft.flush(Time(3000), &mut out);
@@ -349,7 +351,7 @@ fn a_message_with_a_damaged_entry_is_as_if_it_were_lost() {
     }
     raft.on_message(Time(2000), NodeId(2), append(&good, 2), &mut out);
     assert_eq!(raft.last_index(), Index(2));
-    // Nor does a configuration that can't be read come in.
+    // An entry with an undecodable configuration is dropped too.
     let mut bytes = Vec::new();
     let header = EntryHeader { kind: entry::kind::MEMBERS, ..read(&good).header };
     entry::write(&header, b"nobody", &mut bytes);
@@ -359,7 +361,7 @@ fn a_message_with_a_damaged_entry_is_as_if_it_were_lost() {
 }
 
 #[test]
-fn what_never_left_a_deposed_leader_is_gone() {
+fn a_deposed_leader_discards_unflushed_proposals() {
     let (mut raft, mut out) = (replica(3), Output::default());
     let incarnation = [1; 16];
     raft.campaign_at = Time(2000);
@@ -406,7 +408,7 @@ fn piece(index: u64, offset: u64, bytes: &[u8]) -> Message<'_> {
 }
 
 #[test]
-fn a_snapshot_of_what_is_here_is_not_installed_but_taken_as_committed() {
+fn a_snapshot_of_existing_entries_only_commits_them() {
     let (mut raft, mut out) = (replica(3), Output::default());
     let run = [entry_bytes(1, 1, b"a"), entry_bytes(2, 1, b"b"), entry_bytes(3, 1, b"c")].concat();
     raft.on_message(Time(2000), NodeId(2), append(&run, 3), &mut out);
@@ -425,17 +427,17 @@ fn nothing_is_appended_while_a_snapshot_is_being_installed() {
     let one = entry_bytes(1, 1, b"a");
     raft.on_message(Time(2000), NodeId(2), append(&one, 1), &mut out);
     assert!(out.persist.is_empty() && raft.last_index() == Index::ZERO);
-    // Nor does it campaign: what it restores is not the log that it has.
+    // The replica does not campaign either, because the snapshot is about to replace its log.
     raft.on_tick(Time(9_000_000_000), &mut out);
     assert_eq!(raft.role(), RoleName::Follower);
-    let (point, members) = ((Index(9), Term(1)), raft.configuration().clone());
-    raft.on_snapshot_installed(Time(9_000_000_000), point, members, &mut out);
+    let members = raft.configuration().clone();
+    raft.on_snapshot_installed(Time(9_000_000_000), Index(9), Term(1), members, &mut out);
     assert_eq!((raft.commit(), raft.first_index()), (Index(9), Index(10)));
     assert_eq!(out.persist, [Persist::Snapshot { index: Index(9), term: Term(1) }]);
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_used_is_received_anew_and_holds_up_no_campaign() {
+fn a_snapshot_that_cannot_be_used_is_received_again_and_holds_up_no_campaign() {
     let (mut raft, mut out) = (replica(3), Output::default());
     for _ in 0..2 {
         raft.on_message(Time(2000), NodeId(2), piece(9, 0, b"1234"), &mut out);

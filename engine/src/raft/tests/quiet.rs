@@ -1,4 +1,4 @@
-//! A replica that is left alone, beside one that hears everything.
+//! Compares a suspended replica with one that handles every message itself.
 
 use super::cluster::{Cluster, World};
 use crate::ids::NodeId;
@@ -48,7 +48,7 @@ fn answer(follower: &mut Raft, now: Time, from: NodeId, m: Append<'_>) -> Append
 }
 
 #[test]
-fn a_follower_that_is_left_alone_answers_and_wakes_like_one_that_hears_all() {
+fn a_suspended_follower_behaves_like_an_active_one() {
     let mut replicas = idle();
     let (mut hears, mut now) = replicas.remove(1);
     let (mut leads, mut then) = replicas.remove(0);
@@ -62,7 +62,7 @@ fn a_follower_that_is_left_alone_answers_and_wakes_like_one_that_hears_all() {
         let mut out = Output::default();
         leads.on_message(then, id, Message::AppendReply(reply), &mut out);
     }
-    // What is more than a heartbeat it has to see itself.
+    // Anything but a plain heartbeat must go to the replica itself.
     let m = heartbeat(&mut leads, then + BEAT, id).expect("a beat");
     for other in [
         Append { term: m.term + 1, ..m },
@@ -76,13 +76,13 @@ fn a_follower_that_is_left_alone_answers_and_wakes_like_one_that_hears_all() {
     let quiet = Quiet::Follows(quiet);
     assert_eq!(quiet.deadline(), hears.deadline());
     left.wake(quiet);
-    assert_eq!((left.deadline(), left.loyal_until), (hears.deadline(), hears.loyal_until));
+    assert_eq!((left.deadline(), left.sticky_until), (hears.deadline(), hears.sticky_until));
     let next = now + BEAT;
     assert_eq!(answer(&mut left, next, leader, m), answer(&mut hears, next, leader, m));
 }
 
 #[test]
-fn a_leader_that_is_left_alone_beats_and_wakes_like_one_that_hears_all() {
+fn a_suspended_leader_behaves_like_an_active_one() {
     let mut replicas = idle();
     let (mut hears, mut now) = replicas.remove(0);
     let (leader, mut left) = (hears.node, hears.clone());
@@ -110,7 +110,7 @@ fn a_leader_that_is_left_alone_beats_and_wakes_like_one_that_hears_all() {
     left.wake(quiet);
     assert_eq!(left.confirmed_at(), hears.confirmed_at());
     assert_eq!((left.lease_until(), left.deadline()), (hears.lease_until(), hears.deadline()));
-    // Nobody answers any more: it steps down when the other would have.
+    // Without further replies, both leaders step down at the same time.
     let mut out = Output::default();
     hears.on_tick(Time(lost_at.0 - 1), &mut out);
     left.on_tick(Time(lost_at.0 - 1), &mut out);

@@ -1,6 +1,6 @@
-//! Scripts: one behaviour each, the file's name is the claim, the output is the protocol.
+//! Golden scripts. Each tests the behaviour that its file name states, and records the protocol's events.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test -p engine raft` writes the outputs anew; read the difference.
+//! `UPDATE_GOLDENFILES=1 cargo test -p engine raft` regenerates the outputs; review the diff.
 
 use super::cluster::{Cluster, MS, Topic, Trace, World};
 use crate::ids::{Incarnation, NodeId};
@@ -12,13 +12,13 @@ use std::error::Error;
 use std::fmt::Write as _;
 use wire::peer;
 
-struct Play {
+struct ScriptRunner {
     cluster: Cluster,
 }
 
 type Lines = Result<String, Box<dyn Error>>;
 
-impl Runner for Play {
+impl Runner for ScriptRunner {
     type Command = Command;
 
     fn run(&mut self, command: &Command, _: &Context) -> Lines {
@@ -48,7 +48,7 @@ fn topic(name: &str) -> Topic {
     }
 }
 
-impl Play {
+impl ScriptRunner {
     fn perform(&mut self, command: &Command) -> Lines {
         let mut args = command.consume_args();
         let key = |name: &str, command: &Command| -> Option<u64> {
@@ -122,7 +122,7 @@ impl Play {
             "absent" => {
                 return Ok(self.absent(node(0)?, node(1)?, words.get(2) == Some(&"stale")));
             }
-            "stray" => self.stray(node(0)?, node(1)?, number(2)?),
+            "stray" => self.query_membership(node(0)?, node(1)?, number(2)?),
             "members" => return Ok(self.members(node(0)?)),
             "stall" => cluster.node(node(0)?).stalled = true,
             "resume" => {
@@ -133,7 +133,7 @@ impl Play {
                 let took = number(1)? * MS;
                 cluster.node(node(0)?).sync = Some((took, took));
             }
-            // From now on only what the script says leads to a campaign.
+            // From now on, a node campaigns only when the script tells it to.
             "patience" => {
                 for node in &mut cluster.nodes {
                     if let Some(raft) = &mut node.raft {
@@ -164,20 +164,20 @@ impl Play {
         Ok(String::new())
     }
 
-    /// A node is out of patience, and of loyalty.
+    /// Expires a node's election timeout and stickiness period.
     fn campaign(&mut self, id: NodeId) {
         let now = self.cluster.clock(id);
         let raft = self.cluster.raft(id);
-        (raft.campaign_at, raft.loyal_until) = (now, raft.loyal_until.min(now));
+        (raft.campaign_at, raft.sticky_until) = (now, raft.sticky_until.min(now));
         self.cluster.turn(id, |raft, now, out| raft.on_tick(now, out));
     }
 
-    /// Asks a node to change who belongs to the group.
+    /// Requests a membership change on node `at`.
     fn change(&mut self, what: &str, at: NodeId, node: NodeId) -> String {
         let cluster = &mut self.cluster;
         let mut incarnation = cluster.incarnation(node);
         if what == "retire" {
-            // Whatever life of it belongs to the group.
+            // Use whichever incarnation of the node is a member.
             let member = cluster.raft(at).configuration().member(node);
             incarnation = member.expect("it belongs to the group").incarnation;
         }
@@ -194,7 +194,7 @@ impl Play {
         }
     }
 
-    /// A node says that it keeps no replica of the group. Gives whether its leader believes it.
+    /// Delivers a "no such replica" reply from `node`, and reports whether the leader now considers it absent.
     fn absent(&mut self, leader: NodeId, node: NodeId, stale: bool) -> String {
         let raft = self.cluster.raft(leader);
         raft.on_absent(node, if stale { Time::ZERO } else { Time::MAX });
@@ -204,13 +204,13 @@ impl Play {
     }
 
     /// A replica that hears no leader asks a node whether it belongs to the group.
-    fn stray(&mut self, at: NodeId, stray: NodeId, term: u64) {
-        let life = self.cluster.incarnation(stray);
-        let m = peer::Stray { term, incarnation: life.0 };
-        self.cluster.turn(at, |raft, now, out| raft.on_stray(now, stray, &m, out));
+    fn query_membership(&mut self, at: NodeId, from: NodeId, term: u64) {
+        let incarnation = self.cluster.incarnation(from);
+        let m = peer::Stray { term, incarnation: incarnation.0 };
+        self.cluster.turn(at, |raft, now, out| raft.on_membership_query(now, from, &m, out));
     }
 
-    /// Who belongs to the group, as a node has it.
+    /// Describes a node's configuration.
     fn members(&mut self, id: NodeId) -> String {
         let raft = self.cluster.raft(id);
         let member = |m: &Member| match m.suffrage {
@@ -223,7 +223,7 @@ impl Play {
         format!("{}; since {at}{open}", members.join(", "))
     }
 
-    /// Which snapshot a node keeps for others, or has pieces of.
+    /// Describes the snapshot that a node offers or is receiving.
     fn kept(&mut self, id: NodeId) -> String {
         let raft = self.cluster.raft(id);
         match (raft.offered(), raft.receiving()) {
@@ -286,7 +286,7 @@ fn every_script_plays_as_written() {
     assert!(paths.len() > 10, "scripts are missing");
     for path in paths {
         println!("{}", path.display());
-        let mut play = Play { cluster: Cluster::new(1, 0, World::calm()) };
+        let mut play = ScriptRunner { cluster: Cluster::new(1, 0, World::calm()) };
         goldenscript::run(&mut play, &path).expect("the script plays as written");
     }
 }

@@ -12,7 +12,6 @@
 use super::rates::{Exceeded, Rates};
 use crate::anonymous::{AnonymousClients, Label};
 use crate::ids::{ConnId, SessionId};
-use crate::mutant::{self, Mutant};
 use crate::share::Fill;
 use crate::status::AccessStatus;
 use crate::time::Time;
@@ -22,9 +21,8 @@ use alloc::vec::Vec;
 use wire::auth::{
     ANONYMOUS, Credential, Denial, Policy, PrincipalId, Quota, Rights, TokenHash, Verb,
 };
-use wire::message::{CacheRequest, LockRequest};
 use wire::request::Facts;
-use wire::{Code, Kind, Request};
+use wire::{Code, Request};
 
 /// The connections that a session may have beyond its principal's quota. Two, because a broken one is not noticed at once.
 const SESSION_CONNECTIONS: usize = 2;
@@ -40,12 +38,12 @@ impl TenantId {
     pub const ANONYMOUS: TenantId = TenantId(0);
 }
 
-/// Whether a principal is held to [shares](crate::share), and to the limits that others have set.
+/// Says whether a principal is bound by [shares](crate::share), and by the limits that others have set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It is.
+    /// The principal is bound by them.
     Tenant,
-    /// It is an administrator, or has no credential.
+    /// An administrator, or a client without a credential.
     Unrestricted,
 }
 
@@ -69,7 +67,7 @@ pub enum Rejection {
     Credential(Code),
     /// The principal is at its quota of connections.
     Quota,
-    /// It is at its share of them.
+    /// The principal is at its share of connections.
     Share,
 }
 
@@ -78,7 +76,7 @@ pub enum Rejection {
 pub struct Sender {
     /// The principal.
     pub principal: PrincipalId,
-    /// Its standing.
+    /// Says whether shares bind the principal.
     pub standing: Standing,
     /// Its quota of locks.
     pub locks_max: u32,
@@ -146,11 +144,11 @@ pub struct Access {
     pub counts: AccessStatus,
     /// The slots for client connections of this engine's thread.
     pub slots: Fill,
-    /// The readings of the wall clock for which the engine still waits for the current policy.
+    /// The number of wall clock readings for which the engine still waits for the current policy.
     pub policy_wait: u32,
     /// The recent clients without a credential.
     pub anonymous: AnonymousClients,
-    /// The connections that count there.
+    /// The labels of the open connections that are listed in `anonymous`.
     labels: BTreeMap<ConnId, Label>,
     /// A table whose shares are computed for a capacity that a test can fill.
     #[cfg(test)]
@@ -183,16 +181,13 @@ impl Tenant {
         Tenant { principal, name, rights, quota, rates: Rates::new(&quota), connections: 0 }
     }
 
-    /// Takes over its part of a new policy. Returns whether it has lost a right.
+    /// Loads the tenant's rights and quota from a new policy. Returns whether it has lost a right.
     fn update(&mut self, policy: &Policy) -> bool {
         let (rights, quota) = (policy.rights(self.principal), policy.quota(self.principal));
         if quota != self.quota {
             (self.quota, self.rates) = (quota, Rates::new(&quota));
         }
         let has_shrunk = !rights.include(&self.rights);
-        if has_shrunk && keeps_lost_rights(self.connections) {
-            return false;
-        }
         self.rights = rights;
         has_shrunk
     }
@@ -209,7 +204,7 @@ impl Tenant {
         }
     }
 
-    /// Its standing.
+    /// Says whether shares bind this principal.
     #[inline]
     pub fn standing(&self) -> Standing {
         if self.rights.allows_all(Verb::ClusterAdmin) {
@@ -225,13 +220,7 @@ impl Tenant {
     /// The first requirement that is not met.
     #[inline]
     pub fn check<'a>(&self, request: &Request<'a>) -> Result<(), Denial<'a>> {
-        match request {
-            Request::Cache(CacheRequest::CacheBatch(_)) if skips_batches() => Ok(()),
-            Request::Lock(LockRequest::LockGuarded(it)) if skips_guards() => {
-                Request::read(Kind(it.kind), it.request).map_or(Ok(()), |it| self.rights.check(&it))
-            }
-            _ => self.rights.check(request),
-        }
+        self.rights.check(request)
     }
 }
 
@@ -358,22 +347,15 @@ impl Access {
         &mut self,
         now: Time,
         id: TenantId,
-        (request, facts): (&Request<'_>, &Facts),
+        request: &Request<'_>,
+        facts: &Facts,
         bytes: u32,
     ) -> Result<bool, Exceeded> {
-        let payer = self.payer(id);
-        let rates = &mut self.tenants[payer].rates;
+        let rates = &mut self.tenants[id.0 as usize].rates;
         if !rates.is_limited() {
             return Ok(false);
         }
         rates.admit(now, facts, bytes).inspect(|_| rates.charge_list(now, request))
-    }
-
-    /// Each principal has its own buckets.
-    #[inline]
-    fn payer(&self, id: TenantId) -> usize {
-        let limited = || self.tenants.iter().position(|it| it.rates.is_limited());
-        mutant::on(Mutant::QuotaShared).then(limited).flatten().unwrap_or(id.0 as usize)
     }
 
     /// Charges a reply to a tenant's rate of bytes.
@@ -395,13 +377,12 @@ impl Access {
             match part.authenticate(&login.credential, unix_ms) {
                 Ok(_) if *has_shrunk => lapsed.push(Lapsed { conn, code: None }),
                 Ok((_, expires_unix_ms)) => login.expires_unix_ms = expires_unix_ms,
-                Err(code) if is_overlooked(code) && !has_shrunk => {}
                 Err(code) => lapsed.push(Lapsed { conn, code: Some(code) }),
             }
             self.expiry_unix_ms = self.expiry_unix_ms.min(login.expires_unix_ms);
         }
         self.by_principal.retain(|principal, id| {
-            let stays = parts[id].1.name_of(*principal).is_some() || has_stray_logins();
+            let stays = parts[id].1.name_of(*principal).is_some();
             self.vacant.extend((!stays).then_some(*id));
             stays
         });
@@ -412,7 +393,7 @@ impl Access {
 
     /// Returns the connections whose credentials have expired. The caller must close them.
     pub fn expired(&mut self, unix_ms: u64) -> Vec<Lapsed> {
-        if unix_ms < self.expiry_unix_ms || is_overlooked(Code::CredentialExpired) {
+        if unix_ms < self.expiry_unix_ms {
             return Vec::new();
         }
         let times = self.logins.values().map(|login| login.expires_unix_ms);
@@ -432,39 +413,7 @@ fn part_of(policy: &Policy, principal: PrincipalId) -> Policy {
     part
 }
 
-/// A gateway applies the quota of connections to its HTTP clients instead.
+/// True if a connection counts towards its principal's quota. A gateway applies that quota to its HTTP clients instead.
 fn is_counted(credential: &Credential) -> bool {
     !matches!(credential, Credential::Delegated(_))
-}
-
-// ---- The rules, in each of which a bug may be planted ----
-
-/// A connection ends with its credential.
-fn is_overlooked(code: Code) -> bool {
-    match code {
-        Code::CredentialExpired => mutant::on(Mutant::AuthExpiryIgnored),
-        _ => mutant::on(Mutant::AuthRevocationIgnored),
-    }
-}
-
-/// No connection outlasts its principal.
-fn has_stray_logins() -> bool {
-    mutant::on(Mutant::AuthRevocationIgnored)
-}
-
-/// Lost rights are lost on open connections too.
-fn keeps_lost_rights(connections: u32) -> bool {
-    connections > 0 && mutant::on(Mutant::AuthShrinkIgnored)
-}
-
-/// Each write of a batch needs its right.
-#[inline]
-fn skips_batches() -> bool {
-    mutant::on(Mutant::AuthBatchUnchecked)
-}
-
-/// A guarded write needs the right to use its lock.
-#[inline]
-fn skips_guards() -> bool {
-    mutant::on(Mutant::AuthGuardUnchecked)
 }

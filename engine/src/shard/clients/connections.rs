@@ -5,11 +5,11 @@
 //! keeps reading and the engine's output budgets allow it.
 
 use super::access::{Access, Applicant, Rejection, Standing, Tenant, TenantId};
-use super::caller::{Caller, Marks};
+use super::caller::{Caller, CallerFlags};
 use super::followers::Followers;
 use super::latencies::Latencies;
 use super::timings::Timings;
-use super::trail::Trail;
+use super::trail::AuditTrail;
 use crate::anonymous::Label;
 use crate::ids::{ConnId, GroupId, SessionId};
 use crate::limits::{
@@ -26,12 +26,12 @@ use wire::bytes::u32_at;
 use wire::limits::{CREDIT_NEAR_BYTES, CREDIT_NEAR_FRAMES, WINDOW_WAITS_MAX};
 use wire::request::Facts;
 
-/// From which version of the protocol on a refusal may come with a detail.
+/// The first protocol version in which an error may carry a detail.
 const DETAILS_FROM: u8 = 2;
-/// How often a session's calls in a shard count as a sign of life.
+/// The minimum interval at which a session's calls to a shard count as heartbeats.
 const TOUCH_EVERY: Duration = Duration::from_millis(200);
-/// Signs of life that a connection remembers, each at a place of its own. Two that share a place both count, more often
-/// than they need.
+/// The number of slots in which a connection records when calls last counted as heartbeats. Sessions that collide in a
+/// slot only count more often than necessary.
 const TOUCHES: usize = 1 << TOUCHES_BITS;
 const TOUCHES_BITS: u32 = 3;
 
@@ -42,13 +42,13 @@ struct Conn {
     open: Open,
     /// Frames that are not answered yet.
     unanswered: Unanswered,
-    /// The same of those that may wait for long: they take nothing from the others.
-    unanswered_apart: Unanswered,
-    /// When its calls last counted as signs of life.
+    /// Unanswered frames that may wait for long. They have separate credit.
+    unanswered_long_wait: Unanswered,
+    /// The times at which calls last counted as heartbeats, by shard and session.
     touches: Box<[Touch; TOUCHES]>,
-    /// Whether it has to read before it gets more that is large.
-    filled: bool,
-    /// The version of the protocol that both speak.
+    /// True if the client must read its pending output before it gets another large reply.
+    is_full: bool,
+    /// The negotiated protocol version.
     version: u8,
     tenant: TenantId,
 }
@@ -57,34 +57,38 @@ struct Conn {
 #[derive(Clone, Copy, Default)]
 struct Unanswered {
     frames: u32,
-    /// What they are together.
+    /// The total size of the frames.
     bytes: u64,
 }
 
-/// When calls last counted as a sign of life, and of which session in which shard.
+/// The time at which a session's call to a shard last counted as a heartbeat.
 #[derive(Clone, Copy)]
 struct Touch {
-    whose: (GroupId, SessionId),
+    key: (GroupId, SessionId),
     at: Time,
 }
 
 impl Touch {
-    const NONE: Touch = Touch { whose: (GroupId(0), SessionId([0; 16])), at: Time::ZERO };
+    const NONE: Touch = Touch { key: (GroupId(0), SessionId([0; 16])), at: Time::ZERO };
 
-    /// Where it is remembered.
-    fn place((GroupId(group), SessionId(session)): (GroupId, SessionId)) -> usize {
+    /// The slot for a shard and session.
+    fn slot((GroupId(group), SessionId(session)): (GroupId, SessionId)) -> usize {
         let session = u32_at(&session, 0);
-        // An engine's groups are alike in their last bits.
+        // Mix the bits, because the groups of one engine have similar low bits.
         let mixed = (group ^ session).wrapping_mul(0x9E37_79B9);
         (mixed >> (u32::BITS - TOUCHES_BITS)) as usize
     }
 }
 
 impl Conn {
-    /// What a frame counts among until it is answered.
+    /// The credit account to which a request is charged until it is answered.
     #[inline]
     fn unanswered_of(&mut self, from: Caller) -> &mut Unanswered {
-        if from.has(Marks::APART) { &mut self.unanswered_apart } else { &mut self.unanswered }
+        if from.has(CallerFlags::LONG_WAIT) {
+            &mut self.unanswered_long_wait
+        } else {
+            &mut self.unanswered
+        }
     }
 }
 
@@ -99,32 +103,32 @@ enum Open {
 pub struct Conns {
     conns: Vec<Conn>,
     open: u32,
-    /// Whether too much waits for all clients together.
-    crowded: bool,
-    /// What was answered in this turn that is larger than small, in bytes.
+    /// True if the unsent output of all connections together is over its limit.
+    is_congested: bool,
+    /// The bytes of large replies sent in this loop iteration.
     answered: usize,
-    /// How long answers took.
+    /// Histograms of reply latency.
     pub(crate) latencies: Latencies,
-    /// Where that time went, of some requests.
+    /// The time breakdown of slow and traced requests.
     pub(crate) timings: Timings,
-    /// Their principals.
+    /// The connections' principals.
     pub(crate) access: Access,
     /// The audit events of their requests.
-    pub(crate) trail: Trail,
-    /// Their knowledge of the shard layout.
+    pub(crate) trail: AuditTrail,
+    /// Each client's knowledge of the shard layout.
     pub(crate) followers: Followers,
 }
 
 impl Conns {
-    /// A connection stands, and speaks this version of the protocol.
+    /// Registers a new connection with its negotiated protocol version.
     pub fn open(&mut self, id: ConnId, version: u8) {
         let closed = Conn {
             generation: 0,
             open: Open::Closed,
             unanswered: Unanswered::default(),
-            unanswered_apart: Unanswered::default(),
+            unanswered_long_wait: Unanswered::default(),
             touches: Box::new([Touch::NONE; TOUCHES]),
-            filled: false,
+            is_full: false,
             version,
             tenant: TenantId::ANONYMOUS,
         };
@@ -137,7 +141,7 @@ impl Conns {
         self.open += 1;
     }
 
-    /// A connection is gone.
+    /// Unregisters a closed connection.
     pub fn close(&mut self, id: ConnId) {
         if self.get(id).is_some() {
             self.conns[id.index as usize].open = Open::Closed;
@@ -192,19 +196,19 @@ impl Conns {
             || fill.admits(1, || own.map(|(_, count)| count as u64).sum())
     }
 
-    /// Charges and audits the reply to a request with one of [`Marks::OBSERVED`].
+    /// Charges and audits the reply to a request with one of [`CallerFlags::OBSERVED`].
     #[inline(never)]
     pub(super) fn observe(&mut self, to: Caller, refusal: Option<Code>, bytes: usize) {
-        if to.has(Marks::AUDITED) {
+        if to.has(CallerFlags::AUDITED) {
             self.trail.end(to, refusal);
         }
         let tenant = self.get(to.conn).map(|conn| conn.tenant);
-        if let Some(tenant) = tenant.filter(|_| to.has(Marks::METERED)) {
+        if let Some(tenant) = tenant.filter(|_| to.has(CallerFlags::METERED)) {
             self.access.on_reply(self.latencies.now, tenant, bytes);
         }
     }
 
-    /// Whether it knows what a refusal with a detail is.
+    /// True if the connection's protocol version supports errors with a detail.
     pub fn reads_details(&mut self, id: ConnId) -> bool {
         self.get(id).is_some_and(|conn| conn.version >= DETAILS_FROM)
     }
@@ -214,15 +218,15 @@ impl Conns {
         self.get(to.conn).map_or(code, |conn| code.for_client(conn.version, to.kind))
     }
 
-    /// How many are open.
+    /// The number of open connections.
     pub fn open_count(&self) -> u32 {
         self.open
     }
 
-    /// A frame that will be answered came in. False: the credit is used up, answer so.
+    /// Takes credit for a request. False if the credit is used up; the request must then be answered with an error.
     ///
-    /// What gives something back finds a place when the credit is used up: were a client's frames all
-    /// acquires that wait for its own release, none would ever be answered.
+    /// Requests that release something have a reserve. Otherwise a client could deadlock, with all of its credit taken
+    /// by acquires that wait for its own release.
     pub fn admit(&mut self, from: Caller, facts: Option<&Facts>) -> bool {
         self.admit_for(from, facts).0
     }
@@ -235,10 +239,13 @@ impl Conns {
         unanswered.frames += 1;
         unanswered.bytes += u64::from(from.bytes);
         let (frames, bytes) = match facts {
-            Some(facts) if from.has(Marks::APART) && wire::lines::renews_lease(facts.kind()) => {
+            Some(facts)
+                if from.has(CallerFlags::LONG_WAIT)
+                    && wire::message::renews_lease(facts.kind()) =>
+            {
                 (WINDOW_WAITS_MAX as u32 + CREDIT_NEAR_FRAMES, CREDIT_BYTES + CREDIT_NEAR_BYTES)
             }
-            _ if from.has(Marks::APART) => (WINDOW_WAITS_MAX as u32, CREDIT_BYTES),
+            _ if from.has(CallerFlags::LONG_WAIT) => (WINDOW_WAITS_MAX as u32, CREDIT_BYTES),
             Some(facts) if facts.gives_back => {
                 (CREDIT_FRAMES + CREDIT_FRAMES_RESERVED, CREDIT_BYTES + CREDIT_BYTES_RESERVED)
             }
@@ -247,8 +254,8 @@ impl Conns {
         (unanswered.frames <= frames && unanswered.bytes <= u64::from(bytes), tenant)
     }
 
-    /// A frame is answered: its credit comes back. False: the connection is gone.
-    pub fn settle(&mut self, from: Caller) -> bool {
+    /// Returns the credit of a request that is being answered. False if the connection has closed.
+    pub fn return_credit(&mut self, from: Caller) -> bool {
         let Some(conn) = self.get(from.conn) else { return false };
         let (bytes, unanswered) = (u64::from(from.bytes), conn.unanswered_of(from));
         assert!(unanswered.frames > 0, "a frame is answered once");
@@ -258,71 +265,76 @@ impl Conns {
         true
     }
 
-    /// A frame will never be answered.
-    pub fn forsake(&mut self, from: Caller) {
-        self.settle(from);
-        if from.has(Marks::AUDITED) {
+    /// Returns the credit of a request that will never be answered, and ends its audit and timing.
+    pub fn abandon(&mut self, from: Caller) {
+        self.return_credit(from);
+        if from.has(CallerFlags::AUDITED) {
             self.trail.end(from, Some(Code::Unavailable));
         }
-        self.timings.on_forsaken(from);
+        self.timings.on_abandoned(from);
     }
 
-    /// Much waits for a connection: it has to read first.
-    pub fn fill(&mut self, id: ConnId) {
+    /// Marks a connection's output buffer as full, so that large replies to it are deferred.
+    pub fn mark_full(&mut self, id: ConnId) {
         if let Some(conn) = self.get(id) {
-            conn.filled = true;
+            conn.is_full = true;
         }
     }
 
-    /// It has read. False: it is gone.
-    pub fn drain(&mut self, id: ConnId) -> bool {
-        self.get(id).map(|conn| conn.filled = false).is_some()
+    /// Notes that a client has read its pending output. False if the connection has closed.
+    pub fn on_drained(&mut self, id: ConnId) -> bool {
+        self.get(id).map(|conn| conn.is_full = false).is_some()
     }
 
-    /// Too much waits for all clients together, or no longer does.
-    pub fn crowd(&mut self, crowded: bool) {
-        self.crowded = crowded;
+    /// Records whether the unsent output of all connections together is over its limit.
+    pub fn set_congested(&mut self, is_congested: bool) {
+        self.is_congested = is_congested;
     }
 
-    /// A turn ended.
+    /// Resets the budget for large replies at the end of a loop iteration.
     pub fn end_turn(&mut self) {
         self.answered = 0;
     }
 
-    /// Whether a connection may be given more in a later turn, without anything else happening.
-    pub fn is_open_to(&mut self, id: ConnId) -> bool {
-        let crowded = self.crowded;
-        self.get(id).is_some_and(|conn| !conn.filled && !crowded)
+    /// True if a connection may get a large reply in the next loop iteration, without having to read first.
+    pub fn accepts_large_replies(&mut self, id: ConnId) -> bool {
+        let is_congested = self.is_congested;
+        self.get(id).is_some_and(|conn| !conn.is_full && !is_congested)
     }
 
-    /// Whether an answer with a value of so many bytes may be given now to a connection for which `waiting` bytes of
-    /// this turn wait. If so it counts.
-    pub fn takes(&mut self, to: ConnId, waiting: usize, bytes: usize) -> bool {
+    /// True if a reply with a value of `bytes` may be sent now; it is then charged to this iteration's budget.
+    /// `waiting` is the output already queued for the connection in this iteration.
+    pub fn admits_reply(&mut self, to: ConnId, waiting: usize, bytes: usize) -> bool {
         if bytes <= ANSWER_SMALL_BYTES_MAX {
             return true;
         }
-        let enough = self.crowded || self.answered >= ANSWERS_TURN_BYTES_MAX;
-        // One that is gone takes anything: nobody waits for it.
+        let over_budget = self.is_congested || self.answered >= ANSWERS_TURN_BYTES_MAX;
+        // A reply to a closed connection is dropped, so it need not be deferred.
         let Some(conn) = self.get(to) else { return true };
-        if enough || conn.filled || waiting >= ANSWERS_CLIENT_BYTES_MAX {
+        if over_budget || conn.is_full || waiting >= ANSWERS_CLIENT_BYTES_MAX {
             return false;
         }
         self.answered += bytes;
         true
     }
 
-    /// Whether a session's call in a shard, on this connection, is to count as a sign of life: now and then.
-    pub fn touches(&mut self, id: ConnId, whose: (GroupId, SessionId), now: Time) -> bool {
+    /// True if a session's call to a shard should count as a heartbeat, which it does at intervals.
+    pub fn counts_as_heartbeat(
+        &mut self,
+        id: ConnId,
+        key: (GroupId, SessionId),
+        now: Time,
+    ) -> bool {
         let Some(conn) = self.get(id) else { return false };
-        let touch = &mut conn.touches[Touch::place(whose)];
-        let due = touch.whose != whose || now.since(touch.at) >= TOUCH_EVERY;
+        let touch = &mut conn.touches[Touch::slot(key)];
+        let due = touch.key != key || now.since(touch.at) >= TOUCH_EVERY;
         if due {
-            *touch = Touch { whose, at: now };
+            *touch = Touch { key, at: now };
         }
         due
     }
 
-    /// Whether a connection still stands.
+    /// True if the connection is still open.
     pub fn is_open(&self, id: ConnId) -> bool {
         let conn = self.conns.get(id.index as usize);
         conn.is_some_and(|conn| conn.generation == id.generation && conn.open == Open::Open)
@@ -346,7 +358,7 @@ mod tests {
     use wire::message::{CachePut, DetailedError, Error, LockAcquire, LockRelease};
 
     #[test]
-    fn an_answer_never_reaches_the_next_user_of_a_place() {
+    fn a_reply_never_reaches_the_next_connection_in_a_slot() {
         let (mut conns, mut outbox) = (Conns::default(), Outbox::default());
         let first = ConnId { index: 0, generation: 1 };
         conns.open(first, VERSION);
@@ -358,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_speaks_version_2_is_told_how_things_stood() {
+    fn only_clients_of_version_2_get_error_details() {
         let (mut conns, mut outbox) = (Conns::default(), Outbox::default());
         for (index, version, kind) in [(0, 1, Error::KIND), (1, 2, DetailedError::KIND)] {
             let caller = Caller { bytes: 60, ..Caller::of(ConnId { index, generation: 0 }, 7) };
@@ -375,8 +387,8 @@ mod tests {
         assert_eq!(Detail::decode(error.detail), Ok(Some(Detail::Version(9))));
     }
 
-    /// Admits `full` frames of `bytes` each, which use the credit up; sees the next refused, and one
-    /// admitted again after an answer.
+    /// Uses up the credit with `full` frames of `bytes` each. Checks that the next frame is refused, and that a reply
+    /// makes room for another.
     fn use_up(full: u32, bytes: u32) {
         let (mut conns, mut outbox) = (Conns::default(), Outbox::default());
         let conn = ConnId { index: 3, generation: 0 };

@@ -4,7 +4,6 @@
 //! with a prefix, and the listing still advances.
 
 use crate::machine::ReadAsk;
-use crate::mutant::{self, Mutant};
 use alloc::borrow::Cow;
 use alloc::vec::Vec;
 use wire::auth::rules::{CACHE_READ, CACHE_VISIBLE, LOCK_LISTED, LOCK_VISIBLE, QUEUE_VISIBLE};
@@ -21,7 +20,7 @@ use wire::{Detail, Kind, WireError, locks};
 
 /// The body of the reply to `ask`, as a principal with these rights may see it.
 pub fn reply(rights: &Rights, ask: ReadAsk<'_>, body: Vec<u8>) -> Vec<u8> {
-    match listed_by(ask.kind).filter(|verbs| !rights.allows_all(*verbs) && is_applied()) {
+    match listed_by(ask.kind).filter(|verbs| !rights.allows_all(*verbs)) {
         None => body,
         Some(verbs) => Filter { rights, verbs }
             .reply(ask.kind, &body)
@@ -31,7 +30,7 @@ pub fn reply(rights: &Rights, ask: ReadAsk<'_>, body: Vec<u8>) -> Vec<u8> {
 
 /// A deadlock error's detail, with the members blanked whose locks the principal may not see. Other details name nothing.
 pub fn detail<'a>(rights: &Rights, detail: &Detail<'a>) -> Option<Detail<'a>> {
-    Filter { rights, verbs: LOCK_VISIBLE }.cycle(detail).filter(|_| is_applied())
+    Filter { rights, verbs: LOCK_VISIBLE }.cycle(detail)
 }
 
 /// The verbs that make a row visible, if the request's reply lists names.
@@ -72,9 +71,9 @@ impl Filter<'_> {
                 LockRows { rows, ..page }.encode(&mut out);
             }
             LockJournal::KIND => {
-                let past = LockPast::decode(body)?;
-                self.history(Rows::read(past.told, past.rows)?, rows);
-                LockPast { rows, ..past }.encode(&mut out);
+                let history = LockPast::decode(body)?;
+                self.history(Rows::read(history.told, history.rows)?, rows);
+                LockPast { rows, ..history }.encode(&mut out);
             }
             QueueList::KIND => {
                 let page = QueueRows::decode(body)?;
@@ -117,9 +116,9 @@ impl Filter<'_> {
                 all.iter().filter(|it| self.shows(it.name)).for_each(|it| it.write(rows));
             }
             Rows::Broken(all) => {
-                for Deadlock { ended_ms, circle } in all {
-                    if let Some(circle) = self.cycle(&circle).filter(has_named_member) {
-                        Deadlock { ended_ms, circle }.write(rows);
+                for Deadlock { ended_ms, circle: cycle } in all {
+                    if let Some(cycle) = self.cycle(&cycle).filter(has_named_member) {
+                        Deadlock { ended_ms, circle: cycle }.write(rows);
                     }
                 }
             }
@@ -139,8 +138,4 @@ impl Filter<'_> {
 
 fn has_named_member(cycle: &Detail<'_>) -> bool {
     matches!(cycle, Detail::Circle { members, .. } if members.iter().any(|it| !it.lock.is_empty()))
-}
-
-fn is_applied() -> bool {
-    !mutant::on(Mutant::AuthListingUnfiltered)
 }

@@ -11,7 +11,7 @@ use wire::peer::PEER_FIRST;
 
 /// The latencies of one engine.
 pub struct Latencies {
-    /// When this turn is.
+    /// The time of the current loop iteration.
     pub now: Time,
     by_kind: Vec<Latency>,
 }
@@ -23,18 +23,19 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// Somebody is answered.
+    /// Records the latency of a request that is answered now.
     #[inline]
     pub fn count(&mut self, caller: &Caller) {
-        let Some(Latency { steps, sum }) = self.by_kind.get_mut(usize::from(caller.kind.0)) else {
+        let Some(Latency { buckets, sum }) = self.by_kind.get_mut(usize::from(caller.kind.0))
+        else {
             return;
         };
         let took_us = self.now.0.saturating_sub(caller.since.0) / 1_000;
-        steps[((u64::BITS - took_us.leading_zeros()) as usize).min(steps.len() - 1)] += 1;
+        buckets[((u64::BITS - took_us.leading_zeros()) as usize).min(buckets.len() - 1)] += 1;
         *sum = sum.wrapping_add(took_us);
     }
 
-    /// Those of the kinds that were asked for.
+    /// The histograms that are not empty.
     pub fn status(&self) -> Vec<(Kind, Latency)> {
         let all = (0..).map(Kind).zip(&self.by_kind);
         all.filter(|(_, it)| **it != Latency::default())

@@ -7,7 +7,6 @@
 //! release or renew something have a bucket of their own.
 
 use crate::limits::{QUOTA_RESERVE_FACTOR, QUOTA_RESERVE_REQUESTS, QUOTA_RETRY_MS_MAX};
-use crate::mutant::{self, Mutant};
 use crate::time::Time;
 use wire::auth::Quota;
 use wire::cache::ops::Keyed;
@@ -86,7 +85,7 @@ impl Rates {
     /// Whether any rate is limited.
     #[inline]
     pub(super) fn is_limited(&self) -> bool {
-        self.requests.price | self.bytes.price != 0 && are_enforced()
+        self.requests.price | self.bytes.price != 0
     }
 
     /// Charges a request of this size. Returns whether its reply must be charged too. A refused request costs nothing.
@@ -132,7 +131,7 @@ impl Rates {
 /// Whether a request releases or renews something, or finds the leader for that. Other principals may be waiting for it.
 #[inline]
 fn is_reserved(facts: &Facts) -> bool {
-    (facts.gives_back || renews(facts.kind())) && !mutant::on(Mutant::QuotaStarvesReleases)
+    facts.gives_back || renews(facts.kind())
 }
 
 #[inline]
@@ -152,10 +151,6 @@ fn renews(kind: Kind) -> bool {
             | PushesRead::KIND
             | LayoutFollow::KIND
     )
-}
-
-fn are_enforced() -> bool {
-    !mutant::on(Mutant::QuotaRateIgnored)
 }
 
 #[cfg(test)]

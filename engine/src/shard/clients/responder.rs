@@ -3,21 +3,20 @@
 //! A reply is one frame. It returns the credit of its request, and is dropped if the connection has closed. A
 //! notification answers no request, and is sent within the credit of its subscription.
 
-use super::caller::{Caller, Marks};
+use super::caller::{Caller, CallerFlags};
 use super::connections::Conns;
 use super::filter;
 use crate::audit::{Event, Outcome};
 use crate::effects::Outbox;
 use crate::ids::{Index, NodeId};
 use crate::level::Level;
-use crate::mutant::{self, Mutant};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use wire::auth::{Credential, Denial, Need, Scope};
 use wire::cache::Fetched;
+use wire::cache::put_value;
 use wire::limits::{DETAIL_BYTES_MAX, ERROR_TEXT_BYTES_MAX};
-use wire::lines::put_value;
 use wire::message::{
     Alive, CacheCopy, CacheLines, Delivery, DetailedError, Done, Error, ShardLayout, Value,
 };
@@ -25,10 +24,10 @@ use wire::queues::Label;
 use wire::text::Readable;
 use wire::{Code, Detail, Header, Kind, Request};
 
-/// Where to go instead, and when.
+/// Advice in an error on where and when to retry.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Hint {
-    /// The node to go to; none = not known.
+    /// The node at which to retry, if known.
     pub node: Option<NodeId>,
     /// The engine of that node.
     pub engine: u32,
@@ -37,7 +36,7 @@ pub struct Hint {
 }
 
 impl Hint {
-    /// Nothing to say.
+    /// No advice.
     pub const NONE: Hint = Hint { node: None, engine: 0, retry_ms: 0 };
 
     /// Try again here, after some milliseconds.
@@ -74,9 +73,9 @@ impl<'a> Responder<'a> {
         Responder { conns, outbox }
     }
 
-    /// Whether an answer with a value of so many bytes may be given now; if not, when its reader has read.
-    pub fn takes(&mut self, to: Caller, bytes: usize) -> bool {
-        self.conns.takes(to.conn, self.outbox.waiting(to.conn.index), bytes)
+    /// True if a reply with a value of this size may be sent now. Otherwise it must be deferred.
+    pub fn admits_reply(&mut self, to: Caller, bytes: usize) -> bool {
+        self.conns.admits_reply(to.conn, self.outbox.waiting(to.conn.index), bytes)
     }
 
     /// Answers with a frame of `kind`.
@@ -92,33 +91,33 @@ impl<'a> Responder<'a> {
         refusal: Option<Code>,
         body: impl FnOnce(&mut Vec<u8>),
     ) {
-        if !self.conns.settle(to) {
+        if !self.conns.return_credit(to) {
             self.conns.observe(to, refusal, 0);
-            return self.conns.timings.on_forsaken(to);
+            return self.conns.timings.on_abandoned(to);
         }
         self.conns.latencies.count(&to);
         self.conns.timings.on_answered(self.conns.latencies.now, to, refusal);
         let out = self.outbox.to(to.conn.index);
         let start = out.len();
         wire::frame(out, &Header::new(kind, to.request), body);
-        if to.has(Marks::OBSERVED) {
+        if to.has(CallerFlags::OBSERVED) {
             self.conns.observe(to, refusal, out.len() - start);
         }
     }
 
-    /// The call did something.
+    /// Replies that a call succeeded.
     pub fn done(&mut self, to: Caller, token: u64, index: Index) {
         self.reply(to, Done::KIND, |b| Done { token, index: index.0 }.encode(b));
     }
 
-    /// The request was refused.
+    /// Refuses a request.
     pub fn error(&mut self, to: Caller, code: Code, hint: Hint) {
         let error = Error { code: self.conns.code_for(to, code).number(), ..refusal(code, hint) };
         self.answer(to, Error::KIND, Some(code), |b| error.encode(b));
     }
 
-    /// The request was refused, for how things stood. Who speaks an older version of the protocol is told no more than
-    /// the code.
+    /// Refuses a request, with a detail about the state that caused the error. A client of an older protocol version
+    /// gets only the code.
     pub fn detailed_error(&mut self, to: Caller, code: Code, detail: &Detail<'_>) {
         if !self.conns.reads_details(to.conn) {
             return self.error(to, code, Hint::NONE);
@@ -133,16 +132,16 @@ impl<'a> Responder<'a> {
         self.answer(to, DetailedError::KIND, Some(code), |b| error.encode(b));
     }
 
-    /// Sends what answers nothing: it carries the id of the request that subscribed to it.
-    pub fn push(&mut self, to: Caller, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
+    /// Sends a notification, which carries the id of the request that subscribed to it.
+    pub fn notify(&mut self, to: Caller, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
         if self.conns.is_open(to.conn) {
             wire::frame(self.outbox.to(to.conn.index), &Header::new(kind, to.request), body);
         }
     }
 
-    /// Sends a new layout to every follower.
+    /// Sends a new layout to every client that follows splits.
     pub fn announce(&mut self, layout: ShardLayout) {
-        for (conn, request) in self.conns.followers.following().filter(|_| announces()) {
+        for (conn, request) in self.conns.followers.following() {
             let header = Header::new(ShardLayout::KIND, request);
             wire::frame(self.outbox.to(conn.index), &header, |b| layout.encode(b));
         }
@@ -156,12 +155,12 @@ impl<'a> Responder<'a> {
         self.error_with(to, Code::Busy, Hint::retry(20), text);
     }
 
-    /// A subscription has ended.
-    pub fn push_error(&mut self, to: Caller, code: Code) {
-        self.push(to, Error::KIND, |b| refusal(code, Hint::NONE).encode(b));
+    /// Ends a subscription with an error.
+    pub fn notify_error(&mut self, to: Caller, code: Code) {
+        self.notify(to, Error::KIND, |b| refusal(code, Hint::NONE).encode(b));
     }
 
-    /// The request exists from a level on that is above the group's.
+    /// Refuses a request that needs a higher feature level than the shard's.
     pub fn level_too_low(&mut self, to: Caller, needs: Level, group: Level) {
         let text = format!(
             "the request needs feature level {needs}, and this shard is at level {group}; nothing was done. Upgrade every node, and start none with --level-max below {needs}: the cluster then goes up by itself (tercet cluster status shows how far it is)"
@@ -172,35 +171,38 @@ impl<'a> Responder<'a> {
         self.answer(to, Error::KIND, Some(Code::LevelTooLow), |b| error.encode(b));
     }
 
-    /// The value of a line or a lock.
+    /// Replies with the value of a cache entry or a lock.
     pub fn value(&mut self, to: Caller, version: u64, value: &[u8]) {
-        assert!(version > 0 || value.is_empty(), "what is there has a version");
+        assert!(version > 0 || value.is_empty(), "an existing value has a version");
         self.reply(to, Value::KIND, |b| Value { version, value }.encode(b));
     }
 
-    /// A line, of which a copy may be used for so long; 0 = none is to be kept.
-    pub fn copy(&mut self, to: Caller, version: u64, keep_ms: u64, value: &[u8]) {
+    /// Replies with an entry that a near cache may keep for `keep_ms`; 0 means that it must not be cached.
+    pub fn cacheable_entry(&mut self, to: Caller, version: u64, keep_ms: u64, value: &[u8]) {
         assert!(version > 0 || value.is_empty(), "only a missing key has no version");
         self.reply(to, CacheCopy::KIND, |b| CacheCopy { version, keep_ms, value }.encode(b));
     }
 
-    /// Several lines. False: they are large, and enough is on its way.
-    pub fn lines(&mut self, to: Caller, mark: u64, lines: &[(u64, &[u8])]) -> bool {
-        assert!(lines.iter().all(|(version, _)| *version <= mark), "the mark is not before them");
-        if !self.takes(to, lines.iter().map(|(_, value)| value.len()).sum()) {
+    /// Replies with several cache entries. False if the reply is large and must be deferred.
+    pub fn entries(&mut self, to: Caller, mark: u64, entries: &[(u64, &[u8])]) -> bool {
+        assert!(
+            entries.iter().all(|(version, _)| *version <= mark),
+            "no version exceeds the watermark"
+        );
+        if !self.admits_reply(to, entries.iter().map(|(_, value)| value.len()).sum()) {
             return false;
         }
         let mut rows = Vec::new();
-        lines.iter().for_each(|(version, value)| put_value(&mut rows, *version, value));
+        entries.iter().for_each(|(version, value)| put_value(&mut rows, *version, value));
         self.reply(to, CacheLines::KIND, |b| CacheLines { mark, rows: &rows }.encode(b));
         true
     }
 
-    /// Several entries with their TTLs. False if they are large, and the client has enough to read.
+    /// Replies with several entries and their TTLs. False if the reply is large and must be deferred.
     pub fn fetched(&mut self, to: Caller, mark: u64, entries: &[Fetched<'_>]) -> bool {
-        assert!(entries.iter().all(|it| it.version <= mark), "the mark is not before them");
+        assert!(entries.iter().all(|it| it.version <= mark), "no version exceeds the watermark");
         let bytes = entries.iter().map(Fetched::encoded_bytes).sum();
-        if !self.takes(to, bytes) {
+        if !self.admits_reply(to, bytes) {
             return false;
         }
         let mut rows = Vec::with_capacity(bytes);
@@ -209,7 +211,7 @@ impl<'a> Responder<'a> {
         true
     }
 
-    /// A popped message.
+    /// Replies with a popped message.
     #[inline]
     pub fn delivery(&mut self, to: Caller, label: &Label<'_>, payload: &[u8]) {
         let Label { id, delivery, priority, .. } = *label;
@@ -218,7 +220,7 @@ impl<'a> Responder<'a> {
         self.reply(to, Delivery::KIND, |b| message.encode(b));
     }
 
-    /// The shards in which a session lives.
+    /// Replies to a heartbeat with the shards in which the session is alive.
     pub fn alive(&mut self, to: Caller, shards: &[u8]) {
         assert!(shards.len().is_multiple_of(4), "each shard is a u32");
         self.reply(to, Alive::KIND, |b| Alive { shards }.encode(b));
@@ -335,7 +337,7 @@ impl Responder<'_> {
     #[cold]
     #[must_use]
     pub fn audited(&mut self, to: Caller, target: String) -> Caller {
-        assert!(!to.has(Marks::AUDITED), "a request is audited once");
+        assert!(!to.has(CallerFlags::AUDITED), "a request is audited once");
         let event = self.event(to, target, Outcome::Unknown);
         self.conns.trail.begin(to, event)
     }
@@ -352,10 +354,6 @@ impl Responder<'_> {
             skipped: 0,
         }
     }
-}
-
-fn announces() -> bool {
-    !mutant::on(Mutant::SplitNotAnnounced)
 }
 
 fn refusal(code: Code, hint: Hint) -> Error<'static> {

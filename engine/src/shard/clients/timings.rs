@@ -3,8 +3,8 @@
 //! # How it works
 //!
 //! Nearly every request arrives whole and is proposed in one loop iteration, and is answered in the iteration that
-//! commits it. Its [`Caller`] has all that is needed to time it: the arrival time and the [`Course`]. Such a request
-//! needs no row here, and costs a few comparisons. Any other request is *followed*: it gets a row when it leaves that
+//! commits it. Its [`Caller`] has all that is needed to time it: the arrival time and the [`TimingState`]. Such a request
+//! needs no row here, and costs a few comparisons. Any other request is *tracked*: it gets a row when it leaves that
 //! fast path. A traced request gets its row on arrival.
 //!
 //! # Invariants
@@ -30,104 +30,110 @@ use wire::random::Random;
 use wire::request::{Facts, Family};
 use wire::{Code, Request};
 
-/// What is known of where a request's time goes.
+/// A request's progress, as far as its timing needs it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Course {
-    /// It was whole in the turn that brought it, and is not proposed.
-    Came,
-    /// It was proposed in that turn too.
+pub enum TimingState {
+    /// The request arrived within one loop iteration, and is not proposed.
+    Arrived,
+    /// The request arrived and was proposed in the same loop iteration.
     Proposed,
-    /// It has a row.
-    Followed,
-    /// It is not timed.
+    /// The request has a row in [`Timings`].
+    Tracked,
+    /// The request is not timed.
     Untimed,
 }
 
-struct Followed {
-    whose: (ConnId, u64),
+struct Tracked {
+    request_key: (ConnId, u64),
     timing: Timing,
 }
 
 /// The timings of one engine.
 pub struct Timings {
-    /// In nanoseconds; the largest number: nothing is slow.
+    /// The threshold for a slow request, in nanoseconds; `u64::MAX` disables it.
     slow_after_ns: u64,
     traced: Traced,
-    /// A stream of its own, which shifts no other draw.
-    chance: Random,
-    rows: HashTable<Followed>,
-    /// Clients choose their requests' ids.
+    /// A separate RNG for sampling, so that tracing changes no other random draw.
+    rng: Random,
+    rows: HashTable<Tracked>,
+    /// The hash key, which is secret because clients choose request ids.
     secret: Secret,
-    /// Those that were answered in this turn.
+    /// The slow or traced requests that were answered in this loop iteration.
     done: Vec<Timing>,
 }
 
 impl Default for Timings {
-    /// They note nothing, so they draw nothing and hash nothing.
+    /// Timings that record nothing, and so use neither their seed nor their secret.
     fn default() -> Timings {
         Timings::new(Observed::NOTHING, 0, Secret::new([0; 16]))
     }
 }
 
 impl Timings {
-    /// Nobody is followed yet.
+    /// Creates timings for the requests that `observed` selects.
     pub fn new(observed: Observed, seed: u64, secret: Secret) -> Timings {
-        assert!(observed.traced != Traced::CarriersAndOneIn(0), "a chance is one in some");
-        assert!(observed.slow_after != Some(Duration::ZERO), "what is quick is not slow");
+        assert!(
+            observed.traced != Traced::CarriersAndOneIn(0),
+            "a sampling rate is one in at least one"
+        );
+        assert!(
+            observed.slow_after != Some(Duration::ZERO),
+            "the threshold for slow requests is positive"
+        );
         let never = Time::MAX.since(Time::ZERO);
         Timings {
             slow_after_ns: (Time::ZERO + observed.slow_after.unwrap_or(never)).0,
             traced: observed.traced,
-            chance: Random::new(seed ^ 0x7472_6163_6573_0000),
+            rng: Random::new(seed ^ 0x7472_6163_6573_0000),
             rows: HashTable::new(),
             secret,
             done: Vec::new(),
         }
     }
 
-    /// A request is whole. `id` is its header's trace id.
+    /// Notes that a request has arrived completely. `id` is its header's trace id.
     #[inline]
-    pub fn on_frame(&mut self, now: Time, caller: Caller, id: &[u8; 16]) -> Course {
+    pub fn on_frame(&mut self, now: Time, caller: Caller, id: &[u8; 16]) -> TimingState {
         if self.traced == Traced::None && caller.since == now {
-            return Course::Came;
+            return TimingState::Arrived;
         }
-        self.consider(now, caller, id)
+        self.begin_tracking(now, caller, id)
     }
 
-    /// It is in the log.
+    /// Notes that a request was appended to the log.
     #[inline]
     pub fn on_proposed(&mut self, now: Time, caller: Caller) -> Caller {
-        if caller.course == Course::Came && caller.since == now {
-            return Caller { course: Course::Proposed, ..caller };
+        if caller.timing_state == TimingState::Arrived && caller.since == now {
+            return Caller { timing_state: TimingState::Proposed, ..caller };
         }
-        Caller { course: self.enter(now, caller, TimePart::Commit, None), ..caller }
+        Caller { timing_state: self.enter(now, caller, TimePart::Commit, None), ..caller }
     }
 
-    /// Its entry is committed, and applied now.
+    /// Notes that a request's entry is committed, and is being applied.
     #[inline]
     pub fn on_applied(&mut self, now: Time, caller: Caller, entry: (GroupId, Index)) -> Caller {
         if !self.is_notable(now, &caller) {
             return caller;
         }
-        Caller { course: self.enter(now, caller, TimePart::Apply, Some(entry)), ..caller }
+        Caller { timing_state: self.enter(now, caller, TimePart::Apply, Some(entry)), ..caller }
     }
 
-    /// It waits in the state, as it asked to.
+    /// Notes that a request begins a wait that it asked for, in the state machine.
     #[inline]
     pub fn on_waiting(caller: Caller) -> Caller {
-        if caller.course == Course::Followed {
+        if caller.timing_state == TimingState::Tracked {
             caller
         } else {
-            Caller { course: Course::Untimed, ..caller }
+            Caller { timing_state: TimingState::Untimed, ..caller }
         }
     }
 
-    /// Its outcome is known, and its answer has to wait.
+    /// Notes that a request's outcome is known, but its reply is deferred.
     pub fn on_deferred(&mut self, now: Time, caller: Caller) -> Caller {
-        Caller { course: self.enter(now, caller, TimePart::Reply, None), ..caller }
+        Caller { timing_state: self.enter(now, caller, TimePart::Reply, None), ..caller }
     }
 
-    /// It is answered, or refused.
+    /// Notes that a request is answered or refused.
     #[inline]
     pub fn on_answered(&mut self, now: Time, caller: Caller, refusal: Option<Code>) {
         if self.is_notable(now, &caller) {
@@ -135,19 +141,19 @@ impl Timings {
         }
     }
 
-    /// It will never be answered.
-    pub fn on_forsaken(&mut self, caller: Caller) {
+    /// Drops the row of a request that will never be answered.
+    pub fn on_abandoned(&mut self, caller: Caller) {
         self.take_row(caller);
     }
 
-    /// Nor will any request of this connection.
+    /// Drops the rows of a closed connection.
     pub fn on_closed(&mut self, conn: ConnId) {
         if !self.rows.is_empty() {
-            self.rows.retain(|row| row.whose.0 != conn);
+            self.rows.retain(|row| row.request_key.0 != conn);
         }
     }
 
-    /// Hands over those that were answered.
+    /// Moves the timings of answered requests to `timings`.
     #[inline]
     pub fn drain_into(&mut self, timings: &mut Vec<Timing>) {
         if !self.done.is_empty() {
@@ -157,35 +163,35 @@ impl Timings {
 
     #[inline]
     fn is_notable(&self, now: Time, caller: &Caller) -> bool {
-        caller.course == Course::Followed
+        caller.timing_state == TimingState::Tracked
             || now.0.wrapping_sub(caller.since.0) >= self.slow_after_ns
     }
 
-    fn seeks_slow(&self) -> bool {
+    fn detects_slow(&self) -> bool {
         self.slow_after_ns != u64::MAX
     }
 
-    /// Follows a request from its arrival, if it is traced or took several turns to arrive.
+    /// Tracks a request from its arrival, if it is traced or took several loop iterations to arrive.
     #[inline(never)]
-    fn consider(&mut self, now: Time, caller: Caller, id: &[u8; 16]) -> Course {
+    fn begin_tracking(&mut self, now: Time, caller: Caller, id: &[u8; 16]) -> TimingState {
         assert!(caller.since <= now, "a request is whole after it began");
-        assert!(caller.course == Course::Came, "a request arrives once");
-        let Some(facts) = timed(&caller) else { return Course::Untimed };
+        assert!(caller.timing_state == TimingState::Arrived, "a request arrives once");
+        let Some(facts) = timed(&caller) else { return TimingState::Untimed };
         let trace = match self.traced {
             Traced::None => Trace::None,
             _ if *id != [0; 16] => Trace::Given(*id),
-            Traced::CarriersAndOneIn(n) if self.chance.u32(..n) == 0 => Trace::Sampled,
+            Traced::CarriersAndOneIn(n) if self.rng.u32(..n) == 0 => Trace::Sampled,
             Traced::Carriers | Traced::CarriersAndOneIn(_) => Trace::None,
         };
-        if trace == Trace::None && (caller.since == now || !self.seeks_slow()) {
-            return Course::Came;
+        if trace == Trace::None && (caller.since == now || !self.detects_slow()) {
+            return TimingState::Arrived;
         }
         let mut timing = Timing::new(facts, caller.since, now);
         timing.trace = trace;
         self.put_row(caller, timing)
     }
 
-    /// Notes that a request comes to a part, and follows it from here on.
+    /// Notes that a request enters the phase `part`, and tracks the request from here on.
     #[cold]
     fn enter(
         &mut self,
@@ -193,8 +199,8 @@ impl Timings {
         caller: Caller,
         part: TimePart,
         entry: Option<(GroupId, Index)>,
-    ) -> Course {
-        let Some(mut timing) = self.take_timing(caller) else { return Course::Untimed };
+    ) -> TimingState {
+        let Some(mut timing) = self.take_timing(caller) else { return TimingState::Untimed };
         assert!(timing.ended <= now, "time does not go back");
         timing.enter(now, part);
         timing.entry = timing.entry.or(entry);
@@ -207,49 +213,53 @@ impl Timings {
         assert!(timing.ended <= now, "time does not go back");
         timing.enter(now, TimePart::Reply);
         timing.refusal = refusal;
-        timing.is_slow = timing.unasked() >= Duration::from_nanos(self.slow_after_ns);
+        timing.is_slow = timing.latency_without_wait() >= Duration::from_nanos(self.slow_after_ns);
         if timing.is_slow || timing.trace != Trace::None {
             self.done.push(timing);
         }
     }
 
-    /// What is known of a request's time: its row, or what its course says.
+    /// Takes a request's timing from its row, or reconstructs it from the caller's [`TimingState`].
     fn take_timing(&mut self, caller: Caller) -> Option<Timing> {
-        match caller.course {
-            Course::Followed => self.take_row(caller),
-            Course::Came | Course::Proposed if self.seeks_slow() => {
+        match caller.timing_state {
+            TimingState::Tracked => self.take_row(caller),
+            TimingState::Arrived | TimingState::Proposed if self.detects_slow() => {
                 let mut timing = Timing::new(timed(&caller)?, caller.since, caller.since);
-                if caller.course == Course::Proposed {
+                if caller.timing_state == TimingState::Proposed {
                     timing.enter(caller.since, TimePart::Commit);
                 }
                 Some(timing)
             }
-            Course::Came | Course::Proposed | Course::Untimed => None,
+            TimingState::Arrived | TimingState::Proposed | TimingState::Untimed => None,
         }
     }
 
     fn take_row(&mut self, caller: Caller) -> Option<Timing> {
-        if caller.course != Course::Followed {
+        if caller.timing_state != TimingState::Tracked {
             return None;
         }
-        let whose = (caller.conn, caller.request);
-        let found = self.rows.find_entry(hash(&self.secret, whose), |row| row.whose == whose);
+        let request_key = (caller.conn, caller.request);
+        let found = self
+            .rows
+            .find_entry(hash(&self.secret, request_key), |row| row.request_key == request_key);
         Some(found.ok()?.remove().0.timing)
     }
 
-    /// Of two open requests to which a client gave one id, the second is not timed.
-    fn put_row(&mut self, caller: Caller, timing: Timing) -> Course {
-        let (secret, whose) = (self.secret, (caller.conn, caller.request));
-        let key = hash(&secret, whose);
-        if self.rows.find(key, |row| row.whose == whose).is_some() {
-            return Course::Untimed;
+    /// Inserts a request's row. If two open requests of a connection have the same id, the second is not timed.
+    fn put_row(&mut self, caller: Caller, timing: Timing) -> TimingState {
+        let (secret, request_key) = (self.secret, (caller.conn, caller.request));
+        let key = hash(&secret, request_key);
+        if self.rows.find(key, |row| row.request_key == request_key).is_some() {
+            return TimingState::Untimed;
         }
-        self.rows.insert_unique(key, Followed { whose, timing }, |row| hash(&secret, row.whose));
-        Course::Followed
+        self.rows.insert_unique(key, Tracked { request_key, timing }, |row| {
+            hash(&secret, row.request_key)
+        });
+        TimingState::Tracked
     }
 }
 
-/// What is known of a request's kind, if it is one that a shard answers: only those are timed.
+/// The facts of a request's kind, if a shard answers that kind. Other requests are not timed.
 fn timed(caller: &Caller) -> Option<&'static Facts> {
     let facts = Request::facts_of(caller.kind)?;
     (!matches!(facts.family, Family::Connection | Family::Admin)).then_some(facts)

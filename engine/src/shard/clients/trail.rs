@@ -3,7 +3,7 @@
 //! An administrative request is noted when it arrives at the leader, and reported with the outcome of its reply. Denials are
 //! sampled, because any client can cause them at will: the events and their `skipped` counts add up to all denials.
 
-use super::caller::{Caller, Marks};
+use super::caller::{Caller, CallerFlags};
 use crate::audit::{Event, Outcome};
 use crate::ids::ConnId;
 use crate::limits::AUDIT_DENIALS_PER_SECOND_MAX;
@@ -14,7 +14,7 @@ use wire::Code;
 
 /// The events that are ready, and the requests that await their outcome.
 #[derive(Default)]
-pub struct Trail {
+pub struct AuditTrail {
     ready: Vec<Event>,
     unanswered: BTreeMap<(ConnId, u64), Event>,
     /// The end of the current second of sampling, and the number of denials reported in it.
@@ -23,7 +23,7 @@ pub struct Trail {
     left_out: Option<Event>,
 }
 
-impl Trail {
+impl AuditTrail {
     /// Notes a request, and returns its caller with the mark for that. If an unanswered request has the same id, their outcomes could
     /// be confused, so this one is reported at once with an unknown outcome.
     pub fn begin(&mut self, caller: Caller, event: Event) -> Caller {
@@ -33,12 +33,15 @@ impl Trail {
             return caller;
         };
         place.insert(event);
-        caller.with(Marks::AUDITED)
+        caller.with(CallerFlags::AUDITED)
     }
 
     /// Reports a noted request with its reply. One that did nothing and will be sent again is not reported.
     pub fn end(&mut self, caller: Caller, refusal: Option<Code>) {
-        assert!(caller.has(Marks::AUDITED), "another request with the same id must not end it");
+        assert!(
+            caller.has(CallerFlags::AUDITED),
+            "another request with the same id must not end it"
+        );
         let Some(event) = self.unanswered.remove(&(caller.conn, caller.request)) else { return };
         let outcome = match refusal {
             None => Outcome::Done,
@@ -50,7 +53,7 @@ impl Trail {
         self.ready.push(Event { outcome, ..event });
     }
 
-    /// Reports a denial, unless this second has had its share.
+    /// Reports a denial, unless this second's limit is reached.
     pub fn deny(&mut self, now: Time, event: Event) {
         assert!(matches!(event.outcome, Outcome::Denied(_)), "only denials are sampled");
         let skipped = self.left_out.take().map_or(0, |earlier| earlier.skipped + 1);

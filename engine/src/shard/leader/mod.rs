@@ -53,7 +53,7 @@ impl Leader {
         base.with(replica).begin_outage(step);
         Leader {
             base,
-            outbox: Outbox::new(&replica.state),
+            outbox: Outbox::default(),
             watches: Watches::new(replica.machine.secret),
             services: Services::new(replica, step.now, counters),
             principals: Principals::new(replica),
@@ -76,13 +76,13 @@ impl Leader {
         while let Some(awaited) = self.services.next_released(step.now) {
             self.propose_staged(replica, step, awaited);
         }
-        self.keep_stage(replica, step);
-        self.base.with(replica).keep_outage(step);
-        self.base.with(replica).keep_time(step);
+        self.maintain_stage(replica, step);
+        self.base.with(replica).advance_outage(step);
+        self.base.with(replica).propose_due_entries(step);
         if let Some(awaited) = self.services.before_flush(&mut self.base.with(replica), step) {
             self.propose_staged(replica, step, awaited);
         }
-        self.base.with(replica).keep_balance(step);
+        self.base.with(replica).balance_leadership(step);
     }
 
     /// Notes that a batch of entries was applied.
@@ -106,8 +106,8 @@ impl Leader {
     pub fn is_busy(&self, replica: &Replica) -> bool {
         let Base { reads, deferred, outage, .. } = &self.base;
         replica.preferred() != replica.node
-            || replica.is_to_resign()
-            || replica.state.has_mail()
+            || replica.should_resign()
+            || replica.state.has_outbox_messages()
             || !reads.is_empty()
             || !deferred.is_empty()
             || outage.is_pending()

@@ -18,15 +18,14 @@
 //! - Only applied messages are sent, and only applied messages are acknowledged.
 //! - One batch per receiving shard is in flight at a time.
 //! - Nothing is sent below [`Level::OUTBOX`], so an older build never receives a cross-shard message.
-//! - Messages of topics are not accepted below [`Level::INCARNATIONS`], where they would have no effect.
+//! - Messages of topics are not accepted below [`Level::TOPIC_INCARNATIONS`], where they would have no effect.
 
 use super::base::Context;
 use crate::entry::kind;
 use crate::ids::{GroupId, Index};
 use crate::level::Level;
-use crate::limits::{MAIL_BATCH_BYTES_MAX, MAIL_BATCH_MAX, MAIL_BYTES_MAX};
-use crate::machine::is_topic_mail;
-use crate::mutant::{self, Mutant};
+use crate::limits::{OUTBOX_BATCH_BYTES_MAX, OUTBOX_BATCH_MAX, OUTBOX_MESSAGE_BYTES_MAX};
+use crate::machine::is_topic_control_message;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
 use crate::time::{Duration, Elapsed, Time};
@@ -36,9 +35,9 @@ use wire::bytes::{Put, Reader, u32_bytes};
 use wire::peer::{Mail, MailTaken};
 use wire::queues::Row;
 
-/// How long a leader waits before it sends mail again.
+/// The interval at which unacknowledged messages are sent again.
 const SEND_AGAIN: Duration = Duration::from_millis(100);
-/// How long it waits when there was no room in the turn.
+/// The delay before a retry when the loop iteration had no room.
 const SEND_LATER: Duration = Duration::from_millis(5);
 
 /// The leader's progress in sending and accepting cross-shard messages. The messages are in the state machine.
@@ -46,203 +45,192 @@ const SEND_LATER: Duration = Duration::from_millis(5);
 pub struct Outbox {
     /// For each receiver: the number of the first message of the last batch, and when to send it again.
     sent: BTreeMap<GroupId, (u64, Time)>,
-    /// For each sender: the one entry in flight that accepts its messages, and the number of the last of them.
-    takes: BTreeMap<GroupId, (Index, u64)>,
+    /// For each sender: the one entry in flight that accepts its messages.
+    accepting: BTreeMap<GroupId, Index>,
     /// For each receiver: the last entry that was proposed to remove acknowledged messages. One is in flight at a time.
-    forgets: BTreeMap<GroupId, Index>,
+    removing: BTreeMap<GroupId, Index>,
     /// Senders that repeated messages which are already accepted. They are acknowledged again.
-    asked: Vec<GroupId>,
+    to_acknowledge: Vec<GroupId>,
     /// The last entry that was proposed to write the topics' messages. One is in flight at a time.
-    tends: Option<Index>,
+    topics_proposed: Option<Index>,
     /// The time at which the next such entry is due.
-    tend_at: Option<Time>,
+    topics_due_at: Option<Time>,
 }
 
 impl Outbox {
-    /// The state of a new leader, which has sent nothing yet.
-    pub fn new(state: &State) -> Outbox {
-        let mut outbox = Outbox::default();
-        if !is_found_mail_sent() {
-            outbox.sent.extend(state.mail_waiting().map(|(to, first)| (to, (first, Time::MAX))));
-        }
-        outbox
-    }
-
-    /// When mail is written, or sent again.
+    /// The next time at which topics write their messages, or a batch is sent again.
     #[inline]
     pub fn wake_at(&self) -> Time {
-        // Mostly none waits.
-        let again = if self.sent.is_empty() { Time::MAX } else { self.first_again() };
-        self.tend_at.map_or(again, |at| at.min(again))
+        // Usually no batch is in flight.
+        let again = if self.sent.is_empty() { Time::MAX } else { self.next_resend() };
+        self.topics_due_at.map_or(again, |at| at.min(again))
     }
 
     #[cold]
-    fn first_again(&self) -> Time {
+    fn next_resend(&self) -> Time {
         self.sent.values().map(|(_, again)| *again).min().unwrap_or(Time::MAX)
     }
 
     /// Acknowledges the messages that were accepted here, sends those in the outbox, and has topics write theirs.
     #[inline]
     pub fn relay(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        let Outbox { sent, takes, asked, .. } = &*self;
-        // Mostly there is none.
-        let idle = takes.is_empty() && asked.is_empty() && sent.is_empty();
-        if !idle || cx.replica.state.has_mail() {
-            self.carry_mail(cx, step);
+        let Outbox { sent, accepting, to_acknowledge, .. } = &*self;
+        // Usually there are no cross-shard messages.
+        let idle = accepting.is_empty() && to_acknowledge.is_empty() && sent.is_empty();
+        if !idle || cx.replica.state.has_outbox_messages() {
+            self.relay_messages(cx, step);
         }
-        self.tend_at =
-            cx.replica.state.topics_due().and_then(|due| self.tend_topics(cx, step, due));
+        self.topics_due_at =
+            cx.replica.state.topics_due().and_then(|due| self.propose_topics(cx, step, due));
     }
 
-    /// Proposes that topics write their mail, if it is due. Returns when to look again.
+    /// Proposes that topics write their messages to the outbox, if that is due. Returns when to check again.
     #[cold]
-    fn tend_topics(
+    fn propose_topics(
         &mut self,
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         due: Elapsed,
     ) -> Option<Time> {
-        if self.tends > Some(cx.replica.applied) {
+        if self.topics_proposed > Some(cx.replica.applied) {
             return None;
         }
         if cx.replica.raft.clock(step.now) < due {
             return Some(cx.replica.raft.clock_moment(due));
         }
-        self.tends = cx.propose_own(step, kind::TOPICS, &u32_bytes(step.shared.birth_shards));
-        // The next turn sends the entry.
-        Some(if self.tends.is_some() { step.now } else { step.now + SEND_LATER })
+        self.topics_proposed =
+            cx.propose_own(step, kind::TOPICS, &u32_bytes(step.shared.bootstrap_shards));
+        // The next loop iteration flushes the entry.
+        Some(if self.topics_proposed.is_some() { step.now } else { step.now + SEND_LATER })
     }
 
     #[cold]
-    fn carry_mail(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        if !self.takes.is_empty() || !self.asked.is_empty() {
-            self.say_taken(cx, step);
+    fn relay_messages(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        if !self.accepting.is_empty() || !self.to_acknowledge.is_empty() {
+            self.acknowledge(cx, step);
         }
-        if cx.replica.state.has_mail() {
-            self.send_mail(cx, step);
+        if cx.replica.state.has_outbox_messages() {
+            self.send_batches(cx, step);
         } else if !self.sent.is_empty() {
             self.sent.clear();
         }
     }
 
-    /// Tells whose mail was taken how far that has come.
-    fn say_taken(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        let mut groups = core::mem::take(&mut self.asked);
-        let done = |index: Index| index <= cx.replica.applied || is_proposed_taken();
-        let takes = self.takes.iter();
-        groups.extend(takes.filter(|(_, (index, _))| done(*index)).map(|(from, _)| *from));
+    /// Acknowledges to each sender the highest number that has been applied here.
+    fn acknowledge(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        let mut groups = core::mem::take(&mut self.to_acknowledge);
+        let done = self.accepting.iter().filter(|(_, index)| **index <= cx.replica.applied);
+        groups.extend(done.map(|(from, _)| *from));
         groups.sort_unstable();
         groups.dedup();
         for from in groups {
-            let upto = cx.replica.state.mail_taken(from);
-            let proposed = self.takes.get(&from).filter(|(index, _)| done(*index));
-            // An entry may take less than it brings: the shard is paused, or has no room to forward.
-            let upto =
-                proposed.filter(|_| is_proposed_taken()).map_or(upto, |(_, last)| upto.max(*last));
+            // An entry may accept fewer messages than it carries, if the shard is paused or has no room to forward them.
+            let upto = cx.replica.state.last_accepted_from(from);
             let taken = MailTaken { by: cx.replica.group.0, upto };
-            // One that is lost is asked for again: the mail comes again.
-            step.shared.parcels.put(from, MailTaken::KIND, |b| taken.encode(b));
+            // If the acknowledgement is lost, the sender repeats its batch and gets another one.
+            step.shared.envelopes.put(from, MailTaken::KIND, |b| taken.encode(b));
         }
         let applied = cx.replica.applied;
-        self.takes.retain(|_, (index, _)| *index > applied);
+        self.accepting.retain(|_, index| *index > applied);
     }
 
-    /// Sends the first mail to each group for which some waits, unless it was just sent.
-    fn send_mail(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+    /// Sends the oldest batch to each shard that has messages in the outbox, unless it was sent recently.
+    fn send_batches(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let mut due = Vec::new();
         let sent = &mut self.sent;
-        sent.retain(|to, (first, _)| cx.replica.state.mail_waiting().any(|it| it == (*to, *first)));
+        sent.retain(|to, (first, _)| cx.replica.state.outbox_heads().any(|it| it == (*to, *first)));
         due.extend(
             cx.replica
                 .state
-                .mail_waiting()
+                .outbox_heads()
                 .filter(|(to, _)| sent.get(to).is_none_or(|(_, again)| step.now >= *again)),
         );
         for (to, first) in due {
-            let mut mails = Vec::new();
-            for mail in cx.replica.state.mail_for(to).take(MAIL_BATCH_MAX) {
+            let mut messages = Vec::new();
+            for mail in cx.replica.state.outbox_for(to).take(OUTBOX_BATCH_MAX) {
                 let length = u32::try_from(mail.len()).expect("a mail is short");
-                mails.put_u32(length);
-                mails.put(mail);
-                if mails.len() >= MAIL_BATCH_BYTES_MAX {
+                messages.put_u32(length);
+                messages.put(mail);
+                if messages.len() >= OUTBOX_BATCH_BYTES_MAX {
                     break;
                 }
             }
-            assert!(!mails.is_empty(), "some waits");
-            let mail = Mail { from: cx.replica.group.0, first, mails: &mails };
-            let fits = step.shared.parcels.put(to, Mail::KIND, |b| mail.encode(b));
+            assert!(!messages.is_empty(), "the outbox has a message for this shard");
+            let mail = Mail { from: cx.replica.group.0, first, mails: &messages };
+            let fits = step.shared.envelopes.put(to, Mail::KIND, |b| mail.encode(b));
             let again = step.now + if fits { SEND_AGAIN } else { SEND_LATER };
             self.sent.insert(to, (first, again));
         }
     }
 
     /// Proposes the messages that another shard sent. Those that cannot be accepted now are sent again by their sender.
-    pub fn on_mail(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mail: &Mail<'_>) {
+    pub fn on_outbox_batch(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mail: &Mail<'_>) {
         let from = GroupId(mail.from);
-        // Without its range the shard would reply to the sender directly, and might overtake its own forwarded mail.
+        // Without its range the shard would reply to the sender directly, and might overtake its own forwarded
+        // messages.
         let lacks_range = || matches!(&cx.replica.state, State::Data(it) if it.range().is_none());
-        let is_early = (!cx.replica.is_at(Level::INCARNATIONS)
-            || (mail.from > step.shared.birth_shards && lacks_range()))
-            && <&[u8]>::each(mail.mails).flatten().any(is_topic_mail);
-        if !cx.takes_parcels() || is_early {
+        let is_early = (!cx.replica.is_at(Level::TOPIC_INCARNATIONS)
+            || (mail.from > step.shared.bootstrap_shards && lacks_range()))
+            && <&[u8]>::each(mail.mails).flatten().any(is_topic_control_message);
+        if !cx.allows_cross_shard() || is_early {
             return;
         }
-        let Some((count, _)) = first_mails(mail.mails, |_| true) else { return };
-        let taken = cx.replica.state.mail_taken(from);
+        let Some((count, _)) = fitting_prefix(mail.mails, |_| true) else { return };
+        let taken = cx.replica.state.last_accepted_from(from);
         if mail.first.saturating_add(count) <= taken.saturating_add(1) {
-            return self.asked.push(from);
+            return self.to_acknowledge.push(from);
         }
         let is_gap = mail.first > taken + 1;
-        let takes = self.takes.get(&from);
-        let under_way = takes.is_some_and(|(index, _)| *index > cx.replica.applied);
+        let accepting = self.accepting.get(&from);
+        let under_way = accepting.is_some_and(|index| *index > cx.replica.applied);
         if is_gap || under_way {
             return;
         }
         let mut payload = Vec::new();
         payload.put_u32(mail.from);
         payload.put_u64(mail.first);
-        // As much as there is room for: a small journal never has room for a large batch.
+        // Accept only as many messages as fit, because a small WAL never has room for a large batch.
         let fits = |bytes| step.has_room(payload.len() + bytes);
-        let Some((count, bytes)) = first_mails(mail.mails, fits) else { return };
+        let Some((count, bytes)) = fitting_prefix(mail.mails, fits) else { return };
         payload.put(&mail.mails[..bytes]);
         assert!(count > 0, "an entry takes at least one message");
         let time = cx.replica.raft.clock(step.now);
-        if let Ok(index) = cx.replica.raft.propose(kind::MAIL, 0, time, &payload) {
+        if let Ok(index) = cx.replica.raft.propose(kind::OUTBOX_DELIVER, 0, time, &payload) {
             step.take_room(payload.len());
-            self.takes.insert(from, (index, mail.first + (count - 1)));
+            self.accepting.insert(from, index);
         }
     }
 
     /// Proposes to remove the messages that another shard has acknowledged.
-    pub fn on_mail_taken(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, taken: &MailTaken) {
+    pub fn on_outbox_ack(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, taken: &MailTaken) {
         let by = GroupId(taken.by);
-        let under_way = self.forgets.get(&by).is_some_and(|index| *index > cx.replica.applied);
-        let news =
-            cx.replica.state.mail_waiting().any(|(to, first)| to == by && first <= taken.upto);
-        if !cx.takes_parcels() || under_way || !news {
+        let under_way = self.removing.get(&by).is_some_and(|index| *index > cx.replica.applied);
+        let is_new =
+            cx.replica.state.outbox_heads().any(|(to, first)| to == by && first <= taken.upto);
+        if !cx.allows_cross_shard() || under_way || !is_new {
             return;
         }
         let mut payload = Vec::new();
         payload.put_u32(taken.by);
         payload.put_u64(taken.upto);
-        if let Some(index) = cx.propose_own(step, kind::MAIL_TAKEN, &payload) {
-            self.forgets.insert(by, index);
+        if let Some(index) = cx.propose_own(step, kind::OUTBOX_ACK, &payload) {
+            self.removing.insert(by, index);
         }
     }
 }
 
-/// The first mails that fit together: how many they are, and what they take in bytes. `None`: none fits, or the bytes
-/// are no mails, or too many.
-fn first_mails(mails: &[u8], fits: impl Fn(usize) -> bool) -> Option<(u64, usize)> {
-    let (mut rest, mut count, mut first) = (Reader::new(mails), 0, None);
+/// The count and size in bytes of the longest prefix of a batch that fits. `None` if no message fits, or if the batch
+/// is malformed or over a limit.
+fn fitting_prefix(messages: &[u8], fits: impl Fn(usize) -> bool) -> Option<(u64, usize)> {
+    let (mut rest, mut count, mut first) = (Reader::new(messages), 0, None);
     while !rest.is_empty() {
         let length = rest.u32().ok()? as usize;
         rest.take(length).ok()?;
         count += 1;
-        if length > MAIL_BYTES_MAX || count > MAIL_BATCH_MAX as u64 {
+        if length > OUTBOX_MESSAGE_BYTES_MAX || count > OUTBOX_BATCH_MAX as u64 {
             return None;
         }
-        let bytes = mails.len() - rest.rest().len();
+        let bytes = messages.len() - rest.rest().len();
         if fits(bytes) {
             first = Some((count, bytes));
         }
@@ -250,23 +238,13 @@ fn first_mails(mails: &[u8], fits: impl Fn(usize) -> bool) -> Option<(u64, usize
     first
 }
 
-/// What an earlier leader did not bring to its end, the next one does.
-fn is_found_mail_sent() -> bool {
-    !mutant::on(Mutant::MailOfOldLeader)
-}
-
-/// Mail is taken once the entry that takes it is applied.
-fn is_proposed_taken() -> bool {
-    mutant::on(Mutant::MailTakenEarly)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn batch(mails: &[&[u8]]) -> Vec<u8> {
+    fn batch(messages: &[&[u8]]) -> Vec<u8> {
         let mut batch = Vec::new();
-        for mail in mails {
+        for mail in messages {
             batch.put_u32(mail.len() as u32);
             batch.put(mail);
         }
@@ -274,20 +252,20 @@ mod tests {
     }
 
     #[test]
-    fn of_a_batch_the_first_mails_are_taken_for_which_there_is_room() {
-        let mails = batch(&[b"one", b"three", b"five"]);
-        assert_eq!(first_mails(&mails, |_| true), Some((3, mails.len())));
-        assert_eq!(first_mails(&mails, |bytes| bytes < mails.len()), Some((2, 16)));
-        assert_eq!(first_mails(&mails, |bytes| bytes < 16), Some((1, 7)));
-        assert_eq!(first_mails(&mails, |_| false), None);
+    fn the_longest_prefix_of_a_batch_that_fits_is_accepted() {
+        let messages = batch(&[b"one", b"three", b"five"]);
+        assert_eq!(fitting_prefix(&messages, |_| true), Some((3, messages.len())));
+        assert_eq!(fitting_prefix(&messages, |bytes| bytes < messages.len()), Some((2, 16)));
+        assert_eq!(fitting_prefix(&messages, |bytes| bytes < 16), Some((1, 7)));
+        assert_eq!(fitting_prefix(&messages, |_| false), None);
     }
 
     #[test]
-    fn what_is_cut_short_too_long_or_too_much_is_no_mail() {
-        let mails = batch(&[b"one", b"two"]);
-        assert_eq!(first_mails(&mails[..mails.len() - 1], |_| true), None);
-        assert_eq!(first_mails(&batch(&[&[0; MAIL_BYTES_MAX + 1]]), |_| true), None);
-        assert_eq!(first_mails(&batch(&[&b"mail"[..]; MAIL_BATCH_MAX + 1]), |_| true), None);
-        assert_eq!(first_mails(&[], |_| true), None);
+    fn truncated_or_oversized_batches_are_rejected() {
+        let messages = batch(&[b"one", b"two"]);
+        assert_eq!(fitting_prefix(&messages[..messages.len() - 1], |_| true), None);
+        assert_eq!(fitting_prefix(&batch(&[&[0; OUTBOX_MESSAGE_BYTES_MAX + 1]]), |_| true), None);
+        assert_eq!(fitting_prefix(&batch(&[&b"mail"[..]; OUTBOX_BATCH_MAX + 1]), |_| true), None);
+        assert_eq!(fitting_prefix(&[], |_| true), None);
     }
 }

@@ -15,7 +15,6 @@ use super::base::stage::Proposal;
 use crate::entry::Entry;
 use crate::ids::{Index, SessionId};
 use crate::machine::{Machine, SharedTable, Usage};
-use crate::mutant::{self, Mutant};
 use crate::shard::clients::access::{Sender, Standing};
 use crate::shard::clients::responder::Limit;
 use crate::shard::replica::Replica;
@@ -46,7 +45,7 @@ pub enum Refusal {
 /// The effects on principals of the entries that are not applied yet.
 #[derive(Default)]
 pub struct Principals {
-    /// In the order of the log. Applied ones are dropped by the next check.
+    /// The unapplied entries, in log order. Applied ones are dropped by the next check.
     pending: VecDeque<Pending>,
     /// The last claim of each id.
     claims: BTreeMap<SessionId, (PrincipalId, Index)>,
@@ -98,14 +97,12 @@ impl Principals {
         if !self.pending.is_empty() {
             self.forget_applied(replica.applied);
         }
-        let (machine, sender) = (replica.state.lines(), &proposal.sender);
-        if checks_sessions() {
-            self.check_session(machine, proposal.call.session, sender.principal)?;
-        }
-        if let Some(owner) = owner_of(request).filter(|_| checks_owners()) {
+        let (machine, sender) = (replica.state.machine(), &proposal.sender);
+        self.check_session(machine, proposal.call.session, sender.principal)?;
+        if let Some(owner) = owner_of(request) {
             self.check_session(machine, SessionId(owner), sender.principal)?;
         }
-        if may_settle(proposal.kind) {
+        if may_ack_or_nack(proposal.kind) {
             check_deliveries(replica, request, sender.principal)?;
         }
         if sets_limit(proposal.kind) && sender.standing != Standing::Unrestricted {
@@ -142,7 +139,7 @@ impl Principals {
             return Ok(());
         }
         let mut used = machine.usage(sender.principal);
-        let in_flight = self.in_flight.get(&sender.principal).filter(|_| counts_in_flight());
+        let in_flight = self.in_flight.get(&sender.principal);
         used.add(in_flight.copied().unwrap_or_default());
         let limit = if wanted.locks > 0 && (1..=used.locks).contains(&sender.locks_max) {
             Limit::Locks
@@ -195,7 +192,7 @@ impl Principals {
 
     #[inline]
     fn claimant(&self, id: SessionId) -> Option<PrincipalId> {
-        if self.claims.is_empty() || mutant::on(Mutant::AuthPendingOpenUnchecked) {
+        if self.claims.is_empty() {
             return None;
         }
         self.claims.get(&id).map(|(principal, _)| *principal)
@@ -258,9 +255,10 @@ fn usage_of(request: &Request<'_>) -> Usage {
     Usage { locks: acquires.into(), waiters: (keeps_place || request.wait_ms() > 0).into() }
 }
 
-/// Whether a write of this kind is, or may enclose, an ack or a nack. Unlike a settle, those work from any session.
+/// True if a write of this kind is, or may enclose, a `QueueAck` or `QueueNack`. Unlike `QueueSettle`, those work from
+/// any session.
 #[inline]
-fn may_settle(kind: Kind) -> bool {
+fn may_ack_or_nack(kind: Kind) -> bool {
     matches!(
         kind,
         QueueAck::KIND | QueueNack::KIND | LockGuarded::KIND | CacheBatch::KIND | CacheOnce::KIND
@@ -277,14 +275,14 @@ fn check_deliveries(
     principal: PrincipalId,
 ) -> Result<(), Refusal> {
     let check_enclosed = |kind, body| {
-        let enclosed = may_settle(kind).then(|| Request::read(kind, body).ok()).flatten();
+        let enclosed = may_ack_or_nack(kind).then(|| Request::read(kind, body).ok()).flatten();
         enclosed.map_or(Ok(()), |it| check_deliveries(replica, &it, principal))
     };
     match *request {
         Request::Queue(
             QueueRequest::QueueAck(QueueAck { id, delivery, .. })
             | QueueRequest::QueueNack(QueueNack { id, delivery, .. }),
-        ) => match replica.state.lines().principal_of_delivery(id, delivery) {
+        ) => match replica.state.machine().principal_of_delivery(id, delivery) {
             None if replica.raft.log().term_at(replica.applied) != Some(replica.raft.term()) => {
                 Err(Refusal::Undecided)
             }
@@ -319,7 +317,7 @@ fn check_limit(
         entries.filter_map(|entry| Request::read(entry.header.kind, entry.payload).ok());
     if earlier.any(|it| namespace_of(&it) == namespace_of(request)) {
         Err(Refusal::Undecided)
-    } else if replica.state.lines().raises_foreign_limit(tenant, request) {
+    } else if replica.state.machine().raises_foreign_limit(tenant, request) {
         Err(Refusal::ForeignLimit)
     } else {
         Ok(())
@@ -339,20 +337,4 @@ fn unapplied(replica: &Replica) -> impl Iterator<Item = Entry<'_>> {
     let (log, last) = (replica.raft.log(), replica.raft.last_index());
     assert!(replica.applied <= last, "the log reaches the applied state");
     (replica.applied.0 + 1..=last.0).filter_map(move |at| log.entry(Index(at)))
-}
-
-// ---- The rules, in each of which a bug may be planted ----
-
-#[inline]
-fn checks_sessions() -> bool {
-    !mutant::on(Mutant::AuthSessionUnchecked)
-}
-
-#[inline]
-fn checks_owners() -> bool {
-    !mutant::on(Mutant::AuthOwnerUnchecked)
-}
-
-fn counts_in_flight() -> bool {
-    !mutant::on(Mutant::QuotaInFlightUncounted)
 }

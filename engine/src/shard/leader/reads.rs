@@ -7,12 +7,12 @@ use super::Leader;
 use super::base::deferred::Item;
 use super::base::reads::{Query, Served, read};
 use super::services::Services;
-use crate::limits::LINES_READS_TURN_MAX;
-use crate::machine::{Probe, ReadAsk, WARM_MAX};
+use crate::limits::CACHE_SCANS_TURN_MAX;
+use crate::machine::{PREFETCH_MAX, Probe, ReadAsk};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::replica::Replica;
-use crate::shard::replica::reads::Until;
+use crate::shard::replica::reads::ReadBarrier;
 use crate::shard::step::Step;
 use crate::time::Time;
 use alloc::boxed::Box;
@@ -47,7 +47,7 @@ impl Leader {
         if self.base.reads.is_empty() {
             return;
         }
-        let (mut warm, mut nth) = (core::mem::take(&mut replica.warm), WARM_MAX);
+        let (mut warm, mut nth) = (core::mem::take(&mut replica.warm), PREFETCH_MAX);
         let (passed, serves) = (replica.passed(), !self.base.outage.is_pending());
         let mut scans = 0;
         for _ in 0..self.base.reads.len() {
@@ -55,14 +55,14 @@ impl Leader {
             if !(serves && passed(read.until)) && step.now < read.deadline {
                 break;
             }
-            if nth == WARM_MAX {
+            if nth == PREFETCH_MAX {
                 nth = 0;
-                replica.state.warm(self.base.reads.asks().map(ReadAsk::line), &mut warm);
+                replica.state.warm(self.base.reads.asks().map(ReadAsk::key), &mut warm);
             }
             nth += 1;
             if Services::is_scan(ask) {
                 scans += 1;
-                if scans > LINES_READS_TURN_MAX {
+                if scans > CACHE_SCANS_TURN_MAX {
                     step.responder().error(read.caller, Code::Busy, Hint::retry(5));
                     self.base.reads.take();
                     continue;
@@ -106,7 +106,7 @@ impl Leader {
             return self.watches.note_upgrade(&replica.state, ask);
         }
         let (kind, body): (_, Box<[u8]>) = (ask.kind, ask.body.into());
-        if served == Served::Due {
+        if served == Served::ExpiryPending {
             return self.await_expiry(
                 replica,
                 step,
@@ -128,7 +128,7 @@ impl Leader {
         deadline: Time,
     ) {
         self.base.with(replica).propose_tick(step);
-        self.base.reads.hold(caller, ask, Until::Applied(self.base.ticked), deadline);
+        self.base.reads.hold(caller, ask, ReadBarrier::Applied(self.base.ticked), deadline);
     }
 
     /// Sends deferred replies, one connection after the other, as far as this iteration's budget allows.
@@ -154,16 +154,16 @@ impl Leader {
             }
             Item::Messages { caller, ref wanted } => {
                 let cx = &mut self.base.with(replica);
-                return self.services.deliver(cx, step, caller, wanted) != Served::Later;
+                return self.services.deliver(cx, step, caller, wanted) != Served::Deferred;
             }
         };
         if self.services.refuses_read(replica, step, caller, ask) {
             return true;
         }
-        match read(&replica.state, replica.read_at(step.now), step, caller, (None, ask), deadline) {
+        match read(&replica.state, replica.read_at(step.now), step, caller, None, ask, deadline) {
             Served::Yes => {}
-            Served::Later => return false,
-            Served::Due => self.await_expiry(replica, step, caller, ask, deadline),
+            Served::Deferred => return false,
+            Served::ExpiryPending => self.await_expiry(replica, step, caller, ask, deadline),
             Served::Quiet => unreachable!("the read had an answer, and still has one"),
         }
         true

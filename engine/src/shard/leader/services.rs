@@ -59,14 +59,14 @@ impl Services {
     pub fn counters(&self) -> Counters {
         Counters {
             deadlocks: self.deadlocks.counts(),
-            near_caches: self.near_caches.copies.status(),
+            near_caches: self.near_caches.directory.status(),
         }
     }
 
     /// Whether a request names a near cache of another principal.
     #[inline]
     pub fn is_foreign(&self, request: &Request<'_>, principal: PrincipalId) -> bool {
-        let agent = match request {
+        let near_cache = match request {
             Request::Cache(CacheRequest::CacheFill(it)) => it.agent,
             Request::Cache(CacheRequest::CacheLookup(it)) => it.agent,
             Request::Cache(CacheRequest::CacheFollow(it)) => it.agent,
@@ -75,7 +75,7 @@ impl Services {
             Request::Cache(CacheRequest::CacheUpdate(it)) => it.agent,
             _ => return false,
         };
-        self.near_caches.is_foreign(SessionId(agent), principal)
+        self.near_caches.is_foreign(SessionId(near_cache), principal)
     }
 
     // ---- Writes ----
@@ -91,7 +91,7 @@ impl Services {
     ) -> bool {
         Queues::refuses(cx.replica, step, proposal, request)
             || self.evictions.awaits_room(cx, step, proposal, request)
-            || self.near_caches.awaits_copies(cx, step, proposal, request)
+            || self.near_caches.awaits_invalidation(cx, step, proposal, request)
     }
 
     /// The same for a write that leaves the stage, where it waited for `awaited`.
@@ -104,10 +104,12 @@ impl Services {
         awaited: Awaited,
     ) -> bool {
         match awaited {
-            // It may write other keys too.
-            Awaited::Copies(_) => self.near_caches.awaits_more_copies(cx, step, proposal, request),
-            Awaited::HandOver | Awaited::Room => {
-                self.near_caches.awaits_copies(cx, step, proposal, request)
+            // The write may have other keys that are still cached.
+            Awaited::Invalidation(_) => {
+                self.near_caches.awaits_invalidation_again(cx, step, proposal, request)
+            }
+            Awaited::Transfer | Awaited::Room => {
+                self.near_caches.awaits_invalidation(cx, step, proposal, request)
             }
         }
     }
@@ -120,14 +122,16 @@ impl Services {
     /// The next condition that staged writes no longer wait for. They must be proposed at once.
     #[inline]
     pub fn next_released(&mut self, now: Time) -> Option<Awaited> {
-        let copies = &mut self.near_caches.copies;
-        if copies.is_idle() { None } else { copies.next_free(now) }
+        let directory = &mut self.near_caches.directory;
+        if directory.is_idle() { None } else { directory.next_released(now) }
     }
 
     /// Proposes the services' own entries. Returns a condition that staged writes no longer wait for.
     #[inline]
     pub fn before_flush(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> Option<Awaited> {
-        self.evictions.keep_room(cx, step, &mut self.near_caches.copies).then_some(Awaited::Room)
+        self.evictions
+            .evict_if_needed(cx, step, &mut self.near_caches.directory)
+            .then_some(Awaited::Room)
     }
 
     #[inline]
@@ -197,7 +201,8 @@ impl Services {
         caller: Caller,
         ask: ReadAsk<'_>,
     ) -> bool {
-        let hides = hides_cached_key(step.now, &mut self.near_caches.copies, &replica.state, ask);
+        let hides =
+            hides_cached_key(step.now, &mut self.near_caches.directory, &replica.state, ask);
         if hides {
             step.responder().error(caller, Code::Busy, Hint::retry(5));
         }
@@ -216,19 +221,19 @@ impl Services {
     ) -> Served {
         let Some((_, ask)) = cx.base.reads.first() else { return Served::Yes };
         let replica = &*cx.replica;
-        // A get is checked where it is read.
+        // For a get, the state machine's read makes this check.
         if ask.kind != CacheGet::KIND
             && matches!(&replica.state, State::Data(machine) if machine.refuses(ask))
         {
             step.responder().error(caller, Code::Busy, Hint::retry(5));
             return Served::Yes;
         }
-        if !self.near_caches.copies.is_idle() && self.refuses_read(replica, step, caller, ask) {
+        if !self.near_caches.directory.is_idle() && self.refuses_read(replica, step, caller, ask) {
             return Served::Yes;
         }
         match ask.kind {
             CacheFollow::KIND | CacheAnnounce::KIND | CacheShow::KIND => {
-                self.near_caches.serve_by_directory(replica, step, (caller, deadline), ask);
+                self.near_caches.serve_by_directory(replica, step, caller, deadline, ask);
                 Served::Yes
             }
             LockWatch::KIND | LockListOwned::KIND if reads_foreign(replica, step, caller, ask) => {
@@ -241,21 +246,16 @@ impl Services {
                 Served::Yes
             }
             CacheLookup::KIND
-                if self.near_caches.parks(replica, step.now, (caller, deadline), ask) =>
+                if self.near_caches.parks(replica, step.now, caller, deadline, ask) =>
             {
                 Served::Yes
             }
             CacheFill::KIND | CacheLookup::KIND => {
-                self.near_caches.serve_fill(replica, step, (probe, ask), caller, deadline)
+                self.near_caches.serve_fill(replica, step, probe, ask, caller, deadline)
             }
-            _ => read(
-                &replica.state,
-                replica.read_at(step.now),
-                step,
-                caller,
-                (probe, ask),
-                deadline,
-            ),
+            _ => {
+                read(&replica.state, replica.read_at(step.now), step, caller, probe, ask, deadline)
+            }
         }
     }
 
@@ -276,9 +276,9 @@ impl Services {
         self.queues.on_page_missing(from, reply);
     }
 
-    /// Has the replica tend its pages, and serves what waits for them.
-    pub fn tend_pages(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        self.queues.tend_pages(cx, step);
+    /// Runs the replica's page maintenance, and sends the replies that waited for pages.
+    pub fn maintain_pages(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        self.queues.maintain_pages(cx, step);
     }
 
     /// Runs the work that depends on the newly applied state.
@@ -292,7 +292,7 @@ impl Services {
     /// True if a service waits for leadership to be confirmed.
     #[inline]
     pub fn awaits_confirmation(&self) -> bool {
-        self.deadlocks.is_asked()
+        self.deadlocks.awaits_barrier()
     }
 
     #[inline]

@@ -16,7 +16,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use wire::Request;
 use wire::auth::PrincipalId;
 
-/// The time for which a refusal stands for each step of its count, so that a tenant at its share costs little CPU time.
+/// The time for which a refusal is cached, per step of its count, so that a tenant at its share costs little CPU time.
 const REFUSAL_PER_STEP: Duration = Duration::from_millis(2);
 
 /// A tenant's write.
@@ -35,7 +35,7 @@ pub struct Shares {
 /// The state of one table.
 #[derive(Default)]
 struct Accounts {
-    /// Its sum in [`Shares::unapplied`].
+    /// The sum of this table's amounts in [`Shares::unapplied`].
     unapplied: u64,
     /// Empty while the table has room for anybody.
     tenants: BTreeMap<PrincipalId, Account>,
@@ -64,7 +64,7 @@ impl Shares {
         write: &Write<'_>,
         fill_of: impl Fn(SharedTable) -> Fill,
     ) -> Result<(), SharedTable> {
-        let (machine, last) = (replica.state.lines(), replica.raft.last_index());
+        let (machine, last) = (replica.state.machine(), replica.raft.last_index());
         // A write that was admitted but then not proposed has an index after the last.
         let applied = if replica.applied == last { Index(u64::MAX) } else { replica.applied };
         while let Some(&(_, table, amount)) = self.unapplied.front().filter(|it| it.0 <= applied) {

@@ -29,7 +29,6 @@ use super::base::reads::{Served, read};
 use crate::ids::ConnId;
 use crate::limits::{WATCHES_CLIENT_MAX, WATCHES_MAX, WATCHES_TURN_MAX};
 use crate::machine::{Applied, Outcome, ReadAsk};
-use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
@@ -44,62 +43,62 @@ use alloc::vec::Vec;
 use wire::message::{
     CacheChanges, CacheWatch, LockGuarded, LockMode, LockNotice, LockRequest, LockWatch,
 };
-use wire::request::{Facts, Family};
+use wire::request::Family;
 use wire::{Code, Kind, Request};
 
-/// What a watch is about: a lock's name, which its hash stands for, and the fence of a grant; 0 = all that happens to the lock.
+/// The subject of a watch: the hash of a lock's name, and the fence of a grant, or 0 for any change to the lock.
 type Place = (u64, u64);
 
-/// Where all lie who watch lines.
-const LINES: Place = (0, u64::MAX);
-/// Nothing came up in the time to wait.
+/// The place that all cache watches share.
+const CACHE_PLACE: Place = (0, u64::MAX);
+/// The reply to a lock watch that times out.
 const NOTHING: LockNotice = LockNotice { waiters: 0, since_ms: 0, mode: LockMode::Exclusive };
 
-/// Somebody who waits.
+/// A pending watch.
 struct Watch {
     caller: Caller,
     place: Place,
-    /// When it has waited long enough, or its caller gives up.
+    /// The end of the wait or the caller's deadline, whichever is earlier.
     ends_at: Time,
     /// When its caller gives up.
     deadline: Time,
-    /// What it asked.
+    /// The request's kind.
     kind: Kind,
     body: Box<[u8]>,
 }
 
-/// All who wait in one group.
+/// The watches of one shard.
 pub struct Watches {
-    /// By number, in the order in which they came.
+    /// The watches by number, which is their order of arrival.
     all: BTreeMap<u64, Watch>,
     places: BTreeSet<(Place, u64)>,
     ends: BTreeSet<(Time, u64)>,
-    /// By the connection's index and generation.
+    /// The watches of each connection, by its index and generation.
     conns: BTreeMap<(u32, u32), BTreeSet<u64>>,
-    /// The places for which there was news, and up to which number those there were looked at since.
-    news: VecDeque<(Place, u64)>,
-    /// Those of them where nobody was looked at yet.
-    fresh: BTreeSet<Place>,
-    /// By name the grant whose holder waited last to have the lock alone: it may go on under another fence by any entry.
+    /// The marked places, each with the number of the last watch evaluated there since it was marked.
+    marked: VecDeque<(Place, u64)>,
+    /// The marked places at which no watch has been evaluated yet.
+    newly_marked: BTreeSet<Place>,
+    /// For each lock, the grant that last waited for an upgrade to exclusive. Any entry about the lock may give it a
+    /// new fence.
     upgrading: BTreeMap<u64, u64>,
-    /// The last change of a line that was news.
+    /// The number of the last cache change that was noticed.
     last_change: u64,
-    /// The last one's number.
+    /// The number of the newest watch.
     number: u64,
-    /// Clients choose names.
+    /// The hash key, which is secret because clients choose lock names.
     secret: Secret,
 }
 
 impl Watches {
-    /// Nobody waits.
     pub fn new(secret: Secret) -> Watches {
         Watches {
             all: BTreeMap::new(),
             places: BTreeSet::new(),
             ends: BTreeSet::new(),
             conns: BTreeMap::new(),
-            news: VecDeque::new(),
-            fresh: BTreeSet::new(),
+            marked: VecDeque::new(),
+            newly_marked: BTreeSet::new(),
             upgrading: BTreeMap::new(),
             last_change: 0,
             number: 0,
@@ -107,29 +106,28 @@ impl Watches {
         }
     }
 
-    /// Whether nobody waits.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
-    /// When somebody is to be looked at without anything else happening.
+    /// The next time at which there is work without any input.
     #[inline]
     pub fn wake_at(&self) -> Time {
         if self.is_empty() {
             return Time::MAX;
         }
         let first = self.ends.first().expect("each wait ends");
-        if self.news.is_empty() { first.0 } else { Time::ZERO }
+        if self.marked.is_empty() { first.0 } else { Time::ZERO }
     }
 
-    /// Somebody for whom there is nothing yet waits, up to its deadline at most.
+    /// Turns a read that has no answer yet into a watch, which lasts until its deadline at most.
     pub fn begin(&mut self, step: &mut Step<'_>, caller: Caller, ask: ReadAsk<'_>, deadline: Time) {
         let conn = (caller.conn.index, caller.conn.generation);
         let of_client = self.conns.get(&conn).map_or(0, BTreeSet::len);
-        let (place, wait_ms) = self.asked(ask);
+        let (place, wait_ms) = self.place_and_wait(ask);
         if wait_ms == 0 {
-            return tell_nothing(step, caller, ask);
+            return reply_empty(step, caller, ask);
         }
         if self.all.len() >= WATCHES_MAX || of_client >= WATCHES_CLIENT_MAX {
             return step.responder().error(caller, Code::Busy, Hint::retry(1_000));
@@ -145,7 +143,7 @@ impl Watches {
         ) {
             return step.responder().over_share(caller, "watches", 1_000);
         }
-        // It may have gone while it waited to be read.
+        // The connection may have closed while the read waited for its barrier.
         if !step.shared.conns.is_open(caller.conn) {
             return;
         }
@@ -156,43 +154,42 @@ impl Watches {
         self.ends.insert((ends_at, number));
         self.conns.entry(conn).or_default().insert(number);
         self.all.insert(number, Watch { caller, place, ends_at, deadline, kind, body });
-        assert!(self.places.len() == self.all.len(), "each lies at its place");
+        assert!(self.places.len() == self.all.len(), "each watch is indexed by its place");
     }
 
-    /// A watch began. If its grant already waits for an upgrade, no entry will say so again.
+    /// Records that a new watch's grant already waits for an upgrade, because no later entry will report that.
     pub fn note_upgrade(&mut self, state: &State, ask: ReadAsk<'_>) {
         if ask.kind == LockWatch::KIND
             && let Ok(LockWatch { name, fence, .. }) = LockWatch::decode(ask.body)
-            && state.lines().upgrading_fence(name) == Some(fence)
-            && self.lies_at((self.secret.hash(name), fence))
+            && state.machine().upgrading_fence(name) == Some(fence)
+            && self.has_watch_at((self.secret.hash(name), fence))
         {
             self.upgrading.insert(self.secret.hash(name), fence);
         }
     }
 
-    /// What a request is about, and how long it waits.
-    fn asked(&self, ask: ReadAsk<'_>) -> (Place, u32) {
-        let vetted = "it was vetted when it came";
+    /// A request's place, and its wait in milliseconds.
+    fn place_and_wait(&self, ask: ReadAsk<'_>) -> (Place, u32) {
+        let validated = "the request was validated on arrival";
         if ask.kind == CacheWatch::KIND {
-            return (LINES, CacheWatch::decode(ask.body).expect(vetted).wait_ms);
+            return (CACHE_PLACE, CacheWatch::decode(ask.body).expect(validated).wait_ms);
         }
-        let watch = LockWatch::decode(ask.body).expect(vetted);
+        let watch = LockWatch::decode(ask.body).expect(validated);
         let fence = if watch.waiters_min == u32::MAX { watch.fence } else { 0 };
         ((self.secret.hash(watch.name), fence), watch.wait_ms)
     }
 
-    /// The last change of a line has this number.
+    /// Marks the cache watches if `last`, the number of the latest cache change, is new.
     fn on_change(&mut self, last: u64) {
         if last > self.last_change {
             self.last_change = last;
-            if wakes_for_lines() {
-                self.note(LINES);
-            }
+            self.mark(CACHE_PLACE);
         }
     }
 
-    /// There is nothing to tell to somebody. Who watches lines need not be looked at for these changes again.
-    fn pass_over(&mut self, number: u64) {
+    /// Advances the cursor of a cache watch that found nothing, so that it is not evaluated against the same changes
+    /// again.
+    fn advance_cursor(&mut self, number: u64) {
         let cursor = self.last_change + 1;
         let watch = self.all.get_mut(&number).expect("it was just looked at");
         if watch.kind == CacheWatch::KIND
@@ -201,7 +198,7 @@ impl Watches {
         {
             let mut body = Vec::with_capacity(watch.body.len());
             CacheWatch { cursor, ..asked }.encode(&mut body);
-            assert!(body.len() == watch.body.len(), "nothing but its cursor is another one");
+            assert!(body.len() == watch.body.len(), "only the cursor changes");
             watch.body = body.into();
         }
     }
@@ -211,67 +208,65 @@ impl Watches {
     pub fn on_entry(&mut self, replica: &Replica, step: &Step<'_>, applied: &Applied) {
         let entry = replica.raft.log().entry(replica.applied).expect("it was just applied");
         let (kind, payload) = (step.shared.kinds.read(entry.header.kind), entry.payload);
-        let is_seen = |facts: &Facts| !facts.grants || tells_of_waiters();
         let facts = Request::facts_of(kind).filter(|facts| facts.family == Family::Lock);
-        // What a lock guards changes nothing of the lock.
-        if facts.is_none_or(|facts| kind == LockGuarded::KIND || !is_seen(facts)) {
+        // A guarded write does not change its lock.
+        if facts.is_none() || kind == LockGuarded::KIND {
             return;
         }
         let Ok(request) = Request::read(kind, payload) else { return };
         let Some(name) = request.name() else { return };
         let name = self.secret.hash(name);
-        self.note((name, 0));
+        self.mark((name, 0));
         if let Some(fence) = self.upgrading.get(&name).copied() {
-            self.note((name, fence));
+            self.mark((name, fence));
         }
         let Some(fence) = ended_by(&request, applied) else { return };
         let waits = matches!(applied, Applied::Waiting);
-        if self.note((name, fence)) && waits {
+        if self.mark((name, fence)) && waits {
             self.upgrading.insert(name, fence);
         }
     }
 
-    /// There is news for whoever lies at a place. False: nobody does.
-    fn note(&mut self, place: Place) -> bool {
-        let lies = self.lies_at(place);
-        if lies && self.fresh.insert(place) {
-            self.news.push_back((place, 0));
+    /// Marks a place, so that its watches are evaluated again. False if it has none.
+    fn mark(&mut self, place: Place) -> bool {
+        let is_watched = self.has_watch_at(place);
+        if is_watched && self.newly_marked.insert(place) {
+            self.marked.push_back((place, 0));
         }
-        assert!(self.fresh.len() <= self.news.len(), "whatever is fresh stands in the line");
-        lies
+        assert!(self.newly_marked.len() <= self.marked.len(), "every newly marked place is queued");
+        is_watched
     }
 
-    /// Whether somebody lies at a place.
-    fn lies_at(&self, place: Place) -> bool {
+    fn has_watch_at(&self, place: Place) -> bool {
         let first = self.places.range((place, 0)..).next();
         first.is_some_and(|(first, _)| *first == place)
     }
 
-    /// The next one for whom there may be news.
-    fn next_with_news(&mut self) -> Option<u64> {
-        while let Some((place, seen)) = self.news.front_mut() {
+    /// The next watch to evaluate at a marked place.
+    fn next_marked(&mut self) -> Option<u64> {
+        while let Some((place, seen)) = self.marked.front_mut() {
             if *seen == 0 {
-                self.fresh.remove(place);
+                self.newly_marked.remove(place);
             }
             let rest = (*place, *seen + 1)..=(*place, u64::MAX);
             if let Some((_, number)) = self.places.range(rest).next() {
                 *seen = *number;
                 return Some(*number);
             }
-            self.news.pop_front();
+            self.marked.pop_front();
         }
         None
     }
 
-    /// Takes one out.
+    /// Removes a watch.
     fn end(&mut self, number: u64) -> Option<Watch> {
         let watch = self.all.remove(&number)?;
         let Watch { caller, place, ends_at, .. } = watch;
         let conn = (caller.conn.index, caller.conn.generation);
         let listed = self.places.remove(&(place, number)) && self.ends.remove(&(ends_at, number));
-        assert!(listed, "whoever waits is on the lists");
+        assert!(listed, "every watch is indexed");
         let (name, fence) = place;
-        if self.upgrading.get(&name) == Some(&fence) && !self.lies_at(place) {
+        if self.upgrading.get(&name) == Some(&fence) && !self.has_watch_at(place) {
             self.upgrading.remove(&name);
         }
         if let Some(of_client) = self.conns.get_mut(&conn) {
@@ -283,13 +278,13 @@ impl Watches {
         Some(watch)
     }
 
-    /// Takes out somebody who has waited long enough.
+    /// Removes and returns a watch that has timed out.
     fn take_due(&mut self, now: Time) -> Option<Watch> {
         let (ends_at, number) = *self.ends.first()?;
         if now < ends_at { None } else { self.end(number) }
     }
 
-    /// A connection is gone, with all who wait on it.
+    /// Removes the watches of a closed connection.
     pub fn forget(&mut self, conn: ConnId) {
         let of_client = self.conns.get(&(conn.index, conn.generation));
         for number in of_client.cloned().unwrap_or_default() {
@@ -301,17 +296,17 @@ impl Watches {
     /// Answers every watch, because the replica no longer leads.
     pub fn depose(self, step: &mut Step<'_>, hint: Hint) {
         assert!(self.ends.len() == self.all.len(), "every watch has its timer");
-        for watch in self.all.into_values().filter(|_| are_answered_when_deposed()) {
+        for watch in self.all.into_values() {
             step.responder().error(watch.caller, Code::Unavailable, hint);
         }
     }
 
-    /// What those asked who wait for news of a lock.
+    /// The request bodies of the lock watches that are not queued for evaluation.
     #[cfg(any(test, feature = "simulator"))]
     pub fn bodies(&self) -> impl Iterator<Item = &[u8]> {
-        let has_news = |watch: &Watch| self.news.iter().any(|(place, _)| *place == watch.place);
+        let is_marked = |watch: &Watch| self.marked.iter().any(|(place, _)| *place == watch.place);
         let of_locks = self.all.values().filter(|watch| watch.kind == LockWatch::KIND);
-        let rest = of_locks.filter(move |watch| !has_news(watch));
+        let rest = of_locks.filter(move |watch| !is_marked(watch));
         rest.map(|watch| &watch.body[..])
     }
 
@@ -323,31 +318,30 @@ impl Watches {
     /// Answers the watches that have an answer now, and those that have timed out.
     #[inline]
     pub fn serve(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        // Mostly nobody waits.
         if !self.is_empty() {
-            self.look_at_watches(cx, step);
+            self.evaluate(cx, step);
         }
     }
 
     #[cold]
-    fn look_at_watches(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+    fn evaluate(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let at = cx.replica.read_at(step.now);
         self.on_change(cx.replica.state.last_change());
         for _ in 0..WATCHES_TURN_MAX {
-            let Some(number) = self.next_with_news() else { break };
+            let Some(number) = self.next_marked() else { break };
             let Watch { caller, kind, ref body, .. } = self.all[&number];
             let ask = ReadAsk { kind, body };
-            match read(&cx.replica.state, at, step, caller, (None, ask), Time::MAX) {
-                Served::Quiet => self.pass_over(number),
-                Served::Later => {
+            match read(&cx.replica.state, at, step, caller, None, ask, Time::MAX) {
+                Served::Quiet => self.advance_cursor(number),
+                Served::Deferred => {
                     let watch = self.end(number).expect("it was just looked at");
                     let Watch { deadline, body, .. } = watch;
                     let item = Item::Read { caller, deadline, kind, body };
                     cx.base.deferred.put(item, &mut step.shared.conns);
-                    // Enough is on its way: the others are looked at in the next turn.
+                    // The output budget is used up, so the other watches wait for the next loop iteration.
                     break;
                 }
-                Served::Yes | Served::Due => drop(self.end(number)),
+                Served::Yes | Served::ExpiryPending => drop(self.end(number)),
             }
         }
         for _ in 0..WATCHES_TURN_MAX {
@@ -356,7 +350,7 @@ impl Watches {
                 true => step.responder().error(watch.caller, Code::DeadlineExceeded, Hint::NONE),
                 false => {
                     let ask = ReadAsk { kind: watch.kind, body: &watch.body };
-                    tell_nothing(step, watch.caller, ask);
+                    reply_empty(step, watch.caller, ask);
                 }
             }
         }
@@ -382,7 +376,7 @@ fn ended_by(request: &Request<'_>, applied: &Applied) -> Option<u64> {
     }
 }
 
-fn tell_nothing(step: &mut Step<'_>, caller: Caller, ask: ReadAsk<'_>) {
+fn reply_empty(step: &mut Step<'_>, caller: Caller, ask: ReadAsk<'_>) {
     let mut responder = step.responder();
     match CacheWatch::decode(ask.body) {
         Ok(CacheWatch { cursor, .. }) if ask.kind == CacheWatch::KIND => {
@@ -391,20 +385,4 @@ fn tell_nothing(step: &mut Step<'_>, caller: Caller, ask: ReadAsk<'_>) {
         }
         _ => responder.reply(caller, LockNotice::KIND, |b| NOTHING.encode(b)),
     }
-}
-
-// ---- The rules, each of which a bug may be planted in ----
-
-/// Who asks for a lock may have to wait, and its holder is told.
-fn tells_of_waiters() -> bool {
-    !mutant::on(Mutant::WaiterUntold)
-}
-
-/// Whoever watches lines is looked at when one changed.
-fn wakes_for_lines() -> bool {
-    !mutant::on(Mutant::LineWatchersSleep)
-}
-
-fn are_answered_when_deposed() -> bool {
-    !mutant::on(Mutant::NoticesOutliveLeader)
 }

@@ -6,7 +6,6 @@ use super::base::stage::{Awaited, Proposal};
 use super::principals::Refusal;
 use super::shares::Write;
 use crate::machine::{Applied, Holder, Outcome, SharedTable, Wake};
-use crate::mutant::{self, Mutant};
 use crate::shard::clients::access::Standing;
 use crate::shard::clients::caller::{CallId, Caller};
 use crate::shard::clients::responder::Hint;
@@ -36,7 +35,11 @@ impl Leader {
             return;
         }
         let session = proposal.call.session;
-        if step.shared.conns.touches(proposal.caller.conn, (replica.group, session), step.now) {
+        if step.shared.conns.counts_as_heartbeat(
+            proposal.caller.conn,
+            (replica.group, session),
+            step.now,
+        ) {
             self.base.with(replica).touch(step.now, session);
         }
         if self.base.outage.is_pending() {
@@ -47,8 +50,8 @@ impl Leader {
         {
             return;
         }
-        if replica.raft.is_handing_over() {
-            return self.base.with(replica).hold_back(step, Awaited::HandOver, proposal);
+        if replica.raft.is_transferring() {
+            return self.base.with(replica).hold_back(step, Awaited::Transfer, proposal);
         }
         step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
     }
@@ -101,7 +104,7 @@ impl Leader {
             return Ok(());
         }
         self.shares.admit(step.now, replica, &Write { holder, request }, |table| {
-            let fill = replica.state.lines().fill_of(table);
+            let fill = replica.state.machine().fill_of(table);
             #[cfg(test)]
             if let Some((_, capacity)) = conns.access.small_table.filter(|it| it.0 == table) {
                 return crate::share::Fill { capacity, ..fill };
@@ -139,7 +142,7 @@ impl Leader {
 
     /// Refuses staged writes whose deadline has passed, and proposes those that waited for a transfer that failed.
     #[inline]
-    pub fn keep_stage(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
+    pub fn maintain_stage(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
         if !self.base.stage.is_empty() {
             self.review_stage(replica, step);
         }
@@ -150,8 +153,8 @@ impl Leader {
         while let Some(staged) = self.base.stage.take_due(step.now) {
             step.responder().error(staged.proposal().caller, Code::DeadlineExceeded, Hint::NONE);
         }
-        if !replica.raft.is_handing_over() {
-            self.propose_staged(replica, step, Awaited::HandOver);
+        if !replica.raft.is_transferring() {
+            self.propose_staged(replica, step, Awaited::Transfer);
         }
     }
 
@@ -165,7 +168,7 @@ impl Leader {
     ) {
         assert!(replica.raft.term() == self.base.term, "a write is proposed in its own term");
         assert!(
-            awaited != Awaited::HandOver || !replica.raft.is_handing_over(),
+            awaited != Awaited::Transfer || !replica.raft.is_transferring(),
             "the transfer is over"
         );
         let mut has_room = true;
@@ -178,11 +181,9 @@ impl Leader {
                 continue;
             }
             let cx = &mut self.base.with(replica);
-            if cx.replica.raft.is_handing_over() {
-                cx.hold_back(step, Awaited::HandOver, proposal);
-            } else if !is_forgotten(awaited)
-                && !self.services.intercepts_again(cx, step, proposal, request, awaited)
-            {
+            if cx.replica.raft.is_transferring() {
+                cx.hold_back(step, Awaited::Transfer, proposal);
+            } else if !self.services.intercepts_again(cx, step, proposal, request, awaited) {
                 // Once one write finds no room, no later one may overtake it.
                 has_room = has_room && self.propose(replica, step, proposal, request);
                 if !has_room {
@@ -207,7 +208,7 @@ impl Leader {
                     // A retry replaces the earlier request, which gets no reply.
                     if let Some(replaced) = self.base.calls.wait(call, Timings::on_waiting(caller))
                     {
-                        step.shared.conns.forsake(replaced);
+                        step.shared.conns.abandon(replaced);
                     }
                 }
                 Applied::Nothing => panic!("a call's entry has an outcome"),
@@ -252,9 +253,4 @@ impl Leader {
         };
         self.services.answer_with(&mut self.base.with(replica), step, caller, wanted);
     }
-}
-
-/// Writes that waited for a transfer are proposed if the transfer fails.
-fn is_forgotten(awaited: Awaited) -> bool {
-    awaited == Awaited::HandOver && mutant::on(Mutant::StagedForgotten)
 }

@@ -21,12 +21,11 @@
 
 use super::Replica;
 use super::pages::FileWork;
-use super::reads::Until;
+use super::reads::ReadBarrier;
 use super::snapshots::OutgoingSnapshot;
 use crate::effects::Note;
 use crate::ids::{Index, Term};
 use crate::limits::{BACKUP_IDLE_MS_MAX, SNAPSHOT_PIECE_BYTES_MAX};
-use crate::mutant::{self, Mutant};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::step::Step;
@@ -35,9 +34,9 @@ use alloc::vec::Vec;
 use wire::Code;
 use wire::message::{BackupPiece, BackupReady};
 
-/// How long a snapshot is kept that nobody reads.
+/// The time after which a backup that is not being read is dropped.
 const IDLE_MAX: Duration = Duration::from_millis(BACKUP_IDLE_MS_MAX);
-/// When another backup is to ask again, in milliseconds.
+/// The delay after which a second, concurrent backup should retry, in milliseconds.
 const BUSY_RETRY_MS: u32 = 500;
 
 /// A snapshot for a backup.
@@ -47,14 +46,14 @@ pub(in crate::shard) struct Backup {
     files: BackupFiles,
 }
 
-/// The files that a backup has before its snapshot.
+/// The page files that precede the snapshot in a backup.
 #[derive(Default)]
 struct BackupFiles {
-    /// Each page, and where its file ends in the backup, as far as they are on the disk.
+    /// The pages whose files are on disk so far, each with the offset at which its file ends in the backup.
     ends: Vec<(u64, u64)>,
-    /// The one that is being read.
+    /// The page that the client is reading, with its file's content.
     open: Option<(u64, Vec<u8>)>,
-    /// Who waits for another one, and from which offset on.
+    /// The caller that waits for a file to be loaded, and the offset that it asked for.
     asked: Option<(Caller, u64)>,
 }
 
@@ -63,7 +62,7 @@ impl BackupFiles {
         self.ends.last().map_or(0, |(_, end)| *end)
     }
 
-    /// The page whose file has an offset, and how many bytes of it are left from there.
+    /// The page whose file contains this offset of the backup, and the bytes of the file that remain from there.
     fn at(&self, offset: u64) -> Option<(u64, usize)> {
         let (page, end) = self.ends.get(self.ends.partition_point(|(_, end)| *end <= offset))?;
         Some((*page, (end - offset) as usize))
@@ -71,18 +70,18 @@ impl BackupFiles {
 }
 
 enum BackupState {
-    /// It waits until leadership is confirmed.
-    Asked { caller: Caller, until: Until },
-    /// It is being made, or waits for another snapshot that is. It is to stand for this index or a later one.
+    /// The backup waits for its read barrier.
+    Asked { caller: Caller, until: ReadBarrier },
+    /// The snapshot is being made, or waits for another one to finish. It must include the index `from`.
     Making { caller: Caller, from: Index },
-    /// It is made, and waits until these pages have files.
-    Filing { caller: Caller, snapshot: OutgoingSnapshot, pages: Vec<u64> },
-    /// It can be read.
-    Kept { snapshot: OutgoingSnapshot, touched: Time },
+    /// The snapshot is made, and waits until these pages have files.
+    AwaitingFiles { caller: Caller, snapshot: OutgoingSnapshot, pages: Vec<u64> },
+    /// The backup can be read.
+    Ready { snapshot: OutgoingSnapshot, touched: Time },
 }
 
 impl Replica {
-    /// Whether something is under way for a backup here.
+    /// True if a backup is in progress.
     pub fn has_backup(&self) -> bool {
         self.backup.is_some()
     }
@@ -92,20 +91,20 @@ impl Replica {
         matches!(&self.backup, Some(Backup { state: BackupState::Making { .. }, .. }))
     }
 
-    /// Whether leadership is to be confirmed for a backup.
+    /// True if a backup waits for its read barrier.
     pub(in crate::shard) fn is_backup_asked(&self) -> bool {
         matches!(&self.backup, Some(Backup { state: BackupState::Asked { .. }, .. }))
     }
 
-    /// When a snapshot that nobody reads is to be dropped.
+    /// The time at which an idle backup is dropped.
     pub(in crate::shard) fn backup_ends_at(&self) -> Time {
         match &self.backup {
-            Some(Backup { state: BackupState::Kept { touched, .. }, .. }) => *touched + IDLE_MAX,
+            Some(Backup { state: BackupState::Ready { touched, .. }, .. }) => *touched + IDLE_MAX,
             _ => Time::MAX,
         }
     }
 
-    /// A client wants a snapshot for its backup.
+    /// Starts a backup, or resumes the one with this id.
     pub fn on_backup_begin(&mut self, step: &mut Step<'_>, caller: Caller, id: [u8; 16]) {
         let budget = self.machine.cache_bytes_max;
         match &mut self.backup {
@@ -117,11 +116,11 @@ impl Replica {
                 match &mut backup.state {
                     BackupState::Asked { caller: waits, .. }
                     | BackupState::Making { caller: waits, .. }
-                    | BackupState::Filing { caller: waits, .. } => {
-                        // The request whose place it takes is answered no more.
-                        step.shared.conns.forsake(core::mem::replace(waits, caller));
+                    | BackupState::AwaitingFiles { caller: waits, .. } => {
+                        // A retry replaces the earlier request, which gets no reply.
+                        step.shared.conns.abandon(core::mem::replace(waits, caller));
                     }
-                    BackupState::Kept { snapshot, touched } => {
+                    BackupState::Ready { snapshot, touched } => {
                         *touched = step.now;
                         ready(step, caller, snapshot, &backup.files, budget);
                     }
@@ -130,9 +129,7 @@ impl Replica {
             }
             None => {}
         }
-        let Some(until) =
-            self.read_barrier(step).filter(|_| !self.state.is_paused()).map(backup_barrier)
-        else {
+        let Some(until) = self.read_barrier(step).filter(|_| !self.state.is_paused()) else {
             return self.refuse(step, caller);
         };
         assert!(self.backup.is_none(), "a group has one backup at a time");
@@ -143,7 +140,7 @@ impl Replica {
         });
     }
 
-    /// A client takes a piece of the snapshot.
+    /// Answers a client's request for the piece of the backup at `offset`.
     pub fn on_backup_read(
         &mut self,
         step: &mut Step<'_>,
@@ -151,7 +148,7 @@ impl Replica {
         id: [u8; 16],
         offset: u64,
     ) {
-        let Some(Backup { state: BackupState::Kept { snapshot, touched }, files, .. }) =
+        let Some(Backup { state: BackupState::Ready { snapshot, touched }, files, .. }) =
             self.backup.as_mut().filter(|backup| backup.id == id)
         else {
             return step.responder().error(caller, Code::BackupGone, Hint::NONE);
@@ -161,7 +158,7 @@ impl Replica {
             if let Some((before, _)) = files.asked.replace((caller, offset)) {
                 step.responder().error(before, Code::Busy, Hint::retry(5));
             }
-            return self.keep_backup_pages(step);
+            return self.advance_backup_pages(step);
         };
         let Some(bytes) = snapshot.piece_at(within) else {
             return step.responder().error(caller, Code::BadMessage, Hint::NONE);
@@ -176,7 +173,7 @@ impl Replica {
     }
 
     /// Starts a backup whose read barrier is passed, and drops one that has been idle for too long.
-    pub(in crate::shard) fn keep_backup(&mut self, step: &mut Step<'_>) {
+    pub(in crate::shard) fn advance_backup(&mut self, step: &mut Step<'_>) {
         if self.backup.is_some() {
             self.review_backup(step);
         }
@@ -192,9 +189,9 @@ impl Replica {
                     *state = BackupState::Making { caller: *caller, from: self.applied };
                 }
             }
-            BackupState::Making { .. } | BackupState::Filing { .. } => {}
-            BackupState::Kept { touched, .. } if step.now < *touched + IDLE_MAX => {}
-            BackupState::Kept { .. } => self.drop_backup(step),
+            BackupState::Making { .. } | BackupState::AwaitingFiles { .. } => {}
+            BackupState::Ready { touched, .. } if step.now < *touched + IDLE_MAX => {}
+            BackupState::Ready { .. } => self.drop_backup(step),
         }
     }
 
@@ -205,38 +202,37 @@ impl Replica {
         snapshot: OutgoingSnapshot,
         pages: Vec<u64>,
     ) {
-        let Some(backup) = &mut self.backup else { return self.snapshots.spend(snapshot) };
+        let Some(backup) = &mut self.backup else { return self.snapshots.discard(snapshot) };
         let BackupState::Making { caller, from } = backup.state else {
-            return self.snapshots.spend(snapshot);
+            return self.snapshots.discard(snapshot);
         };
         if snapshot.point().0 < from {
-            // It was begun for an earlier backup, which has gone on: another one is made.
-            return self.snapshots.spend(snapshot);
+            // The snapshot was begun for an earlier backup, and is too old for this one. Another is made.
+            return self.snapshots.discard(snapshot);
         }
         let ((index, _), bytes) = (snapshot.point(), snapshot.total());
         step.effects.notes.push(Note::BackupMade { group: self.group, index, bytes });
-        backup.state = BackupState::Filing { caller, snapshot, pages };
-        self.keep_backup_pages(step);
+        backup.state = BackupState::AwaitingFiles { caller, snapshot, pages };
+        self.advance_backup_pages(step);
     }
 
-    /// Goes on with a backup that waits for files to be written, or for one to be read.
-    pub(in crate::shard) fn keep_backup_pages(&mut self, step: &mut Step<'_>) {
+    /// Continues a backup that waits for files to be written, or for one to be read.
+    pub(in crate::shard) fn advance_backup_pages(&mut self, step: &mut Step<'_>) {
         let Some(Backup { state, files, .. }) = &mut self.backup else { return };
-        if let BackupState::Filing { caller, pages, .. } = state {
+        if let BackupState::AwaitingFiles { caller, pages, .. } = state {
             for &page in &pages[files.ends.len()..] {
                 match self.pages.file_bytes(page) {
                     Some(bytes) => files.ends.push((page, files.total() + u64::from(bytes))),
-                    None if !awaits_files() => break,
                     None if self.pages.has(page) => return,
                     None => return self.end_backup(step),
                 }
             }
             let meanwhile = BackupState::Making { caller: *caller, from: Index::ZERO };
-            if let BackupState::Filing { caller, snapshot, .. } =
+            if let BackupState::AwaitingFiles { caller, snapshot, .. } =
                 core::mem::replace(state, meanwhile)
             {
                 ready(step, caller, &snapshot, files, self.machine.cache_bytes_max);
-                *state = BackupState::Kept { snapshot, touched: step.now };
+                *state = BackupState::Ready { snapshot, touched: step.now };
             }
         }
         let Some((caller, offset)) = files.asked else { return };
@@ -252,7 +248,7 @@ impl Replica {
         files.asked = None;
     }
 
-    /// A file was read, for which the backup may wait.
+    /// Keeps a file that was read, if the backup waits for it.
     pub(in crate::shard) fn back_up_file(&mut self, page: u64, file: &[u8]) {
         if let Some(Backup { files, .. }) = &mut self.backup
             && files.asked.and_then(|(_, offset)| files.at(offset)).is_some_and(|at| at.0 == page)
@@ -261,7 +257,7 @@ impl Replica {
         }
     }
 
-    /// This replica leads no more: what was asked of it as the leader is not confirmed.
+    /// Refuses a backup that still waits for its read barrier, because this replica no longer leads.
     pub(in crate::shard) fn refuse_backup(&mut self, step: &mut Step<'_>) {
         if let Some(Backup { state: BackupState::Asked { caller, .. }, .. }) = self.backup {
             step.responder().error(caller, Code::Unavailable, Hint::retry(20));
@@ -269,18 +265,18 @@ impl Replica {
         }
     }
 
-    /// The client of a backup has gone on to another group.
+    /// Ends a backup whose client has moved on to another shard.
     pub fn forget_backup(&mut self, step: &mut Step<'_>, id: [u8; 16]) {
         if self.backup.as_ref().is_some_and(|backup| backup.id == id) {
             self.end_backup(step);
         }
     }
 
-    /// The backup ends here: with this replica, or since a page is not as it was.
+    /// Aborts the backup, for example because the replica is removed, or a page is damaged or replaced.
     pub(in crate::shard) fn end_backup(&mut self, step: &mut Step<'_>) {
         self.refuse_backup(step);
         if let Some(Backup {
-            state: BackupState::Making { caller, .. } | BackupState::Filing { caller, .. },
+            state: BackupState::Making { caller, .. } | BackupState::AwaitingFiles { caller, .. },
             ..
         }) = self.backup
         {
@@ -294,13 +290,15 @@ impl Replica {
         if let Some((caller, _)) = files.asked {
             step.responder().error(caller, Code::BackupGone, Hint::NONE);
         }
-        if let BackupState::Kept { snapshot, .. } | BackupState::Filing { snapshot, .. } = state {
-            self.snapshots.spend(snapshot);
+        if let BackupState::Ready { snapshot, .. } | BackupState::AwaitingFiles { snapshot, .. } =
+            state
+        {
+            self.snapshots.discard(snapshot);
         }
     }
 }
 
-/// Says that a snapshot can be read.
+/// Replies that the backup can be read.
 fn ready(
     step: &mut Step<'_>,
     caller: Caller,
@@ -312,14 +310,4 @@ fn ready(
     let total = files.total() + snapshot.total();
     let ready = BackupReady { index, term, total, cache_bytes_max };
     step.responder().reply(caller, BackupReady::KIND, |b| ready.encode(b));
-}
-
-/// A backup begins once leadership is confirmed for it, and all committed entries are applied.
-fn backup_barrier(until: Until) -> Until {
-    if mutant::on(Mutant::BackupUnconfirmed) { Until::Applied(Index::ZERO) } else { until }
-}
-
-/// A backup is ready only when each of its pages has a file.
-fn awaits_files() -> bool {
-    !mutant::on(Mutant::BackupLosesPages)
 }

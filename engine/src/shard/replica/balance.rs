@@ -15,11 +15,11 @@
 //!   its entries are requested again.
 //! - A node at its connection limit is skipped. It is the last choice of a leader that must transfer.
 //! - A leader with no free client connection transfers to a follower that keeps up and has room, and otherwise keeps leading.
-//!   The clients may fill that node in turn, so the pause between such transfers doubles from [`SHED_PAUSE_MIN`] to [`SHED_PAUSE_MAX`].
+//!   The clients may fill that node in turn, so the pause between such transfers doubles from [`OFFLOAD_PAUSE_MIN`] to [`OFFLOAD_PAUSE_MAX`].
 //! - The delay doubles each time that this replica transfers the shard, up to 8 times the initial delay, so that a
 //!   flapping node does not take the shard with it each time.
 //! - A requested transfer goes to the named node if that node is able to lead. Any client may ask repeatedly, so a
-//!   request is accepted only [`ASKED_EVERY`] after the election and after the last transfer.
+//!   request is accepted only [`REQUEST_INTERVAL`] after the election and after the last transfer.
 //!
 //! # Invariants
 //!
@@ -31,42 +31,42 @@ use crate::raft::{Progress, Raft};
 use crate::time::{Duration, Time};
 use alloc::collections::BTreeSet;
 
-/// How long the preferred replica has kept up before a server hands over to it.
+/// The time for which the preferred replica must have kept up before leadership is transferred to it.
 pub const BALANCE_AFTER: Duration = Duration::from_secs(5);
-/// What a follower may lack for leadership to be handed over to it, in bytes of entries.
+/// The maximum lag of a transfer's target, in bytes of entries.
 const LAG_BYTES_MAX: u64 = 1 << 20;
-/// Who could not lead for so long has not kept up.
+/// A follower that is unable to lead for this long has not kept up.
 const LAPSE: Duration = Duration::from_millis(500);
-/// How much longer each further group waits.
+/// The additional delay for each successive shard.
 const STAGGER: Duration = Duration::from_millis(50);
-/// So many groups wait differently long.
+/// The number of distinct delays.
 const STAGGERED: u32 = 16;
-/// A leader's disk stands still when nothing that others have became durable for so long.
-const DISK_STILL: Duration = Duration::from_secs(1);
-/// How long after its election, and after a hand-over that came to nothing, a leader hands over because it is asked.
-const ASKED_EVERY: Duration = Duration::from_secs(1);
-/// The wait doubles so often.
+/// A leader's disk counts as stalled if it is behind the commit index and makes no progress for this long.
+const DISK_STALLED_AFTER: Duration = Duration::from_secs(1);
+/// The minimum time from an election or a failed transfer to a requested transfer.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum number of times that the delay doubles.
 const DOUBLINGS_MAX: u32 = 3;
 /// The first pause after a transfer for lack of client connections.
-const SHED_PAUSE_MIN: Duration = Duration::from_secs(1);
+const OFFLOAD_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The longest such pause. The doubling starts again after twice this time without such a transfer.
-const SHED_PAUSE_MAX: Duration = Duration::from_secs(64);
+const OFFLOAD_PAUSE_MAX: Duration = Duration::from_secs(64);
 
-/// Where a group's leadership is to be, as its leader sees it.
+/// The state by which a leader decides when to transfer leadership, and to which replica.
 #[derive(Debug)]
 pub struct Balance {
     preferred: NodeId,
     after: Duration,
-    /// How often this replica handed over.
-    handed_over: u32,
-    /// Since when the preferred replica has kept up, and when it last could lead.
+    /// The number of transfers that this replica has started for balancing.
+    transfers: u32,
+    /// The time since which the preferred replica has kept up, and the last time at which it was able to lead.
     kept_up: Option<(Time, Time)>,
-    /// What is durable here, and since when no more is.
+    /// This replica's durable index, and the time since which it has been stalled there.
     durable: (Index, Time),
-    /// When this replica began to lead, or last handed over.
+    /// The time of this replica's election, or of its last requested transfer.
     led_since: Time,
     /// The time of the last transfer for lack of client connections, and the pause that follows it.
-    shed: (Time, Duration),
+    offload: (Time, Duration),
 }
 
 impl Balance {
@@ -75,43 +75,43 @@ impl Balance {
         Balance {
             preferred,
             after: after + STAGGER * (group % STAGGERED),
-            handed_over: 0,
+            transfers: 0,
             kept_up: None,
             durable: (Index::ZERO, Time::ZERO),
             led_since: Time::ZERO,
-            shed: (Time::ZERO, Duration::ZERO),
+            offload: (Time::ZERO, Duration::ZERO),
         }
     }
 
-    /// Another one is to lead.
+    /// Sets the preferred leader.
     pub fn prefer(&mut self, preferred: NodeId) {
         if preferred != self.preferred {
             self.preferred = preferred;
-            (self.kept_up, self.handed_over) = (None, 0);
+            (self.kept_up, self.transfers) = (None, 0);
         }
     }
 
-    /// Who is to lead when nothing speaks against it.
+    /// The preferred leader.
     pub fn preferred(&self) -> NodeId {
         self.preferred
     }
 
-    /// This replica begins to lead, or leads no more.
+    /// Resets the timers after a change of role.
     pub fn begin(&mut self, now: Time) {
         self.clear();
         self.led_since = now;
     }
 
-    /// Whether this replica may hand over because it is asked to. If so, it is taken to do it.
-    pub fn may_be_asked(&mut self, now: Time) -> bool {
-        let may = now.since(self.led_since) >= ASKED_EVERY;
+    /// True if a requested transfer is allowed now. If so, the interval until the next one starts.
+    pub fn admit_requested_transfer(&mut self, now: Time) -> bool {
+        let may = now.since(self.led_since) >= REQUEST_INTERVAL;
         if may {
             self.begin(now);
         }
         may
     }
 
-    /// Whether a node could lead at once: it is heard, is not suspected, and has nearly everything.
+    /// True if a node could lead at once: it is heard from, is not suspected to be down, and has nearly the whole log.
     pub fn is_able(
         &self,
         now: Time,
@@ -123,9 +123,9 @@ impl Balance {
         able.any(|it| it.node == node && !suspected.contains(&node))
     }
 
-    /// Who is to lead after a leader that stops: the preferred one if it could at once, else each able one for some groups.
-    /// One with whom it `failed` comes last.
-    pub(crate) fn heir(
+    /// The target for a leader that must transfer: the preferred replica if it is able to lead, else one chosen by
+    /// hash, which spreads the shards. `failed`, the target of a failed transfer, is the last choice.
+    pub(crate) fn best_transferee(
         &self,
         now: Time,
         raft: &Raft,
@@ -135,7 +135,7 @@ impl Balance {
         let suspected = &peers.suspected;
         let heard =
             raft.successors(now, u64::MAX).map(|it| it.node).filter(|it| !suspected.contains(it));
-        let lot = |node: NodeId| {
+        let tie_breaker = |node: NodeId| {
             xxhash_rust::xxh64::xxh64(&wire::bytes::u32_bytes(node.0), raft.group().0.into())
         };
         heard.max_by_key(|it| {
@@ -144,7 +144,7 @@ impl Balance {
                 peers.has_room(now, *it),
                 self.is_able(now, raft, *it, suspected),
                 *it == self.preferred,
-                lot(*it),
+                tie_breaker(*it),
             )
         })
     }
@@ -154,8 +154,9 @@ impl Balance {
         self.durable = (Index::ZERO, Time::ZERO);
     }
 
-    /// To whom the leader is to hand over now, if to anybody: never to one of the `suspected`.
-    pub(crate) fn successor(
+    /// The node to which the leader should transfer leadership now, if any. It is never one that is suspected to be
+    /// down.
+    pub(crate) fn due_transferee(
         &mut self,
         now: Time,
         node: NodeId,
@@ -163,7 +164,7 @@ impl Balance {
         peers: &Peers,
     ) -> Option<NodeId> {
         let suspected = &peers.suspected;
-        if raft.is_handing_over() {
+        if raft.is_transferring() {
             return None;
         }
         let able = |it: &&Progress| !suspected.contains(&it.node);
@@ -172,15 +173,15 @@ impl Balance {
         if peers.is_exhausted && to.is_none() {
             to = self.away_from_clients(now, raft, peers);
         }
-        let to = to.or_else(|| self.back(now, node, raft, has_room))?;
+        let to = to.or_else(|| self.back_to_preferred(now, node, raft, has_room))?;
         assert!(to != node, "nobody hands over to itself");
-        assert!(!suspected.contains(&to), "nor to one that is taken for dead");
+        assert!(!suspected.contains(&to), "the target is not suspected to be down");
         self.clear();
-        self.handed_over += 1;
+        self.transfers += 1;
         Some(to)
     }
 
-    fn back(
+    fn back_to_preferred(
         &mut self,
         now: Time,
         node: NodeId,
@@ -197,22 +198,22 @@ impl Balance {
         }
         let since = self.kept_up.map_or(now, |(since, _)| since);
         self.kept_up = Some((since, now));
-        let wait = self.after * (1 << self.handed_over.min(DOUBLINGS_MAX));
+        let wait = self.after * (1 << self.transfers.min(DOUBLINGS_MAX));
         (now >= since + wait).then_some(self.preferred)
     }
 
     #[cold]
     fn away_from_clients(&mut self, now: Time, raft: &Raft, peers: &Peers) -> Option<NodeId> {
-        let (passed, pause) = (now.since(self.shed.0), self.shed.1);
+        let (passed, pause) = (now.since(self.offload.0), self.offload.1);
         if passed < pause {
             return None;
         }
-        let to = self.heir(now, raft, None, peers)?;
+        let to = self.best_transferee(now, raft, None, peers)?;
         if !peers.has_room(now, to) || !self.is_able(now, raft, to, &peers.suspected) {
             return None;
         }
-        let next = if passed < SHED_PAUSE_MAX * 2 { pause * 2 } else { Duration::ZERO };
-        self.shed = (now, next.clamp(SHED_PAUSE_MIN, SHED_PAUSE_MAX));
+        let next = if passed < OFFLOAD_PAUSE_MAX * 2 { pause * 2 } else { Duration::ZERO };
+        self.offload = (now, next.clamp(OFFLOAD_PAUSE_MIN, OFFLOAD_PAUSE_MAX));
         Some(to)
     }
 
@@ -228,7 +229,7 @@ impl Balance {
             self.durable = (durable, now);
             return None;
         }
-        if now.since(self.durable.1) < DISK_STILL {
+        if now.since(self.durable.1) < DISK_STALLED_AFTER {
             return None;
         }
         let able = raft.successors(now, LAG_BYTES_MAX).filter(able);

@@ -24,7 +24,7 @@ use xxhash_rust::xxh64::xxh64;
 #[cfg(doc)]
 use crate::entry::kind;
 
-/// The first checks of an engine's shards are spread over the second half of the period, in so many steps.
+/// The first checks of an engine's shards are spread over the second half of the period, in this many steps.
 const STAGGER_STEPS: u32 = 64;
 
 /// A replica's part in state checks.
@@ -140,14 +140,14 @@ impl Replica {
     /// Ends the hash that is being computed, if any, so that a snapshot can begin. Nobody is sent the result.
     pub(super) fn discard_check(&mut self) {
         if let Some((_, mut digest)) = self.checks.running.take() {
-            while self.state.lines_mut().digest_slice(&mut digest, Slice::WHOLE).is_none() {}
+            while self.state.machine_mut().digest_slice(&mut digest, Slice::WHOLE).is_none() {}
         }
     }
 
     /// Hashes a slice of the state.
     pub(super) fn continue_check(&mut self, step: &mut Step<'_>, slice: Slice) {
         let Some((index, mut digest)) = self.checks.running.take() else { return };
-        match self.state.lines_mut().digest_slice(&mut digest, slice) {
+        match self.state.machine_mut().digest_slice(&mut digest, slice) {
             Some(hash) => self.finish_check(step, index, hash),
             None => self.checks.running = Some((index, digest)),
         }

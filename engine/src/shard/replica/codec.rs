@@ -8,7 +8,7 @@ use wire::peer::{
 };
 use wire::{Header, WireError};
 
-/// Reads a peer's frame. `None`: a kind that is not consensus.
+/// Decodes a peer's frame. `None` if it is not a Raft message.
 ///
 /// # Errors
 /// [`WireError::Malformed`] when the body is no such message.

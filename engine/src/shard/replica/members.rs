@@ -15,20 +15,21 @@ use alloc::vec::Vec;
 use wire::Header;
 use wire::peer::{Join, Stray};
 
-/// A learner that is silent for so long keeps no other from being added.
+/// A learner that is silent for this long no longer prevents others from being added.
 const LEARNER_SILENT: Duration = Duration::from_secs(3);
-/// The most leadership transfers of a replica whose node stops. If all nodes stop, leadership does not circle for long.
+/// The maximum number of leadership transfers by a replica whose node stops. It bounds the transfers when all nodes
+/// stop.
 pub const RESIGNATIONS_MAX: u8 = 2;
 
 impl Replica {
-    /// The group is to be elsewhere, or led by another.
-    pub fn aim(&mut self, wanted: &Replicas) {
+    /// Sets the shard's wanted replicas and preferred leader.
+    pub fn set_placement(&mut self, wanted: &Replicas) {
         self.balance.prefer(wanted.preferred);
-        self.moves.aim(wanted);
+        self.moves.set_placement(wanted);
     }
 
-    /// Whether this replica leads one that is still being caught up, and answers.
-    pub fn teaches(&self, now: Time) -> bool {
+    /// True if this replica leads a responsive learner that is still catching up.
+    pub fn is_catching_up_learner(&self, now: Time) -> bool {
         let mut followers = self.raft.progress().iter();
         followers.any(|f| {
             // An observer counts only until it has its first copy.
@@ -38,17 +39,17 @@ impl Replica {
         })
     }
 
-    /// The leader's next step from who keeps the group to who should; or a replica without a leader asks
-    /// whether it still belongs to it.
-    pub(in crate::shard) fn keep_members(&mut self, step: &mut Step<'_>) {
+    /// On a leader, proposes the next membership change towards the placement. A replica that has long been without a
+    /// leader asks whether it is still a member.
+    pub(in crate::shard) fn reconcile_members(&mut self, step: &mut Step<'_>) {
         if !self.raft.is_leader() {
-            if self.moves.is_astray(step.now, &self.raft) {
-                let stray =
+            if self.moves.is_orphan_check_due(step.now, &self.raft) {
+                let orphan =
                     Stray { term: self.raft.term().0, incarnation: self.raft.incarnation().0 };
                 let header = Header { shard: self.group.0, ..Header::new(Stray::KIND, 0) };
                 for peer in &step.shared.peers.linked {
                     let out = step.effects.peers.to(peer.0);
-                    wire::frame(out, &header, |b| stray.encode(b));
+                    wire::frame(out, &header, |b| orphan.encode(b));
                 }
             }
             return;
@@ -56,12 +57,12 @@ impl Replica {
         let next =
             self.moves.next(step.now, &self.raft, &step.shared.peers.linked, step.shared.may_add);
         let Some(change) = next else { return };
-        // What is refused is tried again.
+        // A refused change is tried again later.
         let Ok(index) = self.on_change(step, change) else { return };
         let group = self.group;
         if let MemberChange::AddLearner { node, incarnation } = change {
             step.shared.may_add = false;
-            // Before the first entry.
+            // The node must create its replica before the first entry arrives.
             let join = Join { term: self.raft.term().0, incarnation: incarnation.0 };
             let header = Header { shard: group.0, ..Header::new(Join::KIND, 0) };
             wire::frame(step.effects.peers.to(node.0), &header, |b| join.encode(b));
@@ -69,12 +70,12 @@ impl Replica {
         step.effects.notes.push(Note::ChangeAnswered { group, change, answer: Ok(index) });
     }
 
-    /// A node keeps no replica of the group.
+    /// Handles a node's report that it has no replica of this shard.
     pub fn on_absent(&mut self, node: NodeId, sent_at: Time) {
         self.raft.on_absent(node, sent_at);
     }
 
-    /// Changes who belongs to the group.
+    /// Proposes a membership change.
     ///
     /// # Errors
     /// [`ChangeError`].
@@ -84,7 +85,7 @@ impl Replica {
         change: MemberChange,
     ) -> Result<Index, ChangeError> {
         let room = step.shared.proposed + MEMBERS_BYTES_MAX + ENTRY_ROOM_BYTES;
-        if !step.shared.journal.has_own_room(room) {
+        if !step.shared.wal.has_internal_room(room) {
             return Err(ChangeError::Busy);
         }
         let index = self.raft.change(change)?;
@@ -93,29 +94,30 @@ impl Replica {
         Ok(index)
     }
 
-    /// The node is about to stop: from now on this replica hands over whenever it leads.
+    /// Makes this replica transfer leadership whenever it leads, because the node is about to stop.
     pub fn resign(&mut self) {
         self.resignations.get_or_insert(0);
     }
 
-    /// Whether it leads, and is to hand over for that.
-    pub(in crate::shard) fn is_to_resign(&self) -> bool {
+    /// True if this replica leads, and should transfer leadership because the node is stopping.
+    pub(in crate::shard) fn should_resign(&self) -> bool {
         self.resignations.is_some_and(|tried| tried < RESIGNATIONS_MAX) && self.raft.is_leader()
     }
 
-    /// Whether a stop is to wait: somebody is still to take over, or may need this replica's vote for it.
-    pub(in crate::shard) fn awaits_heir(&self) -> bool {
+    /// True if the node's stop should wait: another replica has yet to take over, or may need this replica's vote to do
+    /// so.
+    pub(in crate::shard) fn awaits_transfer(&self) -> bool {
         let has_others = self.raft.configuration().voters().any(|it| it.node != self.node);
         let is_between = self.resignations > Some(0) && self.raft.leader().is_none();
-        (self.is_to_resign() && has_others) || self.raft.is_handing_over() || is_between
+        (self.should_resign() && has_others) || self.raft.is_transferring() || is_between
     }
 
     /// Records the replica's removal, and ends its backup. The leader state must have been deposed before. Returns the
     /// snapshot and the pages whose files are left to delete.
     pub(in crate::shard) fn end(mut self, step: &mut Step<'_>) -> (Option<Index>, Vec<u64>) {
-        assert!(self.is_off_disk(), "what is on its way to the disk is waited for");
+        assert!(self.is_disk_idle(), "what is on its way to the disk is waited for");
         self.end_backup(step);
-        step.shared.journal.append(Record::Replica { group: self.group, replica: None });
+        step.shared.wal.append(Record::Replica { group: self.group, replica: None });
         (Some(self.snapshots.durable()).filter(|index| *index > Index::ZERO), self.pages.filed())
     }
 }

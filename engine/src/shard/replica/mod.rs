@@ -31,8 +31,7 @@ use super::clients::responder::Hint;
 use super::step::Step;
 use crate::effects::Note;
 use crate::ids::{GroupId, Index, NodeId, Term};
-use crate::machine::{self, Applied, Warm};
-use crate::mutant::{self, Mutant};
+use crate::machine::{self, Applied, Prefetched};
 use crate::raft::{Member, Message, Raft};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
@@ -59,7 +58,7 @@ pub struct Replica {
     /// The state's next deadline. It is cached, so that an idle shard's state is never touched.
     pub(super) due: Option<Elapsed>,
     /// Scratch space for the positions of prefetched keys.
-    pub(super) warm: Warm,
+    pub(super) warm: Prefetched,
     pub(super) pages: PageStore,
     pub(super) balance: Balance,
     pub(super) moves: Moves,
@@ -72,7 +71,7 @@ pub struct Replica {
     /// The feed from the parent, until this replica of a child is a member.
     pub(super) forming: Option<Box<Forming>>,
     /// The target of this replica's last leadership transfer.
-    pub(super) heir: Option<NodeId>,
+    pub(super) transferee: Option<NodeId>,
     /// The number of leadership transfers since the node began to stop.
     pub(super) resignations: Option<u8>,
     /// True once the replica has had all committed entries, at any time since it was opened.
@@ -83,11 +82,12 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// A replica that goes on from what its disk holds. `applied` is what `state` stands for.
+    /// A replica that continues from its stored state. `applied` is the last entry that `state` includes.
     pub(super) fn new(
         node: NodeId,
         raft: Raft,
-        (balance, moves): (Balance, Moves),
+        balance: Balance,
+        moves: Moves,
         state: State,
         machine: machine::MachineConfig,
         applied: (Index, Term),
@@ -95,7 +95,7 @@ impl Replica {
         let mut raft = raft;
         assert!(raft.applied() == applied.0, "the state stands for what is applied");
         assert!(raft.commit() >= applied.0, "only what is committed is in it");
-        // A snapshot carries no entry whose time the log could know.
+        // After a snapshot, the log may have no entry from which to take the clock.
         raft.raise_time(state.clock());
         Replica {
             group: raft.group(),
@@ -105,7 +105,7 @@ impl Replica {
             state,
             machine,
             applied: applied.0,
-            warm: Warm::default(),
+            warm: Prefetched::default(),
             pages: PageStore::default(),
             balance,
             moves,
@@ -114,7 +114,7 @@ impl Replica {
             backup: None,
             feeder: None,
             forming: None,
-            heir: None,
+            transferee: None,
             resignations: None,
             has_caught_up: false,
             members_at: Index::ZERO,
@@ -122,7 +122,7 @@ impl Replica {
         }
     }
 
-    /// The replica that leads the shard when nothing speaks against it.
+    /// The node that the placement prefers as this shard's leader.
     pub fn preferred(&self) -> NodeId {
         self.balance.preferred()
     }
@@ -151,15 +151,9 @@ impl Replica {
         }
     }
 
-    /// Whether it waits for a sync: for what it wrote to become durable.
+    /// True if the replica waits for its WAL records to become durable.
     pub fn awaits_sync(&self) -> bool {
         self.raft.awaits_sync() || self.snapshots.awaits_sync()
-    }
-
-    /// Nothing is applied before it is committed.
-    pub(super) fn may_apply_to(&self) -> Index {
-        let early = mutant::on(Mutant::ApplyBeforeCommit);
-        if early { self.raft.last_index() } else { self.raft.commit() }
     }
 
     /// Applies the next entry. Calls that it completes are left in the step's `wakes`.
@@ -171,7 +165,7 @@ impl Replica {
         assert_eq!(entry.header.index, index, "entries are applied in order");
         let (time, kind) = (entry.header.time, step.shared.kinds.read(entry.header.kind));
         self.applied = index;
-        let applied = self.state.apply((index, time), kind, entry.payload, &mut step.shared.wakes);
+        let applied = self.state.apply(index, time, kind, entry.payload, &mut step.shared.wakes);
         if kind == crate::entry::kind::STATE_CHECK && !self.is_forming() {
             self.begin_check(step);
         }

@@ -20,7 +20,7 @@
 //! - **Incarnations**: a replica's incarnation is derived from the shard and from the term and index of the entry that
 //!   adds it, and that entry is proposed once. A node that has lost its disk returns as a new replica, so its earlier
 //!   votes and acknowledgements do not count for it.
-//! - **Removed replicas**: a removed replica no longer hears from a leader. After [`STRAY_AFTER`] it asks all nodes
+//! - **Removed replicas**: a removed replica no longer hears from a leader. After [`ORPHAN_AFTER`] it asks all nodes
 //!   whether it is still a member ([`wire::peer::Stray`]). A leader that knows that it is not replies with
 //!   [`wire::peer::Leave`].
 //!
@@ -31,7 +31,6 @@
 
 use crate::ids::{Incarnation, NodeId};
 use crate::limits::VOTERS_MAX;
-use crate::mutant::{self, Mutant};
 use crate::placement::Replicas;
 use crate::raft::{Member, MemberChange, Progress, Raft, Suffrage};
 use crate::time::{Duration, Time};
@@ -39,33 +38,33 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use wire::bytes::put_u64_at;
 
-/// How often a step is tried.
+/// The minimum interval between attempts to change the members.
 const STEP_EVERY: Duration = Duration::from_millis(100);
-/// How long a replica hears no leader before it asks whether it still belongs to its group.
-const STRAY_AFTER: Duration = Duration::from_secs(3);
+/// The time without a leader after which a replica asks whether it is still a member.
+const ORPHAN_AFTER: Duration = Duration::from_secs(3);
 
-/// Where a group's replicas are to be, as one of them sees it.
+/// A shard's wanted members, and the timers for moving towards them.
 #[derive(Debug)]
 pub struct Moves {
     wanted: Vec<NodeId>,
     /// The nodes whose replica never votes.
     observers: Vec<NodeId>,
-    /// No step before.
+    /// The earliest time of the next change.
     not_before: Time,
-    /// Since when no leader is known, or when it was last asked.
-    lonely_since: Option<Time>,
+    /// The time at which the leader was lost, or at which this replica last asked whether it is a member.
+    leaderless_since: Option<Time>,
 }
 
 impl Moves {
-    /// These nodes are to keep the group.
+    /// Creates the state for this placement.
     pub fn new(wanted: &Replicas) -> Moves {
         let Replicas { nodes: wanted, observers, .. } = wanted.clone();
-        Moves { wanted, observers, not_before: Time::ZERO, lonely_since: None }
+        Moves { wanted, observers, not_before: Time::ZERO, leaderless_since: None }
     }
 
-    /// Other nodes are to keep it now.
-    pub fn aim(&mut self, wanted: &Replicas) {
-        assert!(!wanted.nodes.is_empty(), "somebody is to keep the group");
+    /// Sets a new placement.
+    pub fn set_placement(&mut self, wanted: &Replicas) {
+        assert!(!wanted.nodes.is_empty(), "a placement has a voter");
         self.wanted.clone_from(&wanted.nodes);
         self.observers.clone_from(&wanted.observers);
         self.not_before = Time::ZERO;
@@ -81,8 +80,8 @@ impl Moves {
         &self.observers
     }
 
-    /// The change that the leader is to try now, if any. `linked` are the nodes that are reached, `may_add`
-    /// says whether a learner may be added now.
+    /// The change that the leader should try now, if any. `linked` are the reachable nodes, and `may_add` says whether
+    /// a learner may be added now.
     pub fn next(
         &mut self,
         now: Time,
@@ -90,7 +89,7 @@ impl Moves {
         linked: &BTreeSet<NodeId>,
         may_add: bool,
     ) -> Option<MemberChange> {
-        assert!(!self.wanted.is_empty(), "somebody is to keep the group");
+        assert!(!self.wanted.is_empty(), "a placement has a voter");
         if now < self.not_before || raft.change_in_flight().is_some() || self.is_done(raft) {
             return None;
         }
@@ -101,7 +100,7 @@ impl Moves {
         }
         let learners = members.members().iter().filter(|m| m.suffrage == Suffrage::Learner);
         let mut learners = learners.filter(|learner| !self.stays_learner(learner));
-        if let Some(learner) = learners.clone().find(|learner| !self.may_vote(learner)) {
+        if let Some(learner) = learners.clone().find(|learner| !self.wants(learner)) {
             return Some(remove(learner));
         }
         // The leader goes last, and a node that is down first.
@@ -119,7 +118,7 @@ impl Moves {
         }
         let mut missing = self.wanted.iter().chain(&self.observers).filter(is_missing);
         let node = *missing.find(|node| may_add && linked.contains(node))?;
-        Some(MemberChange::AddLearner { node, incarnation: life(raft, node) })
+        Some(MemberChange::AddLearner { node, incarnation: incarnation(raft, node) })
     }
 
     /// When the next step is due, at the latest.
@@ -128,19 +127,19 @@ impl Moves {
             let waits = self.is_done(raft) || raft.change_in_flight().is_some();
             return if waits { Time::MAX } else { self.not_before };
         }
-        self.lonely_since.map_or(Time::MAX, |since| since + STRAY_AFTER)
+        self.leaderless_since.map_or(Time::MAX, |since| since + ORPHAN_AFTER)
     }
 
     /// Whether this replica is to ask now whether it still belongs to its group.
-    pub fn is_astray(&mut self, now: Time, raft: &Raft) -> bool {
+    pub fn is_orphan_check_due(&mut self, now: Time, raft: &Raft) -> bool {
         if raft.leader().is_some() {
-            self.lonely_since = None;
+            self.leaderless_since = None;
             return false;
         }
-        let since = *self.lonely_since.get_or_insert(now);
-        let asks = now >= since + STRAY_AFTER;
+        let since = *self.leaderless_since.get_or_insert(now);
+        let asks = now >= since + ORPHAN_AFTER;
         if asks {
-            self.lonely_since = Some(now);
+            self.leaderless_since = Some(now);
         }
         asks
     }
@@ -151,33 +150,28 @@ impl Moves {
 
     /// An observer is never promoted.
     fn stays_learner(&self, member: &Member) -> bool {
-        self.observers.contains(&member.node) && !mutant::on(Mutant::GrowthObserverPromoted)
+        self.observers.contains(&member.node)
     }
 
-    fn may_vote(&self, member: &Member) -> bool {
-        self.wants(member)
-            || mutant::on(Mutant::GrowthObserverPromoted) && self.observers.contains(&member.node)
-    }
-
-    /// Whether the members are the wanted ones, and all of them are there.
+    /// True if the members are the wanted ones, and none of them is lost.
     #[inline]
     pub fn is_done(&self, raft: &Raft) -> bool {
         raft.configuration().members().len() == self.wanted.len() + self.observers.len()
-            && self.has_no_stranger(raft)
+            && self.has_wanted_roles(raft)
             && !raft.progress().iter().any(|follower| follower.is_absent())
     }
 
-    /// The same, except that observers may be missing or lost.
+    /// As [`Moves::is_done`], except that observers may be missing or lost.
     pub fn has_voters(&self, raft: &Raft) -> bool {
         let is_lost = |it: &Progress| it.suffrage == Suffrage::Voter && it.is_absent();
         raft.configuration().voters().count() == self.wanted.len()
-            && self.has_no_stranger(raft)
+            && self.has_wanted_roles(raft)
             && !raft.progress().iter().any(is_lost)
     }
 
     /// Whether each member has the role that the placement gives its node.
     #[inline]
-    fn has_no_stranger(&self, raft: &Raft) -> bool {
+    fn has_wanted_roles(&self, raft: &Raft) -> bool {
         raft.configuration().members().iter().all(|member| match member.suffrage {
             Suffrage::Voter => self.wants(member),
             Suffrage::Learner => self.stays_learner(member),
@@ -189,24 +183,19 @@ fn remove(member: &Member) -> MemberChange {
     MemberChange::Remove { node: member.node, incarnation: member.incarnation }
 }
 
-/// The life of a replica that the next entry of the log adds: no other entry is ever at its index and of its
+/// The incarnation of a replica that the next log entry adds. It is unique, because no other entry has that index and
 /// term.
-fn life(raft: &Raft, node: NodeId) -> Incarnation {
+fn incarnation(raft: &Raft, node: NodeId) -> Incarnation {
     assert!(raft.configuration().member(node).is_none(), "a node has one replica of a group");
-    let (term, entry) = next_entry(raft);
+    let (term, entry) = (raft.term().0, raft.last_index().0);
     let parts = [u64::from(raft.group().0), term, entry, u64::from(node.0)];
     let mut bytes = [0; 32];
     for (at, part) in parts.iter().enumerate() {
         put_u64_at(&mut bytes, 8 * at, *part);
     }
-    let mut life = [0; 16];
+    let mut incarnation = [0; 16];
     for half in 0..2 {
-        put_u64_at(&mut life, 8 * half, xxhash_rust::xxh64::xxh64(&bytes, half as u64));
+        put_u64_at(&mut incarnation, 8 * half, xxhash_rust::xxh64::xxh64(&bytes, half as u64));
     }
-    Incarnation(life)
-}
-
-/// What names a life: the term and the index behind which its entry is appended.
-fn next_entry(raft: &Raft) -> (u64, u64) {
-    if mutant::on(Mutant::LivesAreReused) { (0, 0) } else { (raft.term().0, raft.last_index().0) }
+    Incarnation(incarnation)
 }

@@ -5,15 +5,15 @@ use crate::effects::Note;
 use crate::ids::Position;
 use crate::raft::{Hold, Outgoing, Persist};
 use crate::shard::step::Step;
-use crate::wal::{Journal, Record};
+use crate::wal::{Record, Wal};
 use alloc::vec::Vec;
 
 impl Replica {
     /// Carries out the output of Raft's last step. It does not follow a change of role: a step that can cause one must
     /// go through the shard.
     #[inline]
-    pub(in crate::shard) fn settle(&mut self, step: &mut Step<'_>) {
-        // Mostly it said nothing.
+    pub(in crate::shard) fn process_output(&mut self, step: &mut Step<'_>) {
+        // Usually there is no output.
         if !step.shared.out.is_empty() {
             self.carry_out(step);
         }
@@ -22,23 +22,21 @@ impl Replica {
     /// Records first, then messages, because a message that waits for a sync waits for the records before it.
     fn carry_out(&mut self, step: &mut Step<'_>) {
         let mut out = core::mem::take(&mut step.shared.out);
-        assert!(out.install.is_none(), "a piece is kept by whoever handed its message in");
+        assert!(out.install.is_none(), "the snapshot piece was taken with its message");
         if !out.persist.is_empty() {
             let mut position = Position::ZERO;
             for persist in out.persist.drain(..) {
-                position = self.persist(&mut step.shared.journal, persist);
+                position = self.persist(&mut step.shared.wal, persist);
             }
-            assert!(
-                position > step.shared.journal.synced(),
-                "what was just appended is not synced"
-            );
+            assert!(position > step.shared.wal.synced(), "what was just appended is not synced");
             self.raft.on_appended(position);
         }
         self.send(step, &out.messages);
         out.messages.clear();
         for event in out.events.drain(..) {
             let note = Note::of_raft(self.group, event);
-            // The engine learns a forming child's leader from its peers, and its siblings must not forget that one.
+            // The engine learns a forming child's leader from its peers, and the node's other engines must not forget
+            // that leader.
             if !(matches!(note, Note::Leader { leader: None, .. }) && self.is_forming()) {
                 step.effects.notes.push(note);
             }
@@ -52,7 +50,7 @@ impl Replica {
 
     /// Followers that keep up get identical appends, so a repeated message is copied instead of encoded and checksummed again.
     fn send(&self, step: &mut Step<'_>, messages: &[Outgoing]) {
-        let (appended, synced) = (step.shared.journal.appended(), step.shared.journal.synced());
+        let (appended, synced) = (step.shared.wal.appended(), step.shared.wal.synced());
         let peers = &mut step.effects.peers;
         let mut previous: Option<(&Outgoing, usize)> = None;
         for message in messages {
@@ -74,9 +72,9 @@ impl Replica {
         }
     }
 
-    fn persist(&self, journal: &mut Journal, persist: Persist) -> Position {
+    fn persist(&self, wal: &mut Wal, persist: Persist) -> Position {
         let group = self.group;
-        journal.append(match persist {
+        wal.append(match persist {
             Persist::Entries { first, last, last_term } => {
                 let bytes = self.raft.log().bytes(first, last);
                 let commit = self.raft.commit();

@@ -3,16 +3,15 @@
 use super::Replica;
 use crate::ids::Index;
 use crate::machine::{ReadAsk, ReadAt, View};
-use crate::mutant::{self, Mutant};
 use crate::raft::Read;
 use crate::shard::clients::caller::Caller;
 use crate::shard::step::Step;
 use crate::time::Time;
 use wire::message::CacheRead;
 
-/// What a read waits for.
+/// A read barrier: the condition that a read waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Until {
+pub enum ReadBarrier {
     /// Leadership was confirmed at this moment or later.
     Confirmed(Time),
     /// This index is applied.
@@ -22,26 +21,27 @@ pub enum Until {
 impl Replica {
     /// The condition on which a read that begins now is linearizable. `None` if this replica does not lead.
     #[inline]
-    pub(in crate::shard) fn read_barrier(&mut self, step: &Step<'_>) -> Option<Until> {
+    pub(in crate::shard) fn read_barrier(&mut self, step: &Step<'_>) -> Option<ReadBarrier> {
         match self.raft.read(step.now, step.reads()) {
             Read::NotLeader => None,
-            Read::After(time) => Some(Until::Confirmed(time)),
-            Read::Ready => Some(Until::Applied(self.raft.commit())),
+            Read::After(time) => Some(ReadBarrier::Confirmed(time)),
+            Read::Ready => Some(ReadBarrier::Applied(self.raft.commit())),
         }
     }
 
     /// A test for barriers that have been passed by now.
     #[inline]
-    pub(in crate::shard) fn passed(&self) -> impl Fn(Until) -> bool + use<> {
+    pub(in crate::shard) fn passed(&self) -> impl Fn(ReadBarrier) -> bool + use<> {
         let (applied, commit) = (self.applied, self.raft.commit());
         let confirmed_at = self.raft.confirmed_at();
         move |until| match until {
-            Until::Confirmed(at) => applied >= commit && confirmed_at >= Some(at),
-            Until::Applied(index) => applied >= index,
+            ReadBarrier::Confirmed(at) => applied >= commit && confirmed_at >= Some(at),
+            ReadBarrier::Applied(index) => applied >= index,
         }
     }
 
-    /// The moment at which a read is answered now. Who leads keeps its state as long as its term lasts.
+    /// The shard's clock and the term at which a read is answered now. A leader's state is never replaced within its
+    /// term.
     pub(in crate::shard) fn read_at(&self, now: Time) -> ReadAt {
         ReadAt { clock: self.raft.clock(now), tenure: self.raft.term().0 }
     }
@@ -58,19 +58,14 @@ impl Replica {
     ) -> bool {
         if read.at_least == 0
             || self.is_forming()
-            || !has_come_to(read.at_least, self.state.lines().mark())
-            || self.state.lines().has_expiring_keys() && self.lacks_an_outage(step)
+            || self.state.machine().mark() < read.at_least
+            || self.state.machine().has_expiring_keys() && self.lacks_an_outage(step)
         {
             return false;
         }
         match self.state.read(None, ask, self.read_at(step.now)) {
-            View::Lines { mark, lines } => step.responder().lines(caller, mark, &lines),
+            View::Entries { mark, entries } => step.responder().entries(caller, mark, &entries),
             _ => false,
         }
     }
-}
-
-/// A replica shows nothing that is older than what was asked for.
-fn has_come_to(at_least: u64, mark: u64) -> bool {
-    mark >= at_least || mutant::on(Mutant::ReplicaReadsBehind)
 }

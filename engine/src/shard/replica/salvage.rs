@@ -10,7 +10,7 @@ use crate::raft::{Configuration, Member};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-/// All that a replica has.
+/// The data recovered from one replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Salvaged {
     /// The group.
@@ -23,7 +23,7 @@ pub struct Salvaged {
     pub index_term: Term,
     /// The highest index known to be committed.
     pub commit: Index,
-    /// Who belongs to the group, by what it has; empty: the node keeps no replica, and the state is an empty one.
+    /// The members according to this replica. Empty if the node has no replica; the state is then empty too.
     pub members: Vec<Member>,
     /// A snapshot of the state with all entries applied.
     pub snapshot: Vec<u8>,
@@ -39,9 +39,9 @@ impl Salvaged {
         state: impl FnOnce(&mut Vec<u8>),
     ) -> Salvaged {
         let mut snapshot = Vec::new();
-        Configuration::of_voters([(node, Incarnation::NOBODY)].into_iter()).encode(&mut snapshot);
+        Configuration::of_voters([(node, Incarnation::NONE)].into_iter()).encode(&mut snapshot);
         state(&mut snapshot);
-        // As if it had opened its first term, and no more: whatever another node has is newer.
+        // Claim only the first entry of the first term, so that any other node's replica is newer.
         let (index, term, commit) = (Index(1), Term(1), Index::ZERO);
         let (members, sealed) = Default::default();
         Salvaged { group, term, index, index_term: term, commit, members, snapshot, sealed }
@@ -49,8 +49,8 @@ impl Salvaged {
 }
 
 impl Replica {
-    /// Applies all entries, committed or not, and gives what that comes to. The replica is of no other use then.
-    /// Nothing, if it has nothing.
+    /// Applies all entries, committed or not, and returns the result. The replica must not be used afterwards. `None`
+    /// if it has neither a log nor a snapshot.
     pub fn salvage(&mut self) -> Option<Salvaged> {
         let (index, mut wakes) = (self.raft.last_index(), Vec::new());
         if index == Index::ZERO {
@@ -60,22 +60,17 @@ impl Replica {
         while self.applied < index {
             let next = self.applied.next();
             let entry = self.raft.log().entry(next).expect("what is not applied is in the log");
-            self.state.apply(
-                (next, entry.header.time),
-                entry.header.kind,
-                entry.payload,
-                &mut wakes,
-            );
+            self.state.apply(next, entry.header.time, entry.header.kind, entry.payload, &mut wakes);
             self.applied = next;
             wakes.clear();
         }
         assert_eq!(self.applied, index, "all that it has is in the state");
         let known = self.raft.configuration();
-        let alone = [(self.node, self.raft.incarnation())].into_iter();
-        // One that was being caught up may not know yet who its group's members are.
+        let only_self = [(self.node, self.raft.incarnation())].into_iter();
+        // A replica that was still catching up may not know the members yet.
         let unknown = *known == Configuration::UNKNOWN;
-        let members = if unknown { Configuration::of_voters(alone) } else { known.clone() };
-        self.hear_of_pages();
+        let members = if unknown { Configuration::of_voters(only_self) } else { known.clone() };
+        self.take_page_updates();
         let (mut snapshot, level) = (Vec::new(), self.state.level());
         let pages = self.state.bodies().into_iter().flat_map(|bodies| bodies.pages_from(0));
         let file =

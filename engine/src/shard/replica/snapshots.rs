@@ -25,7 +25,6 @@ use crate::effects::{Note, SnapshotPart};
 use crate::ids::{Index, Position, Term};
 use crate::limits::{SLICE_BYTES_MAX, SNAPSHOT_PIECE_BYTES_MAX};
 use crate::machine::{self, Checksum, Restored, Slice, SliceProgress};
-use crate::mutant::{self, Mutant};
 use crate::raft::{Body, Configuration, Install};
 use crate::shard::step::Step;
 use crate::wal::Record;
@@ -33,38 +32,38 @@ use alloc::borrow::Cow;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// Size of the pieces, but for the last, in bytes.
+/// The size of every piece except the last, in bytes.
 const PIECE: usize = SNAPSHOT_PIECE_BYTES_MAX;
 /// Pieces that one slice frees.
 const PIECES_FREED: usize = 2;
 
-/// What a snapshot stands for.
+/// The index and term of the last entry that a snapshot includes.
 pub type Point = (Index, Term);
 
 /// The snapshots of one group.
 pub struct Snapshots {
-    /// The newest that the journal durably names.
+    /// The newest snapshot whose WAL record is durable.
     durable: Point,
-    /// Being made.
+    /// The snapshot that is being made.
     making: Option<Making>,
-    /// Followers want one after that.
+    /// True if followers need a snapshot once the current one is made.
     wanted: bool,
-    /// On its way to the disk.
+    /// The snapshot that is being written to disk.
     saving: Option<Saving>,
-    /// On the disk; its record in the journal is not durable yet.
+    /// The snapshot that is on disk, but whose WAL record at this position is not durable yet.
     recording: Option<(Point, Position)>,
-    /// The one that followers get.
+    /// The snapshot that is offered to followers.
     outgoing: Option<OutgoingSnapshot>,
-    /// The one that the leader sends.
+    /// The snapshot that is being received from the leader.
     incoming: Option<IncomingSnapshot>,
-    /// The one that the leader sent, being restored.
+    /// The leader's snapshot, while it is restored.
     installing: Option<Installing>,
-    /// Bytes and a state of no use any more, to be freed.
-    spent: Vec<Vec<u8>>,
+    /// Pieces and states that are no longer needed, and are freed in slices.
+    discarded: Vec<Vec<u8>>,
     replaced: Vec<State>,
 }
 
-/// Who wants the snapshot that is being made.
+/// The purpose of the snapshot that is being made.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Goal {
     Disk,
@@ -76,33 +75,33 @@ enum Goal {
 
 struct Making {
     goal: Goal,
-    /// What it stands for, once it has begun.
+    /// The last included entry, once the snapshot has begun.
     point: Option<Point>,
-    /// Whole pieces: those for the disk are given away.
+    /// The complete pieces. Those for the disk are passed on instead.
     pieces: Vec<Vec<u8>>,
-    /// The piece at the end.
+    /// The piece that is being filled.
     piece: Vec<u8>,
-    /// Bytes in the pieces before it.
+    /// The total size of the complete pieces.
     before: u64,
-    /// For a backup: the pages that it names.
+    /// For a backup: the pages that the snapshot refers to.
     pages: Vec<u64>,
 }
 
 struct Saving {
     point: Point,
-    /// Pieces that were not handed to the disk yet, and where the first of them lies.
+    /// The pieces not yet passed to the disk. The first of them starts at `offset`.
     unsent: VecDeque<Vec<u8>>,
     offset: u64,
-    /// A snapshot of the leader's: what takes the place of this state once it is on the disk.
+    /// For the leader's snapshot: the members and state to install once it is on disk.
     installs: Option<(Configuration, State)>,
-    /// Its file is on the disk, and it waits for its pages.
+    /// True once the file is on disk, and the snapshot waits only for its pages.
     is_written: bool,
 }
 
 /// A snapshot in memory, to be read piece by piece.
 pub(in crate::shard) struct OutgoingSnapshot {
     point: Point,
-    /// All but the last of one size.
+    /// All pieces except the last have the same size.
     pieces: Vec<Vec<u8>>,
     total: u64,
 }
@@ -113,7 +112,7 @@ struct IncomingSnapshot {
     received: u64,
     /// The members, at the front of the first piece.
     configuration: Option<Configuration>,
-    /// The sum of what follows them.
+    /// The checksum of the bytes after the members.
     sum: Checksum,
     pieces: Vec<Vec<u8>>,
 }
@@ -128,7 +127,7 @@ struct Installing {
 }
 
 impl Snapshots {
-    /// The snapshots of a group whose journal names `durable`.
+    /// The snapshots of a shard whose WAL records the snapshot `durable`.
     pub fn new(durable: Point) -> Snapshots {
         Snapshots {
             durable,
@@ -139,28 +138,28 @@ impl Snapshots {
             outgoing: None,
             incoming: None,
             installing: None,
-            spent: Vec::new(),
+            discarded: Vec::new(),
             replaced: Vec::new(),
         }
     }
 
-    /// The index up to which the journal's entries are not needed.
+    /// The index up to which the WAL's entries are not needed.
     pub fn durable(&self) -> Index {
         self.durable.0
     }
 
-    /// Whether one is on its way to the disk, or is being made or restored for that.
+    /// True if a snapshot for the disk is being made, restored, written or recorded.
     pub fn is_busy(&self) -> bool {
         let making = self.making.as_ref().is_some_and(|making| making.goal == Goal::Disk);
         making || self.installing.is_some() || self.saving.is_some() || self.recording.is_some()
     }
 
-    /// Whether one is being made for the child of a split.
+    /// True if a snapshot is being made for the child of a split.
     pub fn is_seeding(&self) -> bool {
         self.making.as_ref().is_some_and(|making| making.goal == Goal::Seed)
     }
 
-    /// Whether a record of one is not durable yet.
+    /// True if a snapshot's WAL record is not durable yet.
     pub fn awaits_sync(&self) -> bool {
         self.recording.is_some()
     }
@@ -169,24 +168,23 @@ impl Snapshots {
     pub fn has_work(&self) -> bool {
         let (making, installing) = (self.making.is_some(), self.installing.is_some());
         let unsent = self.saving.as_ref().is_some_and(|saving| !saving.unsent.is_empty());
-        let spent = !self.replaced.is_empty() || !self.spent.is_empty();
-        making || self.wanted || installing || unsent || spent
+        let discarded = !self.replaced.is_empty() || !self.discarded.is_empty();
+        making || self.wanted || installing || unsent || discarded
     }
 
-    /// Forgets the snapshot that followers got unless it is still offered, and the pieces of the leader's unless others
-    /// are to come.
-    pub fn keep_only(&mut self, offered: Option<Index>, receiving: Option<Point>) {
+    /// Frees the outgoing snapshot unless Raft still offers it, and the incoming one unless Raft is still receiving it.
+    pub fn retain_only(&mut self, offered: Option<Index>, receiving: Option<Point>) {
         if offered.is_none()
             && let Some(outgoing) = self.outgoing.take()
         {
-            self.spend(outgoing);
+            self.discard(outgoing);
         }
         if let Some(incoming) = self.incoming.take_if(|it| Some(it.point) != receiving) {
-            self.spent.extend(incoming.pieces);
+            self.discarded.extend(incoming.pieces);
         }
     }
 
-    /// Bytes of snapshots that lie in memory for whoever is to get or to make one, but for a backup's.
+    /// The bytes of the outgoing and incoming snapshots in memory.
     #[cfg(any(test, feature = "simulator"))]
     pub fn kept_bytes(&self) -> u64 {
         let outgoing = self.outgoing.as_ref().map_or(0, |it| it.total);
@@ -194,9 +192,9 @@ impl Snapshots {
         outgoing + incoming
     }
 
-    /// Nobody needs a snapshot any more that was in memory.
-    pub(in crate::shard) fn spend(&mut self, outgoing: OutgoingSnapshot) {
-        self.spent.extend(outgoing.pieces);
+    /// Queues a snapshot that is no longer needed, to be freed in slices.
+    pub(in crate::shard) fn discard(&mut self, outgoing: OutgoingSnapshot) {
+        self.discarded.extend(outgoing.pieces);
     }
 
     fn make(&mut self, goal: Goal) {
@@ -206,12 +204,12 @@ impl Snapshots {
             Some(Making { goal, point: None, pieces, piece, before: 0, pages: Vec::new() });
     }
 
-    /// Frees some of what is of no use any more.
+    /// Frees one slice of the discarded pieces and states.
     fn free(&mut self, slice: Slice) {
-        if !self.spent.is_empty() {
-            self.spent.truncate(self.spent.len().saturating_sub(PIECES_FREED));
+        if !self.discarded.is_empty() {
+            self.discarded.truncate(self.discarded.len().saturating_sub(PIECES_FREED));
         } else if let Some(state) = self.replaced.last_mut()
-            && state.shed(slice) == SliceProgress::Done
+            && state.free_slice(slice) == SliceProgress::Done
         {
             self.replaced.pop();
         }
@@ -219,14 +217,15 @@ impl Snapshots {
 }
 
 impl Making {
-    /// The pieces that are whole, of one size each, with where they lie; at the end the last one too.
+    /// Cuts off the complete pieces, each with its offset. Once the snapshot is done, that includes the shorter last
+    /// one.
     fn cut(&mut self, progress: SliceProgress) -> Vec<(u64, Vec<u8>)> {
         let mut cut = Vec::new();
         let rest = (self.piece.len().saturating_sub(1) / PIECE) * PIECE;
         if rest > 0 {
             let mut last = Vec::with_capacity(PIECE + SLICE_BYTES_MAX);
             last.extend_from_slice(&self.piece[rest..]);
-            // Nearly always there is but one, which need not be copied.
+            // Nearly always only the first piece is complete, and that one is not copied.
             cut.extend(self.piece[PIECE..rest].chunks(PIECE).map(<[u8]>::to_vec));
             self.piece.truncate(PIECE);
             cut.insert(0, core::mem::replace(&mut self.piece, last));
@@ -244,7 +243,7 @@ impl Making {
 }
 
 impl OutgoingSnapshot {
-    /// What it stands for.
+    /// The last entry that the snapshot includes.
     pub(in crate::shard) fn point(&self) -> Point {
         self.point
     }
@@ -254,7 +253,7 @@ impl OutgoingSnapshot {
         self.total
     }
 
-    /// The bytes from `offset` to the end of the piece that they are in; `None` behind the last.
+    /// The bytes from `offset` to the end of its piece; `None` past the end of the snapshot.
     pub(in crate::shard) fn piece_at(&self, offset: u64) -> Option<&[u8]> {
         let offset = usize::try_from(offset).ok()?;
         let size = self.pieces[0].len();
@@ -277,8 +276,8 @@ impl OutgoingSnapshot {
 }
 
 impl Replica {
-    /// Has a snapshot made of what is applied, so that the journal can free older log. False: there is
-    /// nothing newer than the last one, or one is under way.
+    /// Starts a snapshot of the applied state, so that the WAL can free older entries. False if nothing was applied
+    /// since the last snapshot, or if one is in progress.
     pub fn make_snapshot(&mut self) -> bool {
         let nothing = self.applied <= self.snapshots.durable();
         if nothing || self.snapshots.is_busy() || self.snapshots.making.is_some() {
@@ -296,12 +295,12 @@ impl Replica {
             || self.checks.is_running()
     }
 
-    /// Does one slice of what takes long.
+    /// Does one slice of long-running work.
     pub fn work(&mut self, step: &mut Step<'_>, slice: Slice) {
         if self.checks.is_running() {
             self.continue_check(step, slice);
         } else if self.snapshots.making.is_some() {
-            self.go_on_making(step, slice);
+            self.continue_making(step, slice);
         } else if self.snapshots.wanted {
             self.snapshots.wanted = false;
             if self.raft.is_leader() {
@@ -312,13 +311,13 @@ impl Replica {
         } else if self.is_seed_due() {
             self.snapshots.make(Goal::Seed);
         } else if self.snapshots.installing.is_some() {
-            self.go_on_restoring(step, slice);
-        } else if !self.go_on_saving(step) {
+            self.continue_restoring(step, slice);
+        } else if !self.continue_saving(step) {
             self.snapshots.free(slice);
         }
     }
 
-    fn go_on_making(&mut self, step: &mut Step<'_>, slice: Slice) {
+    fn continue_making(&mut self, step: &mut Step<'_>, slice: Slice) {
         let Some(mut making) = self.snapshots.making.take() else { return };
         let (point, progress) = match making.point {
             Some(point) => (point, self.state.snapshot_slice(slice, &mut making.piece)),
@@ -346,10 +345,10 @@ impl Replica {
                 let outgoing = OutgoingSnapshot { point, pieces, total };
                 if self.raft.offered() == Some(point.0) {
                     let older = self.snapshots.outgoing.replace(outgoing);
-                    older.into_iter().for_each(|older| self.snapshots.spend(older));
+                    older.into_iter().for_each(|older| self.snapshots.discard(older));
                 } else {
-                    // Nobody is led any more who could get it.
-                    self.snapshots.spend(outgoing);
+                    // Raft no longer has a follower to offer it to.
+                    self.snapshots.discard(outgoing);
                 }
             }
             (SliceProgress::Done, Goal::Backup) => {
@@ -389,18 +388,15 @@ impl Replica {
         Some((point, self.state.snapshot_begin(&mut making.piece)))
     }
 
-    /// All parts of a snapshot for the disk are on their way.
+    /// Notes that all pieces of a snapshot have been passed to the disk.
     fn made(&mut self, step: &mut Step<'_>, point: Point, bytes: u64) {
-        let (index, term) = point;
+        let (index, _) = point;
         step.effects.notes.push(Note::SnapshotMade { group: self.group, index, bytes });
         let unsent = VecDeque::new();
-        assert!(self.snapshots.saving.is_none(), "one is on its way to the disk at a time");
+        assert!(self.snapshots.saving.is_none(), "one snapshot is saved at a time");
         assert!(bytes > 0, "a snapshot has bytes");
         self.snapshots.saving =
             Some(Saving { point, unsent, offset: 0, installs: None, is_written: false });
-        if !is_recorded_once_saved() {
-            step.shared.journal.append(Record::Snapshot { group: self.group, index, term });
-        }
     }
 
     fn save(&self, step: &mut Step<'_>, point: Point, offset: u64, bytes: Vec<u8>, last: bool) {
@@ -420,33 +416,32 @@ impl Replica {
         saving.is_some_and(|it| it.is_written && it.installs.is_some()) && !self.pages.is_whole()
     }
 
-    /// Whether the disk has nothing of this replica's to report any more.
-    pub fn is_off_disk(&self) -> bool {
+    /// True if no snapshot or page of this replica has disk work in progress.
+    pub fn is_disk_idle(&self) -> bool {
         !self.snapshots.is_busy() && !self.pages.is_busy()
     }
 
-    /// Frees what pins the oldest segment: by a snapshot when it is applied, else by saying it again
-    /// at the journal's end. True: a snapshot is on its way.
+    /// Frees the entries that pin the oldest WAL segment: by a snapshot if they are applied, else by copying them to
+    /// the end of the WAL. True if a snapshot was started.
     pub fn unpin(&mut self, step: &mut Step<'_>, first: Index, last: Index) -> bool {
         if first <= self.applied {
-            // All groups share the journal: it can't wait for a backlog to be fetched.
+            // All shards share the WAL, so it cannot wait for a backlog of pages to be fetched.
             self.give_up_install(step);
             return self.make_snapshot();
         }
-        // What is not applied is in memory.
         let (log, group) = (self.raft.log(), self.group);
         assert!(first >= log.first_index(), "what is not applied is in memory");
-        assert!(last <= log.last_index(), "the journal holds no more than the log");
+        assert!(last <= log.last_index(), "the WAL holds no more than the log");
         let mut first = first;
         while first <= last {
-            let room = step.shared.journal.carry_room();
+            let room = step.shared.wal.carry_room();
             let to = log.run_end(first, last, room);
             let bytes = log.bytes(first, to);
             let last_term = log.term_at(to).expect("a run lies in memory");
             if bytes.len() > room {
-                break; // The next turn's unit has room.
+                break; // The next loop iteration's WAL batch has room.
             }
-            step.shared.journal.append(Record::Carry { group, first, last: to, last_term, bytes });
+            step.shared.wal.append(Record::Carry { group, first, last: to, last_term, bytes });
             first = to.next();
         }
         false
@@ -457,14 +452,17 @@ impl Replica {
         let Some(saving) = &mut self.snapshots.saving else { return };
         assert_eq!(saving.point.0, index, "one snapshot of a group is saved at a time");
         saving.is_written = true;
-        self.keep_saved(step);
+        self.record_if_saved(step);
     }
 
-    /// Records a snapshot that is on the disk once its pages are too. One of the leader's whose pages nobody gives is given up:
+    /// Records a snapshot that is on disk once its pages are too. The leader's snapshot is given up if no replica
+    /// supplies its pages. Otherwise the shard could deadlock:
     ///
-    /// 1. Node 1 sends a snapshot to node 2, and falls. Node 3 has the entries, but does not know that they are committed.
-    /// 2. Node 3 has not sealed the pages yet. It commits nothing without node 2, which takes no entries while it installs.
-    pub(in crate::shard) fn keep_saved(&mut self, step: &mut Step<'_>) {
+    /// 1. Node 1 sends a snapshot to node 2, and fails. Node 3 has the entries, but does not know that they are
+    ///    committed.
+    /// 2. Node 3 has not sealed the pages yet. It commits nothing without node 2, which accepts no entries while it
+    ///    installs.
+    pub(in crate::shard) fn record_if_saved(&mut self, step: &mut Step<'_>) {
         if self.awaits_pages() {
             if self.pages.is_starved(step.now) {
                 self.give_up_install(step);
@@ -487,39 +485,39 @@ impl Replica {
         step.effects.drops.push((self.group, saving.point.0));
         self.snapshots.replaced.extend(saving.installs.map(|(_, state)| state));
         self.raft.on_snapshot_refused();
-        self.pages.take_stock(self.state.lines().bodies(), step.now);
+        self.pages.reconcile(self.state.machine().bodies(), step.now);
     }
 
     fn record(&mut self, step: &mut Step<'_>, saving: Saving) {
         let (index, term) = saving.point;
         match saving.installs {
             Some((configuration, state)) => {
-                // The record of it must come before any entry that follows it: consensus says
-                // both.
+                // The snapshot's WAL record must precede all later entries, so Raft emits both.
                 let raft = &mut self.raft;
                 raft.on_snapshot_installed(
                     step.now,
-                    (index, term),
+                    index,
+                    term,
                     configuration,
                     &mut step.shared.out,
                 );
                 self.raft.raise_time(state.clock());
-                self.install_state(state);
+                self.replace(state);
                 if let Some(bodies) = self.state.bodies() {
-                    self.pages.take_stock(bodies, step.now);
+                    self.pages.reconcile(bodies, step.now);
                 }
                 self.applied = index;
-                self.settle(step);
+                self.process_output(step);
             }
             None => {
-                let (group, index) = (self.group, self.index_to_record(index));
-                step.shared.journal.append(Record::Snapshot { group, index, term });
+                // The record names the snapshot that is on disk, whatever was applied since.
+                step.shared.wal.append(Record::Snapshot { group: self.group, index, term });
             }
         }
-        self.snapshots.recording = Some((saving.point, step.shared.journal.appended()));
+        self.snapshots.recording = Some((saving.point, step.shared.wal.appended()));
     }
 
-    /// Units up to `position` are durable: with them, perhaps, the record of a snapshot.
+    /// Completes a snapshot if its record is in the WAL up to `position`, which is durable.
     #[inline]
     pub(in crate::shard) fn on_recorded(&mut self, step: &mut Step<'_>, position: Position) {
         if let Some((point, _)) =
@@ -540,31 +538,20 @@ impl Replica {
         self.install();
     }
 
-    /// An installed snapshot takes the place of the state.
-    fn install_state(&mut self, state: State) {
-        if !mutant::on(Mutant::InstallKeepsState) {
-            self.replace(state);
-        }
-    }
-
-    /// The record names the snapshot that is on the disk, whatever was applied since.
-    fn index_to_record(&self, saved: Index) -> Index {
-        if mutant::on(Mutant::SnapshotNamedTooNew) { self.applied } else { saved }
-    }
-
-    /// Another state takes this one's place.
+    /// Replaces the state with that of an installed snapshot.
     fn replace(&mut self, state: State) {
         let replaced = core::mem::replace(&mut self.state, state);
         self.due = self.state.next_deadline();
         self.checks.abandon();
-        // What was being made of it was for followers that this replica has no more, or for a backup, which begins again.
+        // An unfinished snapshot of the old state was for followers that this replica no longer has, or for a backup,
+        // which starts again.
         if let Some(making) = self.snapshots.making.take() {
-            self.snapshots.spent.extend(making.pieces);
+            self.snapshots.discarded.extend(making.pieces);
         }
         self.snapshots.replaced.push(replaced);
     }
 
-    /// A follower needs a snapshot: has one made, unless one is at hand that the log still continues.
+    /// Offers a snapshot to a follower: the outgoing one if the log still continues it, else a new one.
     pub(in crate::shard) fn offer_snapshot(&mut self, step: &mut Step<'_>) {
         let usable = |o: &&OutgoingSnapshot| o.point.0.next() >= self.raft.log().first_index();
         if let Some(outgoing) = self.snapshots.outgoing.as_ref().filter(usable) {
@@ -577,7 +564,7 @@ impl Replica {
         }
     }
 
-    /// A piece of the leader's snapshot, in its place.
+    /// Stores the next piece of the leader's snapshot.
     pub(in crate::shard) fn on_piece(&mut self, install: &Install, piece: &[u8]) {
         let point = (install.index, install.term);
         if install.offset == 0 {
@@ -585,7 +572,7 @@ impl Replica {
             let (total, received) = (install.total, 0);
             let begun = IncomingSnapshot { point, total, received, configuration, sum, pieces };
             if let Some(old) = self.snapshots.incoming.replace(begun) {
-                self.snapshots.spent.extend(old.pieces);
+                self.snapshots.discarded.extend(old.pieces);
             }
         }
         let Some(incoming) = &mut self.snapshots.incoming else { return };
@@ -602,7 +589,7 @@ impl Replica {
         self.install();
     }
 
-    /// Begins to install the leader's snapshot once it is whole and none of our own is on its way.
+    /// Begins to install the leader's snapshot once it is complete, and no other snapshot is being saved.
     fn install(&mut self) {
         let whole = |i: &&IncomingSnapshot| i.received >= i.total;
         if self.snapshots.is_busy() || self.snapshots.incoming.as_ref().filter(whole).is_none() {
@@ -610,9 +597,9 @@ impl Replica {
         }
         let Some(incoming) = self.snapshots.incoming.take() else { return };
         let known = incoming.configuration.filter(|it| *it != Configuration::UNKNOWN);
-        let (Some(configuration), true) = (known, incoming.sum.is_right()) else {
-            self.snapshots.spent.extend(incoming.pieces);
-            return self.raft.on_snapshot_refused(); // Damaged on its way.
+        let (Some(configuration), true) = (known, incoming.sum.is_valid()) else {
+            self.snapshots.discarded.extend(incoming.pieces);
+            return self.raft.on_snapshot_refused(); // It was damaged in transit.
         };
         self.snapshots.installing = Some(Installing {
             point: incoming.point,
@@ -623,10 +610,10 @@ impl Replica {
         });
     }
 
-    fn go_on_restoring(&mut self, step: &mut Step<'_>, slice: Slice) {
+    fn continue_restoring(&mut self, step: &mut Step<'_>, slice: Slice) {
         let Some(mut installing) = self.snapshots.installing.take() else { return };
         let restored = installing.restoring.slice(slice);
-        if restored == Ok(Restored::Hungry)
+        if restored == Ok(Restored::NeedsInput)
             && let Some(piece) = installing.unread.pop_front()
         {
             // The members are read already.
@@ -643,15 +630,15 @@ impl Replica {
                     self.restored(step, point, (configuration, state), read)
                 }
                 unfit => {
-                    self.snapshots.spent.extend(read);
+                    self.snapshots.discarded.extend(read);
                     self.snapshots.replaced.extend(unfit);
-                    self.raft.on_snapshot_refused(); // Of no version or level that is known here.
+                    self.raft.on_snapshot_refused(); // Its version or level is unsupported.
                 }
             }
         }
     }
 
-    /// The leader's snapshot is a state: it replaces this one's once it is on the disk.
+    /// Starts to save the leader's snapshot, which has been restored. It replaces the state once it is on disk.
     fn restored(
         &mut self,
         step: &mut Step<'_>,
@@ -659,12 +646,12 @@ impl Replica {
         installs: (Configuration, State),
         pieces: Vec<Vec<u8>>,
     ) {
-        assert!(self.snapshots.saving.is_none(), "one is on its way to the disk at a time");
+        assert!(self.snapshots.saving.is_none(), "one snapshot is saved at a time");
         let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
         let (group, index) = (self.group, point.0);
         step.effects.notes.push(Note::SnapshotInstalled { group, index, bytes });
         if let Some(bodies) = installs.1.bodies() {
-            self.pages.take_stock(bodies, step.now);
+            self.pages.reconcile(bodies, step.now);
             self.pages.save_below(bodies.open_page());
         }
         let (unsent, installs) = (pieces.into(), Some(installs));
@@ -673,7 +660,7 @@ impl Replica {
     }
 
     /// Hands the next piece of the leader's snapshot to the disk. False: there is none.
-    fn go_on_saving(&mut self, step: &mut Step<'_>) -> bool {
+    fn continue_saving(&mut self, step: &mut Step<'_>) -> bool {
         let Some(saving) = &mut self.snapshots.saving else { return false };
         let Some(piece) = saving.unsent.pop_front() else { return false };
         let (point, offset, last) = (saving.point, saving.offset, saving.unsent.is_empty());
@@ -682,7 +669,7 @@ impl Replica {
         true
     }
 
-    /// A peer message's frame, its bulk straight from the log or the snapshot.
+    /// Encodes a peer message's frame, taking its entries or piece directly from the log or the snapshot.
     pub(in crate::shard) fn encode(&self, body: &Body, out: &mut Vec<u8>) {
         let piece = match (body, &self.snapshots.outgoing) {
             (Body::Snapshot(piece), Some(outgoing)) => outgoing.read(piece.range()),
@@ -692,16 +679,11 @@ impl Replica {
     }
 }
 
-/// The journal names a snapshot only once that is on the disk.
-fn is_recorded_once_saved() -> bool {
-    !mutant::on(Mutant::SnapshotRecordedEarly)
-}
-
-/// Hands out a snapshot's bytes, piece by piece. False: there is none.
+/// Passes a snapshot's bytes to a callback, piece by piece. Returns false if there is no snapshot.
 pub(crate) type Source<'a> = dyn FnMut(&mut dyn FnMut(&[u8])) -> bool + 'a;
 
-/// What a snapshot's bytes stand for, in a group whose state is like `state`: read as `source` hands them out, so that
-/// they and the state are never in memory both. `None`: the source has none.
+/// Restores the members and a state of the same kind as `state` from a snapshot. The bytes are streamed, so they are
+/// never all in memory beside the state. `None` if the source has no snapshot.
 ///
 /// # Errors
 /// [`Unreadable`].
@@ -711,14 +693,14 @@ pub(crate) fn read(
     source: &mut Source<'_>,
 ) -> Result<Option<(Configuration, State)>, Unreadable> {
     let (mut restoring, mut sum) = (state.restore_begin(config), Checksum::default());
-    let (mut members, mut fed) = (None, Ok(Restored::Hungry));
+    let (mut members, mut fed) = (None, Ok(Restored::NeedsInput));
     let found = source(&mut |piece| {
         if fed.is_err() {
             return;
         }
         let mut rest = piece;
         if members.is_none() {
-            // They are short, and at the front.
+            // The members are short, so they are within the first piece.
             let Some((configuration, state)) = Configuration::split(piece) else {
                 fed = Err(Unreadable);
                 return;
@@ -733,6 +715,6 @@ pub(crate) fn read(
         return Ok(None);
     }
     fed?;
-    let members = members.filter(|it| *it != Configuration::UNKNOWN && sum.is_right());
+    let members = members.filter(|it| *it != Configuration::UNKNOWN && sum.is_valid());
     Ok(Some((members.ok_or(Unreadable)?, restoring.finish()?)))
 }

@@ -4,8 +4,8 @@ use crate::ids::{ClusterId, GroupId, Index, SessionId};
 use crate::level::Level;
 use crate::machine::meta::Meta;
 use crate::machine::{
-    self, Applied, Bodies, GrantsTurn, Machine, Probe, ReadAsk, ReadAt, Restore, Restored, Slice,
-    SliceProgress, TransactionId, View, WaitHere, WaitId, Wake, Warm,
+    self, Applied, Bodies, HolderCursor, LocalWait, Machine, Prefetched, Probe, ReadAsk, ReadAt,
+    Restore, Restored, Slice, SliceProgress, TransactionId, View, WaitId, Wake,
 };
 use crate::status::MachineStatus;
 use crate::time::{Duration, Elapsed};
@@ -17,22 +17,23 @@ use wire::{Code, Kind};
 
 /// A group's state.
 pub enum State {
-    /// The meta group's: the cluster itself. With what its leader proposes while it is empty.
+    /// The meta shard's description of the cluster, and the bootstrap entries that its leader proposes while that is
+    /// empty.
     Meta(Box<Meta>, Vec<(Kind, Vec<u8>)>),
-    /// A shard's: sessions, locks, queues, cache lines.
+    /// A data shard's sessions, locks, queues and cache.
     Data(Box<Machine>),
 }
 
-/// Why a snapshot can't be read.
+/// The error for a snapshot that cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the snapshot's bytes are not a state of this version")]
 pub struct Unreadable;
 
 /// A state that is being made from a snapshot whose checksum is right.
 pub enum Restoring {
-    /// The meta group's: its bytes so far, and what its leader proposes while it is empty.
+    /// The meta shard's bytes so far, and its bootstrap entries.
     Meta(Vec<u8>, Vec<(Kind, Vec<u8>)>),
-    /// A shard's.
+    /// A data shard's restore in progress.
     Data(Restore),
 }
 
@@ -51,7 +52,7 @@ impl Restoring {
     /// [`Unreadable`].
     pub fn slice(&mut self, slice: Slice) -> Result<Restored, Unreadable> {
         match self {
-            Restoring::Meta(..) => Ok(Restored::Hungry),
+            Restoring::Meta(..) => Ok(Restored::NeedsInput),
             Restoring::Data(restore) => restore.slice(slice).map_err(|_| Unreadable),
         }
     }
@@ -62,9 +63,9 @@ impl Restoring {
     /// [`Unreadable`].
     pub fn finish(self) -> Result<State, Unreadable> {
         Ok(match self {
-            Restoring::Meta(bytes, founding) => {
+            Restoring::Meta(bytes, bootstrap_entries) => {
                 let meta = Meta::restore(&bytes).map_err(|_| Unreadable)?;
-                State::Meta(Box::new(meta), founding)
+                State::Meta(Box::new(meta), bootstrap_entries)
             }
             Restoring::Data(restore) => {
                 State::Data(Box::new(restore.finish().map_err(|_| Unreadable)?))
@@ -78,10 +79,10 @@ impl State {
     pub fn new(
         group: GroupId,
         config: &machine::MachineConfig,
-        founding: Vec<(Kind, Vec<u8>)>,
+        bootstrap_entries: Vec<(Kind, Vec<u8>)>,
     ) -> State {
         match group {
-            GroupId::META => State::Meta(Box::default(), founding),
+            GroupId::META => State::Meta(Box::default(), bootstrap_entries),
             _ => State::Data(Box::new(Machine::new(*config))),
         }
     }
@@ -95,7 +96,8 @@ impl State {
         }
     }
 
-    /// Appends the state's bytes as a snapshot in slices gives them: what is to be restored. None is in the making.
+    /// Appends a whole snapshot, in the restorable form that slices would produce. No other snapshot may be in
+    /// progress.
     pub fn snapshot_whole(&mut self, out: &mut Vec<u8>) {
         match self {
             State::Meta(meta, _) => meta.snapshot(out),
@@ -125,33 +127,35 @@ impl State {
         }
     }
 
-    /// Begins to make the state that the bytes of a snapshot stand for, in slices.
+    /// Begins to restore a state of the same kind from a snapshot, in slices.
     pub fn restore_begin(&self, config: &machine::MachineConfig) -> Restoring {
         match self {
-            State::Meta(_, founding) => Restoring::Meta(Vec::new(), founding.clone()),
+            State::Meta(_, bootstrap_entries) => {
+                Restoring::Meta(Vec::new(), bootstrap_entries.clone())
+            }
             State::Data(_) => Restoring::Data(Restore::new(*config)),
         }
     }
 
-    /// Frees a slice of a state that is of no use any more.
-    pub fn shed(&mut self, slice: Slice) -> SliceProgress {
+    /// Frees one slice of a state that is no longer needed.
+    pub fn free_slice(&mut self, slice: Slice) -> SliceProgress {
         match self {
             State::Meta(..) => SliceProgress::Done,
-            State::Data(machine) => machine.shed(slice),
+            State::Data(machine) => machine.free_slice(slice),
         }
     }
 
-    /// Looks ahead at some cache lines; changes nothing.
-    pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, warm: &mut Warm) {
+    /// Prefetches the cache entries of these keys. The state does not change.
+    pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, warm: &mut Prefetched) {
         if let State::Data(machine) = self {
-            machine.warm(keys, warm);
+            machine.prefetch(keys, warm);
         }
     }
 
     /// As [`Machine::warm_deliveries`].
     pub fn warm_deliveries(&self, ids: &[u64]) {
         if let State::Data(machine) = self {
-            machine.warm_deliveries(ids);
+            machine.prefetch_deliveries(ids);
         }
     }
 
@@ -159,7 +163,8 @@ impl State {
     #[inline]
     pub fn apply(
         &mut self,
-        (index, time): (Index, Elapsed),
+        index: Index,
+        time: Elapsed,
         kind: Kind,
         payload: &[u8],
         wakes: &mut Vec<Wake>,
@@ -215,7 +220,7 @@ impl State {
         }
     }
 
-    /// When something is due.
+    /// The deadline of the state's earliest timer.
     pub fn next_deadline(&self) -> Option<Elapsed> {
         match self {
             State::Meta(..) => None,
@@ -223,7 +228,7 @@ impl State {
         }
     }
 
-    /// How many sessions live.
+    /// The number of live sessions.
     pub fn sessions(&self) -> usize {
         match self {
             State::Meta(..) => 0,
@@ -231,7 +236,7 @@ impl State {
         }
     }
 
-    /// How many sessions ended without being closed, since this state was made or read.
+    /// The number of sessions that have expired since this state was created or restored.
     pub fn sessions_expired(&self) -> u64 {
         match self {
             State::Meta(..) => 0,
@@ -267,7 +272,7 @@ impl State {
         machine.principal_of(session).is_some_and(is_other)
     }
 
-    /// What a read shows. `probe`: where its name was found, if that was looked at.
+    /// Evaluates a read. `probe` is the position of its key, if that was prefetched.
     #[inline]
     pub(in crate::shard) fn read(
         &self,
@@ -281,7 +286,7 @@ impl State {
         }
     }
 
-    /// Which bodies of messages are in use, in a shard.
+    /// A data shard's record of the message bodies in use.
     pub fn bodies(&self) -> Option<&Bodies> {
         match self {
             State::Meta(..) => None,
@@ -289,21 +294,23 @@ impl State {
         }
     }
 
-    /// Whether some queue has something.
+    /// True if the queues use any memory.
     #[inline]
     pub(in crate::shard) fn has_queues(&self) -> bool {
         matches!(self, State::Data(machine) if machine.queue_room().0 > 0)
     }
 
-    /// What the meta group's leader proposes while the cluster is not in its state yet.
-    pub fn founding(&self) -> &[(Kind, Vec<u8>)] {
+    /// The entries that the meta shard's leader must propose to bootstrap the cluster. Empty afterwards.
+    pub fn bootstrap_entries(&self) -> &[(Kind, Vec<u8>)] {
         match self {
-            State::Meta(meta, founding) if meta.cluster() == ClusterId::NONE => founding,
+            State::Meta(meta, bootstrap_entries) if meta.cluster() == ClusterId::NONE => {
+                bootstrap_entries
+            }
             _ => &[],
         }
     }
 
-    /// The meta group's state, once the cluster is born in it.
+    /// The meta shard's state, once the cluster is bootstrapped.
     pub fn meta(&self) -> Option<&Meta> {
         match self {
             State::Meta(meta, _) if meta.cluster() != ClusterId::NONE => Some(meta),
@@ -311,11 +318,11 @@ impl State {
         }
     }
 
-    /// Whether mail for other groups waits.
-    pub fn has_mail(&self) -> bool {
+    /// True if the outbox has messages for other shards.
+    pub fn has_outbox_messages(&self) -> bool {
         match self {
             State::Meta(..) => false,
-            State::Data(machine) => machine.has_mail(),
+            State::Data(machine) => machine.has_outbox_messages(),
         }
     }
 
@@ -328,41 +335,41 @@ impl State {
         }
     }
 
-    /// The groups for which mail waits, with the number of the first.
-    pub fn mail_waiting(&self) -> impl Iterator<Item = (GroupId, u64)> {
+    /// The shards for which the outbox has messages, each with the number of its first message.
+    pub fn outbox_heads(&self) -> impl Iterator<Item = (GroupId, u64)> {
         let machine = match self {
             State::Meta(..) => None,
             State::Data(machine) => Some(machine),
         };
-        machine.into_iter().flat_map(|machine| machine.mail_waiting())
+        machine.into_iter().flat_map(|machine| machine.outbox_receivers())
     }
 
-    /// What waits for a group, in order.
-    pub fn mail_for(&self, to: GroupId) -> impl Iterator<Item = &[u8]> {
+    /// The outbox's messages for a shard, in order.
+    pub fn outbox_for(&self, to: GroupId) -> impl Iterator<Item = &[u8]> {
         let machine = match self {
             State::Meta(..) => None,
             State::Data(machine) => Some(machine),
         };
-        machine.into_iter().flat_map(move |machine| machine.mail_for(to))
+        machine.into_iter().flat_map(move |machine| machine.outbox_messages(to))
     }
 
-    /// The last number that was taken of a group's mail.
-    pub fn mail_taken(&self, from: GroupId) -> u64 {
+    /// The number of the last message accepted from a shard.
+    pub fn last_accepted_from(&self, from: GroupId) -> u64 {
         match self {
             State::Meta(..) => 0,
-            State::Data(machine) => machine.mail_taken(from),
+            State::Data(machine) => machine.last_accepted(from),
         }
     }
 
-    // ---- Lines ----
+    // ---- Cache ----
 
-    /// The machine of a shard.
+    /// A data shard's state machine.
     ///
     /// # Panics
-    /// In the meta group: nothing that is asked of lines or queues comes there.
-    pub(in crate::shard) fn lines(&self) -> &Machine {
+    /// In the meta shard, to which no cache or queue request is routed.
+    pub(in crate::shard) fn machine(&self) -> &Machine {
         match self {
-            State::Meta(..) => unreachable!("the meta group has no lines"),
+            State::Meta(..) => unreachable!("the meta shard has no data state machine"),
             State::Data(machine) => machine,
         }
     }
@@ -370,7 +377,7 @@ impl State {
     /// As [`Machine::is_crowded`].
     #[inline]
     pub(in crate::shard) fn is_crowded(&self) -> bool {
-        matches!(self, State::Data(machine) if machine.is_crowded())
+        matches!(self, State::Data(machine) if machine.needs_eviction())
     }
 
     /// As [`Machine::begin_leading`].
@@ -380,10 +387,10 @@ impl State {
         }
     }
 
-    /// As [`State::lines`], for a leader to choose lines.
-    pub(in crate::shard) fn lines_mut(&mut self) -> &mut Machine {
+    /// As [`State::machine`], but mutable.
+    pub(in crate::shard) fn machine_mut(&mut self) -> &mut Machine {
         match self {
-            State::Meta(..) => unreachable!("the meta group has no lines"),
+            State::Meta(..) => unreachable!("the meta shard has no data state machine"),
             State::Data(machine) => machine,
         }
     }
@@ -407,7 +414,7 @@ impl State {
 
     /// As [`Machine::waits_after`].
     #[inline]
-    pub(in crate::shard) fn waits_after(&self, ticket: u64) -> impl Iterator<Item = WaitHere> {
+    pub(in crate::shard) fn waits_after(&self, ticket: u64) -> impl Iterator<Item = LocalWait> {
         let machine = match self {
             State::Meta(..) => None,
             State::Data(machine) => Some(machine),
@@ -416,22 +423,22 @@ impl State {
     }
 
     /// As [`Machine::kept_since`].
-    pub(in crate::shard) fn kept_since(&self, wait: &WaitHere) -> Option<Elapsed> {
+    pub(in crate::shard) fn kept_since(&self, wait: &LocalWait) -> Option<Elapsed> {
         match self {
             State::Meta(..) => None,
-            State::Data(machine) => machine.kept_since(wait),
+            State::Data(machine) => machine.blocked_since(wait),
         }
     }
 
-    /// The lock for which a call waits, and the fence by which a transaction keeps it waiting.
-    pub(in crate::shard) fn kept_waiting(
+    /// The lock for which a call waits, and the fence of the grant with which the transaction `by` blocks it.
+    pub(in crate::shard) fn blocking_grant(
         &self,
         wait: &WaitId,
         by: &TransactionId,
     ) -> Option<(&[u8], u64)> {
         match self {
             State::Meta(..) => None,
-            State::Data(machine) => machine.kept_waiting(wait, by),
+            State::Data(machine) => machine.blocked_by(wait, by),
         }
     }
 
@@ -439,16 +446,16 @@ impl State {
     pub(in crate::shard) fn holders_against(
         &self,
         wait: &WaitId,
-        turn: &mut GrantsTurn,
+        cursor: &mut HolderCursor,
         most: usize,
     ) -> Vec<(TransactionId, u64)> {
         match self {
             State::Meta(..) => Vec::new(),
-            State::Data(machine) => machine.holders_against(wait, turn, most),
+            State::Data(machine) => machine.blocking_holders(wait, cursor, most),
         }
     }
 
-    /// What it holds, for people.
+    /// The state machine's status report.
     pub fn status(&self) -> MachineStatus {
         match self {
             State::Meta(..) => MachineStatus::default(),
@@ -464,12 +471,12 @@ impl State {
         }
     }
 
-    /// The mail that was taken since this was asked last.
+    /// Takes the cross-shard messages that were accepted since the last call.
     #[cfg(any(test, feature = "simulator"))]
-    pub fn drain_took(&mut self) -> Vec<machine::Took> {
+    pub fn drain_accepted(&mut self) -> Vec<machine::AcceptedMessage> {
         match self {
             State::Meta(..) => Vec::new(),
-            State::Data(machine) => machine.drain_took().collect(),
+            State::Data(machine) => machine.drain_accepted().collect(),
         }
     }
 }

@@ -1,19 +1,19 @@
 //! A replica's status report.
 
 use super::Replica;
-use crate::status::{CircleCounts, CopiesStatus, GroupStatus, PeerStatus};
+use crate::status::{DeadlockCounts, GroupStatus, NearCacheStatus, PeerStatus};
 use crate::time::Time;
 use alloc::vec::Vec;
 
 /// Counters that only a leader increments. They add up over all terms that a replica has led.
 #[derive(Clone, Copy, Default)]
 pub struct Counters {
-    pub deadlocks: CircleCounts,
-    pub near_caches: CopiesStatus,
+    pub deadlocks: DeadlockCounts,
+    pub near_caches: NearCacheStatus,
 }
 
 impl Replica {
-    /// The replica's state, for people.
+    /// The replica's status report.
     pub(in crate::shard) fn status(&self, now: Time, counters: Counters) -> GroupStatus {
         assert!(self.raft.commit() <= self.raft.last_index(), "committed entries are in the log");
         let peers = self.raft.progress().iter().map(|follower| PeerStatus {
@@ -30,9 +30,9 @@ impl Replica {
             leader: self.raft.leader(),
             preferred: self.preferred(),
             confirmed: self.raft.confirmed_ago(now, None),
-            patience: self.raft.patience(),
+            quorum_timeout: self.raft.quorum_timeout(),
             has_caught_up: self.has_caught_up,
-            awaits_heir: self.awaits_heir(),
+            awaits_new_leader: self.awaits_transfer(),
             is_forming: self.is_forming(),
             split_phase: self.state.split_stage().1.name(),
             split_backlog_bytes: self.feed_backlog(),
@@ -49,8 +49,8 @@ impl Replica {
             checked: self.checks.compared(),
             diverged: self.checks.diverged(self.raft.configuration().members()),
             peers: peers.collect(),
-            circles: counters.deadlocks,
-            copies: counters.near_caches,
+            deadlocks: counters.deadlocks,
+            near_cache: counters.near_caches,
             pages: self.pages.status(self.state.bodies()),
             machine: self.state.status(),
         }

@@ -4,7 +4,6 @@ use super::readiness::Readiness;
 use crate::entry::kind;
 use crate::ids::{GroupId, Index};
 use crate::machine::{Cut, Phase, SplitCursor};
-use crate::mutant::{self, Mutant};
 use crate::shard::replica::Replica;
 use crate::shard::step::{ENTRY_ROOM_BYTES, Step};
 use crate::time::{Duration, Time};
@@ -33,7 +32,7 @@ pub(in crate::shard) struct Driver {
 impl Driver {
     /// Whether a cut is proposed and not applied.
     pub fn is_cutting(&self, replica: &Replica) -> bool {
-        self.proposed > replica.applied && replica.state.lines().phase() == Phase::Serving
+        self.proposed > replica.applied && replica.state.machine().phase() == Phase::Serving
     }
 
     /// Proposes the split's next entry, if it is due. `may_propose` is false while an outage is being counted.
@@ -49,12 +48,12 @@ impl Driver {
             return;
         }
         let mut payload = Vec::new();
-        let kind = match replica.state.lines().phase() {
+        let kind = match replica.state.machine().phase() {
             Phase::Serving => self.cut(replica, step.now, &mut payload),
             Phase::Frozen => self.take(replica, step, &mut payload),
             Phase::Clearing | Phase::Sweeping => {
                 self.wake_at = step.now;
-                replica.state.lines().next_split_entry(&mut self.cursor, &mut payload)
+                replica.state.machine().next_split_entry(&mut self.cursor, &mut payload)
             }
         };
         if let Some(kind) = kind {
@@ -63,9 +62,9 @@ impl Driver {
     }
 
     fn cut(&self, replica: &Replica, now: Time, payload: &mut Vec<u8>) -> Option<Kind> {
-        assert!(replica.state.lines().phase() == Phase::Serving, "one split at a time");
+        assert!(replica.state.machine().phase() == Phase::Serving, "one split at a time");
         let range = replica.feeder.as_ref()?.range;
-        if !replica.state.lines().may_split() || replica.raft.change_in_flight().is_some() {
+        if !replica.state.machine().may_split() || replica.raft.change_in_flight().is_some() {
             return None;
         }
         let mut members = Vec::new();
@@ -81,24 +80,20 @@ impl Driver {
         step: &mut Step<'_>,
         payload: &mut Vec<u8>,
     ) -> Option<Kind> {
-        assert!(replica.state.lines().phase() == Phase::Frozen, "only a frozen state is divided");
-        let cut = replica.state.lines().cut().expect("a frozen state has a cut");
+        assert!(replica.state.machine().phase() == Phase::Frozen, "only a frozen state is divided");
+        let cut = replica.state.machine().cut().expect("a frozen state has a cut");
         let child = GroupId::of_shard(cut.range.halves()[1].shard);
-        if replica.group == child || self.is_live(child) {
+        if replica.group == child || self.live_child == Some(child) {
             payload.put_u32(replica.group.shard().expect("the meta shard is never split"));
             return Some(kind::SPLIT_TAKE);
         }
         if step.now >= self.ask_at {
             self.ask_at = step.now + RETRY;
             let ask = SplitAsk { parent: replica.group.0 };
-            step.shared.parcels.put(child, SplitAsk::KIND, |b| ask.encode(b));
+            step.shared.envelopes.put(child, SplitAsk::KIND, |b| ask.encode(b));
         }
         self.wake_at = self.ask_at;
         None
-    }
-
-    fn is_live(&self, child: GroupId) -> bool {
-        self.live_child == Some(child) || mutant::on(Mutant::SplitParentTakesEarly)
     }
 
     fn propose(&mut self, replica: &mut Replica, step: &mut Step<'_>, kind: Kind, payload: &[u8]) {
@@ -107,8 +102,8 @@ impl Driver {
         assert!(applied_term == Some(replica.raft.term()), "earlier terms are applied");
         let room = step.shared.proposed + payload.len() + ENTRY_ROOM_BYTES;
         self.wake_at = step.now + RETRY;
-        if step.shared.journal.has_own_room(room)
-            && let Ok(index) = replica.raft.propose_own(step.now, kind, payload)
+        if step.shared.wal.has_internal_room(room)
+            && let Ok(index) = replica.raft.propose_internal(step.now, kind, payload)
         {
             assert!(index > replica.applied, "the next entry waits for this one");
             step.take_room(payload.len());

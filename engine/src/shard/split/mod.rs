@@ -23,7 +23,7 @@
 //! - **No leader state survives.** A paused shard has no [`Leader`](super::leader::Leader), and the leader that proposed the cut starts
 //!   a new term. So near caches, list cursors and waiting callers see an ordinary change of leader, in both halves.
 //!
-//! A child's replica that the cut does not name is a stray, which the child's leader dismisses. No other rule deletes one.
+//! A child's replica that the cut does not name is an orphan, which the child's leader dismisses. No other rule deletes one.
 
 mod driver;
 mod readiness;
@@ -34,7 +34,6 @@ use super::{Proposal, Shard, Step};
 use crate::entry::kind;
 use crate::ids::{GroupId, Index, NodeId};
 use crate::machine::Phase;
-use crate::mutant::{self, Mutant};
 use crate::shard::clients::responder::Hint;
 use crate::time::Time;
 use alloc::boxed::Box;
@@ -57,7 +56,7 @@ impl Shard {
 
     /// Follows the entries that were just applied, before anything is answered from the state.
     #[inline]
-    pub(super) fn keep_split(&mut self, step: &mut Step<'_>) {
+    pub(super) fn update_split(&mut self, step: &mut Step<'_>) {
         if self.is_splitting() || self.stage != self.state().split_stage() {
             self.advance_split(step);
         }
@@ -66,11 +65,12 @@ impl Shard {
     #[cold]
     fn advance_split(&mut self, step: &mut Step<'_>) {
         self.stage = self.state().split_stage();
-        if let Some(layout) = self.replica.state.lines().layout().filter(|_| tells_layout()) {
+        // Clients learn of a split from the engine that applies the cut, and not only from the meta shard.
+        if let Some(layout) = self.replica.state.machine().layout() {
             step.shared.raise_layout(layout, step.effects);
         }
-        self.replica.keep_feeding(step);
-        self.replica.keep_forming(step);
+        self.replica.advance_feed(step);
+        self.replica.advance_forming(step);
         if self.is_paused() {
             self.depose(step);
         } else if self.replica.feeder.is_none() && !self.replica.is_forming() {
@@ -80,7 +80,7 @@ impl Shard {
             self.replica.raft.renew_term(step.now, &mut step.shared.out);
             let still_leads = self.raft().is_leader() && self.has_cut_in_this_term();
             assert!(!still_leads, "a cut ends the term of its leader");
-            self.settle(step);
+            self.process_output(step);
         }
         self.lead(step);
         let may_propose = self.leader.as_ref().is_none_or(|it| !it.base.outage.is_pending());
@@ -90,14 +90,12 @@ impl Shard {
     }
 
     fn is_paused(&self) -> bool {
-        let is_parent = || self.replica.feeder.is_some();
-        self.state().is_paused() && !(mutant::on(Mutant::SplitParentKeepsServing) && is_parent())
+        self.state().is_paused()
     }
 
     fn has_cut_in_this_term(&self) -> bool {
-        let cut = self.replica.state.lines().cut();
+        let cut = self.replica.state.machine().cut();
         cut.is_some_and(|cut| cut.epoch == self.raft().term().0)
-            && !mutant::on(Mutant::SplitKeepsTerm)
     }
 
     /// Gives a replica that leads its leader state, unless a split keeps it from serving, and a driver for as long as a split lasts.
@@ -145,7 +143,7 @@ impl Shard {
         refuses
     }
 
-    /// The next time at which the split needs a turn.
+    /// The next time at which the split has work without any input.
     #[cold]
     pub(super) fn split_wake_at(&self) -> Time {
         let replica = &self.replica;
@@ -166,7 +164,7 @@ impl Shard {
         let Some(shard) = self.group().shard() else { return };
         if self.state().split_stage().0.is_some_and(|range| range.shard == shard) {
             let live = SplitLive { child: self.group().0 };
-            step.shared.parcels.put(GroupId(ask.parent), SplitLive::KIND, |b| live.encode(b));
+            step.shared.envelopes.put(GroupId(ask.parent), SplitLive::KIND, |b| live.encode(b));
         }
     }
 
@@ -182,14 +180,9 @@ impl Shard {
         self.state().split_stage() == (Some(range.halves()[1]), Phase::Serving)
     }
 
-    /// The voters for whose child this leader waits with the cut.
+    /// The voters whose child is not ready, and so delays the cut.
     pub(super) fn split_waits_for(&self, now: Time) -> Vec<NodeId> {
         let driver = self.driver.as_ref().filter(|_| self.replica.feed_backlog().is_some());
         driver.map_or(Vec::new(), |it| it.readiness.unready(&self.replica, now).collect())
     }
-}
-
-/// Clients learn of a split from the engine that applies the cut, and not only from the meta shard.
-fn tells_layout() -> bool {
-    !mutant::on(Mutant::SplitLayoutOnlyFromMeta)
 }

@@ -5,7 +5,6 @@
 
 use crate::entry::ENTRY_HEADER_BYTES;
 use crate::ids::{Incarnation, NodeId};
-use crate::mutant::{self, Mutant};
 use crate::raft::{Configuration, Member};
 use crate::shard::replica::Replica;
 use crate::time::{Duration, Time};
@@ -44,7 +43,7 @@ impl Readiness {
 
     /// The voters whose child is not ready for the cut.
     pub fn unready(&self, replica: &Replica, now: Time) -> impl Iterator<Item = NodeId> {
-        let is_ready = |it: SplitReady| it.ready == 1 || mutant::on(Mutant::SplitCutsUnready);
+        let is_ready = |it: SplitReady| it.ready == 1;
         let voters = replica.raft.configuration().voters();
         let unready =
             voters.filter(move |it| !self.report_of(replica, it, now).is_some_and(is_ready));
@@ -61,7 +60,7 @@ impl Readiness {
             let incarnation = Incarnation(self.report_of(replica, member, now)?.incarnation);
             Some(Member { incarnation, ..*member })
         });
-        let child = Configuration::new(members.collect()).with_loyalty(parent.loyalty());
+        let child = Configuration::new(members.collect()).with_stickiness(parent.stickiness());
         assert!(child.voters().count() == parent.voters().count(), "each voter has a child");
         Some(child)
     }
@@ -77,7 +76,7 @@ impl Readiness {
         assert!(self.reports.is_empty() || !replica.state.is_paused(), "no report outlives a cut");
     }
 
-    /// Whether a write of so many bytes is within the rate. If so, it is counted.
+    /// True if a write of this size is within the rate. If so, it is counted.
     pub fn admit(&mut self, now: Time, bytes: usize) -> bool {
         let pressure = self.reports.values().map(|(report, _)| report.pressure).max();
         let Some(halvings) = pressure.unwrap_or(0).min(PRESSURE_MAX).checked_sub(1) else {

@@ -1,7 +1,7 @@
-//! What a shard promises, as scripts: the file's name is the claim, the output is what it says to its peers, to its
-//! clients and to its disk.
+//! Scripted tests of one shard. A script's file name is its claim, and its output is what the shard sends to its peers,
+//! its clients and its disk.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test -p engine shard::tests` writes the outputs anew; read the difference.
+//! `UPDATE_GOLDENFILES=1 cargo test -p engine shard::tests` regenerates the outputs; review the diff.
 
 mod world;
 
@@ -12,31 +12,31 @@ use wire::Call;
 use wire::message::{CachePut, Expect, SessionOpen};
 use world::{SESSION, World};
 
-type Lines = Result<String, Box<dyn std::error::Error>>;
+type ScriptOutput = Result<String, Box<dyn std::error::Error>>;
 
-struct Play {
+struct ScriptRunner {
     world: World,
 }
 
-impl Runner for Play {
+impl Runner for ScriptRunner {
     type Command = Command;
 
-    fn run(&mut self, command: &Command, _: &Context) -> Lines {
-        let mut said = self.perform(command)?;
-        said.push_str(&self.world.told());
-        Ok(said)
+    fn run(&mut self, command: &Command, _: &Context) -> ScriptOutput {
+        let mut output = self.perform(command)?;
+        output.push_str(&self.world.output());
+        Ok(output)
     }
 }
 
-impl Play {
-    fn perform(&mut self, command: &Command) -> Lines {
+impl ScriptRunner {
+    fn perform(&mut self, command: &Command) -> ScriptOutput {
         let mut args = command.consume_args();
         let world = &mut self.world;
         let mut word = || args.next_pos().ok_or("a word is missing");
         match command.name.as_str() {
             "group" => *world = World::new(word()?.parse()?),
             "up" => world.peer_up(NodeId(word()?.parse()?)),
-            "hear" => return Ok(world.hear(NodeId(word()?.parse()?))),
+            "hear" => return Ok(world.deliver(NodeId(word()?.parse()?))),
             "lose" => world.lose(NodeId(word()?.parse()?)),
             "turn" => world.turn(),
             "sync" => {
@@ -44,28 +44,28 @@ impl Play {
                 world.turn();
             }
             "pass" => world.pass(Duration::from_millis(word()?.parse()?)),
-            // The first leader, with a session.
+            // Elects this node, and opens a session.
             "lead" => {
                 for peer in [2, 3].map(NodeId) {
                     world.peer_up(peer);
                 }
                 for _ in 0..4 {
-                    world.hear(NodeId(2));
-                    world.hear(NodeId(3));
+                    world.deliver(NodeId(2));
+                    world.deliver(NodeId(3));
                     world.sync();
                     world.turn();
                 }
                 self.open();
                 self.world.turn();
-                self.world.hear(NodeId(2));
+                self.world.deliver(NodeId(2));
                 self.world.sync();
-                self.world.hear(NodeId(3));
+                self.world.deliver(NodeId(3));
             }
             "open" => self.open(),
             "put" => {
                 let (sequence, key, value) = (word()?.parse()?, word()?, word()?);
-                let patience = word().ok().map(|ms| ms.parse().map(Duration::from_millis));
-                let deadline = patience.transpose()?.map_or(Time::MAX, |ms| world.now + ms);
+                let timeout = word().ok().map(|ms| ms.parse().map(Duration::from_millis));
+                let deadline = timeout.transpose()?.map_or(Time::MAX, |ms| world.now + ms);
                 let (answered_below, version, ttl_ms, expect) = (sequence, 0, 0, Expect::Any);
                 let call = Call { session: SESSION, sequence, answered_below };
                 let (key, value) = (key.as_bytes(), value.as_bytes());
@@ -76,7 +76,7 @@ impl Play {
             }
             "move" => {
                 let to = NodeId(word()?.parse()?);
-                world.hand_over(to);
+                world.transfer_leadership(to);
             }
             "campaign" => world.campaign(NodeId(word()?.parse()?)),
             "staged" => {
@@ -86,8 +86,8 @@ impl Play {
             "get" => world.read(word()?.as_bytes()),
             "heartbeat" => {
                 let now = world.now;
-                let vouches = world.shard.on_heartbeat(now, SessionId(SESSION));
-                return Ok(if vouches { "vouches\n" } else { "does not vouch\n" }.into());
+                let confirms = world.shard.on_heartbeat(now, SessionId(SESSION));
+                return Ok(if confirms { "vouches\n" } else { "does not vouch\n" }.into());
             }
             "snapshot" => {
                 let made = world.shard.replica.make_snapshot();
@@ -130,7 +130,7 @@ fn every_script_plays_as_written() {
     assert!(paths.len() >= 8, "scripts are missing");
     for path in paths {
         println!("{}", path.display());
-        let mut play = Play { world: World::new(1) };
+        let mut play = ScriptRunner { world: World::new(1) };
         goldenscript::run(&mut play, &path).expect("the script plays as written");
     }
 }

@@ -1,4 +1,4 @@
-//! One shard by hand: its journal, a client, and two peers that do what the script says.
+//! A test fixture with one shard, its WAL, a client, and two scripted peers.
 
 use crate::effects::Effects;
 use crate::entry;
@@ -18,7 +18,7 @@ use crate::shard::replica::state::State;
 use crate::shard::{CallId, Caller};
 use crate::shard::{Proposal, Query, Shard, Shared, Step};
 use crate::time::{Duration, Time};
-use crate::wal::{Journal, JournalConfig, Record};
+use crate::wal::{Record, Wal, WalConfig};
 use std::fmt::Write as _;
 use wire::auth::PrincipalId;
 use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
@@ -30,7 +30,7 @@ pub const G: GroupId = GroupId(1);
 pub const ME: NodeId = NodeId(1);
 pub const SESSION: [u8; 16] = [5; 16];
 const CONN: ConnId = ConnId { index: 0, generation: 1 };
-/// Client's frames are as good as of one size here.
+/// The size that is assumed for every client frame.
 const FRAME_BYTES: u32 = 100;
 
 pub struct World {
@@ -39,33 +39,35 @@ pub struct World {
     pub effects: Effects,
     shared: Shared,
     request: u64,
-    /// What was sent to each peer and not heard yet.
+    /// The frames that were sent to each peer and are not delivered yet.
     sent: Vec<(NodeId, Vec<u8>)>,
 }
 
-fn life(node: NodeId) -> Incarnation {
+fn incarnation(node: NodeId) -> Incarnation {
     Incarnation([node.0 as u8; 16])
 }
 
 impl World {
-    /// A group that was never led, of so many voters; this node is the first.
+    /// A new shard with this many voters, of which this node is the first.
     pub fn new(voters: u32) -> World {
         let now = Time(1_000_000_000);
-        let config = JournalConfig { segment_bytes: 1 << 20, segments_max: 8, groups: vec![G] };
-        let journal = Journal::recover(config, 1, &[], None, &mut |_| {}).expect("it is fresh");
+        let config = WalConfig { segment_bytes: 1 << 20, segments_max: 8, groups: vec![G] };
+        let wal = Wal::recover(config, 1, &[], None, &mut |_| {}).expect("it is fresh");
         let nodes: Vec<NodeId> = (1..=voters).map(NodeId).collect();
         let raft = RaftConfig {
             group: G,
             node: ME,
-            incarnation: life(ME),
-            founders: Configuration::of_voters(nodes.iter().map(|node| (*node, life(*node)))),
+            incarnation: incarnation(ME),
+            initial_members: Configuration::of_voters(
+                nodes.iter().map(|node| (*node, incarnation(*node))),
+            ),
             election_timeout_min: Duration::from_millis(150),
             election_timeout_max: Duration::from_millis(300),
             heartbeat: Duration::from_millis(50),
             reads: ReadMode::Lease,
             preference: Preference::Preferred,
-            append_bytes_max: journal.append_bytes_max(),
-            uncommitted_bytes_max: journal.tail_bytes_max(),
+            append_bytes_max: wal.append_bytes_max(),
+            uncommitted_bytes_max: wal.tail_bytes_max(),
             level_max: Level::NEWEST,
             seed: 1,
         };
@@ -76,11 +78,11 @@ impl World {
         let wanted = crate::placement::Replicas { nodes, observers: Vec::new(), preferred: ME };
         let aim = (Balance::new(G.0, ME, Duration::from_secs(5)), Moves::new(&wanted));
         let shard = Shard::new(ME, raft, aim, state, machine, (Index::ZERO, Term::ZERO));
-        let mut shared = Shared::new(0, Kinds::REAL, ReadMode::Lease, journal);
+        let mut shared = Shared::new(0, Kinds::REAL, ReadMode::Lease, wal);
         shared.peers.linked = (2..=voters).map(NodeId).collect();
         let mut world =
             World { shard, now, effects: Effects::default(), shared, request: 0, sent: Vec::new() };
-        world.shared.journal.append(Record::Replica { group: G, replica: Some(life(ME)) });
+        world.shared.wal.append(Record::Replica { group: G, replica: Some(incarnation(ME)) });
         world.shared.conns.open(CONN, wire::header::PROTOCOL_MAX);
         world.prepare_segments();
         world
@@ -88,11 +90,11 @@ impl World {
 
     fn prepare_segments(&mut self) {
         let mut wanted = Vec::new();
-        self.shared.journal.take_wanted_segments(&mut |slot| wanted.push(slot));
-        wanted.into_iter().for_each(|slot| self.shared.journal.on_segment_ready(slot));
+        self.shared.wal.take_wanted_segments(&mut |slot| wanted.push(slot));
+        wanted.into_iter().for_each(|slot| self.shared.wal.on_segment_ready(slot));
     }
 
-    /// One step of the shard, with all that it may touch.
+    /// Runs one step of the shard.
     pub fn step<T>(&mut self, does: impl FnOnce(&mut Shard, &mut Step<'_>) -> T) -> T {
         let (now, shared, effects) = (self.now, &mut self.shared, &mut self.effects);
         let step = &mut Step { now, shared, effects };
@@ -138,7 +140,7 @@ impl World {
         self.step(|shard, step| shard.on_read(step, &query, &request));
     }
 
-    /// Ends the turn; what it wrote is not durable yet.
+    /// Ends the loop iteration. Its WAL records are not durable yet.
     pub fn turn(&mut self) {
         self.step(|shard, step| shard.end_turn(step));
         self.shared.proposed = 0;
@@ -147,30 +149,30 @@ impl World {
         self.effects.peers.drain(|to, bytes| sent.push((NodeId(to), bytes.clone())));
     }
 
-    /// This replica begins to hand over to a peer.
-    pub fn hand_over(&mut self, peer: NodeId) {
+    /// Starts a leadership transfer to a peer.
+    pub fn transfer_leadership(&mut self, peer: NodeId) {
         self.step(|shard, step| {
-            shard.leading().expect("it leads").hand_over(step, peer);
-            shard.settle(step);
+            shard.leading().expect("it leads").transfer_leadership(step, peer);
+            shard.process_output(step);
         });
         self.turn();
     }
 
-    /// A peer that was asked to campaign asks for this replica's vote, and has all that it has.
+    /// Delivers the vote request of a transfer's target, whose log equals this replica's.
     pub fn campaign(&mut self, peer: NodeId) {
         let raft = self.shard.raft();
         let (last_index, last_term) = (raft.last_index().0, raft.log().last_term().0);
-        let (term, incarnation) = (raft.term().0 + 1, life(peer).0);
+        let (term, incarnation) = (raft.term().0 + 1, incarnation(peer).0);
         let vote = Vote { term, last_index, last_term, incarnation, pre: 0, transfer: 1 };
         self.step(|shard, step| shard.on_message(step, peer, Message::Vote(vote)));
         self.turn();
     }
 
-    /// What was written becomes durable.
+    /// Makes the WAL durable.
     pub fn sync(&mut self) {
-        while let Some(write) = self.shared.journal.seal() {
+        while let Some(write) = self.shared.wal.seal() {
             self.prepare_segments();
-            self.shared.journal.on_synced(write.position);
+            self.shared.wal.on_synced(write.position);
             self.shared.held.release(write.position, &mut self.effects.peers);
             self.step(|shard, step| shard.on_synced(step, write.position));
         }
@@ -178,7 +180,7 @@ impl World {
         self.effects.peers.drain(|to, bytes| sent.push((NodeId(to), bytes.clone())));
     }
 
-    /// Time passes, in turns that end.
+    /// Advances time, with a loop iteration every 10 ms.
     pub fn pass(&mut self, span: Duration) {
         let until = self.now + span;
         while self.now < until {
@@ -193,15 +195,15 @@ impl World {
         self.turn();
     }
 
-    /// A peer does not get what was sent to it.
+    /// Drops the undelivered frames for a peer.
     pub fn lose(&mut self, peer: NodeId) {
         self.sent.retain(|(to, _)| *to != peer);
     }
 
-    /// A peer hears what was sent to it, and answers as a follower does whose disk works at once: in words, a line
-    /// for each message.
-    pub fn hear(&mut self, peer: NodeId) -> String {
-        let mut told = String::new();
+    /// Delivers a peer's frames, and replies as a follower whose disk syncs instantly. Returns a description of each
+    /// message.
+    pub fn deliver(&mut self, peer: NodeId) -> String {
+        let mut output = String::new();
         let all = core::mem::take(&mut self.sent);
         for (to, bytes) in all {
             if to != peer {
@@ -216,25 +218,27 @@ impl World {
                 left = &left[frame.used..];
                 let message = codec::decode(&frame.header, frame.body).expect("it can be read");
                 match message {
-                    Some(Message::Vote(m)) => self.vote(peer, &m, &mut told),
-                    Some(Message::Append(m)) => self.acknowledge(peer, &m, &mut told),
-                    other => writeln!(told, "{peer} hears {other:?}").expect("text takes text"),
+                    Some(Message::Vote(m)) => self.vote(peer, &m, &mut output),
+                    Some(Message::Append(m)) => self.acknowledge(peer, &m, &mut output),
+                    other => {
+                        writeln!(output, "{peer} hears {other:?}").expect("a string accepts writes")
+                    }
                 }
             }
         }
         self.turn();
-        told
+        output
     }
 
-    fn vote(&mut self, peer: NodeId, m: &Vote, told: &mut String) {
+    fn vote(&mut self, peer: NodeId, m: &Vote, output: &mut String) {
         let what = if m.pre == 1 { "would vote" } else { "votes" };
-        writeln!(told, "{peer} {what} in term {}", m.term).expect("text takes text");
-        let (term, pre, incarnation) = (m.term, m.pre, life(peer).0);
+        writeln!(output, "{peer} {what} in term {}", m.term).expect("a string accepts writes");
+        let (term, pre, incarnation) = (m.term, m.pre, incarnation(peer).0);
         let reply = VoteReply { term, incarnation, pre, granted: 1 };
         self.step(|shard, step| shard.on_message(step, peer, Message::VoteReply(reply)));
     }
 
-    fn acknowledge(&mut self, peer: NodeId, m: &Append<'_>, told: &mut String) {
+    fn acknowledge(&mut self, peer: NodeId, m: &Append<'_>, output: &mut String) {
         let index = m.prev_index + u64::from(m.count);
         let (first, commit) = (m.prev_index + 1, m.commit);
         let what = match m.count {
@@ -247,19 +251,19 @@ impl World {
             entries = &entries[e.bytes.len()..];
         }
         assert!(entries.is_empty(), "entries are whole");
-        writeln!(told, "{peer} hears {what}, commit {commit}").expect("text takes text");
+        writeln!(output, "{peer} hears {what}, commit {commit}").expect("a string accepts writes");
         let reply = AppendReply {
             term: m.term,
             index,
             index_term: 0,
             sent_at: m.sent_at,
-            incarnation: life(peer).0,
+            incarnation: incarnation(peer).0,
             reject: 0,
         };
         self.step(|shard, step| shard.on_message(step, peer, Message::AppendReply(reply)));
     }
 
-    /// Does what takes long, to its end, and says what goes to the disk.
+    /// Runs all sliced work to its end.
     pub fn work(&mut self) {
         while self.shard.replica.has_work() {
             self.step(|shard, step| shard.replica.work(step, Slice::WHOLE));
@@ -267,9 +271,9 @@ impl World {
         self.turn();
     }
 
-    /// What the client was answered, and what else is asked of the world.
-    pub fn told(&mut self) -> String {
-        let mut told = String::new();
+    /// Describes and clears the client's replies and the other effects.
+    pub fn output(&mut self) -> String {
+        let mut output = String::new();
         self.effects.clients.drain(|_, bytes| {
             let mut left = &bytes[..];
             while !left.is_empty() {
@@ -278,21 +282,21 @@ impl World {
                     .expect("a frame is whole");
                 left = &left[frame.used..];
                 let answer = describe(frame.header.kind, frame.body);
-                writeln!(told, "answer {}: {answer}", frame.header.request)
-                    .expect("text takes text");
+                writeln!(output, "answer {}: {answer}", frame.header.request)
+                    .expect("a string accepts writes");
             }
         });
         for part in core::mem::take(&mut self.effects.saves) {
             let (index, last) = (part.index, if part.last { ", the last" } else { "" });
-            writeln!(told, "save a part of the snapshot at {index}{last}").expect("it is text");
+            writeln!(output, "save a part of the snapshot at {index}{last}").expect("it is text");
         }
         for (_, index) in core::mem::take(&mut self.effects.drops) {
-            writeln!(told, "drop the snapshot at {index}").expect("text takes text");
+            writeln!(output, "drop the snapshot at {index}").expect("a string accepts writes");
         }
         for note in core::mem::take(&mut self.effects.notes) {
-            writeln!(told, "note {note:?}").expect("text takes text");
+            writeln!(output, "note {note:?}").expect("a string accepts writes");
         }
-        told
+        output
     }
 }
 

@@ -1,36 +1,36 @@
-//! One claim at a time, without chance.
+//! Deterministic tests of the WAL, one behaviour each.
 
 use super::world::{GROUPS, SEGMENT, SEGMENTS_MAX, World, config, open, zeros};
 use crate::ids::{GroupId, Index, NodeId, Position, Term};
+use crate::wal::batch::PAGE_BYTES;
 use crate::wal::record::RecordKind;
-use crate::wal::unit::PAGE_BYTES;
-use crate::wal::{Found, Journal, JournalConfig, Record, Replay, SEGMENTS_MIN, inspect};
+use crate::wal::{Found, Record, Replay, SEGMENTS_MIN, Wal, WalConfig, inspect};
 use std::collections::BTreeMap;
 
 fn kinds(segment: &[u8]) -> Vec<Vec<RecordKind>> {
-    let units = inspect(segment).map(|found| match found {
-        Found::Unit(unit) => unit.records().map(|(header, _)| header.kind).collect(),
+    let batches = inspect(segment).map(|found| match found {
+        Found::Batch(batch) => batch.records().map(|(header, _)| header.kind).collect(),
         Found::Bad { offset, error } => panic!("{error} at {offset}"),
     });
-    units.collect()
+    batches.collect()
 }
 
 #[test]
-fn a_position_is_the_unit_that_must_be_synced() {
+fn a_position_is_the_batch_that_must_be_synced() {
     let mut world = World::new();
     let vote = Record::Vote { group: GroupId(0), term: Term(1), vote: Some(NodeId(2)) };
-    assert_eq!(world.journal.appended(), Position::ZERO);
-    let position = world.journal.append(vote);
-    assert_eq!(world.journal.appended(), position);
-    let write = world.journal.seal().expect("a record is pending");
+    assert_eq!(world.wal.appended(), Position::ZERO);
+    let position = world.wal.append(vote);
+    assert_eq!(world.wal.appended(), position);
+    let write = world.wal.seal().expect("a record is pending");
     assert_eq!(write.position, position);
     let later = Record::Vote { group: GroupId(0), term: Term(2), vote: None };
-    let next = world.journal.append(later);
+    let next = world.wal.append(later);
     assert!(next > position, "what is appended meanwhile is in the next unit");
-    assert_eq!(world.journal.seal(), None, "one unit is in flight at a time");
-    world.journal.on_synced(position);
-    assert_eq!(world.journal.synced(), position);
-    assert_eq!(world.journal.seal().map(|w| w.position), Some(next));
+    assert_eq!(world.wal.seal(), None, "one unit is in flight at a time");
+    world.wal.on_synced(position);
+    assert_eq!(world.wal.synced(), position);
+    assert_eq!(world.wal.seal().map(|w| w.position), Some(next));
 }
 
 #[test]
@@ -38,12 +38,12 @@ fn the_bytes_in_flight_stay_as_they_are_while_more_is_appended() {
     let mut world = World::new();
     world.entries(0, 5, 100);
     world.seal();
-    let (at, bytes) = (world.journal.in_flight().as_ptr(), world.journal.in_flight().to_vec());
+    let (at, bytes) = (world.wal.in_flight().as_ptr(), world.wal.in_flight().to_vec());
     for _ in 0..20 {
         world.entries(1, 5, 100);
     }
-    assert_eq!(world.journal.in_flight().as_ptr(), at);
-    assert_eq!(world.journal.in_flight(), bytes);
+    assert_eq!(world.wal.in_flight().as_ptr(), at);
+    assert_eq!(world.wal.in_flight(), bytes);
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn the_steady_state_uses_the_same_two_buffers() {
         world.reclaim();
         world.seal();
         if turn >= 100 {
-            buffers.insert(world.journal.in_flight().as_ptr());
+            buffers.insert(world.wal.in_flight().as_ptr());
         }
         world.sync();
     }
@@ -67,7 +67,7 @@ fn the_steady_state_uses_the_same_two_buffers() {
 }
 
 #[test]
-fn a_segment_opens_with_a_checkpoint_and_units_begin_on_pages() {
+fn a_segment_opens_with_a_checkpoint_and_batches_begin_on_pages() {
     let mut world = World::new();
     world.vote(1, Some(3));
     world.entries(0, 2, 10);
@@ -75,14 +75,14 @@ fn a_segment_opens_with_a_checkpoint_and_units_begin_on_pages() {
     world.truncate(0, 1);
     world.snapshot(0, 3);
     world.turn();
-    world.journal.mark();
+    world.wal.mark();
     world.turn();
     use RecordKind::*;
     let expected = vec![vec![Checkpoint, Vote, Entries], vec![Truncate, Snapshot], Vec::new()];
     assert_eq!(kinds(&world.disk[&0]), expected);
     let pages: Vec<usize> = inspect(&world.disk[&0])
         .map(|found| match found {
-            Found::Unit(unit) => unit.offset,
+            Found::Batch(batch) => batch.offset,
             Found::Bad { offset, .. } => offset,
         })
         .collect();
@@ -103,11 +103,11 @@ fn a_cut_suffix_stays_cut_and_a_lower_term_may_replace_it() {
 }
 
 #[test]
-fn what_is_carried_outlives_its_segment_and_is_cut_with_the_rest() {
+fn carried_entries_outlive_their_segment_and_can_be_truncated() {
     let mut world = World::new();
     world.entries(0, 10, 100);
     world.commit(0, 2);
-    while world.journal.status().segments_live < 3 {
+    while world.wal.status().segments_live < 3 {
         world.entries(1, 10, 1000);
         world.commit(1, 10);
         world.seal();
@@ -121,7 +121,7 @@ fn what_is_carried_outlives_its_segment_and_is_cut_with_the_rest() {
         world.turn();
         world.vote(2, None);
     }
-    assert_eq!(world.journal.status().segments_live, 1, "the older ones are free");
+    assert_eq!(world.wal.status().segments_live, 1, "the older ones are free");
     for slot in [0, 1] {
         let other = world.disk.get_mut(&slot).expect("the slot is there");
         if kinds(other).iter().flatten().all(|kind| *kind != RecordKind::Carry) {
@@ -147,24 +147,24 @@ fn a_vote_outlives_every_segment_that_it_was_written_to() {
 }
 
 #[test]
-fn neither_an_idle_group_nor_votes_without_end_keep_the_journal_from_moving() {
+fn neither_an_idle_group_nor_votes_without_end_keep_the_wal_from_moving() {
     let mut world = World::new();
     world.entries(2, 3, 100); // never committed
     for _ in 0..2000 {
         world.vote(1, None);
         world.turn();
-        assert_eq!(world.journal.synced(), world.journal.appended());
+        assert_eq!(world.wal.synced(), world.wal.appended());
     }
     world.crash(0);
     assert_eq!((world.now[2].last(), world.now[1].term), (3, 2000));
 }
 
 #[test]
-fn a_leaders_own_entries_get_into_a_unit_that_clients_entries_fill() {
+fn a_leaders_own_entries_get_into_a_batch_that_clients_entries_fill() {
     let mut world = World::new();
     while world.entries(0, 1, 900) {}
-    assert!(world.journal.has_own_room(1_000), "beside what clients' entries fill");
-    let full = (0..).map(|n| n * 1_000).find(|bytes| !world.journal.has_own_room(*bytes));
+    assert!(world.wal.has_internal_room(1_000), "beside what clients' entries fill");
+    let full = (0..).map(|n| n * 1_000).find(|bytes| !world.wal.has_internal_room(*bytes));
     assert!(full.expect("a unit ends") < SEGMENT as usize, "and not without end");
 }
 
@@ -177,16 +177,16 @@ fn when_entries_have_no_room_votes_and_carried_entries_still_do() {
         group = (group + 1) % GROUPS;
         world.turn();
     }
-    assert!(!world.journal.has_room(9000), "nothing was committed: it is full");
+    assert!(!world.wal.has_room(9000), "nothing was committed: it is full");
     assert!(
-        world.journal.has_own_room(100),
+        world.wal.has_internal_room(100),
         "a leader's own entries have a part of what is kept back"
     );
     let full = world.synced.clone();
     for _ in 0..500 {
         world.vote(0, Some(1));
         world.turn();
-        assert_eq!(world.journal.synced(), world.journal.appended(), "votes are durable");
+        assert_eq!(world.wal.synced(), world.wal.appended(), "votes are durable");
     }
     for (now, full) in world.synced.iter().zip(&full) {
         assert_eq!(now.log, full.log);
@@ -197,16 +197,16 @@ fn when_entries_have_no_room_votes_and_carried_entries_still_do() {
     for _ in 0..10 {
         world.turn();
     }
-    assert!(world.journal.has_room(9000), "what is committed makes room");
+    assert!(world.wal.has_room(9000), "what is committed makes room");
     world.crash(0);
 }
 
 #[test]
-fn the_smallest_journal_has_room_after_a_restart_though_no_more_is_committed() {
+fn the_smallest_wal_has_room_after_a_restart_though_no_more_is_committed() {
     for turns in 20..36 {
-        let mut world = World::of(JournalConfig { segments_max: SEGMENTS_MIN, ..config() });
-        // As much of each group is uncommitted as may be, and a snapshot is long in coming.
-        let open = world.journal.tail_bytes_max() as u64 / 1_100;
+        let mut world = World::of(WalConfig { segments_max: SEGMENTS_MIN, ..config() });
+        // Each group has the maximum of uncommitted entries, and snapshots are delayed.
+        let open = world.wal.tail_bytes_max() as u64 / 1_100;
         for _ in 0..turns {
             for group in 0..GROUPS {
                 let g = &world.now[group as usize];
@@ -220,10 +220,10 @@ fn the_smallest_journal_has_room_after_a_restart_though_no_more_is_committed() {
         }
         world.crash(0);
         for turn in 0..20 {
-            // The next unit fills while one is in flight.
+            // The next batch fills while one is in flight.
             world.prepare();
             world.reclaim();
-            let has_room = world.journal.has_room(world.journal.append_bytes_max());
+            let has_room = world.wal.has_room(world.wal.append_bytes_max());
             assert!(has_room || turn < 5, "{turn} turns after {turns}");
             world.sync();
             world.seal();
@@ -238,14 +238,14 @@ fn an_older_snapshot_is_passed_over() {
     world.commit(0, 5);
     world.snapshot(0, 0);
     let late = Record::Snapshot { group: GroupId(0), index: Index(3), term: Term(1) };
-    world.journal.append(late);
+    world.wal.append(late);
     world.turn();
     world.crash(0);
     assert_eq!(world.now[0].snapshot.0, 5);
 }
 
 #[test]
-fn a_replica_that_begins_anew_has_nothing_of_the_one_before() {
+fn a_new_replica_inherits_nothing_from_the_previous_one() {
     let mut world = World::new();
     world.renew(1);
     world.entries(1, 9, 1000);
@@ -257,7 +257,7 @@ fn a_replica_that_begins_anew_has_nothing_of_the_one_before() {
     world.renew(1);
     world.entries(1, 2, 1000);
     world.turn();
-    // Over segments: their checkpoints say so too.
+    // Fill several segments, so that checkpoints must carry the new incarnation too.
     for _ in 0..40 {
         world.entries(0, 5, 1000);
         world.commit(0, 5);
@@ -265,11 +265,11 @@ fn a_replica_that_begins_anew_has_nothing_of_the_one_before() {
     }
     world.crash(0);
     let found = &world.now[1];
-    assert_eq!((found.life, found.last(), found.term, found.vote), (1, 2, 0, None));
+    assert_eq!((found.incarnation, found.last(), found.term, found.vote), (1, 2, 0, None));
     world.renew(1);
     world.turn();
     world.crash(0);
-    assert_eq!((world.now[1].life, world.now[1].last()), (0, 0));
+    assert_eq!((world.now[1].incarnation, world.now[1].last()), (0, 0));
 }
 
 #[test]
@@ -278,7 +278,7 @@ fn entries_that_leave_a_gap_are_a_bug() {
     let mut world = World::new();
     world.entries(0, 2, 10);
     let bytes = world.now[0].entries(2, 2);
-    world.journal.append(Record::Entries {
+    world.wal.append(Record::Entries {
         group: GroupId(0),
         first: Index(4),
         last: Index(4),
@@ -299,23 +299,23 @@ fn segments_may_get_another_size_and_groups_be_added() {
     let slices: Vec<(u32, &[u8])> = world.disk.iter().map(|(s, b)| (*s, &b[..])).collect();
     let mut groups = config().groups;
     groups.push(GroupId(9));
-    let larger = JournalConfig { segment_bytes: 2 * SEGMENT, groups, ..config() };
+    let larger = WalConfig { segment_bytes: 2 * SEGMENT, groups, ..config() };
     let mut entries = 0;
-    let mut journal = Journal::recover(larger, 7, &slices, None, &mut |replay| {
+    let mut wal = Wal::recover(larger, 7, &slices, None, &mut |replay| {
         entries += usize::from(matches!(replay, Replay::Entry(_)));
     })
     .expect("nothing is damaged");
     assert_eq!(entries, world.now[0].log.len());
-    journal.append(Record::Vote { group: GroupId(9), term: Term(1), vote: None });
+    wal.append(Record::Vote { group: GroupId(9), term: Term(1), vote: None });
     let mut wanted = Vec::new();
-    journal.take_wanted_segments(&mut |slot| wanted.push(slot));
+    wal.take_wanted_segments(&mut |slot| wanted.push(slot));
     assert!(!wanted.is_empty(), "slots of the old size are made anew");
 }
 
 #[test]
 fn groups_that_the_configuration_does_not_list_are_added_and_recovered() {
-    let mut world = World::of(JournalConfig { groups: Vec::new(), ..config() });
-    // Each group is added in front of one with entries in the pending unit.
+    let mut world = World::of(WalConfig { groups: Vec::new(), ..config() });
+    // Each group is added in front of one with entries in the pending batch.
     for group in (0..GROUPS).rev() {
         world.renew(group);
         for _ in 0..30 {
@@ -337,23 +337,23 @@ fn groups_that_the_configuration_does_not_list_are_added_and_recovered() {
 fn no_more_segments_than_allowed_are_asked_for() {
     let disk = BTreeMap::from([(0, zeros())]);
     let slices: Vec<(u32, &[u8])> = disk.iter().map(|(s, b)| (*s, &b[..])).collect();
-    let few = JournalConfig { segments_max: SEGMENTS_MIN, ..config() };
-    let mut journal = Journal::recover(few, 1, &slices, None, &mut |_| {}).expect("it is fresh");
+    let few = WalConfig { segments_max: SEGMENTS_MIN, ..config() };
+    let mut wal = Wal::recover(few, 1, &slices, None, &mut |_| {}).expect("it is fresh");
     let mut wanted = Vec::new();
     for _ in 0..10 {
-        journal.take_wanted_segments(&mut |slot| wanted.push(slot));
-        wanted.drain(..).for_each(|slot| journal.on_segment_ready(slot));
-        journal.append(Record::Vote { group: GroupId(0), term: Term(1), vote: None });
-        let write = journal.seal().expect("votes always have room");
-        journal.on_synced(write.position);
+        wal.take_wanted_segments(&mut |slot| wanted.push(slot));
+        wanted.drain(..).for_each(|slot| wal.on_segment_ready(slot));
+        wal.append(Record::Vote { group: GroupId(0), term: Term(1), vote: None });
+        let write = wal.seal().expect("votes always have room");
+        wal.on_synced(write.position);
     }
-    assert_eq!(journal.status().segments_live, 1);
-    assert!(journal.status().segments_free < SEGMENTS_MIN);
+    assert_eq!(wal.status().segments_live, 1);
+    assert!(wal.status().segments_free < SEGMENTS_MIN);
 }
 
 #[test]
-fn a_number_of_a_torn_unit_is_never_given_again() {
-    // The world asserts that no number repeats; here nothing of any unit but its tail remains.
+fn a_number_of_a_torn_batch_is_never_given_again() {
+    // `World` asserts that no batch number repeats. Here only the tail of each batch survives.
     let mut world = World::new();
     world.entries(0, 10, 1000);
     world.turn();
@@ -377,10 +377,10 @@ fn votes_during_a_slow_snapshot_leave_room_for_its_record() {
         world.seal();
         world.sync();
     }
-    assert_eq!(world.journal.status().segments_live, SEGMENTS_MAX);
+    assert_eq!(world.wal.status().segments_live, SEGMENTS_MAX);
     world.snapshot(0, 0);
     world.seal();
     world.sync();
-    assert_eq!(world.journal.synced(), world.journal.appended());
-    assert!(world.journal.has_room(100));
+    assert_eq!(world.wal.synced(), world.wal.appended());
+    assert!(world.wal.has_room(100));
 }

@@ -1,5 +1,5 @@
-//! Random operations with crashes among them. After a crash everything synced is there, and of what
-//! was not, the unit in flight is there as a whole or not at all.
+//! Random operations and crashes. Everything synced survives a crash, and the batch in flight survives completely or
+//! not at all.
 
 use super::world::{GROUPS, World, config, open};
 use crate::entry::ENTRY_HEADER_BYTES;
@@ -83,13 +83,13 @@ fn run(world: &mut World, op: &Op) {
             let g = &world.now[group as usize];
             let first = g.snapshot.0 + 1 + skip;
             let last = (first + count - 1).min(g.last());
-            // Carrying without need takes room: only an engine that has some does it.
-            if first <= last && world.journal.has_room(g.entries(first, last).len()) {
+            // An unnecessary carry uses space, so do it only if there is room.
+            if first <= last && world.wal.has_room(g.entries(first, last).len()) {
                 world.carry(group, first, last);
             }
         }
         Op::Reclaim => world.reclaim(),
-        Op::Mark => world.journal.mark(),
+        Op::Mark => world.wal.mark(),
         Op::Seal => world.seal(),
         Op::Sync => world.sync(),
         Op::Request => world.request(),
@@ -98,7 +98,7 @@ fn run(world: &mut World, op: &Op) {
     }
 }
 
-/// What an engine does: it reclaims in each turn, and takes no more than may be uncommitted.
+/// Runs an operation as an engine would: it reclaims in each iteration, and respects the limit on uncommitted bytes.
 fn run_as_engine(world: &mut World, op: &Op) {
     match *op {
         Op::Seal => {
@@ -110,7 +110,7 @@ fn run_as_engine(world: &mut World, op: &Op) {
             let known = (g.commit - g.snapshot.0) as usize;
             let open: usize = g.log[known..].iter().map(Vec::len).sum();
             let more = count as usize * (ENTRY_HEADER_BYTES + size);
-            if open + more <= world.journal.tail_bytes_max() {
+            if open + more <= world.wal.tail_bytes_max() {
                 world.entries(group, count, size);
             }
         }
@@ -135,7 +135,7 @@ proptest! {
             run(&mut world, op);
         }
         world.crash(kept);
-        // And the journal goes on: after two turns everything is durable.
+        // The WAL still works: after two iterations everything is durable.
         world.vote(0, Some(1));
         world.turn();
         world.turn();
@@ -154,11 +154,11 @@ proptest! {
             world.sync();
             world.turn();
         }
-        prop_assert!(world.journal.has_room(1000), "{:?}", world.journal.status());
+        prop_assert!(world.wal.has_room(1000), "{:?}", world.wal.status());
     }
 
     #[test]
-    fn one_flipped_bit_is_damage_or_harmless_or_the_last_unit(
+    fn one_flipped_bit_is_damage_or_harmless_or_the_last_batch(
         start in starts(),
         ops in ops(),
         at in any::<prop::sample::Index>(),
@@ -191,7 +191,7 @@ proptest! {
                     && (f.term, f.vote) == (e.term, e.vote)));
             }
             Err(error) => {
-                let damaged = matches!(error, crate::wal::JournalError::Damaged { .. });
+                let damaged = matches!(error, crate::wal::WalError::Damaged { .. });
                 prop_assert!(damaged && !in_last, "{error}");
             }
         }

@@ -1,23 +1,23 @@
-//! What is torn is dropped; what is damaged is said.
+//! Recovery drops torn batches, and reports damaged ones.
 
 use super::world::{Oracle, SEGMENT, World, config, fresh, open, zeros};
-use crate::wal::Journal;
-use crate::wal::JournalError;
+use crate::wal::Wal;
+use crate::wal::WalError;
 use crate::wal::Write;
+use crate::wal::batch;
+use crate::wal::batch::{BATCH_HEADER_BYTES, PAGE_BYTES, VERSION};
 use crate::wal::record;
 use crate::wal::record::{RECORD_HEADER_BYTES, RecordHeader};
-use crate::wal::unit;
-use crate::wal::unit::{PAGE_BYTES, UNIT_HEADER_BYTES, VERSION};
 use std::collections::BTreeMap;
 
 type Disk = BTreeMap<u32, Vec<u8>>;
 
-/// Three segments in use, one of which was used before, and every write that led there.
+/// A WAL with three live segments, one of them in a reused slot, and all of its writes.
 pub(super) fn long() -> (World, Vec<Write>) {
     let mut world = World::new();
     let mut writes = Vec::new();
     let mut turn = 0;
-    while turn < 80 || world.journal.status().segments_live < 3 {
+    while turn < 80 || world.wal.status().segments_live < 3 {
         world.entries(turn % 3, 3, 700);
         for group in 0..3 {
             world.commit(group, 3);
@@ -37,7 +37,7 @@ pub(super) fn long() -> (World, Vec<Write>) {
 
 fn damaged(disk: &Disk) -> (u32, u64, &'static str) {
     match open(disk, 9) {
-        Err(JournalError::Damaged { slot, offset, what }) => (slot, offset, what),
+        Err(WalError::Damaged { slot, offset, what }) => (slot, offset, what),
         Err(other) => panic!("{other}"),
         Ok(_) => panic!("the damage was not noticed"),
     }
@@ -48,7 +48,7 @@ fn file(disk: &mut Disk, slot: u32) -> &mut Vec<u8> {
 }
 
 fn segment_number(bytes: &[u8]) -> u64 {
-    unit::claim(bytes, 0).map_or(0, |claim| claim.segment)
+    batch::claim(bytes, 0).map_or(0, |claim| claim.segment)
 }
 
 pub(super) fn without_commit(mut oracle: Oracle) -> Oracle {
@@ -57,7 +57,7 @@ pub(super) fn without_commit(mut oracle: Oracle) -> Oracle {
 }
 
 #[test]
-fn a_zeroed_page_of_any_synced_unit_but_the_last_is_damage() {
+fn a_zeroed_page_of_any_synced_batch_but_the_last_is_damage() {
     let (world, writes) = long();
     let (last, earlier) = writes.split_last().expect("there were writes");
     for write in earlier.iter().rev().take(20) {
@@ -73,36 +73,36 @@ fn a_zeroed_page_of_any_synced_unit_but_the_last_is_damage() {
 }
 
 #[test]
-fn an_index_that_nobody_counted_to_is_damage_whatever_its_checksum() {
+fn an_index_out_of_range_is_damage_whatever_its_checksum() {
     let (mut world, writes) = long();
     let write = writes.iter().rfind(|write| write.offset > 0).expect("there were writes");
     let (at, end) = (write.offset as usize, write.offset as usize + write.length);
     let bytes = &mut file(&mut world.disk, write.slot)[at..end];
-    let header = unit::claim(bytes, 0).expect("a unit begins there");
-    let (record, _, _) = record::split(&bytes[UNIT_HEADER_BYTES..]).expect("a record");
+    let header = batch::claim(bytes, 0).expect("a unit begins there");
+    let (record, _, _) = record::split(&bytes[BATCH_HEADER_BYTES..]).expect("a record");
     let beyond = RecordHeader { last: u64::MAX, ..record };
-    let place = UNIT_HEADER_BYTES..UNIT_HEADER_BYTES + RECORD_HEADER_BYTES;
+    let place = BATCH_HEADER_BYTES..BATCH_HEADER_BYTES + RECORD_HEADER_BYTES;
     bytes[place].copy_from_slice(&beyond.to_bytes());
-    unit::seal(bytes, &header);
+    batch::seal(bytes, &header);
     let (slot, offset, what) = damaged(&world.disk);
     assert_eq!((slot, offset), (write.slot, write.offset));
     assert_eq!(what, "a unit holds no well-formed records");
 }
 
 #[test]
-fn a_mark_vouches_for_the_last_unit() {
+fn an_empty_batch_proves_that_the_previous_one_was_synced() {
     let (mut world, writes) = long();
     let last = writes.last().expect("there were writes");
     let at = last.offset as usize;
-    world.journal.mark();
+    world.wal.mark();
     world.seal();
     world.sync();
-    let marked = world.journal.synced();
+    let marked = world.wal.synced();
     assert!(marked > last.position);
-    world.journal.mark();
+    world.wal.mark();
     world.seal();
     world.sync();
-    assert_eq!(world.journal.synced(), marked, "one mark is enough");
+    assert_eq!(world.wal.synced(), marked, "one mark is enough");
     file(&mut world.disk, last.slot)[at + 100] ^= 1;
     let (slot, offset, _) = damaged(&world.disk);
     assert_eq!((slot, offset), (last.slot, last.offset), "the damage is named by its place");
@@ -120,18 +120,18 @@ fn a_write_to_the_wrong_place_is_damage() {
     damaged(&disk);
 }
 
-/// A unit stands at another place of the disk, and where it belongs is nothing.
+/// Simulates a misdirected write: moves a batch elsewhere, and zeroes its proper location.
 fn misdirect(disk: &Disk, write: &Write, slot: u32, at: usize) -> Disk {
     let (from, mut disk) = (write.offset as usize, disk.clone());
     let there = &mut file(&mut disk, write.slot)[from..from + write.length];
-    let unit = there.to_vec();
+    let batch = there.to_vec();
     there.fill(0);
-    file(&mut disk, slot)[at..at + unit.len()].copy_from_slice(&unit);
+    file(&mut disk, slot)[at..at + batch.len()].copy_from_slice(&batch);
     disk
 }
 
 #[test]
-fn a_unit_behind_one_that_opened_its_segment_in_another_slot_is_damage() {
+fn a_batch_behind_one_that_opened_its_segment_in_another_slot_is_damage() {
     let mut world = World::new();
     let mut first = None;
     for _ in 0..2 {
@@ -141,14 +141,14 @@ fn a_unit_behind_one_that_opened_its_segment_in_another_slot_is_damage() {
         world.sync();
     }
     let first = first.expect("a record was pending");
-    // The first unit is found and satisfies the witness; the second one claims no more than was found.
+    // The first batch is found and satisfies the high-water mark. The second claims no more than was found.
     let disk = misdirect(&world.disk, &first, 1, 0);
     let (slot, offset, what) = damaged(&disk);
     assert_eq!((slot, offset), (0, PAGE_BYTES as u64), "{what}");
 }
 
 #[test]
-fn a_unit_written_to_any_other_place_is_damage_or_nothing_is_lost() {
+fn a_batch_written_to_any_other_place_is_damage_or_nothing_is_lost() {
     let (world, writes) = long();
     let (mut noticed, mut harmless) = (0, 0);
     for write in writes.iter().rev().take(12) {
@@ -160,7 +160,7 @@ fn a_unit_written_to_any_other_place_is_damage_or_nothing_is_lost() {
                 }
                 let disk = misdirect(&world.disk, write, slot, at);
                 match open(&disk, 9) {
-                    Err(JournalError::Damaged { .. }) => noticed += 1,
+                    Err(WalError::Damaged { .. }) => noticed += 1,
                     Err(other) => panic!("{other}"),
                     Ok((_, found)) => {
                         let whole = without_commit(found) == without_commit(world.now.clone());
@@ -175,7 +175,7 @@ fn a_unit_written_to_any_other_place_is_damage_or_nothing_is_lost() {
 }
 
 #[test]
-fn a_whole_unit_that_is_not_of_this_place_is_damage_unless_it_is_older_or_foreign() {
+fn a_whole_batch_that_is_not_of_this_place_is_damage_unless_it_is_older_or_foreign() {
     let mut world = World::new();
     world.entries(0, 3, 100);
     world.turn();
@@ -184,15 +184,15 @@ fn a_whole_unit_that_is_not_of_this_place_is_damage_unless_it_is_older_or_foreig
     world.seal();
     let write = world.write.expect("a record is pending");
     world.sync();
-    // Journal, seed, segment, number and page, each of which is another one.
+    // Change the WAL id, seed, segment, batch number and page, one at a time.
     for (field, is_damage) in [(16, false), (24, true), (32, true), (40, false), (56, true)] {
         let mut disk = world.disk.clone();
         let at = write.offset as usize;
-        let unit = &mut file(&mut disk, write.slot)[at..at + write.length];
-        // A number falls by this; the others only differ.
-        unit[field..field + 4].fill(0);
-        let sum = crc32c::crc32c(&unit[4..]);
-        unit[..4].copy_from_slice(&sum.to_le_bytes());
+        let batch = &mut file(&mut disk, write.slot)[at..at + write.length];
+        // Zeroing lowers the batch number. For the other fields, it only matters that they differ.
+        batch[field..field + 4].fill(0);
+        let sum = crc32c::crc32c(&batch[4..]);
+        batch[..4].copy_from_slice(&sum.to_le_bytes());
         if is_damage {
             assert_eq!(damaged(&disk).1, write.offset, "field at {field}");
         } else {
@@ -204,16 +204,16 @@ fn a_whole_unit_that_is_not_of_this_place_is_damage_unless_it_is_older_or_foreig
 }
 
 #[test]
-fn a_lost_unit_at_a_segments_end_is_damage_even_if_nothing_contradicts_it() {
+fn a_lost_batch_at_a_segments_end_is_damage_even_if_nothing_contradicts_it() {
     let mut world = World::new();
     world.entries(0, 1, 10);
     world.turn();
     let mut last = None;
-    while world.journal.status().segments_live < 2 {
+    while world.wal.status().segments_live < 2 {
         world.truncate(0, 0); // cuts nothing
         world.prepare();
         world.seal();
-        if world.journal.status().segments_live < 2 {
+        if world.wal.status().segments_live < 2 {
             last = world.write;
         }
         world.sync();
@@ -228,7 +228,7 @@ fn a_lost_unit_at_a_segments_end_is_damage_even_if_nothing_contradicts_it() {
 fn an_older_copy_of_a_segment_is_damage() {
     let mut world = World::new();
     let mut copies: Vec<Disk> = Vec::new();
-    while world.journal.status().segments_live < 3 {
+    while world.wal.status().segments_live < 3 {
         world.entries(0, 3, 900);
         world.turn();
         copies.push(world.disk.clone());
@@ -257,8 +257,8 @@ fn a_missing_segment_is_damage_and_so_is_one_that_is_there_twice() {
         *file(&mut disk, slot) = zeros();
         live += usize::from(open(&disk, 9).is_err());
     }
-    // Only the newest can be missing where there is no witness: nothing else vouches for it.
-    assert_eq!(live + 1, world.journal.status().segments_live as usize);
+    // Without a high-water mark, only the loss of the newest segment goes undetected.
+    assert_eq!(live + 1, world.wal.status().segments_live as usize);
     let mut disk = world.disk.clone();
     let newest = disk.values().max_by_key(|bytes| segment_number(bytes));
     let copy = newest.expect("there are segments").clone();
@@ -267,7 +267,7 @@ fn a_missing_segment_is_damage_and_so_is_one_that_is_there_twice() {
 }
 
 #[test]
-fn an_unreadable_first_unit_of_the_newest_segment_is_damage_once_another_follows() {
+fn an_unreadable_first_batch_of_the_newest_segment_is_damage_once_another_follows() {
     let mut world = World::new();
     world.vote(0, Some(1));
     world.turn();
@@ -282,12 +282,11 @@ fn an_unreadable_first_unit_of_the_newest_segment_is_damage_once_another_follows
 }
 
 #[test]
-fn a_segment_of_another_journal_is_damage() {
+fn a_segment_of_another_wal_is_damage() {
     let (world, _) = long();
     let slices: Vec<(u32, Vec<u8>)> = vec![(0, zeros()), (1, zeros())];
     let views: Vec<(u32, &[u8])> = slices.iter().map(|(s, b)| (*s, &b[..])).collect();
-    let mut other =
-        Journal::recover(config(), 1234, &views, None, &mut |_| {}).expect("it is fresh");
+    let mut other = Wal::recover(config(), 1234, &views, None, &mut |_| {}).expect("it is fresh");
     let vote = crate::wal::Record::Vote {
         group: crate::ids::GroupId(0),
         term: crate::ids::Term(1),
@@ -309,16 +308,16 @@ fn a_newer_format_is_named_and_a_flipped_version_is_not_taken_for_one() {
     let mut disk = world.disk.clone();
     file(&mut disk, second_last.slot)[second_last.offset as usize + 8] ^= 2;
     damaged(&disk);
-    // With a checksum that fits, it is one.
+    // With a matching checksum, the batch counts as a newer format.
     let last = writes[writes.len() - 1];
     for write in [second_last, last] {
         let mut disk = world.disk.clone();
         let at = write.offset as usize;
-        let unit = &mut file(&mut disk, write.slot)[at..at + write.length];
-        unit[8..12].copy_from_slice(&(VERSION + 1).to_le_bytes());
-        let sum = crc32c::crc32c(&unit[4..]);
-        unit[..4].copy_from_slice(&sum.to_le_bytes());
-        let newer = JournalError::NewerFormat { got: VERSION + 1, known: VERSION };
+        let batch = &mut file(&mut disk, write.slot)[at..at + write.length];
+        batch[8..12].copy_from_slice(&(VERSION + 1).to_le_bytes());
+        let sum = crc32c::crc32c(&batch[4..]);
+        batch[..4].copy_from_slice(&sum.to_le_bytes());
+        let newer = WalError::NewerFormat { got: VERSION + 1, known: VERSION };
         assert_eq!(open(&disk, 9).err(), Some(newer));
     }
 }

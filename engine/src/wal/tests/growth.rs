@@ -1,8 +1,8 @@
 //! A WAL that starts with sparse segments, and when it has segments zero-filled.
 
 use super::world::{SEGMENT, World, config};
-use crate::wal::unit::PAGE_BYTES;
-use crate::wal::{JournalConfig, SEGMENTS_MIN, Write, start_bytes};
+use crate::wal::batch::PAGE_BYTES;
+use crate::wal::{SEGMENTS_MIN, WalConfig, Write, start_bytes};
 
 const PAGES: u64 = SEGMENT / PAGE_BYTES as u64;
 
@@ -52,10 +52,10 @@ fn both_sparse_segments_are_written_to_their_end_while_no_other_is_ready() {
 
 #[test]
 fn the_reserve_is_not_used_to_leave_a_sparse_segment() {
-    let mut world = World::sparse(JournalConfig { segments_max: SEGMENTS_MIN, ..config() });
+    let mut world = World::sparse(WalConfig { segments_max: SEGMENTS_MIN, ..config() });
     (0..=PAGES).for_each(|_| _ = write_page(&mut world));
     world.prepare();
-    assert_eq!(world.journal.status().segments_live, 2);
+    assert_eq!(world.wal.status().segments_live, 2);
     assert_eq!(write_page(&mut world).slot, 1);
 }
 

@@ -1,19 +1,19 @@
-//! Whole files that are gone, zeroed, or older than they were; and power that fails while a segment is opened.
+//! Files that are missing, zeroed or reverted, and power failures while a segment is opened.
 
 use super::damage::{long, without_commit};
 use super::world::{World, copies, fresh, open, open_with, zeros};
 use crate::ids::Position;
-use crate::wal::JournalError;
-use crate::wal::unit;
-use crate::wal::witness::{WITNESS_BYTES, WITNESSES, Witness};
+use crate::wal::WalError;
+use crate::wal::batch;
+use crate::wal::high_water_mark::{HIGH_WATER_MARK_BYTES, HIGH_WATER_MARK_COPIES, HighWaterMark};
 use std::collections::BTreeMap;
 
 type Disk = BTreeMap<u32, Vec<u8>>;
-type Witnesses = [Option<Vec<u8>>; WITNESSES];
+type HighWaterMarks = [Option<Vec<u8>>; HIGH_WATER_MARK_COPIES];
 
-/// The use of a segment, and its number.
+/// A segment's seed and number.
 fn opened(bytes: &[u8]) -> Option<(u64, u64)> {
-    unit::claim(bytes, 0).map(|claim| (claim.seed, claim.segment))
+    batch::claim(bytes, 0).map(|claim| (claim.seed, claim.segment))
 }
 
 fn newest(disk: &Disk) -> u32 {
@@ -21,10 +21,10 @@ fn newest(disk: &Disk) -> u32 {
     disk.keys().copied().max_by_key(number).expect("there are segments")
 }
 
-fn is_damage(disk: &Disk, witnesses: &Witnesses) -> bool {
+fn is_damage(disk: &Disk, high_water_marks: &HighWaterMarks) -> bool {
     matches!(
-        open_with(disk, copies(witnesses), 9),
-        Err(JournalError::Damaged { .. } | JournalError::Lost { .. })
+        open_with(disk, copies(high_water_marks), 9),
+        Err(WalError::Damaged { .. } | WalError::Lost { .. })
     )
 }
 
@@ -37,15 +37,16 @@ fn a_segment_that_is_gone_or_zeroed_is_damage_whichever_it_is() {
         gone.remove(slot);
         zeroed.insert(*slot, zeros());
         for (disk, damaged) in [gone, zeroed].iter().zip(&mut damaged) {
-            if is_damage(disk, &world.witnesses) {
+            if is_damage(disk, &world.high_water_marks) {
                 *damaged += 1;
             } else {
-                let (_, found) = open_with(disk, copies(&world.witnesses), 9).expect("it is whole");
+                let (_, found) =
+                    open_with(disk, copies(&world.high_water_marks), 9).expect("it is whole");
                 assert!(without_commit(found) == without_commit(world.now.clone()));
             }
         }
     }
-    assert_eq!(damaged, [world.journal.status().segments_live; 2], "every one in use");
+    assert_eq!(damaged, [world.wal.status().segments_live; 2], "every one in use");
 }
 
 #[test]
@@ -66,9 +67,9 @@ fn a_segment_older_than_it_was_is_damage_unless_it_is_the_newest_since_it_was_op
             let mut disk = world.disk.clone();
             disk.insert(*slot, bytes.clone());
             let same_use = opened(bytes) == opened(&world.disk[slot]);
-            match open_with(&disk, copies(&world.witnesses), 9) {
+            match open_with(&disk, copies(&world.high_water_marks), 9) {
                 Err(_) => noticed += 1,
-                // Only what comes behind a unit vouches for it.
+                // Only a later batch proves that a batch was synced, so this reversion is undetectable.
                 Ok(_) if *slot == newest && same_use => {}
                 Ok((_, found)) => {
                     let whole = without_commit(found) == without_commit(world.now.clone());
@@ -81,74 +82,74 @@ fn a_segment_older_than_it_was_is_damage_unless_it_is_the_newest_since_it_was_op
 }
 
 #[test]
-fn a_journal_is_fresh_once() {
+fn a_wal_is_fresh_once() {
     let mut world = World::new();
     let blank: Disk = world.disk.clone();
-    let none = world.witnesses.clone();
+    let none = world.high_water_marks.clone();
     assert!(open_with(&blank, copies(&none), 9).is_ok(), "nothing was synced yet");
     world.vote(0, Some(1));
     world.turn();
-    let lost = open_with(&blank, copies(&world.witnesses), 9).map(|_| ()).unwrap_err();
-    let synced = world.journal.synced();
-    assert_eq!(lost, JournalError::Lost { found: Position::ZERO, synced });
-    // Where nothing says that it was ever written to, it is taken for fresh: as in a new directory.
+    let lost = open_with(&blank, copies(&world.high_water_marks), 9).map(|_| ()).unwrap_err();
+    let synced = world.wal.synced();
+    assert_eq!(lost, WalError::Lost { found: Position::ZERO, synced });
+    // Without a high-water mark, blank segments count as a new WAL.
     assert!(open(&blank, 9).is_ok());
 }
 
 #[test]
-fn one_copy_of_the_witness_is_enough() {
+fn one_copy_of_the_high_water_mark_is_enough() {
     let (world, _) = long();
     let mut lacking = world.disk.clone();
     lacking.remove(&newest(&world.disk));
-    let first = Witness { journal: world.journal.witness().journal, position: Position(1) };
-    let torn = world.witnesses[0].clone().map(|mut bytes| {
+    let first = HighWaterMark { wal: world.wal.high_water_mark().wal, position: Position(1) };
+    let torn = world.high_water_marks[0].clone().map(|mut bytes| {
         bytes[24] ^= 1;
         bytes
     });
     let older = Some(first.to_bytes().to_vec());
-    for bad in [None, Some(vec![]), Some(vec![0; WITNESS_BYTES]), torn, older] {
-        for at in 0..WITNESSES {
-            let mut witnesses = world.witnesses.clone();
-            witnesses[at].clone_from(&bad);
-            let whole = open_with(&world.disk, copies(&witnesses), 9);
+    for bad in [None, Some(vec![]), Some(vec![0; HIGH_WATER_MARK_BYTES]), torn, older] {
+        for at in 0..HIGH_WATER_MARK_COPIES {
+            let mut high_water_marks = world.high_water_marks.clone();
+            high_water_marks[at].clone_from(&bad);
+            let whole = open_with(&world.disk, copies(&high_water_marks), 9);
             assert!(whole.is_ok(), "copy {at} {bad:?}");
-            assert!(is_damage(&lacking, &witnesses), "copy {at} {bad:?}");
+            assert!(is_damage(&lacking, &high_water_marks), "copy {at} {bad:?}");
         }
     }
 }
 
 #[test]
-fn a_witness_of_which_no_copy_can_be_read_is_damage_and_none_is_an_older_directory() {
+fn an_unreadable_high_water_mark_is_damage_but_a_missing_one_is_not() {
     let (world, _) = long();
-    let zeroed = || Some(vec![0; WITNESS_BYTES]);
-    for witnesses in [[zeroed(), zeroed()], [zeroed(), None], [None, Some(vec![])]] {
-        let refused = open_with(&world.disk, copies(&witnesses), 9).map(|_| ());
-        assert_eq!(refused, Err(JournalError::Unwitnessed));
+    let zeroed = || Some(vec![0; HIGH_WATER_MARK_BYTES]);
+    for high_water_marks in [[zeroed(), zeroed()], [zeroed(), None], [None, Some(vec![])]] {
+        let refused = open_with(&world.disk, copies(&high_water_marks), 9).map(|_| ());
+        assert_eq!(refused, Err(WalError::HighWaterMarkDamaged));
     }
     assert!(open_with(&world.disk, [None, None], 9).is_ok());
 }
 
 #[test]
-fn a_witness_of_another_journal_is_damage() {
+fn a_high_water_mark_of_another_wal_is_damage() {
     let (world, _) = long();
-    let Witness { journal, position } = world.journal.witness();
-    let other = Some(Witness { journal: journal ^ 1, position }.to_bytes().to_vec());
+    let HighWaterMark { wal, position } = world.wal.high_water_mark();
+    let other = Some(HighWaterMark { wal: wal ^ 1, position }.to_bytes().to_vec());
     assert!(is_damage(&world.disk, &[other.clone(), other]));
 }
 
 #[test]
-fn a_witness_of_a_newer_version_is_named() {
+fn a_high_water_mark_of_a_newer_version_is_named() {
     let (world, _) = long();
-    let mut bytes = world.witnesses[0].clone().expect("it was kept");
+    let mut bytes = world.high_water_marks[0].clone().expect("it was kept");
     bytes[8] = 2;
     let sum = crc32c::crc32c(&bytes[4..]);
     bytes[..4].copy_from_slice(&sum.to_le_bytes());
     let refused = open_with(&world.disk, [Some(&bytes), None], 9).map(|_| ());
-    assert_eq!(refused, Err(JournalError::NewerFormat { got: 2, known: 1 }));
+    assert_eq!(refused, Err(WalError::NewerFormat { got: 2, known: 1 }));
 }
 
 #[test]
-fn power_that_fails_anywhere_while_a_segment_is_opened_takes_nothing_and_refuses_nothing() {
+fn a_power_failure_at_any_step_of_opening_a_segment_is_harmless() {
     let mut world = World::new();
     let mut opened = 0;
     while opened < 4 {
@@ -158,38 +159,38 @@ fn power_that_fails_anywhere_while_a_segment_is_opened_takes_nothing_and_refuses
         world.reclaim();
         world.seal();
         if let Some(write) = world.write
-            && let Some(witness) = write.witness
+            && let Some(high_water_mark) = write.high_water_mark
         {
             opened += 1;
             let synced = world.synced.clone();
-            let there = |disk: &Disk, witnesses: &Witnesses, what: &str| {
-                let (journal, found) =
-                    open_with(disk, copies(witnesses), 9).unwrap_or_else(|e| panic!("{what}: {e}"));
-                let whole = journal.synced() == write.position;
+            let there = |disk: &Disk, high_water_marks: &HighWaterMarks, what: &str| {
+                let (wal, found) = open_with(disk, copies(high_water_marks), 9)
+                    .unwrap_or_else(|e| panic!("{what}: {e}"));
+                let whole = wal.synced() == write.position;
                 let expected = if whole { &world.sealed } else { &synced };
                 assert!(without_commit(found) == without_commit(expected.clone()), "{what}");
                 whole
             };
-            // The unit is on its way: any of its pages may be there.
-            let (blank, before) = (world.disk.clone(), world.witnesses.clone());
-            let pages = write.length / unit::PAGE_BYTES;
+            // While the batch is being written, any subset of its pages may be on the disk.
+            let (blank, before) = (world.disk.clone(), world.high_water_marks.clone());
+            let pages = write.length / batch::PAGE_BYTES;
             for kept in 0..1u64 << pages.min(8) {
                 let mut disk = blank.clone();
                 world.put_on(&mut disk, write, |page| kept >> page & 1 == 1);
                 there(&disk, &before, "a torn unit");
             }
-            // It is synced, and one copy after the other is written.
+            // The batch is synced, and the copies of the high-water mark are written one after the other.
             let mut disk = blank;
             world.put_on(&mut disk, write, |_| true);
-            let mut witnesses = before;
-            for copy in 0..WITNESSES {
-                for torn in 0..=WITNESS_BYTES {
-                    let mut torn_one = witnesses.clone();
+            let mut high_water_marks = before;
+            for copy in 0..HIGH_WATER_MARK_COPIES {
+                for torn in 0..=HIGH_WATER_MARK_BYTES {
+                    let mut torn_one = high_water_marks.clone();
                     let bytes = torn_one[copy].as_mut().expect("both are there from the start");
-                    bytes[..torn].copy_from_slice(&witness.to_bytes()[..torn]);
+                    bytes[..torn].copy_from_slice(&high_water_mark.to_bytes()[..torn]);
                     assert!(there(&disk, &torn_one, "a torn witness"), "the unit is there");
                 }
-                witnesses[copy] = Some(witness.to_bytes().to_vec());
+                high_water_marks[copy] = Some(high_water_mark.to_bytes().to_vec());
             }
         }
         world.sync();

@@ -1,4 +1,4 @@
-//! The journal against a disk made of byte arrays and an oracle made of vectors.
+//! Tests of the WAL on an in-memory disk, against a simple reference model.
 
 mod basics;
 mod crash;

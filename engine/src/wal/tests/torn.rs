@@ -1,10 +1,10 @@
-//! What a start found torn stays torn, whatever is written over it.
+//! A batch that recovery found torn stays torn, whatever is written over it.
 
 use super::damage::without_commit;
 use super::world::{SEGMENT, World};
-use crate::wal::unit::PAGE_BYTES;
+use crate::wal::batch::PAGE_BYTES;
 
-/// All pages of a unit but one are on the disk.
+/// Masks of the surviving pages: all pages of a batch except one.
 const WITHOUT_FIRST: u64 = !1;
 const WITHOUT_SECOND: u64 = !2;
 
@@ -16,7 +16,7 @@ fn a_torn_opener_is_not_completed_by_the_next_one_that_opens_its_segment() {
         world.vote(1, Some(1));
         world.turn();
     }
-    let before = world.journal.synced();
+    let before = world.wal.synced();
     let opener = |world: &mut World, kept: u64| {
         world.entries(0, 1, 7 * PAGE_BYTES);
         world.seal();
@@ -26,16 +26,16 @@ fn a_torn_opener_is_not_completed_by_the_next_one_that_opens_its_segment() {
         write.slot
     };
     let slot = opener(&mut world, WITHOUT_SECOND);
-    assert_eq!(world.journal.synced(), before, "it is torn");
+    assert_eq!(world.wal.synced(), before, "it is torn");
     world.vote(1, Some(2));
     world.turn();
-    assert_eq!(world.journal.status().segments_live, 1, "a small unit fits behind the last one");
+    assert_eq!(world.wal.status().segments_live, 1, "a small unit fits behind the last one");
     assert_eq!(opener(&mut world, WITHOUT_FIRST), slot);
     assert_eq!((world.now[1].vote, world.now[0].last()), (Some(2), 0));
 }
 
 #[test]
-fn a_torn_unit_is_not_completed_by_the_next_one_in_its_place() {
+fn a_torn_batch_is_not_completed_by_the_next_one_in_its_place() {
     let mut world = World::new();
     world.vote(1, Some(1));
     world.turn();
@@ -49,8 +49,8 @@ fn a_torn_unit_is_not_completed_by_the_next_one_in_its_place() {
 }
 
 #[test]
-fn a_torn_unit_never_comes_back_whatever_is_written_after_it() {
-    // Half of a unit is there, then another of the same bytes but its header, half of it too.
+fn a_torn_batch_never_comes_back_whatever_is_written_after_it() {
+    // Part of a batch survives, then part of another batch that differs only in its header.
     for kept in 1..64u64 {
         let mut world = World::new();
         world.entries(0, 1, 10);

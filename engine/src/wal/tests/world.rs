@@ -1,35 +1,35 @@
-//! A disk with a live and a durable half, an oracle, and both driven beside a journal.
+//! A test fixture that drives a WAL together with an in-memory disk and a reference model (the oracle).
 
 use crate::entry::{self, EntryHeader, kind};
 use crate::ids::{GroupId, Incarnation, Index, NodeId, Position, Term};
 use crate::time::Elapsed;
-use crate::wal::JournalError;
+use crate::wal::WalError;
 use crate::wal::Write;
-use crate::wal::unit::PAGE_BYTES;
-use crate::wal::witness;
-use crate::wal::witness::{Copies, WITNESSES};
-use crate::wal::{Journal, JournalConfig, Pin, Record, Replay};
+use crate::wal::batch::PAGE_BYTES;
+use crate::wal::high_water_mark;
+use crate::wal::high_water_mark::{Copies, HIGH_WATER_MARK_COPIES};
+use crate::wal::{Pin, Record, Replay, Wal, WalConfig};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const SEGMENT: u64 = 64 << 10;
 pub const SEGMENTS_MAX: u32 = 6;
 pub const GROUPS: u32 = 3;
 
-pub fn config() -> JournalConfig {
+pub fn config() -> WalConfig {
     let groups = (0..GROUPS).map(GroupId).collect();
-    JournalConfig { segment_bytes: SEGMENT, segments_max: SEGMENTS_MAX, groups }
+    WalConfig { segment_bytes: SEGMENT, segments_max: SEGMENTS_MAX, groups }
 }
 
-/// What holds of a group, told by vectors.
+/// The reference model of one group.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Group {
-    /// Which life of the replica it is; 0: none was ever made.
-    pub life: u8,
+    /// The replica's incarnation; 0 = no replica.
+    pub incarnation: u8,
     pub term: u64,
     pub vote: Option<u32>,
     pub snapshot: (u64, u64),
     pub commit: u64,
-    /// The entries behind the snapshot, as bytes.
+    /// The encoded entries after the snapshot.
     pub log: Vec<Vec<u8>>,
 }
 
@@ -48,10 +48,10 @@ impl std::fmt::Debug for Group {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let terms: Vec<_> =
             self.log.iter().map(|e| entry::read(e).expect("an entry").header.term.0).collect();
-        let Group { life, term, vote, snapshot, commit, .. } = self;
+        let Group { incarnation, term, vote, snapshot, commit, .. } = self;
         write!(
             f,
-            "life {life} term {term} vote {vote:?} snapshot {snapshot:?} commit {commit} {terms:?}"
+            "life {incarnation} term {term} vote {vote:?} snapshot {snapshot:?} commit {commit} {terms:?}"
         )
     }
 }
@@ -62,16 +62,17 @@ pub fn fresh() -> Oracle {
     vec![Group::default(); GROUPS as usize]
 }
 
-/// A disk, a journal on it, and what it should hold.
+/// A disk, the WAL on it, and the WAL's expected contents.
 pub struct World {
-    config: JournalConfig,
-    pub journal: Journal,
+    config: WalConfig,
+    pub wal: Wal,
     /// Every slot as it is on the disk.
     pub disk: BTreeMap<u32, Vec<u8>>,
     pub write: Option<Write>,
-    /// The copies of the witness as they are on the disk.
-    pub witnesses: [Option<Vec<u8>>; WITNESSES],
-    /// What holds with everything appended, with the unit in flight, and with what is synced.
+    /// The copies of the high-water mark on the disk.
+    pub high_water_marks: [Option<Vec<u8>>; HIGH_WATER_MARK_COPIES],
+    /// The expected state after all appended records. `sealed` ends with the batch in flight, and `synced` with the
+    /// last synced batch.
     pub now: Oracle,
     pub sealed: Oracle,
     pub synced: Oracle,
@@ -93,7 +94,7 @@ impl World {
     }
 
     /// A world that starts with sparse segments, as a new data directory does.
-    pub fn sparse(config: JournalConfig) -> World {
+    pub fn sparse(config: WalConfig) -> World {
         let mut world = World::of(config);
         world.sparse.extend(world.disk.keys());
         world.report_sparse();
@@ -101,19 +102,19 @@ impl World {
     }
 
     fn report_sparse(&mut self) {
-        self.sparse.iter().for_each(|slot| self.journal.on_segment_sparse(*slot));
+        self.sparse.iter().for_each(|slot| self.wal.on_segment_sparse(*slot));
     }
 
-    pub fn of(config: JournalConfig) -> World {
+    pub fn of(config: WalConfig) -> World {
         let disk = BTreeMap::from([(0, zeros()), (1, zeros())]);
-        let opened = open_as(&config, &disk, [None; WITNESSES], 1);
-        let (journal, found) = opened.expect("a fresh disk is fine");
+        let opened = open_as(&config, &disk, [None; HIGH_WATER_MARK_COPIES], 1);
+        let (wal, found) = opened.expect("a fresh disk is fine");
         assert_eq!(found, fresh());
-        let kept = Some(journal.witness().to_bytes().to_vec());
+        let kept = Some(wal.high_water_mark().to_bytes().to_vec());
         World {
             config,
-            journal,
-            witnesses: [kept.clone(), kept],
+            wal,
+            high_water_marks: [kept.clone(), kept],
             disk,
             write: None,
             now: fresh(),
@@ -148,11 +149,11 @@ impl World {
             fresh.push(bytes);
         }
         let bytes = fresh.concat();
-        if !self.journal.has_room(bytes.len()) {
+        if !self.wal.has_room(bytes.len()) {
             return false;
         }
         g.log.extend(fresh);
-        self.journal.append(Record::Entries {
+        self.wal.append(Record::Entries {
             group: GroupId(group),
             first: Index(first),
             last: Index(last),
@@ -169,18 +170,18 @@ impl World {
         let g = &mut self.now[group as usize];
         let from = (g.last() + 1).saturating_sub(count).max(g.commit + 1);
         g.log.truncate((from - g.snapshot.0 - 1) as usize);
-        self.journal.append(Record::Truncate { group: GroupId(group), from: Index(from) });
+        self.wal.append(Record::Truncate { group: GroupId(group), from: Index(from) });
         self.term = (self.term * 7 + 3) % 23 + 1;
     }
 
-    /// The group's replica begins anew, or (an even life) ends.
+    /// Creates the group's replica, or removes it if it exists.
     pub fn renew(&mut self, group: u32) {
         let g = &mut self.now[group as usize];
-        *g = Group { life: g.life + 1, ..Group::default() };
-        let replica = (g.life % 2 == 1).then_some(Incarnation([g.life; 16]));
-        self.journal.append(Record::Replica { group: GroupId(group), replica });
+        *g = Group { incarnation: g.incarnation + 1, ..Group::default() };
+        let replica = (g.incarnation % 2 == 1).then_some(Incarnation([g.incarnation; 16]));
+        self.wal.append(Record::Replica { group: GroupId(group), replica });
         if replica.is_none() {
-            g.life = 0;
+            g.incarnation = 0;
         }
     }
 
@@ -189,22 +190,23 @@ impl World {
         g.term += 1;
         g.vote = node;
         let vote = node.map(NodeId);
-        self.journal.append(Record::Vote { group: GroupId(group), term: Term(g.term), vote });
+        self.wal.append(Record::Vote { group: GroupId(group), term: Term(g.term), vote });
     }
 
     pub fn commit(&mut self, group: u32, part: u64) {
         let g = &mut self.now[group as usize];
         g.commit += (g.last() - g.commit).min(part);
-        self.journal.on_commit(GroupId(group), Index(g.commit));
+        self.wal.on_commit(GroupId(group), Index(g.commit));
     }
 
-    /// A snapshot at the commit index, or, installed, `beyond` the last index.
+    /// Records a snapshot at the commit index. If `beyond` is not 0, it is an installed snapshot that far past the last
+    /// index.
     pub fn snapshot(&mut self, group: u32, beyond: u64) {
         let g = &mut self.now[group as usize];
         let index = if beyond > 0 { g.last() + beyond } else { g.commit };
         let term = self.term;
         let (group, at) = (GroupId(group), Index(index));
-        self.journal.append(Record::Snapshot { group, index: at, term: Term(term) });
+        self.wal.append(Record::Snapshot { group, index: at, term: Term(term) });
         if index > g.snapshot.0 {
             let gone = (index - g.snapshot.0).min(g.log.len() as u64);
             g.log.drain(..gone as usize);
@@ -213,10 +215,10 @@ impl World {
         }
     }
 
-    /// What an engine does to free the oldest segment.
+    /// Frees the oldest segment as an engine would.
     pub fn reclaim(&mut self) {
         let mut pins: Vec<Pin> = Vec::new();
-        self.journal.reclaim(&mut |pin| pins.push(pin));
+        self.wal.reclaim(&mut |pin| pins.push(pin));
         for pin in pins {
             let group = pin.group.0;
             if self.now[group as usize].commit >= pin.first.0 {
@@ -231,14 +233,14 @@ impl World {
     /// Carries as much of a range as there is room for.
     pub fn carry(&mut self, group: u32, first: u64, mut last: u64) {
         let g = &self.now[group as usize];
-        while first <= last && g.entries(first, last).len() > self.journal.carry_room() {
+        while first <= last && g.entries(first, last).len() > self.wal.carry_room() {
             last -= 1;
         }
         if first > last {
             return;
         }
         let bytes = g.entries(first, last);
-        self.journal.append(Record::Carry {
+        self.wal.append(Record::Carry {
             group: GroupId(group),
             first: Index(first),
             last: Index(last),
@@ -248,11 +250,11 @@ impl World {
     }
 
     pub fn seal(&mut self) {
-        if let Some(write) = self.journal.seal() {
+        if let Some(write) = self.wal.seal() {
             assert!(self.write.is_none(), "one write is in flight at a time");
             assert!(self.numbers.insert(write.position.0), "unit numbers never repeat");
-            assert_eq!(self.journal.in_flight().len(), write.length);
-            assert_eq!(self.journal.in_flight().as_ptr() as usize % PAGE_BYTES, 0);
+            assert_eq!(self.wal.in_flight().len(), write.length);
+            assert_eq!(self.wal.in_flight().as_ptr() as usize % PAGE_BYTES, 0);
             assert!(write.offset + write.length as u64 <= SEGMENT);
             if write.offset == 0 {
                 self.pages.retain(|(slot, _)| *slot != write.slot);
@@ -268,37 +270,37 @@ impl World {
     pub fn sync(&mut self) {
         if let Some(write) = self.write.take() {
             self.put(write, |_| true);
-            if let Some(witness) = write.witness {
-                self.witnesses.fill(Some(witness.to_bytes().to_vec()));
+            if let Some(high_water_mark) = write.high_water_mark {
+                self.high_water_marks.fill(Some(high_water_mark.to_bytes().to_vec()));
             }
             self.pages.extend(pages_of(write));
-            self.journal.on_synced(write.position);
-            assert_eq!(self.journal.synced(), write.position);
+            self.wal.on_synced(write.position);
+            assert_eq!(self.wal.synced(), write.position);
             self.synced = self.sealed.clone();
         }
     }
 
     /// Starts to prepare every segment that is wanted. Until that is finished, the slot has no file.
     pub fn request(&mut self) {
-        self.journal.take_wanted_segments(&mut |slot| {
+        self.wal.take_wanted_segments(&mut |slot| {
             self.disk.remove(&slot);
             self.sparse.remove(&slot);
             self.wanted.push(slot);
         });
     }
 
-    /// Makes every segment that is wanted. What is in it does not matter.
+    /// Creates every requested segment, with arbitrary contents.
     pub fn prepare(&mut self) {
         self.request();
         for slot in self.wanted.drain(..) {
             self.filled.push(slot);
             self.disk.insert(slot, zeros());
-            self.journal.on_segment_ready(slot);
+            self.wal.on_segment_ready(slot);
         }
         assert!(self.disk.len() <= self.config.segments_max as usize);
     }
 
-    /// One turn of a healthy engine.
+    /// One loop iteration of a healthy engine.
     pub fn turn(&mut self) {
         self.prepare();
         self.reclaim();
@@ -306,14 +308,14 @@ impl World {
         self.sync();
     }
 
-    /// Writes the pages of the unit in flight that `kept` names.
+    /// Writes those pages of the batch in flight that `kept` selects.
     fn put(&mut self, write: Write, kept: impl Fn(usize) -> bool) {
         let mut disk = core::mem::take(&mut self.disk);
         self.put_on(&mut disk, write, kept);
         self.disk = disk;
     }
 
-    /// The same on another disk.
+    /// Like `put`, on another disk.
     pub fn put_on(
         &self,
         disk: &mut BTreeMap<u32, Vec<u8>>,
@@ -321,7 +323,7 @@ impl World {
         kept: impl Fn(usize) -> bool,
     ) {
         let file = disk.get_mut(&write.slot).expect("the slot was prepared");
-        for (page, bytes) in self.journal.in_flight().chunks(PAGE_BYTES).enumerate() {
+        for (page, bytes) in self.wal.in_flight().chunks(PAGE_BYTES).enumerate() {
             if kept(page) {
                 let at = write.offset as usize + page * PAGE_BYTES;
                 file[at..at + PAGE_BYTES].copy_from_slice(bytes);
@@ -329,20 +331,20 @@ impl World {
         }
     }
 
-    /// The power goes: of the unit in flight, those pages stay that are set in `kept`. What comes
-    /// back is what was synced, with the unit in flight or without.
+    /// Simulates a power failure, in which the pages of the batch in flight survive if their bit is set in `kept`.
+    /// Recovery must return the synced state, with or without that batch.
     pub fn crash(&mut self, kept: u64) {
         if let Some(write) = self.write.take() {
             self.put(write, |page| kept >> (page % 64) & 1 == 1);
         }
         self.seed += 1;
-        let opened = open_as(&self.config, &self.disk, copies(&self.witnesses), self.seed);
-        let (journal, found) = opened.expect("a torn tail is no damage");
-        for torn in journal.torn() {
+        let opened = open_as(&self.config, &self.disk, copies(&self.high_water_marks), self.seed);
+        let (wal, found) = opened.expect("a torn tail is no damage");
+        for torn in wal.torn() {
             let file = self.disk.get_mut(&torn.slot).expect("it was found there");
             file[torn.offset as usize..][..PAGE_BYTES].fill(0);
         }
-        self.witnesses.fill(Some(journal.witness().to_bytes().to_vec()));
+        self.high_water_marks.fill(Some(wal.high_water_mark().to_bytes().to_vec()));
         let mut sealed = self.sealed.clone();
         forget_commit(&mut sealed, &found);
         let mut synced = self.synced.clone();
@@ -355,7 +357,7 @@ impl World {
         for (g, known) in found.iter().zip(known) {
             assert!(g.commit <= known.commit, "nothing is committed by a crash");
         }
-        self.journal = journal;
+        self.wal = wal;
         self.report_sparse();
         self.wanted.clear();
         self.now = found.clone();
@@ -369,7 +371,7 @@ fn pages_of(write: Write) -> impl Iterator<Item = (u32, u64)> {
     pages.step_by(PAGE_BYTES).map(move |at| (write.slot, at))
 }
 
-/// Only checkpoints and entries say what is committed: a replay may know less.
+/// Ignores the commit index. Only checkpoints and records of entries store it, so recovery may find a lower one.
 fn forget_commit(expected: &mut Oracle, found: &Oracle) {
     for (e, f) in expected.iter_mut().zip(found) {
         e.commit = f.commit;
@@ -380,55 +382,67 @@ pub fn zeros() -> Vec<u8> {
     vec![0; SEGMENT as usize]
 }
 
-pub fn copies(witnesses: &[Option<Vec<u8>>; WITNESSES]) -> Copies<'_> {
-    witnesses.each_ref().map(Option::as_deref)
+pub fn copies(high_water_marks: &[Option<Vec<u8>>; HIGH_WATER_MARK_COPIES]) -> Copies<'_> {
+    high_water_marks.each_ref().map(Option::as_deref)
 }
 
-/// Opens a disk of before there were witnesses.
-pub fn open(disk: &BTreeMap<u32, Vec<u8>>, seed: u64) -> Result<(Journal, Oracle), JournalError> {
-    open_with(disk, [None; WITNESSES], seed)
+/// Opens a disk without a high-water mark, as an older build leaves it.
+pub fn open(disk: &BTreeMap<u32, Vec<u8>>, seed: u64) -> Result<(Wal, Oracle), WalError> {
+    open_with(disk, [None; HIGH_WATER_MARK_COPIES], seed)
 }
 
 pub fn open_with(
     disk: &BTreeMap<u32, Vec<u8>>,
     copies: Copies<'_>,
     seed: u64,
-) -> Result<(Journal, Oracle), JournalError> {
+) -> Result<(Wal, Oracle), WalError> {
     open_as(&config(), disk, copies, seed)
 }
 
 fn open_as(
-    config: &JournalConfig,
+    config: &WalConfig,
     disk: &BTreeMap<u32, Vec<u8>>,
     copies: Copies<'_>,
     seed: u64,
-) -> Result<(Journal, Oracle), JournalError> {
-    let witness = witness::read(copies)?;
+) -> Result<(Wal, Oracle), WalError> {
+    let high_water_mark = high_water_mark::read(copies)?;
     let segments: Vec<(u32, &[u8])> = disk.iter().map(|(s, b)| (*s, b.as_slice())).collect();
     let mut found = fresh();
-    let journal =
-        Journal::recover(config.clone(), seed, &segments, witness, &mut |replay| match replay {
-            Replay::Replica { group, replica } => found[group.0 as usize].life = replica.0[0],
-            Replay::Vote { group, term, vote } => {
-                let g = &mut found[group.0 as usize];
-                (g.term, g.vote) = (term.0, vote.map(|n| n.0));
-            }
-            Replay::Snapshot { group, index, term } => {
-                found[group.0 as usize].snapshot = (index.0, term.0);
-            }
-            Replay::Commit { group, commit } => found[group.0 as usize].commit = commit.0,
-            Replay::Entry(entry) => {
-                let g = &mut found[entry.header.group.0 as usize];
-                assert_eq!(entry.header.index.0, g.last() + 1, "a log is handed out without a gap");
-                g.log.push(entry.bytes.to_vec());
-            }
-        })?;
+    let wal =
+        Wal::recover(
+            config.clone(),
+            seed,
+            &segments,
+            high_water_mark,
+            &mut |replay| match replay {
+                Replay::Replica { group, replica } => {
+                    found[group.0 as usize].incarnation = replica.0[0]
+                }
+                Replay::Vote { group, term, vote } => {
+                    let g = &mut found[group.0 as usize];
+                    (g.term, g.vote) = (term.0, vote.map(|n| n.0));
+                }
+                Replay::Snapshot { group, index, term } => {
+                    found[group.0 as usize].snapshot = (index.0, term.0);
+                }
+                Replay::Commit { group, commit } => found[group.0 as usize].commit = commit.0,
+                Replay::Entry(entry) => {
+                    let g = &mut found[entry.header.group.0 as usize];
+                    assert_eq!(
+                        entry.header.index.0,
+                        g.last() + 1,
+                        "a log is handed out without a gap"
+                    );
+                    g.log.push(entry.bytes.to_vec());
+                }
+            },
+        )?;
     for (group, g) in found.iter().enumerate() {
-        let row = journal.row(GroupId(group as u32)).unwrap_or(&crate::wal::GroupRow::NEW);
+        let row = wal.row(GroupId(group as u32)).unwrap_or(&crate::wal::GroupRow::NEW);
         assert_eq!((row.last.0, row.term.0), (g.last(), g.term));
         assert!(g.commit <= g.last());
     }
-    assert_eq!(journal.appended(), journal.synced());
-    assert!(journal.synced() >= Position::ZERO);
-    Ok((journal, found))
+    assert_eq!(wal.appended(), wal.synced());
+    assert!(wal.synced() >= Position::ZERO);
+    Ok((wal, found))
 }

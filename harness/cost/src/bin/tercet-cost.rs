@@ -3,7 +3,7 @@
 
 use clap::{Parser, ValueEnum};
 use engine::effects::Effects;
-use engine::engine::{Disk, Engine, EngineConfig, Founder, Input};
+use engine::engine::{Disk, Engine, EngineConfig, InitialMember, Input};
 use engine::ids::{ClusterId, ConnId, Incarnation, NodeId};
 use engine::level::{Kinds, Level};
 use engine::raft::ReadMode;
@@ -85,9 +85,9 @@ enum Operation {
     WatchedLine,
 }
 
-/// Slow requests are looked for, as in `tercetd`. None here is.
+/// The slow request threshold. The check is on, as in `tercetd`, but no request here is slow.
 const SLOW_AFTER: std::time::Duration = std::time::Duration::from_millis(500);
-/// How many operations in a row are the same client's: what it has under way at once.
+/// The number of consecutive operations from one client: its pipeline depth.
 const DEPTH: u64 = 16;
 /// The number of lock names that operations cycle through.
 const NAMES: u64 = 4_096;
@@ -97,12 +97,13 @@ const KEY_STRIDE: u64 = 2_654_435_761;
 const FILL_BATCH: u64 = 512;
 /// Operations before a late start: enough to use each of 10,000 connections, and to fill the history of cache changes.
 const WARM_UP: u64 = 200_000;
-/// Locks that all clients want, each of them one.
-const LINES: u64 = 4;
-/// Messages that are sent together: in no group, and each in another.
+/// The number of contended locks. Each client waits for one of them.
+const ENTRIES: u64 = 4;
+/// The batch size for ungrouped messages. The next constant is for messages in distinct groups.
 const LOOSE_MESSAGES: u32 = 64;
 const GROUPS_MESSAGES: u32 = 8;
-/// Ticks of 10 ms before the first operation: until then the node leads, and its groups are at the newest level.
+/// The number of 10 ms ticks before the first operation: enough to win the elections and reach the newest feature
+/// level.
 const TICKS_MAX: u32 = 1_000;
 const SEGMENT_BYTES: u64 = 64 << 20;
 const PAYLOAD: [u8; 128] = [7; 128];
@@ -130,7 +131,7 @@ struct Node {
     effects: Box<Effects>,
     now: Time,
     size: Size,
-    /// By client: the sequence of its last call.
+    /// The sequence number of each client's last call.
     sequences: Vec<u64>,
     frame: Vec<u8>,
 }
@@ -148,7 +149,7 @@ fn main() {
             batch, 1,
             "--batch must be 1: each release needs the grant of the previous iteration"
         );
-        return node.go_round(rounds, operation == Operation::WatchedLine);
+        return node.rotate_holders(rounds, operation == Operation::WatchedLine);
     }
     let first = if late_start { WARM_UP / batch } else { 0 };
     for round in 0..first + rounds {
@@ -229,7 +230,7 @@ impl Node {
             segments: &segments,
             sparse: &[],
             pages: &[],
-            witness: [None; 2],
+            high_water_mark: [None; 2],
             snapshot: &mut |_, _, _| false,
         };
         let (now, mut effects) = (Time(1_000_000_000), Box::<Effects>::default());
@@ -376,10 +377,11 @@ impl Node {
         self.send(name, number, LockRelease::KIND, |b| release.encode(b));
     }
 
-    /// Has each lock go from hand to hand: with each turn somebody releases one, and stands in its line anew.
-    fn go_round(&mut self, turns: u64, watched: bool) {
+    /// Passes the contended locks around. In each loop iteration, one holder releases its lock and rejoins the wait
+    /// queue.
+    fn rotate_holders(&mut self, turns: u64, watched: bool) {
         for client in 0..self.size.connections {
-            self.stand_in_line(client, watched);
+            self.join_wait_queue(client, watched);
         }
         let mut fences = vec![0; self.size.connections as usize];
         for turn in 0..turns {
@@ -390,29 +392,29 @@ impl Node {
             let holder = turn % self.size.connections;
             let fence = fences[holder as usize];
             assert!(fence > 0, "it was granted the lock");
-            self.release_line(holder, fence);
-            self.stand_in_line(holder, watched);
+            self.release_contended(holder, fence);
+            self.join_wait_queue(holder, watched);
         }
     }
 
-    fn stand_in_line(&mut self, client: u64, watched: bool) {
+    fn join_wait_queue(&mut self, client: u64, watched: bool) {
         let number = client * DEPTH;
         let (session, sequence) = self.stamp(number);
         let begun_ms = if watched { self.now.0 / 1_000_000 } else { 0 };
-        // The release before it is not answered yet.
+        // The preceding release has not been answered yet.
         let (answered_below, transaction, ahead_max) = ((sequence - 1).max(1), sequence, u32::MAX);
         let (wait_ms, lease_ms, mode) = (60_000, 0, LockMode::Exclusive);
-        let name = &name("lines", client % LINES)[..];
+        let name = &name("lines", client % ENTRIES)[..];
         let call = Call { session, sequence, answered_below };
         #[rustfmt::skip]
         let acquire = LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, ahead_max, mode, name };
         self.send(name, number, LockAcquireIn::KIND, |b| acquire.encode(b));
     }
 
-    fn release_line(&mut self, client: u64, fence: u64) {
+    fn release_contended(&mut self, client: u64, fence: u64) {
         let number = client * DEPTH;
         let (session, sequence) = self.stamp(number);
-        let name = &name("lines", client % LINES)[..];
+        let name = &name("lines", client % ENTRIES)[..];
         let call = Call { session, sequence, answered_below: sequence };
         self.send(name, number + 1, LockRelease::KIND, |b| {
             LockRelease { call, fence, name }.encode(b)
@@ -451,7 +453,8 @@ impl Node {
         self.send(name, number, QueueAck::KIND, |b| ack.encode(b));
     }
 
-    /// Has each operation send so many messages to one queue, receive as many, and acknowledge them. The last turn is not ended.
+    /// Each operation sends `messages` messages to one queue, then receives and acks as many. The caller ends the last
+    /// loop iteration.
     fn pass_messages(&mut self, numbers: Range<u64>, messages: u32, has_groups: bool) {
         let (name, mut rows) = (&name("queue", 0)[..], Vec::new());
         for number in numbers.clone() {
@@ -481,18 +484,18 @@ impl Node {
             }
             assert_eq!(rows.len(), messages as usize * Receipt::BYTES, "each is delivered");
             let (call, how) = (self.call(number), Settlement::Ack);
-            let settle = QueueSettle { call, time_ms: 0, how, name, receipts: &rows };
-            self.send(name, number, QueueSettle::KIND, |b| settle.encode(b));
+            let ack = QueueSettle { call, time_ms: 0, how, name, receipts: &rows };
+            self.send(name, number, QueueSettle::KIND, |b| ack.encode(b));
         }
     }
 
-    /// The next call of an operation's client, who was answered all before it.
+    /// Returns the next call of an operation's client, with all its earlier calls marked as answered.
     fn call(&mut self, number: u64) -> Call {
         let (session, sequence) = self.stamp(number);
         Call { session, sequence, answered_below: sequence }
     }
 
-    /// Ends the turn, with all that follows from it, and gives what was answered, by request.
+    /// Ends the loop iteration, completes all its disk writes, and returns the replies in order of request id.
     fn answers(&mut self) -> Vec<(u64, Vec<u8>)> {
         self.now = self.now + Duration::from_micros(100);
         loop {
@@ -550,7 +553,11 @@ fn config(size: Size) -> EngineConfig {
         engines: 1,
         shards: size.shards,
         replication: 3,
-        founders: vec![Founder { node: NodeId(1), incarnation, address: "node:7400".into() }],
+        initial_members: vec![InitialMember {
+            node: NodeId(1),
+            incarnation,
+            address: "node:7400".into(),
+        }],
         nodes: Vec::new(),
         incarnation,
         seed: 1,
@@ -561,7 +568,7 @@ fn config(size: Size) -> EngineConfig {
         level_max: Level::NEWEST,
         kinds: Kinds::REAL,
         queue_budget: engine::engine::QueueBudget::AMPLE,
-        // As a node that is told nothing.
+        // The server's defaults.
         observed: Observed { slow_after: Some(SLOW_AFTER), traced: Traced::None },
         balance_after: Duration::from_secs(5),
         profile: wire::cluster::Profile::plain(1),

@@ -2,40 +2,39 @@
 
 use super::Violation;
 
-/// What is known of one key: the highest version that an answer told, and the stamp of its value.
+/// The highest version of a key that any reply has reported, and the stamp of its value.
 #[derive(Clone, Copy, Default)]
-struct Line {
+struct KeyState {
     version: u64,
     stamp: u64,
 }
 
-/// Watches cache lines, by the index of their key. Every value carries a stamp that no other write
-/// of the run has.
+/// Checks reads and writes of cache keys, by key index. Every value carries a stamp that is unique within the run.
 ///
-/// Writes and reads may be under way beside each other. What was acknowledged before an operation
-/// began, its `floor`, bounds what it may be told.
+/// Operations may be concurrent. The `floor` of an operation is the highest version that was acknowledged before it
+/// began.
 pub struct CacheCheck {
-    lines: Vec<Line>,
+    states: Vec<KeyState>,
 }
 
 impl CacheCheck {
-    /// A check of `keys` lines of which nothing is known.
+    /// Creates a checker for `keys` keys with no known version.
     pub fn new(keys: usize) -> CacheCheck {
-        CacheCheck { lines: vec![Line::default(); keys] }
+        CacheCheck { states: vec![KeyState::default(); keys] }
     }
 
-    /// What an operation that begins now may not fall behind.
+    /// Returns the lowest version that an operation which begins now may observe.
     pub fn floor(&self, key: u32) -> u64 {
-        self.lines[key as usize].version
+        self.states[key as usize].version
     }
 
-    /// Has memory fetch what is known of a key, which is needed soon.
+    /// Prefetches the state of a key into the CPU cache.
     #[inline]
-    pub fn touch(&self, key: u32) {
-        node::bench::prefetch::touch(&self.lines[key as usize]);
+    pub fn prefetch(&self, key: u32) {
+        node::bench::prefetch::touch(&self.states[key as usize]);
     }
 
-    /// A put that began at `floor` was acknowledged.
+    /// Checks the acknowledgement of a put that began at `floor`.
     ///
     /// # Errors
     /// `version-not-rising` when its version is not above what was acknowledged before it began.
@@ -48,7 +47,7 @@ impl CacheCheck {
         Ok(())
     }
 
-    /// A get that began at `floor` was answered.
+    /// Checks the reply to a get that began at `floor`.
     ///
     /// # Errors
     /// `stale-read` when the version is below the floor; and what [`CacheCheck::put`] may find.
@@ -60,7 +59,7 @@ impl CacheCheck {
         self.learn(key, version, stamp)
     }
 
-    /// A get that began at `floor` found no line.
+    /// Checks a get that began at `floor` and found no entry.
     ///
     /// # Errors
     /// `line-lost` when a put was acknowledged before it began: nothing here deletes.
@@ -72,7 +71,7 @@ impl CacheCheck {
         Violation::new("line-lost", text)
     }
 
-    /// A value that is not what was written, seen by its own marks.
+    /// Reports a value whose embedded markers show that it was never written.
     ///
     /// # Errors
     /// `value-torn`, always.
@@ -82,10 +81,10 @@ impl CacheCheck {
     }
 
     fn learn(&mut self, key: u32, version: u64, stamp: u64) -> Result<(), Violation> {
-        let line = &mut self.lines[key as usize];
-        let before = *line;
+        let state = &mut self.states[key as usize];
+        let before = *state;
         if version > before.version {
-            *line = Line { version, stamp };
+            *state = KeyState { version, stamp };
         }
         if version == before.version && stamp != before.stamp {
             let text = format!("key {key}: version {version} has two values");

@@ -1,31 +1,31 @@
-//! Whoever watches lines is told every change once, in order.
+//! Checks that a watcher receives every change once, in order.
 
 use super::Violation;
 
-/// Compares what one watcher is told with what was written.
+/// Compares the changes that one watcher receives with the writes.
 pub struct ChangeCheck<'a> {
-    /// The version of every write, rising.
+    /// The version of every acknowledged write, in ascending order.
     written: &'a [u64],
-    /// The first write that was not told.
+    /// The index of the first write that the watcher has not received.
     next: usize,
-    /// Writes of which nobody knows whether they were done.
+    /// The number of writes with an unknown outcome.
     unsure: usize,
     last: u64,
 }
 
 impl<'a> ChangeCheck<'a> {
-    /// All writes by their versions, and how many others may have been done.
+    /// Creates a checker from the versions of the acknowledged writes and the number of writes with an unknown outcome.
     pub fn new(written: &'a [u64], unsure: usize) -> ChangeCheck<'a> {
         assert!(written.is_sorted(), "later writes have higher versions");
         ChangeCheck { written, next: 0, unsure, last: 0 }
     }
 
-    /// A change was told. Gives which write it is; none: it is one of which nobody knew.
+    /// Checks a received change. Returns the index of its write, or `None` for a write with an unknown outcome.
     ///
     /// # Errors
-    /// `change-twice` when it was told before, or one after it; `change-missed` when one before it was not; `change-invented`
-    /// when nobody wrote it.
-    pub fn told(&mut self, number: u64) -> Result<Option<usize>, Violation> {
+    /// `change-twice` if this or a later change was already received, `change-missed` if an earlier one was skipped,
+    /// and `change-invented` if no write caused it.
+    pub fn received(&mut self, number: u64) -> Result<Option<usize>, Violation> {
         let wrong = |rule, what| Violation::new(rule, what).map(|()| None);
         if number <= self.last {
             return wrong("change-twice", format!("{number} was told after {}", self.last));
@@ -50,10 +50,10 @@ impl<'a> ChangeCheck<'a> {
         Ok(None)
     }
 
-    /// Nothing more is told.
+    /// Checks the end of the watch.
     ///
     /// # Errors
-    /// `change-missed` when something was not told.
+    /// `change-missed` if a change was never received.
     pub fn ended(&self) -> Result<(), Violation> {
         let Some(first) = self.written.get(self.next) else { return Ok(()) };
         let missed = self.written.len() - self.next;

@@ -1,37 +1,37 @@
-//! A resource under a lock: it takes what is written with the highest fence that it has seen, and refuses what is lower.
+//! A fenced resource: it refuses a write whose fencing token is lower than the highest that it has seen.
 
 use super::Violation;
 
-/// Who writes: a holder, and which of its grants it writes under.
+/// The author of a write: a lock holder and one of its grants.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Writer {
     /// The holder.
     pub holder: u32,
-    /// Counts the holder's grants.
+    /// The sequence number of the holder's grant.
     pub grant: u64,
 }
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Written {
-    /// It is done.
+    /// The write was accepted.
     Taken,
-    /// It is refused: somebody wrote with a higher fence.
+    /// The write was refused, because an earlier one had a higher fencing token.
     Late,
 }
 
-/// What the writer of a late write says of its lock, asked after the refusal.
+/// The state of a lock as its holder reports it after a refused write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Says {
-    /// It lost it.
+pub enum Belief {
+    /// The holder knows that it lost the lock.
     Lost,
-    /// It holds it.
+    /// The holder believes that it still has the lock.
     Held,
 }
 
-/// Resources, each under a lock, by the index of its name.
+/// One fenced resource for each lock, by lock index.
 pub struct FenceCheck {
-    /// The highest fence, and who wrote with it first.
+    /// The highest fencing token, and the first writer that used it.
     highest: Vec<(u64, Writer)>,
     grants: u64,
     writes: u64,
@@ -39,12 +39,12 @@ pub struct FenceCheck {
 }
 
 impl FenceCheck {
-    /// Resources to which nobody wrote yet.
+    /// Creates `names` resources that have no writes.
     pub fn new(names: usize) -> FenceCheck {
         FenceCheck { highest: vec![Default::default(); names], grants: 0, writes: 0, late: 0 }
     }
 
-    /// Somebody writes.
+    /// Checks a write.
     ///
     /// # Errors
     /// `fence-twice` when another grant wrote with the same fence.
@@ -64,13 +64,18 @@ impl FenceCheck {
         Ok(Written::Taken)
     }
 
-    /// Who was too late says how its lock stands.
+    /// Checks what the author of a refused write reports about its lock.
     ///
     /// # Errors
     /// `late-holder` when it says that it holds the lock: another one held it since, with a higher fence.
-    pub fn explains(&self, name: u32, fence: u64, says: Says) -> Result<(), Violation> {
+    pub fn check_late_writer(
+        &self,
+        name: u32,
+        fence: u64,
+        belief: Belief,
+    ) -> Result<(), Violation> {
         let (highest, other) = self.highest[name as usize];
-        if says == Says::Lost {
+        if belief == Belief::Lost {
             return Ok(());
         }
         let what = format!(
@@ -79,17 +84,17 @@ impl FenceCheck {
         Violation::new("late-holder", what)
     }
 
-    /// Grants under which something was written.
+    /// Returns the number of grants with at least one write.
     pub fn grants(&self) -> u64 {
         self.grants
     }
 
-    /// Writes that were taken.
+    /// Returns the number of accepted writes.
     pub fn writes(&self) -> u64 {
         self.writes
     }
 
-    /// Writes that came too late.
+    /// Returns the number of refused writes.
     pub fn late(&self) -> u64 {
         self.late
     }

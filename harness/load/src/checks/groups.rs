@@ -1,6 +1,8 @@
-//! Messages of a group come out in their order, to one consumer at a time, and again only for a reason.
+//! Checks that the messages of a group are delivered in order, to one consumer at a time, and never redelivered without
+//! cause.
 //!
-//! A consumer may tell of a delivery long after it ended. So deliveries are ordered by their numbers, not by when they are told.
+//! A consumer may report a delivery long after it ended, so deliveries are ordered by delivery number, not by the time
+//! of the report.
 
 use super::Violation;
 
@@ -11,13 +13,13 @@ pub struct Handed {
     pub place: usize,
     /// Its partition, and its id there.
     pub id: (u32, u64),
-    /// Which delivery of it this is.
+    /// The delivery number.
     pub delivery: u32,
-    /// It does not end before this, unless [`GroupCheck::may_end`] says so, in milliseconds.
+    /// The earliest time at which the delivery can end, in milliseconds. [`GroupCheck::may_end`] lowers it.
     pub safe_until_ms: u64,
 }
 
-/// What became of an acknowledgement, where that is known.
+/// The known outcome of an ack.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// The message is gone.
@@ -28,11 +30,11 @@ pub enum Outcome {
     Unknown,
 }
 
-/// Watches one group, which has one message in flight at most.
+/// Checks one message group, which has at most one message in flight.
 #[derive(Clone, Default)]
 pub struct GroupCheck {
     messages: Vec<Message>,
-    /// So many sends were acknowledged.
+    /// The number of acknowledged sends.
     sent: usize,
 }
 
@@ -40,29 +42,29 @@ pub struct GroupCheck {
 struct Message {
     /// Its delivery with the highest number.
     last: Option<Handed>,
-    /// Acknowledgements that were done, or may have been.
+    /// The number of acks that were applied, or may have been.
     acks: u32,
     is_gone: bool,
 }
 
 impl GroupCheck {
-    /// The place of the message to send now. It is the same until its send was acknowledged.
+    /// Returns the position of the next message to send. It stays the same until the send is acknowledged.
     pub fn sending(&mut self) -> usize {
         self.messages.resize(self.sent + 1, Message::default());
         self.sent
     }
 
-    /// Its send was acknowledged.
+    /// Records that the current send was acknowledged.
     pub fn sent(&mut self) {
         self.sent = self.messages.len();
     }
 
-    /// Whether somebody has tried to send a message.
+    /// Returns true if a send of the message at `place` was attempted.
     pub fn knows(&self, place: usize) -> bool {
         place < self.messages.len()
     }
 
-    /// A message that it knows was delivered.
+    /// Checks the delivery of a known message.
     ///
     /// # Errors
     /// `group-out-of-order` and `group-in-two-hands` when the one before it is not done. `message-doubled` when it was queued twice.
@@ -85,7 +87,7 @@ impl GroupCheck {
         Violation::new(rule, format!("{it:?} at {now_ms} ms, after {last:?}"))
     }
 
-    /// A delivery may end from some moment on: a nack is about to leave, or its session is not sure to last longer.
+    /// Records that a delivery may end from `at_ms` on, because a nack is about to be sent or its session may expire.
     pub fn may_end(&mut self, it: Handed, at_ms: u64) {
         let last = self.messages[it.place].last.as_mut();
         if let Some(last) = last.filter(|last| last.delivery == it.delivery) {
@@ -93,16 +95,16 @@ impl GroupCheck {
         }
     }
 
-    /// An acknowledgement is about to leave.
+    /// Records that an ack is about to be sent.
     pub fn acking(&mut self, it: Handed) {
         self.messages[it.place].acks += 1;
     }
 
-    /// It was answered.
+    /// Checks the reply to an ack.
     ///
     /// # Errors
-    /// `message-after-ack` when it was done, and there is a later delivery. `group-in-two-hands` when none was, and the group went on.
-    /// `message-lost` when it is not there, and nobody else acknowledged it.
+    /// `message-after-ack` if the ack succeeded despite a later delivery. `group-in-two-hands` if the next message was
+    /// delivered although no ack succeeded. `message-lost` if the message is gone without any ack.
     pub fn acked(&mut self, it: Handed, outcome: Outcome) -> Result<(), Violation> {
         let went_on = self.messages.get(it.place + 1).is_some_and(|next| next.last.is_some());
         let message = &mut self.messages[it.place];
@@ -118,7 +120,7 @@ impl GroupCheck {
         Violation::new(rule, format!("{it:?}, whose acknowledgement was {outcome:?}"))
     }
 
-    /// Messages whose send was acknowledged, and that nobody has acknowledged. If the topic is empty, they are lost.
+    /// Returns the number of messages that were sent successfully but not acked. If the topic is empty, they are lost.
     pub fn outstanding(&self) -> usize {
         self.messages[..self.sent].iter().filter(|message| message.acks == 0).count()
     }
@@ -132,7 +134,8 @@ mod tests {
     const AGAIN: Handed = Handed { delivery: 2, ..FIRST };
     const NEXT: Handed = Handed { place: 1, id: (0, 8), ..FIRST };
 
-    /// Three messages are sent, and the first is delivered. Gives the rule that a story then breaks, or what is outstanding.
+    /// Sends three messages, delivers the first, and applies the steps in `story`. Returns the violated rule, or the
+    /// number of outstanding messages.
     fn judge(story: &str) -> Result<usize, &'static str> {
         let mut check = GroupCheck::default();
         for _ in 0..3 {
@@ -156,7 +159,7 @@ mod tests {
                 "first" => check.delivered(100, FIRST),
                 "early" => check.delivered(99, AGAIN),
                 "again" => check.delivered(100, AGAIN),
-                "twin" => check.delivered(100, Handed { id: (1, 7), ..AGAIN }),
+                "duplicate" => check.delivered(100, Handed { id: (1, 7), ..AGAIN }),
                 "next" => check.delivered(1, NEXT),
                 "third" => check.delivered(1, Handed { place: 2, ..NEXT }),
                 _ => unreachable!("{word}"),
@@ -176,7 +179,7 @@ mod tests {
             ("ack unknown", Err("message-lost")),
             ("early", Err("message-again-early")),
             ("first", Err("message-twice")),
-            ("twin", Err("message-doubled")),
+            ("duplicate", Err("message-doubled")),
             ("ack done again", Err("message-after-ack")),
             ("ack again done", Err("message-after-ack")),
             ("next", Err("group-in-two-hands")),

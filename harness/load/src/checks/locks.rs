@@ -1,4 +1,4 @@
-//! Who has a lock alone has it alone, and fences rise.
+//! Checks mutual exclusion, and that fencing tokens increase.
 
 use super::Violation;
 use wire::message::LockMode;
@@ -11,62 +11,62 @@ pub const PERMITS: u32 = 8;
 pub struct Grant {
     /// The lock.
     pub name: u32,
-    /// Who was granted it; not 0.
+    /// The holder's id, which is never 0.
     pub holder: u32,
-    /// How it is held.
+    /// The lock mode.
     pub mode: LockMode,
-    /// The fence.
+    /// The fencing token.
     pub fence: u64,
     /// When the grant arrived, in nanoseconds.
     pub at_ns: u64,
-    /// Until when the holder may rely on it without another sign of life, in nanoseconds: the
-    /// departure of the acquire plus the session's time to live.
+    /// The time until which the grant is valid without another heartbeat, in nanoseconds: the send time of the acquire
+    /// plus the session's TTL.
     pub until_ns: u64,
 }
 
-/// What is known of one lock: 32 bytes.
+/// The known state of one lock, in 32 bytes.
 #[derive(Clone, Copy, Default)]
 struct Claim {
-    /// Who has it alone; 0 = nobody that we know of.
+    /// The exclusive holder, or 0 if none is known.
     holder: u32,
-    /// How many share it, those counted who lost it unseen.
+    /// The number of shared holders, including any that lost the lock unobserved.
     sharers: u32,
     fence_last: u64,
-    /// The last fence of somebody who had it alone.
-    fence_alone: u64,
+    /// The fencing token of the last exclusive grant.
+    fence_exclusive: u64,
     until_ns: u64,
 }
 
-/// What a holder shares.
+/// One holder's shared grant.
 #[derive(Clone, Copy, Default)]
 struct Share {
     name: u32,
-    /// 0 = nothing.
+    /// The end of the grant's validity, or 0 if there is no grant.
     until_ns: u64,
 }
 
-/// Watches locks, by the index of their name.
+/// Checks grants, by lock index.
 ///
-/// A holder's claim runs from the arrival of its grant to the departure of its release: within it
-/// the lock is certainly held, so a grant within it that excludes it is certainly wrong.
+/// A holder's claim runs from the arrival of its grant until it sends the release. The lock is certainly held during
+/// that time, so a conflicting grant within it is a violation.
 pub struct LockCheck {
     claims: Vec<Claim>,
-    /// By holder, who shares one lock at a time.
+    /// Indexed by holder. A holder has at most one shared grant.
     shares: Vec<Share>,
 }
 
 impl LockCheck {
-    /// A check of `names` locks that nobody holds. Holders up to `sharers` may share them.
+    /// Creates a checker for `names` free locks. Holders with ids up to `sharers` may share them.
     pub fn new(names: usize, sharers: usize) -> LockCheck {
         let (claims, shares) = (vec![Claim::default(); names], vec![Share::default(); sharers + 1]);
         LockCheck { claims, shares }
     }
 
-    /// A grant arrived.
+    /// Checks a grant.
     ///
     /// # Errors
-    /// `lock-overlap` when another's claim still runs that excludes it, `fence-not-rising` when the fence is not
-    /// above the last one of this lock. Of those who share it together the fences may arrive in any order.
+    /// `lock-overlap` if it conflicts with a current claim, and `fence-not-rising` if its fencing token is not above
+    /// the lock's previous one. The tokens of concurrent shared grants may arrive in any order.
     pub fn granted(&mut self, grant: Grant) -> Result<(), Violation> {
         assert!(grant.holder != 0, "holder 0 means nobody");
         let claim = &mut self.claims[grant.name as usize];
@@ -82,14 +82,14 @@ impl LockCheck {
         let fence_below = match grant.mode {
             LockMode::Exclusive => {
                 (claim.holder, claim.until_ns) = (grant.holder, grant.until_ns);
-                claim.fence_alone = claim.fence_last;
+                claim.fence_exclusive = claim.fence_last;
                 before.fence_last
             }
             LockMode::Shared => {
                 claim.sharers += 1;
                 let (name, until_ns) = (grant.name, grant.until_ns);
                 self.shares[grant.holder as usize] = Share { name, until_ns };
-                before.fence_alone
+                before.fence_exclusive
             }
             LockMode::Counted => {
                 claim.sharers += 1;
@@ -120,7 +120,7 @@ impl LockCheck {
         Ok(())
     }
 
-    /// `holder` sends its release, or gave the lock up for lost: from here on another may hold it.
+    /// Ends the claim of `holder`, which has sent its release or considers the lock lost.
     pub fn given_up(&mut self, name: u32, holder: u32) {
         let claim = &mut self.claims[name as usize];
         if claim.holder == holder {
@@ -135,13 +135,13 @@ impl LockCheck {
     }
 }
 
-/// Somebody who certainly shares the lock when a grant arrives.
+/// Returns one holder that certainly shares the lock when `grant` arrives.
 #[cold]
 fn sharer(shares: &[Share], grant: Grant) -> Option<u32> {
     sharers(shares, grant).next()
 }
 
-/// All who certainly share the lock when a grant arrives.
+/// Returns all holders that certainly share the lock when `grant` arrives.
 fn sharers(shares: &[Share], grant: Grant) -> impl Iterator<Item = u32> {
     let holds = move |it: &Share| it.name == grant.name && grant.at_ns < it.until_ns;
     (0..).zip(shares).filter(move |(_, share)| holds(share)).map(|(holder, _)| holder)

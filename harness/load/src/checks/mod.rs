@@ -1,24 +1,22 @@
-//! Oracles: each watches one promise from the outside and is simpler than what keeps it.
+//! Checkers. Each verifies one guarantee from the client's side, and is simpler than the code that provides it.
 //!
 //! # How it works
 //!
-//! One thread sees every request leave and every answer arrive, so what it sees is a true history:
-//! a request takes effect after it was told to an oracle as sent and before its answer is told as
-//! arrived. The oracles compare answers with that history and keep a few bytes per name, key or
-//! message.
+//! One thread sees every request leave and every reply arrive, so it observes a true history: a request takes effect
+//! after the checker records its send, and before the checker records its reply. The checkers compare replies with that
+//! history, and keep a few bytes per lock, key or message.
 //!
-//! - [`LockCheck`]: between a grant's arrival and its release's departure nobody else is granted the
-//!   lock, but those who share it, and fences rise.
-//! - [`FenceCheck`]: nobody writes under a lock with another's fence, and whoever writes too late knows that it lost the lock.
-//! - [`CircleCheck`]: of transactions that wait for each other the youngest is refused, and nobody else.
-//! - [`QueueCheck`]: each acknowledged push comes out, never twice under one delivery number, never
-//!   after its acknowledgement.
-//! - [`GroupCheck`]: the same for many threads, and a group is delivered in its order, to one consumer at a time.
-//! - [`CacheCheck`]: a read is never older than what was acknowledged before it began, a version has
-//!   one value, a write is applied once.
-//! - [`SeenCheck`]: the first of these, for many threads at a time.
-//! - [`ChangeCheck`]: a watcher is told every change once, in order.
-//! - [`RisingCheck`]: the same for lines that many processes read, too often to tell one of them of each read.
+//! - [`LockCheck`]: no conflicting grant arrives between a grant and its release, and fencing tokens increase.
+//! - [`FenceCheck`]: no two grants have the same fencing token, and a holder whose write is refused knows that it lost
+//!   the lock.
+//! - [`CycleCheck`]: the youngest transaction of a deadlock cycle is its only victim.
+//! - [`QueueCheck`]: each acknowledged push is delivered, never twice under one delivery number, and never after its
+//!   ack.
+//! - [`GroupCheck`]: the same for many threads, and a message group is delivered in order, to one consumer at a time.
+//! - [`CacheCheck`]: no read is stale, a version has one value, and a write is applied once.
+//! - [`SeenCheck`]: no read is stale, across many threads.
+//! - [`RisingCheck`]: no read is stale, across processes that read too often to report each read.
+//! - [`ChangeCheck`]: a watcher receives every change once, in order.
 //! - [`CounterCheck`], [`PushCheck`]: a write that is retried with an idempotency key is applied once.
 //! - [`lists_its_grant`]: a session can find the token of each lock that it holds.
 //! - [`LeaseCheck`]: a lock with a TTL and no fencing token never has two holders.
@@ -26,12 +24,12 @@
 //!
 //! # Left out
 //!
-//! Full linearizability (Wing and Gong) is undecidable in the time of a benchmark; these are the
-//! consequences of it that a client would notice. The simulator looks further.
+//! A full linearizability check (Wing and Gong) is too slow for a benchmark. These checkers cover the consequences that
+//! a client would notice, and the simulator checks more.
 
 mod cache;
 mod changes;
-mod circles;
+mod cycles;
 mod fences;
 mod groups;
 mod leases;
@@ -46,8 +44,8 @@ mod tests;
 
 pub use cache::CacheCheck;
 pub use changes::ChangeCheck;
-pub use circles::CircleCheck;
-pub use fences::{FenceCheck, Says, Writer, Written};
+pub use cycles::CycleCheck;
+pub use fences::{Belief, FenceCheck, Writer, Written};
 pub use groups::{GroupCheck, Handed, Outcome};
 pub use leases::{Lease, LeaseCheck};
 pub use locks::{Grant, LockCheck, PERMITS};
@@ -57,16 +55,16 @@ pub use retries::{CounterCheck, PushCheck, lists_its_grant};
 pub use rising::{RisingCheck, UNASKED};
 pub use seen::SeenCheck;
 
-/// Violations whose text is kept; the rest are counted.
+/// The number of violations whose text is kept. Further ones are only counted.
 pub const VIOLATIONS_KEPT_MAX: usize = 16;
 
-/// A broken promise.
+/// A violated guarantee.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{rule}: {what}")]
 pub struct Violation {
-    /// The promise, by its stable name.
+    /// The stable name of the violated rule.
     pub rule: &'static str,
-    /// What was seen.
+    /// A description of the observation.
     pub what: String,
 }
 
@@ -76,17 +74,17 @@ impl Violation {
     }
 }
 
-/// The violations of a run: the first ones whole, all of them counted.
+/// The violations of a run: the first few in full, and a count of all.
 #[derive(Clone, Default, Debug)]
 pub struct Violations {
     /// The first [`VIOLATIONS_KEPT_MAX`].
     pub first: Vec<Violation>,
-    /// How many there were.
+    /// The total number of violations.
     pub total: u64,
 }
 
 impl Violations {
-    /// Takes an oracle's verdict.
+    /// Records a checker's verdict.
     pub fn take(&mut self, verdict: Result<(), Violation>) {
         let Err(violation) = verdict else { return };
         self.total += 1;
@@ -95,7 +93,7 @@ impl Violations {
         }
     }
 
-    /// Takes what another thread saw.
+    /// Adds the violations that another thread found.
     pub fn add(&mut self, other: Violations) {
         self.total += other.total;
         let room = VIOLATIONS_KEPT_MAX.saturating_sub(self.first.len());

@@ -1,16 +1,15 @@
-//! Every acknowledged push comes out, and nothing comes out after its acknowledgement.
+//! Checks that every acknowledged push is delivered, and that no message is delivered after its ack.
 
 use super::Violation;
 
 /// The push was acknowledged.
 const PUSHED: u8 = 0x80;
-/// The acknowledgement of a delivery was acknowledged: the message is gone.
+/// The message's ack was confirmed, so the message is gone.
 const GONE: u8 = 0x40;
 /// The last delivery number that was seen, saturating.
 const DELIVERY: u8 = 0x3f;
 
-/// Watches messages, one byte each, by the number that this check gave them. The number travels in
-/// the payload.
+/// Tracks messages in one byte each. The checker numbers the messages, and the number travels in the payload.
 pub struct QueueCheck {
     messages: Vec<u8>,
     redelivered: u64,
@@ -78,12 +77,12 @@ impl QueueCheck {
         Violation::new("message-lost", text)
     }
 
-    /// Messages that were given a number.
+    /// Returns the number of messages that were created.
     pub fn messages(&self) -> u64 {
         self.messages.len() as u64
     }
 
-    /// Deliveries after a first one: visibility ran out, or a session ended.
+    /// Returns the number of redeliveries, which follow a visibility timeout or the end of a session.
     pub fn redelivered(&self) -> u64 {
         self.redelivered
     }

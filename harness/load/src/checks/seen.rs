@@ -1,22 +1,22 @@
-//! Threads read and write the same lines: none reads less than what any of them had seen before it asked.
+//! Checks that no thread reads an older version than any thread had seen before the read began.
 
 use super::Violation;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Watches cache lines for many threads at a time, by the index of their key: the highest version that any of them was told.
+/// The highest version of each key that any thread has seen, by key index.
 ///
-/// It knows less than [`CacheCheck`](super::CacheCheck), and takes no lock.
+/// It checks less than [`CacheCheck`](super::CacheCheck), but is lock-free.
 pub struct SeenCheck {
     versions: Vec<AtomicU64>,
 }
 
 impl SeenCheck {
-    /// A check of `keys` lines of which nothing is known.
+    /// Creates a checker for `keys` keys with no known version.
     pub fn new(keys: usize) -> SeenCheck {
         SeenCheck { versions: (0..keys).map(|_| AtomicU64::new(0)).collect() }
     }
 
-    /// What an operation that begins now may not fall behind.
+    /// Returns the lowest version that an operation which begins now may observe.
     pub fn floor(&self, key: u32) -> u64 {
         self.versions[key as usize].load(Ordering::SeqCst)
     }
@@ -47,7 +47,7 @@ impl SeenCheck {
         Ok(())
     }
 
-    /// A read that began at `floor` found no line.
+    /// Checks a read that began at `floor` and found no entry.
     ///
     /// # Errors
     /// `line-lost` when it had been there: nothing here deletes.
@@ -60,7 +60,7 @@ impl SeenCheck {
 
     fn learn(&self, key: u32, version: u64) {
         let known = &self.versions[key as usize];
-        // Most reads tell nothing new, and then threads do not take the line from each other.
+        // Most reads see no new version. Loading first avoids contention on the CPU cache line.
         if known.load(Ordering::SeqCst) < version {
             known.fetch_max(version, Ordering::SeqCst);
         }

@@ -1,4 +1,4 @@
-//! Each plants one violation and sees it caught, and shows that what is right passes.
+//! Tests that each checker catches violations and accepts correct histories.
 
 use super::*;
 use std::sync::atomic::AtomicU64;
@@ -57,7 +57,7 @@ fn a_fence_that_comes_back_is_caught() {
 }
 
 #[test]
-fn those_who_share_a_lock_may_be_many_and_arrive_in_any_order() {
+fn shared_grants_may_arrive_in_any_order() {
     let mut check = LockCheck::new(1, 9);
     assert_eq!(rule(check.granted(grant(1, 1, 10))), "fine");
     check.given_up(0, 1);
@@ -69,7 +69,7 @@ fn those_who_share_a_lock_may_be_many_and_arrive_in_any_order() {
 }
 
 #[test]
-fn who_wants_a_lock_alone_while_it_is_shared_overlaps_and_so_does_the_reverse() {
+fn exclusive_and_shared_grants_overlap_in_either_order() {
     let mut check = LockCheck::new(1, 9);
     assert_eq!(rule(check.granted(shared(1, 1, 10))), "fine");
     assert_eq!(rule(check.granted(shared(2, 2, 10))), "fine");
@@ -87,7 +87,7 @@ fn a_sharer_whose_session_must_have_ended_overlaps_with_nobody() {
 }
 
 #[test]
-fn a_shared_fence_that_is_not_above_that_of_who_had_the_lock_alone_is_caught() {
+fn a_shared_fence_must_be_above_the_last_exclusive_one() {
     let mut check = LockCheck::new(1, 9);
     assert_eq!(rule(check.granted(grant(1, 7, 10))), "fine");
     check.given_up(0, 1);
@@ -95,19 +95,19 @@ fn a_shared_fence_that_is_not_above_that_of_who_had_the_lock_alone_is_caught() {
 }
 
 #[test]
-fn the_youngest_of_a_circle_is_its_one_victim() {
-    let mut check = CircleCheck::new(2);
+fn the_youngest_of_a_cycle_is_its_one_victim() {
+    let mut check = CycleCheck::new(2);
     for _ in 0..3 {
         check.closes(1, 7);
         assert_eq!(rule(check.refused(1, 7)), "fine");
     }
-    assert_eq!(rule(check.over(1)), "fine");
+    assert_eq!(rule(check.timed_out(1)), "fine");
     assert_eq!((check.closed(), check.victims()), (3, 3));
 }
 
 #[test]
-fn victims_that_are_too_many_too_old_or_in_no_circle_are_caught() {
-    let mut check = CircleCheck::new(1);
+fn victims_that_are_too_many_too_old_or_in_no_cycle_are_caught() {
+    let mut check = CycleCheck::new(1);
     assert_eq!(rule(check.refused(0, 7)), "deadlock-without-circle");
     check.closes(0, 7);
     assert_eq!(rule(check.refused(0, 6)), "deadlock-wrong-victim");
@@ -115,14 +115,14 @@ fn victims_that_are_too_many_too_old_or_in_no_circle_are_caught() {
 }
 
 #[test]
-fn a_circle_that_nobody_breaks_is_caught_unless_somebody_left_it() {
-    let mut check = CircleCheck::new(1);
+fn a_cycle_that_nobody_breaks_is_caught_unless_somebody_left_it() {
+    let mut check = CycleCheck::new(1);
     check.closes(0, 7);
-    assert_eq!(rule(check.over(0)), "deadlock-stayed");
+    assert_eq!(rule(check.timed_out(0)), "deadlock-stayed");
     check.closes(0, 7);
     check.left(0);
     assert_eq!(rule(check.refused(0, 6)), "fine");
-    assert_eq!(rule(check.over(0)), "fine");
+    assert_eq!(rule(check.timed_out(0)), "fine");
 }
 
 #[test]
@@ -137,8 +137,8 @@ fn a_write_under_a_lower_fence_is_late_and_its_writer_must_know_why() {
     ] {
         assert_eq!(check.write(0, fence, who), Ok(written));
     }
-    assert_eq!(rule(check.explains(0, 5, Says::Lost)), "fine");
-    assert_eq!(rule(check.explains(0, 5, Says::Held)), "late-holder");
+    assert_eq!(rule(check.check_late_writer(0, 5, Belief::Lost)), "fine");
+    assert_eq!(rule(check.check_late_writer(0, 5, Belief::Held)), "late-holder");
     assert_eq!((check.grants(), check.writes(), check.late()), (2, 3, 1));
 }
 
@@ -240,7 +240,7 @@ fn a_read_older_than_an_earlier_read_is_stale() {
 }
 
 #[test]
-fn a_line_that_vanished_is_lost() {
+fn a_key_that_vanished_is_lost() {
     let mut check = CacheCheck::new(1);
     assert_eq!(rule(check.missing(0, check.floor(0))), "fine");
     assert_eq!(rule(check.put(0, 0, 5, 50)), "fine");
@@ -282,18 +282,18 @@ fn no_thread_falls_behind_what_another_one_saw() {
 }
 
 #[test]
-fn a_watcher_is_told_each_change_once() {
+fn a_watcher_receives_each_change_once() {
     let written = [3, 4, 7, 9];
     let mut check = ChangeCheck::new(&written, 1);
-    assert_eq!(check.told(3), Ok(Some(0)));
-    assert_eq!(rule(check.told(3).map(drop)), "change-twice");
+    assert_eq!(check.received(3), Ok(Some(0)));
+    assert_eq!(rule(check.received(3).map(drop)), "change-twice");
     assert_eq!(rule(check.ended()), "change-missed");
-    assert_eq!(rule(check.told(7).map(drop)), "change-missed");
-    assert_eq!(rule(check.told(4).map(drop)), "change-twice");
-    assert_eq!(check.told(8), Ok(None), "a write whose outcome is not known may be told");
-    assert_eq!(check.told(9), Ok(Some(3)));
+    assert_eq!(rule(check.received(7).map(drop)), "change-missed");
+    assert_eq!(rule(check.received(4).map(drop)), "change-twice");
+    assert_eq!(check.received(8), Ok(None), "a write whose outcome is not known may be told");
+    assert_eq!(check.received(9), Ok(Some(3)));
     assert_eq!(rule(check.ended()), "fine");
-    assert_eq!(rule(check.told(10).map(drop)), "change-invented");
+    assert_eq!(rule(check.received(10).map(drop)), "change-invented");
 }
 
 #[test]
@@ -307,25 +307,25 @@ fn violations_are_all_counted_and_the_first_ones_kept() {
 }
 
 #[test]
-fn a_read_of_a_rising_line_gives_what_was_known_before_it_and_nothing_that_nobody_asked_for() {
+fn a_read_lies_between_the_highest_known_and_the_highest_attempted_write() {
     let numbers = [(); 4].map(|()| AtomicU64::new(0));
     let check = RisingCheck::new(&numbers);
     assert_eq!(rule(check.read(1, check.floor(1), 0)), "fine", "nothing was written");
-    let (begun, first) = (check.floor(1), check.ask(1));
-    check.know(1, first);
+    let (begun, first) = (check.floor(1), check.begin_write(1));
+    check.confirm(1, first);
     assert_eq!(rule(check.read(1, begun, 0)), "fine", "it began before the write was acknowledged");
     assert_eq!(rule(check.read(1, check.floor(1), first)), "fine");
     assert_eq!(rule(check.read(1, check.floor(1), 0)), "stale-read");
     assert_eq!(rule(check.read(1, check.floor(1), first + 1)), "read-unasked");
-    assert_eq!(check.floor(0), 0, "lines are apart");
+    assert_eq!(check.floor(0), 0, "keys are independent");
 }
 
 #[test]
 fn once_somebody_read_a_number_nobody_reads_less_though_its_write_was_not_acknowledged() {
     let numbers = [(); 2].map(|()| AtomicU64::new(0));
     let check = RisingCheck::new(&numbers);
-    check.know(0, check.ask(0));
-    let second = check.ask(0);
+    check.confirm(0, check.begin_write(0));
+    let second = check.begin_write(0);
     assert_eq!(rule(check.read(0, check.floor(0), 1)), "fine", "the second may not be there yet");
     assert_eq!(rule(check.read(0, check.floor(0), second)), "fine");
     assert_eq!(rule(check.read(0, check.floor(0), 1)), "stale-read");

@@ -1,4 +1,4 @@
-//! Asking a node something, one question at a time: blocking sockets, every wait bounded.
+//! A minimal blocking client for the binary protocol. Every wait has a timeout.
 
 use super::{Credentials, Socket};
 use std::io::{self, Read, Write};
@@ -9,7 +9,7 @@ use wire::message::{self, Hello, LayoutFollow, ShardLayout, Welcome};
 use wire::topology::{Node, Placement};
 use wire::{Code, Header, Kind, Request};
 
-/// Why a question has no answer.
+/// The reason that a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
     /// The node can't be reached, or is silent.
@@ -17,7 +17,7 @@ pub enum AskError {
     Unreachable {
         /// The node's address.
         address: SocketAddr,
-        /// What the system says.
+        /// The I/O error.
         why: io::Error,
     },
     /// The node refused.
@@ -27,20 +27,20 @@ pub enum AskError {
         address: SocketAddr,
         /// The code, if it is one that is known here.
         code: Option<Code>,
-        /// What the node says.
+        /// The node's error message.
         text: String,
     },
-    /// The answer is no answer to the question.
+    /// The reply is malformed, or does not match the request.
     #[error("{address} answered with bytes that don't belong there: {what}")]
-    Nonsense {
+    Unexpected {
         /// The node's address.
         address: SocketAddr,
-        /// What is wrong.
+        /// A description of the problem.
         what: String,
     },
 }
 
-/// Where everything is.
+/// The cluster's nodes and the placement of its shards.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Topology {
     /// The placement epoch.
@@ -165,28 +165,28 @@ impl Ask {
         shard: u32,
         body: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(Kind, Vec<u8>), AskError> {
-        self.tell(kind, shard, body)?;
-        self.hear()
+        self.send(kind, shard, body)?;
+        self.receive()
     }
 
     /// Sends one frame and does not wait.
     ///
     /// # Errors
     /// [`AskError::Unreachable`].
-    pub fn tell(
+    pub fn send(
         &mut self,
         kind: Kind,
         shard: u32,
         body: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), AskError> {
-        self.tell_with(Header { shard, ..Header::new(kind, 0) }, body)
+        self.send_with(Header { shard, ..Header::new(kind, 0) }, body)
     }
 
-    /// Like [`Ask::tell`], with this header and the next request id.
+    /// Like [`Ask::send`], with this header and the next request id.
     ///
     /// # Errors
     /// [`AskError::Unreachable`].
-    pub fn tell_with(
+    pub fn send_with(
         &mut self,
         header: Header,
         body: impl FnOnce(&mut Vec<u8>),
@@ -197,11 +197,11 @@ impl Ask {
         self.stream.write_all(&frame).map_err(|why| self.unreachable(why))
     }
 
-    /// Sends requests in one piece and does not wait. Gives how many.
+    /// Sends requests in one write, without waiting for replies. Returns their number.
     ///
     /// # Errors
     /// [`AskError::Unreachable`].
-    pub fn tell_all<'a>(
+    pub fn send_all<'a>(
         &mut self,
         shard: u32,
         requests: impl Iterator<Item = Request<'a>>,
@@ -220,8 +220,8 @@ impl Ask {
     ///
     /// # Errors
     /// [`AskError`]; an error frame is [`AskError::Refused`].
-    pub fn hear(&mut self) -> Result<(Kind, Vec<u8>), AskError> {
-        self.hear_whole().map(|(header, body)| (header.kind, body))
+    pub fn receive(&mut self) -> Result<(Kind, Vec<u8>), AskError> {
+        self.receive_with_header().map(|(header, body)| (header.kind, body))
     }
 
     /// From now on every wait lasts at most `wait_max`.
@@ -232,12 +232,12 @@ impl Ask {
         self.stream.wait_at_most(wait_max).map_err(|why| self.unreachable(why))
     }
 
-    /// The number of the last request. Each has the next one.
+    /// Returns the id of the last request. Ids are consecutive.
     pub fn last_request(&self) -> u64 {
         self.request
     }
 
-    /// Whether a frame is there that needs no waiting.
+    /// Returns true if a complete frame is already buffered.
     pub fn has_frame(&self) -> bool {
         matches!(wire::split(&self.buffer, wire::limits::FRAME_BYTES_MAX), Ok(Some(_)))
     }
@@ -245,11 +245,11 @@ impl Ask {
     /// Waits for the next frame, and gives its header too.
     ///
     /// # Errors
-    /// As of [`Ask::hear`].
-    pub fn hear_whole(&mut self) -> Result<(Header, Vec<u8>), AskError> {
+    /// As of [`Ask::receive`].
+    pub fn receive_with_header(&mut self) -> Result<(Header, Vec<u8>), AskError> {
         loop {
             let split = wire::split(&self.buffer, wire::limits::FRAME_BYTES_MAX);
-            let split = split.map_err(|e| self.nonsense(e.to_string()))?;
+            let split = split.map_err(|e| self.unexpected(e.to_string()))?;
             if let Some(frame) = split {
                 let (header, body, used) = (frame.header, frame.body.to_vec(), frame.used);
                 self.buffer.drain(..used);
@@ -262,7 +262,7 @@ impl Ask {
                     }
                     _ => return Ok((header, body)),
                 };
-                let error = error.map_err(|e| self.nonsense(e.to_string()))?;
+                let error = error.map_err(|e| self.unexpected(e.to_string()))?;
                 let text = String::from_utf8_lossy(error.text).into_owned();
                 let code = Code::from_number(error.code);
                 return Err(AskError::Refused { address: self.address, code, text });
@@ -276,7 +276,7 @@ impl Ask {
         }
     }
 
-    /// Asks where everything is.
+    /// Requests the topology.
     ///
     /// # Errors
     /// [`AskError`].
@@ -307,7 +307,7 @@ impl Ask {
         Ok(self.layout)
     }
 
-    /// The layout as of the last frame that was heard, if the connection follows splits.
+    /// Returns the layout as of the last received frame, if the connection follows splits.
     pub fn layout(&self) -> Option<Layout> {
         self.layout
     }
@@ -318,15 +318,15 @@ impl Ask {
         })
     }
 
-    /// The socket, with nothing unread.
+    /// Returns the socket, which must have no unread bytes.
     ///
     /// # Errors
-    /// [`AskError::Nonsense`] when the node said something that nobody asked.
+    /// [`AskError::Unexpected`] if the node sent unsolicited bytes.
     pub fn into_socket(self) -> Result<Socket, AskError> {
         if self.buffer.is_empty() {
             return Ok(self.stream);
         }
-        Err(self.nonsense(format!("{} bytes that nobody asked for", self.buffer.len())))
+        Err(self.unexpected(format!("{} bytes that nobody asked for", self.buffer.len())))
     }
 
     fn decoded<T>(
@@ -336,21 +336,21 @@ impl Ask {
         decode: impl FnOnce(&[u8]) -> Result<T, wire::WireError>,
     ) -> Result<T, AskError> {
         if reply.0 != wanted {
-            return Err(self.nonsense(format!("kind {:#x} for {:#x}", reply.0.0, wanted.0)));
+            return Err(self.unexpected(format!("kind {:#x} for {:#x}", reply.0.0, wanted.0)));
         }
-        decode(&reply.1).map_err(|e| self.nonsense(e.to_string()))
+        decode(&reply.1).map_err(|e| self.unexpected(e.to_string()))
     }
 
     fn unreachable(&self, why: io::Error) -> AskError {
         AskError::Unreachable { address: self.address, why }
     }
 
-    fn nonsense(&self, what: String) -> AskError {
-        AskError::Nonsense { address: self.address, what }
+    fn unexpected(&self, what: String) -> AskError {
+        AskError::Unexpected { address: self.address, what }
     }
 }
 
-/// The status code of `GET path`, every wait bounded.
+/// Returns the status code of `GET path`. Each wait lasts at most `wait_max`.
 ///
 /// # Errors
 /// When nobody answers, or not with HTTP.
@@ -358,7 +358,7 @@ pub fn http_status(address: SocketAddr, path: &str, wait_max: Duration) -> io::R
     http_get(address, path, wait_max).map(|(status, _)| status)
 }
 
-/// Asks a node's HTTP port: the status and the body.
+/// Returns the status and the body of `GET path`.
 ///
 /// # Errors
 /// When nobody answers, or not with HTTP.

@@ -1,4 +1,4 @@
-//! What a cluster is made of, and why it may not run.
+//! The configuration and the errors of a local cluster.
 
 use super::Secret;
 use std::io;
@@ -6,18 +6,18 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
-/// What to start.
+/// The configuration of a local cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
-    /// How many nodes, from 1.
+    /// The number of nodes, at least 1.
     pub nodes: u32,
-    /// Data-plane threads of each.
+    /// The number of data-plane threads per node.
     pub cores: u32,
     /// Shards of the cluster; none = the server's default.
     pub shards: Option<u32>,
-    /// The server; none = the `tercetd` beside this program.
+    /// The server binary. The default is the `tercetd` next to this program.
     pub tercetd: Option<PathBuf>,
-    /// The nodes' ports for clients begin here, those for HTTP 80 above, and those for Redis 21 below; none = any free ones.
+    /// The first client port. HTTP ports start 80 above it, and Redis ports 21 below. `None` chooses free ports.
     pub first_port: Option<u16>,
     /// True if the nodes serve the Redis protocol. Servers before feature level 18 reject that flag.
     pub resp: bool,
@@ -29,7 +29,7 @@ pub struct ClusterConfig {
     pub flags: Vec<String>,
     /// The CPUs of each node, in order; shorter or empty = not pinned.
     pub cpus: Vec<Vec<usize>>,
-    /// Where each node lives, in order; empty = all on this machine's loopback.
+    /// The network location of each node, in order. If empty, all nodes use the loopback interface.
     pub homes: Vec<Home>,
     /// How many files each node may open; none = as many as this process.
     pub files_max: Option<u64>,
@@ -48,52 +48,52 @@ impl ClusterConfig {
     }
 }
 
-/// An address of a node's own, and how to start a program there.
+/// A node's own IP address, and the command that runs a program in its network.
 #[derive(Clone, Debug)]
 pub struct Home {
     /// The address.
     pub ip: IpAddr,
-    /// The program that starts another there, and its arguments: `ip netns exec NAME`.
+    /// The command prefix, such as `ip netns exec NAME`.
     pub enter: Vec<String>,
 }
 
-/// What becomes of the data when a cluster ends.
+/// The treatment of the data when a cluster is dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keep {
-    /// It stays.
+    /// Keep the data.
     Data,
-    /// It is removed.
+    /// Remove the data.
     Nothing,
 }
 
-/// Why a cluster does not run.
+/// The reason that a cluster failed to start or run.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
     /// There is no server to start.
     #[error("no tercetd beside this program. Build it (make release), or name it with --tercetd")]
     NoServer,
-    /// A file, a port or a process.
+    /// An operation on a file, a port or a process failed.
     #[error("{what}: {why}")]
     Io {
-        /// What was tried.
+        /// The operation.
         what: String,
-        /// What the system says.
+        /// The I/O error.
         why: io::Error,
     },
-    /// A node ended by itself.
+    /// A node exited unexpectedly.
     #[error("node {node} ended with {status}. The end of its log:\n{tail}")]
     Ended {
         /// The node.
         node: u32,
-        /// How it ended.
+        /// Its exit status.
         status: ExitStatus,
         /// The last lines of its log.
         tail: String,
     },
-    /// A node, or a leader, is awaited in vain.
+    /// A wait for a node or a leader timed out.
     #[error("{what} within {} s. The end of node {node}'s log:\n{tail}", super::START_MAX.as_secs())]
     Late {
-        /// What did not happen.
+        /// The event that did not happen.
         what: String,
         /// The node whose log is shown.
         node: u32,

@@ -1,14 +1,14 @@
-//! Nodes in containers: the image as it is shipped, as hardened as compose runs it.
+//! Nodes in containers, from the released image and with the hardening of the compose files.
 //!
 //! # How it works
 //!
-//! Each node's [`Home`] is entered by `docker run`, which stays and hands signals on. So a [`Cluster`] starts and stops
-//! these nodes as it does any. They have a network of their own that leads nowhere, and this machine reaches it.
-//! Their data lies where that of local nodes does, so both are measured on the same disk.
+//! The command prefix of each node's [`Home`] is `docker run`, which stays in the foreground and forwards signals. So a
+//! [`Cluster`] starts and stops these nodes like local ones. They share an internal network, which the host can reach.
+//! Their data is in the same directory as that of local nodes, so both are measured on the same disk.
 //!
 //! # Left out
 //!
-//! SIGKILL ends `docker run`, and not its container: faults are for `chaos`. Docker must run on this very machine.
+//! Fault injection: SIGKILL ends `docker run`, but not its container. Remote Docker daemons are not supported.
 
 use super::{Cluster, ClusterConfig, ClusterError, Home};
 use std::io;
@@ -20,14 +20,14 @@ use std::process::Command;
 const SECCOMP: &str = include_str!("../../../../docker/seccomp.json");
 /// The server, in the image.
 const TERCETD: &str = "/usr/bin/tercetd";
-/// Addresses of the network that stand before the nodes'.
+/// The number of addresses at the start of the subnet that nodes do not use.
 const ADDRESSES_BEFORE: u32 = 10;
 
 /// A network, and the containers in it. Dropping it removes them.
 #[derive(Debug)]
 pub struct Containers {
     image: String,
-    /// Of the network, and how those of the containers begin.
+    /// The network's name, which is also the prefix of the container names.
     name: String,
     network: Ipv4Addr,
 }
@@ -43,7 +43,8 @@ impl Containers {
             why: io::Error::other(why),
         })?;
         let name = format!("tercet-bench-{}", std::process::id());
-        // Docker knows which subnet is free, but gives fixed addresses only in one that it was told.
+        // Docker assigns fixed addresses only in an explicit subnet. Let it choose a free subnet, then recreate the
+        // network with that one.
         docker(&["network", "create", "--internal", &name])?;
         let subnet = docker(&["network", "inspect", "-f{{(index .IPAM.Config 0).Subnet}}", &name]);
         docker(&["network", "rm", &name])?;
@@ -53,7 +54,7 @@ impl Containers {
         Ok(Containers { image: image.to_owned(), name, network })
     }
 
-    /// Starts a cluster there. Drop it before this.
+    /// Starts a cluster in the network. The cluster must be dropped before `self`.
     ///
     /// # Errors
     /// [`ClusterError`].
@@ -86,10 +87,10 @@ impl Containers {
             format!("--name={}", self.container(node)),
             format!("--network={}", self.name),
             format!("--ip={ip}"),
-            // What the nodes write is ours to remove.
+            // Run as the current user, who must be able to remove the nodes' files.
             format!("--user={}:{}", user.as_raw(), group.as_raw()),
             format!("--volume={dir}:{dir}"),
-            // It would take CPU time from what is measured.
+            // Health checks would take CPU time from the measurement.
             "--no-healthcheck".into(),
             "--entrypoint=".into(),
             self.image.clone(),
@@ -104,7 +105,7 @@ impl Containers {
     fn remove(&self) -> Result<(), ClusterError> {
         let left = docker(&["ps", "-aq", &format!("--filter=network={}", self.name)])?;
         for container in left.lines() {
-            // It may be removing itself. If it stays, so does the network, and that is told.
+            // The container may already be removing itself. If it remains, removing the network fails and reports that.
             let _ = docker(&["rm", "--force", "--volumes", container]);
         }
         docker(&["network", "rm", &self.name]).map(drop)
@@ -119,7 +120,7 @@ impl Drop for Containers {
     }
 }
 
-/// What a command of Docker prints.
+/// Runs a Docker command and returns its output.
 fn docker(words: &[&str]) -> Result<String, ClusterError> {
     let failed = |why| ClusterError::Io { what: format!("docker {}", words.join(" ")), why };
     let ended = Command::new("docker").args(words).output().map_err(failed)?;
@@ -130,9 +131,9 @@ fn docker(words: &[&str]) -> Result<String, ClusterError> {
     }
 }
 
-fn parsed<T: std::str::FromStr>(said: &str) -> Result<T, ClusterError> {
-    said.parse().map_err(|_| ClusterError::Io {
-        what: format!("reading {said:?}, which Docker said"),
+fn parsed<T: std::str::FromStr>(output: &str) -> Result<T, ClusterError> {
+    output.parse().map_err(|_| ClusterError::Io {
+        what: format!("reading {output:?}, which Docker said"),
         why: io::ErrorKind::InvalidData.into(),
     })
 }

@@ -1,11 +1,11 @@
-//! Nodes that come to a home of their own, or leave it for another.
+//! Adding nodes that have their own IP address, and changing a node's address.
 
 use super::system::addresses_at;
 use super::{Cluster, ClusterError, Home, Process};
 use std::net::IpAddr;
 
 impl Cluster {
-    /// As [`Cluster::spawn_another`], where all nodes have homes.
+    /// Like [`Cluster::spawn_another`], for a cluster in which each node has its own IP address.
     ///
     /// # Errors
     /// [`ClusterError::Io`].
@@ -19,7 +19,7 @@ impl Cluster {
         Ok(node)
     }
 
-    /// A node that does not run will listen at this address. Everybody's `--peers` stay as they are.
+    /// Sets the address on which a stopped node will listen. No node's `--peers` changes.
     pub fn readdress(&mut self, node: u32, ip: IpAddr) {
         let process = self.process_mut(node);
         assert!(process.child.is_none(), "node {node} runs");

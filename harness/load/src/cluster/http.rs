@@ -1,4 +1,4 @@
-//! A caller of a node's HTTP port: one connection, one request at a time, every wait bounded.
+//! A minimal HTTP client: one connection, one request at a time, and a timeout on every wait.
 
 use super::{Credentials, Socket};
 use serde_json::Value;
@@ -12,7 +12,7 @@ pub struct Http {
     credentials: Credentials,
 }
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// Its status.
@@ -24,10 +24,10 @@ pub struct Answer {
 }
 
 impl Http {
-    /// Connects. No wait of it takes longer than `wait_max`.
+    /// Connects. No later wait takes longer than `wait_max`.
     ///
     /// # Errors
-    /// When nobody listens. All that follows fails when nobody answers, or not with HTTP.
+    /// If the connection cannot be opened. The other methods fail on a timeout or a malformed response.
     pub fn connect(address: SocketAddr, wait_max: Duration) -> io::Result<Http> {
         Http::connect_as(address, Credentials::none(), wait_max)
     }
@@ -45,13 +45,14 @@ impl Http {
         Ok(Http { socket, credentials: credentials.clone() })
     }
 
-    /// Asks, and reads the whole answer. `line` is the method and the target, and perhaps further lines of headers.
+    /// Sends a request and reads the whole response. `line` has the method and the target, optionally followed by
+    /// header lines.
     pub fn ask(&mut self, line: &str, body: &[u8]) -> io::Result<Answer> {
         self.send(line, body)?;
         if line.starts_with("HEAD ") { self.head() } else { self.answer() }
     }
 
-    /// Only asks.
+    /// Sends a request without reading the response.
     pub fn send(&mut self, line: &str, body: &[u8]) -> io::Result<()> {
         let mut lines = line.lines();
         let (first, length) = (lines.next().unwrap_or_default(), body.len());
@@ -81,7 +82,7 @@ impl Http {
         Ok(answer)
     }
 
-    /// Reads the next answer up to its body.
+    /// Reads the status and the headers of the next response.
     pub fn head(&mut self) -> io::Result<Answer> {
         let line = self.line()?;
         let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());
@@ -94,7 +95,7 @@ impl Http {
         Ok(Answer { status, headers, body: Vec::new() })
     }
 
-    /// Reads the next piece of a body that is streamed, such as one event. None: it has ended.
+    /// Reads the next chunk of a streamed body, such as one event. Returns `None` at the end.
     pub fn chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
         let length = usize::from_str_radix(&self.line()?, 16).map_err(io::Error::other)?;
         let chunk = self.bytes(length)?;
@@ -122,7 +123,7 @@ impl Answer {
         self.headers.iter().find(|(it, _)| it == name).map(|(_, value)| value.as_str())
     }
 
-    /// Its body as a document; null if it is none.
+    /// Parses the body as JSON. Returns null if it is not JSON.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }

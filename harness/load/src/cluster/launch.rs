@@ -1,8 +1,7 @@
-//! Starting a `tercetd` that ends when we do.
+//! Starts a `tercetd` that exits when this process does.
 //!
-//! A child asks the kernel for a signal at its parent's death before it becomes `tercetd`. Between
-//! fork and exec only the child can ask, and Rust calls that unsafe; so the child is `tercet-bench`
-//! itself, with a hidden command that asks, takes its CPUs, and execs.
+//! Only the child can request a parent-death signal, and code between fork and exec is unsafe in Rust. So the child is
+//! `tercet-bench` itself, with a hidden command that requests the signal, sets its CPU affinity, and execs `tercetd`.
 
 use rustix::process::Signal;
 use std::fs::File;
@@ -11,24 +10,24 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// The hidden command of `tercet-bench` that becomes another program.
+/// The hidden command of `tercet-bench` that execs another program.
 pub const LAUNCH: &str = "__launch";
 
-/// What to start.
+/// A program to start.
 #[derive(Clone, Debug)]
 pub struct Launch {
     /// The program.
     pub program: PathBuf,
     /// Its arguments.
     pub arguments: Vec<String>,
-    /// Where its output goes; appended to.
+    /// The file to which its output is appended.
     pub log: PathBuf,
     /// The CPUs that it may use; empty = all of ours.
     pub cpus: Vec<usize>,
 }
 
 impl Launch {
-    /// Starts it, through `launcher` when there is one.
+    /// Starts the program, through `launcher` if there is one.
     ///
     /// # Errors
     /// When the program or the log can't be opened.
@@ -44,33 +43,33 @@ impl Launch {
             }
             None => Command::new(&self.program),
         };
-        // A group of its own: Ctrl-C is for us, and we stop it in order.
+        // In its own process group the child does not receive Ctrl-C, so this process can stop it gracefully.
         command.args(&self.arguments).process_group(0);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
     }
 }
 
-/// Becomes another program, as [`Launch::start`] asked: `PARENT CPUS PROGRAM ARGUMENTS...`. Comes back
-/// only when that fails.
-pub fn become_program(arguments: &[String]) -> io::Error {
+/// Execs another program for [`Launch::start`]. The arguments are `PARENT CPUS PROGRAM ARGUMENTS...`. Returns only on
+/// failure.
+pub fn exec_program(arguments: &[String]) -> io::Error {
     let [parent, cpus, program, rest @ ..] = arguments else {
         return io::Error::new(io::ErrorKind::InvalidInput, "too few arguments");
     };
-    if let Err(error) = end_with(parent, Signal::TERM) {
+    if let Err(error) = exit_with_parent(parent, Signal::TERM) {
         return error;
     }
     let cpus: Vec<usize> = cpus.split(',').filter_map(|cpu| cpu.parse().ok()).collect();
-    if let Err(error) = take_cpus(&cpus) {
+    if let Err(error) = pin_to_cpus(&cpus) {
         return error;
     }
     Command::new(program).args(rest).exec()
 }
 
-/// Has the kernel send this process a signal when `parent` ends, which started it.
+/// Asks the kernel to signal this process when its parent exits.
 ///
 /// # Errors
-/// When it is gone already.
-pub fn end_with(parent: &str, signal: Signal) -> io::Result<()> {
+/// If `parent` has already exited.
+pub fn exit_with_parent(parent: &str, signal: Signal) -> io::Result<()> {
     rustix::process::set_parent_process_death_signal(Some(signal))?;
     let living = rustix::process::getppid().map(|pid| pid.as_raw_nonzero().get().to_string());
     match living.as_deref() == Some(parent) {
@@ -79,11 +78,11 @@ pub fn end_with(parent: &str, signal: Signal) -> io::Result<()> {
     }
 }
 
-/// Moves the calling thread, and what it will start, onto `cpus`; none = leaves it where it is.
+/// Pins the calling thread and its future children to `cpus`. An empty list changes nothing.
 ///
 /// # Errors
 /// When there are no such CPUs.
-pub fn take_cpus(cpus: &[usize]) -> io::Result<()> {
+pub fn pin_to_cpus(cpus: &[usize]) -> io::Result<()> {
     if cpus.is_empty() {
         return Ok(());
     }
@@ -105,8 +104,8 @@ pub fn usable_cpus() -> Vec<usize> {
     }
 }
 
-/// A program that stands beside this one, or one directory up (tests run in `deps`).
-pub fn beside_us(name: &str) -> Option<PathBuf> {
+/// Finds a program next to this one, or one directory up, because tests run in `deps`.
+pub fn sibling_program(name: &str) -> Option<PathBuf> {
     let me = std::env::current_exe().ok()?;
     let near = me.parent()?;
     let places = [near.join(name), near.parent()?.join(name)];

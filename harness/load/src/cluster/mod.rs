@@ -1,4 +1,4 @@
-//! Real `tercetd` processes on this machine: start, kill, restart, weigh, stop.
+//! Starts, kills, restarts, measures and stops real `tercetd` processes on this host.
 //!
 //! # How it works
 //!
@@ -29,7 +29,7 @@ mod system;
 mod tenants;
 #[cfg(test)]
 mod tests;
-pub mod weigh;
+pub mod usage;
 
 pub use config::{ClusterConfig, ClusterError, Home, Keep};
 pub use credentials::{Credentials, Servers};
@@ -39,7 +39,7 @@ pub use system::{CLIENTS_PORT, file_system, reserve};
 
 use ask::{Ask, Topology};
 use http::{Answer, Http};
-use launch::{Launch, beside_us};
+use launch::{Launch, sibling_program};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::fs;
@@ -50,16 +50,16 @@ use std::process::{Child, ExitStatus};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use system::{addresses, addresses_at, resp_address, with_files_max};
-use weigh::{Weight, disk_bytes};
+use usage::{Usage, disk_bytes};
 
-/// How long a node may take to start, a cluster to find its leaders.
+/// The time limit for a node to start, and for a cluster to elect its leaders.
 pub const START_MAX: Duration = Duration::from_secs(30);
-/// How long a node may take to stop in order, before it is killed.
+/// The time limit for a graceful stop, after which the node is killed.
 pub const STOP_MAX: Duration = Duration::from_secs(10);
-/// How long one question to a node may take.
-const ASK_MAX: Duration = Duration::from_millis(500);
-/// Between two looks at something that is awaited.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// The timeout of one request to a node.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Lines of a log that are shown when its node fails.
 const LOG_TAIL_LINES: usize = 20;
 
@@ -78,10 +78,10 @@ pub struct Process {
     pub data_dir: PathBuf,
     /// Its log.
     pub log: PathBuf,
-    /// From its start to readiness, the last time, in milliseconds.
+    /// The time from its latest start to readiness, in milliseconds.
     pub startup_ms: f64,
     child: Option<Child>,
-    /// The process that serves, where the child only stands for it: in a container.
+    /// The process id of the server in a container, where `child` is only `docker run`.
     server: Option<u32>,
     started: Instant,
 }
@@ -102,22 +102,22 @@ impl Process {
         }
     }
 
-    /// As `--peers` names it.
+    /// Returns the node's entry in `--peers`.
     fn as_peer(&self) -> String {
         format!("{}={}", self.node, self.address)
     }
 }
 
-/// Nodes that run here.
+/// A cluster of local nodes.
 #[derive(Debug)]
 pub struct Cluster {
     config: ClusterConfig,
     launcher: Option<PathBuf>,
     tercetd: PathBuf,
-    /// The founders, as `--peers` names them.
+    /// The initial members, in the format of `--peers`.
     peers: String,
     nodes: Vec<Process>,
-    /// Keeps their ports from others, also while a node is down.
+    /// Bound sockets that reserve the nodes' ports, even while a node is down.
     reserved: Vec<OwnedFd>,
     /// From the last node's start to a leader for every shard, in milliseconds.
     pub leaders_ms: f64,
@@ -130,7 +130,7 @@ impl Cluster {
     /// [`ClusterError`]; nothing is left running.
     pub fn start(config: ClusterConfig) -> Result<Cluster, ClusterError> {
         assert!(config.nodes > 0, "a cluster has at least one node");
-        let tercetd = config.tercetd.clone().or_else(|| beside_us("tercetd"));
+        let tercetd = config.tercetd.clone().or_else(|| sibling_program("tercetd"));
         let tercetd = tercetd.ok_or(ClusterError::NoServer)?;
         let mut reserved = Vec::new();
         let ports = match config.homes.as_slice() {
@@ -145,7 +145,7 @@ impl Cluster {
             .map(|(node, (address, http))| Process::new(&config.data_dir, node, *address, *http))
             .collect();
         let peers: Vec<String> = nodes.iter().map(Process::as_peer).collect();
-        let launcher = beside_us("tercet-bench");
+        let launcher = sibling_program("tercet-bench");
         let peers = peers.join(",");
         let mut cluster =
             Cluster { config, launcher, tercetd, peers, nodes, reserved, leaders_ms: 0.0 };
@@ -154,7 +154,8 @@ impl Cluster {
         }
         let since = Instant::now();
         for node in 1..=cluster.config.nodes {
-            // It may have waited for one that has ended: that one's log says why.
+            // The node may have waited for another that has exited. Report that exit first, because its log has the
+            // cause.
             let ready = cluster.wait_ready(node);
             (1..=cluster.config.nodes).try_for_each(|other| cluster.check(other))?;
             ready?;
@@ -169,7 +170,7 @@ impl Cluster {
         &self.nodes
     }
 
-    /// Where clients connect, dead nodes too.
+    /// Returns the client addresses of all nodes, including stopped ones.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.address).collect()
     }
@@ -200,22 +201,22 @@ impl Cluster {
     }
 
     /// Leaves the data and the logs where they are, whatever was configured.
-    pub fn keep(&mut self) {
+    pub fn keep_data(&mut self) {
         self.config.keep = Keep::Data;
     }
 
-    /// What a node says of itself, if it answers: the document of `GET /status`.
+    /// Returns a node's response to `GET /status`, if it answers.
     pub fn status(&self, node: u32) -> Option<serde_json::Value> {
         let answer = self.ask_status(node).ok()?;
         serde_json::from_slice(&answer.body).ok().filter(|_| answer.status == 200)
     }
 
     fn ask_status(&self, node: u32) -> std::io::Result<Answer> {
-        Http::connect_as(self.process(node).http, self.credentials(), ASK_MAX)?
+        Http::connect_as(self.process(node).http, self.credentials(), REQUEST_TIMEOUT)?
             .ask("GET /status", b"")
     }
 
-    /// From now on nodes are started with another server.
+    /// Sets the server binary for all later starts.
     pub fn serve_with(&mut self, tercetd: PathBuf) {
         self.tercetd = tercetd;
     }
@@ -256,7 +257,7 @@ impl Cluster {
         self.wait_ended(node)
     }
 
-    /// Waits until a node that was told to stop has ended; after [`STOP_MAX`] it is killed, and `None`.
+    /// Waits for a signalled node to exit. After [`STOP_MAX`], kills it and returns `None`.
     fn wait_ended(&mut self, node: u32) -> Result<Option<ExitStatus>, ClusterError> {
         let io = |why| ClusterError::Io { what: format!("stopping node {node}"), why };
         let Some(child) = &mut self.process_mut(node).child else { return Ok(None) };
@@ -266,14 +267,14 @@ impl Cluster {
                 self.process_mut(node).child = None;
                 return Ok(Some(status));
             }
-            sleep(LOOK_EVERY);
+            sleep(POLL_INTERVAL);
         }
         self.kill(node)?;
         Ok(None)
     }
 
-    /// Starts a node that does not run, with further flags (the last of a flag counts), and waits until
-    /// it is ready. Gives how long that took.
+    /// Starts a stopped node and waits until it is ready. `flags` override the configured ones. Returns the startup
+    /// time.
     ///
     /// # Errors
     /// [`ClusterError`].
@@ -283,8 +284,8 @@ impl Cluster {
         self.wait_ready(node)
     }
 
-    /// Starts one node more, on this machine's loopback, and does not wait: it waits itself to be added. Gives
-    /// its id.
+    /// Starts an additional node on the loopback interface, and returns its id at once. The node waits to be added to
+    /// the cluster.
     ///
     /// # Errors
     /// [`ClusterError::Io`].
@@ -307,7 +308,7 @@ impl Cluster {
         Ok(node)
     }
 
-    /// Removes what a node that does not run has on its disk.
+    /// Removes the data directory of a stopped node.
     ///
     /// # Errors
     /// [`ClusterError::Io`].
@@ -360,14 +361,14 @@ impl Cluster {
             self.check(node)?;
             let process = self.process_mut(node);
             let took = process.started.elapsed();
-            if matches!(ask::http_status(process.http, "/readyz", ASK_MAX), Ok(200)) {
+            if matches!(ask::http_status(process.http, "/readyz", REQUEST_TIMEOUT), Ok(200)) {
                 process.startup_ms = took.as_secs_f64() * 1e3;
                 return Ok(took);
             }
             if took > START_MAX {
                 return Err(self.late(node, format!("node {node} was not ready")));
             }
-            sleep(LOOK_EVERY);
+            sleep(POLL_INTERVAL);
         }
     }
 
@@ -392,7 +393,7 @@ impl Cluster {
                 let first = self.nodes.iter().find(|n| n.child.is_some()).map_or(1, |n| n.node);
                 return Err(self.late(first, "not every shard had a leader".into()));
             }
-            sleep(LOOK_EVERY);
+            sleep(POLL_INTERVAL);
         }
     }
 
@@ -407,7 +408,7 @@ impl Cluster {
                 if Instant::now() > until {
                     return Err(self.late(node, format!("feature level {level} was not reached")));
                 }
-                sleep(LOOK_EVERY);
+                sleep(POLL_INTERVAL);
             }
         }
         Ok(())
@@ -427,51 +428,56 @@ impl Cluster {
         found
     }
 
-    /// Where everything is, as one node sees it.
+    /// Returns the topology as one node sees it.
     ///
     /// # Errors
     /// When the node is not reached.
     pub fn topology_of(&self, node: u32) -> Result<Topology, ask::AskError> {
-        Ask::connect_as(self.process(node).address, self.credentials(), 0, [0; 16], ASK_MAX)?
-            .0
-            .topology()
+        Ask::connect_as(
+            self.process(node).address,
+            self.credentials(),
+            0,
+            [0; 16],
+            REQUEST_TIMEOUT,
+        )?
+        .0
+        .topology()
     }
 
-    /// The leader of a shard, as the first living node that knows a living one says.
+    /// Returns the first running leader of the shard that a running node reports.
     pub fn leader_of(&self, shard: u32) -> Option<u32> {
         let living = self.nodes.iter().filter(|node| node.child.is_some());
         let says = |node: &Process| self.topology_of(node.node).ok()?.leader_of(shard);
         living.filter_map(says).find(|leader| self.pid(*leader).is_some())
     }
 
-    /// What each node has used so far, by id; zero where it does not run.
-    pub fn weights(&self) -> Vec<Weight> {
-        let weight = |node: &Process| node.server.or(self.pid(node.node)).map(Weight::of);
-        self.nodes.iter().map(|node| weight(node).unwrap_or_default()).collect()
+    /// Returns each node's resource usage so far, in order of id. It is zero for a stopped node.
+    pub fn usages(&self) -> Vec<Usage> {
+        let usage = |node: &Process| node.server.or(self.pid(node.node)).map(Usage::of);
+        self.nodes.iter().map(|node| usage(node).unwrap_or_default()).collect()
     }
 
-    /// What each node's journal takes on the disk, in bytes.
+    /// Returns the size of each node's WAL on disk, in bytes.
     pub fn wal_bytes(&self) -> Vec<u64> {
         self.nodes.iter().map(|node| disk_bytes(&node.data_dir, "wal")).collect()
     }
 
-    /// Keeps the evidence of a failure: data and logs stay, and what each node says at `/status` is
-    /// written beside them. Gives the directory.
-    pub fn witness(&mut self) -> &Path {
+    /// Preserves the data and logs after a failure, and saves each node's `/status` next to them. Returns the
+    /// directory.
+    pub fn save_evidence(&mut self) -> &Path {
         self.config.keep = Keep::Data;
         for node in &self.nodes {
-            let said = self.ask_status(node.node);
-            let said = said.map_or_else(|error| error.to_string().into_bytes(), |it| it.body);
+            let body = self.ask_status(node.node);
+            let body = body.map_or_else(|error| error.to_string().into_bytes(), |it| it.body);
             let file = self.config.data_dir.join(format!("node-{}.status.json", node.node));
-            if let Err(error) = fs::write(&file, said) {
+            if let Err(error) = fs::write(&file, body) {
                 eprintln!("{} can't be written: {error}", file.display());
             }
         }
         &self.config.data_dir
     }
 
-    /// The longest slice of a snapshot that a core of each node did, in milliseconds of CPU time, as the node
-    /// says itself.
+    /// Returns the longest snapshot slice that each node reports for any core, in milliseconds of CPU time.
     pub fn snapshot_stalls_ms(&self) -> Vec<f64> {
         let of_node = |node: &Process| {
             let status = self.status(node.node)?;
@@ -481,7 +487,7 @@ impl Cluster {
         self.nodes.iter().map(|node| of_node(node).unwrap_or(f64::NAN) / 1e3).collect()
     }
 
-    /// What each node's directory takes on the disk, in bytes.
+    /// Returns the size of each node's data directory, in bytes.
     pub fn data_bytes(&self) -> Vec<u64> {
         self.nodes.iter().map(|node| disk_bytes(&node.data_dir, "")).collect()
     }
@@ -493,7 +499,7 @@ impl Cluster {
         lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
     }
 
-    /// Stops all nodes in order and gives those that had to be killed.
+    /// Stops all nodes gracefully, and returns those that had to be killed.
     ///
     /// # Errors
     /// [`ClusterError::Io`].
@@ -544,7 +550,7 @@ impl Cluster {
         if let Some(secret) = &self.config.secret {
             set("--node-secret", secret.file.to_string_lossy().into_owned());
         }
-        // Several nodes share this machine: where they run is for us to say.
+        // Several nodes share this host, so the harness chooses their CPUs.
         let cpus = self.config.cpus.get(process.node as usize - 1);
         set("--pin", cpus.filter(|c| !c.is_empty()).map_or("none".into(), |c| place::list(c)));
         let mut all = self.config.flags.iter().peekable();
@@ -558,7 +564,7 @@ impl Cluster {
         arguments
     }
 
-    /// Whether a node that was started still runs.
+    /// Checks that a started node is still running.
     ///
     /// # Errors
     /// [`ClusterError::Ended`], with the end of its log.
@@ -584,7 +590,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // Nothing can be done about a failure here; the kernel ends what is left when we end.
+        // A failure can be ignored: the kernel stops the remaining nodes when this process exits.
         let _ = self.stop();
         if std::thread::panicking() {
             // The logs explain a failed test.

@@ -1,11 +1,12 @@
-//! Which CPU each thread gets.
+//! Assigns CPUs to the nodes and the generator.
 //!
-//! With a CPU for every busy thread, pinning keeps them apart. With fewer it costs up to a fifth,
-//! because the scheduler can no longer give an idle CPU to whoever waits: so `auto` pins nothing then.
+//! With a CPU for every busy thread, pinning keeps the threads from competing. With fewer CPUs it costs up to a fifth
+//! of the throughput, because the scheduler cannot move a waiting thread to an idle CPU. So `auto` pins nothing in that
+//! case.
 
 use std::str::FromStr;
 
-/// What was asked for.
+/// The requested pinning.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Pin {
     /// Pin when there is a CPU for every thread.
@@ -13,20 +14,19 @@ pub enum Pin {
     Auto,
     /// Pin nothing.
     None,
-    /// Deal these CPUs out: to the nodes' threads in order, then to the generator; from the front again
-    /// when they run out.
+    /// Assign these CPUs round-robin: first to the nodes' threads, then to the generator.
     Cpus(Vec<usize>),
 }
 
-/// Where everything runs. Empty lists = wherever the scheduler likes.
+/// The CPUs of the nodes and the generator. An empty list means no pinning.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Placement {
     /// The CPUs of each node.
     pub nodes: Vec<Vec<usize>>,
     /// The generator's CPU.
     pub generator: Vec<usize>,
-    /// One sentence for people: who runs where, and why.
-    pub said: String,
+    /// A sentence that describes the placement and its reason.
+    pub description: String,
 }
 
 impl FromStr for Pin {
@@ -54,7 +54,7 @@ impl FromStr for Pin {
     }
 }
 
-/// A list of CPUs as a flag takes it.
+/// Formats a list of CPUs as a flag value.
 pub fn list(cpus: &[usize]) -> String {
     cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(",")
 }
@@ -72,22 +72,27 @@ pub fn place(pin: &Pin, nodes: u32, cores: u32, usable: &[usize]) -> Placement {
             Pin::None => "as asked".to_string(),
             _ => format!("{threads} busy threads share {} CPUs", usable.len()),
         };
-        let said = format!("not pinned ({why}): every thread may use CPUs {}", list(usable));
-        return Placement { nodes: vec![Vec::new(); nodes as usize], generator: Vec::new(), said };
+        let description = format!("not pinned ({why}): every thread may use CPUs {}", list(usable));
+        return Placement {
+            nodes: vec![Vec::new(); nodes as usize],
+            generator: Vec::new(),
+            description,
+        };
     }
     let mut next = deal.iter().copied().cycle();
     let mut take = |count: u32| -> Vec<usize> { next.by_ref().take(count as usize).collect() };
     let placed: Vec<Vec<usize>> = (0..nodes).map(|_| take(cores)).collect();
     let generator = take(1);
-    let mut said = String::from("pinned:");
+    let mut description = String::from("pinned:");
     for (node, cpus) in (1..).zip(&placed) {
-        said += &format!(" node {node} on CPU {},", list(cpus));
+        description += &format!(" node {node} on CPU {},", list(cpus));
     }
-    said += &format!(" generator on CPU {}", list(&generator));
+    description += &format!(" generator on CPU {}", list(&generator));
     if deal.len() < threads {
-        said += &format!(" ({threads} threads on {} CPUs: this costs throughput)", deal.len());
+        description +=
+            &format!(" ({threads} threads on {} CPUs: this costs throughput)", deal.len());
     }
-    Placement { nodes: placed, generator, said }
+    Placement { nodes: placed, generator, description }
 }
 
 #[cfg(test)]
@@ -98,7 +103,11 @@ mod tests {
     fn with_fewer_cpus_than_threads_auto_pins_nothing_and_says_so() {
         let placement = place(&Pin::Auto, 3, 1, &[0, 1]);
         assert_eq!(placement.nodes, vec![Vec::<usize>::new(); 3]);
-        assert!(placement.said.contains("4 busy threads share 2 CPUs"), "{}", placement.said);
+        assert!(
+            placement.description.contains("4 busy threads share 2 CPUs"),
+            "{}",
+            placement.description
+        );
     }
 
     #[test]
@@ -114,7 +123,7 @@ mod tests {
         let placement = place(&pin, 3, 1, &[0, 1]);
         assert_eq!(placement.nodes, [[0], [1], [0]]);
         assert_eq!(placement.generator, [1]);
-        assert!(placement.said.contains("costs throughput"));
+        assert!(placement.description.contains("costs throughput"));
     }
 
     #[test]

@@ -17,7 +17,7 @@ const RESP_BELOW: u16 = 21;
 /// Where clients connect to a node with an IP address of its own.
 pub const CLIENTS_PORT: u16 = 7400;
 
-/// Sends a signal to a process; one that is gone needs none.
+/// Sends a signal to a process. It is no error if the process has exited.
 ///
 /// SIGSTOP is waited for: it goes to one thread, and the others run on until that thread is scheduled.
 pub(super) fn signal(child: &Child, signal: Signal) -> io::Result<()> {
@@ -33,14 +33,14 @@ pub(super) fn signal(child: &Child, signal: Signal) -> io::Result<()> {
     }
 }
 
-/// Addresses for the nodes' clients, then for their HTTP, where each node has an IP address of its own.
+/// Returns the client addresses and then the HTTP addresses of nodes that have their own IP addresses.
 pub(super) fn addresses_at(homes: &[Home]) -> Vec<SocketAddr> {
     let at = |port: u16| homes.iter().map(move |home| SocketAddr::new(home.ip, port));
     at(CLIENTS_PORT).chain(at(CLIENTS_PORT + HTTP_ABOVE as u16)).collect()
 }
 
-/// Addresses for the nodes' clients, then for their HTTP. Their sockets join `reserved`: as long as those are open, the kernel gives
-/// the ports to no other socket that leaves the choice to it. They do not listen, so a node can.
+/// Returns the nodes' client addresses, then their HTTP addresses. Their sockets are added to `reserved`. While those
+/// are open, the kernel does not assign the ports as ephemeral ones. The sockets do not listen, so a node still can.
 pub(super) fn addresses(
     nodes: u32,
     first_port: Option<u16>,
@@ -85,7 +85,7 @@ pub fn reserve(port: u16, reserved: &mut Vec<OwnedFd>) -> io::Result<SocketAddr>
     Ok(address)
 }
 
-/// The words that start a program, which follows, so that it may open `files` files and can't raise that.
+/// Returns a command prefix that sets a hard limit of `files` open files.
 pub(super) fn with_files_max(files: u64) -> Vec<String> {
     vec!["sh".into(), "-c".into(), format!("ulimit -n {files}; exec \"$0\" \"$@\"")]
 }

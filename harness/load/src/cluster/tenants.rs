@@ -1,7 +1,9 @@
 //! Changes to the policy of a secure cluster, which return once every node enforces them.
 
 use super::ask::Ask;
-use super::{ASK_MAX, Cluster, ClusterError, Credentials, LOOK_EVERY, Process, START_MAX};
+use super::{
+    Cluster, ClusterError, Credentials, POLL_INTERVAL, Process, REQUEST_TIMEOUT, START_MAX,
+};
 use std::io;
 use std::thread::sleep;
 use std::time::Instant;
@@ -54,7 +56,7 @@ impl Cluster {
             match client.auth().update(&mut update) {
                 // A new cluster takes a moment to reach the level that has a policy.
                 Err(why) if why.code() == Some(Code::LevelTooLow) && Instant::now() < until => {
-                    sleep(LOOK_EVERY)
+                    sleep(POLL_INTERVAL)
                 }
                 other => break other.map_err(failed)?,
             }
@@ -75,7 +77,7 @@ impl Cluster {
                     let what = format!("version {version} of the policy did not arrive");
                     return Err(self.late(process.node, what));
                 }
-                sleep(LOOK_EVERY);
+                sleep(POLL_INTERVAL);
             }
         }
         Ok(())
@@ -84,8 +86,13 @@ impl Cluster {
     /// Asks the node's engines and its HTTP side, each of which has a copy of the policy.
     fn has_policy(&self, process: &Process, version: u64) -> bool {
         let of_engine = |engine| {
-            let connected =
-                Ask::connect_as(process.address, self.credentials(), engine, [0; 16], ASK_MAX);
+            let connected = Ask::connect_as(
+                process.address,
+                self.credentials(),
+                engine,
+                [0; 16],
+                REQUEST_TIMEOUT,
+            );
             let who = |out: &mut Vec<u8>| AuthWho { reserved: 0 }.encode(out);
             let (_, reply) = connected.ok()?.0.call(AuthWho::KIND, 0, who).ok()?;
             Some(Policy::decode(AuthIdentity::decode(&reply).ok()?.policy).ok()?.version)

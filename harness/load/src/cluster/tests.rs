@@ -34,7 +34,7 @@ fn cluster() -> Cluster {
 }
 
 #[test]
-fn a_flag_is_given_once_and_the_last_word_counts() {
+fn a_later_flag_replaces_an_earlier_one() {
     let cluster = cluster();
     let plain = cluster.arguments(&cluster.nodes[1], &[]).join(" ");
     assert!(plain.starts_with("--node 2 ") && plain.contains("--peers 1=a,2=b"), "{plain}");
@@ -54,9 +54,9 @@ fn only_a_node_with_a_redis_address_gets_the_flag() {
 }
 
 #[test]
-fn nodes_that_do_not_run_weigh_nothing_and_are_no_leaders() {
+fn stopped_nodes_have_no_usage_and_do_not_lead() {
     let cluster = cluster();
-    assert_eq!(cluster.weights(), [Weight::default(); 2]);
+    assert_eq!(cluster.usages(), [Usage::default(); 2]);
     assert_eq!((cluster.pid(1), cluster.leader_of(0)), (None, None));
 }
 

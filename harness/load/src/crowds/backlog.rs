@@ -1,56 +1,57 @@
-//! A backlog far larger than memory: how fast it comes and goes, and what it costs in memory, on the disk and at a restart.
+//! Measures a backlog far larger than memory: its fill and drain rates, its memory and disk use, and the restart time.
 //!
-//! Every shard has as many queues, each with a thread. A queue's first message is delayed until the end: it is the oldest one,
-//! and must not keep the disk from being given back. All others come out in their order, and every byte is compared.
+//! Every shard has the same number of queues, each driven by one thread. A queue's first message is delayed until the
+//! end, to check that an old message does not prevent disk space from being reclaimed. All others must arrive in order,
+//! and every byte is compared.
 
 use super::{CrowdError, Figure, name_in};
-use crate::cluster::weigh::disk_bytes;
+use crate::cluster::usage::disk_bytes;
 use crate::cluster::{Cluster, Process};
 use crate::load::bulk::Bulk;
-use crate::load::lines::{spell, spelled};
+use crate::load::dataset::{fill_pattern, verify_pattern};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use wire::limits::{DELAY_MS_MAX, RECEIVE_MESSAGES_MAX};
 use wire::message::QueueChange;
-use wire::queues::{Action, Draft, Fill, Row, Side};
+use wire::queues::{Action, Draft, Fill, Row, SubQueue};
 
 const PAYLOAD_BYTES: usize = 1 << 10;
-/// Messages of one queue, at most: half of what its limit allows.
+/// The maximum number of messages per queue: half of the queue's limit.
 const QUEUE_MESSAGES_MAX: u64 = 1 << 20;
-/// Messages of one send.
-const TOGETHER: u64 = RECEIVE_MESSAGES_MAX as u64;
-/// What a node may take beside the queues' budget: its log in memory, and its buffers.
-const BESIDE_MIB_MAX: f64 = 512.0;
-/// What page files may take beside their messages.
+/// The number of messages per send.
+const BATCH_MESSAGES: u64 = RECEIVE_MESSAGES_MAX as u64;
+/// The memory that a node may use beyond the queue budget, for its in-memory log and its buffers.
+const OVERHEAD_MIB_MAX: f64 = 512.0;
+/// The space that page files may use beyond their messages.
 const SLACK_MIB_MAX: f64 = 64.0;
 /// How long filling, catching up or draining may take.
 const PHASE_MAX: Duration = Duration::from_secs(600);
-/// How long the nodes may take to give the disk back.
-const GIVE_BACK_MAX: Duration = Duration::from_secs(90);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The time limit for the nodes to reclaim disk space.
+const RECLAIM_MAX: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MIB: f64 = (1 << 20) as f64;
 /// The node that is killed.
 const VICTIM: u32 = 1;
 
-/// How large it is.
+/// The size of the benchmark.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
-    /// Messages of 1 KiB.
+    /// The number of messages, each of 1 KiB.
     pub messages: u64,
     /// The nodes' `--queue-memory`.
     pub memory_mib: u32,
-    /// How long messages come and go at full backlog.
+    /// The duration of the phase that produces and consumes at full backlog.
     pub steady: Duration,
 }
 
-/// A queue, and who fills and drains it.
+/// A queue, and the session that fills and drains it.
 struct Lane {
     bulk: Bulk,
     name: Vec<u8>,
     /// The number of its oldest message. No other queue has numbers near it.
     oldest: u64,
-    /// The numbers of the others.
+    /// The numbers of the other queued messages.
     queued: Range<u64>,
 }
 
@@ -62,7 +63,7 @@ struct Backlog<'a> {
     snapshots_mib_max: f64,
 }
 
-/// Measures it, and tells each figure when it is known.
+/// Runs the benchmark, and reports each figure as soon as it is known.
 ///
 /// # Errors
 /// [`CrowdError`], also for a message that is lost, damaged or out of order.
@@ -70,53 +71,53 @@ pub fn backlog(
     cluster: &mut Cluster,
     size: Size,
     interrupted: &AtomicBool,
-    tell: &mut dyn FnMut(Figure),
+    report: &mut dyn FnMut(Figure),
 ) -> Result<(), CrowdError> {
     let shards = cluster.wait_leaders()?.shards;
     let queues = size.messages.div_ceil(QUEUE_MESSAGES_MAX).next_multiple_of(shards.into());
     let each = size.messages.div_ceil(queues);
     let lanes = (0..queues).map(|at| Lane::open(cluster, at, shards)).collect::<Result<_, _>>()?;
     let mut it = Backlog { cluster, interrupted, lanes, rss_bytes_max: 0, snapshots_mib_max: 0.0 };
-    let filled = it.rate(|lane, _| lane.produce(TOGETHER.min(each - lane.len())))?;
-    tell(Figure::of(
+    let filled = it.rate(|lane, _| lane.produce(BATCH_MESSAGES.min(each - lane.len())))?;
+    report(Figure::of(
         &format!("{} messages in {queues} queues: filled, a second", each * queues),
         filled,
     ));
     let full = it.disk_mib("/pages/");
-    tell(it.memory(size));
-    tell(Figure::of("  its page files, MiB", full));
-    tell(Figure::of("  its snapshots, MiB", it.disk_mib("/snapshots/")));
-    tell(Figure::of("  all of its disk, MiB", it.disk_mib("")));
-    tell(Figure::of("at full backlog: consumed and produced, a second", it.steady(size.steady)?));
-    tell(it.memory(size));
+    report(it.memory(size));
+    report(Figure::of("  its page files, MiB", full));
+    report(Figure::of("  its snapshots, MiB", it.disk_mib("/snapshots/")));
+    report(Figure::of("  all of its disk, MiB", it.disk_mib("")));
+    report(Figure::of("at full backlog: consumed and produced, a second", it.steady(size.steady)?));
+    report(it.memory(size));
     it.cluster.kill(VICTIM)?;
-    tell(Figure::of(
+    report(Figure::of(
         "  the same from a node's kill on, a tenth as long",
         it.steady(size.steady / 10)?,
     ));
-    tell(Figure::of("  it has started and caught up after, s", it.restart()?));
-    tell(it.memory(size));
+    report(Figure::of("  it has started and caught up after, s", it.restart()?));
+    report(it.memory(size));
     for (left, which) in [(each / 2, "first"), (0, "second")] {
         let rate = it.rate(|lane, _| if lane.len() > left { lane.consume() } else { Ok(0) })?;
-        tell(Figure::of(&format!("the {which} half is drained and compared: a second"), rate));
-        tell(Figure::of("  page files just then, MiB", it.disk_mib("/pages/")));
-        // A tenth more than the payloads, for what a page says of them.
+        report(Figure::of(&format!("the {which} half is drained and compared: a second"), rate));
+        report(Figure::of("  page files just then, MiB", it.disk_mib("/pages/")));
+        // Allow a tenth more than the payloads, for the metadata in the pages.
         let most = 1.1 * (left * queues * PAYLOAD_BYTES as u64) as f64 / MIB + SLACK_MIB_MAX;
-        let took = it.wait(GIVE_BACK_MAX, |it| it.disk_mib("/pages/") <= most)?;
-        tell(Figure::at_most(
+        let took = it.wait(RECLAIM_MAX, |it| it.disk_mib("/pages/") <= most)?;
+        report(Figure::at_most(
             "  without traffic, while the oldest messages stay, MiB",
             it.disk_mib("/pages/"),
             most,
         ));
-        tell(Figure::of("  after, s", took.as_secs_f64()));
-        tell(it.memory(size));
+        report(Figure::of("  after, s", took.as_secs_f64()));
+        report(it.memory(size));
     }
     it.lanes.iter_mut().try_for_each(Lane::take_oldest)?;
-    tell(Figure::of("all of a node's disk in the end, MiB", it.disk_mib("")));
-    tell(Figure::of("its snapshots at any time, at most, MiB", it.snapshots_mib_max));
+    report(Figure::of("all of a node's disk in the end, MiB", it.disk_mib("")));
+    report(Figure::of("its snapshots at any time, at most, MiB", it.snapshots_mib_max));
     let stall = it.cluster.snapshot_stalls_ms().into_iter().fold(0.0, f64::max);
-    tell(Figure::of("longest slice of a snapshot, ms", stall));
-    tell(Figure::of(
+    report(Figure::of("longest slice of a snapshot, ms", stall));
+    report(Figure::of(
         "requests that were sent again",
         it.lanes.iter().map(|lane| lane.bulk.retries as f64).sum(),
     ));
@@ -124,7 +125,7 @@ pub fn backlog(
 }
 
 impl Backlog<'_> {
-    /// Has every lane take steps until one moves no message. Gives messages a second.
+    /// Repeats `step` on each lane until it moves no message. Returns messages per second.
     fn rate(
         &mut self,
         step: impl Fn(&mut Lane, Duration) -> Result<u64, CrowdError> + Sync,
@@ -161,17 +162,17 @@ impl Backlog<'_> {
         })
     }
 
-    /// The most that a node had since this was asked last.
+    /// Returns the peak memory of any node since the previous call.
     fn memory(&mut self, size: Size) -> Figure {
         let mib = std::mem::take(&mut self.rss_bytes_max) as f64 / MIB;
         Figure::at_most(
             "  anonymous memory of a node meanwhile, MiB",
             mib,
-            f64::from(size.memory_mib) + BESIDE_MIB_MAX,
+            f64::from(size.memory_mib) + OVERHEAD_MIB_MAX,
         )
     }
 
-    /// Starts the node again. Gives the seconds until it has applied what the others had.
+    /// Restarts the killed node. Returns the seconds until it has caught up with the others.
     fn restart(&mut self) -> Result<f64, CrowdError> {
         let mut wanted = Vec::new();
         self.wait(PHASE_MAX, |it| {
@@ -198,7 +199,7 @@ impl Backlog<'_> {
         groups.filter_map(|it| it["group"].as_u64().zip(it["applied"].as_u64())).collect()
     }
 
-    /// Watches the nodes until something is so, or the time is over. Gives how long that took.
+    /// Samples the nodes' memory and disk use until the condition holds or `most` has passed. Returns the elapsed time.
     fn wait(
         &mut self,
         most: Duration,
@@ -209,9 +210,9 @@ impl Backlog<'_> {
             if self.interrupted.load(Ordering::Relaxed) {
                 return Err(CrowdError::Broken("interrupted".into()));
             }
-            for (node, weight) in (1..).zip(self.cluster.weights()) {
+            for (node, usage) in (1..).zip(self.cluster.usages()) {
                 self.cluster.check(node)?;
-                self.rss_bytes_max = self.rss_bytes_max.max(weight.rss_anon_bytes);
+                self.rss_bytes_max = self.rss_bytes_max.max(usage.rss_anon_bytes);
             }
             let snapshots = |node: &Process| {
                 let engines = std::fs::read_dir(&node.data_dir).into_iter().flatten().flatten();
@@ -219,12 +220,12 @@ impl Backlog<'_> {
             };
             self.snapshots_mib_max =
                 self.cluster.nodes().iter().map(snapshots).fold(self.snapshots_mib_max, f64::max);
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(since.elapsed())
     }
 
-    /// What the files with this in their path take, at the node that has most.
+    /// Returns the size of the files whose path contains `part`, on the node where it is largest.
     fn disk_mib(&self, part: &str) -> f64 {
         let nodes = self.cluster.nodes().iter().map(|node| disk_bytes(&node.data_dir, part));
         nodes.max().unwrap_or(0) as f64 / MIB
@@ -237,7 +238,7 @@ impl Lane {
         let name = name_in(shard, shards, &format!("backlog/{at}")).into_bytes();
         let mut bulk = Bulk::new(&cluster.servers(), shard, u128::from(at + 1).to_le_bytes());
         let mut payload = [0; PAYLOAD_BYTES];
-        spell(oldest, &mut payload);
+        fill_pattern(oldest, &mut payload);
         bulk.send(&name, &Draft { delay_ms: DELAY_MS_MAX, ..Draft::of(&payload) }.to_bytes())?;
         Ok(Lane { bulk, name, oldest, queued: oldest + 1..oldest + 1 })
     }
@@ -249,7 +250,7 @@ impl Lane {
     fn produce(&mut self, count: u64) -> Result<u64, CrowdError> {
         let (mut drafts, mut payload) = (Vec::new(), [0; PAYLOAD_BYTES]);
         for number in self.queued.end..self.queued.end + count {
-            spell(number, &mut payload);
+            fill_pattern(number, &mut payload);
             Draft::of(&payload).write(&mut drafts);
         }
         if count > 0 {
@@ -259,11 +260,12 @@ impl Lane {
         Ok(count)
     }
 
-    /// Takes the next messages, of which there are some.
+    /// Consumes and verifies the next messages. The queue must not be empty.
     fn consume(&mut self) -> Result<u64, CrowdError> {
         let mut wrong = None;
         let count = self.bulk.consume(&self.name, 1, Fill::Spread, |message| {
-            let (due, came) = (self.queued.next(), spelled::<PAYLOAD_BYTES>(message.body.payload));
+            let (due, came) =
+                (self.queued.next(), verify_pattern::<PAYLOAD_BYTES>(message.body.payload));
             if came.is_none() || came != due {
                 wrong.get_or_insert(format!("message {due:?} was due, and {came:?} came"));
             }
@@ -274,7 +276,8 @@ impl Lane {
 
     /// Ends the delay of the only message that is left, and takes it.
     fn take_oldest(&mut self) -> Result<(), CrowdError> {
-        let (action, side, group, tag, name) = (Action::Delay, Side::Live, &[], &[], &self.name);
+        let (action, side, group, tag, name) =
+            (Action::Delay, SubQueue::Live, &[], &[], &self.name);
         let (from, to, most, amount, states) = (0, u64::MAX, 1, 0, 7);
         self.bulk.calls(1, |_, call| {
             QueueChange { call, from, to, most, amount, action, side, states, group, tag, name }

@@ -1,9 +1,9 @@
-//! Two transactions wait for each other: how long it takes from the acquire that closes the circle until one is refused.
+//! Measures the time from the acquire that completes a deadlock cycle to the refusal of its victim.
 //!
-//! A write is timed beside each circle, by the same thread and after the same pause. So both meet the same machine: one whose cores
-//! slept a moment ago, and which stalls now and then.
+//! For comparison, the same thread times a write next to each deadlock, after the same pause. So idle cores and stalls
+//! of the host affect both alike.
 
-use super::line::wait_for_line;
+use super::wait_queue::await_waiters;
 use super::{CrowdError, Figure, ms_since, name_in, percentile};
 use crate::cluster::Cluster;
 use client::Client;
@@ -12,40 +12,41 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use wire::Code;
 
-/// The first one waits so long before the second one closes the circle.
+/// The time for which the first transaction waits before the second completes the cycle.
 const HEAD_START: Duration = Duration::from_millis(3);
-/// How long nobody being refused is borne.
+/// The time limit for refusing a victim.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
-/// How long the crowd waits.
+/// The wait timeout of the unrelated waiters.
 const WAIT: Duration = Duration::from_secs(300);
 
-/// Makes and breaks so many circles over two shards, and so many within one while `waiters` wait for another lock there.
+/// Creates `cycles` deadlocks across two shards, and as many within one shard while `waiters` wait for another lock
+/// there.
 ///
 /// # Errors
 /// [`CrowdError`].
 pub fn deadlocks(
     cluster: &mut Cluster,
-    circles: u32,
+    cycles: u32,
     waiters: u64,
 ) -> Result<Vec<Figure>, CrowdError> {
     let shards = cluster.wait_leaders()?.shards;
     let addresses: Vec<String> = cluster.addresses().iter().map(ToString::to_string).collect();
     let clients = [Client::connect(addresses.clone())?, Client::connect(addresses)?];
     let (here, there) = (name_in(0, shards, "crowd/a"), name_in(1 % shards, shards, "crowd/b"));
-    let over_shards = (0..circles).map(|_| break_circle(&clients, [&here, &there]));
+    let over_shards = (0..cycles).map(|_| break_cycle(&clients, [&here, &there]));
     let mut over_shards = over_shards.collect::<Result<Vec<f64>, _>>()?;
     let beside = name_in(0, shards, "crowd/c");
     let crowded = name_in(0, shards, "crowd/d");
     let held = clients[0].lock(&crowded).acquire().wait()?;
-    let line: Vec<_> =
+    let waits: Vec<_> =
         (0..waiters).map(|_| clients[0].lock(&crowded).wait(WAIT).acquire()).collect();
-    wait_for_line(&clients[1], &crowded, waiters)?;
+    await_waiters(&clients[1], &crowded, waiters)?;
     let (mut writes, mut within) = (Vec::new(), Vec::new());
-    for _ in 0..circles {
+    for _ in 0..cycles {
         writes.push(write(&clients[1], &here)?);
-        within.push(break_circle(&clients, [&here, &beside])?);
+        within.push(break_cycle(&clients, [&here, &beside])?);
     }
-    drop((line, held));
+    drop((waits, held));
     let write_p99 = percentile(&mut writes, 99.0);
     Ok(vec![
         Figure::of("deadlocks over two shards: p50, ms", percentile(&mut over_shards, 50.0)),
@@ -68,8 +69,9 @@ fn write(client: &Client, key: &str) -> Result<f64, CrowdError> {
     Ok(ms_since(since))
 }
 
-/// From the acquire that closes a circle until one of the two is refused, in milliseconds. The other one must get its lock.
-fn break_circle(clients: &[Client; 2], locks: [&str; 2]) -> Result<f64, CrowdError> {
+/// Creates a deadlock, and returns the milliseconds until its victim is refused. The other transaction must get its
+/// lock.
+fn break_cycle(clients: &[Client; 2], locks: [&str; 2]) -> Result<f64, CrowdError> {
     let transactions = clients.each_ref().map(Client::transaction);
     let acquire =
         |who: usize, lock: usize| transactions[who].lock(locks[lock]).wait(REFUSED_MAX).acquire();

@@ -1,6 +1,6 @@
-//! Ten million locks are held: what they take, how long a list of them is on its way, and what their leader's end costs.
+//! Measures ten million held locks: their memory, the time to list them, and a failover of their leader.
 
-use super::{ANSWER_MAX, CrowdError, Figure, TOGETHER, ask_all, grants, name_in, to_leader};
+use super::{ANSWER_MAX, CrowdError, Figure, PIPELINE_DEPTH, ask_all, grants, name_in, to_leader};
 use crate::cluster::Cluster;
 use crate::cluster::ask::Ask;
 use client::{Client, Config};
@@ -11,14 +11,14 @@ use wire::message::{LockAcquire, LockMode, SessionOpen};
 use wire::random::Random;
 use wire::{Call, limits};
 
-/// Threads that acquire them.
-const HANDS: usize = 4;
-/// How long their sessions live without a sign, in milliseconds: as long as anything here takes.
+/// The number of threads that acquire the locks.
+const WORKERS: usize = 4;
+/// The session TTL, in milliseconds. It outlasts the benchmark, which sends no heartbeats.
 const TTL_MS: u32 = limits::SESSION_TTL_MS_MAX;
-/// How long a node may take until it has all of them again.
+/// The time limit for a restarted node to recover all locks.
 const BACK_MAX: Duration = Duration::from_secs(300);
 
-/// Holds so many locks.
+/// Runs the benchmark with `locks` held locks.
 ///
 /// # Errors
 /// [`CrowdError`].
@@ -62,27 +62,27 @@ pub fn many(cluster: &mut Cluster, locks: u64) -> Result<Vec<Figure>, CrowdError
     ])
 }
 
-/// What a node has in memory, in bytes: the largest.
+/// Returns the largest memory use of any node, in bytes.
 fn memory(cluster: &Cluster) -> f64 {
-    let nodes = cluster.weights().into_iter().map(|weight| weight.rss_anon_bytes);
+    let nodes = cluster.usages().into_iter().map(|usage| usage.rss_anon_bytes);
     nodes.max().unwrap_or(0) as f64
 }
 
 fn acquire_all(cluster: &mut Cluster, shards: u32, locks: u64) -> Result<(), CrowdError> {
-    let (mut chance, mut hands) = (Random::new(2), Vec::new());
+    let (mut random, mut workers) = (Random::new(2), Vec::new());
     for shard in 0..shards {
-        let id: [u8; 16] = std::array::from_fn(|_| chance.u64(0..256) as u8);
-        hands.push((shard, id, to_leader(cluster, shard, &mut chance)?));
+        let id: [u8; 16] = std::array::from_fn(|_| random.u64(0..256) as u8);
+        workers.push((shard, id, to_leader(cluster, shard, &mut random)?));
     }
     let each = 1..locks / u64::from(shards) + 1;
-    let mut parts: Vec<Vec<_>> = (0..HANDS).map(|_| Vec::new()).collect();
-    hands.into_iter().enumerate().for_each(|(at, hand)| parts[at % HANDS].push(hand));
+    let mut parts: Vec<Vec<_>> = (0..WORKERS).map(|_| Vec::new()).collect();
+    workers.into_iter().enumerate().for_each(|(at, worker)| parts[at % WORKERS].push(worker));
     std::thread::scope(|scope| {
         let threads = parts.into_iter().map(|part| {
             let each = each.clone();
             scope.spawn(move || {
                 part.into_iter().try_for_each(|(shard, session, mut ask)| {
-                    acquire_in(&mut ask, (shard, shards), session, each.clone())
+                    acquire_in(&mut ask, shard, shards, session, each.clone())
                 })
             })
         });
@@ -93,18 +93,19 @@ fn acquire_all(cluster: &mut Cluster, shards: u32, locks: u64) -> Result<(), Cro
     })
 }
 
-/// One session acquires locks of one shard.
+/// Acquires locks in one shard with one session.
 fn acquire_in(
     ask: &mut Ask,
-    (shard, shards): (u32, u32),
+    shard: u32,
+    shards: u32,
     session: [u8; 16],
     sequences: Range<u64>,
 ) -> Result<(), CrowdError> {
     let open = SessionOpen { session, ttl_ms: TTL_MS };
     ask_all(ask, shard, std::iter::once(open.into()))?;
     let tag = name_in(shard, shards, "crowd");
-    for first in sequences.clone().step_by(TOGETHER as usize) {
-        let part = first..sequences.end.min(first + TOGETHER);
+    for first in sequences.clone().step_by(PIPELINE_DEPTH as usize) {
+        let part = first..sequences.end.min(first + PIPELINE_DEPTH);
         let names: Vec<String> = part.clone().map(|n| format!("{{{tag}}}/{n}")).collect();
         let locks = part.zip(&names).map(|(sequence, name)| {
             let call = Call { session, sequence, answered_below: first };
@@ -116,7 +117,7 @@ fn acquire_in(
     Ok(())
 }
 
-/// Kills a leader under writes to its shard. Gives the longest time without one, in milliseconds.
+/// Kills a leader during writes to its shard. Returns the longest gap between writes, in milliseconds.
 fn silence(
     cluster: &mut Cluster,
     client: &Client,

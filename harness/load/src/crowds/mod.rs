@@ -1,23 +1,24 @@
-//! Crowds: what becomes of latency and memory when very many want, hold or leave something at one moment.
+//! Benchmarks of latency and memory when very many clients wait for, hold or release something at once.
 //!
-//! | part | what it does |
+//! | part | what it measures |
 //! |---|---|
-//! | [`mod@line`] | ten thousand wait for one lock, and get it one after the other |
-//! | [`deadlocks`] | transactions wait for each other, over two shards and within one |
-//! | [`copies`] | a line is written of which a thousand agents have copies |
-//! | [`silence`] | ninety thousand sessions of one shard fall silent together |
-//! | [`many`] | ten million locks are held, listed, and outlive their leader |
-//! | [`backlog`] | ten million messages wait, far more than fit in memory; it has a command of its own |
-//! | [`restarts`] | all nodes are restarted under a client that writes; so has this |
-//! | [`mod@split`] | a large shard is split under a client that writes; and this |
-//! | [`watchers`] | a thousand streams of events and a scrape each second, beside locks; and this |
+//! | [`mod@wait_queue`] | ten thousand waiters get one lock in turn |
+//! | [`deadlocks`] | deadlock detection across two shards and within one |
+//! | [`near_caches`] | the write of a key that a thousand near caches hold |
+//! | [`silence`] | ninety thousand sessions of one shard expire together |
+//! | [`many`] | ten million locks are held, listed, and survive a failover |
+//! | [`backlog`] | ten million queued messages, far more than fit in memory |
+//! | [`restarts`] | a rolling restart during writes |
+//! | [`mod@split`] | the split of a large shard during writes |
+//! | [`watchers`] | lock latency with a thousand event streams and a scrape each second |
 //!
-//! Each part has a cluster of its own, so that none is slower for what another one left.
+//! The last four have their own commands. Each part gets a new cluster, so that the state of one does not slow the
+//! next.
 
 pub mod backlog;
-pub mod copies;
+pub mod near_caches;
 pub mod deadlocks;
-pub mod line;
+pub mod wait_queue;
 pub mod many;
 pub mod restarts;
 pub mod silence;
@@ -34,13 +35,13 @@ use wire::{Request, name};
 
 /// How long one answer may take.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
-/// Requests under way on a connection that sends them together.
-pub const TOGETHER: u64 = 128;
+/// The number of requests in flight on a pipelined connection.
+pub const PIPELINE_DEPTH: u64 = 128;
 
-/// Why there is no figure.
+/// The reason that a benchmark has no result.
 #[derive(Debug, thiserror::Error)]
 pub enum CrowdError {
-    /// The cluster.
+    /// The cluster failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     /// A node did not answer as it should.
@@ -49,27 +50,27 @@ pub enum CrowdError {
     /// The client's call failed.
     #[error(transparent)]
     Client(#[from] client::Error),
-    /// Something did not come to pass.
+    /// An expectation of the benchmark was not met.
     #[error("{0}")]
     Broken(String),
 }
 
-/// One figure, and how much it may be.
+/// A measured figure and its limit.
 #[derive(Clone, Debug, Serialize)]
 pub struct Figure {
-    /// What was measured, with its unit.
+    /// The figure's label, with its unit.
     pub what: String,
-    /// What it came to.
+    /// The measured value.
     pub is: f64,
-    /// What it is to be.
+    /// The limit for the value.
     pub limit: Limit,
 }
 
-/// What a figure is to be.
+/// The limit for a figure.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Limit {
-    /// Whatever it is.
+    /// No limit.
     None,
     /// No more than this.
     AtMost(f64),
@@ -83,17 +84,17 @@ impl Figure {
         Figure { what: what.into(), is, limit: Limit::None }
     }
 
-    /// One that is to be at most so much.
+    /// Creates a figure with an upper limit.
     pub fn at_most(what: &str, is: f64, most: f64) -> Figure {
         Figure { limit: Limit::AtMost(most), ..Figure::of(what, is) }
     }
 
-    /// One that is to be at least so much.
+    /// Creates a figure with a lower limit.
     pub fn at_least(what: &str, is: f64, least: f64) -> Figure {
         Figure { limit: Limit::AtLeast(least), ..Figure::of(what, is) }
     }
 
-    /// Whether it is as it is to be.
+    /// Returns true if the figure is within its limit.
     pub fn holds(&self) -> bool {
         match self.limit {
             Limit::None => true,
@@ -102,7 +103,7 @@ impl Figure {
         }
     }
 
-    /// One line.
+    /// Formats the figure as one line of output.
     pub fn line(&self) -> String {
         let limit = match self.limit {
             Limit::None => String::new(),
@@ -114,7 +115,7 @@ impl Figure {
     }
 }
 
-/// A value of which so many in a hundred are below.
+/// Sorts the values and returns the given percentile.
 pub fn percentile(of: &mut [f64], percent: f64) -> f64 {
     of.sort_by(f64::total_cmp);
     let last = of.len().saturating_sub(1);
@@ -135,15 +136,15 @@ fn name_in(shard: u32, shards: u32, prefix: &str) -> String {
 }
 
 /// A connection to the leader of a shard.
-fn to_leader(cluster: &mut Cluster, shard: u32, chance: &mut Random) -> Result<Ask, CrowdError> {
+fn to_leader(cluster: &mut Cluster, shard: u32, random: &mut Random) -> Result<Ask, CrowdError> {
     let topology = cluster.wait_leaders()?;
     let leader = topology.leader_of(shard).expect("it waited for the leaders");
     let address: SocketAddr = cluster.addresses()[leader as usize - 1];
-    let id = std::array::from_fn(|_| chance.u64(0..256) as u8);
+    let id = std::array::from_fn(|_| random.u64(0..256) as u8);
     Ok(Ask::connect(address, 0, id, ANSWER_MAX)?.0)
 }
 
-/// Sends requests together, so many at a time, and waits for their answers. One that is refused ends it.
+/// Sends requests in pipelined batches and waits for their replies. Stops at the first refusal.
 fn ask_all<'a>(
     ask: &mut Ask,
     shard: u32,
@@ -151,15 +152,15 @@ fn ask_all<'a>(
 ) -> Result<(), CrowdError> {
     let mut requests = requests.peekable();
     while requests.peek().is_some() {
-        let count = ask.tell_all(shard, requests.by_ref().take(TOGETHER as usize))?;
+        let count = ask.send_all(shard, requests.by_ref().take(PIPELINE_DEPTH as usize))?;
         for _ in 0..count {
-            ask.hear()?;
+            ask.receive()?;
         }
     }
     Ok(())
 }
 
-/// How many grants of locks a node has in all shards that it keeps.
+/// Returns the number of lock grants in all shards of a node.
 fn grants(cluster: &Cluster, node: u32) -> Option<u64> {
     fn sum(value: &serde_json::Value) -> u64 {
         match value {
@@ -179,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_figure_says_whether_it_is_as_it_is_to_be() {
+    fn a_figure_is_compared_with_its_limit() {
         assert!(
             Figure::at_most("ms", 9.0, 10.0).holds() && !Figure::at_most("ms", 11.0, 10.0).holds()
         );

@@ -1,4 +1,4 @@
-//! A rolling restart, as a client sees it that writes at a steady rate whatever comes back, and holds a lock in each shard.
+//! Measures a rolling restart from a client that writes in an open loop and holds a lock in each shard.
 //!
 //! Each node is stopped with SIGTERM and started again. The next one follows as soon as `/readyz` allows it.
 
@@ -9,21 +9,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-/// From one write to the next, over all shards.
+/// The interval between writes, over all shards.
 const WRITE_EVERY: Duration = Duration::from_millis(1);
-/// How long it writes before the first restart, and after the last.
+/// The duration of the writes before the first restart, and after the last.
 const QUIET: Duration = Duration::from_millis(500);
 
-/// What a restart is held to.
+/// The limits that a rolling restart must meet.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
-    /// Of each write.
+pub struct RestartLimits {
+    /// The deadline of each write.
     pub deadline: Duration,
-    /// From one acknowledged write of a shard to its next, in milliseconds.
+    /// The longest allowed gap between two acknowledged writes of a shard, in milliseconds.
     pub gap_ms: f64,
 }
 
-/// What came of one shard's writes.
+/// The results of one shard's writes.
 #[derive(Default)]
 pub(super) struct Writes {
     done: u32,
@@ -35,13 +35,13 @@ pub(super) struct Writes {
 ///
 /// # Errors
 /// [`CrowdError`].
-pub fn restarts(cluster: &mut Cluster, patience: Patience) -> Result<Vec<Figure>, CrowdError> {
+pub fn restarts(cluster: &mut Cluster, limits: RestartLimits) -> Result<Vec<Figure>, CrowdError> {
     let shards = cluster.wait_leaders()?.shards;
     let config = Config::new(cluster.addresses().iter().map(ToString::to_string));
     let (patient, client) =
-        (config.clone().connect()?, config.deadline(patience.deadline).connect()?);
+        (config.clone().connect()?, config.deadline(limits.deadline).connect()?);
     let names: Vec<_> = (0..shards).map(|shard| name_in(shard, shards, "restarts")).collect();
-    // A cluster that was just born takes a moment to reach its level.
+    // A new cluster takes a moment to reach its feature level.
     names.iter().try_for_each(|it| patient.lock(it).acquire().wait()?.release().wait())?;
     let guards: Vec<_> =
         names.iter().map(|it| client.lock(it).acquire().wait()).collect::<Result<_, _>>()?;
@@ -52,7 +52,7 @@ pub fn restarts(cluster: &mut Cluster, patience: Patience) -> Result<Vec<Figure>
             .map(|it| scope.spawn(|| write(&client, it, WRITE_EVERY * shards, &over)))
             .collect();
         sleep(QUIET);
-        let took_ms = roll(cluster);
+        let took_ms = restart_each(cluster);
         sleep(QUIET);
         over.store(true, Ordering::Relaxed);
         (
@@ -75,14 +75,14 @@ pub fn restarts(cluster: &mut Cluster, patience: Patience) -> Result<Vec<Figure>
         Figure::at_most(
             "  longest gap in a shard's writes, ms",
             writes.iter().map(|it| it.gap_ms).fold(0.0, f64::max),
-            patience.gap_ms,
+            limits.gap_ms,
         ),
         Figure::at_most("  locks that were lost", lost as f64, 0.0),
     ])
 }
 
-/// Gives the milliseconds that it took.
-fn roll(cluster: &mut Cluster) -> Result<f64, CrowdError> {
+/// Restarts the nodes one by one. Returns the elapsed milliseconds.
+fn restart_each(cluster: &mut Cluster) -> Result<f64, CrowdError> {
     let begun = Instant::now();
     for node in (1..).take(cluster.nodes().len()) {
         if !cluster.stop_node(node)?.is_some_and(|status| status.success()) {
@@ -93,7 +93,8 @@ fn roll(cluster: &mut Cluster) -> Result<f64, CrowdError> {
     Ok(ms_since(begun))
 }
 
-/// Answers are taken in the order of their writes: one that is passed by others counts as a gap too.
+/// Writes at a fixed rate until `over` is set. Replies are awaited in order, so a write that later ones overtake also
+/// counts as a gap.
 pub(super) fn write(client: &Client, key: &str, every: Duration, over: &AtomicBool) -> Writes {
     let ((begun, calls), mut last, mut writes) =
         (std::sync::mpsc::channel(), Instant::now(), Writes::default());

@@ -1,4 +1,5 @@
-//! Very many sessions of one shard fall silent together. All of them end soon after their time, and others hardly notice.
+//! Measures the expiry of very many sessions in one shard. All must end soon after their TTL, with little effect on
+//! other clients.
 
 use super::{CrowdError, Figure, ask_all, grants, name_in, percentile, to_leader};
 use crate::cluster::Cluster;
@@ -11,14 +12,14 @@ use wire::Call;
 use wire::message::{LockAcquire, LockMode, SessionOpen};
 use wire::random::Random;
 
-/// How long the sessions live without a sign, in milliseconds.
+/// The session TTL, in milliseconds.
 const TTL_MS: u32 = 10_000;
-/// Between two looks at how many are left.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Connections that open them.
+/// The interval for polling the number of remaining locks.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of connections that open the sessions.
 const OPENERS: usize = 4;
 
-/// Has so many sessions fall silent, each with a lock, and writes to their shard until all have ended.
+/// Abandons `sessions` sessions, each holding a lock, and writes to their shard until all have expired.
 ///
 /// # Errors
 /// [`CrowdError`].
@@ -28,17 +29,17 @@ pub fn silence(cluster: &mut Cluster, sessions: usize) -> Result<Vec<Figure>, Cr
     let client = Client::connect(addresses)?;
     let own = name_in(0, shards, "crowd/silence");
     client.cache().put(&own, "written").wait()?;
-    let mut chance = Random::new(1);
+    let mut random = Random::new(1);
     let mut openers = Vec::new();
     for _ in 0..OPENERS {
-        openers.push((to_leader(cluster, 0, &mut chance)?, chance.fork()));
+        openers.push((to_leader(cluster, 0, &mut random)?, random.fork()));
     }
     let (tag, each) = (name_in(0, shards, "crowd"), sessions / OPENERS);
     std::thread::scope(|scope| {
-        let open = openers.into_iter().enumerate().map(|(opener, (mut ask, mut chance))| {
+        let open = openers.into_iter().enumerate().map(|(opener, (mut ask, mut random))| {
             let tag = &tag;
             scope.spawn(move || {
-                open_sessions(&mut ask, tag, opener * each..(opener + 1) * each, &mut chance)
+                open_sessions(&mut ask, tag, opener * each..(opener + 1) * each, &mut random)
             })
         });
         let open: Vec<_> = open.collect();
@@ -73,15 +74,15 @@ pub fn silence(cluster: &mut Cluster, sessions: usize) -> Result<Vec<Figure>, Cr
     ])
 }
 
-/// Opens sessions, each of which takes a lock and is not heard of again.
+/// Opens sessions that each acquire a lock and never send a heartbeat.
 fn open_sessions(
     ask: &mut Ask,
     tag: &str,
     numbers: std::ops::Range<usize>,
-    chance: &mut Random,
+    random: &mut Random,
 ) -> Result<(), CrowdError> {
     let ids: Vec<[u8; 16]> =
-        numbers.clone().map(|_| std::array::from_fn(|_| chance.u64(0..256) as u8)).collect();
+        numbers.clone().map(|_| std::array::from_fn(|_| random.u64(0..256) as u8)).collect();
     ask_all(ask, 0, ids.iter().map(|id| SessionOpen { session: *id, ttl_ms: TTL_MS }.into()))?;
     let names: Vec<String> = numbers.map(|number| format!("{{{tag}}}/{number}")).collect();
     let locks = ids.iter().zip(&names).map(|(session, name)| {
@@ -103,7 +104,7 @@ fn write_until(client: &Client, name: &str, over: &AtomicBool) -> Result<Vec<f64
     Ok(took)
 }
 
-/// Waits until the node that leads their shard has none of their locks: each of them had one.
+/// Waits until the shard's leader has no grants, which means that all the sessions have expired.
 fn wait_until_ended(cluster: &Cluster) -> Result<Instant, CrowdError> {
     let until = Instant::now() + Duration::from_millis(10 * u64::from(TTL_MS));
     let leader = cluster.leader_of(0).unwrap_or(1);
@@ -111,7 +112,7 @@ fn wait_until_ended(cluster: &Cluster) -> Result<Instant, CrowdError> {
         if grants(cluster, leader) == Some(0) {
             return Ok(Instant::now());
         }
-        sleep(LOOK_EVERY);
+        sleep(POLL_INTERVAL);
     }
     Err(CrowdError::Broken("sessions that fell silent lived ten times their time".into()))
 }

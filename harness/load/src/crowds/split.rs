@@ -4,7 +4,7 @@
 //! only shards 2 and 3 count as the other shards.
 
 use super::restarts::write;
-use super::{ANSWER_MAX, CrowdError, Figure, TOGETHER, ms_since, name_in, percentile};
+use super::{ANSWER_MAX, CrowdError, Figure, PIPELINE_DEPTH, ms_since, name_in, percentile};
 use crate::cluster::Cluster;
 use client::Client;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +19,7 @@ const WRITE_EVERY: Duration = Duration::from_millis(2);
 /// The time for which writes run before and after a failover, and without any event.
 const QUIET: Duration = Duration::from_secs(1);
 /// The time after a restart within which leadership returns to its preferred node.
-const SETTLE: Duration = Duration::from_secs(7);
+const REBALANCE_TIME: Duration = Duration::from_secs(7);
 /// A shorter gap in writes is no pause, as in a rolling restart. Nor is one of up to twice the longest gap without a split.
 const PAUSE_MS_MIN: f64 = 50.0;
 const FAILOVERS: usize = 5;
@@ -39,13 +39,13 @@ pub struct State {
 /// # Errors
 /// [`CrowdError`].
 pub fn split(cluster: &mut Cluster, state: State) -> Result<Vec<Figure>, CrowdError> {
-    cluster.wait_level(engine::level::Level::GROWTH.0)?;
+    cluster.wait_level(engine::level::Level::SCALING.0)?;
     let client = cluster.servers().config().deadline(ANSWER_MAX).connect()?;
     let keys = [0, SHARDS, 2, 3].map(|shard| name_in(shard, 2 * SHARDS, "split/probe"));
     let failovers = (0..FAILOVERS).map(|_| failover_ms(cluster, &client, &keys[0]));
     let failover = percentile(&mut failovers.collect::<Result<Vec<_>, _>>()?, 50.0);
     let entries = fill(&client, state)?;
-    sleep(SETTLE);
+    sleep(REBALANCE_TIME);
     let (quiet, ()) = gaps_ms(&client, &keys, || {
         sleep(5 * QUIET);
         Ok(())
@@ -96,7 +96,7 @@ fn fill(client: &Client, state: State) -> Result<u64, CrowdError> {
         keys.filter(|key| layout.shard(key.as_bytes()) == 0).take(count as usize).peekable();
     let value = vec![7; state.value_bytes as usize];
     while keys.peek().is_some() {
-        let puts = keys.by_ref().take(TOGETHER as usize);
+        let puts = keys.by_ref().take(PIPELINE_DEPTH as usize);
         let puts: Vec<_> = puts.map(|key| client.cache().put(key, value.clone()).send()).collect();
         puts.into_iter().try_for_each(|put| put.wait().map(drop))?;
     }

@@ -1,4 +1,5 @@
-//! What those who watch over HTTP cost a lock: a thousand streams of events, and a scrape of each node each second.
+//! Measures the effect of HTTP monitoring on lock latency: a thousand event streams, and a scrape of each node every
+//! second.
 //!
 //! `locks` runs at 64 x 1 in pairs of rounds, with watchers and without, in changing order. The figure is the median of the pairs' ratios.
 
@@ -16,32 +17,34 @@ const STREAMS: usize = 1_000;
 const PAIRS: u64 = 21;
 const ROUND: Duration = Duration::from_secs(2);
 const SCRAPE_EVERY: Duration = Duration::from_secs(1);
-/// What the p99 may be with watchers, of that without, in percent.
+/// The limit for the p99 with watchers, as a percentage of the p99 without.
 const P99_PERCENT_MAX: f64 = 103.0;
 
-/// Measures it.
+/// Runs the benchmark.
 ///
 /// # Errors
 /// [`CrowdError`].
 pub fn watchers(cluster: &Cluster) -> Result<Vec<Figure>, CrowdError> {
     let mut pairs = Vec::new();
     for pair in 0..PAIRS {
-        let (alone, beside) = match pair % 2 {
+        let (baseline, monitored) = match pair % 2 {
             0 => (locks(cluster, 2 * pair)?, watched(cluster, 2 * pair + 1)?),
             _ => {
-                let beside = watched(cluster, 2 * pair)?;
-                (locks(cluster, 2 * pair + 1)?, beside)
+                let monitored = watched(cluster, 2 * pair)?;
+                (locks(cluster, 2 * pair + 1)?, monitored)
             }
         };
-        pairs.push((alone, beside));
+        pairs.push((baseline, monitored));
     }
     let sorted = |of: fn(&(Round, Round)) -> f64| {
         let mut all: Vec<f64> = pairs.iter().map(of).collect();
         all.sort_by(f64::total_cmp);
         all
     };
-    let (middle, p99s) =
-        (pairs.len() / 2, sorted(|(alone, beside)| 100.0 * beside.p99_us / alone.p99_us));
+    let (middle, p99s) = (
+        pairs.len() / 2,
+        sorted(|(baseline, monitored)| 100.0 * monitored.p99_us / baseline.p99_us),
+    );
     Ok(vec![
         Figure::of("p99 of locks alone, us", sorted(|it| it.0.p99_us)[middle]),
         Figure::of("p99 of locks beside watchers, us", sorted(|it| it.1.p99_us)[middle]),
@@ -70,11 +73,11 @@ fn locks(cluster: &Cluster, seed: u64) -> Result<Round, CrowdError> {
         payload_bytes: PAYLOAD_BYTES,
         keys: 1,
         names: CONTENDED_NAMES,
-        owners: Owners::Alone,
+        owners: Owners::SingleLock,
         rate: None,
         cpus: Vec::new(),
         seed,
-        patience: Default::default(),
+        timeouts: Default::default(),
     };
     let report = load::run(&config, &cluster.addresses(), &mut |_| Go::On).map_err(broken)?;
     if report.violations.total + report.record.errors_total() > 0 {

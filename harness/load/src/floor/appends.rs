@@ -6,18 +6,18 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// What the appenders reached.
+/// The results of the appenders.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Appends {
     /// Appends a second of one appender, on average.
     pub per_s: f64,
-    /// The median of an append, in microseconds.
+    /// The median latency of an append, in microseconds.
     pub p50_us: f64,
-    /// Nearly the slowest, in microseconds.
+    /// The p99 latency of an append, in microseconds.
     pub p99_us: f64,
 }
 
-/// `count` appenders write `bytes` bytes each time, after a `pause` and beside each other, for `length`.
+/// Runs `count` concurrent appenders for `length`. Each append writes `bytes` bytes after a `pause`.
 ///
 /// # Errors
 /// When a ring or the disk fails.

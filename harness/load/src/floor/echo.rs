@@ -1,4 +1,4 @@
-//! The loopback echo: one thread answers, one asks, each on a ring of its own.
+//! A loopback echo between a client thread and a server thread, each with its own ring.
 
 use hdrhistogram::Histogram;
 use node::bench::streams::{Event, Streams};
@@ -9,32 +9,32 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// The longest wait of a turn.
-const TURN_MAX: Duration = Duration::from_millis(20);
+/// The longest wait of one loop iteration.
+const WAIT_MAX: Duration = Duration::from_millis(20);
 
-/// The longest latency that is told apart, in nanoseconds.
+/// The upper bound of the latency histogram, in nanoseconds.
 const LATENCY_NS_MAX: u64 = 60_000_000_000;
 
-/// What to echo.
+/// The parameters of an echo measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct EchoConfig {
     /// Connections.
     pub connections: usize,
-    /// Requests under way on each.
+    /// The number of requests in flight per connection.
     pub depth: usize,
     /// Bytes of a request.
     pub request_bytes: usize,
     /// Bytes of a reply.
     pub reply_bytes: usize,
-    /// How long who asks sleeps before it asks again.
+    /// The client's pause before each request.
     pub pause: Duration,
-    /// How long before the measuring.
+    /// The duration of the warm-up.
     pub warmup: Duration,
-    /// How long is measured.
+    /// The duration of the measurement.
     pub length: Duration,
 }
 
-/// What an echo reached.
+/// The results of an echo measurement.
 #[derive(Clone, Debug)]
 pub struct Echo {
     /// Replies a second.
@@ -86,7 +86,7 @@ fn answer(config: &EchoConfig, sockets: Vec<TcpStream>, end: &AtomicBool) -> io:
         streams.attach(slot, socket.into())?;
     }
     while !end.load(Ordering::Relaxed) {
-        streams.turn(Park::Watch, TURN_MAX, |slot, event| match event {
+        streams.poll(Park::Watch, WAIT_MAX, |slot, event| match event {
             Event::Received(bytes) => {
                 arrived[slot] += bytes.len();
                 while arrived[slot] >= config.request_bytes {
@@ -135,7 +135,7 @@ fn ask(config: &EchoConfig, sockets: Vec<TcpStream>) -> io::Result<Echo> {
         }
         let mut now = None;
         let measuring = begun.elapsed() >= config.warmup;
-        streams.turn(Park::Watch, TURN_MAX, |slot, event| match event {
+        streams.poll(Park::Watch, WAIT_MAX, |slot, event| match event {
             Event::Received(bytes) => {
                 let now = *now.get_or_insert_with(Instant::now);
                 arrived[slot] += bytes.len();

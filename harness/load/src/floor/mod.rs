@@ -1,24 +1,26 @@
-//! What physics allows: the loopback echo and the durable append, measured in the same run.
+//! The floor: the best latency and rate that the hardware allows, from a loopback echo and a durable append in the same
+//! run.
 //!
 //! # How it works
 //!
-//! - **Echo** ([`echo`]): frames of the scenario's own sizes to a thread that only answers, over the ring
-//!   code that the server and the generator use. Its rate is taken at the scenario's connections and
-//!   depth, its p50 at one connection and depth one: alone.
-//! - **Append** ([`appends`]): as many appenders as nodes, at once, on the nodes' disk, each by the
-//!   journal's own writer. Its p50 is that of one record. Its rate is that of appends as large as a
-//!   sync can ever be: one record of every request that can be under way.
+//! - **Echo** ([`echo`]): frames of the scenario's sizes go to a thread that only replies, through the ring code of the
+//!   server and the generator. The rate is measured with the scenario's connections and depth, and the p50 with one
+//!   request at a time.
+//! - **Append** ([`appends`]): one appender per node writes to the nodes' disk concurrently, with the real WAL writer.
+//!   The p50 is that of one record. The rate is that of the largest possible sync: one record for every request in
+//!   flight.
 //!
-//! A write goes to the leader, from there to a follower, and onto a disk: its floor p50 is echo +
-//! (echo + append), its floor rate the smaller of the two rates. A read's floor is the echo.
+//! A write goes to the leader, then to a follower, then to a disk. So its floor p50 is echo + (echo + append), and its
+//! floor rate is the smaller of the two rates. A read's floor is the echo.
 //!
-//! Where a scenario pauses, processors and the disk fall asleep in between. Its floor p50 is taken a second time, with such pauses.
-//! That one explains, as the machine's [`stalls`] do; targets go by the first.
+//! If a scenario pauses between requests, the CPUs and the disk enter sleep states, so its floor p50 is also measured
+//! with such pauses. That figure and the host's [`stalls`] only help to explain results. Ratios use the floor without
+//! pauses.
 //!
 //! # Left out
 //!
-//! The nodes' own CPU: on a machine with fewer CPUs than threads the echo has two busy threads and
-//! the cluster four, so the floor is lower than what three nodes could reach here.
+//! The nodes' CPU time. The echo has two busy threads and the cluster four, so three nodes cannot reach the floor on a
+//! host with fewer CPUs than that.
 
 pub mod appends;
 pub mod echo;
@@ -41,42 +43,42 @@ use wire::message::{
 };
 use wire::queues::{Body, Receipt};
 
-/// Bytes of a name, about.
+/// The approximate length of a name.
 const NAME_BYTES: usize = 20;
 /// Sizes are rounded up to this, so that scenarios share measurements.
 const ROUND_BYTES: usize = 64;
 
-/// What physics allows a scenario.
+/// The best rate and latency that the hardware allows for a scenario.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct Floor {
     /// Operations a second, at most.
     pub ops_per_s: f64,
-    /// The median of one alone, at least, in microseconds.
+    /// The lowest possible median latency with one request at a time, in microseconds.
     pub p50_us: f64,
     /// Echoes a second at the scenario's connections and depth.
     pub echo_ops_per_s: f64,
-    /// The median of one echo alone, in microseconds.
+    /// The median latency of an echo with one request at a time, in microseconds.
     pub echo_p50_us: f64,
     /// Records a second that each node's disk takes; 0 where nothing is written.
     pub append_ops_per_s: f64,
     /// The median of one append while all nodes append, in microseconds; 0 where nothing is written.
     pub append_p50_us: f64,
-    /// The median of one alone after a pause, at least, in microseconds; where the scenario pauses.
+    /// Like `p50_us`, with a pause before each request. Set only for a scenario that pauses.
     pub rested_p50_us: Option<f64>,
 }
 
 /// The largest append, in bytes: an appender's segment.
 const APPEND_BYTES_MAX: usize = 16 << 20;
-/// An append of a node under load, about.
+/// The approximate size of a node's append under load.
 const APPEND_BYTES_BUSY: usize = 64 << 10;
 
-/// Measures floors, each thing once.
+/// Measures floors, and caches each measurement.
 pub struct FloorMeter {
     /// Where the appenders write: a directory on the nodes' disk.
     pub dir: PathBuf,
-    /// How many append at once.
+    /// The number of concurrent appenders.
     pub nodes: u32,
-    /// How they write.
+    /// The kind of WAL writer.
     pub writer: Writer,
     /// How long each measurement takes.
     pub length: Duration,
@@ -85,7 +87,7 @@ pub struct FloorMeter {
 }
 
 impl FloorMeter {
-    /// Nothing measured yet.
+    /// Creates a meter with no measurements.
     pub fn new(dir: PathBuf, nodes: u32, writer: Writer, length: Duration) -> FloorMeter {
         FloorMeter { dir, nodes, writer, length, echoes: BTreeMap::new(), appends: BTreeMap::new() }
     }
@@ -108,9 +110,9 @@ impl FloorMeter {
         depth: usize,
         payload_bytes: usize,
     ) -> io::Result<Floor> {
-        let sizes = frame_bytes(scenario, payload_bytes);
-        let rate = self.echo(connections, depth, sizes)?.ops_per_s;
-        let p50_us = self.echo(1, 1, sizes)?.p50_us;
+        let (request_bytes, reply_bytes) = frame_bytes(scenario, payload_bytes);
+        let rate = self.echo(connections, depth, request_bytes, reply_bytes)?.ops_per_s;
+        let p50_us = self.echo(1, 1, request_bytes, reply_bytes)?.p50_us;
         let mut floor = Floor {
             ops_per_s: rate,
             p50_us,
@@ -121,21 +123,21 @@ impl FloorMeter {
             rested_p50_us: None,
         };
         if !scenario.only_reads() {
-            let at_once = (connections * depth).min(APPEND_BYTES_MAX / sizes.0);
-            let one = self.append(sizes.0)?.p50_us;
-            let many = self.append(sizes.0 * at_once)?.per_s * at_once as f64;
+            let at_once = (connections * depth).min(APPEND_BYTES_MAX / request_bytes);
+            let one = self.append(request_bytes)?.p50_us;
+            let many = self.append(request_bytes * at_once)?.per_s * at_once as f64;
             floor.append_ops_per_s = many;
             floor.append_p50_us = one;
             floor.ops_per_s = rate.min(many);
             floor.p50_us = p50_us + (p50_us + one);
         }
         if scenario == Scenario::QueuePushDelivery {
-            floor.rested_p50_us = Some(self.rested(sizes)?);
+            floor.rested_p50_us = Some(self.p50_after_pauses(request_bytes, reply_bytes)?);
         }
         Ok(floor)
     }
 
-    /// How the machine stands still while so many processors are busy, and all nodes append.
+    /// Measures the host's stalls while `processors` CPUs are busy and all appenders write.
     ///
     /// # Errors
     /// When the ring or the disk fails.
@@ -143,12 +145,12 @@ impl FloorMeter {
         let (FloorMeter { dir, nodes, writer, length, .. }, begun) = (self, Instant::now());
         let append =
             || appends::measure(dir, *nodes, *writer, APPEND_BYTES_BUSY, Duration::ZERO, *length);
-        let (appended, stalls) = stalls::beside(processors, || begun.elapsed(), append);
+        let (appended, stalls) = stalls::measure_during(processors, || begun.elapsed(), append);
         appended.map(|_| stalls)
     }
 
     /// The floor p50 of a write, with a pause before each of its parts.
-    fn rested(&self, (request_bytes, reply_bytes): (usize, usize)) -> io::Result<f64> {
+    fn p50_after_pauses(&self, request_bytes: usize, reply_bytes: usize) -> io::Result<f64> {
         let (connections, depth, pause) = (1, 1, DELIVERY_PAUSE);
         let (warmup, length) = (Duration::ZERO, self.length);
         let config =
@@ -159,7 +161,7 @@ impl FloorMeter {
         Ok(echo_us + (echo_us + append.p50_us))
     }
 
-    /// The echo at a shape, with all its latencies.
+    /// Measures the echo for these connections, depth and frame sizes.
     ///
     /// # Errors
     /// When the ring fails.
@@ -167,7 +169,8 @@ impl FloorMeter {
         &mut self,
         connections: usize,
         depth: usize,
-        (request_bytes, reply_bytes): (usize, usize),
+        request_bytes: usize,
+        reply_bytes: usize,
     ) -> io::Result<&Echo> {
         let key = (connections, depth, request_bytes, reply_bytes);
         if !self.echoes.contains_key(&key) {
@@ -207,7 +210,7 @@ impl FloorMeter {
 
 impl Drop for FloorMeter {
     fn drop(&mut self) {
-        // Nothing depends on its being gone. The directory above goes when nothing else is in it.
+        // Cleanup is best effort. The parent directory is removed only if it is empty.
         let _ = std::fs::remove_dir_all(&self.dir);
         let _ = self.dir.parent().map(std::fs::remove_dir);
     }
@@ -216,7 +219,7 @@ impl Drop for FloorMeter {
 /// The mean bytes of a scenario's requests and replies, rounded up.
 pub fn frame_bytes(scenario: Scenario, payload_bytes: usize) -> (usize, usize) {
     use Step::{Ack, Acquire, AcquirePermit, AcquireShared, Get, Pop, Push, Put, Release};
-    let together = [Step::Send, Step::Receive, Step::Settle];
+    let together = [Step::Send, Step::Receive, Step::AckBatch];
     let rows = |bytes: usize| scenario.sends().unwrap_or(0) as usize * bytes;
     let (bodies, receipts) = (rows(Body::FIXED + payload_bytes), rows(Receipt::BYTES));
     let steps: &[Step] = match scenario {
@@ -243,7 +246,7 @@ pub fn frame_bytes(scenario: Scenario, payload_bytes: usize) -> (usize, usize) {
         Ack => (QueueAck::FIXED + NAME_BYTES, Done::FIXED),
         Step::Send => (QueueSend::FIXED + NAME_BYTES + bodies, QueueRows::FIXED + receipts),
         Step::Receive => (QueueReceive::FIXED + NAME_BYTES, QueueRows::FIXED + bodies),
-        Step::Settle => (QueueSettle::FIXED + NAME_BYTES + receipts, QueueRows::FIXED + receipts),
+        Step::AckBatch => (QueueSettle::FIXED + NAME_BYTES + receipts, QueueRows::FIXED + receipts),
         Put => (CachePut::FIXED + NAME_BYTES + payload_bytes, Done::FIXED),
         Get => (CacheGet::FIXED + NAME_BYTES, Value::FIXED + payload_bytes),
     };

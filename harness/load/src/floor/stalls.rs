@@ -1,4 +1,4 @@
-//! Whether the machine stands still under load.
+//! Detects stalls of the whole host under load.
 //!
 //! A quota of processor time, a container's or a hypervisor's, stops everything for the rest of its period once it is spent.
 //! A virtual disk may be paid from the same quota. Every request that is under way then waits as long.
@@ -9,20 +9,20 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The shortest stall. A scheduler's slice is shorter.
+/// The shortest gap that counts as a stall. It is longer than a scheduler time slice.
 const STALL_MIN: Duration = Duration::from_millis(8);
 
-/// How a machine stood still.
+/// The stalls that were observed on a host.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stalls {
-    /// How long it was watched.
+    /// The duration of the observation.
     pub length: Duration,
     /// How long each stall took.
     pub each: Vec<Duration>,
 }
 
-/// Keeps so many processors busy while `work` is done, and says how they stood still. `clock` begins at zero.
-pub fn beside<T: Send>(
+/// Keeps `processors` CPUs busy while `work` runs, and returns their stalls. `clock` starts at zero.
+pub fn measure_during<T: Send>(
     processors: usize,
     clock: impl Fn() -> Duration + Sync,
     work: impl FnOnce() -> T + Send,
@@ -81,7 +81,7 @@ mod tests {
                 std::thread::yield_now();
             }
         };
-        let (_, stalls) = beside(1, clock, || [1, 20, 7, 7, 9].map(pass));
+        let (_, stalls) = measure_during(1, clock, || [1, 20, 7, 7, 9].map(pass));
         assert_eq!(stalls.each, [20, 9].map(Duration::from_millis));
         assert!(stalls.to_string().contains("29 of 44 ms (stalls: 2, the longest 20 ms)"));
     }

@@ -3,7 +3,7 @@
 //! When the leader is busy or gone, all of them are sent again under the same sequences.
 
 use super::SessionId;
-use super::parcels::{ack, receive};
+use super::batches::{ack, receive};
 use super::router::{leader, topology};
 use crate::cluster::Servers;
 use crate::cluster::ask::{Ask, AskError};
@@ -13,12 +13,12 @@ use wire::message::{QueueReceive, QueueRows, QueueSend, SessionClose, SessionOpe
 use wire::queues::{Envelope, Fill, Receipt, Row};
 use wire::{Call, Code, Request};
 
-/// How long requests are tried.
+/// The time limit for a request, including its retries.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
-/// Between two tries.
-const TRY_EVERY: Duration = Duration::from_millis(20);
-/// Refusals that a later try may make good.
-const PASSING: [Code; 6] = [
+/// The pause between attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The error codes that are worth a retry.
+const RETRYABLE: [Code; 6] = [
     Code::NotLeader,
     Code::Stopping,
     Code::Busy,
@@ -39,12 +39,12 @@ pub struct Bulk {
 }
 
 impl Bulk {
-    /// It connects with its first request.
+    /// Creates the session, which connects at its first request.
     pub fn new(servers: &Servers, shard: u32, session: SessionId) -> Bulk {
         Bulk { servers: servers.clone(), shard, session, sequence_next: 1, ask: None, retries: 0 }
     }
 
-    /// Sends rows of drafts.
+    /// Sends the messages that are encoded in `drafts`.
     ///
     /// # Errors
     /// [`AskError`], also when one of them is not queued.
@@ -54,7 +54,8 @@ impl Bulk {
         self.all_done(&answers)
     }
 
-    /// Receives so many times at once, shows each message, and acknowledges all. Gives how many there were.
+    /// Makes `receives` concurrent receives, passes each message to `show`, and acks them all. Returns the number of
+    /// messages.
     ///
     /// # Errors
     /// [`AskError`], also when an acknowledgement is refused.
@@ -83,7 +84,8 @@ impl Bulk {
         self.all_done(&answers).map(|()| (receipts.len() / Receipt::BYTES) as u64)
     }
 
-    /// Makes so many calls together. Gives their answers in any order; an empty queue gives none.
+    /// Makes `count` pipelined calls, and returns their replies in any order. Replies that report an empty queue are
+    /// omitted.
     ///
     /// # Errors
     /// [`AskError`].
@@ -98,14 +100,16 @@ impl Bulk {
         loop {
             let tried = self.try_once((0..count).map(|at| request(at, call(at))));
             let passes = match &tried {
-                Err(AskError::Refused { code, .. }) => code.is_some_and(|it| PASSING.contains(&it)),
+                Err(AskError::Refused { code, .. }) => {
+                    code.is_some_and(|it| RETRYABLE.contains(&it))
+                }
                 other => other.is_err(),
             };
             if !passes || since.elapsed() > ANSWER_MAX {
                 return tried;
             }
             self.retries += 1;
-            std::thread::sleep(TRY_EVERY);
+            std::thread::sleep(RETRY_INTERVAL);
         }
     }
 
@@ -115,8 +119,8 @@ impl Bulk {
     ) -> Result<Vec<Vec<u8>>, AskError> {
         let mut ask = self.ask.take().map_or_else(|| self.connect(), Ok)?;
         let mut answers = Vec::new();
-        for _ in 0..ask.tell_all(self.shard, requests)? {
-            match ask.hear() {
+        for _ in 0..ask.send_all(self.shard, requests)? {
+            match ask.receive() {
                 Err(AskError::Refused { code: Some(Code::QueueEmpty), .. }) => {}
                 heard => answers.push(heard?.1),
             }
@@ -147,14 +151,14 @@ impl Bulk {
     }
 
     fn nonsense(&self, what: impl std::fmt::Display) -> AskError {
-        AskError::Nonsense { address: self.servers.addresses[0], what: what.to_string() }
+        AskError::Unexpected { address: self.servers.addresses[0], what: what.to_string() }
     }
 }
 
 impl Drop for Bulk {
     fn drop(&mut self) {
         let (Some(ask), session) = (&mut self.ask, self.session) else { return };
-        // Else it ends by itself.
+        // If this fails, the session ends when its TTL expires.
         let _ =
             ask.call(SessionClose::KIND, self.shard, |out| SessionClose { session }.encode(out));
     }

@@ -1,14 +1,14 @@
 //! The generator's state: connections, sessions, slots, and the requests that they make.
 
+use super::batches::Batch;
+use super::dataset::Dataset;
 use super::keys::Keys;
-use super::lines::Lines;
-use super::locks::{self, Together};
+use super::locks::{self, LockSet};
 use super::names::Names;
-use super::parcels::Parcel;
 use super::record::Record;
-use super::slot::{Material, Slot, State, encode};
+use super::slot::{RequestInputs, Slot, State, encode};
 use super::{Access, LoadConfig, Owners, SessionId};
-use crate::checks::{CacheCheck, CircleCheck, LockCheck, QueueCheck, Violations};
+use crate::checks::{CacheCheck, CycleCheck, LockCheck, QueueCheck, Violations};
 use crate::scenario::{Scenario, Step};
 use client::core::Window;
 use std::collections::VecDeque;
@@ -16,25 +16,25 @@ use wire::Call;
 use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 use wire::random::Random;
 
-/// Room for messages before the check's table grows.
+/// The initial capacity of the queue checker.
 const MESSAGES_EXPECTED: usize = 4 << 20;
-/// Requests under way on all connections together while lines are written beforehand.
+/// The number of requests in flight, over all connections, while keys are preloaded.
 const FILL_SLOTS: usize = 512;
-/// Of them on one connection, at most.
+/// The maximum number of requests in flight per connection while keys are preloaded.
 const FILL_DEPTH_MAX: usize = 64;
 /// The sizes of a session's windows.
 const WINDOW_SIZES: [u64; 2] = [WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX];
 
-/// Where the load is.
+/// The phase of a load.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
-    /// Lines are written.
+    /// The keys are preloaded.
     Fill,
     /// The load runs and is not measured.
     Warm,
     /// The load is measured.
     Measure,
-    /// No slot begins anew; those that hold something give it back.
+    /// No slot starts a new cycle. Slots release the locks and messages that they hold.
     WindDown,
 }
 
@@ -43,9 +43,9 @@ pub(super) struct Session {
     pub id: SessionId,
     /// The ordinary call window and the wait window.
     windows: [Window; 2],
-    /// When its last known sign of life left: it lives for its time to live from here, and maybe no longer.
+    /// The send time of the last confirmed heartbeat or open. The session is certain to live for one TTL from then.
     pub alive_ns: u64,
-    /// When the last heartbeat left whose answer promised a whole time to live.
+    /// The send time of the last heartbeat whose reply guaranteed a full TTL.
     pub promised_ns: Option<u64>,
 }
 
@@ -53,56 +53,56 @@ pub(super) struct Session {
 pub(super) struct Conn {
     /// The shard that its names will have after all planned splits.
     pub lane: u32,
-    /// The shard that they have now.
+    /// The current shard of the connection's names.
     pub shard: u32,
     pub sessions: std::ops::Range<u32>,
-    /// Whether the socket stands.
+    /// True if the socket is connected.
     pub up: bool,
-    /// What was encoded and not handed to the ring yet.
+    /// Encoded frames that have not been passed to the ring yet.
     pub out: Vec<u8>,
     pub dirty: bool,
-    /// The part of a frame that arrived.
+    /// The received bytes of an incomplete frame.
     pub partial: Vec<u8>,
-    /// When something arrived last, or the socket stood again.
+    /// The time of the last receive or reconnect.
     pub heard_ns: u64,
 }
 
-/// Everything but the ring.
+/// The generator's state, without its I/O.
 pub(super) struct Core {
     pub scenario: Scenario,
     pub phase: Phase,
     pub open_loop: bool,
     pub now_ns: u64,
-    /// What is measured begins and ends here, in nanoseconds.
+    /// The measured interval, in nanoseconds.
     pub measure_ns: std::ops::Range<u64>,
     pub conns: Vec<Conn>,
     pub sessions: Vec<Session>,
-    /// Sessions that were given up, with their lane: what they hold is given back at the end.
+    /// Abandoned sessions, with their lanes. They are closed at the end, to release what they hold.
     pub ended: Vec<(u32, SessionId)>,
     pub session_ttl_ms: u32,
     pub slots: Vec<Slot>,
-    /// Slots of a connection while lines are written beforehand, and after that.
+    /// The number of slots per connection while keys are preloaded. `depth` applies after that.
     pub fill_depth: usize,
     pub depth: usize,
-    /// By shard: which of its lines were not written beforehand yet.
+    /// For each shard, the keys that have not been preloaded yet.
     pub unfilled: Vec<std::ops::Range<u32>>,
     pub locks: Names,
-    /// Who owns what a slot takes by itself.
+    /// The kind of owner of single locks.
     pub owners: Owners,
     /// The note of every acquire.
     pub note: Vec<u8>,
-    /// By slot: what it takes together; empty where each holds one lock at most.
-    pub together: Vec<Together>,
-    /// By lock: when its last release left, in nanoseconds; empty where nobody waits in line for one alone.
+    /// Each slot's lock set. Empty if slots hold at most one lock.
+    pub lock_sets: Vec<LockSet>,
+    /// For each lock, the send time of its last release, in nanoseconds. Empty except in `locks-contended`.
     pub released_ns: Vec<u64>,
     /// When the load began, in milliseconds since 1970.
     pub epoch_ms: u64,
     pub queues: Vec<Vec<u8>>,
-    /// By slot: its messages; empty where none are sent together.
-    pub parcels: Vec<Parcel>,
-    pub lines: Lines,
+    /// Each slot's message batch. Empty if the scenario sends no batches.
+    pub batches: Vec<Batch>,
+    pub dataset: Dataset,
     pub check_locks: LockCheck,
-    pub check_circles: CircleCheck,
+    pub check_cycles: CycleCheck,
     pub check_queue: QueueCheck,
     pub check_cache: CacheCheck,
     pub violations: Violations,
@@ -114,31 +114,31 @@ pub(super) struct Core {
     pub dirty: Vec<u32>,
     /// Connections to close: their node does not lead any more.
     pub to_close: Vec<u32>,
-    /// Slots that were encoded since the last flush: their time is taken there.
+    /// The slots whose requests were encoded since the last flush. The flush records their send time.
     pub fresh: Vec<u32>,
     /// Slots that are parked or sent again later.
     pub waiting: Vec<u32>,
     /// Open loop: slots that are free.
     pub free: VecDeque<u32>,
-    pub chance: Random,
+    pub random: Random,
 }
 
 impl Core {
-    /// Everything idle, all connections down.
+    /// Creates the state with all slots idle and all connections down.
     pub fn new(config: &LoadConfig, access: &Access<'_>, shards: u32, run: u64) -> Core {
         let (scenario, prefix) = (config.scenario, access.prefix);
         let few = if scenario.has_few_names() { config.names as u32 } else { shards };
         let used = if scenario.is_paced() { 1 } else { shards.min(few) };
-        let fill_depth = match scenario.uses_lines() && !access.has_keys {
+        let fill_depth = match scenario.preloads_keys() && !access.has_keys {
             true => (FILL_SLOTS / config.connections).clamp(1, FILL_DEPTH_MAX),
             false => 0,
         };
         let sessions_each = if scenario.waits() { config.depth } else { 1 };
         let keys = Keys::numbered(prefix, config.keys, shards);
-        let lines = Lines::new(keys, run, config.payload_bytes);
+        let dataset = Dataset::new(keys, run, config.payload_bytes);
         let queues = Names::queues(prefix, run, shards);
-        let mut chance = Random::new(config.seed ^ run);
-        let sessions = (0..config.connections * sessions_each).map(|_| Session::new(&mut chance));
+        let mut random = Random::new(config.seed ^ run);
+        let sessions = (0..config.connections * sessions_each).map(|_| Session::new(&mut random));
         let mut core = Core {
             scenario,
             phase: Phase::Warm,
@@ -148,24 +148,24 @@ impl Core {
             conns: Vec::new(),
             sessions: sessions.collect(),
             ended: Vec::new(),
-            session_ttl_ms: config.patience.session_ttl_ms,
+            session_ttl_ms: config.timeouts.session_ttl_ms,
             slots: Vec::new(),
             fill_depth,
             depth: config.depth,
-            unfilled: (0..shards).map(|shard| lines.keys.in_shard(shard)).collect(),
+            unfilled: (0..shards).map(|shard| dataset.keys.in_shard(shard)).collect(),
             locks: locks::names(config, prefix, shards, used),
             owners: config.owners,
             note: locks::note(),
-            together: Vec::new(),
+            lock_sets: Vec::new(),
             released_ns: Vec::new(),
             epoch_ms: locks::since_1970_ms(),
             queues: (0..shards).map(|shard| queues.get(shard).to_vec()).collect(),
-            parcels: Parcel::all(config),
+            batches: Batch::all(config),
             check_locks: LockCheck::new(0, 0),
-            check_circles: CircleCheck::new(0),
+            check_cycles: CycleCheck::new(0),
             check_queue: QueueCheck::new(if scenario.pushes() { MESSAGES_EXPECTED } else { 0 }),
-            check_cache: CacheCheck::new(lines.keys.len()),
-            lines,
+            check_cache: CacheCheck::new(dataset.keys.len()),
+            dataset,
             violations: Violations::default(),
             record: Record::default(),
             reconnects: 0,
@@ -175,7 +175,7 @@ impl Core {
             fresh: Vec::new(),
             waiting: Vec::new(),
             free: VecDeque::new(),
-            chance: chance.fork(),
+            random: random.fork(),
         };
         for number in 0..config.connections {
             core.add_connection(prefix, number, used, sessions_each);
@@ -186,7 +186,7 @@ impl Core {
 
     /// Adds a connection to one of the first `used` shards, with its slots.
     fn add_connection(&mut self, prefix: &str, number: usize, used: u32, sessions_each: usize) {
-        // The slots of a pair are on two connections, which speak to one shard.
+        // The two slots of a deadlock pair are on adjacent connections to the same shard.
         let beside = if self.scenario == Scenario::Deadlock { 2 } else { 1 };
         let shard = (number / beside) as u32 % used;
         let first = (number * sessions_each) as u32;
@@ -208,11 +208,11 @@ impl Core {
             };
             let step = self.scenario.first(self.draw());
             self.slots.push(Slot::new(number as u32, session, step, lock));
-            self.draw_line(self.slots.len() as u32 - 1, shard);
+            self.draw_key(self.slots.len() as u32 - 1, shard);
         }
     }
 
-    /// Makes what is known of each lock, now that all have names.
+    /// Sizes the per-lock tables and checkers, after all lock names have been created.
     fn prepare_locks(&mut self) {
         let (scenario, slots) = (self.scenario, self.slots.len());
         let shares = matches!(scenario, Scenario::LocksShared | Scenario::Semaphore);
@@ -222,8 +222,8 @@ impl Core {
             self.released_ns = vec![0; self.locks.len()];
         }
         if scenario.locks_together() > 1 {
-            self.together = vec![Together::default(); slots];
-            self.check_circles = CircleCheck::new(slots);
+            self.lock_sets = vec![LockSet::default(); slots];
+            self.check_cycles = CycleCheck::new(slots);
         }
         if scenario == Scenario::Deadlock {
             self.pair_up();
@@ -237,23 +237,23 @@ impl Core {
         conn * each..conn * each + active
     }
 
-    /// A number by chance.
+    /// Returns a random number.
     pub fn draw(&mut self) -> u64 {
-        self.chance.draw()
+        self.random.draw()
     }
 
-    /// Draws the line after the next one of a slot, and has memory fetch what is known of it.
+    /// Draws the key for a slot's following step, and prefetches its name and checker state.
     #[inline]
-    fn draw_line(&mut self, index: u32, shard: u32) {
-        let lines = self.lines.keys.in_shard(shard);
-        assert!(!lines.is_empty(), "every shard in use has lines");
-        let line = lines.start + self.chance.below(u64::from(lines.end - lines.start)) as u32;
-        self.slots[index as usize].line_next = line;
-        self.lines.keys.touch(line);
-        self.check_cache.touch(line);
+    fn draw_key(&mut self, index: u32, shard: u32) {
+        let keys = self.dataset.keys.in_shard(shard);
+        assert!(!keys.is_empty(), "every shard in use has keys");
+        let key = keys.start + self.random.below(u64::from(keys.end - keys.start)) as u32;
+        self.slots[index as usize].key_next = key;
+        self.dataset.keys.touch(key);
+        self.check_cache.prefetch(key);
     }
 
-    /// Begins the slot's step, which was to begin at `begun_ns`.
+    /// Begins the slot's step, which was scheduled for `begun_ns`.
     pub fn begin(&mut self, index: u32, begun_ns: u64) {
         let slot = &mut self.slots[index as usize];
         assert!(slot.state == State::Idle, "a slot does one thing at a time");
@@ -272,15 +272,15 @@ impl Core {
             Step::Put | Step::Get => {
                 let is_drawn = self.phase != Phase::Fill;
                 if is_drawn {
-                    slot.line = slot.line_next;
+                    slot.key = slot.key_next;
                 }
-                slot.floor = self.check_cache.floor(slot.line);
+                slot.floor = self.check_cache.floor(slot.key);
                 if slot.step == Step::Put {
-                    slot.stamp = self.lines.new_stamp();
+                    slot.stamp = self.dataset.new_stamp();
                 }
                 if is_drawn {
                     let lane = self.conns[slot.conn as usize].lane;
-                    self.draw_line(index, lane);
+                    self.draw_key(index, lane);
                 }
             }
             _ => {}
@@ -288,7 +288,7 @@ impl Core {
         self.take_sequence(index);
     }
 
-    /// Takes the step's sequence and sends it, or parks it until the window has room.
+    /// Assigns the step's sequence number and sends the request, or parks the slot until the window has room.
     pub fn take_sequence(&mut self, index: u32) {
         let at = usize::from(self.uses_wait_window(self.slots[index as usize].step));
         let slot = &mut self.slots[index as usize];
@@ -311,7 +311,7 @@ impl Core {
         slot.generation = slot.generation.wrapping_add(1);
         let conn = &mut self.conns[slot.conn as usize];
         if !conn.up {
-            // Its latency counts from here on, not from when the connection stands again.
+            // The latency includes the wait for the reconnect.
             if slot.sent_ns == 0 {
                 slot.sent_ns = slot.begun_ns.max(1);
             }
@@ -319,32 +319,32 @@ impl Core {
         }
         slot.attempts += 1;
         let session = &mut self.sessions[slot.session as usize];
-        let mut material = Material {
+        let mut inputs = RequestInputs {
             session: session.id,
             answered_below: session.window_of(slot.sequence).answered_below(),
             shard: conn.shard,
             locks: &self.locks,
             begun_ms: if self.owners == Owners::Watched { self.epoch_ms } else { 0 },
             note: &self.note,
-            together: self.together.get(index as usize),
+            lock_set: self.lock_sets.get(index as usize),
             queue: &self.queues[conn.lane as usize],
-            parcel: self.parcels.get(index as usize),
-            lines: &mut self.lines,
+            batch: self.batches.get(index as usize),
+            dataset: &mut self.dataset,
         };
-        encode(slot, index, &mut material, &mut conn.out);
+        encode(slot, index, &mut inputs, &mut conn.out);
         self.fresh.push(index);
         if !std::mem::replace(&mut conn.dirty, true) {
             self.dirty.push(slot.conn);
         }
     }
 
-    /// What was encoded since the last time has left at `now_ns`.
+    /// Records that all requests encoded since the previous call were sent at `now_ns`.
     #[inline]
-    pub fn on_left(&mut self, now_ns: u64) {
+    pub fn on_sent(&mut self, now_ns: u64) {
         for index in self.fresh.drain(..) {
             let slot = &mut self.slots[index as usize];
             if slot.step == Step::Release {
-                // From here on, and not before, another may be granted the lock.
+                // Only from this moment may the lock be granted to another slot.
                 self.check_locks.given_up(slot.lock, index + 1);
             }
             if slot.sent_ns != 0 {
@@ -362,12 +362,12 @@ impl Core {
         }
     }
 
-    /// The slot is idle and did what it had to: what comes next?
+    /// Starts or schedules the next step of an idle slot.
     pub fn proceed(&mut self, index: u32) {
         let slot = &self.slots[index as usize];
         match self.phase {
             Phase::Fill => self.fill(index),
-            Phase::WindDown if slot.step.is_rest() => {}
+            Phase::WindDown if slot.step.holds_nothing_before() => {}
             _ if self.open_loop && self.phase != Phase::WindDown => self.free.push_back(index),
             _ if self.scenario == Scenario::Deadlock => self.meet(index),
             _ if self.scenario.is_paced() => self.pace(index),
@@ -375,18 +375,18 @@ impl Core {
         }
     }
 
-    /// Writes the next line of the connection's shard, if there is one left.
+    /// Preloads the next key of the connection's shard, if any is left.
     pub fn fill(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let lane = self.conns[slot.conn as usize].lane;
-        if let Some(line) = self.unfilled[lane as usize].next() {
-            slot.line = line;
+        if let Some(key) = self.unfilled[lane as usize].next() {
+            slot.key = key;
             slot.step = Step::Put;
             self.begin(index, self.now_ns);
         }
     }
 
-    /// Sends what was parked or put off, where it is time.
+    /// Sends the parked and postponed requests that are ready.
     pub fn retry_waiting(&mut self) {
         let mut at = 0;
         while at < self.waiting.len() {
@@ -418,7 +418,7 @@ impl Core {
         }
     }
 
-    /// When something that waits is due, in nanoseconds.
+    /// Returns the time at which the next waiting slot is due, in nanoseconds.
     pub fn waiting_until(&self) -> u64 {
         let due = |index: &u32| match self.slots[*index as usize].state {
             State::Later(at_ns) | State::Pauses(at_ns) => at_ns,
@@ -434,10 +434,10 @@ impl Core {
 }
 
 impl Session {
-    fn new(chance: &mut Random) -> Session {
+    fn new(random: &mut Random) -> Session {
         let mut id = [0; 16];
-        id[..8].copy_from_slice(&chance.draw().to_le_bytes());
-        id[8..].copy_from_slice(&chance.draw().to_le_bytes());
+        id[..8].copy_from_slice(&random.draw().to_le_bytes());
+        id[8..].copy_from_slice(&random.draw().to_le_bytes());
         Session { id, windows: Session::windows(), alive_ns: 0, promised_ns: None }
     }
 
@@ -451,7 +451,7 @@ impl Session {
         &mut self.windows[usize::from(Call::is_in_wait_window(sequence))]
     }
 
-    /// Another session in its place: the old one ended.
+    /// Replaces an ended session with a new one.
     pub fn renew(&mut self, first: u64, second: u64, now_ns: u64) {
         self.alive_ns = now_ns;
         self.promised_ns = None;

@@ -1,4 +1,4 @@
-//! The generator's loop: the ring's turns, the phases, the arrivals of an open loop.
+//! The generator's event loop: I/O, phase changes, and the arrivals of an open loop.
 
 use super::ciphers::Ciphers;
 use super::core::{Core, Phase};
@@ -7,7 +7,7 @@ use super::replies::heartbeat;
 use super::router::{Found, Job, Router, topology};
 use super::{Access, CONNECT_MAX, Go, Listener, LoadConfig, LoadError, LoadReport, Progress, Via};
 use crate::cluster::Servers;
-use crate::cluster::launch::take_cpus;
+use crate::cluster::launch::pin_to_cpus;
 use node::bench::streams::{Event, Streams};
 use node::io::ring::{CORE_SIZES, Park};
 use std::hash::{BuildHasher, RandomState};
@@ -17,15 +17,15 @@ use std::time::{Duration, Instant};
 use wire::Header;
 use wire::message::Heartbeat;
 
-/// The longest wait of a turn.
+/// The longest wait of one loop iteration.
 const TURN_MAX: Duration = Duration::from_millis(50);
-/// The longest wait of a turn while a connection is down.
+/// The longest wait of one loop iteration while a connection is down.
 const TURN_DOWN_MAX: Duration = Duration::from_millis(2);
-/// Between two words about progress.
+/// The interval between progress reports.
 const PROGRESS_EVERY_NS: u64 = 100_000_000;
-/// How long slots may take to give back what they hold.
+/// The time limit for slots to release their locks and messages.
 const WIND_DOWN_NS: u64 = 20_000_000_000;
-/// Lines must be written in this time.
+/// The time limit for preloading the keys.
 const FILL_NS: u64 = 120_000_000_000;
 /// How late a timer of this thread may be, in nanoseconds; the default is 50 us.
 const TIMER_SLACK_NS: u64 = 1_000;
@@ -52,8 +52,8 @@ pub(super) fn run(
     progress: Listener<'_>,
 ) -> Result<LoadReport, LoadError> {
     let servers = &access.servers();
-    take_cpus(&config.cpus)?;
-    // A kernel that refuses makes an open loop a little coarser.
+    pin_to_cpus(&config.cpus)?;
+    // If the kernel refuses, the timing of an open loop is only a little less precise.
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(TIMER_SLACK_NS));
     let shards = shards(servers)?.max(access.shards_planned);
     let run = RandomState::new().hash_one(config.seed);
@@ -62,7 +62,7 @@ pub(super) fn run(
         core: Core::new(config, access, shards, run),
         streams: Streams::new(CORE_SIZES, config.connections)?,
         ciphers: Ciphers::new(config.connections),
-        router: Router::start(servers.clone(), config.connections, config.patience.session_ttl_ms),
+        router: Router::start(servers.clone(), config.connections, config.timeouts.session_ttl_ms),
         since: Instant::now(),
         down: config.connections,
         phase_end_ns: 0,
@@ -83,8 +83,8 @@ pub(super) fn run(
         violations: core.violations,
         reconnects: core.reconnects,
         redelivered: core.check_queue.redelivered(),
-        circles: core.check_circles.closed(),
-        victims: core.check_circles.victims(),
+        cycles: core.check_cycles.closed(),
+        victims: core.check_cycles.victims(),
         hits: None,
         drained,
         enters,
@@ -103,7 +103,7 @@ fn shards(servers: &Servers) -> Result<u32, LoadError> {
     Err(LoadError::NoCluster)
 }
 
-/// A length in nanoseconds; a very long one is cut.
+/// Converts a duration to nanoseconds, capped so that sums cannot overflow.
 fn nanos(length: Duration) -> u64 {
     u64::try_from(length.as_nanos()).unwrap_or(u64::MAX).min(u64::MAX / 4)
 }
@@ -119,18 +119,18 @@ impl Drive<'_> {
     /// Makes all connections.
     fn connect(&mut self) -> Result<(), LoadError> {
         for conn in 0..self.core.conns.len() {
-            self.ask_for(conn);
+            self.request_connection(conn);
         }
         let until = Instant::now() + CONNECT_MAX;
         while self.down > 0 {
             let wait_max = until.saturating_duration_since(Instant::now());
             let found = self.router.wait(wait_max).ok_or(LoadError::NoCluster)?;
-            self.seat(found)?;
+            self.install_socket(found)?;
         }
         Ok(())
     }
 
-    fn ask_for(&mut self, conn: usize) {
+    fn request_connection(&mut self, conn: usize) {
         let now_ns = self.clock();
         let it = &self.core.conns[conn];
         for session in it.sessions.clone() {
@@ -143,23 +143,23 @@ impl Drive<'_> {
         self.router.ask(Job { conn, lane: it.lane, sessions: ids.collect() });
     }
 
-    /// A connection stands again: goes on with it, unless its sessions may have ended meanwhile.
+    /// Resumes on a reconnected socket, unless its sessions may have expired meanwhile.
     fn attach(&mut self, found: Found) -> Result<(), LoadError> {
         self.core.now_ns = self.clock();
         let ended = match found.stream {
             None => self.core.sessions_refused(found.conn),
-            Some(_) => self.core.guard_ran_out(found.conn),
+            Some(_) => self.core.replace_expired_sessions(found.conn),
         };
         if ended {
             // Not attached, so there is nothing to close.
             self.core.to_close.retain(|conn| *conn as usize != found.conn);
-            self.ask_for(found.conn);
+            self.request_connection(found.conn);
             return Ok(());
         }
-        self.seat(found)
+        self.install_socket(found)
     }
 
-    fn seat(&mut self, found: Found) -> Result<(), LoadError> {
+    fn install_socket(&mut self, found: Found) -> Result<(), LoadError> {
         let Some((stream, shard)) = found.stream else { return Err(LoadError::NoCluster) };
         self.core.conns[found.conn].shard = shard;
         let (stream, session) = stream.into_parts();
@@ -174,7 +174,7 @@ impl Drive<'_> {
         u64::try_from(self.since.elapsed().as_nanos()).expect("a run is shorter than centuries")
     }
 
-    /// The first phase begins.
+    /// Starts the first phase.
     fn begin(&mut self) {
         self.core.now_ns = self.clock();
         if self.core.fill_depth > 0 {
@@ -190,7 +190,7 @@ impl Drive<'_> {
         }
     }
 
-    /// The load itself begins: warm-up, then measuring.
+    /// Starts the warm-up, and schedules the measurement.
     fn begin_load(&mut self) {
         let core = &mut self.core;
         core.phase = Phase::Warm;
@@ -203,18 +203,19 @@ impl Drive<'_> {
         self.phase_end_ns = from;
         self.arrivals_from_ns = core.now_ns;
         self.arrival_next = 0;
-        // The first slot of every connection first: an open loop spreads over the connections.
+        // Start the first slot of every connection before any second one, so that an open loop spreads over the
+        // connections.
         for at in 0..core.depth {
             for conn in 0..core.conns.len() {
                 let index = core.slots_of(conn).start + at;
-                let chance = core.draw();
-                core.slots[index].step = core.scenario.first(chance);
+                let random = core.draw();
+                core.slots[index].step = core.scenario.first(random);
                 core.proceed(index as u32);
             }
         }
     }
 
-    /// One turn. Gives whether the load is over.
+    /// Runs one loop iteration. Returns true when the load is over.
     fn turn(&mut self, progress: Listener<'_>) -> Result<bool, LoadError> {
         self.core.now_ns = self.clock();
         if self.phases() {
@@ -233,7 +234,7 @@ impl Drive<'_> {
             }
         }
         if self.core.now_ns >= self.heartbeat_at_ns {
-            self.heartbeat_at_ns = self.core.now_ns + nanos(self.config.patience.heartbeat_every);
+            self.heartbeat_at_ns = self.core.now_ns + nanos(self.config.timeouts.heartbeat_every);
             self.close_silent()?;
             self.heartbeats();
         }
@@ -248,12 +249,12 @@ impl Drive<'_> {
         Ok(false)
     }
 
-    /// Moves on to the next phase when it is time. Gives whether there is none.
+    /// Enters the next phase if it is due. Returns true after the last phase.
     fn phases(&mut self) -> bool {
         let before = self.core.phase;
         let over = self.next_phase();
         if self.core.phase != before {
-            // Whoever weighs the nodes wants to hear of it at once.
+            // Report at once: the listener samples the nodes' resource usage at phase changes.
             self.progress_at_ns = 0;
         }
         over
@@ -318,10 +319,10 @@ impl Drive<'_> {
         }
     }
 
-    /// Gives up connections whose node says nothing, not even to heartbeats: it may be stopped, or cut
-    /// off, and the kernel would wait for minutes.
+    /// Closes connections whose node does not even answer heartbeats. The node may be paused or partitioned, and TCP
+    /// would wait for minutes.
     fn close_silent(&mut self) -> Result<(), LoadError> {
-        let silence_max = nanos(self.config.patience.silence_max);
+        let silence_max = nanos(self.config.timeouts.silence_max);
         for number in 0..self.core.conns.len() {
             let conn = &self.core.conns[number];
             if conn.up && self.core.now_ns.saturating_sub(conn.heard_ns) > silence_max {
@@ -364,7 +365,7 @@ impl Drive<'_> {
         Progress { phase, done, ops: core.ops }
     }
 
-    /// Hands what was encoded to the ring, and takes the time of it.
+    /// Passes the encoded frames to the ring, and records their send time.
     fn flush(&mut self) -> Result<(), LoadError> {
         let mut dirty = std::mem::take(&mut self.core.dirty);
         for number in dirty.drain(..) {
@@ -377,11 +378,11 @@ impl Drive<'_> {
             return Ok(());
         }
         let now_ns = self.clock();
-        self.core.on_left(now_ns);
+        self.core.on_sent(now_ns);
         Ok(())
     }
 
-    /// Waits for the ring and takes in what happened.
+    /// Waits for the ring and handles its events.
     fn wait(&mut self) -> Result<(), LoadError> {
         let turn_max = if self.down > 0 { TURN_DOWN_MAX } else { TURN_MAX };
         let mut until_ns = self.phase_end_ns.min(self.core.waiting_until());
@@ -394,7 +395,7 @@ impl Drive<'_> {
         let mut broken = Vec::new();
         let (core, ciphers, since) = (&mut self.core, &mut self.ciphers, self.since);
         let mut timed = false;
-        self.streams.turn(Park::Watch, left.min(turn_max), |conn, event| {
+        self.streams.poll(Park::Watch, left.min(turn_max), |conn, event| {
             if !std::mem::replace(&mut timed, true) {
                 core.now_ns = since.elapsed().as_nanos() as u64;
             }
@@ -422,7 +423,7 @@ impl Drive<'_> {
         for conn in closed {
             self.core.on_down(conn);
             self.down += 1;
-            self.ask_for(conn);
+            self.request_connection(conn);
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! After the load: sessions are closed, so that nothing of it stays held, and queues drained, so that
-//! the check can say that nothing was lost.
+//! Cleanup after a load: closes the sessions to release their locks, and drains the queues to check that no message was
+//! lost.
 
 use super::LoadError;
 use super::SessionId;
@@ -18,12 +18,12 @@ use wire::{Call, Code};
 
 /// Calls that may be unanswered on a connection.
 const CALLS_AT_ONCE: usize = 128;
-/// Receives that are under way while much is drained.
+/// The number of receives in flight during a bulk drain.
 const RECEIVES_AT_ONCE: usize = 16;
-/// How long the whole may take.
+/// The time limit for the cleanup.
 const FINISH_MAX: Duration = Duration::from_secs(20);
-/// Between two tries.
-const TRY_EVERY: Duration = Duration::from_millis(20);
+/// The pause between attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Closes the sessions of a load that was cut short, which releases what they hold. A session that cannot be closed now
 /// ends when its TTL expires.
@@ -40,7 +40,8 @@ pub(super) fn finish(core: &mut Core, servers: &Servers) -> Result<u64, LoadErro
     let mut drained = 0;
     for (lane, mut sessions) in sessions_by_lane(core) {
         loop {
-            // A drain that broke off began calls under its session: the next one closes it.
+            // A failed drain may leave calls open in its session, so each attempt uses a new session and closes the
+            // previous one.
             let drainer = drainer(core);
             let tried = leader_of(servers, lane, drainer).and_then(|(mut ask, shard)| {
                 close(&mut ask, shard, &sessions)?;
@@ -50,7 +51,7 @@ pub(super) fn finish(core: &mut Core, servers: &Servers) -> Result<u64, LoadErro
                     {
                         drain_in_bulk(Bulk::new(servers, shard, drainer), core, lane)
                     }
-                    true => drain(&mut ask, core, (lane, shard), drainer),
+                    true => drain(&mut ask, core, lane, shard, drainer),
                     false => Ok(0),
                 }
             });
@@ -62,7 +63,7 @@ pub(super) fn finish(core: &mut Core, servers: &Servers) -> Result<u64, LoadErro
                 Err(error) if Instant::now() > until => return Err(LoadError::Finish(error)),
                 Err(_) => {
                     sessions.push(drainer);
-                    sleep(TRY_EVERY);
+                    sleep(RETRY_INTERVAL);
                 }
             }
         }
@@ -96,7 +97,7 @@ fn drainer(core: &mut Core) -> SessionId {
 /// Connects to the leader of a lane's shard, and returns that shard too.
 fn leader_of(servers: &Servers, lane: u32, id: SessionId) -> Result<(Ask, u32), AskError> {
     let nobody =
-        AskError::Nonsense { address: servers.addresses[0], what: "no node answers".into() };
+        AskError::Unexpected { address: servers.addresses[0], what: "no node answers".into() };
     let topology = topology(servers).ok_or(nobody)?;
     let shard = topology.layout().shard_of_hash(lane.into());
     Ok((leader(&topology, &servers.credentials, shard, id)?.0, shard))
@@ -106,10 +107,10 @@ fn close(ask: &mut Ask, shard: u32, sessions: &[SessionId]) -> Result<(), AskErr
     for some in sessions.chunks(CALLS_AT_ONCE) {
         for session in some {
             let close = SessionClose { session: *session };
-            ask.tell(SessionClose::KIND, shard, |out| close.encode(out))?;
+            ask.send(SessionClose::KIND, shard, |out| close.encode(out))?;
         }
         for _ in some {
-            match ask.hear() {
+            match ask.receive() {
                 // Closed already, by an earlier try.
                 Err(AskError::Refused { code: Some(Code::SessionUnknown), .. }) | Ok(_) => {}
                 Err(error) => return Err(error),
@@ -122,7 +123,8 @@ fn close(ask: &mut Ask, shard: u32, sessions: &[SessionId]) -> Result<(), AskErr
 fn drain(
     ask: &mut Ask,
     core: &mut Core,
-    (lane, shard): (u32, u32),
+    lane: u32,
+    shard: u32,
     session: SessionId,
 ) -> Result<u64, AskError> {
     let open = SessionOpen { session, ttl_ms: core.session_ttl_ms };
@@ -144,7 +146,8 @@ fn drain(
             Err(error) => return Err(error),
         };
         let Ok(delivery) = Delivery::decode(&body) else { break };
-        let marks = core.lines.marks(delivery.payload).filter(|(_, run)| *run == core.lines.run);
+        let marks =
+            core.dataset.marks(delivery.payload).filter(|(_, run)| *run == core.dataset.run);
         let number = marks.map_or(u64::MAX, |(number, _)| number);
         let verdict = core.check_queue.delivered(number, delivery.delivery);
         core.violations.take(verdict);
@@ -159,14 +162,14 @@ fn drain(
     Ok(drained)
 }
 
-/// Drains a queue in which millions may be left.
+/// Drains a queue that may hold millions of messages.
 fn drain_in_bulk(mut bulk: Bulk, core: &mut Core, lane: u32) -> Result<u64, AskError> {
     let name = core.queues[lane as usize].clone();
     let fill = if core.scenario.has_groups() { Fill::Group } else { Fill::Spread };
     let mut drained = 0;
     loop {
         let count = bulk.consume(&name, RECEIVES_AT_ONCE, fill, |message| {
-            let number = core.lines.marks(message.body.payload).map_or(u64::MAX, |marks| marks.0);
+            let number = core.dataset.marks(message.body.payload).map_or(u64::MAX, |marks| marks.0);
             core.violations.take(core.check_queue.delivered(number, message.label.delivery));
         })?;
         if count == 0 {

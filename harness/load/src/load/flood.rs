@@ -41,7 +41,7 @@ pub fn run(
     let (mut flood, since) = (Flood::default(), Instant::now());
     while !stop.load(Ordering::Relaxed) {
         let silent =
-            AskError::Nonsense { address: servers.addresses[0], what: "no node answers".into() };
+            AskError::Unexpected { address: servers.addresses[0], what: "no node answers".into() };
         let topology = topology(servers).ok_or(silent)?;
         let (mut ask, _) = leader(&topology, &servers.credentials, 0, [0; 16])?;
         ask.wait_at_most(ANSWER_MAX)?;
@@ -52,8 +52,8 @@ pub fn run(
             let due = (since.elapsed().as_secs_f64() * f64::from(rate)) as u64;
             let burst = due.saturating_sub(flood.served + flood.refused).min(BURST_MAX);
             let gets = (0..burst).map(|_| CacheGet { key: names.get(key) }.into());
-            for _ in 0..ask.tell_all(0, gets)? {
-                match ask.hear() {
+            for _ in 0..ask.send_all(0, gets)? {
+                match ask.receive() {
                     Ok(_) | Err(AskError::Refused { code: Some(Code::KeyUnknown), .. }) => {
                         flood.served += 1
                     }

@@ -1,21 +1,21 @@
-//! The keys of lines, so close together that one is found with one look into memory.
+//! Cache keys in a dense table, so that a lookup takes one memory access.
 
 use super::names::Names;
 use node::bench::prefetch::touch;
 use std::ops::Range;
 
-/// Names that are counted up shard by shard, each in a row of the same length.
+/// Keys in fixed-size rows, numbered shard by shard.
 #[derive(Clone, Debug)]
 pub struct Keys {
-    /// Each row: a name, then nothing, and the name's length in the last byte.
+    /// Each row has the key, zero padding, and the key's length in the last byte.
     rows: Vec<u8>,
     row_bytes: usize,
-    /// By shard: where its lines end.
+    /// For each shard, the index after its last key.
     ends: Vec<u32>,
 }
 
 impl Keys {
-    /// The names of a cluster of `shards` shards, by their shards.
+    /// Builds the table from `names`, for a cluster of `shards` shards.
     pub fn new(names: &Names, shards: u32) -> Keys {
         let by_shard = (0..shards).map(|shard| names.in_shard(shard));
         let all = || by_shard.clone().flatten().map(|index| names.get(*index));
@@ -24,10 +24,10 @@ impl Keys {
         let mut rows = vec![0; names.len() * row_bytes];
         for (row, name) in rows.chunks_exact_mut(row_bytes).zip(all()) {
             row[..name.len()].copy_from_slice(name);
-            row[longest] = u8::try_from(name.len()).expect("lines have short names");
+            row[longest] = u8::try_from(name.len()).expect("keys are short");
         }
         let ends = by_shard.clone().scan(0, |end, of| {
-            *end += u32::try_from(of.len()).expect("lines are counted in a u32");
+            *end += u32::try_from(of.len()).expect("keys are counted in a u32");
             Some(*end)
         });
         Keys { ends: ends.collect(), rows, row_bytes }
@@ -48,26 +48,26 @@ impl Keys {
         Keys::new(&names, shards)
     }
 
-    /// A line's name.
+    /// Returns the key with this index.
     #[inline]
-    pub fn name(&self, line: u32) -> &[u8] {
-        let row = self.row(line);
+    pub fn name(&self, key: u32) -> &[u8] {
+        let row = self.row(key);
         &row[..usize::from(row[self.row_bytes - 1])]
     }
 
-    /// Has memory fetch a line's name, which is needed soon.
+    /// Prefetches a key into the CPU cache.
     #[inline]
-    pub fn touch(&self, line: u32) {
-        touch(self.row(line));
+    pub fn touch(&self, key: u32) {
+        touch(self.row(key));
     }
 
     #[inline]
-    fn row(&self, line: u32) -> &[u8] {
-        let at = line as usize * self.row_bytes;
+    fn row(&self, key: u32) -> &[u8] {
+        let at = key as usize * self.row_bytes;
         &self.rows[at..at + self.row_bytes]
     }
 
-    /// The lines that live in `shard`.
+    /// Returns the indexes of the keys in `shard`.
     #[inline]
     pub fn in_shard(&self, shard: u32) -> Range<u32> {
         let shard = shard as usize;
@@ -75,12 +75,12 @@ impl Keys {
         start..self.ends[shard]
     }
 
-    /// How many there are.
+    /// Returns the number of keys.
     pub fn len(&self) -> usize {
         self.rows.len() / self.row_bytes
     }
 
-    /// Whether there are none.
+    /// Returns true if there are no keys.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
@@ -100,9 +100,9 @@ mod tests {
         assert_eq!(keys.len(), 40);
         let mut seen = Vec::new();
         for shard in 0..3 {
-            for line in keys.in_shard(shard) {
-                assert_eq!(wire::name::shard(keys.name(line), 3), shard);
-                seen.push(keys.name(line).to_vec());
+            for key in keys.in_shard(shard) {
+                assert_eq!(wire::name::shard(keys.name(key), 3), shard);
+                seen.push(keys.name(key).to_vec());
             }
         }
         seen.sort_unstable();

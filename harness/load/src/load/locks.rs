@@ -1,17 +1,17 @@
-//! Which locks the slots take, and what becomes of those that a slot takes together.
+//! The choice of locks for each slot, and transactions that take several locks.
 //!
 //! | scenario | names | a slot takes |
 //! |---|---|---|
-//! | `locks-contended`, `locks-shared`, `semaphore` | a few ([`LoadConfig::names`]) | one of its shard, by chance |
-//! | `multilock` | [`MULTILOCK_NAMES`] for each slot | three by chance, in the order of their names: so nobody waits in a circle |
-//! | `deadlock` | two for each pair of slots, with one `{tag}` | both, each slot of a pair in the other's order |
+//! | `locks-contended`, `locks-shared`, `semaphore` | a few ([`LoadConfig::names`]) | a random one in its shard |
+//! | `multilock` | [`MULTILOCK_NAMES`] for each slot | three random ones, in a fixed order that avoids deadlocks |
+//! | `deadlock` | two for each pair of slots, with one `{tag}` | both, in the opposite order to its partner |
 //! | all others | one for each slot | its own |
 //!
-//! What a slot takes together belongs to one transaction ([`Together`]). It takes one after the other, and gives them
-//! back the same way. Whatever it is refused, it gives back what it holds and begins anew.
+//! The locks that a slot holds at once belong to one transaction ([`LockSet`]). The slot acquires and releases them one
+//! by one. After any refusal, it releases what it holds and starts again.
 //!
-//! The slots of a pair are on two connections, beside each other. Each takes its first lock and waits until the other one
-//! did too. Then both ask for the other's at one moment, and one of them is refused.
+//! The slots of a deadlock pair are on adjacent connections. Each takes its first lock and waits for its partner to do
+//! the same. Then each requests the other's lock at the same moment, and one is refused.
 
 use super::core::{Core, Phase};
 use super::names::Names;
@@ -20,23 +20,23 @@ use super::{LoadConfig, Owners};
 use crate::scenario::{Scenario, Span, Step};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Names for each slot of [`Scenario::Multilock`], over all shards: so it is as crowded at every depth. With fewer names,
-/// most slots hold a lock while they wait for another, and a deeper load takes fewer locks, not more.
+/// The number of lock names per slot in [`Scenario::Multilock`], which keeps contention the same at every depth. With
+/// fewer names, most slots would hold one lock while waiting for another, and more depth would lower the throughput.
 const MULTILOCK_NAMES: usize = 3;
 /// The most locks that a slot takes together.
-const TOGETHER_MAX: usize = 3;
+const LOCK_SET_MAX: usize = 3;
 
 /// Locks that a slot takes together, by one transaction.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Together {
+pub(super) struct LockSet {
     /// The transaction's number in its session.
     pub transaction: u64,
     /// When it began, in milliseconds since 1970.
     pub begun_ms: u64,
     /// When its first acquire was sent, in nanoseconds.
     begun_ns: u64,
-    /// The locks in the order in which it takes them, and the fences of those that it holds.
-    locks: [(u32, u64); TOGETHER_MAX],
+    /// The locks in acquisition order, with the fencing tokens of those that are held.
+    locks: [(u32, u64); LOCK_SET_MAX],
     held: usize,
 }
 
@@ -46,7 +46,7 @@ pub(super) fn since_1970_ms() -> u64 {
     u64::try_from(since.as_millis()).expect("a clock shows no time so far away")
 }
 
-/// The names of which slots choose, in the first `used` shards; none where each slot has one of its own.
+/// Returns the contended lock names, in the first `used` shards. There are none if each slot has its own lock.
 pub(super) fn names(config: &LoadConfig, prefix: &str, shards: u32, used: u32) -> Names {
     let mut names = Names::new(shards);
     match config.scenario {
@@ -56,7 +56,7 @@ pub(super) fn names(config: &LoadConfig, prefix: &str, shards: u32, used: u32) -
             }
         }
         Scenario::Multilock => {
-            // As many in each shard, also where there are more shards than slots.
+            // Every shard gets the same number of names, even if there are more shards than slots.
             let each =
                 MULTILOCK_NAMES * (config.connections * config.depth).div_ceil(used as usize);
             for name in 0..each * used as usize {
@@ -89,7 +89,7 @@ impl Core {
     pub(super) fn uses_wait_window(&self, step: Step) -> bool {
         match step {
             Step::Acquire | Step::AcquireShared => {
-                self.owners != Owners::Sessions || !self.together.is_empty()
+                self.owners != Owners::Sessions || !self.lock_sets.is_empty()
             }
             step => step == Step::AcquirePermit,
         }
@@ -98,95 +98,95 @@ impl Core {
     /// Chooses the lock that a slot's step is about.
     pub(super) fn choose_lock(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
-        let Some(together) = self.together.get_mut(index as usize) else {
+        let Some(lock_set) = self.lock_sets.get_mut(index as usize) else {
             if slot.step != Step::Release {
                 let names = self.locks.in_shard(self.conns[slot.conn as usize].lane);
-                slot.lock = names[self.chance.below(names.len() as u64) as usize];
+                slot.lock = names[self.random.below(names.len() as u64) as usize];
             }
             return;
         };
         if slot.step == Step::Release {
-            (slot.lock, slot.fence) = together.locks[together.held - 1];
+            (slot.lock, slot.fence) = lock_set.locks[lock_set.held - 1];
             return;
         }
-        if together.held == 0 {
-            together.transaction += 1;
-            together.begun_ms = self.epoch_ms + self.now_ns / 1_000_000;
+        if lock_set.held == 0 {
+            lock_set.transaction += 1;
+            lock_set.begun_ms = self.epoch_ms + self.now_ns / 1_000_000;
             if self.scenario == Scenario::Multilock {
                 let names = self.locks.in_shard(self.conns[slot.conn as usize].lane);
-                // Three draws in order, then moved apart: no name comes twice.
-                let mut drawn: [usize; TOGETHER_MAX] = std::array::from_fn(|_| {
-                    self.chance.below((names.len() + 1 - TOGETHER_MAX) as u64) as usize
+                // Sort three draws and add their positions, so that the names are distinct.
+                let mut drawn: [usize; LOCK_SET_MAX] = std::array::from_fn(|_| {
+                    self.random.below((names.len() + 1 - LOCK_SET_MAX) as u64) as usize
                 });
                 drawn.sort_unstable();
-                together.locks = std::array::from_fn(|at| (names[drawn[at] + at], 0));
+                lock_set.locks = std::array::from_fn(|at| (names[drawn[at] + at], 0));
             }
         }
-        slot.lock = together.locks[together.held].0;
+        slot.lock = lock_set.locks[lock_set.held].0;
     }
 
-    /// Gives each slot of a pair the pair's two locks, the one that it takes first before the other.
+    /// Gives both slots of each deadlock pair the same two locks, in opposite orders.
     pub(super) fn pair_up(&mut self) {
         let depth = self.depth as u32;
-        for index in 0..self.together.len() as u32 {
+        for index in 0..self.lock_sets.len() as u32 {
             let (conn, at) = (index / depth, index % depth);
             let first = 2 * (conn / 2 * depth + at);
             let (own, other) = (first + conn % 2, first + (conn + 1) % 2);
-            self.together[index as usize].locks[..2].copy_from_slice(&[(own, 0), (other, 0)]);
+            self.lock_sets[index as usize].locks[..2].copy_from_slice(&[(own, 0), (other, 0)]);
         }
     }
 
-    /// What a slot that takes locks together does after its step went well.
-    pub(super) fn next_together(&mut self, index: u32) -> Step {
+    /// Returns the next step of a slot with a lock set, after a success.
+    pub(super) fn next_in_lock_set(&mut self, index: u32) -> Step {
         let slot = &self.slots[index as usize];
         let wanted = self.scenario.locks_together();
-        let together = &mut self.together[index as usize];
+        let lock_set = &mut self.lock_sets[index as usize];
         if slot.step == Step::Release {
-            together.held -= 1;
-            return together.give_back();
+            lock_set.held -= 1;
+            return lock_set.give_back();
         }
-        if together.held == 0 {
-            together.begun_ns = slot.sent_ns;
+        if lock_set.held == 0 {
+            lock_set.begun_ns = slot.sent_ns;
         }
-        together.locks[together.held].1 = slot.fence;
-        together.held += 1;
-        if together.held < wanted && self.phase != Phase::WindDown {
+        lock_set.locks[lock_set.held].1 = slot.fence;
+        lock_set.held += 1;
+        if lock_set.held < wanted && self.phase != Phase::WindDown {
             return Step::Acquire;
         }
-        if together.held == wanted && self.scenario == Scenario::Multilock {
-            let begun_ns = together.begun_ns;
+        if lock_set.held == wanted && self.scenario == Scenario::Multilock {
+            let begun_ns = lock_set.begun_ns;
             self.note_span(Span::AllHeld, begun_ns);
         }
         Step::Release
     }
 
-    /// What a slot that takes locks together does after its step came to nothing.
-    pub(super) fn after_failure_together(&mut self, index: u32) -> Step {
+    /// Returns the next step of a slot with a lock set, after a failure.
+    pub(super) fn after_lock_set_failure(&mut self, index: u32) -> Step {
         if self.slots[index as usize].step == Step::Release {
-            self.together[index as usize].held -= 1;
+            self.lock_sets[index as usize].held -= 1;
         } else if self.scenario == Scenario::Deadlock {
             let pair = [index, self.partner(index)];
-            // What was sent more than once may have come too late for the other one.
+            // A retried request may have arrived too late to complete the cycle.
             match pair.iter().all(|slot| self.slots[*slot as usize].attempts == 1) {
-                true => self.violations.take(self.check_circles.over(self.pair(index))),
-                false => self.check_circles.left(self.pair(index)),
+                true => self.violations.take(self.check_cycles.timed_out(self.pair(index))),
+                false => self.check_cycles.left(self.pair(index)),
             }
         }
-        self.together[index as usize].give_back()
+        self.lock_sets[index as usize].give_back()
     }
 
-    /// A slot's session is gone, with all that it held.
-    pub(super) fn lose_together(&mut self, index: u32) {
-        let Some(together) = self.together.get_mut(index as usize) else { return };
-        for (lock, _) in &together.locks[..together.held] {
+    /// Forgets the locks of a slot whose session has ended.
+    pub(super) fn lose_lock_set(&mut self, index: u32) {
+        let Some(lock_set) = self.lock_sets.get_mut(index as usize) else { return };
+        for (lock, _) in &lock_set.locks[..lock_set.held] {
             self.check_locks.given_up(*lock, index + 1);
         }
-        together.held = 0;
+        lock_set.held = 0;
         let pair = self.pair(index);
-        self.check_circles.left(pair);
+        self.check_cycles.left(pair);
     }
 
-    /// Begins the step of a slot that belongs to a pair. With its first lock in hand it waits for the other one.
+    /// Begins the step of a slot in a deadlock pair. A slot that holds its first lock waits for its partner.
     pub(super) fn meet(&mut self, index: u32) {
         if !self.is_at_meeting(index) {
             self.begin(index, self.now_ns);
@@ -195,7 +195,7 @@ impl Core {
         let partner = self.partner(index);
         if self.is_at_meeting(partner) {
             let youngest = if self.age(index) > self.age(partner) { index } else { partner };
-            self.check_circles.closes(self.pair(index), youngest + 1);
+            self.check_cycles.closes(self.pair(index), youngest + 1);
             self.begin(partner, self.now_ns);
             self.begin(index, self.now_ns);
         }
@@ -203,37 +203,37 @@ impl Core {
 
     fn is_at_meeting(&self, index: u32) -> bool {
         let slot = &self.slots[index as usize];
-        let holds_one = self.together[index as usize].held == 1;
+        let holds_one = self.lock_sets[index as usize].held == 1;
         slot.state == State::Idle && slot.step == Step::Acquire && holds_one
     }
 
-    /// Of a slot's transaction: the greatest is the youngest.
+    /// Returns the key that orders a slot's transaction by age. The youngest has the greatest key.
     fn age(&self, index: u32) -> (u64, [u8; 16], u64) {
         let session = self.slots[index as usize].session;
-        let Together { begun_ms, transaction, .. } = self.together[index as usize];
+        let LockSet { begun_ms, transaction, .. } = self.lock_sets[index as usize];
         (begun_ms, self.sessions[session as usize].id, transaction)
     }
 
-    /// A slot's transaction was refused as the victim of a circle.
+    /// Handles the refusal of a slot's transaction as a deadlock victim.
     pub(super) fn on_deadlock(&mut self, index: u32) {
         let (pair, partner) = (self.pair(index), self.partner(index));
         let [own, other] = [index, partner].map(|slot| &self.slots[slot as usize]);
         let closed_ns = own.sent_ns.max(other.sent_ns);
         if other.state == State::Asked && other.attempts == 0 {
-            // Whoever did not ask closed no circle.
-            let _ = self.check_circles.over(pair);
+            // The partner's request was never sent, so there was no cycle.
+            let _ = self.check_cycles.timed_out(pair);
         }
-        let verdict = self.check_circles.refused(pair, index + 1);
+        let verdict = self.check_cycles.refused(pair, index + 1);
         self.violations.take(verdict);
         self.ops += 1;
         self.note_span(Span::Deadlock, closed_ns);
-        let next = self.together[index as usize].give_back();
+        let next = self.lock_sets[index as usize].give_back();
         self.end(index, next);
     }
 
-    /// The load ends: slots that wait for another one while they hold something give it back.
+    /// At the end of the load, releases the locks of slots that still wait for their partner.
     pub(super) fn end_meetings(&mut self) {
-        for index in 0..self.together.len() as u32 {
+        for index in 0..self.lock_sets.len() as u32 {
             if self.is_at_meeting(index) {
                 self.slots[index as usize].step = Step::Release;
                 self.begin(index, self.now_ns);
@@ -241,7 +241,7 @@ impl Core {
         }
     }
 
-    /// The other slot of a pair; a slot that belongs to none is its own.
+    /// Returns the other slot of a deadlock pair. In other scenarios, returns `index`.
     fn partner(&self, index: u32) -> u32 {
         if self.scenario != Scenario::Deadlock {
             return index;
@@ -250,14 +250,14 @@ impl Core {
         ((index / depth) ^ 1) * depth + index % depth
     }
 
-    /// What the checks know a pair by: its first slot.
+    /// Returns the checker's id for a pair: the lower of its slot indexes.
     fn pair(&self, index: u32) -> u32 {
         index.min(self.partner(index))
     }
 }
 
-impl Together {
-    /// The next step of who gives back what it holds.
+impl LockSet {
+    /// Returns `Release` while locks are held, and then `Acquire`.
     fn give_back(&self) -> Step {
         if self.held > 0 { Step::Release } else { Step::Acquire }
     }

@@ -1,41 +1,41 @@
-//! The load: one thread, one ring, all connections.
+//! The load generator: one thread drives all connections on one ring.
 //!
 //! # How it works
 //!
-//! Connection i speaks to the leader of shard i modulo the shards, and all its names live in that
-//! shard. It is a client with a session of its own (where slots wait for each other's locks each slot is one, because a
-//! session that asks for what it holds is granted it again). Each connection has `depth` slots
-//! ([`slot`]), each with one request under way. `locks.rs` says which locks they take, `parcels.rs` which messages they send.
+//! Connection i goes to the leader of shard i modulo the shard count, and uses only names in that shard. It has `depth`
+//! slots ([`slot`]), each with one request in flight, and one session. If slots contend for locks, each slot has its
+//! own session, because locks are reentrant within a session. `locks.rs` chooses the locks, and `batches.rs` the
+//! messages.
 //!
-//! To follow splits, names are divided by the number of shards that is planned ([`Access::shards_planned`]), into *lanes*. A connection has
-//! one lane, so a split moves all of its names or none, and it takes its sessions and sequences along.
+//! To follow splits, names are divided by the planned number of shards ([`Access::shards_planned`]) into *lanes*. A
+//! connection has one lane, so a split moves all of its names or none, and its sessions and sequence numbers move with
+//! them.
 //!
-//! - **Closed loop**: an answer begins the slot's next step. Latency counts from the send.
-//! - **Open loop**: steps begin at a fixed rate, in the next free slot; when there is none, later.
-//!   Latency counts from the intended time, so a stall is not hidden by what it kept from being sent.
+//! - **Closed loop**: a reply starts the slot's next step. Latency counts from the send.
+//! - **Open loop**: steps start at a fixed rate in the next free slot, or late if none is free. Latency counts from the
+//!   scheduled time, which avoids coordinated omission.
 //!
-//! A load goes through phases: lines are written if it reads them, warm-up, measuring, winding down
-//! until every slot holds nothing; then sessions are closed and queues drained ([`finish`]).
-//! The checks run in all of them.
+//! The phases are: preloading the keys, warm-up, measurement, and winding down until no slot holds anything. Then
+//! sessions are closed and queues drained ([`finish`]). The checkers run in every phase.
 //!
 //! With TLS, the router does the handshake, and the generator encrypts and decrypts the records (`ciphers.rs`).
 //!
-//! A connection that breaks, or whose node does not lead any more, is given to the [`router`]; when it
-//! comes back all that was under way is sent again under the same sequences. Only what no retry
-//! makes good is an error. A session whose guard ran out meanwhile is never opened again: a shard may
-//! have ended it and forgotten what it answered, so another takes its place ([`Patience`]).
+//! The [`router`] reconnects a connection that breaks or whose node stops leading. All requests in flight are then
+//! resent with the same sequence numbers. Only a failure that no retry fixes counts as an error. A session whose TTL
+//! may have expired meanwhile is replaced by a new one, because the shard may have forgotten its replies
+//! ([`Timeouts`]).
 //!
-//! A slot draws its next line one operation ahead, and has memory fetch meanwhile what is known of that line. What a
-//! step needs lies in dense tables ([`keys`], the slots, the checks' rows).
+//! A slot draws its next key one operation ahead, and prefetches that key's state. All data for a step is in dense
+//! tables: [`keys`], the slots, and the checkers' rows.
 //!
-//! Near caches and watches live in the client library. Their scenarios have no slots: [`clients`] runs them, with threads of their own.
-//! It also runs the basic scenarios through the library and over HTTP ([`Via`]).
+//! Near caches and watches are part of the client library, so their scenarios have no slots. [`clients`] runs them on
+//! separate threads. It also runs the basic scenarios through the library and over HTTP ([`Via`]).
 //!
 //! # Invariants
 //!
-//! - No allocation per request in the steady state; every buffer is used again.
-//! - A sequence is taken once per step, however often the step is sent.
-//! - An oracle hears of a request before it leaves and of an answer after it came.
+//! - The steady state allocates nothing per request.
+//! - A step has one sequence number, however often it is sent.
+//! - A checker learns of a request before it is sent, and of a reply after it has arrived.
 //!
 //! # Left out
 //!
@@ -49,10 +49,10 @@ mod drive;
 mod finish;
 pub mod flood;
 pub mod keys;
-pub mod lines;
+pub mod dataset;
 mod locks;
 pub mod names;
-mod parcels;
+mod batches;
 pub mod record;
 mod replies;
 pub mod router;
@@ -61,7 +61,7 @@ pub mod wrk;
 #[cfg(test)]
 mod tests;
 
-pub use lines::Lines;
+pub use dataset::Dataset;
 
 use crate::checks::Violations;
 use crate::cluster::ask::AskError;
@@ -80,40 +80,40 @@ pub type SessionId = [u8; 16];
 
 /// Connections times depth, at most.
 pub const SLOTS_MAX: usize = 65_536;
-/// Locks that everybody wants, at most.
+/// The maximum number of contended locks.
 pub const NAMES_MAX: usize = 1_024;
-/// Requests under way on one connection, at most: a session's window.
+/// The maximum number of requests in flight per connection: the size of a session's window.
 pub const DEPTH_MAX: usize = wire::limits::WINDOW_REPLIES_MAX as usize;
 
-/// What to load with.
+/// The parameters of a load.
 #[derive(Clone, Debug)]
 pub struct LoadConfig {
-    /// What the slots do.
+    /// The scenario to run.
     pub scenario: Scenario,
     /// Connections.
     pub connections: usize,
-    /// Requests under way on each.
+    /// The number of requests in flight per connection.
     pub depth: usize,
-    /// How long is measured.
+    /// The duration of the measurement.
     pub measure: Duration,
-    /// How long before that the load runs unmeasured.
+    /// The duration of the warm-up.
     pub warmup: Duration,
     /// Bytes of a payload or value, at least [`slot::MARKS_BYTES`].
     pub payload_bytes: usize,
-    /// Keys of the cache scenarios.
+    /// The number of keys in the cache scenarios.
     pub keys: usize,
-    /// Locks that everybody wants, in the scenarios that have such.
+    /// The number of contended locks, in the scenarios that have any.
     pub names: usize,
-    /// Who owns a lock that a slot takes by itself.
+    /// The kind of owner of single locks.
     pub owners: Owners,
     /// Open loop at this many requests a second; none = closed loop.
     pub rate: Option<f64>,
     /// CPUs of the generator; empty = any.
     pub cpus: Vec<usize>,
-    /// Where chance begins.
+    /// The RNG seed.
     pub seed: u64,
-    /// How the clients bear what goes wrong.
-    pub patience: Patience,
+    /// The session and connection timeouts.
+    pub timeouts: Timeouts,
 }
 
 /// The cluster that a load runs on, and the interface that it uses.
@@ -156,33 +156,33 @@ pub enum Via {
     Http,
 }
 
-/// The owner of a lock that a slot takes by itself.
+/// The kind of owner of a lock that is not part of a lock set.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Owners {
     /// The slot's session. The library sends such requests only to a cluster below feature level 6.
     Sessions,
     /// A transaction that takes no other lock, so that deadlock detection ignores it. `Client::lock` sends such requests.
     #[default]
-    Alone,
+    SingleLock,
     /// A transaction that may take other locks, so that deadlock detection follows it. `Transaction::lock` sends such requests.
     Watched,
 }
 
-/// How a client bears silence.
+/// A client's session and connection timeouts.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
-    /// How long a session outlives its last sign of life, in milliseconds.
+pub struct Timeouts {
+    /// The session TTL, in milliseconds.
     pub session_ttl_ms: u32,
-    /// Between two heartbeats of each session.
+    /// The interval between a session's heartbeats.
     pub heartbeat_every: Duration,
-    /// A connection that was silent for so long is made again; longer than between two heartbeats.
+    /// A connection that is silent for this long is reopened. Must exceed the heartbeat interval.
     pub silence_max: Duration,
 }
 
-impl Default for Patience {
-    /// Sessions outlive any election, and only the kernel says that a node is gone.
-    fn default() -> Patience {
-        Patience {
+impl Default for Timeouts {
+    /// Sessions outlive any election, and only a socket error causes a reconnect.
+    fn default() -> Timeouts {
+        Timeouts {
             session_ttl_ms: 30_000,
             heartbeat_every: Duration::from_secs(5),
             silence_max: Duration::MAX,
@@ -190,43 +190,43 @@ impl Default for Patience {
     }
 }
 
-/// What a load came to.
+/// The results of a load.
 #[derive(Clone, Default, Debug)]
 pub struct LoadReport {
     /// The interface that was loaded.
     pub via: Via,
     /// The figures.
     pub record: Record,
-    /// The broken promises.
+    /// The violated guarantees.
     pub violations: Violations,
-    /// Connections that had to be made again.
+    /// The number of reconnects.
     pub reconnects: u64,
     /// Messages that were delivered more than once.
     pub redelivered: u64,
     /// Messages that were left in the queues and drained at the end.
     pub drained: u64,
-    /// Circles of transactions that were closed on purpose.
-    pub circles: u64,
-    /// Transactions that were refused as victims of circles.
+    /// The number of deadlock cycles that were created on purpose.
+    pub cycles: u64,
+    /// The number of transactions that were refused as deadlock victims.
     pub victims: u64,
-    /// Reads that near caches answered, where there were such.
+    /// The hit counts, if the load used near caches.
     pub hits: Option<Hits>,
     /// System calls of the generator.
     pub enters: u64,
 }
 
-/// Where a load is.
+/// The progress of a load.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
-    /// The phase, for people.
+    /// The display name of the phase.
     pub phase: &'static str,
     /// How much of the measuring is done, 0 to 1.
     pub done: f64,
-    /// Requests answered so far in the phase; 0 where clients load.
+    /// The number of requests answered in this phase. Always 0 for loads through the library or HTTP.
     pub ops: u64,
 }
 
-/// What whoever hears of progress wants.
+/// A progress listener's decision to continue or stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Go {
     /// Go on.
@@ -235,16 +235,16 @@ pub enum Go {
     Stop,
 }
 
-/// Hears of progress ten times a second.
+/// A callback that receives the progress ten times a second.
 pub type Listener<'a> = &'a mut (dyn FnMut(Progress) -> Go + Send);
 
 /// Why a load could not run.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// Something in its configuration is out of range.
+    /// A setting is out of range.
     #[error("{0}")]
     Config(String),
-    /// No ring.
+    /// The ring could not be created.
     #[error(transparent)]
     Ring(#[from] RingError),
     /// The ring broke.
@@ -253,13 +253,13 @@ pub enum LoadError {
     /// No node answers.
     #[error("no node of the cluster answers within {} s", CONNECT_MAX.as_secs())]
     NoCluster,
-    /// Somebody stopped it.
+    /// The progress listener stopped the load.
     #[error("interrupted")]
     Interrupted,
-    /// The end of the load could not be carried out.
+    /// Closing the sessions or draining the queues failed.
     #[error("closing the sessions and draining the queues failed: {0}")]
     Finish(AskError),
-    /// A client could not do what the load begins or ends with.
+    /// A library call failed during setup or cleanup.
     #[error(transparent)]
     Client(#[from] client::Error),
     /// No session could be opened over HTTP.
@@ -270,13 +270,13 @@ pub enum LoadError {
         /// The cause.
         why: io::Error,
     },
-    /// Near caches are given no copy.
-    #[error("{without} of {agents} near caches were given no copy of the line in time")]
+    /// Some near caches did not cache the key in time.
+    #[error("{without} of {near_caches} near caches were given no copy of the line in time")]
     NoCopies {
-        /// So many.
+        /// The number of near caches without the key.
         without: usize,
-        /// Of so many.
-        agents: usize,
+        /// The total number of near caches.
+        near_caches: usize,
     },
 }
 
@@ -334,7 +334,7 @@ impl LoadConfig {
             rate: None,
             cpus: Vec::new(),
             seed: 0,
-            patience: Patience::default(),
+            timeouts: Timeouts::default(),
         }
     }
 
@@ -382,8 +382,8 @@ impl LoadConfig {
                 self.scenario
             ));
         }
-        if self.scenario.sends().is_some() && self.payload_bytes > parcels::PAYLOAD_BYTES_MAX {
-            return refuse(format!("--payload is at most {} here", parcels::PAYLOAD_BYTES_MAX));
+        if self.scenario.sends().is_some() && self.payload_bytes > batches::PAYLOAD_BYTES_MAX {
+            return refuse(format!("--payload is at most {} here", batches::PAYLOAD_BYTES_MAX));
         }
         if self.rate.is_some_and(|rate| !(1.0..=1e9).contains(&rate)) {
             return refuse("--rate is 1 to 1,000,000,000 a second".into());
@@ -401,7 +401,7 @@ impl LoadConfig {
 /// Loads the cluster at `addresses` with [`Access::new`].
 ///
 /// # Errors
-/// [`LoadError`]. Broken promises are in the report, not here.
+/// [`LoadError`]. Violated guarantees are in the report, not here.
 pub fn run(
     config: &LoadConfig,
     addresses: &[SocketAddr],
@@ -429,7 +429,7 @@ pub fn run_with(
         let report = clients::run(config, &access.servers(), progress)?;
         return Ok(LoadReport { via: Via::Library, ..report });
     }
-    // A thread of its own, so that the CPUs it takes stay its own.
+    // Use a separate thread, so that pinning the generator does not pin the caller.
     std::thread::scope(|scope| {
         let generator = std::thread::Builder::new().name("generator".into());
         let generator = generator.spawn_scoped(scope, || drive::run(config, access, progress));

@@ -1,8 +1,8 @@
-//! Names, each in the shard where its connection's leader is.
+//! Generates names that hash to a chosen shard.
 
 use wire::name;
 
-/// Names made once, kept in one piece, found by index.
+/// Names in one contiguous buffer, addressed by index.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
     bytes: Vec<u8>,
@@ -11,7 +11,7 @@ pub struct Names {
 }
 
 impl Names {
-    /// No names, in a cluster of `shards` shards.
+    /// Creates an empty set for a cluster of `shards` shards.
     pub fn new(shards: u32) -> Names {
         Names { by_shard: vec![Vec::new(); shards as usize], ..Names::default() }
     }
@@ -25,7 +25,7 @@ impl Names {
         names
     }
 
-    /// Adds a name, wherever it lives. Gives its index.
+    /// Adds a name to the shard that it hashes to. Returns its index.
     pub fn add(&mut self, name: &[u8]) -> u32 {
         let index = u32::try_from(self.ends.len()).expect("there are few names");
         self.bytes.extend_from_slice(name);
@@ -41,8 +41,8 @@ impl Names {
         self.add(name.as_bytes())
     }
 
-    /// Adds names that live in `shard` by one `{tag}`: each begins with `prefix`, which opens the tag, and has an end of
-    /// its own.
+    /// Adds two names with a common `{tag}` that hashes to `shard`. `prefix` opens the tag, and `ends` are the suffixes
+    /// after it.
     pub fn add_tagged(&mut self, prefix: &str, shard: u32, ends: [&str; 2]) {
         let tagged = self.find_in(shard, |n| format!("{prefix}-{n}}}"));
         for end in ends {
@@ -50,7 +50,7 @@ impl Names {
         }
     }
 
-    /// The first name of a row that lives in `shard`.
+    /// Returns the first of `name(0)`, `name(1)`, ... that hashes to `shard`.
     fn find_in(&self, shard: u32, name: impl Fn(u32) -> String) -> String {
         let shards = u32::try_from(self.by_shard.len()).expect("shards are counted in a u32");
         assert!(shard < shards, "there is such a shard");
@@ -76,7 +76,7 @@ impl Names {
         self.ends.len()
     }
 
-    /// Whether there are none.
+    /// Returns true if there are no names.
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }

@@ -1,11 +1,11 @@
-//! What a load measured: latencies by step, errors by code, the longest silence.
+//! The measurements of a load: latencies by step, errors by code, and the longest gap between successes.
 
 use crate::scenario::{Span, Step};
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// The longest latency that is told apart, in nanoseconds.
+/// The upper bound of the latency histograms, in nanoseconds.
 const LATENCY_NS_MAX: u64 = 120_000_000_000;
 /// Significant figures of a latency.
 const FIGURES: u8 = 3;
@@ -18,15 +18,15 @@ static EMPTY: LazyLock<Histogram<u64>> = LazyLock::new(histogram);
 pub struct Record {
     steps: Vec<Option<Histogram<u64>>>,
     spans: Vec<Option<Histogram<u64>>>,
-    /// Refusals and losses that no retry made good, by what they were.
+    /// The number of failures that no retry fixed, by error name.
     pub errors: BTreeMap<String, u64>,
-    /// Requests that were sent again and then answered well.
+    /// The number of requests that succeeded after a retry.
     pub retries: u64,
     /// Arrivals of an open loop that found no free slot before the end.
     pub unserved: u64,
     /// The longest time without a single success while measuring, in nanoseconds.
     pub silence_ns_max: u64,
-    /// How long was measured, in nanoseconds.
+    /// The duration of the measurement, in nanoseconds.
     pub measured_ns: u64,
     success_last_ns: u64,
 }
@@ -51,8 +51,9 @@ fn histogram() -> Histogram<u64> {
 }
 
 impl Record {
-    /// What several threads measured beside each other. The longest silence of all was no longer than that of the luckiest one.
-    pub fn together(records: Vec<Record>) -> Record {
+    /// Merges the records of concurrent threads. The smallest of their longest gaps is an upper bound for the combined
+    /// gap.
+    pub fn merge(records: Vec<Record>) -> Record {
         let silence = records.iter().map(|record| record.silence_ns_max).min();
         let mut all = Record { silence_ns_max: silence.unwrap_or(0), ..Record::default() };
         for record in records {
@@ -71,12 +72,12 @@ impl Record {
         all
     }
 
-    /// Measuring begins.
+    /// Marks the start of the measurement.
     pub fn begin(&mut self, now_ns: u64) {
         self.success_last_ns = now_ns;
     }
 
-    /// A request that was begun at `begun_ns` was answered well at `now_ns`.
+    /// Records a request that began at `begun_ns` and succeeded at `now_ns`.
     pub fn success(&mut self, step: Step, begun_ns: u64, now_ns: u64) {
         let latency = now_ns.saturating_sub(begun_ns).max(1);
         self.steps[step as usize].get_or_insert_with(histogram).saturating_record(latency);
@@ -84,19 +85,19 @@ impl Record {
         self.success_last_ns = now_ns;
     }
 
-    /// What began with one request at `begun_ns` ended with the answer of another at `now_ns`.
+    /// Records a span that began with one request at `begun_ns`, and ended with the reply to another at `now_ns`.
     pub fn span(&mut self, span: Span, begun_ns: u64, now_ns: u64) {
         let latency = now_ns.saturating_sub(begun_ns).max(1);
         self.spans[span as usize].get_or_insert_with(histogram).saturating_record(latency);
     }
 
-    /// Nothing succeeded since the last success until `now_ns`.
+    /// Records the gap from the last success to `now_ns`.
     pub fn silence_until(&mut self, now_ns: u64) {
         let silence = now_ns.saturating_sub(self.success_last_ns);
         self.silence_ns_max = self.silence_ns_max.max(silence);
     }
 
-    /// Something went wrong for good.
+    /// Counts a permanent failure.
     pub fn error(&mut self, what: &str) {
         if let Some(count) = self.errors.get_mut(what) {
             *count += 1;
@@ -160,12 +161,12 @@ mod tests {
         let threads = [3_000, 5_000].map(|silence| {
             let mut record = Record::default();
             record.success(Step::Get, 0, silence);
-            record.span(Span::Told, 0, 7);
+            record.span(Span::Notified, 0, 7);
             record.error("busy");
             record
         });
-        let all = Record::together(threads.into());
-        assert_eq!((all.step(Step::Get).len(), all.of_span(Span::Told).len()), (2, 2));
+        let all = Record::merge(threads.into());
+        assert_eq!((all.step(Step::Get).len(), all.of_span(Span::Notified).len()), (2, 2));
         assert_eq!((all.errors["busy"], all.silence_ns_max), (2, 3_000));
     }
 

@@ -1,4 +1,4 @@
-//! What comes back: answers to the checks and the record, refusals to where they can be made good.
+//! Handles replies: checks and records successes, and retries or reroutes refused requests.
 
 use super::core::{Core, Phase, Session};
 use super::slot::State;
@@ -9,13 +9,13 @@ use wire::{Code, Header};
 
 /// After this long a step is given up, in nanoseconds.
 const GIVE_UP_NS: u64 = 15_000_000_000;
-/// How long to wait after a refusal that names no time, in nanoseconds.
+/// The retry delay after a refusal that suggests none, in nanoseconds.
 const RETRY_NS: u64 = 5_000_000;
-/// A shard that is unavailable on this connection for so many tries is looked for anew.
+/// The number of attempts at an unavailable shard after which its leader is looked up again.
 const TRIES_HERE: u32 = 20;
-/// Requests with this bit are heartbeats: of which session, and when it left ([`heartbeat`]).
+/// The bit that marks the request id of a heartbeat. The other bits hold the session and the send time ([`heartbeat`]).
 const HEARTBEAT: u64 = 1 << 63;
-/// Below the session in a heartbeat's request: milliseconds since the load began.
+/// The number of low bits in a heartbeat's request id that hold the milliseconds since the load began.
 const HEARTBEAT_MS_BITS: u32 = 40;
 
 /// The request id of a heartbeat that leaves now.
@@ -24,7 +24,7 @@ pub(super) fn heartbeat(session: u32, now_ns: u64) -> u64 {
 }
 
 impl Core {
-    /// Bytes arrived on a connection. An error says that they are no frames of ours: close it.
+    /// Handles received bytes. On an error they are not valid frames, and the caller must close the connection.
     pub fn on_bytes(&mut self, conn: usize, bytes: &[u8]) -> Result<(), wire::WireError> {
         let mut partial = std::mem::take(&mut self.conns[conn].partial);
         if partial.is_empty() {
@@ -62,7 +62,7 @@ impl Core {
         }
         let index = header.request as u32;
         let Some(slot) = self.slots.get(index as usize) else {
-            // About the connection itself: it will be closed.
+            // The frame concerns the whole connection, which the node is about to close.
             return Ok(());
         };
         let awaited = slot.conn as usize == conn
@@ -100,12 +100,11 @@ impl Core {
         Ok(())
     }
 
-    /// How long a session outlives its last sign of life, in nanoseconds.
     fn ttl_ns(&self) -> u64 {
         u64::from(self.session_ttl_ms) * 1_000_000
     }
 
-    /// A heartbeat was answered: its session lives on, if the answer names its shard.
+    /// Handles a heartbeat's reply, which extends the session if it lists the session's shard.
     fn on_alive(
         &mut self,
         conn: usize,
@@ -128,7 +127,7 @@ impl Core {
         Ok(())
     }
 
-    /// All went well.
+    /// Handles a successful reply.
     fn on_answer(&mut self, index: u32, body: &[u8]) -> Result<(), wire::WireError> {
         let ttl_ns = self.ttl_ns();
         let slot = &mut self.slots[index as usize];
@@ -153,9 +152,9 @@ impl Core {
             }
             Step::Pop => {
                 let delivery = Delivery::decode(body)?;
-                let marks = self.lines.marks(delivery.payload);
-                let marks = marks.filter(|(_, run)| *run == self.lines.run);
-                // A message without our marks is one that we never pushed.
+                let marks = self.dataset.marks(delivery.payload);
+                let marks = marks.filter(|(_, run)| *run == self.dataset.run);
+                // A message without this run's markers was never pushed by this load.
                 let number = marks.map_or(u64::MAX, |(number, _)| number);
                 slot.popped = (number, delivery.id, delivery.delivery);
                 self.check_queue.delivered(number, delivery.delivery)
@@ -166,21 +165,21 @@ impl Core {
                 }
                 Ok(())
             }
-            Step::Send | Step::Receive | Step::Settle => {
+            Step::Send | Step::Receive | Step::AckBatch => {
                 self.on_rows(index, body)?;
                 Ok(())
             }
             Step::Put => {
                 let done = Done::decode(body)?;
-                self.check_cache.put(slot.line, slot.floor, done.token, slot.stamp)
+                self.check_cache.put(slot.key, slot.floor, done.token, slot.stamp)
             }
             Step::Get => {
                 let value = Value::decode(body)?;
-                match self.lines.marks(value.value) {
-                    Some((what, stamp)) if what == u64::from(slot.line) => {
-                        self.check_cache.got(slot.line, slot.floor, value.version, stamp)
+                match self.dataset.marks(value.value) {
+                    Some((what, stamp)) if what == u64::from(slot.key) => {
+                        self.check_cache.got(slot.key, slot.floor, value.version, stamp)
                     }
-                    _ => self.check_cache.torn(slot.line, value.version),
+                    _ => self.check_cache.torn(slot.key, value.version),
                 }
             }
         };
@@ -189,20 +188,20 @@ impl Core {
         Ok(())
     }
 
-    /// A refusal: wait, go elsewhere, or give up.
+    /// Handles an error reply by retrying, rerouting or giving up.
     fn on_refusal(&mut self, index: u32, code: u16, retry_ms: u32) {
         let slot = &mut self.slots[index as usize];
         let late = self.now_ns.saturating_sub(slot.begun_ns) > GIVE_UP_NS;
         let known = Code::from_number(code);
         match known {
             Some(Code::KeyUnknown) if slot.step == Step::Get => {
-                let verdict = self.check_cache.missing(slot.line, slot.floor);
+                let verdict = self.check_cache.missing(slot.key, slot.floor);
                 self.violations.take(verdict);
                 self.succeed(index);
             }
             Some(Code::QueueEmpty) if slot.step == Step::Receive => self.end(index, Step::Receive),
             Some(Code::NotLeader | Code::Stopping) if !late => self.reroute(index),
-            Some(Code::Deadlock) if !self.together.is_empty() => self.on_deadlock(index),
+            Some(Code::Deadlock) if !self.lock_sets.is_empty() => self.on_deadlock(index),
             Some(Code::Busy | Code::Unavailable | Code::NotReady | Code::LevelTooLow) if !late => {
                 if slot.attempts.is_multiple_of(TRIES_HERE) && known != Some(Code::Busy) {
                     self.reroute(index);
@@ -225,7 +224,7 @@ impl Core {
         }
     }
 
-    /// The slot's connection speaks to the wrong node: it is closed, and found a new one.
+    /// Closes the slot's connection, so that the router reconnects it to the current leader.
     fn reroute(&mut self, index: u32) {
         let conn = self.slots[index as usize].conn;
         if !self.to_close.contains(&conn) {
@@ -233,8 +232,7 @@ impl Core {
         }
     }
 
-    /// The session is gone, or given up with what it may hold: everything of it fails, and it begins
-    /// anew on a new connection.
+    /// Fails all steps of a session that has ended or is abandoned, and starts a new session on a new connection.
     fn session_ended(&mut self, index: u32, why: &str) {
         let session = self.slots[index as usize].session;
         let (first, second) = (self.draw(), self.draw());
@@ -257,10 +255,10 @@ impl Core {
         for other in 0..self.slots.len() as u32 {
             if self.slots[other as usize].session == session {
                 self.slots[other as usize].step = self.first();
-                self.lose_together(other);
+                self.lose_lock_set(other);
             }
         }
-        // They go on when the connection is back: until then they only take their sequences.
+        // Restart the slots. They take sequence numbers now, and send once the connection is back.
         let conn = self.slots[index as usize].conn as usize;
         self.conns[conn].up = false;
         let active = self.slots_of(conn);
@@ -272,52 +270,53 @@ impl Core {
     }
 
     fn first(&mut self) -> Step {
-        let chance = self.draw();
-        self.scenario.first(chance)
+        let random = self.draw();
+        self.scenario.first(random)
     }
 
     fn succeed(&mut self, index: u32) {
         let slot = &self.slots[index as usize];
         self.ops += 1;
         if self.phase != Phase::Fill {
-            // A closed loop counts what ended within the time, an open one what was to begin in it.
+            // A closed loop counts requests that ended in the measured interval. An open loop counts those that were
+            // scheduled in it.
             let counts_at = if self.open_loop { slot.begun_ns } else { self.now_ns };
             if self.measure_ns.contains(&counts_at) {
                 self.record.success(slot.step, slot.begun_ns, self.now_ns);
                 self.record.retries += u64::from(slot.attempts > 1);
                 let released_ns = self.released_ns.get(slot.lock as usize).copied().unwrap_or(0);
-                // Who asked before that waited for it.
+                // An acquire that was sent before the last release had to wait for that release.
                 if slot.step == Step::Acquire && slot.sent_ns < released_ns {
                     self.record.span(Span::HandOver, released_ns, self.now_ns);
                 }
             }
         }
-        let next = match self.together.is_empty() {
-            true if !self.parcels.is_empty() => self.parcels[index as usize].next(),
+        let next = match self.lock_sets.is_empty() {
+            true if !self.batches.is_empty() => self.batches[index as usize].next(),
             true => {
-                let (done, chance) = (slot.step, self.draw());
-                self.scenario.next(done, chance)
+                let (done, random) = (slot.step, self.draw());
+                self.scenario.next(done, random)
             }
-            false => self.next_together(index),
+            false => self.next_in_lock_set(index),
         };
         self.end(index, next);
     }
 
-    /// Something that began with another request ends now.
+    /// Records a span that ends now, if the measurement is running.
     pub(super) fn note_span(&mut self, span: Span, begun_ns: u64) {
         if self.measure_ns.contains(&self.now_ns) {
             self.record.span(span, begun_ns, self.now_ns);
         }
     }
 
-    /// Nothing more can be done for the step: the slot begins anew.
+    /// Counts a permanent failure of the step, and restarts the slot's cycle.
     pub(super) fn fail(&mut self, index: u32, what: &str) {
         self.record.error(what);
         let slot = &self.slots[index as usize];
         self.check_locks.given_up(slot.lock, index + 1);
-        let next = match self.together.is_empty() {
+        let next = match self.lock_sets.is_empty() {
             true => self.first(),
-            false => self.after_failure_together(index),
+            false => self.after_lock_set_failure(index),
         };
         self.end(index, next);
     }
@@ -333,7 +332,7 @@ impl Core {
         self.proceed(index);
     }
 
-    /// The connection is gone: what was under way waits for the next one. Gives its shard.
+    /// Marks a connection as down, and returns its shard. Its requests in flight wait for the reconnect.
     pub fn on_down(&mut self, conn: usize) -> u32 {
         let it = &mut self.conns[conn];
         it.up = false;
@@ -343,22 +342,22 @@ impl Core {
         it.shard
     }
 
-    /// Whether a session of the connection may have ended unseen. Then it begins anew, and the
-    /// connection must be made once more: this one opened it again.
-    pub fn guard_ran_out(&mut self, conn: usize) -> bool {
+    /// Replaces the connection's sessions whose TTL may have expired, and returns true if there were any. The caller
+    /// must then reconnect, because this connection opened the old sessions.
+    pub fn replace_expired_sessions(&mut self, conn: usize) -> bool {
         let ttl_ns = self.ttl_ns();
         let now_ns = self.now_ns;
         self.end_sessions(conn, "guard-ran-out", |it| now_ns >= it.alive_ns.saturating_add(ttl_ns))
     }
 
-    /// A session of the connection could not be opened again: it has ended, and all of them begin anew.
+    /// Replaces all sessions of a connection, after one of them could not be reopened because it had ended.
     pub fn sessions_refused(&mut self, conn: usize) -> bool {
         let sessions = self.conns[conn].sessions.clone();
         if sessions.clone().all(|session| self.is_guarded(session)) {
             self.ended_early(sessions.start);
         }
         let now_ns = self.now_ns;
-        // A renewed one lives since now.
+        // A session that was just replaced has `alive_ns == now_ns`, so it is not replaced twice.
         self.end_sessions(conn, Code::SessionUnknown.slug(), |it| it.alive_ns < now_ns)
     }
 
@@ -374,7 +373,7 @@ impl Core {
         any
     }
 
-    /// Whether an answered heartbeat promised that the session still lives.
+    /// Returns true if an answered heartbeat guarantees that the session is still alive.
     fn is_guarded(&self, session: u32) -> bool {
         let promised = self.sessions[session as usize].promised_ns;
         promised.is_some_and(|from_ns| self.now_ns < from_ns + self.ttl_ns())
@@ -392,7 +391,7 @@ impl Core {
         self.violations.take(Err(Violation { rule: "session-ended-early", what }));
     }
 
-    /// The connection stands again: sends all that is under way.
+    /// Marks a connection as up, and resends its requests in flight.
     pub fn on_up(&mut self, conn: usize) {
         self.conns[conn].up = true;
         self.conns[conn].heard_ns = self.now_ns;

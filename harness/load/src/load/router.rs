@@ -1,5 +1,4 @@
-//! Finding the leader again: a thread beside the generator, so that a node that died stops only
-//! the connections that spoke to it.
+//! Finds leaders and connects to them on a separate thread, so that a dead node stalls only its own connections.
 
 use super::SessionId;
 use crate::cluster::ask::{Ask, AskError, Topology};
@@ -13,14 +12,14 @@ use wire::layout::Layout;
 use wire::message::{Done, SessionOpen};
 use wire::topology::engine_of_group;
 
-/// How long one question to a node may take.
-const ASK_MAX: Duration = Duration::from_millis(500);
-/// Between two rounds without success.
+/// The timeout of one request to a node.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+/// The pause after a round in which no connection succeeded.
 const ROUND_EVERY: Duration = Duration::from_millis(3);
 /// Calls that may be unanswered on a connection while sessions are opened.
 const OPENS_AT_ONCE: usize = 128;
 
-/// A connection that wants the leader of its shard.
+/// A request to connect to the leader of a shard.
 pub struct Job {
     /// The connection.
     pub conn: usize,
@@ -30,11 +29,11 @@ pub struct Job {
     pub sessions: Vec<SessionId>,
 }
 
-/// A connection that has it, or never will.
+/// The result of a [`Job`].
 pub struct Found {
     /// The connection.
     pub conn: usize,
-    /// The socket, past the hello, and its shard; none = a session has ended, and can't be opened again.
+    /// The socket after the handshake, and its shard. `None` if a session has ended and cannot be reopened.
     pub stream: Option<(Socket, u32)>,
 }
 
@@ -62,7 +61,7 @@ impl Router {
         jobs.send(job).expect("the router runs until it is dropped");
     }
 
-    /// A connection that was found, if one was.
+    /// Returns a finished job, if there is one.
     pub fn found(&self) -> Option<Found> {
         self.found.try_recv().ok()
     }
@@ -77,7 +76,7 @@ impl Drop for Router {
     fn drop(&mut self) {
         self.jobs = None;
         if let Some(thread) = self.thread.take() {
-            // A panic there was printed there.
+            // The thread has already printed any panic.
             let _ = thread.join();
         }
     }
@@ -119,18 +118,17 @@ fn work(
             });
         }
         if pending.len() == before {
-            // A node that is cut off may name leaders of long ago: ask another first.
+            // A partitioned node may report stale leaders, so ask another node first.
             servers.addresses.rotate_left(1);
             sleep(ROUND_EVERY);
         }
     }
 }
 
-/// Where everything is, as the first node that answers sees it. One that knows every leader is
-/// preferred.
+/// Returns the topology from the first node that knows every leader, or else from any node that answers.
 pub fn topology(servers: &Servers) -> Option<Topology> {
     let ask = |address: &SocketAddr| {
-        Ask::connect_as(*address, &servers.credentials, 0, [0; 16], ASK_MAX)?.0.topology()
+        Ask::connect_as(*address, &servers.credentials, 0, [0; 16], REQUEST_TIMEOUT)?.0.topology()
     };
     let mut best = None;
     for address in &servers.addresses {
@@ -157,11 +155,11 @@ fn connect(
     for some in job.sessions.chunks(OPENS_AT_ONCE) {
         for session in some {
             let open = SessionOpen { session: *session, ttl_ms };
-            ask.tell(SessionOpen::KIND, shard, |out| open.encode(out))?;
+            ask.send(SessionOpen::KIND, shard, |out| open.encode(out))?;
         }
         for _ in some {
-            let reply = ask.hear();
-            // A parent's reply says nothing about sessions whose names have left it.
+            let reply = ask.receive();
+            // After a split, the parent's reply says nothing about sessions whose names moved to the child.
             if ask.layout().is_some_and(|layout| shard_in(layout) != shard) {
                 return Err(unknown("the shard has split"));
             }
@@ -173,7 +171,7 @@ fn connect(
 }
 
 fn unknown(what: &str) -> AskError {
-    AskError::Nonsense { address: SocketAddr::from(([0, 0, 0, 0], 0)), what: what.into() }
+    AskError::Unexpected { address: SocketAddr::from(([0, 0, 0, 0], 0)), what: what.into() }
 }
 
 /// A connection to the engine that leads `shard`.
@@ -191,7 +189,8 @@ pub fn leader(
     let engine = engine_of_group(shard + 1, node.engines);
     let mut tried = Err(unknown("the leader's address cannot be resolved"));
     for address in credentials.resolve(&node.address).into_iter().flatten() {
-        tried = tried.or_else(|_| Ask::connect_as(address, credentials, engine, client, ASK_MAX));
+        tried = tried
+            .or_else(|_| Ask::connect_as(address, credentials, engine, client, REQUEST_TIMEOUT));
     }
     tried
 }

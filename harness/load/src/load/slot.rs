@@ -1,9 +1,9 @@
 //! A slot: one request at a time, and all that is needed to send it again.
 
-use super::Lines;
-use super::locks::Together;
+use super::Dataset;
+use super::batches::Batch;
+use super::locks::LockSet;
 use super::names::Names;
-use super::parcels::Parcel;
 use crate::checks::PERMITS;
 use crate::scenario::Step;
 use wire::message::{
@@ -18,13 +18,13 @@ pub(super) const ACQUIRE_WAIT_MS: u32 = 10_000;
 pub(super) const POP_WAIT_MS: u32 = 1_000;
 /// How long a popped message is hidden from others, in milliseconds.
 pub const VISIBILITY_MS: u32 = 60_000;
-/// A value's marks: what it is of, which write it is, and the latter again at its end.
+/// The size of the markers at the start of a value: its key index or message number, and its stamp.
 pub const MARKS_BYTES: usize = 16;
 
-/// Where a slot stands.
+/// The state of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum State {
-    /// Nothing is under way.
+    /// No request is in flight.
     Idle,
     /// The request is begun, but its session's window is full.
     Parked,
@@ -36,42 +36,42 @@ pub enum State {
     Pauses(u64),
 }
 
-/// One request at a time.
+/// The state of one request in flight.
 #[derive(Clone, Debug)]
 pub struct Slot {
     /// Its connection.
     pub conn: u32,
     /// Its session.
     pub session: u32,
-    /// Where it stands.
+    /// Its state.
     pub state: State,
     /// The step that is under way, or the next one.
     pub step: Step,
-    /// Counts what was sent, so that a late reply is told apart.
+    /// Incremented at each send, to recognize replies to earlier attempts.
     pub generation: u32,
-    /// The step's sequence; 0 = it has none.
+    /// The step's sequence number, or 0 if it has none.
     pub sequence: u64,
     /// How often the step was sent.
     pub attempts: u32,
-    /// When the step was to begin, in nanoseconds: latency counts from here.
+    /// The step's scheduled start, in nanoseconds. Latency counts from here.
     pub begun_ns: u64,
-    /// When it was first sent, in nanoseconds.
+    /// The time of the step's first send, in nanoseconds.
     pub sent_ns: u64,
-    /// The lock of this slot, by index. Where slots wait for each other, that of the present step.
+    /// The index of the slot's own lock, or of the current step's lock if locks are contended.
     pub lock: u32,
     /// The lock's fence.
     pub fence: u64,
-    /// The message under way, as the check numbers it.
+    /// The checker's number for the message that is being pushed.
     pub message: u64,
     /// The message that was popped: number, id, delivery.
     pub popped: (u64, u64, u32),
-    /// The line of the present step, by index.
-    pub line: u32,
-    /// The line after that: it is drawn early, so that memory has it at hand by then.
-    pub line_next: u32,
+    /// The key index of the current step.
+    pub key: u32,
+    /// The key index of the following step. It is drawn early so that its state can be prefetched.
+    pub key_next: u32,
     /// The present put's stamp.
     pub stamp: u64,
-    /// What the line's check knew when the step began.
+    /// The highest known version of the key when the step began.
     pub floor: u64,
 }
 
@@ -92,19 +92,19 @@ impl Slot {
             fence: 0,
             message: 0,
             popped: (0, 0, 0),
-            line: 0,
-            line_next: 0,
+            key: 0,
+            key_next: 0,
             stamp: 0,
             floor: 0,
         }
     }
 
-    /// The request id of what is sent next or was sent last.
+    /// Returns the request id of the slot's current attempt.
     pub fn request(&self, index: u32) -> u64 {
         u64::from(self.generation) << 32 | u64::from(index)
     }
 
-    /// How the slot's acquire is to hold its lock.
+    /// Returns the lock mode of the slot's acquire.
     pub fn mode(&self) -> LockMode {
         match self.step {
             Step::AcquireShared => LockMode::Shared,
@@ -113,22 +113,22 @@ impl Slot {
         }
     }
 
-    /// The answer's kind if all goes well.
+    /// Returns the kind of a successful reply.
     pub fn answer(&self) -> Kind {
         match self.step {
             Step::Pop => wire::message::Delivery::KIND,
             Step::Get => wire::message::Value::KIND,
-            Step::Send | Step::Receive | Step::Settle => wire::message::QueueRows::KIND,
+            Step::Send | Step::Receive | Step::AckBatch => wire::message::QueueRows::KIND,
             _ => wire::message::Done::KIND,
         }
     }
 }
 
-/// What a request is made of, beside its slot.
-pub(super) struct Material<'a> {
+/// The inputs for encoding a request, other than its slot.
+pub(super) struct RequestInputs<'a> {
     /// The session's id.
     pub session: [u8; 16],
-    /// Below this all of the session's calls were answered.
+    /// All of the session's calls below this sequence number have been answered.
     pub answered_below: u64,
     /// The shard.
     pub shard: u32,
@@ -138,28 +138,28 @@ pub(super) struct Material<'a> {
     pub begun_ms: u64,
     /// The note of an acquire.
     pub note: &'a [u8],
-    /// What the slot takes together, if it does: its acquires are by a transaction.
-    pub together: Option<&'a Together>,
-    /// What the slot sends or settles together, if it does.
-    pub parcel: Option<&'a Parcel>,
+    /// The slot's lock set, if it acquires several locks in one transaction.
+    pub lock_set: Option<&'a LockSet>,
+    /// The slot's message batch, if it has one.
+    pub batch: Option<&'a Batch>,
     /// The queue's name.
     pub queue: &'a [u8],
-    /// The lines' names and the payload's bytes.
-    pub lines: &'a mut Lines,
+    /// The keys and the payload buffer.
+    pub dataset: &'a mut Dataset,
 }
 
 /// Appends the slot's request to `out`.
 #[inline]
-pub(super) fn encode(slot: &Slot, index: u32, material: &mut Material<'_>, out: &mut Vec<u8>) {
-    let shard = material.shard;
-    let request = request(slot, material);
+pub(super) fn encode(slot: &Slot, index: u32, inputs: &mut RequestInputs<'_>, out: &mut Vec<u8>) {
+    let shard = inputs.shard;
+    let request = request(slot, inputs);
     let header = Header { shard, ..Header::new(request.facts().kind(), slot.request(index)) };
     wire::frame(out, &header, |out| request.encode(out));
 }
 
 #[inline]
-fn request<'a>(slot: &Slot, material: &'a mut Material<'_>) -> Request<'a> {
-    let Material { session, answered_below, locks, together, queue, lines, .. } = material;
+fn request<'a>(slot: &Slot, inputs: &'a mut RequestInputs<'_>) -> Request<'a> {
+    let RequestInputs { session, answered_below, locks, lock_set, queue, dataset, .. } = inputs;
     let (session, answered_below) = (*session, *answered_below);
     let call = Call { session, sequence: slot.sequence, answered_below };
     match slot.step {
@@ -169,9 +169,9 @@ fn request<'a>(slot: &Slot, material: &'a mut Material<'_>) -> Request<'a> {
             if !Call::is_in_wait_window(slot.sequence) {
                 return LockAcquire { call, wait_ms, lease_ms, mode, name }.into();
             }
-            let (transaction, begun_ms) = match together {
-                Some(together) => (together.transaction, together.begun_ms),
-                None => (slot.sequence, material.begun_ms),
+            let (transaction, begun_ms) = match lock_set {
+                Some(lock_set) => (lock_set.transaction, lock_set.begun_ms),
+                None => (slot.sequence, inputs.begun_ms),
             };
             let (permits, weight) = if mode == LockMode::Counted { (PERMITS, 1) } else { (0, 0) };
             LockAcquireFor {
@@ -186,13 +186,13 @@ fn request<'a>(slot: &Slot, material: &'a mut Material<'_>) -> Request<'a> {
                 weight,
                 mode,
                 name,
-                note: material.note,
+                note: inputs.note,
             }
             .into()
         }
         Step::Release => LockRelease { call, fence: slot.fence, name: locks.get(slot.lock) }.into(),
         Step::Push => {
-            let payload = lines.stamped(slot.message, lines.run);
+            let payload = dataset.stamped(slot.message, dataset.run);
             QueuePush { call, priority: 128, name: queue, payload }.into()
         }
         Step::Pop => {
@@ -203,14 +203,14 @@ fn request<'a>(slot: &Slot, material: &'a mut Material<'_>) -> Request<'a> {
             let (_, id, delivery) = slot.popped;
             QueueAck { call, id, delivery, name: queue }.into()
         }
-        Step::Send | Step::Receive | Step::Settle => {
-            material.parcel.expect("who sends has a parcel").request(slot.step, call, queue)
+        Step::Send | Step::Receive | Step::AckBatch => {
+            inputs.batch.expect("a sending slot has a batch").request(slot.step, call, queue)
         }
         Step::Put => {
-            lines.stamp(u64::from(slot.line), slot.stamp);
-            let (key, value) = (lines.keys.name(slot.line), lines.payload());
+            dataset.stamp(u64::from(slot.key), slot.stamp);
+            let (key, value) = (dataset.keys.name(slot.key), dataset.payload());
             CachePut { call, version: 0, ttl_ms: 0, expect: Expect::Any, key, value }.into()
         }
-        Step::Get => CacheGet { key: lines.keys.name(slot.line) }.into(),
+        Step::Get => CacheGet { key: dataset.keys.name(slot.key) }.into(),
     }
 }

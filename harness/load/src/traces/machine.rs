@@ -2,7 +2,7 @@
 
 use engine::entry::kind;
 use engine::level::Level;
-use engine::machine::{EvictionRound, Machine, MachineConfig, View, new_line_cost};
+use engine::machine::{EvictionRound, Machine, MachineConfig, View, new_entry_cost};
 use engine::secret::Secret;
 use engine::status::ShadowStatus;
 use engine::time::Elapsed;
@@ -10,24 +10,24 @@ use wire::message::{CacheConfigure, CachePut, Eviction, Expect, SessionOpen};
 use wire::namespaces::Policy;
 use wire::request::Call;
 
-/// Requests between two looks of the leader at the room that is left.
+/// The number of requests between two checks for eviction, which model the leader's loop iterations.
 const TURN: usize = 32;
 const SESSION: [u8; 16] = [1; 16];
 const VALUE: [u8; 100] = [7; 100];
 
-/// How many of the requests are served, with room for so many lines.
+/// Returns the number of hits with a capacity of `room` entries.
 pub fn tercet(trace: &[u32], room: usize) -> usize {
     serve(trace, room, Eviction::S3Fifo).0
 }
 
-/// The same in a namespace whose policy is LRU.
+/// Like [`tercet`], in a namespace whose eviction policy is LRU.
 pub fn tercet_lru(trace: &[u32], room: usize) -> usize {
     serve(trace, room, Eviction::Lru).0
 }
 
-/// How many are served under a policy, and what the machine says of the other one.
+/// Returns the number of hits under a policy, and the state machine's estimate for the other policy.
 pub(super) fn serve(trace: &[u32], room: usize, eviction: Eviction) -> (usize, ShadowStatus) {
-    let bytes_max = room as u64 * new_line_cost(6 + VALUE.len());
+    let bytes_max = room as u64 * new_entry_cost(6 + VALUE.len());
     let secret = Secret::new([7; 16]);
     let config = MachineConfig { cluster: 1, cache_bytes_max: 2 * bytes_max, secret };
     let (mut machine, now, mut wakes) = (Machine::new(config), Elapsed::ZERO, Vec::new());
@@ -42,7 +42,7 @@ pub(super) fn serve(trace: &[u32], room: usize, eviction: Eviction) -> (usize, S
     machine.apply(now, CacheConfigure::KIND, &body, &mut wakes);
     for (at, key) in trace.iter().enumerate() {
         let key = &[&b"t/"[..], &key.to_le_bytes()].concat()[..];
-        if matches!(machine.get(key, now), View::Line { .. }) {
+        if matches!(machine.get(key, now), View::Entry { .. }) {
             hits += 1;
         } else {
             sequence += 1;
@@ -52,10 +52,10 @@ pub(super) fn serve(trace: &[u32], room: usize, eviction: Eviction) -> (usize, S
             CachePut { call, version: 0, ttl_ms: 0, expect, key, value }.encode(&mut body);
             machine.apply(now, CachePut::KIND, &body, &mut wakes);
         }
-        while at % TURN == 0 && machine.is_crowded() {
+        while at % TURN == 0 && machine.needs_eviction() {
             let (mut choice, mut adopted) =
                 (EvictionRound { victims: vec![0; 8], ..EvictionRound::default() }, vec![0; 8]);
-            machine.choose_lines(|_| false, &mut choice);
+            machine.choose_victims(|_| false, &mut choice);
             machine.apply(now, kind::EVICT, &choice.victims, &mut wakes);
             if machine.choose_adopted(&mut adopted) {
                 machine.apply(now, kind::ADOPT, &adopted, &mut wakes);

@@ -1,9 +1,9 @@
-//! Traces: what share of reads a cache of some size serves, by who has to go when room runs out.
+//! Measures the cache's hit rate on a trace, by capacity and eviction policy.
 //!
-//! A trace is a row of keys. Whoever asks for a line that is not there writes it. The engine's own state machine is measured, with
-//! the leader's choice in an entry each few requests, beside what others do ([`policies`]).
+//! A trace is a sequence of keys to read. Each miss is followed by a write of the key. The engine's real state machine
+//! is measured, with an eviction entry every few requests, and compared with reference [`policies`].
 //!
-//! A trace of one's own is a text file with a key on each line.
+//! A custom trace is a text file with one key per line.
 
 pub mod machine;
 pub mod policies;
@@ -14,69 +14,75 @@ use std::io;
 use std::path::Path;
 use wire::random::Random;
 
-/// What keys are asked for.
+/// A synthetic trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Drawn {
+pub enum Synthetic {
     /// A hundred thousand keys, by Zipf's law with exponent 0.8.
     Flat,
-    /// The same with exponent 0.99.
+    /// Like `Flat`, with exponent 0.99.
     Steep,
-    /// Some are asked for again and again, and now and then many others once each.
+    /// A hot set, interrupted by scans of keys that are read once.
     Scan,
-    /// One after the other, and from the start again.
+    /// A repeated sequential scan.
     Loop,
-    /// What is asked for most changes all the time.
+    /// A hot set that drifts continuously.
     Churn,
-    /// What is asked for changes altogether now and then.
+    /// A hot set that is replaced periodically.
     Phases,
 }
 
-impl Drawn {
-    /// All of them.
-    pub const ALL: [Drawn; 6] =
-        [Drawn::Flat, Drawn::Steep, Drawn::Scan, Drawn::Loop, Drawn::Churn, Drawn::Phases];
+impl Synthetic {
+    /// All synthetic traces.
+    pub const ALL: [Synthetic; 6] = [
+        Synthetic::Flat,
+        Synthetic::Steep,
+        Synthetic::Scan,
+        Synthetic::Loop,
+        Synthetic::Churn,
+        Synthetic::Phases,
+    ];
 
     /// Its name in reports.
     pub fn name(self) -> &'static str {
         match self {
-            Drawn::Flat => "zipf 0.8",
-            Drawn::Steep => "zipf 0.99",
-            Drawn::Scan => "scans",
-            Drawn::Loop => "loop",
-            Drawn::Churn => "churn",
-            Drawn::Phases => "phases",
+            Synthetic::Flat => "zipf 0.8",
+            Synthetic::Steep => "zipf 0.99",
+            Synthetic::Scan => "scans",
+            Synthetic::Loop => "loop",
+            Synthetic::Churn => "churn",
+            Synthetic::Phases => "phases",
         }
     }
 
-    /// So many keys.
+    /// Generates a trace of `count` reads.
     pub fn keys(self, count: usize) -> Vec<u32> {
-        let chance = &mut Random::new(0x7261_6365);
+        let random = &mut Random::new(0x7261_6365);
         let (flat, steep) = (Zipf::new(100_000, 0.8), Zipf::new(100_000, 0.99));
         let hot = Zipf::new(30_000, 0.9);
         let part = |at: usize, parts: usize| u32::try_from(at * parts / count).unwrap_or(0);
         let key = |at: usize| {
             let number = u32::try_from(at).expect("a trace has fewer keys");
             match self {
-                Drawn::Flat => flat.draw(chance),
-                Drawn::Steep => steep.draw(chance),
-                // Each third time a scan of a twentieth of the trace.
-                Drawn::Scan if part(at, 20) % 3 == 2 => 1_000_000 + number,
-                Drawn::Scan | Drawn::Phases => {
-                    let phase = if self == Drawn::Phases { part(at, 5) } else { 0 };
-                    phase * 1_000_000 + hot.draw(chance)
+                Synthetic::Flat => flat.draw(random),
+                Synthetic::Steep => steep.draw(random),
+                // The trace has twenty parts, and every third part is a scan.
+                Synthetic::Scan if part(at, 20) % 3 == 2 => 1_000_000 + number,
+                Synthetic::Scan | Synthetic::Phases => {
+                    let phase = if self == Synthetic::Phases { part(at, 5) } else { 0 };
+                    phase * 1_000_000 + hot.draw(random)
                 }
-                Drawn::Loop => number % 15_000,
-                Drawn::Churn => hot.draw(chance) + number / 20,
+                Synthetic::Loop => number % 15_000,
+                Synthetic::Churn => hot.draw(random) + number / 20,
             }
         };
         (0..count).map(key).collect()
     }
 }
 
-/// Reads a trace: each line is a key.
+/// Reads a trace with one key per line.
 ///
 /// # Errors
-/// What the system says.
+/// If the file cannot be read.
 pub fn read(path: &Path) -> io::Result<Vec<u32>> {
     let text = std::fs::read_to_string(path)?;
     let mut numbers = HashMap::new();
@@ -87,7 +93,7 @@ pub fn read(path: &Path) -> io::Result<Vec<u32>> {
     Ok(text.lines().map(number).collect())
 }
 
-/// How many keys are asked for.
+/// Returns the number of distinct keys.
 pub fn distinct(trace: &[u32]) -> usize {
     trace.iter().collect::<BTreeSet<_>>().len()
 }
@@ -99,34 +105,36 @@ mod tests {
     use wire::message::Eviction;
 
     #[test]
-    fn lines_that_are_read_outlive_those_that_were_asked_for_once() {
-        for (drawn, more) in [(Drawn::Steep, 1.05), (Drawn::Scan, 1.05), (Drawn::Churn, 0.95)] {
-            let trace = drawn.keys(120_000);
+    fn popular_keys_outlive_keys_that_are_read_once() {
+        for (synthetic, more) in
+            [(Synthetic::Steep, 1.05), (Synthetic::Scan, 1.05), (Synthetic::Churn, 0.95)]
+        {
+            let trace = synthetic.keys(120_000);
             let (ours, others) = (tercet(&trace, 1_000), policies::lru(&trace, 1_000));
             let is = ours as f64 / others as f64;
-            assert!(is > more, "{}: {is} times the hits of LRU", drawn.name());
+            assert!(is > more, "{}: {is} times the hits of LRU", synthetic.name());
         }
     }
 
     #[test]
     fn a_shadow_says_what_the_other_policy_would_gain_or_lose() {
-        let trace = Drawn::Flat.keys(150_000);
+        let trace = Synthetic::Flat.keys(150_000);
         let [fifo, lru] = [Eviction::S3Fifo, Eviction::Lru].map(|it| serve(&trace, 3_000, it));
         let gain = (fifo.0 as f64 - lru.0 as f64) / trace.len() as f64;
         assert!(gain > 0.05, "the policies differ by {gain}");
         for (shadow, is) in [(fifo.1, -gain), (lru.1, gain)] {
-            let said = (shadow.other_hits as f64 - shadow.hits as f64) / shadow.reads as f64;
-            assert!((said - is).abs() < 0.025, "it says {said}, and it is {is}");
+            let estimate = (shadow.other_hits as f64 - shadow.hits as f64) / shadow.reads as f64;
+            assert!((estimate - is).abs() < 0.025, "it says {estimate}, and it is {is}");
         }
     }
 
     #[test]
-    fn nobody_hits_more_often_than_who_knows_the_future() {
-        for drawn in Drawn::ALL {
-            let trace = drawn.keys(30_000);
+    fn no_policy_beats_the_optimal_one() {
+        for synthetic in Synthetic::ALL {
+            let trace = synthetic.keys(30_000);
             let most = policies::belady(&trace, 300);
             let hits = [tercet, policies::lru, policies::s3_fifo, policies::fifo];
-            assert!(hits.iter().all(|hits| hits(&trace, 300) <= most), "{}", drawn.name());
+            assert!(hits.iter().all(|hits| hits(&trace, 300) <= most), "{}", synthetic.name());
         }
     }
 }

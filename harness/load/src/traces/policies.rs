@@ -1,8 +1,8 @@
-//! What others do when room runs out, as plainly as it can be written: how many requests of a trace they serve.
+//! Simple reference implementations of eviction policies. Each returns its number of hits on a trace.
 
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet, VecDeque};
 
-/// Whoever knows the future: the line that is asked for last goes (Belady, 1966). No policy serves more.
+/// The optimal policy: evicts the key whose next read is furthest in the future (Belady, 1966).
 pub fn belady(trace: &[u32], room: usize) -> usize {
     let (mut next, mut later) = (vec![usize::MAX; trace.len()], HashMap::new());
     for (at, key) in trace.iter().enumerate().rev() {
@@ -13,7 +13,7 @@ pub fn belady(trace: &[u32], room: usize) -> usize {
         if there.contains_key(key) {
             hits += 1;
         } else if there.len() == room {
-            // What was asked for meanwhile stands here twice.
+            // Skip stale heap entries: a key is pushed again at each read.
             while let Some((next, key)) = order.pop() {
                 if there.get(key) == Some(&next) {
                     there.remove(key);
@@ -27,7 +27,7 @@ pub fn belady(trace: &[u32], room: usize) -> usize {
     hits
 }
 
-/// The line that was read longest ago goes.
+/// Evicts the least recently read key.
 pub fn lru(trace: &[u32], room: usize) -> usize {
     let (mut there, mut order, mut hits) = (HashMap::new(), BTreeMap::new(), 0);
     for (at, key) in trace.iter().enumerate() {
@@ -44,7 +44,7 @@ pub fn lru(trace: &[u32], room: usize) -> usize {
     hits
 }
 
-/// The line that was written longest ago goes.
+/// Evicts the key that was inserted first.
 pub fn fifo(trace: &[u32], room: usize) -> usize {
     let (mut there, mut order, mut hits) = (HashSet::new(), VecDeque::new(), 0);
     for key in trace {

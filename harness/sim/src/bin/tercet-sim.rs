@@ -64,15 +64,9 @@ struct Args {
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Enable this planted bug, and stop at the first seed that catches it (only in the build of `make mutants`).
-    #[cfg(tercet_mutants)]
+    /// Start no further seed after one has failed, and do not check coverage.
     #[arg(long)]
-    mutant: Option<String>,
-    /// Enable each planted bug in a process of its own, and print a table of the results. With `--auth` or `--splits`: only
-    /// those of access control or of splits.
-    #[cfg(tercet_mutants)]
-    #[arg(long, conflicts_with_all = ["mutant", "seed"])]
-    mutants: bool,
+    fail_fast: bool,
 }
 
 impl Args {
@@ -117,7 +111,7 @@ impl Totals {
                 self.simulated += report.elapsed;
                 self.operations += report.operations;
                 self.cells.join(&report.cells);
-                say_passed(&report);
+                print_report(&report);
             }
             Err(failure) => {
                 println!("  FAILED, {failure}");
@@ -139,21 +133,11 @@ fn main() -> ExitCode {
     if !args.fleet.is_empty() {
         return fleets(&args.fleet);
     }
-    #[cfg(tercet_mutants)]
-    if args.mutants {
-        return mutants::all(&args);
-    }
-    #[cfg(tercet_mutants)]
-    let stops = match &args.mutant {
-        Some(name) if !mutants::plant(name) => return ExitCode::from(2),
-        planted => planted.is_some(),
-    };
-    #[cfg(not(tercet_mutants))]
-    let stops = false;
+
     name_seed_on_panic();
     let began = Instant::now();
-    let Totals { mut failed, exit_code, simulated, on_cpu, operations, cells } = run(&args, stops);
-    // Not part of what a second run must print too.
+    let Totals { mut failed, exit_code, simulated, on_cpu, operations, cells } = run(&args);
+    // Timings go to stderr, so that stdout depends only on the seeds.
     let simulated = simulated.as_secs_f64();
     eprintln!(
         "{operations} operations in {simulated:.0} simulated seconds ({:.0} per second): {:.0} times as fast as real time, {:.0} times by CPU time",
@@ -165,7 +149,7 @@ fn main() -> ExitCode {
     if args.cells {
         cells.table(options).iter().for_each(|(cell, times)| println!("{times:>8}  {cell}"));
     }
-    let is_full = args.seed.is_none() && !args.speed && !args.topics && !stops;
+    let is_full = args.seed.is_none() && !args.speed && !args.topics && !args.fail_fast;
     let missing =
         if is_full && args.count >= CELLS_AFTER { cells.missing(options) } else { Vec::new() };
     missing.iter().for_each(|cell| println!("coverage gap: {cell}"));
@@ -196,8 +180,8 @@ fn fleets(sizes: &[u32]) -> ExitCode {
     ExitCode::from(u8::from(change > 0.1))
 }
 
-/// Runs the seeds on as many threads as are asked for. `stops`: no seed begins after one has failed.
-fn run(args: &Args, stops: bool) -> Totals {
+/// Runs the seeds on `--jobs` threads.
+fn run(args: &Args) -> Totals {
     let (first, count) = args.seed.map_or((args.from, args.count), |seed| (seed, 1));
     let seeds = (first..)
         .filter(|seed| !args.topics || sim::has_topics(&Options::small(*seed)))
@@ -206,7 +190,7 @@ fn run(args: &Args, stops: bool) -> Totals {
     let lock = || shared.lock().expect("a panic ends the process");
     let next = || {
         let (seeds, totals) = &mut *lock();
-        seeds.next().filter(|_| !stops || totals.failed.is_empty())
+        seeds.next().filter(|_| !args.fail_fast || totals.failed.is_empty())
     };
     let work = || {
         while let Some(seed) = next() {
@@ -245,8 +229,7 @@ fn name_seed_on_panic() {
     }));
 }
 
-/// Says what a run came to.
-fn say_passed(report: &Report) {
+fn print_report(report: &Report) {
     println!(
         "  passed: trace {:016x}, {} operations, {} events, {} crashes, {} stops on disk errors, {} snapshots, {} full WALs, {} membership changes, {} replicas removed, {} disks lost, {} disks damaged, {} meta shard voters, {} backups, {} notifications, {} subscribers dropped, {} requests staged, {} cross-shard messages, {} probes, {} cross-shard deadlocks, {:?}",
         report.trace,
@@ -255,152 +238,26 @@ fn say_passed(report: &Report) {
         report.crashes,
         report.stopped,
         report.snapshots,
-        report.journals_full,
+        report.wal_full,
         report.changes,
         report.removed,
         report.lost,
         report.damaged,
         report.meta_voters,
         report.backups,
-        report.pushes,
+        report.notifications,
         report.cut_off,
         report.staged,
-        report.mail,
+        report.shard_messages,
         report.probes,
         report.deadlocks,
         report.elapsed
     );
 }
 
-/// How long this thread was on a CPU: others may use the machine too. Zero where the kernel doesn't say.
+/// The CPU time of this thread, or zero if the kernel does not report it.
 fn on_cpu() -> Duration {
-    let said = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    let nanos = said.split(' ').next().and_then(|nanos| nanos.parse().ok());
+    let stats = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    let nanos = stats.split(' ').next().and_then(|nanos| nanos.parse().ok());
     Duration::from_nanos(nanos.unwrap_or(0))
-}
-
-#[cfg(tercet_mutants)]
-mod mutants {
-    //! Planted bugs. Each runs in its own process, because a bug cannot be disabled again.
-
-    use super::Args;
-    use engine::mutant::{self, Mutant};
-    use std::process::{Command, ExitCode};
-    use std::sync::{Mutex, mpsc};
-    use std::thread;
-
-    /// Plants the bug of this name.
-    pub fn plant(name: &str) -> bool {
-        let found = Mutant::ALL.iter().find(|(_, known, _)| *known == name);
-        match found {
-            Some((bug, _, _)) => mutant::plant(*bug),
-            None => eprintln!("unknown mutant {name:?}; wire/src/mutant.rs lists the names"),
-        }
-        found.is_some()
-    }
-
-    /// Bugs that hardly ever show in a whole cluster. `make mutants WHAT=members` catches them.
-    const ELSEWHERE: &[Mutant] =
-        &[Mutant::ChangeBeforeOwnCommit, Mutant::ChangesOverlap, Mutant::AnyIncarnationVotes];
-
-    /// Bugs that only a run with gateways reaches.
-    const OF_GATEWAYS: &[Mutant] = &[
-        Mutant::WaitOutlivesGateway,
-        Mutant::TicketLosesPlace,
-        Mutant::TicketNeverExpires,
-        Mutant::UnclaimedGrantStays,
-        Mutant::ClaimedGrantLapses,
-        Mutant::LateAcquireLocksAgain,
-        Mutant::CancelledAcquireReturns,
-        Mutant::RetryCountsAgain,
-        Mutant::WaitedGrantUnrecorded,
-        Mutant::KeyForgottenEarly,
-        Mutant::KeysNotRestored,
-        Mutant::EndedLeaseReturns,
-        Mutant::LeaseExpiresInLine,
-        Mutant::CallDoesNotRenewOwner,
-        Mutant::AbandonedKeyedGrantReleased,
-        Mutant::AbandonedGrantKept,
-        Mutant::RetryQueuesAnew,
-        Mutant::HoldCountedFromAnswer,
-        Mutant::WaitInLongSession,
-    ];
-
-    /// Whether only a run with principals reaches a bug. The quotas of queue namespaces need none.
-    fn needs_auth(bug: Mutant, name: &str) -> bool {
-        let is_of_queues = [Mutant::QuotaPassed, Mutant::QuotaForgetsDead].contains(&bug);
-        name.starts_with("Auth") || (name.starts_with("Quota") && !is_of_queues)
-    }
-
-    /// Whether only a run with splits reaches a bug.
-    fn needs_splits(name: &str) -> bool {
-        let prefixes = ["Split", "GrowthSettings", "GrowthZones", "GrowthObserver"];
-        prefixes.iter().any(|prefix| name.starts_with(prefix))
-    }
-
-    /// Runs all of them, one on each core, and says which were not caught.
-    pub fn all(&Args { from, count, auth, splits, .. }: &Args) -> ExitCode {
-        println!("| planted bug | what it does | seeds | caught by |\n|---|---|---|---|");
-        let bugs = Mutant::ALL.iter().filter(|(bug, ..)| !engine::cluster::MUTANTS.contains(bug));
-        let bugs = bugs.filter(|(bug, name, _)| !auth || needs_auth(*bug, name));
-        let bugs = bugs.filter(|(_, name, _)| !splits || needs_splits(name));
-        let bugs = Mutex::new(bugs.filter(|(bug, ..)| !ELSEWHERE.contains(bug)));
-        let next = || bugs.lock().expect("nobody fails with it").next();
-        let (tell, told) = mpsc::channel();
-        let mut missed = 0;
-        thread::scope(|scope| {
-            for tell in vec![tell; super::cores()] {
-                scope.spawn(move || {
-                    while let Some(bug) = next() {
-                        tell.send(hunt(bug, from, count)).expect("all rows are read");
-                    }
-                });
-            }
-            for (row, is_caught) in told {
-                missed += u32::from(!is_caught);
-                println!("{row}");
-            }
-        });
-        println!("{missed} not caught");
-        ExitCode::from(u8::from(missed > 0))
-    }
-
-    /// Runs seeds with one bug planted. Gives its row, and whether it was caught.
-    fn hunt(&(bug, name, what): &(Mutant, &str, &str), from: u64, count: u64) -> (String, bool) {
-        let program = std::env::current_exe().expect("this program has a path");
-        let (from, count) = (from.to_string(), count.to_string());
-        let run = Command::new(program)
-            .args(["--mutant", name, "--from", &from, "--count", &count, "--jobs", "1"])
-            .args(OF_GATEWAYS.contains(&bug).then_some("--gateways"))
-            .args(needs_auth(bug, name).then_some("--auth"))
-            .args(needs_splits(name).then_some("--splits"))
-            .output()
-            .expect("this program starts again");
-        let seeds = String::from_utf8_lossy(&run.stdout);
-        let after = seeds.lines().filter(|line| line.starts_with("seed ")).count();
-        let how = match run.status.code() {
-            Some(0) => None,
-            Some(_) => seeds.lines().find_map(|line| line.trim().strip_prefix("FAILED, ")),
-            None => Some("an engine assertion"),
-        };
-        let why = String::from_utf8_lossy(&run.stderr);
-        let assertion = why.lines().find(|line| !line.is_empty() && !line.contains("panicked"));
-        let by = match (how, run.status.code(), assertion) {
-            (Some(_), None, Some(said)) => format!("assertion: {said}"),
-            (Some(how), _, _) => how.to_string(),
-            (None, _, _) => "**not caught**".to_string(),
-        };
-        (format!("| `{name}` | {what} | {after} | {} |", quoted(&by)), how.is_some())
-    }
-
-    /// Letters of what a run said that a table keeps.
-    const SAID_MAX: usize = 140;
-
-    /// What a run said, as a cell of a table.
-    fn quoted(said: &str) -> String {
-        let said = said.replace(['`', '|'], "'");
-        let cut = if said.chars().count() > SAID_MAX { " ..." } else { "" };
-        let kept: String = said.chars().take(SAID_MAX).collect();
-        format!("`{}{cut}`", kept.trim_end())
-    }
 }

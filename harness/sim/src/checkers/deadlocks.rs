@@ -7,99 +7,99 @@
 //! with the only wait that may be aborted.
 
 use crate::model::{Blocked, Id, Model};
-use engine::limits::CIRCLE_AGE_MS_MAX;
+use engine::limits::CYCLE_AGE_MS_MAX;
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
 
-/// How long a circle stands at most when nothing goes wrong: a leader that was just elected has to notice it, and
-/// a home to hear of it.
+/// The longest that a deadlock cycle may last without faults. A newly elected leader has to detect it, and the
+/// transaction's home shard has to learn of it.
 const BROKEN_WITHIN: Duration = Duration::from_secs(5);
-/// How long the entry that ends a wait may take to be committed, where the group can commit.
+/// The time allowed for committing the entry that aborts a wait, while the shard is available.
 const GRACE: Duration = Duration::from_millis(1_000);
 
-/// A call that waits, with its shard.
+/// A waiting call: its shard, session and sequence number.
 type Call = (u32, (Id, u64));
 
-/// A wait of the youngest member of a circle.
+/// A wait of the youngest member of a deadlock cycle.
 #[derive(Clone, Copy)]
-struct Standing {
-    /// Since when it is none any more, and how long its group could commit nothing until then.
+struct CycleWait {
+    /// Set once the wait is in no cycle: the time of that, and the shard's total unavailable time up to then.
     until: Option<(Time, Duration)>,
-    /// For how long it stood while nothing went wrong.
+    /// The time that the wait has spent in a cycle while there were no faults.
     calm: Duration,
 }
 
-/// Every circle so far.
+/// The checker's record of all deadlock cycles so far.
 #[derive(Default)]
 pub(crate) struct Deadlocks {
-    standing: BTreeMap<Call, Standing>,
-    /// How many entries the models had done when it was last looked.
-    looked_at: u64,
-    /// How many waits ended.
+    in_cycle: BTreeMap<Call, CycleWait>,
+    /// The total number of entries that the models had applied at the last search.
+    searched_at: u64,
+    /// The number of waits that were aborted as deadlocks.
     pub(crate) broken: u64,
 }
 
 impl Deadlocks {
-    /// A turn ended: the models did what was committed in it.
+    /// Updates the cycles after the models have applied the entries that a loop iteration committed.
     ///
     /// # Errors
-    /// A wait ended that was in no circle, or not the youngest's.
+    /// An aborted wait was in no cycle, or did not belong to the cycle's youngest transaction.
     pub(crate) fn on_turn(&mut self, now: Time, models: &mut [Model]) -> Result<(), String> {
         let done = models.iter().map(|model| model.index.0).sum();
-        if std::mem::replace(&mut self.looked_at, done) == done {
+        if std::mem::replace(&mut self.searched_at, done) == done {
             return Ok(());
         }
         for (model, shard) in models.iter_mut().zip(0..) {
-            let unable = model.unable;
+            let unavailable = model.unavailable;
             for call in model.deadlocks.drain(..) {
                 self.broken += 1;
-                self.judge(now, (shard, call), unable)?;
+                self.check_abort(now, (shard, call), unavailable)?;
             }
         }
         let youngest = youngest_waits(models);
-        for (call, standing) in &mut self.standing {
-            if standing.until.is_none() && !youngest.contains(call) {
-                standing.until = Some((now, models[call.0 as usize].unable));
+        for (call, in_cycle) in &mut self.in_cycle {
+            if in_cycle.until.is_none() && !youngest.contains(call) {
+                in_cycle.until = Some((now, models[call.0 as usize].unavailable));
             }
         }
         for call in youngest {
-            let standing = Standing { until: None, calm: Duration::ZERO };
-            self.standing.entry(call).or_insert(standing).until = None;
+            let in_cycle = CycleWait { until: None, calm: Duration::ZERO };
+            self.in_cycle.entry(call).or_insert(in_cycle).until = None;
         }
         Ok(())
     }
 
-    /// A shard was cut. The child has its waits, with their part in earlier circles.
+    /// Copies a parent's waits to its child at the cut of a split, with their record of earlier cycles.
     pub(crate) fn fork(&mut self, parent: u32, child: u32) {
-        let waits = self.standing.iter().filter(|((shard, _), _)| *shard == parent);
+        let waits = self.in_cycle.iter().filter(|((shard, _), _)| *shard == parent);
         let inherited = Vec::from_iter(waits.map(|((_, call), it)| ((child, *call), *it)));
-        self.standing.extend(inherited);
+        self.in_cycle.extend(inherited);
     }
 
-    /// A wait ended as a deadlock.
-    fn judge(&self, now: Time, call: Call, unable: Duration) -> Result<(), String> {
+    /// Checks a wait that was aborted as a deadlock.
+    fn check_abort(&self, now: Time, call: Call, unavailable: Duration) -> Result<(), String> {
         let (shard, (_, sequence)) = call;
         let what = format!("shard {shard}: call {sequence} is refused as a deadlock");
-        let Some(standing) = self.standing.get(&call) else {
+        let Some(in_cycle) = self.in_cycle.get(&call) else {
             return Err(format!("{what}, and was never the youngest's of a circle"));
         };
-        let Some((until, before)) = standing.until else { return Ok(()) };
-        let most = Duration::from_millis(u64::from(CIRCLE_AGE_MS_MAX)) * 2 + GRACE;
+        let Some((until, before)) = in_cycle.until else { return Ok(()) };
+        let most = Duration::from_millis(u64::from(CYCLE_AGE_MS_MAX)) * 2 + GRACE;
         let ago = now.since(until);
-        if ago > most + unable.saturating_sub(before) {
+        if ago > most + unavailable.saturating_sub(before) {
             return Err(format!("{what}, and its circle was over {ago:?} ago"));
         }
         Ok(())
     }
 
-    /// Nothing went wrong for so long, and every group could commit.
+    /// Adds time in which there were no faults and every shard could commit.
     ///
     /// # Errors
-    /// A circle stands.
+    /// A cycle has lasted longer than [`BROKEN_WITHIN`].
     pub(crate) fn on_calm(&mut self, passed: Duration) -> Result<(), String> {
-        for ((shard, (_, sequence)), standing) in &mut self.standing {
-            standing.calm += if standing.until.is_none() { passed } else { Duration::ZERO };
-            if standing.calm > BROKEN_WITHIN {
+        for ((shard, (_, sequence)), in_cycle) in &mut self.in_cycle {
+            in_cycle.calm += if in_cycle.until.is_none() { passed } else { Duration::ZERO };
+            if in_cycle.calm > BROKEN_WITHIN {
                 return Err(format!(
                     "a circle stands for {BROKEN_WITHIN:?}; the youngest waits in shard {shard}, by call {sequence}"
                 ));
@@ -109,7 +109,7 @@ impl Deadlocks {
     }
 }
 
-/// The waits by which a transaction waits for others who are older, and wait for it.
+/// Finds the waits whose transaction is the youngest member of a cycle.
 fn youngest_waits(models: &[Model]) -> Vec<Call> {
     let shards = models.iter().zip(0..);
     let waits = shards.flat_map(|(model, shard)| model.blocked().map(move |wait| (shard, wait)));
@@ -139,18 +139,20 @@ fn youngest_waits(models: &[Model]) -> Vec<Call> {
 mod tests {
     use super::*;
     use crate::model::compare::tests::{Log, SESSION};
-    use crate::workload::calls::{Claim, Did, Transaction};
+    use crate::workload::calls::{Action, Claim, Transaction};
 
     const YOUNGER: Id = [2; 16];
 
-    /// Two shards. In each one of two transactions holds a lock by call 1, and the other one waits for it by call 2.
-    fn circle() -> [Model; 2] {
+    /// Builds a deadlock of two transactions across two shards. In each shard, one holds a lock (call 1) and the other
+    /// waits for it (call 2).
+    fn cycle() -> [Model; 2] {
         [(SESSION, YOUNGER), (YOUNGER, SESSION)].map(|(holds, waits)| {
             let mut log = Log::new();
             log.open(YOUNGER);
             for (session, sequence) in [(holds, 1), (waits, 2)] {
                 let by = Transaction { id: 1, begun_ms: session[0].into() };
-                let acquire = Did::Acquire { lock: 0, by, wait_ms: 1_500, claim: Claim::ALONE };
+                let acquire =
+                    Action::Acquire { lock: 0, by, wait_ms: 1_500, claim: Claim::EXCLUSIVE };
                 log.call_of(session, sequence, &acquire);
             }
             log.model
@@ -158,22 +160,22 @@ mod tests {
     }
 
     #[test]
-    fn only_the_youngest_of_a_circle_is_refused() {
+    fn only_the_youngest_of_a_cycle_is_refused() {
         for (session, shard, right) in [(YOUNGER, 0, true), (SESSION, 1, false)] {
-            let (mut circles, mut models) = (Deadlocks::default(), circle());
-            assert_eq!(circles.on_turn(Time(1), &mut models), Ok(()));
-            circles.looked_at = 0;
+            let (mut checker, mut models) = (Deadlocks::default(), cycle());
+            assert_eq!(checker.on_turn(Time(1), &mut models), Ok(()));
+            checker.searched_at = 0;
             models[shard].deadlocks.push((session, 2));
-            assert_eq!(circles.on_turn(Time(2), &mut models).is_ok(), right);
+            assert_eq!(checker.on_turn(Time(2), &mut models).is_ok(), right);
         }
     }
 
     #[test]
-    fn a_circle_that_stays_is_caught() {
-        let (mut circles, mut models) = (Deadlocks::default(), circle());
-        assert_eq!(circles.on_calm(BROKEN_WITHIN * 2), Ok(()), "none is known");
-        assert_eq!(circles.on_turn(Time(1), &mut models), Ok(()));
-        assert_eq!(circles.on_calm(BROKEN_WITHIN), Ok(()));
-        assert!(circles.on_calm(Duration::from_millis(1)).is_err());
+    fn a_cycle_that_stays_is_caught() {
+        let (mut checker, mut models) = (Deadlocks::default(), cycle());
+        assert_eq!(checker.on_calm(BROKEN_WITHIN * 2), Ok(()), "none is known");
+        assert_eq!(checker.on_turn(Time(1), &mut models), Ok(()));
+        assert_eq!(checker.on_calm(BROKEN_WITHIN), Ok(()));
+        assert!(checker.on_calm(Duration::from_millis(1)).is_err());
     }
 }

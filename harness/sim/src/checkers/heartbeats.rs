@@ -4,7 +4,7 @@
 //! request is applied, the renewal must be too. A leader confirms no session before it has committed an entry in its term.
 
 use engine::engine::Engine;
-use engine::entry::{is_own, kind};
+use engine::entry::{is_internal, kind};
 use engine::ids::{GroupId, Index, SessionId, Term};
 use engine::shard::Shard;
 use engine::shard::state::State;
@@ -14,23 +14,23 @@ use wire::frames::Frame;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{Alive, Heartbeat};
 
-/// What a client asks so long after a sign of life must not overtake its renewal.
-const PATIENCE: Duration = Duration::from_millis(300);
+/// A client request that arrives at least this long after a heartbeat must not overtake the session's renewal.
+const RENEWAL_DELAY_MAX: Duration = Duration::from_millis(300);
 
-/// The first sign of life whose renewal was not seen yet.
+/// A session's oldest heartbeat whose renewal has not been seen yet.
 #[derive(Clone, Copy)]
-struct Sign {
+struct Pending {
     heard: Elapsed,
     term: Term,
     ttl: Duration,
 }
 
-/// By node, group and session.
+/// The heartbeats that await a renewal, by node, group and session.
 #[derive(Default)]
-pub(crate) struct Heartbeats(BTreeMap<(u32, GroupId, [u8; 16]), Sign>);
+pub(crate) struct Heartbeats(BTreeMap<(u32, GroupId, [u8; 16]), Pending>);
 
 impl Heartbeats {
-    /// A client's frame is about to be heard.
+    /// Records a client's frame if it is a heartbeat. Called before the engine receives the frame.
     pub(crate) fn on_request(&mut self, now: Time, node: u32, engine: &Engine, frame: &Frame<'_>) {
         if frame.header.kind != Heartbeat::KIND {
             return;
@@ -39,13 +39,13 @@ impl Heartbeats {
         for shard in engine.shards().iter().filter(|shard| serves(shard)) {
             let (raft, ttl) = (shard.raft(), shard.state().session_ttl(SessionId(session)));
             if let Some(ttl) = ttl {
-                let sign = Sign { heard: shard.clock(now), term: raft.term(), ttl };
-                self.0.entry((node, shard.group(), session)).or_insert(sign);
+                let pending = Pending { heard: shard.clock(now), term: raft.term(), ttl };
+                self.0.entry((node, shard.group(), session)).or_insert(pending);
             }
         }
     }
 
-    /// A node answers a client: whom it vouches for, it vouches for in a term in which it has committed something.
+    /// Checks a node's replies: a leader confirms a session only after it has committed an entry in its own term.
     pub(crate) fn on_answers(node: u32, engine: &Engine, mut bytes: &[u8]) -> Result<(), String> {
         while let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX) {
             bytes = &bytes[frame.used..];
@@ -58,7 +58,7 @@ impl Heartbeats {
                 let mut kept = engine.shards().iter().filter(|shard| shard.group() == group);
                 let Some(shard) = kept.next() else { continue };
                 let raft = shard.raft();
-                // The leader that applies a cut ends its term in the same turn.
+                // The leader that applies a cut ends its term in the same loop iteration.
                 if raft.is_leader() && !serves(shard) {
                     return Err(format!("group {group}: a paused shard confirms a session"));
                 }
@@ -74,20 +74,21 @@ impl Heartbeats {
         Ok(())
     }
 
-    /// A turn of a node ended.
+    /// Checks a replica's pending renewals at the end of a loop iteration.
     pub(crate) fn on_turn(&mut self, node: u32, shard: &Shard) -> Result<(), String> {
         let (raft, group) = (shard.raft(), shard.group());
         let mut wrong = None;
         let of_group = (node, group, [0; 16])..=(node, group, [0xff; 16]);
-        let seen: Vec<_> = self.0.range(of_group).map(|(key, sign)| (*key, *sign)).collect();
-        for (key, Sign { heard, term, ttl }) in seen {
+        let seen: Vec<_> = self.0.range(of_group).map(|(key, pending)| (*key, *pending)).collect();
+        for (key, Pending { heard, term, ttl }) in seen {
             let session = SessionId(key.2);
             let leads = serves(shard) && raft.term() == term;
             let deadline = shard.state().session_deadline(session).filter(|_| leads);
-            // It is renewed once in an eighth of its time to live, to five quarters of it.
+            // A session is renewed at most once per 1/8 of its TTL, each time for 5/4 of the TTL. So at least 9/8
+            // remain.
             if deadline.is_none_or(|deadline| deadline >= heard + ttl * 9 / 8) {
                 self.0.remove(&key);
-            } else if overtaken(shard, heard + PATIENCE) && !is_under_way(shard, session) {
+            } else if overtaken(shard, heard + RENEWAL_DELAY_MAX) && !is_under_way(shard, session) {
                 wrong = Some(format!(
                     "group {group}: node {} heard a sign of life, and forgot it: at {heard:?} the session of {ttl:?} was to last until {deadline:?}",
                     node + 1
@@ -103,10 +104,10 @@ pub(crate) fn serves(shard: &Shard) -> bool {
     shard.raft().is_leader() && !matches!(shard.state(), State::Data(it) if it.is_paused())
 }
 
-/// Whether the last entry applied is a client's, of this time or a later one.
+/// True if the last applied entry is a client request with a timestamp at or after `since`.
 fn overtaken(shard: &Shard, since: Elapsed) -> bool {
     let last = shard.raft().log().entry(shard.applied());
-    last.is_some_and(|e| !is_own(e.header.kind) && e.header.time >= since)
+    last.is_some_and(|e| !is_internal(e.header.kind) && e.header.time >= since)
 }
 
 /// Whether the session's renewal is in the log, and not applied yet.

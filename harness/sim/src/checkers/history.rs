@@ -4,64 +4,67 @@ use super::specs;
 use super::specs::Room;
 use crate::layout::SHARDS_MAX;
 use crate::model::{Model, OwnedUse, owner};
-use crate::workload::calls::{Did, Hold, PERMITS_MAX, Record, Saw};
+use crate::workload::calls::{Action, Hold, PERMITS_MAX, Record, Seen};
 use crate::workload::coverage::Coverage;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// All that clients saw.
+/// All calls that clients made, with their results.
 #[derive(Default)]
 pub struct History {
     pub records: Vec<Record>,
     pub holds: Vec<Hold>,
-    /// Calls that were refused since the build, or the group's level, is too old for them.
+    /// The number of calls that were refused because a node's build or a shard's feature level was too old.
     pub too_new: u64,
-    /// The highest index of each shard that was seen to be applied, and the highest token that it gave out.
+    /// For each shard, the highest applied index and the highest token in any reply.
     pub applied: [u64; SHARDS_MAX as usize],
     pub tokens: [u64; SHARDS_MAX as usize],
-    /// What was asked for and answered, by kind.
+    /// The coverage of requests and outcomes.
     pub cells: Coverage,
-    /// Copies that were used since the models were asked.
-    pub used: Vec<Record>,
-    /// The same of lines that are owned.
+    /// Near-cache reads that have not been checked against the models yet.
+    pub local_reads: Vec<Record>,
+    /// Uses of owned cache entries that have not been checked against the models yet.
     pub owned: Vec<OwnedUse>,
 }
 
 impl History {
-    /// Whether each copy that was used showed the line as it was at that moment.
-    pub fn judge_used(&mut self, models: &mut [Model]) -> Result<(), String> {
-        self.owned.drain(..).try_for_each(|used| models[owner(models, &used.key)].owns(&used))?;
-        models.iter_mut().try_for_each(Model::lost_no_write)?;
-        for record in self.used.drain(..) {
-            let shard = owner(models, &record.did.name());
-            let shows = models[shard].shows(&record);
+    /// Checks that each local read from a near cache returned a value that was current at that moment.
+    pub fn check_local_reads(&mut self, models: &mut [Model]) -> Result<(), String> {
+        self.owned
+            .drain(..)
+            .try_for_each(|used| models[owner(models, &used.key)].check_owned_use(&used))?;
+        models.iter_mut().try_for_each(Model::check_no_lost_write)?;
+        for record in self.local_reads.drain(..) {
+            let shard = owner(models, &record.action.name());
+            let shows = models[shard].check_cached_read(&record);
             shows.map_err(|why| format!("client {}, shard {shard}: {why}", record.client))?;
         }
         Ok(())
     }
 }
 
-/// Judges a history; clocks may be off by so many millionths, and lines have so much room.
+/// Checks a complete history. `off_millionths` is the maximum clock rate error, and `room` says whether keys can be
+/// evicted.
 ///
 /// # Errors
-/// The first thing that must never happen, in words.
-pub fn judge(history: &History, off_millionths: u32, room: Room) -> Result<(), String> {
-    specs::lines(&history.records, off_millionths, room)?;
+/// A description of the first violation.
+pub fn check(history: &History, off_millionths: u32, room: Room) -> Result<(), String> {
+    specs::keys(&history.records, off_millionths, room)?;
     specs::locks(&history.records)?;
     holds(&history.holds)?;
     queues(&history.records)?;
     queue_order(&history.records)
 }
 
-/// Two clients, or two transactions of one, never believe at once that they hold a lock, unless both share it, or there
-/// are permits for both.
+/// Checks mutual exclusion. Two clients or transactions never believe at the same time that they hold a lock, unless
+/// both hold it shared or there are permits for both.
 pub fn holds(holds: &[Hold]) -> Result<(), String> {
     for (at, a) in holds.iter().enumerate() {
         for b in &holds[at + 1..] {
-            let apart = a.to <= b.from || b.to <= a.from;
+            let disjoint = a.to <= b.from || b.to <= a.from;
             let others = (a.client, a.by) != (b.client, b.by);
             let counted = a.weight > 0 && b.weight > 0 && a.weight + b.weight <= PERMITS_MAX;
-            let beside = counted || !(a.exclusive || b.exclusive) && a.weight + b.weight == 0;
-            if a.lock == b.lock && !beside && others && !apart {
+            let compatible = counted || !(a.exclusive || b.exclusive) && a.weight + b.weight == 0;
+            if a.lock == b.lock && !compatible && others && !disjoint {
                 return Err(format!("lock {}: held twice\n  {a:?}\n  {b:?}", a.lock));
             }
         }
@@ -72,13 +75,13 @@ pub fn holds(holds: &[Hold]) -> Result<(), String> {
 /// Every acknowledged push is delivered, under one id; none is delivered after its acknowledgement.
 pub fn queues(records: &[Record]) -> Result<(), String> {
     let mut ids: BTreeMap<u64, u64> = BTreeMap::new();
-    // Ids are a shard's own.
+    // Message ids are unique only within a shard, so the key includes the queue.
     let mut acked: BTreeMap<(u8, u64), &Record> = BTreeMap::new();
     for record in records {
-        if let (Did::Ack { queue, id, .. }, Saw::Done { .. }) = (&record.did, record.saw) {
+        if let (Action::Ack { queue, id, .. }, Seen::Done { .. }) = (&record.action, record.seen) {
             acked.insert((*queue, *id), record);
         }
-        if let Saw::Message { id, value, .. } = record.saw
+        if let Seen::Message { id, value, .. } = record.seen
             && *ids.entry(value).or_insert(id) != id
         {
             return Err(format!("message {value}: pushed once, there twice\n  {record:?}"));
@@ -86,15 +89,15 @@ pub fn queues(records: &[Record]) -> Result<(), String> {
     }
     let mut ended: BTreeSet<(u8, u64)> = BTreeSet::new();
     for record in records {
-        if let (Did::Ack { queue, id, .. }, Saw::Done { .. } | Saw::Unknown) =
-            (&record.did, record.saw)
+        if let (Action::Ack { queue, id, .. }, Seen::Done { .. } | Seen::Unknown) =
+            (&record.action, record.seen)
         {
             ended.insert((*queue, *id));
         }
     }
     for record in records {
-        match (&record.did, record.saw) {
-            (Did::Push { queue, value, .. }, Saw::Done { token, .. }) => match ids.get(value) {
+        match (&record.action, record.seen) {
+            (Action::Push { queue, value, .. }, Seen::Done { token, .. }) => match ids.get(value) {
                 None => return Err(format!("message {value}: lost\n  {record:?}")),
                 Some(id) if *id != token => {
                     return Err(format!("message {value}: another id than told\n  {record:?}"));
@@ -106,7 +109,7 @@ pub fn queues(records: &[Record]) -> Result<(), String> {
                 }
                 Some(_) => {}
             },
-            (Did::Pop { queue, .. }, Saw::Message { id, .. }) => {
+            (Action::Pop { queue, .. }, Seen::Message { id, .. }) => {
                 if let Some(ack) =
                     acked.get(&(*queue, id)).filter(|ack| ack.replied < record.invoked)
                 {
@@ -120,21 +123,21 @@ pub fn queues(records: &[Record]) -> Result<(), String> {
     Ok(())
 }
 
-/// A message that was there before a pop began, and was never delivered before, goes before later ones
-/// of its priority.
+/// Checks FIFO order within each priority: a message that was queued before a pop began gets its first delivery before
+/// any later message does.
 pub fn queue_order(records: &[Record]) -> Result<(), String> {
     let pushed: BTreeMap<(u8, u64), &Record> = records
         .iter()
-        .filter_map(|r| match (&r.did, r.saw) {
-            (Did::Push { queue, .. }, Saw::Done { token, .. }) => Some(((*queue, token), r)),
+        .filter_map(|r| match (&r.action, r.seen) {
+            (Action::Push { queue, .. }, Seen::Done { token, .. }) => Some(((*queue, token), r)),
             _ => None,
         })
         .collect();
     // First deliveries, by queue and priority.
     let mut firsts: BTreeMap<(u8, u8), Vec<(u64, &Record)>> = BTreeMap::new();
     for record in records {
-        if let (Did::Pop { queue, .. }, Saw::Message { id, delivery: 1, priority, .. }) =
-            (&record.did, record.saw)
+        if let (Action::Pop { queue, .. }, Seen::Message { id, delivery: 1, priority, .. }) =
+            (&record.action, record.seen)
         {
             firsts.entry((*queue, priority)).or_default().push((id, record));
         }
@@ -159,13 +162,13 @@ mod tests {
     use super::*;
     use engine::time::Time;
 
-    fn record(did: Did, invoked: u64, replied: u64, saw: Saw) -> Record {
-        Record { client: 0, did, invoked: Time(invoked), replied: Time(replied), saw }
+    fn record(action: Action, invoked: u64, replied: u64, seen: Seen) -> Record {
+        Record { client: 0, action, invoked: Time(invoked), replied: Time(replied), seen }
     }
 
     fn pop(at: u64, id: u64, value: u64) -> Record {
-        let did = Did::Pop { queue: 0, wait_ms: 0, visibility_ms: 1_000 };
-        record(did, at, at + 1, Saw::Message { id, delivery: 1, priority: 0, value })
+        let action = Action::Pop { queue: 0, wait_ms: 0, visibility_ms: 1_000 };
+        record(action, at, at + 1, Seen::Message { id, delivery: 1, priority: 0, value })
     }
 
     #[test]
@@ -186,8 +189,9 @@ mod tests {
 
     #[test]
     fn a_message_delivered_before_an_earlier_one_is_caught() {
-        let done = |id| Saw::Done { token: id, index: id };
-        let push = |id, value| record(Did::Push { queue: 0, value, priority: 0 }, 0, 1, done(id));
+        let done = |id| Seen::Done { token: id, index: id };
+        let push =
+            |id, value| record(Action::Push { queue: 0, value, priority: 0 }, 0, 1, done(id));
         let pushes = [push(5, 3), push(6, 6)];
         let both = |first: Record, then: Record| [&pushes[..], &[first, then]].concat();
         assert_eq!(queue_order(&both(pop(2, 5, 3), pop(4, 6, 6))), Ok(()));
@@ -197,12 +201,12 @@ mod tests {
     #[test]
     fn messages_lost_doubled_or_delivered_after_their_ack_are_caught() {
         let push = |value, id| {
-            let did = Did::Push { queue: 0, value, priority: 0 };
-            record(did, 0, 1, Saw::Done { token: id, index: id })
+            let action = Action::Push { queue: 0, value, priority: 0 };
+            record(action, 0, 1, Seen::Done { token: id, index: id })
         };
         let ack = |at, id| {
-            let did = Did::Ack { queue: 0, id, delivery: 1 };
-            record(did, at, at + 1, Saw::Done { token: 0, index: 9 })
+            let action = Action::Ack { queue: 0, id, delivery: 1 };
+            record(action, at, at + 1, Seen::Done { token: 0, index: 9 })
         };
         assert_eq!(queues(&[push(1, 5), pop(2, 5, 1), ack(4, 5)]), Ok(()));
         assert!(queues(&[push(1, 5), pop(2, 5, 1)]).unwrap_err().contains("before its ack"));

@@ -15,7 +15,7 @@ use super::auth::AuthChecker;
 use super::deadlocks::Deadlocks;
 use super::gateways::GatewayChecker;
 use super::heartbeats::Heartbeats;
-use super::outbox::{Letter, Mail};
+use super::outbox::{OutboxChecker, Outgoing};
 use super::splits::Splits;
 use crate::clock::Clock;
 use crate::event_log;
@@ -34,31 +34,32 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use wire::peer::{Vote, VoteReply};
 
-/// States are compared at every so manieth index at which a turn ends; at fewer, the more rows there are.
+/// States are compared when an iteration ends at a multiple of this index. The interval grows with the size of the
+/// state.
 const STATES_EVERY: u64 = 8;
-/// So many rows halve how often.
+/// The number of messages in a state at which the comparison interval doubles.
 const ROWS_HALVE: u64 = 32;
-/// A turn's entries are at most so much older than its end.
+/// The maximum time from an entry's timestamp to the end of the iteration that appended it.
 const TURN_MAX: Duration = Duration::from_millis(1);
-/// Groups, the meta group included, at most.
+/// The maximum number of Raft groups, including the meta shard.
 const GROUPS_MAX: usize = SHARDS_MAX as usize + 1;
 
-/// What was last seen of a group on a node.
+/// The last observed state of a replica.
 #[derive(Clone, Copy)]
-struct Seen {
-    life: Incarnation,
+struct ReplicaState {
+    incarnation: Incarnation,
     term: u64,
     leads: bool,
     commit: Index,
     durable: Index,
     applied: Index,
-    /// Until when it may answer by its lease, by its own clock.
+    /// The end of the replica's leader lease, by its node's clock.
     lease: Option<Time>,
 }
 
-impl Seen {
-    const NOTHING: Seen = Seen {
-        life: Incarnation([0; 16]),
+impl ReplicaState {
+    const NOTHING: ReplicaState = ReplicaState {
+        incarnation: Incarnation([0; 16]),
         term: 0,
         leads: false,
         commit: Index::ZERO,
@@ -68,44 +69,44 @@ impl Seen {
     };
 }
 
-/// What was seen so far.
+/// The observations of a run so far, and the checkers that use them.
 pub(crate) struct Invariants {
     layout: Layout,
-    /// What each shard's committed entries mean.
+    /// The reference model of each shard.
     pub(crate) models: Vec<Model>,
-    /// By node and group.
-    seen: [[Option<Seen>; GROUPS_MAX]; NODES_MAX as usize],
-    /// What was seen of replicas whose disks were lost. What they answered before still counts.
-    lost: Vec<((u32, GroupId), Seen)>,
-    /// By group and term.
+    /// The last observed state of each replica, by node and group.
+    seen: [[Option<ReplicaState>; GROUPS_MAX]; NODES_MAX as usize],
+    /// The last state of replicas whose disks were lost. Their earlier acknowledgements still count towards a commit.
+    lost: Vec<((u32, GroupId), ReplicaState)>,
+    /// The node that led, by group and term.
     leaders: BTreeMap<(GroupId, u64), u32>,
-    /// Who got a replica's vote, by group, term and life.
+    /// The candidate that got a replica's vote, by group, term and the voter's incarnation.
     votes: BTreeMap<(u32, u64, [u8; 16]), u32>,
-    /// The checksum of what is committed, by group and index.
+    /// The checksum of each committed entry, by group and index.
     committed: [Vec<Option<u32>>; GROUPS_MAX],
     /// The clock of the state, by group and index.
     clocks: BTreeMap<(GroupId, Index), Elapsed>,
     /// The hash of the state, by group and index.
     states: BTreeMap<(GroupId, Index), u32>,
-    /// Who belongs to each group by what is committed, up to where that is known.
+    /// Each group's committed configuration, with the highest commit index at which it was seen.
     members: [Option<(Index, Configuration)>; GROUPS_MAX],
-    /// The signs of life that leaders heard.
-    pub(crate) signs: Heartbeats,
-    /// What groups write to each other.
-    pub(crate) mail: Mail,
-    /// Transactions that wait for each other over several shards.
-    pub(crate) circles: Deadlocks,
+    /// The checker of the session heartbeats that leaders received.
+    pub(crate) heartbeats: Heartbeats,
+    /// The checker of cross-shard messages.
+    pub(crate) outbox: OutboxChecker,
+    /// The checker of cross-shard deadlocks.
+    pub(crate) deadlocks: Deadlocks,
     pub(crate) splits: Splits,
-    /// In a run with gateways, it gets the committed entries in place of the models.
+    /// The checker of a run with gateways. It gets the committed entries in place of the models.
     pub(crate) gateways: Option<Rc<RefCell<GatewayChecker>>>,
-    /// The same in a run with principals.
+    /// The checker of a run with principals. It gets the committed entries in place of the models.
     pub(crate) auth: Option<AuthChecker>,
     scratch: Vec<u8>,
 }
 
-/// What a turn did that faults may be aimed at.
+/// The events of a loop iteration that can trigger a targeted fault.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Did {
+pub(crate) struct Triggers {
     /// The node has a new term or vote.
     pub(crate) voted: bool,
     /// A leader committed something.
@@ -117,14 +118,15 @@ pub(crate) struct Did {
 impl Invariants {
     pub(crate) fn new(
         clocks_off_millionths_max: i32,
-        lines_bytes_max: u64,
+        cache_bytes_max: u64,
         layout: Layout,
     ) -> Invariants {
         let off_millionths = u64::from(clocks_off_millionths_max.unsigned_abs());
-        let bytes = usize::try_from(lines_bytes_max).expect("it fits memory");
+        let bytes = usize::try_from(cache_bytes_max).expect("it fits memory");
         let splits = Splits::new(layout.shards);
-        let born = |shard| Model::new(off_millionths, bytes).born_as(splits.layout.range(shard));
-        let models = (0..layout.shards).map(born);
+        let initial =
+            |shard| Model::new(off_millionths, bytes).with_range(splits.layout.range(shard));
+        let models = (0..layout.shards).map(initial);
         Invariants {
             layout,
             models: models.collect(),
@@ -136,9 +138,9 @@ impl Invariants {
             clocks: BTreeMap::new(),
             states: BTreeMap::new(),
             members: Default::default(),
-            signs: Heartbeats::default(),
-            mail: Mail::default(),
-            circles: Deadlocks::default(),
+            heartbeats: Heartbeats::default(),
+            outbox: OutboxChecker::default(),
+            deadlocks: Deadlocks::default(),
             splits,
             gateways: None,
             auth: None,
@@ -146,96 +148,106 @@ impl Invariants {
         }
     }
 
-    /// A client sends a frame: a sign of life for a session, or a call.
+    /// Records a frame that a client sends: the session that it keeps alive and, for a call, its shard and sequence
+    /// number.
     pub(crate) fn on_send(
         &mut self,
         now: Time,
         arrives: Time,
-        sign: Option<Id>,
+        renews: Option<Id>,
         call: Option<(u32, u64)>,
     ) {
-        let Some(session) = sign else { return };
+        let Some(session) = renews else { return };
         for model in &mut self.models {
-            model.signs.insert(session, (arrives, model.unable));
+            model.heartbeats.insert(session, (arrives, model.unavailable));
         }
         if let Some((shard, sequence)) = call {
             self.models[shard as usize].sent.entry((session, sequence)).or_insert(now);
         }
     }
 
-    /// An engine is about to get a client's request. The times are the world's and the node's.
+    /// Records a client's request before the engine receives it. `world` is the true time, and `now` the node's time.
     pub(crate) fn on_request(
         &mut self,
-        (world, now): (Time, Time),
-        (at, engine): (EngineId, &Engine),
+        world: Time,
+        now: Time,
+        at: EngineId,
+        engine: &Engine,
         conn: ConnId,
         frame: &wire::frames::Frame<'_>,
     ) {
         // Only the heartbeats of a session's owner must renew it.
         let is_owner =
-            self.auth.as_mut().is_none_or(|it| it.on_request(world, (at, engine), conn, frame));
-        // A shard that was split renews no older session for a client that does not follow.
+            self.auth.as_mut().is_none_or(|it| it.on_request(world, at, engine, conn, frame));
+        // After a split, a shard renews no earlier session of a client that does not follow the layout.
         if is_owner && (conn.index != FIXED_CLIENT || self.splits.last().is_none()) {
-            self.signs.on_request(now, at.node, engine, frame);
+            self.heartbeats.on_request(now, at.node, engine, frame);
         }
     }
 
-    /// A node that is about to start has another number of engines.
+    /// Records a new layout, because a node restarts with another number of engines.
     pub(crate) fn on_regroup(&mut self, layout: Layout) {
         self.layout = layout;
     }
 
-    /// An engine starts: what it knew and was not durable is gone.
+    /// Checks that a restarted engine has all entries that were durable, and resets the observations of its replicas.
     pub(crate) fn on_start(
         &mut self,
         at: Time,
         clocks: &[Clock],
-        seat: EngineId,
+        engine_id: EngineId,
         engine: &Engine,
     ) -> Result<(), String> {
-        let node = seat.node;
+        let node = engine_id.node;
         for shard in engine.shards() {
             let group = shard.group();
             let before = self.seen[node as usize][group.0 as usize];
-            let same_life = before.filter(|seen| seen.life == shard.raft().incarnation());
-            if let Some(seen) = same_life.filter(|seen| shard.raft().last_index() < seen.durable) {
+            let same_incarnation =
+                before.filter(|seen| seen.incarnation == shard.raft().incarnation());
+            if let Some(seen) =
+                same_incarnation.filter(|seen| shard.raft().last_index() < seen.durable)
+            {
                 let (node, durable) = (node + 1, seen.durable);
                 return Err(format!(
                     "group {group}: node {node} forgot {durable}, which was durable"
                 ));
             }
         }
-        for group in self.layout.groups_of(seat) {
+        for group in self.layout.groups_of(engine_id) {
             self.seen[node as usize][group.0 as usize] = None;
         }
-        self.on_turn(at, clocks, seat, engine).map(|_| ())
+        self.on_turn(at, clocks, engine_id, engine).map(|_| ())
     }
 
-    /// A turn of an engine ended.
+    /// Checks all replicas of an engine at the end of a loop iteration.
     pub(crate) fn on_turn(
         &mut self,
         at: Time,
         clocks: &[Clock],
-        seat: EngineId,
+        engine_id: EngineId,
         engine: &Engine,
-    ) -> Result<Did, String> {
-        let (mut did, time, node) = (Did::default(), at, seat.node);
-        self.on_ends(seat, engine)?;
+    ) -> Result<Triggers, String> {
+        let (mut triggers, time, node) = (Triggers::default(), at, engine_id.node);
+        self.check_removals(engine_id, engine)?;
         for shard in engine.shards() {
             let at = shard.group();
-            if self.layout.seat(node, at) != seat {
-                let (node, engine) = (node + 1, seat.engine);
+            if self.layout.engine_for(node, at) != engine_id {
+                let (node, engine) = (node + 1, engine_id.engine);
                 return Err(format!("group {at}: engine {engine} of node {node} keeps it"));
             }
-            let before = self.seen[node as usize][at.0 as usize].unwrap_or(Seen::NOTHING);
+            let before = self.seen[node as usize][at.0 as usize].unwrap_or(ReplicaState::NOTHING);
             let raft = shard.raft();
-            if before.life != raft.incarnation() {
-                self.on_end(at, node, before.life)?;
+            if before.incarnation != raft.incarnation() {
+                self.check_removal(at, node, before.incarnation)?;
             }
-            // Another life of the replica begins with nothing.
-            let before = if before.life == raft.incarnation() { before } else { Seen::NOTHING };
-            let now = Seen {
-                life: raft.incarnation(),
+            // A new incarnation of the replica starts empty.
+            let before = if before.incarnation == raft.incarnation() {
+                before
+            } else {
+                ReplicaState::NOTHING
+            };
+            let now = ReplicaState {
+                incarnation: raft.incarnation(),
                 term: raft.term().0,
                 leads: raft.is_leader(),
                 commit: raft.commit(),
@@ -244,7 +256,7 @@ impl Invariants {
                 lease: engine.lease_until(at),
             };
             self.seen[node as usize][at.0 as usize] = Some(now);
-            did.voted |= now.term > before.term;
+            triggers.voted |= now.term > before.term;
             if now.leads && (!before.leads || now.term > before.term) {
                 let leader = *self.leaders.entry((at, now.term)).or_insert(node);
                 if leader != node {
@@ -253,20 +265,20 @@ impl Invariants {
                 }
             }
             if now.leads && !before.leads {
-                self.on_elected((time, clocks), at, node, now.term)?;
-                let told = raft.log().last_time();
-                if told + TURN_MAX < shard.clock(clocks[node as usize].read(time)) {
+                self.on_elected(time, clocks, at, node, now.term)?;
+                let last_time = raft.log().last_time();
+                if last_time + TURN_MAX < shard.clock(clocks[node as usize].read(time)) {
                     let node = node + 1;
                     return Err(format!(
                         "group {at}: node {node} is elected and sets the clock back"
                     ));
                 }
-                did.elected = Some(at);
+                triggers.elected = Some(at);
             }
             if now.commit > before.commit {
                 self.on_commit(at, shard, before, now)?;
-                self.on_entries((node, at), shard, time)?;
-                did.committed |= now.leads;
+                self.on_entries(node, at, shard, time)?;
+                triggers.committed |= now.leads;
             }
             self.on_members(shard);
             if self.layout.target > self.layout.shards {
@@ -276,11 +288,11 @@ impl Invariants {
                 self.on_applied(node, shard)?;
             }
             self.on_watches(at, node, shard)?;
-            self.signs.on_turn(node, shard)?;
+            self.heartbeats.on_turn(node, shard)?;
         }
         let (known, cut) = (engine.layout(), self.splits.layout);
         hold!(known <= cut, "node {} has {known:?}, and the cuts lead to {cut:?}", node + 1);
-        Ok(did)
+        Ok(triggers)
     }
 
     /// Learns a group's committed members from a replica. A child's log begins with its parent's.
@@ -302,7 +314,7 @@ impl Invariants {
         }
     }
 
-    /// A replica has applied more entries.
+    /// Checks a replica's clock and state after it has applied more entries.
     fn on_applied(&mut self, node: u32, shard: &Shard) -> Result<(), String> {
         let (group, index) = (shard.group(), shard.applied());
         let source = self.splits.source(group, index);
@@ -327,64 +339,69 @@ impl Invariants {
         let who = format_args!("group {group}: node {}", node + 1);
         if model.index == shard.applied() {
             for watch in shard.watches() {
-                model.holds_untold(watch).map_err(|why| format!("{who}: {why}"))?;
+                model.check_watch(watch).map_err(|why| format!("{who}: {why}"))?;
             }
         }
         Ok(())
     }
 
-    /// A group's leader is to write to another group.
-    pub(crate) fn post(
+    /// Makes a shard's leader send a message or a probe to another shard.
+    pub(crate) fn send_shard_message(
         &mut self,
         now: Time,
-        letter: &Letter,
+        message: &Outgoing,
         engine: &mut Engine,
         effects: &mut Effects,
     ) {
-        if letter.is_probe {
-            self.mail.on_probe_sent(letter.way, &letter.bytes);
-            engine.probe(now, letter.way, &letter.bytes, effects);
+        let (from, to) = message.route;
+        if message.is_probe {
+            self.outbox.on_probe_sent(message.route, &message.bytes);
+            engine.probe(now, from, to, &message.bytes, effects);
         } else {
-            engine.write_mail(now, letter.way, &letter.bytes, effects);
+            engine.send_cross_shard(now, from, to, &message.bytes, effects);
         }
     }
 
-    /// What groups of an engine got of others, once what is committed was seen.
-    pub(crate) fn on_mail(&mut self, node: u32, engine: &mut Engine) -> Result<(), String> {
-        // The outbox that a child has before its cut is its parent's, and so is the mail that it takes.
+    /// Checks an engine's cross-shard messages and probes. Called after its committed entries were checked.
+    pub(crate) fn check_shard_messages(
+        &mut self,
+        node: u32,
+        engine: &mut Engine,
+    ) -> Result<(), String> {
+        // Before its cut, a child's outbox and the messages that it receives belong to its parent.
         let is_own = |it: &&Shard| self.splits.source(it.group(), it.applied()) == it.group();
         for shard in engine.shards().iter().filter(is_own) {
-            self.mail.on_outbox(shard)?;
+            self.outbox.on_outbox(shard)?;
         }
-        for (group, took, probes) in engine.drain_mail() {
-            let is_own = self.splits.takes_own_mail(node, group);
+        for (group, took, probes) in engine.drain_cross_shard() {
+            let is_own = self.splits.takes_own_messages(node, group);
             for took in took.iter().filter(|_| is_own) {
-                self.mail.on_took(group, node, took)?;
+                self.outbox.on_received(group, node, took)?;
             }
             for (from, bytes) in probes {
-                self.mail.on_probe(group, from, &bytes)?;
+                self.outbox.on_probe(group, from, &bytes)?;
             }
         }
         Ok(())
     }
 
-    /// Who belongs to a group by what is committed.
+    /// A group's committed configuration.
     pub(crate) fn members(&self, group: GroupId) -> Option<&Configuration> {
         self.members[group.0 as usize].as_ref().map(|(_, members)| members)
     }
 
-    /// Replicas that are here no more ended.
-    fn on_ends(&mut self, seat: EngineId, engine: &Engine) -> Result<(), String> {
-        let node = seat.node;
+    /// Checks and forgets the replicas that an engine has removed.
+    fn check_removals(&mut self, engine_id: EngineId, engine: &Engine) -> Result<(), String> {
+        let node = engine_id.node;
         let seen = &self.seen[node as usize];
         let of_engine =
-            self.layout.groups_of(seat).filter(|group| seen[group.0 as usize].is_some());
+            self.layout.groups_of(engine_id).filter(|group| seen[group.0 as usize].is_some());
         if of_engine.count() > engine.shards().len() {
-            for group in self.layout.groups_of(seat) {
+            for group in self.layout.groups_of(engine_id) {
                 let seen = self.seen[node as usize][group.0 as usize];
                 let kept = engine.shards().iter().any(|shard| shard.group() == group);
                 if let Some(seen) = seen.filter(|_| !kept) {
-                    self.on_end(group, node, seen.life)?;
+                    self.check_removal(group, node, seen.incarnation)?;
                     self.seen[node as usize][group.0 as usize] = None;
                 }
             }
@@ -392,34 +409,41 @@ impl Invariants {
         Ok(())
     }
 
-    /// A replica ended: it must not be needed any more.
-    fn on_end(&self, group: GroupId, node: u32, life: Incarnation) -> Result<(), String> {
+    /// Checks that a removed replica is not a voter in the committed configuration.
+    fn check_removal(
+        &self,
+        group: GroupId,
+        node: u32,
+        incarnation: Incarnation,
+    ) -> Result<(), String> {
         let node_id = NodeId(node + 1);
-        if self.members(group).is_some_and(|members| members.is_voter(node_id, life)) {
+        if self.members(group).is_some_and(|members| members.is_voter(node_id, incarnation)) {
             let node = node + 1;
             return Err(format!("group {group}: node {node} ends a replica that votes"));
         }
         Ok(())
     }
 
-    /// A node fell: it answers nobody by any lease.
+    /// Forgets the leader leases of a node that has crashed.
     pub(crate) fn on_crash(&mut self, node: u32) {
         self.seen[node as usize].iter_mut().flatten().for_each(|seen| seen.lease = None);
     }
 
-    /// An engine's disk is lost, with all that it promised by it.
-    pub(crate) fn on_disk_lost(&mut self, seat: EngineId) {
-        let (node, seen) = (seat.node, &self.seen[seat.node as usize]);
-        let of_engine = self.layout.groups_of(seat);
+    /// Saves the last state of an engine's replicas when its disk is lost.
+    pub(crate) fn on_disk_lost(&mut self, engine_id: EngineId) {
+        let (node, seen) = (engine_id.node, &self.seen[engine_id.node as usize]);
+        let of_engine = self.layout.groups_of(engine_id);
         let of_engine =
             of_engine.filter_map(|group| Some(((node, group), seen[group.0 as usize]?)));
         self.lost.extend(of_engine);
     }
 
-    /// Whoever stood still and finds votes of an earlier term leads that one, and nobody follows.
+    /// Checks that no leader of an earlier term still has a lease. Later terms are ignored: a paused candidate may find
+    /// old votes and win an outdated term, in which nobody follows it.
     fn on_elected(
         &self,
-        (time, clocks): (Time, &[Clock]),
+        time: Time,
+        clocks: &[Clock],
         at: GroupId,
         node: u32,
         term: u64,
@@ -437,8 +461,8 @@ impl Invariants {
         Ok(())
     }
 
-    /// What was last seen of a group, and on which node.
-    fn of_group(&self, group: GroupId) -> impl Iterator<Item = (u32, &Seen)> {
+    /// The last observed state of each replica of a group, with its node.
+    fn of_group(&self, group: GroupId) -> impl Iterator<Item = (u32, &ReplicaState)> {
         let nodes = self.seen.iter().zip(0..);
         nodes.filter_map(move |(groups, node)| Some((node, groups[group.0 as usize].as_ref()?)))
     }
@@ -447,8 +471,8 @@ impl Invariants {
         &mut self,
         at: GroupId,
         shard: &Shard,
-        before: Seen,
-        now: Seen,
+        before: ReplicaState,
+        now: ReplicaState,
     ) -> Result<(), String> {
         let log = shard.raft().log();
         let first = before.commit.next().max(log.first_index());
@@ -471,14 +495,14 @@ impl Invariants {
             return Err(format!("group {at}: {} of an older term was counted", now.commit));
         }
         let held_by = |members: &Configuration| {
-            let holds = |((n, group), seen): &((u32, GroupId), Seen)| {
-                let counts = members.is_voter(NodeId(*n + 1), seen.life);
+            let holds = |((n, group), seen): &((u32, GroupId), ReplicaState)| {
+                let counts = members.is_voter(NodeId(*n + 1), seen.incarnation);
                 *group == at && counts && seen.durable >= now.commit
             };
             let seen = self.of_group(at).map(|(node, seen)| ((node, at), *seen));
             seen.chain(self.lost.iter().copied()).filter(holds).count()
         };
-        // It may have been counted before a change behind it was appended, in the same turn.
+        // The entry may have been committed before a later membership change was appended in the same iteration.
         let (newest, then) = (shard.raft().configuration(), log.configuration_at(now.commit));
         let held = held_by(newest);
         if held < newest.majority() && held_by(then) < then.majority() {
@@ -490,10 +514,11 @@ impl Invariants {
         Ok(())
     }
 
-    /// The model does what is committed, as soon as anybody knows that it is.
+    /// Applies entries to the model as soon as any replica knows that they are committed.
     fn on_entries(
         &mut self,
-        (node, at): (u32, GroupId),
+        node: u32,
+        at: GroupId,
         shard: &Shard,
         time: Time,
     ) -> Result<(), String> {
@@ -503,7 +528,7 @@ impl Invariants {
                 let entry = entry.ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
                 event_log::entry(time, at, &entry);
                 let checked = auth.on_entry(time, at, &entry);
-                let checked = checked.and_then(|()| self.mail.on_entry(at, &entry));
+                let checked = checked.and_then(|()| self.outbox.on_entry(at, &entry));
                 checked.map_err(|why| format!("group {at}, {next}: {why}"))?;
             }
             return Ok(());
@@ -519,16 +544,22 @@ impl Invariants {
             let entry =
                 log.entry(next).ok_or_else(|| format!("group {at}: {next} is not to be seen"))?;
             event_log::entry(time, at, &entry);
-            let stepped = self.on_entry(time, (node, number), &entry);
+            let stepped = self.on_entry(time, node, number, &entry);
             stepped.map_err(|why| format!("group {at}, {next}: {why}"))?;
-            self.mail.on_entry(at, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;
+            self.outbox.on_entry(at, &entry).map_err(|why| format!("group {at}, {next}: {why}"))?;
         }
-        crate::model::topics::control::topics_are_whole(&self.models)
+        crate::model::topics::control::check_topics(&self.models)
     }
 
     /// Applies a shard's next committed entry to its model or its shadow, and forks that at a cut.
-    fn on_entry(&mut self, time: Time, at: (u32, u32), entry: &Entry<'_>) -> Result<(), String> {
-        let (shard, mut gateways) = (at.1, self.gateways.as_ref().map(|it| it.borrow_mut()));
+    fn on_entry(
+        &mut self,
+        time: Time,
+        node: u32,
+        shard: u32,
+        entry: &Entry<'_>,
+    ) -> Result<(), String> {
+        let mut gateways = self.gateways.as_ref().map(|it| it.borrow_mut());
         let model = &mut self.models[shard as usize];
         let shadow = match &mut gateways {
             Some(gateways) => {
@@ -537,21 +568,21 @@ impl Invariants {
             }
             None => {
                 model.step(time, entry)?;
-                let Some(judge) = &model.judge else { return Ok(()) };
-                &judge.shadow
+                let Some(check) = &model.topics else { return Ok(()) };
+                &check.shadow
             }
         };
-        let Some(fork) = self.splits.on_entry(at, entry, shadow)? else { return Ok(()) };
+        let Some(fork) = self.splits.on_entry(node, shard, entry, shadow)? else { return Ok(()) };
         let members = (fork.index.next(), fork.members.clone());
         self.members[GroupId::of_shard(fork.child).0 as usize] = Some(members);
-        self.circles.fork(shard, fork.child);
+        self.deadlocks.fork(shard, fork.child);
         gateways.iter_mut().for_each(|it| it.fork(shard, self.splits.layout));
         let child = model.fork();
         self.models.push(child);
         Ok(())
     }
 
-    /// The clock follows from what was applied alone: whoever restarts or gets a snapshot has that of its index.
+    /// Checks that the state's clock depends only on the applied index, even after a restart or a snapshot.
     fn on_clock(&mut self, at: GroupId, shard: &Shard) -> Result<(), String> {
         let (index, clock) = (shard.applied(), shard.state().clock());
         let known = *self.clocks.entry((at, index)).or_insert(clock);
@@ -582,7 +613,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// A node's frame leaves it: a vote in it is given, whatever the node remembers later.
+    /// Checks that a node votes once per term. A vote counts when it is sent, whatever the node remembers later.
     pub(crate) fn on_frame(
         &mut self,
         from: u32,
@@ -590,7 +621,7 @@ impl Invariants {
         frame: &wire::frames::Frame<'_>,
     ) -> Result<(), String> {
         self.splits.on_frame(from, &frame.header);
-        let (term, candidate, life) = match frame.header.kind {
+        let (term, candidate, incarnation) = match frame.header.kind {
             Vote::KIND => match Vote::view(frame.body) {
                 Ok(vote) if vote.pre == 0 => (vote.term, from, vote.incarnation),
                 _ => return Ok(()),
@@ -604,7 +635,7 @@ impl Invariants {
             _ => return Ok(()),
         };
         let group = frame.header.shard;
-        let given = *self.votes.entry((group, term, life)).or_insert(candidate);
+        let given = *self.votes.entry((group, term, incarnation)).or_insert(candidate);
         if given != candidate {
             return Err(format!("group {group}: node {} votes twice in term {term}", from + 1));
         }
@@ -619,7 +650,7 @@ fn checksum(entry: &Entry<'_>) -> u32 {
     crc32c_append(crc32c(words.map(u64::to_le_bytes).as_flattened()), entry.payload)
 }
 
-/// Whether states are compared here. Equal states say the same.
+/// True if states are compared at this index. The result depends only on the state, so equal replicas agree.
 fn is_compared(shard: &Shard, has_shadows: bool) -> bool {
     let holds = shard.state().status();
     let rows = holds.messages_ready + holds.messages_in_flight + holds.messages_delayed;

@@ -16,32 +16,32 @@ use std::collections::HashSet;
 use std::fmt::Debug;
 use std::hash::Hash;
 
-/// Steps of one search. A history that takes more is a failure too: nothing was shown.
+/// The maximum number of steps in a search. A longer search fails the run, because it has proved nothing.
 const STEPS_MAX: u64 = 20_000_000;
 
-/// A sequential thing.
+/// The sequential specification of an object.
 pub trait Spec: Clone + Eq + Hash {
     /// A call with its outcome.
     type Call: Debug;
-    /// The thing after the call, if the call could have come to its outcome now.
+    /// Returns the state after the call, or `None` if the call's outcome is impossible in this state.
     fn step(&self, call: &Self::Call) -> Option<Self>;
 }
 
-/// A call, and between which moments it took effect.
+/// A call, and the interval in which it took effect.
 #[derive(Clone, Debug)]
 pub struct Call<C> {
-    /// When it was made.
+    /// The time of the invocation.
     pub invoked: u64,
-    /// When it was answered; none = perhaps never, and perhaps it never took effect.
+    /// The time of the reply. `None` if the outcome is unknown, so the call may never have taken effect.
     pub replied: Option<u64>,
-    /// What it was, and what came of it.
+    /// The operation and its outcome.
     pub what: C,
 }
 
-/// Searches for an order of `calls` that begins with `start`.
+/// Searches for a linearization of `calls` from the state `start`.
 ///
 /// # Errors
-/// The call that no order explains, in words.
+/// A description of the call that no order explains.
 pub fn linearize<M: Spec>(start: M, calls: &[Call<M::Call>]) -> Result<(), String> {
     let mut list = List::new(calls);
     let must = calls.iter().filter(|call| call.replied.is_some()).count();
@@ -73,7 +73,7 @@ pub fn linearize<M: Spec>(start: M, calls: &[Call<M::Call>]) -> Result<(), Strin
             at = list.first();
             continue;
         }
-        // An answer whose call was not taken: the last choice was wrong, or there is no order.
+        // This is the reply to a call that is not linearized yet. Backtrack, or fail if no choice is left.
         farthest = farthest.max(Some(event));
         let Some((call, before)) = choices.pop() else {
             let farthest = farthest.expect("it was just set");
@@ -83,13 +83,13 @@ pub fn linearize<M: Spec>(start: M, calls: &[Call<M::Call>]) -> Result<(), Strin
         state = before;
         taken.remove(call);
         taken_must -= usize::from(calls[call].replied.is_some());
-        list.give_back(call);
+        list.put_back(call);
         at = list.after(list.call_at(call));
     }
     Ok(())
 }
 
-/// Which calls are taken, a bit each.
+/// A bit set of the calls that are linearized so far.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Taken(Vec<u64>);
 
@@ -113,13 +113,13 @@ enum Event {
     Reply(usize),
 }
 
-/// Calls and answers in order of time, from which pairs are taken and to which they are given back, last
-/// first.
+/// A doubly linked list of invocations and replies, ordered by time. A call's two events are removed together, and
+/// calls are put back in reverse order.
 struct List {
     events: Vec<Event>,
-    /// Where each call and its answer are.
+    /// The positions of each call's invocation and reply in `events`.
     places: Vec<(usize, Option<usize>)>,
-    /// The neighbours of each event, one further for the head: 0 is before the first, and after the last.
+    /// The links of the circular list. Index 0 is the head, and event `n` has index `n + 1`.
     next: Vec<usize>,
     previous: Vec<usize>,
 }
@@ -128,7 +128,7 @@ impl List {
     fn new<C>(calls: &[Call<C>]) -> List {
         let mut order: Vec<(u64, bool, usize)> = Vec::with_capacity(2 * calls.len());
         for (at, call) in calls.iter().enumerate() {
-            // At one moment calls come first: they may then have been under way at once.
+            // At equal times invocations sort before replies, so such calls count as concurrent.
             order.push((call.invoked, false, at));
             order.extend(call.replied.map(|replied| (replied, true, at)));
         }
@@ -170,7 +170,7 @@ impl List {
         }
     }
 
-    fn give_back(&mut self, call: usize) {
+    fn put_back(&mut self, call: usize) {
         let (called, replied) = self.places[call];
         for at in [replied, Some(called)].into_iter().flatten() {
             let (before, after) = (self.previous[at + 1], self.next[at + 1]);
@@ -189,30 +189,30 @@ mod tests {
     struct Register(u64);
 
     #[derive(Clone, Copy, Debug)]
-    enum Did {
+    enum Action {
         Write(u64),
         Read(u64),
     }
 
     impl Spec for Register {
-        type Call = Did;
-        fn step(&self, call: &Did) -> Option<Register> {
+        type Call = Action;
+        fn step(&self, call: &Action) -> Option<Register> {
             match *call {
-                Did::Write(value) => Some(Register(value)),
-                Did::Read(value) => (value == self.0).then(|| self.clone()),
+                Action::Write(value) => Some(Register(value)),
+                Action::Read(value) => (value == self.0).then(|| self.clone()),
             }
         }
     }
 
-    fn call(what: Did, invoked: u64, replied: u64) -> Call<Did> {
+    fn call(what: Action, invoked: u64, replied: u64) -> Call<Action> {
         Call { invoked, replied: Some(replied), what }
     }
 
-    fn judge(calls: &[Call<Did>]) -> Result<(), String> {
+    fn check(calls: &[Call<Action>]) -> Result<(), String> {
         linearize(Register(0), calls)
     }
 
-    use Did::{Read, Write};
+    use Action::{Read, Write};
 
     #[test]
     fn calls_at_once_may_take_effect_in_either_order() {
@@ -222,35 +222,35 @@ mod tests {
                 .chain([call(Read(second), 14, 15)])
                 .collect::<Vec<_>>()
         };
-        assert_eq!(judge(&reads(1, 1)), Ok(()));
-        assert_eq!(judge(&reads(2, 2)), Ok(()));
-        assert!(judge(&reads(1, 2)).is_err(), "they took effect in one order only");
+        assert_eq!(check(&reads(1, 1)), Ok(()));
+        assert_eq!(check(&reads(2, 2)), Ok(()));
+        assert!(check(&reads(1, 2)).is_err(), "they took effect in one order only");
     }
 
     #[test]
-    fn a_read_during_a_write_may_see_it_and_then_nobody_sees_less() {
+    fn once_a_read_sees_a_concurrent_write_later_reads_do_too() {
         let fine = [call(Write(1), 0, 10), call(Read(1), 2, 3), call(Read(1), 4, 5)];
-        assert_eq!(judge(&fine), Ok(()));
+        assert_eq!(check(&fine), Ok(()));
         let back = [call(Write(1), 0, 10), call(Read(1), 2, 3), call(Read(0), 4, 5)];
-        assert!(judge(&back).unwrap_err().contains("Read(0)"));
+        assert!(check(&back).unwrap_err().contains("Read(0)"));
     }
 
     #[test]
     fn a_stale_read_is_caught() {
         let stale = [call(Write(1), 0, 1), call(Write(2), 2, 3), call(Read(1), 4, 5)];
-        assert!(judge(&stale).is_err());
+        assert!(check(&stale).is_err());
     }
 
     #[test]
-    fn what_nobody_knows_may_have_happened_late_or_never() {
+    fn a_call_with_an_unknown_outcome_takes_effect_late_or_never() {
         let unknown = Call { invoked: 0, replied: None, what: Write(7) };
         let rest = [call(Write(1), 1, 2), call(Read(1), 3, 4)];
-        assert_eq!(judge(&[std::slice::from_ref(&unknown), &rest[..]].concat()), Ok(()));
+        assert_eq!(check(&[std::slice::from_ref(&unknown), &rest[..]].concat()), Ok(()));
         let late = [call(Read(7), 5, 6), call(Read(7), 7, 8)];
-        assert_eq!(judge(&[std::slice::from_ref(&unknown), &rest[..], &late].concat()), Ok(()));
+        assert_eq!(check(&[std::slice::from_ref(&unknown), &rest[..], &late].concat()), Ok(()));
         let gone = [call(Read(7), 5, 6), call(Read(1), 7, 8)];
         assert!(
-            judge(&[std::slice::from_ref(&unknown), &rest[..], &gone].concat()).is_err(),
+            check(&[std::slice::from_ref(&unknown), &rest[..], &gone].concat()).is_err(),
             "it happens once"
         );
     }
@@ -258,9 +258,9 @@ mod tests {
     #[test]
     fn a_wrong_choice_early_is_undone() {
         // The first write to be tried must be the last to take effect.
-        let mut calls: Vec<Call<Did>> = (1..=8).map(|n| call(Write(n), 0, 100)).collect();
+        let mut calls: Vec<Call<Action>> = (1..=8).map(|n| call(Write(n), 0, 100)).collect();
         calls.extend((2..=8).rev().map(|n| call(Read(n), 101 - n, 101 - n)));
         calls.push(call(Read(1), 101, 102));
-        assert_eq!(judge(&calls), Ok(()));
+        assert_eq!(check(&calls), Ok(()));
     }
 }

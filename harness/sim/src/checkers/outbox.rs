@@ -9,99 +9,101 @@
 
 use engine::entry::{Entry, kind};
 use engine::ids::GroupId;
-use engine::machine::{Took, is_topic_mail};
+use engine::machine::{AcceptedMessage, is_topic_control_message};
 use engine::shard::Shard;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::bytes::Reader;
 
-/// Mail, or a probe, for a group's leader to send.
-pub(crate) struct Letter {
-    pub(crate) way: (GroupId, GroupId),
+/// A cross-shard message or a probe for a shard's leader to send.
+pub(crate) struct Outgoing {
+    pub(crate) route: (GroupId, GroupId),
     pub(crate) bytes: Vec<u8>,
     pub(crate) is_probe: bool,
 }
 
-/// What was written from one group to another.
+/// The messages from one shard to another.
 #[derive(Default)]
-struct Line {
-    /// What entries asked to write and no outbox has shown. A full outbox refuses some.
+struct Channel {
+    /// Messages that log entries asked to send, and that no outbox has shown yet. A full outbox refuses some.
     asked: BTreeSet<Vec<u8>>,
     written: Vec<Vec<u8>>,
     taken: u64,
     forgotten: u64,
 }
 
-/// All mail, as the logs say.
+/// The record of all cross-shard messages and probes.
 #[derive(Default)]
-pub(crate) struct Mail {
-    lines: BTreeMap<(GroupId, GroupId), Line>,
+pub(crate) struct OutboxChecker {
+    channels: BTreeMap<(GroupId, GroupId), Channel>,
     probes: BTreeSet<(GroupId, GroupId, Vec<u8>)>,
-    /// How many probes came.
+    /// The number of probes that arrived.
     pub(crate) probed: u64,
 }
 
-impl Mail {
-    /// A probe is about to be sent.
+impl OutboxChecker {
+    /// Records a probe before it is sent.
     pub(crate) fn on_probe_sent(&mut self, (from, to): (GroupId, GroupId), bytes: &[u8]) {
         self.probes.insert((from, to, bytes.to_vec()));
     }
 
-    /// An entry of a group is committed.
+    /// Checks a committed entry that sends, receives or discards cross-shard messages.
     pub(crate) fn on_entry(&mut self, group: GroupId, entry: &Entry<'_>) -> Result<(), String> {
         let mut rest = Reader::new(entry.payload);
         let wrong = |_| format!("an entry of {:?} is malformed", entry.header.kind);
         match entry.header.kind {
-            kind::MAIL_WRITE => {
+            kind::OUTBOX_SEND => {
                 let to = GroupId(rest.u32().map_err(wrong)?);
-                self.lines.entry((group, to)).or_default().asked.insert(rest.rest().to_vec());
+                self.channels.entry((group, to)).or_default().asked.insert(rest.rest().to_vec());
                 Ok(())
             }
-            kind::MAIL => {
+            kind::OUTBOX_DELIVER => {
                 let from = GroupId(rest.u32().map_err(wrong)?);
                 let first = rest.u64().map_err(wrong)?;
-                let line = self.lines.entry((from, group)).or_default();
+                let channel = self.channels.entry((from, group)).or_default();
                 let mut number = first;
                 while !rest.is_empty() {
                     let length = rest.u32().map_err(wrong)? as usize;
-                    let mail = rest.take(length).map_err(wrong)?;
-                    if line.written.get(number as usize - 1).map(Vec::as_slice) != Some(mail) {
+                    let message = rest.take(length).map_err(wrong)?;
+                    if channel.written.get(number as usize - 1).map(Vec::as_slice) != Some(message)
+                    {
                         return Err(format!("{number} of group {from} says what nobody wrote"));
                     }
                     number += 1;
                 }
                 Ok(())
             }
-            kind::MAIL_TAKEN => {
+            kind::OUTBOX_ACK => {
                 let to = GroupId(rest.u32().map_err(wrong)?);
                 let upto = rest.u64().map_err(wrong)?;
-                let line = self.lines.entry((group, to)).or_default();
-                if upto > line.taken {
-                    let taken = line.taken;
+                let channel = self.channels.entry((group, to)).or_default();
+                if upto > channel.taken {
+                    let taken = channel.taken;
                     return Err(format!("{upto} for group {to} is forgotten, which took {taken}"));
                 }
-                line.forgotten = line.forgotten.max(upto);
+                channel.forgotten = channel.forgotten.max(upto);
                 Ok(())
             }
             _ => Ok(()),
         }
     }
 
-    /// Learns what was written from a replica's outbox. Mail lies there for at least a turn before another group can take it.
+    /// Learns the sent messages from a replica's outbox. A message stays there for at least one iteration before
+    /// another shard can receive it.
     pub(crate) fn on_outbox(&mut self, shard: &Shard) -> Result<(), String> {
         let (from, state) = (shard.group(), shard.state());
-        for (to, first) in state.mail_waiting() {
-            let line = self.lines.entry((from, to)).or_default();
-            for (number, mail) in (first as usize..).zip(state.mail_for(to)) {
-                if number == line.written.len() + 1
-                    && (is_topic_mail(mail) || line.asked.remove(mail))
+        for (to, first) in state.outbox_heads() {
+            let channel = self.channels.entry((from, to)).or_default();
+            for (number, message) in (first as usize..).zip(state.outbox_for(to)) {
+                if number == channel.written.len() + 1
+                    && (is_topic_control_message(message) || channel.asked.remove(message))
                 {
-                    line.written.push(mail.to_vec());
+                    channel.written.push(message.to_vec());
                 }
-                // Mail of one length differs in its first bytes, or is short.
-                let brief = |mail: &[u8]| mail.len().min(256);
-                let known = line.written.get(number - 1);
+                // Comparing a prefix is enough: messages of equal length differ in their first bytes.
+                let brief = |message: &[u8]| message.len().min(256);
+                let known = channel.written.get(number - 1);
                 if known.is_none_or(|it| {
-                    it.len() != mail.len() || it[..brief(it)] != mail[..brief(mail)]
+                    it.len() != message.len() || it[..brief(it)] != message[..brief(message)]
                 }) {
                     return Err(format!(
                         "group {from} keeps as {number} for group {to} what nobody wrote"
@@ -112,8 +114,13 @@ impl Mail {
         Ok(())
     }
 
-    /// A replica's state took mail.
-    pub(crate) fn on_took(&mut self, group: GroupId, node: u32, took: &Took) -> Result<(), String> {
+    /// Checks the order and the contents of a message that a replica's state machine received.
+    pub(crate) fn on_received(
+        &mut self,
+        group: GroupId,
+        node: u32,
+        took: &AcceptedMessage,
+    ) -> Result<(), String> {
         let (from, number, node) = (took.from, took.number, node + 1);
         if number != took.before + 1 {
             let before = took.before;
@@ -121,10 +128,10 @@ impl Mail {
                 "group {group}: node {node} takes {number} of group {from} after {before}"
             ));
         }
-        let line = self.lines.entry((from, group)).or_default();
-        line.taken = line.taken.max(number);
-        let written = line.written.get(number as usize - 1);
-        if written.map(Vec::as_slice) != Some(&took.mail[..]) {
+        let channel = self.channels.entry((from, group)).or_default();
+        channel.taken = channel.taken.max(number);
+        let written = channel.written.get(number as usize - 1);
+        if written.map(Vec::as_slice) != Some(&took.bytes[..]) {
             return Err(format!(
                 "group {group}: node {node} takes {number} of group {from}, which wrote another"
             ));
@@ -132,7 +139,7 @@ impl Mail {
         Ok(())
     }
 
-    /// A probe came.
+    /// Checks that a probe which arrived was sent.
     pub(crate) fn on_probe(
         &mut self,
         to: GroupId,
@@ -146,24 +153,26 @@ impl Mail {
         }
     }
 
-    /// Whether all mail was taken, and nothing is kept any more.
+    /// True if every message was received, and discarded by its sender.
     pub(crate) fn is_delivered(&self) -> bool {
-        let all = |line: &Line| line.written.len() as u64;
-        self.lines.values().all(|line| line.taken == all(line) && line.forgotten == all(line))
+        let all = |channel: &Channel| channel.written.len() as u64;
+        self.channels
+            .values()
+            .all(|channel| channel.taken == all(channel) && channel.forgotten == all(channel))
     }
 
-    /// What was not.
+    /// Describes the progress between each pair of shards, for a failure report.
     pub(crate) fn undelivered(&self) -> String {
-        let lines = self.lines.iter().map(|((from, to), line)| {
-            let Line { written, taken, forgotten, .. } = line;
+        let channels = self.channels.iter().map(|((from, to), channel)| {
+            let Channel { written, taken, forgotten, .. } = channel;
             let written = written.len();
             format!("\n  mail of {from} for {to}: {written} written, {taken} taken, {forgotten} forgotten")
         });
-        lines.collect()
+        channels.collect()
     }
 
-    /// How many mails were written.
+    /// The number of messages that were sent.
     pub(crate) fn written(&self) -> u64 {
-        self.lines.values().map(|line| line.written.len() as u64).sum()
+        self.channels.values().map(|channel| channel.written.len() as u64).sum()
     }
 }

@@ -7,7 +7,7 @@
 //! It also reports each step to the fault injector, and counts the interleavings of replicas that a split must survive.
 
 use crate::workload::coverage::Coverage;
-use engine::entry::{Entry, is_own, kind};
+use engine::entry::{Entry, is_internal, kind};
 use engine::ids::{GroupId, Incarnation, Index};
 use engine::machine::{Machine, Phase};
 use engine::raft::Configuration;
@@ -30,7 +30,7 @@ pub(crate) enum Step {
     /// The child has a leader.
     Elected,
     ChildTaken,
-    /// The child's leader reports that to the parent's.
+    /// The child's leader reports to the parent's leader that the child has taken its half.
     Live,
     ParentTaken,
     Resumed,
@@ -57,39 +57,39 @@ pub(crate) struct Fork {
 }
 
 pub(crate) struct Splits {
-    birth_shards: u32,
-    /// The layout by the committed cuts.
+    bootstrap_shards: u32,
+    /// The layout that results from the committed cuts.
     pub(crate) layout: Layout,
-    /// In the order of their children.
+    /// The committed cuts, ordered by the child's shard number.
     forks: Vec<Fork>,
-    /// By shard.
+    /// The phase of each shard.
     phases: Vec<Phase>,
     /// The steps so far, each with the layout in which it happened.
     reached: BTreeSet<(Layout, Step, GroupId)>,
     /// The steps that the fault injector has not seen yet.
-    pub(crate) news: Vec<Progress>,
+    pub(crate) new_steps: Vec<Progress>,
     /// The last replica that each node had of each child before its cut.
     forming: BTreeMap<(u32, GroupId), Incarnation>,
     /// The children's replicas that had a durable copy of their parent before the cut.
     seeded: BTreeSet<Incarnation>,
-    /// The replicas that may have applied entries of a parent since their mail was last checked.
+    /// The replicas that may have applied entries of a parent since their cross-shard messages were last checked.
     were_inheriting: BTreeSet<(u32, GroupId)>,
     pub(crate) cells: Coverage,
 }
 
 impl Splits {
-    pub(crate) fn new(birth_shards: u32) -> Splits {
-        let (forks, reached, news, forming, were_inheriting, cells) = Default::default();
+    pub(crate) fn new(bootstrap_shards: u32) -> Splits {
+        let (forks, reached, new_steps, forming, were_inheriting, cells) = Default::default();
         let (layout, phases) =
-            (Layout::even(birth_shards), vec![Phase::Serving; birth_shards as usize]);
+            (Layout::even(bootstrap_shards), vec![Phase::Serving; bootstrap_shards as usize]);
         Splits {
-            birth_shards,
+            bootstrap_shards,
             seeded: BTreeSet::new(),
             layout,
             forks,
             phases,
             reached,
-            news,
+            new_steps,
             forming,
             were_inheriting,
             cells,
@@ -112,13 +112,13 @@ impl Splits {
 
     /// The group that committed the entry which `group` has at `index`: itself, or an ancestor.
     pub(crate) fn source(&self, group: GroupId, index: Index) -> GroupId {
-        let Some(shard) = group.shard().filter(|shard| *shard >= self.birth_shards) else {
+        let Some(shard) = group.shard().filter(|shard| *shard >= self.bootstrap_shards) else {
             return group;
         };
-        match self.forks.get((shard - self.birth_shards) as usize) {
+        match self.forks.get((shard - self.bootstrap_shards) as usize) {
             Some(fork) if index > fork.index => group,
             _ => {
-                let modulus = self.birth_shards << (shard / self.birth_shards).ilog2();
+                let modulus = self.bootstrap_shards << (shard / self.bootstrap_shards).ilog2();
                 self.source(GroupId::of_shard(shard - modulus), index)
             }
         }
@@ -127,7 +127,8 @@ impl Splits {
     /// Follows a committed entry, which left the shard's shadow as `after`. Returns the fork if it was a cut.
     pub(crate) fn on_entry(
         &mut self,
-        (node, shard): (u32, u32),
+        node: u32,
+        shard: u32,
         entry: &Entry<'_>,
         after: &Machine,
     ) -> Result<Option<&Fork>, String> {
@@ -137,7 +138,7 @@ impl Splits {
             (Phase::Serving, Phase::Serving) if kind == kind::SPLIT => {
                 self.cells.add("cut", "ignored, and tried again");
             }
-            (Phase::Frozen, Phase::Frozen) if !is_own(kind) => {
+            (Phase::Frozen, Phase::Frozen) if !is_internal(kind) => {
                 self.cells.add("request", "committed while frozen");
             }
             _ if before == phase => {}
@@ -170,7 +171,7 @@ impl Splits {
             cut.range
         );
         hold!(cut.index == index.0, "the cut is recorded at {}", cut.index);
-        hold!(!after.has_mail(), "the shard is cut with mail in its outbox");
+        hold!(!after.has_outbox_messages(), "the shard is cut with mail in its outbox");
         let members = Configuration::decode(&cut.members).ok_or("the cut names no members")?;
         let is_ready = members.voters().all(|voter| self.seeded.contains(&voter.incarnation));
         hold!(is_ready, "the cut names a voter whose copy of the state is not durable");
@@ -229,8 +230,9 @@ impl Splits {
         }
     }
 
-    /// Whether the mail that a replica took since the last call was all for its own group, and none for its parent.
-    pub(crate) fn takes_own_mail(&mut self, node: u32, group: GroupId) -> bool {
+    /// True if all cross-shard messages that a replica received since the last call were for its own shard, not for its
+    /// parent.
+    pub(crate) fn takes_own_messages(&mut self, node: u32, group: GroupId) -> bool {
         !self.were_inheriting.remove(&(node, group))
     }
 
@@ -247,7 +249,7 @@ impl Splits {
         }
     }
 
-    /// A node sends a frame to a peer.
+    /// Records the step of a split that a frame to a peer shows, if any.
     pub(crate) fn on_frame(&mut self, node: u32, header: &Header) {
         let step = match header.kind {
             SplitReady::KIND => Step::Ready,
@@ -260,7 +262,7 @@ impl Splits {
 
     fn note(&mut self, step: Step, node: u32, group: GroupId) {
         if self.reached.insert((self.layout, step, group)) {
-            self.news.push(Progress { step, node, group });
+            self.new_steps.push(Progress { step, node, group });
         }
     }
 }

@@ -15,37 +15,37 @@ use wire::Request;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{CacheApply, CacheBatch, SessionRequest};
 
-/// What waited in a shard at the end of a turn.
-struct Seen {
+/// The requests that were staged in a shard at the end of a loop iteration.
+struct Staged {
     term: Term,
     last: Index,
     calls: VecDeque<(Awaited, Caller, CallId)>,
 }
 
 /// The requests that left a shard's stage in this iteration.
-struct Left {
+struct Unstaged {
     /// Those without an answer so far. A refused request may have the call id of a proposed one, so it must not be matched.
     calls: Vec<(Awaited, Caller, CallId)>,
     /// The calls that were proposed meanwhile, unless the leader has changed.
     logged: Vec<CallId>,
 }
 
-/// What waits in all leaders.
+/// The checker of all leaders' staged requests.
 #[derive(Default)]
 pub(crate) struct Staging {
-    /// By node, its life, and group.
-    seen: BTreeMap<(u32, u64, GroupId), Seen>,
+    /// The staged requests, by node, node incarnation and group.
+    seen: BTreeMap<(u32, u64, GroupId), Staged>,
     /// The callers of each leader's watches, by the same key.
     watchers: BTreeMap<(u32, u64, GroupId), Vec<Caller>>,
-    /// Requests that have to be answered in the turn that is under way.
+    /// The requests that must be answered in the current iteration, by connection and request id.
     owed: BTreeSet<(u32, u64)>,
-    left: Vec<Left>,
-    /// How many waited.
+    left: Vec<Unstaged>,
+    /// The total number of requests that were staged.
     pub(crate) staged: u64,
 }
 
 impl Staging {
-    /// A turn of a node ended; its answers are not sent yet.
+    /// Inspects an engine at the end of an iteration, before its replies are sent.
     pub(crate) fn on_turn(&mut self, node: (u32, u64), engine: &Engine) {
         for shard in engine.shards() {
             let (raft, group) = (shard.raft(), shard.group());
@@ -63,21 +63,21 @@ impl Staging {
             self.staged += calls.len().saturating_sub(known) as u64;
             if let Some(before) = before {
                 let stayed = raft.is_leader() && raft.term() == before.term;
-                let logged = if stayed { entries_behind(shard, before.last) } else { Vec::new() };
+                let logged = if stayed { calls_after(shard, before.last) } else { Vec::new() };
                 // No answer is owed on a closed connection.
                 let left = before.calls.into_iter().filter(|(_, caller, _)| {
                     engine.is_connected(caller.conn) && calls.iter().all(|it| it.1 != *caller)
                 });
-                self.left.push(Left { calls: left.collect(), logged });
+                self.left.push(Unstaged { calls: left.collect(), logged });
             }
             if !calls.is_empty() {
                 let (term, last) = (raft.term(), raft.last_index());
-                self.seen.insert(key, Seen { term, last, calls });
+                self.seen.insert(key, Staged { term, last, calls });
             }
         }
     }
 
-    /// A node answers a client.
+    /// Records the replies that a node sends to a client.
     pub(crate) fn on_answers(&mut self, conn: u32, mut bytes: &[u8]) {
         while !(self.owed.is_empty() && self.left.is_empty())
             && let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX)
@@ -91,7 +91,7 @@ impl Staging {
         }
     }
 
-    /// A node's answers of a turn were sent.
+    /// Checks that an iteration has sent every reply that it owed.
     pub(crate) fn on_answered(&mut self, node: u32) -> Result<(), String> {
         let node = node + 1;
         let missing = self.left.drain(..).filter_map(|left| left.first_missing());
@@ -105,7 +105,7 @@ impl Staging {
     }
 }
 
-impl Left {
+impl Unstaged {
     /// Returns the first request that is not in the log after those that were staged earlier for the same reason.
     fn first_missing(&self) -> Option<Caller> {
         for same_reason in self.calls.chunk_by(|a, b| a.0 == b.0) {
@@ -122,8 +122,8 @@ impl Left {
     }
 }
 
-/// The calls in the log behind an index.
-fn entries_behind(shard: &Shard, last: Index) -> Vec<CallId> {
+/// The calls in the log after the index `last`.
+fn calls_after(shard: &Shard, last: Index) -> Vec<CallId> {
     let log = shard.raft().log();
     let entries = (last.0 + 1..=log.last_index().0).filter_map(|index| log.entry(Index(index)));
     let calls = entries.filter_map(|entry| {

@@ -3,10 +3,10 @@
 use engine::time::{Duration, Time};
 use engine::timing::{Observed, TimePart, Timing, Trace, Traced};
 
-/// Many requests take longer under faults, and most take less.
+/// The threshold for a slow request. Most requests are faster, but many exceed it under faults.
 const SLOW_AFTER: Duration = Duration::from_millis(20);
 
-/// What the engines of a seed tell of.
+/// Chooses the timings that engines report in a seed.
 pub(crate) fn observed(seed: u64) -> Observed {
     match seed % 4 {
         0 => Observed { slow_after: Some(SLOW_AFTER), traced: Traced::CarriersAndOneIn(3) },
@@ -15,15 +15,15 @@ pub(crate) fn observed(seed: u64) -> Observed {
     }
 }
 
-/// Holds a timing to what docs/operate/monitoring.md says of it.
-pub(crate) fn judge(timing: Timing) {
+/// Checks a timing against the rules in docs/operate/monitoring.md.
+pub(crate) fn check(timing: Timing) {
     let mut at: Time = timing.began();
     for (_, begin, end) in timing.parts() {
         assert!(begin == at && begin <= end, "parts follow each other: {timing:?}");
         at = end;
     }
     assert_eq!(at, timing.ended, "the parts are the whole: {timing:?}");
-    assert_eq!(timing.is_slow, timing.unasked() >= SLOW_AFTER, "{timing:?}");
+    assert_eq!(timing.is_slow, timing.latency_without_wait() >= SLOW_AFTER, "{timing:?}");
     assert!(timing.is_slow || timing.trace != Trace::None, "it is told for a reason: {timing:?}");
 
     let came_to = |part| timing.spent(part).is_some();
@@ -54,6 +54,6 @@ mod tests {
         let facts = wire::Request::facts_of(CachePut::KIND).unwrap();
         let mut timing = Timing::new(facts, Time(1), Time(5));
         timing.enter(Time(3), TimePart::Commit);
-        judge(timing);
+        check(timing);
     }
 }

@@ -1,10 +1,10 @@
 //! A simulated client's connections, and the frames that cross them.
 
 use super::driver::{Open, Send, Sent};
-use super::requests::Want;
+use super::requests::ClientRequest;
 use crate::layout::EngineId;
-use crate::workload::calls::{Did, NO_KIND};
-use client::core::{Ask, CallId, Core, LinkId};
+use crate::workload::calls::{Action, NO_KIND};
+use client::core::{CallId, Core, LinkId, ShardRequest};
 use engine::ids::ConnId;
 use engine::time::Time;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,23 +15,24 @@ use wire::{Header, Request, split};
 
 /// A connection to an engine of a node.
 #[derive(Clone, Copy)]
-struct Line {
+struct Connection {
     link: LinkId,
     generation: u32,
-    /// When it must have been welcomed; none: it was.
+    /// The deadline for the engine's welcome; `None` once that has arrived.
     welcome_by: Option<Time>,
 }
 
-/// A try of a call that was sent and not answered yet.
+/// An attempt at a call that was sent and is not answered yet.
 #[derive(Clone)]
-pub(crate) struct Asked {
+pub(crate) struct Attempt {
     pub call: CallId,
-    pub did: Did,
+    pub action: Action,
     pub shard: u32,
     pub session: [u8; 16],
     pub sequence: u64,
     pub invoked: Time,
-    /// Whether the shard had confirmed the session when the try was sent: else it may come before its session does.
+    /// True if the shard had confirmed the session when the attempt was sent. Otherwise the attempt may overtake the
+    /// `SessionOpen`.
     pub opened: bool,
     /// Whether its request has a name, which decides its shard.
     pub is_named: bool,
@@ -40,18 +41,18 @@ pub(crate) struct Asked {
 /// The connections of one client.
 pub(crate) struct Connections {
     client: u32,
-    /// Whether the nodes never learn that its core follows the splits.
+    /// True if the client imitates a release that does not follow splits: its `LayoutFollow` never reaches a node.
     pub is_fixed: bool,
-    lines: BTreeMap<EngineId, Line>,
+    conns: BTreeMap<EngineId, Connection>,
     generation: u32,
-    /// By generation and request.
-    asked: BTreeMap<(u32, u64), Asked>,
+    /// The unanswered attempts, by connection generation and request id.
+    asked: BTreeMap<(u32, u64), Attempt>,
     /// Sessions that a shard confirmed.
     opened: BTreeSet<([u8; 16], u32)>,
-    /// The openings that are unanswered, by generation and request.
+    /// The unanswered `SessionOpen` requests, by connection generation and request id.
     openings: BTreeMap<(u32, u64), ([u8; 16], u32)>,
     sends: Vec<Send>,
-    /// Connections that broke, and to whom they were.
+    /// The connections that broke, each with the engine that has yet to learn of it.
     broken: Vec<(EngineId, ConnId)>,
 }
 
@@ -60,7 +61,7 @@ impl Connections {
         Connections {
             client,
             is_fixed: false,
-            lines: BTreeMap::new(),
+            conns: BTreeMap::new(),
             generation: 0,
             asked: BTreeMap::new(),
             opened: BTreeSet::new(),
@@ -70,20 +71,20 @@ impl Connections {
         }
     }
 
-    /// To whom there are connections.
+    /// The engines to which the client is connected.
     pub fn all(&self) -> Vec<EngineId> {
-        self.lines.keys().copied().collect()
+        self.conns.keys().copied().collect()
     }
 
-    /// The generation of the connection to an engine, while it stands.
+    /// The generation of the connection to an engine, if one is open.
     pub fn connected(&self, to: EngineId) -> Option<u32> {
-        Some(self.lines.get(&to)?.generation)
+        Some(self.conns.get(&to)?.generation)
     }
 
     /// The connection of a generation.
     pub fn link(&self, generation: u32) -> Option<LinkId> {
-        let mut lines = self.lines.values();
-        Some(lines.find(|line| line.generation == generation)?.link)
+        let mut conns = self.conns.values();
+        Some(conns.find(|connection| connection.generation == generation)?.link)
     }
 
     /// The client has learned of a split, so the child has the sessions that the parent has confirmed.
@@ -93,39 +94,41 @@ impl Connections {
         self.opened.extend(inherited);
     }
 
-    /// The engine of a connection welcomed it.
+    /// Records that a connection has received its welcome.
     pub fn welcomed(&mut self, generation: u32) {
-        for line in self.lines.values_mut().filter(|line| line.generation == generation) {
-            line.welcome_by = None;
+        for connection in
+            self.conns.values_mut().filter(|connection| connection.generation == generation)
+        {
+            connection.welcome_by = None;
         }
     }
 
-    /// A connection to an engine is made.
+    /// Opens a connection to an engine.
     pub fn open(&mut self, to: EngineId, link: LinkId, welcome_by: Time) {
-        assert!(!self.lines.contains_key(&to), "one connection to each engine");
+        assert!(!self.conns.contains_key(&to), "one connection to each engine");
         self.generation += 1;
         let (generation, welcome_by) = (self.generation, Some(welcome_by));
-        self.lines.insert(to, Line { link, generation, welcome_by });
+        self.conns.insert(to, Connection { link, generation, welcome_by });
         let conn = ConnId { index: self.client, generation };
         self.sends.push(Send { to, conn, what: Sent::Opens });
     }
 
-    /// An engine that has been waited for long enough.
-    pub fn take_unwelcome(&mut self, now: Time) -> Option<LinkId> {
-        let late = |line: &Line| line.welcome_by.is_some_and(|by| now >= by);
-        let (to, _) = self.lines.iter().find(|(_, line)| late(line))?;
+    /// Closes and returns a connection whose welcome is overdue.
+    pub fn take_timed_out(&mut self, now: Time) -> Option<LinkId> {
+        let late = |connection: &Connection| connection.welcome_by.is_some_and(|by| now >= by);
+        let (to, _) = self.conns.iter().find(|(_, connection)| late(connection))?;
         self.close(*to)
     }
 
-    /// When an engine has been waited for long enough.
+    /// The earliest deadline for a welcome.
     pub fn wake_at(&self) -> Time {
-        let lines = self.lines.values();
-        lines.filter_map(|line| line.welcome_by).min().unwrap_or(Time::MAX)
+        let conns = self.conns.values();
+        conns.filter_map(|connection| connection.welcome_by).min().unwrap_or(Time::MAX)
     }
 
-    /// The connection to an engine breaks.
+    /// Closes the connection to an engine, and drops its unsent frames.
     pub fn close(&mut self, to: EngineId) -> Option<LinkId> {
-        let Line { link, generation, .. } = self.lines.remove(&to)?;
+        let Connection { link, generation, .. } = self.conns.remove(&to)?;
         let conn = ConnId { index: self.client, generation };
         self.asked.retain(|(of, _), _| *of != generation);
         let opens = |send: &Send| send.conn == conn && matches!(send.what, Sent::Opens);
@@ -136,20 +139,20 @@ impl Connections {
         Some(link)
     }
 
-    /// The core gives a connection up.
+    /// Closes a connection at the client core's request.
     pub fn close_link(&mut self, link: LinkId) {
         if let Some(to) = self.of_link(link) {
             self.close(to);
         }
     }
 
-    /// To whom a connection is.
+    /// The engine at the other end of a connection.
     fn of_link(&self, link: LinkId) -> Option<EngineId> {
-        let (to, _) = self.lines.iter().find(|(_, line)| line.link == link)?;
+        let (to, _) = self.conns.iter().find(|(_, connection)| connection.link == link)?;
         Some(*to)
     }
 
-    /// The engine is gone: nobody there hears that the connection broke.
+    /// Drops the connection to an engine that is down, without notifying the engine.
     pub fn forget(&mut self, at: EngineId) -> Option<LinkId> {
         let link = self.close(at);
         self.broken.retain(|(to, _)| *to != at);
@@ -160,7 +163,7 @@ impl Connections {
         std::mem::take(&mut self.sends)
     }
 
-    /// The same, but what is for this engine stays in its socket.
+    /// Takes the pending output, except that for `engine`, which stays in the socket.
     pub fn take_sends_except(&mut self, engine: Option<EngineId>) -> Vec<Send> {
         self.sends.extract_if(.., |send| Some(send.to) != engine).collect()
     }
@@ -169,40 +172,39 @@ impl Connections {
         std::mem::take(&mut self.broken)
     }
 
-    /// What an answer is to, if it is to a call.
-    pub fn answered(&mut self, generation: u32, header: &Header) -> Option<Asked> {
+    /// Removes and returns the attempt that a reply answers, if any.
+    pub fn answered(&mut self, generation: u32, header: &Header) -> Option<Attempt> {
         let opening = self.openings.remove(&(generation, header.request));
         self.opened.extend(opening.filter(|_| header.kind == Done::KIND));
         self.asked.remove(&(generation, header.request))
     }
 
-    /// Takes what the core wants to send, frame by frame.
-    pub fn send(&mut self, now: Time, core: &mut Core<Want>, open: &mut [Open]) {
+    /// Queues the client core's output frame by frame, and records each attempt.
+    pub fn send(&mut self, now: Time, core: &mut Core<ClientRequest>, open: &mut [Open]) {
         while let Some(link) = core.next_to_send() {
             let bytes = core.bytes_of(link).expect("it has bytes to be sent");
             let bytes = std::mem::take(bytes);
-            let to = self.of_link(link).expect("a connection is made before it is used");
             let mut rest = &bytes[..];
             while let Some(frame) = split(rest, FRAME_BYTES_MAX).expect("a core sends frames") {
-                self.send_frame(now, to, link, &frame, (core, open), &rest[..frame.used]);
+                self.send_frame(now, link, &frame, core, open, &rest[..frame.used]);
                 rest = &rest[frame.used..];
             }
             assert!(rest.is_empty(), "a core sends whole frames");
         }
     }
 
-    /// The same for a driver that notes its calls itself.
-    pub fn send_unnoted(&mut self, core: &mut Core<impl Ask>) {
+    /// Queues the client core's output, for a driver that records its attempts itself.
+    pub fn send_untracked(&mut self, core: &mut Core<impl ShardRequest>) {
         while let Some(link) = core.next_to_send() {
             let bytes = std::mem::take(core.bytes_of(link).expect("it has bytes to be sent"));
             let to = self.of_link(link).expect("a connection is made before it is used");
-            let conn = ConnId { index: self.client, generation: self.lines[&to].generation };
+            let conn = ConnId { index: self.client, generation: self.conns[&to].generation };
             let mut rest = &bytes[..];
             while let Some(frame) = split(rest, FRAME_BYTES_MAX).expect("a core sends frames") {
                 let exact =
                     Request::decode(frame.header.kind, frame.body).ok().and_then(|it| it.call());
-                let sign = exact.map(|call| call.session).or_else(|| session_of(&frame));
-                let what = Sent::Frame { frame: rest[..frame.used].to_vec(), sign, call: None };
+                let renews = exact.map(|call| call.session).or_else(|| session_of(&frame));
+                let what = Sent::Frame { frame: rest[..frame.used].to_vec(), renews, call: None };
                 self.sends.push(Send { to, conn, what });
                 rest = &rest[frame.used..];
             }
@@ -212,17 +214,19 @@ impl Connections {
     fn send_frame(
         &mut self,
         now: Time,
-        to: EngineId,
         link: LinkId,
         frame: &Frame<'_>,
-        (core, open): (&Core<Want>, &mut [Open]),
+        core: &Core<ClientRequest>,
+        open: &mut [Open],
         bytes: &[u8],
     ) {
-        let generation = self.connected(to).expect("the caller found it");
+        let to = self.of_link(link).expect("a connection is made before it is used");
+        let generation = self.connected(to).expect("the connection was just found");
         let header = &frame.header;
-        let request = Request::decode(header.kind, frame.body).expect("a core asks what is right");
+        let request =
+            Request::decode(header.kind, frame.body).expect("a core sends valid requests");
         let exact = request.call();
-        let sign = exact.map(|call| call.session).or_else(|| session_of(frame));
+        let renews = exact.map(|call| call.session).or_else(|| session_of(frame));
         if let Some(call) = core.call_of(link, header.request)
             && let Some(ask) = core.ask(call)
         {
@@ -232,27 +236,28 @@ impl Connections {
                 open.tries += 1;
                 let numbered = exact.map(|it| (header.shard, it.session, it.sequence));
                 let before = std::mem::replace(&mut open.numbered, numbered);
-                // A wait that was cut short continues under another number.
-                let may_wait =
-                    open.did.waits() || matches!(open.did, Did::Pop { .. } | Did::Convert { .. });
+                // An interrupted wait continues under another sequence number.
+                let may_wait = open.action.waits()
+                    || matches!(open.action, Action::Pop { .. } | Action::Convert { .. });
                 if let Some((old, new)) = before.zip(numbered).filter(|_| !may_wait) {
                     let has_moved = old.0 != new.0 && old.1 == new.1;
                     assert!(!has_moved || old.2 == new.2, "a moved call keeps its sequence");
                 }
             }
-            let did = match ask.did {
-                Did::Close { .. } => Did::Close { shard: header.shard },
-                _ => ask.did.clone(),
+            let action = match ask.action {
+                Action::Close { .. } => Action::Close { shard: header.shard },
+                _ => ask.action.clone(),
             };
-            let session = sign.unwrap_or_default();
+            let session = renews.unwrap_or_default();
             let sequence = exact.map_or(0, |call| call.sequence);
             let shard = header.shard;
             let opened = self.opened.contains(&(session, shard));
             let is_named = request.name().is_some();
-            let asked = Asked { call, did, shard, session, sequence, invoked, opened, is_named };
+            let asked =
+                Attempt { call, action, shard, session, sequence, invoked, opened, is_named };
             self.asked.insert((generation, header.request), asked);
         }
-        if let Some(session) = sign.filter(|_| header.kind == SessionOpen::KIND) {
+        if let Some(session) = renews.filter(|_| header.kind == SessionOpen::KIND) {
             self.openings.insert((generation, header.request), (session, header.shard));
         }
         let call = exact.map(|call| (header.shard, call.sequence));
@@ -262,11 +267,11 @@ impl Connections {
             frame.clear();
             wire::frame(&mut frame, &Header { kind: NO_KIND, ..*header }, |_| ());
         }
-        self.sends.push(Send { to, conn, what: Sent::Frame { frame, sign, call } });
+        self.sends.push(Send { to, conn, what: Sent::Frame { frame, renews, call } });
     }
 }
 
-/// The session that a frame which is no call is about.
+/// The session that a heartbeat, a `SessionOpen` or a `SessionClose` names.
 fn session_of(frame: &Frame<'_>) -> Option<[u8; 16]> {
     match frame.header.kind {
         Heartbeat::KIND => Heartbeat::decode(frame.body).ok().map(|it| it.session),

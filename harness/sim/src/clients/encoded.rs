@@ -1,13 +1,13 @@
 //! A call of a topic client or a gateway, in the form that the client core stores: the encoded request.
 
 use crate::workload::topics::{receipt, rows};
-use client::core::{Ask, Reply, SessionId, gateway};
+use client::core::{Reply, SessionId, ShardRequest, gateway};
 use wire::message::{CallCancel, QueueReceive, QueueRequest, QueueSettle, SessionClose};
 use wire::queues::{Envelope, Row, Settlement};
 use wire::request::Facts;
 use wire::{Call, Request};
 
-/// A request without its call.
+/// An encoded request. The core fills in its session and sequence number later.
 #[derive(Clone)]
 pub(crate) struct Encoded {
     facts: &'static Facts,
@@ -31,7 +31,7 @@ impl Encoded {
     }
 }
 
-impl Ask for Encoded {
+impl ShardRequest for Encoded {
     fn facts(&self) -> &'static Facts {
         self.facts
     }

@@ -5,31 +5,32 @@
 
 use super::driver::{Client, Held, SESSION};
 use crate::model::Id;
-use crate::workload::calls::{Claim, Did, LOCKS};
+use crate::workload::calls::{Action, Claim, LOCKS};
 use engine::time::Time;
 use wire::detail;
 
-/// Locks that wait for somebody who resumes them.
+/// The maximum number of locks that are on offer for resuming.
 const LOCKS_MAX: usize = 6;
-/// Who is granted a lock leaves it to others, one time in so many.
-const LEAVES_ONE_IN: u32 = 4;
-/// A lock is resumed by the wrong session, or by none, one time in so many.
+/// 1 grant in this many is offered to other clients for resuming.
+const OFFERS_ONE_IN: u32 = 4;
+/// 1 resume in this many names the wrong session.
 const MISNAMES_ONE_IN: u32 = 5;
-/// Who gives a lock back hands it over, one time in so many; what can't be handed over, too, less often.
+/// 1 release of an exclusive lock in this many is a handoff instead. Handoffs of other grants, which must fail, are
+/// rarer.
 const HANDS_OVER_ONE_IN: u32 = 4;
 const HANDS_SHARED_OVER_ONE_IN: u32 = 20;
 
-/// What was left.
+/// The resources that clients have offered to each other.
 #[derive(Default)]
-pub struct Lent {
-    /// Queue, message and delivery.
+pub struct Offers {
+    /// Deliveries that any client may ack: queue, message id and delivery number.
     pub deliveries: Vec<(u8, u64, u32)>,
     locks: Vec<Token>,
-    /// For each lock who was the last to wait for it: the number that stands for its session.
+    /// For each lock, the owner number of the session that last waited for it.
     waits: [u64; LOCKS as usize],
 }
 
-/// What must be known to go on with a lock.
+/// The details that a client needs to resume a lock.
 #[derive(Clone, Copy)]
 struct Token {
     session: Id,
@@ -40,48 +41,54 @@ struct Token {
 }
 
 impl Client {
-    /// It was granted a lock. True: others were told how to resume it.
-    pub(crate) fn leave(&mut self, lent: &mut Lent, lock: u8, fence: u64, claim: &Claim) -> bool {
-        if self.chance.u32(..LEAVES_ONE_IN) > 0 {
+    /// Sometimes offers a new grant to other clients for resuming. Returns whether it did.
+    pub(crate) fn offer_lock(
+        &mut self,
+        offers: &mut Offers,
+        lock: u8,
+        fence: u64,
+        claim: &Claim,
+    ) -> bool {
+        if self.rng.u32(..OFFERS_ONE_IN) > 0 {
             return false;
         }
-        if lent.locks.len() == LOCKS_MAX {
-            lent.locks.remove(0);
+        if offers.locks.len() == LOCKS_MAX {
+            offers.locks.remove(0);
         }
         let (session, &Claim { exclusive, weight, .. }) = (self.core.session_id(SESSION), claim);
-        lent.locks.push(Token { session, lock, fence, exclusive, weight });
+        offers.locks.push(Token { session, lock, fence, exclusive, weight });
         true
     }
 
-    /// Goes on with a lock that somebody left. Now and then somebody else does so as well.
-    pub(crate) fn resume(&mut self, now: Time, lent: &mut Lent) -> Option<Did> {
-        let at = self.chance.choice(0..lent.locks.len())?;
-        let token = match self.chance.u32(..3) {
-            0 => lent.locks[at],
-            _ => lent.locks.remove(at),
+    /// Resumes an offered lock. Sometimes the offer stays, so that a second client tries too.
+    pub(crate) fn resume(&mut self, now: Time, offers: &mut Offers) -> Option<Action> {
+        let at = self.rng.choice(0..offers.locks.len())?;
+        let token = match self.rng.u32(..3) {
+            0 => offers.locks[at],
+            _ => offers.locks.remove(at),
         };
         let Token { session, lock, fence, exclusive, weight } = token;
-        let from = match self.chance.u32(..MISNAMES_ONE_IN) {
-            0 => self.memory.before.unwrap_or(self.core.session_id(SESSION)),
+        let from = match self.rng.u32(..MISNAMES_ONE_IN) {
+            0 => self.memory.old_session.unwrap_or(self.core.session_id(SESSION)),
             _ => session,
         };
-        let (by, lease_ms) = (self.some_transaction(now), self.upto(60..1_200));
+        let (by, lease_ms) = (self.some_transaction(now), self.zero_or(60..1_200));
         let claim = Claim { exclusive, weight, lease_ms, ..Claim::default() };
-        Some(Did::Resume { lock, from, fence, by, claim })
+        Some(Action::Resume { lock, from, fence, by, claim })
     }
 
-    /// It asks for something: others see that it waits for a lock.
-    pub(crate) fn show_wait(&self, lent: &mut Lent, did: &Did) {
-        if let Did::Acquire { lock, wait_ms: 1.., .. } = *did {
-            lent.waits[lock as usize] = detail::owner(self.core.session_id(SESSION));
+    /// Publishes that the client is about to wait for a lock, so that the holder can hand it over.
+    pub(crate) fn show_wait(&self, offers: &mut Offers, action: &Action) {
+        if let Action::Acquire { lock, wait_ms: 1.., .. } = *action {
+            offers.waits[lock as usize] = detail::owner(self.core.session_id(SESSION));
         }
     }
 
-    /// Gives a lock that it holds to who waited for it last, and perhaps does so no more.
-    pub(crate) fn hand_over(&mut self, at: usize, lent: &Lent) -> Option<Did> {
+    /// Sometimes hands a held lock to its last known waiter, which may no longer be waiting.
+    pub(crate) fn hand_over(&mut self, at: usize, offers: &Offers) -> Option<Action> {
         let Held { lock, fence, exclusive, .. } = self.holding[at];
         let one_in = if exclusive { HANDS_OVER_ONE_IN } else { HANDS_SHARED_OVER_ONE_IN };
-        let to = lent.waits[lock as usize];
-        (to > 0 && self.chance.u32(..one_in) == 0).then_some(Did::HandOver { lock, fence, to })
+        let to = offers.waits[lock as usize];
+        (to > 0 && self.rng.u32(..one_in) == 0).then_some(Action::HandOver { lock, fence, to })
     }
 }

@@ -7,7 +7,7 @@
 use super::driver::Client;
 use crate::model::Model;
 use crate::model::compare::Answered;
-use crate::workload::calls::{Did, Saw};
+use crate::workload::calls::{Action, Seen};
 use engine::time::Time;
 use wire::WireError;
 use wire::locks::read_rows;
@@ -15,9 +15,9 @@ use wire::message::{CacheRows, LockRows};
 
 /// A list that a client reads page by page.
 #[derive(Debug)]
-pub(crate) struct Reading {
-    /// Of lines, and not of locks.
-    lines: bool,
+pub(crate) struct Listing {
+    /// True for a listing of keys, false for one of locks.
+    of_keys: bool,
     shard: u32,
     begun: Time,
     cursor: u64,
@@ -25,42 +25,43 @@ pub(crate) struct Reading {
 }
 
 impl Client {
-    /// The next page of a list, or the first one.
-    pub(crate) fn read_on(&mut self, begins: bool) -> Option<Did> {
-        if self.open.iter().any(|open| matches!(open.did, Did::List { .. })) {
+    /// Requests the next page of the current listing. Without one, starts a listing if `begins` is set.
+    pub(crate) fn next_page(&mut self, begins: bool) -> Option<Action> {
+        if self.open.iter().any(|open| matches!(open.action, Action::List { .. })) {
             return None;
         }
-        if let Some(Reading { lines, shard, cursor, .. }) = self.reading {
-            return Some(Did::List { shard, cursor, lines });
+        if let Some(Listing { of_keys, shard, cursor, .. }) = self.reading {
+            return Some(Action::List { shard, cursor, of_keys });
         }
         begins.then(|| {
-            let shard = self.chance.u32(..self.core.layout().count());
-            Did::List { shard, cursor: 0, lines: self.load.watches && self.chance.bool() }
+            let shard = self.rng.u32(..self.core.layout().count());
+            Action::List { shard, cursor: 0, of_keys: self.load.watches && self.rng.bool() }
         })
     }
 
-    /// A page came that explains itself: the list goes on with the next one, or is judged.
+    /// Adds a page that the model has already checked. After the last page, checks the whole listing.
     ///
     /// # Errors
-    /// What it lacks, or has twice.
+    /// A name is missing or listed twice.
     pub(crate) fn on_page(&mut self, call: &Answered<'_>, model: &Model) -> Result<(), String> {
-        let (Did::List { shard, cursor, lines }, Saw::Page { .. }) = (call.did, call.saw) else {
+        let (Action::List { shard, cursor, of_keys }, Seen::Page { .. }) = (call.action, call.seen)
+        else {
             return Ok(());
         };
-        let (shard, cursor, lines) = (*shard, *cursor, *lines);
-        let is = |of: &Reading| (of.shard, of.cursor, of.lines) == (shard, cursor, lines);
+        let (shard, cursor, of_keys) = (*shard, *cursor, *of_keys);
+        let is = |of: &Listing| (of.shard, of.cursor, of.of_keys) == (shard, cursor, of_keys);
         let mut reading = match self.reading.take() {
             Some(reading) if is(&reading) => reading,
-            // An earlier page, answered once more.
+            // A duplicate reply for an earlier page.
             Some(reading) => {
                 self.reading = Some(reading);
                 return Ok(());
             }
             None if cursor > 0 => return Ok(()),
-            None => Reading { lines, shard, begun: call.invoked, cursor: 0, names: Vec::new() },
+            None => Listing { of_keys, shard, begun: call.invoked, cursor: 0, names: Vec::new() },
         };
-        let (cursor, anew, names) = names_of(lines, call.body).map_err(|e| e.to_string())?;
-        if anew == 1 {
+        let (cursor, restarted, names) = names_of(of_keys, call.body).map_err(|e| e.to_string())?;
+        if restarted == 1 {
             reading.names.clear();
             reading.begun = call.invoked;
         }
@@ -71,8 +72,8 @@ impl Client {
             return Ok(());
         }
         let span = (reading.begun, call.replied);
-        let there: Vec<&[u8]> = match lines {
-            true => model.there_throughout(span).collect(),
+        let there: Vec<&[u8]> = match of_keys {
+            true => model.keys_throughout(span).collect(),
             false => model.held_throughout(span).collect(),
         };
         for name in there {
@@ -86,13 +87,13 @@ impl Client {
     }
 }
 
-/// What a page of locks or lines says: where the next one begins, whether the list begins anew, and the names.
-fn names_of(lines: bool, body: &[u8]) -> Result<(u64, u8, Vec<Vec<u8>>), WireError> {
-    if lines {
-        let CacheRows { cursor, anew, rows } = CacheRows::decode(body)?;
+/// Decodes a page of locks or keys into the next cursor, the flag that the listing has restarted, and the names.
+fn names_of(of_keys: bool, body: &[u8]) -> Result<(u64, u8, Vec<Vec<u8>>), WireError> {
+    if of_keys {
+        let CacheRows { cursor, anew: restarted, rows } = CacheRows::decode(body)?;
         let rows = wire::cache::read_rows(rows)?;
-        return Ok((cursor, anew, rows.iter().map(|row| row.key.to_vec()).collect()));
+        return Ok((cursor, restarted, rows.iter().map(|row| row.key.to_vec()).collect()));
     }
-    let LockRows { cursor, anew, rows } = LockRows::decode(body)?;
-    Ok((cursor, anew, read_rows(rows)?.iter().map(|row| row.name.to_vec()).collect()))
+    let LockRows { cursor, anew: restarted, rows } = LockRows::decode(body)?;
+    Ok((cursor, restarted, read_rows(rows)?.iter().map(|row| row.name.to_vec()).collect()))
 }

@@ -2,7 +2,7 @@
 
 use super::driver::{Client, Open};
 use crate::checkers::history::History;
-use crate::workload::calls::{Did, Hold, LOCKS, payload};
+use crate::workload::calls::{Action, Hold, LOCKS, payload};
 use crate::workload::coverage::Coverage;
 use crate::workload::lists::{COUNTER_KEYS, LOCK_KEYS, Purpose, data_keys, operations, push};
 use client::core::{Outcome, Reply};
@@ -17,7 +17,7 @@ use wire::queues::{Receipt, Row};
 /// A client makes one of these calls 1 time in this many.
 const WANTS_ONE_IN: u32 = 3;
 /// The keys of 1 call in this many are chosen without regard to their shards.
-const APART_ONE_IN: u32 = 12;
+const CROSS_SHARD_ONE_IN: u32 = 12;
 /// A script is given up after this many conflicts.
 const CONFLICTS_MAX: u8 = 3;
 /// The range of TTLs in milliseconds. All must end before a run does.
@@ -30,45 +30,45 @@ pub(crate) struct Lists {
     steps: VecDeque<Step>,
     /// The keys that it holds as locks, with their tokens. Each hold ends with its TTL, unless it is released earlier.
     held: VecDeque<(Hold, u64)>,
-    /// The mark of its latest read of each key.
+    /// The shard's watermark at the client's latest read of each key.
     marks: BTreeMap<Vec<u8>, u64>,
 }
 
 enum Step {
-    Call(Did),
+    Call(Action),
     /// Commits a script that has read these keys and versions.
     Commit(Purpose, Vec<(Vec<u8>, u64)>),
 }
 
 impl Client {
     /// Chooses a call, in the seeds that have lists. `values` counts the unique values of the run.
-    pub(crate) fn want_list(&mut self, values: &mut u64) -> Option<Did> {
+    pub(crate) fn choose_list(&mut self, values: &mut u64) -> Option<Action> {
         if !self.load.lists {
             return None;
         }
         match self.lists.steps.pop_front() {
-            Some(Step::Call(did)) => return Some(did),
+            Some(Step::Call(action)) => return Some(action),
             Some(Step::Commit(purpose, read)) => return Some(self.commit(purpose, &read, values)),
-            None if self.chance.u32(..WANTS_ONE_IN) > 0 => return None,
+            None if self.rng.u32(..WANTS_ONE_IN) > 0 => return None,
             None => {}
         }
-        Some(match self.chance.u32(..8) {
+        Some(match self.rng.u32(..8) {
             0..4 => self.blind_list(values),
             4..6 => {
-                Did::Fetch { purpose: Purpose::Script { conflicts: 0 }, keys: self.draw_keys() }
+                Action::Fetch { purpose: Purpose::Script { conflicts: 0 }, keys: self.draw_keys() }
             }
             _ => self.lock_key(values),
         })
     }
 
-    /// Begins to release a key that it holds as a lock. From then on it does not rely on the lock.
+    /// Sometimes begins to release a key that is used as a lock. From then on the client does not rely on that lock.
     pub(crate) fn unlock_key(&mut self, now: Time, history: &mut History) {
-        if self.lists.held.is_empty() || self.chance.u32(..4) > 0 {
+        if self.lists.held.is_empty() || self.rng.u32(..4) > 0 {
             return;
         }
         let (hold, token) = self.lists.held.pop_front().expect("it holds one");
         let keys = vec![LOCK_KEYS[usize::from(hold.lock - LOCKS)].to_vec()];
-        let release = Did::Fetch { purpose: Purpose::Unlock { token }, keys };
+        let release = Action::Fetch { purpose: Purpose::Unlock { token }, keys };
         self.lists.steps.push_back(Step::Call(release));
         let to = hold.to.min(now);
         history.holds.extend((hold.from < to).then_some(Hold { to, ..hold }));
@@ -77,36 +77,36 @@ impl Client {
     /// Draws 1 to 3 distinct keys, which are usually in one shard.
     fn draw_keys(&mut self) -> Vec<Vec<u8>> {
         let (mut others, layout) = (data_keys(), self.core.layout());
-        let mut keys = vec![others.swap_remove(self.chance.usize(..others.len()))];
-        if self.chance.u32(..APART_ONE_IN) > 0 {
+        let mut keys = vec![others.swap_remove(self.rng.usize(..others.len()))];
+        if self.rng.u32(..CROSS_SHARD_ONE_IN) > 0 {
             others.retain(|key| layout.shard(key) == layout.shard(&keys[0]));
         }
-        for _ in 0..self.chance.usize(..3).min(others.len()) {
-            keys.push(others.swap_remove(self.chance.usize(..others.len())));
+        for _ in 0..self.rng.usize(..3).min(others.len()) {
+            keys.push(others.swap_remove(self.rng.usize(..others.len())));
         }
         keys
     }
 
-    fn blind_list(&mut self, values: &mut u64) -> Did {
+    fn blind_list(&mut self, values: &mut u64) -> Action {
         let (keys, mut ops) = (self.draw_keys(), Vec::new());
-        for _ in 0..self.chance.u32(1..6) {
-            let (key, joins) = (&keys[self.chance.usize(..keys.len())], self.chance.bool());
+        for _ in 0..self.rng.u32(1..6) {
+            let (key, joins) = (&keys[self.rng.usize(..keys.len())], self.rng.bool());
             self.draw_operation(&mut ops, joins, key, values);
         }
-        Did::Apply { purpose: Purpose::Blind, ops }
+        Action::Apply { purpose: Purpose::Blind, ops }
     }
 
-    fn lock_key(&mut self, values: &mut u64) -> Did {
+    fn lock_key(&mut self, values: &mut u64) -> Action {
         *values += 1;
-        let (lock, token) = (self.chance.u8(..LOCK_KEYS.len() as u8), *values);
-        let (ttl_ms, value, mut ops) = (self.chance.u32(TTL_MS), payload(token, 0), Vec::new());
+        let (lock, token) = (self.rng.u8(..LOCK_KEYS.len() as u8), *values);
+        let (ttl_ms, value, mut ops) = (self.rng.u32(TTL_MS), payload(token, 0), Vec::new());
         let put = Op::Put(&value[..], Ttl::Ms(ttl_ms.into()), When::Absent);
         push(&mut ops, false, LOCK_KEYS[usize::from(lock)], put);
-        Did::Apply { purpose: Purpose::Lock { lock, token, ttl_ms }, ops }
+        Action::Apply { purpose: Purpose::Lock { lock, token, ttl_ms }, ops }
     }
 
     /// One group that checks every key that was read, and then writes.
-    fn commit(&mut self, purpose: Purpose, read: &[(Vec<u8>, u64)], values: &mut u64) -> Did {
+    fn commit(&mut self, purpose: Purpose, read: &[(Vec<u8>, u64)], values: &mut u64) -> Action {
         let mut ops = Vec::new();
         for (at, (key, version)) in read.iter().enumerate() {
             let check = if *version == 0 { self.check_absence(key) } else { Op::Check(*version) };
@@ -118,12 +118,12 @@ impl Client {
                 _ => self.draw_operation(&mut ops, true, key, values),
             }
         }
-        Did::Apply { purpose, ops }
+        Action::Apply { purpose, ops }
     }
 
     /// Checks that a key is absent now, or as after `WATCH`, that it has been since its latest read.
     fn check_absence(&mut self, key: &[u8]) -> Op<&'static [u8]> {
-        let mark = self.lists.marks.get(key).filter(|_| self.chance.u32(..3) > 0);
+        let mark = self.lists.marks.get(key).filter(|_| self.rng.u32(..3) > 0);
         mark.map_or(Op::Check(0), |mark| Op::AbsentSince(*mark))
     }
 
@@ -132,32 +132,32 @@ impl Client {
         *values += 1;
         let is_counter = COUNTER_KEYS.contains(&key);
         let value = match is_counter {
-            true => ["0", "-7", "07", "", "9223372036854775806"][self.chance.usize(..5)].into(),
+            true => ["0", "-7", "07", "", "9223372036854775806"][self.rng.usize(..5)].into(),
             // Only one value of a list is large, because a segment of the WAL may be small.
             false => payload(*values, if ops.is_empty() { self.value_bytes_max } else { 0 }),
         };
-        let ttl_ms = if self.chance.u32(..12) == 0 { 0 } else { self.chance.u32(TTL_MS).into() };
-        let op = match self.chance.u32(..if is_counter { 24 } else { 15 }) {
+        let ttl_ms = if self.rng.u32(..12) == 0 { 0 } else { self.rng.u32(TTL_MS).into() };
+        let op = match self.rng.u32(..if is_counter { 24 } else { 15 }) {
             0..6 => {
-                let ttl = [Ttl::None, Ttl::Keep, Ttl::Ms(ttl_ms)][self.chance.usize(..3)];
-                let when = [When::Absent, When::Present].get(self.chance.usize(..4));
+                let ttl = [Ttl::None, Ttl::Keep, Ttl::Ms(ttl_ms)][self.rng.usize(..3)];
+                let when = [When::Absent, When::Present].get(self.rng.usize(..4));
                 Op::Put(&value[..], ttl, when.copied().unwrap_or(When::Always))
             }
             6 => Op::Delete,
             7 => Op::Expire(ttl_ms, TtlWhen::ALWAYS),
-            8 => Op::Expire(ttl_ms, TtlWhen(self.chance.u8(..=TtlWhen::ALWAYS.0))),
+            8 => Op::Expire(ttl_ms, TtlWhen(self.rng.u8(..=TtlWhen::ALWAYS.0))),
             9 => Op::Persist,
             10 => Op::Ttl,
             11 => Op::Length,
             12 => self.check_absence(key),
-            // The longest TTL ends with its group, so that the cache comes to rest.
+            // The same group shortens the maximum TTL again, so that all TTLs expire before the run ends.
             13 => {
                 push(ops, joins, key, Op::Expire(APPLY_TTL_MS_MAX, TtlWhen::ALWAYS));
                 push(ops, true, key, Op::Ttl);
                 return push(ops, true, key, Op::Expire(ttl_ms, TtlWhen(TtlWhen::SHORTER)));
             }
             14 if !is_counter => Op::Ttl,
-            14..22 => Op::Add(i64::from(self.chance.u32(..9)) - 3),
+            14..22 => Op::Add(i64::from(self.rng.u32(..9)) - 3),
             _ => Op::Append(&b"1"[..]),
         };
         push(ops, joins, key, op);
@@ -171,8 +171,8 @@ impl Client {
         outcome: &Outcome<'_>,
         cells: &mut Coverage,
     ) {
-        match (&open.did, outcome) {
-            (Did::Fetch { purpose, keys }, Outcome::Done { reply: Reply::Values(read), .. }) => {
+        match (&open.action, outcome) {
+            (Action::Fetch { purpose, keys }, Outcome::Done { reply: Reply::Values(read), .. }) => {
                 let mut rows = Reader::new(read.rows);
                 let entries =
                     keys.iter().map(|_| Fetched::read(&mut rows).expect("it was checked"));
@@ -185,11 +185,11 @@ impl Client {
                 let read = keys.iter().cloned().zip(entries.iter().map(|it| it.version));
                 self.lists.steps.push_back(Step::Commit(*purpose, read.collect()));
             }
-            (Did::Apply { purpose, ops }, Outcome::Done { reply: Reply::Queue(reply), .. }) => {
+            (Action::Apply { purpose, ops }, Outcome::Done { reply: Reply::Queue(reply), .. }) => {
                 let results = Receipt::each(reply.rows).flatten().filter_map(ops::from_receipt);
                 let results = Vec::from_iter(results);
                 count_results(ops, &results, cells);
-                self.on_results((open.invoked, now), (*purpose, ops), results[0], cells);
+                self.on_results(open.invoked, now, *purpose, ops, results[0], cells);
             }
             _ => {}
         }
@@ -197,8 +197,10 @@ impl Client {
 
     fn on_results(
         &mut self,
-        (invoked, now): (Time, Time),
-        (purpose, ops): (Purpose, &[u8]),
+        invoked: Time,
+        now: Time,
+        purpose: Purpose,
+        ops: &[u8],
         first: ops::Outcome,
         cells: &mut Coverage,
     ) {
@@ -223,7 +225,7 @@ impl Client {
                 keys.sort();
                 keys.dedup();
                 let purpose = Purpose::Script { conflicts: conflicts + 1 };
-                self.lists.steps.push_back(Step::Call(Did::Fetch { purpose, keys }));
+                self.lists.steps.push_back(Step::Call(Action::Fetch { purpose, keys }));
             }
             _ => {}
         }

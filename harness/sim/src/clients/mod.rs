@@ -25,91 +25,97 @@ use crate::checkers::history::History;
 use crate::layout::{EngineId, Layout};
 use crate::model::compare::Answered;
 use crate::model::{Model, owner};
-use crate::workload::calls::{Did, QUEUES, Saw, read_answer};
-use client::core::Ask;
-use connections::Asked;
+use crate::workload::calls::{Action, QUEUES, Seen, read_answer};
+use client::core::ShardRequest;
+use connections::Attempt;
 use driver::{Client, Send, moment};
 use engine::ids::ConnId;
 use engine::time::{Duration, Time};
-use handoff::Lent;
+use handoff::Offers;
 use wire::frames::Frame;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{TopologyReply, Welcome};
 use wire::random::Random;
 use wire::{Code, Detail, split};
 
-/// How busy clients are.
+/// The load that the clients generate.
 #[derive(Clone, Copy)]
 pub struct Load {
-    /// How many there are.
+    /// The number of clients.
     pub clients: u32,
-    /// The longest that one pauses between two calls.
+    /// The longest pause between two calls of a client.
     pub pause_millis_max: u64,
-    /// The longest that one keeps a lock.
+    /// The longest time that a client holds a lock.
     pub hold_millis_max: u64,
-    /// So many calls in a hundred push a message; in 25, one pushes or pops.
+    /// The percentage of common calls that push a message. Pushes and pops together are 25 %.
     pub push_percent: u32,
-    /// Their waits for locks and messages are shorter by this factor. They sleep and lose their connections as much more
-    /// rarely for each call.
-    pub haste: u32,
-    /// The most calls that one has open at a time.
+    /// A divisor for the length of waits, and for the probability per step that a client sleeps or disconnects.
+    pub speedup: u32,
+    /// The maximum number of concurrent calls of a client.
     pub window_max: usize,
-    /// They mostly want locks, and several at once.
-    pub tangles: bool,
-    /// Those that tangle do little else, and wait in the ways that are rare otherwise.
-    pub knots: bool,
-    /// They mostly want few lines, and each of them keeps copies.
-    pub copies: bool,
-    /// Lines are evicted, and all clients keep copies.
+    /// Clients mostly acquire locks, several per transaction.
+    pub lock_heavy: bool,
+    /// Clients do little but acquire locks, and use kinds of waits that are otherwise rare.
+    pub rare_waits: bool,
+    /// All clients have near caches, and mostly use a few hot keys.
+    pub hot_keys: bool,
+    /// Keys are evicted, and all clients have near caches.
     pub evicts: bool,
-    /// Some watch lines, and all touch them, list them and count things.
+    /// Some clients watch keys, and all use touches, listings and counters.
     pub watches: bool,
-    /// They set a policy, own lines, and read from any replica.
+    /// Clients set a namespace policy, own cache entries, and read from any replica.
     pub owns: bool,
-    /// They send lists of cache operations, as the Redis front does.
+    /// Clients send lists of cache operations, as the Redis port does.
     pub lists: bool,
 }
 
-/// How long a client waits for an answer before it asks once more.
-pub(super) const PATIENCE: Duration = Duration::from_millis(350);
-/// How often a client looks at least.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// The same of one that keeps copies of lines, and reads them.
-const USE_EVERY: Duration = Duration::from_millis(60);
-/// Such a one is heard by nobody for a while, one time in so many that it looks.
-const ISLANDS_ONE_IN: u32 = 120;
+/// The time after which a client resends an unanswered call.
+pub(super) const RESEND_AFTER: Duration = Duration::from_millis(350);
+/// The longest time between two steps of a client.
+const STEP_EVERY: Duration = Duration::from_millis(300);
+/// The longest time between two steps of a client that reads from a near cache.
+const NEAR_CACHE_STEP_EVERY: Duration = Duration::from_millis(60);
+/// A client with a near cache is partitioned for a while in 1 of this many steps.
+const ISOLATED_ONE_IN: u32 = 120;
 /// A client closes its near cache and creates another, 1 of this many times.
 const CLOSES_ONE_IN: u32 = 80;
-/// A client that looks what it wants to do falls asleep, one time in so many: it sends nothing for a while.
+/// A client falls asleep, and sends nothing for a while, in 1 of this many steps.
 const SLEEPS_ONE_IN: u32 = 300;
-/// A client's connections all break, with what is open on them, one time in so many that it looks what it wants to do.
+/// All connections of a client break in 1 of this many steps.
 const BREAKS_ONE_IN: u32 = 250;
 const DRAIN_WAIT_MS: u32 = 2_500;
 const DRAIN_VISIBILITY_MS: u32 = 1_200;
 
-/// Two nodes believe to lead a shard.
+/// A period in which two nodes believe that they lead a shard.
 #[derive(Clone, Copy)]
-pub struct Confusion {
+pub struct TwoLeaders {
     pub shard: u32,
-    /// Who led before, and is read from.
+    /// The old leader, which gets the reads.
     pub deposed: u32,
-    /// Who leads now, and is written to.
+    /// The new leader, which gets the writes.
     pub elected: u32,
     pub until: Time,
+}
+
+/// The body of a reply, and its decoded contents.
+struct DecodedReply<'a> {
+    result: Seen,
+    error_detail: Option<Detail<'a>>,
+    body: &'a [u8],
 }
 
 /// All clients.
 pub struct Clients {
     clients: Vec<Client>,
     pub history: History,
-    /// When each looked last.
-    looked_at: Vec<Time>,
+    /// The time of each client's last step.
+    stepped_at: Vec<Time>,
     values: u64,
     phase: Phase,
-    /// The queue that is drained, and then no more.
+    /// The number of queues drained so far, which is also the queue that is drained next.
     drained: u8,
-    confusion: Option<Confusion>,
-    lent: Lent,
+    two_leaders: Option<TwoLeaders>,
+    offers: Offers,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -117,7 +123,7 @@ enum Phase {
     Work,
     Finish,
     Drain,
-    /// Nobody says anything any more: sessions end, and everything comes to rest.
+    /// Clients send nothing more, so their sessions expire and the cluster becomes idle.
     Rest,
 }
 
@@ -125,27 +131,28 @@ impl Clients {
     pub fn new(
         seed: u64,
         value_bytes_max: usize,
-        (nodes, layout): (u32, Layout),
+        nodes: u32,
+        layout: Layout,
         load: Load,
     ) -> Clients {
-        let mut chance = Random::new(seed);
+        let mut rng = Random::new(seed);
         let clients = (0..load.clients)
-            .map(|id| Client::new(id, value_bytes_max, (nodes, layout), load, chance.fork()));
+            .map(|id| Client::new(id, value_bytes_max, nodes, layout, load, rng.fork()));
         Clients {
             clients: clients.collect(),
             history: History::default(),
-            looked_at: vec![Time(0); load.clients as usize],
+            stepped_at: vec![Time(0); load.clients as usize],
             values: 0,
             phase: Phase::Work,
             drained: 0,
-            confusion: None,
-            lent: Lent::default(),
+            two_leaders: None,
+            offers: Offers::default(),
         }
     }
 
-    /// Whoever is idle writes to one node and reads from the other, for a while.
-    pub fn confuse(&mut self, confusion: Confusion) {
-        self.confusion = Some(confusion);
+    /// Makes idle clients write to the new leader and read from the deposed one, for a while.
+    pub fn use_two_leaders(&mut self, two_leaders: TwoLeaders) {
+        self.two_leaders = Some(two_leaders);
         for client in &mut self.clients {
             (client.next_at, client.wrote) = (Time(0), None);
         }
@@ -153,7 +160,9 @@ impl Clients {
 
     pub fn finish(&mut self) {
         self.phase = Phase::Finish;
-        self.clients.iter_mut().for_each(|client| (client.copies, client.watching) = (None, None));
+        self.clients
+            .iter_mut()
+            .for_each(|client| (client.near_cache, client.watching) = (None, None));
     }
 
     pub fn are_finished(&self) -> bool {
@@ -165,63 +174,65 @@ impl Clients {
     }
 
     pub fn unfinished(&self) -> String {
-        let open = self.clients.iter().flat_map(|c| c.open.iter().map(|o| (c.id, &o.did)));
+        let open = self.clients.iter().flat_map(|c| c.open.iter().map(|o| (c.id, &o.action)));
         format!("clients wait: {:?}; {} queues drained", open.collect::<Vec<_>>(), self.drained)
     }
 
     pub fn connected(&self, client: u32, to: EngineId) -> Option<u32> {
-        // The operator does not wait for an answer.
-        self.clients.get(client as usize)?.lines.connected(to)
+        // Other actors, such as the operator, have connection indexes beyond the clients'.
+        self.clients.get(client as usize)?.conns.connected(to)
     }
 
-    /// A node went away, or came back: nothing is left of its connections.
+    /// Drops all connections to a node that has crashed or restarted.
     pub fn forget_connections(&mut self, now: Time, node: u32) {
         self.clients.iter_mut().for_each(|client| client.forget(now, node));
     }
 
-    pub fn path(&mut self, client: u32, now: Time, delay: Duration) -> Duration {
+    pub fn ordered_delay(&mut self, client: u32, now: Time, delay: Duration) -> Duration {
         let client = &mut self.clients[client as usize];
         client.last_arrival = client.last_arrival.max(now + delay) + Duration::from_nanos(1);
         client.last_arrival.since(now)
     }
 
-    /// Who sleeps says nothing.
+    /// True if a client sends nothing now, because it is asleep, partitioned or finished.
     fn is_silent(&self, client: u32, now: Time) -> bool {
         let client = &self.clients[client as usize];
-        self.phase == Phase::Rest || now < client.asleep_until.max(client.island_until)
+        self.phase == Phase::Rest || now < client.asleep_until.max(client.isolated_until)
     }
 
     /// Takes what a client sends, except to an engine that it cannot reach.
     pub fn take_sends(&mut self, client: u32, now: Time, except: Option<EngineId>) -> Vec<Send> {
         match self.is_silent(client, now) {
             true => Vec::new(),
-            false => self.clients[client as usize].lines.take_sends_except(except),
+            false => self.clients[client as usize].conns.take_sends_except(except),
         }
     }
 
     pub fn take_broken(&mut self, client: u32) -> Vec<(EngineId, ConnId)> {
-        self.clients[client as usize].lines.take_broken()
+        self.clients[client as usize].conns.take_broken()
     }
 
-    /// When the client wants to look again.
+    /// The time of a client's next step.
     pub fn wake_at(&self, id: u32) -> Time {
         let client = &self.clients[id as usize];
-        let every = if client.copies.is_some() { USE_EVERY } else { LOOK_EVERY };
-        let looks = self.looked_at[id as usize] + every;
+        let every = if client.near_cache.is_some() { NEAR_CACHE_STEP_EVERY } else { STEP_EVERY };
+        let next_step = self.stepped_at[id as usize] + every;
         let done = match self.phase {
             Phase::Work | Phase::Finish => !client.ready,
             Phase::Drain => client.id != 0,
-            Phase::Rest => return looks,
+            Phase::Rest => return next_step,
         };
-        let begins = !done && client.has_time();
+        let begins = !done && client.has_window_room();
         let next = if begins { client.next_at } else { Time::MAX };
-        next.min(client.wake_at()).min(looks).max(client.asleep_until)
+        next.min(client.wake_at()).min(next_step).max(client.asleep_until)
     }
 
+    /// Runs one step of a client.
+    ///
     /// # Errors
-    /// What can't be.
+    /// A call finished twice, or failed unexpectedly.
     pub fn on_time(&mut self, now: Time, id: u32) -> Result<(), String> {
-        self.looked_at[id as usize] = now;
+        self.stepped_at[id as usize] = now;
         if self.phase == Phase::Finish && self.are_idle() {
             self.phase = Phase::Drain;
         }
@@ -232,71 +243,73 @@ impl Clients {
         if now < client.asleep_until || self.phase == Phase::Rest {
             return Ok(());
         }
-        let may_sleep = self.phase == Phase::Work && !client.load.knots;
-        let one_in = |client: &mut Client, n: u32| client.chance.u32(..n * client.load.haste) == 0;
+        let may_sleep = self.phase == Phase::Work && !client.load.rare_waits;
+        let one_in = |client: &mut Client, n: u32| client.rng.u32(..n * client.load.speedup) == 0;
         if may_sleep && one_in(client, SLEEPS_ONE_IN) {
-            client.asleep_until = now + Duration::from_millis(client.chance.u64(500..4_500));
+            client.asleep_until = now + Duration::from_millis(client.rng.u64(500..4_500));
             return Ok(());
         }
-        let is_keeper = client.copies.is_some() && self.phase == Phase::Work;
-        if is_keeper && now >= client.island_until && one_in(client, ISLANDS_ONE_IN) {
-            client.island_until = now + Duration::from_millis(client.chance.u64(300..2_000));
+        let has_near_cache = client.near_cache.is_some() && self.phase == Phase::Work;
+        if has_near_cache && now >= client.isolated_until && one_in(client, ISOLATED_ONE_IN) {
+            client.isolated_until = now + Duration::from_millis(client.rng.u64(300..2_000));
         }
         if self.phase == Phase::Work && one_in(client, BREAKS_ONE_IN) {
             client.disconnect(now);
         }
-        if is_keeper && one_in(client, CLOSES_ONE_IN) {
+        if has_near_cache && one_in(client, CLOSES_ONE_IN) {
             client.close_near_cache(now);
         }
-        client.use_copies(now, &mut self.history);
+        client.read_near_cache(now, &mut self.history);
         client.use_owned(now, &mut self.values, &mut self.history);
         client.tick(now);
-        // It gives up nothing of which it was just told what it came to.
-        self.settle(now, id)?;
+        // Handle finished calls first, so that none of them is cancelled or abandoned.
+        self.drain_core(now, id)?;
         let client = &mut self.clients[id as usize];
-        if client.ready && client.has_time() && now >= client.next_at {
+        if client.ready && client.has_window_room() && now >= client.next_at {
             self.begin(now, id);
         }
-        self.settle(now, id)
+        self.drain_core(now, id)
     }
 
-    /// Does what the core of a client left to be done.
-    fn settle(&mut self, now: Time, id: u32) -> Result<(), String> {
+    /// Handles the outputs of a client's core.
+    fn drain_core(&mut self, now: Time, id: u32) -> Result<(), String> {
         let client = &mut self.clients[id as usize];
-        client.settle_all(now, &mut self.history, &mut self.lent)
+        client.drain_core(now, &mut self.history, &mut self.offers)
     }
 
-    /// Begins the next thing.
+    /// Begins a client's next call.
     fn begin(&mut self, now: Time, id: u32) {
         let phase = self.phase;
         let client = &mut self.clients[id as usize];
         client.next_at = now + client.up_to(client.load.pause_millis_max);
-        if phase == Phase::Work && !client.load.knots {
+        if phase == Phase::Work && !client.load.rare_waits {
             client.give_up(now, &mut self.history);
         }
         client.unlock_key(now, &mut self.history);
-        let (works, lent) = (phase == Phase::Work, &self.lent);
-        if let Some(want) = client.give_back(now, works, lent, &mut self.history) {
+        let (works, offers) = (phase == Phase::Work, &self.offers);
+        if let Some(want) = client.next_release(now, works, offers, &mut self.history) {
             return client.call(now, want);
         }
-        let did = match phase {
-            Phase::Work => match self.confusion.filter(|confusion| now < confusion.until) {
-                Some(confusion) => return client.ask_both(now, confusion, &mut self.values),
-                None if client.wants_several(now) => return,
-                None => client.choose(now, &mut self.values, &mut self.lent),
+        let action = match phase {
+            Phase::Work => match self.two_leaders.filter(|two_leaders| now < two_leaders.until) {
+                Some(two_leaders) => {
+                    return client.ask_two_leaders(now, two_leaders, &mut self.values);
+                }
+                None if client.begin_lock_set(now) => return,
+                None => client.choose(now, &mut self.values, &mut self.offers),
             },
             Phase::Drain if id == 0 && self.drained < QUEUES && client.open.is_empty() => {
                 let (wait_ms, visibility_ms) = (DRAIN_WAIT_MS, DRAIN_VISIBILITY_MS);
-                Some(Did::Pop { queue: self.drained, wait_ms, visibility_ms })
+                Some(Action::Pop { queue: self.drained, wait_ms, visibility_ms })
             }
             _ => return,
         };
-        match did {
-            Some(did) => {
-                client.show_wait(&mut self.lent, &did);
-                let mut want = client.want(did);
+        match action {
+            Some(action) => {
+                client.show_wait(&mut self.offers, &action);
+                let mut want = client.request(action);
                 if works {
-                    want.set_wait_ms(want.wait_ms().div_ceil(client.load.haste));
+                    want.set_wait_ms(want.wait_ms().div_ceil(client.load.speedup));
                 }
                 client.call(now, want);
             }
@@ -304,10 +317,10 @@ impl Clients {
         }
     }
 
-    /// Bytes came from a node.
+    /// Handles the bytes that a client receives from a node.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// A reply is malformed, or fails a check.
     pub fn on_bytes(
         &mut self,
         now: Time,
@@ -321,7 +334,7 @@ impl Clients {
             let frame = frame.ok_or("a node sent half a frame")?;
             bytes = &bytes[frame.used..];
             self.on_frame(now, id, generation, &frame, models)?;
-            self.settle(now, id)?;
+            self.drain_core(now, id)?;
         }
         Ok(())
     }
@@ -336,30 +349,32 @@ impl Clients {
     ) -> Result<(), String> {
         let (header, body) = (&frame.header, frame.body);
         let client = &mut self.clients[id as usize];
-        // None: the connection broke meanwhile.
-        let Some(link) = client.lines.link(generation) else { return Ok(()) };
+        // The connection may have broken meanwhile.
+        let Some(link) = client.conns.link(generation) else { return Ok(()) };
         if header.kind == Welcome::KIND {
             let welcome = Welcome::decode(body).map_err(|e| e.to_string())?;
-            client.lines.welcomed(generation);
+            client.conns.welcomed(generation);
             client.core.on_connected(moment(now), link, &welcome);
             return Ok(());
         }
-        self.history.judge_used(models)?;
-        let mut saw = Saw::Unknown;
-        if let Some(asked) = client.lines.answered(generation, header) {
-            let stood;
-            (saw, stood) = read_answer(header.kind, body)?;
-            self.explain(now, id, &asked, (saw, stood, body), models)?;
-            self.clients[id as usize].on_copies(
+        self.history.check_local_reads(models)?;
+        let mut seen = Seen::Unknown;
+        if let Some(asked) = client.conns.answered(generation, header) {
+            let detail;
+            (seen, detail) = read_answer(header.kind, body)?;
+            let reply = DecodedReply { result: seen, error_detail: detail, body };
+            self.check_reply(now, id, &asked, reply, models)?;
+            self.clients[id as usize].on_near_cache_reply(
                 now,
                 &asked,
-                (header.kind, body),
+                header.kind,
+                body,
                 &mut self.history,
             )?;
         }
         let client = &mut self.clients[id as usize];
         let fixed;
-        let body = match client.lines.is_fixed && header.kind == TopologyReply::KIND {
+        let body = match client.conns.is_fixed && header.kind == TopologyReply::KIND {
             true => {
                 fixed = client.read_fixed(now, generation, body);
                 let Some(body) = &fixed else { return Ok(()) };
@@ -368,76 +383,77 @@ impl Clients {
             false => body,
         };
         let finished = client.core.on_frame(moment(now), link, header, body);
-        // An answer is by the session that is there after it.
-        client.settle_all(now, &mut self.history, &mut self.lent)?;
-        let Some(finished) = finished else { return client.holds_nothing_unknown(models) };
-        let settled = client.settle(now, finished, saw, &mut self.history, &mut self.lent)?;
-        client.holds_nothing_unknown(models)?;
-        if let (Phase::Drain, Some((Did::Pop { .. }, Saw::Refused(_)))) = (self.phase, settled) {
+        // Handle session events first: the reply belongs to the session that is current after them.
+        client.drain_core(now, &mut self.history, &mut self.offers)?;
+        let Some(finished) = finished else { return client.check_no_leaks(models) };
+        let result =
+            client.on_finished(now, finished, seen, &mut self.history, &mut self.offers)?;
+        client.check_no_leaks(models)?;
+        if let (Phase::Drain, Some((Action::Pop { .. }, Seen::Refused(_)))) = (self.phase, result) {
             self.drained += 1;
         }
         Ok(())
     }
 
-    /// A try of a call was answered: whether the log says so, and whether what the client was promised holds.
-    fn explain(
+    /// Checks the reply to an attempt against the model, and against the guarantees that the client was given.
+    fn check_reply(
         &mut self,
         now: Time,
         id: u32,
-        asked: &Asked,
-        (saw, stood, body): (Saw, Option<Detail<'_>>, &[u8]),
+        asked: &Attempt,
+        DecodedReply { result: seen, error_detail: detail, body }: DecodedReply<'_>,
         models: &mut [Model],
     ) -> Result<(), String> {
-        if is_outside_the_log(saw) {
+        if is_outside_the_log(seen) {
             return Ok(());
         }
-        let Asked { call, did, shard, session, sequence, invoked, opened, is_named } = asked;
+        let Attempt { call, action, shard, session, sequence, invoked, opened, is_named } = asked;
         let was_unheard_of = |it: &Model| it.unheard_of().is_some_and(|(at, _)| at >= *invoked);
-        if saw == Saw::Refused(Code::WrongShard) && was_unheard_of(&models[*shard as usize]) {
+        if seen == Seen::Refused(Code::WrongShard) && was_unheard_of(&models[*shard as usize]) {
             return Ok(());
         }
         // The present owner of a name has its whole history, so a stale answer of an earlier owner is caught too.
-        let at = if *is_named { owner(models, &did.name()) } else { *shard as usize };
-        if at == *shard as usize && did.is_call() {
+        let at = if *is_named { owner(models, &action.name()) } else { *shard as usize };
+        if at == *shard as usize && action.is_call() {
             models[at].count_answer((*session, *sequence));
         }
         let client = &self.clients[id as usize];
-        let unknown = saw == Saw::Refused(Code::SessionUnknown) && did.is_call();
-        if !opened && (unknown || matches!(did, Did::Close { .. })) {
-            // It may have come before the session's opening did.
-            client.count(*call, did, saw, &mut self.history.cells);
+        let unknown = seen == Seen::Refused(Code::SessionUnknown) && action.is_call();
+        if !opened && (unknown || matches!(action, Action::Close { .. })) {
+            // The call may have overtaken its `SessionOpen`.
+            client.count(*call, action, seen, &mut self.history.cells);
             return Ok(());
         }
         let answered = Answered {
-            did,
+            action,
             session: *session,
             sequence: *sequence,
             invoked: *invoked,
             replied: now,
-            saw,
-            stood,
+            seen,
+            detail,
             body,
         };
-        let explained = models[at].explain(&answered);
-        let explained = explained.and_then(|()| models[at].none_is_expired(&answered));
-        let explained = explained.and_then(|()| lock_sets::vet_circle(answered.stood.as_ref()));
+        let explained = models[at].check_reply(&answered);
+        let explained = explained.and_then(|()| models[at].check_not_expired(&answered));
+        let explained = explained.and_then(|()| lock_sets::check_cycle(answered.detail.as_ref()));
         explained.map_err(|why| {
-            format!("client {id}, shard {shard}: {why}, by {did:?} seen as {saw:?}")
+            format!("client {id}, shard {shard}: {why}, by {action:?} seen as {seen:?}")
         })?;
         let client = &mut self.clients[id as usize];
         let page = client.on_page(&answered, &models[at]);
         page.map_err(|why| format!("client {id}, shard {shard}: {why}"))?;
         let changes = client.on_changes(&answered, &mut models[at]);
         changes.map_err(|why| format!("client {id}, shard {shard}: {why}"))?;
-        client.note_brought(*call, at as u32, saw);
-        client.count(*call, did, saw, &mut self.history.cells);
+        client.note_delivery(*call, at as u32, seen);
+        client.count(*call, action, seen, &mut self.history.cells);
         let current = *session == client.core.session_id(driver::SESSION);
         if unknown && current && client.is_guarded(now, *shard) {
             return Err(format!("client {id}: its session ended early"));
         }
-        // What was counted is no number of the shard's.
-        let counted = matches!(did, Did::Count { .. });
-        if let Saw::Done { token, index } = saw
+        // An increment returns the counter's value, not a token of the shard.
+        let counted = matches!(action, Action::Count { .. });
+        if let Seen::Done { token, index } = seen
             && !counted
         {
             let history = &mut self.history;
@@ -449,10 +465,10 @@ impl Clients {
 }
 
 /// Whether an answer is a refusal that the log does not record.
-fn is_outside_the_log(saw: Saw) -> bool {
+fn is_outside_the_log(seen: Seen) -> bool {
     matches!(
-        saw,
-        Saw::Refused(
+        seen,
+        Seen::Refused(
             Code::NotLeader
                 | Code::Unavailable
                 | Code::Busy

@@ -4,67 +4,69 @@
 //! entry that is used after a newer version could have been observed. A read that joins another's fill is recorded from the
 //! moment at which it joined.
 
-use super::connections::Asked;
+use super::connections::Attempt;
 use super::driver::{Client, moment};
 use crate::checkers::history::History;
-use crate::workload::calls::{Did, RULED, Record, Saw, key_name};
-use client::core::{CallId, Copies, FillId, LineCopy, Marks, Miss, Owned};
+use crate::workload::calls::{Action, POLICY_KEYS, Record, Seen, key_name};
+use client::core::{CachedEntries, CachedEntry, CallId, FillId, Miss, OwnedEntries, Watermarks};
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use wire::message::{CacheAnnounce, CacheCopy, CacheFollow, CacheNews};
 use wire::{Code, Kind};
 
-/// One client of so many keeps copies.
-const KEEPS_ONE_IN: u32 = 3;
-/// A client that keeps copies of lines wants one, one time in so many.
+/// 1 client in this many has a near cache.
+const NEAR_CACHES_ONE_IN: u32 = 3;
+/// A client with a near cache makes an extra read in 1 of this many calls.
 const WANTS_ONE_IN: u32 = 6;
-/// Who has a copy of a line reads it when it looks, one time in so many.
+/// A cached entry is read in 1 of this many client steps.
 const USES_ONE_IN: u32 = 2;
-/// How long a shard is left alone that gave no lease.
+/// The pause before polling a shard again that granted no lease.
 const PAUSE: Duration = Duration::from_millis(15);
-/// After one lease in so many the thread that follows stands still, while the others read. Both sides count from the same request then.
+/// After 1 lease in this many, the polling thread stalls while reads continue. Client and server then count the lease
+/// from the same request.
 const STALLS_ONE_IN: u32 = 16;
 const STALL: Duration = Duration::from_millis(600);
-/// What its copies may take, in bytes: not all of them find room.
+/// The near cache's capacity in bytes. It is too small for all keys.
 const BYTES_MAX: usize = 1_850;
 
-/// The copies of one client.
-pub(crate) struct Keeper {
-    pub copies: Copies<Vec<u8>>,
-    pub owned: Owned<[u8; 8]>,
-    pub marks: Marks,
-    /// It believes that the namespace is write-back.
+/// The near cache of one client.
+pub(crate) struct NearCache {
+    pub entries: CachedEntries<Vec<u8>>,
+    pub owned: OwnedEntries<[u8; 8]>,
+    pub marks: Watermarks,
+    /// True while the client believes that the namespace is write-back.
     pub may_own: bool,
-    /// The last copy of each line, dropped or not: a thread may have found it long ago.
-    found: BTreeMap<Vec<u8>, Arc<LineCopy<Vec<u8>>>>,
+    /// The last cached entry of each key, even if it was invalidated: a thread may have looked it up long ago.
+    found: BTreeMap<Vec<u8>, Arc<CachedEntry<Vec<u8>>>>,
     /// A fill that is about to be asked for.
     next: Option<FillId>,
     fills: BTreeMap<CallId, FillId>,
-    /// Lines that came, and that it has not looked at: fill, version, how long it may be kept, value.
+    /// Fill replies that are not processed yet: fill id, version, milliseconds to keep the entry, and value.
     late: Vec<(FillId, u64, u64, Vec<u8>)>,
     /// The reads that wait for a fill, at most 1 for each: the key, and when the read began.
     joined: BTreeMap<FillId, (u8, Miss, Time)>,
     /// Reads that found a fill in flight which has ended since, and that will join the next one.
     waiting: BTreeMap<u8, (Miss, Time)>,
-    /// When a shard is asked again that gave no lease.
-    rests: BTreeMap<u32, Time>,
+    /// The time at which each shard is polled again, after a pause or a stall.
+    poll_at: BTreeMap<u32, Time>,
 }
 
-impl Keeper {
-    /// That of a client, if it keeps copies.
-    pub fn of(client: u32, all: bool) -> Option<Keeper> {
-        let agent = [0xa0 | u8::try_from(client % 16).expect("it is small"); 16];
-        (all || client % KEEPS_ONE_IN == 1).then(|| Keeper::new(agent))
+impl NearCache {
+    /// Creates a client's near cache, if that client has one.
+    pub fn of(client: u32, all: bool) -> Option<NearCache> {
+        let cache_id = [0xa0 | u8::try_from(client % 16).expect("it is small"); 16];
+        (all || client % NEAR_CACHES_ONE_IN == 1).then(|| NearCache::new(cache_id))
     }
 
-    pub(super) fn new(agent: [u8; 16]) -> Keeper {
-        let (copies, found, next) = (Copies::new(agent, BYTES_MAX), BTreeMap::new(), None);
-        let (fills, late, rests) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
-        Keeper {
-            copies,
-            owned: Owned::new(BYTES_MAX),
-            marks: Marks::default(),
+    pub(super) fn new(cache_id: [u8; 16]) -> NearCache {
+        let (entries, found, next) =
+            (CachedEntries::new(cache_id, BYTES_MAX), BTreeMap::new(), None);
+        let (fills, late, poll_at) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
+        NearCache {
+            entries,
+            owned: OwnedEntries::new(BYTES_MAX),
+            marks: Watermarks::default(),
             may_own: false,
             found,
             next,
@@ -72,7 +74,7 @@ impl Keeper {
             late,
             joined: BTreeMap::new(),
             waiting: BTreeMap::new(),
-            rests,
+            poll_at,
         }
     }
 
@@ -80,170 +82,181 @@ impl Keeper {
     fn on_filled(
         &mut self,
         (fill, version, keep_ms, value): (FillId, u64, u64, Vec<u8>),
-    ) -> Option<(u8, Time, Saw)> {
-        let saw = saw(version, &value);
-        self.copies.on_filled(fill, version, keep_ms, value);
+    ) -> Option<(u8, Time, Seen)> {
+        let seen = read_result(version, &value);
+        self.entries.on_filled(fill, version, keep_ms, value);
         let (key, miss, begun) = self.joined.remove(&fill)?;
         if !miss.may_use(fill) {
             self.waiting.insert(key, (miss, begun));
             return None;
         }
-        Some((key, begun, saw))
+        Some((key, begun, seen))
     }
 }
 
 /// The result of a read from a near cache.
-fn saw(version: u64, value: &[u8]) -> Saw {
+fn read_result(version: u64, value: &[u8]) -> Seen {
     let value = value.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-    if version == 0 { Saw::Refused(Code::KeyUnknown) } else { Saw::Line { version, value } }
+    if version == 0 { Seen::Refused(Code::KeyUnknown) } else { Seen::Value { version, value } }
 }
 
 impl Client {
-    /// Reads some of the lines of which it has copies.
-    pub(crate) fn use_copies(&mut self, now: Time, history: &mut History) {
-        let Some(keeper) = &mut self.copies else { return };
+    /// Reads some cached entries locally, and records the results.
+    pub(crate) fn read_near_cache(&mut self, now: Time, history: &mut History) {
+        let Some(cache) = &mut self.near_cache else { return };
         // Reads join first, so that some join a fill whose reply arrived long ago.
-        for key in 0..RULED.end {
-            if let Some(fill) = keeper.copies.fill_in_flight(&key_name(key)) {
+        for key in 0..POLICY_KEYS.end {
+            if let Some(fill) = cache.entries.fill_in_flight(&key_name(key)) {
                 let (miss, begun) =
-                    keeper.waiting.remove(&key).unwrap_or((keeper.copies.begin_miss(), now));
-                keeper.joined.insert(fill, (key, miss, begun));
+                    cache.waiting.remove(&key).unwrap_or((cache.entries.begin_miss(), now));
+                cache.joined.insert(fill, (key, miss, begun));
             }
         }
-        let late = std::mem::take(&mut keeper.late).into_iter();
-        let shared = late.filter_map(|reply| keeper.on_filled(reply));
+        let late = std::mem::take(&mut cache.late).into_iter();
+        let shared = late.filter_map(|reply| cache.on_filled(reply));
         let mut reads: Vec<_> = shared.map(|read| (read, "fetch shared")).collect();
-        let changes = keeper.copies.drain_changes();
-        keeper.found.extend(changes.map(|copy| (copy.key().to_vec(), copy)));
-        for key in 0..RULED.end {
-            let copy = keeper.found.get(&key_name(key)[..]);
+        let changes = cache.entries.drain_changes();
+        cache.found.extend(changes.map(|copy| (copy.key().to_vec(), copy)));
+        for key in 0..POLICY_KEYS.end {
+            let copy = cache.found.get(&key_name(key)[..]);
             let Some((version, value)) = copy.and_then(|copy| copy.read(|| moment(now))) else {
                 continue;
             };
-            if self.chance.u32(..USES_ONE_IN) > 0 {
+            if self.rng.u32(..USES_ONE_IN) > 0 {
                 continue;
             }
             let how = if version == 0 { "absence used" } else { "used" };
-            reads.push(((key, now, saw(version, value)), how));
+            reads.push(((key, now, read_result(version, value)), how));
         }
         reads.into_iter().for_each(|(read, how)| self.record_read(now, read, how, history));
     }
 
     /// Records a read that sent no request of its own.
-    fn record_read(&self, now: Time, read: (u8, Time, Saw), how: &str, history: &mut History) {
-        let (key, invoked, saw) = read;
-        let record = Record { client: self.id, did: Did::Get { key }, invoked, replied: now, saw };
-        history.used.push(record.clone());
+    fn record_read(&self, now: Time, read: (u8, Time, Seen), how: &str, history: &mut History) {
+        let (key, invoked, seen) = read;
+        let record =
+            Record { client: self.id, action: Action::Get { key }, invoked, replied: now, seen };
+        history.local_reads.push(record.clone());
         history.records.push(record);
-        history.cells.used_copy(how);
+        history.cells.count_cached_read(how);
     }
 
     /// Closes its near cache, and continues with a new one. Threads may still find the old entries.
     pub(crate) fn close_near_cache(&mut self, now: Time) {
         // Owned keys would have to be written back first.
-        let Some(keeper) = self.copies.as_mut().filter(|_| self.ready && !self.load.owns) else {
+        let Some(cache) = self.near_cache.as_mut().filter(|_| self.ready && !self.load.owns) else {
             return;
         };
-        let (requests, mut id) = (keeper.copies.close(moment(now)), keeper.copies.id());
+        let (requests, mut id) = (cache.entries.close(moment(now)), cache.entries.id());
         id[1] = id[1].wrapping_add(1);
-        let found = std::mem::take(&mut keeper.found);
-        *keeper = Keeper { found, ..Keeper::new(id) };
-        keeper.copies.on_layout(self.core.layout());
-        for (shard, CacheFollow { agent, epoch, dropped, wait_ms }) in requests {
-            self.submit(now, self.want(Did::Follow { shard, agent, epoch, dropped, wait_ms }));
+        let found = std::mem::take(&mut cache.found);
+        *cache = NearCache { found, ..NearCache::new(id) };
+        cache.entries.on_layout(self.core.layout());
+        for (shard, CacheFollow { agent: cache_id, epoch, dropped, wait_ms }) in requests {
+            self.submit(
+                now,
+                self.request(Action::Poll { shard, cache_id, epoch, dropped, wait_ms }),
+            );
         }
     }
 
-    /// What it does to get a copy of a line, or so that others lose theirs.
-    pub(crate) fn want_copy(&mut self, now: Time, key: u8, value: u64) -> Option<Did> {
-        if self.load.copies && self.chance.u32(..4) > 0 {
-            // Of two lines, so that somebody else has a copy of what is written.
+    /// Sometimes chooses a read that fills the near cache, or a write that invalidates other clients' entries.
+    pub(crate) fn choose_near_cache_call(
+        &mut self,
+        now: Time,
+        key: u8,
+        value: u64,
+    ) -> Option<Action> {
+        if self.load.hot_keys && self.rng.u32(..4) > 0 {
+            // Use only two keys, so that another client has cached the key that is written.
             let key = key % 2;
-            return Some(match self.chance.u32(..3) {
-                0 => Did::put(key, value),
-                _ => self.read_line(now, key),
+            return Some(match self.rng.u32(..3) {
+                0 => Action::put(key, value),
+                _ => self.read_key(now, key),
             });
         }
         let one_in = if self.load.evicts { 2 } else { WANTS_ONE_IN };
-        let wants = self.copies.is_some() && self.chance.u32(..one_in) == 0;
-        wants.then(|| self.read_line(now, key))
+        let wants = self.near_cache.is_some() && self.rng.u32(..one_in) == 0;
+        wants.then(|| self.read_key(now, key))
     }
 
-    /// How it reads a line: to keep it, if it keeps copies.
-    pub(crate) fn read_line(&mut self, now: Time, key: u8) -> Did {
+    /// Builds a read of a key, which is usually a fill if the client has a near cache.
+    pub(crate) fn read_key(&mut self, now: Time, key: u8) -> Action {
         let (name, layout) = (key_name(key), self.core.layout());
-        let Some(keeper) = self.copies.as_mut().filter(|_| self.chance.u32(..4) > 0) else {
-            return Did::Get { key };
+        let Some(cache) = self.near_cache.as_mut().filter(|_| self.rng.u32(..4) > 0) else {
+            return Action::Get { key };
         };
         let shard = layout.shard(&name);
-        let (id, fill) = keeper.copies.begin_fill(moment(now), shard, &name);
-        keeper.next = Some(id);
-        Did::Fill {
+        let (id, fill) = cache.entries.begin_fill(moment(now), shard, &name);
+        cache.next = Some(id);
+        Action::Fill {
             key,
-            agent: fill.agent,
+            cache_id: fill.agent,
             epoch: fill.epoch,
-            keeps_absence: self.chance.u32(..4) > 0,
+            keeps_absence: self.rng.u32(..4) > 0,
         }
     }
 
-    /// A call was made.
-    pub(crate) fn note_fill(&mut self, call: CallId, did: &Did) {
-        if let (Did::Fill { .. }, Some(keeper)) = (did, &mut self.copies)
-            && let Some(fill) = keeper.next.take()
+    /// Associates a new call with its fill, if it has one.
+    pub(crate) fn note_fill(&mut self, call: CallId, action: &Action) {
+        if let (Action::Fill { .. }, Some(cache)) = (action, &mut self.near_cache)
+            && let Some(fill) = cache.next.take()
         {
-            keeper.fills.insert(call, fill);
+            cache.fills.insert(call, fill);
         }
     }
 
-    /// A call is over: nothing comes of it any more.
+    /// Ends the fill of a finished call, if that fill is still open.
     pub(crate) fn end_fill(&mut self, call: CallId) {
-        if let Some(keeper) = &mut self.copies
-            && let Some(fill) = keeper.fills.remove(&call)
+        if let Some(cache) = &mut self.near_cache
+            && let Some(fill) = cache.fills.remove(&call)
         {
-            keeper.copies.end_fill(fill);
-            keeper.joined.remove(&fill);
+            cache.entries.end_fill(fill);
+            cache.joined.remove(&fill);
         }
     }
 
-    /// A node answered something about copies.
+    /// Handles the reply to a fill, or to a poll for invalidations.
     ///
     /// # Errors
-    /// What is wrong with it.
-    pub(crate) fn on_copies(
+    /// The reply is malformed.
+    pub(crate) fn on_near_cache_reply(
         &mut self,
         now: Time,
-        asked: &Asked,
-        (kind, body): (Kind, &[u8]),
+        asked: &Attempt,
+        kind: Kind,
+        body: &[u8],
         history: &mut History,
     ) -> Result<(), String> {
-        let Some(keeper) = &mut self.copies else { return Ok(()) };
-        match asked.did {
-            // It reads what came at once, or when it looks.
-            Did::Fill { .. } if kind == CacheCopy::KIND => {
-                let Some(fill) = keeper.fills.remove(&asked.call) else { return Ok(()) };
+        let Some(cache) = &mut self.near_cache else { return Ok(()) };
+        match asked.action {
+            // The reply is processed either now or in the client's next step.
+            Action::Fill { .. } if kind == CacheCopy::KIND => {
+                let Some(fill) = cache.fills.remove(&asked.call) else { return Ok(()) };
                 let CacheCopy { version, keep_ms, value } =
                     CacheCopy::decode(body).map_err(|e| e.to_string())?;
                 let reply = (fill, version, keep_ms, value.to_vec());
-                if self.chance.bool() {
-                    keeper.late.push(reply);
-                } else if let Some(read) = keeper.on_filled(reply) {
+                if self.rng.bool() {
+                    cache.late.push(reply);
+                } else if let Some(read) = cache.on_filled(reply) {
                     self.record_read(now, read, "fetch shared", history);
                 }
             }
-            Did::Follow { shard, agent, epoch, .. }
-                if kind == CacheNews::KIND && agent == keeper.copies.id() =>
+            Action::Poll { shard, cache_id, epoch, .. }
+                if kind == CacheNews::KIND && cache_id == cache.entries.id() =>
             {
-                let news = CacheNews::decode(body).map_err(|e| e.to_string())?;
+                let invalidations = CacheNews::decode(body).map_err(|e| e.to_string())?;
                 let sent = moment(asked.invoked);
-                let said = keeper.copies.on_news(moment(now), (shard, epoch, sent), &news);
-                said.map_err(|e| e.to_string())?;
-                for key in wire::cache::read_keys(news.keys).map_err(|e| e.to_string())? {
-                    keeper.owned.on_recalled(moment(now), key);
+                let applied =
+                    cache.entries.on_news(moment(now), (shard, epoch, sent), &invalidations);
+                applied.map_err(|e| e.to_string())?;
+                for key in wire::cache::read_keys(invalidations.keys).map_err(|e| e.to_string())? {
+                    cache.owned.on_recalled(moment(now), key);
                 }
-                if news.lease_ms == 0 {
-                    keeper.rests.insert(shard, now + PAUSE);
-                } else if self.load.copies && self.chance.u32(..STALLS_ONE_IN) == 0 {
-                    keeper.rests.insert(shard, now + STALL);
+                if invalidations.lease_ms == 0 {
+                    cache.poll_at.insert(shard, now + PAUSE);
+                } else if self.load.hot_keys && self.rng.u32(..STALLS_ONE_IN) == 0 {
+                    cache.poll_at.insert(shard, now + STALL);
                 }
             }
             _ => {}
@@ -251,26 +264,28 @@ impl Client {
         Ok(())
     }
 
-    /// Follows its copies in each shard where it has some.
-    pub(crate) fn follow_copies(&mut self, now: Time) {
+    /// Polls for invalidations in each shard from which entries are cached.
+    pub(crate) fn poll_invalidations(&mut self, now: Time) {
         for shard in 0..self.core.layout().count() {
-            let Some(keeper) = &mut self.copies else { return };
-            let is_followed = |open: &super::driver::Open| matches!(open.did, Did::Follow { shard: of, .. } if of == shard);
-            let rests = keeper.rests.get(&shard).is_some_and(|until| now < *until);
+            let Some(cache) = &mut self.near_cache else { return };
+            let is_followed = |open: &super::driver::Open| matches!(open.action, Action::Poll { shard: of, .. } if of == shard);
+            let is_paused = cache.poll_at.get(&shard).is_some_and(|until| now < *until);
             if !self.ready
-                || rests
-                || !keeper.copies.followed(moment(now)).any(|followed| followed == shard)
+                || is_paused
+                || !cache.entries.followed(moment(now)).any(|followed| followed == shard)
                 || self.open.iter().any(is_followed)
             {
                 continue;
             }
-            let CacheFollow { agent, epoch, dropped, wait_ms } =
-                keeper.copies.follow(moment(now), shard);
-            if let Some(CacheAnnounce { agent, tenure }) = keeper.copies.take_announcement(shard) {
-                self.submit(now, self.want(Did::Announce { shard, agent, tenure }));
+            let CacheFollow { agent: cache_id, epoch, dropped, wait_ms } =
+                cache.entries.follow(moment(now), shard);
+            if let Some(CacheAnnounce { agent: cache_id, tenure }) =
+                cache.entries.take_announcement(shard)
+            {
+                self.submit(now, self.request(Action::Announce { shard, cache_id, tenure }));
             }
-            let did = Did::Follow { shard, agent, epoch, dropped, wait_ms };
-            let want = self.want(did);
+            let action = Action::Poll { shard, cache_id, epoch, dropped, wait_ms };
+            let want = self.request(action);
             self.submit(now, want);
         }
     }

@@ -1,38 +1,38 @@
 //! A simulated client's call, in the form that the client core stores and encodes.
 
-use crate::workload::calls::{Did, Stamp, mark, payload, read_beside, together};
-use client::core::{Ask, Reply, SessionId};
+use crate::workload::calls::{Action, Stamp, batch_writes, guarded_put, other_keys, payload};
+use client::core::{Reply, SessionId, ShardRequest};
 use wire::request::Facts;
 use wire::{Call, Request};
 
-/// The time to live that a session is opened with by hand, in milliseconds.
+/// The TTL in an explicit request to reopen a session, in milliseconds.
 const REOPENED_TTL_MS: u32 = 2_000;
 
-/// A request: what it does, and what is needed to write it.
+/// An action, and the data needed to encode its request.
 #[derive(Clone, Debug)]
-pub(crate) struct Want {
-    pub did: Did,
+pub(crate) struct ClientRequest {
+    pub action: Action,
     name: Vec<u8>,
     value_bytes_max: usize,
-    /// The session that it is about, where that is not the one by which it is asked.
+    /// The session that the request opens or closes, if that is not the calling session.
     of: Option<SessionId>,
 }
 
-impl Want {
-    pub fn new(did: Did, value_bytes_max: usize) -> Want {
-        let name = did.name();
-        let of = match did {
-            Did::Reopen { session, .. } => Some(session),
+impl ClientRequest {
+    pub fn new(action: Action, value_bytes_max: usize) -> ClientRequest {
+        let name = action.name();
+        let of = match action {
+            Action::Reopen { session, .. } => Some(session),
             _ => None,
         };
-        Want { did, name, value_bytes_max, of }
+        ClientRequest { action, name, value_bytes_max, of }
     }
 
     fn request<'a>(&'a self, call: Call, carried: &'a [u8]) -> Request<'a> {
         let Call { session, sequence, answered_below } = call;
         let session = self.of.unwrap_or(session);
         let session_ttl_ms = REOPENED_TTL_MS;
-        self.did.request(
+        self.action.request(
             Stamp { session, sequence, answered_below, session_ttl_ms },
             &self.name,
             carried,
@@ -40,32 +40,34 @@ impl Want {
     }
 
     fn carried(&self) -> Vec<u8> {
-        match self.did {
-            Did::Put { value, .. } | Did::Push { value, .. } => {
+        match self.action {
+            Action::Put { value, .. } | Action::Push { value, .. } => {
                 payload(value, self.value_bytes_max)
             }
-            Did::Release { fence, leaves: true, .. } => payload(fence, 0),
-            Did::Own { value, .. } | Did::WriteBack { value, .. } => payload(value, 0),
-            Did::Read { key, .. } => {
+            Action::Release { fence, leaves: true, .. } => payload(fence, 0),
+            Action::Own { value, .. } | Action::WriteBack { value, .. } => payload(value, 0),
+            Action::Read { key, .. } => {
                 let mut more = Vec::new();
-                read_beside(key).for_each(|key| wire::cache::put_key(&mut more, &key));
+                other_keys(key).for_each(|key| wire::cache::put_key(&mut more, &key));
                 more
             }
-            Did::Apply { ref ops, .. } => ops.clone(),
-            Did::Fetch { ref keys, .. } => {
+            Action::Apply { ref ops, .. } => ops.clone(),
+            Action::Fetch { ref keys, .. } => {
                 let mut more = Vec::new();
                 keys[1..].iter().for_each(|key| wire::cache::put_key(&mut more, key));
                 more
             }
-            Did::Take { reason, .. } => payload(reason, 0),
-            Did::Mark { lock, value, .. } => mark(lock, value),
-            Did::Together { pair, value, second, expect } => together(pair, value, second, expect),
+            Action::ForceRelease { reason, .. } => payload(reason, 0),
+            Action::GuardedPut { lock, value, .. } => guarded_put(lock, value),
+            Action::Batch { pair, value, second, expect } => {
+                batch_writes(pair, value, second, expect)
+            }
             _ => Vec::new(),
         }
     }
 }
 
-impl Ask for Want {
+impl ShardRequest for ClientRequest {
     fn facts(&self) -> &'static Facts {
         let none = Call { session: [0; 16], sequence: 0, answered_below: 0 };
         self.request(none, &[]).facts()
@@ -76,28 +78,28 @@ impl Ask for Want {
     }
 
     fn is_for_any_replica(&self) -> bool {
-        matches!(self.did, Did::Read { at_least: 1.., .. })
+        matches!(self.action, Action::Read { at_least: 1.., .. })
     }
 
     fn wait_ms(&self) -> u32 {
-        match self.did {
-            Did::Acquire { wait_ms, .. }
-            | Did::Convert { wait_ms, .. }
-            | Did::Watch { wait_ms, .. }
-            | Did::Follow { wait_ms, .. }
-            | Did::Changes { wait_ms, .. }
-            | Did::Pop { wait_ms, .. } => wait_ms,
+        match self.action {
+            Action::Acquire { wait_ms, .. }
+            | Action::Convert { wait_ms, .. }
+            | Action::Watch { wait_ms, .. }
+            | Action::Poll { wait_ms, .. }
+            | Action::Changes { wait_ms, .. }
+            | Action::Pop { wait_ms, .. } => wait_ms,
             _ => 0,
         }
     }
 
     fn set_wait_ms(&mut self, to_ms: u32) {
-        if let Did::Acquire { wait_ms, .. }
-        | Did::Convert { wait_ms, .. }
-        | Did::Watch { wait_ms, .. }
-        | Did::Follow { wait_ms, .. }
-        | Did::Changes { wait_ms, .. }
-        | Did::Pop { wait_ms, .. } = &mut self.did
+        if let Action::Acquire { wait_ms, .. }
+        | Action::Convert { wait_ms, .. }
+        | Action::Watch { wait_ms, .. }
+        | Action::Poll { wait_ms, .. }
+        | Action::Changes { wait_ms, .. }
+        | Action::Pop { wait_ms, .. } = &mut self.action
         {
             *wait_ms = to_ms;
         }
@@ -111,29 +113,31 @@ impl Ask for Want {
         self.request(call, &self.carried()).encode(out);
     }
 
-    fn undo(&self, reply: &Reply<'_>) -> Option<Want> {
-        let did = match (&self.did, reply) {
+    fn undo(&self, reply: &Reply<'_>) -> Option<ClientRequest> {
+        let action = match (&self.action, reply) {
             (
-                Did::Acquire { lock, .. } | Did::Resume { lock, .. } | Did::Convert { lock, .. },
+                Action::Acquire { lock, .. }
+                | Action::Resume { lock, .. }
+                | Action::Convert { lock, .. },
                 Reply::Done { token: fence, .. },
-            ) => Did::Release { lock: *lock, fence: *fence, leaves: false },
-            (Did::Pop { queue, .. }, Reply::Delivery { id, delivery, .. }) => {
-                Did::Nack { queue: *queue, id: *id, delivery: *delivery, delay_ms: 0 }
+            ) => Action::Release { lock: *lock, fence: *fence, leaves: false },
+            (Action::Pop { queue, .. }, Reply::Delivery { id, delivery, .. }) => {
+                Action::Nack { queue: *queue, id: *id, delivery: *delivery, delay_ms: 0 }
             }
             _ => return None,
         };
-        Some(Want::new(did, self.value_bytes_max))
+        Some(ClientRequest::new(action, self.value_bytes_max))
     }
 
-    fn cancel_call(sequence: u64) -> Want {
-        // Its shard is where it is sent.
-        Want::new(Did::Cancel { shard: u32::MAX, sequence }, 0)
+    fn cancel_call(sequence: u64) -> ClientRequest {
+        // The shard is a placeholder: the core routes this request.
+        ClientRequest::new(Action::Cancel { shard: u32::MAX, sequence }, 0)
     }
 
-    fn close_session(session: SessionId) -> Want {
-        // Its shard is where it is sent.
+    fn close_session(session: SessionId) -> ClientRequest {
+        // The shard is a placeholder: the core routes this request.
         let of = Some(session);
-        let did = Did::Close { shard: u32::MAX };
-        Want { did, name: Vec::new(), value_bytes_max: 0, of }
+        let action = Action::Close { shard: u32::MAX };
+        ClientRequest { action, name: Vec::new(), value_bytes_max: 0, of }
     }
 }

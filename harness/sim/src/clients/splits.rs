@@ -9,8 +9,8 @@ use super::Clients;
 use super::driver::{Client, SESSION, moment};
 use crate::checkers::history::History;
 use crate::model::{Model, owner};
-use crate::workload::calls::{Did, Record, Saw, lock_name};
-use client::core::{Moment, Trouble};
+use crate::workload::calls::{Action, Record, Seen, lock_name};
+use client::core::{ConnectionError, Moment};
 use engine::time::Time;
 use wire::layout::Layout;
 use wire::message::TopologyReply;
@@ -18,13 +18,14 @@ use wire::topology::{read_placement, write_placement};
 
 /// A client's view of the splits.
 pub(crate) struct Following {
-    /// The layout that its near cache and watches go by.
+    /// The layout that the client's near cache and watch use.
     known: Option<Layout>,
-    /// The time at which that last changed.
+    /// The time at which `known` last changed.
     pub(super) since: Time,
-    /// The parent and the child of a split, and the time until which it cannot reach the child, and keeps its locks.
+    /// The parent and the child of a split, and the time until which the client keeps its locks and cannot reach the
+    /// child.
     cut_off: ([u32; 2], Time),
-    /// With a fixed layout that is outdated: the time of its restart.
+    /// The time at which the client restarts, once its fixed layout is outdated.
     restart_at: Option<Time>,
 }
 
@@ -45,22 +46,23 @@ impl Clients {
         for client in &mut self.clients {
             if client.holding.iter().any(|held| child.contains(&lock_name(held.lock))) {
                 client.following.cut_off = (shards, until);
-                // One that makes no call depends on its heartbeats alone.
-                if client.chance.bool() {
+                // A client that makes no call depends only on its heartbeats.
+                if client.rng.bool() {
                     client.next_at = until;
                 }
-                let who = if client.lines.is_fixed { "fixed client" } else { "following client" };
+                let who = if client.conns.is_fixed { "fixed client" } else { "following client" };
                 self.history.cells.add(who, "keeps a moved lock, cut off from the child");
             }
         }
     }
 
-    /// A shard has resumed, and still has foreign rows. The clients that know it begin to list its locks or keys.
+    /// Makes clients list the locks or keys of a shard that has just resumed, while it still has rows of the other
+    /// half.
     pub fn list_at_once(&mut self, now: Time, shard: u32) {
         for client in &mut self.clients {
             if client.ready && shard < client.core.layout().count() && client.reading.is_none() {
-                let lines = client.chance.bool();
-                client.submit(now, client.want(Did::List { shard, cursor: 0, lines }));
+                let of_keys = client.rng.bool();
+                client.submit(now, client.request(Action::List { shard, cursor: 0, of_keys }));
             }
         }
     }
@@ -77,7 +79,7 @@ impl Clients {
             client
                 .check_session(now, models)
                 .map_err(|why| format!("client {}: {why}", client.id))?;
-            if client.lines.is_fixed && client.ready && client.core.layout().base() < layout.base()
+            if client.conns.is_fixed && client.ready && client.core.layout().base() < layout.base()
             {
                 let lasts = client.up_to(4_000);
                 if now >= *client.following.restart_at.get_or_insert(now + lasts) {
@@ -93,17 +95,17 @@ impl Client {
     /// Tells its near cache and its watch of a split that its core has learned of.
     pub(super) fn follow_layout(&mut self, now: Time, history: &mut History) {
         let Some(layout) = self.core.map().map(|_| self.core.layout()) else { return };
-        if let Some(keeper) = &mut self.copies
-            && !keeper.copies.on_layout(layout).is_empty()
+        if let Some(cache) = &mut self.near_cache
+            && !cache.entries.on_layout(layout).is_empty()
         {
             history.cells.add("near cache", "follows a split");
         }
         let Some(mut known) = self.following.known.replace(layout) else { return };
         while known < layout {
             self.following.since = now;
-            self.lines.inherit(known.split(), known.count());
+            self.conns.inherit(known.split(), known.count());
             if let Some(watching) = self.watching.as_mut().filter(|it| it.is_in(known.split()))
-                && self.chance.bool()
+                && self.rng.bool()
             {
                 watching.move_to(known.count());
                 history.cells.add("watch", "continues in the child");
@@ -132,7 +134,7 @@ impl Client {
             );
         }
         // A fixed client may open a session in a parent after the split.
-        for model in models.iter().filter(|_| self.ready && !self.lines.is_fixed) {
+        for model in models.iter().filter(|_| self.ready && !self.conns.is_fixed) {
             let shard = model.range.shard;
             let until = self.core.until(SESSION, self.core.layout().shard_of_hash(shard.into()));
             let is_believed = until.is_some_and(|it| it != Moment::MAX && moment(now) < it);
@@ -153,9 +155,9 @@ impl Client {
     ) -> Option<Vec<u8>> {
         let reply = TopologyReply::decode(body).expect("a node wrote it");
         if self.core.map().is_some_and(|map| map.shards != reply.shards) {
-            let link = self.lines.link(generation)?;
-            self.lines.close_link(link);
-            self.core.on_closed(moment(now), link, Trouble::OtherCluster);
+            let link = self.conns.link(generation)?;
+            self.conns.close_link(link);
+            self.core.on_closed(moment(now), link, ConnectionError::OtherCluster);
             return None;
         }
         let (mut placement, mut body) = (Vec::new(), Vec::new());
@@ -166,16 +168,22 @@ impl Client {
         Some(body)
     }
 
-    /// Kills its process, and starts another.
+    /// Kills the client's process, and starts another.
     fn restart(&mut self, now: Time, history: &mut History) {
         self.end_holds(now, history);
         for open in std::mem::take(&mut self.open) {
-            let (client, did, invoked) = (self.id, open.did, open.invoked);
-            history.records.push(Record { client, did, invoked, replied: now, saw: Saw::Unknown });
+            let (client, action, invoked) = (self.id, open.action, open.invoked);
+            history.records.push(Record {
+                client,
+                action,
+                invoked,
+                replied: now,
+                seen: Seen::Unknown,
+            });
         }
         self.disconnect(now);
         let mut next = self.successor();
-        std::mem::swap(&mut next.lines, &mut self.lines);
+        std::mem::swap(&mut next.conns, &mut self.conns);
         *self = next;
         history.cells.add("fixed client", "restarted");
     }

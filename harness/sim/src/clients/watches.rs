@@ -6,35 +6,36 @@
 use super::driver::Client;
 use crate::model::Model;
 use crate::model::compare::Answered;
-use crate::workload::calls::{Did, Saw, WATCHED};
+use crate::workload::calls::{Action, Seen, WATCHED};
 use engine::time::{Duration, Time};
 use std::collections::BTreeSet;
 use wire::Code;
 use wire::cache::read_changes;
 use wire::message::CacheChanges;
 
-/// One client of so many watches lines, where some do.
+/// In the seeds with watches, 1 client in this many watches keys.
 const WATCHES_ONE_IN: u32 = 2;
-/// How late a change may be told to somebody who waits for it.
+/// The longest delay in reporting a change to a waiting watcher.
 const GRACE: Duration = Duration::from_millis(1_000);
 
-/// Where a client is with a shard's changes.
+/// A client's position in a shard's stream of changes.
 pub(crate) struct Watching {
     shard: u32,
-    /// Which lines, of [`WATCHED`].
+    /// The index of the watched prefix in [`WATCHED`].
     watched: usize,
     cursor: u64,
-    /// Where it may be among the model's changes: what it is told next is the first one behind that.
+    /// The watcher's possible positions in the model's log of changes. The next reported change must follow one of
+    /// them.
     places: BTreeSet<usize>,
-    rests_until: Time,
+    paused_until: Time,
 }
 
 impl Watching {
-    /// What a client watches, if it does.
+    /// Creates a client's watch, if that client has one.
     pub fn of(client: u32, some: bool) -> Option<Watching> {
         let watched = client as usize % WATCHED.len();
-        let (shard, cursor, places, rests_until) = (client, 0, BTreeSet::new(), Time(0));
-        let watching = Watching { shard, watched, cursor, places, rests_until };
+        let (shard, cursor, places, paused_until) = (client, 0, BTreeSet::new(), Time(0));
+        let watching = Watching { shard, watched, cursor, places, paused_until };
         (some && client.is_multiple_of(WATCHES_ONE_IN)).then_some(watching)
     }
 
@@ -49,58 +50,58 @@ impl Watching {
 }
 
 impl Client {
-    /// Asks what changed of the lines that it watches.
-    pub(crate) fn watch_lines(&mut self, now: Time) {
+    /// Polls for changes of the watched keys.
+    pub(crate) fn watch_keys(&mut self, now: Time) {
         let Some(watching) = &mut self.watching else { return };
-        let asks = self.open.iter().any(|open| matches!(open.did, Did::Changes { .. }));
-        if !self.ready || asks || now < watching.rests_until {
+        let asks = self.open.iter().any(|open| matches!(open.action, Action::Changes { .. }));
+        if !self.ready || asks || now < watching.paused_until {
             return;
         }
         watching.shard %= self.core.layout().count();
         let Watching { shard, watched, cursor, .. } = *watching;
-        let wait_ms = if cursor == 0 { 0 } else { self.chance.u32(..2_000) };
-        let want = self.want(Did::Changes { shard, cursor, wait_ms, watched });
+        let wait_ms = if cursor == 0 { 0 } else { self.rng.u32(..2_000) };
+        let want = self.request(Action::Changes { shard, cursor, wait_ms, watched });
         self.submit(now, want);
     }
 
-    /// A client is told what changed.
+    /// Checks the reply to a poll for changes, and advances the cursor.
     ///
     /// # Errors
-    /// What is wrong with that.
+    /// A change is wrong, out of order or missing.
     pub(crate) fn on_changes(
         &mut self,
         call: &Answered<'_>,
         model: &mut Model,
     ) -> Result<(), String> {
-        let Did::Changes { shard, cursor, watched, .. } = *call.did else { return Ok(()) };
-        // It may be answered twice. An answer that spans a split may be for either range.
+        let Action::Changes { shard, cursor, watched, .. } = *call.action else { return Ok(()) };
+        // A poll may be answered twice. A reply that spans a split may be for either range.
         let is_current =
             |it: &&mut Watching| it.cursor == cursor && call.invoked > self.following.since;
         let Some(watching) = self.watching.as_mut().filter(is_current) else {
             return Ok(());
         };
-        if call.saw == Saw::Refused(Code::ChangesForgotten) {
+        if call.seen == Seen::Refused(Code::ChangesForgotten) {
             watching.cursor = 0;
             return Ok(());
         }
-        let told = CacheChanges::decode(call.body).map_err(|e| e.to_string())?;
-        let changes = read_changes(told.rows).map_err(|e| e.to_string())?;
+        let reply = CacheChanges::decode(call.body).map_err(|e| e.to_string())?;
+        let changes = read_changes(reply.rows).map_err(|e| e.to_string())?;
         let range = self.core.layout().range(shard);
         let is_watched = &|key: &[u8]| key.starts_with(WATCHED[watched]) && range.contains(key);
         if cursor == 0 {
             watching.places = model.places_during((call.invoked, call.replied)).collect();
         }
         for change in &changes {
-            watching.places = model.explain_change(change, is_watched, &watching.places)?;
+            watching.places = model.check_change(change, is_watched, &watching.places)?;
         }
         if cursor > 0 {
             let waited = call.replied.since(call.invoked).saturating_sub(GRACE);
             let last = watching.places.last().expect("it is somewhere");
-            model.none_untold(*last, is_watched, call.invoked + waited)?;
+            model.check_all_reported(*last, is_watched, call.invoked + waited)?;
         }
-        watching.cursor = told.cursor;
-        let rests = if self.chance.u32(..4) == 0 { self.chance.u64(..1_500) } else { 0 };
-        watching.rests_until = call.replied + Duration::from_millis(rests);
+        watching.cursor = reply.cursor;
+        let pause_ms = if self.rng.u32(..4) == 0 { self.rng.u64(..1_500) } else { 0 };
+        watching.paused_until = call.replied + Duration::from_millis(pause_ms);
         Ok(())
     }
 }

@@ -68,13 +68,13 @@ struct Fleet {
 /// # Errors
 /// A phase did not end, or an acknowledged write is missing.
 pub fn run_fleet(size: u32) -> Result<FleetReport, String> {
-    let (shards, founders) = (size * SHARDS_PER_NODE, size - size / 10);
-    let nodes = Nodes::bootstrap(founders, shards / 2);
+    let (shards, initial_members) = (size * SHARDS_PER_NODE, size - size / 10);
+    let nodes = Nodes::bootstrap(initial_members, shards / 2);
     let mut fleet = Fleet { nodes, writers: Writers::new(shards, SLOW) };
     fleet.until("the bootstrap", |it| it.nodes.is_placed(shards / 2))?;
 
     let before = fleet.nodes.moves;
-    for _ in founders..size {
+    for _ in initial_members..size {
         fleet.add_node()?;
     }
     fleet.until("the rebalancing", |it| it.nodes.is_placed(shards / 2))?;
@@ -101,7 +101,7 @@ pub fn run_fleet(size: u32) -> Result<FleetReport, String> {
         bytes_per_write: (loaded.bytes - idle.bytes) as f64 / writes as f64,
         idle_messages: idle.messages as f64 / node_seconds,
         idle_bytes: idle.bytes as f64 / node_seconds,
-        moves_per_new_node: joined as f64 / f64::from((size - founders).max(1)),
+        moves_per_new_node: joined as f64 / f64::from((size - initial_members).max(1)),
         moves_per_node_in_split: split_moves as f64 / f64::from(size),
         replicas: fleet.nodes.replica_range(),
         split_took,
@@ -152,7 +152,7 @@ impl Fleet {
     }
 
     fn add_node(&mut self) -> Result<(), String> {
-        let node = nodes::founder(self.nodes.len());
+        let node = nodes::member_at(self.nodes.len());
         self.ask_meta(
             &NodeAdd {
                 incarnation: node.incarnation.0,

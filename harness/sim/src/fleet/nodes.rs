@@ -1,7 +1,7 @@
 //! The nodes of a fleet: one engine each, a disk that completes at once and keeps nothing, and a network that takes one step.
 
 use engine::effects::{Effects, Note};
-use engine::engine::{Disk, Engine, EngineConfig, Founder, Input, QueueBudget};
+use engine::engine::{Disk, Engine, EngineConfig, InitialMember, Input, QueueBudget};
 use engine::ids::{ClusterId, ConnId, GroupId, Incarnation, NodeId};
 use engine::level::{Kinds, Level};
 use engine::machine::Slice;
@@ -35,7 +35,7 @@ pub(super) struct Traffic {
     pub(super) bytes: u64,
 }
 
-/// The counts that show whether the cluster has settled.
+/// The counts that show whether the cluster has converged.
 #[derive(PartialEq, Debug)]
 pub(super) struct Progress {
     /// Shards whose split is recorded.
@@ -53,14 +53,14 @@ pub(super) struct Progress {
 struct Node {
     engine: Engine,
     effects: Effects,
-    /// Whether the engine has had an input since its last turn.
+    /// True if the engine has had an input since its last loop iteration.
     has_input: bool,
 }
 
 pub(super) struct Nodes {
     nodes: Vec<Node>,
-    founders: Vec<Founder>,
-    birth_shards: u32,
+    initial_members: Vec<InitialMember>,
+    bootstrap_shards: u32,
     pub(super) now: Time,
     /// The newest layout that any node knows.
     pub(super) layout: Layout,
@@ -81,10 +81,10 @@ pub(super) struct Nodes {
 }
 
 /// The identity of a node, counted from 0.
-pub(super) fn founder(at: usize) -> Founder {
+pub(super) fn member_at(at: usize) -> InitialMember {
     let node = NodeId(at as u32 + 1);
     let incarnation = Incarnation(u128::from(node.0).to_be_bytes());
-    Founder { node, incarnation, address: format!("node-{node}.example:7400") }
+    InitialMember { node, incarnation, address: format!("node-{node}.example:7400") }
 }
 
 fn frames(mut bytes: &[u8]) -> impl Iterator<Item = Frame<'_>> {
@@ -96,13 +96,13 @@ fn frames(mut bytes: &[u8]) -> impl Iterator<Item = Frame<'_>> {
 }
 
 impl Nodes {
-    pub(super) fn bootstrap(founders: u32, birth_shards: u32) -> Nodes {
+    pub(super) fn bootstrap(initial_members: u32, bootstrap_shards: u32) -> Nodes {
         let mut nodes = Nodes {
             nodes: Vec::new(),
-            founders: (0..founders as usize).map(founder).collect(),
-            birth_shards,
+            initial_members: (0..initial_members as usize).map(member_at).collect(),
+            bootstrap_shards,
             now: Time(1_000_000_000),
-            layout: Layout::even(birth_shards),
+            layout: Layout::even(bootstrap_shards),
             silent_zone: None,
             traffic: Traffic::default(),
             moves: 0,
@@ -112,7 +112,7 @@ impl Nodes {
             sent: Vec::new(),
             bytes: Vec::new(),
         };
-        (0..founders).for_each(|_| nodes.join());
+        (0..initial_members).for_each(|_| nodes.join());
         nodes
     }
 
@@ -127,7 +127,7 @@ impl Nodes {
             segments: &[(0, &blank), (1, &blank)],
             sparse: &[],
             pages: &[],
-            witness: [None; 2],
+            high_water_mark: [None; 2],
             snapshot: &mut |_, _, _| false,
         };
         let mut effects = Effects::default();
@@ -136,15 +136,15 @@ impl Nodes {
         node.on(now, Input::Opened { conn: CONN, request: 0, version: PROTOCOL_MAX });
         node.request(now, Header::new(LayoutFollow::KIND, 0), &LayoutFollow { reserved: 0 }.into());
         for (other, peer) in self.nodes.iter_mut().enumerate() {
-            peer.on(now, Input::PeerUp { peer: founder(at).node });
-            node.on(now, Input::PeerUp { peer: founder(other).node });
+            peer.on(now, Input::PeerUp { peer: member_at(at).node });
+            node.on(now, Input::PeerUp { peer: member_at(other).node });
         }
         self.nodes.push(node);
     }
 
     fn config(&self, at: usize) -> EngineConfig {
-        let (Founder { node, incarnation, .. }, mut nodes) = (founder(at), Vec::new());
-        if at >= self.founders.len() {
+        let (InitialMember { node, incarnation, .. }, mut nodes) = (member_at(at), Vec::new());
+        if at >= self.initial_members.len() {
             self.nodes[self.leaders[&GroupId::META]].engine.nodes().snapshot(&mut nodes);
         }
         EngineConfig {
@@ -152,9 +152,9 @@ impl Nodes {
             node,
             engine: 0,
             engines: 1,
-            shards: self.birth_shards,
+            shards: self.bootstrap_shards,
             replication: 3,
-            founders: self.founders.clone(),
+            initial_members: self.initial_members.clone(),
             nodes,
             incarnation,
             profile: Profile { zone: format!("zone-{}", at % ZONES), ..Profile::plain(1) },
@@ -188,7 +188,7 @@ impl Nodes {
         self.silent_zone == Some(at % ZONES)
     }
 
-    /// Delivers the frames of the last step, and lets each node that has something to do take its turn.
+    /// Delivers the frames of the last step, and runs each node that has work.
     pub(super) fn step(&mut self) {
         self.now = self.now + STEP;
         for (from, to, range) in take(&mut self.sent) {
@@ -264,7 +264,7 @@ impl Nodes {
         };
         Progress {
             shards: meta.layout().count(),
-            zoned: meta.keepers().filter(has_zone).count(),
+            zoned: meta.members().filter(has_zone).count(),
             informed: self.nodes.iter().filter(is_informed).count(),
             groups: self.nodes.iter().enumerate().map(leads).sum(),
             replicas: self.replicas().count(),
@@ -291,7 +291,7 @@ impl Node {
         self.on(now, Input::Frame { conn: CONN, header, body: &body });
     }
 
-    /// Takes turns until the disk has nothing more to do.
+    /// Runs loop iterations until no disk operation is pending.
     fn turn(&mut self, now: Time) {
         if self.engine.wake_at() <= now {
             self.on(now, Input::Tick);

@@ -108,7 +108,7 @@ impl Writers {
             let Writer { key, sequence, .. } = &self.writers[shard as usize];
             let (seen, last) = (machine.get(key.as_bytes(), machine.clock()), value(sequence - 1));
             hold!(
-                matches!(seen, View::Line { value, .. } if value == last),
+                matches!(seen, View::Entry { value, .. } if value == last),
                 "a replica of shard {shard} lacks write {} of {key}: {seen:?}",
                 sequence - 1
             );

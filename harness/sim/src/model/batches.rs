@@ -1,13 +1,13 @@
 //! Atomic batches in the model: every write is validated first, and then all are applied.
 
-use super::{Answer, Id, LINE_OVERHEAD_BYTES, Model, Stood};
+use super::{Answer, ENTRY_OVERHEAD_BYTES, ErrorDetail, Id, Model};
 use crate::workload::calls::Expect;
 use wire::message::{CacheBatch, CacheRequest};
 use wire::{Code, Request, batch};
 
 impl Model {
     pub(super) fn write_together(&mut self, by: (Id, u64), m: &CacheBatch<'_>) -> Answer {
-        // Only the fuzzer sends what can't be read, or nothing.
+        // Only the fuzzer sends malformed or empty batches.
         let writes: Result<Vec<Request<'_>>, Code> = batch::read(m.writes).collect();
         let Some(writes) = writes.ok().filter(|writes| !writes.is_empty()) else {
             return Answer::Refused(Code::BadMessage, None);
@@ -15,7 +15,7 @@ impl Model {
         let mut bytes = 0;
         for (place, write) in (0..).zip(&writes) {
             if let Some((code, version)) = self.would_refuse(write, &mut bytes) {
-                return Answer::Refused(code, Some(Stood::InBatch { place, version }));
+                return Answer::Refused(code, Some(ErrorDetail::InBatch { place, version }));
             }
         }
         self.is_batch = true;
@@ -25,7 +25,7 @@ impl Model {
         Answer::Done(None)
     }
 
-    /// Why a write would be refused now, and the version that its line has if that is why.
+    /// The error that a write would get now, if any. A version mismatch includes the key's current version.
     fn would_refuse(
         &self,
         write: &Request<'_>,
@@ -33,7 +33,7 @@ impl Model {
     ) -> Option<(Code, Option<super::Token>)> {
         let (key, expect, version, deletes) = match write {
             Request::Cache(CacheRequest::CachePut(m)) => {
-                *bytes += m.key.len() + m.value.len() + LINE_OVERHEAD_BYTES;
+                *bytes += m.key.len() + m.value.len() + ENTRY_OVERHEAD_BYTES;
                 (m.key, m.expect, m.version, false)
             }
             Request::Cache(CacheRequest::CacheDelete(m)) => (m.key, m.expect, m.version, true),
@@ -46,7 +46,7 @@ impl Model {
         match self.meets(key, Expect::of(expect, version)) {
             Ok(None) if deletes => Some((Code::KeyUnknown, None)),
             Ok(_) => None,
-            Err(Answer::Refused(code, Some(Stood::Version(version)))) => {
+            Err(Answer::Refused(code, Some(ErrorDetail::Version(version)))) => {
                 Some((code, Some(version)))
             }
             Err(Answer::Refused(code, _)) => Some((code, None)),

@@ -1,8 +1,9 @@
 //! The model's cache entries, kept in write order, which is also the eviction order.
 
-use super::changes::Is;
+use super::changes::Written;
 use super::{
-    Answer, DETAILS, Id, LINE_OVERHEAD_BYTES, Line, Model, Span, Stood, Token, WATCHED, number,
+    Answer, CacheEntry, DETAILS, ENTRY_OVERHEAD_BYTES, ErrorDetail, Id, Model, Span, Token,
+    WATCHED, number,
 };
 use crate::workload::calls::Expect;
 use engine::machine::read_victims;
@@ -11,32 +12,32 @@ use wire::cache::namespaces::Policy;
 use wire::message::{CacheIncrement, CacheRequest};
 use wire::{Code, Request};
 
-/// From this level on only leaders evict, and a line costs the memory that it takes.
+/// From this feature level on, only leaders evict, and a cache entry is charged for the memory that it uses.
 pub(super) const EVICTION: u32 = 14;
 
-impl Line {
-    /// What it takes of its budget, in bytes.
+impl CacheEntry {
+    /// The bytes that the entry is charged against its budget.
     pub fn cost(&self) -> usize {
         let timer = if self.block.is_some() && self.span.lasts_ms > 0 { 48 } else { 0 };
         cost(self.block, self.key.len() + self.bytes.len()) + timer
     }
 }
 
-/// The block of a new line whose key and value have this length.
+/// The block size of a new cache entry whose key and value have this total length.
 fn block_for(length: usize) -> usize {
     [64, 128, 192, 256].into_iter().find(|block| 42 + length <= *block).unwrap_or(64)
 }
 
-/// The cost of a line without a timer.
+/// The cost of a cache entry without a timer, in bytes.
 fn cost(block: Option<usize>, length: usize) -> usize {
-    let Some(block) = block else { return length + LINE_OVERHEAD_BYTES };
+    let Some(block) = block else { return length + ENTRY_OVERHEAD_BYTES };
     let step = (length.next_power_of_two() / 8).clamp(16, 64 << 10);
     48 + block + if 42 + length <= block { 0 } else { length.next_multiple_of(step) }
 }
 
 impl Model {
-    /// What a call of the cache does, and what it is answered.
-    pub(super) fn answer_of_lines(&mut self, by: (Id, u64), request: CacheRequest<'_>) -> Answer {
+    /// Executes a cache call, and returns its reply.
+    pub(super) fn answer_cache(&mut self, by: (Id, u64), request: CacheRequest<'_>) -> Answer {
         let key = Request::Cache(request).name();
         match request {
             CacheRequest::CacheWriteBack(m) => self.write_back(&m),
@@ -50,7 +51,7 @@ impl Model {
             CacheRequest::CacheIncrement(m) => self.increment(&m),
             CacheRequest::CacheCheck(m) => {
                 match self.meets(m.key, Expect::of(m.expect, m.version)) {
-                    Ok(at) => Answer::Done(at.map(|at| self.lines[at].version)),
+                    Ok(at) => Answer::Done(at.map(|at| self.entries[at].version)),
                     Err(refused) => refused,
                 }
             }
@@ -62,24 +63,25 @@ impl Model {
             CacheRequest::CacheSetPolicy(m) => {
                 self.configure(m.namespace, Policy::set_by(&m), Some(m.on_full))
             }
-            // No call, or one that the model has to learn before the clients use it.
+            // A read, or a request that must be added to the model before clients use it.
             other => unreachable!("the model does not know how to {}", Request::Cache(other)),
         }
     }
 
-    /// Whether a line is as it is expected to be.
+    /// Checks the condition of a write. Returns the entry's position, if the key exists.
     pub(super) fn meets(&self, key: &[u8], expect: Expect) -> Result<Option<usize>, Answer> {
-        let at = self.lines.iter().position(|line| line.key == key);
+        let at = self.entries.iter().position(|entry| entry.key == key);
         let other = |at: usize| {
-            let stood = (self.level >= DETAILS).then(|| Stood::Version(self.lines[at].version));
-            Err(Answer::Refused(Code::VersionMismatch, stood))
+            let detail =
+                (self.level >= DETAILS).then(|| ErrorDetail::Version(self.entries[at].version));
+            Err(Answer::Refused(Code::VersionMismatch, detail))
         };
         match (expect, at) {
             (Expect::Any, _) | (Expect::Absent, None) => Ok(at),
             (Expect::Absent, Some(at)) => other(at),
             (Expect::Version(_), None) => Err(Answer::Refused(Code::KeyUnknown, None)),
             (Expect::Version(version), Some(at)) => {
-                match self.is(self.lines[at].version, version) {
+                match self.is(self.entries[at].version, version) {
                     true => Ok(Some(at)),
                     false => other(at),
                 }
@@ -88,15 +90,16 @@ impl Model {
     }
 
     pub(super) fn put(&mut self, key: &[u8], bytes: &[u8], ttl_ms: u32, expect: Expect) -> Answer {
-        self.put_until(key, bytes, (ttl_ms, None), expect)
+        self.put_until(key, bytes, ttl_ms, None, expect)
     }
 
-    /// Writes a line that ends with a span that it had before, or else lives as `ttl_ms` says.
+    /// Writes a key. It keeps the expiry `kept` if that is given, and otherwise gets the TTL `ttl_ms`.
     pub(super) fn put_until(
         &mut self,
         key: &[u8],
         bytes: &[u8],
-        (ttl_ms, kept): (u32, Option<Span>),
+        ttl_ms: u32,
+        kept: Option<Span>,
         expect: Expect,
     ) -> Answer {
         if self.exceeds_budget_alone(key, bytes) {
@@ -108,14 +111,14 @@ impl Model {
         if self.is_full(key, bytes) {
             return Answer::Refused(Code::StateFull, None);
         }
-        let fresh = self.span(self.lives_ms(key, ttl_ms));
-        // It is newer than what ends at the same moment, and ends when it would have.
+        let fresh = self.span(self.effective_ttl_ms(key, ttl_ms));
+        // The deadline stays, but the key now expires after others with the same deadline.
         let span = kept.map_or(fresh, |kept| Span { number: fresh.number, ..kept });
         Answer::Done(Some(self.write(key, bytes, span)))
     }
 
-    pub(super) fn line_of(&self, key: &[u8]) -> Option<&Line> {
-        self.lines.iter().find(|line| line.key == key)
+    pub(super) fn entry_of(&self, key: &[u8]) -> Option<&CacheEntry> {
+        self.entries.iter().find(|entry| entry.key == key)
     }
 
     pub(super) fn exceeds_budget_alone(&self, key: &[u8], bytes: &[u8]) -> bool {
@@ -133,27 +136,27 @@ impl Model {
     pub(super) fn growth_by(&self, key: &[u8], bytes: &[u8]) -> usize {
         let length = key.len() + bytes.len();
         let after = cost(self.block_after(key, length), length);
-        match self.line_of(key) {
+        match self.entry_of(key) {
             None => after,
-            Some(line) if bytes.len() <= line.bytes.len() => 0,
-            Some(line) => after.saturating_sub(cost(line.block, key.len() + line.bytes.len())),
+            Some(entry) if bytes.len() <= entry.bytes.len() => 0,
+            Some(entry) => after.saturating_sub(cost(entry.block, key.len() + entry.bytes.len())),
         }
     }
 
-    /// The block of a key's line after a write: it keeps the one that it has.
+    /// The block size of a key after a write. An existing entry keeps its block.
     fn block_after(&self, key: &[u8], length: usize) -> Option<usize> {
-        let kept = self.line_of(key).and_then(|line| line.block);
+        let kept = self.entry_of(key).and_then(|entry| entry.block);
         kept.or((self.level >= EVICTION).then(|| block_for(length)))
     }
 
-    /// Writes a line, or replaces it. Gives its version.
+    /// Creates or replaces a cache entry, and returns its version.
     pub(super) fn write(&mut self, key: &[u8], bytes: &[u8], span: Span) -> Token {
         let (version, block) = (self.token(), self.block_after(key, key.len() + bytes.len()));
         let count = std::str::from_utf8(bytes).ok().filter(|text| text.len() <= 20);
         let count = count.and_then(|text| text.parse().ok());
         let (value, bytes, pool) = (number(bytes), bytes.to_vec(), self.pool_of(key));
-        self.lines.retain(|line| line.key != key);
-        self.lines.push(Line {
+        self.entries.retain(|entry| entry.key != key);
+        self.entries.push(CacheEntry {
             key: key.to_vec(),
             version,
             value,
@@ -169,45 +172,45 @@ impl Model {
         version
     }
 
-    /// The lines that were written longest ago go until there is room for the others.
+    /// Evicts the least recently written entries until all budgets are met. Applies only below [`EVICTION`].
     pub(super) fn make_room(&mut self) {
-        let is_over = |model: &Model, line: &Line| {
-            model.taken_of(line.pool.as_deref()) > model.budget(line.pool.as_deref())
+        let is_over = |model: &Model, entry: &CacheEntry| {
+            model.taken_of(entry.pool.as_deref()) > model.budget(entry.pool.as_deref())
         };
         while !self.is_batch
             && self.level < EVICTION
-            && let Some(at) = self.lines.iter().position(|line| is_over(self, line))
+            && let Some(at) = self.entries.iter().position(|entry| is_over(self, entry))
         {
-            self.ran_out.insert("the room for a line");
+            self.expired.insert("the room for a line");
             self.evict(at);
         }
     }
 
     fn evict(&mut self, at: usize) {
-        let line = self.lines.remove(at);
-        self.ran_out.extend(line.pool.is_some().then_some("a namespace's budget"));
-        self.evicted.insert(line.key.clone(), (self.now, line.value));
-        self.gone.remove(&line.key);
-        self.note_end(&line.key, ChangeKind::Evicted);
+        let entry = self.entries.remove(at);
+        self.expired.extend(entry.pool.is_some().then_some("a namespace's budget"));
+        self.evicted.insert(entry.key.clone(), (self.now, entry.value));
+        self.gone.remove(&entry.key);
+        self.note_end(&entry.key, ChangeKind::Evicted);
     }
 
-    /// The leader named lines that are to go, as they were after an entry.
+    /// Evicts the keys that the leader chose, except those written after the log index at which it chose them.
     pub(super) fn evict_chosen(&mut self, payload: &[u8]) {
         let (seen, victims) = payload.split_first_chunk().expect("a leader names that entry");
         let seen = u64::from_le_bytes(*seen);
         for (_, key) in read_victims(victims) {
-            let is_same = |line: &Line| line.key == key && line.version.index <= seen;
+            let is_same = |entry: &CacheEntry| entry.key == key && entry.version.index <= seen;
             if let Some(at) =
-                self.lines.iter().position(is_same).filter(|_| !self.never_evicts(key))
+                self.entries.iter().position(is_same).filter(|_| !self.never_evicts(key))
             {
-                self.ran_out.insert("the room that a leader keeps");
+                self.expired.insert("the room that a leader keeps");
                 self.evict(at);
             }
         }
     }
 
     pub(super) fn touch(&mut self, key: &[u8], ttl_ms: u32) -> Answer {
-        let Some(bytes) = self.line_of(key).map(|line| line.bytes.clone()) else {
+        let Some(bytes) = self.entry_of(key).map(|entry| entry.bytes.clone()) else {
             return Answer::Refused(Code::KeyUnknown, None);
         };
         if self.exceeds_budget_alone(key, &bytes) {
@@ -218,8 +221,8 @@ impl Model {
     }
 
     pub(super) fn increment(&mut self, m: &CacheIncrement<'_>) -> Answer {
-        let at = self.lines.iter().position(|line| line.key == m.key);
-        let before = at.map_or(Some(0), |at| self.lines[at].count);
+        let at = self.entries.iter().position(|entry| entry.key == m.key);
+        let before = at.map_or(Some(0), |at| self.entries[at].count);
         let Some(sum) = before.and_then(|before| before.checked_add(m.by.cast_signed())) else {
             return Answer::Refused(Code::NotANumber, None);
         };
@@ -230,14 +233,14 @@ impl Model {
     }
 
     fn append(&mut self, key: &[u8], more: &[u8]) -> Answer {
-        let before = self.lines.iter().find(|line| line.key == key);
-        self.rewrite(key, &[before.map_or(&[][..], |line| &line.bytes), more].concat(), 0)
+        let before = self.entries.iter().find(|entry| entry.key == key);
+        self.rewrite(key, &[before.map_or(&[][..], |entry| &entry.bytes), more].concat(), 0)
     }
 
-    /// Writes a line, which keeps its time to live if it is there.
+    /// Writes a key, and keeps its TTL if it exists.
     fn rewrite(&mut self, key: &[u8], bytes: &[u8], ttl_ms: u32) -> Answer {
-        let kept = self.line_of(key).map(|line| line.span);
-        self.put_until(key, bytes, (ttl_ms, kept), Expect::Any)
+        let kept = self.entry_of(key).map(|entry| entry.span);
+        self.put_until(key, bytes, ttl_ms, kept, Expect::Any)
     }
 
     pub(super) fn delete(&mut self, key: &[u8], expect: Expect) -> Answer {
@@ -245,25 +248,26 @@ impl Model {
             Err(refused) => refused,
             Ok(None) => Answer::Refused(Code::KeyUnknown, None),
             Ok(Some(at)) => {
-                let line = self.lines.remove(at);
+                let entry = self.entries.remove(at);
                 self.note_end(key, ChangeKind::Deleted);
-                Answer::Done(Some(line.version))
+                Answer::Done(Some(entry.version))
             }
         }
     }
 
-    /// A line was written.
+    /// Records a write in the key's history and in the log of changes.
     fn note_written(&mut self, key: &[u8]) {
-        let line = self.lines.iter().find(|line| line.key == key).expect("it was just written");
-        let (version, value, lasts_ms) = (line.version, line.value, line.span.lasts_ms);
-        let is = Is { value, count: line.count, lasts_ms };
-        self.past.entry(key.to_vec()).or_default().push((self.now, Some((version, value))));
+        let entry =
+            self.entries.iter().find(|entry| entry.key == key).expect("it was just written");
+        let (version, value, lasts_ms) = (entry.version, entry.value, entry.span.lasts_ms);
+        let is = Written { value, count: entry.count, lasts_ms };
+        self.history.entry(key.to_vec()).or_default().push((self.now, Some((version, value))));
         self.note_change(key, ChangeKind::Written, Some(version), Some(is));
     }
 
-    /// A line ended.
+    /// Records a removal in the key's history and in the log of changes.
     pub(super) fn note_end(&mut self, key: &[u8], became: ChangeKind) {
-        self.past.entry(key.to_vec()).or_default().push((self.now, None));
+        self.history.entry(key.to_vec()).or_default().push((self.now, None));
         let number = (self.level >= WATCHED).then(|| self.token());
         self.note_change(key, became, number, None);
     }

@@ -6,14 +6,15 @@
 
 use super::compare::Answered;
 use super::{Model, Token};
-use crate::workload::calls::{Did, Saw};
+use crate::workload::calls::{Action, Seen};
 use engine::entry::Entry;
 use engine::time::Time;
 use std::collections::BTreeMap;
 use wire::cache::{read_rows, read_values};
 use wire::message::{CacheLines, CacheRows};
 
-/// So many entries before a read are used for the bound. The one that was committed fastest gives the best.
+/// The number of log entries before a read that are used for the bound. The one that was committed fastest gives the
+/// tightest.
 const ENTRIES_USED: usize = 32;
 /// Allows for the rounding of simulated clocks, in nanoseconds.
 const ROUNDING_NANOS: u64 = 1_000;
@@ -38,18 +39,18 @@ impl Model {
             deadlines.entries.clear();
         }
         deadlines.entries.push((self.now, entry.header.time.0));
-        let written = self.lines.iter().filter(|line| line.version.index == self.index.0);
-        let expiring = written.filter(|line| line.span.lasts_ms > 0);
-        deadlines.of_versions.extend(expiring.map(|line| (line.version, line.span.deadline)));
+        let written = self.entries.iter().filter(|cached| cached.version.index == self.index.0);
+        let expiring = written.filter(|cached| cached.span.lasts_ms > 0);
+        deadlines.of_versions.extend(expiring.map(|cached| (cached.version, cached.span.deadline)));
     }
 
     /// Checks that a linearizable read returned no key whose deadline had passed when the read began.
     ///
     /// # Errors
     /// The version that had expired.
-    pub fn none_is_expired(&self, call: &Answered<'_>) -> Result<(), String> {
+    pub fn check_not_expired(&self, call: &Answered<'_>) -> Result<(), String> {
         let versions = versions_in(call).map_err(|e| e.to_string())?;
-        let deadline = |version| self.deadlines.of_versions.get(self.told.get(version)?);
+        let deadline = |version| self.deadlines.of_versions.get(self.by_number.get(version)?);
         for (version, deadline) in versions.iter().filter_map(|it| Some((it, deadline(it)?))) {
             if let Some(late) = self.clock_at_least(call.invoked).checked_sub(*deadline) {
                 return Err(format!("version {version} is read {late} ns after its deadline"));
@@ -71,13 +72,13 @@ impl Model {
 
 /// The versions of keys in the answer to a linearizable read.
 fn versions_in(call: &Answered<'_>) -> Result<Vec<u64>, wire::WireError> {
-    Ok(match (call.did, call.saw) {
-        (_, Saw::Line { version, .. }) => vec![version],
-        (Did::Read { at_least: 0, .. } | Did::Fetch { .. }, Saw::Lines { .. }) => {
+    Ok(match (call.action, call.seen) {
+        (_, Seen::Value { version, .. }) => vec![version],
+        (Action::Read { at_least: 0, .. } | Action::Fetch { .. }, Seen::Values { .. }) => {
             let rows = read_values(CacheLines::decode(call.body)?.rows)?;
             rows.iter().map(|(version, _)| *version).collect()
         }
-        (Did::List { lines: true, .. }, Saw::Page { .. }) => {
+        (Action::List { of_keys: true, .. }, Seen::Page { .. }) => {
             read_rows(CacheRows::decode(call.body)?.rows)?.iter().map(|row| row.version).collect()
         }
         _ => Vec::new(),
@@ -94,17 +95,21 @@ mod tests {
     fn a_key_that_is_read_between_its_deadline_and_its_expiry_entry_is_caught() {
         let mut log = Log::new();
         // Committed at 1 ms.
-        log.call_of(SESSION, 1, &Did::Put { key: 0, value: 7, ttl_ms: 100, expect: Expect::Any });
-        log.model.learn(log.model.lines[0].version, 5).unwrap();
+        log.call_of(
+            SESSION,
+            1,
+            &Action::Put { key: 0, value: 7, ttl_ms: 100, expect: Expect::Any },
+        );
+        log.model.learn(log.model.entries[0].version, 5).unwrap();
         let read_at = |millis: u64| {
-            log.model.none_is_expired(&Answered {
-                did: &Did::Get { key: 0 },
+            log.model.check_not_expired(&Answered {
+                action: &Action::Get { key: 0 },
                 session: SESSION,
                 sequence: 0,
                 invoked: Time(millis * 1_000_000),
                 replied: Time(200_000_000),
-                saw: Saw::Line { version: 5, value: 7 },
-                stood: None,
+                seen: Seen::Value { version: 5, value: 7 },
+                detail: None,
                 body: &[],
             })
         };

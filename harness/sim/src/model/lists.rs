@@ -5,7 +5,7 @@
 
 use super::compare::{Answered, during};
 use super::{Answer, Id, Model, Span, number};
-use crate::workload::calls::{Did, Saw};
+use crate::workload::calls::{Action, Seen};
 use engine::entry::{Entry, kind};
 use engine::time::Time;
 use std::cmp::Ordering;
@@ -30,13 +30,13 @@ pub(super) struct Lists {
     /// The time of its latest cut.
     cut_at: Option<Time>,
     results: BTreeMap<(Id, u64), Vec<Outcome>>,
-    /// The shard's mark after the entry that last wrote each key.
+    /// The shard's watermark after the log entry that last wrote each key.
     written: BTreeMap<Vec<u8>, u64>,
-    /// Its mark after the entry that had its first [`Op::AbsentSince`].
+    /// The shard's watermark after the first log entry with an [`Op::AbsentSince`].
     tracked_from: Option<u64>,
 }
 
-/// The mark of the entry that is being applied, which is not known before its end.
+/// A placeholder for the watermark of the current log entry, which is known only after it is applied.
 const THIS_ENTRY: u64 = u64::MAX;
 
 impl Lists {
@@ -44,7 +44,8 @@ impl Lists {
         self.written.insert(key.to_vec(), THIS_ENTRY);
     }
 
-    /// It ignores the buckets of the product, so it relies on no two simulated keys sharing one.
+    /// True if a key was not written after `mark`. The engine tracks this by hash bucket, so no two simulated keys may
+    /// share a bucket.
     fn is_unwritten_since(&self, key: &[u8], mark: u64) -> bool {
         self.written.get(key).into_iter().chain(&self.tracked_from).all(|at| *at <= mark)
     }
@@ -54,12 +55,12 @@ impl Lists {
 struct Draft<'a> {
     key: &'a [u8],
     value: Option<Vec<u8>>,
-    life: Life,
+    expiry: Expiry,
     is_written: bool,
 }
 
 #[derive(Clone, Copy)]
-enum Life {
+enum Expiry {
     Endless,
     Stored(Span),
     Ms(u64),
@@ -72,13 +73,13 @@ impl Model {
         if entry.header.kind == kind::SPLIT {
             self.lists.cut_at = Some(self.now);
         }
-        let Some(shadow) = self.judge.as_ref().map(|judge| &judge.shadow) else { return Ok(()) };
+        let Some(shadow) = self.topics.as_ref().map(|topics| &topics.shadow) else { return Ok(()) };
         let marks = self.lists.written.values_mut().chain(&mut self.lists.tracked_from);
         marks.filter(|it| **it == THIS_ENTRY).for_each(|it| *it = shadow.mark());
-        let written = self.lines.iter().filter(|line| line.version.index == self.index.0);
-        let told =
-            written.map(|it| (it.version, shadow.show_line(&it.key, shadow.clock()).version));
-        Vec::from_iter(told).into_iter().try_for_each(|(made, version)| {
+        let written = self.entries.iter().filter(|cached| cached.version.index == self.index.0);
+        let reported =
+            written.map(|it| (it.version, shadow.show_entry(&it.key, shadow.clock()).version));
+        Vec::from_iter(reported).into_iter().try_for_each(|(made, version)| {
             hold!(version > 0, "a key is missing that this entry has written");
             self.learn(made, version)
         })
@@ -108,11 +109,11 @@ impl Model {
     }
 
     fn apply_group(&mut self, group: &[Keyed<'_>]) -> Result<Vec<Outcome>, Failure> {
-        let fails = |it: &Keyed<'_>| match (it.op, self.line_of(it.key)) {
-            (Op::Check(version), Some(line)) => !self.is(line.version, version),
+        let fails = |it: &Keyed<'_>| match (it.op, self.entry_of(it.key)) {
+            (Op::Check(version), Some(cached)) => !self.is(cached.version, version),
             (Op::Check(version), None) => version != 0,
-            (Op::AbsentSince(mark), line) => {
-                line.is_some() || !self.lists.is_unwritten_since(it.key, mark)
+            (Op::AbsentSince(mark), cached) => {
+                cached.is_some() || !self.lists.is_unwritten_since(it.key, mark)
             }
             _ => false,
         };
@@ -122,13 +123,13 @@ impl Model {
         let (mut drafts, mut results) = (Vec::<Draft<'_>>::new(), Vec::new());
         for &Keyed { key, op, .. } in group {
             if drafts.iter().all(|it| it.key != key) {
-                let line = self.line_of(key);
-                let span = line.map(|line| line.span).filter(|span| span.lasts_ms > 0);
-                let (value, life) = (line.map(|it| it.bytes.clone()), span.map(Life::Stored));
+                let cached = self.entry_of(key);
+                let span = cached.map(|cached| cached.span).filter(|span| span.lasts_ms > 0);
+                let (value, expiry) = (cached.map(|it| it.bytes.clone()), span.map(Expiry::Stored));
                 drafts.push(Draft {
                     key,
                     value,
-                    life: life.unwrap_or(Life::Endless),
+                    expiry: expiry.unwrap_or(Expiry::Endless),
                     is_written: false,
                 });
             }
@@ -137,15 +138,17 @@ impl Model {
         }
         drafts.retain(|it| it.is_written);
         self.find_room(&drafts)?;
-        for Draft { key, value, life, .. } in drafts {
+        for Draft { key, value, expiry, .. } in drafts {
             let Some(value) = value else {
                 self.delete(key, crate::workload::calls::Expect::Any);
                 continue;
             };
-            let span = match life {
-                Life::Endless => self.span(0),
-                Life::Ms(ms) => self.span(u32::try_from(ms).expect("no client leaves a long TTL")),
-                Life::Stored(span) => Span { number: self.span(0).number, ..span },
+            let span = match expiry {
+                Expiry::Endless => self.span(0),
+                Expiry::Ms(ms) => {
+                    self.span(u32::try_from(ms).expect("no client leaves a long TTL"))
+                }
+                Expiry::Stored(span) => Span { number: self.span(0).number, ..span },
             };
             self.write(key, &value, span);
         }
@@ -177,7 +180,7 @@ impl Model {
         let part = DATABASE_PARTS[earlier.count().min(DATABASE_PARTS.len() - 1)];
         let spare = self.assignable().saturating_sub(self.assigned());
         let policy =
-            Policy { bytes_max: spare.min(self.lines_bytes_max / part) as u64, ..self.policy(key) };
+            Policy { bytes_max: spare.min(self.cache_bytes_max / part) as u64, ..self.policy(key) };
         match self.configure(name::namespace(key), policy, Some(OnFull::Refuse)) {
             Answer::Done(_) => Ok(()),
             _ => Err(Failure::Full),
@@ -185,37 +188,45 @@ impl Model {
     }
 
     /// Checks the results of a list.
-    pub(super) fn explain_results(&self, call: &Answered<'_>) -> Result<(), String> {
+    pub(super) fn check_results(&self, call: &Answered<'_>) -> Result<(), String> {
         let rows = QueueRows::decode(call.body).map_err(|why| why.to_string())?.rows;
-        let told: Option<Vec<_>> =
+        let reported: Option<Vec<_>> =
             Receipt::each(rows).map(|it| ops::from_receipt(it.ok()?)).collect();
         let logged = self.lists.results.get(&(call.session, call.sequence));
         hold!(
-            told.is_some() && told.as_ref() == logged,
-            "the results are {told:?}, and the log says {logged:?}"
+            reported.is_some() && reported.as_ref() == logged,
+            "the results are {reported:?}, and the log says {logged:?}"
         );
         Ok(())
     }
 
     /// Checks that all entries of a read were current at one moment between the request and the reply.
-    pub(super) fn explain_fetched(&mut self, call: &Answered<'_>) -> Result<(), String> {
-        let Did::Fetch { keys, .. } = call.did else { unreachable!("it is a read with TTLs") };
-        let is_apart = keys.iter().any(|key| !self.range.contains(key));
-        if let Saw::Refused(code) = call.saw {
-            hold!(code == Code::BatchApart && is_apart, "a read of one shard's keys is refused");
+    pub(super) fn check_fetched(&mut self, call: &Answered<'_>) -> Result<(), String> {
+        let Action::Fetch { keys, .. } = call.action else {
+            unreachable!("it is a read with TTLs")
+        };
+        let is_cross_shard = keys.iter().any(|key| !self.range.contains(key));
+        if let Seen::Refused(code) = call.seen {
+            hold!(
+                code == Code::BatchApart && is_cross_shard,
+                "a read of one shard's keys is refused"
+            );
             return Ok(());
         }
-        hold!(!is_apart || self.lists.cut_at >= Some(call.invoked), "another shard's key is read");
+        hold!(
+            !is_cross_shard || self.lists.cut_at >= Some(call.invoked),
+            "another shard's key is read"
+        );
         let mut rows =
             Reader::new(CacheLines::decode(call.body).map_err(|why| why.to_string())?.rows);
         let entries: Result<Vec<_>, _> = keys.iter().map(|_| Fetched::read(&mut rows)).collect();
         let entries = entries.map_err(|why| why.to_string())?;
         hold!(rows.is_empty(), "a read has more entries than keys");
-        let pasts =
-            Vec::from_iter(keys.iter().map(|key| self.past.get(key).map_or(&[][..], |it| it)));
+        let histories =
+            Vec::from_iter(keys.iter().map(|key| self.history.get(key).map_or(&[][..], |it| it)));
         let was_so = |at: Time| {
-            pasts.iter().zip(&entries).all(|(past, entry)| {
-                during(past, None, (at, at)).into_iter().any(|was| match was {
+            histories.iter().zip(&entries).all(|(history, entry)| {
+                during(history, None, (at, at)).into_iter().any(|was| match was {
                     Some((made, value)) => {
                         self.is(made, entry.version) && value == number(entry.value)
                     }
@@ -223,12 +234,12 @@ impl Model {
                 })
             })
         };
-        let changes = pasts.iter().flat_map(|past| past.iter().map(|(at, _)| *at));
+        let changes = histories.iter().flat_map(|history| history.iter().map(|(at, _)| *at));
         let mut moments = changes.filter(|at| *at > call.invoked).chain([call.invoked]);
-        hold!(moments.any(was_so), "at no moment were the entries {entries:?}: {pasts:?}");
+        hold!(moments.any(was_so), "at no moment were the entries {entries:?}: {histories:?}");
         for (key, entry) in keys.iter().zip(entries) {
             if let Some(written) =
-                self.told.get(&entry.version).and_then(|made| self.written_as(*made))
+                self.by_number.get(&entry.version).and_then(|made| self.written_as(*made))
             {
                 let left = match written.lasts_ms {
                     0 => NO_EXPIRY..=NO_EXPIRY,
@@ -249,20 +260,20 @@ impl Model {
 impl Draft<'_> {
     /// Applies an operation when the shard's clock shows `clock`.
     fn apply(&mut self, op: Op<&[u8]>, clock: u64) -> Outcome {
-        let left_ms = match self.life {
-            Life::Endless => None,
-            Life::Stored(span) => Some((span.deadline - clock).div_ceil(1_000_000)),
-            Life::Ms(ms) => Some(ms),
+        let left_ms = match self.expiry {
+            Expiry::Endless => None,
+            Expiry::Stored(span) => Some((span.deadline - clock).div_ceil(1_000_000)),
+            Expiry::Ms(ms) => Some(ms),
         };
-        let (before, kept) = (self.value.clone(), self.life);
-        let (value, life, result) = match (op, before) {
+        let (before, kept) = (self.value.clone(), self.expiry);
+        let (value, expiry, result) = match (op, before) {
             (Op::Check(_) | Op::AbsentSince(_), _) | (Op::Put(_, _, When::Absent), Some(_)) => {
                 return Ok(0);
             }
             (Op::Put(_, _, When::Present), None) => return Ok(0),
-            (Op::Put(value, Ttl::None, _), _) => (value.to_vec(), Life::Endless, 1),
+            (Op::Put(value, Ttl::None, _), _) => (value.to_vec(), Expiry::Endless, 1),
             (Op::Put(value, Ttl::Keep, _), _) => (value.to_vec(), kept, 1),
-            (Op::Put(value, Ttl::Ms(ms), _), _) => (value.to_vec(), Life::Ms(ms), 1),
+            (Op::Put(value, Ttl::Ms(ms), _), _) => (value.to_vec(), Expiry::Ms(ms), 1),
             (Op::Add(by), before) => {
                 let count = before.map_or(Some(0), |it| integer(&it)).ok_or(Failure::NotInteger)?;
                 let sum = count.checked_add(by).ok_or(Failure::Overflow)?;
@@ -276,17 +287,17 @@ impl Draft<'_> {
             (_, None) => return Ok(0),
             (Op::Ttl, _) => return Ok(left_ms.unwrap_or(NO_EXPIRY)),
             (Op::Length, Some(value)) => return Ok(value.len() as u64),
-            (Op::Delete, Some(value)) => (value, Life::Ms(0), 1),
-            (Op::Persist, Some(value)) if left_ms.is_some() => (value, Life::Endless, 1),
+            (Op::Delete, Some(value)) => (value, Expiry::Ms(0), 1),
+            (Op::Persist, Some(value)) if left_ms.is_some() => (value, Expiry::Endless, 1),
             (Op::Expire(ms, when), Some(value)) if when.0 & case_of(ms, left_ms) != 0 => {
-                (value, Life::Ms(ms), 1)
+                (value, Expiry::Ms(ms), 1)
             }
             (Op::Persist | Op::Expire(..), _) => return Ok(0),
         };
         self.is_written = true;
-        (self.value, self.life) = match life {
-            Life::Ms(0) => (None, Life::Endless),
-            life => (Some(value), life),
+        (self.value, self.expiry) = match expiry {
+            Expiry::Ms(0) => (None, Expiry::Endless),
+            expiry => (Some(value), expiry),
         };
         Ok(result)
     }
@@ -302,7 +313,7 @@ fn case_of(ttl_ms: u64, left_ms: Option<u64>) -> u8 {
     }
 }
 
-/// The number whose only decimal form this is.
+/// Parses an integer in canonical decimal form, without a plus sign or leading zeros.
 fn integer(text: &[u8]) -> Option<i64> {
     let number: i64 = str::from_utf8(text).ok()?.parse().ok()?;
     (number.to_string().as_bytes() == text).then_some(number)

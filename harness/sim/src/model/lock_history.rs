@@ -5,53 +5,53 @@
 
 use super::compare::Answered;
 use super::{Answer, Ask, Claim, Grant, Model, Owner, Token, Wait};
-use crate::workload::calls::{Did, lock_name};
+use crate::workload::calls::{Action, lock_name};
 use engine::ids::Index;
 use engine::time::{Duration, Time};
 use wire::locks::history::{EndReason, GrantOrWait, Rows};
 use wire::message::{LockMode, LockPast};
 use wire::{Code, detail};
 
-/// How far the times of a node that shows them may be off.
+/// The allowed error of the times in a history reply.
 const SLACK: Duration = Duration::from_millis(1_500);
 
 /// A grant or a wait that is over.
 #[derive(Clone, Debug)]
-pub struct Over {
+pub struct Ended {
     lock: Vec<u8>,
     owner: Owner,
-    /// What made a grant's fence.
+    /// The fencing token of a grant; `None` for a wait.
     fence: Option<Token>,
     mode: LockMode,
     end: EndReason,
-    /// The entry that ended it.
+    /// The index of the log entry that ended the grant or the wait.
     index: Index,
-    /// When that was seen to be committed, and a moment at which it was not yet proposed.
+    /// The time at which that entry was seen to be committed. At `earliest` it was not proposed yet.
     at: Time,
     earliest: Time,
 }
 
-impl Over {
-    /// Whether a client was shown that.
+impl Ended {
+    /// True if a row of a history reply matches this record.
     fn is(&self, stay: &GrantOrWait<'_>, model: &Model) -> bool {
-        let fence = self.fence.is_none_or(|made| model.doubt(made, stay.number).is_none());
-        let told = (stay.owner, stay.transaction, stay.mode, stay.end);
+        let fence = self.fence.is_none_or(|made| model.conflict(made, stay.number).is_none());
+        let reported = (stay.owner, stay.transaction, stay.mode, stay.end);
         let Owner { session, transaction, .. } = self.owner;
-        fence && told == (detail::owner(session), transaction, self.mode, self.end)
+        fence && reported == (detail::owner(session), transaction, self.mode, self.end)
     }
 }
 
 impl Model {
-    /// A grant is over.
+    /// Records the end of a grant.
     pub(super) fn note_held(&mut self, grant: &Grant, end: EndReason) {
         let &Grant { owner, exclusive, weight, fence, .. } = grant;
         let mode = Claim { exclusive, weight, ..Claim::default() }.mode();
         let (lock, fence) = (grant.lock.clone(), Some(fence));
         let (index, at, earliest) = (self.index, self.now, self.earliest);
-        self.over.push(Over { lock, owner, fence, mode, end, index, at, earliest });
+        self.lock_history.push(Ended { lock, owner, fence, mode, end, index, at, earliest });
     }
 
-    /// A wait is over, perhaps one for a lock.
+    /// Records the end of a wait, if it was for a lock.
     pub(super) fn note_waited(&mut self, wait: &Wait, answer: Answer) {
         let (lock, owner, mode) = match &wait.ask {
             Ask::Lock { name, owner, claim } => (name, *owner, claim.mode()),
@@ -67,19 +67,21 @@ impl Model {
             _ => EndReason::Granted,
         };
         let (lock, index, at, earliest) = (lock.clone(), self.index, self.now, self.earliest);
-        self.over.push(Over { lock, owner, fence: None, mode, end, index, at, earliest });
+        self.lock_history.push(Ended { lock, owner, fence: None, mode, end, index, at, earliest });
     }
 
-    /// Whether what a client is told of the past was so.
+    /// Checks the reply to a request for lock history.
     ///
     /// # Errors
-    /// What was not, or is missing.
-    pub fn explain_past(&self, call: &Answered<'_>) -> Result<(), String> {
-        let Did::Journal { lock, .. } = call.did else { return Err("it asked for no past".into()) };
-        let past = LockPast::decode(call.body).map_err(|e| e.to_string())?;
-        match Rows::read(past.told, past.rows).map_err(|e| e.to_string())? {
+    /// A row is wrong or missing.
+    pub fn check_lock_history(&self, call: &Answered<'_>) -> Result<(), String> {
+        let Action::History { lock, .. } = call.action else {
+            return Err("it asked for no past".into());
+        };
+        let history = LockPast::decode(call.body).map_err(|e| e.to_string())?;
+        match Rows::read(history.told, history.rows).map_err(|e| e.to_string())? {
             Rows::Stays(stays) => {
-                self.explain_stays(call, &lock_name(*lock), &stays, past.reaches_ms)
+                self.check_history_rows(call, &lock_name(*lock), &stays, history.reaches_ms)
             }
             Rows::Forced(forced) => {
                 let was = |fence| self.taken.iter().any(|taken| taken.is_forced(self, fence));
@@ -93,24 +95,24 @@ impl Model {
         }
     }
 
-    fn explain_stays(
+    fn check_history_rows(
         &self,
         call: &Answered<'_>,
         lock: &[u8],
         stays: &[GrantOrWait<'_>],
         reaches_ms: u64,
     ) -> Result<(), String> {
-        let all: Vec<&Over> = self.over.iter().filter(|over| over.lock == lock).collect();
-        // Up to where it is shown: all that was over before the call is.
+        let all: Vec<&Ended> = self.lock_history.iter().filter(|over| over.lock == lock).collect();
+        // The reply ends between `first` and `last`: it must reach every record from before the call.
         let first = all.iter().take_while(|over| over.at < call.invoked).count();
         let last = all.iter().take_while(|over| over.at <= call.replied).count();
         let same = |upto: usize| {
             let Some(from) = upto.checked_sub(stays.len()) else { return false };
             let mut shown = all[from..upto].to_vec();
             stays.iter().all(|stay| {
-                // What one entry ended may stand in any order.
+                // Records of the same log entry may be in any order.
                 let last = shown.last().map(|over| over.index);
-                let same = |over: &&Over| Some(over.index) == last && over.is(stay, self);
+                let same = |over: &&Ended| Some(over.index) == last && over.is(stay, self);
                 shown.iter().rposition(same).map(|at| shown.remove(at)).is_some()
             })
         };

@@ -1,7 +1,8 @@
 //! The model's locks: their holders, their waiters, and the wait-for relation between transactions.
 
 use super::{
-    Answer, Ask, Claim, DETAILS, Grant, Id, MENDED, Model, Owner, Span, Stood, Token, Wait, number,
+    Answer, Ask, Claim, DETAILS, DOWNGRADE_ENDS_HOLD, ErrorDetail, Grant, Id, Model, Owner, Span,
+    Token, Wait, number,
 };
 use engine::machine::Deadlock;
 use engine::time::Time;
@@ -15,42 +16,42 @@ use wire::{Code, Detail, Kind, Request, detail};
 /// From this level on, breaking a lock ends its minimum hold time.
 const MINIMUM_HOLDS: u32 = 14;
 
-/// A grant that was taken away.
+/// A grant that was force-released, or resumed by another owner.
 #[derive(Clone, Debug)]
 pub struct Taken {
     pub lock: Vec<u8>,
     session: Id,
     fence: Token,
     fences_before: Vec<Token>,
-    /// None: its owner went on with it.
+    /// The reason for a force-release; `None` if the grant was resumed.
     reason: Option<u64>,
-    /// When that was seen to be committed.
+    /// The time at which the entry was seen to be committed.
     pub at: Time,
 }
 
 impl Taken {
-    /// Whether it was of this session, and for this reason, as far as that is known.
-    pub(super) fn is_told(&self, session: Id, reason: u64) -> bool {
+    /// True if the grant belonged to this session and, if it was force-released, had this reason.
+    pub(super) fn matches(&self, session: Id, reason: u64) -> bool {
         self.session == session && self.reason.is_none_or(|known| known == reason)
     }
 
-    /// Under which fence it was held.
+    /// The grant's fencing token.
     pub(super) fn fence(&self) -> Token {
         self.fence
     }
 
-    /// Whether it was taken by force, so far as that is known of a fence.
+    /// True if the grant was force-released, and may have had this fencing token.
     pub(super) fn is_forced(&self, model: &Model, fence: u64) -> bool {
-        self.reason.is_some() && model.doubt(self.fence, fence).is_none()
+        self.reason.is_some() && model.conflict(self.fence, fence).is_none()
     }
 }
 
-/// A lock that is kept from others after its grant.
+/// A lock whose grant has ended, but whose minimum hold time has not.
 #[derive(Clone, Debug)]
 pub struct Closed {
     pub lock: Vec<u8>,
     pub span: Span,
-    /// Of that grant.
+    /// The fencing token of the grant that ended.
     fence: Token,
 }
 
@@ -143,7 +144,7 @@ impl Model {
         Answer::Done(Some(fence))
     }
 
-    /// A grant is over. Perhaps it keeps others out all the same.
+    /// Ends a grant. The lock stays unavailable for the rest of its minimum hold time.
     pub(super) fn end_grant(&mut self, at: usize, end: EndReason) -> Grant {
         let grant = self.take_grant(at, end);
         let (exclusive, span) = (grant.exclusive, Span { number: grant.span.number, ..grant.hold });
@@ -153,7 +154,7 @@ impl Model {
         grant
     }
 
-    /// A grant is over, or goes on as another one.
+    /// Removes a grant that ends or is replaced, and records it in the history.
     fn take_grant(&mut self, at: usize, end: EndReason) -> Grant {
         let grant = self.grants.remove(at);
         self.note_held(&grant, end);
@@ -165,10 +166,10 @@ impl Model {
         self.grants.iter().position(is)
     }
 
-    /// Somebody asks for what it holds.
+    /// Executes a reentrant acquire. Returns `None` if the owner does not hold the lock.
     fn acquire_again(&mut self, owner: Owner, name: &[u8], claim: Claim) -> Option<Answer> {
         let Claim { exclusive, weight, lease_ms, hold_min_ms, .. } = claim;
-        let (anew, hold) = (self.span(lease_ms), self.span(hold_min_ms));
+        let (lease, hold) = (self.span(lease_ms), self.span(hold_min_ms));
         let at = self.grant_of(name, owner)?;
         if (self.grants[at].weight > 0) != (weight > 0) {
             return Some(Answer::Refused(Code::HeldCounted, None));
@@ -186,8 +187,8 @@ impl Model {
         }
         let grant = &mut self.grants[at];
         grant.count += 1;
-        if anew.deadline > grant.span.deadline {
-            grant.span = Span { number: grant.span.number, ..anew };
+        if lease.deadline > grant.span.deadline {
+            grant.span = Span { number: grant.span.number, ..lease };
         }
         if hold_min_ms > 0 && (grant.hold.lasts_ms == 0 || hold.deadline > grant.hold.deadline) {
             grant.hold = Span { number: grant.span.number, ..hold };
@@ -201,15 +202,15 @@ impl Model {
         let taken = holders.clone().map(|grant| grant.weight).sum();
         if taken > 0 {
             let permits = self.permits_of(name);
-            return Answer::Refused(code, Some(Stood::Permits { taken, permits }));
+            return Answer::Refused(code, Some(ErrorDetail::Permits { taken, permits }));
         }
         let oldest = holders.min_by_key(|grant| grant.fence);
         let holder =
-            oldest.map(|&Grant { fence, exclusive, .. }| Stood::Holder { fence, exclusive });
+            oldest.map(|&Grant { fence, exclusive, .. }| ErrorDetail::Holder { fence, exclusive });
         Answer::Refused(code, holder.filter(|_| self.level >= DETAILS))
     }
 
-    /// What a session holds under a fence, whichever transaction's it is.
+    /// Finds a session's grant by its fencing token, in any of the session's transactions.
     fn grant_under(&self, session: Id, name: &[u8], fence: u64) -> Result<usize, Code> {
         let own = |grant: &&Grant| grant.lock == name && grant.owner.session == session;
         if !self.grants.iter().any(|grant| own(&grant)) {
@@ -233,7 +234,7 @@ impl Model {
         if let Some(value) = value {
             let Grant { exclusive, weight, fence, .. } = self.grants[at];
             match (exclusive, weight) {
-                (true, _) => self.leave(name, fence, value),
+                (true, _) => self.store_value(name, fence, value),
                 (false, 0) => return Answer::Refused(Code::HeldShared, None),
                 (false, _) => return Answer::Refused(Code::HeldCounted, None),
             }
@@ -246,8 +247,8 @@ impl Model {
         Answer::Done(None)
     }
 
-    /// Takes a lock away from its oldest holder, or from the one with this fence.
-    pub(super) fn take(&mut self, m: &LockTake<'_>) -> Answer {
+    /// Force-releases the grant with the given fencing token, or else the oldest grant.
+    pub(super) fn force_release(&mut self, m: &LockTake<'_>) -> Answer {
         let held = self.grants.iter().enumerate().filter(|(_, grant)| grant.lock == m.name);
         let asked = held.filter(|(_, grant)| m.fence == 0 || self.is(grant.fence, m.fence));
         let Some((at, _)) = asked.min_by_key(|(_, grant)| grant.fence) else {
@@ -263,7 +264,7 @@ impl Model {
         Answer::Done(Some(fence))
     }
 
-    /// Breaks a lock that nobody holds: it opens if it is closed. It is taken from no session.
+    /// Force-releases a lock that has no holder, which ends its minimum hold time. No session loses a grant.
     fn reopen(&mut self, m: &LockTake<'_>) -> Answer {
         let asked = |it: &Closed| it.lock == m.name && (m.fence == 0 || self.is(it.fence, m.fence));
         let Some(at) = self.closed.iter().position(asked).filter(|_| self.level >= MINIMUM_HOLDS)
@@ -284,7 +285,7 @@ impl Model {
         Answer::Done(Some(fence))
     }
 
-    /// A lock is released to one of those who wait for it.
+    /// Hands a lock over to a chosen waiter.
     pub(super) fn hand_over(&mut self, session: Id, m: &LockHandOver<'_>) -> Answer {
         let at = match self.grant_under(session, m.name, m.fence) {
             Ok(at) => at,
@@ -297,23 +298,23 @@ impl Model {
             (false, 0) => return Answer::Refused(Code::HeldShared, None),
             (false, _) => return Answer::Refused(Code::HeldCounted, None),
         }
-        let is_heir = |wait: &Wait| {
+        let is_recipient = |wait: &Wait| {
             let named = detail::owner(wait.session) == m.to && wait.ask.is_for_lock(m.name);
             named && self.is_over(wait).is_none() && wait.ask.weight() <= self.permits_of(m.name)
         };
-        let Some(heir) = self.waits.iter().position(is_heir) else {
+        let Some(recipient) = self.waits.iter().position(is_recipient) else {
             return Answer::Refused(Code::NotWaiting, None);
         };
-        let Ask::Lock { owner, claim, .. } = self.waits[heir].ask else {
+        let Ask::Lock { owner, claim, .. } = self.waits[recipient].ask else {
             unreachable!("nobody shares it")
         };
         self.take_grant(at, EndReason::HandedOver);
-        self.serve(heir, m.name, owner, claim);
+        self.serve(recipient, m.name, owner, claim);
         self.advance_lock(m.name);
         Answer::Done(None)
     }
 
-    /// Somebody who waits is granted a lock.
+    /// Grants a lock to the waiter at position `at`.
     fn serve(&mut self, at: usize, name: &[u8], owner: Owner, claim: Claim) {
         let note = self.waits[at].note.clone();
         let answer = self.grant(name.to_vec(), owner, claim, &note);
@@ -322,7 +323,7 @@ impl Model {
         self.suspect(owner);
     }
 
-    /// A lock goes on with who knows whose it was.
+    /// Moves a grant to a caller that names its session and its fencing token.
     pub(super) fn resume(&mut self, by: (Id, u64), m: &LockResume<'_>) -> Answer {
         if !self.lives(m.from) {
             return Answer::Refused(Code::NotHolder, None);
@@ -349,20 +350,20 @@ impl Model {
         answer
     }
 
-    /// Refuses a call under a fence that is not its session's: perhaps since the lock was taken away. No client here loses
-    /// as many as the machine would forget.
+    /// Refuses a call whose session has no grant with this fencing token, with `taken` if the grant was taken away. The
+    /// state machine remembers a limited number of those, which no simulated client exceeds.
     pub(super) fn refused_under(&self, session: Id, fence: u64, code: Code) -> Answer {
         let under = |it: &&Taken| it.session == session && self.is(it.fence, fence);
         match self.taken.iter().find(under) {
             Some(&Taken { reason, .. }) => {
-                Answer::Refused(Code::Taken, Some(Stood::Taken { reason }))
+                Answer::Refused(Code::Taken, Some(ErrorDetail::Taken { reason }))
             }
             None => Answer::Refused(code, None),
         }
     }
 
-    /// When a lock was taken away under a fence, if it was. Perhaps it was converted before that, and its holder did not hear
-    /// of it.
+    /// The time at which a grant was taken away, if it was. Tokens from before an upgrade match too, because the holder
+    /// may have missed the upgrade's reply.
     pub fn taken_at(&self, lock: &[u8], fence: u64) -> Option<Time> {
         let under = |it: &Taken| {
             let mut fences = it.fences_before.iter().chain([&it.fence]);
@@ -372,7 +373,7 @@ impl Model {
         taken.map(|taken| taken.at)
     }
 
-    /// The write that a lock guards, if somebody holds that alone under this fence.
+    /// Returns the guarded write, if it is valid and the lock is held exclusively under the given fencing token.
     pub(super) fn guarded<'a>(&self, m: &LockGuarded<'a>) -> Result<Request<'a>, Code> {
         let mut write = Request::read(Kind(m.kind), m.request)?;
         use wire::message::CacheRequest::*;
@@ -385,7 +386,7 @@ impl Model {
             return Err(Code::BadMessage);
         }
         write.set_call(m.call);
-        write.vet()?;
+        write.validate()?;
         if write.name().map(wire::name::tag) != Some(wire::name::tag(m.name)) {
             return Err(Code::GuardApart);
         }
@@ -394,14 +395,14 @@ impl Model {
         if held { Ok(write) } else { Err(Code::GuardStale) }
     }
 
-    /// Whoever holds a lock alone leaves a value with it, or none.
-    fn leave(&mut self, name: &[u8], fence: Token, value: &[u8]) {
+    /// Stores an exclusive holder's value with a lock. An empty value clears it.
+    fn store_value(&mut self, name: &[u8], fence: Token, value: &[u8]) {
         let is = (!value.is_empty()).then(|| (fence, number(value)));
         match is {
             Some(is) => drop(self.values.insert(name.to_vec(), is)),
             None => drop(self.values.remove(name)),
         }
-        self.past.entry(name.to_vec()).or_default().push((self.now, is));
+        self.history.entry(name.to_vec()).or_default().push((self.now, is));
     }
 
     pub(super) fn convert(&mut self, by: (Id, u64), m: &LockConvert<'_>) -> Answer {
@@ -418,7 +419,7 @@ impl Model {
             return Answer::Refused(Code::HeldAgain, None);
         }
         if wanted && !exclusive {
-            if self.is_alone(m.name) {
+            if self.has_one_holder(m.name) {
                 return self.upgrade(m.name, owner);
             }
             let upgrades =
@@ -438,7 +439,7 @@ impl Model {
         if exclusive && !wanted {
             let grant = &mut self.grants[at];
             grant.exclusive = false;
-            if self.level >= MENDED {
+            if self.level >= DOWNGRADE_ENDS_HOLD {
                 grant.hold.lasts_ms = 0;
             }
             self.advance_lock(m.name);
@@ -446,11 +447,11 @@ impl Model {
         Answer::Done(Some(fence))
     }
 
-    fn is_alone(&self, name: &[u8]) -> bool {
+    fn has_one_holder(&self, name: &[u8]) -> bool {
         self.grants.iter().filter(|grant| grant.lock == name).count() == 1
     }
 
-    /// Somebody has alone what it shared, under another fence, unless it holds it no more.
+    /// Makes an owner's shared grant exclusive, under a new fencing token. Fails if the grant has ended.
     fn upgrade(&mut self, name: &[u8], owner: Owner) -> Answer {
         let Some(at) = self.grant_of(name, owner) else {
             return Answer::Refused(Code::NotHolder, None);
@@ -465,7 +466,7 @@ impl Model {
         Answer::Done(Some(fence))
     }
 
-    /// Who is next: whoever wants to have alone what it shares, else who waited first.
+    /// The next waiter for a lock: an upgrade if there is one, otherwise the oldest.
     fn next_for(&self, name: &[u8]) -> Option<usize> {
         let mut waits = self.waits.iter();
         let ahead = |wait: &Wait| matches!(&wait.ask, Ask::Upgrade { name: of, .. } if of == name);
@@ -482,7 +483,7 @@ impl Model {
             let (owner, claim) = match self.waits[at].ask {
                 Ask::Lock { owner, claim, .. } => (owner, claim),
                 Ask::Upgrade { owner, .. } => {
-                    if !self.is_alone(name) && self.grant_of(name, owner).is_some() {
+                    if !self.has_one_holder(name) && self.grant_of(name, owner).is_some() {
                         return;
                     }
                     let answer = self.upgrade(name, owner);
@@ -502,7 +503,7 @@ impl Model {
         }
     }
 
-    /// The other calls by which an owner waits for a lock that it was granted are answered as if they came now.
+    /// Answers an owner's other waits for a lock that it was just granted, as reentrant acquires.
     fn answer_others(&mut self, name: &[u8], owner: Owner) {
         let own = |wait: &Wait| {
             let asks = matches!(&wait.ask, Ask::Lock { owner: of, .. } if of.is(owner));
@@ -531,14 +532,14 @@ impl Owner {
 }
 
 impl Ask {
-    /// How many permits are waited for.
+    /// The number of permits requested.
     fn weight(&self) -> u32 {
         if let Ask::Lock { claim, .. } = self { claim.weight } else { 0 }
     }
 }
 
 impl Wait {
-    /// Who waits, if it is for a lock.
+    /// The waiting owner, if the wait is for a lock.
     fn owner(&self) -> Option<Owner> {
         match self.ask {
             Ask::Lock { owner, .. } | Ask::Upgrade { owner, .. } => Some(owner),
@@ -550,14 +551,15 @@ impl Wait {
         self.owner().is_some_and(|by| by.is(owner))
     }
 
-    /// Whether it lasts until a grant is over. Who waits for permits may get them from any of their holders.
+    /// True if this grant blocks the wait. No single grant blocks a wait for permits, because any holder may release
+    /// some.
     fn is_for(&self, grant: &Grant) -> bool {
         let for_any = grant.weight > 0 && self.ask.weight() > 0;
         self.ask.is_for_lock(&grant.lock) && !for_any && !self.is_by(grant.owner)
     }
 }
 
-/// A transaction that waits, by which call, and who holds what it waits for.
+/// A waiting transaction, its call, and the holders that block it.
 pub struct Blocked {
     pub call: (Id, u64),
     pub by: Owner,
@@ -565,7 +567,7 @@ pub struct Blocked {
 }
 
 impl Model {
-    /// Somebody began to wait, or was granted something: that may have closed a circle.
+    /// Queues an owner for deadlock detection, because its new wait or grant may have closed a cycle.
     fn suspect(&mut self, owner: Owner) {
         let holds = self.grants.iter().any(|grant| grant.owner.is(owner));
         if owner.begun_ms > 0 && holds && self.waits.iter().any(|wait| wait.is_by(owner)) {
@@ -573,73 +575,74 @@ impl Model {
         }
     }
 
-    /// Of each circle that the entry closed the youngest is refused.
-    pub(super) fn break_circles(&mut self) {
+    /// Aborts the wait of the youngest transaction in each cycle that this log entry has closed.
+    pub(super) fn break_cycles(&mut self) {
         while let Some(owner) = self.suspects.pop() {
-            while let Some(circle) = self.circle(owner) {
-                let length = u16::try_from(circle.len()).expect("there are few clients");
-                let youngest = circle.into_iter().max_by_key(|number| self.owner_of(*number));
+            while let Some(cycle) = self.cycle(owner) {
+                let length = u16::try_from(cycle.len()).expect("there are few clients");
+                let youngest = cycle.into_iter().max_by_key(|number| self.owner_of(*number));
                 let at = self.wait_at(youngest.expect("somebody waits"));
                 let left = self.waits[at].ask.left();
                 self.answer_wait(
                     at,
-                    Answer::Refused(Code::Deadlock, Some(Stood::Circle { length })),
+                    Answer::Refused(Code::Deadlock, Some(ErrorDetail::Cycle { length })),
                 );
                 self.advance(left);
             }
         }
     }
 
-    /// The shortest circle through somebody: its waits, by number. Every way is tried, the shortest first.
-    fn circle(&self, owner: Owner) -> Option<Vec<u64>> {
-        let mut ways: Vec<(Owner, Vec<u64>)> = vec![(owner, Vec::new())];
-        // Nobody stands in a shortest way twice.
+    /// Finds the shortest cycle through an owner, by breadth-first search. Returns the numbers of its waits.
+    fn cycle(&self, owner: Owner) -> Option<Vec<u64>> {
+        let mut paths: Vec<(Owner, Vec<u64>)> = vec![(owner, Vec::new())];
+        // A shortest path uses no wait twice, which bounds the search.
         for _ in 0..=self.waits.len() {
             let mut longer = Vec::new();
-            for (last, way) in ways {
+            for (last, path) in paths {
                 for wait in self.waits.iter().filter(|wait| wait.is_by(last)) {
                     let holders = self.grants.iter().filter(|grant| wait.is_for(grant));
                     for holder in holders.map(|grant| grant.owner) {
-                        let way = [&way[..], &[wait.span.number]].concat();
+                        let path = [&path[..], &[wait.span.number]].concat();
                         if holder.is(owner) {
-                            return Some(way);
+                            return Some(path);
                         }
                         let known =
                             longer.iter().any(|(reached, _): &(Owner, _)| reached.is(holder));
                         if holder.begun_ms > 0 && !known {
-                            longer.push((holder, way));
+                            longer.push((holder, path));
                         }
                     }
                 }
             }
-            ways = longer;
+            paths = longer;
         }
         None
     }
 
-    /// An entry ends a wait of a circle over several shards, if the call still waits, for the same transaction.
+    /// Applies an entry that breaks a cross-shard deadlock. It aborts the wait only if the same holder still blocks it.
     pub(super) fn end_deadlock(&mut self, payload: &[u8]) -> Result<(), String> {
-        let said = Deadlock::decode(payload).ok_or("an entry that breaks a circle is malformed")?;
-        let Detail::Circle { length, .. } = said.circle else {
+        let deadlock =
+            Deadlock::decode(payload).ok_or("an entry that breaks a circle is malformed")?;
+        let Detail::Circle { length, .. } = deadlock.cycle else {
             return Err("an entry that breaks a circle names none".into());
         };
-        let call = (said.wait.by.session.0, said.wait.sequence);
+        let call = (deadlock.wait.by.session.0, deadlock.wait.sequence);
         let ends = |wait: &Wait| (wait.session, wait.sequence) == call;
         let Some(at) = self.waits.iter().position(ends) else { return Ok(()) };
         let wait = &self.waits[at];
         let mut holders = self.grants.iter().filter(|grant| wait.is_for(grant));
-        let holder = (said.holder.session.0, said.holder.number);
+        let holder = (deadlock.holder.session.0, deadlock.holder.number);
         if holders.any(|grant| (grant.owner.session, grant.owner.transaction) == holder) {
-            let (left, stood) = (wait.ask.left(), Stood::Circle { length });
-            self.answer_wait(at, Answer::Refused(Code::Deadlock, Some(stood)));
+            let (left, detail) = (wait.ask.left(), ErrorDetail::Cycle { length });
+            self.answer_wait(at, Answer::Refused(Code::Deadlock, Some(detail)));
             self.deadlocks.push(call);
-            self.ran_out.insert("a circle over several shards");
+            self.expired.insert("a circle over several shards");
             self.advance(left);
         }
         Ok(())
     }
 
-    /// The transactions that wait and may hold something elsewhere.
+    /// The waiting transactions, which may hold locks in other shards.
     pub fn blocked(&self) -> impl Iterator<Item = Blocked> {
         let waits = self.waits.iter().filter_map(|wait| Some((wait, wait.owner()?)));
         waits.filter(|(_, by)| by.begun_ms > 0).map(|(wait, by)| {

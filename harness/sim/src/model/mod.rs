@@ -38,8 +38,8 @@ use changes::Changed;
 use engine::entry::{Entry, kind};
 use engine::ids::Index;
 use engine::time::{Duration, Time};
-use inspection::LockWas;
-use lock_history::Over;
+use inspection::LockSnapshot;
+use lock_history::Ended;
 use ownership::{Lease, Ownership};
 use std::collections::{BTreeMap, BTreeSet};
 use topics::TopicModel;
@@ -52,85 +52,85 @@ use wire::{Call, Code, Request};
 
 pub type Id = [u8; 16];
 const NEVER: u64 = u64::MAX;
-/// What a line takes of the budget besides its key and its value.
-pub const LINE_OVERHEAD_BYTES: usize = 96;
-/// From this feature level on an ended session leaves its lines before it gives anything back.
+/// The bytes that a cache entry is charged in addition to its key and its value.
+pub const ENTRY_OVERHEAD_BYTES: usize = 96;
+/// From this feature level on, an ended session leaves its wait queues before it releases anything.
 const BOUNDED: u32 = 3;
-/// From this level on a refusal says how things stood.
+/// From this feature level on, errors have details.
 const DETAILS: u32 = 4;
-/// From this level on it is known since when somebody holds a lock or waits for it.
+/// From this feature level on, grants and waits record their start times.
 const LOCKS: u32 = 6;
-/// From this level on who lets others in does not keep them out later.
-const MENDED: u32 = 7;
-/// From this level on each end of a line has a number.
+/// From this feature level on, a downgrade cancels the minimum hold time.
+const DOWNGRADE_ENDS_HOLD: u32 = 7;
+/// From this feature level on, each removal of a key has a sequence number.
 const WATCHED: u32 = 9;
 
-/// A number that an entry made: the entry's index, and the how manieth of it.
+/// A symbolic fencing token, id or version: the `nth` number that the log entry at `index` created.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Token {
     pub index: u64,
     nth: u32,
 }
 
-/// What the log says that a call was answered.
+/// The reply to a call, as the log determines it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Answer {
     Waits,
     Done(Option<Token>),
-    /// What a number came to.
+    /// The result of an increment.
     Sum(i64),
     Delivered {
         id: Token,
         delivery: u32,
         value: u64,
     },
-    Refused(Code, Option<Stood>),
+    Refused(Code, Option<ErrorDetail>),
     /// A receipt is refused, as unknown or as stale.
     UnknownOrStale,
 }
 
-/// How things stood that a call was refused for.
+/// The detail that an error reply must have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stood {
+pub enum ErrorDetail {
     Version(Token),
     Holder {
         fence: Token,
         exclusive: bool,
     },
-    /// So many permits of a semaphore are taken, of so many.
+    /// The used and the total permits of a semaphore.
     Permits {
         taken: u32,
         permits: u32,
     },
-    /// So many transactions wait for each other.
-    Circle {
+    /// The number of transactions in a deadlock cycle.
+    Cycle {
         length: u16,
     },
     /// The lock was taken away.
     Taken {
         reason: Option<u64>,
     },
-    /// Which of several writes was refused, and the version that its line has, if that is why.
+    /// The position of the refused write in a batch and, for a version mismatch, its key's version.
     InBatch {
         place: u16,
         version: Option<Token>,
     },
 }
 
-/// Something that ends by itself.
+/// The lifetime of something that can expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Span {
-    /// What was made earlier ends earlier, of all that is due at one moment.
+    /// The creation order, which breaks ties between equal deadlines.
     number: u64,
-    /// By the group's clock.
+    /// The deadline by the shard's clock, in nanoseconds.
     deadline: u64,
-    /// How long it lasts; 0 = for ever.
+    /// The duration; 0 = unlimited.
     pub lasts_ms: u32,
-    /// It began between these moments of the world.
+    /// The span began between `earliest` and `latest`, in true time.
     pub earliest: Time,
     pub latest: Time,
-    /// How long the group could commit nothing until then.
-    pub unable: Duration,
+    /// The shard's total unavailable time when the span began.
+    pub unavailable: Duration,
 }
 
 #[derive(Clone, Debug)]
@@ -139,11 +139,11 @@ pub struct Session {
     pub ttl_ms: u32,
     pub span: Span,
     below: u64,
-    /// The same of its calls that are numbered apart.
-    below_apart: u64,
+    /// The highest `answered_below` of the calls in the wait window, which has its own sequence numbers.
+    below_waits: u64,
 }
 
-/// A transaction of a session, and when it began; 0 and 0 is the session itself.
+/// A transaction of a session, with its start time. Both numbers are 0 for the session itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Owner {
     begun_ms: u64,
@@ -156,16 +156,16 @@ pub struct Grant {
     pub lock: Vec<u8>,
     owner: Owner,
     fence: Token,
-    /// Under which fences it was held before it was converted.
+    /// The grant's fencing tokens before its upgrades.
     fences_before: Vec<Token>,
     exclusive: bool,
-    /// How many permits of a semaphore.
+    /// The number of permits, if the lock is a semaphore.
     weight: u32,
     count: u32,
     pub span: Span,
-    /// How long it keeps others out at least.
+    /// The minimum hold time.
     hold: Span,
-    /// When it was granted, if that is known.
+    /// The start of the grant, if the feature level records it.
     began: Option<Span>,
     note: Vec<u8>,
 }
@@ -175,7 +175,7 @@ pub struct Wait {
     session: Id,
     sequence: u64,
     pub span: Span,
-    /// When it began, if that is known.
+    /// The start of the wait, if the feature level records it.
     began: Option<Span>,
     pub ask: Ask,
     note: Vec<u8>,
@@ -188,7 +188,7 @@ pub enum Ask {
         owner: Owner,
         claim: Claim,
     },
-    /// To have alone what it shares.
+    /// An upgrade from shared to exclusive.
     Upgrade {
         name: Vec<u8>,
         owner: Owner,
@@ -203,7 +203,7 @@ pub enum Ask {
 pub struct Message {
     pub queue: Vec<u8>,
     pub id: Token,
-    /// What comes back at one moment comes back in the order in which it was pushed.
+    /// The push order, which orders messages that become ready at the same moment.
     number: u64,
     pub priority: u8,
     value: u64,
@@ -219,21 +219,21 @@ pub enum Place {
 }
 
 #[derive(Clone, Debug)]
-pub struct Line {
+pub struct CacheEntry {
     pub key: Vec<u8>,
     version: Token,
     value: u64,
     bytes: Vec<u8>,
-    /// The namespace whose budget it takes; none = the common one.
+    /// The namespace whose budget is charged; `None` = the common budget.
     pool: Option<Vec<u8>>,
-    /// What it counts, if it is a number.
+    /// The value as an integer, if it is one.
     count: Option<i64>,
-    /// The size of the block that it is charged for; none if it was written below the level.
+    /// The block size that is charged; `None` if the entry was written below feature level 14.
     block: Option<usize>,
     pub span: Span,
 }
 
-/// What is due, by its place in its list.
+/// An item that has expired, by its position in its list.
 #[derive(Clone, Copy)]
 enum Due {
     Session(usize),
@@ -241,16 +241,16 @@ enum Due {
     Closed(usize),
     Wait(usize),
     Message(usize),
-    Line(usize),
+    CacheEntry(usize),
     Lease(usize),
 }
 
-/// What a line was: its version and its value, if it was there.
-type Was = Option<(Token, u64)>;
+/// A key's version and value at one moment; `None` if it did not exist.
+type KeyState = Option<(Token, u64)>;
 
-/// A lock or a queue that somebody left.
+/// A lock or a queue whose waiters must be reconsidered, because a holder or a waiter left.
 #[derive(PartialEq)]
-enum Left {
+enum Vacated {
     Lock(Vec<u8>),
     Queue(Vec<u8>),
 }
@@ -258,93 +258,93 @@ enum Left {
 /// The services of one shard.
 #[derive(Clone)]
 pub struct Model {
-    /// Its names.
+    /// The range of names that the shard owns.
     pub range: Range,
     growth: splits::Growth,
-    /// The cells of the coverage table of splits that it has reached.
+    /// The coverage cells for splits that this shard has reached.
     pub split_cells: BTreeSet<(&'static str, &'static str)>,
-    /// The entry that was done last.
+    /// The index of the last applied log entry.
     pub index: Index,
     /// The group's clock.
     clock: u64,
-    /// The lead of its expiry clock.
+    /// The total time of outages, by which the expiry clock is ahead of `clock`.
     downtime: u64,
     made: u64,
     tokens: u32,
     /// The group's feature level.
     level: u32,
     pub sessions: Vec<Session>,
-    /// When each session that ended did.
+    /// The end time of each ended session.
     pub ended: BTreeMap<Id, Time>,
     pub grants: Vec<Grant>,
     pub closed: Vec<Closed>,
     pub taken: Vec<Taken>,
     /// The grants and waits that are over.
-    over: Vec<Over>,
-    /// How many permits each semaphore has.
+    lock_history: Vec<Ended>,
+    /// The total permits of each semaphore.
     permits: BTreeMap<Vec<u8>, u32>,
-    /// What their holders left with locks, and under which fence.
+    /// The value stored with each lock, and the fencing token of its writer.
     pub values: BTreeMap<Vec<u8>, (Token, u64)>,
     pub waits: Vec<Wait>,
-    /// Who may have closed a circle with this entry.
+    /// The owners that may have closed a deadlock cycle in this log entry.
     suspects: Vec<Owner>,
-    /// The calls that were refused since a circle went over several shards, until somebody looks.
+    /// The calls aborted as cross-shard deadlocks, until the deadlock checker takes them.
     pub deadlocks: Vec<(Id, u64)>,
     pub messages: Vec<Message>,
-    /// In the order in which they were written.
-    pub lines: Vec<Line>,
+    /// The cache entries, in write order.
+    pub entries: Vec<CacheEntry>,
     policies: BTreeMap<Vec<u8>, Policy>,
     budgets: namespaces::Budgets,
-    /// How those were, and from when on.
-    policies_past: Vec<(Time, BTreeMap<Vec<u8>, Policy>)>,
-    /// The agents that the log named, from when on; none = anybody.
-    pub rolls: Vec<(Time, Vec<Id>)>,
-    /// Of the lines that are owned.
+    /// The history of `policies`, with the time of each change.
+    policy_history: Vec<(Time, BTreeMap<Vec<u8>, Policy>)>,
+    /// The history of the near caches that the log names as lease holders; empty = any.
+    pub lease_holders: Vec<(Time, Vec<Id>)>,
+    /// The leases of owned cache entries.
     pub leases: Vec<Lease>,
-    /// Who owns which, or did until a moment ago.
+    /// The current ownerships, and ended ones that are not checked yet.
     ownerships: Vec<Ownership>,
-    /// All that became of lines, in order.
+    /// Every change of a key, in order.
     changes: Vec<Changed>,
     deadlines: deadlines::Deadlines,
     lists: lists::Lists,
-    /// The lines that were evicted last: when, and what they were.
+    /// The time and the value of each key's last eviction.
     pub evicted: BTreeMap<Vec<u8>, (Time, u64)>,
-    /// When somebody was first told that one of them is gone.
+    /// The time at which a client first saw each evicted key missing.
     pub gone: BTreeMap<Vec<u8>, Time>,
-    /// What they may take, in bytes.
-    lines_bytes_max: usize,
-    /// Several are being written together.
+    /// The shard's cache budget, in bytes.
+    cache_bytes_max: usize,
+    /// True while a batch is applied, which defers eviction.
     is_batch: bool,
     pub answers: BTreeMap<(Id, u64), Answer>,
-    /// What each line was, from when on.
-    pub past: BTreeMap<Vec<u8>, Vec<(Time, Was)>>,
-    /// The same of each lock.
-    locks_past: BTreeMap<Vec<u8>, Vec<(Time, LockWas)>>,
-    /// Numbers that somebody was told.
+    /// The history of each key and stored lock value, with the time of each change.
+    pub history: BTreeMap<Vec<u8>, Vec<(Time, KeyState)>>,
+    /// The history of each lock, with the time of each change.
+    lock_states: BTreeMap<Vec<u8>, Vec<(Time, LockSnapshot)>>,
+    /// The numbers that replies have revealed for tokens. The next field is the inverse.
     pub numbers: BTreeMap<Token, u64>,
-    pub told: BTreeMap<u64, Token>,
+    pub by_number: BTreeMap<u64, Token>,
     /// When clients first sent each call.
     pub sent: BTreeMap<(Id, u64), Time>,
-    /// When the last frame that a session's client sent arrived, and how long the group could commit nothing until then.
-    pub signs: BTreeMap<Id, (Time, Duration)>,
-    /// The moment of the world at which the entry was seen to be committed, and one at which it was not yet proposed.
+    /// The arrival time of each session's last frame, and the shard's total unavailable time then.
+    pub heartbeats: BTreeMap<Id, (Time, Duration)>,
+    /// The true time at which the current entry was seen committed. At `earliest` it was not proposed yet.
     now: Time,
     earliest: Time,
-    /// How long the group could commit nothing so far.
-    pub unable: Duration,
-    /// How far clocks may be off, in millionths.
+    /// The total time for which the shard could not commit.
+    pub unavailable: Duration,
+    /// The maximum clock rate error, in parts per million.
     pub off_millionths: u64,
-    /// What ended by itself.
-    pub ran_out: BTreeSet<&'static str>,
-    /// How many there are of everything, once somebody has counted.
-    pub sums: Option<[u64; 8]>,
-    /// Who judges topics, in the seeds that have them.
-    pub judge: Option<Box<TopicModel>>,
+    /// The kinds of expiry and eviction that have occurred, for the coverage table.
+    pub expired: BTreeSet<&'static str>,
+    /// The counts that replicas are compared with, cached until the next log entry.
+    pub counts: Option<[u64; 8]>,
+    /// The topic model and its shadow state machine, in the seeds that need them.
+    pub topics: Option<Box<TopicModel>>,
 }
 
 impl Model {
-    /// An empty one. Clocks may be off by so many millionths, and lines may take so many bytes.
-    pub fn new(off_millionths: u64, lines_bytes_max: usize) -> Model {
+    /// Creates an empty model, given the maximum clock rate error and the cache budget.
+    pub fn new(off_millionths: u64, cache_bytes_max: usize) -> Model {
         Model {
             range: Range { shard: 0, modulus: 1 },
             growth: splits::Growth::default(),
@@ -360,18 +360,18 @@ impl Model {
             grants: Vec::new(),
             closed: Vec::new(),
             taken: Vec::new(),
-            over: Vec::new(),
+            lock_history: Vec::new(),
             permits: BTreeMap::new(),
             values: BTreeMap::new(),
             waits: Vec::new(),
             suspects: Vec::new(),
             deadlocks: Vec::new(),
             messages: Vec::new(),
-            lines: Vec::new(),
+            entries: Vec::new(),
             policies: BTreeMap::new(),
             budgets: namespaces::Budgets::default(),
-            policies_past: Vec::new(),
-            rolls: Vec::new(),
+            policy_history: Vec::new(),
+            lease_holders: Vec::new(),
             leases: Vec::new(),
             ownerships: Vec::new(),
             changes: Vec::new(),
@@ -379,85 +379,85 @@ impl Model {
             lists: Default::default(),
             evicted: BTreeMap::new(),
             gone: BTreeMap::new(),
-            lines_bytes_max,
+            cache_bytes_max,
             is_batch: false,
             answers: BTreeMap::new(),
-            past: BTreeMap::new(),
-            locks_past: BTreeMap::new(),
+            history: BTreeMap::new(),
+            lock_states: BTreeMap::new(),
             numbers: BTreeMap::new(),
-            told: BTreeMap::new(),
+            by_number: BTreeMap::new(),
             sent: BTreeMap::new(),
-            signs: BTreeMap::new(),
+            heartbeats: BTreeMap::new(),
             now: Time(0),
             earliest: Time(0),
-            unable: Duration::ZERO,
+            unavailable: Duration::ZERO,
             off_millionths,
-            ran_out: BTreeSet::new(),
-            sums: None,
-            judge: None,
+            expired: BTreeSet::new(),
+            counts: None,
+            topics: None,
         }
     }
 
-    /// Does the next entry.
+    /// Applies the next committed log entry.
     ///
     /// # Errors
-    /// What ended early by the world's time.
+    /// Something expired early in true time, or another check of the entry failed.
     pub fn step(&mut self, at: Time, entry: &Entry<'_>) -> Result<(), String> {
         assert!(entry.header.index == self.index.next(), "entries come in order");
         (self.index, self.now, self.tokens) = (entry.header.index, at, 0);
-        self.sums = None;
+        self.counts = None;
         if self.growth.is_paused {
             self.step_paused(entry);
             self.note_deadlines(entry);
             return Ok(());
         }
-        if let Some(judge) = &mut self.judge {
-            judge.begin(entry, self.sessions.iter().map(|it| it.id));
+        if let Some(topics) = &mut self.topics {
+            topics.begin(entry, self.sessions.iter().map(|it| it.id));
         }
         self.clock = self.clock.max(entry.header.time.0);
         while let Some(due) = self.first_due() {
             self.end_due(due)?;
         }
         self.entry(entry)?;
-        self.break_circles();
+        self.break_cycles();
         self.note_locks();
         self.note_deadlines(entry);
-        if let Some(judge) = &mut self.judge {
-            judge.step(entry, |id| !self.ended.contains_key(&id))?;
+        if let Some(topics) = &mut self.topics {
+            topics.step(entry, |id| !self.ended.contains_key(&id))?;
         }
         self.note_lists(entry)
     }
 
-    fn entry(&mut self, entry: &Entry<'_>) -> Result<(), String> {
-        if entry.header.kind == kind::RENEW {
-            for id in entry.payload.as_chunks::<16>().0 {
+    fn entry(&mut self, apply_entry: &Entry<'_>) -> Result<(), String> {
+        if apply_entry.header.kind == kind::RENEW {
+            for id in apply_entry.payload.as_chunks::<16>().0 {
                 self.renew(*id);
             }
             return Ok(());
         }
-        if entry.header.kind == kind::DEADLOCK {
-            return self.end_deadlock(entry.payload);
+        if apply_entry.header.kind == kind::DEADLOCK {
+            return self.end_deadlock(apply_entry.payload);
         }
-        if entry.header.kind == kind::OUTAGE {
-            return self.count_outage(number(entry.payload));
+        if apply_entry.header.kind == kind::OUTAGE {
+            return self.count_outage(number(apply_entry.payload));
         }
-        if entry.header.kind == kind::COPIES {
-            self.rolls.push((self.now, entry.payload[8..].as_chunks().0.to_vec()));
+        if apply_entry.header.kind == kind::NEAR_CACHE_LEASE {
+            self.lease_holders.push((self.now, apply_entry.payload[8..].as_chunks().0.to_vec()));
         }
-        if entry.header.kind == kind::SHARD_SETTINGS {
-            return self.take_settings(entry.payload);
+        if apply_entry.header.kind == kind::SHARD_SETTINGS {
+            return self.take_settings(apply_entry.payload);
         }
-        if entry.header.kind == kind::SPLIT_END {
+        if apply_entry.header.kind == kind::SPLIT_END {
             self.growth.is_splitting = false;
         }
-        if entry.header.kind == kind::ADOPT {
-            return self.adopt(entry.payload);
+        if apply_entry.header.kind == kind::ADOPT {
+            return self.adopt(apply_entry.payload);
         }
-        if entry.header.kind == kind::EVICT {
-            self.evict_chosen(entry.payload);
+        if apply_entry.header.kind == kind::EVICT {
+            self.evict_chosen(apply_entry.payload);
             return Ok(());
         }
-        self.request(entry)
+        self.request(apply_entry)
     }
 
     fn request(&mut self, entry: &Entry<'_>) -> Result<(), String> {
@@ -485,10 +485,10 @@ impl Model {
         Ok(())
     }
 
-    /// What a call does, and what it is answered.
+    /// Executes a call, and returns its reply.
     fn answer(&mut self, by: (Id, u64), request: Request<'_>) -> Answer {
         match request {
-            // Topics have a judge of their own. The fuzzer's never get a message.
+            // The topic model checks these requests. The fuzzer's topics never get a message.
             _ if workload::topics::is_topic_workload(&request)
                 || request.facts().level == workload::topics::LEVEL =>
             {
@@ -510,7 +510,7 @@ impl Model {
                 self.release(by.0, m.name, m.fence, Some(m.value))
             }
             Request::Lock(LockRequest::LockConvert(m)) => self.convert(by, &m),
-            Request::Lock(LockRequest::LockTake(m)) => self.take(&m),
+            Request::Lock(LockRequest::LockTake(m)) => self.force_release(&m),
             Request::Lock(LockRequest::LockHandOver(m)) => self.hand_over(by.0, &m),
             Request::Lock(LockRequest::LockResume(m)) => self.resume(by, &m),
             Request::Lock(LockRequest::LockGuarded(m)) => match self.guarded(&m) {
@@ -527,13 +527,13 @@ impl Model {
             Request::Queue(QueueRequest::QueueNack(m)) => {
                 self.nack(m.name, m.id, m.delivery, m.delay_ms)
             }
-            Request::Cache(request) => self.answer_of_lines(by, request),
-            // No call, or one that the model has to learn before the clients use it.
+            Request::Cache(request) => self.answer_cache(by, request),
+            // A read, or a request that must be added to the model before clients use it.
             other => unreachable!("the model does not know how to {other}"),
         }
     }
 
-    // ---- What ends by itself ----
+    // ---- Expiry ----
 
     fn spans(&self) -> impl Iterator<Item = (Span, Due)> {
         let sessions = self.sessions.iter().enumerate().map(|(at, s)| (s.span, Due::Session(at)));
@@ -542,10 +542,10 @@ impl Model {
         let waits = self.waits.iter().enumerate().map(|(at, w)| (w.span, Due::Wait(at)));
         let messages = self.messages.iter().enumerate();
         let messages = messages.filter_map(|(at, m)| Some((m.place.span()?, Due::Message(at))));
-        let lines = self.lines.iter().enumerate().map(|(at, l)| (l.span, Due::Line(at)));
-        let lines =
-            lines.chain(self.leases.iter().enumerate().map(|(at, l)| (l.span, Due::Lease(at))));
-        sessions.chain(grants).chain(closed).chain(waits).chain(messages).chain(lines)
+        let entries = self.entries.iter().enumerate().map(|(at, l)| (l.span, Due::CacheEntry(at)));
+        let entries =
+            entries.chain(self.leases.iter().enumerate().map(|(at, l)| (l.span, Due::Lease(at))));
+        sessions.chain(grants).chain(closed).chain(waits).chain(messages).chain(entries)
     }
 
     fn first_due(&self) -> Option<Due> {
@@ -556,21 +556,21 @@ impl Model {
     fn end_due(&mut self, due: Due) -> Result<(), String> {
         match due {
             Due::Session(at) => {
-                self.ends_by_itself("a session", self.sessions[at].span)?;
+                self.check_expiry("a session", self.sessions[at].span)?;
                 self.end_session(self.sessions[at].id);
             }
             Due::Grant(at) => {
-                self.ends_by_itself("a lock's lease", self.grants[at].span)?;
+                self.check_expiry("a lock's lease", self.grants[at].span)?;
                 let lock = self.end_grant(at, EndReason::Lapsed).lock;
                 self.advance_lock(&lock);
             }
             Due::Closed(at) => {
-                self.ends_by_itself("a hold", self.closed[at].span)?;
+                self.check_expiry("a hold", self.closed[at].span)?;
                 let closed = self.closed.remove(at);
                 self.advance_lock(&closed.lock);
             }
             Due::Wait(at) => {
-                self.ends_by_itself("a wait", self.waits[at].span)?;
+                self.check_expiry("a wait", self.waits[at].span)?;
                 let ask = self.waits[at].ask.clone();
                 let answer = match &ask {
                     Ask::Lock { name, .. } | Ask::Upgrade { name, .. } => {
@@ -585,26 +585,26 @@ impl Model {
                 let (place, queue) = (self.messages[at].place, self.messages[at].queue.clone());
                 let delayed = matches!(place, Place::Delayed(_));
                 let what = if delayed { "a delay" } else { "a visibility" };
-                self.ends_by_itself(what, place.span().expect("what is due has a span"))?;
+                self.check_expiry(what, place.span().expect("what is due has a span"))?;
                 self.messages[at].place = Place::Ready;
                 self.advance_queue(&queue);
             }
             Due::Lease(at) => {
-                self.ends_by_itself("an owner's lease", self.leases[at].span)?;
-                self.lose(at);
+                self.check_expiry("an owner's lease", self.leases[at].span)?;
+                self.expire_ownership(at);
             }
-            Due::Line(at) => {
-                self.ends_by_itself("a line", self.lines[at].span)?;
-                let line = self.lines.remove(at);
-                self.note_end(&line.key, ChangeKind::Expired);
+            Due::CacheEntry(at) => {
+                self.check_expiry("a line", self.entries[at].span)?;
+                let entry = self.entries.remove(at);
+                self.note_end(&entry.key, ChangeKind::Expired);
             }
         }
         Ok(())
     }
 
-    /// It ended now: by the world's time that must not be early.
-    fn ends_by_itself(&mut self, what: &'static str, span: Span) -> Result<(), String> {
-        self.ran_out.insert(what);
+    /// Records an expiry, and checks that it is not early in true time.
+    fn check_expiry(&mut self, what: &'static str, span: Span) -> Result<(), String> {
+        self.expired.insert(what);
         let lasts = u64::from(span.lasts_ms) * 1_000_000;
         let shortest = lasts as u128 * 1_000_000 / u128::from(1_000_000 + self.off_millionths);
         let lasted = self.now.since(span.earliest);
@@ -614,8 +614,8 @@ impl Model {
         Ok(())
     }
 
-    /// A session's, which lasts a quarter longer than it says.
-    fn life(&mut self, ttl_ms: u32) -> Span {
+    /// The span of a session, which lasts 5/4 of its TTL.
+    fn session_span(&mut self, ttl_ms: u32) -> Span {
         let span = self.span(ttl_ms);
         Span { deadline: span.deadline + u64::from(ttl_ms) * 250_000, ..span }
     }
@@ -630,7 +630,7 @@ impl Model {
             lasts_ms,
             earliest: self.earliest,
             latest: self.now,
-            unable: self.unable,
+            unavailable: self.unavailable,
         }
     }
 
@@ -645,7 +645,7 @@ impl Model {
 
     // ---- Calls ----
 
-    /// Does a call once.
+    /// Executes a call, unless it is a duplicate.
     fn call(
         &mut self,
         Call { session, sequence, answered_below }: Call,
@@ -655,13 +655,14 @@ impl Model {
             self.earliest = self.earliest.max(*sent);
         }
         let Some(at) = self.sessions.iter().position(|known| known.id == session) else { return };
-        let apart = Call::is_apart(sequence);
+        let in_wait_window = Call::is_in_wait_window(sequence);
         let known = &mut self.sessions[at];
-        let known = if apart { &mut known.below_apart } else { &mut known.below };
+        let known = if in_wait_window { &mut known.below_waits } else { &mut known.below };
         let below = answered_below.max(*known);
         *known = below;
         let given_up = |wait: &Wait| {
-            let same = wait.session == session && Call::is_apart(wait.sequence) == apart;
+            let same =
+                wait.session == session && Call::is_in_wait_window(wait.sequence) == in_wait_window;
             same && wait.sequence < below
         };
         let mut left = Vec::new();
@@ -674,7 +675,7 @@ impl Model {
             return;
         }
         let answer = op(self);
-        // What is told to come again was not done.
+        // A `busy` call had no effect, so its retry must be executed.
         if answer != Answer::Refused(Code::Busy, None) {
             self.answers.insert((session, sequence), answer);
         }
@@ -704,7 +705,7 @@ impl Model {
         Answer::Waits
     }
 
-    /// When something began, if the level knows that.
+    /// Returns the span as a start time, if the feature level records those.
     fn known(&self, span: Span) -> Option<Span> {
         (self.level >= LOCKS).then_some(span)
     }
@@ -718,7 +719,7 @@ impl Model {
         self.answers.insert((wait.session, wait.sequence), answer);
     }
 
-    /// Why a waiter is not served any more, although it still stands in line.
+    /// The error for a waiter that is still queued, but whose session or wait has expired.
     fn is_over(&self, wait: &Wait) -> Option<Code> {
         let session = self.sessions.iter().find(|session| session.id == wait.session);
         if session.is_none_or(|session| session.span.deadline <= self.clock) {
@@ -727,10 +728,10 @@ impl Model {
         (wait.span.deadline <= self.clock).then(|| wait.ask.timeout())
     }
 
-    fn advance(&mut self, left: Left) {
+    fn advance(&mut self, left: Vacated) {
         match left {
-            Left::Lock(name) => self.advance_lock(&name),
-            Left::Queue(name) => self.advance_queue(&name),
+            Vacated::Lock(name) => self.advance_lock(&name),
+            Vacated::Queue(name) => self.advance_queue(&name),
         }
     }
 }
@@ -748,10 +749,10 @@ impl Ask {
         name
     }
 
-    fn left(&self) -> Left {
+    fn left(&self) -> Vacated {
         match self {
-            Ask::Lock { name, .. } | Ask::Upgrade { name, .. } => Left::Lock(name.clone()),
-            Ask::Pop { name, .. } => Left::Queue(name.clone()),
+            Ask::Lock { name, .. } | Ask::Upgrade { name, .. } => Vacated::Lock(name.clone()),
+            Ask::Pop { name, .. } => Vacated::Queue(name.clone()),
         }
     }
 

@@ -1,20 +1,19 @@
 //! Checks notifications to lock holders. Each is sent no earlier than its cause, and no later than the same loop iteration.
 
 use super::compare::{Answered, during};
-use super::inspection::{Claimant, LockWas};
+use super::inspection::{Claimant, LockSnapshot};
 use super::{Ask, Model, number};
-use crate::workload::calls::{Did, Saw, is_fuzzed};
+use crate::workload::calls::{Action, Seen, is_fuzzed};
 use engine::time::Duration;
 use wire::message::{LockNotice, LockWatch};
 use wire::{Code, Detail, detail};
 
 impl Model {
-    /// Whether there is something to tell to whoever asked this, and still waits for it in a leader that did as much of the
-    /// log.
+    /// Checks that no notification is due for a lock watch that is still open at a leader with the model's index.
     ///
     /// # Errors
-    /// What it was not told.
-    pub fn holds_untold(&self, body: &[u8]) -> Result<(), String> {
+    /// A description of the missing notification.
+    pub fn check_watch(&self, body: &[u8]) -> Result<(), String> {
         let watch = LockWatch::decode(body).map_err(|e| e.to_string())?;
         let LockWatch { session, fence, waiters_min, name, .. } = watch;
         // The model does not know which fences the fuzzer was told.
@@ -26,7 +25,7 @@ impl Model {
             return Err(format!("{} is not told that it was taken away", who()));
         }
         let mut grants = self.grants.iter().filter(|grant| grant.lock == name);
-        // What ends by itself its holder knows by its own clock.
+        // An expired grant needs no notification: its holder knows from its own clock.
         let Some(grant) = grants.find(|grant| self.is(grant.fence, fence)) else { return Ok(()) };
         let own = |ask: &Ask| matches!(ask, Ask::Upgrade { owner, .. } if owner.is(grant.owner));
         let others = self.waits.iter().filter(|wait| wait.ask.is_for_lock(name) && !own(&wait.ask));
@@ -38,65 +37,65 @@ impl Model {
         }
     }
 
-    /// Whether what the holder of a lock was told was so at some moment.
-    pub fn explain_notice(&self, call: &Answered<'_>) -> Result<(), String> {
-        let Did::Watch { session, fence, waiters_min, wait_ms, .. } = *call.did else {
+    /// Checks that a notification to a lock holder was true at some moment during the call.
+    pub fn check_notice(&self, call: &Answered<'_>) -> Result<(), String> {
+        let Action::Watch { session, fence, waiters_min, wait_ms, .. } = *call.action else {
             unreachable!("it watches a lock")
         };
-        let past = self.locks_past.get(&call.did.name()).map_or(&[][..], |past| past);
+        let history = self.lock_states.get(&call.action.name()).map_or(&[][..], |history| history);
         let span = (call.invoked, call.replied);
-        let moments = during(past, LockWas::default(), span);
+        let moments = during(history, LockSnapshot::default(), span);
         let owner = detail::owner(session);
-        let own = |was: &LockWas| {
+        let own = |was: &LockSnapshot| {
             let is = |it: &&Claimant| {
                 it.owner == owner && it.fence.is_some_and(|made| self.is(made, fence))
             };
             was.held.iter().find(is).cloned()
         };
-        // Who else waits, while it holds the lock.
-        let others = |was: &LockWas| -> Option<Vec<Claimant>> {
+        // The other waiters; `None` unless the watcher holds the lock.
+        let others = |was: &LockSnapshot| -> Option<Vec<Claimant>> {
             let own = own(was)?;
-            let others = was.line.iter().filter(|it| !it.is_by(&own));
+            let others = was.waiters.iter().filter(|it| !it.is_by(&own));
             Some(others.cloned().collect())
         };
-        let explained = match call.saw {
-            Saw::Notice { waiters: 0 } => {
+        let explained = match call.seen {
+            Seen::Notice { waiters: 0 } => {
                 let lasted = call.replied.since(call.invoked);
                 let least = Duration::from_millis(u64::from(wait_ms)).as_nanos() * 1_000_000
                     / u128::from(1_000_000 + self.off_millionths);
-                let quiet = |line: Vec<Claimant>| line.len() < waiters_min as usize;
+                let quiet = |queue: Vec<Claimant>| queue.len() < waiters_min as usize;
                 lasted.as_nanos() >= least
                     && moments.iter().any(|was| others(was).is_none_or(quiet))
             }
-            Saw::Notice { waiters } => {
+            Seen::Notice { waiters } => {
                 let notice = LockNotice::decode(call.body).map_err(|e| e.to_string())?;
-                moments.iter().filter_map(others).any(|line| {
-                    let next = line.first().is_some_and(|next| {
+                moments.iter().filter_map(others).any(|queue| {
+                    let next = queue.first().is_some_and(|next| {
                         let since = match next.began {
                             None => notice.since_ms == 0,
                             Some(began) => self.lasted(began, notice.since_ms, span),
                         };
                         since && next.mode == notice.mode
                     });
-                    next && line.len() == waiters as usize && waiters >= waiters_min
+                    next && queue.len() == waiters as usize && waiters >= waiters_min
                 })
             }
-            Saw::Refused(Code::Taken) => {
-                let Some(Detail::Reason(reason)) = &call.stood else { return Err("why?".into()) };
+            Seen::Refused(Code::Taken) => {
+                let Some(Detail::Reason(reason)) = &call.detail else { return Err("why?".into()) };
                 let reason = number(reason);
                 self.taken
                     .iter()
-                    .any(|it| it.is_told(session, reason) && self.is(it.fence(), fence))
+                    .any(|it| it.matches(session, reason) && self.is(it.fence(), fence))
             }
             // A session that is not known yet holds nothing.
-            Saw::Refused(Code::NotHolder | Code::SessionUnknown) => {
+            Seen::Refused(Code::NotHolder | Code::SessionUnknown) => {
                 moments.iter().any(|was| own(was).is_none())
             }
             _ => false,
         };
-        let (did, saw) = (call.did, call.saw);
+        let (action, seen) = (call.action, call.seen);
         let never =
-            || format!("{did:?} was told {saw:?}, and at no moment was that so: {moments:?}");
+            || format!("{action:?} was told {seen:?}, and at no moment was that so: {moments:?}");
         if explained { Ok(()) } else { Err(never()) }
     }
 }
@@ -110,16 +109,16 @@ mod tests {
 
     const OTHER: [u8; 16] = [2; 16];
     const FENCE: u64 = 5;
-    const WATCH: Did =
-        Did::Watch { lock: 0, fence: FENCE, session: SESSION, waiters_min: 1, wait_ms: 50 };
+    const WATCH: Action =
+        Action::Watch { lock: 0, fence: FENCE, session: SESSION, waiters_min: 1, wait_ms: 50 };
 
-    /// A lock is held, and its holder was told the fence; others may wait for it or take it away.
-    fn log(others: &[Did]) -> Log {
+    /// Builds a log in which `SESSION` holds a lock under `FENCE`, and another session then makes the calls `others`.
+    fn log(others: &[Action]) -> Log {
         let mut log = Log::new();
         log.open(OTHER);
         log.call_of(SESSION, 1, &acquire(0));
         let made = log.model.grants[0].fence;
-        log.model.told.insert(FENCE, made);
+        log.model.by_number.insert(FENCE, made);
         log.model.numbers.insert(made, FENCE);
         for (sequence, other) in (1..).zip(others) {
             log.call_of(OTHER, sequence, other);
@@ -127,45 +126,45 @@ mod tests {
         log
     }
 
-    fn acquire(wait_ms: u32) -> Did {
-        Did::Acquire { lock: 0, by: Transaction::default(), wait_ms, claim: Claim::ALONE }
+    fn acquire(wait_ms: u32) -> Action {
+        Action::Acquire { lock: 0, by: Transaction::default(), wait_ms, claim: Claim::EXCLUSIVE }
     }
 
-    fn untold(log: &Log) -> Result<(), String> {
+    fn check_watch(log: &Log) -> Result<(), String> {
         let name = &WATCH.name()[..];
         let (session, fence, waiters_min, wait_ms) = (SESSION, FENCE, 1, 50);
         let mut body = Vec::new();
         LockWatch { session, fence, waiters_min, wait_ms, name }.encode(&mut body);
-        log.model.holds_untold(&body)
+        log.model.check_watch(&body)
     }
 
-    /// Whether it may be told within a second that so many wait.
-    fn told(log: &Log, waiters: u32) -> bool {
+    /// True if the model accepts a notification of this many waiters within the first second.
+    fn accepts(log: &Log, waiters: u32) -> bool {
         let (since_ms, mode) = (0, wire::message::LockMode::Exclusive);
         let mut body = Vec::new();
         LockNotice { waiters, since_ms, mode }.encode(&mut body);
         let call = Answered {
-            did: &WATCH,
+            action: &WATCH,
             session: SESSION,
             sequence: 0,
             invoked: Time(0),
             replied: Time(1_000_000_000),
-            saw: Saw::Notice { waiters },
-            stood: None,
+            seen: Seen::Notice { waiters },
+            detail: None,
             body: &body,
         };
-        log.model.explain_notice(&call).is_ok()
+        log.model.check_notice(&call).is_ok()
     }
 
     #[test]
     fn a_holder_who_is_told_too_early_or_too_late_is_caught() {
-        let alone = log(&[]);
-        assert_eq!(untold(&alone), Ok(()));
-        assert!(!told(&alone, 1), "nobody waits");
+        let uncontended = log(&[]);
+        assert_eq!(check_watch(&uncontended), Ok(()));
+        assert!(!accepts(&uncontended, 1), "nobody waits");
         let awaited = log(&[acquire(900)]);
-        assert!(untold(&awaited).unwrap_err().contains("1 wait"));
-        assert!(told(&awaited, 1) && !told(&awaited, 2));
-        let taken = log(&[Did::Take { lock: 0, fence: 0, reason: 7 }]);
-        assert!(untold(&taken).unwrap_err().contains("taken away"));
+        assert!(check_watch(&awaited).unwrap_err().contains("1 wait"));
+        assert!(accepts(&awaited, 1) && !accepts(&awaited, 2));
+        let taken = log(&[Action::ForceRelease { lock: 0, fence: 0, reason: 7 }]);
+        assert!(check_watch(&taken).unwrap_err().contains("taken away"));
     }
 }

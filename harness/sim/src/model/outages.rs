@@ -3,7 +3,7 @@
 use super::{Model, NEVER, Place};
 
 impl Model {
-    /// The expiry clock shows at least `time`: ends what has expired by it.
+    /// Advances the expiry clock to at least `time`, and expires everything that is then due.
     pub(super) fn count_outage(&mut self, time: u64) -> Result<(), String> {
         let outage = time.saturating_sub(self.clock + self.downtime);
         self.downtime += outage;
@@ -12,7 +12,7 @@ impl Model {
             Place::Ready | Place::InFlight { .. } => None,
         });
         let kept = self.leases.iter_mut().filter_map(|lease| lease.kept.as_mut());
-        let spans = self.lines.iter_mut().map(|line| &mut line.span).chain(delays).chain(kept);
+        let spans = self.entries.iter_mut().map(|entry| &mut entry.span).chain(delays).chain(kept);
         let mut spans: Vec<_> = spans.filter(|span| span.deadline != NEVER).collect();
         spans.sort_by_key(|span| (span.deadline, span.number));
         for (span, place) in spans.into_iter().zip(0..) {

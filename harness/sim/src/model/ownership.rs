@@ -15,38 +15,38 @@ use wire::message::{
     CacheOwn, CacheState, CacheUpdate, CacheWriteBack, NearCacheMode, WriteBackAction,
 };
 
-/// The value of a line that is owned, to everybody else.
+/// The value that the history shows for an owned key. No client writes it.
 const HIDDEN: u64 = u64::MAX;
 
-/// The lease on a line.
+/// The ownership lease of a cache entry.
 #[derive(Clone, Debug)]
 pub struct Lease {
     key: Vec<u8>,
     version: Token,
-    /// What the shard has.
+    /// The value that the shard has stored.
     value: u64,
     pub span: Span,
-    /// The line's own span, if write-backs keep it.
+    /// The cache entry's own expiry, if write-backs keep it.
     pub(super) kept: Option<Span>,
 }
 
-/// A stretch in which one agent owned a line.
+/// An interval in which one near cache owned a key.
 #[derive(Clone, Debug)]
 pub(super) struct Ownership {
     key: Vec<u8>,
-    agent: Id,
+    cache_id: Id,
     from: Time,
     until: Time,
-    /// What the agent wrote last.
+    /// The owner's last local write.
     value: u64,
-    /// What the shard had when the line was given up.
+    /// The shard's value when the owner released the key.
     left: Option<u64>,
 }
 
-/// An agent read a line in its own memory, and perhaps wrote it then.
+/// A near cache's local read of an owned key, optionally followed by a local write.
 #[derive(Debug)]
 pub struct OwnedUse {
-    pub agent: Id,
+    pub cache_id: Id,
     pub key: Vec<u8>,
     pub at: Time,
     pub read: u64,
@@ -56,13 +56,13 @@ pub struct OwnedUse {
 }
 
 impl Model {
-    /// Whether an agent owned a line when it used it.
+    /// Checks that a near cache owned a key when it used the key.
     ///
     /// # Errors
-    /// It did not, or read something else than it wrote.
-    pub fn owns(&mut self, used: &OwnedUse) -> Result<(), String> {
+    /// The near cache was not the owner, did not read its own last write, or wrote a TTL locally.
+    pub fn check_owned_use(&mut self, used: &OwnedUse) -> Result<(), String> {
         let is = |it: &&mut Ownership| {
-            (it.agent, &it.key) == (used.agent, &used.key)
+            (it.cache_id, &it.key) == (used.cache_id, &used.key)
                 && (it.from..=it.until).contains(&used.at)
         };
         match self.ownerships.iter_mut().find(is) {
@@ -76,11 +76,11 @@ impl Model {
         }
     }
 
-    /// Whether each line that was given up had its owner's last write. All uses so far were told.
+    /// Checks that each released key had its owner's last write. All uses so far must have been reported.
     ///
     /// # Errors
-    /// One had not.
-    pub fn lost_no_write(&mut self) -> Result<(), String> {
+    /// A write was lost.
+    pub fn check_no_lost_write(&mut self) -> Result<(), String> {
         if let Some(it) =
             self.ownerships.iter().find(|it| it.left.is_some_and(|left| left != it.value))
         {
@@ -90,26 +90,27 @@ impl Model {
         Ok(())
     }
 
-    /// Whether a line had the version and the owner that are shown, between the question and the answer.
+    /// Checks that a key had the reported version and ownership at some moment during the call.
     ///
     /// # Errors
-    /// It had not.
-    pub fn explain_standing(&self, call: &Answered<'_>) -> Result<(), String> {
+    /// There was no such moment.
+    pub fn check_key_state(&self, call: &Answered<'_>) -> Result<(), String> {
         let shown = CacheState::decode(call.body).map_err(|e| e.to_string())?;
-        let past = self.past.get(&call.did.name()).map_or(&[][..], |past| past);
+        let history = self.history.get(&call.action.name()).map_or(&[][..], |history| history);
         let was_so = |(made, value): (Token, u64)| {
-            self.doubt(made, shown.version).is_none() && (value == HIDDEN) == (shown.owned_ms > 0)
+            self.conflict(made, shown.version).is_none()
+                && (value == HIDDEN) == (shown.owned_ms > 0)
         };
-        let mut were = during(past, None, (call.invoked, call.replied)).into_iter().flatten();
-        // A line whose time is over shows no version before its end is in the log.
+        let mut were = during(history, None, (call.invoked, call.replied)).into_iter().flatten();
+        // An expired key shows version 0 even before its expiry is in the log.
         match shown.version == 0 || were.any(was_so) {
             true => Ok(()),
-            false => Err(format!("a line is shown as {shown:?}, and was {past:?}")),
+            false => Err(format!("a line is shown as {shown:?}, and was {history:?}")),
         }
     }
 
     /// Forgets the owners of the keys that a split gives to the other half.
-    pub(super) fn keep_owners(&mut self, range: wire::layout::Range) {
+    pub(super) fn retain_owners(&mut self, range: wire::layout::Range) {
         self.leases.retain(|it| range.contains(&it.key));
         self.ownerships.retain(|it| range.contains(&it.key));
     }
@@ -123,7 +124,7 @@ impl Model {
             Answer::Done(Some(version))
                 if self.policy(m.key).sharing == NearCacheMode::WriteBack =>
             {
-                self.begin_ownership(m.key, m.agent, (version, number(m.value)), None)
+                self.begin_ownership(m.key, m.agent, version, number(m.value), None)
             }
             Answer::Done(_) => Answer::Done(None),
             refused => refused,
@@ -132,21 +133,21 @@ impl Model {
 
     pub(super) fn update(&mut self, m: &CacheUpdate<'_>) -> Answer {
         let (kept, expect) =
-            (self.line_of(m.key).map(|line| line.span), Expect::of(m.expect, m.version));
-        let version = match self.put_until(m.key, m.value, (0, kept), expect) {
+            (self.entry_of(m.key).map(|entry| entry.span), Expect::of(m.expect, m.version));
+        let version = match self.put_until(m.key, m.value, 0, kept, expect) {
             Answer::Done(Some(version)) => version,
             refused => return refused,
         };
-        let kept = self.line_of(m.key).map(|line| line.span);
+        let kept = self.entry_of(m.key).map(|entry| entry.span);
         let may_own =
             self.policy(m.key).sharing == NearCacheMode::WriteBack && self.outlasts(kept, 2);
         match m.claims > 0 && may_own {
-            true => self.begin_ownership(m.key, m.agent, (version, number(m.value)), kept),
+            true => self.begin_ownership(m.key, m.agent, version, number(m.value), kept),
             false => Answer::Done(None),
         }
     }
 
-    /// Whether a span that is kept lasts for more than so many leases from now.
+    /// True if the expiry `kept` is absent, or more than `leases` lease periods away.
     fn outlasts(&self, kept: Option<Span>, leases: u64) -> bool {
         kept.is_none_or(|it| {
             it.deadline > self.clock + leases * u64::from(OWNED_LEASE_MS) * 1_000_000
@@ -156,20 +157,21 @@ impl Model {
     fn begin_ownership(
         &mut self,
         key: &[u8],
-        agent: Id,
-        (version, value): (Token, u64),
+        cache_id: Id,
+        version: Token,
+        value: u64,
         kept: Option<Span>,
     ) -> Answer {
         let (from, until) = (self.now, Time::MAX);
         self.ownerships.push(Ownership {
             key: key.to_vec(),
-            agent,
+            cache_id,
             from,
             until,
             value,
             left: None,
         });
-        self.lease(key, (version, value), kept)
+        self.lease(key, version, value, kept)
     }
 
     pub(super) fn write_back(&mut self, m: &CacheWriteBack<'_>) -> Answer {
@@ -182,36 +184,39 @@ impl Model {
             return Answer::Refused(Code::NotOwner, None);
         }
         if m.back != WriteBackAction::Unchanged {
-            (version, value) = match self.put_until(m.key, m.value, (0, kept), Expect::Any) {
+            (version, value) = match self.put_until(m.key, m.value, 0, kept, Expect::Any) {
                 Answer::Done(Some(version)) => (version, number(m.value)),
                 refused => return refused,
             };
         }
         self.leases.remove(at);
         if m.back == WriteBackAction::Kept {
-            return self.lease(m.key, (version, value), kept);
+            return self.lease(m.key, version, value, kept);
         }
-        if self.lines.iter().any(|line| line.key == m.key) {
-            self.past.entry(m.key.to_vec()).or_default().push((self.now, Some((version, value))));
+        if self.entries.iter().any(|entry| entry.key == m.key) {
+            self.history
+                .entry(m.key.to_vec())
+                .or_default()
+                .push((self.now, Some((version, value))));
         }
         self.end_ownership(m.key, Some(value));
         Answer::Done(None)
     }
 
-    /// A lease ran out.
-    pub(super) fn lose(&mut self, at: usize) {
+    /// Deletes a key whose ownership lease has expired.
+    pub(super) fn expire_ownership(&mut self, at: usize) {
         let Lease { key, .. } = self.leases.remove(at);
         self.end_ownership(&key, None);
-        if let Some(at) = self.lines.iter().position(|line| line.key == key) {
-            self.lines.remove(at);
+        if let Some(at) = self.entries.iter().position(|entry| entry.key == key) {
+            self.entries.remove(at);
             self.note_end(&key, ChangeKind::Lost);
         }
     }
 
-    fn lease(&mut self, key: &[u8], (version, value): (Token, u64), kept: Option<Span>) -> Answer {
+    fn lease(&mut self, key: &[u8], version: Token, value: u64, kept: Option<Span>) -> Answer {
         let span = self.span(OWNED_LEASE_MS);
         self.leases.push(Lease { key: key.to_vec(), version, value, span, kept });
-        let written = self.past.get_mut(key).and_then(|past| past.last_mut());
+        let written = self.history.get_mut(key).and_then(|history| history.last_mut());
         written.expect("it was just written").1 = Some((version, HIDDEN));
         Answer::Done(Some(version))
     }

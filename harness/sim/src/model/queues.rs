@@ -8,8 +8,8 @@ use wire::queues::Draft;
 
 impl Model {
     pub(super) fn push(&mut self, m: &QueuePush<'_>) -> Answer {
-        // Only beside topics is room short.
-        let room = self.judge.as_ref().map_or(Room::AMPLE, |it| Room::of(&it.shadow, m.name));
+        // Queue capacity is limited only in the seeds with topics.
+        let room = self.topics.as_ref().map_or(Room::AMPLE, |it| Room::of(&it.shadow, m.name));
         if let Some(code) = room.refuses(Draft::of(m.payload).body(0).bytes() as u64) {
             return Answer::Refused(code, None);
         }
@@ -55,7 +55,7 @@ impl Model {
         Some(Answer::Delivered { id, delivery, value })
     }
 
-    /// The message of which this delivery is in flight.
+    /// Finds the message of a delivery that is still in flight.
     fn delivered(&self, queue: &[u8], id: u64, delivery: u32) -> Result<usize, Code> {
         let mut messages = self.messages.iter();
         let found = messages.position(|message| self.is(message.id, id) && message.queue == queue);

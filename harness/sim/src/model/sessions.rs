@@ -1,6 +1,6 @@
 //! The model's sessions: their expiry, and the resources that are released with them.
 
-use super::{BOUNDED, Id, Left, Model, Place, Session, Span, Wait};
+use super::{BOUNDED, Id, Model, Place, Session, Span, Vacated, Wait};
 use wire::locks::history::EndReason;
 use wire::{Call, Code};
 
@@ -10,30 +10,32 @@ impl Model {
             return self.renew(id);
         }
         if !self.ended.contains_key(&id) {
-            let span = self.life(ttl_ms);
-            self.sessions.push(Session { id, ttl_ms, span, below: 0, below_apart: 0 });
+            let span = self.session_span(ttl_ms);
+            self.sessions.push(Session { id, ttl_ms, span, below: 0, below_waits: 0 });
         }
     }
 
     pub(super) fn renew(&mut self, id: Id) {
         let Some(at) = self.sessions.iter().position(|session| session.id == id) else { return };
         let (ttl_ms, number) = (self.sessions[at].ttl_ms, self.sessions[at].span.number);
-        let span = self.life(ttl_ms);
+        let span = self.session_span(ttl_ms);
         self.sessions[at].span = Span { number, ..span };
     }
 
-    /// Waiters leave, locks become free, messages come back, and only then is the next in line served: so of several
-    /// messages the first by priority is. Since level 3 whoever stood behind a waiter is served before that. No client
-    /// here has as much as the machine would give back over several entries. Waits that are numbered apart leave with what
-    /// the session holds.
+    /// Ends a session. Its waits end, its locks are released and its messages are requeued. Only then are other waiters
+    /// served, so they get the requeued messages in priority order.
+    ///
+    /// From feature level 3 on, waiters that were queued behind the session's waits are served before the releases.
+    /// Calls in the wait window end together with the releases. The state machine spreads a large release over several
+    /// log entries, but no simulated client holds that much.
     pub(super) fn end_session(&mut self, id: Id) {
         let Some(at) = self.sessions.iter().position(|session| session.id == id) else { return };
         self.sessions.remove(at);
         self.ended.insert(id, self.now);
-        let mut left: Vec<(u64, Left)> = Vec::new();
-        let near = |wait: &Wait| wait.session == id && !Call::is_apart(wait.sequence);
+        let mut left: Vec<(u64, Vacated)> = Vec::new();
+        let near = |wait: &Wait| wait.session == id && !Call::is_in_wait_window(wait.sequence);
         while let Some(wait) = self.waits.iter().position(near) {
-            left.push(self.leave_line(wait));
+            left.push(self.remove_waiter(wait));
         }
         if self.level >= BOUNDED {
             left.drain(..).for_each(|(_, left)| self.advance(left));
@@ -46,11 +48,11 @@ impl Model {
                 (Some(wait), grant)
                     if grant.is_none_or(|at| self.waits[wait].span.number < number(at)) =>
                 {
-                    left.push(self.leave_line(wait));
+                    left.push(self.remove_waiter(wait));
                 }
                 (_, Some(grant)) => {
                     let grant = self.end_grant(grant, EndReason::Orphaned);
-                    left.push((grant.span.number, Left::Lock(grant.lock)));
+                    left.push((grant.span.number, Vacated::Lock(grant.lock)));
                 }
                 (_, None) => break,
             }
@@ -58,15 +60,15 @@ impl Model {
         for message in &mut self.messages {
             if matches!(message.place, Place::InFlight { session, .. } if session == id) {
                 message.place = Place::Ready;
-                left.push((message.number, Left::Queue(message.queue.clone())));
+                left.push((message.number, Vacated::Queue(message.queue.clone())));
             }
         }
         left.sort_by_key(|(number, _)| *number);
         left.into_iter().for_each(|(_, left)| self.advance(left));
     }
 
-    /// A wait ends with its session. What it was for, under the wait's number.
-    fn leave_line(&mut self, wait: usize) -> (u64, Left) {
+    /// Ends a wait whose session has ended. Returns the wait's number, and its lock or queue.
+    fn remove_waiter(&mut self, wait: usize) -> (u64, Vacated) {
         let left = (self.waits[wait].span.number, self.waits[wait].ask.left());
         self.end_wait(wait, Code::SessionUnknown);
         left
@@ -76,10 +78,10 @@ impl Model {
         self.sessions.iter().any(|session| session.id == id)
     }
 
-    /// Below which sequence a session's calls are forgotten.
+    /// The sequence number below which a session's calls are forgotten.
     pub fn below(&self, id: Id, sequence: u64) -> u64 {
         let session = self.sessions.iter().find(|session| session.id == id);
-        let apart = Call::is_apart(sequence);
-        session.map_or(u64::MAX, |it| if apart { it.below_apart } else { it.below })
+        let in_wait_window = Call::is_in_wait_window(sequence);
+        session.map_or(u64::MAX, |it| if in_wait_window { it.below_waits } else { it.below })
     }
 }

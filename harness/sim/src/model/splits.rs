@@ -29,25 +29,25 @@ pub(super) struct Growth {
     unheard_of: Option<(Time, Index)>,
 }
 
-/// The shard that has a name, by the committed cuts.
+/// The shard that owns a name, according to the committed cuts.
 pub fn owner(models: &[Model], name: &[u8]) -> usize {
     let hash = wire::name::hash(name);
     models.iter().position(|it| it.range.contains_hash(hash)).expect("the ranges cover all names")
 }
 
 impl Model {
-    /// Makes an empty model that of a shard at the cluster's birth.
-    pub fn born_as(mut self, range: Range) -> Model {
+    /// Gives an empty model the range that its shard has at bootstrap.
+    pub fn with_range(mut self, range: Range) -> Model {
         (self.range, self.growth.total_bytes) =
-            (range, self.lines_bytes_max * range.modulus as usize);
+            (range, self.cache_bytes_max * range.modulus as usize);
         self
     }
 
     /// Splits the shard at the entry that was applied last. Returns the child, whose next entry only names its members.
     pub fn fork(&mut self) -> Model {
         let (mut child, [own, other]) = (self.clone(), self.range.halves());
-        self.keep(own);
-        child.keep(other);
+        self.retain_range(own);
+        child.retain_range(other);
         child.index = child.index.next();
         let calls = |waits| {
             let answers = self.answers.iter().filter(|(_, it)| (**it == Answer::Waits) == waits);
@@ -58,46 +58,46 @@ impl Model {
         child
     }
 
-    fn keep(&mut self, range: Range) {
+    fn retain_range(&mut self, range: Range) {
         (self.range, self.growth.is_paused, self.growth.is_splitting) = (range, true, true);
         self.grants.retain(|it| range.contains(&it.lock));
         self.closed.retain(|it| range.contains(&it.lock));
         self.values.retain(|name, _| range.contains(name));
         self.waits.retain(|it| range.contains(it.ask.name()));
         self.messages.retain(|it| range.contains(&it.queue));
-        self.lines.retain(|it| range.contains(&it.key));
-        self.keep_owners(range);
-        // A list that was read before the cut may still show them.
-        let foreign = self.past.iter_mut().filter(|(name, _)| !range.contains(name));
-        foreign.for_each(|(_, past)| past.push((self.now, None)));
+        self.entries.retain(|it| range.contains(&it.key));
+        self.retain_owners(range);
+        // The history of moved keys stays, because a listing from before the cut may still show them.
+        let foreign = self.history.iter_mut().filter(|(name, _)| !range.contains(name));
+        foreign.for_each(|(_, history)| history.push((self.now, None)));
         self.note_locks();
         for policy in self.policies.values_mut().filter(|it| it.bytes_max > 0) {
             policy.bytes_max = (policy.bytes_max / 2).max(1);
         }
-        self.policies_past.push((self.now, self.policies.clone()));
+        self.policy_history.push((self.now, self.policies.clone()));
         self.share_budget();
-        self.judge.iter_mut().for_each(|judge| judge.keep(range));
+        self.topics.iter_mut().for_each(|topics| topics.retain_range(range));
     }
 
     fn share_budget(&mut self) {
-        self.lines_bytes_max = self.growth.total_bytes / self.range.modulus as usize;
+        self.cache_bytes_max = self.growth.total_bytes / self.range.modulus as usize;
     }
 
     /// Applies an entry while the shard is paused.
     pub(super) fn step_paused(&mut self, entry: &Entry<'_>) {
-        self.judge.iter_mut().for_each(|judge| judge.step_paused(entry));
+        self.topics.iter_mut().for_each(|topics| topics.step_paused(entry));
         if entry.header.kind != kind::SPLIT_RESUME {
             return;
         }
         (self.growth.is_paused, self.clock) = (false, self.clock.max(entry.header.time.0));
         // The next entry removes the keys that expired in the pause, but reads miss them already.
-        for line in self.lines.iter().filter(|it| it.span.deadline <= self.clock) {
-            self.past.entry(line.key.clone()).or_default().push((self.now, None));
+        for cached in self.entries.iter().filter(|it| it.span.deadline <= self.clock) {
+            self.history.entry(cached.key.clone()).or_default().push((self.now, None));
         }
         for id in Vec::from_iter(self.sessions.iter().map(|it| it.id)) {
             self.renew(id);
-            let sign = self.signs.entry(id).or_insert((self.now, self.unable));
-            *sign = (sign.0.max(self.now), self.unable);
+            let heartbeat = self.heartbeats.entry(id).or_insert((self.now, self.unavailable));
+            *heartbeat = (heartbeat.0.max(self.now), self.unavailable);
         }
     }
 
@@ -127,12 +127,12 @@ impl Model {
             ("a waiting consumer", waits(|it| matches!(it, Ask::Pop { .. }))),
             ("a ready message", placed(|it| matches!(it, Place::Ready))),
             ("a message in flight", placed(|it| matches!(it, Place::InFlight { .. }))),
-            ("a key with a TTL", self.lines.iter().any(|it| it.span.lasts_ms > 0)),
+            ("a key with a TTL", self.entries.iter().any(|it| it.span.lasts_ms > 0)),
             ("an owned key", !self.leases.is_empty()),
             ("a namespace budget", self.policies.values().any(|it| it.bytes_max > 0)),
-            ("near-cache leases", self.rolls.last().is_some_and(|it| !it.1.is_empty())),
+            ("near-cache leases", self.lease_holders.last().is_some_and(|it| !it.1.is_empty())),
         ];
-        let kinds = kinds.into_iter().chain(self.judge.iter().flat_map(|it| it.kinds_of_state()));
+        let kinds = kinds.into_iter().chain(self.topics.iter().flat_map(|it| it.kinds_of_state()));
         let present = Vec::from_iter(kinds.filter(|(_, is)| *is).map(|(kind, _)| kind));
         self.split_cells = present.into_iter().map(|kind| ("child inherits", kind)).collect();
     }

@@ -10,16 +10,16 @@ use engine::machine::{Applied, Machine, MachineConfig, Times, Wake};
 use engine::time::{Duration, Elapsed};
 use wire::bytes::Put;
 use wire::message::{QueueList, QueueRows, SessionOpen};
-use wire::queues::{Row, Standing};
+use wire::queues::{QueueState, Row};
 use wire::{Call, Kind, Request};
 
 /// The level at which servers coordinate a topic's partitions.
 pub(crate) const COORDINATED: Level = Level(14);
 /// The sessions that are open in each shard.
 pub(crate) const SESSIONS: u8 = 4;
-/// Longer than any run.
+/// A TTL that is longer than any run.
 const SESSION_TTL_MS: u32 = 600_000;
-/// Rounds of mail after which the shards must be idle.
+/// The number of rounds of cross-shard messages after which the shards must be idle.
 const ROUNDS_MAX: usize = 400;
 
 pub(crate) struct Shards {
@@ -29,7 +29,7 @@ pub(crate) struct Shards {
     pub wakes: Vec<Wake>,
     /// The last sequence of each session.
     sequences: [u64; SESSIONS as usize],
-    /// How often the shards were restored: their sessions are new each time.
+    /// The number of restores so far. Each restore uses new session ids.
     restores: u8,
 }
 
@@ -95,7 +95,7 @@ impl Shards {
         (sequence, self.apply(shard, request.facts().kind(), &body))
     }
 
-    /// The bytes of a queue's [`Standing`].
+    /// The bytes of a queue's [`QueueState`].
     pub fn standing(&self, name: &[u8]) -> Vec<u8> {
         let machine = &self.machines[self.shard_of(name)];
         crate::model::topics::show(machine, name, wire::queues::QueueReport::Standing, 0).1
@@ -111,50 +111,55 @@ impl Shards {
                 unreachable!("a list is answered")
             };
             let rows = QueueRows::decode(&body).expect("a machine wrote it").rows;
-            names.extend(Standing::each(rows).flatten().map(|it| it.name.to_vec()));
+            names.extend(QueueState::each(rows).flatten().map(|it| it.name.to_vec()));
         }
         names.sort();
         names
     }
 
-    /// Does what a leader does when topics have mail to write.
-    pub fn tend(&mut self, shard: usize) {
+    /// Applies the entry that a leader proposes when topics have control messages to send.
+    pub fn send_control(&mut self, shard: usize) {
         if self.machines[shard].topics_due().is_some_and(|due| due <= self.now) {
             self.apply(shard, kind::TOPICS, &(self.machines.len() as u32).to_le_bytes());
         }
     }
 
-    /// Carries up to `most` mails from one shard to another. Unless `confirms`, the sender keeps them, and sends them again.
-    pub fn carry(&mut self, (from, to): (usize, usize), most: usize, confirms: bool) {
+    /// Delivers up to `most` messages from one shard to another. Unless `confirms` is set, the sender keeps them and
+    /// sends them again.
+    pub fn deliver(&mut self, from: usize, to: usize, most: usize, confirms: bool) {
         let [sender, receiver] = [from, to].map(|shard| GroupId::of_shard(shard as u32));
-        let first = self.machines[from].mail_waiting().find(|(group, _)| *group == receiver);
+        let first = self.machines[from].outbox_receivers().find(|(group, _)| *group == receiver);
         let Some((_, first)) = first.filter(|_| self.machines[to].level() >= COORDINATED) else {
             return;
         };
         let mut payload = Vec::new();
         payload.put_u32(sender.0);
         payload.put_u64(first);
-        self.machines[from].mail_for(receiver).take(most).for_each(|mail| mail.write(&mut payload));
-        self.apply(to, kind::MAIL, &payload);
+        self.machines[from]
+            .outbox_messages(receiver)
+            .take(most)
+            .for_each(|message| message.write(&mut payload));
+        self.apply(to, kind::OUTBOX_DELIVER, &payload);
         if confirms {
             payload.clear();
             payload.put_u32(receiver.0);
-            payload.put_u64(self.machines[to].mail_taken(sender));
-            self.apply(from, kind::MAIL_TAKEN, &payload);
+            payload.put_u64(self.machines[to].last_accepted(sender));
+            self.apply(from, kind::OUTBOX_ACK, &payload);
         }
     }
 
-    /// Every shard writes its mail, and all mail is carried once.
+    /// Lets every shard send its control messages, and delivers them all once.
     pub fn round(&mut self) {
         let count = self.machines.len();
-        (0..count).for_each(|shard| self.tend(shard));
-        (0..count * count).for_each(|way| self.carry((way / count, way % count), 256, true));
+        (0..count).for_each(|shard| self.send_control(shard));
+        (0..count * count).for_each(|route| self.deliver(route / count, route % count, 256, true));
     }
 
     /// Lets time pass until no shard has anything left to do for topics.
-    pub fn settle(&mut self) -> Result<(), String> {
+    pub fn run_until_idle(&mut self) -> Result<(), String> {
         for _ in 0..ROUNDS_MAX {
-            if self.machines.iter().all(|it| it.topics_due().is_none() && !it.has_mail()) {
+            if self.machines.iter().all(|it| it.topics_due().is_none() && !it.has_outbox_messages())
+            {
                 self.machines.iter().for_each(Machine::verify);
                 return Ok(());
             }
@@ -183,7 +188,8 @@ impl Shards {
     pub fn restore(&mut self, backup: &[Vec<u8>]) -> Result<(), String> {
         self.restores += 1;
         let times = Times { taken_us: 1 << 40, now_us: u64::from(1 + self.restores) << 40 };
-        let restored = |bytes: &Vec<u8>| Machine::reborn(self.config, self.config, times, bytes);
+        let restored =
+            |bytes: &Vec<u8>| Machine::from_backup(self.config, self.config, times, bytes);
         let machines = backup.iter().map(restored).collect::<Result<_, _>>();
         self.machines = machines.map_err(|why| why.to_string())?;
         self.open_sessions();

@@ -11,25 +11,25 @@ use engine::machine::{Applied, MachineConfig, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::message::{QueueChange, QueueConfigure, QueuePush, QueueSend};
 use wire::queues::{
-    Action, Draft, MessageState, Policy, PolicyAction, Row, SendStatus, Standing, SubQueue,
+    Action, Draft, MessageState, Policy, PolicyAction, QueueState, Row, SendStatus, SubQueue,
     partition,
 };
 use wire::random::Random;
 use wire::{Call, Code};
 
 const TOPIC: &[u8] = b"orders";
-/// The topic grows up to so many partitions.
+/// The maximum number of partitions of the topic.
 const PLACES: u32 = 5;
 const CLIENTS: usize = 3;
 /// The steps of each part of a run.
 const STEPS: usize = 400;
-/// A client that does not give up needs no more tries.
+/// The number of attempts within which a request must succeed.
 const TRIES_MAX: usize = 50;
 
-/// A policy as a client read it, and which of the topics of that name it was.
+/// A policy as a client read it, with the topic's incarnation at that time.
 #[derive(Clone, Copy)]
 struct Known {
-    life: u32,
+    incarnation: u32,
     version: u64,
     policy: Policy,
 }
@@ -42,7 +42,7 @@ struct Configure {
     known: Known,
 }
 
-/// What a name shows.
+/// The observed state of a partition or a plain queue.
 #[derive(Clone, Copy, PartialEq, Debug)]
 struct Seen {
     version: u64,
@@ -52,25 +52,25 @@ struct Seen {
 
 struct Run {
     shards: Shards,
-    chance: Random,
+    rng: Random,
     clients: [(Option<Known>, Option<Configure>); CLIENTS],
-    /// Whether the topic must be whole after every step.
+    /// True if the topic must be consistent after every step.
     is_strict: bool,
-    /// Rises with each deletion.
-    life: u32,
-    /// The deduplication ids that were queued, by life and partition.
+    /// The topic's incarnation, which increases with each deletion.
+    incarnation: u32,
+    /// The deduplication ids that were queued, by incarnation and partition.
     queued: BTreeSet<(u32, u32, u8)>,
-    /// The first deduplication id in use: those before an upgrade or a restore are left behind.
+    /// The first deduplication id in use. Ids from before an upgrade or a restore are not used again.
     first_id: u8,
-    /// How many messages each plain queue has that is named like a partition.
+    /// The message count of each plain queue that has the name of a partition.
     plain: BTreeMap<u32, u64>,
 }
 
-pub(crate) fn run(config: MachineConfig, mut chance: Random) -> Result<(), String> {
-    let shards = Shards::new(config, chance.usize(2..4), Level(COORDINATED.0 - 1));
+pub(crate) fn run(config: MachineConfig, mut rng: Random) -> Result<(), String> {
+    let shards = Shards::new(config, rng.usize(2..4), Level(COORDINATED.0 - 1));
     let (clients, queued, plain) = Default::default();
     let mut run =
-        Run { shards, chance, clients, is_strict: false, life: 0, queued, first_id: 0, plain };
+        Run { shards, rng, clients, is_strict: false, incarnation: 0, queued, first_id: 0, plain };
     run.upgrade().map_err(|why| format!("after an upgrade: {why}"))?;
     for _ in 0..3 {
         run.work()?;
@@ -85,7 +85,7 @@ fn name(place: u32) -> Vec<u8> {
 
 impl Run {
     fn upgrade(&mut self) -> Result<(), String> {
-        let steps = self.chance.usize(..STEPS);
+        let steps = self.rng.usize(..STEPS);
         self.steps(steps)?;
         for shard in 0..self.shards.machines.len() {
             self.shards.raise(shard, COORDINATED);
@@ -105,7 +105,7 @@ impl Run {
 
     fn restore(&mut self) -> Result<(), String> {
         let mut backup = vec![Vec::new(); self.shards.machines.len()];
-        let first = self.chance.usize(..backup.len());
+        let first = self.rng.usize(..backup.len());
         for shard in (first..backup.len()).chain(0..first) {
             self.steps(STEPS / 3)?;
             backup[shard] = self.shards.snapshot(shard);
@@ -114,7 +114,7 @@ impl Run {
         self.converge()
     }
 
-    /// A client that does not give up can create the topic and delete it, and nothing is left.
+    /// Checks that a client that keeps retrying can create and delete the topic, and that nothing is left.
     fn finish(&mut self) -> Result<(), String> {
         for how in [PolicyAction::Set, PolicyAction::Delete] {
             (0..PLACES).for_each(|place| self.purge(place));
@@ -132,11 +132,11 @@ impl Run {
         Ok(())
     }
 
-    /// Clients stop. The servers alone bring every partition to the topic's policy, and keep every message.
+    /// Checks that the servers bring every partition to the topic's policy without clients, and keep every message.
     fn converge(&mut self) -> Result<(), String> {
         let counts = |run: &Run| (0..PLACES).map(|it| run.see(it).messages).collect::<Vec<_>>();
         let before = counts(self);
-        self.shards.settle()?;
+        self.shards.run_until_idle()?;
         hold!(counts(self) == before, "partitions had {before:?} messages, now {:?}", counts(self));
         let first = self.see(0);
         for place in 1..PLACES {
@@ -153,13 +153,13 @@ impl Run {
                 it.version
             );
         }
-        self.check_whole()?;
+        self.check_consistent()?;
         (self.clients, self.first_id) = (Default::default(), self.first_id + 2);
         Ok(())
     }
 
-    /// The topic has every partition that has messages, and no plain queue.
-    fn check_whole(&self) -> Result<(), String> {
+    /// Checks that the topic includes every partition that has messages, and no plain queue.
+    fn check_consistent(&self) -> Result<(), String> {
         let partitions = self.see(0).policy.partitions;
         for place in 1..PLACES {
             let it = self.see(place);
@@ -179,23 +179,21 @@ impl Run {
 
     fn steps(&mut self, count: usize) -> Result<(), String> {
         for _ in 0..count {
-            let (shards, client) = (self.shards.machines.len(), self.chance.usize(..CLIENTS));
-            let (shard, other) = (self.chance.usize(..shards), self.chance.usize(..shards));
-            self.shards.pass(self.chance.u64(..20));
-            match self.chance.u32(..100) {
+            let (shards, client) = (self.shards.machines.len(), self.rng.usize(..CLIENTS));
+            let (shard, other) = (self.rng.usize(..shards), self.rng.usize(..shards));
+            self.shards.pass(self.rng.u64(..20));
+            match self.rng.u32(..100) {
                 0 => self.shards.restart(shard)?,
-                1..15 => self.shards.tend(shard),
-                15..40 => self.shards.carry(
-                    (shard, other),
-                    self.chance.usize(1..9),
-                    self.chance.u32(..4) > 0,
-                ),
+                1..15 => self.shards.send_control(shard),
+                15..40 => {
+                    self.shards.deliver(shard, other, self.rng.usize(1..9), self.rng.u32(..4) > 0)
+                }
                 40..48 => self.shards.round(),
                 48..50 if self.is_strict => self.use_plain_queue(),
                 _ => self.act(client)?,
             }
             if self.is_strict {
-                self.check_whole()?;
+                self.check_consistent()?;
             }
         }
         Ok(())
@@ -205,8 +203,8 @@ impl Run {
     fn act(&mut self, client: usize) -> Result<(), String> {
         let (known, open) = self.clients[client];
         let next = match (known, open) {
-            (_, Some(open)) if self.chance.u32(..16) > 0 => Some(open),
-            (Some(known), _) if self.chance.u32(..5) > 0 => self.choose(known)?,
+            (_, Some(open)) if self.rng.u32(..16) > 0 => Some(open),
+            (Some(known), _) if self.rng.u32(..5) > 0 => self.choose(known)?,
             _ => {
                 self.clients[client].0 = Some(self.read());
                 None
@@ -219,10 +217,10 @@ impl Run {
 
     fn choose(&mut self, mut known: Known) -> Result<Option<Configure>, String> {
         let Policy { partitions, paused, .. } = known.policy;
-        let any = self.chance.u32(..partitions);
-        let (how, place) = match self.chance.u32(..20) {
+        let any = self.rng.u32(..partitions);
+        let (how, place) = match self.rng.u32(..20) {
             _ if known.version == 0 => {
-                let partitions = self.chance.u32(1..PLACES);
+                let partitions = self.rng.u32(1..PLACES);
                 known.policy = Policy { partitions, settled: partitions, ..Policy::DEFAULT };
                 (PolicyAction::Set, 0)
             }
@@ -236,17 +234,17 @@ impl Run {
             }
             3..6 if any > 0 => (PolicyAction::Adopt, any),
             6..9 => {
-                // A client purges only what it takes for partitions.
+                // A client purges only the queues that it believes to be partitions.
                 let own = (0..partitions).filter(|place| !self.plain.contains_key(place));
                 own.collect::<Vec<_>>().into_iter().for_each(|place| self.purge(place));
-                (PolicyAction::Delete, if self.chance.u32(..4) == 0 { any } else { 0 })
+                (PolicyAction::Delete, if self.rng.u32(..4) == 0 { any } else { 0 })
             }
             _ => return self.send(known).map(|()| None),
         };
         Ok(Some(Configure { how, place, known }))
     }
 
-    /// Returns the code of a refusal.
+    /// Sends a policy request. Returns the error code if it is refused.
     fn configure(
         &mut self,
         Configure { how, place, known }: Configure,
@@ -257,8 +255,11 @@ impl Run {
             self.shards.call(QueueConfigure { call, version, partition: place, how, name, policy });
         let after = self.see(0);
         if before.version > 0 && after.version == 0 {
-            hold!(!self.is_strict || known.life == self.life, "a late deletion hits a new topic");
-            self.life += 1;
+            hold!(
+                !self.is_strict || known.incarnation == self.incarnation,
+                "a late deletion hits a new topic"
+            );
+            self.incarnation += 1;
         }
         let Applied::Done(Outcome::Refused { code, .. }) = applied else { return Ok(None) };
         hold!(before == after, "{how:?} is refused as {}, and changes the topic", code.slug());
@@ -266,20 +267,23 @@ impl Run {
     }
 
     fn send(&mut self, known: Known) -> Result<(), String> {
-        let id = self.first_id + self.chance.u8(..2);
-        let dedup = &[id][..self.chance.usize(..2)];
+        let id = self.first_id + self.rng.u8(..2);
+        let dedup = &[id][..self.rng.usize(..2)];
         let place = match dedup {
-            [] => self.chance.u32(..known.policy.partitions),
+            [] => self.rng.u32(..known.policy.partitions),
             key => partition::of(key, known.policy.partitions),
         };
         let (name, drafts) = (&name(place), &Draft { dedup, ..Draft::of(b"m") }.to_bytes());
         let applied =
             self.shards.call(QueueSend { call: Call::NONE, version: known.version, name, drafts });
         let Applied::Done(Outcome::Receipts(receipts)) = applied else { return Ok(()) };
-        let key = (known.life, place, id);
+        let key = (known.incarnation, place, id);
         match receipts.iter().next().and_then(|it| it.send_status()).filter(|_| self.is_strict) {
             Some(SendStatus::Queued) => {
-                hold!(known.life == self.life, "a message is routed by a deleted topic's policy");
+                hold!(
+                    known.incarnation == self.incarnation,
+                    "a message is routed by a deleted topic's policy"
+                );
                 hold!(dedup.is_empty() || self.queued.insert(key), "a duplicate is queued");
             }
             Some(SendStatus::Duplicate) => {
@@ -295,7 +299,7 @@ impl Run {
 
     /// Pushes to a plain queue that is named like a partition, or empties it.
     fn use_plain_queue(&mut self) {
-        let place = self.chance.u32(1..PLACES);
+        let place = self.rng.u32(1..PLACES);
         if self.plain.remove(&place).is_some() {
             return self.purge(place);
         }
@@ -325,12 +329,12 @@ impl Run {
 
     fn read(&self) -> Known {
         let Seen { version, policy, .. } = self.see(0);
-        Known { life: self.life, version, policy }
+        Known { incarnation: self.incarnation, version, policy }
     }
 
     fn see(&self, place: u32) -> Seen {
         let bytes = self.shards.standing(&name(place));
-        let it = Standing::only(&bytes).expect("a machine wrote it");
+        let it = QueueState::only(&bytes).expect("a machine wrote it");
         Seen { version: it.version, policy: it.policy, messages: it.ready }
     }
 }

@@ -15,24 +15,24 @@ use wire::{Call, Code, Request};
 const NAME: &[u8] = b"crowded";
 /// The most messages of a send.
 const MESSAGES: usize = 1_000;
-/// Longer than the run.
+/// A timeout that is longer than the run.
 const LONG_MS: u32 = 60_000;
 
 struct Crowd {
     shards: Shards,
-    chance: Random,
+    rng: Random,
     /// The calls that wait, the oldest first.
-    line: VecDeque<([u8; 16], u64)>,
+    waiters: VecDeque<([u8; 16], u64)>,
     /// Message and delivery of each pop that was served.
     popped: Vec<(u64, u32)>,
     calls: usize,
 }
 
-pub(crate) fn run(config: MachineConfig, mut chance: Random) -> Result<(), String> {
+pub(crate) fn run(config: MachineConfig, mut rng: Random) -> Result<(), String> {
     for is_topic in [false, true] {
-        let (shards, chance) = (Shards::new(config, 1, COORDINATED), chance.fork());
+        let (shards, rng) = (Shards::new(config, 1, COORDINATED), rng.fork());
         let mut crowd =
-            Crowd { shards, chance, line: VecDeque::new(), popped: Vec::new(), calls: 0 };
+            Crowd { shards, rng, waiters: VecDeque::new(), popped: Vec::new(), calls: 0 };
         let what = if is_topic { "topic" } else { "plain queue" };
         crowd.run(is_topic).map_err(|why| format!("a crowd at a {what}: {why}"))?;
     }
@@ -54,22 +54,22 @@ impl Crowd {
                 policy,
             });
         }
-        for _ in 0..self.chance.usize(600..750) {
+        for _ in 0..self.rng.usize(600..750) {
             self.ask()?;
         }
         let drafts = &Draft::of(b"m").to_bytes().repeat(MESSAGES);
         self.shards.call(QueueSend { call, version: 0, name: NAME, drafts });
         self.serve()?;
-        hold!(!self.line.is_empty(), "one entry serves them all: the crowd is too small");
-        for _ in 0..self.chance.usize(1..8) {
+        hold!(!self.waiters.is_empty(), "one entry serves them all: the crowd is too small");
+        for _ in 0..self.rng.usize(1..8) {
             self.ask()?;
         }
         for _ in 0..MESSAGES / 100 {
             self.shards.apply(0, kind::TICK, &[]);
             self.serve()?;
         }
-        hold!(self.line.is_empty(), "{} consumers wait beside messages", self.line.len());
-        let (id, delivery) = *self.chance.choice(&self.popped).ok_or("no pop was served")?;
+        hold!(self.waiters.is_empty(), "{} consumers wait beside messages", self.waiters.len());
+        let (id, delivery) = *self.rng.choice(&self.popped).ok_or("no pop was served")?;
         let astray = self.shards.call(QueueAck { call, id, delivery, name: b"another" });
         let is_refused = astray == Applied::Done(Outcome::refused(Code::MessageUnknown));
         hold!(is_refused, "an ack under another queue's name comes to {astray:?}");
@@ -83,28 +83,28 @@ impl Crowd {
         self.calls += 1;
         let session = 1 + (self.calls % usize::from(SESSIONS - 1)) as u8;
         let (call, wait_ms, visibility_ms, name) = (Call::NONE, LONG_MS, LONG_MS, NAME);
-        let (side, fill) = (SubQueue::Live, Fill::Spread);
+        let (sub_queue, fill) = (SubQueue::Live, Fill::Spread);
         #[rustfmt::skip]
-        let request: Request<'_> = match self.chance.bool() {
+        let request: Request<'_> = match self.rng.bool() {
             true => QueuePop { call, wait_ms, visibility_ms, name }.into(),
-            false => QueueReceive { call, wait_ms, visibility_ms, most: 1, side, fill, ahead: 0, overflow: 0, name }.into(),
+            false => QueueReceive { call, wait_ms, visibility_ms, most: 1, side: sub_queue, fill, ahead: 0, overflow: 0, name }.into(),
         };
         let (sequence, applied) = self.shards.call_in(session, 1, request);
         self.serve()?;
         match applied {
-            Applied::Waiting => self.line.push_back((self.shards.session(session), sequence)),
+            Applied::Waiting => self.waiters.push_back((self.shards.session(session), sequence)),
             Applied::Done(Outcome::Delivered { .. } | Outcome::Deliveries(_)) => {
-                hold!(self.line.is_empty(), "a call overtakes {} that wait", self.line.len());
+                hold!(self.waiters.is_empty(), "a call overtakes {} that wait", self.waiters.len());
             }
             other => return Err(format!("a call comes to {other:?}")),
         }
         Ok(())
     }
 
-    /// Those that were woken are the first in line.
+    /// Checks that the woken consumers were at the front of the wait queue.
     fn serve(&mut self) -> Result<(), String> {
         for Wake { session, sequence, outcome } in self.shards.wakes.drain(..) {
-            let is_first = self.line.pop_front() == Some((session.0, sequence));
+            let is_first = self.waiters.pop_front() == Some((session.0, sequence));
             hold!(is_first, "a consumer is served before its turn");
             match outcome {
                 Outcome::Delivered { id, delivery } => self.popped.push((id, delivery)),

@@ -3,17 +3,17 @@
 //! A cell that no seed reaches is a gap in what the simulator verifies, and fails a long run.
 
 use super::auth::needs_permission;
-use super::calls::{Claim, Did, Expect, Left, Saw, Second};
+use super::calls::{Action, Claim, Expect, GivenUp, Second, Seen};
 use crate::{Options, Shape};
 use std::collections::BTreeMap;
 use wire::Code;
 use wire::message::{FACTS, HistoryReport, WriteBackAction};
 
-/// How often each was seen.
+/// The number of times that each cell was reached.
 #[derive(Clone, Default, Debug)]
 pub struct Coverage(BTreeMap<String, u64>);
 
-/// Every cell: what is asked for, and each outcome that it has.
+/// The cells of an ordinary run: each request with its possible outcomes.
 const ALL: &[(&str, &[&str])] = &[
     ("put", &["done"]),
     ("put for a time", &["done"]),
@@ -145,7 +145,7 @@ const ALL: &[(&str, &[&str])] = &[
     ("ran out", &["a line's stay in the common budget"]),
 ];
 
-/// The same for a run with gateways.
+/// The cells of a run with gateways.
 const GATEWAYS: &[(&str, &[&str])] = &[
     ("gateway", &["dies alone", "dies with its node", "is paused"]),
     ("wait session", &["lost with waits"]),
@@ -176,7 +176,7 @@ const GATEWAYS: &[(&str, &[&str])] = &[
     ("settle", &["done", "failed"]),
 ];
 
-/// The same for a run with principals. Each kind of request that needs a permission must also have been denied.
+/// The cells of a run with principals. Each kind of request that needs a permission must also have been denied.
 const AUTH: &[(&str, &[&str])] = &[
     ("policy write", &["done", "version-mismatch"]),
     ("policy", &["restored at a start", "outdated at an engine that is cut off"]),
@@ -206,60 +206,60 @@ const AUTH: &[(&str, &[&str])] = &[
 
 impl Coverage {
     /// Counts an answer.
-    pub fn count(&mut self, did: &Did, saw: Saw, left: Left) {
-        let outcome = match saw {
-            Saw::Done { .. } => "done",
-            Saw::Line { version: 0, .. } => "none",
-            Saw::Line { .. } | Saw::Lines { .. } => "line",
-            Saw::Message { .. } => "message",
-            Saw::Results => "results",
-            Saw::Lock { waiters: 1.., .. } => "awaited",
-            Saw::Lock { holders: 1.., .. } => "held",
-            Saw::Lock { .. } | Saw::Standing { is_owned: false } => "free",
-            Saw::Standing { .. } => "owned",
-            Saw::Past { rows: 0 } => "none",
-            Saw::Past { .. } => "some",
-            Saw::Notice { waiters: 0 } => "nothing",
-            Saw::Notice { .. } => "awaited",
-            Saw::News { keys: 0 } => "none",
-            Saw::News { .. } => "some",
-            Saw::Page { cursor: 0 } => "the last",
-            Saw::Page { .. } => "some",
-            Saw::Refused(code) => code.slug(),
-            Saw::Unknown => return,
+    pub fn count(&mut self, action: &Action, seen: Seen, left: GivenUp) {
+        let outcome = match seen {
+            Seen::Done { .. } => "done",
+            Seen::Value { version: 0, .. } => "none",
+            Seen::Value { .. } | Seen::Values { .. } => "line",
+            Seen::Message { .. } => "message",
+            Seen::Results => "results",
+            Seen::Lock { waiters: 1.., .. } => "awaited",
+            Seen::Lock { holders: 1.., .. } => "held",
+            Seen::Lock { .. } | Seen::KeyState { is_owned: false } => "free",
+            Seen::KeyState { .. } => "owned",
+            Seen::History { rows: 0 } => "none",
+            Seen::History { .. } => "some",
+            Seen::Notice { waiters: 0 } => "nothing",
+            Seen::Notice { .. } => "awaited",
+            Seen::Invalidations { keys: 0 } => "none",
+            Seen::Invalidations { .. } => "some",
+            Seen::Page { cursor: 0 } => "the last",
+            Seen::Page { .. } => "some",
+            Seen::Refused(code) => code.slug(),
+            Seen::Unknown => return,
         };
-        let is_unknown = saw == Saw::Refused(Code::SessionUnknown) && did.is_call();
+        let is_unknown = seen == Seen::Refused(Code::SessionUnknown) && action.is_call();
         if is_unknown {
             return self.add("call", outcome);
         }
-        self.add(asked(did, saw, left), outcome);
-        if matches!(saw, Saw::Message { delivery: 2.., .. }) {
+        self.add(row_of(action, seen, left), outcome);
+        if matches!(seen, Seen::Message { delivery: 2.., .. }) {
             self.add("pop again", outcome);
         }
     }
 
-    /// A client read a copy that it has.
-    pub fn used_copy(&mut self, how: &str) {
+    /// Counts a local read from a near cache.
+    pub fn count_cached_read(&mut self, how: &str) {
         self.add("copy", how);
     }
 
-    /// A client read or wrote a line that it owns.
-    pub fn used_owned(&mut self, how: &str) {
+    /// Counts a local read or write of an owned key.
+    pub fn count_owned_use(&mut self, how: &str) {
         self.add("owned line", how);
     }
 
-    /// A client wanted several locks at a time, and has them, or none.
-    pub fn gathered(&mut self, all: bool) {
+    /// Counts an attempt to acquire a lock set, which got all locks or none.
+    pub fn count_lock_set(&mut self, all: bool) {
         self.add("several locks", if all { "all" } else { "none" });
     }
 
-    /// The fuzzer's request, right or wrong, was answered.
-    pub fn drawn(&mut self, kind: &str, how: &str) {
+    /// Counts the reply to a valid or an invalid request of the fuzzer.
+    pub fn count_fuzzed(&mut self, kind: &str, how: &str) {
         self.add(&format!("drawn {kind}"), how);
     }
 
-    /// Something ended by itself.
-    pub fn ran_out(&mut self, what: &str) {
+    /// Counts a kind of expiry or eviction.
+    pub fn count_expiry(&mut self, what: &str) {
         self.add("ran out", what);
     }
 
@@ -268,7 +268,7 @@ impl Coverage {
         *self.0.entry(format!("{asked} -> {outcome}")).or_default() += 1;
     }
 
-    /// Adds what another run saw.
+    /// Adds the counts of another run.
     pub fn join(&mut self, other: &Coverage) {
         for (cell, times) in &other.0 {
             *self.0.entry(cell.clone()).or_default() += times;
@@ -308,9 +308,9 @@ impl Coverage {
     }
 }
 
-/// What of what happened to locks was asked for.
-fn journal(told: HistoryReport) -> &'static str {
-    match told {
+/// The table row of a request for lock history.
+fn history_row(report: HistoryReport) -> &'static str {
+    match report {
         HistoryReport::Lock => "journal of a lock",
         HistoryReport::Busiest => "busiest locks",
         HistoryReport::Deadlocks => "deadlocks",
@@ -318,20 +318,20 @@ fn journal(told: HistoryReport) -> &'static str {
     }
 }
 
-/// What was asked for, with its options.
-fn asked(did: &Did, saw: Saw, left: Left) -> &'static str {
+/// The table row of a call with its options.
+fn row_of(action: &Action, seen: Seen, left: GivenUp) -> &'static str {
     let with = |is: bool, yes: &'static str, no: &'static str| if is { yes } else { no };
-    match *did {
-        Did::Acquire { .. } if left == Left::Cancelled => "wait for a lock, given up",
-        Did::Acquire { wait_ms: 1.., .. } if left == Left::Abandoned => {
+    match *action {
+        Action::Acquire { .. } if left == GivenUp::Cancelled => "wait for a lock, given up",
+        Action::Acquire { wait_ms: 1.., .. } if left == GivenUp::Abandoned => {
             "wait for a lock, abandoned"
         }
-        Did::Acquire { claim: Claim { ahead_max: Some(_), .. }, .. } => "wait behind a few",
-        Did::Acquire { claim: Claim { weight: 1.., .. }, .. } => "permits",
-        Did::Acquire { claim: Claim { hold_min_ms: 1.., .. }, .. } => "lock for a time at least",
-        Did::Acquire { by, .. } if by.id > 0 => "lock in a transaction",
-        Did::Convert { exclusive, .. } => with(exclusive, "have alone", "share"),
-        Did::Acquire { wait_ms, claim, .. } => {
+        Action::Acquire { claim: Claim { ahead_max: Some(_), .. }, .. } => "wait behind a few",
+        Action::Acquire { claim: Claim { weight: 1.., .. }, .. } => "permits",
+        Action::Acquire { claim: Claim { hold_min_ms: 1.., .. }, .. } => "lock for a time at least",
+        Action::Acquire { by, .. } if by.id > 0 => "lock in a transaction",
+        Action::Convert { exclusive, .. } => with(exclusive, "have alone", "share"),
+        Action::Acquire { wait_ms, claim, .. } => {
             match (wait_ms > 0, claim.exclusive, claim.lease_ms > 0) {
                 (false, false, false) => "try shared",
                 (false, false, true) => "try shared, leased",
@@ -343,46 +343,48 @@ fn asked(did: &Did, saw: Saw, left: Left) -> &'static str {
                 (true, true, true) => "wait exclusive, leased",
             }
         }
-        Did::Release { leaves, .. } => with(leaves, "release with a value", "release"),
-        Did::Take { .. } => "take a lock away",
-        Did::HandOver { .. } => "hand a lock over",
-        Did::Resume { .. } => "resume a lock",
-        Did::Value { .. } => "value of a lock",
-        Did::Mark { .. } => "write under a lock",
-        Did::Marked { .. } => "read what a lock guards",
-        Did::Show { .. } => "look at a lock",
-        Did::Journal { told, .. } => journal(told),
-        Did::Watch { .. } => "watch a lock",
-        Did::List { lines, .. } => with(lines, "list keys", "list locks"),
-        Did::Push { priority: 0, .. } => "push of priority 0",
-        Did::Push { priority: 1, .. } => "push of priority 1",
-        Did::Push { .. } => "push of priority 2",
-        Did::Pop { .. } if saw == Saw::Refused(Code::MessageUnknown) => {
+        Action::Release { leaves, .. } => with(leaves, "release with a value", "release"),
+        Action::ForceRelease { .. } => "take a lock away",
+        Action::HandOver { .. } => "hand a lock over",
+        Action::Resume { .. } => "resume a lock",
+        Action::Value { .. } => "value of a lock",
+        Action::GuardedPut { .. } => "write under a lock",
+        Action::GetGuarded { .. } => "read what a lock guards",
+        Action::Show { .. } => "look at a lock",
+        Action::History { report, .. } => history_row(report),
+        Action::Watch { .. } => "watch a lock",
+        Action::List { of_keys, .. } => with(of_keys, "list keys", "list locks"),
+        Action::Push { priority: 0, .. } => "push of priority 0",
+        Action::Push { priority: 1, .. } => "push of priority 1",
+        Action::Push { .. } => "push of priority 2",
+        Action::Pop { .. } if seen == Seen::Refused(Code::MessageUnknown) => {
             "ask again for a message that is gone"
         }
-        Did::Pop { .. } if left == Left::Cancelled => "wait for a message, given up",
-        Did::Pop { wait_ms: 1.., .. } if left == Left::Abandoned => "wait for a message, abandoned",
-        Did::Pop { wait_ms, visibility_ms, .. } => match (wait_ms > 0, visibility_ms < 1_200) {
+        Action::Pop { .. } if left == GivenUp::Cancelled => "wait for a message, given up",
+        Action::Pop { wait_ms: 1.., .. } if left == GivenUp::Abandoned => {
+            "wait for a message, abandoned"
+        }
+        Action::Pop { wait_ms, visibility_ms, .. } => match (wait_ms > 0, visibility_ms < 1_200) {
             (false, false) => "pop",
             (false, true) => "pop, hidden for a short time",
             (true, false) => "wait for a message",
             (true, true) => "wait for a message, hidden for a short time",
         },
-        Did::Ack { .. } => "ack",
-        Did::Nack { delay_ms, .. } => with(delay_ms > 0, "nack for a time", "nack"),
-        Did::Reopen { .. } => "reopen",
-        Did::Close { .. } => "close",
-        Did::Cancel { .. } => "cancel",
-        Did::Own { .. } if matches!(saw, Saw::Done { token: 0, .. }) => "put, and not own",
-        _ => asked_of_lines(did),
+        Action::Ack { .. } => "ack",
+        Action::Nack { delay_ms, .. } => with(delay_ms > 0, "nack for a time", "nack"),
+        Action::Reopen { .. } => "reopen",
+        Action::Close { .. } => "close",
+        Action::Cancel { .. } => "cancel",
+        Action::Own { .. } if matches!(seen, Seen::Done { token: 0, .. }) => "put, and not own",
+        _ => cache_row(action),
     }
 }
 
-/// What was asked of lines, with its options.
-fn asked_of_lines(did: &Did) -> &'static str {
+/// The table row of a cache call with its options.
+fn cache_row(action: &Action) -> &'static str {
     let with = |is: bool, yes: &'static str, no: &'static str| if is { yes } else { no };
-    match *did {
-        Did::Put { ttl_ms, expect, .. } => match (expect, ttl_ms > 0) {
+    match *action {
+        Action::Put { ttl_ms, expect, .. } => match (expect, ttl_ms > 0) {
             (Expect::Any, false) => "put",
             (Expect::Any, true) => "put for a time",
             (Expect::Absent, false) => "put if absent",
@@ -390,39 +392,39 @@ fn asked_of_lines(did: &Did) -> &'static str {
             (Expect::Version(_), false) => "put over a version",
             (Expect::Version(_), true) => "put over a version, for a time",
         },
-        Did::Get { .. } => "get",
-        Did::Fill { keeps_absence: true, .. } => "look up for near cache",
-        Did::Fill { .. } => "fill a copy",
-        Did::Follow { epoch: wire::cache::EPOCH_CLOSED, .. } => "close a near cache",
-        Did::Follow { .. } => "poll for invalidations",
-        Did::Delete { expect, .. } => with(expect == Expect::Any, "delete", "delete a version"),
-        Did::Touch { ttl_ms, .. } => with(ttl_ms > 0, "touch for a time", "touch"),
-        Did::Count { .. } => "count",
-        Did::Together { second, .. } => match second {
+        Action::Get { .. } => "get",
+        Action::Fill { keeps_absence: true, .. } => "look up for near cache",
+        Action::Fill { .. } => "fill a copy",
+        Action::Poll { epoch: wire::cache::EPOCH_CLOSED, .. } => "close a near cache",
+        Action::Poll { .. } => "poll for invalidations",
+        Action::Delete { expect, .. } => with(expect == Expect::Any, "delete", "delete a version"),
+        Action::Touch { ttl_ms, .. } => with(ttl_ms > 0, "touch for a time", "touch"),
+        Action::Count { .. } => "count",
+        Action::Batch { second, .. } => match second {
             Second::Written => "write two lines",
             Second::Deleted => "write a line and delete one",
             Second::Checked => "write a line and check one",
         },
-        Did::Apply { .. } => "apply a list",
-        Did::Fetch { .. } => "read with TTLs",
-        Did::Announce { .. } => "announce",
-        Did::Own { keeps_ttl: true, .. } => "update and own",
-        Did::Own { expect, .. } => {
+        Action::Apply { .. } => "apply a list",
+        Action::Fetch { .. } => "read with TTLs",
+        Action::Announce { .. } => "announce",
+        Action::Own { keeps_ttl: true, .. } => "update and own",
+        Action::Own { expect, .. } => {
             with(expect == Expect::Any, "put with ownership", "own what is expected")
         }
-        Did::Why { .. } => "look at a line",
-        Did::Policies => "list policies",
-        Did::WriteBack { back: WriteBackAction::Kept, .. } => "write back and keep",
-        Did::WriteBack { back, .. } => {
+        Action::InspectKey { .. } => "look at a line",
+        Action::Policies => "list policies",
+        Action::WriteBack { back: WriteBackAction::Kept, .. } => "write back and keep",
+        Action::WriteBack { back, .. } => {
             with(back == WriteBackAction::Written, "write back", "give a line up")
         }
-        Did::Read { at_least, .. } => {
+        Action::Read { at_least, .. } => {
             with(at_least > 0, "read from any replica", "read at one moment")
         }
-        Did::Configure { .. } => "configure",
-        Did::Append { .. } => "append",
-        Did::Half { .. } => "read a line of two",
-        Did::Changes { .. } => "watch keys",
-        _ => unreachable!("{did:?} is of something else"),
+        Action::Configure { .. } => "configure",
+        Action::Append { .. } => "append",
+        Action::GetPaired { .. } => "read a line of two",
+        Action::Changes { .. } => "watch keys",
+        _ => unreachable!("{action:?} is not a cache call"),
     }
 }

@@ -1,6 +1,6 @@
 //! The calls of the Redis front: lists of cache operations, and reads with TTLs.
 
-use super::calls::{RULED, key_name};
+use super::calls::{POLICY_KEYS, key_name};
 use wire::cache::ops::{Keyed, Op};
 
 /// Lists write the first ordinary keys, which near caches use most.
@@ -46,7 +46,7 @@ pub enum Purpose {
 /// The keys that hold values or numbers.
 pub(crate) fn data_keys() -> Vec<Vec<u8>> {
     let own = VALUE_KEYS.into_iter().chain(COUNTER_KEYS).map(Vec::from);
-    (0..SHARED_KEYS).chain(RULED).map(key_name).chain(own).collect()
+    (0..SHARED_KEYS).chain(POLICY_KEYS).map(key_name).chain(own).collect()
 }
 
 /// Appends an operation to a list.

@@ -4,16 +4,16 @@ use crate::{Options, Shape};
 use wire::Request;
 use wire::queues::{Envelope, Receipt, Row, partition};
 
-/// The band comes in one seed of so many.
+/// The topic workload runs in 1 seed of this many.
 const TOPICS_ONE_IN: u64 = 5;
-/// The partitions of the first lie in any shards, those of the second in one.
+/// The topics. The first has its partitions in any shards, and the second has all in one shard.
 pub(crate) const TOPICS: [&[u8]; 2] = [b"topic/a", b"topic/{b}"];
 /// The feature level that brought topics.
 pub(crate) const LEVEL: u32 = 12;
 /// The name of the reader that replays retained messages.
 pub(crate) const READER: &[u8] = b"audit";
 
-/// When a schedule ticks, and in which zone. In milliseconds since 1970 that is at the multiples of a period, and so much later.
+/// The schedules: expression, time zone, and the period and offset of the expected ticks in Unix milliseconds.
 pub(crate) const TICKS: [(&str, &str, (u64, u64)); 4] = [
     ("@every 100", "", (100, 0)),
     ("@every 350", "", (350, 0)),
@@ -21,14 +21,14 @@ pub(crate) const TICKS: [(&str, &str, (u64, u64)); 4] = [
     ("30 13 * * *", "IST-5:30", (86_400_000, 8 * 3_600_000)),
 ];
 
-/// Whether the band comes. Its place among five seeds moves, so that it meets every other kind of seed. With
-/// splits it has two places.
+/// True if a run has the topic workload. The chosen seed rotates within each block of five, so that topics combine with
+/// every other kind of seed. With splits, two seeds of five are chosen.
 pub fn are_used(&Options { seed, shape, splits, .. }: &Options) -> bool {
     let is_at = |place| seed % TOPICS_ONE_IN == (seed / TOPICS_ONE_IN * 2 + place) % TOPICS_ONE_IN;
     shape == Shape::Drawn && (is_at(3) || (splits && is_at(1)))
 }
 
-/// Whether a request is the band's.
+/// True if a request belongs to the topic workload.
 pub(crate) fn is_topic_workload(request: &Request<'_>) -> bool {
     request.name().is_some_and(|name| name.starts_with(b"topic/"))
 }
@@ -41,7 +41,7 @@ impl Place {
     pub fn of(name: &[u8]) -> Place {
         let topic = TOPICS.iter().position(|topic| name.starts_with(topic));
         let number = name.last().and_then(|last| char::from(*last).to_digit(10));
-        Place(topic.expect("it is the band's"), number.unwrap_or(0))
+        Place(topic.expect("the name is a topic of the workload"), number.unwrap_or(0))
     }
 
     pub fn name(self) -> Vec<u8> {
@@ -49,12 +49,12 @@ impl Place {
     }
 }
 
-/// Rows, one behind the other.
+/// Encodes a sequence of rows.
 pub(crate) fn rows<'a, R: Row<'a>>(all: impl IntoIterator<Item = R>) -> Vec<u8> {
     all.into_iter().flat_map(|row| row.to_bytes()).collect()
 }
 
-/// What settles the delivery of a message.
+/// The receipt with which a delivery is acked or nacked.
 pub(crate) fn receipt(of: Envelope<'_>) -> Receipt {
     Receipt { id: of.label.id, number: of.label.delivery }
 }

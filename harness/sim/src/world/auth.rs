@@ -6,7 +6,7 @@ use super::World;
 use super::events::{Event, Incoming};
 use crate::checkers::auth::AuthChecker;
 use crate::clients::auth::links::Output;
-use crate::clients::auth::{Surroundings, Tenants};
+use crate::clients::auth::{ClusterView, Tenants};
 use crate::layout::{CLUSTER, EngineId};
 use crate::{Coverage, Failure};
 use engine::effects::Effects;
@@ -18,11 +18,11 @@ const STEP_EVERY: Duration = Duration::from_millis(10);
 
 impl World {
     /// Adds the administrator, the tenants and their checker.
-    pub(super) fn plan_tenants(&mut self) {
+    pub(super) fn schedule_tenants(&mut self) {
         let shards = self.layout.shards;
-        self.watch.auth = Some(AuthChecker::new(self.rebirth(CLUSTER).machine(), shards));
+        self.invariants.auth = Some(AuthChecker::new(self.restore_plan(CLUSTER).machine(), shards));
         self.tenants = Some(Tenants::new(self.options.seed, shards));
-        self.plan(STEP_EVERY, Event::Tenants);
+        self.schedule(STEP_EVERY, Event::Tenants);
     }
 
     /// Runs the tenants, and delivers their frames.
@@ -30,13 +30,13 @@ impl World {
         if !self.is_faulty() {
             return Ok(());
         }
-        self.plan(STEP_EVERY, Event::Tenants);
-        self.look_for_late()?;
+        self.schedule(STEP_EVERY, Event::Tenants);
+        self.poll_overdue()?;
         let leaders = |group| {
             let leaders = self.replicas(group).filter(|(_, it)| it.raft().is_leader());
-            leaders.map(|(node, _)| self.layout.seat(node, group)).collect()
+            leaders.map(|(node, _)| self.layout.engine_for(node, group)).collect()
         };
-        let around = Surroundings {
+        let around = ClusterView {
             now: self.now,
             unix_ms: self.outages.unix_ms(self.now, 0),
             leaders: self.groups().map(leaders).collect(),
@@ -64,11 +64,11 @@ impl World {
         index: u32,
         bytes: &[u8],
     ) -> Result<(), String> {
-        let (Some(checker), Some(tenants)) = (&mut self.watch.auth, &mut self.tenants) else {
+        let (Some(checker), Some(tenants)) = (&mut self.invariants.auth, &mut self.tenants) else {
             return Ok(());
         };
         tenants.shared.links.on_bytes(at, index, bytes);
-        checker.on_output(self.now, (at, index), bytes)
+        checker.on_output(self.now, at, index, bytes)
     }
 
     /// Closes the connections that an engine asks to close, as a node does after it has sent the replies.
@@ -79,7 +79,7 @@ impl World {
     ) -> Result<(), String> {
         effects.audit.clear();
         let closes = std::mem::take(&mut effects.closes);
-        let (Some(checker), Some(tenants)) = (&mut self.watch.auth, &mut self.tenants) else {
+        let (Some(checker), Some(tenants)) = (&mut self.invariants.auth, &mut self.tenants) else {
             hold!(closes.is_empty(), "node {} closes an anonymous connection", at.node + 1);
             return Ok(());
         };
@@ -89,7 +89,7 @@ impl World {
         Ok(())
     }
 
-    /// A node has crashed or restarted.
+    /// Drops the tenants' connections to a node that has crashed or restarted.
     pub(super) fn disconnect_tenants(&mut self, node: u32) {
         if let Some(tenants) = &mut self.tenants {
             tenants.shared.links.forget(|to, _| to.node == node);
@@ -98,20 +98,20 @@ impl World {
 
     /// Checks that each policy reaches the engines that can reach the meta shard's leader.
     pub(super) fn check_policy_spread(&mut self) -> Result<(), Failure> {
-        if self.watch.auth.is_none() {
+        if self.invariants.auth.is_none() {
             return Ok(());
         }
         let leaders = self.replicas(GroupId::META).filter(|(_, it)| it.raft().is_leader());
         let leader = leaders.max_by_key(|(_, it)| it.raft().term()).map(|(node, _)| node);
-        let leader = leader.filter(|_| self.is_able(GroupId::META));
+        let leader = leader.filter(|_| self.is_available(GroupId::META));
         let reaches = |node: u32| {
             let is_member =
                 self.newest_nodes().is_some_and(|it| it.node(NodeId(node + 1)).is_some());
-            let runs = self.nodes[node as usize].seats.iter().all(|it| it.paused_until <= self.now);
+            let runs = self.nodes[node as usize].slots.iter().all(|it| it.paused_until <= self.now);
             is_member && runs && leader.is_some_and(|it| !self.blocked.contains(&(it, node)))
         };
         let engines: Vec<_> = self.engines().map(|(at, _)| (at, reaches(at.node))).collect();
-        let checker = self.watch.auth.as_mut().expect("it was there above");
+        let checker = self.invariants.auth.as_mut().expect("it was there above");
         let mut engines = engines.into_iter();
         engines
             .try_for_each(|(at, can)| checker.check_spread(self.now, at, can))
@@ -119,14 +119,16 @@ impl World {
     }
 
     /// Checks the final policy, and adds the tenants' coverage. Returns the number of their requests.
-    pub(super) fn judge_tenants(&self, cells: &mut Coverage) -> Result<u64, Failure> {
-        let (Some(checker), Some(tenants)) = (&self.watch.auth, &self.tenants) else {
+    pub(super) fn check_tenants(&self, cells: &mut Coverage) -> Result<u64, Failure> {
+        let (Some(checker), Some(tenants)) = (&self.invariants.auth, &self.tenants) else {
             return Ok(0);
         };
         let is_member =
             |node: u32| self.newest_nodes().is_some_and(|it| it.node(NodeId(node + 1)).is_some());
         let mut members = self.engines().filter(|(at, _)| is_member(at.node));
-        members.try_for_each(|(_, engine)| checker.judge(engine)).map_err(Failure::Safety)?;
+        members
+            .try_for_each(|(_, engine)| checker.check_final_policy(engine))
+            .map_err(Failure::Safety)?;
         cells.join(&checker.cells);
         cells.join(&tenants.shared.cells);
         Ok(tenants.shared.links.requests)

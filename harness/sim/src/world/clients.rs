@@ -9,12 +9,12 @@ use crate::layout::EngineId;
 use engine::time::Duration;
 
 impl World {
-    /// The generation of a client's connection to an engine, while it stands.
+    /// The generation of a client's connection to an engine, if one is open.
     pub(super) fn connected(&self, client: u32, to: EngineId) -> Option<u32> {
-        let of_gateway = || self.gateways.as_ref()?.get(client)?.lines.connected(to);
+        let of_gateway = || self.gateways.as_ref()?.get(client)?.conns.connected(to);
         self.clients
             .connected(client, to)
-            .or_else(|| self.band.connected(client, to))
+            .or_else(|| self.topic_clients.connected(client, to))
             .or_else(of_gateway)
     }
 
@@ -29,17 +29,17 @@ impl World {
             return Ok(());
         }
         if client >= FIRST_TOPIC_CLIENT {
-            return self.on_band_bytes(client, generation, bytes);
+            return self.on_topic_clients_bytes(client, generation, bytes);
         }
-        self.clients.on_bytes(self.now, client, generation, bytes, &mut self.watch.models)?;
+        self.clients.on_bytes(self.now, client, generation, bytes, &mut self.invariants.models)?;
         self.step_client(client);
         Ok(())
     }
 
-    /// A node went away, or came back: clients learn that their connections are gone.
+    /// Drops all clients' connections to a node that has crashed or restarted.
     pub(super) fn disconnect_clients(&mut self, node: u32) {
         self.clients.forget_connections(self.now, node);
-        self.disconnect_band(node);
+        self.disconnect_topic_clients(node);
         self.disconnect_gateways(node);
         self.disconnect_tenants(node);
         let soon = self.now + Duration::from_micros(1);
@@ -48,22 +48,22 @@ impl World {
         }
     }
 
-    /// Sends what the client wants to send, and plans when it looks again.
+    /// Sends a client's pending frames, and schedules its next step.
     pub(super) fn step_client(&mut self, client: u32) {
         for (to, conn) in self.clients.take_broken(client) {
             self.deliver(to, Incoming::Closed(conn));
         }
         let unreachable = self.out_of_reach(client);
         for Send { to, conn, what } in self.clients.take_sends(client, self.now, unreachable) {
-            let Sent::Frame { frame, sign, call } = what else {
+            let Sent::Frame { frame, renews, call } = what else {
                 self.deliver(to, Incoming::Opened(conn));
                 continue;
             };
-            let life = self.nodes[to.node as usize].life;
+            let incarnation = self.nodes[to.node as usize].incarnation;
             let delay = self.delay();
-            let takes = self.clients.path(client, self.now, delay);
-            self.watch.on_send(self.now, self.now + takes, sign, call);
-            self.plan(takes, Event::Request { to, conn, life, frame });
+            let takes = self.clients.ordered_delay(client, self.now, delay);
+            self.invariants.on_send(self.now, self.now + takes, renews, call);
+            self.schedule(takes, Event::Request { to, conn, incarnation, frame });
         }
         let at = self.clients.wake_at(client).max(self.now + Duration::from_micros(1));
         let planned = &mut self.client_at[client as usize];

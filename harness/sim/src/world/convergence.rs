@@ -3,7 +3,7 @@
 use super::World;
 use crate::Failure;
 use crate::checkers::heartbeats::serves;
-use crate::layout::{EngineId, FOUNDERS};
+use crate::layout::{EngineId, INITIAL_MEMBERS};
 use crate::model::Model;
 use crate::workload::calls::lock_name;
 use engine::engine::Engine;
@@ -15,28 +15,28 @@ use engine::raft::{Configuration, Suffrage};
 use engine::shard::Shard;
 use engine::time::Duration;
 
-/// How often it is looked at whether anything is late.
-const LOOKS_EVERY: Duration = Duration::from_millis(10);
+/// The interval between checks for overdue work.
+const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 impl World {
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn has_converged(&self) -> bool {
         self.clients.are_finished()
-            && self.band.calls() == 0
+            && self.topic_clients.calls() == 0
             && self.gateway_work_left().is_none()
             && self.page_left().is_none()
             && self.growth_left().is_none()
-            && !self.reader_waits()
-            && self.stranger_waits().is_none()
-            && self.watch.models.iter().all(Model::is_at_rest)
-            && self.watch.mail.is_delivered()
+            && !self.subscriber_waits()
+            && self.unanswered_fuzz().is_none()
+            && self.invariants.models.iter().all(Model::is_quiescent)
+            && self.invariants.outbox.is_delivered()
             && self.groups().all(|group| self.is_whole(group) && self.is_balanced(group))
-            && self.ignorance().is_none()
+            && self.outdated_engine().is_none()
             && self.newest_nodes().is_none_or(|meta| meta.rebalanced().is_none())
     }
 
-    /// What an engine of the cluster's nodes does not know: who the nodes are, or who leads a group. Others of its node
-    /// told it of the groups that it does not keep.
-    fn ignorance(&self) -> Option<String> {
+    /// Describes an engine with an outdated member list, layout or leader, if any. An engine learns about groups that
+    /// it does not host from the other engines of its node.
+    fn outdated_engine(&self) -> Option<String> {
         let nodes = self.newest_nodes()?;
         let leads = |group| self.replicas(group).find(|(_, shard)| shard.raft().is_leader());
         let leader = |group| Some(NodeId(leads(group)?.0 + 1));
@@ -55,21 +55,21 @@ impl World {
         })
     }
 
-    /// Every group, by the committed cuts.
+    /// Every group that exists according to the committed cuts.
     pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
-        (0..=self.watch.splits.layout.count()).map(GroupId)
+        (0..=self.invariants.splits.layout.count()).map(GroupId)
     }
 
-    /// A group is where the placement wants it, each of its voters here and as far as the others, and nobody else
-    /// keeps anything of it.
+    /// True if a group has its target placement, all its replicas are up and at the same index, and no other node has a
+    /// replica.
     fn is_whole(&self, group: GroupId) -> bool {
-        let Some(members) = self.watch.members(group) else { return false };
+        let Some(members) = self.invariants.members(group) else { return false };
         let all = members.members();
         let replicas: Vec<&Shard> = self.replicas(group).map(|(_, shard)| shard).collect();
         let first = replicas.first().map(|shard| shard.applied());
-        let keepers = self.newest_nodes().map_or(0, |nodes| nodes.keepers().count());
+        let node_count = self.newest_nodes().map_or(0, |nodes| nodes.members().count());
         let voting = self.voting_nodes().count();
-        let observers = if group == GroupId::META { 0 } else { keepers - voting };
+        let observers = if group == GroupId::META { 0 } else { node_count - voting };
         let leader = replicas.iter().find(|shard| shard.raft().is_leader());
         members.voters().count() == self.voters_of(group, voting)
             && all.len() == members.voters().count() + observers
@@ -83,28 +83,28 @@ impl World {
             && self.replicas(group).all(|(id, shard)| is_member(members, id, shard))
     }
 
-    /// How many vote in a group, as far as it is committed.
+    /// The number of voters in a group's committed configuration.
     pub(super) fn voters(&self, group: GroupId) -> u64 {
-        self.watch.members(group).map_or(0, |members| members.voters().count() as u64)
+        self.invariants.members(group).map_or(0, |members| members.voters().count() as u64)
     }
 
-    /// The cluster's nodes, by whoever knows them best.
+    /// The newest meta state that any running engine has.
     pub(super) fn newest_nodes(&self) -> Option<&Meta> {
         self.engines().map(|(_, engine)| engine.nodes()).max_by_key(|nodes| nodes.epoch())
     }
 
-    /// The replicas of a group that are up, and where.
+    /// The running replicas of a group, each with its node.
     pub(super) fn replicas(&self, group: GroupId) -> impl Iterator<Item = (u32, &Shard)> {
         self.all().filter_map(move |id| {
-            let engine = self.engine(self.layout.seat(id, group))?;
+            let engine = self.engine(self.layout.engine_for(id, group))?;
             let shard = engine.shards().iter().find(|shard| shard.group() == group)?;
             Some((id, shard))
         })
     }
 
-    /// A group is led by whom the placement prefers, if that one belongs to it.
+    /// True if a group has its preferred leader, or has any leader while the preferred node is not a voter.
     fn is_balanced(&self, group: GroupId) -> bool {
-        let voters = self.watch.members(group).into_iter().flat_map(Configuration::voters);
+        let voters = self.invariants.members(group).into_iter().flat_map(Configuration::voters);
         let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
         self.replicas(group).all(|(_, shard)| {
             let (leader, preferred) = (shard.raft().leader(), shard.preferred());
@@ -112,19 +112,20 @@ impl World {
         })
     }
 
-    pub(super) fn unsettled(&self) -> String {
-        let ignorance = self.ignorance().map(|what| format!("{what}; ")).unwrap_or_default();
+    pub(super) fn describe_divergence(&self) -> String {
+        let outdated_engine =
+            self.outdated_engine().map(|what| format!("{what}; ")).unwrap_or_default();
         let growth = self.growth_left().map(|what| format!("{what}; ")).unwrap_or_default();
-        let mut text = growth + &ignorance + &self.clients.unfinished();
-        if let Some(request) = self.stranger_waits() {
+        let mut text = growth + &outdated_engine + &self.clients.unfinished();
+        if let Some(request) = self.unanswered_fuzz() {
             text.push_str(&format!("\n  request {request} of the fuzzer is not answered"));
         }
-        text.push_str(&self.watch.mail.undelivered());
+        text.push_str(&self.invariants.outbox.undelivered());
         text.push_str(&self.undrained());
         text.extend(self.page_left());
         text.extend(self.gateway_work_left().map(|what| format!("\n  {what}")));
         for group in self.groups() {
-            text.push_str(&format!("\n  group {group}: {:?}", self.watch.members(group)));
+            text.push_str(&format!("\n  group {group}: {:?}", self.invariants.members(group)));
         }
         for id in self.all().filter(|id| !self.is_up(*id)) {
             text.push_str(&format!("\n  node {} is down", id + 1));
@@ -146,7 +147,7 @@ impl World {
                 text.push_str(&format!(", group {group} at {level}"));
             }
             let status = engine.status(self.clocks[id].read(self.now));
-            text.push_str(&format!(", {:?}", status.journal));
+            text.push_str(&format!(", {:?}", status.wal));
             for group in status.groups {
                 text.push_str(&format!("\n  node {} {group:?}", id + 1));
             }
@@ -154,63 +155,63 @@ impl World {
         text
     }
 
-    /// Whoever held a lock that was taken away held it until then, whatever it believed.
+    /// Ends each recorded hold at the time at which its lock was taken away, whatever its client believed.
     pub(super) fn end_taken_holds(&mut self) {
         for hold in &mut self.clients.history.holds {
             let name = lock_name(hold.lock);
             let mut taken =
-                self.watch.models.iter().filter_map(|it| it.taken_at(&name, hold.fence));
+                self.invariants.models.iter().filter_map(|it| it.taken_at(&name, hold.fence));
             hold.to = taken.next().map_or(hold.to, |at| hold.to.min(at));
         }
     }
 
-    /// Everybody gave everything back: nothing is held, nothing waits, nothing is left.
+    /// Checks that no lock, waiter or message is left after the clients have finished.
     pub(super) fn check_empty(&self) -> Result<(), Failure> {
         for (_, shard) in self.groups().flat_map(|group| self.replicas(group)) {
             let left = shard.state().status();
             let things =
                 [left.locks, left.lock_waiters, left.messages_ready, left.messages_in_flight];
-            let model = shard.group().shard().map(|shard| &self.watch.models[shard as usize]);
-            // What strangers pushed nobody takes, and locks keep their values.
-            let strange = model.map_or(0, |model| model.messages.len() as u64);
+            let model = shard.group().shard().map(|shard| &self.invariants.models[shard as usize]);
+            // Nobody consumes the fuzzer's messages, and locks keep their stored values.
+            let fuzzed = model.map_or(0, |model| model.messages.len() as u64);
             let values = model.map_or(0, |model| model.values.len() as u64);
-            if things != [values, 0, strange, 0] {
+            if things != [values, 0, fuzzed, 0] {
                 return Err(Failure::Safety(format!("something is left: {left:?}")));
             }
         }
         Ok(())
     }
 
-    /// Holds that nothing is there that had to end, now and then.
-    pub(super) fn look_for_late(&mut self) -> Result<(), Failure> {
-        let passed = self.now.since(self.looked_at);
-        if passed < LOOKS_EVERY {
+    /// Periodically updates each shard's unavailable time, and checks that nothing is overdue.
+    pub(super) fn poll_overdue(&mut self) -> Result<(), Failure> {
+        let passed = self.now.since(self.checked_at);
+        if passed < CHECK_EVERY {
             return Ok(());
         }
-        self.looked_at = self.now;
+        self.checked_at = self.now;
         let mut calm = !self.is_faulty();
-        for shard in 0..self.watch.splits.layout.count() {
-            let (at, able) = (shard as usize, self.is_able(GroupId::of_shard(shard)));
-            let was_able = std::mem::replace(&mut self.able[at], able);
-            if !(able && was_able) {
-                self.watch.models[at].unable += passed;
+        for shard in 0..self.invariants.splits.layout.count() {
+            let (at, available) = (shard as usize, self.is_available(GroupId::of_shard(shard)));
+            let was_available = std::mem::replace(&mut self.available[at], available);
+            if !(available && was_available) {
+                self.invariants.models[at].unavailable += passed;
                 calm = false;
             }
-            if able {
+            if available {
                 let lost = self.clock_lost(shard);
-                self.watch.models[at].unable += lost;
+                self.invariants.models[at].unavailable += lost;
             }
         }
         if calm {
-            self.watch.circles.on_calm(passed).map_err(Failure::Liveness)?;
+            self.invariants.deadlocks.on_calm(passed).map_err(Failure::Liveness)?;
         }
         if self.options.splits {
-            let (layout, models) = (self.watch.splits.layout, &self.watch.models);
+            let (layout, models) = (self.invariants.splits.layout, &self.invariants.models);
             self.clients.on_layout(self.now, layout, models).map_err(Failure::Safety)?;
         }
         self.check_gateway_waits()?;
         self.check_policy_spread()?;
-        self.none_is_late()
+        self.check_overdue()
     }
 
     /// How far the leader's clock is behind the last leader's. A replica that restarts continues from its last entry,
@@ -218,35 +219,35 @@ impl World {
     fn clock_lost(&mut self, shard: u32) -> Duration {
         let replicas = self.replicas(GroupId::of_shard(shard));
         let leaders = replicas.filter(|(_, it)| it.raft().is_leader());
-        let (id, leader) = leaders.max_by_key(|(_, it)| it.raft().term()).expect("it is able");
+        let (id, leader) = leaders.max_by_key(|(_, it)| it.raft().term()).expect("one leads");
         let clock = leader.clock(self.clocks[id as usize].read(self.now));
         let before = std::mem::replace(&mut self.leaders_clocks[shard as usize], clock);
         before.since(clock).min(Duration::from_secs(10))
     }
 
-    pub(super) fn none_is_late(&self) -> Result<(), Failure> {
-        for (model, shard) in self.watch.models.iter().zip(0..) {
-            let late = model.none_is_late(self.now);
+    pub(super) fn check_overdue(&self) -> Result<(), Failure> {
+        for (model, shard) in self.invariants.models.iter().zip(0..) {
+            let late = model.check_overdue(self.now);
             late.map_err(|why| Failure::Safety(format!("shard {shard}, late: {why}")))?;
         }
         Ok(())
     }
 
-    /// Whether a group has a leader that can commit: it opened its term, a majority hears it and is heard, and has
-    /// all that is committed. Who lags has to catch up first:
+    /// True if a group can commit: its leader has committed in its term, and is connected to a majority that has all
+    /// committed entries. A lagging follower does not count:
     ///
-    /// 1. Node 2 leads, and commits 3,000 entries with node 3. Node 1 was away, and has 900 of them.
-    /// 2. Node 3 is cut off. Node 1 hears node 2 and answers, but nothing is committed before it has the others.
+    /// 1. Node 2 leads, and commits 3,000 entries with node 3. Node 1 was down, and has 900 of them.
+    /// 2. Node 3 is cut off. Node 1 answers node 2, but nothing commits until node 1 has caught up.
     ///
-    /// And a follower whose journal is full takes nothing before a snapshot has freed some of it.
-    pub(super) fn is_able(&self, group: GroupId) -> bool {
-        let Some(members) = self.watch.members(group) else { return false };
-        let runs = |id: u32| self.now >= self.seat(self.layout.seat(id, group)).paused_until;
+    /// Nor does a follower whose WAL is full, because it accepts no entries until a snapshot frees space.
+    pub(super) fn is_available(&self, group: GroupId) -> bool {
+        let Some(members) = self.invariants.members(group) else { return false };
+        let runs = |id: u32| self.now >= self.slot(self.layout.engine_for(id, group)).paused_until;
         let meet =
             |a: u32, b: u32| !self.blocked.contains(&(a, b)) && !self.blocked.contains(&(b, a));
         let newest = self.replicas(group).map(|(_, shard)| shard.raft().term()).max();
         self.replicas(group).any(|(id, shard)| {
-            let is_paused = group.shard().is_some_and(|it| self.watch.splits.is_paused(it));
+            let is_paused = group.shard().is_some_and(|it| self.invariants.splits.is_paused(it));
             let leads = shard.raft().confirmed_at().is_some() && serves(shard) && !is_paused;
             let newest = Some(shard.raft().term()) == newest;
             let has_all = |other: u32| {
@@ -254,9 +255,10 @@ impl World {
                 progress.any(|it| it.node.0 == other + 1 && it.matched >= shard.raft().commit())
             };
             let takes = |id: u32, what: fn(&Engine) -> bool| {
-                self.engine(self.layout.seat(id, group)).is_some_and(what)
+                self.engine(self.layout.engine_for(id, group)).is_some_and(what)
             };
-            let follows = |other: u32| has_all(other) && takes(other, Engine::takes_entries);
+            let follows =
+                |other: u32| has_all(other) && takes(other, Engine::accepts_client_entries);
             let meets = |other: u32| other == id || meet(id, other) && follows(other);
             let majority_of = |members: &Configuration| {
                 let voters = self.replicas(group).filter(|(other, shard)| {
@@ -264,17 +266,17 @@ impl World {
                 });
                 voters.count() >= members.majority()
             };
-            // A change that it appended counts from then on, and may never be committed.
+            // A membership change takes effect when it is appended, and may never be committed.
             let majorities = majority_of(members) && majority_of(shard.raft().configuration());
-            // What no group commits may fill it: then nothing ends in any group that this node leads.
-            let takes = takes(id, Engine::takes_own_entries);
-            // A leader that hands over takes nothing until that is done, or has failed.
-            let hands_over = shard.raft().is_handing_over();
-            leads && newest && runs(id) && majorities && takes && !hands_over
+            // Uncommitted entries may fill the leader's WAL. Then nothing expires in any group that this engine leads.
+            let takes = takes(id, Engine::accepts_internal_entries);
+            // A leader proposes nothing during a leadership transfer.
+            let is_transferring = shard.raft().is_transferring();
+            leads && newest && runs(id) && majorities && takes && !is_transferring
         })
     }
 
-    /// No snapshot stays in memory that nobody takes any more.
+    /// Checks that no unused snapshot stays in memory.
     pub(super) fn check_memory(&mut self) -> Result<(), Failure> {
         let kept = |world: &World| {
             let shards = world.groups().flat_map(|group| world.replicas(group));
@@ -282,7 +284,7 @@ impl World {
             kept.map(|(id, shard)| (id + 1, shard.group())).next()
         };
         if kept(self).is_some() {
-            // By whatever clock it is counted.
+            // Twice the idle timeout is enough at any clock rate.
             self.until(self.now + Duration::from_millis(2 * SNAPSHOT_IDLE_MS_MAX))?;
         }
         match kept(self) {
@@ -294,14 +296,16 @@ impl World {
         }
     }
 
-    /// Equal index, equal bytes.
+    /// Checks that the converged replicas of each group have identical snapshots.
     pub(super) fn compare_states(&self) -> Result<(), Failure> {
         for group in self.groups() {
             let mut first: Option<(u32, Vec<u8>)> = None;
             for (id, shard) in self.replicas(group) {
                 let mut bytes = Vec::new();
                 shard.state().snapshot(&mut bytes);
-                if let Some(model) = group.shard().map(|shard| &self.watch.models[shard as usize]) {
+                if let Some(model) =
+                    group.shard().map(|shard| &self.invariants.models[shard as usize])
+                {
                     model.compare_shadow(shard, &bytes).map_err(Failure::Safety)?;
                 }
                 let (other, known) = first.get_or_insert_with(|| (id, bytes.clone()));
@@ -315,15 +319,17 @@ impl World {
         Ok(())
     }
 
-    /// How many voters a group has in the end.
-    pub(super) fn voters_of(&self, group: GroupId, keepers: usize) -> usize {
-        match (group, keepers, self.newest_nodes().map_or(0, |it| it.settings().replicas)) {
+    /// The number of voters that a group has after convergence.
+    pub(super) fn voters_of(&self, group: GroupId, node_count: usize) -> usize {
+        match (group, node_count, self.newest_nodes().map_or(0, |it| it.settings().replicas)) {
             (GroupId::META, 9.., _) => 7,
             (GroupId::META, 5.., _) => 5,
             // A fourth voter would give one zone half of them.
             (GroupId::META, 4, _) if self.has_three_zones() => 3,
-            (GroupId::META, _, ..=FOUNDERS) | (.., 0) => keepers.min(FOUNDERS as usize),
-            (.., replicas) => keepers.min(replicas as usize),
+            (GroupId::META, _, ..=INITIAL_MEMBERS) | (.., 0) => {
+                node_count.min(INITIAL_MEMBERS as usize)
+            }
+            (.., replicas) => node_count.min(replicas as usize),
         }
     }
 }
@@ -332,7 +338,7 @@ fn is_voter(members: &Configuration, id: u32, shard: &Shard) -> bool {
     members.is_voter(NodeId(id + 1), shard.raft().incarnation())
 }
 
-/// Whether a replica is the one that belongs to the group.
+/// True if a replica has the incarnation that the configuration lists for its node.
 pub(super) fn is_member(members: &Configuration, id: u32, shard: &Shard) -> bool {
     let member = members.member(NodeId(id + 1));
     member.is_some_and(|member| member.incarnation == shard.raft().incarnation())

@@ -11,10 +11,10 @@ use engine::effects::{Effects, SnapshotPart};
 use engine::engine::{Disk as EngineDisk, Engine, EngineConfig, OpenError};
 use engine::ids::{GroupId, Index};
 use engine::time::Time;
-use engine::wal::witness::{self, Copies, WITNESS_BYTES, WITNESSES, Witness};
-use engine::wal::{
-    Found, Journal, JournalConfig, JournalError, Replay, Torn, Write, inspect, unit,
+use engine::wal::high_water_mark::{
+    self, Copies, HIGH_WATER_MARK_BYTES, HIGH_WATER_MARK_COPIES, HighWaterMark,
 };
+use engine::wal::{Found, Replay, Torn, Wal, WalConfig, WalError, Write, batch, inspect};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::random::Random;
 use wire::topology::engine_of_group;
@@ -24,15 +24,15 @@ const PAGE: usize = 4096;
 const SNAPSHOT_PIECE: usize = 16 << 10;
 /// Segments that a fresh data directory has.
 const SEGMENTS_FIRST: u32 = 2;
-/// One disk in so many starts with zero-filled segments, as a directory of an older version does.
+/// 1 disk in this many starts with zero-filled segments, as a directory of an older version does.
 const FILLED_ONE_IN: u64 = 4;
-/// An older copy of a segment is kept once in so many writes.
+/// Before 1 write in this many, the segment is copied, so that a fault can roll it back.
 const COPIED_ONE_IN: u32 = 40;
-/// The last unit, if it is one page, is what goes wrong in one case of so many: it stands elsewhere.
+/// If the last WAL batch is a single page, 1 corruption in this many writes it to the wrong place.
 const LAST_MISDIRECTED_ONE_IN: u32 = 4;
 
-/// Bytes that are not what was written, and what was.
-struct Wrong {
+/// A corrupted range, with its original bytes.
+struct Corruption {
     file: File,
     at: usize,
     was: Vec<u8>,
@@ -44,31 +44,31 @@ enum File {
     Snapshot(GroupId, Index),
 }
 
-/// Somewhere in a file.
+/// A byte range of a file.
 #[derive(Clone, Copy)]
-struct Stretch {
+struct Extent {
     file: File,
     at: usize,
     length: usize,
 }
 
-/// How far a write has come.
+/// The progress of a WAL write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Progress {
-    /// A copy of its witness is still to be written.
-    Witness,
-    /// All of it is on the disk.
+    /// A copy of the high-water mark is still to be written.
+    HighWater,
+    /// The write is durable.
     Done,
 }
 
-/// A witness that is being written: the first copies are.
+/// A high-water mark that is being written, and the number of its finished copies.
 #[derive(Clone, Copy)]
-struct Attesting {
-    witness: Witness,
+struct HighWaterWrite {
+    high_water: HighWaterMark,
     copies: usize,
 }
 
-/// The disk of one node.
+/// The disk of one engine.
 pub struct Disk {
     pub(super) pages: Pages,
     segments: BTreeMap<u32, Vec<u8>>,
@@ -77,26 +77,27 @@ pub struct Disk {
     snapshots: BTreeMap<(GroupId, Index), Vec<u8>>,
     /// The checksum in each snapshot's header.
     sums: BTreeMap<(GroupId, Index), u32>,
-    /// The copies of the journal's witness.
-    witnesses: [Option<Vec<u8>>; WITNESSES],
-    /// The write under way. Its bytes are the engine's until it ends.
+    /// The copies of the WAL's high-water mark.
+    high_water_copies: [Option<Vec<u8>>; HIGH_WATER_MARK_COPIES],
+    /// The write in progress. The engine owns its bytes until it completes.
     writing: Option<Write>,
-    attesting: Option<Attesting>,
+    high_water_write: Option<HighWaterWrite>,
     saving: BTreeMap<(GroupId, Index), Vec<u8>>,
     /// The last write that was synced.
     last: Option<Write>,
-    /// What is wrong on the disk, in the order in which it came to be.
-    wrong: Vec<Wrong>,
+    /// The corrupted ranges, oldest first.
+    corruptions: Vec<Corruption>,
     /// Segments whose files are gone.
     gone: BTreeSet<u32>,
-    /// A segment as it was once.
+    /// An earlier version of one segment, with its slot.
     older: Option<(u32, Vec<u8>)>,
-    /// A copy of the witness as it was once.
-    older_witness: Option<Vec<u8>>,
-    /// Snapshots in whose place an older one stands. Its own header says so, and to the engine it is missing.
+    /// An earlier version of the high-water mark.
+    older_high_water: Option<Vec<u8>>,
+    /// Snapshots whose file was replaced by an older one. The header reveals that, so the engine treats them as
+    /// missing.
     replaced: Vec<(GroupId, Index)>,
     segment_bytes: usize,
-    chance: Random,
+    rng: Random,
 }
 
 impl Disk {
@@ -110,22 +111,22 @@ impl Disk {
             snapshots: BTreeMap::new(),
             sums: BTreeMap::new(),
             pages: Pages::default(),
-            witnesses: [None, None],
+            high_water_copies: [None, None],
             writing: None,
-            attesting: None,
+            high_water_write: None,
             saving: BTreeMap::new(),
             last: None,
-            wrong: Vec::new(),
+            corruptions: Vec::new(),
             gone: BTreeSet::new(),
             older: None,
-            older_witness: None,
+            older_high_water: None,
             replaced: Vec::new(),
             segment_bytes,
-            chance: Random::new(seed),
+            rng: Random::new(seed),
         }
     }
 
-    /// Opens an engine on what is durable, erases what was torn, and keeps how far its journal goes, as the server does.
+    /// Opens an engine on the durable contents, erases torn writes, and saves the high-water mark, as the server does.
     pub fn open(
         &mut self,
         config: EngineConfig,
@@ -138,7 +139,7 @@ impl Disk {
         for (slot, bytes) in &self.segments {
             match self.gone.contains(slot) {
                 false => segments.push((*slot, bytes)),
-                // The server makes the first ones anew.
+                // The server recreates the initial segments.
                 true if few => segments.push((*slot, &blank)),
                 true => {}
             }
@@ -146,24 +147,24 @@ impl Disk {
         let mut snapshot = |group: GroupId, index: Index, each: &mut dyn FnMut(&[u8])| {
             let name = (group, index);
             let bytes = self.snapshots.get(&name).filter(|_| !self.replaced.contains(&name));
-            // As the server's reader of snapshot files does: first its checksum, then piece by piece.
+            // Like the server, verify the checksum first, and then pass the file in pieces.
             let right = |bytes: &&Vec<u8>| self.sums.get(&name) == Some(&crc32c(bytes));
             let Some(bytes) = bytes.filter(right) else { return false };
             bytes.chunks(SNAPSHOT_PIECE).for_each(each);
             true
         };
-        let witness = self.copies();
+        let high_water_mark = self.copies();
         let pages = &self.pages.found();
         let (segments, sparse) = (&segments, &self.sparse);
-        let disk = EngineDisk { segments, sparse, pages, witness, snapshot: &mut snapshot };
+        let disk = EngineDisk { segments, sparse, pages, high_water_mark, snapshot: &mut snapshot };
         let engine = Engine::open(config, now, disk, effects)?;
         for Torn { slot, offset } in engine.torn() {
             let at = usize::try_from(*offset).expect("an offset fits memory");
-            let segment = self.segments.get_mut(slot).expect("a torn unit was found there");
+            let segment = self.segments.get_mut(slot).expect("a torn batch was found there");
             segment[at..at + PAGE].fill(0);
         }
-        let kept = engine.witness().to_bytes().to_vec();
-        self.witnesses = [Some(kept.clone()), Some(kept)];
+        let kept = engine.high_water_mark().to_bytes().to_vec();
+        self.high_water_copies = [Some(kept.clone()), Some(kept)];
         Ok(engine)
     }
 
@@ -176,8 +177,9 @@ impl Disk {
     ) -> Result<Vec<Disk>, RegroupError> {
         let segments = Vec::from_iter(old.iter().map(|disk| disk.slots()));
         let wals = old.iter().zip(&segments);
-        let wals =
-            Vec::from_iter(wals.map(|(it, segments)| OldWal { segments, witness: it.copies() }));
+        let wals = Vec::from_iter(
+            wals.map(|(it, segments)| OldWal { segments, high_water_mark: it.copies() }),
+        );
         let empty = |engine| Disk::new(shape.seed ^ u64::from(engine), shape.segment_bytes);
         let mut new = Vec::from_iter((0..engines).map(empty));
         let wals = rewrite_wals(record, &wals, engines, shape, &mut |engine, write, bytes| {
@@ -185,11 +187,11 @@ impl Disk {
             if !disk.segments.contains_key(&write.slot) {
                 disk.finish_segment(write.slot);
             }
-            disk.begin_write(Write { witness: None, ..write }, bytes);
+            disk.begin_write(Write { high_water_mark: None, ..write }, bytes);
             disk.finish_write(bytes);
         })?;
         for (disk, wal) in new.iter_mut().zip(wals) {
-            disk.witnesses.fill(Some(wal.witness.to_bytes().to_vec()));
+            disk.high_water_copies.fill(Some(wal.high_water_mark.to_bytes().to_vec()));
         }
         let engine_of = |group: GroupId| engine_of_group(group.0, engines) as usize;
         for disk in old {
@@ -209,16 +211,24 @@ impl Disk {
     pub(super) fn records<'a>(
         disks: impl IntoIterator<Item = &'a Disk>,
         WalShape { segment_bytes, segments_max, .. }: WalShape,
-    ) -> Result<BTreeSet<String>, JournalError> {
+    ) -> Result<BTreeSet<String>, WalError> {
         let mut records = BTreeSet::new();
         for disk in disks {
-            let config = JournalConfig { segment_bytes, segments_max, groups: Vec::new() };
-            Journal::recover(config, 0, &disk.slots(), witness::read(disk.copies())?, &mut |it| {
-                records.insert(match it {
-                    Replay::Entry(entry) => format!("{:?} {}", entry.header, crc32c(entry.payload)),
-                    other => format!("{other:?}"),
-                });
-            })?;
+            let config = WalConfig { segment_bytes, segments_max, groups: Vec::new() };
+            Wal::recover(
+                config,
+                0,
+                &disk.slots(),
+                high_water_mark::read(disk.copies())?,
+                &mut |it| {
+                    records.insert(match it {
+                        Replay::Entry(entry) => {
+                            format!("{:?} {}", entry.header, crc32c(entry.payload))
+                        }
+                        other => format!("{other:?}"),
+                    });
+                },
+            )?;
         }
         Ok(records)
     }
@@ -228,7 +238,7 @@ impl Disk {
     }
 
     fn copies(&self) -> Copies<'_> {
-        self.witnesses.each_ref().map(Option::as_deref)
+        self.high_water_copies.each_ref().map(Option::as_deref)
     }
 
     pub fn begin_write(&mut self, write: Write, bytes: &[u8]) {
@@ -239,30 +249,30 @@ impl Disk {
         self.writing = Some(write);
     }
 
-    /// The write under way, or the copy of its witness, is on the disk.
+    /// Completes the write in progress, or the next copy of its high-water mark.
     pub fn finish_write(&mut self, bytes: &[u8]) -> Progress {
-        if let Some(attesting) = &mut self.attesting {
-            let copy = &mut self.witnesses[attesting.copies];
-            self.older_witness.clone_from(copy);
-            *copy = Some(attesting.witness.to_bytes().to_vec());
-            attesting.copies += 1;
-            if attesting.copies < WITNESSES {
-                return Progress::Witness;
+        if let Some(high_water_write) = &mut self.high_water_write {
+            let copy = &mut self.high_water_copies[high_water_write.copies];
+            self.older_high_water.clone_from(copy);
+            *copy = Some(high_water_write.high_water.to_bytes().to_vec());
+            high_water_write.copies += 1;
+            if high_water_write.copies < HIGH_WATER_MARK_COPIES {
+                return Progress::HighWater;
             }
-            self.attesting = None;
+            self.high_water_write = None;
             return Progress::Done;
         }
         let write = self.writing.take().expect("a write was under way");
         let segment = self.segments.get_mut(&write.slot).expect("the segment was made");
         let at = usize::try_from(write.offset).expect("an offset fits memory");
-        if self.chance.u32(..COPIED_ONE_IN) == 0 {
+        if self.rng.u32(..COPIED_ONE_IN) == 0 {
             self.older = Some((write.slot, segment.clone()));
         }
         segment[at..at + bytes.len()].copy_from_slice(bytes);
         self.last = Some(write);
-        let Some(witness) = write.witness else { return Progress::Done };
-        self.attesting = Some(Attesting { witness, copies: 0 });
-        Progress::Witness
+        let Some(high_water) = write.high_water_mark else { return Progress::Done };
+        self.high_water_write = Some(HighWaterWrite { high_water, copies: 0 });
+        Progress::HighWater
     }
 
     /// Starts to zero-fill a segment. As on a real node, the slot has no file until that is finished.
@@ -298,52 +308,57 @@ impl Disk {
         assert!(dropped.is_some(), "a snapshot is dropped once, and after it was saved");
     }
 
-    /// Something on the disk goes wrong, outside the last unit: a bit, a page that is zero, a page that was written
-    /// to another place (the last unit's too, which then stands there whole), an old snapshot in the place of a newer one; or a whole file is gone, zeroed, or older than
-    /// it was. False: there is nothing yet.
-    pub fn rot(&mut self) -> bool {
+    /// Injects one random corruption. Returns false if the disk has no data yet.
+    ///
+    /// - A bit flips or a page is zeroed, outside the last WAL batch.
+    /// - A page is written to the wrong place. This may be the last batch, which is then intact there.
+    /// - An older snapshot replaces a newer one.
+    /// - A whole file is deleted, zeroed or rolled back.
+    pub fn corrupt(&mut self) -> bool {
         let places = self.places();
         if places.is_empty() {
             return false;
         }
-        if self.chance.u32(..3) == 0 {
+        if self.rng.u32(..3) == 0 {
             self.lose_file();
             return true;
         }
         let last = self.last.as_ref().filter(|last| last.length == PAGE);
         if let Some((slot, at)) = last.map(|last| (last.slot, last.offset))
-            && self.chance.u32(..LAST_MISDIRECTED_ONE_IN) == 0
+            && self.rng.u32(..LAST_MISDIRECTED_ONE_IN) == 0
         {
             self.misdirect(slot, usize::try_from(at).expect("an offset fits memory"));
             return true;
         }
-        let Stretch { file, at, length } = places[self.chance.usize(..places.len())];
-        let page = at + self.chance.usize(..length.div_ceil(PAGE)) * PAGE;
-        match (self.chance.u32(..4), file) {
+        let Extent { file, at, length } = places[self.rng.usize(..places.len())];
+        let page = at + self.rng.usize(..length.div_ceil(PAGE)) * PAGE;
+        match (self.rng.u32(..4), file) {
             (1, File::Segment(_)) => self.overwrite(file, page, vec![0; PAGE]),
             (2, File::Segment(slot)) => self.misdirect(slot, page),
             (2.., File::Snapshot(group, index)) => self.replaced.push((group, index)),
             _ => {
-                let at = at + self.chance.usize(..length);
-                let byte = self.bytes(file)[at] ^ (1 << self.chance.u32(..8));
+                let at = at + self.rng.usize(..length);
+                let byte = self.bytes(file)[at] ^ (1 << self.rng.u32(..8));
                 self.overwrite(file, at, vec![byte]);
             }
         }
         true
     }
 
-    /// A segment, the newest as likely as all others, or a copy of the witness is gone, zeroed, or older than it was.
+    /// Deletes, zeroes or rolls back a segment or a copy of the high-water mark. The newest segment is preferred half
+    /// of the time.
     fn lose_file(&mut self) {
         let newest = self.last.as_ref().map(|last| last.slot);
         let slots: Vec<u32> = self.segments.keys().copied().collect();
-        let slot = newest.filter(|_| self.chance.bool());
-        let slot = slot.unwrap_or_else(|| slots[self.chance.usize(..slots.len())]);
-        match self.chance.u32(..6) {
+        let slot = newest.filter(|_| self.rng.bool());
+        let slot = slot.unwrap_or_else(|| slots[self.rng.usize(..slots.len())]);
+        match self.rng.u32(..6) {
             0..=1 => drop(self.gone.insert(slot)),
             2..=3 => self.overwrite(File::Segment(slot), 0, vec![0; self.segment_bytes]),
             4 => {
-                let seed = |bytes: &[u8]| unit::claim(bytes, 0).map(|unit| unit.seed);
-                // What the newest segment held since it was opened, only the units behind it vouch for.
+                let seed = |bytes: &[u8]| batch::claim(bytes, 0).map(|batch| batch.seed);
+                // A rollback within the newest segment's current use is undetectable: only later batches prove that a
+                // batch existed.
                 let noticed = |(slot, bytes): &(u32, Vec<u8>)| {
                     Some(*slot) != newest || seed(bytes) != seed(&self.segments[slot])
                 };
@@ -352,40 +367,40 @@ impl Disk {
                 }
             }
             _ => {
-                let copy = self.chance.usize(..WITNESSES);
-                self.witnesses[copy] = match self.chance.u32(..3) {
+                let copy = self.rng.usize(..HIGH_WATER_MARK_COPIES);
+                self.high_water_copies[copy] = match self.rng.u32(..3) {
                     0 => None,
-                    1 => Some(vec![0; WITNESS_BYTES]),
-                    _ => self.older_witness.take(),
+                    1 => Some(vec![0; HIGH_WATER_MARK_BYTES]),
+                    _ => self.older_high_water.take(),
                 };
             }
         }
     }
 
-    /// What went wrong did no harm, and is as it was.
-    pub fn unrot(&mut self) {
+    /// Undoes a corruption that turned out to be harmless.
+    pub fn undo_corruption(&mut self) {
         self.replaced.clear();
         self.gone.clear();
-        while let Some(Wrong { file, at, was }) = self.wrong.pop() {
+        while let Some(Corruption { file, at, was }) = self.corruptions.pop() {
             self.bytes(file)[at..at + was.len()].copy_from_slice(&was);
         }
     }
 
-    /// Where something is that was synced before the last unit.
-    fn places(&self) -> Vec<Stretch> {
+    /// The ranges that can be corrupted: the snapshots, and all WAL batches except the last.
+    fn places(&self) -> Vec<Extent> {
         let mut places = Vec::new();
         for (slot, segment) in &self.segments {
             for found in inspect(segment) {
-                if let Found::Unit(unit) = found
-                    && !self.is_last(*slot, unit.offset)
+                if let Found::Batch(batch) = found
+                    && !self.is_last(*slot, batch.offset)
                 {
-                    let (file, length) = (File::Segment(*slot), unit.header.length as usize);
-                    places.push(Stretch { file, at: unit.offset, length });
+                    let (file, length) = (File::Segment(*slot), batch.header.length as usize);
+                    places.push(Extent { file, at: batch.offset, length });
                 }
             }
         }
         let snapshots = self.snapshots.iter();
-        places.extend(snapshots.map(|((group, index), bytes)| Stretch {
+        places.extend(snapshots.map(|((group, index), bytes)| Extent {
             file: File::Snapshot(*group, *index),
             at: 0,
             length: bytes.len(),
@@ -393,26 +408,26 @@ impl Disk {
         places
     }
 
-    /// Whether a place in a segment is the last unit's, or behind it.
+    /// True if an offset is in or after the last WAL batch.
     fn is_last(&self, slot: u32, offset: usize) -> bool {
         let last = self.last.as_ref();
         last.is_none_or(|last| last.slot == slot && offset as u64 >= last.offset)
     }
 
-    /// A page was written to another place: there it stands over what was, and where it belongs is what was
-    /// there before it, nothing or some other page. Half of the time only the file is another one.
+    /// Simulates a misdirected write. The page overwrites another one, and its own place gets stale contents. Half of
+    /// the time the offset is right, and only the file is random.
     fn misdirect(&mut self, slot: u32, page: usize) {
         let file = File::Segment(slot);
         let written = self.bytes(file)[page..page + PAGE].to_vec();
         let slots: Vec<u32> = self.segments.keys().copied().collect();
         let mut elsewhere = || {
-            let slot = slots[self.chance.usize(..slots.len())];
-            let anywhere = self.chance.usize(..self.segment_bytes / PAGE) * PAGE;
-            (slot, if self.chance.bool() { page } else { anywhere })
+            let slot = slots[self.rng.usize(..slots.len())];
+            let anywhere = self.rng.usize(..self.segment_bytes / PAGE) * PAGE;
+            (slot, if self.rng.bool() { page } else { anywhere })
         };
         let (victim, before) = (elsewhere(), elsewhere());
         if self.is_last(victim.0, victim.1) && !self.is_last(slot, page) {
-            // Nobody can tell the last unit from a torn one.
+            // Damage to the last batch cannot be distinguished from a torn write, so spare that batch.
             return self.overwrite(file, page, vec![0; PAGE]);
         }
         let before = self.segments[&before.0][before.1..before.1 + PAGE].to_vec();
@@ -424,7 +439,7 @@ impl Disk {
         let there = &mut self.bytes(file)[at..at + with.len()];
         let was = there.to_vec();
         there.copy_from_slice(&with);
-        self.wrong.push(Wrong { file, at, was });
+        self.corruptions.push(Corruption { file, at, was });
     }
 
     fn bytes(&mut self, file: File) -> &mut Vec<u8> {
@@ -432,24 +447,24 @@ impl Disk {
             File::Segment(slot) => self.segments.get_mut(&slot),
             File::Snapshot(group, index) => self.snapshots.get_mut(&(group, index)),
         };
-        bytes.expect("what goes wrong is there")
+        bytes.expect("the corrupted file exists")
     }
 
-    /// The power fails while these bytes are on their way.
+    /// Simulates a power failure while `bytes` are being written.
     pub fn crash(&mut self, bytes: &[u8]) {
         self.saving.clear();
-        self.pages.crash(&mut self.chance);
-        if let Some(Attesting { witness, copies }) = self.attesting.take()
-            && let Some(copy) = &mut self.witnesses[copies]
+        self.pages.crash(&mut self.rng);
+        if let Some(HighWaterWrite { high_water, copies }) = self.high_water_write.take()
+            && let Some(copy) = &mut self.high_water_copies[copies]
         {
-            let written = self.chance.usize(..=WITNESS_BYTES);
-            copy[..written].copy_from_slice(&witness.to_bytes()[..written]);
+            let written = self.rng.usize(..=HIGH_WATER_MARK_BYTES);
+            copy[..written].copy_from_slice(&high_water.to_bytes()[..written]);
         }
         let Some(write) = self.writing.take() else { return };
         let segment = self.segments.get_mut(&write.slot).expect("the segment was made");
         let at = usize::try_from(write.offset).expect("an offset fits memory");
         for (page, bytes) in bytes.chunks(PAGE).enumerate() {
-            if self.chance.bool() {
+            if self.rng.bool() {
                 let at = at + page * PAGE;
                 segment[at..at + PAGE].copy_from_slice(bytes);
             }

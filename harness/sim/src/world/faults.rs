@@ -2,11 +2,11 @@
 
 use super::World;
 use super::events::{Event, Incoming};
-use crate::checkers::invariants::Did;
+use crate::checkers::invariants::Triggers;
 use crate::checkers::specs::Room;
-use crate::clients::{Confusion, Load};
+use crate::clients::{Load, TwoLeaders};
 use crate::layout::EngineId;
-use crate::model::LINE_OVERHEAD_BYTES;
+use crate::model::ENTRY_OVERHEAD_BYTES;
 use crate::workload::topics;
 use crate::{Options, Shape};
 use engine::ids::GroupId;
@@ -14,11 +14,12 @@ use engine::machine::Slice;
 use engine::time::{Duration, Time};
 use wire::random::Random;
 
-/// How this run's world is: seeds differ in kind, not only in chance.
-pub(super) struct Temper {
+/// The conditions of a run. They are drawn from the seed, so seeds differ in their kinds of faults and load as well as
+/// in timing.
+pub(super) struct Conditions {
     /// The longest that a write takes to be synced.
     pub(super) sync_micros_max: u64,
-    /// One message in so many is late.
+    /// 1 message in this many is late.
     pub(super) late_one_in: u32,
     /// The longest that a late message takes.
     pub(super) late_micros_max: u64,
@@ -26,93 +27,94 @@ pub(super) struct Temper {
     pub(super) fault_every_millis_max: u64,
     /// A node whose syncs take twenty times as long.
     pub(super) slow_node: Option<u32>,
-    /// So many messages in a hundred come twice, the second time perhaps much later.
+    /// The percentage of messages that are duplicated. The duplicate may arrive much later.
     pub(super) double_percent: u32,
-    /// Faults are aimed: at votes, at commits.
+    /// True if votes, elections and commits trigger targeted faults.
     pub(super) aims: bool,
-    /// The journal's segment, in bytes: so small that journals become full.
+    /// The size of a WAL segment, in bytes. It is small so that WALs fill up.
     pub(super) segment_bytes: u64,
-    /// The journal's segments, at most.
+    /// The maximum number of WAL segments.
     pub(super) segments_max: u32,
     /// The longest that a snapshot takes to be saved.
     pub(super) save_millis_max: u64,
-    /// How long a preferred leader has kept up before it gets its group back.
+    /// The time for which a preferred leader must be caught up before leadership returns to it.
     pub(super) balance_millis: u64,
     /// The longest value that clients write, in bytes.
     pub(super) value_bytes_max: usize,
-    /// What the cache lines of one shard may take, in bytes.
-    pub(super) lines_bytes_max: u64,
-    /// Members of the groups change, and nodes that founded nothing take part.
+    /// The cache budget of one shard, in bytes.
+    pub(super) cache_bytes_max: u64,
+    /// True if the membership changes, and nodes beyond the initial members join.
     pub(super) members_change: bool,
-    /// How much of a snapshot is made or restored in a turn.
+    /// The part of a snapshot that is written or restored in one loop iteration.
     pub(super) slice: Slice,
-    /// How busy clients are.
+    /// The clients' load.
     pub(super) load: Load,
-    /// Each node has election timeouts of its own, others whenever it is started.
+    /// True if each node draws its own election timeout at every start.
     pub(super) unequal_timeouts: bool,
-    /// How far a node's clock may be off the world's rate, in millionths. Leases bear [`CLOCKS_OFF_BOUND`]; what is
-    /// beyond it nobody promises anything for.
+    /// The maximum clock rate error, in parts per million. Leases are safe only up to [`CLOCKS_OFF_BOUND`].
     pub(super) clocks_off_millionths_max: i32,
 }
 
-/// Every link is whole.
-const WHOLE: Event = Event::Cut { blocked: Vec::new(), stands: false };
+/// The event that unblocks all links.
+const HEAL: Event = Event::Cut { blocked: Vec::new(), buffers: false };
 
 /// The most that a clock's rate may be off. A leader's lease ends a tenth before its followers' shortest election
 /// timeout, each by its own clock: `0.9 / (1 - d) <= 1 / (1 + d)` up to d = 1/19.
 pub(super) const CLOCKS_OFF_BOUND: i32 = 50_000;
 
-/// How often a disk is lost where members change, if the cluster bears it just then.
+/// The number of disk losses attempted in a run with membership changes. Each happens only if the cluster tolerates it
+/// then.
 const LOSSES_TRIED: u32 = 12;
-/// The longest that a node is not scheduled, unless its machine is suspended.
+/// The longest pause of a node, unless its host is suspended.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How long clients are sent to two leaders at once: longer than the earlier one stays.
-const CONFUSION: Duration = Duration::from_millis(200);
-/// How often an idle leader is heard.
+/// The time for which clients use both the old and the new leader. The old one steps down sooner.
+const TWO_LEADERS_FOR: Duration = Duration::from_millis(200);
+/// The heartbeat interval of an idle leader.
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(50);
-/// How long a leader is stunned: nearly as long as it goes on without a majority, and longer than others wait for it.
-const STUNNED_MILLIS: std::ops::Range<u64> = 240..299;
-/// Nodes have unequal election timeouts in one seed of so many.
+/// The length of a leader's targeted pause. It usually exceeds a follower's election timeout, but ends just before the
+/// leader would step down.
+const LEADER_PAUSE_MILLIS: std::ops::Range<u64> = 240..299;
+/// Nodes have unequal election timeouts in 1 seed of this many.
 const UNEQUAL_ONE_IN: u64 = 4;
-/// The node with the slowest clock is isolated after one commit that it made as a leader, of so many.
+/// The node with the slowest clock is isolated after 1 in this many of its commits as a leader.
 const SLOWEST_ONE_IN: u32 = 10;
-/// What lines may take where there is room for all, in bytes.
+/// A cache budget that fits all keys, in bytes.
 const ROOM_ENOUGH: u64 = 1 << 20;
-/// There is hardly room for two lines in one seed of so many.
+/// In 1 seed of this many, the cache fits at most two of the largest entries.
 const SCARCE_ONE_IN: u64 = 7;
 /// A key's length.
 const KEY_BYTES: usize = 8;
-/// The shortest value's.
+/// The length of the shortest value.
 const VALUE_BYTES_MIN: usize = 8;
-/// The leader of the cluster's own group is cut off from one voter and then from the other after one commit of so many.
-const STARVED_ONE_IN: u32 = 40;
-/// How long after the one, in milliseconds: that one has asked for votes by then.
-const STARVED_MILLIS: std::ops::Range<u64> = 160..460;
-/// Clients mostly want locks in one seed of so many.
-const TANGLED_ONE_IN: u64 = 3;
-/// In every fourth of those they do little else.
-const KNOTTED_ONE_IN: u64 = 4 * TANGLED_ONE_IN;
-/// All clients keep copies of lines in one seed of so many.
-const COPIED_ONE_IN: u64 = 6;
-/// Clients watch lines in one seed of so many.
+/// After 1 commit in this many, the meta shard's leader is cut off from one voter and then from the other.
+const VOTER_RESTART_ONE_IN: u32 = 40;
+/// The time between those two cuts, in milliseconds. The first voter is requesting votes by then.
+const VOTER_RESTART_MILLIS: std::ops::Range<u64> = 160..460;
+/// Clients mostly acquire locks in 1 seed of this many.
+const LOCK_HEAVY_ONE_IN: u64 = 3;
+/// In every fourth lock-heavy seed, clients do little else and use rare kinds of waits.
+const RARE_WAITS_ONE_IN: u64 = 4 * LOCK_HEAVY_ONE_IN;
+/// All clients have near caches in 1 seed of this many.
+const HOT_KEYS_ONE_IN: u64 = 6;
+/// Clients watch keys in 1 seed of this many.
 const WATCHED_ONE_IN: u64 = 5;
-/// Clients own lines in one seed of so many.
+/// Clients own cache entries in 1 seed of this many.
 const OWNED_ONE_IN: u64 = 11;
 /// Clients send lists of cache operations in this many seeds of 13.
 const LISTED_IN_13: u64 = 2;
-/// Clients are busy in one seed of so many, unless it is one of those that give topics time.
+/// Clients are busy in 1 seed of this many, unless that seed has the mild conditions for topics.
 const BUSY_ONE_IN: u64 = 23;
-/// Members change in one seed of so many.
+/// The membership changes in 1 seed of this many.
 pub(super) const MEMBERS_CHANGE_ONE_IN: u64 = 3;
 
-impl Temper {
-    pub(super) fn new(seeds: &mut Random, options: &Options) -> Temper {
-        let mut drawn = Temper::draw(seeds, options.seed);
+impl Conditions {
+    pub(super) fn new(seeds: &mut Random, options: &Options) -> Conditions {
+        let mut drawn = Conditions::draw(seeds, options.seed);
         let off = options.clocks_off_millionths;
         drawn.clocks_off_millionths_max = off.unwrap_or(drawn.clocks_off_millionths_max);
-        let temper = match options.shape {
-            // A message takes many steps to its end: three of four seeds with topics give it the time.
-            Shape::Drawn if topics::are_used(options) && seeds.u32(..4) > 0 => Temper {
+        let conditions = match options.shape {
+            // A message's lifecycle has many steps, so 3 of 4 seeds with topics have mild conditions.
+            Shape::Drawn if topics::are_used(options) && seeds.u32(..4) > 0 => Conditions {
                 sync_micros_max: 400,
                 late_micros_max: 2_000,
                 fault_every_millis_max: 2_000,
@@ -124,8 +126,9 @@ impl Temper {
             Shape::Drawn if options.seed % BUSY_ONE_IN == BUSY_ONE_IN - 1 => drawn.busy(),
             Shape::Drawn => drawn,
             Shape::Gateways | Shape::Auth => drawn.without_clients(seeds),
-            // So that clients find an able cluster most of the time, and as many calls are made as are promised.
-            Shape::Steady => Temper {
+            // Mild conditions keep the cluster available most of the time, so that clients reach the documented call
+            // rate.
+            Shape::Steady => Conditions {
                 sync_micros_max: drawn.sync_micros_max.min(5_000),
                 late_micros_max: drawn.late_micros_max.min(20_000),
                 fault_every_millis_max: 3_000,
@@ -133,7 +136,7 @@ impl Temper {
                 aims: false,
                 segment_bytes: 256 << 10,
                 value_bytes_max: 512,
-                lines_bytes_max: ROOM_ENOUGH,
+                cache_bytes_max: ROOM_ENOUGH,
                 slice: Slice { rows: 20, ..Slice::SHORT },
                 members_change: false,
                 unequal_timeouts: false,
@@ -141,13 +144,13 @@ impl Temper {
                     clients: 7,
                     pause_millis_max: 12,
                     hold_millis_max: 20,
-                    // More are popped, so that what is left to be drained is little.
+                    // Pops outnumber pushes, so little is left to drain.
                     push_percent: 9,
-                    haste: 1,
+                    speedup: 1,
                     window_max: 1,
-                    tangles: false,
-                    knots: false,
-                    copies: false,
+                    lock_heavy: false,
+                    rare_waits: false,
+                    hot_keys: false,
                     evicts: false,
                     watches: false,
                     owns: false,
@@ -156,18 +159,18 @@ impl Temper {
                 ..drawn
             },
         };
-        if options.splits { temper.for_splits(seeds) } else { temper }
+        if options.splits { conditions.for_splits(seeds) } else { conditions }
     }
 
     /// A split must find the shards busy and make progress while the faults last, so most seeds have fewer faults that are not aimed
     /// at it. More of them have watches and owned keys. Each doubling halves a shard's cache, so that starts larger.
-    fn for_splits(mut self, seeds: &mut Random) -> Temper {
+    fn for_splits(mut self, seeds: &mut Random) -> Conditions {
         self.load.watches |= seeds.u32(..4) == 0;
         self.load.owns |= seeds.u32(..10) == 0;
-        self.lines_bytes_max *= if self.room() == Room::Scarce { 2 } else { 4 };
+        self.cache_bytes_max *= if self.room() == Room::Scarce { 2 } else { 4 };
         match seeds.u32(..6) {
             0 => self,
-            _ => Temper {
+            _ => Conditions {
                 sync_micros_max: self.sync_micros_max.min(5_000),
                 late_micros_max: self.late_micros_max.min(20_000),
                 fault_every_millis_max: 3_000,
@@ -178,54 +181,53 @@ impl Temper {
     }
 
     /// There are no ordinary clients, members seldom change, and the cache evicts nothing. Long waits and polls need some calm, which 2 seeds of 3 have.
-    fn without_clients(self, seeds: &mut Random) -> Temper {
+    fn without_clients(self, seeds: &mut Random) -> Conditions {
         let load = Load { clients: 0, lists: false, ..self.load };
         let members_change = self.members_change && seeds.u32(..4) == 0;
-        let temper = Temper { load, members_change, lines_bytes_max: ROOM_ENOUGH, ..self };
+        let conditions = Conditions { load, members_change, cache_bytes_max: ROOM_ENOUGH, ..self };
         match seeds.u32(..3) {
-            0 => temper,
-            1 => Temper { fault_every_millis_max: 3_000, aims: false, ..temper },
-            _ => Temper {
+            0 => conditions,
+            1 => Conditions { fault_every_millis_max: 3_000, aims: false, ..conditions },
+            _ => Conditions {
                 sync_micros_max: 400,
                 late_micros_max: 2_000,
                 slow_node: None,
                 fault_every_millis_max: 3_000,
                 aims: false,
-                ..temper
+                ..conditions
             },
         }
     }
 
-    /// Clients hardly pause or wait, and the cluster is fast enough for them. Faults are not aimed: that would hit
-    /// nearly every moment.
-    fn busy(self) -> Temper {
-        let (pause_millis_max, hold_millis_max, push_percent, haste) = (8, 30, 9, 20);
-        Temper {
+    /// Makes clients barely pause or wait, and the cluster fast enough for them. Targeted faults are off, because they
+    /// would trigger almost constantly.
+    fn busy(self) -> Conditions {
+        let (pause_millis_max, hold_millis_max, push_percent, speedup) = (8, 30, 9, 20);
+        Conditions {
             sync_micros_max: self.sync_micros_max.min(5_000),
             late_micros_max: self.late_micros_max.min(20_000),
             fault_every_millis_max: 3_000,
             aims: false,
             value_bytes_max: self.value_bytes_max.min(512),
-            load: Load { pause_millis_max, hold_millis_max, push_percent, haste, ..self.load },
+            load: Load { pause_millis_max, hold_millis_max, push_percent, speedup, ..self.load },
             ..self
         }
     }
 
     /// The shortest election timeout that a node is started with.
-    pub(super) fn draw_timeout(&self, chance: &mut Random) -> Duration {
-        let millis =
-            if self.unequal_timeouts { [150, 150, 350, 700][chance.usize(..4)] } else { 150 };
+    pub(super) fn draw_timeout(&self, rng: &mut Random) -> Duration {
+        let millis = if self.unequal_timeouts { [150, 150, 350, 700][rng.usize(..4)] } else { 150 };
         Duration::from_millis(millis)
     }
 
-    /// Whether lines have room.
+    /// Reports whether the cache fits all keys.
     pub(super) fn room(&self) -> Room {
-        if self.lines_bytes_max >= ROOM_ENOUGH { Room::Enough } else { Room::Scarce }
+        if self.cache_bytes_max >= ROOM_ENOUGH { Room::Enough } else { Room::Scarce }
     }
 
-    fn draw(seeds: &mut Random, seed: u64) -> Temper {
+    fn draw(seeds: &mut Random, seed: u64) -> Conditions {
         let mut one_of = |values: [u64; 3]| values[seeds.usize(..3)];
-        let mut drawn = Temper {
+        let mut drawn = Conditions {
             sync_micros_max: one_of([400, 5_000, 60_000]),
             late_one_in: one_of([5, 50, 200]) as u32,
             late_micros_max: one_of([2_000, 20_000, 200_000]),
@@ -240,7 +242,7 @@ impl Temper {
             segments_max: one_of([4, 5, 6]) as u32,
             save_millis_max: one_of([50, 150, 500]),
             value_bytes_max: one_of([8, 512, 4 << 10]) as usize,
-            lines_bytes_max: ROOM_ENOUGH,
+            cache_bytes_max: ROOM_ENOUGH,
             balance_millis: one_of([20, 200, 600]),
             members_change: seed % MEMBERS_CHANGE_ONE_IN == 1,
             slice: Slice { rows: one_of([1, 3, 20]) as usize, ..Slice::SHORT },
@@ -249,11 +251,11 @@ impl Temper {
                 pause_millis_max: 25,
                 hold_millis_max: 400,
                 push_percent: 13,
-                haste: 1,
+                speedup: 1,
                 window_max: 4,
-                tangles: seed % TANGLED_ONE_IN == 2,
-                knots: seed % KNOTTED_ONE_IN == 11,
-                copies: seed % COPIED_ONE_IN == 4,
+                lock_heavy: seed % LOCK_HEAVY_ONE_IN == 2,
+                rare_waits: seed % RARE_WAITS_ONE_IN == 11,
+                hot_keys: seed % HOT_KEYS_ONE_IN == 4,
                 evicts: false,
                 watches: seed % WATCHED_ONE_IN == 3,
                 owns: seed % OWNED_ONE_IN == 1,
@@ -263,19 +265,20 @@ impl Temper {
             clocks_off_millionths_max: [0, CLOCKS_OFF_BOUND / 50, CLOCKS_OFF_BOUND]
                 [(seed / 3 % 3) as usize],
         };
-        // Each write of a line that may be evicted is one more thing that may have happened at any time.
-        if seed % SCARCE_ONE_IN == SCARCE_ONE_IN - 1 && !drawn.load.copies {
-            // Of lines that are all alike the leader always finds one to evict.
+        // Hot keys are not combined with eviction: each evictable write adds an event of unknown time to the
+        // linearizability search.
+        if seed % SCARCE_ONE_IN == SCARCE_ONE_IN - 1 && !drawn.load.hot_keys {
+            // If all entries have the same size, the leader always finds one to evict.
             let alike = (seed / SCARCE_ONE_IN).is_multiple_of(2);
             if alike {
                 drawn.value_bytes_max = VALUE_BYTES_MIN;
             }
-            let longest = (KEY_BYTES + drawn.value_bytes_max + LINE_OVERHEAD_BYTES) as u64;
-            drawn.lines_bytes_max = if alike { 2 * longest } else { longest + longest / 4 };
+            let longest = (KEY_BYTES + drawn.value_bytes_max + ENTRY_OVERHEAD_BYTES) as u64;
+            drawn.cache_bytes_max = if alike { 2 * longest } else { longest + longest / 4 };
             drawn.load.evicts = true;
         }
-        // A knot takes many steps, and is undone when one of its clients loses its session.
-        if drawn.load.knots {
+        // A rare wait takes many steps to set up, and a lost session undoes them.
+        if drawn.load.rare_waits {
             (drawn.sync_micros_max, drawn.late_micros_max) = (400, 2_000);
             drawn.fault_every_millis_max = 3_000;
         }
@@ -284,7 +287,7 @@ impl Temper {
 }
 
 impl World {
-    pub(super) fn plan_faults(&mut self) {
+    pub(super) fn schedule_faults(&mut self) {
         let (end, nodes) = (self.options.faulty, self.nodes.len() as u32);
         let mut at = Duration::from_millis(self.faults.u64(300..1500));
         while at < end {
@@ -292,195 +295,202 @@ impl World {
             match self.faults.u32(..18) {
                 kind @ 0..=3 => {
                     let node = self.faults.u32(..nodes);
-                    // A planned stop: it may be cut short at any step.
+                    // A graceful shutdown, which the crash may interrupt at any step.
                     if kind == 0 {
-                        self.plan(at - lasts / 100, Event::Resign { node });
+                        self.schedule(at - lasts / 100, Event::Resign { node });
                     }
-                    self.plan(at, Event::Crash { node });
-                    self.plan(at + lasts, Event::Start { node });
+                    self.schedule(at, Event::Crash { node });
+                    self.schedule(at + lasts, Event::Start { node });
                 }
                 4..=5 => {
                     for node in self.all() {
-                        self.plan(at, Event::Crash { node });
+                        self.schedule(at, Event::Crash { node });
                         let late = Duration::from_millis(self.faults.u64(0..300));
-                        self.plan(at + late, Event::Start { node });
+                        self.schedule(at + late, Event::Start { node });
                     }
                 }
                 6..=7 => {
                     let node = self.faults.u32(..nodes);
-                    // Sometimes the machine is suspended, for longer than sessions live.
+                    // Sometimes the host is suspended for longer than a session's TTL.
                     let suspended = self.faults.u32(..4) == 0;
                     let lasts = if suspended { lasts * 3 } else { lasts.min(PAUSE_MAX) };
-                    self.plan(at, Event::Pause { node, until: Time(0) + at + lasts });
+                    self.schedule(at, Event::Pause { node, until: Time(0) + at + lasts });
                 }
                 8 => self.isolate(at, self.slowest),
                 9..=10 => {
-                    let alone = self.faults.u32(..nodes);
-                    self.besiege(at, alone);
+                    let isolated = self.faults.u32(..nodes);
+                    self.isolate_in_steps(at, isolated);
                 }
                 11 => {
                     let node = self.faults.u32(..nodes);
-                    self.plan(at, Event::SyncFails { node });
+                    self.schedule(at, Event::SyncFails { node });
                 }
                 12 => {
                     let node = self.faults.u32(..nodes);
-                    self.plan(at, Event::Full { node, until: Time(0) + at + lasts });
+                    self.schedule(at, Event::Full { node, until: Time(0) + at + lasts });
                 }
                 _ => {
-                    let (blocked, stands) = (self.cut(), self.faults.bool());
-                    self.plan(at, Event::Cut { blocked, stands });
-                    self.plan(at + lasts, WHOLE);
+                    let (blocked, buffers) = (self.cut(), self.faults.bool());
+                    self.schedule(at, Event::Cut { blocked, buffers });
+                    self.schedule(at + lasts, HEAL);
                 }
             }
-            let every = self.temper.fault_every_millis_max;
+            let every = self.conditions.fault_every_millis_max;
             at += Duration::from_millis(self.faults.u64(50..every));
         }
-        if self.temper.members_change {
+        if self.conditions.members_change {
             for _ in 0..LOSSES_TRIED {
-                let at = Duration::from_millis(self.movers.u64(1_000..7_000));
-                let node = self.movers.u32(..nodes);
-                self.plan(at, Event::Lose { node });
+                let at = Duration::from_millis(self.membership.u64(1_000..7_000));
+                let node = self.membership.u32(..nodes);
+                self.schedule(at, Event::LoseDisk { node });
             }
         }
     }
 
-    /// What goes wrong with one engine alone, where nodes have several: it stands still, or its links break.
-    pub(super) fn plan_faults_of_engines(&mut self) {
+    /// Schedules pauses and broken links of single engines, if nodes have several.
+    pub(super) fn schedule_faults_of_engines(&mut self) {
         let (end, nodes, engines) =
             (self.options.faulty, self.nodes.len() as u32, self.layout.engines);
         if engines == 1 {
             return;
         }
-        self.plan(Duration::from_millis(100), Event::Misdirect);
+        self.schedule(Duration::from_millis(100), Event::Misdirect);
         let mut at = Duration::from_millis(self.siblings.u64(300..1_000));
         while at < end {
             let (node, engine) = (self.siblings.u32(..nodes), self.siblings.u32(..engines));
             if self.siblings.bool() {
                 let lasts = Duration::from_millis(self.siblings.u64(1..500));
-                let seat = EngineId { node, engine };
-                self.plan(at, Event::Stall { seat, until: Time(0) + at + lasts });
+                let engine_id = EngineId { node, engine };
+                self.schedule(at, Event::Stall { engine_id, until: Time(0) + at + lasts });
             } else {
                 let peer = (node + self.siblings.u32(1..nodes)) % nodes;
-                self.plan(at, Event::Relink { engine, nodes: [node, peer] });
+                self.schedule(at, Event::Relink { engine, nodes: [node, peer] });
             }
             at += Duration::from_millis(self.siblings.u64(50..800));
         }
     }
 
-    /// Aims faults at what a turn did: the power fails while a vote is on its way to the disk, or right
-    /// after a commit, on one node or on all, and is back within milliseconds.
-    pub(super) fn aim(&mut self, id: u32, did: Did) {
-        if let Some(group) = did.elected.filter(|_| self.is_faulty()) {
+    /// Injects faults that target the events of a loop iteration. For example, one node or all lose power for
+    /// milliseconds while a vote is being written, or right after a commit.
+    pub(super) fn aim(&mut self, id: u32, triggers: Triggers) {
+        if let Some(group) = triggers.elected.filter(|_| self.is_faulty()) {
             self.aim_at_promotion(group, id);
         }
-        if !self.temper.aims || !self.is_faulty() {
+        if !self.conditions.aims || !self.is_faulty() {
             return;
         }
-        if let Some(group) = did.elected {
-            self.confuse(group, id);
-            // Before anybody heard of it, or just after.
-            if self.thrones.u32(..5) == 0 {
-                self.fell(id);
+        if let Some(group) = triggers.elected {
+            self.use_two_leaders(group, id);
+            // Crash the new leader just before or after the others learn of its election.
+            if self.leader_faults.u32(..5) == 0 {
+                self.crash_briefly(id);
             }
-        } else if did.committed && self.thrones.u32(..60) == 0 {
-            self.stun(id);
-        } else if did.committed && self.thrones.u32(..200) == 0 {
-            self.besiege(Duration::ZERO, id);
-        } else if did.committed && id == self.slowest && self.thrones.u32(..SLOWEST_ONE_IN) == 0 {
-            // Its lease seems longer to it than to anybody else.
+        } else if triggers.committed && self.leader_faults.u32(..60) == 0 {
+            self.pause_leader(id);
+        } else if triggers.committed && self.leader_faults.u32(..200) == 0 {
+            self.isolate_in_steps(Duration::ZERO, id);
+        } else if triggers.committed
+            && id == self.slowest
+            && self.leader_faults.u32(..SLOWEST_ONE_IN) == 0
+        {
+            // With the slowest clock, this leader's lease lasts longest in true time.
             self.isolate(Duration::ZERO, id);
         }
-        let voted = did.voted && self.aims.u32(..6) == 0;
-        let committed = did.committed && self.aims.u32(..150) == 0;
+        let voted = triggers.voted && self.aims.u32(..6) == 0;
+        let committed = triggers.committed && self.aims.u32(..150) == 0;
         if voted {
-            self.fell(id);
+            self.crash_briefly(id);
         } else if committed {
             let nodes = self.nodes.len() as u32;
             let spared = self.aims.u32(..2 * nodes);
-            self.all().filter(|node| *node != spared).for_each(|node| self.fell(node));
+            self.all().filter(|node| *node != spared).for_each(|node| self.crash_briefly(node));
         }
-        if did.committed && self.sieges.u32(..STARVED_ONE_IN) == 0 {
-            self.starve();
+        if triggers.committed && self.restart_faults.u32(..VOTER_RESTART_ONE_IN) == 0 {
+            self.restart_last_voter();
         }
     }
 
-    /// A segment is being opened: the power fails before its witness is whole, or right after.
+    /// Sometimes crashes a node that opens a WAL segment, just before or after the high-water mark is durable.
     pub(super) fn aim_at_opening(&mut self, id: u32) {
-        if self.temper.aims && self.is_faulty() && self.aims.u32(..24) == 0 {
-            self.fell(id);
+        if self.conditions.aims && self.is_faulty() && self.aims.u32(..24) == 0 {
+            self.crash_briefly(id);
         }
     }
 
-    /// Somebody was elected, and an earlier leader does not know: idle clients write to the one and read from the other.
-    fn confuse(&mut self, group: GroupId, elected: u32) {
+    /// If an old leader has not noticed an election, makes idle clients write to the new leader and read from the old
+    /// one.
+    fn use_two_leaders(&mut self, group: GroupId, elected: u32) {
         let mut others = self.replicas(group).filter(|(id, _)| *id != elected);
         let Some((deposed, _)) = others.find(|(_, shard)| shard.raft().is_leader()) else { return };
         let Some(shard) = group.0.checked_sub(1) else { return };
         drop(others);
-        let until = self.now + CONFUSION;
-        self.clients.confuse(Confusion { shard, deposed, elected, until });
+        let until = self.now + TWO_LEADERS_FOR;
+        self.clients.use_two_leaders(TwoLeaders { shard, deposed, elected, until });
         self.client_at.iter_mut().for_each(|at| *at = self.now);
     }
 
-    /// A leader sends a round and stands still; the echoes come, and then it is cut off from the others, but not from
-    /// clients. When it goes on it finds the echoes and what clients asked meanwhile, in one turn.
-    fn stun(&mut self, leader: u32) {
+    /// Pauses a leader right after a round of heartbeats. Once the acknowledgements have arrived, the leader is cut off
+    /// from its peers but not from clients. On resuming, it handles those stale acknowledgements and new requests in
+    /// one iteration.
+    fn pause_leader(&mut self, leader: u32) {
         let clock = &self.clocks[leader as usize];
-        // All its groups send their rounds at multiples of the interval.
+        // All groups of a node send their heartbeats at multiples of the interval.
         let every = HEARTBEAT.as_nanos() as u64;
         let round = Time((clock.read(self.now).0 / every + 1) * every);
-        let sent = clock.when(round).since(self.now) + Duration::from_micros(25);
-        let lasts = Duration::from_millis(self.thrones.u64(STUNNED_MILLIS));
+        let sent = clock.true_time_of(round).since(self.now) + Duration::from_micros(25);
+        let lasts = Duration::from_millis(self.leader_faults.u64(LEADER_PAUSE_MILLIS));
         let until = self.now + sent + lasts;
-        self.plan(sent, Event::Pause { node: leader, until });
-        let echoed = sent + Duration::from_micros(self.thrones.u64(400..4_000));
+        self.schedule(sent, Event::Pause { node: leader, until });
+        let echoed = sent + Duration::from_micros(self.leader_faults.u64(400..4_000));
         let others = self.all().filter(|other| *other != leader);
         let blocked = others.flat_map(|other| [(leader, other), (other, leader)]).collect();
-        self.plan(echoed, Event::Cut { blocked, stands: false });
-        self.plan(sent + lasts + HEARTBEAT, WHOLE);
+        self.schedule(echoed, Event::Cut { blocked, buffers: false });
+        self.schedule(sent + lasts + HEARTBEAT, HEAL);
     }
 
     pub(super) fn resign(&mut self, node: u32) {
-        self.layout.seats_of(node).for_each(|seat| self.deliver(seat, Incoming::Resign));
+        self.layout
+            .engine_ids(node)
+            .for_each(|engine_id| self.deliver(engine_id, Incoming::Resign));
     }
 
-    pub(super) fn fell(&mut self, node: u32) {
+    pub(super) fn crash_briefly(&mut self, node: u32) {
         let soon = Duration::from_micros(self.aims.u64(..300));
         let back = Duration::from_micros(self.aims.u64(300..3_000));
-        self.plan(soon, Event::Crash { node });
-        self.plan(soon + back, Event::Start { node });
+        self.schedule(soon, Event::Crash { node });
+        self.schedule(soon + back, Event::Start { node });
     }
 
-    /// A node, best a leader, is cut off from one voter and then from the other, which may have been
-    /// restarted just before: whoever is elected now must not be elected too early.
-    fn besiege(&mut self, at: Duration, alone: u32) {
+    /// Cuts a node, ideally a leader, off from one voter and then from the others, which may restart at that moment. No
+    /// new leader may be elected before the old lease ends.
+    fn isolate_in_steps(&mut self, at: Duration, isolated: u32) {
         let nodes = self.nodes.len() as u32;
-        let first = (alone + self.faults.u32(1..nodes)) % nodes;
-        let others = self.all().filter(|other| *other != alone && *other != first);
+        let first = (isolated + self.faults.u32(1..nodes)) % nodes;
+        let others = self.all().filter(|other| *other != isolated && *other != first);
         let others: Vec<u32> = others.collect();
         let both = |a: u32, b: u32| [(a, b), (b, a)];
-        let stands = self.faults.bool();
-        self.plan(at, Event::Cut { blocked: both(alone, first).to_vec(), stands });
+        let buffers = self.faults.bool();
+        self.schedule(at, Event::Cut { blocked: both(isolated, first).to_vec(), buffers });
         let then = at + Duration::from_millis(self.faults.u64(150..500));
         if self.faults.bool() {
             for node in others {
-                self.plan(then, Event::Crash { node });
-                self.plan(then + Duration::from_micros(500), Event::Start { node });
+                self.schedule(then, Event::Crash { node });
+                self.schedule(then + Duration::from_micros(500), Event::Start { node });
             }
         }
-        let blocked = self.all().filter(|other| *other != alone).flat_map(|o| both(alone, o));
+        let blocked = self.all().filter(|other| *other != isolated).flat_map(|o| both(isolated, o));
         let blocked = blocked.collect();
-        self.plan(then, Event::Cut { blocked, stands });
+        self.schedule(then, Event::Cut { blocked, buffers });
         let lasts = Duration::from_millis(self.faults.u64(100..600));
-        self.plan(then + lasts, WHOLE);
+        self.schedule(then + lasts, HEAL);
     }
 
-    /// Who votes right after a restart:
+    /// Tests that a node does not vote right after a restart:
     ///
-    /// 1. The leader of the cluster's own group is cut off from one voter. That group is idle: whoever is cut off lacks
-    ///    nothing, and asks for votes again and again. The other voter hears the leader, and gives it none.
-    /// 2. The other voter is restarted, and hears the leader no more. The leader's lease rests on what it said before.
-    fn starve(&mut self) {
+    /// 1. The meta shard's leader A is cut off from voter B. The shard is idle, so B's log stays complete, and B keeps
+    ///    requesting votes. Voter C still hears A, and refuses.
+    /// 2. C restarts, and is cut off from A. A's lease relies on C's earlier acknowledgement, so C must still refuse.
+    fn restart_last_voter(&mut self) {
         let replicas = self.replicas(GroupId::META);
         let replicas = replicas.map(|(id, shard)| (id, shard.raft().is_leader()));
         let replicas: Vec<(u32, bool)> = replicas.collect();
@@ -490,70 +500,71 @@ impl World {
         let Some(leader) = leader.filter(|_| replicas.len() == 3 && others.len() == 2) else {
             return;
         };
-        let engine = self.engine(self.layout.seat(leader, GroupId::META));
+        let engine = self.engine(self.layout.engine_for(leader, GroupId::META));
         if engine.is_none_or(|engine| engine.lease_until(GroupId::META).is_none()) {
             return;
         }
-        let first = self.sieges.usize(..2);
+        let first = self.restart_faults.usize(..2);
         let (cut_off, restarted) = (others[first], others[1 - first]);
         let both = |a: u32, b: u32| [(a, b), (b, a)];
-        let (blocked, stands) = (both(leader, cut_off).to_vec(), false);
-        self.plan(Duration::ZERO, Event::Cut { blocked, stands });
-        let then = Duration::from_millis(self.sieges.u64(STARVED_MILLIS));
-        self.plan(then, Event::Crash { node: restarted });
-        self.plan(then + Duration::from_micros(500), Event::Start { node: restarted });
+        let (blocked, buffers) = (both(leader, cut_off).to_vec(), false);
+        self.schedule(Duration::ZERO, Event::Cut { blocked, buffers });
+        let then = Duration::from_millis(self.restart_faults.u64(VOTER_RESTART_MILLIS));
+        self.schedule(then, Event::Crash { node: restarted });
+        self.schedule(then + Duration::from_micros(500), Event::Start { node: restarted });
         let blocked = others.iter().flat_map(|other| both(leader, *other)).collect();
-        self.plan(then, Event::Cut { blocked, stands });
-        self.plan(then + Duration::from_millis(200), WHOLE);
+        self.schedule(then, Event::Cut { blocked, buffers });
+        self.schedule(then + Duration::from_millis(200), HEAL);
     }
 
-    /// A node, perhaps a leader whose lease seems long to it, hears nobody any more, all at once.
-    pub(super) fn isolate(&mut self, at: Duration, alone: u32) {
-        let others = self.all().filter(|other| *other != alone);
-        let blocked = others.flat_map(|other| [(alone, other), (other, alone)]).collect();
-        let stands = self.faults.bool();
-        self.plan(at, Event::Cut { blocked, stands });
+    /// Cuts a node off from all peers at once, for a while. It may be a leader whose slow clock prolongs its lease.
+    pub(super) fn isolate(&mut self, at: Duration, isolated: u32) {
+        let others = self.all().filter(|other| *other != isolated);
+        let blocked = others.flat_map(|other| [(isolated, other), (other, isolated)]).collect();
+        let buffers = self.faults.bool();
+        self.schedule(at, Event::Cut { blocked, buffers });
         let lasts = Duration::from_millis(self.faults.u64(200..500));
-        self.plan(at + lasts, WHOLE);
+        self.schedule(at + lasts, HEAL);
     }
 
-    /// Links are cut, or stand, or are whole again. What stood there comes all at once and in order, or not at all: the
-    /// connection is another.
-    pub(super) fn set_links(&mut self, blocked: Vec<(u32, u32)>, stands: bool) {
-        (self.blocked, self.stands) = (blocked.into_iter().collect(), stands);
+    /// Replaces the set of blocked links. Buffered frames then arrive all at once and in order, or are all lost, as
+    /// after a reconnect.
+    pub(super) fn set_links(&mut self, blocked: Vec<(u32, u32)>, buffers: bool) {
+        (self.blocked, self.buffers) = (blocked.into_iter().collect(), buffers);
         let is_lost = self.network.u32(..3) == 0;
-        for event in std::mem::take(&mut self.standing) {
+        for event in std::mem::take(&mut self.buffered) {
             if !is_lost {
-                // One whose link stands on is kept again.
-                self.plan(Duration::ZERO, event);
+                // A frame whose link is still stalled is buffered again.
+                self.schedule(Duration::ZERO, event);
             }
         }
     }
 
-    /// Links to cut: both ways or one, around one node or anywhere.
+    /// Draws the links to block: all of one node, only its outgoing ones, or a random set.
     pub(super) fn cut(&mut self) -> Vec<(u32, u32)> {
         let nodes = self.all();
         let all = self.all().flat_map(|a| nodes.clone().map(move |b| (a, b)));
         let all = all.filter(|(a, b)| a != b);
-        let alone = self.faults.u32(..self.nodes.len() as u32);
+        let isolated = self.faults.u32(..self.nodes.len() as u32);
         match self.faults.u32(..3) {
-            0 => all.filter(|(a, b)| *a == alone || *b == alone).collect(),
-            1 => all.filter(|(a, _)| *a == alone).collect(),
+            0 => all.filter(|(a, b)| *a == isolated || *b == isolated).collect(),
+            1 => all.filter(|(a, _)| *a == isolated).collect(),
             _ => all.filter(|_| self.faults.bool()).collect(),
         }
     }
 
-    pub(super) fn calm_down(&mut self) {
+    pub(super) fn stop_faults(&mut self) {
         self.blocked.clear();
-        self.standing.clear();
+        self.buffered.clear();
         // A segment is freed by a snapshot of every group. With many groups, their renewals fill the smallest WAL faster than the
         // slowest snapshots free it, and clients barely get a write in.
         if self.options.splits {
-            self.temper.save_millis_max = self.temper.save_millis_max.min(150);
+            self.conditions.save_millis_max = self.conditions.save_millis_max.min(150);
         }
-        // Faults that were planned past the end are void, starts are not.
+        // Cancel the faults that are still scheduled, but keep the restarts.
         self.bodies.iter_mut().flatten().for_each(|event| {
-            if let Event::Crash { node } | Event::Lose { node } | Event::SyncFails { node } = event
+            if let Event::Crash { node } | Event::LoseDisk { node } | Event::SyncFails { node } =
+                event
             {
                 *event = Event::Start { node: *node };
             } else if let Event::Full { until, .. } = event {
@@ -566,11 +577,11 @@ impl World {
         });
         for node in &mut self.nodes {
             (node.full_until, node.sync_fails) = (Time(0), false);
-            node.seats.iter_mut().for_each(|seat| seat.paused_until = Time(0));
+            node.slots.iter_mut().for_each(|slot| slot.paused_until = Time(0));
         }
         self.finish_upgrade();
         for node in self.all() {
-            self.plan(Duration::from_millis(1), Event::Start { node });
+            self.schedule(Duration::from_millis(1), Event::Start { node });
         }
         self.clients.finish();
     }

@@ -13,50 +13,51 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 /// The longest time between two checks for overdue waits.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// The longest allowance for slow disks and late messages.
 const GRACE_MAX: Duration = Duration::from_secs(1);
 
 impl World {
     /// Adds the gateways, their callers and their checker.
-    pub(super) fn plan_gateways(&mut self) {
-        let slow = if self.temper.slow_node.is_some() { 20 } else { 1 };
-        let step =
-            Duration::from_micros(self.temper.sync_micros_max * slow + self.temper.late_micros_max);
+    pub(super) fn schedule_gateways(&mut self) {
+        let slow = if self.conditions.slow_node.is_some() { 20 } else { 1 };
+        let step = Duration::from_micros(
+            self.conditions.sync_micros_max * slow + self.conditions.late_micros_max,
+        );
         let shards = self.layout.shards;
-        let locks = LockChecker::new(shards, (LOOK_EVERY + step * 8).min(GRACE_MAX));
-        let checker = GatewayChecker::new(self.rebirth(CLUSTER).machine(), shards, locks);
+        let locks = LockChecker::new(shards, (CHECK_EVERY + step * 8).min(GRACE_MAX));
+        let checker = GatewayChecker::new(self.restore_plan(CLUSTER).machine(), shards, locks);
         let checker = Rc::new(RefCell::new(checker));
         self.gateways = Some(Gateways::new(self.options.seed, shards, Rc::clone(&checker)));
-        self.watch.gateways = Some(checker);
+        self.invariants.gateways = Some(checker);
         self.gateways_at = self.now;
     }
 
     /// Runs the gateways and callers that have work, and sends the gateways' frames.
     pub(super) fn step_gateways(&mut self) -> Result<(), Failure> {
-        self.look_for_late()?;
+        self.poll_overdue()?;
         let (now, is_faulty) = (self.now, self.is_faulty());
         let mut gateways = self.gateways.take().expect("only a run with gateways schedules them");
         gateways.run(now, is_faulty).map_err(Failure::Safety)?;
         for gateway in &mut gateways.all {
-            for (to, conn) in gateway.lines.take_broken() {
+            for (to, conn) in gateway.conns.take_broken() {
                 self.deliver(to, Incoming::Closed(conn));
             }
-            for Send { to, conn, what } in gateway.lines.take_sends() {
+            for Send { to, conn, what } in gateway.conns.take_sends() {
                 let Sent::Frame { frame, .. } = what else {
                     self.deliver(to, Incoming::Opened(conn));
                     continue;
                 };
                 gateway.last_arrival = gateway.last_arrival.max(now + self.delay());
-                let life = self.nodes[to.node as usize].life;
-                self.plan(
+                let incarnation = self.nodes[to.node as usize].incarnation;
+                self.schedule(
                     gateway.last_arrival.since(now),
-                    Event::Request { to, conn, life, frame },
+                    Event::Request { to, conn, incarnation, frame },
                 );
             }
         }
         self.gateways_at =
-            gateways.wake_at().clamp(now + Duration::from_micros(1), now + LOOK_EVERY);
+            gateways.wake_at().clamp(now + Duration::from_micros(1), now + CHECK_EVERY);
         self.gateways = Some(gateways);
         Ok(())
     }
@@ -67,7 +68,7 @@ impl World {
         self.gateways_at = self.now;
     }
 
-    /// A node has crashed or restarted.
+    /// Drops the gateways' connections to a node that has crashed or restarted. The node's own gateway may die too.
     pub(super) fn disconnect_gateways(&mut self, node: u32) {
         let is_down = !self.is_up(node) && self.is_faulty();
         let Some(gateways) = &mut self.gateways else { return };
@@ -80,19 +81,19 @@ impl World {
 
     /// Checks that no wait or abandoned grant is overdue.
     pub(super) fn check_gateway_waits(&self) -> Result<(), Failure> {
-        let (Some(gateways), Some(checker)) = (&self.gateways, &self.watch.gateways) else {
+        let (Some(gateways), Some(checker)) = (&self.gateways, &self.invariants.gateways) else {
             return Ok(());
         };
-        let mut engines = self.nodes.iter().flat_map(|node| &node.seats);
-        let is_disturbed = self.able[..self.watch.models.len()].contains(&false)
+        let mut engines = self.nodes.iter().flat_map(|node| &node.slots);
+        let is_disturbed = self.available[..self.invariants.models.len()].contains(&false)
             || engines.any(|engine| self.now < engine.paused_until)
             || self.flood.is_some()
             || gateways.is_any_paused(self.now);
-        let unable = self.watch.models.iter().map(|model| model.unable).collect();
+        let unavailable = self.invariants.models.iter().map(|model| model.unavailable).collect();
         checker
             .borrow_mut()
             .locks
-            .check_overdue(self.now, unable, is_disturbed)
+            .check_overdue(self.now, unavailable, is_disturbed)
             .map_err(Failure::Safety)
     }
 
@@ -100,13 +101,13 @@ impl World {
     pub(super) fn gateway_work_left(&self) -> Option<String> {
         let busy = (!self.gateways.as_ref()?.are_finished())
             .then(|| "callers or gateways are busy".into());
-        busy.or_else(|| self.watch.gateways.as_ref()?.borrow().leftovers())
+        busy.or_else(|| self.invariants.gateways.as_ref()?.borrow().leftovers())
     }
 
     /// Checks the callers' history, and adds their coverage. Returns the number of their requests.
-    pub(super) fn judge_gateways(&self, cells: &mut Coverage) -> Result<u64, Failure> {
-        if let Some(checker) = &self.watch.gateways {
-            checker.borrow().judge().map_err(Failure::Safety)?;
+    pub(super) fn check_gateways(&self, cells: &mut Coverage) -> Result<u64, Failure> {
+        if let Some(checker) = &self.invariants.gateways {
+            checker.borrow().check_history().map_err(Failure::Safety)?;
             cells.join(&checker.borrow().cells);
         }
         Ok(self.gateways.as_ref().map_or(0, Gateways::requests))

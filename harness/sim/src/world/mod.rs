@@ -37,7 +37,7 @@ use crate::clients::auth::Tenants;
 use crate::clients::gateways::Gateways;
 use crate::clients::topics::TopicClients;
 use crate::clock::Clock;
-use crate::layout::{FOUNDERS, Layout, NODES_MAX, SHARDS_MAX};
+use crate::layout::{INITIAL_MEMBERS, Layout, NODES_MAX, SHARDS_MAX};
 use actors::backups::Backups;
 use actors::flood::Flood;
 use actors::fuzzer::Fuzzer;
@@ -47,29 +47,29 @@ use engine::ids::{GroupId, Incarnation};
 use engine::time::{Duration, Elapsed, Time};
 use engines::EngineSlot;
 use events::Event;
-use faults::Temper;
+use faults::Conditions;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use trace::Trace;
 use upgrades::Build;
 use wire::random::Random;
 
-/// When clients begin.
-const FIRST_LOOK: Duration = Duration::from_millis(5);
+/// The time of the clients' first step.
+const FIRST_STEP: Duration = Duration::from_millis(5);
 
 struct Node {
-    /// Its engines.
-    seats: Vec<EngineSlot>,
-    /// How often it was started: events of an earlier life are void.
-    life: u64,
-    /// Its next sync fails.
+    /// The node's engines.
+    slots: Vec<EngineSlot>,
+    /// A counter of the node's starts and crashes. Events for an earlier incarnation are dropped.
+    incarnation: u64,
+    /// True if the node's next sync fails.
     sync_fails: bool,
-    /// Until when its disk is full.
+    /// The time until which the node's disk is full.
     full_until: Time,
-    /// The cluster's nodes, as its manifest has them.
-    roster: Vec<u8>,
-    /// Whether its disk is the one with which the cluster was founded.
-    founder: bool,
+    /// The encoded member list in the node's manifest.
+    member_list: Vec<u8>,
+    /// True if the node is an initial member that still has its original disk.
+    is_initial: bool,
     build: Build,
 }
 
@@ -78,57 +78,57 @@ struct World {
     options: Options,
     layout: Layout,
     now: Time,
-    /// When, the how manieth event planned, and where its body is.
+    /// The scheduled events: time, scheduling order, and index in `bodies`.
     events: BinaryHeap<Reverse<(Time, u64, usize)>>,
     bodies: Vec<Option<Event>>,
-    /// Places in `bodies` that hold nothing.
+    /// The free indexes in `bodies`.
     vacant: Vec<usize>,
     number: u64,
-    /// What frames came in, to be used again.
+    /// Frame buffers for reuse.
     spare: Vec<Vec<u8>>,
     nodes: Vec<Node>,
     /// Each node's clock.
     clocks: Vec<Clock>,
-    /// Whose is the slowest.
+    /// The node with the slowest clock.
     slowest: u32,
-    /// Decides how clocks run.
-    ticks: Random,
+    /// The random stream for clock rates and origins.
+    clock_rng: Random,
     clients: Clients,
-    /// When each client looks again.
+    /// The time of each client's next step.
     client_at: Vec<Time>,
     /// Directed links that let nothing through.
     blocked: BTreeSet<(u32, u32)>,
-    /// Whether they keep what is sent over them, and what they keep.
-    stands: bool,
-    standing: Vec<Event>,
+    /// True if blocked links put their frames in `buffered` instead of losing them.
+    buffers: bool,
+    buffered: Vec<Event>,
     faults: Random,
-    /// Faults that are aimed at what happens.
+    /// The random stream for targeted crashes.
     aims: Random,
-    /// Decides who joins and who leaves.
-    movers: Random,
-    /// Decides who runs which build.
+    /// The random stream for membership changes.
+    membership: Random,
+    /// The random stream for upgrades and rollbacks.
     builds: Random,
-    /// Decides which election timeouts a node is started with.
+    /// The random stream for each node's election timeout.
     timeouts: Random,
-    /// Faults that are aimed at who was just elected, and at who was just confirmed.
-    thrones: Random,
-    /// Faults that are aimed at who was just restarted.
-    sieges: Random,
-    /// Decides when who floods which shard.
+    /// The random stream for faults that target a leader after its election or a commit.
+    leader_faults: Random,
+    /// The random stream for faults that target a restarted voter.
+    restart_faults: Random,
+    /// The random stream for floods.
     floods: Random,
     flood: Option<Flood>,
-    /// Decides how long news takes between the engines of a node, and what goes wrong with one alone.
+    /// The random stream for delays between a node's engines, and for faults of single engines.
     siblings: Random,
     /// Decides the engine count of a starting node, in seeds where that changes.
     regroups: Option<Random>,
-    /// How many there were.
+    /// The number of floods so far.
     flooded: u32,
     backups: Backups,
-    reader: Subscriber,
+    subscriber: Subscriber,
     fuzzer: Fuzzer,
     misdirected: Misdirected,
     stages: Staging,
-    band: TopicClients,
+    topic_clients: TopicClients,
     gateways: Option<Gateways>,
     /// The time at which the gateways next have work.
     gateways_at: Time,
@@ -136,56 +136,57 @@ struct World {
     paging: pages::Paging,
     growth: splits::Growth,
     outages: outages::Outages,
-    /// Decides who writes mail to whom.
-    letters: Random,
-    /// How many were written.
-    letter: u64,
-    watch: Invariants,
-    /// When it was last looked at whether groups can commit, and which could.
-    looked_at: Time,
-    able: [bool; SHARDS_MAX as usize],
-    /// Each shard's clock when it was last seen to be able.
+    /// The random stream for cross-shard messages.
+    outbox_rng: Random,
+    /// The number of cross-shard messages and probes generated.
+    outbox_count: u64,
+    invariants: Invariants,
+    /// The time of the last availability check. `available` has its result for each shard.
+    checked_at: Time,
+    available: [bool; SHARDS_MAX as usize],
+    /// Each shard's clock when the shard was last seen available.
     leaders_clocks: [Elapsed; SHARDS_MAX as usize],
     network: Random,
-    temper: Temper,
+    conditions: Conditions,
     trace: Trace,
     happened: u64,
     crashes: u64,
     stopped: u64,
     snapshots: u64,
-    journals_full: u64,
+    wal_full: u64,
     changes: u64,
     removed: u64,
     lost: u64,
     damaged: u64,
-    /// Lives of replicas that were given out.
-    lives: u32,
-    /// Lives of replicas whose disk was lost.
+    /// A counter for unique replica incarnations and operator connections.
+    incarnations: u32,
+    /// The incarnations of replicas whose disk was lost.
     dead: BTreeSet<(GroupId, Incarnation)>,
 }
 
 impl World {
     fn new(options: Options) -> World {
         let mut seeds = Random::new(options.seed);
-        let temper = Temper::new(&mut seeds, &options);
-        let count = if temper.members_change { NODES_MAX } else { FOUNDERS };
+        let conditions = Conditions::new(&mut seeds, &options);
+        let count = if conditions.members_change { NODES_MAX } else { INITIAL_MEMBERS };
         let layout = Layout::of(options.seed, options.shape);
         let layout = if options.splits { layout.splitting(options.seed) } else { layout };
         let mut siblings = Random::new(options.seed ^ 0x656e_6769_6e65_7300);
         let nodes = Vec::from_iter((0..count).map(|id| Node {
-            seats: EngineSlot::of_node(layout, (&mut seeds, &mut siblings), temper.segment_bytes),
-            life: 0,
+            slots: EngineSlot::of_node(layout, &mut seeds, &mut siblings, conditions.segment_bytes),
+            incarnation: 0,
             sync_fails: false,
             full_until: Time(0),
-            roster: Vec::new(),
-            founder: id < FOUNDERS,
+            member_list: Vec::new(),
+            is_initial: id < INITIAL_MEMBERS,
             build: Build::first(&options),
         }));
-        let mut ticks = Random::new(options.seed ^ 0x636c_6f63_6b73_0000);
-        let (off, lines_bytes_max) = (temper.clocks_off_millionths_max, temper.lines_bytes_max);
-        let (clocks, slowest) = Clock::draw(&mut ticks, count, off);
-        let (value_bytes_max, load) = (temper.value_bytes_max, temper.load);
-        let clients = Clients::new(seeds.u64(..), value_bytes_max, (count, layout), load);
+        let mut clock_rng = Random::new(options.seed ^ 0x636c_6f63_6b73_0000);
+        let (off, cache_bytes_max) =
+            (conditions.clocks_off_millionths_max, conditions.cache_bytes_max);
+        let (clocks, slowest) = Clock::draw(&mut clock_rng, count, off);
+        let (value_bytes_max, load) = (conditions.value_bytes_max, conditions.load);
+        let clients = Clients::new(seeds.u64(..), value_bytes_max, count, layout, load);
         World {
             options,
             layout,
@@ -198,42 +199,42 @@ impl World {
             nodes,
             clocks,
             slowest,
-            ticks,
+            clock_rng,
             clients,
-            client_at: vec![Time(0) + FIRST_LOOK; temper.load.clients as usize],
+            client_at: vec![Time(0) + FIRST_STEP; conditions.load.clients as usize],
             blocked: BTreeSet::new(),
-            stands: false,
-            standing: Vec::new(),
-            temper,
+            buffers: false,
+            buffered: Vec::new(),
+            conditions,
             faults: seeds.fork(),
             aims: seeds.fork(),
-            movers: Random::new(options.seed ^ 0x6d65_6d62_6572_7300),
+            membership: Random::new(options.seed ^ 0x6d65_6d62_6572_7300),
             builds: Random::new(options.seed ^ 0x6275_696c_6473_0000),
             timeouts: Random::new(options.seed ^ 0x7469_6d65_6f75_7400),
-            thrones: Random::new(options.seed ^ 0x7468_726f_6e65_7300),
-            sieges: Random::new(options.seed ^ 0x7369_6567_6573_0000),
+            leader_faults: Random::new(options.seed ^ 0x7468_726f_6e65_7300),
+            restart_faults: Random::new(options.seed ^ 0x7369_6567_6573_0000),
             floods: Random::new(options.seed ^ 0x666c_6f6f_6473_0000),
             flood: None,
             siblings,
-            regroups: regroup::chance_of(&options),
+            regroups: regroup::rng_of(&options),
             flooded: 0,
             backups: Backups::new(options.seed),
-            reader: Subscriber::new(options.seed),
+            subscriber: Subscriber::new(options.seed),
             fuzzer: Fuzzer::new(options.seed),
             misdirected: Misdirected::new(options.seed),
             stages: Staging::default(),
-            band: TopicClients::new(&options),
+            topic_clients: TopicClients::new(&options),
             gateways: None,
             gateways_at: Time::MAX,
             tenants: None,
             paging: pages::Paging::new(&options),
             growth: splits::Growth::new(&options),
             outages: outages::Outages::new(options.seed),
-            letters: World::letters_of(options.seed),
-            letter: 0,
-            watch: Invariants::new(off, lines_bytes_max, layout),
-            looked_at: Time(0),
-            able: [false; SHARDS_MAX as usize],
+            outbox_rng: World::outbox_rng_of(options.seed),
+            outbox_count: 0,
+            invariants: Invariants::new(off, cache_bytes_max, layout),
+            checked_at: Time(0),
+            available: [false; SHARDS_MAX as usize],
             leaders_clocks: [Elapsed::ZERO; SHARDS_MAX as usize],
             network: seeds.fork(),
             trace: Trace(0),
@@ -241,12 +242,12 @@ impl World {
             crashes: 0,
             stopped: 0,
             snapshots: 0,
-            journals_full: 0,
+            wal_full: 0,
             changes: 0,
             removed: 0,
             lost: 0,
             damaged: 0,
-            lives: 0,
+            incarnations: 0,
             dead: BTreeSet::new(),
         }
     }

@@ -3,22 +3,22 @@
 //! Like the server's event loop, an iteration feeds the whole inbox to the engine, calls `end_turn`, and performs the effects.
 
 use super::World;
-use super::actors::backups::BACKER;
+use super::actors::backups::BACKUP_CLIENT;
 use super::actors::fuzzer::FUZZER;
 use super::actors::misdirected::MISDIRECTED;
-use super::actors::subscriber::{READER, keep_last_words};
+use super::actors::subscriber::{SUBSCRIBER, drop_stale_output};
 use super::disk::Progress;
 use super::events::{Event, Incoming};
 use super::faults::HEARTBEAT;
 use crate::Failure;
 use crate::checkers::heartbeats::Heartbeats;
-use crate::checkers::invariants::{Did, Invariants};
+use crate::checkers::invariants::{Invariants, Triggers};
 use crate::checkers::timings;
 use crate::clients::auth::links::TENANT_CONNECTIONS;
 use crate::event_log;
-use crate::layout::{CLUSTER, EngineId, FOUNDERS};
-use engine::effects::{Effects, News, Note};
-use engine::engine::{Engine, EngineConfig, Founder, Input, OpenError};
+use crate::layout::{CLUSTER, EngineId, INITIAL_MEMBERS};
+use engine::effects::{Effects, EngineUpdate, Note};
+use engine::engine::{Engine, EngineConfig, InitialMember, Input, OpenError};
 use engine::ids::{GroupId, Incarnation, NodeId, Position};
 use engine::machine::meta::Meta;
 use engine::raft::ReadMode;
@@ -30,89 +30,91 @@ use wire::header::PROTOCOL_MAX;
 use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use wire::peer::{Join, Probe};
 
-/// While something goes wrong, a probe comes later than what was sent behind it, one time in so many.
+/// During the fault phase, 1 probe in this many is delayed, so that later frames overtake it.
 const PROBES_LATE_ONE_IN: u32 = 3;
-/// How much later a frame comes that nobody awaits any more, at most, in milliseconds.
+/// The longest extra delay of a duplicate frame or a late probe, in milliseconds.
 const LATER_MILLIS_MAX: u64 = 800;
 
 impl World {
     pub(super) fn deliver(&mut self, to: EngineId, incoming: Incoming) {
-        let seat = self.seat_mut(to);
-        if seat.engine.is_none() {
+        let slot = self.slot_mut(to);
+        if slot.engine.is_none() {
             return;
         }
-        seat.inbox.push(incoming);
+        slot.inbox.push(incoming);
         let at = self.now + Duration::from_micros(self.network.u64(1..40));
-        self.plan_turn(to, at);
+        self.schedule_turn(to, at);
     }
 
-    pub(super) fn plan_turn(&mut self, to: EngineId, at: Time) {
+    pub(super) fn schedule_turn(&mut self, to: EngineId, at: Time) {
         let earliest = at.max(self.now);
-        let seat = self.seat_mut(to);
-        seat.turn_at = seat.turn_at.min(earliest);
+        let slot = self.slot_mut(to);
+        slot.turn_at = slot.turn_at.min(earliest);
     }
 
-    /// The engine whose turn is next, and when: the first one of several.
+    /// The time and the engine of the next loop iteration. The lowest id wins a tie.
     pub(super) fn next_turn(&self) -> (Time, EngineId) {
         let mut next = (Time::MAX, EngineId { node: u32::MAX, engine: 0 });
         for (node, of) in (0..).zip(&self.nodes) {
-            for (engine, seat) in (0..).zip(&of.seats) {
-                if seat.turn_at < next.0 {
-                    next = (seat.turn_at, EngineId { node, engine });
+            for (engine, slot) in (0..).zip(&of.slots) {
+                if slot.turn_at < next.0 {
+                    next = (slot.turn_at, EngineId { node, engine });
                 }
             }
         }
         next
     }
 
-    /// An engine takes in what has arrived, as one turn of the server's loop does.
+    /// Runs one loop iteration of an engine, as the server's event loop does.
     pub(super) fn turn(&mut self, at: EngineId) -> Result<(), Failure> {
         let id = at.node;
         let now = self.clocks[id as usize].read(self.now);
         let node = &mut self.nodes[id as usize];
-        let (life, seat) = (node.life, &mut node.seats[at.engine as usize]);
-        seat.turn_at = Time::MAX;
-        if self.now < seat.paused_until {
-            seat.turn_at = seat.paused_until;
+        let (incarnation, slot) = (node.incarnation, &mut node.slots[at.engine as usize]);
+        slot.turn_at = Time::MAX;
+        if self.now < slot.paused_until {
+            slot.turn_at = slot.paused_until;
             return Ok(());
         }
-        let Some(engine) = &mut seat.engine else { return Ok(()) };
-        let effects = seat.effects.as_deref_mut().expect("it is there between turns");
-        self.outages.tell_wall_clock((self.now, now), at, engine, effects);
-        for incoming in seat.inbox.drain(..) {
-            observe_connection(&mut self.watch, self.now, (at, engine), &incoming);
+        let Some(engine) = &mut slot.engine else { return Ok(()) };
+        let effects = slot.effects.as_deref_mut().expect("the effects were put back");
+        self.outages.tell_wall_clock(self.now, now, at, engine, effects);
+        for incoming in slot.inbox.drain(..) {
+            observe_connection(&mut self.invariants, self.now, at, engine, &incoming);
             match &incoming {
                 Incoming::Request(conn, bytes) => {
                     event_log::frames(self.now, at, "receives", conn.index, bytes);
-                    let frame = whole(bytes, FRAME_BYTES_MAX);
-                    self.watch.on_request((self.now, now), (at, engine), *conn, &frame);
-                    self.reader.on_request(at, *conn, &frame);
+                    let frame = parse_frame(bytes, FRAME_BYTES_MAX);
+                    self.invariants.on_request(self.now, now, at, engine, *conn, &frame);
+                    self.subscriber.on_request(at, *conn, &frame);
                     let (header, body) = (frame.header, frame.body);
-                    let model = self.watch.models.get_mut(header.shard as usize);
+                    let model = self.invariants.models.get_mut(header.shard as usize);
                     model.into_iter().for_each(|it| it.on_request_at(self.now, engine));
                     engine.on(now, Input::Frame { conn: *conn, header, body }, effects);
                 }
                 Incoming::Peer(from, bytes) => {
-                    let Frame { header, body, .. } = whole(bytes, PEER_FRAME_BYTES_MAX);
+                    let Frame { header, body, .. } = parse_frame(bytes, PEER_FRAME_BYTES_MAX);
                     let peer = NodeId(from + 1);
                     engine.on(now, Input::Peer { peer, header, body }, effects);
                 }
                 Incoming::Report => engine.on(now, Input::Report { json: b"{}" }, effects),
-                Incoming::News(news) => engine.on(now, Input::of(news), effects),
+                Incoming::Update(update) => engine.on(now, Input::of(update), effects),
                 Incoming::Across(bytes) => {
-                    let Frame { header, body, .. } = whole(bytes, PEER_FRAME_BYTES_MAX);
+                    let Frame { header, body, .. } = parse_frame(bytes, PEER_FRAME_BYTES_MAX);
                     engine.on(now, Input::Across { header, body }, effects);
                 }
                 Incoming::Change(group, change) => {
                     engine.change_members(now, *group, *change, effects);
                 }
-                Incoming::Make(group, life) => {
-                    let (header, body) = join(*group, *life);
-                    // Whoever says so, it is a leader's word.
-                    let peer = NodeId(1 + (id + 1) % FOUNDERS);
+                Incoming::CreateReplica(group, incarnation) => {
+                    let (header, body) = join(*group, *incarnation);
+                    // The engine trusts that a `Join` comes from a leader, so any peer will do.
+                    let peer = NodeId(1 + (id + 1) % INITIAL_MEMBERS);
                     engine.on(now, Input::Peer { peer, header, body: &body }, effects);
                 }
-                Incoming::Letter(letter) => self.watch.post(now, letter, engine, effects),
+                Incoming::ShardMessage(message) => {
+                    self.invariants.send_shard_message(now, message, engine, effects)
+                }
                 plain => engine.on(now, input_of(plain), effects),
             }
             if let Incoming::Peer(_, bytes) | Incoming::Request(_, bytes) = incoming {
@@ -120,54 +122,54 @@ impl World {
             }
         }
         if let Some(flood) = &mut self.flood {
-            flood.pour(now, (id, life), engine, effects);
+            flood.send_writes(now, (id, incarnation), engine, effects);
         }
         if engine.wake_at() <= now {
             engine.on(now, Input::Tick, effects);
         }
         engine.end_turn(now, effects);
-        self.reader.on_end_of_turn((at, life), engine);
+        self.subscriber.on_end_of_turn(at, incarnation, engine);
         if engine.has_work() {
-            engine.work(now, self.temper.slice, effects);
+            engine.work(now, self.conditions.slice, effects);
         }
         let wake_at = engine.wake_at();
-        let did = self.look_at(at).map_err(Failure::Safety)?;
+        let triggers = self.check_turn(at).map_err(Failure::Safety)?;
         self.perform(at)?;
         if self.engine(at).is_some() {
-            self.reader.on_turn((at, life), now).map_err(Failure::Safety)?;
+            self.subscriber.on_turn(at, incarnation, now).map_err(Failure::Safety)?;
         }
-        let wake_at = self.clocks[id as usize].when(wake_at);
-        self.plan_turn(at, wake_at.max(self.now + Duration::from_micros(10)));
-        self.aim(id, did);
+        let wake_at = self.clocks[id as usize].true_time_of(wake_at);
+        self.schedule_turn(at, wake_at.max(self.now + Duration::from_micros(10)));
+        self.aim(id, triggers);
         self.aim_at_splits();
         Ok(())
     }
 
-    /// A turn of an engine ended, and what it asks for is not carried out yet.
-    fn look_at(&mut self, at: EngineId) -> Result<Did, String> {
+    /// Runs the checkers at the end of a loop iteration, before its effects are performed.
+    fn check_turn(&mut self, at: EngineId) -> Result<Triggers, String> {
         let node = &mut self.nodes[at.node as usize];
-        let engine = node.seats[at.engine as usize].engine.as_mut().expect("it had a turn");
-        let did = self.watch.on_turn(self.now, &self.clocks, at, engine)?;
-        if let Some(auth) = &mut self.watch.auth {
-            auth.on_turn((self.now, self.outages.unix_ms(self.now, at.node)), at, engine)?;
+        let engine = node.slots[at.engine as usize].engine.as_mut().expect("it had a turn");
+        let triggers = self.invariants.on_turn(self.now, &self.clocks, at, engine)?;
+        if let Some(auth) = &mut self.invariants.auth {
+            auth.on_turn(self.now, self.outages.unix_ms(self.now, at.node), at, engine)?;
         }
-        self.watch.on_mail(at.node, engine)?;
-        self.watch.circles.on_turn(self.now, &mut self.watch.models)?;
-        self.stages.on_turn((at.node, node.life), engine);
+        self.invariants.check_shard_messages(at.node, engine)?;
+        self.invariants.deadlocks.on_turn(self.now, &mut self.invariants.models)?;
+        self.stages.on_turn((at.node, node.incarnation), engine);
         self.check_pages(at)?;
-        Ok(did)
+        Ok(triggers)
     }
 
-    /// Carries out what an engine asks for.
+    /// Performs an engine's effects.
     pub(super) fn perform(&mut self, at: EngineId) -> Result<(), Failure> {
         let id = at.node;
-        let effects = self.seat_mut(at).effects.take();
-        let mut effects = effects.expect("it is there between turns");
-        let life = self.nodes[id as usize].life;
+        let effects = self.slot_mut(at).effects.take();
+        let mut effects = effects.expect("the effects were put back");
+        let incarnation = self.nodes[id as usize].incarnation;
         if let Some(write) = effects.write.take() {
-            let seat = self.seat_mut(at);
-            let engine = seat.engine.as_ref().expect("only a live engine asks for a write");
-            seat.disk.begin_write(write, engine.in_flight());
+            let slot = self.slot_mut(at);
+            let engine = slot.engine.as_ref().expect("only a live engine asks for a write");
+            slot.disk.begin_write(write, engine.in_flight());
             self.sync(at, write.position);
         }
         let mut sent = Ok(());
@@ -178,41 +180,42 @@ impl World {
         sent.map_err(Failure::Safety)?;
         let mut answered = Ok(());
         effects.clients.drain(|index, bytes| {
-            let all = self.send_answers((at, life), index, bytes);
+            let all = self.send_answers(at, incarnation, index, bytes);
             answered = std::mem::replace(&mut answered, Ok(())).and(all);
         });
         answered.map_err(Failure::Safety)?;
         self.close_connections(at, &mut effects).map_err(Failure::Safety)?;
         self.stages.on_answered(id).map_err(Failure::Safety)?;
         for slot in effects.segments.drain(..) {
-            self.seat_mut(at).disk.begin_segment(slot);
+            self.slot_mut(at).disk.begin_segment(slot);
             let takes = Duration::from_millis(self.network.u64(1..30));
-            self.plan(takes, Event::Segment { seat: at, life, slot });
+            self.schedule(takes, Event::Segment { engine_id: at, incarnation, slot });
         }
         for part in effects.saves.drain(..) {
             let (group, index, last) = (part.group, part.index, part.last);
-            self.seat_mut(at).disk.write_snapshot(part);
+            self.slot_mut(at).disk.write_snapshot(part);
             if last {
                 self.snapshots += 1;
-                let most = self.temper.save_millis_max;
+                let most = self.conditions.save_millis_max;
                 let takes = Duration::from_millis(self.network.u64(1..most));
-                self.plan(takes, Event::Saved { seat: at, life, group, index });
+                self.schedule(takes, Event::Saved { engine_id: at, incarnation, group, index });
             }
         }
         for (group, index) in effects.drops.drain(..) {
-            self.seat_mut(at).disk.drop_snapshot(group, index);
+            self.slot_mut(at).disk.drop_snapshot(group, index);
         }
         effects.pages.drain(..).for_each(|job| self.begin_page_job(at, job));
-        self.tell_node(at, &mut effects);
+        self.perform_local(at, &mut effects);
         let outdated = effects.outdated.take();
-        self.seat_mut(at).effects = Some(effects);
+        self.slot_mut(at).effects = Some(effects);
         if outdated.is_some() { self.leave_behind(id) } else { self.check_levels(id) }
     }
 
     /// Checks an engine's output on a client connection, and sends it to the actor that has this index.
     fn send_answers(
         &mut self,
-        (at, life): (EngineId, u64),
+        at: EngineId,
+        incarnation: u64,
         index: u32,
         bytes: &mut Vec<u8>,
     ) -> Result<(), String> {
@@ -221,14 +224,16 @@ impl World {
         if let Some(engine) = self.engine(at) {
             Heartbeats::on_answers(at.node, engine, bytes)?;
         }
-        if index == READER {
+        if index == SUBSCRIBER {
             let now = self.clocks[at.node as usize].read(self.now);
-            keep_last_words(bytes);
-            if let Some(to) = self.reader.on_sent((at, life), now, bytes)? {
-                self.send_to_reader(std::mem::take(bytes), to);
+            drop_stale_output(bytes);
+            if let Some((generation, earliest)) =
+                self.subscriber.on_sent(at, incarnation, now, bytes)?
+            {
+                self.send_to_subscriber(std::mem::take(bytes), generation, earliest);
             }
         } else if index == FUZZER {
-            self.fuzzer.on_sent((at, life), bytes)?;
+            self.fuzzer.on_sent((at, incarnation), bytes)?;
         } else if index == MISDIRECTED {
             self.misdirected.on_answers(at, self.layout, bytes)?;
         } else if TENANT_CONNECTIONS.contains(&index) {
@@ -236,22 +241,22 @@ impl World {
         } else if let Some(generation) = self.connected(index, at) {
             let bytes = bytes.clone();
             let takes = self.delay();
-            self.plan(takes, Event::Reply { client: index, generation, bytes });
-        } else if index == BACKER
-            && let Some(generation) = self.backups.connected(at, life)
+            self.schedule(takes, Event::Reply { client: index, generation, bytes });
+        } else if index == BACKUP_CLIENT
+            && let Some(generation) = self.backups.connected(at, incarnation)
         {
             let bytes = std::mem::take(bytes);
             let takes = self.delay();
-            self.plan(takes, Event::BackedUp { generation, bytes });
+            self.schedule(takes, Event::BackedUp { generation, bytes });
         }
         Ok(())
     }
 
-    /// What an engine has for its own node.
-    fn tell_node(&mut self, at: EngineId, effects: &mut Effects) {
+    /// Performs the effects that stay within the engine's node.
+    fn perform_local(&mut self, at: EngineId, effects: &mut Effects) {
         if let Some(nodes) = effects.nodes.take() {
-            self.keep_roster(at.node, &nodes);
-            self.tell_siblings(at, &News::Nodes(nodes.into()));
+            self.save_member_list(at.node, &nodes);
+            self.tell_siblings(at, &EngineUpdate::Nodes(nodes.into()));
         }
         if let Some(stamp) = effects.stamp.take() {
             self.outages.save(self.now, at, stamp);
@@ -262,19 +267,19 @@ impl World {
         for (engine, frame) in effects.across.drain(..) {
             self.send_across(at, engine, frame);
         }
-        effects.timings.drain(..).for_each(timings::judge);
+        effects.timings.drain(..).for_each(timings::check);
         self.on_notes(at, &mut effects.notes);
     }
 
-    /// What an engine tells people and its siblings.
+    /// Logs and counts an engine's notes, and forwards updates to the node's other engines.
     fn on_notes(&mut self, at: EngineId, notes: &mut Vec<Note>) {
         for note in notes.drain(..) {
             event_log::line(self.now, format_args!("node {} notes {note:?}", at.node + 1));
-            if let Some(news) = News::of(&note) {
-                self.tell_siblings(at, &news);
+            if let Some(update) = EngineUpdate::of(&note) {
+                self.tell_siblings(at, &update);
             }
             match note {
-                Note::JournalFull { .. } => self.journals_full += 1,
+                Note::WalFull { .. } => self.wal_full += 1,
                 Note::ChangeAnswered { answer: Ok(_), .. } => self.changes += 1,
                 Note::ReplicaRemoved { .. } => self.removed += 1,
                 Note::StateDiffers { group, node, index } => {
@@ -285,48 +290,49 @@ impl World {
         }
     }
 
-    /// The manifest keeps the newest nodes that an engine told of.
-    fn keep_roster(&mut self, id: u32, nodes: &[u8]) {
+    /// Saves a member list in the node's manifest, if it is newer.
+    fn save_member_list(&mut self, id: u32, nodes: &[u8]) {
         let epoch = |nodes: &[u8]| Meta::restore(nodes).map_or(0, |nodes| nodes.epoch());
-        let roster = &mut self.nodes[id as usize].roster;
-        if epoch(nodes) > epoch(roster) {
-            *roster = nodes.to_vec();
+        let member_list = &mut self.nodes[id as usize].member_list;
+        if epoch(nodes) > epoch(member_list) {
+            *member_list = nodes.to_vec();
         }
     }
 
-    /// A write, or a copy of its witness, is on the disk.
-    pub(super) fn on_written(&mut self, at: EngineId, life: u64, position: Position) {
+    /// Completes a WAL write, or one copy of its high-water mark.
+    pub(super) fn on_written(&mut self, at: EngineId, incarnation: u64, position: Position) {
         let node = &mut self.nodes[at.node as usize];
-        if node.life != life {
+        if node.incarnation != incarnation {
             return;
         }
         if node.sync_fails {
             return self.stop(at.node);
         }
-        let seat = &mut node.seats[at.engine as usize];
-        let Some(engine) = &seat.engine else { return };
-        match seat.disk.finish_write(engine.in_flight()) {
+        let slot = &mut node.slots[at.engine as usize];
+        let Some(engine) = &slot.engine else { return };
+        match slot.disk.finish_write(engine.in_flight()) {
             Progress::Done => self.deliver(at, Incoming::Synced(position)),
-            Progress::Witness => self.attest(at, position),
+            Progress::HighWater => self.write_high_water(at, position),
         }
     }
 
-    /// The write of an engine takes its time.
+    /// Schedules the completion of an engine's write.
     fn sync(&mut self, at: EngineId, position: Position) {
-        let life = self.nodes[at.node as usize].life;
-        let slow = if self.temper.slow_node == Some(at.node) { 20 } else { 1 };
-        let most = self.temper.sync_micros_max * slow;
+        let incarnation = self.nodes[at.node as usize].incarnation;
+        let slow = if self.conditions.slow_node == Some(at.node) { 20 } else { 1 };
+        let most = self.conditions.sync_micros_max * slow;
         let takes = Duration::from_micros(self.network.u64(60..most.min(100_000)));
-        self.plan(takes, Event::Written { seat: at, life, position });
+        self.schedule(takes, Event::Written { engine_id: at, incarnation, position });
     }
 
-    /// A segment was opened: its witness is written before that is reported. Power may fail just then.
-    fn attest(&mut self, at: EngineId, position: Position) {
+    /// Writes a copy of the high-water mark of a new segment, before the sync is reported. The power may fail
+    /// meanwhile.
+    fn write_high_water(&mut self, at: EngineId, position: Position) {
         self.sync(at, position);
         self.aim_at_opening(at.node);
     }
 
-    /// Sends frames to a peer's engines one by one: each is lost, doubled or late by itself.
+    /// Sends frames to a peer's engines. Each frame is lost, duplicated or delayed independently.
     fn send_frames(&mut self, from: EngineId, node: u32, bytes: &[u8]) -> Result<(), String> {
         let mut sent = Ok(());
         self.layout.pairing(from, node).route(bytes, |engine, frame| {
@@ -338,33 +344,33 @@ impl World {
     }
 
     fn send_frame(&mut self, from: u32, to: EngineId, bytes: &[u8]) -> Result<(), String> {
-        let frame = whole(bytes, PEER_FRAME_BYTES_MAX);
-        self.watch.on_frame(from, to.node, &frame)?;
+        let frame = parse_frame(bytes, PEER_FRAME_BYTES_MAX);
+        self.invariants.on_frame(from, to.node, &frame)?;
         let probes = frame.header.kind == Probe::KIND && self.is_faulty();
         let copies = match self.network.u32(..100) {
             0 if self.is_faulty() => 0,
-            x if x <= self.temper.double_percent && self.is_faulty() => 2,
+            x if x <= self.conditions.double_percent && self.is_faulty() => 2,
             _ => 1,
         };
-        let life = self.nodes[to.node as usize].life;
+        let incarnation = self.nodes[to.node as usize].incarnation;
         for copy in 0..copies {
-            // The second one may come when nobody thinks of the first any more. So may a probe, which nobody awaits.
-            let strays = probes && self.network.u32(..PROBES_LATE_ONE_IN) == 0;
-            let later = copy > 0 || strays;
+            // A duplicate may arrive long after the original. A probe may be as late, because nothing waits for it.
+            let is_late = probes && self.network.u32(..PROBES_LATE_ONE_IN) == 0;
+            let later = copy > 0 || is_late;
             let later = if later { self.network.u64(..LATER_MILLIS_MAX) } else { 0 };
             let takes = self.delay() + Duration::from_millis(later);
             let mut copied = self.spare.pop().unwrap_or_default();
             copied.clear();
             copied.extend_from_slice(bytes);
             let frame = copied;
-            self.plan(takes, Event::Peer { from, to, life, frame });
+            self.schedule(takes, Event::Peer { from, to, incarnation, frame });
         }
         Ok(())
     }
 
     pub(super) fn delay(&mut self) -> Duration {
-        let late = self.network.u32(..self.temper.late_one_in) == 0;
-        let tail = if late { self.temper.late_micros_max } else { 200 };
+        let late = self.network.u32(..self.conditions.late_one_in) == 0;
+        let tail = if late { self.conditions.late_micros_max } else { 200 };
         Duration::from_micros(self.network.u64(30..30 + tail))
     }
 
@@ -379,12 +385,12 @@ impl World {
         event_log::line(self.now, format_args!("node {} starts", id + 1));
         self.choose_build(id);
         self.regroup(id)?;
-        let seats: Vec<EngineId> = self.layout.seats_of(id).collect();
-        let configs: Vec<EngineConfig> = seats.iter().map(|at| self.config(*at)).collect();
-        self.nodes[id as usize].life += 1;
-        self.clocks[id as usize].restart(self.now, &mut self.ticks);
+        let ids: Vec<EngineId> = self.layout.engine_ids(id).collect();
+        let configs: Vec<EngineConfig> = ids.iter().map(|at| self.config(*at)).collect();
+        self.nodes[id as usize].incarnation += 1;
+        self.clocks[id as usize].restart(self.now, &mut self.clock_rng);
         let mut engines = Vec::new();
-        for (at, config) in seats.iter().zip(configs) {
+        for (at, config) in ids.iter().zip(configs) {
             let opened = self.open(*at, config)?;
             let failed = |e| Failure::Safety(format!("node {}: {e}", id + 1));
             match opened {
@@ -392,22 +398,22 @@ impl World {
                 opened => engines.push(opened.map_err(failed)?),
             }
         }
-        for (at, engine) in seats.iter().zip(engines) {
-            let watched = self.watch.on_start(self.now, &self.clocks, *at, &engine);
+        for (at, engine) in ids.iter().zip(engines) {
+            let watched = self.invariants.on_start(self.now, &self.clocks, *at, &engine);
             watched.map_err(Failure::Safety)?;
-            if let Some(auth) = &mut self.watch.auth {
+            if let Some(auth) = &mut self.invariants.auth {
                 auth.on_start(*at, &engine).map_err(Failure::Safety)?;
             }
-            self.seat_mut(*at).engine = Some(engine);
+            self.slot_mut(*at).engine = Some(engine);
         }
-        // What clients sent to a node that was down went nowhere.
+        // Frames that clients sent while the node was down are lost.
         self.disconnect_clients(id);
-        for at in seats {
+        for at in ids {
             self.tell_start(at);
             self.perform(at)?;
             self.link_up(at);
             let turn = self.now + Duration::from_micros(50);
-            self.plan_turn(at, turn);
+            self.schedule_turn(at, turn);
         }
         Ok(())
     }
@@ -419,22 +425,22 @@ impl World {
         config: EngineConfig,
     ) -> Result<Result<Engine, OpenError>, Failure> {
         let now = self.clocks[at.node as usize].read(self.now);
-        let seat = self.seat_mut(at);
-        seat.inbox.clear();
-        seat.turn_at = Time::MAX;
-        seat.paused_until = Time(0);
+        let slot = self.slot_mut(at);
+        slot.inbox.clear();
+        slot.turn_at = Time::MAX;
+        slot.paused_until = Time(0);
         let mut effects = Box::<Effects>::default();
-        let mut opened = seat.disk.open(config, now, &mut effects);
-        if self.on_rotten(at, &opened)? {
+        let mut opened = slot.disk.open(config, now, &mut effects);
+        if self.on_corrupted(at, &opened)? {
             let config = self.config(at);
             effects = Box::default();
-            opened = self.seat_mut(at).disk.open(config, now, &mut effects);
+            opened = self.slot_mut(at).disk.open(config, now, &mut effects);
         }
-        self.seat_mut(at).effects = Some(effects);
+        self.slot_mut(at).effects = Some(effects);
         Ok(opened)
     }
 
-    /// The links between an engine and its peers stand.
+    /// Reports the links between a started engine and its peers as up.
     fn link_up(&mut self, at: EngineId) {
         for node in self.all().filter(|other| *other != at.node) {
             self.layout.linked(at, node).for_each(|to| self.deliver(to, Incoming::PeerUp(at.node)));
@@ -444,7 +450,7 @@ impl World {
         }
     }
 
-    /// A link from an engine of node `a` to node `b` breaks, and is made anew. What is under way may still arrive.
+    /// Breaks and reconnects a link from an engine of node `a` to node `b`. Frames in flight may still arrive.
     pub(super) fn relink(&mut self, engine: u32, [a, b]: [u32; 2]) {
         let near = EngineId { node: a, engine: engine % self.layout.engines_of(a) };
         let far = self.layout.linked(near, b).last().expect("an engine has a link to every peer");
@@ -456,13 +462,13 @@ impl World {
 
     /// The incarnation of a node's data directory.
     pub(super) fn incarnation(&self, id: u32) -> Incarnation {
-        Incarnation([if self.nodes[id as usize].founder { id as u8 + 1 } else { 0xaa }; 16])
+        Incarnation([if self.nodes[id as usize].is_initial { id as u8 + 1 } else { 0xaa }; 16])
     }
 
-    /// Another one for each life of each engine: nothing that replicas have in common may depend on it.
+    /// A secret that differs for each engine and each start, because replicated state must not depend on it.
     pub(super) fn secret(&self, EngineId { node, engine }: EngineId) -> Secret {
-        let (life, mut bits) = (self.nodes[node as usize].life, [0; 16]);
-        let of_engine = u64::from(node) << 32 | u64::from(engine) << 24 | life;
+        let (incarnation, mut bits) = (self.nodes[node as usize].incarnation, [0; 16]);
+        let of_engine = u64::from(node) << 32 | u64::from(engine) << 24 | incarnation;
         bits[..8].copy_from_slice(&self.options.seed.to_le_bytes());
         bits[8..].copy_from_slice(&of_engine.to_le_bytes());
         Secret::new(bits)
@@ -470,8 +476,8 @@ impl World {
 
     pub(super) fn config(&mut self, at: EngineId) -> EngineConfig {
         let id = at.node;
-        let election_timeout_min = self.temper.draw_timeout(&mut self.timeouts);
-        let member = |n: u32| Founder {
+        let election_timeout_min = self.conditions.draw_timeout(&mut self.timeouts);
+        let member = |n: u32| InitialMember {
             node: NodeId(n + 1),
             incarnation: Incarnation([n as u8 + 1; 16]),
             address: format!("node{}:7400", n + 1),
@@ -483,10 +489,10 @@ impl World {
             engines: self.layout.engines_of(id),
             shards: self.layout.shards,
             replication: 3,
-            founders: (0..FOUNDERS).map(member).collect(),
-            nodes: self.nodes[id as usize].roster.clone(),
-            incarnation: match self.seat(at).renewed {
-                true => Incarnation::NOBODY,
+            initial_members: (0..INITIAL_MEMBERS).map(member).collect(),
+            nodes: self.nodes[id as usize].member_list.clone(),
+            incarnation: match self.slot(at).renewed {
+                true => Incarnation::NONE,
                 false => self.incarnation(id),
             },
             seed: self.faults.u64(..),
@@ -496,7 +502,7 @@ impl World {
             heartbeat: HEARTBEAT,
             level_max: self.nodes[id as usize].build.level,
             kinds: self.kinds(id),
-            balance_after: Duration::from_millis(self.temper.balance_millis),
+            balance_after: Duration::from_millis(self.conditions.balance_millis),
             profile: self.growth.profile(id),
             check_every: match self.options.seed % 4 {
                 1 => Duration::from_millis(1_500),
@@ -507,25 +513,25 @@ impl World {
             } else {
                 ReadMode::Lease
             },
-            segment_bytes: self.temper.segment_bytes,
-            segments_max: self.temper.segments_max,
-            cache_bytes_max: self.temper.lines_bytes_max,
+            segment_bytes: self.conditions.segment_bytes,
+            segments_max: self.conditions.segments_max,
+            cache_bytes_max: self.conditions.cache_bytes_max,
             queue_budget: self.paging.memory,
             observed: timings::observed(self.options.seed),
         }
     }
 
-    /// A node stops by itself since its disk is no good: what was on its way is kept by chance, as when the power
-    /// fails. It is started again, and finds out anew.
+    /// Stops a node after a disk error, and schedules its restart. Unsynced writes survive at random, as in a power
+    /// failure.
     pub(super) fn stop(&mut self, id: u32) {
         self.nodes[id as usize].sync_fails = false;
         self.stopped += 1;
         self.crash(id);
         let back = Duration::from_millis(self.faults.u64(20..200));
-        self.plan(back, Event::Start { node: id });
+        self.schedule(back, Event::Start { node: id });
     }
 
-    /// Whether a node can make a file. If not, it stops.
+    /// Returns whether a node can create a file, and stops the node if not.
     pub(super) fn has_space(&mut self, id: u32) -> bool {
         let has = self.now >= self.nodes[id as usize].full_until;
         if !has {
@@ -534,25 +540,25 @@ impl World {
         has
     }
 
-    /// The power fails: what was not synced is kept by chance, page by page.
+    /// Simulates a power failure. Each unsynced page survives at random.
     pub(super) fn crash(&mut self, id: u32) {
         if !self.is_up(id) {
             return;
         }
         let node = &mut self.nodes[id as usize];
-        node.life += 1;
-        for seat in &mut node.seats {
-            seat.turn_at = Time::MAX;
-            if let Some(engine) = seat.engine.take() {
-                seat.disk.crash(engine.in_flight());
+        node.incarnation += 1;
+        for slot in &mut node.slots {
+            slot.turn_at = Time::MAX;
+            if let Some(engine) = slot.engine.take() {
+                slot.disk.crash(engine.in_flight());
             }
         }
         event_log::line(self.now, format_args!("node {} crashes", id + 1));
         self.crashes += 1;
-        self.watch.on_crash(id);
+        self.invariants.on_crash(id);
         self.outages.on_crash(self.now, id);
         self.disconnect_clients(id);
-        for at in self.layout.seats_of(id) {
+        for at in self.layout.engine_ids(id) {
             for node in self.all().filter(|other| *other != id) {
                 for to in self.layout.linked(at, node) {
                     self.deliver(to, Incoming::PeerDown(id));
@@ -565,21 +571,22 @@ impl World {
 
 /// Shows the start or the end of a connection to the checker of principals, before the engine learns of it.
 fn observe_connection(
-    watch: &mut Invariants,
+    invariants: &mut Invariants,
     now: Time,
-    (at, engine): (EngineId, &Engine),
+    at: EngineId,
+    engine: &Engine,
     incoming: &Incoming,
 ) {
-    match (incoming, &mut watch.auth) {
+    match (incoming, &mut invariants.auth) {
         (Incoming::OpenedAs { conn, request, credential }, Some(auth)) => {
-            auth.on_opened(now, (at, engine), (*conn, *request), credential);
+            auth.on_opened(now, at, engine, *conn, *request, credential);
         }
         (Incoming::Closed(conn), Some(auth)) => auth.on_closed(now, at, *conn),
         _ => {}
     }
 }
 
-/// What the engine takes as it is.
+/// Converts an inbox item that needs no decoding to the engine's input.
 fn input_of(incoming: &Incoming) -> Input<'_> {
     match *incoming {
         Incoming::Opened(conn) => Input::Opened { conn, request: 0, version: PROTOCOL_MAX },
@@ -601,19 +608,19 @@ fn input_of(incoming: &Incoming) -> Input<'_> {
             Input::PageLoaded { group, page, file: file.as_deref() }
         }
         Incoming::Resign => Input::Resign,
-        _ => unreachable!("a turn looks at all else itself"),
+        _ => unreachable!("`turn` handles the other inputs"),
     }
 }
 
-/// What engines and clients send.
-fn whole(bytes: &[u8], bytes_max: usize) -> Frame<'_> {
+/// Parses a frame from an engine or a client, which is always complete.
+fn parse_frame(bytes: &[u8], bytes_max: usize) -> Frame<'_> {
     let frame = wire::split(bytes, bytes_max);
-    frame.expect("they send frames").expect("whole ones")
+    frame.expect("the frame is valid").expect("the frame is complete")
 }
 
-/// A leader's word that a replica is to be made.
-fn join(group: GroupId, life: Incarnation) -> (Header, Vec<u8>) {
-    let (mut body, join) = (Vec::new(), Join { term: 0, incarnation: life.0 });
+/// Encodes a leader's request to create a replica.
+fn join(group: GroupId, incarnation: Incarnation) -> (Header, Vec<u8>) {
+    let (mut body, join) = (Vec::new(), Join { term: 0, incarnation: incarnation.0 });
     join.encode(&mut body);
     (Header { shard: group.0, ..Header::new(Join::KIND, 0) }, body)
 }

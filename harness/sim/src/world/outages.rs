@@ -7,7 +7,7 @@
 
 use super::World;
 use super::events::Event;
-use crate::layout::{CLUSTER, EngineId, FOUNDERS, possible_seats};
+use crate::layout::{CLUSTER, EngineId, INITIAL_MEMBERS, possible_engines};
 use crate::{Failure, Shape};
 use engine::effects::Effects;
 use engine::engine::{Engine, Input};
@@ -17,11 +17,11 @@ use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
 use wire::random::Random;
 
-/// The cluster has long outages in one seed of so many.
+/// The cluster has long outages in 1 seed of this many.
 const OUTAGES_ONE_IN: u64 = 13;
 /// The first node's wall clock when a run begins: some seconds before 8:00 UTC, so that cron schedules fire.
 const FIRST_UNIX_MS: u64 = 1_800_000_000_000 - 5_600;
-/// The lead of each node's wall clock over the one before.
+/// The amount by which each node's wall clock is ahead of the previous node's.
 const SKEW_MS: u64 = 700;
 /// The jump of a wrong wall clock at each boot.
 const JUMP_MS: u64 = 60_000;
@@ -29,80 +29,83 @@ const JUMP_MS: u64 = 60_000;
 const WALL_CLOCK_EVERY: Duration = Duration::from_secs(1);
 /// The longest time that a stamp takes to become durable.
 const SAVE_MAX: Duration = Duration::from_millis(20);
-/// The time in which leaders report their clocks twice, and in which a restarted cluster elects and counts.
-const SETTLING: Duration = Duration::from_millis(2_500);
+/// Enough time for leaders to report their clocks twice, or for a restarted cluster to elect leaders and count the
+/// outage.
+const CONVERGES_WITHIN: Duration = Duration::from_millis(2_500);
 /// The allowance for late messages and stale stamps, beside the margin.
 const SLACK: Duration = Duration::from_millis(500);
 
 pub(super) struct Outages {
-    chance: Random,
+    rng: Random,
     are_long: bool,
     /// The node whose wall clock jumps, and the sum of its jumps.
     wrong: (u32, u64),
-    engines: BTreeMap<(u32, u32), Kept>,
+    engines: BTreeMap<(u32, u32), Stamps>,
 }
 
-/// The state of one engine.
+/// An engine's persisted timestamp, and the time of its next wall clock reading.
 #[derive(Default)]
-struct Kept {
+struct Stamps {
     stamp: Vec<u8>,
-    /// The stamp before it, and until when a power failure brings that one back.
+    /// The previous timestamp, and the time until which a power failure reverts to it.
     older: Option<(Vec<u8>, Time)>,
     wall_clock_at: u64,
 }
 
 impl Outages {
     pub(super) fn new(seed: u64) -> Outages {
-        let mut chance = Random::new(seed ^ 0x6f75_7461_6765_7300);
-        let wrong = (chance.u32(..FOUNDERS), 0);
-        Outages { chance, are_long: seed % OUTAGES_ONE_IN == 6, wrong, engines: BTreeMap::new() }
+        let mut rng = Random::new(seed ^ 0x6f75_7461_6765_7300);
+        let wrong = (rng.u32(..INITIAL_MEMBERS), 0);
+        Outages { rng, are_long: seed % OUTAGES_ONE_IN == 6, wrong, engines: BTreeMap::new() }
     }
 
-    fn kept(&mut self, at: EngineId) -> &mut Kept {
+    fn stamps(&mut self, at: EngineId) -> &mut Stamps {
         self.engines.entry((at.node, at.engine)).or_default()
     }
 
-    /// A node's wall clock at a moment of the world.
+    /// A node's wall clock at the true time `world`.
     pub(super) fn unix_ms(&self, world: Time, node: u32) -> u64 {
         let jumped = if node == self.wrong.0 { self.wrong.1 } else { 0 };
         FIRST_UNIX_MS + world.0 / 1_000_000 + u64::from(node) * SKEW_MS + jumped
     }
 
-    /// Gives an engine its node's wall clock, if that is due. `now` is the world's time, then the node's.
+    /// Gives an engine its node's wall clock, if that is due. `world` is the true time, and `now` the node's time.
     pub(super) fn tell_wall_clock(
         &mut self,
-        (world, now): (Time, Time),
+        world: Time,
+        now: Time,
         at: EngineId,
         engine: &mut Engine,
         effects: &mut Effects,
     ) {
-        let kept = self.kept(at);
-        if world.0 >= kept.wall_clock_at {
-            kept.wall_clock_at = (world + WALL_CLOCK_EVERY).0;
+        let stamps = self.stamps(at);
+        if world.0 >= stamps.wall_clock_at {
+            stamps.wall_clock_at = (world + WALL_CLOCK_EVERY).0;
             engine.on(now, Input::Calendar { unix_ms: self.unix_ms(world, at.node) }, effects);
         }
     }
 
     pub(super) fn save(&mut self, now: Time, at: EngineId, stamp: Vec<u8>) {
-        let kept = self.kept(at);
-        kept.older = Some((std::mem::replace(&mut kept.stamp, stamp), now + SAVE_MAX));
+        let stamps = self.stamps(at);
+        stamps.older = Some((std::mem::replace(&mut stamps.stamp, stamp), now + SAVE_MAX));
     }
 
-    /// Gives a node that is down the stamps of another number of engines.
-    pub(super) fn regroup(&mut self, (world, now): (Time, Time), node: u32, engines: u32) {
-        let old = possible_seats(node).map(|at| std::mem::take(self.kept(at)).stamp);
-        let (old, clocks) = (Vec::from_iter(old), (None, now, self.unix_ms(world, node)));
-        for (at, stamp) in possible_seats(node).zip(regroup_stamps(&old, CLUSTER, clocks, engines))
+    /// Redistributes a stopped node's timestamps over a new number of engines.
+    pub(super) fn regroup(&mut self, world: Time, now: Time, node: u32, engines: u32) {
+        let old = possible_engines(node).map(|at| std::mem::take(self.stamps(at)).stamp);
+        let (old, unix_ms) = (Vec::from_iter(old), self.unix_ms(world, node));
+        for (at, stamp) in
+            possible_engines(node).zip(regroup_stamps(&old, CLUSTER, None, now, unix_ms, engines))
         {
-            self.kept(at).stamp = stamp;
+            self.stamps(at).stamp = stamp;
         }
     }
 
     pub(super) fn on_crash(&mut self, now: Time, node: u32) {
-        for (_, kept) in self.engines.range_mut((node, 0)..=(node, u32::MAX)) {
-            kept.wall_clock_at = 0;
-            if let Some((older, _)) = kept.older.take().filter(|(_, until)| now < *until) {
-                kept.stamp = older;
+        for (_, stamps) in self.engines.range_mut((node, 0)..=(node, u32::MAX)) {
+            stamps.wall_clock_at = 0;
+            if let Some((older, _)) = stamps.older.take().filter(|(_, until)| now < *until) {
+                stamps.stamp = older;
             }
         }
         if self.are_long && node == self.wrong.0 {
@@ -115,11 +118,15 @@ impl World {
     /// Gives an engine that was just opened the wall clock and its stamp.
     pub(super) fn tell_start(&mut self, at: EngineId) {
         let now = self.clocks[at.node as usize].read(self.now);
-        let seat = &mut self.nodes[at.node as usize].seats[at.engine as usize];
-        let (Some(engine), Some(effects)) = (&mut seat.engine, &mut seat.effects) else { return };
-        self.outages.kept(at).wall_clock_at = 0;
-        self.outages.tell_wall_clock((self.now, now), at, engine, effects);
-        engine.on(now, Input::Started { boot: None, stamp: &self.outages.kept(at).stamp }, effects);
+        let slot = &mut self.nodes[at.node as usize].slots[at.engine as usize];
+        let (Some(engine), Some(effects)) = (&mut slot.engine, &mut slot.effects) else { return };
+        self.outages.stamps(at).wall_clock_at = 0;
+        self.outages.tell_wall_clock(self.now, now, at, engine, effects);
+        engine.on(
+            now,
+            Input::Started { boot: None, stamp: &self.outages.stamps(at).stamp },
+            effects,
+        );
     }
 
     /// Whether some node's wall clock jumps ahead in this run.
@@ -131,35 +138,35 @@ impl World {
         self.outages.are_long && self.options.shape != Shape::Steady
     }
 
-    /// All nodes are down for a while, in the middle of the run.
-    pub(super) fn plan_outage(&mut self) {
+    /// Schedules an outage of all nodes in the middle of the run, if this seed has one.
+    pub(super) fn schedule_outage(&mut self) {
         if self.has_long_outages() {
-            let at = Duration::from_millis(self.outages.chance.u64(2_000..5_000));
-            let lasts = Duration::from_millis(self.outages.chance.u64(600..2_500));
-            self.plan_power_failure(at, lasts);
+            let at = Duration::from_millis(self.outages.rng.u64(2_000..5_000));
+            let lasts = Duration::from_millis(self.outages.rng.u64(600..2_500));
+            self.schedule_power_failure(at, lasts);
         }
     }
 
-    fn plan_power_failure(&mut self, at: Duration, lasts: Duration) {
+    fn schedule_power_failure(&mut self, at: Duration, lasts: Duration) {
         for node in self.all() {
-            self.plan(at, Event::Crash { node });
-            self.plan(at + lasts, Event::Start { node });
+            self.schedule(at, Event::Crash { node });
+            self.schedule(at + lasts, Event::Start { node });
         }
     }
 
-    /// Stops the calm cluster for a long time, and checks what its clocks made of that.
+    /// Stops the converged cluster for a long time, and checks that only the expiry clocks count the outage.
     pub(super) fn check_outage(&mut self) -> Result<(), Failure> {
         if !self.has_long_outages() {
             return Ok(());
         }
-        self.until(self.now + SETTLING)?;
+        self.until(self.now + CONVERGES_WITHIN)?;
         let (began, before) = (self.now, self.shard_clocks());
-        let lasts = Duration::from_secs(self.outages.chance.u64(10..40));
-        self.plan_power_failure(Duration::ZERO, lasts);
-        self.until(self.now + lasts + 2 * SETTLING)?;
+        let lasts = Duration::from_secs(self.outages.rng.u64(10..40));
+        self.schedule_power_failure(Duration::ZERO, lasts);
+        self.until(self.now + lasts + 2 * CONVERGES_WITHIN)?;
         let passed = self.now.since(began);
         // A wall clock that is up to a second old is continued at the node's rate.
-        let off = self.temper.clocks_off_millionths_max.unsigned_abs();
+        let off = self.conditions.clocks_off_millionths_max.unsigned_abs();
         let drift = (passed - lasts + 2 * WALL_CLOCK_EVERY) * off / 1_000_000;
         for (shard, pair) in before.into_iter().zip(self.shard_clocks()).enumerate() {
             let (Some(before), Some(after)) = pair else {

@@ -9,7 +9,7 @@
 use super::World;
 use super::events::{Event, Incoming};
 use crate::Options;
-use crate::layout::{EngineId, FOUNDERS};
+use crate::layout::{EngineId, INITIAL_MEMBERS};
 use crate::workload::topics;
 use engine::effects::PageJob;
 use engine::engine::{PageFile, QueueBudget};
@@ -18,50 +18,50 @@ use engine::time::{Duration, Time};
 use std::collections::{BTreeMap, VecDeque};
 use wire::random::Random;
 
-/// On the node that reads badly, one read of so many fails, and one has a bit flipped.
+/// On the node with unreliable reads, 1 read in this many fails, and another has a bit flipped.
 const FAILS_ONE_IN: u32 = 10;
-/// One job of so many is slow.
+/// 1 page job in this many is slow.
 const SLOW_ONE_IN: u32 = 16;
-/// The longest that the others take, in microseconds.
+/// The longest duration of a page job that is not slow, in microseconds.
 const QUICK_MICROS_MAX: u64 = 1_000;
 
 /// The pages on one disk.
 #[derive(Default)]
 pub(super) struct Pages {
     pub(super) files: BTreeMap<(GroupId, u64), Vec<u8>>,
-    /// What is to be saved or removed, in order.
+    /// The pending saves and removals, in order.
     jobs: VecDeque<PageJob>,
-    /// When the last of those is done.
+    /// The completion time of the last pending job.
     busy_until: Option<Time>,
 }
 
-/// How pages fare in one seed.
+/// One seed's queue budgets and page faults.
 pub(super) struct Paging {
     pub(super) memory: QueueBudget,
     slow_micros_max: u64,
     reads_badly: u32,
-    chance: Random,
+    rng: Random,
 }
 
 impl Paging {
     pub(super) fn new(options: &Options) -> Paging {
-        let mut chance = Random::new(options.seed ^ 0x7061_6765_7300_0000);
+        let mut rng = Random::new(options.seed ^ 0x7061_6765_7300_0000);
         let mut memory = QueueBudget::AMPLE;
         if topics::are_used(options) {
-            memory.pages_bytes = [0, 2 << 10, 8 << 10, 24 << 10][chance.usize(..4)];
-            match chance.u32(..6) {
-                0 => memory.rows_bytes = [16 << 10, 48 << 10][chance.usize(..2)],
-                1 => memory.disk_bytes = [4 << 10, 12 << 10][chance.usize(..2)],
+            memory.pages_bytes = [0, 2 << 10, 8 << 10, 24 << 10][rng.usize(..4)];
+            match rng.u32(..6) {
+                0 => memory.rows_bytes = [16 << 10, 48 << 10][rng.usize(..2)],
+                1 => memory.disk_bytes = [4 << 10, 12 << 10][rng.usize(..2)],
                 _ => {}
             }
         }
-        let slow_micros_max = [2_000, 40_000, 300_000][chance.usize(..3)];
-        Paging { memory, slow_micros_max, reads_badly: chance.u32(..FOUNDERS), chance }
+        let slow_micros_max = [2_000, 40_000, 300_000][rng.usize(..3)];
+        Paging { memory, slow_micros_max, reads_badly: rng.u32(..INITIAL_MEMBERS), rng }
     }
 }
 
 impl Pages {
-    /// What a node finds when it starts.
+    /// The page files that a node finds at startup.
     pub(super) fn found(&self) -> Vec<PageFile> {
         let files = self.files.iter();
         files
@@ -69,16 +69,16 @@ impl Pages {
             .collect()
     }
 
-    /// The power fails: some of the first jobs were done.
-    pub(super) fn crash(&mut self, chance: &mut Random) {
-        while !self.jobs.is_empty() && chance.bool() {
+    /// Simulates a power failure: a random prefix of the pending jobs completes.
+    pub(super) fn crash(&mut self, rng: &mut Random) {
+        while !self.jobs.is_empty() && rng.bool() {
             self.finish();
         }
         self.jobs.clear();
         self.busy_until = None;
     }
 
-    /// Does the first job, and gives what the engine is to be told.
+    /// Completes the oldest job. Returns the input for the engine, if there is one.
     fn finish(&mut self) -> Option<Incoming> {
         match self.jobs.pop_front()? {
             PageJob::Save { group, page, file } => {
@@ -94,65 +94,65 @@ impl Pages {
 }
 
 impl World {
-    pub(super) fn begin_page_job(&mut self, seat: EngineId, job: PageJob) {
-        let (now, life) = (self.now, self.nodes[seat.node as usize].life);
-        let is_slow = self.paging.chance.u32(..SLOW_ONE_IN) == 0 && self.is_faulty();
+    pub(super) fn begin_page_job(&mut self, engine_id: EngineId, job: PageJob) {
+        let (now, incarnation) = (self.now, self.nodes[engine_id.node as usize].incarnation);
+        let is_slow = self.paging.rng.u32(..SLOW_ONE_IN) == 0 && self.is_faulty();
         let most = if is_slow { self.paging.slow_micros_max } else { QUICK_MICROS_MAX };
-        let takes = Duration::from_micros(self.paging.chance.u64(20..most));
+        let takes = Duration::from_micros(self.paging.rng.u64(20..most));
         if let PageJob::Load { group, page } = job {
-            return self.plan(takes, Event::PageRead { seat, life, group, page });
+            return self.schedule(takes, Event::PageRead { engine_id, incarnation, group, page });
         }
-        let pages = &mut self.seat_mut(seat).disk.pages;
+        let pages = &mut self.slot_mut(engine_id).disk.pages;
         let done = pages.busy_until.unwrap_or(now).max(now + takes);
         pages.busy_until = Some(done);
         pages.jobs.push_back(job);
-        self.plan(done.since(now), Event::PageWritten { seat, life });
+        self.schedule(done.since(now), Event::PageWritten { engine_id, incarnation });
     }
 
-    pub(super) fn on_page_written(&mut self, at: EngineId, life: u64) {
-        let saves = matches!(self.seat(at).disk.pages.jobs.front(), Some(PageJob::Save { .. }));
-        if self.nodes[at.node as usize].life == life
+    pub(super) fn on_page_written(&mut self, at: EngineId, incarnation: u64) {
+        let saves = matches!(self.slot(at).disk.pages.jobs.front(), Some(PageJob::Save { .. }));
+        if self.nodes[at.node as usize].incarnation == incarnation
             && (!saves || self.has_space(at.node))
-            && let Some(saved) = self.seat_mut(at).disk.pages.finish()
+            && let Some(saved) = self.slot_mut(at).disk.pages.finish()
         {
             self.clients.history.cells.add("page", "saved");
             self.deliver(at, saved);
         }
     }
 
-    pub(super) fn read_page(&mut self, at: EngineId, life: u64, group: GroupId, page: u64) {
-        let mut file = self.seat(at).disk.pages.files.get(&(group, page)).cloned();
+    pub(super) fn read_page(&mut self, at: EngineId, incarnation: u64, group: GroupId, page: u64) {
+        let mut file = self.slot(at).disk.pages.files.get(&(group, page)).cloned();
         let may_fail = self.is_faulty() && at.node == self.paging.reads_badly;
-        let chance = &mut self.paging.chance;
-        let how = match (chance.u32(..FAILS_ONE_IN), &mut file) {
+        let rng = &mut self.paging.rng;
+        let how = match (rng.u32(..FAILS_ONE_IN), &mut file) {
             (0, file) if may_fail => {
                 *file = None;
                 "unreadable"
             }
             (1, Some(bytes)) if may_fail => {
-                let at = chance.usize(..bytes.len());
-                bytes[at] ^= 1 << chance.u32(..8);
+                let at = rng.usize(..bytes.len());
+                bytes[at] ^= 1 << rng.u32(..8);
                 "damaged"
             }
             _ => "read",
         };
         self.clients.history.cells.add("page", how);
-        self.arrive(at, life, Incoming::PageLoaded(group, page, file));
+        self.arrive(at, incarnation, Incoming::PageLoaded(group, page, file));
     }
 
     /// The pages of a group that are in use, each with the index that sealed it.
     fn pages_of(&self, group: GroupId) -> Option<&BTreeMap<u64, engine::ids::Index>> {
-        Some(&self.watch.models.get(group.shard()? as usize)?.judge.as_ref()?.pages)
+        Some(&self.invariants.models.get(group.shard()? as usize)?.topics.as_ref()?.pages)
     }
 
-    /// Holds that an engine has the pages of its snapshots.
+    /// Checks that an engine has the page files that its snapshots refer to.
     pub(super) fn check_pages(&self, at: EngineId) -> Result<(), String> {
-        let files = &self.seat(at).disk.pages.files;
+        let files = &self.slot(at).disk.pages.files;
         for shard in self.engine(at).into_iter().flat_map(|engine| engine.shards()) {
             let (group, index, node) = (shard.group(), shard.snapshot_index(), at.node + 1);
             // Before its cut, a child uses its parent's pages.
             let used =
-                self.pages_of(group).or(self.pages_of(self.watch.splits.source(group, index)));
+                self.pages_of(group).or(self.pages_of(self.invariants.splits.source(group, index)));
             for (page, sealed) in used.into_iter().flatten() {
                 if *sealed <= index && !files.contains_key(&(group, *page)) {
                     return Err(format!(
@@ -164,13 +164,14 @@ impl World {
         Ok(())
     }
 
-    /// A file that is still there, of a page that is not in use. One may be: nobody drains the fuzzer's queues.
+    /// Describes a leftover file of an unused page, if any. Some pages stay in use, because nobody drains the fuzzer's
+    /// queues.
     pub(super) fn page_left(&self) -> Option<String> {
         self.engines().find_map(|(at, _)| {
             let is_spent = |(group, page): &&(GroupId, u64)| {
                 self.pages_of(*group).is_none_or(|used| !used.contains_key(page))
             };
-            let (group, page) = self.seat(at).disk.pages.files.keys().find(is_spent)?;
+            let (group, page) = self.slot(at).disk.pages.files.keys().find(is_spent)?;
             Some(format!("\n  group {group}: node {} keeps page {page}", at.node + 1))
         })
     }

@@ -12,31 +12,33 @@ use engine::cluster::regroup::{RegroupError, WalShape, Wanted, decide};
 use engine::engine::EngineConfig;
 use wire::random::Random;
 
-/// Nodes regroup in one seed of so many.
+/// Nodes change their engine count in 1 seed of this many.
 const SEEDS_ONE_IN: u32 = 3;
 
 /// The random stream of a seed in which nodes regroup.
-pub(super) fn chance_of(&Options { seed, shape, .. }: &Options) -> Option<Random> {
-    let mut chance = Random::new(seed ^ 0x7265_6772_6f75_7000);
-    (shape == Shape::Drawn && chance.u32(..SEEDS_ONE_IN) == 0).then_some(chance)
+pub(super) fn rng_of(&Options { seed, shape, .. }: &Options) -> Option<Random> {
+    let mut rng = Random::new(seed ^ 0x7265_6772_6f75_7000);
+    (shape == Shape::Drawn && rng.u32(..SEEDS_ONE_IN) == 0).then_some(rng)
 }
 
 impl World {
-    /// A node is about to start, perhaps with another engine count.
+    /// Sometimes changes the engine count of a node that is about to start.
     pub(super) fn regroup(&mut self, id: u32) -> Result<(), Failure> {
-        // A damaged WAL is the subject of `on_rotten`, which follows the engine that has it.
-        let is_rotten = self.nodes[id as usize].seats.iter().any(|seat| seat.rotten.is_some());
-        let may_regroup = self.is_faulty() && !is_rotten;
-        let Some(chance) = self.regroups.as_mut().filter(|_| may_regroup) else { return Ok(()) };
-        let (count, seed) = (chance.u32(1..=ENGINES_MAX_REGROUPED), chance.u64(..));
-        let wanted = if chance.bool() { Wanted::Exactly(count) } else { Wanted::Cores(count) };
+        // Skip a node with a corrupted disk, because `on_corrupted` tracks the damage by engine.
+        let is_corrupted =
+            self.nodes[id as usize].slots.iter().any(|slot| slot.corrupted.is_some());
+        let may_regroup = self.is_faulty() && !is_corrupted;
+        let Some(rng) = self.regroups.as_mut().filter(|_| may_regroup) else { return Ok(()) };
+        let (count, seed) = (rng.u32(1..=ENGINES_MAX_REGROUPED), rng.u64(..));
+        let wanted = if rng.bool() { Wanted::Exactly(count) } else { Wanted::Cores(count) };
         let record = self.record(id);
         let Some(NodeRecord { engines, .. }) = decide(&record, wanted).record else {
             return Ok(());
         };
-        let (segment_bytes, segments_max) = (self.temper.segment_bytes, self.temper.segments_max);
+        let (segment_bytes, segments_max) =
+            (self.conditions.segment_bytes, self.conditions.segments_max);
         let shape = WalShape { segment_bytes, segments_max, seed };
-        let old: Vec<&Disk> = self.layout.seats_of(id).map(|at| &self.seat(at).disk).collect();
+        let old: Vec<&Disk> = self.layout.engine_ids(id).map(|at| &self.slot(at).disk).collect();
         let failed = |what: String| Failure::Safety(format!("node {}: {what}", id + 1));
         let new = match Disk::regroup(&record, &old, engines, shape) {
             Ok(new) => new,
@@ -50,9 +52,9 @@ impl World {
         }
         self.replace_disks(id, new);
         let now = self.clocks[id as usize].read(self.now);
-        self.outages.regroup((self.now, now), id, engines);
+        self.outages.regroup(self.now, now, id, engines);
         self.layout.set_engines(id, engines);
-        self.watch.on_regroup(self.layout);
+        self.invariants.on_regroup(self.layout);
         self.clients
             .history
             .cells
@@ -63,9 +65,16 @@ impl World {
     /// The node's manifest.
     fn record(&mut self, id: u32) -> NodeRecord {
         let EngineConfig {
-            cluster, node, engines, shards, cache_bytes_max, founders, nodes, ..
+            cluster,
+            node,
+            engines,
+            shards,
+            cache_bytes_max,
+            initial_members,
+            nodes,
+            ..
         } = self.config(EngineId { node: id, engine: 0 });
-        let renewed = self.layout.seats_of(id).filter(|at| self.seat(*at).renewed);
+        let renewed = self.layout.engine_ids(id).filter(|at| self.slot(*at).renewed);
         NodeRecord {
             cluster,
             node,
@@ -73,7 +82,7 @@ impl World {
             engines,
             shards,
             cache_bytes_max,
-            founders,
+            initial_members,
             nodes,
             renewed: renewed.map(|at| at.engine).collect(),
         }

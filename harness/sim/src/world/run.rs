@@ -17,30 +17,35 @@ use engine::time::{Duration, Time};
 /// A [`Failure`] of safety or of liveness.
 pub fn run(options: Options) -> Result<Report, Failure> {
     let mut world = World::new(options);
-    world.all().for_each(|node| world.plan(Duration::ZERO, Event::Start { node }));
-    world.plan_visitors();
-    world.plan_faults();
-    world.plan_faults_of_engines();
-    world.plan_floods();
-    world.plan_outage();
+    world.all().for_each(|node| world.schedule(Duration::ZERO, Event::Start { node }));
+    world.schedule_actors();
+    world.schedule_faults();
+    world.schedule_faults_of_engines();
+    world.schedule_floods();
+    world.schedule_outage();
     let faulty_until = Time(0) + options.faulty;
     world.run_topic_scenarios().map_err(Failure::Safety)?;
     world.until(faulty_until)?;
-    world.calm_down();
-    world.settle_by(faulty_until + options.calm)?;
-    world.none_is_late()?;
-    let off = world.temper.clocks_off_millionths_max.unsigned_abs();
-    let room = world.temper.room();
+    world.stop_faults();
+    world.converge_by(faulty_until + options.calm)?;
+    world.check_overdue()?;
+    let off = world.conditions.clocks_off_millionths_max.unsigned_abs();
+    let room = world.conditions.room();
     world.end_taken_holds();
-    history::judge(&world.clients.history, off, room).map_err(Failure::Safety)?;
+    history::check(&world.clients.history, off, room).map_err(Failure::Safety)?;
     let mut cells = std::mem::take(&mut world.clients.history.cells);
-    world.watch.models.iter().flat_map(|model| &model.ran_out).for_each(|what| cells.ran_out(what));
-    world.fuzzer.answered.iter().for_each(|(kind, how)| cells.drawn(kind, how));
-    let judges = world.watch.models.iter().filter_map(|model| model.judge.as_ref());
-    judges.flat_map(|judge| &judge.cells).for_each(|(what, how)| cells.add(what, how));
-    let requests = world.judge_gateways(&mut cells)? + world.judge_tenants(&mut cells)?;
+    world
+        .invariants
+        .models
+        .iter()
+        .flat_map(|model| &model.expired)
+        .for_each(|what| cells.count_expiry(what));
+    world.fuzzer.answered.iter().for_each(|(kind, how)| cells.count_fuzzed(kind, how));
+    let topic_models = world.invariants.models.iter().filter_map(|model| model.topics.as_ref());
+    topic_models.flat_map(|topics| &topics.cells).for_each(|(what, how)| cells.add(what, how));
+    let requests = world.check_gateways(&mut cells)? + world.check_tenants(&mut cells)?;
     world.compare_states()?;
-    world.judge_splits(&mut cells)?;
+    world.check_splits(&mut cells)?;
     // Tenants leave their locks and messages behind.
     if options.shape != Shape::Auth {
         world.check_empty()?;
@@ -60,7 +65,7 @@ pub fn run(options: Options) -> Result<Report, Failure> {
         crashes: world.crashes,
         stopped: world.stopped,
         snapshots: world.snapshots,
-        journals_full: world.journals_full,
+        wal_full: world.wal_full,
         changes: world.changes,
         removed: world.removed,
         lost: world.lost,
@@ -68,12 +73,12 @@ pub fn run(options: Options) -> Result<Report, Failure> {
         too_new: world.clients.history.too_new,
         meta_voters: world.voters(GroupId::META),
         backups: world.backups.taken,
-        pushes: world.reader.pushes,
-        cut_off: world.reader.cut_off,
+        notifications: world.subscriber.notifications,
+        cut_off: world.subscriber.cut_off,
         staged: world.stages.staged,
-        mail: world.watch.mail.written(),
-        probes: world.watch.mail.probed,
-        deadlocks: world.watch.circles.broken,
+        shard_messages: world.invariants.outbox.written(),
+        probes: world.invariants.outbox.probed,
+        deadlocks: world.invariants.deadlocks.broken,
         cells,
         elapsed: world.now.since(Time(0)),
     })
@@ -81,48 +86,48 @@ pub fn run(options: Options) -> Result<Report, Failure> {
 
 impl World {
     /// Runs without faults until the cluster has converged.
-    fn settle_by(&mut self, deadline: Time) -> Result<(), Failure> {
-        while !self.is_settled() {
+    fn converge_by(&mut self, deadline: Time) -> Result<(), Failure> {
+        while !self.has_converged() {
             if self.now >= deadline {
-                return Err(Failure::Liveness(self.unsettled()));
+                return Err(Failure::Liveness(self.describe_divergence()));
             }
             self.until(self.now + Duration::from_millis(50))?;
-            self.look_for_late()?;
+            self.poll_overdue()?;
         }
         Ok(())
     }
 
     /// Schedules the first event of each actor that this seed has.
-    fn plan_visitors(&mut self) {
+    fn schedule_actors(&mut self) {
         let Options { seed, shape, splits, .. } = self.options;
-        if self.temper.members_change {
-            self.plan(Duration::from_millis(500), Event::Move);
+        if self.conditions.members_change {
+            self.schedule(Duration::from_millis(500), Event::ChangeMembers);
         }
         if shape == Shape::Gateways {
-            self.plan_gateways();
+            self.schedule_gateways();
         }
         if shape == Shape::Auth {
-            self.plan_tenants();
+            self.schedule_tenants();
         }
         let has_topics = topics::are_used(&self.options);
-        if has_topics || self.temper.load.lists || (splits && shape == Shape::Drawn) {
-            self.plan_band();
+        if has_topics || self.conditions.load.lists || (splits && shape == Shape::Drawn) {
+            self.schedule_topic_clients();
         }
-        if self.has_mail() {
-            self.plan(Duration::from_millis(300), Event::Letters);
+        if self.has_shard_messages() {
+            self.schedule(Duration::from_millis(300), Event::ShardMessages);
         }
-        // The other actors know only the shards of the cluster's birth.
+        // The other actors know only the shards that exist at bootstrap.
         if splits {
-            return self.plan(Duration::from_millis(500), Event::Grow);
+            return self.schedule(Duration::from_millis(500), Event::Grow);
         }
         if Backups::are_taken(seed) || has_topics && seed % 2 == 1 {
-            self.plan(Duration::from_millis(500), Event::BackUp);
+            self.schedule(Duration::from_millis(500), Event::BackUp);
         }
         if Subscriber::watches(seed) {
-            self.plan(Duration::from_millis(100), Event::Subscribe);
+            self.schedule(Duration::from_millis(100), Event::Subscribe);
         }
-        if Fuzzer::comes(seed) && shape == Shape::Drawn {
-            self.plan(Duration::from_millis(100), Event::Stray);
+        if Fuzzer::runs_in(seed) && shape == Shape::Drawn {
+            self.schedule(Duration::from_millis(100), Event::Fuzz);
         }
     }
 }

@@ -4,7 +4,7 @@
 
 use super::World;
 use super::events::{Event, Incoming};
-use super::trace::{LOOK, TURN, number_of};
+use super::trace::{CLIENT_STEP, TURN, number_of};
 use crate::Failure;
 use crate::clients::gateways::FIRST_GATEWAY;
 use crate::clients::topics::FIRST_TOPIC_CLIENT;
@@ -12,7 +12,7 @@ use engine::time::{Duration, Time};
 use std::cmp::Reverse;
 
 impl World {
-    pub(super) fn plan(&mut self, after: Duration, event: Event) {
+    pub(super) fn schedule(&mut self, after: Duration, event: Event) {
         self.number += 1;
         let place = self.vacant.pop().unwrap_or_else(|| {
             self.bodies.push(None);
@@ -22,13 +22,13 @@ impl World {
         self.events.push(Reverse((self.now + after, self.number, place)));
     }
 
-    /// Lets everything happen that happens before `end`. At one moment events come first, then nodes, then clients.
+    /// Runs the simulation up to `end`. At equal times, events come first, then engines, then clients.
     pub(super) fn until(&mut self, end: Time) -> Result<(), Failure> {
         loop {
             let event = self.events.peek().map_or(Time::MAX, |Reverse((at, ..))| *at);
-            let (turn, seat) = self.next_turn();
-            let (look, client) = earliest(self.client_at.iter().copied());
-            let at = event.min(turn).min(look).min(self.gateways_at);
+            let (turn, engine_id) = self.next_turn();
+            let (step, client) = earliest(self.client_at.iter().copied());
+            let at = event.min(turn).min(step).min(self.gateways_at);
             if at >= end {
                 break;
             }
@@ -42,17 +42,17 @@ impl World {
                 self.vacant.push(place);
                 let (kind, who, size) = event.kind();
                 self.trace.add(at, number << 8 | u64::from(kind), u64::from(who) << 32 | size);
-                self.happen(event)?;
+                self.dispatch(event)?;
             } else if at == turn {
-                self.trace.add(at, TURN, u64::from(number_of(seat)));
-                self.turn(seat)?;
+                self.trace.add(at, TURN, u64::from(number_of(engine_id)));
+                self.turn(engine_id)?;
             } else if at == self.gateways_at {
-                self.trace.add(at, LOOK, FIRST_GATEWAY.into());
+                self.trace.add(at, CLIENT_STEP, FIRST_GATEWAY.into());
                 self.step_gateways()?;
             } else {
-                self.trace.add(at, LOOK, u64::from(client));
+                self.trace.add(at, CLIENT_STEP, u64::from(client));
                 self.client_at[client as usize] = Time::MAX;
-                self.look_for_late()?;
+                self.poll_overdue()?;
                 self.clients.on_time(self.now, client).map_err(Failure::Safety)?;
                 self.step_client(client);
             }
@@ -61,55 +61,65 @@ impl World {
         Ok(())
     }
 
-    fn happen(&mut self, event: Event) -> Result<(), Failure> {
+    fn dispatch(&mut self, event: Event) -> Result<(), Failure> {
         match event {
-            Event::Peer { from, to, life, frame } => {
-                // What was sent to an earlier life of a node is lost; what a node sent before it fell is
-                // not.
-                if self.nodes[to.node as usize].life != life {
+            Event::Peer { from, to, incarnation, frame } => {
+                // A frame to an earlier incarnation of a node is lost. A frame from a node that has since crashed still
+                // arrives.
+                if self.nodes[to.node as usize].incarnation != incarnation {
                 } else if !self.blocked.contains(&(from, to.node)) {
                     self.deliver(to, Incoming::Peer(from, frame));
-                } else if self.stands {
-                    self.standing.push(Event::Peer { from, to, life, frame });
+                } else if self.buffers {
+                    self.buffered.push(Event::Peer { from, to, incarnation, frame });
                 }
             }
-            Event::Request { to, conn, life, frame } => {
-                // What is on its way over a connection that breaks is lost.
+            Event::Request { to, conn, incarnation, frame } => {
+                // Frames in flight on a broken connection are lost.
                 let has_core =
-                    !(self.temper.load.clients..FIRST_TOPIC_CLIENT).contains(&conn.index);
+                    !(self.conditions.load.clients..FIRST_TOPIC_CLIENT).contains(&conn.index);
                 if !has_core || self.connected(conn.index, to) == Some(conn.generation) {
-                    self.arrive(to, life, Incoming::Request(conn, frame));
+                    self.arrive(to, incarnation, Incoming::Request(conn, frame));
                 }
             }
             Event::Reply { client, generation, bytes } => {
                 self.on_reply(client, generation, &bytes).map_err(Failure::Safety)?;
             }
-            Event::Written { seat, life, position } => self.on_written(seat, life, position),
-            Event::Segment { seat, life, slot } => {
-                if self.nodes[seat.node as usize].life == life && self.has_space(seat.node) {
-                    self.seat_mut(seat).disk.finish_segment(slot);
-                    self.deliver(seat, Incoming::Segment(slot));
+            Event::Written { engine_id, incarnation, position } => {
+                self.on_written(engine_id, incarnation, position)
+            }
+            Event::Segment { engine_id, incarnation, slot } => {
+                if self.nodes[engine_id.node as usize].incarnation == incarnation
+                    && self.has_space(engine_id.node)
+                {
+                    self.slot_mut(engine_id).disk.finish_segment(slot);
+                    self.deliver(engine_id, Incoming::Segment(slot));
                 }
             }
-            Event::Saved { seat, life, group, index } => {
-                if self.nodes[seat.node as usize].life == life && self.has_space(seat.node) {
-                    self.seat_mut(seat).disk.finish_snapshot(group, index);
-                    self.deliver(seat, Incoming::Saved(group, index));
+            Event::Saved { engine_id, incarnation, group, index } => {
+                if self.nodes[engine_id.node as usize].incarnation == incarnation
+                    && self.has_space(engine_id.node)
+                {
+                    self.slot_mut(engine_id).disk.finish_snapshot(group, index);
+                    self.deliver(engine_id, Incoming::Saved(group, index));
                 }
             }
-            Event::News { to, life, news } => self.arrive(to, life, Incoming::News(news)),
-            Event::Across { to, life, frame } => self.arrive(to, life, Incoming::Across(frame)),
+            Event::Update { to, incarnation, update } => {
+                self.arrive(to, incarnation, Incoming::Update(update))
+            }
+            Event::Across { to, incarnation, frame } => {
+                self.arrive(to, incarnation, Incoming::Across(frame))
+            }
             Event::Pause { node, until } => {
-                let seats = self.layout.seats_of(node);
-                seats.for_each(|seat| self.seat_mut(seat).paused_until = until);
+                let ids = self.layout.engine_ids(node);
+                ids.for_each(|engine_id| self.slot_mut(engine_id).paused_until = until);
             }
-            Event::Stall { seat, until } => self.seat_mut(seat).paused_until = until,
+            Event::Stall { engine_id, until } => self.slot_mut(engine_id).paused_until = until,
             Event::Relink { engine, nodes } => self.relink(engine, nodes),
             Event::Crash { node } => self.crash(node),
             Event::Start { node } => self.start(node)?,
-            Event::Cut { blocked, stands } => self.set_links(blocked, stands),
-            Event::Move => self.move_one(),
-            Event::Lose { node } => self.lose(node),
+            Event::Cut { blocked, buffers } => self.set_links(blocked, buffers),
+            Event::ChangeMembers => self.step_membership(),
+            Event::LoseDisk { node } => self.lose_disk(node),
             Event::Resign { node } => self.resign(node),
             Event::SyncFails { node } => self.nodes[node as usize].sync_fails = true,
             Event::Full { node, until } => self.nodes[node as usize].full_until = until,
@@ -121,19 +131,23 @@ impl World {
             Event::Misdirect => self.misdirect(),
             Event::Subscribe => self.subscribe(),
             Event::Pushed { generation, bytes } => self.on_pushed(generation, &bytes)?,
-            Event::Stray => self.stray(),
-            Event::Letters => self.write_letters(),
-            Event::TopicClient { id } => self.on_hand(id),
+            Event::Fuzz => self.step_fuzzer(),
+            Event::ShardMessages => self.send_shard_messages(),
+            Event::TopicClient { id } => self.on_topic_client(id),
             Event::Grow => self.grow(),
             Event::Tenants => self.step_tenants()?,
-            Event::PageWritten { seat, life } => self.on_page_written(seat, life),
-            Event::PageRead { seat, life, group, page } => self.read_page(seat, life, group, page),
+            Event::PageWritten { engine_id, incarnation } => {
+                self.on_page_written(engine_id, incarnation)
+            }
+            Event::PageRead { engine_id, incarnation, group, page } => {
+                self.read_page(engine_id, incarnation, group, page)
+            }
         }
         Ok(())
     }
 }
 
-/// The earliest moment, and whose it is: the first one's of several.
+/// The earliest of the times, and its index. The lowest index wins a tie.
 fn earliest(moments: impl Iterator<Item = Time>) -> (Time, u32) {
     let none = (Time::MAX, u32::MAX);
     moments.zip(0..).fold(none, |first, other| if other.0 < first.0 { other } else { first })

@@ -4,9 +4,9 @@ use super::events::Event;
 use crate::layout::EngineId;
 use engine::time::Time;
 
-/// What is written into the trace for an engine's turn, and for a client's look: no event's number and kind.
+/// The trace codes of an engine's loop iteration and of a client's step. No event has either code.
 pub(super) const TURN: u64 = 0xfe;
-pub(super) const LOOK: u64 = 0xff;
+pub(super) const CLIENT_STEP: u64 = 0xff;
 
 /// The hash of all that happened, in order.
 pub(super) struct Trace(pub(super) u64);
@@ -21,7 +21,7 @@ impl Trace {
 }
 
 impl Event {
-    /// What it is, whom it concerns, and something of what it carries.
+    /// The event's input to the trace hash: its kind, its target, and a summary of its payload.
     pub(super) fn kind(&self) -> (u8, u32, u64) {
         let size = |bytes: usize| bytes as u64;
         match self {
@@ -30,19 +30,19 @@ impl Event {
             }
             Event::Request { to, frame, .. } => (1, number_of(*to), size(frame.len())),
             Event::Reply { client, bytes, .. } => (2, *client, size(bytes.len())),
-            Event::Written { seat, position, .. } => (3, number_of(*seat), position.0),
-            Event::Segment { seat, slot, .. } => (4, number_of(*seat), u64::from(*slot)),
-            Event::Saved { seat, index, .. } => (5, number_of(*seat), index.0),
-            Event::News { to, .. } => (21, number_of(*to), 0),
+            Event::Written { engine_id, position, .. } => (3, number_of(*engine_id), position.0),
+            Event::Segment { engine_id, slot, .. } => (4, number_of(*engine_id), u64::from(*slot)),
+            Event::Saved { engine_id, index, .. } => (5, number_of(*engine_id), index.0),
+            Event::Update { to, .. } => (21, number_of(*to), 0),
             Event::Across { to, frame, .. } => (25, number_of(*to), size(frame.len())),
-            Event::Stall { seat, .. } => (22, number_of(*seat), 0),
+            Event::Stall { engine_id, .. } => (22, number_of(*engine_id), 0),
             Event::Relink { engine, .. } => (23, *engine, 0),
             Event::Crash { node } => (6, *node, 0),
             Event::Start { node } => (7, *node, 0),
             Event::Cut { blocked, .. } => (8, 0, size(blocked.len())),
             Event::Pause { node, .. } => (9, *node, 0),
-            Event::Move => (10, 0, 0),
-            Event::Lose { node } => (11, *node, 0),
+            Event::ChangeMembers => (10, 0, 0),
+            Event::LoseDisk { node } => (11, *node, 0),
             Event::Resign { node } => (11, *node, 1),
             Event::SyncFails { node } => (12, *node, 0),
             Event::Full { node, .. } => (13, *node, 0),
@@ -51,19 +51,19 @@ impl Event {
             Event::Misdirect => (24, 0, 0),
             Event::Subscribe => (17, 0, 0),
             Event::Pushed { bytes, .. } => (18, 0, size(bytes.len())),
-            Event::Stray => (19, 0, 0),
-            Event::Letters => (20, 0, 0),
+            Event::Fuzz => (19, 0, 0),
+            Event::ShardMessages => (20, 0, 0),
             Event::TopicClient { id } => (26, *id, 0),
             Event::Tenants => (29, 0, 0),
             Event::Grow => (30, 0, 0),
-            Event::PageWritten { seat, .. } => (27, number_of(*seat), 0),
-            Event::PageRead { seat, page, .. } => (28, number_of(*seat), *page),
+            Event::PageWritten { engine_id, .. } => (27, number_of(*engine_id), 0),
+            Event::PageRead { engine_id, page, .. } => (28, number_of(*engine_id), *page),
             Event::Flood { shard } => (16, shard.unwrap_or(u32::MAX), 0),
         }
     }
 }
 
-/// An engine, as the trace names it.
-pub(super) fn number_of(seat: EngineId) -> u32 {
-    seat.engine << 4 | seat.node
+/// The number that identifies an engine in the trace.
+pub(super) fn number_of(engine_id: EngineId) -> u32 {
+    engine_id.engine << 4 | engine_id.node
 }

@@ -16,19 +16,19 @@ use engine::level::{Kinds, Level};
 use engine::time::Duration;
 use wire::message::CacheDelete;
 
-/// A cluster of one seed in so many is upgraded.
+/// The cluster is upgraded in 1 seed of this many.
 const UPGRADED_ONE_IN: u64 = 4;
 
-/// Which build a node runs.
+/// The build that a node runs.
 pub(super) struct Build {
-    /// The newest feature level that it knows.
+    /// The newest feature level that the build supports.
     pub level: Level,
-    /// The newest that any of its builds knew.
+    /// The newest feature level of any build that the node has run.
     pub newest: Level,
 }
 
 impl Build {
-    /// What a node of this seed begins with.
+    /// The build with which nodes start in this seed.
     pub(super) fn first(options: &Options) -> Build {
         let older = is_upgraded(options);
         let level = if older { Level::OLDEST } else { Level::NEWEST };
@@ -41,14 +41,14 @@ impl Build {
 }
 
 fn is_upgraded(&Options { seed, shape, splits, .. }: &Options) -> bool {
-    // Where members change, one that comes late may be left behind rightly.
+    // Seeds with membership changes are excluded: a node that joins late may legitimately be too old.
     let is_drawn = seed % UPGRADED_ONE_IN == 2 && seed % super::faults::MEMBERS_CHANGE_ONE_IN != 1;
     // Gateways, principals and splits need the newest level.
     is_drawn && !splits && !matches!(shape, Shape::Gateways | Shape::Auth)
 }
 
 impl World {
-    /// A node is about to start: perhaps with another build.
+    /// Sometimes upgrades or rolls back a node that is about to start.
     pub(super) fn choose_build(&mut self, id: u32) {
         if !is_upgraded(&self.options) || !self.is_faulty() {
             return;
@@ -61,7 +61,7 @@ impl World {
         }
     }
 
-    /// What a node's build knows of requests and entries.
+    /// The kinds of requests and log entries that a node's build supports.
     pub(super) fn kinds(&self, id: u32) -> Kinds {
         if !is_upgraded(&self.options) {
             return Kinds::REAL;
@@ -69,7 +69,7 @@ impl World {
         Kinds::of_build(self.nodes[id as usize].build.level, CacheDelete::KIND, Level::NEWEST)
     }
 
-    /// The cluster has left the build of a node behind: the node stops, and gets the newer one.
+    /// Restarts a node with the newer build, because its build is too old for the cluster's feature level.
     pub(super) fn leave_behind(&mut self, id: u32) -> Result<(), Failure> {
         let build = &mut self.nodes[id as usize].build;
         if build.newest < Level::NEWEST {
@@ -78,14 +78,14 @@ impl World {
         }
         build.upgrade();
         self.crash(id);
-        self.plan(Duration::from_millis(50), Event::Start { node: id });
+        self.schedule(Duration::from_millis(50), Event::Start { node: id });
         Ok(())
     }
 
-    /// No state of a node is at a level that its build does not know.
+    /// Checks that no replica is at a feature level that its node's build does not support.
     pub(super) fn check_levels(&self, id: u32) -> Result<(), Failure> {
         let node = &self.nodes[id as usize];
-        let engines = node.seats.iter().filter_map(|seat| seat.engine.as_ref());
+        let engines = node.slots.iter().filter_map(|slot| slot.engine.as_ref());
         let shards = engines.flat_map(|engine| engine.shards());
         match shards.map(|shard| shard.state().level()).max() {
             Some(level) if level > node.build.level => {
@@ -97,7 +97,7 @@ impl World {
         }
     }
 
-    /// The last nodes get the newer build.
+    /// Upgrades the nodes that still run the older build.
     pub(super) fn finish_upgrade(&mut self) {
         for id in self.all() {
             if self.nodes[id as usize].build.level < Level::NEWEST {

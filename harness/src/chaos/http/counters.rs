@@ -17,18 +17,18 @@ pub fn increment(mut worker: Worker) {
             check.gave_up();
             continue;
         };
-        worker.book().counts.increments += 1;
+        worker.state().counts.increments += 1;
         worker.judge(|_| check.added(value));
         if worker.one_in(REPEATED_ONE_IN)
             && let Some(again) = worker.succeeds(&line, "").map(sum)
         {
-            worker.book().counts.repetitions += 1;
+            worker.state().counts.repetitions += 1;
             worker.judge(|_| check.repeated(again));
         }
     }
     match worker.call(&format!("GET {path}"), "") {
         // A missing key counts as 0.
         Some(read) => worker.judge(|_| check.read(read.answer.json().as_u64().unwrap_or(0))),
-        None => worker.book().fail(format!("{path} could not be read at the end")),
+        None => worker.state().fail(format!("{path} could not be read at the end")),
     }
 }

@@ -4,8 +4,8 @@
 //! time, there were two holders or a fencing token fell. Some holders stall beyond their TTL, and some discard a grant, so
 //! every run has late writers and grants whose token never arrived.
 
-use super::shared::{Book, FINISH_MAX, Phase, Reply, Worker};
-use crate::checks::{Says, Violation, Writer, Written, lists_its_grant};
+use super::shared::{FINISH_MAX, Phase, Reply, State, Worker};
+use crate::checks::{Belief, Violation, Writer, Written, lists_its_grant};
 use serde_json::Value;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -36,29 +36,29 @@ impl Held {
         Held { name, fence, writer, token: reply.answer.text("/token"), until }
     }
 
-    fn write(&self, book: &mut Book) -> Result<(), Violation> {
-        if book.fences.write(self.name, self.fence, self.writer)? == Written::Taken {
+    fn write(&self, state: &mut State) -> Result<(), Violation> {
+        if state.fences.write(self.name, self.fence, self.writer)? == Written::Taken {
             return Ok(());
         }
-        let says = if Instant::now() + MARGIN < self.until { Says::Held } else { Says::Lost };
-        book.fences.explains(self.name, self.fence, says)
+        let says = if Instant::now() + MARGIN < self.until { Belief::Held } else { Belief::Lost };
+        state.fences.check_late_writer(self.name, self.fence, says)
     }
 
     /// Writes before and after each renewal, and then releases the lock.
     fn work(mut self, worker: &mut Worker) {
         let (lock, token) = (path(self.name), self.token.clone());
-        worker.judge(|book| self.write(book));
+        worker.judge(|state| self.write(state));
         if worker.one_in(STALLS_ONE_IN) {
             sleep(TTL * 2);
         }
         for _ in 0..worker.random.u64(1..=RENEWALS_MAX) {
             worker.pause();
-            worker.judge(|book| self.write(book));
+            worker.judge(|state| self.write(state));
             let renewal = worker.succeeds(&format!("POST {lock}/renew?token={token}"), "");
             let Some(renewal) = renewal else { break };
             self.until = renewal.sent + TTL;
-            worker.book().counts.renewals += 1;
-            worker.judge(|book| self.write(book));
+            worker.state().counts.renewals += 1;
+            worker.judge(|state| self.write(state));
         }
         release(worker, self.name, &token);
     }
@@ -96,7 +96,7 @@ pub fn without_session(mut worker: Worker) {
         worker.pause();
         let (ttl, is_keyed) = (format!("ttl={}s", TTL.as_secs()), worker.random.bool());
         let Some((name, reply)) = acquire(&mut worker, &ttl, is_keyed) else { continue };
-        worker.book().counts.grants_without_session += 1;
+        worker.state().counts.grants_without_session += 1;
         writer.grant += 1;
         let held_for = reply.answer.json()["held_for_ms"].as_u64().unwrap_or_default();
         let until = reply.sent + Duration::from_millis(held_for);
@@ -112,7 +112,7 @@ pub fn in_session(mut worker: Worker) {
         let owner = format!("session={}&note={}", session.id, session.note);
         match acquire(&mut worker, &owner, true) {
             Some((name, reply)) if !worker.one_in(DROPPED_ONE_IN) => {
-                worker.book().counts.grants_in_session += 1;
+                worker.state().counts.grants_in_session += 1;
                 writer.grant += 1;
                 Held::new(name, &reply, writer, until).work(&mut worker);
             }
@@ -149,7 +149,7 @@ fn fence_of(grant: &Value) -> Option<u64> {
 #[derive(Default)]
 struct Session {
     id: String,
-    /// The note on its grants, by which a look at a lock recognises them.
+    /// The note on the session's grants, which identifies them when a lock is inspected.
     note: String,
 }
 
@@ -194,7 +194,7 @@ impl Session {
             let after = before.and_then(|_| self.holds(worker, name));
             worker.judge(|_| lists_its_grant(before, &listed, after));
             for grant in grants {
-                worker.book().counts.recovered_grants += 1;
+                worker.state().counts.recovered_grants += 1;
                 release(worker, name, grant["token"].as_str().unwrap_or_default());
             }
         }
@@ -206,21 +206,26 @@ impl Session {
 mod tests {
     use super::*;
 
-    fn write(book: &mut Book, holder: u32, fence: u64, left: Duration) -> Result<(), &'static str> {
+    fn write(
+        state: &mut State,
+        holder: u32,
+        fence: u64,
+        left: Duration,
+    ) -> Result<(), &'static str> {
         let (writer, until) = (Writer { holder, grant: 1 }, Instant::now() + left);
         Held { name: 0, fence, writer, token: String::new(), until }
-            .write(book)
+            .write(state)
             .map_err(|it| it.rule)
     }
 
     #[test]
     fn two_holders_and_a_falling_fence_are_caught_but_an_expired_holder_is_only_refused() {
-        let (mut book, long) = (Book::new(NAMES), Duration::from_secs(3_600));
-        assert_eq!(write(&mut book, 1, 5, long), Ok(()));
-        assert_eq!(write(&mut book, 2, 7, long), Ok(()));
-        assert_eq!(write(&mut book, 1, 5, Duration::ZERO), Ok(()));
-        assert_eq!(write(&mut book, 1, 5, long), Err("late-holder"));
-        assert_eq!(write(&mut book, 3, 6, long), Err("late-holder"));
-        assert_eq!(write(&mut book, 3, 7, long), Err("fence-twice"));
+        let (mut state, long) = (State::new(NAMES), Duration::from_secs(3_600));
+        assert_eq!(write(&mut state, 1, 5, long), Ok(()));
+        assert_eq!(write(&mut state, 2, 7, long), Ok(()));
+        assert_eq!(write(&mut state, 1, 5, Duration::ZERO), Ok(()));
+        assert_eq!(write(&mut state, 1, 5, long), Err("late-holder"));
+        assert_eq!(write(&mut state, 3, 6, long), Err("late-holder"));
+        assert_eq!(write(&mut state, 3, 7, long), Err("fence-twice"));
     }
 }

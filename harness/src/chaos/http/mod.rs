@@ -48,16 +48,16 @@ impl Workers {
 
     /// Stops the workers and runs their final checks. The cluster must be healthy.
     pub fn end(mut self) -> HttpReport {
-        self.shared.book().phase = Phase::Finishing;
+        self.shared.state().phase = Phase::Finishing;
         for thread in self.threads.drain(..) {
             thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         }
-        self.shared.book().report()
+        self.shared.state().report()
     }
 }
 
 impl Drop for Workers {
     fn drop(&mut self) {
-        self.shared.book().phase = Phase::Aborted;
+        self.shared.state().phase = Phase::Aborted;
     }
 }

@@ -17,41 +17,41 @@ const ABANDONED_ONE_IN: u64 = 25;
 pub fn produce(mut worker: Worker) {
     while worker.is(Phase::Running) {
         worker.pause();
-        let number = worker.book().pushes.new_message();
+        let number = worker.state().pushes.new_message();
         let line = worker.keyed(&format!("POST {QUEUE}/push"));
         if push(&mut worker, &line, number) {
-            worker.book().counts.pushes += 1;
+            worker.state().counts.pushes += 1;
             if worker.one_in(REPEATED_ONE_IN) && push(&mut worker, &line, number) {
-                worker.book().counts.repetitions += 1;
+                worker.state().counts.repetitions += 1;
             }
         }
     }
-    worker.book().is_produced = true;
+    worker.state().is_produced = true;
 }
 
 /// Returns whether the push was acknowledged.
 fn push(worker: &mut Worker, line: &str, number: u64) -> bool {
     let Some(reply) = worker.succeeds(line, &number.to_string()) else { return false };
-    worker.judge(|book| book.pushes.pushed(number, &reply.answer.text("/messages/0/id")));
+    worker.judge(|state| state.pushes.pushed(number, &reply.answer.text("/messages/0/id")));
     true
 }
 
 pub fn consume(mut worker: Worker) {
-    while !worker.book().is_produced {
+    while !worker.state().is_produced {
         pop(&mut worker);
     }
     let (deadline, mut empty_since) = (Instant::now() + FINISH_MAX, Instant::now());
     while worker.is(Phase::Finishing) && Instant::now() < deadline {
         if pop(&mut worker) != Some(0) {
             empty_since = Instant::now();
-        } else if empty_since.elapsed() > EMPTY_FOR && worker.book().pushes.drained().is_ok() {
+        } else if empty_since.elapsed() > EMPTY_FOR && worker.state().pushes.drained().is_ok() {
             return;
         }
     }
     if empty_since.elapsed() > EMPTY_FOR {
-        worker.judge(|book| book.pushes.drained());
+        worker.judge(|state| state.pushes.drained());
     } else {
-        worker.book().fail("the queue could not be drained".into());
+        worker.state().fail("the queue could not be drained".into());
     }
 }
 
@@ -70,19 +70,19 @@ fn handle(worker: &mut Worker, message: &Value) {
     // The checker reports an unknown number as an invented message.
     let number = text("payload").parse().unwrap_or(u64::MAX);
     let delivery = message["delivery"].as_u64().unwrap_or_default() as u32;
-    worker.book().counts.deliveries += 1;
-    worker.judge(|book| book.pushes.delivered(number, text("first_id"), delivery));
+    worker.state().counts.deliveries += 1;
+    worker.judge(|state| state.pushes.delivered(number, text("first_id"), delivery));
     let receipt = text("receipt");
     let extend = format!("POST {QUEUE}/extend?receipt={receipt}&{VISIBILITY}");
     if worker.one_in(EXTENDED_ONE_IN) && worker.succeeds(&extend, "").is_some() {
-        worker.book().counts.extensions += 1;
+        worker.state().counts.extensions += 1;
     }
     if worker.is(Phase::Running) && worker.one_in(ABANDONED_ONE_IN) {
         return;
     }
     let ack = format!("POST {QUEUE}/ack?receipt={receipt}");
     let is_confirmed = worker.succeeds(&ack, "").is_some();
-    let mut book = worker.book();
-    book.counts.acks += u64::from(is_confirmed);
-    book.pushes.acked(number, is_confirmed);
+    let mut state = worker.state();
+    state.counts.acks += u64::from(is_confirmed);
+    state.pushes.acked(number, is_confirmed);
 }

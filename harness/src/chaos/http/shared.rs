@@ -26,11 +26,11 @@ pub enum Phase {
 
 pub struct Shared {
     balancer: Balancer,
-    book: Mutex<Book>,
+    state: Mutex<State>,
 }
 
 /// The shared checkers and the counts.
-pub struct Book {
+pub struct State {
     pub phase: Phase,
     pub fences: FenceCheck,
     pub pushes: PushCheck,
@@ -42,18 +42,18 @@ pub struct Book {
 
 impl Shared {
     pub fn new(nodes: &Servers, locks: u32) -> Shared {
-        Shared { balancer: Balancer::new(nodes), book: Mutex::new(Book::new(locks)) }
+        Shared { balancer: Balancer::new(nodes), state: Mutex::new(State::new(locks)) }
     }
 
-    pub fn book(&self) -> MutexGuard<'_, Book> {
+    pub fn state(&self) -> MutexGuard<'_, State> {
         // A worker's panic is raised again when it is joined.
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Book {
-    pub fn new(locks: u32) -> Book {
-        Book {
+impl State {
+    pub fn new(locks: u32) -> State {
+        State {
             phase: Phase::Running,
             fences: FenceCheck::new(locks as usize),
             pushes: PushCheck::default(),
@@ -102,18 +102,18 @@ impl Worker {
         Worker { id, random: Random::new(seed.rotate_left(8) ^ u64::from(id)), shared }
     }
 
-    pub fn book(&self) -> MutexGuard<'_, Book> {
-        self.shared.book()
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.shared.state()
     }
 
     pub fn is(&self, phase: Phase) -> bool {
-        self.book().phase == phase
+        self.state().phase == phase
     }
 
-    pub fn judge(&self, check: impl FnOnce(&mut Book) -> Result<(), Violation>) {
-        let mut book = self.book();
-        let verdict = check(&mut book);
-        book.violations.take(verdict);
+    pub fn judge(&self, check: impl FnOnce(&mut State) -> Result<(), Violation>) {
+        let mut state = self.state();
+        let verdict = check(&mut state);
+        state.violations.take(verdict);
     }
 
     pub fn pause(&mut self) {
@@ -137,14 +137,14 @@ impl Worker {
             if let Some(answer) = self.shared.balancer.attempt(line, body.as_bytes()) {
                 if answer.status >= 300 && ![404, 409].contains(&answer.status) {
                     let (status, detail) = (answer.status, answer.text("/detail"));
-                    self.book().fail(format!("{line:?} was answered with {status}: {detail}"));
+                    self.state().fail(format!("{line:?} was answered with {status}: {detail}"));
                 }
                 return Some(Reply { answer, sent });
             }
-            self.book().counts.retries += 1;
+            self.state().counts.retries += 1;
             self.pause();
         }
-        self.book().counts.unknown += 1;
+        self.state().counts.unknown += 1;
         None
     }
 
@@ -160,11 +160,11 @@ mod tests {
 
     #[test]
     fn each_kind_of_work_that_never_happened_is_a_failure() {
-        let mut book = Book::new(1);
+        let mut state = State::new(1);
         let has_failure =
-            |book: &Book| book.report().failures.contains(&"there were no acks".into());
-        assert!(has_failure(&book));
-        book.counts.acks = 1;
-        assert!(!has_failure(&book));
+            |state: &State| state.report().failures.contains(&"there were no acks".into());
+        assert!(has_failure(&state));
+        state.counts.acks = 1;
+        assert!(!has_failure(&state));
     }
 }

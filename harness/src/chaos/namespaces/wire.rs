@@ -13,27 +13,27 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-/// How long a program may take to take its tap.
+/// The time limit for a program to attach to its tap device.
 const START_MAX: Duration = Duration::from_secs(30);
-/// Between two looks whether it has.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The interval for polling the tap device.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What happens to a packet.
+/// The delay and loss of a link.
 #[derive(Clone, Copy, Debug)]
-pub struct Way {
-    /// How long it takes.
+pub struct Impairment {
+    /// The mean delay.
     pub delay_ms: f64,
-    /// By how much more or less, at most.
+    /// The maximum deviation from the mean delay.
     pub jitter_ms: f64,
-    /// How many of a hundred are lost.
+    /// The percentage of packets that are lost.
     pub loss_percent: f64,
 }
 
-impl Way {
-    /// Two of these behind each other make the whole.
-    pub(super) fn half(self) -> Way {
-        let Way { delay_ms, jitter_ms, loss_percent } = self;
-        Way {
+impl Impairment {
+    /// Returns the settings for each of two links in series that add up to `self`.
+    pub(super) fn half(self) -> Impairment {
+        let Impairment { delay_ms, jitter_ms, loss_percent } = self;
+        Impairment {
             delay_ms: delay_ms / 2.0,
             jitter_ms: jitter_ms / 2.0,
             loss_percent: loss_percent / 2.0,
@@ -41,7 +41,7 @@ impl Way {
     }
 }
 
-/// The programs of one link. They end when it is dropped, and when this process ends and their input with it.
+/// The programs that implement one link. They end on drop, or when this process exits and so closes their input.
 #[derive(Debug)]
 pub(super) struct Wire {
     programs: Vec<Child>,
@@ -49,8 +49,12 @@ pub(super) struct Wire {
 }
 
 impl Wire {
-    /// Puts one between a port and its bridge, in the namespace `switch`.
-    pub(super) fn insert(switch: &str, port: &str, way: Way) -> Result<Wire, ChaosError> {
+    /// Inserts a link between a port and its bridge, in the namespace `switch`.
+    pub(super) fn insert(
+        switch: &str,
+        port: &str,
+        impairment: Impairment,
+    ) -> Result<Wire, ChaosError> {
         let link = |words: &[&str]| tool(&[&["ip", "-n", switch, "link"], words].concat());
         let [a, b, bridge] = ["a", "b", "bridge"].map(|end| format!("{port}{end}"));
         link(&["add", &bridge, "up", "type", "bridge"])?;
@@ -63,8 +67,10 @@ impl Wire {
         let sockets = wire.sockets.to_string_lossy().into_owned();
         wire.start(switch, &a, &["vde_switch", "--hub", "--tap", &a, "--sock", &sockets])?;
         let ends = format!("{sockets}:tap://{b}");
-        let (delay, loss) =
-            (format!("{}+{}", way.delay_ms, way.jitter_ms), way.loss_percent.to_string());
+        let (delay, loss) = (
+            format!("{}+{}", impairment.delay_ms, impairment.jitter_ms),
+            impairment.loss_percent.to_string(),
+        );
         wire.start(
             switch,
             &b,
@@ -74,7 +80,7 @@ impl Wire {
         Ok(wire)
     }
 
-    /// Starts a program, and waits until it has taken its tap and the switch listens.
+    /// Starts a program, and waits until it has attached to its tap device and the switch listens.
     fn start(&mut self, switch: &str, tap: &str, words: &[&str]) -> Result<(), ChaosError> {
         let failed = |why| ChaosError::Tool { what: words.join(" "), why };
         let mut command = Command::new("ip");
@@ -91,7 +97,7 @@ impl Wire {
                 let why = "it did not take its tap. It comes with vde-switch or vde-wirefilter";
                 return Err(failed(io::Error::other(why)));
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -99,7 +105,7 @@ impl Wire {
 
 impl Drop for Wire {
     fn drop(&mut self) {
-        // What has ended already needs no end.
+        // A program may already have exited.
         for program in self.programs.iter_mut().rev() {
             let _ = program.kill().and_then(|()| program.wait());
         }

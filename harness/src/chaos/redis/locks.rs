@@ -65,7 +65,7 @@ fn hold_once(worker: &mut Worker, name: usize, hashes: &mut Hashes) -> bool {
     for _ in 0..worker.random.u64(0..=EXTENSIONS_MAX) {
         worker.pause();
         let sent = Instant::now();
-        match worker.run_script((EXTEND, &mut hashes.extend), &[&key, &token, &ttl], is_owner) {
+        match worker.run_script(EXTEND, &mut hashes.extend, &[&key, &token, &ttl], is_owner) {
             Ok(true) => {
                 lease.extended(sent);
                 worker.state().report.extensions += 1;
@@ -77,7 +77,7 @@ fn hold_once(worker: &mut Worker, name: usize, hashes: &mut Hashes) -> bool {
     worker.pause();
     // A release that fails is not repeated: the lock expires instead.
     let sent = Instant::now();
-    match worker.run_script((RELEASE, &mut hashes.release), &[&key, &token], is_owner) {
+    match worker.run_script(RELEASE, &mut hashes.release, &[&key, &token], is_owner) {
         Ok(true) => worker.state().report.releases += 1,
         Ok(false) => {
             worker.judge(&key, lease.lost(Instant::now()));

@@ -129,7 +129,8 @@ impl Worker {
     /// load the script if the node does not know it.
     pub fn run_script<T>(
         &mut self,
-        (source, hash): (&str, &mut String),
+        source: &str,
+        hash: &mut String,
         key_and_arguments: &[&str],
         parse: impl FnOnce(&Reply) -> Option<T>,
     ) -> Result<T, Failure> {

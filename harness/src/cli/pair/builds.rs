@@ -23,16 +23,16 @@ const TRANSACTIONS_LEVEL: u64 = 6;
 pub(in crate::cli) struct PairArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// The server as it was.
+    /// The baseline server binary.
     #[arg(long, value_name = "PATH")]
     before: PathBuf,
-    /// The server as it is.
+    /// The server binary to compare with the baseline.
     #[arg(long, value_name = "PATH")]
     after: PathBuf,
     /// A flag for the nodes of the second server only, such as --after-flag=--io=epoll; may be repeated.
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
     after_flag: Vec<String>,
-    /// What to measure.
+    /// The scenarios to run.
     #[arg(
         long,
         value_delimiter = ',',
@@ -40,28 +40,28 @@ pub(in crate::cli) struct PairArguments {
         value_name = "S[,S...]"
     )]
     scenario: Vec<Scenario>,
-    /// Connections and requests under way on each.
+    /// The numbers of connections, and of requests in flight per connection.
     #[arg(long, value_delimiter = ',', default_value = "64x16,64x1,1x1", value_parser = shape, value_name = "CxD[,CxD...]")]
     shape: Vec<(usize, usize)>,
-    /// What it costs to look for deadlocks: the second one is asked for locks by transactions that may be in one, the first
-    /// by such as may not. Name the same server twice.
+    /// Measure the cost of deadlock detection: only the second server gets acquires that detection must track. Give the
+    /// same binary for --before and --after.
     #[arg(long)]
     watched: bool,
-    /// How often both clusters are started anew: one that lives is faster or slower than the next of the same build.
+    /// The number of times that both clusters are started. Speed varies between starts, even for one build.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     lives: u32,
-    /// Keys of the cache scenarios.
+    /// The number of keys in the cache scenarios.
     #[arg(long, default_value_t = 20_000, value_name = "N")]
     keys: usize,
-    /// How often each is measured in a life.
+    /// The number of rounds per start.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// How long each time; half as long before that.
+    /// The length of each measurement, in seconds. A warm-up of half of that comes first.
     #[arg(long, default_value_t = 1.0, value_name = "T")]
     seconds: f64,
 }
 
-/// A scenario, its connections, and the requests under way on each.
+/// A scenario, with its connections and depth.
 type Cell = (Scenario, (usize, usize));
 
 pub(in crate::cli) fn pair(arguments: &PairArguments) -> Result<u64, Failure> {
@@ -71,18 +71,18 @@ pub(in crate::cli) fn pair(arguments: &PairArguments) -> Result<u64, Failure> {
         .collect();
     let mut table: Vec<_> = cells.iter().map(comparison).collect();
     let (sampler, dir) = (Sampler::new(), data_dir(&arguments.cluster)?);
-    for life in 0..arguments.lives {
+    for repetition in 0..arguments.lives {
         let clusters = [start(arguments, &dir, 0)?, start(arguments, &dir, 1)?];
         // Both get the same requests, so the older build decides.
         let is_recent = clusters.iter().all(knows_transactions);
-        let owners = if is_recent { Owners::Alone } else { Owners::Sessions };
+        let owners = if is_recent { Owners::SingleLock } else { Owners::Sessions };
         for (cell, lives) in cells.iter().zip(&mut table) {
             let mut rounds = comparison(cell);
             let mut config = LoadConfig { owners, ..load_config(arguments, *cell) };
             for _ in 0..arguments.rounds {
                 rounds.round(|side| {
                     if arguments.watched {
-                        config.owners = [Owners::Alone, Owners::Watched][side];
+                        config.owners = [Owners::SingleLock, Owners::Watched][side];
                     }
                     let (addresses, cpu) =
                         (clusters[side].addresses(), || cpu_seconds(&clusters[side]));
@@ -91,7 +91,7 @@ pub(in crate::cli) fn pair(arguments: &PairArguments) -> Result<u64, Failure> {
             }
             lives.record(vec![rounds.medians(0), rounds.medians(1)]);
         }
-        eprintln!("life {} of {}", life + 1, arguments.lives);
+        eprintln!("life {} of {}", repetition + 1, arguments.lives);
     }
     println!("{}", ratios::render(&table, &[NODES_CPU]));
     Ok(sampler.violations())
@@ -123,7 +123,8 @@ fn load_config(arguments: &PairArguments, (scenario, shape): Cell) -> LoadConfig
     }
 }
 
-/// Returns whether a cluster knows the library's usual acquire, or comes to know it within the time that the library waits.
+/// Returns true if the cluster reaches the feature level of lock transactions within the time that the library would
+/// wait.
 fn knows_transactions(cluster: &Cluster) -> bool {
     let until = Instant::now() + LEVEL_RISES_WITHIN;
     let level = || cluster.status(1).and_then(|status| status["level"].as_u64());

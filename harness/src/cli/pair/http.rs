@@ -169,9 +169,9 @@ impl Rig<'_> {
 
     /// Prints the nodes' anonymous resident memory, and the rounds since the last report.
     fn report(&self, elapsed: Duration, table: &[Comparison]) {
-        let weights = self.cluster.weights();
+        let usages = self.cluster.usages();
         let memory: Vec<_> =
-            weights.iter().map(|it| grouped(it.rss_anon_bytes as f64 / 1e6)).collect();
+            usages.iter().map(|it| grouped(it.rss_anon_bytes as f64 / 1e6)).collect();
         println!("After {} s, the nodes use {} MB.", elapsed.as_secs(), memory.join(" + "));
         println!("{}", ratios::render(table, &[]));
     }

@@ -4,7 +4,7 @@ use super::{Sampler, rounds};
 use crate::cli::bench::{cluster_config, data_dir};
 use crate::cli::{ClusterArguments, Failure};
 use crate::cluster::Cluster;
-use crate::cluster::weigh::Weight;
+use crate::cluster::usage::Usage;
 use crate::load::clients::library::{threads_added, write_keys};
 use crate::load::{Access, LoadConfig, Via};
 use crate::report::ratios;
@@ -91,7 +91,7 @@ pub(in crate::cli) fn library(arguments: &LibraryArguments) -> Result<u64, Failu
     let threads = is_wanted(Row::Threads).then(|| threads_added(&access));
     let threads = threads.transpose().map_err(failed)?;
     write_keys(&access, arguments.keys, PAYLOAD_BYTES).map_err(failed)?;
-    let own_cpu = || Weight::of(std::process::id()).cpu_seconds;
+    let own_cpu = || Usage::of(std::process::id()).cpu_seconds;
     let new = |row: &&Case| Comparison::new(row.label, "generator").with("library", Some(row.goal));
     let mut table: Vec<_> = rows.iter().map(new).collect();
     for _ in rounds(arguments.rounds) {

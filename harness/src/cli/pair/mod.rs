@@ -83,7 +83,7 @@ fn rounds(count: u32) -> impl Iterator<Item = u32> {
 }
 
 fn cpu_seconds(cluster: &Cluster) -> f64 {
-    cluster.weights().iter().map(|node| node.cpu_seconds).sum()
+    cluster.usages().iter().map(|node| node.cpu_seconds).sum()
 }
 
 /// Parses the length of a sample.

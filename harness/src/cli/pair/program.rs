@@ -1,7 +1,7 @@
 //! Finding and running Valkey's programs.
 
 use crate::cli::Failure;
-use crate::cluster::launch::{Launch, beside_us};
+use crate::cluster::launch::{Launch, sibling_program};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 
@@ -37,7 +37,7 @@ impl Program {
     pub fn start(program: &Path, arguments: &[&str], log: PathBuf) -> Result<Program, Failure> {
         let arguments = arguments.iter().map(ToString::to_string).collect();
         let launch = Launch { program: program.into(), arguments, log, cpus: Vec::new() };
-        let child = launch.start(beside_us("tercet-bench").as_deref());
+        let child = launch.start(sibling_program("tercet-bench").as_deref());
         Ok(Program {
             child: child.map_err(|why| Failure::File { path: program.into(), why })?,
             launch,

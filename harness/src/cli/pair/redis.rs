@@ -8,7 +8,7 @@ use super::{Sampler, rounds, seconds};
 use crate::cli::Failure;
 use crate::cluster::Credentials;
 use crate::cluster::resp::{Reply, Resp};
-use crate::cluster::weigh::Weight;
+use crate::cluster::usage::Usage;
 use crate::report::ratios;
 use clap::{Args, value_parser};
 use paired::{Comparison, Goal, Sample};
@@ -111,9 +111,8 @@ impl Rig {
             "--csv -h 127.0.0.1 -p {port} -c {CLIENTS} -r {KEYS} -d {bytes} -t {command} -P {depth} -n {requests}"
         );
         // The servers still run, so the children that end are the benchmarks.
-        let cpu = || {
-            [self.systems.cpu_seconds(side), Weight::of(std::process::id()).children_cpu_seconds]
-        };
+        let cpu =
+            || [self.systems.cpu_seconds(side), Usage::of(std::process::id()).children_cpu_seconds];
         let (before, log) = (cpu(), self.systems.dir().join("benchmark.log"));
         let mut benchmark =
             Program::start(&self.benchmark, &Vec::from_iter(flags.split(' ')), log)?;

@@ -2,10 +2,10 @@
 
 use super::program::{Program, find, version};
 use crate::cli::Failure;
-use crate::cli::bench::beneath;
-use crate::cluster::launch::{beside_us, usable_cpus};
+use crate::cli::bench::create_data_dir;
+use crate::cluster::launch::{sibling_program, usable_cpus};
 use crate::cluster::resp::{Reply, Resp};
-use crate::cluster::weigh::Weight;
+use crate::cluster::usage::Usage;
 use crate::cluster::{Cluster, ClusterConfig, ClusterError, Credentials, Keep, reserve};
 use clap::{Args, value_parser};
 use std::net::SocketAddr;
@@ -71,12 +71,12 @@ impl Systems {
     ) -> Result<Systems, Failure> {
         let SystemsArguments { programs, data_dir, cores, node_flag } = arguments;
         let tercetd =
-            programs.as_ref().map(|dir| dir.join("tercetd")).or_else(|| beside_us("tercetd"));
+            programs.as_ref().map(|dir| dir.join("tercetd")).or_else(|| sibling_program("tercetd"));
         let missing =
             "cannot find tercetd. Run `make release`, or name its directory with --programs";
         let tercetd = tercetd.filter(|it| it.is_file()).ok_or(Failure::Compared(missing.into()))?;
         let (server, name) = (find("server")?, format!("pair-{}", std::process::id()));
-        let dir = TemporaryDir(beneath(data_dir.as_ref().map(|dir| dir.join(name)))?);
+        let dir = TemporaryDir(create_data_dir(data_dir.as_ref().map(|dir| dir.join(name)))?);
         let (valkey, valkey_address) = start_valkey(&server, &dir.0)?;
         let mut clusters = Vec::new();
         for (number, &nodes) in sizes.iter().enumerate() {
@@ -118,7 +118,7 @@ impl Systems {
         if side > 0 {
             return super::cpu_seconds(&self.clusters[side - 1]);
         }
-        let valkey = Weight::of(self.valkey.pid());
+        let valkey = Usage::of(self.valkey.pid());
         valkey.cpu_seconds + valkey.children_cpu_seconds
     }
 

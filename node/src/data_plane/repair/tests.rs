@@ -1,18 +1,18 @@
 use super::*;
 use crate::storage::wal::Writer;
 use crate::testing::{CODEC, TempDir};
-use engine::engine::Founder;
+use engine::engine::InitialMember;
 use engine::ids::{ClusterId, Incarnation, NodeId, Position};
-use engine::wal::JournalError;
-use engine::wal::witness::Witness;
+use engine::wal::WalError;
+use engine::wal::high_water_mark::HighWaterMark;
 use std::fs;
 use std::path::Path;
 
 const DAMAGE: OpenError =
-    OpenError::Journal(JournalError::Damaged { slot: 0, offset: 4096, what: "a test says so" });
+    OpenError::Wal(WalError::Damaged { slot: 0, offset: 4096, what: "a test says so" });
 
-fn manifest(founders: u32) -> Manifest {
-    let founder = |id| Founder {
+fn manifest(initial_members: u32) -> Manifest {
+    let member = |id| InitialMember {
         node: NodeId(id),
         incarnation: Incarnation([id as u8; 16]),
         address: String::new(),
@@ -27,26 +27,26 @@ fn manifest(founders: u32) -> Manifest {
         segment_bytes: 64 << 20,
         writer: Writer::Direct,
         writer_why: String::new(),
-        founders: (1..=founders).map(founder).collect(),
+        initial_members: (1..=initial_members).map(member).collect(),
         nodes: vec![],
         renewed: vec![],
     }
 }
 
-/// As a node that starts: from what is on the disk.
+/// Loads the repair state from disk, as a starting node does.
 fn start(path: &Path) -> Repair {
     let dir = DataDir::take(path, CODEC).unwrap();
     let manifest = dir.read(NodeId(2)).unwrap().unwrap();
     Repair::new(Arc::new(dir), manifest)
 }
 
-fn place(founders: u32) -> TempDir {
+fn member_dir(initial_members: u32) -> TempDir {
     let temp = TempDir::new();
-    DataDir::take(temp.path(), CODEC).unwrap().write(&manifest(founders)).unwrap();
+    DataDir::take(temp.path(), CODEC).unwrap().write(&manifest(initial_members)).unwrap();
     temp
 }
 
-/// What the engine has written, damaged.
+/// Gives the engine a damaged WAL segment.
 fn damage(engine_dir: &Path) {
     fs::create_dir_all(engine_dir.join("wal")).unwrap();
     fs::write(engine_dir.join("wal/0000.seg"), "damaged").unwrap();
@@ -55,12 +55,12 @@ fn damage(engine_dir: &Path) {
 #[test]
 fn a_repair_that_a_crash_cut_off_anywhere_comes_to_the_same_end() {
     for steps in 0..=3 {
-        let temp = place(3);
+        let temp = member_dir(3);
         let engine_dir = engine_dir(temp.path(), 1);
-        let aside = temp.path().join("engine-01.damaged-1");
+        let damaged_dir = temp.path().join("engine-01.damaged-1");
         damage(&engine_dir);
-        let said = Witness { journal: 7, position: Position(5) };
-        high_water::keep(temp.path(), 1, said).unwrap();
+        let mark = HighWaterMark { wal: 7, position: Position(5) };
+        high_water::create(temp.path(), 1, mark).unwrap();
         let cut_off = start(temp.path());
         let plan = repair::plan(&cut_off.manifest().record(), 1, &[]).unwrap();
         for step in &plan[..steps] {
@@ -74,12 +74,12 @@ fn a_repair_that_a_crash_cut_off_anywhere_comes_to_the_same_end() {
         drop(cut_off);
 
         let repair = start(temp.path());
-        assert_eq!(repair.is_renewed(1), steps >= 1);
+        assert_eq!(repair.was_reset(1), steps >= 1);
         if engine_dir.exists() {
-            repair.renew(1, DAMAGE).unwrap();
+            repair.reset(1, DAMAGE).unwrap();
         }
-        assert!(repair.is_renewed(1) && !repair.is_renewed(0));
-        assert_eq!(fs::read(aside.join("wal/0000.seg")).unwrap(), b"damaged");
+        assert!(repair.was_reset(1) && !repair.was_reset(0));
+        assert_eq!(fs::read(damaged_dir.join("wal/0000.seg")).unwrap(), b"damaged");
         assert!(!engine_dir.join("wal").exists(), "nothing of it is left to be opened");
         assert!(
             high_water::load(temp.path(), 1).unwrap().allow_new(),
@@ -94,32 +94,32 @@ fn a_repair_that_a_crash_cut_off_anywhere_comes_to_the_same_end() {
 
 #[test]
 fn an_engine_without_a_majority_of_others_to_fetch_from_is_refused_and_stays_as_it_is() {
-    for founders in [1, 2] {
-        let temp = place(founders);
+    for initial_members in [1, 2] {
+        let temp = member_dir(initial_members);
         let engine_dir = engine_dir(temp.path(), 0);
         damage(&engine_dir);
         let repair = start(temp.path());
-        let e = repair.renew(0, DAMAGE).unwrap_err().to_string();
+        let e = repair.reset(0, DAMAGE).unwrap_err().to_string();
         assert!(e.contains("E101 ") && e.ends_with("and replace the node"), "{e}");
         assert!(engine_dir.join("wal/0000.seg").exists());
-        assert_eq!(repair.manifest(), manifest(founders));
+        assert_eq!(repair.manifest(), manifest(initial_members));
     }
 }
 
 #[test]
-fn an_engine_is_begun_anew_three_times_and_then_refused_until_its_old_directories_are_gone() {
-    let temp = place(3);
+fn an_engine_is_reset_three_times_and_then_refused_until_its_old_directories_are_gone() {
+    let temp = member_dir(3);
     let engine_dir = engine_dir(temp.path(), 0);
     let repair = start(temp.path());
     for _ in 0..DAMAGED_MAX {
         damage(&engine_dir);
-        repair.renew(0, DAMAGE).unwrap();
+        repair.reset(0, DAMAGE).unwrap();
     }
     damage(&engine_dir);
-    let e = repair.renew(0, DAMAGE).unwrap_err().to_string();
+    let e = repair.reset(0, DAMAGE).unwrap_err().to_string();
     assert!(e.contains("E101 ") && e.contains("3 times"), "{e}");
     assert!(engine_dir.join("wal/0000.seg").exists());
     fs::remove_dir_all(temp.path().join("engine-00.damaged-2")).unwrap();
-    repair.renew(0, DAMAGE).unwrap();
+    repair.reset(0, DAMAGE).unwrap();
     assert_eq!(repair.manifest().renewed, [0]);
 }

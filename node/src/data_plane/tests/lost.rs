@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// What happens to a file or a directory.
+/// A way to lose a file or a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Loss {
     Gone,
@@ -22,11 +22,11 @@ fn lose(path: &std::path::Path, loss: Loss) {
 
 #[test]
 fn a_file_that_an_engine_lost_is_noticed_before_it_serves_or_was_not_needed() {
-    let place = Place::new(1, 1);
-    let data_dir = place.dir.path().join("node-1");
-    let kept = place.dir.path().join("kept");
-    let node = place.start(0, 1);
-    let mut client = place.client(0, 0);
+    let fixture = TestCluster::new(1, 1);
+    let data_dir = fixture.dir.path().join("node-1");
+    let kept = fixture.dir.path().join("kept");
+    let node = fixture.start(0, 1);
+    let mut client = fixture.client(0, 0);
     open_session(&mut client, [1; 16], b"key");
     put(&mut client, [1; 16], 1, b"key", b"acknowledged");
     node.stop();
@@ -37,7 +37,7 @@ fn a_file_that_an_engine_lost_is_noticed_before_it_serves_or_was_not_needed() {
         assert!(copied.unwrap().success());
         lose(&data_dir.join(what), loss);
         let (post, _inbox) = mailbox(CONTROL_MAILBOX_MAX).unwrap();
-        match start(place.plan(0, 1, post)) {
+        match start(fixture.plan(0, 1, post)) {
             Err(error) => Some(error.to_string()),
             Ok(plane) => {
                 plane.stop();
@@ -76,11 +76,11 @@ fn a_file_that_an_engine_lost_is_noticed_before_it_serves_or_was_not_needed() {
             }
             None => {
                 assert_eq!(refused, None, "{what} {loss:?}");
-                let said = crate::storage::wal::high_water::load(&data_dir, 0).unwrap();
-                let [beside, inside] = said.copies();
+                let marks = crate::storage::wal::high_water::load(&data_dir, 0).unwrap();
+                let [beside, inside] = marks.copies();
                 assert!(beside.is_some() && beside == inside, "both copies are there again");
-                let node = place.start(0, 1);
-                assert_eq!(get(&mut place.client(0, 0), b"key"), b"acknowledged");
+                let node = fixture.start(0, 1);
+                assert_eq!(get(&mut fixture.client(0, 0), b"key"), b"acknowledged");
                 node.stop();
             }
         }
@@ -88,18 +88,18 @@ fn a_file_that_an_engine_lost_is_noticed_before_it_serves_or_was_not_needed() {
 }
 
 #[test]
-fn a_torn_unit_is_erased_when_its_engine_starts() {
-    const PAGE: usize = engine::wal::unit::PAGE_BYTES;
-    let place = Place::new(1, 1);
-    place.start(0, 1).stop();
-    let engine_dir = segments::engine_dir(&place.dir.path().join("node-1"), 0);
+fn a_torn_wal_batch_is_erased_when_its_engine_starts() {
+    const PAGE: usize = engine::wal::batch::PAGE_BYTES;
+    let fixture = TestCluster::new(1, 1);
+    fixture.start(0, 1).stop();
+    let engine_dir = segments::engine_dir(&fixture.dir.path().join("node-1"), 0);
     let [used, free] = [0, 1].map(|slot| segments::path(&engine_dir, slot));
-    // The first page of a unit that was to open the second segment.
+    // Forge the first page of a torn WAL batch at the start of the second segment.
     let mut torn = std::fs::read(used).unwrap()[..PAGE].to_vec();
     torn[32] = 2;
     // The file must stay sparse, or the WAL would move to it.
     let file = std::fs::File::options().write(true).open(&free).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, &torn, 0).unwrap();
-    place.start(0, 1).stop();
+    fixture.start(0, 1).stop();
     assert!(std::fs::read(&free).unwrap().iter().all(|byte| *byte == 0));
 }

@@ -12,7 +12,7 @@ use crate::net::ConnectionLimits;
 use crate::storage::wal::{Writer, segments};
 use crate::testing::TempDir;
 use engine::engine::EngineConfig;
-use engine::engine::Founder;
+use engine::engine::InitialMember;
 use engine::ids::{ClusterId, Incarnation};
 use engine::ids::{GroupId, Index, NodeId};
 use engine::level::{Kinds, Level};
@@ -32,18 +32,18 @@ use wire::{Call, Code, Header, Kind};
 
 const SEGMENT: u64 = 32 << 20;
 const SHARDS: u32 = 3;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const CLUSTER: [u8; 16] = [9; 16];
 
-/// A cluster's nodes: what stays when one of them stops.
-struct Place {
+/// The ports and directories of a test cluster, which outlive its nodes.
+struct TestCluster {
     dir: TempDir,
     listeners: Vec<TcpListener>,
-    /// How many of them found the cluster.
-    founders: usize,
+    /// The number of initial members.
+    initial_members: usize,
     engines: u32,
-    seats: ConnectionLimits,
-    /// What the nodes that start from now on remember of the cluster's nodes.
+    connection_limits: ConnectionLimits,
+    /// The stored member list with which later nodes start.
     nodes: Vec<u8>,
 }
 
@@ -53,16 +53,16 @@ struct Node {
     control: JoinHandle<()>,
 }
 
-impl Place {
-    fn new(nodes: usize, engines: u32) -> Place {
+impl TestCluster {
+    fn new(nodes: usize, engines: u32) -> TestCluster {
         let listen = |_| TcpListener::bind("127.0.0.1:0").unwrap();
         let listeners = (0..nodes).map(listen).collect();
-        Place {
+        TestCluster {
             dir: TempDir::new(),
             listeners,
-            founders: nodes,
+            initial_members: nodes,
             engines,
-            seats: ConnectionLimits::MOST,
+            connection_limits: ConnectionLimits::MOST,
             nodes: vec![],
         }
     }
@@ -71,10 +71,10 @@ impl Place {
         self.listeners[node].local_addr().unwrap()
     }
 
-    fn member(&self, node: usize) -> Founder {
+    fn member(&self, node: usize) -> InitialMember {
         let id = u32::try_from(node + 1).unwrap();
         let incarnation = Incarnation([id as u8; 16]);
-        Founder { node: NodeId(id), incarnation, address: self.address(node).to_string() }
+        InitialMember { node: NodeId(id), incarnation, address: self.address(node).to_string() }
     }
 
     fn start(&self, node: usize, threads: u32) -> Node {
@@ -93,9 +93,10 @@ impl Place {
     }
 
     fn plan(&self, node: usize, threads: u32, to_control: Post<ToControl>) -> Plan {
-        let members: Vec<Founder> = (0..self.founders).map(|n| self.member(n)).collect();
+        let members: Vec<InitialMember> =
+            (0..self.initial_members).map(|n| self.member(n)).collect();
         let (engines, nodes) = (self.engines, self.nodes.clone());
-        let Founder { node: id, incarnation, .. } = self.member(node);
+        let InitialMember { node: id, incarnation, .. } = self.member(node);
         let data_dir = self.dir.path().join(format!("node-{id}"));
         let make_config = move |engine| EngineConfig {
             cluster: ClusterId(CLUSTER),
@@ -104,7 +105,7 @@ impl Place {
             engines,
             shards: SHARDS,
             replication: 3,
-            founders: members.clone(),
+            initial_members: members.clone(),
             nodes: nodes.clone(),
             incarnation,
             seed: u64::from(id.0 * 100 + engine),
@@ -133,10 +134,10 @@ impl Place {
             writer: Writer::Direct,
             segment_bytes: SEGMENT,
             make_config: Box::new(make_config),
-            // The cluster knows where they are.
+            // The member list has the addresses.
             peers: vec![],
             to_control,
-            seats: self.seats,
+            connection_limits: self.connection_limits,
             load_snapshot: Box::new(|_, _, _, _| Ok(false)),
             repair: None,
             security: None,
@@ -148,7 +149,7 @@ impl Place {
     }
 }
 
-/// What the control plane does for its engines, until they are gone.
+/// A stand-in for the control plane, which creates segments and runs probes.
 fn serve_control(
     inbox: &Inbox<ToControl>,
     posts: &[Post<ToCore>],
@@ -183,7 +184,7 @@ fn serve_control(
 
 impl Node {
     fn stop(self) {
-        // The control plane's stand-in ends with this answer; then the threads.
+        // The reply to this ticket ends `serve_control`. The data threads stop afterwards.
         for thread in 0..self.plane.threads() {
             assert!(self.plane.send(thread, ToCore::Status { ticket: u64::MAX }).is_ok());
         }
@@ -196,7 +197,7 @@ impl Node {
     }
 }
 
-/// A client that speaks the wire by hand.
+/// A client that sends and receives raw frames.
 struct Client {
     socket: TcpStream,
     request: u64,
@@ -206,7 +207,7 @@ impl Client {
     fn connect(to: SocketAddr) -> Client {
         let socket = TcpStream::connect(to).unwrap();
         socket.set_nodelay(true).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         Client { socket, request: 0 }
     }
 
@@ -252,7 +253,7 @@ impl Client {
     }
 
     /// The code of the error that ends the connection.
-    fn last_words(&mut self) -> Code {
+    fn closing_error(&mut self) -> Code {
         let (header, body) = self.receive().unwrap();
         assert_eq!((header.kind, header.request), (Error::KIND, 0));
         let code = Code::from_number(Error::decode(&body).unwrap().code).unwrap();
@@ -260,7 +261,7 @@ impl Client {
         code
     }
 
-    /// Sends a call until it is answered by something else than "not now".
+    /// Sends a request, and retries after transient errors.
     fn call(&mut self, kind: Kind, shard: u32, body: impl Fn(&mut Vec<u8>)) -> (Kind, Vec<u8>) {
         let since = Instant::now();
         loop {
@@ -277,7 +278,7 @@ impl Client {
                 matches!(code, Code::Unavailable | Code::NotLeader | Code::Busy),
                 "{code:?}: {text}"
             );
-            assert!(since.elapsed() < PATIENCE, "{code:?}: {text}");
+            assert!(since.elapsed() < TIMEOUT, "{code:?}: {text}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -312,7 +313,7 @@ fn open_session(client: &mut Client, session: [u8; 16], key: &[u8]) {
     assert_eq!(kind, Done::KIND);
 }
 
-/// The engine that keeps a key.
+/// The engine that owns a key.
 fn engine_of(key: &[u8], engines: u32) -> u32 {
     let group = GroupId::of_shard(wire::name::shard(key, SHARDS));
     wire::topology::engine_of_group(group.0, engines)
@@ -320,12 +321,12 @@ fn engine_of(key: &[u8], engines: u32) -> u32 {
 
 #[test]
 fn what_was_put_is_there_after_a_restart_with_fewer_threads() {
-    let place = Place::new(1, 3);
+    let fixture = TestCluster::new(1, 3);
     let keys: [&[u8]; 3] = [b"one", b"two", b"{three}/four"];
-    let node = place.start(0, 3);
+    let node = fixture.start(0, 3);
     for (at, key) in keys.iter().enumerate() {
-        // Whichever thread accepts it: the hello finds the engine.
-        let mut client = place.client(0, engine_of(key, 3));
+        // Any thread may accept the connection. The hello routes it to the engine's thread.
+        let mut client = fixture.client(0, engine_of(key, 3));
         let session = [at as u8 + 1; 16];
         open_session(&mut client, session, key);
         let large = vec![at as u8; 900_000];
@@ -334,92 +335,92 @@ fn what_was_put_is_there_after_a_restart_with_fewer_threads() {
         assert_eq!(get(&mut client, key), large);
     }
     node.stop();
-    let node = place.start(0, 1);
+    let node = fixture.start(0, 1);
     for (at, key) in keys.iter().enumerate() {
-        let mut client = place.client(0, engine_of(key, 3));
+        let mut client = fixture.client(0, engine_of(key, 3));
         assert_eq!(get(&mut client, key), vec![at as u8; 900_000]);
     }
     node.stop();
 }
 
 #[test]
-fn a_bad_connection_ends_alone() {
-    let place = Place::new(1, 1);
-    let node = place.start(0, 1);
-    let mut good = place.client(0, 0);
-    let to = place.address(0);
+fn a_bad_connection_is_closed_without_affecting_others() {
+    let fixture = TestCluster::new(1, 1);
+    let node = fixture.start(0, 1);
+    let mut good = fixture.client(0, 0);
+    let to = fixture.address(0);
 
     let mut garbage = Client::connect(to);
     garbage.socket.write_all(&[b'x'; 200]).unwrap();
-    assert_eq!(garbage.last_words(), Code::BadFrame);
+    assert_eq!(garbage.closing_error(), Code::BadFrame);
 
-    let mut later = place.client(0, 0);
+    let mut later = fixture.client(0, 0);
     later.socket.write_all(&[0; 100_000]).unwrap();
-    assert_eq!(later.last_words(), Code::BadFrame);
+    assert_eq!(later.closing_error(), Code::BadFrame);
 
     let mut version = Client::connect(to);
     let mut header = Header::new(Hello::KIND, 1).to_bytes();
     header[12] = 9;
     version.socket.write_all(&header).unwrap();
-    assert_eq!(version.last_words(), Code::WrongVersion);
+    assert_eq!(version.closing_error(), Code::WrongVersion);
 
-    let mut huge = place.client(0, 0);
+    let mut huge = fixture.client(0, 0);
     let mut header = Header::new(CacheGet::KIND, 1).to_bytes();
     header[8..12].copy_from_slice(&(64u32 << 20).to_le_bytes());
     huge.socket.write_all(&header).unwrap();
-    assert_eq!(huge.last_words(), Code::TooLarge);
+    assert_eq!(huge.closing_error(), Code::TooLarge);
 
     let mut other_cluster = Client::connect(to);
     other_cluster.send_hello([8; 16], 0);
-    assert_eq!(other_cluster.last_words(), Code::WrongCluster);
+    assert_eq!(other_cluster.closing_error(), Code::WrongCluster);
 
     let mut other_engine = Client::connect(to);
     other_engine.send_hello([0; 16], 1);
-    assert_eq!(other_engine.last_words(), Code::BadMessage);
+    assert_eq!(other_engine.closing_error(), Code::BadMessage);
 
     let mut silent = Client::connect(to);
     silent.send(CacheGet::KIND, 0, |body| CacheGet { key: b"k" }.encode(body));
-    assert_eq!(silent.last_words(), Code::BadMessage);
+    assert_eq!(silent.closing_error(), Code::BadMessage);
 
     open_session(&mut good, [1; 16], b"k");
     put(&mut good, [1; 16], 1, b"k", b"v");
     assert_eq!(get(&mut good, b"k"), b"v");
-    // Those that are gone are gone here too.
+    // The node releases the connections that it has closed.
     let connections = || node.plane.counters()[0].connections.get();
     let since = Instant::now();
     while connections() > 1 {
-        assert!(since.elapsed() < PATIENCE, "{} connections are left", connections());
+        assert!(since.elapsed() < TIMEOUT, "{} connections are left", connections());
         std::thread::sleep(Duration::from_millis(20));
     }
     node.stop();
 }
 
 #[test]
-fn why_a_node_can_not_go_on_gets_through_a_full_mailbox() {
-    let place = Place::new(1, 1);
-    // Nobody empties it.
+fn a_fatal_error_is_reported_despite_a_full_mailbox() {
+    let fixture = TestCluster::new(1, 1);
+    // A mailbox with one slot, which nobody drains.
     let (post, inbox) = mailbox(1).unwrap();
     assert!(post.send(ToControl::Report { engine: 0 }).is_ok());
-    let plane = start(place.plan(0, 1, post.clone())).unwrap();
+    let plane = start(fixture.plan(0, 1, post.clone())).unwrap();
     assert!(post.send(ToControl::Report { engine: 0 }).is_err(), "the mailbox is full");
-    // A segment that nobody made can't be opened.
+    // Cause a fatal error: this segment does not exist.
     assert!(plane.send(0, ToCore::SegmentReady { engine: 0, slot: 999 }).is_ok());
     let since = Instant::now();
     while plane.broken().is_none() {
-        assert!(since.elapsed() < PATIENCE, "the engine ends");
+        assert!(since.elapsed() < TIMEOUT, "the engine ends");
         std::thread::sleep(Duration::from_millis(5));
     }
-    assert!(matches!(plane.broken(), Some((0, Fatal::JournalWrite(_)))), "{:?}", plane.broken());
+    assert!(matches!(plane.broken(), Some((0, Fatal::WalWrite(_)))), "{:?}", plane.broken());
     let mut bell = std::fs::File::from(inbox.bell().try_clone_to_owned().unwrap());
     bell.read_exact(&mut [0; 8]).unwrap();
-    assert!(matches!(plane.join(), Err(Fatal::JournalWrite(_))));
+    assert!(matches!(plane.join(), Err(Fatal::WalWrite(_))));
 }
 
 #[test]
 fn a_frame_that_arrives_slower_than_its_deadline_is_not_begun() {
-    let place = Place::new(1, 1);
-    let node = place.start(0, 1);
-    let mut client = place.client(0, 0);
+    let fixture = TestCluster::new(1, 1);
+    let node = fixture.start(0, 1);
+    let mut client = fixture.client(0, 0);
     open_session(&mut client, [1; 16], b"k");
     put(&mut client, [1; 16], 1, b"k", b"before");
     let put = CachePut {
@@ -450,10 +451,10 @@ fn a_frame_that_arrives_slower_than_its_deadline_is_not_begun() {
 
 #[test]
 fn frames_that_follow_the_hello_at_once_are_answered_in_order() {
-    let place = Place::new(1, 2);
-    let node = place.start(0, 2);
+    let fixture = TestCluster::new(1, 2);
+    let node = fixture.start(0, 2);
     for engine in [0, 1] {
-        let mut client = Client::connect(place.address(0));
+        let mut client = Client::connect(fixture.address(0));
         let mut stream = Vec::new();
         let hello = Hello {
             cluster: [0; 16],
@@ -484,12 +485,12 @@ fn frames_that_follow_the_hello_at_once_are_answered_in_order() {
 
 #[test]
 fn three_nodes_agree_and_go_on_without_one() {
-    let place = Place::new(3, 1);
-    let mut nodes: Vec<Option<Node>> = (0..3).map(|node| Some(place.start(node, 1))).collect();
-    // Whoever leads the shard answers; the others say who does.
+    let fixture = TestCluster::new(3, 1);
+    let mut nodes: Vec<Option<Node>> = (0..3).map(|node| Some(fixture.start(node, 1))).collect();
+    // Only the shard's leader serves the key.
     let key = b"key";
-    let mut leader = wait_for_leader(&place, key, &[0, 1, 2]);
-    let mut client = place.client(leader, 0);
+    let mut leader = wait_for_leader(&fixture, key, &[0, 1, 2]);
+    let mut client = fixture.client(leader, 0);
     open_session(&mut client, [1; 16], key);
     for sequence in 1..=50 {
         put(&mut client, [1; 16], sequence, key, &sequence.to_le_bytes());
@@ -500,14 +501,14 @@ fn three_nodes_agree_and_go_on_without_one() {
 
     nodes[leader].take().unwrap().stop();
     let rest: Vec<usize> = (0..3).filter(|node| nodes[*node].is_some()).collect();
-    leader = wait_for_leader(&place, key, &rest);
-    let mut client = place.client(leader, 0);
+    leader = wait_for_leader(&fixture, key, &rest);
+    let mut client = fixture.client(leader, 0);
     assert_eq!(get(&mut client, key), 50u64.to_le_bytes());
     let back = (0..3).find(|node| nodes[*node].is_none()).unwrap();
-    nodes[back] = Some(place.start(back, 1));
+    nodes[back] = Some(fixture.start(back, 1));
     let since = Instant::now();
     while !nodes.iter().flatten().all(|node| links(node) == 2) {
-        assert!(since.elapsed() < PATIENCE, "the links come back");
+        assert!(since.elapsed() < TIMEOUT, "the links come back");
         std::thread::sleep(Duration::from_millis(20));
     }
     put(&mut client, [1; 16], 51, key, b"after");
@@ -517,12 +518,12 @@ fn three_nodes_agree_and_go_on_without_one() {
     }
 }
 
-fn wait_for_leader(place: &Place, key: &[u8], nodes: &[usize]) -> usize {
+fn wait_for_leader(fixture: &TestCluster, key: &[u8], nodes: &[usize]) -> usize {
     let shard = wire::name::shard(key, SHARDS);
     let since = Instant::now();
     loop {
         for node in nodes {
-            let mut client = place.client(*node, 0);
+            let mut client = fixture.client(*node, 0);
             client.send(CacheGet::KIND, shard, |body| CacheGet { key }.encode(body));
             let (header, body) = client.receive().unwrap();
             let code = (header.kind == Error::KIND).then(|| Error::decode(&body).unwrap().code);
@@ -530,23 +531,28 @@ fn wait_for_leader(place: &Place, key: &[u8], nodes: &[usize]) -> usize {
                 return *node;
             }
         }
-        assert!(since.elapsed() < PATIENCE, "nobody leads");
+        assert!(since.elapsed() < TIMEOUT, "nobody leads");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Sends what is for the cluster's own group to whichever node leads it.
-fn order(place: &Place, nodes: &[usize], kind: Kind, body: impl Fn(&mut Vec<u8>)) {
+/// Sends a request to each node in turn until the meta shard's leader accepts it.
+fn send_to_meta_leader(
+    fixture: &TestCluster,
+    nodes: &[usize],
+    kind: Kind,
+    body: impl Fn(&mut Vec<u8>),
+) {
     let since = Instant::now();
     loop {
         for node in nodes {
-            let mut client = place.client(*node, 0);
+            let mut client = fixture.client(*node, 0);
             client.send(kind, 0, &body);
             if client.receive().unwrap().0.kind == Done::KIND {
                 return;
             }
         }
-        assert!(since.elapsed() < PATIENCE, "nobody takes the order");
+        assert!(since.elapsed() < TIMEOUT, "no node accepts the request");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -554,23 +560,23 @@ fn order(place: &Place, nodes: &[usize], kind: Kind, body: impl Fn(&mut Vec<u8>)
 fn wait_until(what: &str, is_so: impl Fn() -> bool) {
     let since = Instant::now();
     while !is_so() {
-        assert!(since.elapsed() < PATIENCE, "{what}");
+        assert!(since.elapsed() < TIMEOUT, "{what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 #[test]
 fn a_node_joins_a_running_cluster_and_is_forgotten_by_it() {
-    let mut place = Place::new(4, 2);
-    place.founders = 3;
-    // On two threads, so that one has to tell the other.
-    let mut nodes: Vec<Node> = (0..3).map(|node| place.start(node, 2)).collect();
+    let mut fixture = TestCluster::new(4, 2);
+    fixture.initial_members = 3;
+    // Use two threads, so that the member list must be passed between them.
+    let mut nodes: Vec<Node> = (0..3).map(|node| fixture.start(node, 2)).collect();
     let links = |node: &Node| -> u64 {
         node.plane.counters().iter().map(|counters| counters.links_up.get()).sum()
     };
-    wait_until("the founders are linked", || nodes.iter().all(|node| links(node) == 4));
+    wait_until("the initial members are linked", || nodes.iter().all(|node| links(node) == 4));
 
-    let Founder { node: NodeId(id), incarnation, address } = place.member(3);
+    let InitialMember { node: NodeId(id), incarnation, address } = fixture.member(3);
     let hello = PeerHello {
         cluster: [0; 16],
         incarnation: incarnation.0,
@@ -579,39 +585,43 @@ fn a_node_joins_a_running_cluster_and_is_forgotten_by_it() {
         engines: 2,
         version: 1,
     };
-    let mut early = Client::connect(place.address(0));
+    let mut early = Client::connect(fixture.address(0));
     early.send(PeerHello::KIND, 0, |body| hello.encode(body));
-    assert_eq!(early.last_words(), Code::WrongCluster);
+    assert_eq!(early.closing_error(), Code::WrongCluster);
 
-    order(&place, &[0, 1, 2], NodeAdd::KIND, |body| {
+    send_to_meta_leader(&fixture, &[0, 1, 2], NodeAdd::KIND, |body| {
         let (incarnation, address) = (incarnation.0, address.as_bytes());
         NodeAdd { incarnation, node: id, engines: 2, replaces: 0, address }.encode(body);
     });
-    // Every node, and not the leader alone, tells it now who the nodes are and who founded the cluster.
+    // Every member, not only the leader, now sends the new node the member list and the bootstrap record.
     for node in 0..3 {
         let since = Instant::now();
-        let told = loop {
-            let mut joiner = Client::connect(place.address(node));
+        let member_list = loop {
+            let mut joiner = Client::connect(fixture.address(node));
             joiner.send(PeerHello::KIND, 0, |body| hello.encode(body));
             if joiner.receive().unwrap().0.kind == PeerHello::KIND {
-                let (header, told) = joiner.receive().unwrap();
+                let (header, member_list) = joiner.receive().unwrap();
                 assert_eq!(header.kind, Nodes::KIND);
-                let (header, birth) = joiner.receive().unwrap();
+                let (header, bootstrap) = joiner.receive().unwrap();
                 assert_eq!(header.kind, Birth::KIND);
-                assert_eq!(Birth::decode(&birth).unwrap().founders.len(), 60);
-                break told;
+                assert_eq!(Birth::decode(&bootstrap).unwrap().founders.len(), 60);
+                break member_list;
             }
-            assert!(since.elapsed() < PATIENCE, "node {node} learns of it");
+            assert!(since.elapsed() < TIMEOUT, "node {node} learns of it");
             std::thread::sleep(Duration::from_millis(20));
         };
-        place.nodes = Nodes::decode(&told).unwrap().nodes.to_vec();
+        fixture.nodes = Nodes::decode(&member_list).unwrap().nodes.to_vec();
     }
-    nodes.push(place.start(3, 1));
+    nodes.push(fixture.start(3, 1));
     wait_until("all are linked", || nodes.iter().all(|node| links(node) == 6));
 
-    order(&place, &[0, 1, 2], NodeDrain::KIND, |body| NodeDrain { node: id }.encode(body));
-    assert!(nodes.iter().all(|node| links(node) == 6), "one that is drained is still spoken with");
-    order(&place, &[0, 1, 2], NodeForget::KIND, |body| NodeForget { node: id }.encode(body));
+    send_to_meta_leader(&fixture, &[0, 1, 2], NodeDrain::KIND, |body| {
+        NodeDrain { node: id }.encode(body)
+    });
+    assert!(nodes.iter().all(|node| links(node) == 6), "a drained node keeps its links");
+    send_to_meta_leader(&fixture, &[0, 1, 2], NodeForget::KIND, |body| {
+        NodeForget { node: id }.encode(body)
+    });
     wait_until("its links end", || links(&nodes[3]) == 0);
     wait_until("the others stay", || nodes[..3].iter().all(|node| links(node) == 4));
     for node in nodes {
@@ -620,9 +630,9 @@ fn a_node_joins_a_running_cluster_and_is_forgotten_by_it() {
 }
 
 #[test]
-fn a_stranger_is_no_peer_and_a_founder_that_missed_the_birth_is_told() {
-    let place = Place::new(2, 1);
-    let node = place.start(0, 1);
+fn an_unknown_peer_is_refused_and_a_late_initial_member_gets_the_announcement() {
+    let fixture = TestCluster::new(2, 1);
+    let node = fixture.start(0, 1);
     let hello = |cluster, incarnation| PeerHello {
         cluster,
         incarnation,
@@ -631,39 +641,39 @@ fn a_stranger_is_no_peer_and_a_founder_that_missed_the_birth_is_told() {
         engines: 1,
         version: 1,
     };
-    let mut stranger = Client::connect(place.address(0));
+    let mut stranger = Client::connect(fixture.address(0));
     stranger.send(PeerHello::KIND, 0, |body| hello(CLUSTER, [7; 16]).encode(body));
-    assert_eq!(stranger.last_words(), Code::WrongCluster);
+    assert_eq!(stranger.closing_error(), Code::WrongCluster);
 
-    let mut founder = Client::connect(place.address(0));
-    founder.send(PeerHello::KIND, 0, |body| hello([0; 16], [2; 16]).encode(body));
-    let (header, body) = founder.receive().unwrap();
+    let mut member = Client::connect(fixture.address(0));
+    member.send(PeerHello::KIND, 0, |body| hello([0; 16], [2; 16]).encode(body));
+    let (header, body) = member.receive().unwrap();
     assert_eq!(header.kind, PeerHello::KIND);
     assert_eq!(PeerHello::decode(&body).unwrap().node, 1);
-    let (header, body) = founder.receive().unwrap();
+    let (header, body) = member.receive().unwrap();
     assert_eq!(header.kind, Birth::KIND);
     assert_eq!(Birth::decode(&body).unwrap().cluster, CLUSTER);
-    assert_eq!(founder.socket.read(&mut [0; 1]).unwrap(), 0);
+    assert_eq!(member.socket.read(&mut [0; 1]).unwrap(), 0);
 
-    let mut peer = Client::connect(place.address(0));
+    let mut peer = Client::connect(fixture.address(0));
     peer.send(PeerHello::KIND, 0, |body| hello(CLUSTER, [2; 16]).encode(body));
     assert_eq!(peer.receive().unwrap().0.kind, PeerHello::KIND);
     node.stop();
 }
 
-/// Waits until a connection is closed by the other side, and says after how long.
+/// Waits until the other side closes the connection, and returns the time that took.
 fn closed_after(client: &mut Client) -> Duration {
     let since = Instant::now();
     while client.socket.read(&mut [0; 4096]).unwrap_or(0) > 0 {
-        assert!(since.elapsed() < PATIENCE, "the connection is closed");
+        assert!(since.elapsed() < TIMEOUT, "the connection is closed");
     }
     since.elapsed()
 }
 
 #[test]
-fn a_link_whose_peer_falls_silent_is_ended_and_may_be_made_anew() {
-    let place = Place::new(2, 1);
-    let node = place.start(0, 1);
+fn a_silent_link_is_closed_and_can_reconnect() {
+    let fixture = TestCluster::new(2, 1);
+    let node = fixture.start(0, 1);
     let hello = PeerHello {
         cluster: CLUSTER,
         incarnation: [2; 16],
@@ -673,10 +683,10 @@ fn a_link_whose_peer_falls_silent_is_ended_and_may_be_made_anew() {
         version: 1,
     };
     for round in 1..=2 {
-        let mut peer = Client::connect(place.address(0));
+        let mut peer = Client::connect(fixture.address(0));
         peer.send(PeerHello::KIND, 0, |body| hello.encode(body));
         assert_eq!(peer.receive().unwrap().0.kind, PeerHello::KIND);
-        // It tells something once, and then stands still without a word, as a machine does that is cut off.
+        // The peer sends one heartbeat and then goes silent, like a partitioned host.
         let pulse = wire::peer::Pulse { sent_at: 1, echo: 0, held: 0 };
         peer.send(wire::peer::Pulse::KIND, 0, |body| pulse.encode(body));
         let after = closed_after(&mut peer);
@@ -688,78 +698,78 @@ fn a_link_whose_peer_falls_silent_is_ended_and_may_be_made_anew() {
 
 #[test]
 fn a_peer_whose_address_answered_something_odd_once_is_dialed_again() {
-    let place = Place::new(2, 1);
-    let stranger = place.listeners[0].try_clone().unwrap();
-    let two = place.start(1, 1);
+    let fixture = TestCluster::new(2, 1);
+    let stranger = fixture.listeners[0].try_clone().unwrap();
+    let two = fixture.start(1, 1);
     // Node 1 is down. Something else answers at its address, once, and then hangs up.
     let (socket, _) = stranger.accept().unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut stranger = Client { socket, request: 0 };
     assert_eq!(stranger.receive().unwrap().0.kind, PeerHello::KIND);
     stranger.send(Done::KIND, 0, |body| Done { token: 1, index: 1 }.encode(body));
-    assert_eq!(stranger.last_words(), Code::BadMessage);
+    assert_eq!(stranger.closing_error(), Code::BadMessage);
     drop(stranger);
-    // Others come and go, and the places of connections are used again.
+    // Open and close other connections, so that connection slots are reused.
     for _ in 0..3 {
-        drop(place.client(1, 0));
+        drop(fixture.client(1, 0));
     }
-    let one = place.start(0, 1);
+    let one = fixture.start(0, 1);
     let up = |node: &Node| node.plane.counters()[0].links_up.get() == 1;
     wait_until("the nodes are linked", || up(&one) && up(&two));
-    wait_for_leader(&place, b"key", &[0, 1]);
+    wait_for_leader(&fixture, b"key", &[0, 1]);
     one.stop();
     wait_until("the link is down", || !up(&two));
     two.stop();
 }
 
 #[test]
-fn a_peer_finds_its_way_in_however_many_clients_there_are() {
-    let mut place = Place::new(2, 1);
-    place.seats = ConnectionLimits { clients: 4, newcomers: 4 };
-    let one = place.start(0, 1);
-    let clients: Vec<Client> = (0..4).map(|_| place.client(0, 0)).collect();
-    let mut refused = Client::connect(place.address(0));
+fn a_peer_can_connect_at_the_client_limit() {
+    let mut fixture = TestCluster::new(2, 1);
+    fixture.connection_limits = ConnectionLimits { clients: 4, newcomers: 4 };
+    let one = fixture.start(0, 1);
+    let clients: Vec<Client> = (0..4).map(|_| fixture.client(0, 0)).collect();
+    let mut refused = Client::connect(fixture.address(0));
     refused.send_hello(CLUSTER, 0);
-    assert_eq!(refused.last_words(), Code::Busy);
-    // Many more come and say nothing, and others insist.
-    let silent: Vec<Client> = (0..20).map(|_| Client::connect(place.address(0))).collect();
+    assert_eq!(refused.closing_error(), Code::Busy);
+    // Many more connections stay silent, and other clients keep retrying.
+    let silent: Vec<Client> = (0..20).map(|_| Client::connect(fixture.address(0))).collect();
     let insists = Instant::now();
-    let two = place.start(1, 1);
+    let two = fixture.start(1, 1);
     let up = |node: &Node| node.plane.counters()[0].links_up.get() == 1;
     while !(up(&one) && up(&two)) {
-        assert!(insists.elapsed() < PATIENCE, "the peer is linked");
-        let mut again = Client::connect(place.address(0));
+        assert!(insists.elapsed() < TIMEOUT, "the peer is linked");
+        let mut again = Client::connect(fixture.address(0));
         again.send_hello(CLUSTER, 0);
-        // It may be displaced before it has read why.
+        // The connection may be evicted before it has read the refusal.
         let _ = again.receive();
     }
     assert!(one.plane.counters()[0].connections.get() >= 4);
     drop((clients, silent));
-    let seat = |place: &Place| {
-        let mut client = Client::connect(place.address(0));
+    let is_admitted = |fixture: &TestCluster| {
+        let mut client = Client::connect(fixture.address(0));
         client.send_hello(CLUSTER, 0);
         client.receive().is_ok_and(|(header, _)| header.kind == Welcome::KIND)
     };
-    wait_until("a client that goes makes room for another", || seat(&place));
+    wait_until("a client that goes makes room for another", || is_admitted(&fixture));
     one.stop();
     two.stop();
 }
 
 #[test]
-fn who_asks_for_much_at_once_gets_it_all_and_nobody_else_waits() {
+fn pipelined_large_reads_are_all_answered_and_do_not_block_other_clients() {
     const GETS: usize = 200;
-    let place = Place::new(1, 1);
-    let node = place.start(0, 1);
+    let fixture = TestCluster::new(1, 1);
+    let node = fixture.start(0, 1);
     let (key, large) = (b"large", vec![7; 1 << 20]);
     let shard = wire::name::shard(key, SHARDS);
-    let mut other = place.client(0, 0);
+    let mut other = fixture.client(0, 0);
     open_session(&mut other, [1; 16], key);
     put(&mut other, [1; 16], 1, key, &large);
-    let mut greedy = place.client(0, 0);
+    let mut greedy = fixture.client(0, 0);
     for _ in 0..GETS {
         greedy.send(CacheGet::KIND, shard, |body| CacheGet { key }.encode(body));
     }
-    // It does not read: what waits for it is bounded, and others are served meanwhile.
+    // The greedy client does not read. Its queued output is bounded, and other clients are still served.
     for _ in 0..20 {
         assert_eq!(get(&mut other, key), large);
     }

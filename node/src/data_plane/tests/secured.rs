@@ -7,7 +7,7 @@ use tls::testing::{Ca, Cluster};
 use tls::{Connector, Security, Settings, Stream, Trust};
 use wire::peer::{Reach, RollCall};
 
-/// A client that speaks the wire by hand, over TLS.
+/// A client that sends and receives raw frames over TLS.
 struct TlsClient(Stream<TcpStream>);
 
 impl TlsClient {
@@ -47,7 +47,7 @@ impl TlsClient {
     }
 
     /// The code of the error that ends the connection.
-    fn last_words(&mut self) -> Code {
+    fn closing_error(&mut self) -> Code {
         let (kind, body) = self.receive();
         assert_eq!(kind, Error::KIND);
         assert_eq!(self.0.read(&mut [0]).unwrap(), 0, "the connection is closed");
@@ -64,7 +64,7 @@ impl TlsClient {
             if kind != Error::KIND {
                 return answer;
             }
-            assert!(since.elapsed() < PATIENCE, "{}", String::from_utf8_lossy(&answer));
+            assert!(since.elapsed() < TIMEOUT, "{}", String::from_utf8_lossy(&answer));
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -81,11 +81,11 @@ fn peer_hello(node: u32) -> PeerHello {
 
 #[test]
 fn large_values_pass_through_tls_whichever_thread_accepted_the_client() {
-    let (place, cluster) = (Place::new(1, 3), Cluster::generate());
-    let node = place.start_with(0, 3, Some(cluster.node(1, true)));
+    let (fixture, cluster) = (TestCluster::new(1, 3), Cluster::generate());
+    let node = fixture.start_with(0, 3, Some(cluster.node(1, true)));
     for at in 1..=12u8 {
         let (key, session, value) = (&[at][..], [at; 16], &vec![at; 900_000]);
-        let mut client = TlsClient::admin(&cluster, place.address(0), engine_of(key, 3));
+        let mut client = TlsClient::admin(&cluster, fixture.address(0), engine_of(key, 3));
         client.call(SessionOpen::KIND, key, |b| SessionOpen { session, ttl_ms: 60_000 }.encode(b));
         let call = Call { session, sequence: 1, answered_below: 1 };
         let put = CachePut { call, version: 0, ttl_ms: 0, expect: Expect::Any, key, value };
@@ -100,44 +100,45 @@ fn large_values_pass_through_tls_whichever_thread_accepted_the_client() {
 
 #[test]
 fn each_mode_takes_the_transports_that_it_names() {
-    let (place, cluster) = (Place::new(1, 1), Cluster::generate());
-    let node = place.start(0, 1);
+    let (fixture, cluster) = (TestCluster::new(1, 1), Cluster::generate());
+    let node = fixture.start(0, 1);
     let error =
-        TlsClient::connect(&cluster.connector(), place.address(0)).0.handshake().unwrap_err();
+        TlsClient::connect(&cluster.connector(), fixture.address(0)).0.handshake().unwrap_err();
     assert_eq!(tls::Error::of(&error).unwrap().kind(), tls::ErrorKind::PlainText);
     node.stop();
 
-    let node = place.start_with(0, 1, Some(cluster.node(1, false)));
-    place.client(0, 0);
-    TlsClient::admin(&cluster, place.address(0), 0);
+    let node = fixture.start_with(0, 1, Some(cluster.node(1, false)));
+    fixture.client(0, 0);
+    TlsClient::admin(&cluster, fixture.address(0), 0);
     node.stop();
 
-    let node = place.start_with(0, 1, Some(cluster.node(1, true)));
-    let mut plain = Client::connect(place.address(0));
+    let node = fixture.start_with(0, 1, Some(cluster.node(1, true)));
+    let mut plain = Client::connect(fixture.address(0));
     plain.send_hello(CLUSTER, 0);
-    assert_eq!(plain.last_words(), Code::CredentialMissing);
+    assert_eq!(plain.closing_error(), Code::CredentialMissing);
     assert_eq!(total(&node, |it| &it.plain_text_refused), 1);
     for (credentials, code) in [
         ("", Code::CredentialMissing),
         ("tercet_unknown", Code::CredentialRevoked),
         ("principal:1", Code::NotAllowed),
     ] {
-        let mut client = TlsClient::connect(&cluster.connector(), place.address(0));
+        let mut client = TlsClient::connect(&cluster.connector(), fixture.address(0));
         client.send_hello(b"test", 0, credentials);
-        assert_eq!(client.last_words(), code);
+        assert_eq!(client.closing_error(), code);
     }
     node.stop();
 }
 
 #[test]
 fn links_stay_up_through_both_rolling_restarts_and_end_up_with_tls() {
-    let (place, cluster) = (Place::new(3, 2), Cluster::generate());
-    let mut nodes: Vec<Node> = (0..3).map(|node| place.start(node, 2)).collect();
+    let (fixture, cluster) = (TestCluster::new(3, 2), Cluster::generate());
+    let mut nodes: Vec<Node> = (0..3).map(|node| fixture.start(node, 2)).collect();
     let linked = |nodes: &[Node]| nodes.iter().all(|node| total(node, |it| &it.links_up) == 4);
     for (required, order) in [(false, [2, 0, 1]), (true, [0, 1, 2])] {
         for at in order {
             nodes.remove(at).stop();
-            nodes.insert(at, place.start_with(at, 2, Some(cluster.node(at as u32 + 1, required))));
+            nodes
+                .insert(at, fixture.start_with(at, 2, Some(cluster.node(at as u32 + 1, required))));
             wait_until("every link is up", || linked(&nodes));
         }
     }
@@ -147,17 +148,17 @@ fn links_stay_up_through_both_rolling_restarts_and_end_up_with_tls() {
 
 #[test]
 fn a_peer_frame_needs_the_certificate_of_the_node_that_it_names() {
-    let (place, cluster) = (Place::new(3, 1), Cluster::generate());
-    let node = place.start_with(0, 1, Some(cluster.node(1, true)));
+    let (fixture, cluster) = (TestCluster::new(3, 1), Cluster::generate());
+    let node = fixture.start_with(0, 1, Some(cluster.node(1, true)));
     for connector in [cluster.connector(), cluster.node(3, true).peer_connector()] {
-        let mut peer = TlsClient::connect(&connector, place.address(0));
+        let mut peer = TlsClient::connect(&connector, fixture.address(0));
         peer.send(PeerHello::KIND, 0, |body| peer_hello(2).encode(body));
-        assert_eq!(peer.last_words(), Code::NotAllowed);
-        let mut caller = TlsClient::connect(&connector, place.address(0));
+        assert_eq!(peer.closing_error(), Code::NotAllowed);
+        let mut caller = TlsClient::connect(&connector, fixture.address(0));
         caller.send(RollCall::KIND, 0, |b| RollCall { cluster: CLUSTER, from: 2, to: 1 }.encode(b));
-        assert_eq!(caller.last_words(), Code::NotAllowed);
+        assert_eq!(caller.closing_error(), Code::NotAllowed);
     }
-    let mut peer = TlsClient::connect(&cluster.node(2, true).peer_connector(), place.address(0));
+    let mut peer = TlsClient::connect(&cluster.node(2, true).peer_connector(), fixture.address(0));
     peer.send(PeerHello::KIND, 0, |body| peer_hello(2).encode(body));
     assert_eq!(peer.receive().0, PeerHello::KIND);
     node.stop();
@@ -165,9 +166,9 @@ fn a_peer_frame_needs_the_certificate_of_the_node_that_it_names() {
 
 #[test]
 fn a_node_does_not_link_to_a_peer_that_has_another_nodes_certificate() {
-    let (place, cluster) = (Place::new(2, 1), Cluster::generate());
-    let first = place.start_with(0, 1, Some(cluster.node(7, true)));
-    let second = place.start_with(1, 1, Some(cluster.node(2, true)));
+    let (fixture, cluster) = (TestCluster::new(2, 1), Cluster::generate());
+    let first = fixture.start_with(0, 1, Some(cluster.node(7, true)));
+    let second = fixture.start_with(1, 1, Some(cluster.node(2, true)));
     wait_until("it is refused twice", || total(&second, |it| &it.credentials_refused) >= 2);
     assert_eq!(total(&second, |it| &it.links_up), 0);
     [first, second].into_iter().for_each(Node::stop);
@@ -175,13 +176,13 @@ fn a_node_does_not_link_to_a_peer_that_has_another_nodes_certificate() {
 
 #[test]
 fn only_an_administrator_or_a_node_may_probe_an_address() {
-    let (place, cluster, ca) = (Place::new(1, 1), Cluster::generate(), Ca::generate());
+    let (fixture, cluster, ca) = (TestCluster::new(1, 1), Cluster::generate(), Ca::generate());
     let client_ca = Some(cluster.write("clients.pem", ca.pem()));
     let security = Security::load(Settings { client_ca, ..cluster.settings(true) }, 1).unwrap();
-    let node = place.start_with(0, 1, Some(Arc::new(security)));
-    let address = place.address(0).to_string();
+    let node = fixture.start_with(0, 1, Some(Arc::new(security)));
+    let address = fixture.address(0).to_string();
     let reach = |connector: &Connector, token: Option<&str>| {
-        let mut client = TlsClient::connect(connector, place.address(0));
+        let mut client = TlsClient::connect(connector, fixture.address(0));
         token.inspect(|token| client.send_hello(QUESTION_NAME, 0, token));
         client.send(Reach::KIND, 0, |body| Reach { address: address.as_bytes() }.encode(body));
         match client.receive() {
@@ -201,17 +202,17 @@ fn only_an_administrator_or_a_node_may_probe_an_address() {
 
 #[test]
 fn a_slow_oversized_or_damaged_stream_ends_only_its_own_connection() {
-    let (place, cluster) = (Place::new(1, 1), Cluster::generate());
-    let node = place.start_with(0, 1, Some(cluster.node(1, true)));
-    let mut good = TlsClient::admin(&cluster, place.address(0), 0);
+    let (fixture, cluster) = (TestCluster::new(1, 1), Cluster::generate());
+    let node = fixture.start_with(0, 1, Some(cluster.node(1, true)));
+    let mut good = TlsClient::admin(&cluster, fixture.address(0), 0);
 
-    let mut slow = Client::connect(place.address(0)).socket;
+    let mut slow = Client::connect(fixture.address(0)).socket;
     slow.write_all(&[0x16, 3, 1]).unwrap();
     // A ClientHello that announces 60,000 bytes, in records of 16,000.
-    let mut oversized = Client::connect(place.address(0)).socket;
+    let mut oversized = Client::connect(fixture.address(0)).socket;
     let record = [&[0x16, 3, 1, 0x3e, 0x80, 1, 0, 0xea, 0x60][..], &[0; 15_996]].concat();
     oversized.write_all(&record.repeat(3)).unwrap();
-    let (_, mut damaged) = TlsClient::admin(&cluster, place.address(0), 0).0.into_parts();
+    let (_, mut damaged) = TlsClient::admin(&cluster, fixture.address(0), 0).0.into_parts();
     damaged.write_all(&[&[0x17, 3, 3, 0, 40][..], &[7; 40]].concat()).unwrap();
 
     for mut socket in [oversized, damaged, slow] {
@@ -224,24 +225,24 @@ fn a_slow_oversized_or_damaged_stream_ends_only_its_own_connection() {
     node.stop();
 }
 
-/// More clients than there are seats for newcomers connect at once, again and again, to the leader of a shard.
+/// Waves of clients connect to a shard's leader. Each wave exceeds the limit on connections that have not sent a hello.
 #[test]
 fn a_wave_of_reconnects_makes_progress_and_breaks_no_link() {
     const WAVES: usize = 10;
     const CLIENTS: usize = 200;
-    let (mut place, cluster) = (Place::new(3, 1), Cluster::generate());
-    place.seats.newcomers = CLIENTS / 4;
-    place.listeners.iter().for_each(|it| rustix::net::listen(it, 1024).unwrap());
+    let (mut fixture, cluster) = (TestCluster::new(3, 1), Cluster::generate());
+    fixture.connection_limits.newcomers = CLIENTS / 4;
+    fixture.listeners.iter().for_each(|it| rustix::net::listen(it, 1024).unwrap());
     let nodes =
-        [1, 2, 3].map(|id| place.start_with(id as usize - 1, 1, Some(cluster.node(id, false))));
-    let (leader, connector) = (wait_for_leader(&place, b"key", &[0, 1, 2]), cluster.connector());
+        [1, 2, 3].map(|id| fixture.start_with(id as usize - 1, 1, Some(cluster.node(id, false))));
+    let (leader, connector) = (wait_for_leader(&fixture, b"key", &[0, 1, 2]), cluster.connector());
     wait_until("every link is up", || nodes.iter().all(|it| total(it, |it| &it.links_up) == 2));
     let mut served = 0;
     for _ in 0..WAVES {
         let mut wave = Vec::from_iter(
-            (0..CLIENTS).map(|_| TlsClient::connect(&connector, place.address(leader)).0),
+            (0..CLIENTS).map(|_| TlsClient::connect(&connector, fixture.address(leader)).0),
         );
-        // A client that has lost its seat fails; it would try again.
+        // An evicted client fails here. A real one would retry.
         wave.retain_mut(|client| client.flush().is_ok());
         served += wave.iter_mut().filter_map(|client| client.handshake().ok()).count();
     }
@@ -256,21 +257,21 @@ fn a_wave_of_reconnects_makes_progress_and_breaks_no_link() {
 #[test]
 fn a_burst_of_handshakes_is_spread_over_iterations_and_a_peer_goes_first() {
     const BURST: u64 = 300;
-    let (place, cluster) = (Place::new(2, 1), Cluster::generate());
+    let (fixture, cluster) = (TestCluster::new(2, 1), Cluster::generate());
     let start = |connector: &Connector| {
         let (mut session, mut socket) =
-            TlsClient::connect(connector, place.address(0)).0.into_parts();
+            TlsClient::connect(connector, fixture.address(0)).0.into_parts();
         let mut hello = Vec::new();
         session.take_output(&mut hello);
         socket.write_all(&hello).unwrap();
         Stream::new(session, socket)
     };
-    // They wait in the backlog, so that the node finds them all at once.
-    rustix::net::listen(&place.listeners[0], 1024).unwrap();
+    // The connections wait in the listen backlog, so that the node finds them all at once.
+    rustix::net::listen(&fixture.listeners[0], 1024).unwrap();
     let connector = cluster.connector();
     let mut clients: Vec<_> = (0..BURST).map(|_| start(&connector)).collect();
     let peer = start(&cluster.node(2, true).peer_connector());
-    let node = place.start_with(0, 1, Some(cluster.node(1, true)));
+    let node = fixture.start_with(0, 1, Some(cluster.node(1, true)));
 
     peer.get_ref().peek(&mut [0]).unwrap();
     let last = clients.last().unwrap().get_ref();
@@ -289,11 +290,12 @@ fn a_burst_of_handshakes_is_spread_over_iterations_and_a_peer_goes_first() {
 
 #[test]
 fn a_reload_closes_the_connections_of_a_retired_ca_and_of_a_replaced_admin_token() {
-    let (place, mut cluster) = (Place::new(1, 1), Cluster::generate());
+    let (fixture, mut cluster) = (TestCluster::new(1, 1), Cluster::generate());
     let security = cluster.node(1, true);
-    let node = place.start_with(0, 1, Some(Arc::clone(&security)));
-    let mut admin = TlsClient::admin(&cluster, place.address(0), 0);
-    let mut gateway = TlsClient::connect(&cluster.node(2, true).peer_connector(), place.address(0));
+    let node = fixture.start_with(0, 1, Some(Arc::clone(&security)));
+    let mut admin = TlsClient::admin(&cluster, fixture.address(0), 0);
+    let mut gateway =
+        TlsClient::connect(&cluster.node(2, true).peer_connector(), fixture.address(0));
     gateway.send_hello(b"gateway", 0, "principal:1");
     assert_eq!(gateway.receive().0, Welcome::KIND);
 
@@ -303,8 +305,8 @@ fn a_reload_closes_the_connections_of_a_retired_ca_and_of_a_replaced_admin_token
     cluster.secret.retire_ca().unwrap();
     cluster.save();
     assert!(security.reload().unwrap());
-    assert_eq!(admin.last_words(), Code::CredentialRevoked);
+    assert_eq!(admin.closing_error(), Code::CredentialRevoked);
     assert_eq!(gateway.0.read(&mut [0]).unwrap(), 0);
-    TlsClient::admin(&cluster, place.address(0), 0);
+    TlsClient::admin(&cluster, fixture.address(0), 0);
     node.stop();
 }

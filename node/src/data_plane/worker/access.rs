@@ -23,7 +23,7 @@ impl Worker {
     }
 
     /// Serves waiting handshakes within the budget. If any remain, the next iteration starts at once.
-    pub(super) fn shake_hands(&mut self, now: Time) -> Result<(), Broken> {
+    pub(super) fn advance_handshakes(&mut self, now: Time) -> Result<(), Broken> {
         let waiting = self.net.handshakes_waiting();
         if waiting == 0 {
             return Ok(());
@@ -31,7 +31,7 @@ impl Worker {
         let until = clock::now() + HANDSHAKE_BUDGET;
         for _ in 0..waiting {
             let Some((index, received)) = self.net.advance_handshake(now) else { break };
-            self.after(now, index, received).map_err(|error| self.ring_failed(error))?;
+            self.on_io_outcome(now, index, received).map_err(|error| self.ring_failed(error))?;
             if clock::now() >= until {
                 break;
             }
@@ -72,8 +72,8 @@ impl Worker {
                 gate::log(Cause::Handshake, || self.net.address(index), &error.to_string());
             }
         }
-        self.leave(now, index);
-        self.net.part(now, index);
+        self.notify_closed(now, index);
+        self.net.close_gracefully(now, index);
         Ok(())
     }
 
@@ -102,7 +102,7 @@ impl Worker {
             Role::Dialed { link } => self.note_refusal(link, &refusal.text),
             _ => gate::log(cause, || self.net.address(index), &refusal.text),
         }
-        self.leave(now, index);
+        self.notify_closed(now, index);
         self.net.refuse(now, index, refusal.code, &refusal.text);
     }
 
@@ -153,8 +153,8 @@ impl Worker {
     pub(super) fn close_clients(&mut self, now: Time, local: usize) {
         for conn in std::mem::take(&mut self.engines[local].effects.closes) {
             if self.net.is(conn) && self.net.role(conn.index) == (Role::Client { local }) {
-                self.leave(now, conn.index);
-                self.net.part(now, conn.index);
+                self.notify_closed(now, conn.index);
+                self.net.close_gracefully(now, conn.index);
                 self.again = true;
             }
         }

@@ -9,8 +9,8 @@ use crate::host::clock;
 use crate::io::token::{Op, token};
 use crate::mailbox::{TIMINGS_MAX, ToCore};
 use crate::net::links::Link;
-use crate::net::{Crowd, Role};
-use engine::effects::News;
+use crate::net::{Backpressure, Role};
+use engine::effects::EngineUpdate;
 use engine::engine::Input;
 use engine::ids::NodeId;
 use engine::limits::{
@@ -21,7 +21,7 @@ use engine::time::Time;
 use wire::limits::PEER_FRAME_BYTES_MAX;
 
 impl Worker {
-    /// Ends the engines' turns and carries their effects out, in the order that `Effects` demands.
+    /// Ends each engine's batch of inputs, and performs its effects in the order that `Effects` requires.
     pub(super) fn end_turn(&mut self, now: Time) -> Result<(), Broken> {
         for at in 0..self.engines.len() {
             let hosted = &mut self.engines[at];
@@ -38,17 +38,16 @@ impl Worker {
                 self.close_clients(now, at);
             }
             if !self.engines[at].effects.timings.is_empty() {
-                self.hand_over_timings(at);
+                self.forward_timings(at);
             }
-            self.hand_over(now, at).map_err(|error| self.ring_failed(error))?;
+            self.forward_effects(now, at).map_err(|error| self.ring_failed(error))?;
         }
-        self.tell_crowd(now);
+        self.report_backpressure(now);
         Ok(())
     }
 
-    /// Lets each engine do a slice of what takes long, once the turn's answers are on their way. Its
-    /// effects are carried out with the next turn's, which comes at once. While the disk does not keep up
-    /// with the snapshots, nothing is done.
+    /// Gives each engine one slice of background work, after this iteration's replies are queued. The next iteration
+    /// starts at once and performs the effects. The work pauses while too much snapshot data is waiting for the disk.
     pub(super) fn work(&mut self, now: Time) {
         let counters = &self.counters;
         let unwritten = counters.snapshot_bytes_sent.get() - counters.snapshot_bytes_written.get();
@@ -70,13 +69,13 @@ impl Worker {
         }
     }
 
-    /// Tells the engines when more waits for all clients together than may, and when that is over.
-    fn tell_crowd(&mut self, now: Time) {
-        let Some(crowd) = self.net.crowd() else { return };
+    /// Tells the engines when the total output queued for clients exceeds its limit, and when it has drained.
+    fn report_backpressure(&mut self, now: Time) {
+        let Some(change) = self.net.backpressure_change() else { return };
         for hosted in &mut self.engines {
-            match crowd {
-                Crowd::Begins => hosted.on(now, Input::Crowded),
-                Crowd::Ends => hosted.on(now, Input::Eased),
+            match change {
+                Backpressure::Begins => hosted.on(now, Input::Crowded),
+                Backpressure::Ends => hosted.on(now, Input::Eased),
             }
         }
         self.again = true;
@@ -122,31 +121,32 @@ impl Worker {
             }
             if net.queue(now, index, bytes, CLIENT_OUTBOX_BYTES_MAX).is_err() {
                 slow.push(index);
-            } else if net.is_filled(index) {
+            } else if net.became_full(index) {
                 engine.on(now, Input::Filled { conn: net.id(index) }, effects);
             }
         });
-        assert!(effects.clients.is_empty(), "nobody is answered because much waits");
+        assert!(effects.clients.is_empty(), "`Input::Filled` produces no replies");
         effects.clients = clients;
         for index in slow.drain(..) {
             self.counters.connections_slow.add(1);
             tracing::info!("closing a connection that reads too slowly");
-            self.lose(now, index)?;
+            self.close_now(now, index)?;
             self.again = true;
         }
         self.indices = slow;
         Ok(())
     }
 
-    /// Hands the control plane the timings of the answers that were just queued. The clock is read once more for them: so
-    /// their last part holds the work of this turn.
-    fn hand_over_timings(&mut self, at: usize) {
+    /// Passes the timings of the replies just queued to the control plane. The clock is read again, so that each timing
+    /// includes the work of this iteration.
+    fn forward_timings(&mut self, at: usize) {
         let (hosted, waiting, now) = (&mut self.engines[at], &self.common.timings, clock::now());
         for mut timing in hosted.effects.timings.drain(..) {
             timing.ended = now;
             self.counters.requests_slow.add(timing.is_slow.into());
             let spans = spans_of(&timing);
-            // After a stall all are slow. They are counted, and leave room for those that are traced.
+            // After a stall every request is slow. Untraced ones may fill only half of the queue, which leaves room for
+            // traced ones.
             let may_wait = spans > 0 || waiting.len() < TIMINGS_MAX / 2;
             if may_wait && waiting.push((hosted.index, timing)).is_err() {
                 self.counters.spans_dropped.add(spans);
@@ -154,54 +154,60 @@ impl Worker {
         }
     }
 
-    /// Hands the rest over to the control plane, and leaders and nodes on to the other engines.
-    fn hand_over(&mut self, now: Time, at: usize) -> std::io::Result<()> {
+    /// Passes the remaining effects to the control plane, and leader and membership updates to the other engines.
+    fn forward_effects(&mut self, now: Time, at: usize) -> std::io::Result<()> {
         let mut learned = std::mem::take(&mut self.learned);
         let hosted = &mut self.engines[at];
-        hosted.hand_over(&mut self.control, &self.counters, |news| learned.push(news));
+        hosted.forward_effects(&mut self.control, &self.counters, |update| learned.push(update));
         if let Some(stamp) = hosted.effects.stamp.take()
             && let Err(full) = self.common.stamps.try_send(Some((hosted.index, stamp)))
         {
             hosted.effects.stamp = full.into_inner().map(|(_, stamp)| stamp);
         }
-        for news in learned.drain(..) {
-            self.pass_on(now, at, &news);
+        for update in learned.drain(..) {
+            self.broadcast_update(now, at, &update);
         }
         self.learned = learned;
         for (engine, frame) in std::mem::take(&mut self.engines[at].effects.across) {
-            self.pass_across(now, engine, frame);
+            self.send_to_engine(now, engine, frame);
         }
         match self.engines[at].effects.nodes.take() {
-            Some(nodes) => self.learn(now, Some(at), &nodes.into()),
+            Some(nodes) => self.on_members(now, Some(at), &nodes.into()),
             None => Ok(()),
         }
     }
 
-    /// Tells every other engine of this node what one of them learned.
-    fn pass_on(&mut self, now: Time, from: usize, news: &News) {
+    /// Sends one engine's update to every other engine of this node.
+    fn broadcast_update(&mut self, now: Time, from: usize, update: &EngineUpdate) {
         for (at, hosted) in self.engines.iter_mut().enumerate() {
             if at != from {
-                hosted.on(now, Input::of(news));
+                hosted.on(now, Input::of(update));
                 self.again = true;
             }
         }
         for (thread, post) in self.common.posts.iter().enumerate() {
             // A hint that is lost costs a client one more redirect.
-            if thread != self.thread && post.send(ToCore::News(news.clone())).is_err() {
+            if thread != self.thread && post.send(ToCore::Update(update.clone())).is_err() {
+                let shard = match update {
+                    EngineUpdate::Leader { group, .. } => {
+                        Some(tracing::field::display(group.label()))
+                    }
+                    EngineUpdate::Nodes(_) => None,
+                };
                 tracing::warn!(
                     thread,
-                    ?news,
+                    shard,
                     "dropped a leader hint: the receiving thread's mailbox is full"
                 );
             }
         }
     }
 
-    /// Brings a frame to another engine of this node. One for which there is no room is lost, as a network would lose it.
-    pub(super) fn pass_across(&mut self, now: Time, engine: u32, frame: Vec<u8>) {
+    /// Delivers a frame to another engine of this node. If the mailbox is full the frame is dropped, as on a network.
+    pub(super) fn send_to_engine(&mut self, now: Time, engine: u32, frame: Vec<u8>) {
         let thread = thread_of(engine, self.common.plan.threads);
         if thread != self.thread {
-            // It is sent again where that matters.
+            // The sender retransmits a dropped frame if it matters.
             let (allowance, bytes) = (&self.common.across[thread], frame.len());
             if allowance.take(bytes)
                 && self.common.posts[thread].send(ToCore::Across { engine, frame }).is_err()
@@ -211,7 +217,7 @@ impl Worker {
             return;
         }
         let split = wire::split(&frame, PEER_FRAME_BYTES_MAX);
-        let split = split.expect("an engine sends frames").expect("whole ones");
+        let split = split.expect("an engine sends frames").expect("the frame is complete");
         let (header, body) = (split.header, split.body);
         self.hosted(engine).on(now, Input::Across { header, body });
         self.again = true;

@@ -11,40 +11,40 @@ use crate::storage::snapshots::LoadError;
 use crate::storage::wal::segments::{self, ReadError};
 use crate::storage::wal::{self, Wal, high_water};
 use crate::storage::{files, pages, stamps};
-use engine::effects::{Effects, News, Note};
+use engine::effects::{Effects, EngineUpdate, Note};
 use engine::engine::{Disk, Engine, Input, OpenError};
 use engine::ids::{GroupId, Incarnation, Index};
 use engine::time::{Duration, Time};
-use engine::wal::JournalError;
+use engine::wal::WalError;
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Messages for the control plane that are kept while it does not keep up; past it notes are dropped.
-const KEPT_NOTES_MAX: usize = 1024;
-/// The same for audit events, which outlast notes.
-const KEPT_AUDIT_MAX: usize = 8192;
+/// The length of the backlog for the control plane at which notes are dropped.
+const BACKLOG_NOTES_MAX: usize = 1024;
+/// The length of that backlog at which audit events are dropped too.
+const BACKLOG_AUDIT_MAX: usize = 8192;
 
-/// An engine and what belongs to it alone.
+/// An engine with its pending effects and its WAL files.
 pub(super) struct Hosted {
     pub index: u32,
     pub engine: Engine,
     pub effects: Effects,
     pub wal: Wal,
     write_began: Time,
-    /// When the engine is told the calendar again.
-    calendar_at: Time,
+    /// The time at which the engine next gets the wall clock.
+    wall_clock_at: Time,
     /// Segments that could not be opened for want of a descriptor, and when to try again.
     unopened: Vec<(u32, Time)>,
 }
 
 impl Hosted {
-    /// Opens an engine from what is on its disk, or anew if that is damaged and may be.
+    /// Opens an engine from disk. If its data is damaged and repair is allowed, resets it and opens it empty.
     pub fn open(plan: &Plan, index: u32) -> Result<Hosted, StartError> {
         loop {
             match (Hosted::open_as_is(plan, index), &plan.repair) {
                 (Err(StartError::Damaged { error, .. }), Some(repair)) => {
-                    repair.renew(index, error)?;
+                    repair.reset(index, error)?;
                 }
                 (opened, _) => return opened,
             }
@@ -59,10 +59,10 @@ impl Hosted {
         };
         let (bytes, writer) = (plan.segment_bytes, plan.writer);
         let is_new = segments::list(&dir).map_or(true, |segments| segments.is_empty());
-        let witnesses = high_water::load(&plan.data_dir, index)
+        let marks = high_water::load(&plan.data_dir, index)
             .map_err(failed("reading the WAL's high-water mark"))?;
         let may_be_new = plan.repair.as_ref().is_none_or(|repair| repair.may_be_new(index));
-        if is_new && !(may_be_new && witnesses.allow_new()) {
+        if is_new && !(may_be_new && marks.allow_new()) {
             return Err(StartError::Missing { engine: index, dir });
         }
         segments::ensure_sparse(&dir, bytes, writer).map_err(failed("creating WAL segments"))?;
@@ -72,7 +72,7 @@ impl Hosted {
             let map = segments::map(&path, bytes, writer).map_err(|error| match error {
                 ReadError::Lost { offset } => {
                     let what = "the disk cannot read it";
-                    let error = JournalError::Damaged { slot, offset, what };
+                    let error = WalError::Damaged { slot, offset, what };
                     StartError::Damaged { engine: index, error: error.into() }
                 }
                 ReadError::Io(error) => failed("mapping WAL segments")(error),
@@ -92,32 +92,34 @@ impl Hosted {
             };
             matches!(loaded, Ok(Found::Yes))
         };
-        let witness = witnesses.copies();
+        let high_water_mark = marks.copies();
         let pages = &pages::prepare(&dir).map_err(failed("listing pages"))?;
-        let disk = Disk { segments: &slices, sparse, witness, pages, snapshot: &mut snapshot };
+        let disk =
+            Disk { segments: &slices, sparse, high_water_mark, pages, snapshot: &mut snapshot };
         let mut effects = Effects::default();
         let mut config = (plan.make_config)(index);
-        if plan.repair.as_ref().is_some_and(|repair| repair.is_renewed(index)) {
-            config.incarnation = Incarnation::NOBODY;
+        if plan.repair.as_ref().is_some_and(|repair| repair.was_reset(index)) {
+            config.incarnation = Incarnation::NONE;
         }
         let mut engine = Engine::open(config, clock::now(), disk, &mut effects)
             .map_err(|error| refusal(index, error, loaded))?;
-        tell_start(&mut engine, &dir, &mut effects);
+        feed_start(&mut engine, &dir, &mut effects);
         drop(slices);
         drop(maps);
         segments::erase(&dir, engine.torn())
             .map_err(failed("erasing a torn write from the WAL"))?;
         let mut wal = Wal::open(&dir, writer, bytes).map_err(failed("opening WAL segments"))?;
-        // All that was found was synced before it was read.
-        let kept = high_water::keep(&plan.data_dir, index, engine.witness());
-        wal.attest(kept.map_err(failed("writing the WAL's high-water mark"))?);
+        // The high-water mark may cover everything that recovery found, because the segments were synced before they
+        // were read.
+        let mark_files = high_water::create(&plan.data_dir, index, engine.high_water_mark());
+        wal.set_high_water_files(mark_files.map_err(failed("writing the WAL's high-water mark"))?);
         Ok(Hosted {
             index,
             engine,
             effects,
             wal,
             write_began: Time::ZERO,
-            calendar_at: Time::ZERO,
+            wall_clock_at: Time::ZERO,
             unopened: Vec::new(),
         })
     }
@@ -127,15 +129,15 @@ impl Hosted {
         self.engine.on(now, input, &mut self.effects);
     }
 
-    /// Tells the engine what the calendar shows, once a second.
-    pub fn tell_calendar(&mut self, now: Time) {
-        if now >= self.calendar_at {
-            self.calendar_at = now + Duration::from_secs(1);
+    /// Gives the engine the wall clock, once a second.
+    pub fn feed_wall_clock(&mut self, now: Time) {
+        if now >= self.wall_clock_at {
+            self.wall_clock_at = now + Duration::from_secs(1);
             self.on(now, Input::Calendar { unix_ms: clock::unix_ms() });
         }
     }
 
-    /// Puts the write that the engine asked for under way.
+    /// Submits the WAL write that the engine has requested, if any.
     pub fn start_write(
         &mut self,
         now: Time,
@@ -147,13 +149,12 @@ impl Hosted {
         counters.write_bytes.record(write.length as u64);
         self.write_began = now;
         let bytes = self.engine.in_flight();
-        // SAFETY: the engine keeps these bytes in place, unchanged, until `Input::Synced` reports them
-        // (its contract), which happens in `on_written` alone, after the completion; and a core that
-        // ends cancels what is under way before it drops its engines.
+        // SAFETY: the engine keeps these bytes in place and unchanged until `Input::Synced`. Only `on_written` sends
+        // that, after the completion. A stopping thread cancels its I/O before it drops its engines.
         unsafe { self.wal.start(ring, &write, bytes, token) }
     }
 
-    /// The write under way completed, or the next part of it may begin.
+    /// Handles a completion of the WAL write, and tells the engine once the whole write is durable.
     pub fn on_written(
         &mut self,
         now: Time,
@@ -167,17 +168,17 @@ impl Hosted {
         Ok(())
     }
 
-    /// A segment was made: open it, and tell the engine. For want of a descriptor it is opened later.
+    /// Opens a newly prepared segment, and tells the engine. If no descriptor is free, the open is retried later.
     pub fn on_segment(&mut self, now: Time, slot: u32) -> Result<(), Fatal> {
         match self.wal.reopen(slot) {
             Ok(()) => self.on(now, Input::SegmentReady { slot }),
-            Err(error) if files::is_scarce(&error) => {
+            Err(error) if files::is_out_of_descriptors(&error) => {
                 tracing::warn!(
                     slot,
                     engine = self.index,
                     "waiting for a free file descriptor to open a WAL segment"
                 );
-                self.unopened.push((slot, now + files::SCARCE_REST));
+                self.unopened.push((slot, now + files::DESCRIPTOR_RETRY));
             }
             Err(error) => {
                 let what = format!("segment {slot} of engine {}", self.index);
@@ -187,27 +188,26 @@ impl Hosted {
         Ok(())
     }
 
-    /// Tries again to open what could not be opened.
-    pub fn open_later(&mut self, now: Time) -> Result<(), Fatal> {
+    /// Retries the segment opens that failed for lack of descriptors.
+    pub fn retry_opens(&mut self, now: Time) -> Result<(), Fatal> {
         while let Some((slot, _)) = self.unopened.pop_if(|(_, at)| *at <= now) {
             self.on_segment(now, slot)?;
         }
         Ok(())
     }
 
-    /// When the engine or its files want to be looked at again.
+    /// The time of the engine's next timer, or of the next retry of a segment open.
     pub fn wake_at(&self) -> Time {
         let unopened = self.unopened.iter().map(|(_, at)| *at);
         unopened.chain([self.engine.wake_at()]).min().unwrap_or(Time::MAX)
     }
 
-    /// Hands what the control plane has to do over to it, and gives what the other engines must know to
-    /// `learned`.
-    pub fn hand_over(
+    /// Sends the control plane its share of the effects. Updates for the other engines go to `learned`.
+    pub fn forward_effects(
         &mut self,
         control: &mut Control,
         counters: &Counters,
-        mut learned: impl FnMut(News),
+        mut learned: impl FnMut(EngineUpdate),
     ) {
         let engine = self.index;
         for slot in self.effects.segments.drain(..) {
@@ -232,8 +232,8 @@ impl Hosted {
             }
         }
         for note in self.effects.notes.drain(..) {
-            if let Some(news) = News::of(&note) {
-                learned(news);
+            if let Some(update) = EngineUpdate::of(&note) {
+                learned(update);
             }
             control.note(engine, note);
         }
@@ -241,7 +241,7 @@ impl Hosted {
 }
 
 /// Gives an engine that was just opened the wall clock and its stamp.
-fn tell_start(engine: &mut Engine, dir: &Path, effects: &mut Effects) {
+fn feed_start(engine: &mut Engine, dir: &Path, effects: &mut Effects) {
     let (boot, stamp) = (stamps::boot_id(), &stamps::load(dir));
     // In this order, a delay between the two shortens the outage that is measured.
     let (unix_ms, now) = (clock::unix_ms(), clock::now());
@@ -256,11 +256,12 @@ enum Found {
     No,
 }
 
-/// Tells damage from what is whole and not for this version; `loaded` is how the last snapshot was read.
+/// Classifies an open error as damage, an I/O error, or intact data that this version cannot use. `loaded` is the
+/// result of the last snapshot read.
 fn refusal(engine: u32, error: OpenError, loaded: Result<Found, LoadError>) -> StartError {
     match (error, loaded) {
         (
-            error @ (OpenError::Journal(JournalError::NewerFormat { .. })
+            error @ (OpenError::Wal(WalError::NewerFormat { .. })
             | OpenError::NewerLevel { .. }
             | OpenError::Contradiction { .. }),
             _,
@@ -268,7 +269,7 @@ fn refusal(engine: u32, error: OpenError, loaded: Result<Found, LoadError>) -> S
         (
             OpenError::Snapshot { group, index },
             Ok(Found::Yes) | Err(LoadError::OtherVersion { .. }),
-        ) => StartError::Unread { engine, group, index },
+        ) => StartError::UnsupportedSnapshot { engine, group, index },
         (OpenError::Snapshot { .. }, Err(LoadError::Io { path, why })) => {
             StartError::Io { what: format!("reading the snapshot {}", path.display()), error: why }
         }
@@ -276,40 +277,46 @@ fn refusal(engine: u32, error: OpenError, loaded: Result<Found, LoadError>) -> S
     }
 }
 
-/// Questions about an address that are on their way from one thread to the control plane.
-const REACHES_MAX: usize = 4;
+/// The maximum number of probes and roll calls that one thread has queued for the control plane.
+const PROBES_QUEUED_MAX: usize = 4;
 
-/// The way to the control plane: what does not fit into its mailbox waits here.
+/// The sender to the control plane, with a backlog for messages that do not fit its mailbox.
 pub(super) struct Control {
     post: Post<ToControl>,
-    kept: VecDeque<ToControl>,
+    backlog: VecDeque<ToControl>,
     notes_dropped: u64,
-    /// Each question about an address has a clone while it is on its way.
-    reaches: Arc<()>,
+    /// Each queued probe or roll call holds a clone, so the reference count is their number plus one.
+    probe_permits: Arc<()>,
 }
 
 impl Control {
     pub fn new(post: Post<ToControl>) -> Control {
-        Control { post, kept: VecDeque::new(), notes_dropped: 0, reaches: Default::default() }
+        Control {
+            post,
+            backlog: VecDeque::new(),
+            notes_dropped: 0,
+            probe_permits: Default::default(),
+        }
     }
 
-    /// The turn of one more question about an address, unless too many are on their way: each keeps a descriptor.
-    pub fn reach_turn(&self) -> Option<Arc<()>> {
-        (Arc::strong_count(&self.reaches) <= REACHES_MAX).then(|| self.reaches.clone())
+    /// A permit for one more probe or roll call, unless the limit is reached. Each of them occupies a descriptor.
+    pub fn probe_permit(&self) -> Option<Arc<()>> {
+        (Arc::strong_count(&self.probe_permits) <= PROBES_QUEUED_MAX)
+            .then(|| self.probe_permits.clone())
     }
 
-    /// Sends, now or later. What engines ask for is bounded by their segments and groups, and by
-    /// the snapshots that lie in memory.
+    /// Sends a message, or adds it to the backlog. The engines' requests are bounded by their segments, groups and
+    /// in-memory snapshots, and so is the backlog.
     pub fn send(&mut self, message: ToControl) {
-        if !self.kept.is_empty() {
-            self.kept.push_back(message);
+        if !self.backlog.is_empty() {
+            self.backlog.push_back(message);
         } else if let Err(message) = self.post.send(message) {
-            self.kept.push_back(message);
+            self.backlog.push_back(message);
         }
     }
 
     fn note(&mut self, engine: u32, note: Note) {
-        if self.kept.len() < KEPT_NOTES_MAX {
+        if self.backlog.len() < BACKLOG_NOTES_MAX {
             self.send(ToControl::Note { engine, note });
         } else {
             self.notes_dropped += 1;
@@ -317,26 +324,26 @@ impl Control {
     }
 
     fn audit(&mut self, engine: u32, event: engine::audit::Event, counters: &Counters) {
-        if self.kept.len() < KEPT_AUDIT_MAX {
+        if self.backlog.len() < BACKLOG_AUDIT_MAX {
             self.send(ToControl::Audit { engine, event });
         } else {
             counters.audit_dropped.add(1);
         }
     }
 
-    /// Sends what was kept, as far as it fits.
+    /// Sends as much of the backlog as fits the mailbox.
     pub fn flush(&mut self, counters: &Counters) {
         counters.notes_dropped.set(self.notes_dropped);
-        while let Some(message) = self.kept.pop_front() {
+        while let Some(message) = self.backlog.pop_front() {
             if let Err(message) = self.post.send(message) {
-                self.kept.push_front(message);
+                self.backlog.push_front(message);
                 return;
             }
         }
     }
 
-    /// Whether messages wait here: then the thread must not sleep long.
+    /// True if there is a backlog. The thread must then wake up soon to retry.
     pub fn is_waiting(&self) -> bool {
-        !self.kept.is_empty()
+        !self.backlog.is_empty()
     }
 }

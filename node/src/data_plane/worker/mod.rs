@@ -36,7 +36,7 @@ use crate::mailbox::{Inbox, ToControl, ToCore};
 use crate::net::links::{Identity, Links};
 use crate::net::{Group, Net, Overdue};
 use crate::storage::wal::Writer;
-use engine::effects::News;
+use engine::effects::EngineUpdate;
 use engine::engine::Input;
 use engine::ids::ConnId;
 use engine::time::{Duration, Time};
@@ -47,14 +47,14 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// How long a stopping thread waits for what is under way.
+/// The time that a stopping thread waits for I/O in flight.
 const STOP_MAX: Duration = Duration::from_secs(2);
 /// The longest sleep: a bound on what a lost wake-up could cost.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
-/// How often a full mailbox of the control plane, or a disk that does not keep up, is tried again.
-const KEPT_RETRY: Duration = Duration::from_millis(5);
+/// The retry interval while a mailbox is full, or snapshots are waiting for the disk.
+const BACKLOG_RETRY: Duration = Duration::from_millis(5);
 
-/// What a thread is made with.
+/// The arguments of [`Worker::open`].
 pub(super) struct WorkerSetup {
     pub thread: usize,
     pub inbox: Inbox<ToCore>,
@@ -64,15 +64,15 @@ pub(super) struct WorkerSetup {
 /// Why [`Worker::run`] returned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Pause {
-    /// The doorbell rang: whoever schedules this thread may want a turn.
+    /// The doorbell rang, so the thread yields to its executor.
     Rung,
-    /// All is finished.
+    /// The thread has finished stopping.
     Stopped,
 }
 
 /// A data thread.
 pub(super) struct Worker {
-    // Dropped first: the rest holds memory that it names.
+    // Declared first so that it is dropped first: its operations refer to memory in the other fields.
     ring: Ring,
     thread: usize,
     common: Arc<Common>,
@@ -87,27 +87,27 @@ pub(super) struct Worker {
     /// Sockets that the kernel has accepted, and that are not connections of `net` yet.
     accepted: VecDeque<OwnedFd>,
     rung: bool,
-    /// Whether engines were fed after their turn had ended: the next one is due at once.
+    /// True if work is left over, so the next iteration must start without sleeping.
     again: bool,
-    /// Whether a snapshot waits for the disk.
+    /// True while background work is paused, because snapshots are waiting for the disk.
     halted: bool,
-    /// Frames of this turn.
+    /// The number of frames received in this iteration.
     frames: u64,
-    /// Used again and again: connections to be closed, leaders to be passed on.
+    /// A reused buffer for the connections to close.
     indices: Vec<u32>,
     overdue: Vec<(ConnId, Overdue)>,
-    want_of_descriptors: sockets::Want,
-    want_of_seats: sockets::Want,
-    learned: Vec<News>,
+    descriptor_shortage: sockets::Shortage,
+    slot_shortage: sockets::Shortage,
+    learned: Vec<EngineUpdate>,
     /// An engine's frames for a peer to which it has several links, by the peer's engine.
     routed: Vec<Vec<u8>>,
-    /// By thread: nodes of which it was not told yet.
-    untold: Vec<Option<Arc<[u8]>>>,
-    /// Set when a stop was asked for: when to give up waiting.
+    /// For each thread, the member list that still has to be sent to it.
+    unsent_members: Vec<Option<Arc<[u8]>>>,
+    /// The deadline for stopping, once a stop has been requested.
     stop_by: Option<Time>,
 }
 
-/// An engine that can't go on, and why.
+/// An engine's number and its fatal error.
 pub(super) type Broken = (u32, Fatal);
 
 impl Worker {
@@ -120,16 +120,16 @@ impl Worker {
         let engines: Vec<u32> =
             (0..plan.engines).filter(|e| thread_of(*e, plan.threads) == thread).collect();
         let identity = Identity::of(&(plan.make_config)(engines[0]));
-        let links = Links::new(identity.node, (&engines, identity.engines), identity.peers());
+        let links = Links::new(identity.node, &engines, identity.engines, identity.peers());
         let engines = engines.iter().map(|engine| Hosted::open(plan, *engine));
         let engines = engines.collect::<Result<Vec<Hosted>, StartError>>()?;
         let mut ring = Ring::new(CORE_SIZES)?;
         if let (Some(cpus), Writer::Mapped) = (&plan.cpus, plan.writer) {
-            // A sync's worker on another CPU than its loop costs a third of the throughput.
-            ring.keep_workers_on(cpus[thread]).map_err(ring_failed)?;
+            // Running the sync worker on a different CPU than the event loop costs a third of the throughput.
+            ring.pin_workers_to(cpus[thread]).map_err(ring_failed)?;
         }
-        let mut net =
-            Net::new(&mut ring, plan.listener.as_raw_fd(), plan.seats).map_err(ring_failed)?;
+        let mut net = Net::new(&mut ring, plan.listener.as_raw_fd(), plan.connection_limits)
+            .map_err(ring_failed)?;
         net.set_security(plan.security.clone());
         let mut core = Worker {
             ring,
@@ -149,11 +149,11 @@ impl Worker {
             frames: 0,
             indices: Vec::new(),
             overdue: Vec::new(),
-            want_of_descriptors: sockets::Want::default(),
-            want_of_seats: sockets::Want::default(),
+            descriptor_shortage: sockets::Shortage::default(),
+            slot_shortage: sockets::Shortage::default(),
             learned: Vec::new(),
             routed: Vec::new(),
-            untold: vec![None; common.posts.len()],
+            unsent_members: vec![None; common.posts.len()],
             stop_by: None,
             common: Arc::clone(&common),
         };
@@ -161,7 +161,7 @@ impl Worker {
         Ok(core)
     }
 
-    /// Runs until the doorbell rang or all is finished.
+    /// Runs the event loop until the doorbell rings or the thread has stopped.
     pub fn run(&mut self) -> Result<Pause, Broken> {
         loop {
             let (park, inline, timeout) = self.turn()?;
@@ -176,12 +176,12 @@ impl Worker {
         }
     }
 
-    /// One turn: everything between two waits. Says how to wait for the next.
+    /// Runs one iteration of the event loop. Returns the arguments for the next [`Ring::wait`].
     fn turn(&mut self) -> Result<(Park, u32, Duration), Broken> {
         let mut completions = std::mem::take(&mut self.completions);
         completions.clear();
         self.ring.drain(&mut completions);
-        // After the drain, never before: see the invariants.
+        // Read the clock after the drain, so that no input gets a time earlier than its arrival.
         let now = clock::now();
         for completion in &completions {
             self.on_completion(now, completion)?;
@@ -189,16 +189,16 @@ impl Worker {
         let brought = completions.len();
         self.completions = completions;
         if self.rung {
-            self.take_mail(now)?;
+            self.drain_mailbox(now)?;
         }
         self.take_accepted(now).map_err(|error| self.ring_failed(error))?;
-        self.shake_hands(now)?;
+        self.advance_handshakes(now)?;
         self.tick(now)?;
         self.sweep(now)?;
         self.dial(now).map_err(|error| self.ring_failed(error))?;
         self.end_turn(now)?;
         self.control.flush(&self.counters);
-        self.tell_nodes();
+        self.broadcast_members();
         let inline = self.net.flush(now, &mut self.ring);
         let inline = inline.map_err(|error| self.ring_failed(error))?;
         self.work(now);
@@ -226,16 +226,16 @@ impl Worker {
             Op::ReceivePeer => self.on_receive(now, completion, index, Group::Peers),
             Op::Send => {
                 let sent = self.net.on_send(now, completion, index);
-                self.on_room(now, index);
+                self.report_drained(now, index);
                 self.net.release_if_done(index);
-                self.after(now, index, sent)
+                self.on_io_outcome(now, index, sent)
             }
             Op::Connect => self.on_connect(now, completion.result, index),
         };
         done.map_err(|error| self.ring_failed(error))
     }
 
-    fn take_mail(&mut self, now: Time) -> Result<(), Broken> {
+    fn drain_mailbox(&mut self, now: Time) -> Result<(), Broken> {
         while let Some(message) = self.inbox.take() {
             match message {
                 ToCore::SegmentReady { engine, slot } => {
@@ -251,16 +251,16 @@ impl Worker {
                 ToCore::PageLoaded { engine, group, page, file } => self
                     .hosted(engine)
                     .on(now, Input::PageLoaded { group, page, file: file.as_deref() }),
-                ToCore::News(News::Nodes(nodes)) => {
-                    let learned = self.learn(now, None, &nodes);
+                ToCore::Update(EngineUpdate::Nodes(nodes)) => {
+                    let learned = self.on_members(now, None, &nodes);
                     learned.map_err(|error| self.ring_failed(error))?;
                 }
-                ToCore::News(news) => {
-                    self.engines.iter_mut().for_each(|hosted| hosted.on(now, Input::of(&news)));
+                ToCore::Update(update) => {
+                    self.engines.iter_mut().for_each(|hosted| hosted.on(now, Input::of(&update)));
                 }
                 ToCore::Across { engine, frame } => {
                     self.common.across[self.thread].release(frame.len());
-                    self.pass_across(now, engine, frame);
+                    self.send_to_engine(now, engine, frame);
                 }
                 ToCore::Report { engine, json } => {
                     self.hosted(engine).on(now, Input::Report { json: &json });
@@ -287,7 +287,7 @@ impl Worker {
 
     fn tick(&mut self, now: Time) -> Result<(), Broken> {
         for hosted in &mut self.engines {
-            hosted.tell_calendar(now);
+            hosted.feed_wall_clock(now);
             hosted.engine.set_clients_full(self.net.is_nearly_full());
             if self.net.is_full() {
                 hosted.engine.on_clients_exhausted();
@@ -295,7 +295,7 @@ impl Worker {
             if hosted.engine.wake_at() <= now {
                 hosted.on(now, Input::Tick);
             }
-            hosted.open_later(now).map_err(|fatal| (hosted.index, fatal))?;
+            hosted.retry_opens(now).map_err(|fatal| (hosted.index, fatal))?;
         }
         Ok(())
     }
@@ -308,9 +308,9 @@ impl Worker {
         let engines = self.engines.iter().map(Hosted::wake_at);
         let others = [self.net.wake_at(), self.links.wake_at(), self.stop_by.unwrap_or(Time::MAX)];
         let wake_at = engines.chain(others).min().unwrap_or(Time::MAX);
-        let untold = self.untold.iter().any(Option::is_some);
-        let waits = self.control.is_waiting() || self.halted || untold;
-        let most = if waits { KEPT_RETRY } else { SLEEP_MAX };
+        let unsent_members = self.unsent_members.iter().any(Option::is_some);
+        let waits = self.control.is_waiting() || self.halted || unsent_members;
+        let most = if waits { BACKLOG_RETRY } else { SLEEP_MAX };
         wake_at.since(now).min(most)
     }
 
@@ -348,10 +348,10 @@ impl Worker {
     /// The index of an engine among this thread's engines.
     fn local_index(&self, engine: u32) -> usize {
         let at = self.engines.iter().position(|hosted| hosted.index == engine);
-        at.expect("whoever names an engine found the thread that serves it")
+        at.expect("the engine is on this thread")
     }
 
-    /// The ring is broken: no engine of this thread can go on.
+    /// The fatal error for a failed ring, which stops all engines of this thread.
     fn ring_failed(&self, error: io::Error) -> Broken {
         (self.engines[0].index, Fatal::Ring(error.to_string()))
     }
@@ -359,7 +359,7 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // The engines' and connections' memory goes next: nothing may still refer to it.
+        // The buffers of the engines and connections are freed next, so no operation may still refer to them.
         self.ring.cancel_all(STOP_MAX);
     }
 }

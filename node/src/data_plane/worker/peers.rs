@@ -5,7 +5,7 @@ use crate::data_plane::common::thread_of;
 use crate::mailbox::{ToControl, ToCore};
 use crate::net::Role;
 use crate::net::links::{Gone, Identity, Link, Verdict};
-use engine::effects::News;
+use engine::effects::EngineUpdate;
 use engine::engine::Input;
 use engine::ids::NodeId;
 use engine::limits::PEER_OUTBOX_BYTES_MAX;
@@ -21,7 +21,7 @@ use wire::peer::{PeerHello, RollCall};
 const RESIZED: &str = "the peer has changed its number of engines";
 
 impl Worker {
-    /// Begins the connections that are due.
+    /// Dials the links whose next attempt is due.
     pub(super) fn dial(&mut self, now: Time) -> io::Result<()> {
         if let Some(linked) = self.links.take_linked() {
             self.control.send(ToControl::Linked(linked));
@@ -59,63 +59,66 @@ impl Worker {
         Ok(Some(index))
     }
 
-    /// An attempt to connect ended.
+    /// Handles the completion of a connect.
     pub(super) fn on_connect(&mut self, now: Time, result: i32, index: u32) -> io::Result<()> {
         self.net.on_connect(index);
         self.net.release_if_done(index);
         let Role::Dialing { link } = self.net.role(index) else { return Ok(()) };
         if result < 0 {
-            return self.lose(now, index);
+            return self.close_now(now, index);
         }
         self.net.set_role(now, index, Role::Dialed { link });
         self.secure_dialed(index, link);
         let Link { engine, peer_engine, pairing, .. } = *self.links.get(link);
-        let to = (peer_engine, pairing.peer_engines());
-        self.say(now, index, |identity, out| identity.write_hello_to(engine, to, out));
+        let peer_engines = pairing.peer_engines();
+        self.queue_handshake(now, index, |identity, out| {
+            identity.write_hello_to(engine, peer_engine, peer_engines, out)
+        });
         Ok(())
     }
 
-    /// The peer was not met where it was looked for.
-    pub(super) fn miss(&self, link: usize) {
+    /// Marks the address that a link tried last as stale.
+    pub(super) fn mark_address_stale(&self, link: usize) {
         if let Some((peer, tried)) = self.links.tried(link) {
             self.common.addresses.mark_stale(peer, tried);
         }
     }
 
-    /// Another node said who it is.
+    /// Handles a peer's hello.
     pub(super) fn on_hello(
         &mut self,
         now: Time,
         index: u32,
-        (header, hello): (&Header, &PeerHello),
+        header: &Header,
+        hello: &PeerHello,
         used: usize,
     ) -> io::Result<()> {
         let dialed = match self.net.role(index) {
             Role::Dialed { link } => Some(link),
             _ => None,
         };
-        // Any link to it remembers what was told.
+        // Any link to that peer will do: it only records which refusal was logged last.
         let link = dialed.or_else(|| self.links.find(self.engines[0].index, NodeId(hello.node)));
-        match (self.identity.judge(hello), dialed) {
-            (Verdict::Welcome(_), Some(link)) => self.on_answer(now, (index, link), hello, used),
-            (Verdict::Welcome(_), None) => self.on_call(now, index, (header, hello), used),
-            (Verdict::Unborn(node), _) => {
-                if link.is_none_or(|link| self.links.is_news(link, "unborn")) {
+        match (self.identity.check_hello(hello), dialed) {
+            (Verdict::Welcome(_), Some(link)) => self.on_answer(now, index, link, hello, used),
+            (Verdict::Welcome(_), None) => self.on_call(now, index, header, hello, used),
+            (Verdict::Uninformed(node), _) => {
+                if link.is_none_or(|link| self.links.is_new_refusal(link, "unborn")) {
                     tracing::info!(%node, "telling a bootstrapping node that it is a member of this cluster");
                 }
                 if dialed.is_none() {
-                    self.say(now, index, |identity, out| identity.write_hello(0, out));
+                    self.queue_handshake(now, index, |identity, out| identity.write_hello(0, out));
                 }
-                self.say(now, index, |identity, out| identity.write_birth(out));
-                self.leave(now, index);
-                self.net.part(now, index);
+                self.queue_handshake(now, index, |identity, out| identity.write_announcement(out));
+                self.notify_closed(now, index);
+                self.net.close_gracefully(now, index);
                 Ok(())
             }
             (Verdict::Refused(code, text), _) => {
                 if let Some(link) = link {
                     self.note_refusal(link, &text);
                 }
-                self.leave(now, index);
+                self.notify_closed(now, index);
                 self.net.refuse(now, index, code, &text);
                 Ok(())
             }
@@ -126,7 +129,8 @@ impl Worker {
     fn on_answer(
         &mut self,
         now: Time,
-        (index, link): (u32, usize),
+        index: u32,
+        link: usize,
         hello: &PeerHello,
         used: usize,
     ) -> io::Result<()> {
@@ -137,7 +141,7 @@ impl Worker {
         }
         if (peer.0, peer_engine) != (hello.node, hello.engine) {
             self.note_refusal(link, "a different node or engine answered at the peer's address");
-            return self.lose(now, index);
+            return self.close_now(now, index);
         }
         self.link_up(now, index, link)?;
         self.resume(now, index, used)
@@ -148,38 +152,39 @@ impl Worker {
         &mut self,
         now: Time,
         index: u32,
-        (header, hello): (&Header, &PeerHello),
+        header: &Header,
+        hello: &PeerHello,
         used: usize,
     ) -> io::Result<()> {
         let Some(engine) = self.identity.dialled_engine(header, hello) else {
             // The answer has this node's engine count, with which the peer dials again.
-            self.say(now, index, |identity, out| identity.write_hello(0, out));
-            self.net.part(now, index);
+            self.queue_handshake(now, index, |identity, out| identity.write_hello(0, out));
+            self.net.close_gracefully(now, index);
             return Ok(());
         };
         let (thread, peer) = (thread_of(engine, self.common.plan.threads), NodeId(hello.node));
         if thread != self.thread {
-            self.give_away(now, index, thread);
+            self.move_to_thread(now, index, thread);
             return Ok(());
         }
         let any = self.links.find(engine, peer).expect("every engine has links to every member");
         let gone = self.links.resize(any, hello.engines);
         self.close_links(now, gone, RESIZED)?;
         let link = self.links.find_to(engine, peer, hello.engine).expect("linking is symmetric");
-        self.say(now, index, |identity, out| identity.write_hello(engine, out));
+        self.queue_handshake(now, index, |identity, out| identity.write_hello(engine, out));
         self.link_up(now, index, link)?;
         self.resume(now, index, used)
     }
 
     /// Hands a roll call to the control plane. If too many wait there, the caller calls again.
     pub(super) fn on_roll_call(&mut self, now: Time, index: u32, call: RollCall) -> io::Result<()> {
-        let Some(turn) = self.control.reach_turn() else { return self.lose(now, index) };
+        let Some(permit) = self.control.probe_permit() else { return self.close_now(now, index) };
         let (caller, _) = self.net.detach(now, index);
-        self.control.send(ToControl::RollCall { caller, call, turn });
+        self.control.send(ToControl::RollCall { caller, call, permit });
         Ok(())
     }
 
-    /// A connection becomes the link, in place of an older one.
+    /// Makes a connection the link's current one, and closes its predecessor.
     fn link_up(&mut self, now: Time, index: u32, link: usize) -> io::Result<()> {
         let Link { local, peer, engine, .. } = *self.links.get(link);
         if self.links.are_all_up(link) {
@@ -199,17 +204,17 @@ impl Worker {
         Ok(())
     }
 
-    /// Who the cluster's nodes are, as the engine at a local index of this thread (`from`) or an engine of another thread
-    /// knows it. If that is news, everybody here acts on it.
-    pub(super) fn learn(
+    /// Applies a member list to this thread's engines and links, if it is newer. `from` is the local index of the
+    /// engine that reported it, or `None` if it came from another thread.
+    pub(super) fn on_members(
         &mut self,
         now: Time,
         from: Option<usize>,
         nodes: &Arc<[u8]>,
     ) -> io::Result<()> {
         let Ok(newer) = Meta::restore(nodes) else { return Ok(()) };
-        let belonged = self.identity.belongs();
-        if !self.identity.follow(newer) {
+        let belonged = self.identity.is_member();
+        if !self.identity.update_members(newer) {
             return Ok(());
         }
         for (at, hosted) in self.engines.iter_mut().enumerate() {
@@ -220,12 +225,12 @@ impl Worker {
         self.again = true;
         if from.is_some() {
             self.control.send(ToControl::Nodes { nodes: Arc::clone(nodes) });
-            let others = self.untold.iter_mut().enumerate();
-            for (_, untold) in others.filter(|(thread, _)| *thread != self.thread) {
-                *untold = Some(Arc::clone(nodes));
+            let others = self.unsent_members.iter_mut().enumerate();
+            for (_, unsent_members) in others.filter(|(thread, _)| *thread != self.thread) {
+                *unsent_members = Some(Arc::clone(nodes));
             }
         }
-        if belonged && !self.identity.belongs() && self.thread == 0 {
+        if belonged && !self.identity.is_member() && self.thread == 0 {
             tracing::warn!(
                 "this node is no longer a member of the cluster: it was removed, or replaced by a node with another data directory. Stop this node"
             );
@@ -245,37 +250,42 @@ impl Worker {
             if !self.net.is(gone.conn) {
                 continue;
             }
-            // What was queued, the news among it, still goes out.
+            // Queued output is still sent. It may include the member list that tells the peer of its removal.
             match self.net.role(gone.conn.index) {
                 Role::Dialing { .. } => self.net.close(now, &mut self.ring, gone.conn.index)?,
-                _ => self.net.part(now, gone.conn.index),
+                _ => self.net.close_gracefully(now, gone.conn.index),
             }
         }
         Ok(())
     }
 
-    /// Tells the other threads who the nodes are. Unlike a hint this is never lost: a mailbox that is full is
-    /// tried again.
-    pub(super) fn tell_nodes(&mut self) {
-        for (post, untold) in self.common.posts.iter().zip(&mut self.untold) {
-            if let Some(nodes) = untold.take()
-                && let Err(ToCore::News(News::Nodes(nodes))) =
-                    post.send(ToCore::News(News::Nodes(nodes)))
+    /// Sends a new member list to the other threads. Unlike a leader hint it is never dropped: a full mailbox is
+    /// retried.
+    pub(super) fn broadcast_members(&mut self) {
+        for (post, unsent_members) in self.common.posts.iter().zip(&mut self.unsent_members) {
+            if let Some(nodes) = unsent_members.take()
+                && let Err(ToCore::Update(EngineUpdate::Nodes(nodes))) =
+                    post.send(ToCore::Update(EngineUpdate::Nodes(nodes)))
             {
-                *untold = Some(nodes);
+                *unsent_members = Some(nodes);
             }
         }
     }
 
     pub(super) fn note_refusal(&mut self, link: usize, text: &str) {
-        if self.links.is_news(link, text) {
+        if self.links.is_new_refusal(link, text) {
             let peer = self.links.get(link).peer;
             tracing::warn!(%peer, "no link: {text}");
         }
     }
 
-    /// Queues what `write` writes.
-    fn say(&mut self, now: Time, index: u32, write: impl FnOnce(&Identity, &mut Vec<u8>)) {
+    /// Queues the handshake frames that `write` produces.
+    fn queue_handshake(
+        &mut self,
+        now: Time,
+        index: u32,
+        write: impl FnOnce(&Identity, &mut Vec<u8>),
+    ) {
         let mut frames = Vec::new();
         write(&self.identity, &mut frames);
         let queued = self.net.queue(now, index, &mut frames, PEER_OUTBOX_BYTES_MAX);

@@ -7,7 +7,7 @@ use crate::data_plane::counters::family;
 use crate::io::ring::Completion;
 use crate::mailbox::{Question, ToControl, ToCore};
 use crate::net::gate::{self, Cause, Refusal};
-use crate::net::splitter::Whole;
+use crate::net::splitter::CompleteFrame;
 use crate::net::{self, Group, Overdue, Received, Role, Socket};
 use engine::engine::Input;
 use engine::ids::{ClusterId, ConnId, SessionId};
@@ -27,32 +27,32 @@ use wire::{Code, Header, WireError};
 const TAKEN_IN_MAX: usize = 32;
 /// The most accepted sockets that wait for a later iteration.
 const ACCEPTED_MAX: usize = 4096;
-/// A want that was not felt for so long is over: the next one is logged again.
-const WANT_OVER_AFTER: Duration = Duration::from_secs(60);
-/// Why a client is refused that has no seat.
+/// A shortage that has not recurred for this long is over, and the next one is logged again.
+const SHORTAGE_OVER_AFTER: Duration = Duration::from_secs(60);
+/// The error text for a client that is refused at the connection limit.
 const FULL: &str =
     "this node has reached its limit of client connections. Try another node, or retry in 1 s";
-/// What the log says of that.
-const SEATS_TAKEN: &str = "the client connection limit is reached. New clients are refused with `busy`, and peers can still connect. The limit is logged at startup";
-/// Why a client is disconnected that does not finish a frame.
+/// The log message when the connection limit is reached.
+const CLIENT_LIMIT_REACHED: &str = "the client connection limit is reached. New clients are refused with `busy`, and peers can still connect. The limit is logged at startup";
+/// The error text for a client that does not complete a frame in time.
 const UNFINISHED: &str =
     "the frame was not complete within 20 s of its first byte; the request was not executed";
-/// Why a client is disconnected whose unfinished frame takes too much.
+/// The error text for a client that is disconnected because incomplete frames use too much memory.
 const CROWDING: &str =
     "incomplete frames from this node's clients use too much memory; the request was not executed";
 /// The message for a client that is disconnected after a reload of the security files.
 const TRUST_WITHDRAWN: &str = "the node no longer trusts this connection's initial admin token, JWT key or client CA. Get a new credential";
 
-/// A want of something, which is logged once however long it lasts.
+/// A shortage of a resource, which is logged once however long it lasts.
 #[derive(Default)]
-pub(super) struct Want {
-    felt_at: Option<Time>,
+pub(super) struct Shortage {
+    last_seen_at: Option<Time>,
 }
 
-impl Want {
-    /// It is felt now. Says whether it begins with that.
+impl Shortage {
+    /// Records an occurrence. Returns true if it starts a new shortage.
     fn begins(&mut self, now: Time) -> bool {
-        self.felt_at.replace(now).is_none_or(|at| now.since(at) > WANT_OVER_AFTER)
+        self.last_seen_at.replace(now).is_none_or(|at| now.since(at) > SHORTAGE_OVER_AFTER)
     }
 }
 
@@ -71,7 +71,7 @@ pub(super) struct ClientHello {
     pub session: SessionId,
 }
 
-/// What a connection's first frame says.
+/// The classification of a connection's first frame.
 enum Greeting {
     Client(ClientHello),
     /// A client of an engine on this other thread.
@@ -79,10 +79,10 @@ enum Greeting {
     /// A hello whose [`Reach`] has not arrived yet.
     Incomplete,
     Peer(Header, PeerHello),
-    /// Somebody asks whom this node meets at an address.
+    /// A request to find out which node listens at an address.
     Reach(Question),
     RollCall(RollCall),
-    /// The peer that we connected to does not want us.
+    /// The peer that this node dialled has refused it.
     Unwanted(String),
     Refused(Code, String),
     /// Refused by the rules of security.
@@ -93,7 +93,7 @@ impl Worker {
     pub(super) fn on_accept(&mut self, now: Time, completion: &Completion) -> io::Result<()> {
         let Some(fd) = self.net.on_accept(now, &mut self.ring, completion)? else {
             self.counters.accepts_failed.add(1);
-            if self.want_of_descriptors.begins(now) {
+            if self.descriptor_shortage.begins(now) {
                 let error = io::Error::from_raw_os_error(-completion.result);
                 tracing::warn!(%error, "connections are not accepted and wait in the listen backlog. Raise the open-file limit with ulimit -n, or LimitNOFILE= in a systemd unit");
             }
@@ -111,18 +111,18 @@ impl Worker {
         let excess = self.accepted.len().saturating_sub(ACCEPTED_MAX);
         for _ in 0..TAKEN_IN_MAX.max(excess) {
             let Some(fd) = self.accepted.pop_front() else { return Ok(()) };
-            self.take_in(now, fd)?;
+            self.add_newcomer(now, fd)?;
         }
         self.again = true;
         Ok(())
     }
 
-    /// A socket that was handed over, and what was read from it.
+    /// Adopts a socket from another thread, with the bytes already read from it.
     pub(super) fn on_socket(&mut self, now: Time, socket: Socket, read: &[u8]) -> io::Result<()> {
         if self.stop_by.is_some() {
             return Ok(());
         }
-        let index = self.take_in(now, socket.fd)?;
+        let index = self.add_newcomer(now, socket.fd)?;
         if let Some(session) = socket.tls {
             self.net.secure(index, *session);
         }
@@ -130,11 +130,11 @@ impl Worker {
         self.on_greeting(now, index)
     }
 
-    /// Gives a newcomer a seat: another one's, when they are all taken.
-    fn take_in(&mut self, now: Time, fd: OwnedFd) -> io::Result<u32> {
-        while let Some(oldest) = self.net.displaced() {
+    /// Registers a new connection. At the limit on newcomers, the oldest one is closed first.
+    fn add_newcomer(&mut self, now: Time, fd: OwnedFd) -> io::Result<u32> {
+        while let Some(oldest) = self.net.newcomer_to_evict() {
             self.counters.connections_refused.add(1);
-            self.lose(now, oldest)?;
+            self.close_now(now, oldest)?;
         }
         self.counters.connections_opened.add(1);
         Ok(self.net.insert(now, fd, Role::Greeting))
@@ -151,12 +151,13 @@ impl Worker {
         let conn = self.net.id(index);
         let mut frames = 0;
         let mut pulsed = false;
-        let (engines, counters, deaf) = (&mut self.engines, &self.counters, self.stop_by.is_some());
+        let (engines, counters, is_stopping) =
+            (&mut self.engines, &self.counters, self.stop_by.is_some());
         let received = self.net.on_receive(now, completion, index, group, |frame| {
             frames += 1;
             pulsed |= frame.header.kind == Pulse::KIND;
             counters.frames_in[family(frame.header.kind)].add(1);
-            if !(deaf && matches!(role, Role::Client { .. })) {
+            if !(is_stopping && matches!(role, Role::Client { .. })) {
                 feed(engines, now, role, conn, frame);
             }
         });
@@ -168,11 +169,16 @@ impl Worker {
             self.counters.bytes_in.add(u64::from(completion.result.unsigned_abs()));
         }
         self.net.release_if_done(index);
-        self.after(now, index, received)
+        self.on_io_outcome(now, index, received)
     }
 
-    /// Deals with what a receive or a send brought besides frames.
-    pub(super) fn after(&mut self, now: Time, index: u32, received: Received) -> io::Result<()> {
+    /// Handles the outcome of a receive or a send. Its frames have been delivered already.
+    pub(super) fn on_io_outcome(
+        &mut self,
+        now: Time,
+        index: u32,
+        received: Received,
+    ) -> io::Result<()> {
         match received {
             Received::Bytes | Received::Nothing => Ok(()),
             Received::Exhausted => {
@@ -180,9 +186,9 @@ impl Worker {
                 Ok(())
             }
             Received::Greeting => self.on_greeting(now, index),
-            Received::Gone => self.lose(now, index),
+            Received::Gone => self.close_now(now, index),
             Received::Bad(error) => {
-                self.on_bad(now, index, error);
+                self.on_invalid_frame(now, index, error);
                 Ok(())
             }
             Received::TlsFailed => self.on_tls_failed(now, index),
@@ -193,11 +199,11 @@ impl Worker {
         }
     }
 
-    /// Bytes that are no frame: an error frame, and the end of that connection alone.
-    fn on_bad(&mut self, now: Time, index: u32, error: WireError) {
+    /// Ends a connection that sent an invalid frame, with an error reply.
+    fn on_invalid_frame(&mut self, now: Time, index: u32, error: WireError) {
         self.counters.connections_bad.add(1);
         tracing::info!(%error, "closing a connection that sent an invalid frame");
-        self.leave(now, index);
+        self.notify_closed(now, index);
         self.net.refuse(now, index, net::code_of(error), &error.to_string());
     }
 
@@ -212,20 +218,20 @@ impl Worker {
                 (self.read_greeting(index, &frame).unwrap_or_else(Greeting::Denied), frame.used)
             }
             Err(error) => {
-                self.on_bad(now, index, error);
+                self.on_invalid_frame(now, index, error);
                 return Ok(());
             }
         };
         match greeting {
             Greeting::Client(hello) => {
-                if !self.find_seat(now, index, hello.name.is_none()) {
+                if !self.admit_client(now, index, hello.name.is_none()) {
                     return Ok(());
                 }
                 self.open_client(now, index, &hello);
                 self.resume(now, index, used)
             }
             Greeting::Elsewhere(thread) => {
-                self.give_away(now, index, thread);
+                self.move_to_thread(now, index, thread);
                 Ok(())
             }
             Greeting::Incomplete => Ok(()),
@@ -233,13 +239,13 @@ impl Worker {
                 self.deny(now, index, Cause::Identity, &refusal);
                 Ok(())
             }
-            Greeting::Peer(header, hello) => self.on_hello(now, index, (&header, &hello), used),
+            Greeting::Peer(header, hello) => self.on_hello(now, index, &header, &hello, used),
             Greeting::Reach(question) => {
-                match self.control.reach_turn() {
+                match self.control.probe_permit() {
                     None => self.net.refuse(now, index, Code::Busy, Code::Busy.advice()),
-                    Some(turn) => {
+                    Some(permit) => {
                         let (asker, _) = self.net.detach(now, index);
-                        self.control.send(ToControl::Reach { asker, question, turn });
+                        self.control.send(ToControl::Reach { asker, question, permit });
                     }
                 }
                 Ok(())
@@ -249,7 +255,7 @@ impl Worker {
                 if let Role::Dialed { link } = self.net.role(index) {
                     self.note_refusal(link, &text);
                 }
-                self.lose(now, index)
+                self.close_now(now, index)
             }
             Greeting::Refused(code, text) => {
                 self.counters.connections_bad.add(1);
@@ -259,7 +265,7 @@ impl Worker {
                         "the process at the peer's address is not a Tercet node",
                     );
                 }
-                self.leave(now, index);
+                self.notify_closed(now, index);
                 self.net.refuse(now, index, code, &text);
                 Ok(())
             }
@@ -267,13 +273,13 @@ impl Worker {
     }
 
     /// Returns whether the thread has room for one more client, and refuses the client if not.
-    fn find_seat(&mut self, now: Time, index: u32, is_operator: bool) -> bool {
+    fn admit_client(&mut self, now: Time, index: u32, is_operator: bool) -> bool {
         if !self.net.is_full() || (is_operator && !self.net.is_full_for_operators()) {
             return true;
         }
         self.counters.connections_refused.add(1);
-        if self.want_of_seats.begins(now) {
-            tracing::warn!(thread = self.thread, "{SEATS_TAKEN}");
+        if self.slot_shortage.begins(now) {
+            tracing::warn!(thread = self.thread, "{CLIENT_LIMIT_REACHED}");
         }
         self.net.refuse(now, index, Code::Busy, FULL);
         false
@@ -291,7 +297,7 @@ impl Worker {
                         other => other.map(|_| Greeting::Incomplete),
                     }
                 }
-                Ok(hello) => Ok(self.vet(index, &hello, frame.header.request)?),
+                Ok(hello) => Ok(self.validate_hello(index, &hello, frame.header.request)?),
                 Err(error) => Err(error),
             },
             PeerHello::KIND => {
@@ -337,7 +343,12 @@ impl Worker {
     }
 
     /// Checks a client's hello. Its credential is checked once, on the thread of its engine.
-    fn vet(&self, index: u32, hello: &Hello<'_>, request: u64) -> Result<Greeting, Refusal> {
+    fn validate_hello(
+        &self,
+        index: u32,
+        hello: &Hello<'_>,
+        request: u64,
+    ) -> Result<Greeting, Refusal> {
         let version = hello.version_max.min(PROTOCOL_MAX);
         if version < hello.version_min.max(VERSION) {
             let text = format!(
@@ -375,7 +386,7 @@ impl Worker {
     }
 
     /// Hands a socket over to the thread that serves the engine it wants.
-    pub(super) fn give_away(&mut self, now: Time, index: u32, thread: usize) {
+    pub(super) fn move_to_thread(&mut self, now: Time, index: u32, thread: usize) {
         let (socket, read) = self.net.detach(now, index);
         if self.common.posts[thread].send(ToCore::Socket { socket, read }).is_err() {
             // The mailbox is full: the socket is closed, and the client tries again.
@@ -383,30 +394,30 @@ impl Worker {
         }
     }
 
-    /// Goes on with what came behind a greeting.
+    /// Processes the bytes that followed a hello of `used` bytes.
     pub(super) fn resume(&mut self, now: Time, index: u32, used: usize) -> io::Result<()> {
         let role = self.net.role(index);
         let conn = self.net.id(index);
         let engines = &mut self.engines;
-        let each = |frame: Whole<'_>| feed(engines, now, role, conn, frame);
+        let each = |frame: CompleteFrame<'_>| feed(engines, now, role, conn, frame);
         let received = self.net.resume(now, index, used, each);
-        self.after(now, index, received)
+        self.on_io_outcome(now, index, received)
     }
 
-    /// Closes a connection at once, and tells whoever cares.
-    pub(super) fn lose(&mut self, now: Time, index: u32) -> io::Result<()> {
-        self.leave(now, index);
+    /// Closes a connection at once, and notifies its engine or link.
+    pub(super) fn close_now(&mut self, now: Time, index: u32) -> io::Result<()> {
+        self.notify_closed(now, index);
         self.net.close(now, &mut self.ring, index)
     }
 
-    /// Tells whoever cares that a connection is as good as gone.
-    pub(super) fn leave(&mut self, now: Time, index: u32) {
+    /// Notifies a connection's engine or link that the connection is ending.
+    pub(super) fn notify_closed(&mut self, now: Time, index: u32) {
         let conn = self.net.id(index);
         match self.net.role(index) {
             Role::Client { local } => self.engines[local].on(now, Input::Closed { conn }),
             Role::Dialing { link } | Role::Dialed { link } => {
-                // However an attempt ends without a link: the next goes to the peer's next address.
-                self.miss(link);
+                // After any failed attempt, the next one uses the peer's next address.
+                self.mark_address_stale(link);
                 self.links.on_down(now, link, conn);
             }
             Role::Peer { link, local, peer } => {
@@ -415,7 +426,7 @@ impl Worker {
                     self.engines[local].on(now, Input::PeerDown { peer });
                 }
             }
-            Role::Free | Role::Greeting | Role::Parting | Role::Closing => {}
+            Role::Free | Role::Greeting | Role::Lingering | Role::Closing => {}
         }
     }
 
@@ -425,7 +436,7 @@ impl Worker {
         self.net.sweep(now, &mut overdue);
         for (conn, why) in overdue.drain(..) {
             if self.net.is(conn) {
-                let ended = self.give_up(now, conn.index, why);
+                let ended = self.close_overdue(now, conn.index, why);
                 ended.map_err(|error| self.ring_failed(error))?;
             }
         }
@@ -433,7 +444,7 @@ impl Worker {
         Ok(())
     }
 
-    fn give_up(&mut self, now: Time, index: u32, why: Overdue) -> io::Result<()> {
+    fn close_overdue(&mut self, now: Time, index: u32, why: Overdue) -> io::Result<()> {
         match (why, self.net.role(index)) {
             (Overdue::Silent, Role::Peer { peer, .. }) => {
                 self.counters.links_silent.add(1);
@@ -441,13 +452,13 @@ impl Worker {
             }
             (Overdue::Idle, _) => {
                 self.counters.connections_idle.add(1);
-                self.leave(now, index);
-                self.net.part(now, index);
+                self.notify_closed(now, index);
+                self.net.close_gracefully(now, index);
                 return Ok(());
             }
-            (Overdue::Unfinished | Overdue::Crowding, _) => {
+            (Overdue::Unfinished | Overdue::FrameMemory, _) => {
                 self.counters.connections_bad.add(1);
-                self.leave(now, index);
+                self.notify_closed(now, index);
                 let (code, text) = match why {
                     Overdue::Unfinished => (Code::DeadlineExceeded, UNFINISHED),
                     _ => (Code::Busy, CROWDING),
@@ -456,22 +467,22 @@ impl Worker {
                 return Ok(());
             }
             (Overdue::TrustWithdrawn, _) => {
-                self.leave(now, index);
+                self.notify_closed(now, index);
                 self.net.refuse(now, index, Code::CredentialRevoked, TRUST_WITHDRAWN);
                 return Ok(());
             }
             (Overdue::CaRetired, Role::Peer { peer, .. }) => {
                 tracing::info!(node = %peer, "the peer link was authenticated by a retired CA; reconnecting");
             }
-            (Overdue::Passing, _) => self.note_slow_handshake(index),
+            (Overdue::Deadline, _) => self.note_slow_handshake(index),
             (Overdue::Stuck, _) => self.counters.connections_slow.add(1),
             _ => {}
         }
-        self.lose(now, index)
+        self.close_now(now, index)
     }
 
-    /// What was sent to a client may have made room for more.
-    pub(super) fn on_room(&mut self, now: Time, index: u32) {
+    /// Tells the engine if a send has drained a client's full output buffer.
+    pub(super) fn report_drained(&mut self, now: Time, index: u32) {
         if let Role::Client { local } = self.net.role(index)
             && self.net.has_room(index)
         {
@@ -482,8 +493,8 @@ impl Worker {
 }
 
 /// Gives a frame to the engine of its connection.
-fn feed(engines: &mut [Hosted], now: Time, role: Role, conn: ConnId, frame: Whole<'_>) {
-    let Whole { since, header, body } = frame;
+fn feed(engines: &mut [Hosted], now: Time, role: Role, conn: ConnId, frame: CompleteFrame<'_>) {
+    let CompleteFrame { since, header, body } = frame;
     match role {
         Role::Client { local } if since == now => {
             engines[local].on(now, Input::Frame { conn, header, body });
@@ -494,7 +505,7 @@ fn feed(engines: &mut [Hosted], now: Time, role: Role, conn: ConnId, frame: Whol
         Role::Peer { local, peer, .. } => {
             engines[local].on(now, Input::Peer { peer, header, body });
         }
-        // It is on its way out: nobody hears it.
+        // The connection is closing, so the frame is dropped.
         _ => {}
     }
 }
@@ -504,9 +515,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_want_is_logged_once_however_long_it_lasts_and_again_when_it_comes_back() {
-        let (mut want, at) = (Want::default(), |s| Time::ZERO + Duration::from_secs(s));
-        assert_eq!((0..600).filter(|second| want.begins(at(*second))).count(), 1);
-        assert!(want.begins(at(700)));
+    fn a_shortage_is_logged_once_however_long_it_lasts_and_again_when_it_returns() {
+        let (mut shortage, at) = (Shortage::default(), |s| Time::ZERO + Duration::from_secs(s));
+        assert_eq!((0..600).filter(|second| shortage.begins(at(*second))).count(), 1);
+        assert!(shortage.begins(at(700)));
     }
 }

@@ -42,7 +42,7 @@ use std::os::fd::RawFd;
 use std::time::Duration;
 use uring::Uring;
 
-/// How long a busy thread watches for work before it blocks.
+/// The time that a busy thread polls for work before it blocks.
 pub const WATCH_MAX: Duration = Duration::from_micros(30);
 /// How long to wait for the completions of sends that did not complete inline after all.
 const INLINE_MAX: Duration = Duration::from_micros(500);
@@ -55,21 +55,21 @@ const BUFFER_SHIFT: u32 = 16;
 /// Sizes of a ring, in entries.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// Submissions that fit before they have to leave.
+    /// The capacity of the submission queue.
     pub submissions: u32,
-    /// Completions that fit before the kernel keeps them itself.
+    /// The capacity of the completion queue. The kernel buffers any overflow.
     pub completions: u32,
 }
 
-/// What a data thread uses.
+/// The sizes for a data thread.
 pub const CORE_SIZES: Sizes = Sizes { submissions: 2048, completions: 16_384 };
-/// A small ring, for a trial or a floor.
+/// The sizes for probes and benchmarks.
 pub const SMALL_SIZES: Sizes = Sizes { submissions: 64, completions: 256 };
 
-/// A completion.
+/// The result of a submitted operation.
 #[derive(Clone, Copy, Debug)]
 pub struct Completion {
-    /// What the submission carried.
+    /// The token of the submission.
     pub token: u64,
     /// Its result: at least zero, or a negated errno.
     pub result: i32,
@@ -102,18 +102,18 @@ impl Completion {
 /// How to wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Park {
-    /// Block at once: the turn brought nothing, or only the disk is awaited.
+    /// Block at once: the iteration had no work, or only the disk is awaited.
     Block,
-    /// Watch the ring for at most [`WATCH_MAX`], then block.
+    /// Poll the ring for at most [`WATCH_MAX`], then block.
     Watch,
 }
 
-/// What a ring did, for people.
+/// The counters of a ring.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct RingStats {
     /// System calls.
     pub enters: u64,
-    /// Of them, those that were ready to block.
+    /// System calls that were allowed to block.
     pub sleeps: u64,
 }
 
@@ -232,9 +232,9 @@ impl Ring {
     }
 
     /// Keeps the threads that run blocking operations, such as a sync, on `cpu`, to which this thread is pinned.
-    pub fn keep_workers_on(&self, cpu: usize) -> io::Result<()> {
+    pub fn pin_workers_to(&self, cpu: usize) -> io::Result<()> {
         match &self.0 {
-            Driver::Uring(it) => it.keep_workers_on(cpu),
+            Driver::Uring(it) => it.pin_workers_to(cpu),
             // Its workers inherit this thread's affinity.
             Driver::Epoll(_) => Ok(()),
         }

@@ -7,7 +7,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A ring of each backend that this host allows.
 fn rings() -> impl Iterator<Item = Ring> {
@@ -16,7 +16,7 @@ fn rings() -> impl Iterator<Item = Ring> {
 }
 
 fn one(ring: &mut Ring, completions: &mut Vec<Completion>) -> Completion {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while completions.is_empty() {
         assert!(Instant::now() < until, "nothing completed");
         ring.wait(Park::Watch, 0, Duration::from_millis(100)).unwrap();
@@ -83,7 +83,7 @@ fn a_wait_ends_with_its_timeout() {
         ring.wait(Park::Block, 0, Duration::from_millis(20)).unwrap();
         ring.wait(Park::Watch, 0, Duration::from_millis(20)).unwrap();
         assert!(since.elapsed() >= Duration::from_millis(40));
-        assert!(since.elapsed() < PATIENCE);
+        assert!(since.elapsed() < TIMEOUT);
     }
 }
 
@@ -126,7 +126,7 @@ fn a_send_larger_than_the_socket_buffer_completes_once_and_arrives_in_order() {
         }
         assert_eq!(sends, [4_000_000]);
         assert!(got == bytes);
-        ring.cancel_all(PATIENCE);
+        ring.cancel_all(TIMEOUT);
     }
 }
 

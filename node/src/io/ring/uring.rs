@@ -56,7 +56,7 @@ impl Uring {
     /// Makes a ring for the calling thread.
     ///
     /// # Errors
-    /// [`RingError`], which says what the machine lacks.
+    /// [`RingError`], which says what the host lacks.
     pub fn new(sizes: Sizes) -> Result<Uring, RingError> {
         let ring = IoUring::builder()
             .setup_single_issuer()
@@ -73,7 +73,7 @@ impl Uring {
             let update: *mut ResourceUpdate = &raw mut update;
             libc::syscall(libc::SYS_io_uring_register, raw, REGISTER_RING_FDS, update, 1u32)
         };
-        // A kernel that refuses costs a few nanoseconds a call and nothing else.
+        // If registration fails, the plain descriptor works too, and is a few nanoseconds slower per call.
         let (enter_fd, mut enter_flags) = if registered == 1 {
             (update.offset.cast_signed(), ENTER_REGISTERED_RING)
         } else {
@@ -85,16 +85,16 @@ impl Uring {
         Ok(Uring { ring, enter_fd, enter_flags, stats: RingStats::default() })
     }
 
-    /// Queues a submission. It leaves with the next [`Uring::wait`].
+    /// Queues a submission for the next [`Uring::wait`].
     ///
     /// # Errors
-    /// When the queue is full and the kernel takes nothing.
+    /// When the queue is full and the kernel accepts nothing.
     ///
     /// # Safety
-    /// All memory and descriptors that `entry` names must stay valid, and what the kernel writes to
-    /// unread, until its last completion was drained.
+    /// Until the last completion of `entry` is drained, its memory and descriptors must stay valid, and memory that the
+    /// kernel writes must not be read.
     unsafe fn push(&mut self, entry: &squeue::Entry) -> io::Result<()> {
-        // SAFETY: the caller vouches for what the entry names.
+        // SAFETY: the caller keeps the entry's memory and descriptors valid.
         if unsafe { self.ring.submission().push(entry) }.is_ok() {
             return Ok(());
         }
@@ -177,14 +177,14 @@ impl Uring {
     }
 
     pub fn cancel_all(&mut self, wait_max: Duration) {
-        // Nothing to cancel, or a disk that is slower than `wait_max`: the caller has no use for either.
+        // Errors are ignored. They mean that there was nothing to cancel, or that the disk took longer than `wait_max`.
         let _ = self.enter(0, None);
         let wait_max = Timespec::from(wait_max);
         let _ = self.ring.submitter().register_sync_cancel(Some(wait_max), CancelBuilder::any());
         let _ = self.enter(0, None);
     }
 
-    pub fn keep_workers_on(&self, cpu: usize) -> io::Result<()> {
+    pub fn pin_workers_to(&self, cpu: usize) -> io::Result<()> {
         // SAFETY: an all-zero cpu_set_t is the empty set; CPU_SET checks nothing, so we do.
         let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
         assert!(cpu < 8 * size_of::<libc::cpu_set_t>(), "CPU numbers are small");
@@ -214,7 +214,7 @@ impl Uring {
                 if watched > WATCH_MAX.min(timeout) {
                     break;
                 }
-                // SAFETY: takes nothing, touches nothing.
+                // SAFETY: the call has no arguments and accesses no memory.
                 unsafe { libc::sched_yield() };
             }
         }
@@ -252,8 +252,8 @@ impl Uring {
             timespec: timespec.as_ref().map_or(0, |t| std::ptr::from_ref(t) as u64),
         };
         self.stats.enters += 1;
-        // SAFETY: `arg` and the timespec that it names live until the call returns; what the pushed
-        // entries name is vouched for by those who pushed them.
+        // SAFETY: `arg` and its timespec live until the call returns. The callers of `push` keep the memory of the
+        // queued entries valid.
         let rc = unsafe {
             libc::syscall(
                 libc::SYS_io_uring_enter,

@@ -13,13 +13,13 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread;
 use std::time::Duration;
 
-/// How often a name that is stale is asked for.
+/// The interval between lookups of a stale name.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// One name of a peer: "host:port".
 struct Name {
     text: String,
-    /// What it meant when that was last known. Locked no longer than it takes to copy.
+    /// The result of the last successful lookup. The lock is held only to copy it.
     addresses: RwLock<Vec<SocketAddr>>,
     stale: AtomicBool,
 }
@@ -35,7 +35,7 @@ impl Name {
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {
-        self.addresses.read().expect("nobody panics while holding it").clone()
+        self.addresses.read().expect("the lock is not poisoned").clone()
     }
 
     fn is_literal(&self) -> bool {
@@ -47,10 +47,10 @@ impl Name {
     }
 
     fn resolve(&self) {
-        // An error means "not known yet": it is asked for again.
+        // After a failed lookup the name stays stale, and is retried.
         let found = Vec::from_iter(self.text.to_socket_addrs().into_iter().flatten());
         if !found.is_empty() {
-            *self.addresses.write().expect("nobody panics while holding it") = found;
+            *self.addresses.write().expect("the lock is not poisoned") = found;
             self.stale.store(false, Ordering::Release);
         }
     }
@@ -59,21 +59,21 @@ impl Name {
 struct Entry {
     node: NodeId,
     names: Vec<Name>,
-    /// The address that is tried, once the first one has failed.
-    turn: AtomicCell<Option<SocketAddr>>,
+    /// The address to try next. `None` until an attempt has failed.
+    current: AtomicCell<Option<SocketAddr>>,
 }
 
 impl Entry {
     fn new(node: NodeId, names: &[&str]) -> Entry {
         let names = names.iter().map(|name| Name::new(name)).collect();
-        Entry { node, names, turn: AtomicCell::new(None) }
+        Entry { node, names, current: AtomicCell::new(None) }
     }
 
     fn is_of(&self, names: &[&str]) -> bool {
         self.names.iter().map(|name| name.text.as_str()).eq(names.iter().copied())
     }
 
-    /// All addresses of all its names, each once, in the order in which to try them from now on.
+    /// The distinct addresses of all the peer's names, starting with the one to try next.
     fn addresses(&self) -> Vec<SocketAddr> {
         let mut all = Vec::new();
         for address in self.names.iter().flat_map(Name::addresses) {
@@ -81,15 +81,15 @@ impl Entry {
                 all.push(address);
             }
         }
-        let turn = self.turn.load();
-        let at = all.iter().position(|address| Some(*address) == turn);
+        let current = self.current.load();
+        let at = all.iter().position(|address| Some(*address) == current);
         all.rotate_left(at.unwrap_or(0));
         all
     }
 }
 
 struct Shared {
-    /// Locked to connect, to resolve and to change, and no longer than it takes to copy.
+    /// One entry per peer. The lock is held only briefly, and never during a lookup.
     entries: RwLock<Vec<Arc<Entry>>>,
     closed: AtomicBool,
 }
@@ -98,13 +98,13 @@ struct Shared {
 pub struct AddressBook {
     shared: Arc<Shared>,
     resolver: thread::Thread,
-    /// What `--peers` says.
+    /// The addresses from `--peers`.
     configured: Vec<(NodeId, String)>,
 }
 
 impl AddressBook {
-    /// The addresses of these peers: as the cluster knows them, and as they are `configured` here, which comes
-    /// first. Every name is resolved once. One that can't be resolved yet is no error.
+    /// Creates the book from the `configured` addresses, which are tried first, and those that the cluster has stored.
+    /// Looks every name up once. A failed lookup is not an error.
     ///
     /// # Errors
     /// When the resolver's thread can't be started.
@@ -126,8 +126,7 @@ impl AddressBook {
         Ok(book)
     }
 
-    /// From now on these are the peers, with the addresses that the cluster knows. Their names are not
-    /// resolved yet.
+    /// Replaces the peers and their stored addresses. New names are resolved in the background.
     pub fn follow<'a>(&self, peers: impl Iterator<Item = (NodeId, &'a str)>) {
         let mut entries = self.shared.write();
         let old = std::mem::take(&mut *entries);
@@ -145,14 +144,13 @@ impl AddressBook {
         self.resolver.unpark();
     }
 
-    /// Where a peer is, as far as is known.
+    /// The address at which to try a peer next, if any is known.
     pub fn get(&self, peer: NodeId) -> Option<SocketAddr> {
         let entries = self.shared.read();
         entries.iter().find(|entry| entry.node == peer)?.addresses().first().copied()
     }
 
-    /// Nobody, or not `peer`, was met at the address `tried`: its name may lead elsewhere by now, or it has
-    /// another.
+    /// Records that `peer` was not found at `tried`. Its name is resolved again, and its next address is tried.
     pub fn mark_stale(&self, peer: NodeId, tried: SocketAddr) {
         let entries = self.shared.read();
         let Some(entry) = entries.iter().find(|entry| entry.node == peer) else { return };
@@ -161,18 +159,18 @@ impl AddressBook {
             name.stale.store(true, Ordering::Release);
             self.resolver.unpark();
         }
-        // Unless another thread, which tried the same, has gone on already.
+        // Advance to the next address, unless another thread has done so after the same failure.
         if let [first, next, ..] = entry.addresses()[..]
             && first == tried
         {
-            entry.turn.store(Some(next));
+            entry.current.store(Some(next));
         }
     }
 }
 
 impl Drop for AddressBook {
     fn drop(&mut self) {
-        // Not joined: a name server may keep the thread for seconds.
+        // The thread is not joined, because a lookup can block for seconds.
         self.shared.closed.store(true, Ordering::Release);
         self.resolver.unpark();
     }
@@ -180,11 +178,11 @@ impl Drop for AddressBook {
 
 impl Shared {
     fn read(&self) -> RwLockReadGuard<'_, Vec<Arc<Entry>>> {
-        self.entries.read().expect("nobody panics while holding it")
+        self.entries.read().expect("the lock is not poisoned")
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Vec<Arc<Entry>>> {
-        self.entries.write().expect("nobody panics while holding it")
+        self.entries.write().expect("the lock is not poisoned")
     }
 
     fn entries(&self) -> Vec<Arc<Entry>> {
@@ -202,7 +200,7 @@ impl Shared {
             }
             if asked {
                 thread::park_timeout(RETRY);
-                // Whoever marked a name meanwhile waits no longer than this.
+                // Limits the rate of lookups when failures keep unparking the thread.
                 thread::sleep(RETRY / 10);
             } else {
                 thread::park();
@@ -259,7 +257,7 @@ mod tests {
         for port in [1, 2, 1] {
             let tried = book.get(NodeId(2)).unwrap();
             assert_eq!(tried.port(), port);
-            // By two threads that tried the same.
+            // Two threads report the same failure.
             book.mark_stale(NodeId(2), tried);
             book.mark_stale(NodeId(2), tried);
         }

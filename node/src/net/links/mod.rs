@@ -47,7 +47,7 @@ pub const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// The longest pause before another attempt to connect.
 pub const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// One link: an engine of this thread, and its twin on a peer.
+/// A link between an engine of this thread and an engine of a peer.
 pub struct Link {
     /// The engine's index among those of its thread.
     pub local: usize,
@@ -61,23 +61,23 @@ pub struct Link {
     pub pairing: Pairing,
     /// The peer's incarnation.
     incarnation: Incarnation,
-    /// Whether there is such a peer. If not, the place waits for another link.
+    /// False once the link is removed. Its slot is then free for another link.
     is_live: bool,
-    /// Whether it is this node that connects.
+    /// True if this node dials, false if the peer does.
     dials: bool,
-    /// The connection, from the attempt to connect on.
+    /// The connection, which may still be connecting.
     conn: Option<ConnId>,
     is_up: bool,
     /// Whether the next attempt goes without TLS, because the peer answered the last handshake in plain text.
     falls_back: bool,
     backoff: Duration,
     retry_at: Time,
-    /// Where the peer was looked for last.
+    /// The address of the last attempt.
     tried: Option<SocketAddr>,
-    /// Where the kernel reads the address from while it connects.
+    /// The socket address, boxed because the kernel reads it during the connect.
     address: Box<Address>,
-    /// What was refused last, so that it is told once.
-    noted: String,
+    /// The last refusal that was logged, to suppress repeats.
+    last_refusal: String,
 }
 
 impl Link {
@@ -86,20 +86,20 @@ impl Link {
         self.conn.filter(|_| self.is_up)
     }
 
-    /// Whether it waits to be connected.
+    /// True if this node has to dial the link, and no attempt is in progress.
     fn is_idle(&self) -> bool {
         self.is_live && self.dials && self.conn.is_none()
     }
 }
 
-/// A connection that is no link any more.
+/// The connection of a link that was removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Gone {
     /// The connection.
     pub conn: ConnId,
     /// The engine's index among those of its thread.
     pub local: usize,
-    /// The node that it led to.
+    /// The peer at its other end.
     pub peer: NodeId,
     /// Whether the engine loses its peer by this: all its links to the peer were up until now.
     pub was_up: bool,
@@ -110,12 +110,12 @@ pub struct Links {
     node: NodeId,
     /// The node's number of engines.
     engine_count: u32,
-    /// By local index.
+    /// The numbers of this thread's engines, by local index.
     engines: Vec<u32>,
     links: Vec<Link>,
-    /// What is drawn by chance next.
-    chance: Option<Random>,
-    /// Addresses of links that are gone, one for each whose place is used again.
+    /// The RNG for backoff jitter, seeded on first use.
+    rng: Option<Random>,
+    /// The socket addresses of removed links whose slots were reused.
     #[expect(clippy::vec_box, reason = "the kernel may still read them where they are")]
     retired: Vec<Box<Address>>,
     /// Whether a link went up or down since [`Links::take_linked`].
@@ -126,41 +126,42 @@ impl Links {
     /// The links of the engines `engines` (by local index) to every peer, on a node with `engine_count` engines.
     pub fn new(
         node: NodeId,
-        (engines, engine_count): (&[u32], u32),
+        engines: &[u32],
+        engine_count: u32,
         peers: impl Iterator<Item = (NodeId, Incarnation)>,
     ) -> Links {
         let (engines, links, retired) = (engines.to_vec(), Vec::new(), Vec::new());
         let mut links =
-            Links { node, engine_count, engines, links, chance: None, retired, changed: false };
+            Links { node, engine_count, engines, links, rng: None, retired, changed: false };
         let gone = links.follow(peers);
         assert_eq!(gone, [], "nothing was there");
         links
     }
 
-    /// From now on these are the peers. Gives the connections to those that are none any more, or come with
-    /// another incarnation: for the caller to close, when they are the links' no more.
+    /// Replaces the set of peers. Returns the connections to peers that were removed or have a new incarnation. The
+    /// caller must close them.
     pub fn follow(&mut self, peers: impl Iterator<Item = (NodeId, Incarnation)>) -> Vec<Gone> {
         let peers: BTreeMap<NodeId, Incarnation> = peers.collect();
         let gone = self.remove(|link| peers.get(&link.peer) != Some(&link.incarnation));
         for (local, engine) in self.engines.clone().into_iter().enumerate() {
             for (peer, incarnation) in &peers {
                 if self.find(engine, *peer).is_none() {
-                    self.add_all(local, (*peer, *incarnation), self.engine_count);
+                    self.add_all(local, *peer, *incarnation, self.engine_count);
                 }
             }
         }
         gone
     }
 
-    /// A link's peer has `peer_engines` engines. If that is news, all links of the engine to that peer are replaced, and their
-    /// connections are returned as by [`Links::follow`].
+    /// Sets the engine count of a link's peer. If it has changed, all links of the engine to that peer are replaced,
+    /// and their connections are returned as by [`Links::follow`].
     pub fn resize(&mut self, link: usize, peer_engines: u32) -> Vec<Gone> {
         let Link { local, peer, incarnation, pairing, .. } = self.links[link];
         if pairing.peer_engines() == peer_engines {
             return Vec::new();
         }
         let gone = self.remove(|link| link.local == local && link.peer == peer);
-        self.add_all(local, (peer, incarnation), peer_engines);
+        self.add_all(local, peer, incarnation, peer_engines);
         gone
     }
 
@@ -179,20 +180,24 @@ impl Links {
         gone
     }
 
-    fn add_all(&mut self, local: usize, peer: (NodeId, Incarnation), peer_engines: u32) {
+    fn add_all(&mut self, local: usize, peer: NodeId, incarnation: Incarnation, peer_engines: u32) {
         let pairing = Pairing::new(self.engines[local], self.engine_count, peer_engines);
-        pairing.linked().for_each(|peer_engine| self.add(local, peer, (peer_engine, pairing)));
+        pairing
+            .linked()
+            .for_each(|peer_engine| self.add(local, peer, incarnation, peer_engine, pairing));
     }
 
     fn add(
         &mut self,
         local: usize,
-        (peer, incarnation): (NodeId, Incarnation),
-        (peer_engine, pairing): (u32, Pairing),
+        peer: NodeId,
+        incarnation: Incarnation,
+        peer_engine: u32,
+        pairing: Pairing,
     ) {
         let at = self.links.iter().position(|link| !link.is_live);
         if let Some(at) = at {
-            // The kernel may still read an address from there: it stays as it is.
+            // The kernel may still read the old link's address, so keep it alive.
             self.retired.push(std::mem::take(&mut self.links[at].address));
         }
         let address = Box::default();
@@ -212,7 +217,7 @@ impl Links {
             retry_at: Time::ZERO,
             tried: None,
             address,
-            noted: String::new(),
+            last_refusal: String::new(),
         };
         match at {
             Some(at) => self.links[at] = link,
@@ -224,7 +229,7 @@ impl Links {
         self.links.iter().filter(|link| link.is_live)
     }
 
-    /// A link.
+    /// The link at an index.
     pub fn get(&self, link: usize) -> &Link {
         &self.links[link]
     }
@@ -252,7 +257,7 @@ impl Links {
         self.to(local, peer).filter(|link| link.is_up).count() == pairing.linked().len()
     }
 
-    /// How many links stand.
+    /// The number of links that are up.
     pub fn up(&self) -> usize {
         self.live().filter(|link| link.is_up).count()
     }
@@ -278,8 +283,8 @@ impl Links {
         idle.map(|link| link.retry_at).min().unwrap_or(Time::MAX)
     }
 
-    /// A connection for the link was begun. Gives the address, in the kernel's form: it stays in place
-    /// until another connection is begun.
+    /// Records the start of a connection attempt. Returns `to` as a `sockaddr`, which stays in place until the next
+    /// attempt.
     pub fn on_dial(
         &mut self,
         link: usize,
@@ -293,16 +298,16 @@ impl Links {
         link.address.set(to)
     }
 
-    /// The peer of a link, and where it was looked for last.
+    /// The peer of a link, and the address of the last attempt.
     pub fn tried(&self, link: usize) -> Option<(NodeId, SocketAddr)> {
         let link = &self.links[link];
         link.tried.map(|address| (link.peer, address))
     }
 
-    /// The link could not even be begun: try again later.
+    /// Schedules the next attempt after a failure, with exponential backoff.
     pub fn on_failed(&mut self, now: Time, link: usize) {
         let half = self.links[link].backoff / 2;
-        let pause = half + half * self.draw() / 256;
+        let pause = half + half * self.jitter() / 256;
         let link = &mut self.links[link];
         link.retry_at = now + pause;
         link.backoff = (link.backoff * 2).min(BACKOFF_MAX);
@@ -321,23 +326,24 @@ impl Links {
         std::mem::take(&mut self.links[link].falls_back)
     }
 
-    /// Up to 256, by chance: nodes that lost a peer together do not come back to it together.
-    fn draw(&mut self) -> u32 {
-        let chance = self.chance.get_or_insert_with(|| Random::new(random_seed()));
-        chance.u32(1..=256)
+    /// A jitter factor in `1..=256`, so that nodes that lost a peer together do not all redial at once.
+    fn jitter(&mut self) -> u32 {
+        let rng = self.rng.get_or_insert_with(|| Random::new(random_seed()));
+        rng.u32(1..=256)
     }
 
-    /// The link stands. Gives the connection that it replaces.
+    /// Marks the link as up over `conn`. Returns the connection that this replaces.
     pub fn on_up(&mut self, link: usize, conn: ConnId) -> Option<ConnId> {
         self.changed = true;
         let link = &mut self.links[link];
         link.is_up = true;
         link.backoff = BACKOFF_MIN;
-        link.noted.clear();
+        link.last_refusal.clear();
         link.conn.replace(conn).filter(|old| *old != conn)
     }
 
-    /// A connection is gone. Says whether the engine loses its peer with it. The engine's other links to that peer stay.
+    /// Records the loss of a connection. Returns true if all the engine's links to the peer were up until now. The
+    /// others stay open.
     pub fn on_down(&mut self, now: Time, link: usize, conn: ConnId) -> bool {
         if self.links[link].conn != Some(conn) {
             return false;
@@ -349,14 +355,14 @@ impl Links {
         was_up
     }
 
-    /// Whether a refusal is news: it is told only then.
-    pub fn is_news(&mut self, link: usize, refusal: &str) -> bool {
-        let noted = &mut self.links[link].noted;
-        if noted == refusal {
+    /// Records a refusal. Returns true if it differs from the previous one, and so should be logged.
+    pub fn is_new_refusal(&mut self, link: usize, refusal: &str) -> bool {
+        let last_refusal = &mut self.links[link].last_refusal;
+        if last_refusal == refusal {
             return false;
         }
-        noted.clear();
-        noted.push_str(refusal);
+        last_refusal.clear();
+        last_refusal.push_str(refusal);
         true
     }
 }

@@ -1,5 +1,5 @@
 use super::*;
-use engine::engine::Founder;
+use engine::engine::InitialMember;
 use engine::entry::kind;
 use engine::ids::ClusterId;
 use engine::machine::meta::{Meta, Node, Standing, write_node};
@@ -7,7 +7,7 @@ use wire::Code;
 use wire::peer::{Birth, Nodes, PeerHello};
 
 fn identity(node: u32) -> Identity {
-    let members = (1..=3u8).map(|id| Founder {
+    let members = (1..=3u8).map(|id| InitialMember {
         node: NodeId(u32::from(id)),
         incarnation: Incarnation([id; 16]),
         address: format!("127.0.0.1:{id}"),
@@ -20,22 +20,22 @@ fn identity(node: u32) -> Identity {
         cache_bytes_max: 64 << 20,
         incarnation: Incarnation([node as u8; 16]),
         nodes: nodes(0, &[(1, 1), (2, 2), (3, 3)]),
-        founders: members.collect(),
+        initial_members: members.collect(),
     }
 }
 
 /// Nodes at this epoch, each with its incarnation.
 fn nodes(epoch: u64, rows: &[(u32, u8)]) -> Meta {
-    let node = |(id, life): &(u32, u8)| Node {
+    let node = |(id, incarnation): &(u32, u8)| Node {
         node: NodeId(*id),
-        incarnation: Incarnation([*life; 16]),
+        incarnation: Incarnation([*incarnation; 16]),
         engines: 2,
         standing: Standing::In,
         address: format!("127.0.0.1:{id}"),
     };
-    let mut nodes = Meta::founded(ClusterId([9; 16]), 12, rows.iter().map(node));
+    let mut nodes = Meta::with_initial_members(ClusterId([9; 16]), 12, rows.iter().map(node));
     for change in 0..epoch {
-        // A node that comes to be drained, again and again.
+        // Toggle one node's standing to advance the epoch.
         let standing = if change % 2 == 0 { Standing::Drained } else { Standing::In };
         let changed = Node { standing, ..node(&rows[0]) };
         let mut row = Vec::new();
@@ -48,7 +48,7 @@ fn nodes(epoch: u64, rows: &[(u32, u8)]) -> Meta {
 
 /// Peers, each with its incarnation.
 fn peers(rows: &[(u32, u8)]) -> impl Iterator<Item = (NodeId, Incarnation)> {
-    rows.iter().map(|(node, life)| (NodeId(*node), Incarnation([*life; 16])))
+    rows.iter().map(|(node, incarnation)| (NodeId(*node), Incarnation([*incarnation; 16])))
 }
 
 /// The connection of an engine's first link to node 2.
@@ -66,16 +66,16 @@ fn hello_of(from: &Identity, engine: u32) -> PeerHello {
 #[test]
 fn members_welcome_each_other() {
     let hello = hello_of(&identity(2), 1);
-    assert_eq!(identity(1).judge(&hello), Verdict::Welcome(NodeId(2)));
+    assert_eq!(identity(1).check_hello(&hello), Verdict::Welcome(NodeId(2)));
 }
 
 #[test]
-fn whoever_is_not_who_it_should_be_is_refused() {
+fn a_hello_with_a_wrong_identity_is_refused() {
     let one = identity(1);
     let refused = |change: &dyn Fn(&mut PeerHello)| {
         let mut hello = hello_of(&identity(2), 1);
         change(&mut hello);
-        match one.judge(&hello) {
+        match one.check_hello(&hello) {
             Verdict::Refused(code, text) => (code, text),
             other => panic!("{other:?}"),
         }
@@ -92,59 +92,62 @@ fn whoever_is_not_who_it_should_be_is_refused() {
 }
 
 #[test]
-fn a_founder_that_missed_the_birth_is_told_and_a_stranger_is_not() {
+fn a_late_initial_member_gets_the_announcement_and_an_unknown_peer_does_not() {
     let one = identity(1);
     let mut hello = hello_of(&identity(3), 0);
     hello.cluster = [0; 16];
-    assert_eq!(one.judge(&hello), Verdict::Unborn(NodeId(3)));
+    assert_eq!(one.check_hello(&hello), Verdict::Uninformed(NodeId(3)));
     hello.incarnation = [7; 16];
-    assert!(matches!(one.judge(&hello), Verdict::Refused(..)));
+    assert!(matches!(one.check_hello(&hello), Verdict::Refused(..)));
 
     let mut bytes = Vec::new();
-    one.write_birth(&mut bytes);
+    one.write_announcement(&mut bytes);
     let frame = wire::split(&bytes, 4096).unwrap().unwrap();
-    let birth = Birth::decode(frame.body).unwrap();
-    assert_eq!((birth.cluster, birth.shards), ([9; 16], 12));
-    assert_eq!(birth.founders.len(), 60);
-    assert_eq!(birth.founders[..4], 1u32.to_le_bytes());
-    assert_eq!(birth.founders[24..40], [2; 16]);
+    let bootstrap = Birth::decode(frame.body).unwrap();
+    assert_eq!((bootstrap.cluster, bootstrap.shards), ([9; 16], 12));
+    assert_eq!(bootstrap.founders.len(), 60);
+    assert_eq!(bootstrap.founders[..4], 1u32.to_le_bytes());
+    assert_eq!(bootstrap.founders[24..40], [2; 16]);
 }
 
 #[test]
 fn a_node_that_was_added_is_welcome_and_one_that_was_forgotten_is_not() {
     let mut one = identity(1);
     let mut four = Identity { node: NodeId(4), incarnation: Incarnation([4; 16]), ..identity(4) };
-    assert!(matches!(one.judge(&hello_of(&four, 0)), Verdict::Refused(Code::WrongCluster, _)));
+    assert!(matches!(
+        one.check_hello(&hello_of(&four, 0)),
+        Verdict::Refused(Code::WrongCluster, _)
+    ));
 
-    assert!(one.follow(nodes(2, &[(1, 1), (2, 2), (4, 4)])));
-    assert!(!one.follow(nodes(1, &[(1, 1)])), "older nodes change nothing");
-    assert_eq!(one.judge(&hello_of(&four, 0)), Verdict::Welcome(NodeId(4)));
-    assert!(matches!(one.judge(&hello_of(&identity(3), 0)), Verdict::Refused(..)));
+    assert!(one.update_members(nodes(2, &[(1, 1), (2, 2), (4, 4)])));
+    assert!(!one.update_members(nodes(1, &[(1, 1)])), "older nodes change nothing");
+    assert_eq!(one.check_hello(&hello_of(&four, 0)), Verdict::Welcome(NodeId(4)));
+    assert!(matches!(one.check_hello(&hello_of(&identity(3), 0)), Verdict::Refused(..)));
     assert_eq!(one.peers().map(|(node, _)| node.0).collect::<Vec<_>>(), [2, 4]);
 
-    // Before it knows it is told who the nodes are, and who founded the cluster.
+    // An added node that has no cluster yet is sent the member list and the bootstrap record.
     four.cluster = ClusterId::NONE;
-    assert_eq!(one.judge(&hello_of(&four, 0)), Verdict::Unborn(NodeId(4)));
+    assert_eq!(one.check_hello(&hello_of(&four, 0)), Verdict::Uninformed(NodeId(4)));
     let mut bytes = Vec::new();
-    one.write_birth(&mut bytes);
+    one.write_announcement(&mut bytes);
     let first = wire::split(&bytes, 4096).unwrap().unwrap();
-    let told = Nodes::view(first.body).unwrap();
-    assert_eq!(Meta::restore(told.nodes), Ok(one.nodes.clone()));
+    let member_list = Nodes::view(first.body).unwrap();
+    assert_eq!(Meta::restore(member_list.nodes), Ok(one.nodes.clone()));
     let second = wire::split(&bytes[first.used..], 4096).unwrap().unwrap();
     assert_eq!(Birth::decode(second.body).unwrap().founders.len(), 60);
 
-    // Its data directory is lost: the next one is let in by its own incarnation alone.
-    one.follow(nodes(3, &[(1, 1), (2, 2), (4, 5)]));
-    assert!(matches!(one.judge(&hello_of(&four, 0)), Verdict::Refused(..)));
-    four.follow(nodes(3, &[(1, 1), (2, 2), (4, 5)]));
-    assert!(!four.belongs() && one.belongs());
+    // Node 4's data directory is replaced. Only the new incarnation is admitted.
+    one.update_members(nodes(3, &[(1, 1), (2, 2), (4, 5)]));
+    assert!(matches!(one.check_hello(&hello_of(&four, 0)), Verdict::Refused(..)));
+    four.update_members(nodes(3, &[(1, 1), (2, 2), (4, 5)]));
+    assert!(!four.is_member() && one.is_member());
     four.incarnation = Incarnation([5; 16]);
-    assert_eq!(one.judge(&hello_of(&four, 0)), Verdict::Unborn(NodeId(4)));
+    assert_eq!(one.check_hello(&hello_of(&four, 0)), Verdict::Uninformed(NodeId(4)));
 }
 
 #[test]
 fn links_follow_the_nodes_and_keep_their_places() {
-    let mut links = Links::new(NodeId(3), (&[0, 1], 2), peers(&[(1, 1), (2, 2)]));
+    let mut links = Links::new(NodeId(3), &[0, 1], 2, peers(&[(1, 1), (2, 2)]));
     let conn = |index| ConnId { index, generation: 0 };
     let to_two = links.find(1, NodeId(2)).unwrap();
     links.on_up(to_two, conn(7));
@@ -162,7 +165,7 @@ fn links_follow_the_nodes_and_keep_their_places() {
     assert!(!links.on_down(Time::ZERO, new, conn(8)), "the old connection is not the new link's");
     assert_eq!(links.follow(peers(&[(2, 2), (4, 4)])), [], "nothing changed");
 
-    // Node 2 comes with another data directory: the old one's link ends, and is dialed at once.
+    // Node 2 has a new incarnation, so its links are closed and redialled at once.
     let gone = links.follow(peers(&[(2, 9), (4, 4)]));
     assert_eq!(gone, [Gone { conn: conn(7), local: 1, peer: NodeId(2), was_up: true }]);
     assert_eq!((route(&links, 1), links.up()), (None, 0));
@@ -180,7 +183,7 @@ fn links_follow_the_nodes_and_keep_their_places() {
 
 #[test]
 fn only_the_higher_id_connects_and_waits_longer_each_time() {
-    let mut links = Links::new(NodeId(2), (&[0, 1], 2), peers(&[(1, 1), (3, 3)]));
+    let mut links = Links::new(NodeId(2), &[0, 1], 2, peers(&[(1, 1), (3, 3)]));
     let now = Time(1_000_000_000);
     let link = links.due(now).unwrap();
     assert_eq!((links.get(link).peer, links.get(link).engine), (NodeId(1), 0));
@@ -194,12 +197,12 @@ fn only_the_higher_id_connects_and_waits_longer_each_time() {
     }
     let other = links.due(now).unwrap();
     assert_eq!((links.get(other).peer, links.get(other).engine), (NodeId(1), 1));
-    assert_eq!(Links::new(NodeId(1), (&[0], 1), peers(&[(2, 2)])).due(now), None);
+    assert_eq!(Links::new(NodeId(1), &[0], 1, peers(&[(2, 2)])).due(now), None);
 }
 
 #[test]
 fn a_newer_connection_replaces_the_older() {
-    let mut links = Links::new(NodeId(1), (&[0], 1), peers(&[(2, 2)]));
+    let mut links = Links::new(NodeId(1), &[0], 1, peers(&[(2, 2)]));
     let [old, new] = [4, 5].map(|index| ConnId { index, generation: 0 });
     let link = links.find(0, NodeId(2)).unwrap();
     assert_eq!(route(&links, 0), None);
@@ -215,12 +218,12 @@ fn a_newer_connection_replaces_the_older() {
 #[test]
 fn a_member_with_another_count_is_welcome_and_linked_once_it_knows_this_count() {
     let (one, two) = (identity(1), Identity { engines: 4, ..identity(2) });
-    let dialled = |engine, to| {
+    let dialled = |engine, (peer_engine, peer_engines)| {
         let mut bytes = Vec::new();
-        two.write_hello_to(engine, to, &mut bytes);
+        two.write_hello_to(engine, peer_engine, peer_engines, &mut bytes);
         let frame = wire::split(&bytes, 4096).unwrap().unwrap();
         let hello = PeerHello::decode(frame.body).unwrap();
-        assert_eq!(one.judge(&hello), Verdict::Welcome(NodeId(2)));
+        assert_eq!(one.check_hello(&hello), Verdict::Welcome(NodeId(2)));
         one.dialled_engine(&frame.header, &hello)
     };
     assert_eq!(dialled(3, (1, 2)), Some(1));
@@ -232,7 +235,7 @@ fn a_member_with_another_count_is_welcome_and_linked_once_it_knows_this_count() 
 
 #[test]
 fn a_peer_with_more_engines_is_up_while_all_its_links_are() {
-    let mut links = Links::new(NodeId(1), (&[0], 1), peers(&[(2, 2)]));
+    let mut links = Links::new(NodeId(1), &[0], 1, peers(&[(2, 2)]));
     let conn = |index| ConnId { index, generation: 0 };
     links.on_up(0, conn(4));
     assert_eq!(links.resize(0, 1), []);
@@ -251,13 +254,13 @@ fn a_peer_with_more_engines_is_up_while_all_its_links_are() {
 }
 
 #[test]
-fn a_refusal_is_news_once() {
-    let mut links = Links::new(NodeId(1), (&[0], 1), peers(&[(2, 2)]));
-    assert!(links.is_news(0, "no"));
-    assert!(!links.is_news(0, "no"));
-    assert!(links.is_news(0, "never"));
+fn a_repeated_refusal_is_logged_once() {
+    let mut links = Links::new(NodeId(1), &[0], 1, peers(&[(2, 2)]));
+    assert!(links.is_new_refusal(0, "no"));
+    assert!(!links.is_new_refusal(0, "no"));
+    assert!(links.is_new_refusal(0, "never"));
     links.on_up(0, ConnId { index: 0, generation: 0 });
-    assert!(links.is_news(0, "never"));
+    assert!(links.is_new_refusal(0, "never"));
 }
 
 #[test]

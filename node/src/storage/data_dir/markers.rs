@@ -104,7 +104,7 @@ impl DataDir {
             "start it with --peers listing that cluster's nodes and itself, then run `tercet cluster replace-node {node} ADDRESS`"
         );
         DirError::Halted(match halt {
-            Halt::IdTaken { cluster, caller } if !manifest.is_born() => format!(
+            Halt::IdTaken { cluster, caller } if !manifest.has_cluster() => format!(
                 "E136 node {caller} of cluster {cluster} expects its node {node} at this address, so this empty node will not bootstrap a second cluster. If node {node} has lost its disk, {rejoin}. To bootstrap a separate cluster, use another --listen address and remove {marker:?}"
             ),
             Halt::IdTaken { cluster, caller } => format!(

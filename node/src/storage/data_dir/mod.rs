@@ -34,7 +34,7 @@ pub use regroup::RegroupRefusal;
 use super::files::sync_dir;
 use super::wal::Writer;
 use engine::cluster::NodeRecord;
-use engine::engine::Founder;
+use engine::engine::InitialMember;
 use engine::ids::{ClusterId, Incarnation, NodeId};
 use engine::machine::meta::Meta;
 use rustix::fs::{FlockOperation, flock};
@@ -43,7 +43,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// The newest format of a data directory that is known here.
+/// The newest data directory format that this build reads.
 pub const FORMAT: u32 = 3;
 /// The largest manifest that is read, in bytes.
 const MANIFEST_BYTES_MAX: u64 = 4 << 20;
@@ -51,15 +51,15 @@ const NAME: &str = "MANIFEST";
 const NAME_NEW: &str = "MANIFEST.new";
 const LOCK: &str = "LOCK";
 const RESTORING: &str = "RESTORING";
-/// How the directories of engines begin.
+/// The name prefix of the engines' directories.
 const ENGINE: &str = "engine-";
-/// What a new file system has in its topmost directory.
+/// The entry that a new file system has in its root directory.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// Who a node is, as its data directory remembers.
+/// A node's identity and settings, as stored in its data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Manifest {
-    /// The cluster; [`ClusterId::NONE`] before its birth.
+    /// The cluster; [`ClusterId::NONE`] until the node joins one.
     pub cluster: ClusterId,
     /// The node.
     pub node: NodeId,
@@ -69,31 +69,31 @@ pub struct Manifest {
     pub engines: u32,
     /// Shards of the cluster.
     pub shards: u32,
-    /// What the cache lines of one shard may take, in bytes. The cluster's: eviction is a part of what
-    /// entries mean, so nodes that differ in it would come to differ in their lines.
+    /// The cache budget of one shard. It is cluster-wide: eviction is part of applying the log, so replicas with
+    /// different budgets would diverge.
     pub cache_bytes_max: u64,
-    /// Bytes of a journal segment, for ever.
+    /// The size of a WAL segment. It never changes.
     pub segment_bytes: u64,
-    /// How the journal is written.
+    /// The method of writing the WAL.
     pub writer: Writer,
-    /// What the trial said that chose the writer.
+    /// The report of the benchmark that chose `writer`.
     pub writer_why: String,
-    /// The founders of the cluster; empty before its birth. An address may be empty: it is not known.
-    pub founders: Vec<Founder>,
-    /// The cluster's nodes as this node knew them last: a snapshot of the meta group's state
-    /// ([`engine::machine::meta`]). Empty: the founders.
+    /// The cluster's initial members; empty until the node joins. An unknown address is empty.
+    pub initial_members: Vec<InitialMember>,
+    /// The last known member list, as a snapshot of the meta shard ([`engine::machine::meta`]). If it is empty, the
+    /// members are the initial ones.
     pub nodes: Vec<u8>,
-    /// The engines that were damaged and begun anew, rising: they found no group.
+    /// The engines that were reset after damage, in ascending order. They must not bootstrap a Raft group.
     pub renewed: Vec<u32>,
 }
 
 impl Manifest {
     /// Whether the node belongs to a cluster.
-    pub fn is_born(&self) -> bool {
+    pub fn has_cluster(&self) -> bool {
         self.cluster != ClusterId::NONE
     }
 
-    /// The cluster's nodes, if more than the founders are known.
+    /// The stored member list, or `None` if only the initial members are known.
     pub fn known_nodes(&self) -> Option<Meta> {
         Meta::restore(&self.nodes).ok()
     }
@@ -101,7 +101,7 @@ impl Manifest {
     /// The part that bootstrap and repair decide on.
     pub fn record(&self) -> NodeRecord {
         let Manifest { cluster, node, incarnation, engines, shards, cache_bytes_max, .. } = *self;
-        let Manifest { founders, nodes, renewed, .. } = self.clone();
+        let Manifest { initial_members, nodes, renewed, .. } = self.clone();
         NodeRecord {
             cluster,
             node,
@@ -109,7 +109,7 @@ impl Manifest {
             engines,
             shards,
             cache_bytes_max,
-            founders,
+            initial_members,
             nodes,
             renewed,
         }
@@ -119,7 +119,7 @@ impl Manifest {
     pub fn with_record(&self, record: NodeRecord) -> Manifest {
         let NodeRecord { cluster, node, incarnation, engines, shards, cache_bytes_max, .. } =
             record;
-        let NodeRecord { founders, nodes, renewed, .. } = record;
+        let NodeRecord { initial_members, nodes, renewed, .. } = record;
         Manifest {
             cluster,
             node,
@@ -127,7 +127,7 @@ impl Manifest {
             engines,
             shards,
             cache_bytes_max,
-            founders,
+            initial_members,
             nodes,
             renewed,
             ..self.clone()
@@ -156,23 +156,23 @@ pub enum DecodeError {
 /// Why a data directory is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum DirError {
-    /// Something else stands there.
+    /// The path is not a directory.
     #[error("E110 {path:?} is not a directory. Correct --data-dir")]
     NotADirectory {
         /// The data directory.
         path: PathBuf,
     },
-    /// No right to it.
+    /// Permission was denied, or the file system is read-only.
     #[error(
         "E111 no permission to use the data directory {path:?}: {what}. Make the user that runs tercetd its owner"
     )]
     Permission {
         /// The data directory.
         path: PathBuf,
-        /// What was tried.
+        /// The operation that failed.
         what: String,
     },
-    /// Another process has it.
+    /// Another process has locked the directory.
     #[error("E112 the data directory {path:?} is in use by another process{}. Stop that process, or use another --data-dir", pid.map_or(String::new(), |p| format!(" (pid {p})")))]
     InUse {
         /// The data directory.
@@ -190,19 +190,19 @@ pub enum DirError {
         /// Its format.
         got: i64,
     },
-    /// It is another node's.
+    /// The directory belongs to another node.
     #[error(
         "E114 the data directory {path:?} belongs to node {kept}, but this node is configured as {asked}. Correct --node or --data-dir"
     )]
     OtherNode {
         /// The data directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The node id in the manifest.
         kept: NodeId,
-        /// Who asks.
+        /// The configured node id.
         asked: NodeId,
     },
-    /// It is another cluster's.
+    /// The directory belongs to another cluster.
     #[error(
         "E115 the data directory {path:?} belongs to cluster {kept}, but the nodes in --peers do not: {why}. Correct --data-dir or --peers"
     )]
@@ -211,7 +211,7 @@ pub enum DirError {
         path: PathBuf,
         /// Its cluster.
         kept: ClusterId,
-        /// What the peers say.
+        /// The peers' answers.
         why: String,
     },
     /// The manifest is damaged.
@@ -221,10 +221,10 @@ pub enum DirError {
     Damaged {
         /// The data directory.
         path: PathBuf,
-        /// What is wrong.
+        /// The damage.
         why: String,
     },
-    /// Journals without a manifest.
+    /// There is engine data, but no manifest.
     #[error(
         "E117 {path:?} has engine data but no MANIFEST. Put the MANIFEST back, or move the directory away and replace the node"
     )]
@@ -232,7 +232,7 @@ pub enum DirError {
         /// The data directory.
         path: PathBuf,
     },
-    /// Journals beside a manifest of before the node belonged to a cluster.
+    /// There is engine data, but the manifest is from before the node joined a cluster.
     #[error(
         "E134 {path:?} has engine data, but its MANIFEST is an old copy from before the node joined a cluster. Put the newest MANIFEST back, or move the directory away and replace the node"
     )]
@@ -244,23 +244,23 @@ pub enum DirError {
     #[error(
         "E118 --peers lists node {node}, which is not a member of cluster {cluster}. Correct --peers. To add a node, start it and run `tercet cluster add-node`"
     )]
-    NotAFounder {
+    UnknownPeer {
         /// The node.
         node: NodeId,
         /// The cluster.
         cluster: ClusterId,
     },
-    /// Something is in it, and a restore makes a new one.
+    /// The target directory of a restore is not empty.
     #[error(
         "E122 the data directory {path:?} is not empty: it contains {what}. Restore into an empty --data-dir"
     )]
     NotEmpty {
         /// The data directory.
         path: PathBuf,
-        /// What is in it.
+        /// The name of an entry in the directory.
         what: String,
     },
-    /// A restore into it did not come to its end.
+    /// A restore into the directory was interrupted.
     #[error(
         "E123 the data directory {path:?} is incomplete, because a restore into it was interrupted. Run `tercetd restore` again, or remove the directory"
     )]
@@ -268,7 +268,7 @@ pub enum DirError {
         /// The data directory.
         path: PathBuf,
     },
-    /// It is of a node that was removed from its cluster.
+    /// The directory belongs to a node that was removed from its cluster.
     #[error(
         "E121 node {node} (data directory {path:?}) was removed from cluster {cluster}. To add it again, start it with an empty --data-dir and run `tercet cluster add-node`"
     )]
@@ -280,7 +280,7 @@ pub enum DirError {
         /// The cluster.
         cluster: ClusterId,
     },
-    /// It has more engines than the cluster has shards.
+    /// The directory has more engines than the cluster has shards.
     #[error(
         "E128 the data directory {path:?} was created for {engines} engines, but cluster {cluster} has {shards} shards, and each engine needs at least one. Start with an empty --data-dir and --engines {shards} or fewer"
     )]
@@ -297,22 +297,22 @@ pub enum DirError {
     /// The node must stay stopped: E136 or E137, in the words of [`DataDir::explain_halt`].
     #[error("{0}")]
     Halted(String),
-    /// Anything else that the system says.
+    /// Any other I/O error.
     #[error("E119 cannot use the data directory {path:?}: {what}. Check the disk")]
     Io {
         /// The data directory.
         path: PathBuf,
-        /// What the system says.
+        /// The operation and its error.
         what: String,
     },
 }
 
-/// A data directory that is this process's own, until it is dropped.
+/// A data directory, locked by this process until it is dropped.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     codec: Codec,
-    /// Open, hence locked.
+    /// The lock is held while this file is open.
     _lock: File,
 }
 
@@ -322,10 +322,10 @@ impl DataDir {
         path.join(LOCK).exists() || path.join(NAME).exists()
     }
 
-    /// Takes a directory for this process, making it (for its user alone) if it is not there.
+    /// Locks a directory for this process. A missing directory is created with mode 0700.
     ///
     /// # Errors
-    /// [`DirError`] when it is no directory, in use, or not ours to use.
+    /// [`DirError`] if the path is not a directory, is in use, or is not accessible.
     pub fn take(path: &Path, codec: Codec) -> Result<DataDir, DirError> {
         let refused = |e: std::io::Error, what: &str| refuse(path, &e, what);
         match std::fs::metadata(path) {
@@ -351,7 +351,7 @@ impl DataDir {
                 return Err(refused(e.into(), "locking LOCK"));
             }
             let mut pid = String::new();
-            // What the holder wrote is for people only: without it the refusal stands.
+            // The holder's process id only improves the error message, so a failure to read it is ignored.
             let pid = lock.read_to_string(&mut pid).ok().and_then(|_| pid.trim().parse().ok());
             return Err(DirError::InUse { path: path.to_owned(), pid });
         }
@@ -361,7 +361,7 @@ impl DataDir {
         Ok(DataDir { path, codec, _lock: lock })
     }
 
-    /// Where it is: an absolute path.
+    /// The directory's absolute path.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -379,7 +379,7 @@ impl DataDir {
         Ok(manifest)
     }
 
-    /// [`DataDir::read`], whosever it is.
+    /// Like [`DataDir::read`], but accepts any node id.
     ///
     /// # Errors
     /// [`DirError`] when it is of a newer format, or damaged.
@@ -407,8 +407,9 @@ impl DataDir {
             DecodeError::Damaged(why) => self.damaged(&why),
             DecodeError::NewerFormat(got) => DirError::NewerFormat { path: self.path.clone(), got },
         })?;
-        // Engines come after the birth: this node would belong to a cluster of its own now, with another's data.
-        if !manifest.is_born() && self.holds_engines()? {
+        // Engines are created only after joining, so this manifest is stale. With it, the node would bootstrap a new
+        // cluster over another cluster's data.
+        if !manifest.has_cluster() && self.holds_engines()? {
             return Err(DirError::OldManifest { path: self.path.clone() });
         }
         Ok(Some(manifest))
@@ -417,15 +418,15 @@ impl DataDir {
     /// Replaces the manifest. It is on the disk once this returns.
     ///
     /// # Errors
-    /// [`DirError::Io`] or [`DirError::Permission`]; the old manifest then still stands.
+    /// [`DirError::Io`] or [`DirError::Permission`]; the old manifest then remains.
     pub fn write(&self, manifest: &Manifest) -> Result<(), DirError> {
         self.replace(manifest).map_err(|e| refuse(&self.path, &e, "writing MANIFEST"))
     }
 
-    /// [`DataDir::write`], with what the system says.
+    /// Like [`DataDir::write`], but returns the raw I/O error.
     ///
     /// # Errors
-    /// As the system says; the old manifest then still stands.
+    /// Any I/O error; the old manifest then remains.
     pub fn replace(&self, manifest: &Manifest) -> std::io::Result<()> {
         self.replace_file(NAME, &(self.codec.encode)(manifest))
     }
@@ -442,8 +443,8 @@ impl DataDir {
         sync_dir(&self.path)
     }
 
-    /// Begins to make the directory from a backup: says so in it, and removes what an interrupted restore left.
-    /// Until [`DataDir::end_restore`] no node starts from it, unless it has a manifest by then.
+    /// Marks the directory as being restored, and removes the files of an interrupted restore. Until
+    /// [`DataDir::end_restore`], no node starts from the directory unless it has a manifest.
     ///
     /// # Errors
     /// [`DirError::NotEmpty`] when anything else is in it; [`DirError::Io`] or [`DirError::Permission`].
@@ -477,10 +478,10 @@ impl DataDir {
         Ok(())
     }
 
-    /// The restore is done: its manifest is written.
+    /// Removes the restore marker. Call it after the manifest is written.
     ///
     /// # Errors
-    /// [`DirError::Io`] or [`DirError::Permission`]; the directory is whole all the same.
+    /// [`DirError::Io`] or [`DirError::Permission`]. The directory is usable even then.
     pub fn end_restore(&self) -> Result<(), DirError> {
         let removed = std::fs::remove_file(self.path.join(RESTORING));
         let ended = removed.and_then(|()| sync_dir(&self.path));
@@ -491,7 +492,7 @@ impl DataDir {
         Ok(self.names()?.iter().any(|name| name.starts_with(ENGINE)))
     }
 
-    /// What is in it.
+    /// The names of the directory's entries.
     fn names(&self) -> Result<Vec<String>, DirError> {
         let listed = |e: std::io::Error| refuse(&self.path, &e, "listing it");
         let rows = std::fs::read_dir(&self.path).map_err(listed)?;

@@ -3,7 +3,7 @@
 //! 1. [`DataDir::regroup`] rewrites the WALs without writing anything. That finds damage, and measures the disk space.
 //! 2. It stages the new engines in `DIR/regroup-N/`, where N is their number, and syncs them. Snapshots and pages are hard links.
 //! 3. It replaces the manifest with one that has N engines. This is the commit point.
-//! 4. [`DataDir::settle_engines`] moves each staged engine to its place, and removes the staging directory.
+//! 4. [`DataDir::finish_regroup`] moves each staged engine to its place, and removes the staging directory.
 //!
 //! After a crash, a staging directory is complete if its number is the manifest's, so step 4 is repeated. Any other is removed.
 //!
@@ -52,7 +52,7 @@ pub enum RegroupRefusal {
         /// The free space, in bytes.
         free: u64,
     },
-    /// Renaming cannot replace a directory.
+    /// An engine's directory is a symbolic link or a mount point, which a rename cannot replace.
     #[error("{0:?} is a symbolic link or a mount point. Move its contents into the data directory")]
     Elsewhere(PathBuf),
     /// A file cannot be read or staged.
@@ -63,11 +63,12 @@ pub enum RegroupRefusal {
 /// The files of one old engine's WAL.
 struct Source {
     segments: Vec<(u32, Mmap)>,
-    witness: high_water::Found,
+    high_water: high_water::Found,
 }
 
 impl DataDir {
-    /// Regroups the engines of `manifest` into those of `record`, and returns the new manifest. The engines must be settled.
+    /// Regroups the engines of `manifest` into those of `record`, and returns the new manifest. Call
+    /// [`DataDir::finish_regroup`] first, in case an earlier regrouping was interrupted.
     ///
     /// # Errors
     /// [`DirError`] if the commit or a later step fails. The node must not start then. The next start continues.
@@ -79,12 +80,12 @@ impl DataDir {
     ) -> Result<Result<Manifest, RegroupRefusal>, DirError> {
         let free = environment::disk_free_bytes(&self.path).unwrap_or(u64::MAX);
         if let Err(refusal) = self.stage(manifest, record.engines, segments_max, free) {
-            self.settle_engines(manifest)?;
+            self.finish_regroup(manifest)?;
             return Ok(Err(refusal));
         }
         let regrouped = manifest.with_record(record);
         self.write(&regrouped)?;
-        self.settle_engines(&regrouped)?;
+        self.finish_regroup(&regrouped)?;
         Ok(Ok(regrouped))
     }
 
@@ -92,18 +93,18 @@ impl DataDir {
     ///
     /// # Errors
     /// [`DirError::Io`] or [`DirError::Permission`].
-    pub fn settle_engines(&self, manifest: &Manifest) -> Result<(), DirError> {
+    pub fn finish_regroup(&self, manifest: &Manifest) -> Result<(), DirError> {
         let count = |name: &String| name.strip_prefix(STAGING)?.parse::<u32>().ok();
         for engines in self.names()?.iter().filter_map(count) {
             let staging = self.staging(engines);
-            let settle = || {
+            let finish = || {
                 if engines == manifest.engines {
                     self.install(&staging, engines)?;
                 }
                 remove(&staging)?;
                 sync_dir(&self.path)
             };
-            settle().map_err(|e| refuse(&self.path, &e, "changing the number of engines"))?;
+            finish().map_err(|e| refuse(&self.path, &e, "changing the number of engines"))?;
         }
         Ok(())
     }
@@ -124,8 +125,9 @@ impl DataDir {
         let sources = sources.collect::<Result<Vec<Source>, RegroupRefusal>>()?;
         let segments: Vec<Vec<(u32, &[u8])>> = sources.iter().map(Source::slices).collect();
         let old = sources.iter().zip(&segments);
-        let old: Vec<OldWal<'_>> =
-            old.map(|(it, segments)| OldWal { segments, witness: it.witness.copies() }).collect();
+        let old: Vec<OldWal<'_>> = old
+            .map(|(it, segments)| OldWal { segments, high_water_mark: it.high_water.copies() })
+            .collect();
         let (segment_bytes, seed) = (manifest.segment_bytes, environment::random_seed());
         let (record, shape) = (manifest.record(), WalShape { segment_bytes, segments_max, seed });
         let wals = regroup::rewrite_wals(&record, &old, engines, shape, &mut |_, _, _| {})?;
@@ -151,7 +153,7 @@ impl DataDir {
         written?;
         files.open.values().try_for_each(|(_, file)| file.sync_all())?;
         for (engine, wal) in (0..).zip(wals) {
-            high_water::keep(&staging, engine, wal.witness)?;
+            high_water::create(&staging, engine, wal.high_water_mark)?;
         }
         self.link_files(manifest.engines, engines, snapshots::dir)?;
         self.link_files(manifest.engines, engines, pages::dir)?;
@@ -174,7 +176,7 @@ impl DataDir {
             let map = segments::map(&path, manifest.segment_bytes, manifest.writer);
             segments.push((slot, map.map_err(io::Error::from)?));
         }
-        Ok(Source { segments, witness: high_water::load(&self.path, engine)? })
+        Ok(Source { segments, high_water: high_water::load(&self.path, engine)? })
     }
 
     /// Links each file of a group, in the directory `kind` of an old engine, into that of the group's new engine.
@@ -198,7 +200,7 @@ impl DataDir {
         let old = (0..manifest.engines).map(|engine| stamps::load(&engine_dir(&self.path, engine)));
         let (old, boot) = (Vec::from_iter(old), stamps::boot_id());
         let (unix_ms, now) = (clock::unix_ms(), clock::now());
-        let new = regroup_stamps(&old, manifest.cluster, (boot, now, unix_ms), engines);
+        let new = regroup_stamps(&old, manifest.cluster, boot, now, unix_ms, engines);
         let staging = self.staging(engines);
         (0..).zip(new).try_for_each(|(engine, it)| stamps::save(&engine_dir(&staging, engine), &it))
     }

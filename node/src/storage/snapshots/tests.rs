@@ -93,7 +93,7 @@ fn no_flipped_bit_and_no_cut_gets_through() {
 }
 
 #[test]
-fn what_was_not_finished_and_what_no_journal_names_is_removed() {
+fn unfinished_and_unreferenced_snapshots_are_removed() {
     let temp = engine_dir();
     for index in [1, 2] {
         save(temp.path(), index, &state(10), 10);
@@ -103,7 +103,7 @@ fn what_was_not_finished_and_what_no_journal_names_is_removed() {
     fs::write(&unfinished, "half").unwrap();
     fs::write(&strange, "mine").unwrap();
     prepare(temp.path()).unwrap();
-    keep_only(temp.path(), &BTreeSet::from([(GROUP, Index(2))])).unwrap();
+    remove_unreferenced(temp.path(), &BTreeSet::from([(GROUP, Index(2))])).unwrap();
     assert!(!unfinished.exists() && strange.exists());
     assert!(loaded(temp.path(), Index(1)).unwrap().is_none());
     assert!(loaded(temp.path(), Index(2)).unwrap().is_some());

@@ -1,5 +1,5 @@
 //! The two copies of a WAL's high-water mark, which records outside the segments how far the WAL reaches at least
-//! ([`engine::wal::witness`]).
+//! ([`engine::wal::high_water_mark`]).
 //!
 //! ```text
 //!  DIR/engine-00.witness       outside the engine's directory, so that it survives the loss of that directory
@@ -12,30 +12,30 @@
 use super::segments::engine_dir;
 use crate::storage::files::sync_dir;
 use engine::ids::Position;
-use engine::wal::witness::{Copies, WITNESSES, Witness, read};
+use engine::wal::high_water_mark::{Copies, HIGH_WATER_MARK_COPIES, HighWaterMark, read};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 /// Both copies as they are on the disk.
 #[derive(Debug)]
-pub struct Found([Option<Vec<u8>>; WITNESSES]);
+pub struct Found([Option<Vec<u8>>; HIGH_WATER_MARK_COPIES]);
 
 impl Found {
-    /// What they say.
+    /// The raw bytes of each copy that exists.
     pub fn copies(&self) -> Copies<'_> {
         self.0.each_ref().map(Option::as_deref)
     }
 
-    /// Whether the engine may have no journal: nobody says that it had one.
+    /// True if the engine may start without a WAL, because the copies record no write.
     pub fn allow_new(&self) -> bool {
-        let said = read(self.copies());
-        said.is_ok_and(|it| it.is_none_or(|witness| witness.position == Position::ZERO))
+        let stored = read(self.copies());
+        stored.is_ok_and(|it| it.is_none_or(|mark| mark.position == Position::ZERO))
     }
 }
 
-/// Where the copies of an engine are.
-fn paths(data_dir: &Path, engine: u32) -> [PathBuf; WITNESSES] {
+/// The paths of an engine's two copies.
+fn paths(data_dir: &Path, engine: u32) -> [PathBuf; HIGH_WATER_MARK_COPIES] {
     [outer_path(data_dir, engine), engine_dir(data_dir, engine).join("wal").join("witness")]
 }
 
@@ -44,10 +44,10 @@ pub fn outer_path(data_dir: &Path, engine: u32) -> PathBuf {
     engine_dir(data_dir, engine).with_extension("witness")
 }
 
-/// Reads both copies. One that the disk can't read is as good as damaged.
+/// Reads both copies. A copy that fails with `EIO` counts as damaged.
 ///
 /// # Errors
-/// What the system says, unless it is that the disk can't read it.
+/// Any other I/O error, except a missing file.
 pub fn load(data_dir: &Path, engine: u32) -> io::Result<Found> {
     let mut found = [None, None];
     for (path, copy) in paths(data_dir, engine).iter().zip(&mut found) {
@@ -61,30 +61,34 @@ pub fn load(data_dir: &Path, engine: u32) -> io::Result<Found> {
     Ok(Found(found))
 }
 
-/// Makes both copies anew, one after the other, and opens them for being written over.
+/// Replaces both copies, one after the other, and returns them open for overwriting.
 ///
 /// # Errors
 /// When the disk is full or broken.
-pub fn keep(data_dir: &Path, engine: u32, witness: Witness) -> io::Result<[File; WITNESSES]> {
+pub fn create(
+    data_dir: &Path,
+    engine: u32,
+    mark: HighWaterMark,
+) -> io::Result<[File; HIGH_WATER_MARK_COPIES]> {
     let [beside, inside] = paths(data_dir, engine);
-    Ok([make(&beside, witness)?, make(&inside, witness)?])
+    Ok([make(&beside, mark)?, make(&inside, mark)?])
 }
 
-fn make(path: &Path, witness: Witness) -> io::Result<File> {
+fn make(path: &Path, mark: HighWaterMark) -> io::Result<File> {
     let new = path.with_extension("witness.new");
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(&new)?;
-    file.write_all(&witness.to_bytes())?;
+    file.write_all(&mark.to_bytes())?;
     file.sync_all()?;
     fs::rename(&new, path)?;
-    sync_dir(path.parent().expect("a witness lies in a directory"))?;
+    sync_dir(path.parent().expect("the path has a parent"))?;
     Ok(file)
 }
 
-/// Removes the copy beside the engine's directory, which is about to be set aside with the other one.
+/// Removes the outer copy. A repair then moves the inner one away with the engine's directory.
 ///
 /// # Errors
-/// What the system says.
-pub fn forget(data_dir: &Path, engine: u32) -> io::Result<()> {
+/// Any error from the operating system.
+pub fn remove_outer(data_dir: &Path, engine: u32) -> io::Result<()> {
     match fs::remove_file(outer_path(data_dir, engine)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => sync_dir(data_dir),

@@ -45,9 +45,9 @@ pub mod high_water;
 use crate::fatal::Fatal;
 use crate::io::ring::Ring;
 use engine::ids::Position;
-use engine::limits::UNIT_BYTES_MAX;
+use engine::limits::WAL_BATCH_BYTES_MAX;
 use engine::wal::Write;
-use engine::wal::witness::{WITNESSES, Witness};
+use engine::wal::high_water_mark::{HIGH_WATER_MARK_COPIES, HighWaterMark};
 use memmap2::{Advice, MmapMut, MmapOptions, MmapRaw};
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -56,12 +56,12 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// What writes are a multiple of, and where they begin, in bytes.
+/// The alignment of the offset and length of every write.
 pub const PAGE_BYTES: usize = 4096;
-/// Segments of one engine, at most: a slot has four digits.
+/// The maximum number of segments per engine, since a slot has four digits in a file name.
 pub const SLOTS_MAX: u32 = 10_000;
 
-/// How the journal's bytes get to the disk.
+/// A method of writing the WAL durably.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Writer {
     /// Through a mapped file and `fdatasync`.
@@ -79,7 +79,7 @@ impl Writer {
         }
     }
 
-    /// The writer of a name.
+    /// Parses the result of [`Writer::name`].
     pub fn from_name(name: &str) -> Option<Writer> {
         [Writer::Mapped, Writer::Direct].into_iter().find(|writer| writer.name() == name)
     }
@@ -94,23 +94,23 @@ impl fmt::Display for Writer {
 /// A segment that is open for writing.
 struct Segment {
     file: File,
-    /// With [`Writer::Mapped`], unless the file is sparse.
+    /// The file's mapping. Only [`Writer::Mapped`] has one, and not for a sparse file.
     map: Option<MmapRaw>,
     is_sparse: bool,
 }
 
 /// A write that is under way.
 #[derive(Clone, Copy)]
-struct UnderWay {
+struct InFlight {
     position: Position,
-    /// What the completion has to say.
+    /// The result that the next completion has on success.
     expected: i32,
     /// The slot that is written.
     slot: u32,
-    /// What the completions carry.
+    /// The token of the write's completions.
     token: u64,
-    witness: Option<Witness>,
-    /// Copies of the witness that were written.
+    high_water: Option<HighWaterMark>,
+    /// The number of copies of the high-water mark written so far.
     copies: usize,
 }
 
@@ -119,12 +119,12 @@ pub struct Wal {
     engine_dir: PathBuf,
     writer: Writer,
     segment_bytes: u64,
-    /// By slot.
+    /// The open segments, indexed by slot.
     segments: Vec<Option<Segment>>,
-    under_way: Option<UnderWay>,
-    /// The copies of the witness, if there are to be any.
-    witnesses: Option<[File; WITNESSES]>,
-    /// For bytes that are not aligned as `O_DIRECT` wants them. Made when first needed.
+    in_flight: Option<InFlight>,
+    /// The files of the high-water mark. A benchmark's WAL has none.
+    high_water_files: Option<[File; HIGH_WATER_MARK_COPIES]>,
+    /// An aligned buffer for bytes that `O_DIRECT` cannot write in place. Allocated on first use.
     staging: Option<MmapMut>,
     failed: Option<Fatal>,
 }
@@ -140,8 +140,8 @@ impl Wal {
             writer,
             segment_bytes,
             segments: Vec::new(),
-            under_way: None,
-            witnesses: None,
+            in_flight: None,
+            high_water_files: None,
             staging: None,
             failed: None,
         };
@@ -151,7 +151,7 @@ impl Wal {
         Ok(wal)
     }
 
-    /// Opens a segment, or opens it again after it was made anew.
+    /// Opens a segment, or reopens it after it was recycled.
     ///
     /// # Errors
     /// When it can't be opened or has another size than it should.
@@ -163,9 +163,9 @@ impl Wal {
         let is_sparse = segments::is_sparse(&file.metadata()?);
         let map = match self.writer {
             Writer::Direct => {
-                // What recovery read is in the page cache, and a direct write that meets cached pages
-                // can't go out at once: it goes through a kernel worker, and drops them one by one.
-                segments::forget(&file);
+                // Recovery left the segment in the page cache. A direct write over cached pages is slow: it goes
+                // through a kernel worker, which drops them one by one.
+                segments::drop_page_cache(&file);
                 None
             }
             Writer::Mapped if is_sparse => None,
@@ -183,18 +183,18 @@ impl Wal {
         Ok(())
     }
 
-    /// From now on, writes may have a witness: these are its copies.
-    pub fn attest(&mut self, witnesses: [File; WITNESSES]) {
-        self.witnesses = Some(witnesses);
+    /// Sets the files of the high-water mark. This must precede any write that carries a mark.
+    pub fn set_high_water_files(&mut self, high_water_files: [File; HIGH_WATER_MARK_COPIES]) {
+        self.high_water_files = Some(high_water_files);
     }
 
-    /// Puts a write under way. Its completions carry `token`.
+    /// Submits a write. Its completions carry `token`.
     ///
     /// # Errors
-    /// [`Fatal`], and from then on always.
+    /// [`Fatal`]. Every later call then fails too.
     ///
     /// # Safety
-    /// `bytes` must stay where they are, unchanged, until the completion was drained.
+    /// `bytes` must stay in place and unchanged until the completion is drained.
     pub unsafe fn start(
         &mut self,
         ring: &mut Ring,
@@ -205,7 +205,7 @@ impl Wal {
         if let Some(fatal) = &self.failed {
             return Err(fatal.clone());
         }
-        assert!(self.under_way.is_none(), "at most one write is under way");
+        assert!(self.in_flight.is_none(), "at most one write is under way");
         assert_eq!(bytes.len(), write.length, "the engine gives what it announced");
         assert!(!bytes.is_empty(), "a write has bytes");
         assert_eq!(bytes.len() % PAGE_BYTES, 0, "a write is whole pages");
@@ -218,62 +218,71 @@ impl Wal {
         let started = unsafe { self.submit(ring, write, bytes, token) };
         match started {
             Ok(expected) => {
-                let Write { slot, position, witness, .. } = *write;
-                let under_way = UnderWay { position, expected, slot, token, witness, copies: 0 };
-                self.under_way = Some(under_way);
+                let Write { slot, position, high_water_mark, .. } = *write;
+                let in_flight = InFlight {
+                    position,
+                    expected,
+                    slot,
+                    token,
+                    high_water: high_water_mark,
+                    copies: 0,
+                };
+                self.in_flight = Some(in_flight);
                 Ok(())
             }
             Err(error) => Err(self.fail(&error)),
         }
     }
 
-    /// Takes a completion of the write under way: what is durable now. `None`: its witness is on its way,
-    /// and another completion follows.
+    /// Handles a completion of the write in flight, and returns the position that is now durable. Returns `None` if the
+    /// high-water mark is still being written, in which case another completion follows.
     ///
     /// # Errors
-    /// [`Fatal`] when the write failed. Nothing of it may be taken for durable.
+    /// [`Fatal`] if the write failed. No part of it may be assumed durable.
     pub fn on_completion(
         &mut self,
         ring: &mut Ring,
         result: i32,
     ) -> Result<Option<Position>, Fatal> {
-        let under_way = self.under_way.take().expect("a completion follows a start");
-        if result == under_way.expected && self.failed.is_none() {
-            let Some(witness) = under_way.witness.filter(|_| under_way.copies < WITNESSES) else {
-                return Ok(Some(under_way.position));
+        let in_flight = self.in_flight.take().expect("a completion follows a start");
+        if result == in_flight.expected && self.failed.is_none() {
+            let Some(high_water) =
+                in_flight.high_water.filter(|_| in_flight.copies < HIGH_WATER_MARK_COPIES)
+            else {
+                return Ok(Some(in_flight.position));
             };
             let files =
-                self.witnesses.as_ref().expect("whoever writes a journal keeps its witness");
-            let file = &files[under_way.copies];
-            // One sync at a time: the other copy is whole while this one may be torn.
-            let kept = file.write_all_at(&witness.to_bytes(), 0);
-            return match kept.and_then(|()| ring.fdatasync(file.as_raw_fd(), under_way.token)) {
+                self.high_water_files.as_ref().expect("the high-water mark's files are set");
+            let file = &files[in_flight.copies];
+            // Write one copy at a time, so that the other is intact while this one may be torn.
+            let kept = file.write_all_at(&high_water.to_bytes(), 0);
+            return match kept.and_then(|()| ring.fdatasync(file.as_raw_fd(), in_flight.token)) {
                 Ok(()) => {
-                    let copies = under_way.copies + 1;
-                    self.under_way = Some(UnderWay { expected: 0, copies, ..under_way });
+                    let copies = in_flight.copies + 1;
+                    self.in_flight = Some(InFlight { expected: 0, copies, ..in_flight });
                     Ok(None)
                 }
                 Err(error) => Err(self.fail(&error)),
             };
         }
-        let segment = self.segments[under_way.slot as usize].as_ref();
+        let segment = self.segments[in_flight.slot as usize].as_ref();
         let error = if result < 0 {
             io::Error::from_raw_os_error(-result)
-        } else if result < under_way.expected && segment.is_some_and(|it| it.is_sparse) {
+        } else if result < in_flight.expected && segment.is_some_and(|it| it.is_sparse) {
             // A write that can allocate only some of its blocks is short instead of failing.
             io::Error::from_raw_os_error(libc::ENOSPC)
         } else {
-            io::Error::other(format!("{result} of {} bytes were written", under_way.expected))
+            io::Error::other(format!("{result} of {} bytes were written", in_flight.expected))
         };
         Err(self.fail(&error))
     }
 
     /// Whether a write is under way.
     pub fn is_busy(&self) -> bool {
-        self.under_way.is_some()
+        self.in_flight.is_some()
     }
 
-    /// Submits the write and says what its completion has to say.
+    /// Submits the write, and returns the result that its completion has on success.
     ///
     /// # Safety
     /// As [`Wal::start`].
@@ -312,15 +321,15 @@ impl Wal {
             bytes
         } else {
             if self.staging.is_none() {
-                self.staging = Some(MmapMut::map_anon(UNIT_BYTES_MAX)?);
+                self.staging = Some(MmapMut::map_anon(WAL_BATCH_BYTES_MAX)?);
             }
             let staging = self.staging.as_mut().expect("it was just made");
             staging[..bytes.len()].copy_from_slice(bytes);
             &staging[..bytes.len()]
         };
-        let length = u32::try_from(bytes.len()).expect("a unit is small");
-        // SAFETY: the engine's bytes stay, as our caller vouches, and the staging buffer is not touched
-        // again before `under_way` was taken.
+        let length = u32::try_from(bytes.len()).expect("a WAL batch is below 4 GiB");
+        // SAFETY: the caller keeps the engine's bytes in place, and the staging buffer is not touched again before the
+        // completion.
         unsafe { ring.write_durably(fd, bytes, write.offset, token)? };
         Ok(length.cast_signed())
     }
@@ -332,11 +341,11 @@ impl Wal {
     }
 }
 
-/// Why a node stops after an error of its journal's disk.
+/// The fatal error for an I/O error of the WAL.
 pub fn fatal(path: &Path, error: &io::Error) -> Fatal {
     let text = format!("{}: {error}", path.display());
     match error.raw_os_error() {
         Some(libc::ENOSPC | libc::EDQUOT) => Fatal::DiskFull(text),
-        _ => Fatal::JournalWrite(text),
+        _ => Fatal::WalWrite(text),
     }
 }

@@ -12,29 +12,29 @@ use std::time::Duration;
 
 /// Segments that a fresh directory has.
 pub const SEGMENTS_MIN: u32 = 2;
-/// How long a gentle maker rests after each piece.
-const GENTLE_REST: Duration = Duration::from_millis(4);
+/// The pause after each piece of a throttled zero-fill.
+const THROTTLE_PAUSE: Duration = Duration::from_millis(4);
 /// How much is zeroed by one direct write, in bytes.
 const ZERO_BYTES: usize = 1 << 20;
-/// The same while there is much time.
+/// The smaller piece size that is used while the segment is not urgent.
 const ZERO_BYTES_EARLY: usize = 64 << 10;
-/// How much the kernel is asked to read ahead at a time, in bytes: more it may ignore.
+/// The size of one read-ahead request. The kernel may ignore a larger one.
 const AHEAD_BYTES: u64 = 128 << 10;
 /// The unit in which `stat` counts a file's blocks, in bytes.
 const BLOCK_BYTES: u64 = 512;
-/// What a read fails with where the disk, or a checksum of the file system, says that the bytes are lost.
+/// The read errors with which the disk, or a file system checksum, reports lost data.
 const LOST: [i32; 5] = [libc::EIO, libc::ENODATA, libc::EILSEQ, libc::EBADMSG, libc::EUCLEAN];
 
 /// Why a segment can't be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The disk can't.
+    /// The disk or the file system has lost the data.
     #[error("the disk cannot read it at byte {offset}")]
     Lost {
-        /// Where in the segment, in bytes: near it.
+        /// The approximate offset in the segment.
         offset: u64,
     },
-    /// Anything else that the system says.
+    /// Any other I/O error.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -48,7 +48,7 @@ impl From<ReadError> for io::Error {
     }
 }
 
-/// Whether an error says that what was written is lost, and not that it can't be had just now.
+/// True if the error means that data is lost, rather than temporarily unavailable.
 pub fn is_lost(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|error| LOST.contains(&error))
 }
@@ -64,7 +64,7 @@ pub fn path(engine_dir: &Path, slot: u32) -> PathBuf {
     engine_dir.join("wal").join(format!("{slot:04}.seg"))
 }
 
-/// Every segment of an engine: slot and file, by slot.
+/// The slot and path of each of an engine's segments, sorted by slot.
 ///
 /// # Errors
 /// When the directory can't be read.
@@ -117,7 +117,7 @@ pub fn ensure_sparse(engine_dir: &Path, segment_bytes: u64, writer: Writer) -> i
         .try_for_each(|slot| create_sparse(engine_dir, slot, segment_bytes, writer))
 }
 
-/// Creates one such segment.
+/// Creates one sparse segment, as [`ensure_sparse`] does.
 ///
 /// # Errors
 /// When the disk is full or broken.
@@ -128,7 +128,7 @@ pub fn create_sparse(
     writer: Writer,
 ) -> io::Result<()> {
     create(&path(engine_dir, slot), |temporary, file| {
-        // An interrupted `prepare` may have left old units in the file.
+        // An interrupted `prepare` may have left old WAL batches in the file.
         file.set_len(0)?;
         file.set_len(segment_bytes)?;
         let filled = match (is_sparse(&file.metadata()?), slot) {
@@ -154,20 +154,21 @@ fn missing(engine_dir: &Path) -> io::Result<Vec<u32>> {
     Ok(free.take(missing).collect())
 }
 
-/// How fast a segment is made.
+/// The speed at which a segment is zero-filled.
 #[derive(Clone, Copy)]
 pub enum Pace<'a> {
-    /// As fast as the disk can: somebody waits.
+    /// At full speed, because the caller is waiting.
     AtOnce,
-    /// With a rest after each piece, so that the journals' writes come through: the segment is wanted ahead of its time.
-    Gently {
-        /// Whether that time is near. Until then the pieces are small: a journal's sync waits for the last one.
+    /// With a pause after each piece, so that WAL writes are not delayed. For a segment that is prepared in advance.
+    Throttled {
+        /// Returns true once the segment is needed soon. Until then the pieces are small, because a WAL sync waits for
+        /// the current one.
         is_urgent: &'a dyn Fn() -> bool,
     },
 }
 
 impl Pace<'_> {
-    /// Has so many bytes written, piece by piece. `write` is told where, and how many.
+    /// Calls `write` with the offset and length of each piece of `bytes` bytes.
     pub(super) fn fill(
         self,
         bytes: u64,
@@ -176,25 +177,25 @@ impl Pace<'_> {
         let mut at = 0;
         while at < bytes {
             let piece = match self {
-                Pace::Gently { is_urgent } if !is_urgent() => ZERO_BYTES_EARLY,
-                Pace::Gently { .. } | Pace::AtOnce => ZERO_BYTES,
+                Pace::Throttled { is_urgent } if !is_urgent() => ZERO_BYTES_EARLY,
+                Pace::Throttled { .. } | Pace::AtOnce => ZERO_BYTES,
             };
             let length = usize::try_from(bytes - at).unwrap_or(usize::MAX).min(piece);
             write(at, length)?;
             at += length as u64;
-            if matches!(self, Pace::Gently { .. }) {
-                std::thread::sleep(GENTLE_REST);
+            if matches!(self, Pace::Throttled { .. }) {
+                std::thread::sleep(THROTTLE_PAUSE);
             }
         }
         Ok(())
     }
 }
 
-/// Makes a segment of zeros at `path`, or makes the one that is there anew. It has its name only once all
-/// of it is on the disk; a crash before leaves none.
+/// Creates a zero-filled segment at `path`, or recycles the existing one. The file gets its name only once it is
+/// synced, so a crash leaves no partial segment.
 ///
 /// # Errors
-/// When the disk is full or broken. What is left is no segment.
+/// When the disk is full or broken. Only a temporary file remains.
 pub fn prepare(path: &Path, bytes: u64, writer: Writer, pace: Pace<'_>) -> io::Result<()> {
     assert!(bytes > 0, "a segment has pages");
     assert_eq!(bytes % PAGE_BYTES as u64, 0, "a segment is whole pages");
@@ -221,24 +222,24 @@ fn create(path: &Path, write: impl FnOnce(&Path, &File) -> io::Result<()>) -> io
     File::open(dir)?.sync_all()
 }
 
-/// Maps a segment for recovery to read, once all of it was read the other way: what the disk can't read is an
-/// error there, but a signal that ends the process, at each start, where it is met through the map.
+/// Maps a segment for recovery, after reading all of it with `pread`. A bad sector is then reported as an error.
+/// Through the mapping it would raise SIGBUS, at every start.
 ///
 /// # Errors
 /// When it can't be opened, read or mapped, or has another size than it should.
 pub fn map(path: &Path, bytes: u64, writer: Writer) -> Result<Mmap, ReadError> {
     let file = File::open(path)?;
     check_size(path, &file, bytes)?;
-    // Recovery takes what it reads for durable. After a kill some of it may only be in the page
-    // cache: it must be on the disk before anybody votes or acknowledges by it.
+    // Recovery assumes that everything it reads is durable. After a kill, some data may be only in the page cache, so
+    // sync before a vote or an acknowledgement depends on it.
     file.sync_data()?;
     if writer == Writer::Mapped {
-        // What is cached may be large folios. Read it again by requests that make 4 KiB ones.
-        forget(&file);
+        // The page cache may hold large folios. Drop them, and read the file again in a way that creates 4 KiB folios.
+        drop_page_cache(&file);
         for at in (0..bytes).step_by(AHEAD_BYTES as usize) {
             advise(&file, at, AHEAD_BYTES, libc::POSIX_FADV_WILLNEED);
         }
-        // What was not read ahead comes in small folios, too.
+        // Pages that were not read ahead must get small folios too.
         advise(&file, 0, 0, libc::POSIX_FADV_RANDOM);
     }
     let used = read_through(&file, bytes)?;
@@ -271,10 +272,10 @@ fn detach_zeros(map: &Mmap, used: u64) -> io::Result<()> {
     }
 }
 
-/// Fills the first pages of torn units with zeros, on the disk too. Nothing was written since they were found.
+/// Zeroes and syncs the first page of each torn WAL batch. Call it after recovery, before any other write.
 ///
 /// # Errors
-/// What the system says. Then nothing may be written to the journal.
+/// Any I/O error. The WAL must then not be written.
 pub fn erase(engine_dir: &Path, torn: &[Torn]) -> io::Result<()> {
     for Torn { slot, offset } in torn {
         let file = OpenOptions::new().write(true).open(path(engine_dir, *slot))?;
@@ -321,7 +322,7 @@ pub(super) fn check_size(path: &Path, file: &File, bytes: u64) -> io::Result<()>
 }
 
 /// Drops what the page cache holds of a segment.
-pub(super) fn forget(file: &File) {
+pub(super) fn drop_page_cache(file: &File) {
     advise(file, 0, 0, libc::POSIX_FADV_DONTNEED);
 }
 
@@ -340,14 +341,14 @@ fn zero(path: &Path, file: &File, bytes: u64, writer: Writer, pace: Pace<'_>) ->
     zero_buffered(file, bytes, pace)
 }
 
-/// Fills with zeros around the page cache, where the file system can.
+/// Zero-fills with direct I/O, if the file system supports that.
 fn zero_direct(path: &Path, bytes: u64, pace: Pace<'_>) -> io::Result<Zeroed> {
     let file = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path);
     let file = match file {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => return Ok(Zeroed::No),
         other => other?,
     };
-    // A mapping begins on a page, as direct writes want.
+    // A mapping is page-aligned, as direct writes require.
     let zeros = MmapMut::map_anon(ZERO_BYTES)?;
     match pace.fill(bytes, |at, length| file.write_all_at(&zeros[..length], at)) {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(Zeroed::No),
@@ -357,7 +358,7 @@ fn zero_direct(path: &Path, bytes: u64, pace: Pace<'_>) -> io::Result<Zeroed> {
 
 /// Fills with zeros through the page cache, in small folios, and leaves them there for the map.
 fn zero_buffered(file: &File, bytes: u64, pace: Pace<'_>) -> io::Result<()> {
-    forget(file);
+    drop_page_cache(file);
     advise(file, 0, 0, libc::POSIX_FADV_RANDOM);
     pace.fill(bytes, |at, length| {
         let mut pages = (at..at + length as u64).step_by(PAGE_BYTES);
@@ -371,7 +372,7 @@ fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     // SAFETY: takes no pointers; the descriptor is open.
     if unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length) } != 0 {
         let error = io::Error::last_os_error();
-        // Without it the zeros themselves allocate.
+        // Without `fallocate`, writing the zeros allocates the space.
         if error.raw_os_error() != Some(libc::EOPNOTSUPP) {
             return Err(error);
         }
@@ -379,7 +380,7 @@ fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Tells the kernel how a file will be used. It is free to ignore it, and so are we.
+/// Calls `posix_fadvise`. It is only a hint, so errors are ignored.
 fn advise(file: &File, at: u64, length: u64, advice: i32) {
     let at = i64::try_from(at).expect("a segment is small");
     let length = i64::try_from(length).expect("a segment is small");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 const SEGMENT: u64 = 256 << 10;
 
-/// A directory that goes with its test.
+/// A directory that is removed when it is dropped.
 struct Dir(PathBuf);
 
 impl Dir {
@@ -27,7 +27,7 @@ impl Drop for Dir {
     }
 }
 
-/// Bytes that begin on a page.
+/// A page-aligned buffer.
 fn pages(count: usize, fill: u8) -> MmapMut {
     let mut bytes = MmapMut::map_anon(count * PAGE_BYTES).unwrap();
     bytes.fill(fill);
@@ -47,7 +47,13 @@ fn complete(ring: &mut Ring) -> Completion {
 }
 
 fn write_at(offset: u64, bytes: &[u8], position: u64) -> Write {
-    Write { slot: 0, offset, length: bytes.len(), position: Position(position), witness: None }
+    Write {
+        slot: 0,
+        offset,
+        length: bytes.len(),
+        position: Position(position),
+        high_water_mark: None,
+    }
 }
 
 fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, bytes: &[u8]) -> Result<Position, Fatal> {
@@ -56,7 +62,8 @@ fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, bytes: &[u8]) -> Result
     assert!(wal.is_busy());
     let completion = complete(ring);
     assert_eq!(completion.token, 9);
-    wal.on_completion(ring, completion.result).map(|durable| durable.expect("no witness follows"))
+    wal.on_completion(ring, completion.result)
+        .map(|durable| durable.expect("the write has no mark"))
 }
 
 /// Writes to slot 0, which is created zero-filled unless it exists.
@@ -146,18 +153,18 @@ fn a_short_write_to_a_sparse_segment_is_a_full_disk() {
 }
 
 #[test]
-fn a_write_with_a_witness_is_reported_once_both_copies_are_in_their_files() {
+fn a_write_with_a_high_water_mark_is_reported_once_both_copies_are_written() {
     for writer in [Writer::Mapped, Writer::Direct] {
         let dir = Dir::new(&format!("witness-{writer}"));
         let engine_dir = segments::engine_dir(&dir.0, 0);
         segments::ensure(&engine_dir, SEGMENT, writer).unwrap();
         let mut ring = Ring::new(SMALL_SIZES).unwrap();
         let mut wal = Wal::open(&engine_dir, writer, SEGMENT).unwrap();
-        let said = |position| Witness { journal: 7, position: Position(position) };
-        let first = said(0).to_bytes().to_vec();
-        wal.attest(high_water::keep(&dir.0, 0, said(0)).unwrap());
+        let mark = |position| HighWaterMark { wal: 7, position: Position(position) };
+        let first = mark(0).to_bytes().to_vec();
+        wal.set_high_water_files(high_water::create(&dir.0, 0, mark(0)).unwrap());
         let page = pages(1, 1);
-        let write = Write { witness: Some(said(5)), ..write_at(0, &page, 5) };
+        let write = Write { high_water_mark: Some(mark(5)), ..write_at(0, &page, 5) };
         // SAFETY: `page` outlives the completions.
         unsafe { wal.start(&mut ring, &write, &page, 9) }.unwrap();
         let mut steps = Vec::new();
@@ -175,31 +182,31 @@ fn a_write_with_a_witness_is_reported_once_both_copies_are_in_their_files() {
         assert_eq!(steps, [[false, false], [true, false], [true, true]], "{writer}");
         assert!(!wal.is_busy());
         let found = high_water::load(&dir.0, 0).unwrap();
-        assert_eq!(engine::wal::witness::read(found.copies()), Ok(Some(said(5))));
+        assert_eq!(engine::wal::high_water_mark::read(found.copies()), Ok(Some(mark(5))));
     }
 }
 
 #[test]
-fn a_witness_that_can_not_be_written_is_as_final_as_a_unit() {
+fn a_failed_write_of_the_high_water_mark_is_fatal() {
     let dir = Dir::new("witness-fails");
     let engine_dir = segments::engine_dir(&dir.0, 0);
     segments::ensure(&engine_dir, SEGMENT, Writer::Direct).unwrap();
     let mut ring = Ring::new(SMALL_SIZES).unwrap();
     let mut wal = Wal::open(&engine_dir, Writer::Direct, SEGMENT).unwrap();
-    let witness = Witness { journal: 7, position: Position(5) };
-    let [inside, _] = high_water::keep(&dir.0, 0, witness).unwrap();
-    // Opened for reading alone, so that no byte of it can be written.
+    let high_water = HighWaterMark { wal: 7, position: Position(5) };
+    let [inside, _] = high_water::create(&dir.0, 0, high_water).unwrap();
+    // Opened read-only, so that the write fails.
     let unwritable = File::open(dir.0.join("engine-00.witness")).unwrap();
-    wal.attest([unwritable, inside]);
+    wal.set_high_water_files([unwritable, inside]);
     let page = pages(1, 1);
-    let write = Write { witness: Some(witness), ..write_at(0, &page, 5) };
+    let write = Write { high_water_mark: Some(high_water), ..write_at(0, &page, 5) };
     // SAFETY: `page` outlives the completions.
     unsafe { wal.start(&mut ring, &write, &page, 9) }.unwrap();
     let completion = complete(&mut ring);
     let failed = wal.on_completion(&mut ring, completion.result);
-    assert!(matches!(failed, Err(Fatal::JournalWrite(_))), "{failed:?}");
+    assert!(matches!(failed, Err(Fatal::WalWrite(_))), "{failed:?}");
     let page = pages(1, 1);
-    // SAFETY: nothing is put under way.
+    // SAFETY: the call fails before it submits anything.
     let again = unsafe { wal.start(&mut ring, &write_at(4096, &page, 6), &page, 9) };
     assert!(again.is_err(), "it latches");
 }
@@ -213,7 +220,7 @@ fn a_memory_file_system_has_a_writer() {
     let dir = Dir::at(shm, "shm");
     let (writer, report) = trial::trial(&dir.0).unwrap();
     assert!(report.mapped.is_ok(), "{report}");
-    // It has nothing to sync to, however fast it says that it did.
+    // tmpfs is not known to sync direct writes, so their speed does not count.
     assert_eq!(writer, Writer::Mapped, "{report}");
     what_is_reported_is_in_the_file(writer, &dir);
 }
@@ -232,7 +239,7 @@ fn a_trial_names_both_writers_and_leaves_nothing() {
 
 #[test]
 fn what_the_disk_can_not_read_is_an_error_and_no_signal() {
-    // Nothing is mapped at address 0: a read there fails as one of a bad sector does.
+    // Nothing is mapped at address 0, so a read there fails like a bad sector.
     let bad = File::open("/proc/self/mem").unwrap();
     let error = segments::read_through(&bad, SEGMENT).unwrap_err();
     assert!(matches!(error, segments::ReadError::Lost { offset: 0 }), "{error:?}");
@@ -248,7 +255,7 @@ fn what_the_disk_can_not_read_is_an_error_and_no_signal() {
 }
 
 #[test]
-fn the_first_page_of_a_torn_unit_is_erased_and_nothing_else() {
+fn the_first_page_of_a_torn_batch_is_erased_and_nothing_else() {
     let dir = Dir::new("torn");
     segments::ensure(&dir.0, SEGMENT, Writer::Mapped).unwrap();
     let path = segments::path(&dir.0, 1);
@@ -274,7 +281,7 @@ fn a_fresh_directory_gets_two_segments_of_zeros() {
 }
 
 #[test]
-fn a_segment_made_anew_is_zeros_and_can_be_written() {
+fn a_recycled_segment_is_zeros_and_can_be_written() {
     for writer in [Writer::Direct, Writer::Mapped] {
         let dir = Dir::new(&format!("anew-{writer}"));
         segments::ensure(&dir.0, SEGMENT, writer).unwrap();
@@ -297,7 +304,7 @@ fn a_segment_made_anew_is_zeros_and_can_be_written() {
 #[test]
 fn a_segment_is_made_in_small_pieces_until_it_is_urgent() {
     let pieces = std::cell::RefCell::new(Vec::new());
-    let pace = segments::Pace::Gently { is_urgent: &|| pieces.borrow().len() >= 2 };
+    let pace = segments::Pace::Throttled { is_urgent: &|| pieces.borrow().len() >= 2 };
     let write = |at: u64, length: usize| {
         pieces.borrow_mut().push((at >> 10, length >> 10));
         Ok(())
@@ -308,7 +315,7 @@ fn a_segment_is_made_in_small_pieces_until_it_is_urgent() {
 
 #[test]
 fn a_segment_that_was_being_made_is_no_segment() {
-    let dir = Dir::new("torn");
+    let dir = Dir::new("torn-again");
     segments::ensure(&dir.0, SEGMENT, Writer::Direct).unwrap();
     let path = segments::path(&dir.0, 0);
     std::fs::rename(&path, path.with_extension("tmp")).unwrap();
@@ -339,13 +346,13 @@ fn a_failed_write_latches() {
         complete(&mut ring);
         let fatal = wal.on_completion(&mut ring, result).unwrap_err();
         assert_eq!(matches!(fatal, Fatal::DiskFull(_)), full, "{fatal}");
-        // SAFETY: nothing is put under way.
+        // SAFETY: the call fails before it submits anything.
         let again = unsafe { wal.start(&mut ring, &write, &bytes, 9) };
         assert_eq!(again.unwrap_err().to_string(), fatal.to_string());
     }
 }
 
-/// What a store into a mapped segment costs on the disk decides whether the mapped writer is any good.
+/// With large folios each sync would write a megabyte, which would make the mapped writer useless.
 #[test]
 fn a_small_sync_of_the_mapped_writer_writes_little() {
     fn written() -> u64 {
@@ -356,7 +363,7 @@ fn a_small_sync_of_the_mapped_writer_writes_little() {
     let dir = Dir::new("folios");
     let segment = 4 << 20;
     segments::ensure(&dir.0, segment, Writer::Mapped).unwrap();
-    // As after a restart: recovery has read it.
+    // Read the segment first, as recovery does after a restart.
     let map = segments::map(&segments::path(&dir.0, 0), segment, Writer::Mapped).unwrap();
     assert!(map.iter().all(|b| *b == 0));
     drop(map);
@@ -374,7 +381,7 @@ fn a_small_sync_of_the_mapped_writer_writes_little() {
 }
 
 #[test]
-fn what_recovery_read_is_out_of_the_direct_writers_way() {
+fn the_direct_writer_drops_the_pages_that_recovery_cached() {
     let dir = Dir::new("cached");
     segments::ensure(&dir.0, SEGMENT, Writer::Direct).unwrap();
     let path = segments::path(&dir.0, 0);

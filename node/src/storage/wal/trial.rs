@@ -19,42 +19,42 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tracing::warn;
 
-/// Rounds of each writer, at most. An odd number has a middle.
+/// The maximum number of rounds per writer. It is odd, so that the median is a sample.
 const ROUNDS: u32 = 9;
 /// Syncs in a round.
 const SYNCS: u32 = 16;
-/// How long the rounds may take together; one of each writer is made in any case.
+/// The time limit for all rounds. Each writer runs at least one.
 const TRIAL_MAX: Duration = Duration::from_millis(1200);
 /// The trial's segment, in bytes.
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// How long one sync may take before the trial gives up on a writer.
 const SYNC_MAX: Duration = Duration::from_secs(5);
-/// File systems of Linux itself whose direct writes with `RWF_DSYNC` end in `generic_write_sync`, hence in their
-/// `fsync`: ext4, XFS and F2FS by `iomap_dio_complete` or on their own, Btrfs in `btrfs_do_write_iter`. By the
-/// number that `statfs` gives.
+/// The `statfs` magic numbers of the in-tree file systems whose direct writes with `RWF_DSYNC` reach
+/// `generic_write_sync`, and so their `fsync`: ext4, XFS and F2FS through `iomap_dio_complete` or their own code, and
+/// Btrfs in `btrfs_do_write_iter`.
 const KNOWN_TO_SYNC: [u64; 4] = [0xef53, 0x5846_5342, 0xf2f5_2010, 0x9123_683e];
 
 const _: () = assert!((ROUNDS as u64) * (SYNCS as u64) * (PAGE_BYTES as u64) <= SEGMENT_BYTES);
 
-/// What a trial found.
+/// The result of a trial.
 #[derive(Debug)]
 pub struct Report {
-    /// The writer that is taken.
+    /// The selected writer.
     pub writer: Writer,
-    /// A typical sync by the mapped writer.
+    /// The median sync time of the mapped writer.
     pub mapped: Result<Duration, String>,
-    /// A typical sync by the direct writer.
+    /// The median sync time of the direct writer.
     pub direct: Result<Duration, String>,
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let say = |result: &Result<Duration, String>| match result {
+        let describe = |result: &Result<Duration, String>| match result {
             Ok(median) => format!("{} us a sync", median.as_micros()),
             Err(error) => format!("not possible here ({error})"),
         };
         write!(f, "WAL writer: {} ", self.writer)?;
-        write!(f, "(mapped: {}; direct: {})", say(&self.mapped), say(&self.direct))
+        write!(f, "(mapped: {}; direct: {})", describe(&self.mapped), describe(&self.direct))
     }
 }
 
@@ -96,9 +96,9 @@ pub fn check_direct(dir: &Path) -> io::Result<()> {
 /// Whether a write with `RWF_DSYNC` in a directory is known to be durable when it returns.
 ///
 /// # Errors
-/// What the system says.
+/// Any error from the operating system.
 pub fn is_known_to_sync(dir: &Path) -> io::Result<bool> {
-    // Of another width on each architecture, and never negative.
+    // The type of `f_type` depends on the architecture. Its value is never negative.
     let kind = rustix::fs::statfs(dir)?.f_type;
     Ok(u64::try_from(kind).is_ok_and(syncs))
 }
@@ -107,17 +107,17 @@ fn syncs(kind: u64) -> bool {
     KNOWN_TO_SYNC.contains(&kind)
 }
 
-/// The writer for a directory that was made with `kept`, for the reason `why`: an older build may have let a trial
-/// decide where the direct one is not known to sync.
-pub fn still(dir: &Path, kept: Writer, configured: bool) -> Writer {
-    if kept == Writer::Mapped || is_known_to_sync(dir).unwrap_or(false) {
-        return kept;
+/// The writer to use for a directory whose manifest names `stored`. An older build may have chosen direct writes where
+/// they are not known to sync. They are then replaced by the mapped writer, unless the operator has `configured` them.
+pub fn safe_writer(dir: &Path, stored: Writer, configured: bool) -> Writer {
+    if stored == Writer::Mapped || is_known_to_sync(dir).unwrap_or(false) {
+        return stored;
     }
     if configured {
         warn!(
             "`--wal direct` is set, but this file system is not known to sync direct writes, so a power failure may lose acknowledged writes"
         );
-        return kept;
+        return stored;
     }
     warn!(
         "switching to the mapped WAL writer: the data directory was created for direct writes, but this file system is not known to sync them"
@@ -125,15 +125,15 @@ pub fn still(dir: &Path, kept: Writer, configured: bool) -> Writer {
     Writer::Mapped
 }
 
-/// The choice is for ever, so a narrow one is not left to chance: the direct writer, which at depth wins
-/// by more than one sync at a time shows, unless the mapped one is clearly faster.
+/// Chooses the direct writer unless it is more than 10 % slower. The choice is permanent, so noise must not decide it,
+/// and under load the direct writer does better than single syncs suggest.
 fn choose(mapped: Duration, direct: Duration) -> Writer {
     let clearly = direct.as_nanos() * 10 > mapped.as_nanos() * 11;
     if clearly { Writer::Mapped } else { Writer::Direct }
 }
 
-/// The typical sync of the mapped and of the direct writer: the median of its rounds' medians. The rounds
-/// alternate, so that what else the disk does meets both, and a disturbed round is outvoted.
+/// The sync times of the mapped and the direct writer, each as the median of its rounds' medians. The rounds alternate,
+/// so that other disk activity affects both, and the median discards a disturbed round.
 fn measure(place: &Path, direct_may_be: bool) -> [io::Result<Duration>; 2] {
     let began = Instant::now();
     let mut rounds = [Writer::Mapped, Writer::Direct].map(|writer| {
@@ -150,7 +150,7 @@ fn measure(place: &Path, direct_may_be: bool) -> [io::Result<Duration>; 2] {
                 *rounds = Err(error);
             }
         }
-        // As much again as the mean round took must still fit.
+        // Stop if one more round of average length would exceed the limit.
         if began.elapsed() * (round + 1) / round > TRIAL_MAX {
             break;
         }
@@ -203,7 +203,7 @@ fn append(wal: &mut Wal, ring: &mut Ring, page: &MmapMut, number: u32) -> io::Re
         offset: u64::from(number) * PAGE_BYTES as u64,
         length: PAGE_BYTES,
         position: Position(u64::from(number) + 1),
-        witness: None,
+        high_water_mark: None,
     };
     // SAFETY: `page` is not touched before the completion below; when that never comes, the whole trial
     // ends with an error and `cancel_all` has waited.
@@ -251,9 +251,13 @@ mod tests {
             return;
         }
         assert!(!is_known_to_sync(shm).unwrap());
-        assert_eq!(still(shm, Writer::Direct, false), Writer::Mapped);
-        assert_eq!(still(shm, Writer::Direct, true), Writer::Direct, "who insists has it");
-        assert_eq!(still(shm, Writer::Mapped, false), Writer::Mapped);
+        assert_eq!(safe_writer(shm, Writer::Direct, false), Writer::Mapped);
+        assert_eq!(
+            safe_writer(shm, Writer::Direct, true),
+            Writer::Direct,
+            "a configured writer is kept"
+        );
+        assert_eq!(safe_writer(shm, Writer::Mapped, false), Writer::Mapped);
     }
 
     #[test]

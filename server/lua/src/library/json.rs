@@ -165,7 +165,7 @@ impl Encoder<'_> {
         {
             self.out.push(&text[..at])?;
             match ESCAPES.iter().find(|(_, byte)| *byte == text[at]) {
-                Some((letter, _)) => self.out.push(&[b'\\', *letter])?,
+                Some((class, _)) => self.out.push(&[b'\\', *class])?,
                 None => self.out.push(format!("\\u{:04x}", text[at]).as_bytes())?,
             }
             text = &text[at + 1..];
@@ -219,7 +219,7 @@ impl Encoder<'_> {
     }
 }
 
-/// The letters that may follow a backslash, with the bytes that they mean.
+/// The characters that may follow a backslash, with the bytes that they mean.
 const ESCAPES: [(u8, u8); 8] = [
     (b'"', b'"'),
     (b'\\', b'\\'),
@@ -378,8 +378,8 @@ impl Decoder<'_> {
                     out.push(character.encode_utf8(&mut [0; 4]).as_bytes())?;
                     self.at += 6 * character.len_utf16();
                 }
-                [b'\\', letter, ..] => {
-                    let escape = ESCAPES.iter().find(|(known, _)| known == letter);
+                [b'\\', class, ..] => {
+                    let escape = ESCAPES.iter().find(|(known, _)| known == class);
                     out.push(&[escape
                         .ok_or_else(|| self.error("value", "invalid escape code"))?
                         .1])?;

@@ -247,7 +247,7 @@ fn in_set(mut members: &[u8], byte: u8) -> bool {
     loop {
         let (found, rest) = match members {
             [] => return false,
-            [b'%', letter, rest @ ..] => (in_named_class(*letter, byte), rest),
+            [b'%', class, rest @ ..] => (in_named_class(*class, byte), rest),
             [low, b'-', high, rest @ ..] => ((*low..=*high).contains(&byte), rest),
             [member, rest @ ..] => (*member == byte, rest),
         };
@@ -258,8 +258,8 @@ fn in_set(mut members: &[u8], byte: u8) -> bool {
     }
 }
 
-fn in_named_class(letter: u8, byte: u8) -> bool {
-    let found = match letter.to_ascii_lowercase() {
+fn in_named_class(class: u8, byte: u8) -> bool {
+    let found = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),
         b'c' => byte.is_ascii_control(),
         b'd' => byte.is_ascii_digit(),
@@ -270,7 +270,7 @@ fn in_named_class(letter: u8, byte: u8) -> bool {
         b'w' => byte.is_ascii_alphanumeric(),
         b'x' => byte.is_ascii_hexdigit(),
         b'z' => byte == 0,
-        _ => return letter == byte,
+        _ => return class == byte,
     };
-    found != letter.is_ascii_uppercase()
+    found != class.is_ascii_uppercase()
 }

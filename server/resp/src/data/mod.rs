@@ -21,11 +21,11 @@ use wire::cache::ops::Op;
 pub struct Data {
     /// The parts, in order. There is at least one.
     pub parts: Vec<Part>,
-    /// The rule that makes one reply of theirs.
+    /// The rule that combines the parts' replies.
     pub combine: Combine,
 }
 
-/// The rule that makes a command's reply of its parts' replies.
+/// The rule that combines the replies of a command's parts into one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Combine {
     /// The reply of the last part.
@@ -39,11 +39,11 @@ pub enum Combine {
 /// The way in which parts run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Class {
-    /// They only read.
+    /// The parts only read.
     Read,
-    /// They are operations that a shard applies.
+    /// The parts are operations that a shard applies.
     Apply,
-    /// They need a read, and then a conditional commit.
+    /// The parts need a read, and then a conditional commit.
     Transaction,
 }
 

@@ -62,7 +62,8 @@ impl Overlay {
         slot.entry.version == version && !slot.is_changed
     }
 
-    /// The operations of one atomic group that commits the changes. It is empty if nothing has changed. `mark` is that of the fetch.
+    /// The operations of one atomic group that commits the changes; empty if nothing has changed. `mark` is the shard's
+    /// position at the fetch.
     pub fn commit(&self, mark: u64) -> Vec<(&Bytes, Op<&[u8]>)> {
         if !self.0.iter().any(|slot| slot.is_changed) {
             return Vec::new();

@@ -35,7 +35,7 @@ pub enum Read {
     Length,
     /// The bytes of the key and the value.
     Size,
-    /// Something that follows from the remaining TTL.
+    /// A result that is derived from the remaining TTL.
     Ttl(Shape),
 }
 
@@ -73,7 +73,7 @@ pub enum Edit {
 /// A condition on a key's value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Condition {
-    /// There is none.
+    /// The operation is unconditional.
     Always,
     /// The key has this value.
     Equal(Bytes),

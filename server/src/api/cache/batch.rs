@@ -2,7 +2,7 @@
 
 use super::Signed;
 use crate::api::conditions::Guard;
-use crate::api::route::{Ask, Json, Route};
+use crate::api::route::{Json, RequestContext, Route};
 use crate::api::sessions::Key;
 use crate::api::values::{Decimal, Encoding, Name, Span};
 use crate::gateway::Problem;
@@ -144,7 +144,7 @@ fn take_values(writes: &mut [Write]) -> Result<Vec<Vec<u8>>, Problem> {
     let (mut keys, mut values) = (BTreeSet::new(), Vec::new());
     for (at, write) in writes.iter_mut().enumerate() {
         let invalid =
-            |why: String| Problem::unfit(format!("writes[{at}]: {why}")).and("write", at.into());
+            |why: String| Problem::invalid(format!("writes[{at}]: {why}")).and("write", at.into());
         write.validate().map_err(invalid)?;
         if !keys.insert(write.key.clone()) {
             return Err(invalid(format!("the key \"{}\" appears twice. Write it once", write.key)));
@@ -159,17 +159,21 @@ fn take_values(writes: &mut [Write]) -> Result<Vec<Vec<u8>>, Problem> {
     Ok(values)
 }
 
-async fn batch(ask: Ask, it: Conditions, Json(body): Json<Writes>) -> Result<(), Problem> {
+async fn batch(
+    ctx: RequestContext,
+    it: Conditions,
+    Json(body): Json<Writes>,
+) -> Result<(), Problem> {
     let (mut writes, mut guard) = (body.writes, Guard::parse(it.lock.as_deref(), it.fence)?);
     let values = take_values(&mut writes)?;
     if guard.is_some() && !writes.iter().any(|write| matches!(write.op, Op::Put | Op::Delete)) {
-        return Err(Problem::unfit(
+        return Err(Problem::invalid(
             "Tercet-Lock can guard only a batch with a put or a delete. Add one",
         ));
     }
-    let client = ask.gateway.client().await?;
-    let mut batch = match ask.fingerprint {
-        Some(fingerprint) => ask.gateway.delegate().await?.batch_once(fingerprint),
+    let client = ctx.gateway.client().await?;
+    let mut batch = match ctx.fingerprint {
+        Some(fingerprint) => ctx.gateway.delegate().await?.batch_once(fingerprint),
         None => client.batch(),
     };
     for (write, value) in writes.iter().zip(values) {

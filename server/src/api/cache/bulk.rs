@@ -2,7 +2,7 @@
 
 use super::{Freshness, Line};
 use crate::api::PAGE_ROWS;
-use crate::api::route::{Ask, Document, Json, Route};
+use crate::api::route::{Document, Json, RequestContext, Route};
 use crate::api::values::{Cursor, Name};
 use crate::gateway::Problem;
 use crate::security::Access;
@@ -64,7 +64,7 @@ struct Entries {
 impl Document for Entries {}
 
 async fn get_many(
-    ask: Ask,
+    ctx: RequestContext,
     it: GetMany,
     Json(Keys { keys }): Json<Keys>,
 ) -> Result<Entries, Problem> {
@@ -72,7 +72,7 @@ async fn get_many(
         let why = format!("keys must have 1 to {READ_KEYS_MAX} items; got {}", keys.len());
         return Err(Problem::malformed(why));
     }
-    ask.gateway.has_room_for_answers()?;
+    ctx.gateway.has_room_for_answers()?;
     let freshness = match it.freshness {
         Some(Freshness::Asked(freshness)) => freshness,
         Some(Freshness::Near) | None => client::Freshness::Linearizable,
@@ -81,7 +81,7 @@ async fn get_many(
     for (at, key) in keys.iter().enumerate() {
         by_tag.entry(wire::name::tag(&key.0)).or_default().push(at);
     }
-    let cache = ask.gateway.client().await?.cache();
+    let cache = ctx.gateway.client().await?.cache();
     let read = |places: &Vec<usize>| cache.read(places.iter().map(|at| &keys[*at].0), freshness);
     let reads: Vec<_> = by_tag.values().map(read).collect();
     let (mut lines, mut bytes) = (keys.iter().map(|_| None).collect::<Vec<_>>(), 0);
@@ -119,8 +119,8 @@ struct Deleted {
 
 impl Document for Deleted {}
 
-async fn delete_prefix(ask: Ask, it: DeletePrefix, (): ()) -> Result<Deleted, Problem> {
-    let cache = ask.gateway.client().await?.cache();
+async fn delete_prefix(ctx: RequestContext, it: DeletePrefix, (): ()) -> Result<Deleted, Problem> {
+    let cache = ctx.gateway.client().await?.cache();
     let list =
         it.cursor.into_iter().fold(cache.list().prefix(it.prefix.0), |all, at| all.from(at.0));
     let mut count = 0;

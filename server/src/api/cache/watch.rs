@@ -3,7 +3,7 @@
 //! An event's id is the watch's position after that event, so any node can resume the stream from `Last-Event-ID`.
 
 use crate::api::events::{self, Stream};
-use crate::api::route::{Ask, Route};
+use crate::api::route::{RequestContext, Route};
 use crate::api::values::{Decimal, Encoding, Name, Prefix, Span};
 use crate::gateway::Problem;
 use crate::gateway::events::{MEDIA_TYPE, event};
@@ -45,21 +45,21 @@ struct Watch {
     last_event_id: Option<String>,
 }
 
-async fn watch(ask: Ask, it: Watch, (): ()) -> Result<Stream, Problem> {
+async fn watch(ctx: RequestContext, it: Watch, (): ()) -> Result<Stream, Problem> {
     let invalid = |_| {
-        Problem::unfit("Last-Event-ID is not an id of this stream. Pass the whole id of an event")
+        Problem::invalid("Last-Event-ID is not an id of this stream. Pass the whole id of an event")
     };
     let from = it.last_event_id.filter(|id| !id.is_empty());
     let from = from.map(|id| id.parse::<Position>()).transpose().map_err(invalid)?;
-    let (cache, prefix) = (ask.gateway.client().await?.cache(), it.prefix.unwrap_or_default().0);
+    let (cache, prefix) = (ctx.gateway.client().await?.cache(), it.prefix.unwrap_or_default().0);
     let begun = match &from {
         None => cache.watch(prefix).await,
         Some(position) => cache.watch_from(prefix, position).await,
     };
     let watch = match begun.map_err(Problem::from) {
         // An EventSource never reconnects after an error status.
-        Err(why) if why.code == Code::ChangesForgotten && ask.accepts(MEDIA_TYPE) => {
-            return Stream::new(&ask.gateway, stream::once(last_event(&why)), it.within);
+        Err(why) if why.code == Code::ChangesForgotten && ctx.accepts(MEDIA_TYPE) => {
+            return Stream::new(&ctx.gateway, stream::once(last_event(&why)), it.within);
         }
         watch => watch?,
     };
@@ -72,7 +72,7 @@ async fn watch(ask: Ask, it: Watch, (): ()) -> Result<Stream, Problem> {
             Err(why) => (last_event(&why), None),
         })
     });
-    Stream::new(&ask.gateway, stream::once(ready).chain(changes), it.within)
+    Stream::new(&ctx.gateway, stream::once(ready).chain(changes), it.within)
 }
 
 /// The next change, or only the position if no change comes in time.
@@ -91,7 +91,8 @@ async fn next_event(watch: &mut cache::Watch) -> Result<Bytes, Problem> {
 
 fn change_event(Change { key, became, number, value }: &Change) -> Bytes {
     let (value, encoding) = Encoding::write(value);
-    let (key, became, version) = (Name::of(key), client::words::word(became), Decimal(*number));
+    let (key, became, version) =
+        (Name::of(key), client::text::kebab_case(became), Decimal(*number));
     let change = json!({ "key": key, "became": became, "version": version, "value": value, "encoding": encoding });
     event("change", &change.to_string())
 }

@@ -1,7 +1,7 @@
 //! Locks below feature level 15, where the gateway borrows the caller's session, or opens one for each lock.
 
-use super::{Acquire, Held, Holder, looks};
-use crate::api::route::Ask;
+use super::{Acquire, Held, Holder, inspect};
+use crate::api::route::RequestContext;
 use crate::api::sessions::{self, SessionId};
 use crate::gateway::Problem;
 use crate::http::{sleep, spawn};
@@ -16,29 +16,33 @@ const RENEWALS_PER_TTL: u32 = 4;
 /// The most releases that are sent for one keyed grant, which counts each retry as an acquire.
 const REPETITIONS_MAX: usize = 64;
 
-pub async fn acquire(ask: &Ask, asked: &Acquire, owner: SessionId) -> Result<Granted, Problem> {
-    if asked.transaction.is_some() && ask.fingerprint.is_some() {
-        return Err(Problem::unfit(
+pub async fn acquire(
+    ctx: &RequestContext,
+    asked: &Acquire,
+    owner: SessionId,
+) -> Result<Granted, Problem> {
+    if asked.transaction.is_some() && ctx.fingerprint.is_some() {
+        return Err(Problem::invalid(
             "a transaction's acquire can be retried only from feature level 15 on. Remove the \
              Idempotency-Key, or finish the cluster's upgrade",
         ));
     }
-    let session = owner.borrowed(ask).await?;
+    let session = owner.borrowed(ctx).await?;
     match asked.lease_ttl() {
-        Some(ttl) => acquire_alone(ask, asked, session.only_for(&asked.name.0), ttl).await,
-        None => Ok(Granted { fence: wait(ask, asked, &session).await?, held_for: None }),
+        Some(ttl) => acquire_in_own_session(ctx, asked, session.only_for(&asked.name.0), ttl).await,
+        None => Ok(Granted { fence: wait(ctx, asked, &session).await?, held_for: None }),
     }
 }
 
 /// Acquires in a session that is opened for this lock. The caller does not know it yet, so it is renewed here during the wait.
-async fn acquire_alone(
-    ask: &Ask,
+async fn acquire_in_own_session(
+    ctx: &RequestContext,
     asked: &Acquire,
     session: ProxiedSession,
     ttl: Duration,
 ) -> Result<Granted, Problem> {
     let came = Instant::now();
-    sessions::begin(ask, || session.open(ttl)).await?;
+    sessions::begin(ctx, || session.open(ttl)).await?;
     let renewed = Cell::new(came);
     let renews = async {
         loop {
@@ -51,9 +55,9 @@ async fn acquire_alone(
         }
     };
     let fence =
-        futures_lite::future::or(wait(ask, asked, &session), renews).await.inspect_err(|_| {
+        futures_lite::future::or(wait(ctx, asked, &session), renews).await.inspect_err(|_| {
             // A retry needs the session. If closing fails, it expires.
-            if ask.fingerprint.is_none() {
+            if ctx.fingerprint.is_none() {
                 let closes = session.close();
                 spawn(async move { drop(closes.await) });
             }
@@ -62,9 +66,13 @@ async fn acquire_alone(
 }
 
 /// Waits for the lock, and returns its fencing token.
-async fn wait(ask: &Ask, asked: &Acquire, session: &ProxiedSession) -> Result<u64, Problem> {
+async fn wait(
+    ctx: &RequestContext,
+    asked: &Acquire,
+    session: &ProxiedSession,
+) -> Result<u64, Problem> {
     let name = &asked.name.0;
-    let mut lock = match (asked.transaction, ask.fingerprint) {
+    let mut lock = match (asked.transaction, ctx.fingerprint) {
         (Some(transaction), _) => session.lock_in(name, transaction.number, transaction.begun_ms),
         // A transaction is granted what it holds again, with the same fencing token.
         (_, Some(key)) => session.lock_in(name, u128::from_be_bytes(key) as u64 | 1, 0),
@@ -88,23 +96,23 @@ async fn wait(ask: &Ask, asked: &Acquire, session: &ProxiedSession) -> Result<u6
             guard.detach();
             Ok(fence)
         }
-        Err(error) => Err(looks::refusal(ask, &asked.name, asked.session, error).await),
+        Err(error) => Err(inspect::refusal(ctx, &asked.name, asked.session, error).await),
     }
 }
 
-async fn session_of(ask: &Ask, held: &Held) -> Result<ProxiedSession, Problem> {
-    let session = held.token.session.borrowed(ask).await?;
+async fn session_of(ctx: &RequestContext, held: &Held) -> Result<ProxiedSession, Problem> {
+    let session = held.token.session.borrowed(ctx).await?;
     Ok(if held.token.holder == Holder::Lease { session.only_for(&held.name.0) } else { session })
 }
 
-pub async fn renew(ask: &Ask, held: &Held) -> Result<(), Problem> {
-    let session = session_of(ask, held).await?;
+pub async fn renew(ctx: &RequestContext, held: &Held) -> Result<(), Problem> {
+    let session = session_of(ctx, held).await?;
     session.renew().await?;
     Ok(session.holds(&held.name.0, held.token.fence).await?)
 }
 
-pub async fn release(ask: &Ask, held: &Held) -> Result<(), Problem> {
-    let session = session_of(ask, held).await?;
+pub async fn release(ctx: &RequestContext, held: &Held) -> Result<(), Problem> {
+    let session = session_of(ctx, held).await?;
     let release = || session.release(&held.name.0, held.token.fence);
     release().await?;
     match held.token.holder {

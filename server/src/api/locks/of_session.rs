@@ -2,7 +2,7 @@
 
 use super::token::{Holder, Token, TransactionId};
 use crate::api::PAGE_ROWS;
-use crate::api::route::{Ask, Document, Route};
+use crate::api::route::{Document, RequestContext, Route};
 use crate::api::sessions::SessionId;
 use crate::api::values::{Cursor, Decimal, Name, millis};
 use crate::gateway::Problem;
@@ -48,10 +48,10 @@ struct Begun {
 
 impl Document for Begun {}
 
-async fn begin(ask: Ask, it: Begin, (): ()) -> Result<Begun, Problem> {
-    it.session.renew(&ask).await?;
+async fn begin(ctx: RequestContext, it: Begin, (): ()) -> Result<Begun, Problem> {
+    it.session.renew(&ctx).await?;
     let begun_ms = millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()).max(1);
-    let number = u128::from_be_bytes(ask.gateway.delegate().await?.random()) as u64 | 1;
+    let number = u128::from_be_bytes(ctx.gateway.delegate().await?.random()) as u64 | 1;
     Ok(Begun { transaction: TransactionId { begun_ms, number } })
 }
 
@@ -89,12 +89,12 @@ struct SessionLocks {
 
 impl Document for SessionLocks {}
 
-async fn list(ask: Ask, it: List, (): ()) -> Result<SessionLocks, Problem> {
-    let (delegate, session, mut locks) = (ask.gateway.delegate().await?, it.session, Vec::new());
+async fn list(ctx: RequestContext, it: List, (): ()) -> Result<SessionLocks, Problem> {
+    let (delegate, session, mut locks) = (ctx.gateway.delegate().await?, it.session, Vec::new());
     let client::Cursor { mut shard, mut place } =
         it.cursor.map_or(client::Cursor { shard: 0, place: 0 }, |it| it.0);
     if shard >= delegate.shards() {
-        return Err(Problem::unfit("invalid cursor. Pass the previous page's next value"));
+        return Err(Problem::invalid("invalid cursor. Pass the previous page's next value"));
     }
     let mut listed = std::collections::HashSet::new();
     while shard < delegate.shards() && locks.len() < PAGE_ROWS {

@@ -5,7 +5,7 @@ use crate::api::values::{Decimal, textual};
 use std::fmt;
 use std::str::FromStr;
 
-/// What renews and releases a grant, at any node: `owner.fence.holder`.
+/// The token that renews and releases a grant at any node: `owner.fence.holder`.
 #[derive(Clone, Copy)]
 pub struct Token {
     /// The session or lease that owns the grant.
@@ -55,7 +55,7 @@ impl fmt::Display for Token {
 pub struct TransactionId {
     /// The start time in Unix milliseconds. It only chooses the victim of a deadlock.
     pub begun_ms: u64,
-    /// The number that tells it from the session's other transactions.
+    /// The transaction's number, unique within its session.
     pub number: u64,
 }
 textual!(TransactionId, { "pattern": "^[0-9]{1,20}(\\.[0-9]{1,20})?$", "examples": ["1766000000000.8273648123"] });

@@ -1,7 +1,7 @@
 //! Acknowledging many deliveries in one request.
 
 use super::{MessageId, Receipt};
-use crate::api::route::{Ask, Json, Route};
+use crate::api::route::{Json, RequestContext, Route};
 use crate::api::values::Name;
 use crate::gateway::Problem;
 use crate::security::Access;
@@ -39,14 +39,18 @@ struct Receipts {
     receipts: Vec<Receipt>,
 }
 
-async fn ack_batch(ask: Ask, it: Which, Json(body): Json<Receipts>) -> Result<(), Problem> {
+async fn ack_batch(
+    ctx: RequestContext,
+    it: Which,
+    Json(body): Json<Receipts>,
+) -> Result<(), Problem> {
     let count = body.receipts.len();
     if !(1..=RECEIVE_MESSAGES_MAX as usize).contains(&count) {
         return Err(Problem::malformed(format!(
             "receipts must have 1 to {RECEIVE_MESSAGES_MAX} items; got {count}"
         )));
     }
-    let client = ask.gateway.client().await?;
+    let client = ctx.gateway.client().await?;
     let send = |&Receipt { id: MessageId(id), delivery, .. }: &Receipt| {
         client.queue(partition::name(&it.topic.0, id.partition)).ack(id.id, delivery)
     };

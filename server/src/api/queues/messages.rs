@@ -1,8 +1,8 @@
 //! Reading and changing the stored messages of a queue without consuming them.
 
-use super::steer::check_exists;
+use super::manage::check_exists;
 use super::{Message, MessageId, Stage};
-use crate::api::route::{Ask, Document, Route};
+use crate::api::route::{Document, RequestContext, Route};
 use crate::api::values::{Label, Name, Priority, Span, Within, textual};
 use crate::gateway::Problem;
 use crate::security::Access;
@@ -25,14 +25,14 @@ pub fn routes() -> [Route; 7] {
             "peek",
             Access::Engine,
             "Reads messages without consuming them, one page at a time.",
-            async |ask, it, ()| peek(ask, it, SubQueue::Live).await,
+            async |ctx, it, ()| peek(ctx, it, SubQueue::Live).await,
         ),
         Route::new(
             "GET /v1/queues/{topic}/dead-letters",
             "dead_letters",
             Access::Engine,
             "Reads dead letters without removing them, one page at a time.",
-            async |ask, it, ()| peek(ask, it, SubQueue::Dead).await,
+            async |ctx, it, ()| peek(ctx, it, SubQueue::Dead).await,
         ),
         Route::new(
             "GET /v1/queues/{topic}/replay",
@@ -111,13 +111,13 @@ struct Filter {
 }
 
 impl Filter {
-    async fn select(self, topic: &Topic, side: SubQueue) -> Result<Selection, Problem> {
-        let all = self.group.into_iter().fold(Selection::of(side), |all, it| all.group(it.0));
+    async fn select(self, topic: &Topic, sub_queue: SubQueue) -> Result<Selection, Problem> {
+        let all = self.group.into_iter().fold(Selection::of(sub_queue), |all, it| all.group(it.0));
         let all = self.tag.into_iter().fold(all, |all, it| all.tag(it.0));
         let all = self.state.into_iter().fold(all, |all, it| all.stage(it.into()));
         Ok(match self.id {
             None => all,
-            Some(MessageId(id)) if side == SubQueue::Dead => {
+            Some(MessageId(id)) if sub_queue == SubQueue::Dead => {
                 let id = dead_letter_id(topic, all.clone(), id).await?;
                 all.id(id)
             }
@@ -129,7 +129,7 @@ impl Filter {
     async fn select_some(self, topic: &Topic) -> Result<Selection, Problem> {
         let which = self.select(topic, SubQueue::Live).await?;
         match which == Selection::of(SubQueue::Live) {
-            true => Err(Problem::unfit("select messages with id, group, tag or state")),
+            true => Err(Problem::invalid("select messages with id, group, tag or state")),
             false => Ok(which),
         }
     }
@@ -148,10 +148,10 @@ async fn dead_letter_id(
     // The first read is enough if `id` is a current id.
     let mut most = 1;
     loop {
-        let letters = reader.next(most).await?;
-        match letters.iter().find(|it| it.id == id || it.first == id) {
-            Some(letter) => return Ok(letter.id),
-            None if letters.is_empty() => return Ok(id),
+        let batch = reader.next(most).await?;
+        match batch.iter().find(|it| it.id == id || it.first == id) {
+            Some(message) => return Ok(message.id),
+            None if batch.is_empty() => return Ok(id),
             None => most = RECEIVE_MESSAGES_MAX,
         }
     }
@@ -176,12 +176,12 @@ async fn page(
     let mut reader = cursor.ids().fold(reader, Reader::from);
     let (mut left, mut bytes, mut messages) = (max.map_or(PAGE_MESSAGES, |it| it.0), 0, Vec::new());
     while left > 0 && bytes < VALUE_BYTES_MAX {
-        let letters = reader.next(left).await?;
-        let Some(last) = letters.last() else { return Ok(MessagePage { messages, next: None }) };
+        let batch = reader.next(left).await?;
+        let Some(last) = batch.last() else { return Ok(MessagePage { messages, next: None }) };
         cursor.0.insert(last.id.partition, last.id.id + 1);
-        left = left.saturating_sub(letters.len() as u32);
-        bytes += letters.iter().map(|letter| letter.payload.len()).sum::<usize>();
-        messages.extend(letters.iter().map(|letter| Message::of(letter, None)));
+        left = left.saturating_sub(batch.len() as u32);
+        bytes += batch.iter().map(|message| message.payload.len()).sum::<usize>();
+        messages.extend(batch.iter().map(|message| Message::of(message, None)));
     }
     Ok(MessagePage { messages, next: Some(cursor) })
 }
@@ -205,13 +205,13 @@ struct Peek {
     state: Option<Stage>,
 }
 
-async fn peek(ask: Ask, it: Peek, side: SubQueue) -> Result<MessagePage, Problem> {
+async fn peek(ctx: RequestContext, it: Peek, sub_queue: SubQueue) -> Result<MessagePage, Problem> {
     let Peek { topic: name, max, cursor, id, group, tag, state } = it;
-    let topic = ask.gateway.topic(&name.0).await?;
-    let which = Filter { id, group, tag, state }.select(&topic, side).await?;
+    let topic = ctx.gateway.topic(&name.0).await?;
+    let which = Filter { id, group, tag, state }.select(&topic, sub_queue).await?;
     let page = page(topic.peek(which), cursor, max).await?;
     if page.messages.is_empty() {
-        check_exists(&ask, &name).await?;
+        check_exists(&ctx, &name).await?;
     }
     Ok(page)
 }
@@ -229,12 +229,12 @@ struct Replay {
     since: Option<Span>,
 }
 
-async fn replay(ask: Ask, it: Replay, (): ()) -> Result<MessagePage, Problem> {
+async fn replay(ctx: RequestContext, it: Replay, (): ()) -> Result<MessagePage, Problem> {
     let since = it.since.and_then(|ago| SystemTime::now().checked_sub(ago.0));
-    let reader = ask.gateway.topic(&it.topic.0).await?.replay();
+    let reader = ctx.gateway.topic(&it.topic.0).await?.replay();
     let page = page(since.into_iter().fold(reader, Reader::since), it.cursor, it.max).await?;
     if page.messages.is_empty() {
-        check_exists(&ask, &it.topic).await?;
+        check_exists(&ctx, &it.topic).await?;
     }
     Ok(page)
 }
@@ -261,9 +261,9 @@ struct Redrive {
     tag: Option<Label>,
 }
 
-async fn redrive(ask: Ask, it: Redrive, (): ()) -> Result<Changed, Problem> {
+async fn redrive(ctx: RequestContext, it: Redrive, (): ()) -> Result<Changed, Problem> {
     let Redrive { topic, id, group, tag } = it;
-    let topic = ask.gateway.topic(&topic.0).await?;
+    let topic = ctx.gateway.topic(&topic.0).await?;
     let which = Filter { id, group, tag, state: None }.select(&topic, SubQueue::Dead).await?;
     Ok(Changed { count: topic.redrive(which, None).await? })
 }
@@ -283,11 +283,11 @@ struct Purge {
     tag: Option<Label>,
 }
 
-async fn purge(ask: Ask, it: Purge, (): ()) -> Result<Changed, Problem> {
+async fn purge(ctx: RequestContext, it: Purge, (): ()) -> Result<Changed, Problem> {
     let Purge { topic, dead, id, group, tag } = it;
-    let topic = ask.gateway.topic(&topic.0).await?;
-    let side = if dead == Some(true) { SubQueue::Dead } else { SubQueue::Live };
-    let which = Filter { id, group, tag, state: None }.select(&topic, side).await?;
+    let topic = ctx.gateway.topic(&topic.0).await?;
+    let sub_queue = if dead == Some(true) { SubQueue::Dead } else { SubQueue::Live };
+    let which = Filter { id, group, tag, state: None }.select(&topic, sub_queue).await?;
     Ok(Changed { count: topic.purge(which).await? })
 }
 
@@ -307,9 +307,9 @@ struct Cancel {
     state: Option<Stage>,
 }
 
-async fn cancel(ask: Ask, it: Cancel, (): ()) -> Result<Changed, Problem> {
+async fn cancel(ctx: RequestContext, it: Cancel, (): ()) -> Result<Changed, Problem> {
     let Cancel { topic, id, group, tag, state } = it;
-    let topic = ask.gateway.topic(&topic.0).await?;
+    let topic = ctx.gateway.topic(&topic.0).await?;
     let which = Filter { id, group, tag, state }.select_some(&topic).await?;
     Ok(Changed { count: topic.cancel(which).await? })
 }
@@ -335,16 +335,16 @@ struct Reschedule {
     state: Option<Stage>,
 }
 
-async fn reschedule(ask: Ask, it: Reschedule, (): ()) -> Result<Changed, Problem> {
+async fn reschedule(ctx: RequestContext, it: Reschedule, (): ()) -> Result<Changed, Problem> {
     let Reschedule { topic, delay, priority, id, group, tag, state } = it;
     if delay.is_none() && priority.is_none() {
-        return Err(Problem::unfit("there is nothing to change. Add delay or priority"));
+        return Err(Problem::invalid("there is nothing to change. Add delay or priority"));
     }
     // Checked here, because the priority is changed first.
     if let Some(delay) = delay.filter(|it| it.0 > Duration::from_millis(DELAY_MS_MAX.into())) {
-        return Err(Problem::unfit(format!("delay must be at most 30d; got {delay}")));
+        return Err(Problem::invalid(format!("delay must be at most 30d; got {delay}")));
     }
-    let topic = ask.gateway.topic(&topic.0).await?;
+    let topic = ctx.gateway.topic(&topic.0).await?;
     let which = Filter { id, group, tag, state }.select_some(&topic).await?;
     let mut count = 0;
     if let Some(priority) = priority {

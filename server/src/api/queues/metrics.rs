@@ -1,6 +1,7 @@
-//! Metrics of each queue and topic. A node tells of the shards that it leads, so all nodes together tell of each once.
+//! Metrics per queue and topic. A node reports the shards that it leads, so scraping all nodes covers each partition
+//! once.
 
-use crate::api::route::{Ask, Reply, Route};
+use crate::api::route::{Reply, RequestContext, Route};
 use crate::api::values::{Name, Prefix};
 use crate::gateway::Problem;
 use crate::http::{Answer, respond};
@@ -12,7 +13,7 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// A scrape ends once it has so many partitions.
+/// The number of partitions at which a scrape is truncated.
 const SCRAPED_PARTITIONS_MAX: usize = 2_000;
 
 pub fn route() -> Route {
@@ -43,10 +44,10 @@ impl Reply for TopicScrape {
     }
 }
 
-async fn scrape(ask: Ask, it: Scraped, (): ()) -> Result<TopicScrape, Problem> {
-    ask.gateway.has_room_for_answers()?;
-    let (topics, prefix) = (ask.gateway.client().await?.topics(), it.prefix.unwrap_or_default().0);
-    let gathered = (ask.gateway.serving()?.gather)().await;
+async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape, Problem> {
+    ctx.gateway.has_room_for_answers()?;
+    let (topics, prefix) = (ctx.gateway.client().await?.topics(), it.prefix.unwrap_or_default().0);
+    let gathered = (ctx.gateway.serving()?.gather)().await;
     let groups = gathered.engines.iter().flat_map(|engine| &engine.groups);
     let led = groups.filter(|it| it.serves());
     let (mut found, mut left) = (Vec::new(), SCRAPED_PARTITIONS_MAX);

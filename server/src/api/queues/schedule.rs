@@ -12,9 +12,9 @@ const WARNING: &str = "Tercet-Warning";
 
 /// A schedule was set.
 pub struct ScheduleSet {
-    /// Since 1970.
+    /// The next tick, as the time since the Unix epoch.
     next: Option<Duration>,
-    /// ASCII: they quote nothing but a number, or the name of UTC and an offset.
+    /// Always ASCII, and so valid in a header: a warning quotes only a number or a UTC offset.
     warnings: Vec<String>,
 }
 

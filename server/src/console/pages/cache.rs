@@ -1,24 +1,23 @@
-//! The cache: its lines, which near caches have them, and what keeping those fresh costs.
+//! The cache pages: entries, the near caches that hold them, and the cost of invalidations.
 
-use super::{Look, in_api, with_prefix};
+use super::{Sources, in_api, with_prefix};
 use crate::console::limits::{KEY_VALUE_BYTES_MAX, ROWS_MAX};
-use crate::console::pulse::{Counted, Pulse};
+use crate::console::overview::{Counted, Overview};
 use crate::console::routes::Page;
 use crate::console::sheet::{Action, Card, Care, Cell, Content, Search, Sheet, Square, Tile, Tone};
 use crate::console::show;
-use client::lines::{List, Listed};
+use client::cache::{List, Listed};
 use client::namespaces::Namespace;
-use client::words::word;
 use futures_lite::future::zip;
 use std::collections::BTreeMap;
 use wire::message::CacheState;
 
 const MAP: &str = "Keys by near cache";
 
-pub async fn list(look: &Look<'_>, prefix: &[u8]) -> Sheet {
-    let ((map, lines), namespaces) = zip(lines(look, prefix), namespaces(look)).await;
-    let pulse = look.pulse;
-    let (hits, misses) = (pulse.rates(Counted::Hits), pulse.rates(Counted::Misses));
+pub async fn list(cx: &Sources<'_>, prefix: &[u8]) -> Sheet {
+    let ((map, entries), namespaces) = zip(entries(cx, prefix), namespaces(cx)).await;
+    let overview = cx.overview;
+    let (hits, misses) = (overview.rates(Counted::Hits), overview.rates(Counted::Misses));
     let reads = hits.iter().zip(&misses).map(|((at, hits), (_, misses))| (*at, hits + misses));
     let reads: Vec<_> = reads.collect();
     let hit_rate =
@@ -29,22 +28,22 @@ pub async fn list(look: &Look<'_>, prefix: &[u8]) -> Sheet {
         ),
         search: Search::new("Key prefix", prefix),
         tiles: vec![
-            Tile::count("Keys", pulse.led("lines")).note(format!(
+            Tile::count("Keys", overview.led("lines")).note(format!(
                 "{}, {} evicted",
-                show::bytes(pulse.led("line_bytes") as f64),
-                show::count(pulse.led("evictions"))
+                show::bytes(overview.led("line_bytes") as f64),
+                show::count(overview.led("evictions"))
             )),
-            Tile::count("Near-cache copies", pulse.led("copies"))
-                .note(format!("{} owned for write-back", show::count(pulse.led("lines_owned")))),
+            Tile::count("Entries in near caches", overview.led("copies"))
+                .note(format!("{} owned for write-back", show::count(overview.led("lines_owned")))),
             Tile::new("Hit rate", show::or_nothing(hit_rate)).note("of recent reads"),
-            Tile::course("Reads", &reads, show::rate),
-            Tile::course("Invalidations", &pulse.rates(Counted::Invalidations), show::rate),
+            Tile::series("Reads", &reads, show::rate),
+            Tile::series("Invalidations", &overview.rates(Counted::Invalidations), show::rate),
         ],
         cards: vec![
             map,
-            staleness(pulse),
+            staleness(overview),
             namespaces,
-            lines.command(with_prefix("cache ls", prefix)),
+            entries.command(with_prefix("cache ls", prefix)),
         ],
         ..Sheet::default()
     }
@@ -55,7 +54,7 @@ pub async fn list(look: &Look<'_>, prefix: &[u8]) -> Sheet {
 pub struct Value(Option<(u64, String)>);
 
 impl Value {
-    async fn card(&mut self, look: &Look<'_>, key: &[u8], state: &CacheState) -> Card {
+    async fn card(&mut self, cx: &Sources<'_>, key: &[u8], state: &CacheState) -> Card {
         if state.owned_ms > 0 {
             let why = "A near cache owns this key for write-back. Reading it would revoke that ownership.";
             return Card::new("Value", Content::Empty(why));
@@ -63,7 +62,7 @@ impl Value {
         if state.version == 0 {
             self.0 = None;
         } else if self.0.as_ref().is_none_or(|(version, _)| *version < state.version) {
-            self.0 = match look.ask(async |client| client.cache().get(key).await).await {
+            self.0 = match cx.ask(async |client| client.cache().get(key).await).await {
                 Ok(read) => {
                     read.map(|it| (it.version, show::value_up_to(&it.value, KEY_VALUE_BYTES_MAX)))
                 }
@@ -79,70 +78,69 @@ impl Value {
     }
 }
 
-pub async fn one(look: &Look<'_>, key: &[u8], value: &mut Value) -> Sheet {
-    let shard = look.pulse.layout.shard(key);
+pub async fn one(cx: &Sources<'_>, key: &[u8], value: &mut Value) -> Sheet {
+    let shard = cx.overview.layout.shard(key);
     let sheet = Sheet { kind: Some("Key"), ..Sheet::default() };
-    let line = match look.ask(async |client| client.cache().show(key).await).await {
-        Ok(line) => line,
+    let entry = match cx.ask(async |client| client.cache().show(key).await).await {
+        Ok(entry) => entry,
         Err(why) => return Sheet { cards: vec![Card::failed("State", why)], ..sheet },
     };
     let time = |ms| Cell::text(show::millis(ms));
     let facts = vec![
-        ("State", state(&line)),
-        ("Owner, or one near cache with a copy", agent(&line)),
-        ("Ownership lease expires in", time(line.owned_ms)),
-        ("Write waiting for invalidations", time(line.waited_ms)),
-        ("Sharing mode", Cell::text(word(line.sharing))),
-        ("Write-hot, so not copied", Cell::text(if line.restless > 0 { "yes" } else { "no" })),
+        ("State", state(&entry)),
+        ("Owner, or one near cache that holds it", near_cache(&entry)),
+        ("Ownership lease expires in", time(entry.owned_ms)),
+        ("Write waiting for invalidations", time(entry.waited_ms)),
+        ("Sharing mode", Cell::text(show::term(entry.sharing))),
+        ("Write-hot, so not cached", Cell::text(if entry.restless > 0 { "yes" } else { "no" })),
     ];
     let why = format!("cache why {}", show::argument(key));
-    let is = if line.version > 0 { "It is" } else { "The key does not exist. It would be" };
+    let is = if entry.version > 0 { "It is" } else { "The key does not exist. It would be" };
     Sheet {
         lead: format!("{is} in shard {shard}."),
-        actions: delete(key).filter(|_| line.version > 0).into_iter().collect(),
+        actions: delete(key).filter(|_| entry.version > 0).into_iter().collect(),
         tiles: vec![
-            Tile::new("Version", line.version.to_string()),
-            Tile::count("Near-cache copies", line.copies),
-            Tile::new("Expires in", show::millis(line.left_ms)),
+            Tile::new("Version", entry.version.to_string()),
+            Tile::count("Near caches", entry.copies),
+            Tile::new("Expires in", show::millis(entry.left_ms)),
         ],
         cards: vec![
-            value.card(look, key, &line).await,
+            value.card(cx, key, &entry).await,
             Card::new("State", Content::Facts(facts)).command(why),
         ],
         ..sheet
     }
 }
 
-/// The map, and the table of the same lines.
-async fn lines(look: &Look<'_>, prefix: &[u8]) -> (Card, Card) {
+/// Returns the near-cache map, and a table of the same entries.
+async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
     let page = async |list: List| list.page().await.map(|page| (page.lines, page.rest));
-    let mut found =
-        look.list(|it, shard| it.cache().list().prefix(prefix).shard(shard), page).await;
+    let mut found = cx.list(|it, shard| it.cache().list().prefix(prefix).shard(shard), page).await;
     found.rows.sort_by(|a, b| a.key.cmp(&b.key));
     let mut states = Vec::new();
-    let shown = look.ask(async |client| {
-        let lines = found.rows.iter().take(ROWS_MAX);
-        for asked in lines.map(|line| client.cache().show(&line.key)).collect::<Vec<_>>() {
+    let shown = cx.ask(async |client| {
+        let entries = found.rows.iter().take(ROWS_MAX);
+        for asked in entries.map(|entry| client.cache().show(&entry.key)).collect::<Vec<_>>() {
             states.push(asked.await?);
         }
         Ok(())
     });
     let unknown = shown.await.err();
-    let row = |(at, line): (usize, &Listed)| {
-        let [state, agent] = match states.get(at) {
-            Some(known) => [state(known), agent(known)],
+    let row = |(at, entry): (usize, &Listed)| {
+        let [state, near_cache] = match states.get(at) {
+            Some(known) => [state(known), near_cache(known)],
             None => [Cell::badge("unknown", Tone::Plain), Cell::text(show::NOTHING)],
         };
-        let bytes = Cell::number(show::bytes(line.value_bytes.into()));
-        let (version, left) = (Cell::number(line.version), Cell::number(show::span(line.left)));
+        let bytes = Cell::number(show::bytes(entry.value_bytes.into()));
+        let (version, left) = (Cell::number(entry.version), Cell::number(show::span(entry.left)));
         vec![
-            Cell::name(&line.key, Page::Line),
+            Cell::name(&entry.key, Page::Key),
             state,
-            agent,
+            near_cache,
             version,
             bytes,
             left,
-            Cell::action(delete(&line.key)),
+            Cell::action(delete(&entry.key)),
         ]
     };
     let columns = ["Key", "State", "Near cache", "Version", "Size", "Expires in", "Action"];
@@ -154,24 +152,24 @@ async fn lines(look: &Look<'_>, prefix: &[u8]) -> (Card, Card) {
     (map(&found.rows, &states).missing(unknown), table)
 }
 
-/// A square for each line, in the row of the near cache that its shard names.
-fn map(lines: &[Listed], states: &[CacheState]) -> Card {
+/// Draws a square for each entry, in the row of the near cache that its shard reports.
+fn map(entries: &[Listed], states: &[CacheState]) -> Card {
     let mut rows = BTreeMap::<_, Vec<Square>>::new();
-    for (line, state) in lines.iter().zip(states) {
-        let ((letter, class), what, _) = copies(state);
-        let title = format!("{}: {what}", show::name(&line.key));
+    for (entry, state) in entries.iter().zip(states) {
+        let ((symbol, class), what, _) = copies(state);
+        let title = format!("{}: {what}", show::name(&entry.key));
         let square = Square {
-            letter,
+            symbol,
             class,
-            key: show::short(&show::name(&line.key), 24),
+            key: show::short(&show::name(&entry.key), 24),
             title,
-            to: Page::Line(line.key.clone()),
+            to: Page::Key(entry.key.clone()),
         };
         rows.entry((state.agent == 0, state.agent)).or_default().push(square);
     }
-    let row = |((is_nobody, agent), squares): ((bool, u64), _)| match is_nobody {
+    let row = |((is_nobody, near_cache), squares): ((bool, u64), _)| match is_nobody {
         true => (String::from("in no near cache"), squares),
-        false => (format!("{agent:016x}"), squares),
+        false => (format!("{near_cache:016x}"), squares),
     };
     let content = match rows.is_empty() {
         true => {
@@ -180,37 +178,37 @@ fn map(lines: &[Listed], states: &[CacheState]) -> Card {
         false => Content::Squares(rows.into_iter().map(row).collect()),
     };
     Card::new(MAP, content).note(
-        "The keys of the table below. A key with several copies appears under one of its near caches.",
+        "The keys of the table below. A key in several near caches appears under one of them.",
     )
 }
 
-/// How near caches hold a key: the map's letter and class, a description and a tone.
-fn copies(line: &CacheState) -> ((&'static str, &'static str), String, Tone) {
-    match line {
+/// Describes a key's near-cache state: the map's symbol and CSS class, a text and a tone.
+fn copies(entry: &CacheState) -> ((&'static str, &'static str), String, Tone) {
+    match entry {
         CacheState { owned_ms: 1.., .. } => {
             (("W", "owned"), String::from("owned for write-back"), Tone::Warn)
         }
         CacheState { copies: 1.., .. } => {
-            (("R", "shared"), format!("cached by {}", line.copies), Tone::Info)
+            (("R", "shared"), format!("cached by {}", entry.copies), Tone::Info)
         }
         _ => (("", "none"), String::from("only in the cluster"), Tone::Plain),
     }
 }
 
-fn state(line: &CacheState) -> Cell {
-    let (_, what, tone) = copies(line);
+fn state(entry: &CacheState) -> Cell {
+    let (_, what, tone) = copies(entry);
     Cell::badge(what, tone)
 }
 
-fn agent(line: &CacheState) -> Cell {
-    Cell::code(show::or_nothing((line.agent > 0).then(|| format!("{:016x}", line.agent))))
+fn near_cache(entry: &CacheState) -> Cell {
+    Cell::code(show::or_nothing((entry.agent > 0).then(|| format!("{:016x}", entry.agent))))
 }
 
 fn delete(key: &[u8]) -> Option<Action> {
     Some(Action {
         verb: "Delete",
         title: format!("Delete key {}", show::name(key)),
-        consequence: "The key is deleted, and near caches drop their copies.",
+        consequence: "The key is deleted, and near caches drop their entries for it.",
         method: "DELETE",
         url: in_api("cache", key)?,
         command: String::from("cache del"),
@@ -219,36 +217,39 @@ fn delete(key: &[u8]) -> Option<Action> {
     })
 }
 
-fn staleness(pulse: &Pulse) -> Card {
-    let lag = pulse.nodes.values().flat_map(|said| said.lags.values()).max().copied();
-    let wait = pulse.led("waited_ms") as f64 * 1e3 / pulse.led("drops").max(1) as f64;
+fn staleness(overview: &Overview) -> Card {
+    let lag = overview.nodes.values().flat_map(|details| details.lags.values()).max().copied();
+    let wait = overview.led("waited_ms") as f64 * 1e3 / overview.led("drops").max(1) as f64;
     let facts = vec![
-        ("Invalidations", Cell::count(pulse.led("invalidations"))),
+        ("Invalidations", Cell::count(overview.led("invalidations"))),
         (
             "Invalidations that waited for a lease to expire",
-            Cell::alarm(pulse.led("timed_out"), Tone::Warn),
+            Cell::alarm(overview.led("timed_out"), Tone::Warn),
         ),
         ("Mean wait of a write for invalidations", Cell::number(show::micros(wait))),
-        ("Write-back keys lost with their owners", Cell::alarm(pulse.led("lines_lost"), Tone::Bad)),
+        (
+            "Write-back keys lost with their owners",
+            Cell::alarm(overview.led("lines_lost"), Tone::Bad),
+        ),
         ("Log entries that the slowest replica lacks", Cell::count(lag.unwrap_or(0))),
     ];
     Card::new("Staleness", Content::Facts(facts))
-        .note("A write waits until all copies are invalidated. Only follower reads can see a replica's lag.")
+        .note("A write waits until all cached entries are invalidated. Only follower reads can see a replica's lag.")
         .command("cache stats")
         .half()
 }
 
-async fn namespaces(look: &Look<'_>) -> Card {
+async fn namespaces(cx: &Sources<'_>) -> Card {
     let row = |it: &Namespace| {
         let prefix = Page::Cache([&it.name[..], b"/"].concat());
         vec![
             Cell::of_kind("name", show::name(&it.name)).href(prefix.href()),
-            Cell::text(word(it.policy.sharing)),
+            Cell::text(show::term(it.policy.sharing)),
             Cell::number(show::millis(it.policy.ttl_ms.into())),
             Cell::number(show::percent(it.hits as f64, (it.hits + it.misses) as f64)),
         ]
     };
-    let card = match look.ask(async |client| client.cache().namespaces().list().await).await {
+    let card = match cx.ask(async |client| client.cache().namespaces().list().await).await {
         Err(why) => Card::failed("Namespaces", why),
         Ok(all) => Card::table(
             "Namespaces",

@@ -1,91 +1,90 @@
-//! The cluster: its nodes, who keeps and leads each shard, and what changed while somebody looked.
+//! The cluster page: nodes, each shard's replicas and leader, and the changes since the console was opened.
 
 use crate::console::limits::ROWS_MAX;
-use crate::console::pulse::{self, Counted, Pulse};
+use crate::console::overview::{self, Counted, Overview};
 use crate::console::sheet::{Action, Card, Care, Cell, Content, Sheet, Table, Tile, Tone};
 use crate::console::show;
-use client::survey::{Group, Node, State, Vote};
-use client::words::ranges;
+use client::survey::{Group, MemberKind, Node, State};
+use client::text::format_ranges;
 use std::cmp::Reverse;
 
-/// A follower that lacks fewer entries is only as far behind as entries are on their way.
+/// The smallest follower lag that is shown, in entries. Entries in flight explain a smaller lag.
 const LAG_SHOWN_MIN: u64 = 100;
 
-pub fn sheet(pulse: &Pulse) -> Sheet {
-    let view = &pulse.view;
+pub fn sheet(overview: &Overview) -> Sheet {
+    let view = &overview.view;
     let of_all = |label, some: usize, all: usize| {
         let tone = if some < all { Tone::Bad } else { Tone::Plain };
         Tile::new(label, format!("{some} of {all}")).tone(tone)
     };
     let up = view.nodes.iter().filter(|node| node.error.is_none()).count();
-    let settled = view.groups(|it| it.group > 0 && it.state() == State::Settled).len();
+    let healthy = view.groups(|it| it.group > 0 && it.state() == State::Settled).len();
     let level = show::or_nothing(view.level.map(|level| level.to_string()));
-    let requests = |label, counted| Tile::course(label, &pulse.rates(counted), show::rate);
+    let requests = |label, counted| Tile::series(label, &overview.rates(counted), show::rate);
     Sheet {
         lead: format!("Cluster {}, as reported by all nodes.", view.cluster),
         tiles: vec![
             of_all("Nodes up", up, view.nodes.len()).note(format!("at feature level {level}")),
-            of_all("Shards with a leader", pulse.led_shards().len(), view.groups.len() - 1).note(
-                match &pulse.growth.split {
+            of_all("Shards with a leader", overview.led_shards().len(), view.groups.len() - 1)
+                .note(match &overview.growth.split {
                     Some(split) => format!("splitting to {} shards", split.target),
-                    None => format!("{settled} with all replicas in place"),
-                },
-            ),
+                    None => format!("{healthy} with all replicas in place"),
+                }),
             requests("Lock requests", Counted::LockRequests),
             requests("Queue requests", Counted::QueueRequests),
             requests("Cache requests", Counted::CacheRequests),
         ],
-        cards: vec![nodes(pulse), map(pulse), moves(pulse), changes(pulse)],
+        cards: vec![nodes(overview), map(overview), moves(overview), changes(overview)],
         ..Sheet::default()
     }
 }
 
-fn nodes(pulse: &Pulse) -> Card {
+fn nodes(overview: &Overview) -> Card {
     let row = |node: &Node| {
-        let said = pulse.nodes.get(&node.id);
-        let this = if node.id == pulse.facts.node.0 { " (this node)" } else { "" };
-        let place = match pulse.growth.zones.get(&node.id) {
+        let details = overview.nodes.get(&node.id);
+        let this = if node.id == overview.facts.node.0 { " (this node)" } else { "" };
+        let place = match overview.growth.zones.get(&node.id) {
             Some(zone) => format!("{}, zone {zone}", node.address),
             None => node.address.clone(),
         };
         let mut name = Cell::of_kind("title", format!("Node {}{this}", node.id)).note(place);
-        if let Some(said) = said.filter(|it| !it.http.is_empty()) {
-            name = name.href(format!("{}://{}/console/node", said.scheme, said.http));
+        if let Some(details) = details.filter(|it| !it.http.is_empty()) {
+            name = name.href(format!("{}://{}/console/node", details.scheme, details.http));
         }
-        let state = match (&node.error, said.and_then(|it| it.unready.as_ref())) {
+        let state = match (&node.error, details.and_then(|it| it.unready.as_ref())) {
             (Some(_), _) => Cell::badge("down", Tone::Bad),
             (_, Some(why)) => Cell::badge("not ready", Tone::Warn).note(why),
             _ if node.standing.as_deref() == Some("drained") => Cell::badge("drained", Tone::Info),
             _ => Cell::badge("up", Tone::Good),
         };
         let number = |text: Option<String>| Cell::number(show::or_nothing(text));
-        let leads = pulse.view.groups(|it| it.group > 0 && it.leader == Some(node.id)).len();
+        let leads = overview.view.groups(|it| it.group > 0 && it.leader == Some(node.id)).len();
         vec![
             name,
             state,
             number(node.phi.map(show::number)),
             number(node.round_trip_us.map(show::micros)),
-            Cell::number(leads).meter(leads as f64, f64::from(pulse.layout.count())),
-            number(said.map(|it| show::count(it.connections))),
-            number(pulse.cpu_percent(node.id).map(|it| format!("{} %", show::number(it)))),
-            number(said.and_then(|it| it.memory_bytes).map(|it| show::bytes(it as f64))),
-            number(said.map(|it| show::bytes(it.journal_bytes as f64))),
-            number(said.map(|it| show::bytes(it.queue_file_bytes as f64))),
-            number(said.and_then(|it| it.disk_free_bytes).map(|it| show::bytes(it as f64))),
-            Cell::number(show::span(said.map(|it| it.uptime))),
-            number(said.map(|it| it.version.clone()))
+            Cell::number(leads).meter(leads as f64, f64::from(overview.layout.count())),
+            number(details.map(|it| show::count(it.connections))),
+            number(overview.cpu_percent(node.id).map(|it| format!("{} %", show::number(it)))),
+            number(details.and_then(|it| it.memory_bytes).map(|it| show::bytes(it as f64))),
+            number(details.map(|it| show::bytes(it.wal_bytes as f64))),
+            number(details.map(|it| show::bytes(it.queue_file_bytes as f64))),
+            number(details.and_then(|it| it.disk_free_bytes).map(|it| show::bytes(it as f64))),
+            Cell::number(show::span(details.map(|it| it.uptime))),
+            number(details.map(|it| it.version.clone()))
                 .note(node.level_max.map(|it| format!("up to level {it}")).unwrap_or_default()),
         ]
     };
     let columns = "Node,State,Phi,Round trip,Leads,Clients,CPU,Memory,WAL,Queue files,Disk free,Uptime,Version";
-    Card::table("Nodes", &columns.split(',').collect::<Vec<_>>(), pulse.view.nodes.iter().map(row))
+    Card::table("Nodes", &columns.split(',').collect::<Vec<_>>(), overview.view.nodes.iter().map(row))
         .note("Phi is the failure detector's suspicion level. At 8 a node counts as down. CPU is in percent of one core.")
         .command("status")
 }
 
-/// A row for each node, and a column for each group.
-fn map(pulse: &Pulse) -> Card {
-    let mut groups: Vec<&Group> = pulse.view.groups.iter().collect();
+/// The replica map: a row for each node, and a column for each shard.
+fn map(overview: &Overview) -> Card {
+    let mut groups: Vec<&Group> = overview.view.groups.iter().collect();
     let more = (groups.len() > ROWS_MAX).then(|| {
         groups.sort_by_key(|group| Reverse(group.state()));
         groups.truncate(ROWS_MAX);
@@ -97,22 +96,25 @@ fn map(pulse: &Pulse) -> Card {
     };
     let row = |node: &Node| {
         let name = Cell::text(format!("Node {}", node.id));
-        [name].into_iter().chain(groups.iter().map(|group| replica(pulse, group, node))).collect()
+        [name]
+            .into_iter()
+            .chain(groups.iter().map(|group| replica(overview, group, node)))
+            .collect()
     };
     let columns = groups.iter().map(title).collect();
-    let table = Table { columns, rows: pulse.view.nodes.iter().map(row).collect() };
+    let table = Table { columns, rows: overview.view.nodes.iter().map(row).collect() };
     Card::new("Leaders and replicas", Content::Map(table))
         .note("Click a follower to make it the leader. The meta shard stores the cluster's membership.")
         .command("cluster status")
         .missing(more)
 }
 
-fn replica(pulse: &Pulse, group: &Group, node: &Node) -> Cell {
-    let leader = group.leader.and_then(|leader| pulse.nodes.get(&leader));
-    let lag = leader.and_then(|said| said.lags.get(&(group.group, node.id)).copied());
+fn replica(overview: &Overview, group: &Group, node: &Node) -> Cell {
+    let leader = group.leader.and_then(|leader| overview.nodes.get(&leader));
+    let lag = leader.and_then(|details| details.lags.get(&(group.group, node.id)).copied());
     let is_wanted = group.wanted.as_ref().is_some_and(|wanted| wanted.contains(&node.id));
     let cell = match group.member(node.id) {
-        None if pulse.growth.observers(group.group).contains(&node.id) => {
+        None if overview.growth.observers(group.group).contains(&node.id) => {
             Cell::of_kind("coming", "non-voting")
         }
         None if is_wanted => Cell::of_kind("coming", "planned"),
@@ -132,7 +134,7 @@ fn replica(pulse: &Pulse, group: &Group, node: &Node) -> Cell {
 fn transfer(group: u32, node: u32) -> Action {
     Action {
         verb: "follower",
-        title: format!("Make node {node} the leader of {}", pulse::groups(&[group])),
+        title: format!("Make node {node} the leader of {}", overview::groups(&[group])),
         consequence: "Requests pause briefly, and nothing is lost. Leadership later returns to the shard's preferred node.",
         method: "POST",
         url: format!("../v1/cluster/moves?group={group}&to={node}"),
@@ -142,22 +144,23 @@ fn transfer(group: u32, node: u32) -> Action {
     }
 }
 
-fn moves(pulse: &Pulse) -> Card {
+fn moves(overview: &Overview) -> Card {
     let row = |group: &Group| {
-        let mut voters = group.those(Vote::Voters);
+        let mut voters = group.those(MemberKind::Voters);
         voters.sort_unstable();
         let wanted: Vec<u32> = group.wanted.iter().flatten().copied().collect();
-        let cells = [pulse::groups(&[group.group]), ranges(&voters), ranges(&wanted)];
+        let cells =
+            [overview::groups(&[group.group]), format_ranges(&voters), format_ranges(&wanted)];
         cells.map(Cell::text).into()
     };
-    let moving = pulse.view.groups.iter().filter(|it| it.leader.is_some() && !it.is_placed());
+    let moving = overview.view.groups.iter().filter(|it| it.leader.is_some() && !it.is_placed());
     Card::table("Moves", &["Shard", "Current nodes", "Target nodes"], moving.map(row))
         .or_empty("No replica is moving. Replicas move when a node is added or removed.")
         .half()
 }
 
-fn changes(pulse: &Pulse) -> Card {
-    let rows = pulse.changes.iter();
+fn changes(overview: &Overview) -> Card {
+    let rows = overview.changes.iter();
     let rows = rows.map(|(at, what)| vec![Cell::text(what), Cell::number(show::ago(at.elapsed()))]);
     Card::table("Changes", &["Event", "When"], rows)
         .or_empty("No election or node failure since the console was opened.")

@@ -1,21 +1,21 @@
-//! One lock: its holders, its line, why it is not to be had, and its journal.
+//! The page of one lock: its holders, its wait queue, the reason why it is unavailable, and its history.
 
-use super::{Look, in_api};
+use super::{Sources, in_api};
 use crate::console::routes::Page;
 use crate::console::sheet::{Action, Card, Care, Cell, Content, Link, Sheet, Tile, Tone};
 use crate::console::show;
-use client::locks::{Ended, Found, Journal, Party, Seen, Stay, Why};
-use client::words::{ended, how, state};
+use client::locks::{EndReason, Explanation, Finding, History, HistoryRecord, LockInfo, Party};
+use client::text::{end_reason, lock_state, party_mode};
 use futures_lite::future::zip;
 
 const WHY: &str = "Why it is unavailable";
 
-pub async fn sheet(look: &Look<'_>, name: &[u8]) -> Sheet {
-    let seen = look.ask(async |client| client.locks().show(name).await);
-    let past = look.ask(async |client| client.locks().journal(name).await);
-    let (seen, past) = zip(seen, past).await;
+pub async fn sheet(cx: &Sources<'_>, name: &[u8]) -> Sheet {
+    let seen = cx.ask(async |client| client.locks().show(name).await);
+    let history = cx.ask(async |client| client.locks().journal(name).await);
+    let (seen, history) = zip(seen, history).await;
     let command = |verb: &str| format!("lock {verb} {}", show::argument(name));
-    let shard = look.pulse.layout.shard(name);
+    let shard = cx.overview.layout.shard(name);
     let mut sheet = Sheet {
         kind: Some("Lock"),
         lead: format!("It is in shard {shard}."),
@@ -25,28 +25,29 @@ pub async fn sheet(look: &Look<'_>, name: &[u8]) -> Sheet {
     match seen {
         Err(why) => sheet.cards.push(Card::failed("Holders", why)),
         Ok(seen) => {
-            sheet.lead = format!("It is {}. {}", state(&seen), sheet.lead);
-            sheet.tiles = tiles(&seen, past.as_ref().ok());
-            sheet.cards = vec![holders(name, &seen).command(command("show")), line(&seen)];
+            sheet.lead = format!("It is {}. {}", lock_state(&seen), sheet.lead);
+            sheet.tiles = tiles(&seen, history.as_ref().ok());
+            sheet.cards = vec![holders(name, &seen).command(command("show")), wait_queue(&seen)];
             if !seen.is_free() {
-                let why = look.ask(async |client| client.locks().why(name).await).await;
+                let why = cx.ask(async |client| client.locks().why(name).await).await;
                 let card = why.map_or_else(|why| Card::failed(WHY, why), |why| steps(&why));
                 sheet.cards.push(card.command(command("why")));
             }
         }
     }
-    let past = past.map_or_else(|why| Card::failed("History", why), |past| journal(&past));
-    sheet.cards.push(past.command(command("journal")));
+    let history =
+        history.map_or_else(|why| Card::failed("History", why), |history| history_card(&history));
+    sheet.cards.push(history.command(command("history")));
     sheet
 }
 
-/// Who it is, and what it says of itself.
+/// A cell with a client's ID and note.
 pub fn client(party: &Party) -> Cell {
     Cell::code(format!("{:016x}", party.owner)).note(show::name(&party.note))
 }
 
-fn tiles(seen: &Seen, past: Option<&Journal>) -> Vec<Tile> {
-    let pace = past.and_then(|past| past.expected_wait(1));
+fn tiles(seen: &LockInfo, history: Option<&History>) -> Vec<Tile> {
+    let pace = history.and_then(|history| history.expected_wait(1));
     let mut tiles = vec![
         Tile::count("Holders", seen.holders),
         Tile::alarm("Waiting", seen.waiters.into(), Tone::Warn),
@@ -59,17 +60,17 @@ fn tiles(seen: &Seen, past: Option<&Journal>) -> Vec<Tile> {
     tiles
 }
 
-fn holders(name: &[u8], seen: &Seen) -> Card {
+fn holders(name: &[u8], seen: &LockInfo) -> Card {
     let row = |party: &Party| {
         vec![
             client(party),
-            Cell::badge(how(party), Tone::Plain),
+            Cell::badge(party_mode(party), Tone::Plain),
             Cell::number(party.number),
             Cell::number(show::span(party.since)),
             Cell::number(
                 party.left.map_or(String::from("with its session"), |it| show::span(Some(it))),
             ),
-            Cell::action(take(name, party.number)),
+            Cell::action(revoke(name, party.number)),
         ]
     };
     let columns = ["Client", "Mode", "Fence", "Held for", "Expires", "Action"];
@@ -81,7 +82,7 @@ fn holders(name: &[u8], seen: &Seen) -> Card {
         .note(value.unwrap_or_default())
 }
 
-fn take(name: &[u8], fence: u64) -> Option<Action> {
+fn revoke(name: &[u8], fence: u64) -> Option<Action> {
     Some(Action {
         verb: "Break",
         title: format!("Break lock {} at fence {fence}", show::name(name)),
@@ -94,10 +95,16 @@ fn take(name: &[u8], fence: u64) -> Option<Action> {
     })
 }
 
-fn line(seen: &Seen) -> Card {
+fn wait_queue(seen: &LockInfo) -> Card {
     let row = |(place, party): (u32, &Party)| {
         let [since, left] = [party.since, party.left].map(|it| Cell::number(show::span(it)));
-        vec![client(party), Cell::badge(how(party), Tone::Plain), Cell::count(place), since, left]
+        vec![
+            client(party),
+            Cell::badge(party_mode(party), Tone::Plain),
+            Cell::count(place),
+            since,
+            left,
+        ]
     };
     let columns = ["Client", "Mode", "Position", "Waiting for", "Times out in"];
     Card::table("Waiters", &columns, (1..).zip(&seen.line).map(row))
@@ -110,37 +117,41 @@ fn more(all: u32, shown: &[Party]) -> Option<String> {
     (more > 0).then(|| format!("{more} more are not shown."))
 }
 
-fn steps(why: &Why) -> Card {
+fn steps(why: &Explanation) -> Card {
     let lock = |name: &[u8]| Cell::name(name, Page::Lock);
-    let words = |found: &Found| match found {
-        Found::Lock(name, seen) => vec![lock(name), Cell::text(format!("is {}", state(seen)))],
-        Found::Holder(party) => {
+    let words = |found: &Finding| match found {
+        Finding::Lock(name, seen) => {
+            vec![lock(name), Cell::text(format!("is {}", lock_state(seen)))]
+        }
+        Finding::Holder(party) => {
             let note = Cell::text(show::name(&party.note));
             vec![Cell::text("by"), Cell::code(format!("{:016x}", party.owner)), note]
         }
-        Found::OtherHolders(others) => vec![Cell::text(format!("and by {others} others"))],
-        Found::NoWait => vec![Cell::text("which waits for no lock").tone(Tone::Good)],
-        Found::Upgrade(_) => vec![Cell::text("which waits to upgrade to exclusive")],
-        Found::Wait(hop) => {
+        Finding::OtherHolders(others) => vec![Cell::text(format!("and by {others} others"))],
+        Finding::NoWait => vec![Cell::text("which waits for no lock").tone(Tone::Good)],
+        Finding::Upgrade(_) => vec![Cell::text("which waits to upgrade to exclusive")],
+        Finding::Wait(hop) => {
             let who = if hop.is_one() { "which waits for" } else { "whose client waits for" };
             vec![Cell::text(who), lock(&hop.wait.name)]
         }
-        Found::Earlier(name) => vec![lock(name), Cell::text("is explained above")],
-        Found::TooFar(name) => vec![lock(name), Cell::text("is beyond the search depth")],
-        Found::Circle(it) => {
+        Finding::Earlier(name) => vec![lock(name), Cell::text("is explained above")],
+        Finding::TooFar(name) => vec![lock(name), Cell::text("is beyond the search depth")],
+        Finding::Circle(it) => {
             vec![Cell::badge("deadlock cycle", Tone::Bad), Cell::text(it.meaning())]
         }
-        Found::CircleGone => vec![Cell::text("which was in a cycle that has ended")],
+        Finding::CircleGone => vec![Cell::text("which was in a cycle that has ended")],
     };
     let steps = why.steps.iter().map(|step| (step.depth, words(&step.found)));
     Card::new(WHY, Content::Steps(steps.collect()))
 }
 
-fn journal(past: &Journal) -> Card {
-    let row = |stay: &Stay| {
+fn history_card(history: &History) -> Card {
+    let row = |stay: &HistoryRecord| {
         let tone = match stay.end {
-            Ended::Taken | Ended::Deadlocked => Tone::Bad,
-            Ended::Lapsed | Ended::Orphaned | Ended::TimedOut | Ended::LeftLine => Tone::Warn,
+            EndReason::Taken | EndReason::Deadlocked => Tone::Bad,
+            EndReason::Lapsed | EndReason::Orphaned | EndReason::TimedOut | EndReason::LeftLine => {
+                Tone::Warn
+            }
             _ => Tone::Plain,
         };
         let did = match stay.end.is_of_wait() {
@@ -150,16 +161,16 @@ fn journal(past: &Journal) -> Card {
         vec![
             Cell::code(format!("{:016x}", stay.owner)).note(show::name(&stay.note)),
             Cell::text(did),
-            Cell::badge(ended(stay.end), tone),
+            Cell::badge(end_reason(stay.end), tone),
             Cell::number(show::span(stay.lasted)),
             Cell::number(show::ago(stay.ended)),
         ]
     };
-    let reaches = past.reaches.map(|it| format!("The history starts {}.", show::ago(it)));
+    let reaches = history.reaches.map(|it| format!("The history starts {}.", show::ago(it)));
     Card::table(
         "History",
         &["Client", "Activity", "Outcome", "Duration", "When"],
-        past.stays.iter().map(row),
+        history.stays.iter().map(row),
     )
     .or_empty("No grant or wait has ended recently.")
     .note(reaches.unwrap_or_default())

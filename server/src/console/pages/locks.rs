@@ -1,36 +1,36 @@
 //! All locks: which are held, which are busy, and who waits for whom.
 
-use super::Look;
+use super::Sources;
 use super::lock::client;
 use crate::console::draw::Picture;
-use crate::console::limits::{ASIDE_ROWS_MAX, DRAWN_MAX, WAITS_MAX};
-use crate::console::pulse::{Counted, Pulse};
+use crate::console::limits::{DRAWN_MAX, SECONDARY_ROWS_MAX, WAITS_MAX};
+use crate::console::overview::{Counted, Overview};
 use crate::console::routes::Page;
 use crate::console::sheet::{Card, Cell, Content, Link, Search, Sheet, Tile, Tone};
 use crate::console::show;
 use client::Detail;
-use client::locks::{Busy, Deadlock, Graph, List, Listed, Party};
-use client::words::how;
+use client::locks::{Activity, Deadlock, Graph, List, Listed, Party};
+use client::text::party_mode;
 use futures_lite::future::zip;
 use std::cmp::Reverse;
 
 const WAITS: &str = "Waits";
 
-pub async fn list(look: &Look<'_>, prefix: &[u8]) -> Sheet {
-    let (held, (busiest, broken)) = zip(held(look, prefix), zip(busiest(look), broken(look))).await;
+pub async fn list(cx: &Sources<'_>, prefix: &[u8]) -> Sheet {
+    let (held, (busiest, broken)) = zip(held(cx, prefix), zip(busiest(cx), broken(cx))).await;
     Sheet {
         lead: String::from("Held locks and their waiters."),
         links: vec![Link::new("Wait-for graph", Page::Graph)],
         search: Search::new("Lock name prefix", prefix),
-        tiles: tiles(look.pulse),
+        tiles: tiles(cx.overview),
         cards: vec![held, busiest, broken.half()],
         ..Sheet::default()
     }
 }
 
-pub async fn graph(look: &Look<'_>) -> Sheet {
-    let graph = look.ask(async |client| client.locks().graph(WAITS_MAX).await);
-    let (graph, broken) = zip(graph, broken(look)).await;
+pub async fn graph(cx: &Sources<'_>) -> Sheet {
+    let graph = cx.ask(async |client| client.locks().graph(WAITS_MAX).await);
+    let (graph, broken) = zip(graph, broken(cx)).await;
     let mut cards = graph.map_or_else(|why| vec![Card::failed(WAITS, why)], |it| waits(&it));
     cards.push(broken);
     Sheet {
@@ -41,25 +41,24 @@ pub async fn graph(look: &Look<'_>) -> Sheet {
     }
 }
 
-fn tiles(pulse: &Pulse) -> Vec<Tile> {
-    let mean = |sum, count| show::millis(pulse.led(sum) / pulse.led(count).max(1));
+fn tiles(overview: &Overview) -> Vec<Tile> {
+    let mean = |sum, count| show::millis(overview.led(sum) / overview.led(count).max(1));
     vec![
-        Tile::count("Grants", pulse.led("lock_grants"))
+        Tile::count("Grants", overview.led("lock_grants"))
             .note(format!("mean hold {}", mean("lock_held_ms", "lock_holds"))),
-        Tile::alarm("Waiting", pulse.led("lock_waiters"), Tone::Warn)
+        Tile::alarm("Waiting", overview.led("lock_waiters"), Tone::Warn)
             .note(format!("mean wait {}", mean("lock_waited_ms", "lock_waits"))),
-        Tile::count("Deadlocks broken", pulse.led("lock_deadlocks"))
+        Tile::count("Deadlocks broken", overview.led("lock_deadlocks"))
             .note("since the leaders started"),
-        Tile::count("Leases expired", pulse.led("lock_leases_expired"))
+        Tile::count("Leases expired", overview.led("lock_leases_expired"))
             .note("since the leaders started"),
-        Tile::course("Requests", &pulse.rates(Counted::LockRequests), show::rate),
+        Tile::series("Requests", &overview.rates(Counted::LockRequests), show::rate),
     ]
 }
 
-async fn held(look: &Look<'_>, prefix: &[u8]) -> Card {
+async fn held(cx: &Sources<'_>, prefix: &[u8]) -> Card {
     let page = async |list: List| list.page().await.map(|page| (page.locks, page.rest));
-    let mut found =
-        look.list(|it, shard| it.locks().list().prefix(prefix).shard(shard), page).await;
+    let mut found = cx.list(|it, shard| it.locks().list().prefix(prefix).shard(shard), page).await;
     found.rows.sort_by(|a, b| (Reverse(a.waiters), &a.name).cmp(&(Reverse(b.waiters), &b.name)));
     let row = |lock: &Listed| {
         let (held, by) = match (lock.closed(), lock.holders) {
@@ -67,7 +66,7 @@ async fn held(look: &Look<'_>, prefix: &[u8]) -> Card {
                 let opens = format!("opens in {}", show::span(Some(left)));
                 (Cell::badge("closed", Tone::Warn), Cell::text(opens))
             }
-            (None, 1) => (Cell::badge(how(&lock.party), Tone::Plain), client(&lock.party)),
+            (None, 1) => (Cell::badge(party_mode(&lock.party), Tone::Plain), client(&lock.party)),
             (None, all) => (Cell::badge(format!("{all} holders"), Tone::Info), client(&lock.party)),
         };
         vec![
@@ -94,11 +93,11 @@ async fn held(look: &Look<'_>, prefix: &[u8]) -> Card {
         .command(command)
 }
 
-async fn busiest(look: &Look<'_>) -> Card {
-    let mut found = look.each_shard(|client| client.locks().busiest()).await;
+async fn busiest(cx: &Sources<'_>) -> Card {
+    let mut found = cx.each_shard(|client| client.locks().busiest()).await;
     found.rows.sort_by(|a, b| b.rate().total_cmp(&a.rate()));
-    let most = found.rows.first().map_or(1.0, Busy::rate);
-    let row = |busy: &Busy| {
+    let most = found.rows.first().map_or(1.0, Activity::rate);
+    let row = |busy: &Activity| {
         let name = match busy.is_cut {
             true => Cell::name(&busy.name, Page::Locks).note("name truncated"),
             false => Cell::name(&busy.name, Page::Lock),
@@ -106,7 +105,7 @@ async fn busiest(look: &Look<'_>) -> Card {
         let grants = Cell::number(show::rate(busy.rate())).meter(busy.rate(), most);
         vec![name, grants, Cell::number(show::span(busy.wait()))]
     };
-    let rows = found.rows.iter().take(ASIDE_ROWS_MAX).map(row);
+    let rows = found.rows.iter().take(SECONDARY_ROWS_MAX).map(row);
     Card::table("Busiest", &["Lock", "Grants", "Mean wait"], rows)
         .missing(found.missing)
         .or_empty("No grant has ended recently.")
@@ -114,8 +113,8 @@ async fn busiest(look: &Look<'_>) -> Card {
         .half()
 }
 
-async fn broken(look: &Look<'_>) -> Card {
-    let mut found = look.each_shard(|client| client.locks().deadlocks()).await;
+async fn broken(cx: &Sources<'_>) -> Card {
+    let mut found = cx.each_shard(|client| client.locks().deadlocks()).await;
     found.rows.sort_by_key(|deadlock| deadlock.ended);
     let row = |deadlock: &Deadlock| {
         let Detail::Circle { length, members } = &deadlock.circle else { return None };
@@ -127,7 +126,7 @@ async fn broken(look: &Look<'_>) -> Card {
             Cell::number(show::ago(deadlock.ended)),
         ])
     };
-    let rows = found.rows.iter().take(ASIDE_ROWS_MAX).filter_map(row);
+    let rows = found.rows.iter().take(SECONDARY_ROWS_MAX).filter_map(row);
     Card::table("Deadlocks broken", &["Refused at", "Members", "When"], rows)
         .missing(found.missing)
         .or_empty("None recently. When transactions wait for each other, the youngest is refused.")

@@ -1,7 +1,7 @@
 //! The contents of each page, and the queries to the cluster that they need.
 //!
-//! A page is never refused because a shard is silent. It asks the shards that the pulse knows to be led, waits a short time,
-//! shows what came, and says what is missing.
+//! An unresponsive shard never makes a page fail. The page queries the shards that have a leader, waits briefly, shows
+//! the data that arrived, and names what is missing.
 
 mod cluster;
 mod locks;
@@ -13,7 +13,7 @@ mod performance;
 mod node;
 
 use super::limits::{ASK_WITHIN, LIST_PAGES_MAX, LIST_ROWS_MAX};
-use super::pulse::{self, Pulse};
+use super::overview::{self, Overview};
 use super::routes::Page;
 use super::settings::Configured;
 use super::sheet::Sheet;
@@ -24,8 +24,8 @@ use client::{Client, Error, Pending};
 use futures_lite::future;
 use std::rc::Rc;
 
-/// Paints one page again and again.
-pub struct Painter {
+/// Renders one page repeatedly, and keeps its state between renderings.
+pub struct Renderer {
     gateway: Rc<Gateway>,
     settings: Rc<Configured>,
     page: Page,
@@ -34,44 +34,44 @@ pub struct Painter {
     value: cache::Value,
 }
 
-/// What a page is painted from.
-struct Look<'a> {
+/// The data sources of a page.
+struct Sources<'a> {
     gateway: &'a Gateway,
-    pulse: &'a Pulse,
+    overview: &'a Overview,
 }
 
-/// What some shards said, and what is missing.
+/// The rows that shards returned, and notes about missing data.
 struct Found<T> {
     rows: Vec<T>,
     missing: Vec<String>,
 }
 
-impl Painter {
-    pub fn new(gateway: Rc<Gateway>, settings: Rc<Configured>, page: Page) -> Painter {
+impl Renderer {
+    pub fn new(gateway: Rc<Gateway>, settings: Rc<Configured>, page: Page) -> Renderer {
         let (rates, depths, value) = Default::default();
-        Painter { gateway, settings, page, rates, depths, value }
+        Renderer { gateway, settings, page, rates, depths, value }
     }
 
-    pub async fn paint(&mut self, pulse: &Pulse) -> Sheet {
-        let look = Look { gateway: &self.gateway, pulse };
+    pub async fn render(&mut self, overview: &Overview) -> Sheet {
+        let cx = Sources { gateway: &self.gateway, overview };
         let sheet = match &self.page {
-            Page::Cluster => cluster::sheet(pulse),
-            Page::Locks(prefix) => locks::list(&look, prefix).await,
-            Page::Lock(name) => lock::sheet(&look, name).await,
-            Page::Graph => locks::graph(&look).await,
-            Page::Queues(prefix) => queues::list(&look, prefix, &mut self.rates).await,
-            Page::Queue(name) => queue::sheet(&look, name, &mut self.rates, &mut self.depths).await,
-            Page::Cache(prefix) => cache::list(&look, prefix).await,
-            Page::Line(key) => cache::one(&look, key, &mut self.value).await,
-            Page::Performance => performance::sheet(pulse),
-            Page::Node => node::sheet(pulse, &self.settings),
+            Page::Cluster => cluster::sheet(overview),
+            Page::Locks(prefix) => locks::list(&cx, prefix).await,
+            Page::Lock(name) => lock::sheet(&cx, name).await,
+            Page::Graph => locks::graph(&cx).await,
+            Page::Queues(prefix) => queues::list(&cx, prefix, &mut self.rates).await,
+            Page::Queue(name) => queue::sheet(&cx, name, &mut self.rates, &mut self.depths).await,
+            Page::Cache(prefix) => cache::list(&cx, prefix).await,
+            Page::Key(key) => cache::one(&cx, key, &mut self.value).await,
+            Page::Performance => performance::sheet(overview),
+            Page::Node => node::sheet(overview, &self.settings),
         };
         Sheet { title: self.page.title(), ..sheet }
     }
 }
 
-impl Look<'_> {
-    /// Asks the cluster, and waits a short time. What is asked is given up after that.
+impl Sources<'_> {
+    /// Runs a query on the cluster, and cancels it after a short timeout.
     async fn ask<T>(&self, ask: impl AsyncFnOnce(Client) -> Result<T, Error>) -> Result<T, String> {
         let asked = async {
             let client = self.gateway.client().await.map_err(|why| why.to_string())?;
@@ -79,16 +79,16 @@ impl Look<'_> {
         };
         let too_late = async {
             sleep(ASK_WITHIN).await;
-            let unled = self.unled().map(|it| format!(" {it}")).unwrap_or_default();
+            let leaderless = self.leaderless().map(|it| format!(" {it}")).unwrap_or_default();
             Err(format!(
-                "The cluster did not respond within {}.{unled}",
-                client::words::span(ASK_WITHIN)
+                "The cluster did not respond within {}.{leaderless}",
+                client::text::format_duration(ASK_WITHIN)
             ))
         };
         future::or(asked, too_late).await
     }
 
-    /// The first rows of a list, from each shard that is led. `page` asks for some rows, and gives the rest of the list.
+    /// Lists the first rows from each shard that has a leader. `page` fetches some rows, and returns the continuation.
     async fn list<L, T>(
         &self,
         of_shard: impl Fn(&Client, u32) -> L,
@@ -97,7 +97,7 @@ impl Look<'_> {
         let mut rows = Vec::new();
         let is_whole = self.ask(async |client| {
             let mut pages = 0;
-            for shard in self.pulse.led_shards() {
+            for shard in self.overview.led_shards() {
                 let mut rest = Some(of_shard(&client, shard));
                 while let Some(list) = rest {
                     if pages == LIST_PAGES_MAX || rows.len() >= LIST_ROWS_MAX {
@@ -113,41 +113,42 @@ impl Look<'_> {
         let cut = "The list is incomplete. Search for a longer prefix, or use the command.";
         let missing = match is_whole.await {
             Ok(is_whole) => {
-                self.unled().into_iter().chain((!is_whole).then(|| cut.into())).collect()
+                self.leaderless().into_iter().chain((!is_whole).then(|| cut.into())).collect()
             }
             Err(why) => vec![why],
         };
         Found { rows, missing }
     }
 
-    /// What each shard says that is led. `ask` asks all of them, in their order.
+    /// Collects the rows of each shard that has a leader. `ask` returns one pending query per shard, in shard order.
     async fn each_shard<T>(&self, ask: impl FnOnce(Client) -> Vec<Pending<Vec<T>>>) -> Found<T> {
-        let (mut rows, led) = (Vec::new(), self.pulse.led_shards());
+        let (mut rows, led) = (Vec::new(), self.overview.led_shards());
         let asked = self.ask(async |client| {
             let asked = (0..).zip(ask(client));
-            for (_, said) in asked.filter(|(shard, _)| led.binary_search(shard).is_ok()) {
-                rows.extend(said.await?);
+            for (_, details) in asked.filter(|(shard, _)| led.binary_search(shard).is_ok()) {
+                rows.extend(details.await?);
             }
             Ok(())
         });
-        let missing = asked.await.err().or_else(|| self.unled()).into_iter().collect();
+        let missing = asked.await.err().or_else(|| self.leaderless()).into_iter().collect();
         Found { rows, missing }
     }
 
-    /// Says which shards can't be asked, if there are any.
-    fn unled(&self) -> Option<String> {
-        let unled = self.pulse.view.groups(|group| group.group > 0 && group.leader.is_none());
-        let those = (!unled.is_empty()).then(|| pulse::groups(&unled))?;
+    /// Returns a note that names the shards without a leader, if there are any.
+    fn leaderless(&self) -> Option<String> {
+        let leaderless =
+            self.overview.view.groups(|group| group.group > 0 && group.leader.is_none());
+        let those = (!leaderless.is_empty()).then(|| overview::groups(&leaderless))?;
         Some(format!("No leader for {those}: that data is missing."))
     }
 }
 
-/// Where the HTTP API has a name. None: a browser would take the name for a step in the path, and ask for something else.
+/// The URL of a name in the HTTP API. Returns `None` for `.` and `..`, which a browser would resolve to another path.
 fn in_api(service: &str, name: &[u8]) -> Option<String> {
     (!matches!(name, b"." | b"..")).then(|| format!("../v1/{service}/{}", show::encoded(name)))
 }
 
-/// A command that lists what begins so.
+/// Appends a prefix argument to a list command, unless the prefix is empty.
 fn with_prefix(command: &str, prefix: &[u8]) -> String {
     match prefix {
         [] => String::from(command),

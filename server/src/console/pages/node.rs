@@ -1,21 +1,22 @@
-//! This node: what it is, how it was set up, and the end of its log.
+//! The page of this node: its identity, its configuration and the tail of its log.
 
-use crate::console::pulse::Pulse;
+use crate::console::overview::Overview;
 use crate::console::settings::{Configured, Setting, Source};
 use crate::console::sheet::{Card, Cell, Content, Sheet, Tile, Tone};
 use crate::console::show;
 use crate::telemetry::logs;
 
-pub fn sheet(pulse: &Pulse, configured: &Configured) -> Sheet {
-    let facts = &pulse.facts;
-    let (state, tone, why) = match pulse.nodes.get(&facts.node.0).map(|said| &said.unready) {
+pub fn sheet(overview: &Overview, configured: &Configured) -> Sheet {
+    let facts = &overview.facts;
+    let (state, tone, why) = match overview.nodes.get(&facts.node.0).map(|details| &details.unready)
+    {
         Some(None) => ("ready", Tone::Good, "according to /readyz"),
         Some(Some(why)) => ("not ready", Tone::Warn, &why[..]),
         None => ("unreachable", Tone::Bad, "at its advertised address"),
     };
     let pinned = if facts.cpus.is_some() { "pinned" } else { "not pinned" };
-    let memory = pulse.nodes.get(&facts.node.0).and_then(|said| said.memory_bytes);
-    let cpu = pulse.cpu_percent(facts.node.0);
+    let memory = overview.nodes.get(&facts.node.0).and_then(|details| details.memory_bytes);
+    let cpu = overview.cpu_percent(facts.node.0);
     Sheet {
         lead: format!(
             "Node {}, version {}. Clients and nodes reach it at {}.",
@@ -36,12 +37,12 @@ pub fn sheet(pulse: &Pulse, configured: &Configured) -> Sheet {
             Tile::new("Memory", show::or_nothing(memory.map(|it| show::bytes(it as f64))))
                 .note(format!("CPU {} % of one core", show::or_nothing(cpu.map(show::number)))),
         ],
-        cards: vec![log(), configuration(configured, pulse)],
+        cards: vec![log(), configuration(configured, overview)],
         ..Sheet::default()
     }
 }
 
-fn configuration(configured: &Configured, pulse: &Pulse) -> Card {
+fn configuration(configured: &Configured, overview: &Overview) -> Card {
     let row = |setting: &Setting| {
         let source = match &setting.source {
             Source::Flag => Cell::badge("flag", Tone::Info),
@@ -49,7 +50,7 @@ fn configuration(configured: &Configured, pulse: &Pulse) -> Card {
             Source::File(path) => Cell::badge("file", Tone::Warn).note(path.to_string_lossy()),
             Source::Default => Cell::badge("default", Tone::Plain),
         };
-        let value = match (configured.effective(&setting.key, pulse), &setting.value) {
+        let value = match (configured.effective(&setting.key, overview), &setting.value) {
             (Some(effective), Some(given)) if effective != *given => {
                 Cell::of_kind("name", effective).note(format!("configured as {given}"))
             }

@@ -1,81 +1,82 @@
-//! How fast this node answers, how much it does at a time, and how its disk keeps up.
+//! The performance page: this node's latencies, batch sizes and disk writes.
 
+use crate::console::distribution::{Distribution, Distributions};
 use crate::console::draw::{Bars, Chart};
 use crate::console::limits::{PERCENTILES_OVER, RATE_OVER};
-use crate::console::pulse::{Pulse, Sample};
+use crate::console::overview::{Overview, Sample};
 use crate::console::sheet::{Card, Cell, Content, Sheet, Tile};
 use crate::console::show;
-use crate::console::spread::{Spread, Spreads};
 use std::cmp::Reverse;
 use std::time::Instant;
 
-/// What was counted within some seconds, up to a moment.
+/// The histograms of a time window that ends at `at`.
 struct Slice {
     at: Instant,
     seconds: f64,
-    spreads: Spreads,
+    distributions: Distributions,
 }
 
-pub fn sheet(pulse: &Pulse) -> Sheet {
+pub fn sheet(overview: &Overview) -> Sheet {
     let slice = |(before, now): (&Sample, &Sample)| Slice {
         at: now.at,
         seconds: (now.at - before.at).as_secs_f64(),
-        spreads: now.spreads.since(&before.spreads),
+        distributions: now.distributions.since(&before.distributions),
     };
-    let slices: Vec<Slice> = pulse.spans(RATE_OVER).map(slice).collect();
-    let course = |of: &dyn Fn(&Slice) -> Option<f64>| -> Vec<(Instant, f64)> {
+    let slices: Vec<Slice> = overview.spans(RATE_OVER).map(slice).collect();
+    let series = |of: &dyn Fn(&Slice) -> Option<f64>| -> Vec<(Instant, f64)> {
         slices.iter().filter_map(|slice| Some((slice.at, of(slice)?))).collect()
     };
-    let latency = |percent| course(&|it| it.spreads.all_requests().percentile(percent));
-    let sync = |percent| course(&|it| it.spreads.sync_us.percentile(percent));
+    let latency = |percent| series(&|it| it.distributions.all_requests().percentile(percent));
+    let sync = |percent| series(&|it| it.distributions.sync_us.percentile(percent));
     let chart = |title, [p99, p50]: [Vec<_>; 2]| {
         let chart = Chart::new(&[("p50", &p50), ("p99", &p99)], show::micros);
         Card::new(title, Content::Chart(chart)).half()
     };
-    // At first there is only what was counted since the node's start.
-    let last = pulse.spans(PERCENTILES_OVER).last().map(slice).unwrap_or_else(|| {
-        let (at, seconds) = (Instant::now(), pulse.facts.started.elapsed().as_secs_f64());
-        Slice { at, seconds, spreads: pulse.history[0].spreads.clone() }
+    // Until there are two samples, show the totals since the node started.
+    let last = overview.spans(PERCENTILES_OVER).last().map(slice).unwrap_or_else(|| {
+        let (at, seconds) = (Instant::now(), overview.facts.started.elapsed().as_secs_f64());
+        Slice { at, seconds, distributions: overview.history[0].distributions.clone() }
     });
-    let rate = |of: fn(&Spreads) -> Spread| {
-        course(&|it| Some(of(&it.spreads).count() as f64 / it.seconds))
+    let rate = |of: fn(&Distributions) -> Distribution| {
+        series(&|it| Some(of(&it.distributions).count() as f64 / it.seconds))
     };
-    let percentile = |label, of: &Spread, percent| {
+    let percentile = |label, of: &Distribution, percent| {
         let within = format!("in the last {:.0} s", last.seconds.max(1.0));
         Tile::new(label, show::or_nothing(of.percentile(percent).map(show::micros))).note(within)
     };
     Sheet {
         lead: format!(
             "Requests answered by node {}. Percentiles are accurate to a factor of 2.",
-            pulse.facts.node
+            overview.facts.node
         ),
         tiles: vec![
-            Tile::course("Requests", &rate(Spreads::all_requests), show::rate),
-            percentile("Latency, p50", &last.spreads.all_requests(), 50.0),
-            percentile("Latency, p99", &last.spreads.all_requests(), 99.0),
-            Tile::course("Syncs", &rate(|it| it.sync_us), show::rate),
-            percentile("Sync, p99", &last.spreads.sync_us, 99.0),
+            Tile::series("Requests", &rate(Distributions::all_requests), show::rate),
+            percentile("Latency, p50", &last.distributions.all_requests(), 50.0),
+            percentile("Latency, p99", &last.distributions.all_requests(), 99.0),
+            Tile::series("Syncs", &rate(|it| it.sync_us), show::rate),
+            percentile("Sync, p99", &last.distributions.sync_us, 99.0),
         ],
         cards: vec![
             chart("Request latency", [99.0, 50.0].map(latency)),
             chart("Sync duration", [99.0, 50.0].map(sync)),
             kinds(&last),
-            bars("Frames per batch", &last.spreads.batch_frames, show::number),
-            bars("Bytes per WAL write", &last.spreads.write_bytes, show::bytes),
+            bars("Frames per batch", &last.distributions.batch_frames, show::number),
+            bars("Bytes per WAL write", &last.distributions.write_bytes, show::bytes),
         ],
         ..Sheet::default()
     }
 }
 
 fn kinds(last: &Slice) -> Card {
-    let mut kinds: Vec<_> = last.spreads.requests.iter().filter(|(_, it)| it.count() > 0).collect();
-    kinds.sort_by_key(|(_, spread)| Reverse(spread.count()));
-    let most = kinds.first().map_or(1, |(_, spread)| spread.count()) as f64;
-    let row = |(kind, spread): (&&str, &Spread)| {
-        let count = spread.count() as f64;
+    let mut kinds: Vec<_> =
+        last.distributions.requests.iter().filter(|(_, it)| it.count() > 0).collect();
+    kinds.sort_by_key(|(_, distribution)| Reverse(distribution.count()));
+    let most = kinds.first().map_or(1, |(_, distribution)| distribution.count()) as f64;
+    let row = |(kind, distribution): (&&str, &Distribution)| {
+        let count = distribution.count() as f64;
         let rate = Cell::number(show::rate(count / last.seconds)).meter(count, most);
-        let times = [50.0, 90.0, 99.0, 99.9].map(|percent| spread.percentile(percent));
-        let times = [spread.mean()].into_iter().chain(times);
+        let times = [50.0, 90.0, 99.0, 99.9].map(|percent| distribution.percentile(percent));
+        let times = [distribution.mean()].into_iter().chain(times);
         let times = times.map(|time| Cell::number(show::or_nothing(time.map(show::micros))));
         [Cell::code(*kind), rate].into_iter().chain(times).collect()
     };
@@ -85,10 +86,11 @@ fn kinds(last: &Slice) -> Card {
         .note("Time from the loop iteration that received a request to the one that answered it, including waits for a lock or a message. Watches are excluded.")
 }
 
-fn bars(title: &'static str, spread: &Spread, say: fn(f64) -> String) -> Card {
-    let content = Bars::of(spread, say).map_or(Content::Empty("No recent samples."), Content::Bars);
-    let mean = spread.mean().map(|mean| {
-        format!("The mean is {}. Each label is the lower bound of its bucket.", say(mean))
+fn bars(title: &'static str, distribution: &Distribution, format: fn(f64) -> String) -> Card {
+    let content =
+        Bars::of(distribution, format).map_or(Content::Empty("No recent samples."), Content::Bars);
+    let mean = distribution.mean().map(|mean| {
+        format!("The mean is {}. Each label is the lower bound of its bucket.", format(mean))
     });
     Card::new(title, content).note(mean.unwrap_or_default()).half()
 }

@@ -1,24 +1,25 @@
 //! One queue or topic: its depth, messages, consumers, schedules, partitions and policy.
 
-use super::Look;
+use super::Sources;
 use super::queues::{Rates, action, redrive, state};
 use crate::console::draw::Chart;
 use crate::console::limits::{HISTORY_MAX, MESSAGE_ROWS, MESSAGES_BYTES_MAX};
 use crate::console::sheet::{Action, Card, Care, Cell, Content, Sheet, Tile, Tone};
 use crate::console::show;
-use client::topic::{Halt, Letter, Scheduled, Selection, Share, Side, Standing, Stats};
-use client::words::word;
+use client::topic::{
+    Breakdown, Halt, NewMessage, QueueState, Scheduled, Selection, Stats, SubQueue,
+};
 use futures_lite::future::zip;
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::time::{Instant, SystemTime};
 
-/// The numbers of ready and in-flight messages at each painting of the last minute.
+/// The numbers of ready and in-flight messages at each rendering in the last minute.
 #[derive(Default)]
 pub struct Depths(VecDeque<(Instant, [u64; 2])>);
 
 impl Depths {
-    fn card(&mut self, total: &Standing<'_>) -> Card {
+    fn card(&mut self, total: &QueueState<'_>) -> Card {
         self.0.retain(|(at, _)| at.elapsed() <= HISTORY_MAX);
         self.0.push_back((Instant::now(), [total.ready, total.in_flight]));
         let series = |nth: usize| self.0.iter().map(|(at, it)| (*at, it[nth] as f64)).collect();
@@ -28,16 +29,16 @@ impl Depths {
     }
 }
 
-pub async fn sheet(look: &Look<'_>, name: &[u8], rates: &mut Rates, depths: &mut Depths) -> Sheet {
+pub async fn sheet(cx: &Sources<'_>, name: &[u8], rates: &mut Rates, depths: &mut Depths) -> Sheet {
     let mut sheet = Sheet { kind: Some("Queue"), ..Sheet::default() };
-    let stats = match look.ask(async |client| client.topic(name).as_it_is().stats().await).await {
+    let stats = match cx.ask(async |client| client.topic(name).as_it_is().stats().await).await {
         Ok(stats) => stats,
         Err(why) => return Sheet { cards: vec![Card::failed("Partitions", why)], ..sheet },
     };
-    let [pushed, acked] = rates.of(look, std::slice::from_ref(&stats)).remove(0);
+    let [pushed, acked] = rates.of(cx, std::slice::from_ref(&stats)).remove(0);
     let (total, command) = (&stats.total, |verb| format!("queue {verb} {}", show::argument(name)));
-    let lists = zip(messages(look, &stats, Side::Dead), messages(look, &stats, Side::Live));
-    let ((dead, live), consumers) = zip(lists, consumers(look, &stats)).await;
+    let lists = zip(messages(cx, &stats, SubQueue::Dead), messages(cx, &stats, SubQueue::Live));
+    let ((dead, live), consumers) = zip(lists, consumers(cx, &stats)).await;
     sheet.lead = String::from(match (total.version, total.halt) {
         (0, _) => "A plain queue: it has one partition, no policy and no dead letters.",
         (_, Halt::No) => "A topic that is delivering messages.",
@@ -63,13 +64,13 @@ pub async fn sheet(look: &Look<'_>, name: &[u8], rates: &mut Rates, depths: &mut
         policy(total),
     ];
     if total.version > 0 {
-        sheet.cards.push(schedules(look, name).await.command(command("schedule ls")));
+        sheet.cards.push(schedules(cx, name).await.command(command("schedule ls")));
     }
     sheet
 }
 
-fn actions(name: &[u8], total: &Standing<'_>) -> Vec<Action> {
-    let steer = match total.policy.paused {
+fn actions(name: &[u8], total: &QueueState<'_>) -> Vec<Action> {
+    let toggle_pause = match total.policy.paused {
         true => action(name, "Resume", "Delivery resumes."),
         false => action(
             name,
@@ -81,15 +82,18 @@ fn actions(name: &[u8], total: &Standing<'_>) -> Vec<Action> {
         "All messages are permanently removed, including those in flight. Dead letters are kept.";
     let purge = action(name, "Purge", purge).map(|it| Action { care: Care::Destroys, ..it });
     let has_messages = total.ready + total.in_flight + total.delayed > 0;
-    let all =
-        [redrive(name, total), steer.filter(|_| total.version > 0), purge.filter(|_| has_messages)];
+    let all = [
+        redrive(name, total),
+        toggle_pause.filter(|_| total.version > 0),
+        purge.filter(|_| has_messages),
+    ];
     all.into_iter().flatten().collect()
 }
 
 /// The first messages of a sub-queue, from every partition that has some. Reading consumes none.
-async fn messages(look: &Look<'_>, stats: &Stats, side: Side) -> Card {
-    let (title, empty, count): (_, _, fn(&Standing<'_>) -> u64) = match side {
-        Side::Dead => (
+async fn messages(cx: &Sources<'_>, stats: &Stats, sub_queue: SubQueue) -> Card {
+    let (title, empty, count): (_, _, fn(&QueueState<'_>) -> u64) = match sub_queue {
+        SubQueue::Dead => (
             "Dead letters",
             "There are none. A message is dead-lettered when it is rejected, expires or fails too often.",
             |it| it.dead,
@@ -98,30 +102,30 @@ async fn messages(look: &Look<'_>, stats: &Stats, side: Side) -> Card {
     };
     let partitions = stats.partitions.iter().filter(|it| count(it) > 0).count();
     let each = (MESSAGE_ROWS / partitions.max(1)).max(1);
-    let row = |letter: &Letter| {
-        let state = match letter.history.last().filter(|_| side == Side::Dead) {
-            Some(last) => Cell::badge(word(last.event), Tone::Bad),
-            None => Cell::badge(word(letter.stage), Tone::Plain),
+    let row = |message: &NewMessage| {
+        let state = match message.history.last().filter(|_| sub_queue == SubQueue::Dead) {
+            Some(last) => Cell::badge(show::term(last.event), Tone::Bad),
+            None => Cell::badge(show::term(message.stage), Tone::Plain),
         };
         vec![
-            Cell::of_kind("name", show::value(&letter.payload)).note(show::name(&letter.group)),
+            Cell::of_kind("name", show::value(&message.payload)).note(show::name(&message.group)),
             state,
-            Cell::number(letter.id),
-            Cell::count(letter.failures),
-            Cell::number(show::span(Some(letter.age))),
+            Cell::number(message.id),
+            Cell::count(message.failures),
+            Cell::number(show::span(Some(message.age))),
         ]
     };
     let (mut rows, mut bytes) = (Vec::new(), 0);
-    let is_whole = look.ask(async |client| {
+    let is_whole = cx.ask(async |client| {
         // Each call reads the next partition that has messages.
-        let mut reader = client.topic(&stats.name[..]).peek(Selection::of(side));
+        let mut reader = client.topic(&stats.name[..]).peek(Selection::of(sub_queue));
         for _ in 0..partitions {
             if bytes >= MESSAGES_BYTES_MAX {
                 return Ok(false);
             }
-            let letters = reader.next(each as u32).await?;
-            bytes += letters.iter().map(|it| it.payload.len()).sum::<usize>();
-            rows.extend(letters.iter().map(row));
+            let batch = reader.next(each as u32).await?;
+            bytes += batch.iter().map(|it| it.payload.len()).sum::<usize>();
+            rows.extend(batch.iter().map(row));
         }
         Ok(true)
     });
@@ -136,14 +140,14 @@ async fn messages(look: &Look<'_>, stats: &Stats, side: Side) -> Card {
         .note(format!("Up to {each} from each partition."))
 }
 
-async fn consumers(look: &Look<'_>, stats: &Stats) -> Card {
-    let all = look.ask(async |it| it.topic(&stats.name[..]).as_it_is().consumers().await).await;
-    let mut all: Vec<(u64, Share)> = match all {
+async fn consumers(cx: &Sources<'_>, stats: &Stats) -> Card {
+    let all = cx.ask(async |it| it.topic(&stats.name[..]).as_it_is().consumers().await).await;
+    let mut all: Vec<(u64, Breakdown)> = match all {
         Ok(all) => all.into_iter().collect(),
         Err(why) => return Card::failed("Consumers", why),
     };
     all.sort_by_key(|(_, share)| Reverse(share.messages));
-    let row = |(owner, share): &(u64, Share)| {
+    let row = |(owner, share): &(u64, Breakdown)| {
         let oldest = Cell::number(show::span(Some(share.oldest)));
         vec![Cell::code(format!("{owner:016x}")), Cell::count(share.messages), oldest]
     };
@@ -152,7 +156,7 @@ async fn consumers(look: &Look<'_>, stats: &Stats) -> Card {
         .note(format!("Receives waiting for a message: {}", show::count(stats.total.waiters)))
 }
 
-async fn schedules(look: &Look<'_>, name: &[u8]) -> Card {
+async fn schedules(cx: &Sources<'_>, name: &[u8]) -> Card {
     let row = |it: &Scheduled| {
         let next = it.next.map(|at| at.duration_since(SystemTime::now()).unwrap_or_default());
         vec![
@@ -165,7 +169,7 @@ async fn schedules(look: &Look<'_>, name: &[u8]) -> Card {
         ]
     };
     let columns = ["Name", "When", "Next tick in", "Sent", "Skipped"];
-    match look.ask(async |client| client.topic(name).as_it_is().schedules().await).await {
+    match cx.ask(async |client| client.topic(name).as_it_is().schedules().await).await {
         Ok(all) => Card::table("Schedules", &columns, all.iter().map(row))
             .or_empty("The topic has no schedule."),
         Err(why) => Card::failed("Schedules", why),
@@ -173,7 +177,7 @@ async fn schedules(look: &Look<'_>, name: &[u8]) -> Card {
 }
 
 fn partitions(stats: &Stats) -> Card {
-    let row = |(number, part): (u32, &Standing<'_>)| {
+    let row = |(number, part): (u32, &QueueState<'_>)| {
         vec![
             Cell::text(format!("#{number}")),
             state(part),
@@ -188,7 +192,7 @@ fn partitions(stats: &Stats) -> Card {
         .half()
 }
 
-fn policy(total: &Standing<'_>) -> Card {
+fn policy(total: &QueueState<'_>) -> Card {
     let (policy, time) = (&total.policy, |ms: u32| show::millis(ms.into()));
     let limit = |limit: u64| show::or_nothing((limit > 0).then(|| show::count(limit)));
     let facts = [

@@ -1,25 +1,24 @@
 //! All queues and topics, with their depths and rates.
 
-use super::{Look, in_api, with_prefix};
+use super::{Sources, in_api, with_prefix};
 use crate::console::limits::{LIST_PAGES_MAX, LIST_ROWS_MAX};
-use crate::console::pulse::Counted;
+use crate::console::overview::Counted;
 use crate::console::routes::Page;
 use crate::console::sheet::{Action, Card, Care, Cell, Search, Sheet, Tile, Tone};
 use crate::console::show;
-use client::topic::{Halt, Standing, Stats, Totals};
-use client::words::word;
+use client::topic::{Halt, QueueState, Stats, Totals};
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-/// What the topics had counted when their page was last painted.
+/// The topics' counters at the previous rendering of their page.
 #[derive(Default)]
 pub struct Rates(BTreeMap<Vec<u8>, (Instant, u64, Totals)>);
 
 impl Rates {
-    /// Messages a second that came and that were handled, for each topic. Each replica counts from its own start on: so there
-    /// is no rate across a change of leaders.
-    pub fn of(&mut self, look: &Look<'_>, all: &[Stats]) -> Vec<[String; 2]> {
-        let changed = look.pulse.changes.front().map(|(at, _)| *at);
+    /// Returns each topic's push and ack rates per second. Each replica counts from its own start, so no rate spans a
+    /// leader change.
+    pub fn of(&mut self, cx: &Sources<'_>, all: &[Stats]) -> Vec<[String; 2]> {
+        let changed = cx.overview.changes.front().map(|(at, _)| *at);
         let now =
             all.iter().map(|it| (Instant::now(), it.partitions.len() as u64, it.total.totals));
         let now = all.iter().map(|it| it.name.clone()).zip(now).collect();
@@ -36,18 +35,18 @@ impl Rates {
     }
 }
 
-pub async fn list(look: &Look<'_>, prefix: &[u8], rates: &mut Rates) -> Sheet {
-    let (pulse, mut shards) = (look.pulse, look.pulse.led_shards());
+pub async fn list(cx: &Sources<'_>, prefix: &[u8], rates: &mut Rates) -> Sheet {
+    let (overview, mut shards) = (cx.overview, cx.overview.led_shards());
     let has_more_shards = shards.len() > LIST_PAGES_MAX;
     shards.truncate(LIST_PAGES_MAX);
-    let all = look.ask(async |it| it.topics().list_some(prefix, shards, LIST_ROWS_MAX).await).await;
+    let all = cx.ask(async |it| it.topics().list_some(prefix, shards, LIST_ROWS_MAX).await).await;
     let card = all.map_or_else(
         |why| Card::failed("Queues and topics", why),
         |all| {
             let partitions: usize = all.iter().map(|it| it.partitions.len()).sum();
             let cut = "The list is incomplete, so a total may lack partitions. Open a topic to see all of it.";
             let cut = (has_more_shards || partitions >= LIST_ROWS_MAX).then(|| cut.into());
-            table(&all, rates.of(look, &all)).missing(look.unled().into_iter().chain(cut))
+            table(&all, rates.of(cx, &all)).missing(cx.leaderless().into_iter().chain(cut))
         },
     );
     let card = card.or_empty(match prefix {
@@ -58,16 +57,16 @@ pub async fn list(look: &Look<'_>, prefix: &[u8], rates: &mut Rates) -> Sheet {
         lead: String::from("Ready, in-flight, delayed and dead-lettered messages."),
         search: Search::new("Queue name prefix", prefix),
         tiles: vec![
-            Tile::count("Ready", pulse.led("messages_ready")).note(format!(
+            Tile::count("Ready", overview.led("messages_ready")).note(format!(
                 "{} of bodies in total",
-                show::bytes(pulse.led("message_bytes") as f64)
+                show::bytes(overview.led("message_bytes") as f64)
             )),
-            Tile::count("In flight", pulse.led("messages_in_flight"))
+            Tile::count("In flight", overview.led("messages_in_flight"))
                 .note("delivered, not yet acked"),
-            Tile::count("Delayed", pulse.led("messages_delayed")).note("not yet due"),
-            Tile::alarm("Dead letters", pulse.led("messages_dead"), Tone::Bad)
+            Tile::count("Delayed", overview.led("messages_delayed")).note("not yet due"),
+            Tile::alarm("Dead letters", overview.led("messages_dead"), Tone::Bad)
                 .note("no longer retried"),
-            Tile::course("Requests", &pulse.rates(Counted::QueueRequests), show::rate),
+            Tile::series("Requests", &overview.rates(Counted::QueueRequests), show::rate),
         ],
         cards: vec![card.command(with_prefix("queue ls", prefix))],
         ..Sheet::default()
@@ -111,15 +110,15 @@ fn table(all: &[Stats], rates: Vec<[String; 2]>) -> Card {
     Card::table("Queues and topics", &columns, all.iter().zip(rates).map(row))
 }
 
-pub fn state(standing: &Standing<'_>) -> Cell {
+pub fn state(standing: &QueueState<'_>) -> Cell {
     match standing.halt {
         Halt::No => Cell::badge("active", Tone::Good),
         Halt::Paused => Cell::badge("paused", Tone::Warn),
-        halt => Cell::badge(word(halt), Tone::Bad),
+        halt => Cell::badge(show::term(halt), Tone::Bad),
     }
 }
 
-pub fn redrive(name: &[u8], total: &Standing<'_>) -> Option<Action> {
+pub fn redrive(name: &[u8], total: &QueueState<'_>) -> Option<Action> {
     action(name, "Redrive", "All its dead letters are queued again.").filter(|_| total.dead > 0)
 }
 

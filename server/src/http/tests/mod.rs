@@ -13,8 +13,8 @@ use engine::machine::meta::{self, Meta};
 use engine::raft::ReadMode;
 use engine::raft::{Member, Suffrage};
 use engine::status::{
-    CircleCounts, CopiesStatus, EngineStatus, GroupStatus, JournalStatus, MachineStatus,
-    PeerStatus, TwinStatus,
+    DeadlockCounts, EngineStatus, GroupStatus, LinkStatus, MachineStatus, NearCacheStatus,
+    PeerStatus, WalStatus,
 };
 use node::data_plane::counters::Counters;
 use node::io::executor;
@@ -55,9 +55,9 @@ fn group(group: u32, leader: Option<u32>) -> GroupStatus {
         leader: leader.map(NodeId),
         preferred: NodeId(1),
         confirmed: Some(Duration::from_millis(20)),
-        patience: Duration::from_millis(300),
+        quorum_timeout: Duration::from_millis(300),
         has_caught_up: true,
-        awaits_heir: false,
+        awaits_new_leader: false,
         is_forming: false,
         split_phase: "serving",
         split_backlog_bytes: None,
@@ -84,8 +84,8 @@ fn group(group: u32, leader: Option<u32>) -> GroupStatus {
             state: "replicate",
             silent: Some(Duration::from_millis(5)),
         }],
-        circles: CircleCounts::default(),
-        copies: CopiesStatus::default(),
+        deadlocks: DeadlockCounts::default(),
+        near_cache: NearCacheStatus::default(),
         machine: MachineStatus { locks: 4, messages_ready: 6, ..MachineStatus::default() },
     }
 }
@@ -101,10 +101,10 @@ fn gathered(leader: Option<u32>) -> Gathered {
         engine,
         groups,
         lacking: 0,
-        journal: JournalStatus::default(),
+        wal: WalStatus::default(),
         connections: 0,
-        sheds_clients: false,
-        peers: vec![TwinStatus {
+        should_offload_clients: false,
+        peers: vec![LinkStatus {
             node: NodeId(2),
             linked: true,
             phi: 0.25,
@@ -128,7 +128,7 @@ fn gathered(leader: Option<u32>) -> Gathered {
         fatal: None,
         lacking: 0,
         security: Default::default(),
-        nodes: Meta::founded(ClusterId([0xab; 16]), 1, [1, 2].map(node).into_iter()),
+        nodes: Meta::with_initial_members(ClusterId([0xab; 16]), 1, [1, 2].map(node).into_iter()),
     }
 }
 
@@ -150,14 +150,14 @@ fn the_status_of_thousands_of_shards_fits_a_frame_and_still_says_who_leads() {
 const SLOTS: usize = CONNECTIONS_MIN as usize;
 const THREADS: usize = 3;
 
-/// Answers with a stream that says one thing and never ends.
+/// Responds with a stream that sends one chunk and never ends.
 fn front(_: Request<Incoming>, _: Caller) -> Later<Answer> {
     use futures_lite::{StreamExt, stream};
     let pieces = stream::once("begun".into()).chain(stream::pending());
     Box::pin(async { Answer::new(Body::stream(pieces)) })
 }
 
-/// A connection that has asked for a path, and the status line that came.
+/// Requests a path, and returns the open connection and the response's status line.
 fn held(to: SocketAddr, path: &str) -> (std::net::TcpStream, String) {
     let mut stream = std::net::TcpStream::connect(to).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
@@ -166,7 +166,7 @@ fn held(to: SocketAddr, path: &str) -> (std::net::TcpStream, String) {
     (stream, String::from_utf8_lossy(&line).into_owned())
 }
 
-/// A site on an executor of its own, as long as the test runs.
+/// Starts an HTTP port on its own executor, for the rest of the test.
 fn site(leader: Option<u32>) -> SocketAddr {
     let pages = |_| -> Pages { Box::new(|_, _| unreachable!("this front forwards nothing")) };
     site_of(leader, Handlers { front: Arc::new(|_| Box::new(front)), pages: Box::new(pages) })
@@ -262,25 +262,28 @@ fn status_and_metrics_have_the_current_shards_and_name_a_diverged_replica() {
 }
 
 #[test]
-fn a_leader_serves_and_a_follower_is_there_only_while_they_are_heard() {
+fn leaders_and_followers_count_as_live_only_after_recent_contact() {
     let mut group = group(1, Some(2));
-    assert!(group.serves() && group.has(&group.peers[0]));
+    assert!(group.serves() && group.is_follower_healthy(&group.peers[0]));
     group.confirmed = Some(Duration::from_millis(301));
     assert!(!group.serves(), "a majority is silent for longer than it may be");
     group.confirmed = None;
     assert!(!group.serves(), "it has committed nothing in its term");
     let silent =
         |ms| PeerStatus { silent: Some(Duration::from_millis(ms)), ..group.peers[0].clone() };
-    assert!(group.has(&silent(600)) && !group.has(&silent(601)));
+    assert!(group.is_follower_healthy(&silent(600)) && !group.is_follower_healthy(&silent(601)));
     assert!(
-        !group.has(&PeerStatus { state: "snapshot", ..silent(1) }),
+        !group.is_follower_healthy(&PeerStatus { state: "snapshot", ..silent(1) }),
         "it lacks what others have"
     );
-    assert!(!group.has(&PeerStatus { silent: None, ..silent(1) }), "it was never heard");
+    assert!(
+        !group.is_follower_healthy(&PeerStatus { silent: None, ..silent(1) }),
+        "it was never heard"
+    );
 }
 
 #[test]
-fn a_node_is_not_ready_before_it_has_what_it_is_to_keep() {
+fn a_node_is_not_ready_before_it_has_all_its_replicas() {
     let mut gathered = gathered(Some(1));
     assert_eq!(gathered.unready(&facts()), None);
     gathered.lacking = 2;
@@ -325,7 +328,7 @@ fn a_node_is_ready_when_every_group_knows_a_leader() {
 }
 
 #[test]
-fn what_watchers_read_can_only_be_read() {
+fn monitoring_paths_are_read_only() {
     let post =
         b"POST /status HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
     let refused = exchange(site(Some(1)), post);
@@ -369,7 +372,7 @@ fn a_front_that_has_all_its_slots_refuses_more_and_probes_are_answered() {
     assert!(streams.iter().all(|(_, line)| line == "HTTP/1.1 200"));
     let refused: Vec<_> = (0..SLOTS).map(|_| held(to, "/events")).collect();
     assert!(refused.iter().all(|(_, line)| line == "HTTP/1.1 429"));
-    assert!(WATCHED.iter().all(|(path, _)| get(to, path).starts_with("HTTP/1.1 200")));
+    assert!(MONITORING_PATHS.iter().all(|(path, _)| get(to, path).starts_with("HTTP/1.1 200")));
     drop(streams);
     let until = Instant::now() + HEAD_WITHIN;
     while held(to, "/events").1 != "HTTP/1.1 200" {
@@ -451,7 +454,7 @@ fn a_forwarded_stream_is_dropped_when_its_reader_hangs_up() {
 }
 
 #[test]
-fn open_metrics_are_for_who_likes_them_best() {
+fn open_metrics_are_sent_only_to_clients_that_prefer_them() {
     let to = site(Some(1));
     for (accept, is_open) in [
         ("*/*", false),

@@ -7,7 +7,7 @@ use super::{RecoverError, Survivor};
 use engine::engine::machine_config;
 use engine::ids::{GroupId, Index, Term};
 use engine::machine::{Corrupt, Machine, MachineConfig};
-use engine::restore::Rebirth;
+use engine::restore::Restoration;
 use engine::shard::salvage::Salvaged;
 use node::host::environment::random_secret;
 use std::borrow::Cow;
@@ -59,9 +59,9 @@ impl Survivor {
     /// The states that have all names of a group. The group's own come first, and of each group this node's.
     pub(super) fn candidates(&self, group: GroupId) -> Result<Vec<Loaded<'_>>, RecoverError> {
         let parent = |group: &GroupId| {
-            let (shard, birth) = (group.shard()?, self.manifest.shards);
-            let born_at = birth << (shard / birth).checked_ilog2()?;
-            Some(GroupId::of_shard(shard - born_at))
+            let (shard, initial_shards) = (group.shard()?, self.manifest.shards);
+            let created_at = initial_shards << (shard / initial_shards).checked_ilog2()?;
+            Some(GroupId::of_shard(shard - created_at))
         };
         let mut found = Vec::new();
         for candidate in
@@ -98,7 +98,7 @@ impl Survivor {
     }
 
     fn head(&self, group: GroupId, snapshot: &[u8]) -> Result<Machine, RecoverError> {
-        let state = Rebirth::state(snapshot).ok_or(Corrupt::NoSnapshot);
+        let state = Restoration::state(snapshot).ok_or(Corrupt::NoSnapshot);
         state
             .and_then(|state| Machine::of_head(self.machine(), state))
             .map_err(|why| unreadable(group, why))

@@ -30,7 +30,7 @@ use engine::effects::Effects;
 use engine::engine::{Disk, Engine, OpenError};
 use engine::ids::{ClusterId, GroupId, Index, NodeId};
 use engine::raft::Suffrage;
-use engine::restore::merge::{Merged, Remnant, merge};
+use engine::restore::merge::{Merged, SurvivorState, merge};
 use engine::shard::salvage::Salvaged;
 use engine::time::Time;
 use lineage::{Candidate, unreadable};
@@ -52,16 +52,16 @@ use wire::backup::{Head, Section, Writer, version_of_level};
 use wire::layout::Layout;
 use wire::topology::engine_of_group;
 
-/// How long another node may take to say that it is there.
+/// The time allowed for another node to answer a probe.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
-/// Why nothing is recovered.
+/// An error of `tercetd recover`.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// The data directory is refused.
     #[error(transparent)]
     Dir(#[from] DirError),
-    /// There is no node's data in it.
+    /// The directory has no data of a cluster member.
     #[error(
         "E150 {path:?} has no data of a cluster member, so there is nothing to recover. Correct --data-dir"
     )]
@@ -69,41 +69,41 @@ pub enum RecoverError {
         /// The data directory.
         path: PathBuf,
     },
-    /// Enough nodes are there.
+    /// The responding nodes still form a majority with this one.
     #[error(
         "E151 recovery refused: {groups} still have a majority, because {answer}. Start this node instead, or skip this check with --others-are-gone"
     )]
     NotLost {
-        /// The groups.
+        /// The groups that have a majority.
         groups: String,
-        /// Who answers.
+        /// The nodes that respond.
         answer: String,
     },
-    /// Nobody said that something may be lost.
+    /// `--accept-loss` was not given.
     #[error(
         "E152 no file was written, because recovery may lose data. Read the report, then run the command again with --accept-loss"
     )]
     Unconfirmed,
-    /// What a node's engine has can't be read.
+    /// An engine's data cannot be read.
     #[error("engine {engine}: {error}. Recover from another node")]
     Open {
         /// The engine.
         engine: u32,
-        /// Why.
+        /// The cause.
         error: OpenError,
     },
-    /// A file.
+    /// A file operation failed.
     #[error("E153 {what}: {why}")]
     Io {
-        /// What was being done.
+        /// The failed operation.
         what: String,
-        /// What the system says.
+        /// The operating system's error.
         why: io::Error,
     },
     /// A file that was recovered from another node is refused.
     #[error(transparent)]
     With(#[from] RestoreError),
-    /// It is of another cluster.
+    /// A file in `--with` is from another cluster.
     #[error("E154 {file:?} is from a different cluster, {cluster}. Omit it from --with")]
     OtherCluster {
         /// The file.
@@ -113,7 +113,7 @@ pub enum RecoverError {
     },
 }
 
-/// What one node has, and perhaps some others.
+/// The data of this surviving node, and of any other survivors that were added.
 pub struct Survivor {
     data_dir: PathBuf,
     manifest: Manifest,
@@ -123,14 +123,14 @@ pub struct Survivor {
     groups: BTreeMap<GroupId, Salvaged>,
     /// In a merge this node has position 0, and these follow.
     others: Vec<OtherSurvivor>,
-    /// When anything of it was written last: Unix time in microseconds.
+    /// The time of the last write to this data, in Unix microseconds.
     written_us: u64,
 }
 
 /// The outcome of each group's merge, the state that it takes, and the size of its page files in bytes.
 pub struct Plan(BTreeMap<GroupId, (Merged, Candidate, u64)>);
 
-/// Recovers what the arguments say; `say` tells people what it comes to.
+/// Runs `tercetd recover`. `print` prints the report.
 ///
 /// # Errors
 /// [`RecoverError`]; then nothing was written.
@@ -139,7 +139,7 @@ pub fn recover(
     arguments: &RecoverArguments,
     security: Option<&tls::Security>,
     make_config: impl FnOnce(&Manifest) -> Box<MakeConfig>,
-    say: &mut dyn FnMut(&str),
+    print: &mut dyn FnMut(&str),
 ) -> Result<(), RecoverError> {
     let nothing = || RecoverError::Nothing { path: data_dir.to_owned() };
     if !data_dir.is_dir() {
@@ -148,8 +148,8 @@ pub fn recover(
     let target = target(&arguments.file)
         .map_err(|why| RecoverError::Io { what: format!("writing {:?}", arguments.file), why })?;
     let dir = DataDir::take(data_dir, CODEC)?;
-    let manifest = dir.read_any()?.filter(Manifest::is_born).ok_or_else(nothing)?;
-    dir.settle_engines(&manifest)?;
+    let manifest = dir.read_any()?.filter(Manifest::has_cluster).ok_or_else(nothing)?;
+    dir.finish_regroup(&manifest)?;
     let config = make_config(&manifest);
     let mut survivor = Survivor::open(dir.path(), manifest, &config)?;
     if !arguments.others_are_gone {
@@ -159,13 +159,13 @@ pub fn recover(
         survivor.add(file)?;
     }
     let plan = survivor.plan()?;
-    say(&survivor.table(&plan));
+    print(&survivor.table(&plan));
     if !arguments.accept_loss {
         return Err(RecoverError::Unconfirmed);
     }
     let bytes = survivor.write(&plan, &target)?;
     let file = arguments.file.display();
-    say(&format!(
+    print(&format!(
         "\nwrote {file} ({bytes} bytes). Next, restore it into an empty data directory: tercetd restore {file}\n"
     ));
     Ok(())
@@ -206,12 +206,12 @@ impl Survivor {
         let manifest = &self.manifest;
         let others: Vec<(NodeId, String)> = match manifest.known_nodes() {
             Some(nodes) => nodes.nodes().map(|node| (node.node, node.address.clone())).collect(),
-            None => manifest.founders.iter().map(|f| (f.node, f.address.clone())).collect(),
+            None => manifest.initial_members.iter().map(|f| (f.node, f.address.clone())).collect(),
         };
         std::thread::scope(|scope| {
             let others = others.iter().filter(|(node, _)| *node != manifest.node);
             let asked = others.map(|(node, address)| {
-                let ask = || bootstrap::is_there(manifest, address, ANSWER_WITHIN, security);
+                let ask = || bootstrap::is_member_at(manifest, address, ANSWER_WITHIN, security);
                 (*node, scope.spawn(ask))
             });
             // All are asked before the first answer is waited for.
@@ -220,7 +220,7 @@ impl Survivor {
         })
     }
 
-    /// Refuses what is not lost.
+    /// Fails if the responding nodes and this one form a majority of any group.
     fn check_lost(&self, answer: &BTreeSet<NodeId>) -> Result<(), RecoverError> {
         let goes_on = |kept: &&Salvaged| {
             let voters = kept.members.iter().filter(|member| member.suffrage == Suffrage::Voter);
@@ -284,7 +284,7 @@ impl Survivor {
         let candidates = self.candidates(group)?;
         let all: Vec<_> = candidates
             .iter()
-            .map(|(it, snapshot)| Remnant { group: it.group, last: it.last, snapshot })
+            .map(|(it, snapshot)| SurvivorState { group: it.group, last: it.last, snapshot })
             .collect();
         let mut failure = None;
         let mut load = |from: usize, page| {
@@ -295,13 +295,13 @@ impl Survivor {
             };
             file.map_err(|error| failure = Some(error)).ok()?
         };
-        let merged = merge((group, self.machine()), &all, &mut load, each);
+        let merged = merge(group, self.machine(), &all, &mut load, each);
         let merged = failure.map_or(merged.map_err(|why| unreadable(group, why)), Err)?;
         let taken = candidates[merged.newest].0;
         Ok((merged, taken))
     }
 
-    /// This node's file of a page. None: it is gone.
+    /// Reads this node's file of a page. Returns `None` if the file is lost.
     fn page(&self, kept: &Salvaged, page: u64) -> Result<Option<Vec<u8>>, RecoverError> {
         if let Some(file) = kept.sealed.get(&page) {
             return Ok(Some(file.clone()));
@@ -318,7 +318,7 @@ impl Survivor {
         }
     }
 
-    /// What there is, and what may be missing, for people.
+    /// The report of the data that was found, and of possible losses.
     pub fn table(&self, plan: &Plan) -> String {
         let Manifest { node, cluster, .. } = &self.manifest;
         let mut out = format!("cluster {cluster}, as stored on node {node}:\n\n");
@@ -488,7 +488,7 @@ fn open_engine(
     index: u32,
 ) -> Result<Engine, RecoverError> {
     let failed = |why| RecoverError::Io { what: format!("reading {engine_dir:?}"), why };
-    let witnesses = high_water::load(data_dir, index).map_err(failed)?;
+    let marks = high_water::load(data_dir, index).map_err(failed)?;
     let mut maps = Vec::new();
     for (slot, path) in segments::list(engine_dir).map_err(failed)? {
         let map = segments::map(&path, manifest.segment_bytes, manifest.writer);
@@ -506,9 +506,14 @@ fn open_engine(
             false
         })
     };
-    let witness = witnesses.copies();
-    let disk =
-        Disk { segments: &slices, sparse: &[], pages: &[], witness, snapshot: &mut snapshot };
+    let high_water_mark = marks.copies();
+    let disk = Disk {
+        segments: &slices,
+        sparse: &[],
+        pages: &[],
+        high_water_mark,
+        snapshot: &mut snapshot,
+    };
     let opened = Engine::open(make_config(index), Time::ZERO, disk, &mut Effects::default());
     opened.map_err(|error| RecoverError::Open { engine: index, error })
 }

@@ -10,15 +10,15 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use wire::backup::{HEAD_BYTES, Head, Part, SECTION_BYTES, SUM_BYTES};
 
-/// The front of a page's file that says its length, in bytes.
+/// The size of the prefix of a page file that contains its length, in bytes.
 const PAGE_FRONT_BYTES: u64 = 8;
 
-/// Another survivor's file, or a backup, that was found whole.
+/// A validated file from another survivor, or a backup.
 pub(super) struct OtherSurvivor {
     pub(super) path: PathBuf,
     pub(super) head: Head,
     file: File,
-    /// By group.
+    /// Indexed by group number.
     groups: Vec<GroupIndex>,
 }
 

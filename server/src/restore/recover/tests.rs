@@ -15,12 +15,12 @@ use wire::backup::version_of_snapshot;
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-/// An empty state of a group, whose clock says the index of its last entry.
+/// An empty snapshot of a group. Its clock is set from `index`, so that a test can identify it.
 fn snapshot(group: u32, index: u64, level: Level) -> Vec<u8> {
     let mut out = Vec::new();
     Configuration::of_voters([(NodeId(3), Incarnation([3; 16]))].into_iter()).encode(&mut out);
     if group == 0 {
-        Meta::founded(CLUSTER, 3, std::iter::empty()).snapshot(&mut out);
+        Meta::with_initial_members(CLUSTER, 3, std::iter::empty()).snapshot(&mut out);
     } else {
         let mut machine = Machine::new(machine_config(CLUSTER, 64 << 20, random_secret()));
         machine.apply(Elapsed(index), kind::LEVEL, &level.encode(), &mut Vec::new());
@@ -33,7 +33,7 @@ fn write(survivor: &Survivor, file: &Path) -> u64 {
     survivor.write(&survivor.plan().unwrap(), file).unwrap()
 }
 
-/// What node 3 of a cluster of five has: groups with their last entry's term and index, and their voters.
+/// Node 3 of a cluster of five. Each group is given as the term and index of its last entry, and its voters.
 fn survivor(groups: &[(u64, u64, &[u32])]) -> Survivor {
     let manifest = Manifest {
         cluster: CLUSTER,
@@ -45,7 +45,7 @@ fn survivor(groups: &[(u64, u64, &[u32])]) -> Survivor {
         segment_bytes: 64 << 20,
         writer: Wal::Mapped,
         writer_why: String::new(),
-        founders: vec![],
+        initial_members: vec![],
         nodes: vec![],
         renewed: vec![],
     };
@@ -62,7 +62,7 @@ fn survivor(groups: &[(u64, u64, &[u32])]) -> Survivor {
             index_term: Term(*term),
             commit: Index(index / 2),
             members: voters.iter().map(voter).collect(),
-            snapshot: snapshot(group, *index, Level::BACKLOGS),
+            snapshot: snapshot(group, *index, Level::BACKLOG_BUDGETS),
         };
         (GroupId(group), salvaged)
     };
@@ -111,7 +111,10 @@ fn of_two_survivors_each_group_comes_from_the_one_with_the_newer_entry() {
     let both = OtherSurvivor::open(&temp.path().join("both")).unwrap();
     for (group, (term, index)) in (0..).zip([(2, 9), (3, 5), (2, 8), (1, 4)]) {
         assert_eq!(both.last(GroupId(group)), Some((Term(term), Index(index))));
-        assert_eq!(both.snapshot(GroupId(group)).unwrap(), snapshot(group, index, Level::BACKLOGS));
+        assert_eq!(
+            both.snapshot(GroupId(group)).unwrap(),
+            snapshot(group, index, Level::BACKLOG_BUDGETS)
+        );
     }
     assert_eq!(ours.written_us, 500, "numbers go on from the older one");
     let table = ours.table(&ours.plan().unwrap());
@@ -124,7 +127,7 @@ fn of_two_survivors_each_group_comes_from_the_one_with_the_newer_entry() {
 fn the_file_has_the_version_of_its_highest_feature_level() {
     let temp = TempDir::new();
     let (file, mut ours) = (temp.path().join("left"), survivor(&[(2, 9, &[3]), (2, 7, &[3])]));
-    for (level, version) in [(Level::BACKLOGS, 1), (Level::SALVAGE, 2)] {
+    for (level, version) in [(Level::BACKLOG_BUDGETS, 1), (Level::PAGE_SALVAGE, 2)] {
         ours.groups.get_mut(&GroupId(1)).unwrap().snapshot = snapshot(1, 7, level);
         write(&ours, &file);
         assert_eq!(std::fs::read(&file).unwrap()[12], version);
@@ -146,7 +149,8 @@ fn the_file_is_written_through_a_link_and_replaces_nothing_but_a_regular_file() 
     }
 }
 
-/// A survivor of a cluster that was born with 2 shards. Each state has a group, and the term and index of its last entry.
+/// A survivor of a cluster that was bootstrapped with 2 shards. Each state has a group, and the term and index of its
+/// last entry.
 fn split_survivor(states: Vec<(u32, (u64, u64), Machine)>) -> Survivor {
     let mut it = survivor(&[(2, 9, &[1u32, 2, 3][..]); 3]);
     it.groups.get_mut(&GroupId::META).unwrap().snapshot = meta_of(2);
@@ -164,7 +168,7 @@ fn split_survivor(states: Vec<(u32, (u64, u64), Machine)>) -> Survivor {
 fn each_half_of_a_split_is_recovered_from_the_newest_state_that_has_its_names() {
     let temp = TempDir::new();
     let (file, other) = (temp.path().join("left"), temp.path().join("other"));
-    let shard = |birth| filled(birth, 64 << 20);
+    let shard = |number| filled(number, 64 << 20);
     let empty = || Machine::new(machine_config(CLUSTER, 64 << 20, random_secret()));
     let taken =
         |it: &Survivor| Vec::from_iter(it.plan().unwrap().0.values().map(|it| it.1.group.0));
@@ -201,6 +205,6 @@ fn each_half_of_a_split_is_recovered_from_the_newest_state_that_has_its_names() 
 fn meta_of(shards: u32) -> Vec<u8> {
     let mut out = Vec::new();
     Configuration::of_voters([(NodeId(3), Incarnation([3; 16]))].into_iter()).encode(&mut out);
-    Meta::founded(CLUSTER, shards, std::iter::empty()).snapshot(&mut out);
+    Meta::with_initial_members(CLUSTER, shards, std::iter::empty()).snapshot(&mut out);
     out
 }

@@ -3,6 +3,7 @@
 //! Nothing is logged per request, except at most one slow request per second.
 
 mod released;
+mod text;
 
 pub use node::io::stderr::{abort_after, dropped, last_line};
 
@@ -11,12 +12,13 @@ use node::io::stderr;
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
 use std::sync::{Mutex, PoisonError};
+use text::TextFields;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::prelude::*;
 
-/// Lines that are kept in memory.
+/// The number of log lines that are kept in memory.
 pub const TAIL_LINES_MAX: usize = 200;
-/// What is kept of each, in bytes.
+/// The maximum size of each kept line, in bytes.
 pub const TAIL_LINE_BYTES_MAX: usize = 1 << 10;
 
 /// The last lines, the oldest first. A process has one log.
@@ -31,7 +33,9 @@ pub fn start(config: &Config) {
         .with_writer(|| stderr::Queued)
         .with_ansi(std::io::stderr().is_terminal());
     match config.log_format {
-        LogFormat::Human => logs.with_target(false).finish().with(kept()).init(),
+        LogFormat::Human => {
+            logs.fmt_fields(TextFields).with_target(false).finish().with(kept()).init()
+        }
         LogFormat::Json => logs.json().flatten_event(true).finish().with(kept()).init(),
     }
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -48,15 +52,19 @@ pub fn tail() -> Vec<String> {
     TAIL.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
 }
 
-/// Writes each line into the tail too, for people whatever the log's format is.
+/// A layer that copies each log line into the tail, as text regardless of the log format.
 fn kept<S>() -> impl tracing_subscriber::Layer<S>
 where
     S: tracing::Subscriber + for<'a> tracing_subscriber::registry::LookupSpan<'a>,
 {
-    tracing_subscriber::fmt::layer().with_ansi(false).with_target(false).with_writer(|| Tail)
+    tracing_subscriber::fmt::layer()
+        .fmt_fields(TextFields)
+        .with_ansi(false)
+        .with_target(false)
+        .with_writer(|| Tail)
 }
 
-/// Takes a whole line with each write.
+/// A writer that appends to the tail. Each write must be one whole line.
 struct Tail;
 
 impl io::Write for Tail {

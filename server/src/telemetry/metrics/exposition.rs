@@ -12,7 +12,7 @@ pub enum Exposition {
 }
 
 impl Exposition {
-    /// By the values of `Accept`: OpenMetrics where that is named, and plain text is not liked better.
+    /// Chooses OpenMetrics if `Accept` lists it with at least the quality of plain text.
     pub fn accepted<'a>(values: impl Iterator<Item = &'a str>) -> Exposition {
         let (mut open, mut plain) = (0.0_f32, 0.0_f32);
         for range in values.flat_map(|value| value.split(',')).map(str::to_ascii_lowercase) {
@@ -36,7 +36,8 @@ impl Exposition {
         }
     }
 
-    /// Our OpenMetrics in this format. The older one has no mark at its end, and calls a family of counters as it calls its samples.
+    /// Converts OpenMetrics text to this format. The Prometheus format has no `# EOF` line, and its counter families
+    /// end in `_total`.
     pub fn of(self, open: String) -> String {
         if self == Exposition::OpenMetrics {
             return open;

@@ -5,7 +5,6 @@ use crate::telemetry::status::{Facts, Gathered};
 use engine::status::GroupStatus;
 use std::fmt;
 
-/// Writes all of them.
 pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
     out.number(
         "cluster_shards",

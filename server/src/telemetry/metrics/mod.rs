@@ -13,7 +13,7 @@ pub use exposition::Exposition;
 
 use super::status::{Facts, Gathered, Phase};
 use engine::status::{EngineStatus, GroupStatus};
-use node::data_plane::counters::{Count, Counters, FAMILIES, Histogram, STEPS};
+use node::data_plane::counters::{BUCKETS, Count, Counters, FAMILIES, Histogram};
 use node::host::process::Process;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
@@ -48,14 +48,14 @@ impl Collector for Scrape {
         self.node(&mut families)?;
         self.cores(&mut families)?;
         self.requests(&mut families)?;
-        self.journals(&mut families)?;
+        self.wals(&mut families)?;
         self.groups(&mut families)?;
         growth::encode(&self.facts, &self.gathered, &mut families)?;
         security::encode(&self.gathered, &mut families)
     }
 }
 
-/// Where metric families are written.
+/// An encoder of metric families.
 struct Families<'a>(DescriptorEncoder<'a>);
 
 impl Families<'_> {
@@ -108,12 +108,12 @@ impl Families<'_> {
     ) -> fmt::Result {
         let mut family = self.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for (labels, histogram) in rows {
-            // Step s holds the whole numbers up to 2^s - 1, the last one all that are left.
+            // Bucket s counts integers up to 2^s - 1. The last bucket is unbounded.
             let bound = |step: usize| {
-                let open = step + 1 == STEPS;
+                let open = step + 1 == BUCKETS;
                 if open { f64::INFINITY } else { ((1u64 << step) - 1) as f64 / per }
             };
-            let counts = histogram.steps.iter().map(Count::get);
+            let counts = histogram.buckets.iter().map(Count::get);
             let buckets: Vec<_> = counts.enumerate().map(|(s, n)| (bound(s), n)).collect();
             let count = buckets.iter().map(|(_, n)| n).sum();
             let sum = histogram.sum.get() as f64 / per;
@@ -185,12 +185,14 @@ const GROUP_GAUGES: [GroupNumber; 26] = [
     ("lock_grants", "Current lock grants, one per holder", |g| g.machine.lock_grants),
     ("lock_waiters", "Callers waiting for a lock", |g| g.machine.lock_waiters),
     ("queue_live", "Queues in the shard", |g| g.machine.queues),
-    ("cache_lines", "Cache entries", |g| g.machine.lines),
-    ("cache_lines_bytes", "Size of the cache entries, in bytes", |g| g.machine.line_bytes),
-    ("cache_agents", "Near caches subscribed to invalidations; leader only", |g| g.copies.agents),
-    ("cache_copies", "Entries held by near caches; leader only", |g| g.copies.copies),
+    ("cache_lines", "Cache entries", |g| g.machine.cache_entries),
+    ("cache_lines_bytes", "Size of the cache entries, in bytes", |g| g.machine.cache_bytes),
+    ("cache_agents", "Near caches subscribed to invalidations; leader only", |g| {
+        g.near_cache.near_caches
+    }),
+    ("cache_copies", "Entries held by near caches; leader only", |g| g.near_cache.cached_entries),
     ("cache_lines_owned", "Cache entries owned by a near cache for writing", |g| {
-        g.machine.lines_owned
+        g.machine.entries_owned
     }),
     ("queue_message_bytes", "Size of all message bodies, in bytes", |g| g.machine.message_bytes),
     ("queue_memory_bytes", "Queue metadata counted against --queue-memory, in bytes", |g| {
@@ -223,12 +225,12 @@ const GROUP_GAUGES: [GroupNumber; 26] = [
 
 type GroupCount = (&'static str, &'static str, fn(&GroupStatus) -> f64);
 
-/// What every replica counts, whoever leads.
+/// The counters that every replica has, leader or not.
 const GROUP_COUNTERS: [GroupCount; 30] = [
     ("lock_leases_expired", "Lock grants ended by lease expiry; counted on every replica", |g| {
         g.machine.lock_leases_expired as f64
     }),
-    ("lock_probes", "Probes sent to detect cross-shard deadlocks", |g| g.circles.probes as f64),
+    ("lock_probes", "Probes sent to detect cross-shard deadlocks", |g| g.deadlocks.probes as f64),
     (
         "lock_deadlocks",
         "Lock requests refused to break a deadlock; counted on every replica",
@@ -254,43 +256,43 @@ const GROUP_COUNTERS: [GroupCount; 30] = [
         |g| g.machine.lock_waits.lasted.as_secs_f64(),
     ),
     ("cache_hits", "Cache reads on this replica that found the key", |g| {
-        g.machine.line_hits as f64
+        g.machine.cache_hits as f64
     }),
     ("cache_misses", "Cache reads on this replica that did not find the key", |g| {
-        g.machine.line_misses as f64
+        g.machine.cache_misses as f64
     }),
     (
         "cache_copies_dropped",
         "Writes that first waited for near caches to invalidate the key",
-        |g| g.copies.drops as f64,
+        |g| g.near_cache.drops as f64,
     ),
     ("cache_copies_waited_seconds", "Total time that writes waited for invalidations", |g| {
-        g.copies.waited.as_secs_f64()
+        g.near_cache.waited.as_secs_f64()
     }),
-    ("cache_copies_granted", "Entries granted to near caches", |g| g.copies.granted as f64),
+    ("cache_copies_granted", "Entries granted to near caches", |g| g.near_cache.granted as f64),
     (
         "cache_copies_withheld",
         "Entries not granted to near caches because the key was write-hot",
-        |g| g.copies.withheld as f64,
+        |g| g.near_cache.withheld as f64,
     ),
     ("cache_invalidations", "Invalidations issued to near caches", |g| {
-        g.copies.invalidations as f64
+        g.near_cache.invalidations as f64
     }),
     ("cache_invalidations_acknowledged", "Invalidations acknowledged by near caches", |g| {
-        g.copies.acknowledged as f64
+        g.near_cache.acknowledged as f64
     }),
     (
         "cache_invalidations_timed_out",
         "Invalidations not acknowledged before the near cache's lease expired",
-        |g| g.copies.timed_out as f64,
+        |g| g.near_cache.timed_out as f64,
     ),
     ("cache_recalls", "Requests to a near cache to give up ownership of an entry", |g| {
-        g.copies.recalls as f64
+        g.near_cache.recalls as f64
     }),
     (
         "cache_closed_seconds",
         "Total time that a new leader delayed writes for near caches of earlier leaders",
-        |g| g.copies.closed.as_secs_f64(),
+        |g| g.near_cache.closed.as_secs_f64(),
     ),
     ("cache_write_backs", "Write-backs of owned entries; counted on every replica", |g| {
         g.machine.write_backs as f64
@@ -298,7 +300,7 @@ const GROUP_COUNTERS: [GroupCount; 30] = [
     (
         "cache_lines_lost",
         "Owned entries lost because the owner did not return them in time; counted on every replica",
-        |g| g.machine.lines_lost as f64,
+        |g| g.machine.entries_lost as f64,
     ),
     ("queue_pushed", "Messages pushed; counted on every replica", |g| {
         g.machine.message_totals.pushed as f64
@@ -329,18 +331,16 @@ const GROUP_COUNTERS: [GroupCount; 30] = [
     ("queue_page_loads", "Pages of message bodies read from disk", |g| g.pages.loads as f64),
 ];
 
-type JournalNumber = (&'static str, &'static str, fn(&EngineStatus) -> u64);
+type WalNumber = (&'static str, &'static str, fn(&EngineStatus) -> u64);
 
-const JOURNAL_GAUGES: [JournalNumber; 5] = [
-    ("journal_synced_position", "Sequence number of the last durable WAL batch", |e| {
-        e.journal.synced
-    }),
+const WAL_GAUGES: [WalNumber; 5] = [
+    ("journal_synced_position", "Sequence number of the last durable WAL batch", |e| e.wal.synced),
     ("journal_appended_position", "Sequence number of the WAL batch being filled", |e| {
-        e.journal.appended
+        e.wal.appended
     }),
-    ("journal_live_segments", "WAL segments in use", |e| e.journal.segments_live.into()),
-    ("journal_free_segments", "WAL segments ready for use", |e| e.journal.segments_free.into()),
-    ("journal_segment_bytes", "Size of a WAL segment, in bytes", |e| e.journal.segment_bytes),
+    ("journal_live_segments", "WAL segments in use", |e| e.wal.segments_live.into()),
+    ("journal_free_segments", "WAL segments ready for use", |e| e.wal.segments_free.into()),
+    ("journal_segment_bytes", "Size of a WAL segment, in bytes", |e| e.wal.segment_bytes),
 ];
 
 impl Scrape {
@@ -462,14 +462,14 @@ impl Scrape {
         )
     }
 
-    fn journals(&self, out: &mut Families<'_>) -> fmt::Result {
-        for (name, help, read) in JOURNAL_GAUGES {
+    fn wals(&self, out: &mut Families<'_>) -> fmt::Result {
+        for (name, help, read) in WAL_GAUGES {
             let rows = self.gathered.engines.iter();
             let rows = rows.map(|e| ([("engine", e.engine.to_string())], read(e) as f64));
             out.gauge(name, help, rows)?;
         }
-        let twins = self.gathered.engines.iter().flat_map(|e| e.peers.iter().map(move |t| (e, t)));
-        let suspicion = twins.map(|(e, twin)| {
+        let peers = self.gathered.engines.iter().flat_map(|e| e.peers.iter().map(move |t| (e, t)));
+        let suspicion = peers.map(|(e, twin)| {
             let peer = ("peer", twin.node.to_string());
             ([("engine", e.engine.to_string()), peer], twin.phi)
         });
@@ -499,7 +499,7 @@ impl Scrape {
                 ("in_flight", m.messages_in_flight),
                 ("delayed", m.messages_delayed),
                 ("dead", m.messages_dead),
-                ("kept", m.messages_kept),
+                ("kept", m.messages_retained),
             ];
             rows.map(|(state, n)| ([label(g), ("state", state.to_owned())], n as f64))
         });

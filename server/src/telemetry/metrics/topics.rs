@@ -5,32 +5,33 @@ use engine::ids::{GroupId, Term};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use std::fmt;
-use wire::queues::{Halt, Standing};
+use wire::queues::{Halt, QueueState};
 
-/// What a scrape found.
+/// The result of a scrape.
 #[derive(Default, Debug)]
 pub struct TopicScrape {
     /// Each topic of each shard.
     pub found: Vec<ScrapedTopic>,
-    /// Whether it ended at its limit.
+    /// True if the scrape was truncated at its limit.
     pub is_cut: bool,
 }
 
-/// What one shard has of a topic.
+/// One shard's part of a topic.
 #[derive(Debug)]
 pub struct ScrapedTopic {
     /// Its name.
     pub name: String,
     /// The shard's Raft group.
     pub group: GroupId,
-    /// The leader's term. Followers count too: without this a leader that comes back would tell again what others have told.
+    /// The leader's term, as a label. Followers count too, so without it a returning leader would report again the
+    /// increase that other leaders have reported.
     pub term: Term,
-    /// The sum of its partitions there.
-    pub total: Standing<'static>,
+    /// The sum over the topic's partitions in this shard.
+    pub total: QueueState<'static>,
 }
 
-/// A name, what it counts, and where that stands.
-type TopicFamily = (&'static str, &'static str, fn(&Standing<'_>) -> f64);
+/// A metric's name, its help text, and the function that reads its value.
+type TopicFamily = (&'static str, &'static str, fn(&QueueState<'_>) -> f64);
 
 const GAUGES: [TopicFamily; 5] = [
     (

@@ -38,7 +38,7 @@ const BATCH_WITHIN: Duration = Duration::from_millis(500);
 /// How long a node that stops waits for its last spans to leave.
 const FINISH_WITHIN: Duration = Duration::from_millis(200);
 
-/// What became of the spans that the exporter was given.
+/// The numbers of exported and dropped spans.
 #[derive(Default, Debug)]
 pub struct Tally {
     exported: AtomicU64,
@@ -46,18 +46,18 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Those that the collector took.
+    /// The number of spans that the collector accepted.
     pub fn exported(&self) -> u64 {
         self.exported.load(Ordering::Relaxed)
     }
 
-    /// Those that it did not take, or that found no room to wait.
+    /// The number of spans that the collector did not accept, or that did not fit the queue.
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
 }
 
-/// The way to the exporting thread.
+/// The handle of the exporting thread.
 pub struct Exporter {
     waiting: Sender<(u32, Timing)>,
     /// Nothing is sent on it: it is closed when the thread ends.
@@ -88,10 +88,10 @@ impl Exporter {
         }
     }
 
-    /// Gives what still waits a moment to leave.
+    /// Waits briefly for the queued spans to be exported.
     pub fn finish(self) {
         drop(self.waiting);
-        // Either way the node goes on to its end.
+        // The shutdown continues after a timeout too.
         let _ = self.ended.recv_timeout(FINISH_WITHIN);
     }
 }

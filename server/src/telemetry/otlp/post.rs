@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-/// How long a collector may be silent: to a connect, to a write, or before its answer.
+/// The timeout for connecting, for each write, and for the response.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// How much of an answer's first line is read, in bytes.
 const STATUS_LINE_BYTES_MAX: u64 = 200;
@@ -41,7 +41,7 @@ fn connect(address: &str) -> io::Result<TcpStream> {
     connected
 }
 
-/// The system's words for a socket's timeout say nothing to people.
+/// Replaces the operating system's obscure message for a socket timeout.
 fn as_silence(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::WouldBlock => {

@@ -17,10 +17,11 @@ const INTERNAL: u8 = 1;
 const SERVER: u8 = 2;
 /// `STATUS_CODE_ERROR`.
 const ERROR: u8 = 2;
-/// Refusals that say that the node failed. Others are answers: a lock is held, a key is not there, another node leads.
+/// The error codes that mark a span as failed. Others are normal results, such as a held lock, a missing key or a
+/// redirect.
 const FAILURES: [Code; 3] = [Code::Unavailable, Code::Busy, Code::DeadlineExceeded];
 
-/// Makes documents of one node's timings.
+/// Encodes one node's timings as OTLP documents.
 pub struct Encoder {
     node: [Attribute; 4],
     ids: Random,
@@ -103,9 +104,9 @@ impl Encoder {
         Encoder { node, ids: Random::new(environment::random_seed()) }
     }
 
-    /// The document of some requests, each with its engine.
+    /// Encodes a batch of timings, each with its engine's number.
     pub fn json(&mut self, batch: &[(u32, Timing)]) -> Vec<u8> {
-        // What the calendar showed when the node's clock began, if it has not been set since.
+        // The wall-clock time at which the node's monotonic clock was zero, assuming no clock step since.
         let epoch_ns = clock::unix_ns().saturating_sub(clock::now().0);
         let mut spans = Vec::new();
         for (engine, timing) in batch {
@@ -148,7 +149,7 @@ impl Encoder {
     }
 }
 
-/// A user's name is never one of them.
+/// The attributes of a request's span. They never include a user-chosen name.
 fn attributes(engine: u32, timing: &Timing) -> Vec<Attribute> {
     let mut all =
         vec![text("tercet.family", timing.facts.family.slug()), number("tercet.engine", engine)];

@@ -37,8 +37,8 @@ struct OldClientRow {
 impl Gathered {
     /// The newest shard layout that an engine knows.
     pub fn layout(&self, facts: &Facts) -> Layout {
-        let birth = Layout::even(facts.shards);
-        let recorded = if self.nodes.has_settings() { self.nodes.layout() } else { birth };
+        let initial = Layout::even(facts.shards);
+        let recorded = if self.nodes.has_settings() { self.nodes.layout() } else { initial };
         self.engines.iter().map(|engine| engine.layout).fold(recorded, Layout::max)
     }
 

@@ -15,7 +15,7 @@ use engine::level::Level;
 use engine::machine::meta::{self, Meta};
 use engine::raft::ReadMode;
 use engine::raft::{Member, Suffrage};
-use engine::status::{EngineStatus, GroupStatus, JournalStatus, MachineStatus, TwinStatus};
+use engine::status::{EngineStatus, GroupStatus, LinkStatus, MachineStatus, WalStatus};
 use node::data_plane::counters::{Counters, FAMILIES, Histogram};
 use node::fatal::Fatal;
 use node::host::environment::disk_free_bytes;
@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What does not change while a node runs.
+/// The properties of a node that are fixed while it runs.
 #[derive(Clone, Debug)]
 pub struct Facts {
     /// The node.
@@ -34,13 +34,13 @@ pub struct Facts {
     pub cluster: ClusterId,
     /// Its data directory's incarnation.
     pub incarnation: Incarnation,
-    /// Engines.
+    /// The number of engines.
     pub engines: u32,
     /// Data-plane threads.
     pub threads: u32,
     /// The CPU of each thread, when they are pinned.
     pub cpus: Option<Vec<usize>>,
-    /// The engines that were damaged and begun anew.
+    /// The engines that were rebuilt after damage.
     pub renewed: Vec<u32>,
     /// The number of shards at bootstrap or restore. [`Gathered::layout`] has the current number.
     pub shards: u32,
@@ -48,13 +48,13 @@ pub struct Facts {
     pub io: &'static str,
     /// The reason for that backend.
     pub io_why: String,
-    /// How the journal is written.
+    /// The WAL write method.
     pub writer: &'static str,
-    /// What chose the writer.
+    /// The reason for that write method.
     pub writer_why: String,
-    /// Where clients and nodes connect.
+    /// The listen address for clients and peers.
     pub listen: String,
-    /// How others reach this node.
+    /// The advertised address.
     pub advertise: String,
     /// Where HTTP is served.
     pub http: String,
@@ -68,38 +68,39 @@ pub struct Facts {
     pub settings: Settings,
 }
 
-/// What a node is doing.
+/// The phase of a node's lifecycle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// It serves.
+    /// The node is serving.
     Running,
-    /// It finishes what is under way and ends.
+    /// The node is finishing its work before it exits.
     Stopping,
 }
 
-/// What was gathered at one moment.
+/// The node's state at one point in time.
 #[derive(Clone, Debug)]
 pub struct Gathered {
     /// The engines that answered, in order.
     pub engines: Vec<EngineStatus>,
-    /// What each data thread counts.
+    /// The counters of each data thread.
     pub counters: Vec<Arc<Counters>>,
-    /// What the control plane was told since the start.
+    /// The event counts since the node started.
     pub notes: NoteCounts,
-    /// What the node is doing.
+    /// The node's lifecycle phase.
     pub phase: Phase,
-    /// Why the node stops by itself, if it does.
+    /// The fatal error that is stopping the node, if any.
     pub fatal: Option<Fatal>,
     /// The cluster's nodes, as this one knows them.
     pub nodes: Meta,
-    /// How many groups the node is to keep and does not yet, or not all of; none once it has had all of them since its start.
+    /// The number of replicas placed on this node that are missing or catching up. It stays 0 once the node has had all
+    /// of them.
     pub lacking: usize,
     /// The security mode, the certificates, and the counters of the HTTP port.
     pub security: SecurityStatus,
 }
 
-/// How often the control plane was told what.
+/// Counts of the events that were reported to the control plane.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize)]
 pub struct NoteCounts {
     /// A group's leader changed.
@@ -116,19 +117,19 @@ pub struct NoteCounts {
     pub snapshots_backed_up: u64,
     /// Sessions that ended without being closed, counted by each replica.
     pub sessions_expired: u64,
-    /// Times that the journal had no free segment.
+    /// Times that a WAL had no free segment.
     pub journal_full: u64,
-    /// Journal segments that were made.
+    /// WAL segments that were created.
     pub segments_made: u64,
-    /// Spans that the collector took.
+    /// Spans that the collector accepted.
     pub spans_exported: u64,
-    /// Spans that it did not take, or that found no room on their way.
+    /// Spans that the collector did not accept, or that did not fit a queue.
     pub spans_dropped: u64,
 }
 
 impl Gathered {
-    /// Why the node is not ready, or `None` when it is: each engine answered and takes clients, each group that the node keeps knows its
-    /// leader, and since its start it has once kept all groups that it is to keep, with all that they had committed.
+    /// The reason why the node is not ready, or `None` if it is. A node is ready if each engine answers and accepts
+    /// clients, each replica knows its leader, and all replicas placed on the node have caught up once since the start.
     pub fn unready(&self, facts: &Facts) -> Option<String> {
         if self.phase == Phase::Stopping {
             return Some("the node is stopping".into());
@@ -148,10 +149,10 @@ impl Gathered {
         if self.security.awaits_policy {
             return Some("the node is fetching the current access policy".into());
         }
-        if self.engines.iter().any(|engine| engine.sheds_clients) {
+        if self.engines.iter().any(|engine| engine.should_offload_clients) {
             return Some("no free client connections. Raise ulimit -n, or close clients".into());
         }
-        // A node whose disk was lost, or an engine that was begun anew, has nothing at first.
+        // A node that lost its disk, or an engine that is being rebuilt, starts without replicas.
         let lacking = self.lacking;
         (lacking > 0).then(|| {
             format!("{lacking} shards placed on this node are still being copied or catching up")
@@ -164,19 +165,19 @@ impl Gathered {
         for (kind, latency) in self.engines.iter().flat_map(|engine| &engine.latencies) {
             let Some(facts) = wire::Request::facts_of(*kind) else { continue };
             let all = kinds.entry((facts.family.slug(), facts.message.name)).or_default();
-            all.steps.iter().zip(latency.steps).for_each(|(step, count)| step.add(count));
+            all.buckets.iter().zip(latency.buckets).for_each(|(step, count)| step.add(count));
             all.sum.add(latency.sum);
         }
         kinds
     }
 
-    /// Whether some engine has a link to another node, and does not take it for dead.
+    /// True if any engine has a link to `node` and does not suspect it of having failed.
     pub fn hears(&self, node: NodeId) -> bool {
-        let mut twins = self.engines.iter().flat_map(|engine| &engine.peers);
-        twins.any(|it| it.node == node && it.linked && it.phi < engine::SUSPECTED)
+        let mut peers = self.engines.iter().flat_map(|engine| &engine.peers);
+        peers.any(|it| it.node == node && it.linked && it.phi < engine::SUSPECTED)
     }
 
-    /// The other nodes that are not heard, in words.
+    /// Lists the unreachable peers, as a suffix for a message.
     fn unheard(&self, own: NodeId) -> String {
         let unheard = self.nodes.nodes().filter(|it| it.node != own && !self.hears(it.node));
         unheard.map(|it| format!("; node {} at {} is not heard", it.node, it.address)).collect()
@@ -205,7 +206,7 @@ pub struct Report<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     resp: Option<&'a str>,
     engines: u32,
-    /// Those that were damaged and begun anew, whenever that was.
+    /// The engines that have ever been rebuilt after damage.
     renewed_engines: &'a [u32],
     threads: u32,
     cpus: Option<&'a [usize]>,
@@ -215,7 +216,7 @@ pub struct Report<'a> {
     io_why: &'a str,
     writer: &'a str,
     writer_why: &'a str,
-    /// What is left of the data directory's file system.
+    /// The free space of the data directory's file system.
     disk_free_bytes: Option<u64>,
     resident_anon_bytes: u64,
     /// User and system CPU time since the start.
@@ -227,10 +228,10 @@ pub struct Report<'a> {
     level: u32,
     level_max: u32,
     security: security::SecurityRow,
-    /// The other nodes, as each engine sees its twin there.
-    twins: Vec<TwinRow>,
+    /// Each engine's view of each peer node.
+    twins: Vec<PeerLinkRow>,
     groups: Vec<GroupRow>,
-    journals: Vec<JournalRow>,
+    journals: Vec<WalRow>,
     cores: Vec<CoreRow>,
     /// Each kind of request that was answered since the start.
     requests: Vec<RequestRow>,
@@ -250,7 +251,7 @@ struct MemberRow {
 }
 
 #[derive(Serialize, Debug)]
-struct TwinRow {
+struct PeerLinkRow {
     engine: u32,
     node: u32,
     linked: bool,
@@ -267,9 +268,9 @@ struct GroupRow {
     role: &'static str,
     leader: Option<u32>,
     preferred: u32,
-    /// It leads, has committed in its term, and a majority followed it just now.
+    /// True if this replica leads, has committed in its term, and has recently heard from a majority.
     serves: bool,
-    /// How long ago one did.
+    /// The time since a majority last confirmed this leader.
     confirmed_ms: Option<u64>,
     term: u64,
     commit: u64,
@@ -310,7 +311,7 @@ struct PagesRow {
 #[derive(Serialize, Debug)]
 struct GroupMemberRow {
     node: u32,
-    /// The life of its replica.
+    /// The incarnation of the member's replica.
     incarnation: String,
     standing: &'static str,
 }
@@ -322,7 +323,7 @@ struct PeerRow {
     next_index: u64,
     state: &'static str,
     silent_ms: Option<u64>,
-    /// It is heard, and takes the entries as they come.
+    /// True if the follower responds and keeps up with the log.
     there: bool,
 }
 
@@ -360,7 +361,7 @@ struct MachineRow {
     shadow_other_hits: u64,
 }
 
-/// Copies of lines that near caches have.
+/// The counters of entries that near caches hold.
 #[derive(Serialize, Debug)]
 struct CopiesRow {
     agents: u64,
@@ -379,7 +380,7 @@ struct CopiesRow {
 }
 
 #[derive(Serialize, Debug)]
-struct JournalRow {
+struct WalRow {
     engine: u32,
     connections: u32,
     /// "lease" or "read-index": how reads are made just now.
@@ -428,16 +429,16 @@ struct RequestRow {
     duration_us: HistogramRow,
 }
 
-/// Counted since the start. The difference of two gives the percentiles of the time between them.
+/// A histogram since the node's start. The difference between two gives the percentiles of that interval.
 #[derive(Serialize, Debug)]
 struct HistogramRow {
-    /// Step `i` counts the numbers below `2^i` and not below `2^(i-1)`. Empty steps at the end are left out.
+    /// Bucket `i` counts values in `2^(i-1)..2^i`. Trailing empty buckets are omitted.
     steps: Vec<u64>,
     sum: u64,
 }
 
 impl<'a> Report<'a> {
-    /// The document of what was gathered.
+    /// Builds the document from the node's state.
     pub fn new(facts: &'a Facts, gathered: &Gathered) -> Report<'a> {
         let because = gathered.unready(facts);
         let (engines, process) = (&gathered.engines, Process::now());
@@ -476,13 +477,13 @@ impl<'a> Report<'a> {
             security: security::SecurityRow::of(gathered),
             twins: engines
                 .iter()
-                .flat_map(|e| e.peers.iter().map(|twin| twin_row(e.engine, twin)))
+                .flat_map(|e| e.peers.iter().map(|peer| peer_link_row(e.engine, peer)))
                 .collect(),
             groups: engines
                 .iter()
                 .flat_map(|e| e.groups.iter().map(|g| group_row(e.engine, g)))
                 .collect(),
-            journals: engines.iter().map(journal_row).collect(),
+            journals: engines.iter().map(wal_row).collect(),
             cores: gathered
                 .counters
                 .iter()
@@ -533,7 +534,7 @@ fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
         next_index: p.next_index.0,
         state: p.state,
         silent_ms: p.silent.map(millis),
-        there: g.has(p),
+        there: g.is_follower_healthy(p),
     };
     let member = |m: &Member| GroupMemberRow {
         node: m.node.0,
@@ -569,7 +570,7 @@ fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
         checked_index: g.checked.0,
         diverged: ids(&g.diverged),
         peers: g.peers.iter().map(peer).collect(),
-        copies: copies_row(&g.copies),
+        copies: copies_row(&g.near_cache),
         pages: PagesRow {
             memory_bytes: g.pages.memory_bytes,
             file_bytes: g.pages.file_bytes,
@@ -581,10 +582,10 @@ fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
     }
 }
 
-fn copies_row(copies: &engine::status::CopiesStatus) -> CopiesRow {
+fn copies_row(copies: &engine::status::NearCacheStatus) -> CopiesRow {
     CopiesRow {
-        agents: copies.agents,
-        copies: copies.copies,
+        agents: copies.near_caches,
+        copies: copies.cached_entries,
         drops: copies.drops,
         waited_ms: millis(copies.waited),
         waited_ms_max: millis(copies.waited_max),
@@ -593,7 +594,7 @@ fn copies_row(copies: &engine::status::CopiesStatus) -> CopiesRow {
         invalidations: copies.invalidations,
         acknowledged: copies.acknowledged,
         timed_out: copies.timed_out,
-        late_agent: copies.late_agent.map(|agent| format!("{agent:016x}")),
+        late_agent: copies.late_near_cache.map(|near_cache| format!("{near_cache:016x}")),
         recalls: copies.recalls,
         closed_ms: millis(copies.closed),
     }
@@ -616,28 +617,28 @@ fn machine_row(m: &MachineStatus) -> MachineRow {
         messages_in_flight: m.messages_in_flight,
         messages_delayed: m.messages_delayed,
         messages_dead: m.messages_dead,
-        messages_kept: m.messages_kept,
+        messages_kept: m.messages_retained,
         message_bytes: m.message_bytes,
         queue_memory: m.queue_memory,
         queues_halted: m.queues_halted,
-        lines: m.lines,
-        line_bytes: m.line_bytes,
+        lines: m.cache_entries,
+        line_bytes: m.cache_bytes,
         evictions: m.evictions,
-        line_hits: m.line_hits,
-        line_misses: m.line_misses,
-        lines_owned: m.lines_owned,
+        line_hits: m.cache_hits,
+        line_misses: m.cache_misses,
+        lines_owned: m.entries_owned,
         write_backs: m.write_backs,
-        lines_lost: m.lines_lost,
+        lines_lost: m.entries_lost,
         shadow_reads: m.shadow.reads,
         shadow_hits: m.shadow.hits,
         shadow_other_hits: m.shadow.other_hits,
     }
 }
 
-fn journal_row(e: &EngineStatus) -> JournalRow {
-    let JournalStatus { synced, appended, segments_live, segments_free, segment_bytes } = e.journal;
+fn wal_row(e: &EngineStatus) -> WalRow {
+    let WalStatus { synced, appended, segments_live, segments_free, segment_bytes } = e.wal;
     let (engine, connections) = (e.engine, e.connections);
-    JournalRow {
+    WalRow {
         engine,
         connections,
         reads: match e.reads {
@@ -652,15 +653,15 @@ fn journal_row(e: &EngineStatus) -> JournalRow {
     }
 }
 
-fn twin_row(engine: u32, twin: &TwinStatus) -> TwinRow {
-    TwinRow {
+fn peer_link_row(engine: u32, peer: &LinkStatus) -> PeerLinkRow {
+    PeerLinkRow {
         engine,
-        node: twin.node.0,
-        linked: twin.linked,
-        // A thousandth is enough for anybody.
-        phi: (twin.phi * 1e3).round() / 1e3,
-        round_trip_us: twin.round_trip.map(|trip| trip.as_secs_f64() * 1e6),
-        drift_ppm: twin.drift_ppm,
+        node: peer.node.0,
+        linked: peer.linked,
+        // Round to three decimal places.
+        phi: (peer.phi * 1e3).round() / 1e3,
+        round_trip_us: peer.round_trip.map(|trip| trip.as_secs_f64() * 1e6),
+        drift_ppm: peer.drift_ppm,
     }
 }
 
@@ -697,7 +698,7 @@ fn core_row(core: usize, c: &Counters) -> CoreRow {
 }
 
 fn histogram_row(histogram: &Histogram) -> HistogramRow {
-    let mut steps: Vec<u64> = histogram.steps.iter().map(|step| step.get()).collect();
+    let mut steps: Vec<u64> = histogram.buckets.iter().map(|step| step.get()).collect();
     steps.truncate(steps.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1));
     HistogramRow { steps, sum: histogram.sum.get() }
 }

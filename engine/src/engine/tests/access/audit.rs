@@ -10,9 +10,10 @@ fn events(site: &mut Site) -> Vec<Event> {
     core::mem::take(&mut site.node.effects.audit)
 }
 
-fn lines(site: &mut Site) -> Vec<String> {
-    let line = |it: Event| format!("{}|{}|{}|{:?}", it.principal, it.action, it.target, it.outcome);
-    events(site).into_iter().map(line).collect()
+fn descriptions(site: &mut Site) -> Vec<String> {
+    let describe =
+        |it: Event| format!("{}|{}|{}|{:?}", it.principal, it.action, it.target, it.outcome);
+    events(site).into_iter().map(describe).collect()
 }
 
 #[test]
@@ -29,7 +30,7 @@ fn administration_is_reported_with_its_outcome_and_ordinary_requests_are_not() {
         site.node.engine.work(site.node.now, Slice::WHOLE, &mut site.node.effects);
     }
     assert_eq!(
-        lines(&mut site),
+        descriptions(&mut site),
         [
             "a|revoke lock|\"a/lock\", the oldest grant: stuck\\n|Done",
             "anonymous|drain node|node 1|Failed(LastNode)",
@@ -76,7 +77,7 @@ fn neither_a_reused_request_id_nor_hanging_up_hides_a_forced_release() {
     site.send(A, take);
     site.input(Input::Closed { conn: conn(A) });
     assert_eq!(
-        lines(&mut site),
+        descriptions(&mut site),
         ["Unknown", "Done"]
             .map(|it| format!("a|revoke lock|\"a/lock\", the oldest grant: test|{it}"))
     );
@@ -88,7 +89,7 @@ fn denials_are_sampled_and_the_rest_are_counted() {
     site.connect(10, &token(9));
     site.ask(A, put(b"b/key"));
     assert_eq!(
-        lines(&mut site),
+        descriptions(&mut site),
         [
             "|connect||Denied(CredentialRevoked)",
             "a|put|cache:write on \"b/key\"|Denied(NotAllowed)"

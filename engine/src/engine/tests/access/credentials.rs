@@ -22,7 +22,7 @@ fn a_hello_with_an_invalid_credential_gets_the_reason_and_nothing_else() {
         site.input(Input::Closed { conn: conn(client) });
     }
     assert_eq!((site.status().credentials_refused, site.status().authenticated), (3, 3));
-    assert_eq!(site.machine().status().lines, 0);
+    assert_eq!(site.machine().status().cache_entries, 0);
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn the_permission_to_run_scripts_and_lists_need_level_18() {
         AuthWrite { policy: &policy.to_bytes() },
         wire::message::CacheFetch { key: b"k", more: b"" },
     );
-    let mut old = Site::with_admin(EngineConfig { level_max: Level::GROWTH, ..config() });
+    let mut old = Site::with_admin(EngineConfig { level_max: Level::SCALING, ..config() });
     let refused = old.ask(ADMIN, write);
     assert!(refused.text().contains("script:run needs feature level 18"), "{}", refused.text());
     assert_eq!((old.policy().version, old.ask(ADMIN, read).code), (0, Some(Code::LevelTooLow)));

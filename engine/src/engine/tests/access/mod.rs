@@ -131,7 +131,7 @@ impl Site {
         site
     }
 
-    /// The same, and both tenants may use everything under `s/`.
+    /// Like `new`, but both tenants may also use everything under `s/`.
     fn sharing() -> Site {
         let mut site = Site::new();
         site.change(|policy| {
@@ -173,7 +173,7 @@ impl Site {
         answers.remove(0)
     }
 
-    /// Sends a request as it is, without ending the turn.
+    /// Sends a request unchanged, without ending the iteration.
     fn send_raw(&mut self, client: Client, request: Request<'_>) {
         self.node.conn = conn(client);
         self.node.send(request.facts().kind(), 0, |body| request.encode(body));

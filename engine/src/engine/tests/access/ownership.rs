@@ -17,8 +17,8 @@ fn no_request_may_name_another_principals_session() {
     let fence = site.ask(A, acquire(LOCK, 0)).token();
     let (call, session, name, mode) = (CALL, [A; 16], LOCK, LockMode::Shared);
     let inner = encoded(acquire_in(name, 0, 0));
-    let settle = QueueSettle { call, time_ms: 0, how: Settlement::Ack, name, receipts: &[] };
-    let (settle, scope) = (encoded(settle), ReleaseScope::Owner);
+    let settlement = QueueSettle { call, time_ms: 0, how: Settlement::Ack, name, receipts: &[] };
+    let (settlement, scope) = (encoded(settlement), ReleaseScope::Owner);
     #[rustfmt::skip]
     let requests: [Request<'_>; 12] = [
         Heartbeat { session }.into(),
@@ -32,7 +32,7 @@ fn no_request_may_name_another_principals_session() {
         LockConvertAs { call, owner: session, key: [0; 16], fence, wait_ms: 0, mode, name }.into(),
         LockReleaseAs { call, owner: session, fence, scope, stores: 0, name, value: b"" }.into(),
         LockCancelAs { call, owner: session, key: [1; 16], transaction: 1, name }.into(),
-        QueueSettleAs { call, owner: session, leases: 0, name, request: &settle }.into(),
+        QueueSettleAs { call, owner: session, leases: 0, name, request: &settlement }.into(),
     ];
     site.node.pass(Duration::from_secs(2));
     let deadline = site.machine().session_deadline(SessionId(session));
@@ -132,11 +132,11 @@ fn a_delivery_is_acknowledged_only_by_its_principal() {
 
 #[test]
 fn a_near_cache_is_polled_and_filled_only_by_its_principal() {
-    let (mut site, agent) = (Site::sharing(), [9; 16]);
-    let follow = |epoch| CacheFollow { agent, epoch, dropped: 0, wait_ms: 0 };
+    let (mut site, near_cache) = (Site::sharing(), [9; 16]);
+    let follow = |epoch| CacheFollow { agent: near_cache, epoch, dropped: 0, wait_ms: 0 };
     assert_eq!(site.ask(A, follow(1)).code, None);
     assert_eq!(site.ask(B, follow(2)).code, DENIED);
-    assert_eq!(site.ask(B, CacheFill { agent, epoch: 1, key: b"s/key" }).code, DENIED);
-    assert_eq!(site.ask(B, CacheAnnounce { agent, tenure: 1 }).code, DENIED);
+    assert_eq!(site.ask(B, CacheFill { agent: near_cache, epoch: 1, key: b"s/key" }).code, DENIED);
+    assert_eq!(site.ask(B, CacheAnnounce { agent: near_cache, tenure: 1 }).code, DENIED);
     assert_eq!([A, B].map(|client| site.ask(client, follow(2)).code), [None, DENIED]);
 }

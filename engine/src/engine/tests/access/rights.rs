@@ -47,7 +47,7 @@ fn each_write_of_a_batch_and_the_lock_of_a_guard_need_their_rights() {
     let guarded =
         LockGuarded { call: CALL, fence, kind: CachePut::KIND.0, name: b"b/{x}", request };
     assert_eq!([A, B].map(|client| site.ask(client, guarded).code), [DENIED; 2]);
-    assert_eq!(site.machine().status().lines, 0);
+    assert_eq!(site.machine().status().cache_entries, 0);
     site.ask(ADMIN, guarded).token();
 }
 

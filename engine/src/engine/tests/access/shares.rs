@@ -60,7 +60,8 @@ impl Site {
                 self.send(client, CacheOnce { call, key: id, kind, name, request });
             }
             WaitingCalls => {
-                let (sequence, answered_below) = (Call::APART + 1 + nth as u64, Call::APART + 1);
+                let (sequence, answered_below) =
+                    (Call::WAIT_WINDOW_START + 1 + nth as u64, Call::APART + 1);
                 let call = Call { session: [client; 16], sequence, answered_below };
                 self.send_raw(client, LockAcquireFor { call, ..acquire_in(name, 0, 1_000) }.into());
             }
@@ -122,7 +123,7 @@ impl Site {
         self.node.engine.shared.conns.access.small_table = Some((table, capacity));
     }
 
-    /// Ends the turn, and returns the number of refusals at a share.
+    /// Ends the iteration, and returns the number of requests refused for exceeding a share.
     fn refusals(&mut self) -> usize {
         self.node
             .answers()
@@ -220,7 +221,7 @@ fn watches_subscriptions_and_status_requests_are_shared_over_all_connections() {
     let tables: [(Request<'_>, _); 3] = [
         (CacheWatch { cursor, ..watch }.into(), WATCHES_MAX),
         (Watch { cursor: 0, credit: 1 }.into(), SUBSCRIPTIONS_MAX),
-        (Status { reserved: 0 }.into(), REPORT_ASKERS_MAX),
+        (Status { reserved: 0 }.into(), STATUS_WAITERS_MAX),
     ];
     for (request, capacity) in tables {
         let mut site = site();
@@ -241,11 +242,11 @@ fn near_caches_are_shared() {
     let mut has_lease = |client, nth| {
         let poll = CacheFollow { agent: id(client, nth), epoch: 1, dropped: 0, wait_ms: 0 };
         // The first poll has the leader log the near cache.
-        let [_, news] = [(); 2].map(|()| site.ask(client, poll));
-        CacheNews::decode(&news.body).unwrap().lease_ms > 0
+        let [_, updates] = [(); 2].map(|()| site.ask(client, poll));
+        CacheNews::decode(&updates.body).unwrap().lease_ms > 0
     };
-    (0..COPIES_AGENTS_MAX).for_each(|nth| _ = has_lease(A, nth));
-    let last = COPIES_AGENTS_MAX / 4 * 3 - 1;
+    (0..NEAR_CACHES_MAX).for_each(|nth| _ = has_lease(A, nth));
+    let last = NEAR_CACHES_MAX / 4 * 3 - 1;
     let polls = [(A, last), (A, last + 1), (B, 0), (ADMIN, 0)];
     assert_eq!(polls.map(|(client, nth)| has_lease(client, nth)), [true, false, true, true]);
 }

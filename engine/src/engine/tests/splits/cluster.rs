@@ -45,7 +45,7 @@ pub struct Cluster {
     pub isolated: BTreeSet<usize>,
     /// The time that a frame takes between two engines of a node, besides its step.
     pub across_delay: Duration,
-    /// One in so many of those frames is lost; 0 = none.
+    /// One in this many frames between engines is lost; 0 = none.
     pub across_loss: u64,
     across: VecDeque<(Time, Place, Vec<u8>)>,
     across_count: u64,
@@ -93,7 +93,7 @@ impl Cluster {
             engine,
             engines: self.engines,
             shards: self.shards,
-            founders: config.founders[..self.nodes].to_vec(),
+            initial_members: config.initial_members[..self.nodes].to_vec(),
             nodes: self.manifests[node].clone(),
             seed: self.starts,
             segment_bytes: SEGMENT_BYTES as u64,
@@ -120,7 +120,7 @@ impl Cluster {
                 segments: &segments,
                 sparse: &[],
                 pages: &pages.collect::<Vec<_>>(),
-                witness: [None; 2],
+                high_water_mark: [None; 2],
                 snapshot: &mut |group, index, each| {
                     files.snapshots.get(&(group, index)).map(|bytes| each(bytes)).is_some()
                 },
@@ -238,14 +238,15 @@ impl Cluster {
                 self.across.push_back((self.now + self.across_delay, (node, to), frame));
             }
         }
-        let mut news: Vec<News> = effects.notes.iter().filter_map(News::of).collect();
+        let mut updates: Vec<EngineUpdate> =
+            effects.notes.iter().filter_map(EngineUpdate::of).collect();
         self.notes.extend(effects.notes.drain(..).map(|note| (node, note)));
         if let Some(nodes) = effects.nodes.take() {
-            news.push(News::Nodes(nodes.clone().into()));
+            updates.push(EngineUpdate::Nodes(nodes.clone().into()));
             self.manifests[node] = nodes;
         }
         for sibling in (0..self.engines).filter(|it| *it != engine) {
-            news.iter().for_each(|news| self.tell((node, sibling), Input::of(news)));
+            updates.iter().for_each(|updates| self.tell((node, sibling), Input::of(updates)));
         }
         for (to, bytes) in sent {
             let is_cut = self.isolated.contains(&node) || self.isolated.contains(&to);

@@ -6,7 +6,7 @@ use alloc::string::String;
 use wire::message::{CacheIncrement, ClusterSplit, Delivery, NodeDrain, QueuePop, QueuePush};
 
 /// The time after which a request is sent again.
-const PATIENCE: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_millis(100);
 /// The number of writers, locks and queues. Their names fall into both halves of each split of the tests' first shard.
 const NAMES: u8 = 8;
 const MESSAGES: u8 = 6;
@@ -100,7 +100,7 @@ impl Load {
         let began = self.cluster.now;
         loop {
             let request = self.cluster.send(group(self.cluster.layout()), kind, &body);
-            let until = self.cluster.now + PATIENCE;
+            let until = self.cluster.now + TIMEOUT;
             self.step();
             while request.is_some_and(|it| !self.cluster.answers.contains_key(&it))
                 && self.cluster.now < until
@@ -128,7 +128,7 @@ impl Load {
                         writer.longest_wait = writer.longest_wait.max(now.since(writer.done_at));
                         writer.done_at = now;
                     }
-                    None if now < sent_at + PATIENCE => continue,
+                    None if now < sent_at + TIMEOUT => continue,
                     _ => {}
                 }
             }

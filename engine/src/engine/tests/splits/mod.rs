@@ -14,10 +14,10 @@ fn is_in(cluster: &Cluster, group: GroupId, phase: Phase) -> bool {
     cluster.replicas(group).any(|(_, it)| it.state().split_stage().1 == phase)
 }
 
-/// The first names that belong to the parent after its split, with `birth` shards.
-fn parents_keys(birth: u32) -> impl Iterator<Item = alloc::string::String> {
+/// The keys that stay with the parent after its split, in a cluster that started with `initial_shards`.
+fn parents_keys(initial_shards: u32) -> impl Iterator<Item = alloc::string::String> {
     let keys = (0..).map(|number| name("filler", number));
-    keys.filter(move |key| wire::name::shard(key.as_bytes(), 2 * birth) == 0)
+    keys.filter(move |key| wire::name::shard(key.as_bytes(), 2 * initial_shards) == 0)
 }
 
 #[test]

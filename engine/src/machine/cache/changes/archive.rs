@@ -14,16 +14,16 @@
 //! - Ranges are sorted and disjoint. Every key that was added lies in one.
 //! - A range has all its changes after the last one that it forgot, in order.
 
-use super::{Noted, each};
+use super::{LoggedChange, each};
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// Keys that agree in so many bytes are of one range.
+/// The length of the key prefix that is compared. Keys that share it are always in the same range.
 const SORTED_BYTES: usize = 32;
 const RANGES_MAX: usize = 64;
-/// The changes of one range, in bytes. Past it, half of them are forgotten.
+/// The most bytes of changes in one range. A range that would exceed it forgets its older half.
 const RANGE_BYTES_MAX: usize = 8 << 10;
-/// All changes that are kept, in bytes.
+/// The most bytes of changes in the whole archive.
 pub(super) const BYTES_MAX: usize = RANGES_MAX * RANGE_BYTES_MAX;
 
 /// The first bytes of a key, padded, as big-endian numbers: they compare as the bytes do, and faster.
@@ -36,16 +36,16 @@ pub(super) struct Archive {
 
 struct KeyRange {
     low: SortKey,
-    /// Included.
+    /// The inclusive upper bound.
     high: SortKey,
-    /// The number of the last change that it forgot; 0 = none.
+    /// The number of the last change that this range forgot; 0 = none.
     forgotten: u64,
-    /// As in a piece.
+    /// Encoded changes, in the same format as in a `Piece`.
     changes: Vec<u8>,
 }
 
 impl Archive {
-    /// Takes the bytes of a change that is newer than all before it.
+    /// Adds an encoded change, which must be newer than all earlier ones.
     #[inline]
     pub(super) fn add(&mut self, key: &[u8], change: &[u8]) {
         let key = sort_key(key, 0);
@@ -63,20 +63,20 @@ impl Archive {
         self.join_if_siblings(at);
     }
 
-    /// The changes of a prefix from a number on, in order. None: some may be forgotten.
-    pub(super) fn since(&self, number: u64, prefix: &[u8]) -> Option<Vec<Noted<'_>>> {
+    /// The changes of a prefix from `number` on, in order. Returns `None` if some may have been forgotten.
+    pub(super) fn since(&self, number: u64, prefix: &[u8]) -> Option<Vec<LoggedChange<'_>>> {
         let ranges = &self.ranges[self.touching(sort_key(prefix, 0), sort_key(prefix, u8::MAX))];
         if ranges.iter().any(|range| range.forgotten >= number) {
             return None;
         }
-        let all = ranges.iter().flat_map(|range| each(&range.changes)).map(|(noted, _)| noted);
-        let wanted = all.filter(|noted| noted.number >= number && noted.key.starts_with(prefix));
+        let all = ranges.iter().flat_map(|range| each(&range.changes)).map(|(change, _)| change);
+        let wanted = all.filter(|change| change.number >= number && change.key.starts_with(prefix));
         let mut wanted: Vec<_> = wanted.collect();
-        wanted.sort_by_key(|noted| noted.number);
+        wanted.sort_by_key(|change| change.number);
         Some(wanted)
     }
 
-    /// The places of the ranges that overlap another one.
+    /// The indices of the ranges that overlap `low..=high`.
     fn touching(&self, low: SortKey, high: SortKey) -> Range<usize> {
         let first = self.ranges.partition_point(|range| range.high < low);
         first..self.ranges.partition_point(|range| range.low <= high)
@@ -121,7 +121,7 @@ impl Archive {
         self.join(sort_key(prefix, 0), sort_key(prefix, u8::MAX));
     }
 
-    /// Makes one range of all that lie within these bounds.
+    /// Merges all ranges that overlap `low..=high` into one.
     fn join(&mut self, low: SortKey, high: SortKey) {
         let places = self.touching(low, high);
         let parts = &self.ranges[places.clone()];
@@ -129,8 +129,8 @@ impl Archive {
         let (low, high) = (low.min(parts[0].low), high.max(parts[parts.len() - 1].high));
         let forgotten = parts.iter().map(|part| part.forgotten).max().unwrap_or(0);
         let all = parts.iter().flat_map(|part| each(&part.changes));
-        let mut kept: Vec<_> = all.filter(|(noted, _)| noted.number > forgotten).collect();
-        kept.sort_by_key(|(noted, _)| noted.number);
+        let mut kept: Vec<_> = all.filter(|(change, _)| change.number > forgotten).collect();
+        kept.sort_by_key(|(change, _)| change.number);
         let mut joined = KeyRange { low, high, forgotten, changes: Vec::new() };
         kept.iter().for_each(|(_, bytes)| joined.changes.extend_from_slice(bytes));
         joined.forget_down_to(RANGE_BYTES_MAX);
@@ -140,16 +140,16 @@ impl Archive {
 }
 
 impl KeyRange {
-    /// Forgets the oldest changes until so many bytes are left at most.
+    /// Forgets the oldest changes until at most `bytes_max` bytes remain.
     #[cold]
     fn forget_down_to(&mut self, bytes_max: usize) {
         let mut cut = 0;
-        for (noted, bytes) in each(&self.changes) {
+        for (change, bytes) in each(&self.changes) {
             if self.changes.len() - cut <= bytes_max {
                 break;
             }
-            assert!(noted.number > self.forgotten, "changes lie in their order");
-            (self.forgotten, cut) = (noted.number, cut + bytes.len());
+            assert!(change.number > self.forgotten, "changes lie in their order");
+            (self.forgotten, cut) = (change.number, cut + bytes.len());
         }
         self.changes.drain(..cut);
         assert!(self.changes.len() <= bytes_max, "a range is bounded");
@@ -179,7 +179,7 @@ fn common(one: SortKey, other: SortKey) -> usize {
 
 #[cfg(test)]
 impl Archive {
-    /// The bytes of the changes that it keeps.
+    /// The total size of the archived changes.
     pub(super) fn bytes(&self) -> usize {
         self.ranges.iter().map(|range| range.changes.len()).sum()
     }

@@ -3,7 +3,7 @@ use alloc::format;
 use alloc::string::String;
 use wire::random::Random;
 
-/// Changes, beside a list of all of them: the change of number `n` has the key `keys[n - 1]`.
+/// A change log with a complete list as its reference model: change number `n` has the key `keys[n - 1]`.
 #[derive(Default)]
 struct Modelled {
     changes: Changes,
@@ -13,18 +13,19 @@ struct Modelled {
 impl Modelled {
     fn write(&mut self, key: String) -> u64 {
         let number = self.keys.len() as u64 + 1;
-        self.changes.note(number, Became::Written, key.as_bytes());
+        self.changes.note(number, ChangeKind::Written, key.as_bytes());
         self.keys.push(key);
         number
     }
 
-    /// Whether the changes of a prefix are known from a number on. If so, they must be all that there were.
+    /// True if the log still has a prefix's changes from `since` on. If so, asserts that they match the model.
     fn knows(&self, since: u64, prefix: &str) -> bool {
-        let Some(told) = self.changes.since(since, prefix.as_bytes()) else { return false };
-        let told = told.filter(|noted| noted.key.starts_with(prefix.as_bytes()));
+        let Some(reported) = self.changes.since(since, prefix.as_bytes()) else { return false };
+        let reported = reported.filter(|change| change.key.starts_with(prefix.as_bytes()));
         let all = (since..).zip(&self.keys[since as usize - 1..]);
         let all = all.filter(|(_, key)| key.starts_with(prefix));
-        let same = told.map(|it| (it.number, it.key)).eq(all.map(|(n, key)| (n, key.as_bytes())));
+        let same =
+            reported.map(|it| (it.number, it.key)).eq(all.map(|(n, key)| (n, key.as_bytes())));
         assert!(same, "{prefix:?} from {since} on");
         true
     }
@@ -40,7 +41,7 @@ fn a_megabyte_of_changes_is_known_from_any_number_on_and_memory_is_bounded() {
     assert!((7_900..=10_001).step_by(37).chain([10_000, 10_001]).all(|since| it.knows(since, "")));
     let Changes { older, newer, archive, .. } = &it.changes;
     let recent: usize = older.iter().chain([newer]).map(|piece| piece.bytes.len()).sum();
-    assert!(recent + archive.bytes() <= LINE_CHANGES_BYTES_MAX);
+    assert!(recent + archive.bytes() <= CACHE_CHANGES_BYTES_MAX);
 }
 
 #[test]
@@ -49,7 +50,7 @@ fn a_replica_that_was_restored_knows_nothing_of_before() {
     let count = |changes: &Changes, since| changes.since(since, b"").map(Iterator::count);
     changes.begin(8);
     assert_eq!((count(&changes, 7), count(&changes, 8)), (None, Some(0)));
-    changes.note(9, Became::Deleted, b"k");
+    changes.note(9, ChangeKind::Deleted, b"k");
     assert_eq!(count(&changes, 8), Some(1));
 }
 
@@ -82,11 +83,13 @@ fn a_quiet_prefix_outlasts_the_traffic_of_other_keys() {
 fn no_change_is_left_out_whatever_the_keys_are() {
     for seed in 0..2 {
         let (mut it, mut random) = (Modelled::default(), Random::new(seed));
-        // Some letters are rare, so that some prefixes are quiet. Some keys differ only behind their sorted bytes.
+        // Some characters are rare, so that some prefixes are quiet. Some keys differ only after the bytes that the
+        // archive compares.
         let key = |random: &mut Random| -> String {
-            let mut letter = || b"a/1b:\0c2"[random.u32(1..).leading_zeros() as usize % 8] as char;
-            let head: String = (0..6).map(|_| letter()).collect();
-            let tail: String = (0..4).map(|_| letter()).collect();
+            let mut character =
+                || b"a/1b:\0c2"[random.u32(1..).leading_zeros() as usize % 8] as char;
+            let head: String = (0..6).map(|_| character()).collect();
+            let tail: String = (0..4).map(|_| character()).collect();
             format!("{}{}{tail}", &head[..=random.usize(..6)], "x".repeat(random.usize(..3) * 20))
         };
         for _ in 0..120_000 {

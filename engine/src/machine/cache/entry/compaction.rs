@@ -15,14 +15,14 @@
 //! None of this is state. A steady mix of sizes causes no sweep.
 
 use super::cost::allocated;
-use super::{Blocks, CHUNK, FETCHED, ROOMS};
+use super::{BLOCK_ALIGN, Blocks, CHUNK, INLINE_CAPACITIES};
 use alloc::boxed::Box;
 
-/// A sweep begins when one part in so many of the budget is idle.
+/// A sweep begins when more than `1 / IDLE_PART` of the budget is idle.
 const IDLE_PART: u64 = 8;
 /// The sizes of blocks, then four classes for each power of two up to that of the largest value.
-const CLASSES: usize = ROOMS.len() + 4 * 21;
-/// A chunk with so many free blocks is packed.
+const CLASSES: usize = INLINE_CAPACITIES.len() + 4 * 21;
+/// A chunk with at least this many free blocks is packed.
 const PACKED_FROM: u32 = 4;
 
 /// Memory that was freed and not used again.
@@ -39,7 +39,7 @@ struct Sweep {
     classes: u128,
     /// The next slot.
     slot: usize,
-    /// The bytes that it may still copy or inspect. The last step may overdraw it.
+    /// The bytes that the sweep may still copy or inspect. The last step may make this negative.
     credit: i64,
 }
 
@@ -51,17 +51,20 @@ pub(super) struct Class {
 }
 
 impl Class {
-    /// The class of a block, by its index in [`ROOMS`].
+    /// The class of a block, by its index in [`INLINE_CAPACITIES`].
     #[inline]
     pub(super) fn of_block(size: usize) -> Class {
-        Class { number: size, bytes: ((size + 1) * FETCHED) as u64 }
+        Class { number: size, bytes: ((size + 1) * BLOCK_ALIGN) as u64 }
     }
 
-    /// The class of a key and a value that lie apart.
-    pub(super) fn of_apart(length: usize) -> Class {
+    /// The class of a separately allocated key and value.
+    pub(super) fn of_spilled(length: usize) -> Class {
         let bytes = allocated(length);
         let power = bytes.ilog2() as usize;
-        Class { number: ROOMS.len() + 4 * power + (bytes >> (power - 2) & 3), bytes: bytes as u64 }
+        Class {
+            number: INLINE_CAPACITIES.len() + 4 * power + (bytes >> (power - 2) & 3),
+            bytes: bytes as u64,
+        }
     }
 }
 
@@ -126,7 +129,8 @@ impl Blocks {
         }
     }
 
-    /// Moves the chunk that begins at the sweep's slot, and what its next entry has apart. Returns the bytes of work.
+    /// Reallocates the chunk that begins at the sweep's slot, and the next entry's separate allocation. Returns the
+    /// work done, in bytes.
     fn sweep_step(&mut self, sweep: &mut Sweep) -> u64 {
         let (number, from) = (sweep.slot / CHUNK, sweep.slot % CHUNK);
         let ahead = self.chunks[number].taken >> from;
@@ -137,17 +141,17 @@ impl Blocks {
         let slot = sweep.slot + ahead.trailing_zeros() as usize;
         sweep.slot = slot + 1;
         let slot = u32::try_from(slot).expect("slots have 32 bits");
-        let (size, mut work) = (self[slot].size(), FETCHED as u64);
+        let (size, mut work) = (self[slot].size(), BLOCK_ALIGN as u64);
         if from == 0 && sweep.moves(Class::of_block(size)) {
             let taken = self.chunks[number].taken;
             self.move_chunk(number, size, taken.count_zeros() >= PACKED_FROM);
-            work += u64::from(taken.count_ones()) * (size * FETCHED) as u64;
+            work += u64::from(taken.count_ones()) * (size * BLOCK_ALIGN) as u64;
         }
-        if let Some(apart) = &mut self[slot].apart
-            && sweep.moves(Class::of_apart(apart.len()))
+        if let Some(spilled) = &mut self[slot].spilled
+            && sweep.moves(Class::of_spilled(spilled.len()))
         {
-            *apart = Box::from(&apart[..]);
-            work += apart.len() as u64;
+            *spilled = Box::from(&spilled[..]);
+            work += spilled.len() as u64;
         }
         work
     }
@@ -158,7 +162,7 @@ const _: () = assert!(CLASSES <= u128::BITS as usize);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::cache::entry::cost::{Charge, new_line_cost};
+    use crate::machine::cache::entry::cost::{Charge, new_entry_cost};
     use crate::time::Elapsed;
     use alloc::vec;
     use alloc::vec::Vec;
@@ -172,7 +176,7 @@ mod tests {
             blocks[slot].set_value(0, &vec![slot as u8; length]);
             slot
         };
-        (0..BUDGET * 3 / 4 / new_line_cost(1 + length)).map(insert).collect()
+        (0..BUDGET * 3 / 4 / new_entry_cost(1 + length)).map(insert).collect()
     }
 
     fn block_bytes(blocks: &Blocks) -> u64 {

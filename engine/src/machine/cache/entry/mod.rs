@@ -1,4 +1,4 @@
-//! The memory layout of a cache entry ([`Line`]): one aligned block with its metadata, key and value.
+//! The memory layout of a [`CacheEntry`]: one aligned block with its metadata, key and value.
 //!
 //! - A block is one to four CPU cache lines. A new entry gets the smallest block that it fits in.
 //! - The key and value get a separate allocation if they fit no block, or have outgrown theirs. An entry never moves, because timers
@@ -15,7 +15,7 @@ use self::compaction::{Class, Idle};
 use self::cost::Charge;
 use super::order::Rank;
 use crate::machine::collections::slab::Slots;
-use crate::machine::collections::slice::{Slice, shed_bytes};
+use crate::machine::collections::slice::{Slice, charge_freed_row};
 use crate::machine::collections::table::{Row, Table};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
@@ -24,53 +24,53 @@ use alloc::vec::Vec;
 use core::cell::Cell;
 use core::ops::{Index, IndexMut};
 
-/// What a processor fetches at a time, in bytes.
-pub(super) const FETCHED: usize = 64;
-/// What a block has before its room, in bytes.
+/// The size of a CPU cache line, in bytes. Block sizes are multiples of it.
+pub(super) const BLOCK_ALIGN: usize = 64;
+/// The size of a block's metadata, in bytes.
 const HEAD: usize = 42;
-/// The room for key and value in each size of block.
-pub(super) const ROOMS: [usize; 4] =
-    [FETCHED - HEAD, 2 * FETCHED - HEAD, 3 * FETCHED - HEAD, 4 * FETCHED - HEAD];
-/// Blocks in a chunk: a bit for each.
+/// The bytes available for the key and value in each size of block.
+pub(super) const INLINE_CAPACITIES: [usize; 4] =
+    [BLOCK_ALIGN - HEAD, 2 * BLOCK_ALIGN - HEAD, 3 * BLOCK_ALIGN - HEAD, 4 * BLOCK_ALIGN - HEAD];
+/// The number of blocks in a chunk, which tracks them in a `u64` bitmap.
 const CHUNK: usize = u64::BITS as usize;
 
-const _: () = assert!(size_of::<Line<[u8; ROOMS[0]]>>() == FETCHED);
+const _: () = assert!(size_of::<CacheEntry<[u8; INLINE_CAPACITIES[0]]>>() == BLOCK_ALIGN);
 
-/// Lines by key, and by slot.
-pub(super) type LineTable = Table<Line, Blocks>;
+/// Cache entries, indexed by key and by slot.
+pub(super) type EntryTable = Table<CacheEntry, Blocks>;
 
-/// A cache line.
+/// A key, its value and their metadata.
 #[repr(C, align(64))]
-pub(super) struct Line<Room: ?Sized = [u8]> {
+pub(super) struct CacheEntry<Room: ?Sized = [u8]> {
     pub(super) version: u64,
-    /// When it ends; [`Elapsed::MAX`] = when it is replaced.
+    /// The expiry time; [`Elapsed::MAX`] = no TTL.
     pub(super) deadline: Elapsed,
-    /// Key and value, if they are not in the room.
-    apart: Option<Box<[u8]>>,
-    /// Where it stands in its pool's order.
+    /// The key and value, if they do not fit inline.
+    spilled: Option<Box<[u8]>>,
+    /// The position in the pool's eviction order.
     pub(super) rank: Rank,
     key_length: u16,
-    /// It follows from key and version.
+    /// The index of the entry's pool, derived from the key and version.
     pub(super) pool: u8,
-    /// How often and how [recently](crate::machine::cache::recency) it was read: no state.
+    /// The read count and [recency](crate::machine::cache::recency) stamp. Not replicated.
     pub(super) reads: Cell<u8>,
     pub(super) charge: Charge,
-    /// How much of the room is used.
+    /// The number of inline bytes in use.
     used: u8,
-    room: Room,
+    inline: Room,
 }
 
-/// A value has changed its allocation.
+/// Reports that a value was reallocated.
 pub(super) struct Resized {
-    /// The length of what lay apart before.
+    /// The length of the previous separate allocation, if there was one.
     freed: Option<usize>,
 }
 
-impl Line {
-    /// Key and value.
+impl CacheEntry {
+    /// The key, followed by the value.
     #[inline]
     fn bytes(&self) -> &[u8] {
-        self.apart.as_deref().unwrap_or_else(|| &self.room[..usize::from(self.used)])
+        self.spilled.as_deref().unwrap_or_else(|| &self.inline[..usize::from(self.used)])
     }
 
     #[inline]
@@ -78,10 +78,10 @@ impl Line {
         &self.bytes()[usize::from(self.key_length)..]
     }
 
-    /// The bytes of its key and its value.
+    /// The combined length of the key and value.
     #[inline]
     pub(super) fn length(&self) -> usize {
-        self.apart.as_ref().map_or(self.used.into(), |apart| apart.len())
+        self.spilled.as_ref().map_or(self.used.into(), |spilled| spilled.len())
     }
 
     #[inline]
@@ -89,22 +89,23 @@ impl Line {
         self.charge.cost(self.length(), self.deadline != Elapsed::MAX)
     }
 
-    /// The index of its block's size in [`ROOMS`].
+    /// The index of the block size in [`INLINE_CAPACITIES`].
     #[inline]
     fn size(&self) -> usize {
-        self.room.len() / FETCHED
+        self.inline.len() / BLOCK_ALIGN
     }
 
-    /// Replaces the value but for its first `kept` bytes; in place if there is room. Otherwise [`Blocks::on_resized`] is to be told.
+    /// Replaces the value after its first `kept` bytes, in place if possible. Otherwise the caller must pass the result
+    /// to [`Blocks::on_resized`].
     #[inline]
     pub(super) fn set_value(&mut self, kept: usize, value: &[u8]) -> Option<Resized> {
         let from = usize::from(self.key_length) + kept;
         let to = from + value.len();
-        match &mut self.apart {
-            None if to <= self.room.len() => self.put_in_room(from, value),
-            Some(apart) if to == apart.len() => apart[from..].copy_from_slice(value),
-            apart => {
-                let freed = apart.as_ref().map(|apart| apart.len());
+        match &mut self.spilled {
+            None if to <= self.inline.len() => self.put_inline(from, value),
+            Some(spilled) if to == spilled.len() => spilled[from..].copy_from_slice(value),
+            spilled => {
+                let freed = spilled.as_ref().map(|spilled| spilled.len());
                 self.resize(kept, value);
                 return Some(Resized { freed });
             }
@@ -113,53 +114,56 @@ impl Line {
     }
 
     #[inline]
-    fn put_in_room(&mut self, from: usize, bytes: &[u8]) {
-        self.room[from..][..bytes.len()].copy_from_slice(bytes);
-        self.used = u8::try_from(from + bytes.len()).expect("no room is larger");
+    fn put_inline(&mut self, from: usize, bytes: &[u8]) {
+        self.inline[from..][..bytes.len()].copy_from_slice(bytes);
+        self.used = u8::try_from(from + bytes.len()).expect("the inline capacity fits a u8");
     }
 
-    /// The same as [`Line::set_value`], for a value that does not fit where the last one lay.
+    /// The slow path of [`CacheEntry::set_value`], for a value that does not fit the current allocation.
     fn resize(&mut self, kept: usize, value: &[u8]) {
         assert!(kept == 0 || kept == self.value().len(), "all of the value is kept, or nothing");
         let from = usize::from(self.key_length) + kept;
-        match self.apart.take() {
-            None => self.apart = Some([&self.room[..from], value].concat().into()),
-            Some(apart) if kept == 0 => self.fill(&apart[..from], value),
-            // The allocator mostly has room behind it: a byte that is appended costs no megabyte.
-            Some(apart) => {
-                let mut bytes = apart.into_vec();
+        match self.spilled.take() {
+            None => self.spilled = Some([&self.inline[..from], value].concat().into()),
+            Some(spilled) if kept == 0 => self.fill(&spilled[..from], value),
+            // The allocator can usually grow in place, so a small append does not copy a large value.
+            Some(spilled) => {
+                let mut bytes = spilled.into_vec();
                 bytes.reserve_exact(value.len());
                 bytes.extend_from_slice(value);
-                self.apart = Some(bytes.into());
+                self.spilled = Some(bytes.into());
             }
         }
     }
 
     fn fill(&mut self, key: &[u8], value: &[u8]) {
-        assert!(self.apart.is_none(), "nothing is left of what was there");
+        assert!(self.spilled.is_none(), "the old allocation was freed");
         self.key_length = u16::try_from(key.len()).expect("a name is at most 512 bytes");
-        if key.len() + value.len() <= self.room.len() {
-            self.put_in_room(0, key);
-            self.put_in_room(key.len(), value);
+        if key.len() + value.len() <= self.inline.len() {
+            self.put_inline(0, key);
+            self.put_inline(key.len(), value);
         } else {
-            self.apart = Some([key, value].concat().into());
+            self.spilled = Some([key, value].concat().into());
         }
     }
 
-    /// Has the processor fetch the block, and waits for nothing of it. What it gives means nothing.
+    /// Prefetches the block. The result only keeps the loads from being optimized away.
     #[inline]
     pub(super) fn touch_block(&self) -> u8 {
-        ROOMS.iter().map_while(|room| self.room.get(room - 1)).fold(0, |all, byte| all ^ byte)
+        INLINE_CAPACITIES
+            .iter()
+            .map_while(|inline| self.inline.get(inline - 1))
+            .fold(0, |all, byte| all ^ byte)
     }
 
-    /// The same for the ends of what lies apart.
+    /// Prefetches both ends of the separate allocation. The result only keeps the loads from being optimized away.
     #[inline]
-    pub(super) fn touch_apart(&self) -> u8 {
-        if let Some([first, .., last]) = self.apart.as_deref() { first ^ last } else { 0 }
+    pub(super) fn touch_spilled(&self) -> u8 {
+        if let Some([first, .., last]) = self.spilled.as_deref() { first ^ last } else { 0 }
     }
 }
 
-impl Row for Line {
+impl Row for CacheEntry {
     type Key = [u8];
     #[inline]
     fn key(&self) -> &[u8] {
@@ -167,46 +171,46 @@ impl Row for Line {
     }
 }
 
-/// Lines by slot.
+/// The storage for cache entries, indexed by slot.
 pub(super) struct Blocks {
-    chunks: Vec<LineChunk>,
+    chunks: Vec<EntryChunk>,
     /// By size: the chunks that have a free block. The first is filled first, so that the last ones become empty.
-    open: [BTreeSet<usize>; ROOMS.len()],
+    open: [BTreeSet<usize>; INLINE_CAPACITIES.len()],
     /// By size: the chunks that have only the blocks that were in use when they were compacted.
-    packed: [BTreeSet<usize>; ROOMS.len()],
-    /// The chunks that were given back.
+    packed: [BTreeSet<usize>; INLINE_CAPACITIES.len()],
+    /// The indices of freed chunks, for reuse.
     unused: Vec<usize>,
     len: usize,
     idle: Idle,
 }
 
 #[derive(Default)]
-struct LineChunk {
-    /// A bit for each block that has a line.
+struct EntryChunk {
+    /// A bit for each block that contains an entry.
     taken: u64,
     /// None while no bit is set.
-    blocks: Option<Box<dyn OfOneSize + Send>>,
+    blocks: Option<Box<dyn ChunkBlocks + Send>>,
 }
 
 /// The blocks of a chunk, whatever their size is.
-trait OfOneSize {
-    fn at(&self, at: usize) -> &Line;
-    fn at_mut(&mut self, at: usize) -> &mut Line;
-    /// Moves the lines, of which `taken` has a bit each, to new memory.
-    fn moved(&mut self, taken: u64, packs: bool) -> Box<dyn OfOneSize + Send>;
+trait ChunkBlocks {
+    fn at(&self, at: usize) -> &CacheEntry;
+    fn at_mut(&mut self, at: usize) -> &mut CacheEntry;
+    /// Moves the entries whose bits are set in `taken` to new memory.
+    fn moved(&mut self, taken: u64, packs: bool) -> Box<dyn ChunkBlocks + Send>;
     /// The memory that the blocks take.
     #[cfg(test)]
     fn bytes(&self) -> usize;
 }
 
-impl<const ROOM: usize> OfOneSize for [Line<[u8; ROOM]>; CHUNK] {
-    fn at(&self, at: usize) -> &Line {
+impl<const ROOM: usize> ChunkBlocks for [CacheEntry<[u8; ROOM]>; CHUNK] {
+    fn at(&self, at: usize) -> &CacheEntry {
         &self[at % CHUNK]
     }
-    fn at_mut(&mut self, at: usize) -> &mut Line {
+    fn at_mut(&mut self, at: usize) -> &mut CacheEntry {
         &mut self[at % CHUNK]
     }
-    fn moved(&mut self, taken: u64, packs: bool) -> Box<dyn OfOneSize + Send> {
+    fn moved(&mut self, taken: u64, packs: bool) -> Box<dyn ChunkBlocks + Send> {
         blocks_of(taken, packs, |at| core::mem::replace(&mut self[at], free_block()))
     }
     #[cfg(test)]
@@ -215,11 +219,11 @@ impl<const ROOM: usize> OfOneSize for [Line<[u8; ROOM]>; CHUNK] {
     }
 }
 
-/// Some of a chunk's blocks, in their order.
+/// A compacted chunk: only the blocks that were in use, in their original order.
 struct PackedBlocks<const ROOM: usize> {
     /// A bit for each block that is here.
     present: u64,
-    blocks: Box<[Line<[u8; ROOM]>]>,
+    blocks: Box<[CacheEntry<[u8; ROOM]>]>,
 }
 
 impl<const ROOM: usize> PackedBlocks<ROOM> {
@@ -228,15 +232,15 @@ impl<const ROOM: usize> PackedBlocks<ROOM> {
     }
 }
 
-impl<const ROOM: usize> OfOneSize for PackedBlocks<ROOM> {
-    fn at(&self, at: usize) -> &Line {
+impl<const ROOM: usize> ChunkBlocks for PackedBlocks<ROOM> {
+    fn at(&self, at: usize) -> &CacheEntry {
         &self.blocks[self.place(at)]
     }
-    fn at_mut(&mut self, at: usize) -> &mut Line {
+    fn at_mut(&mut self, at: usize) -> &mut CacheEntry {
         &mut self.blocks[self.place(at)]
     }
-    fn moved(&mut self, taken: u64, packs: bool) -> Box<dyn OfOneSize + Send> {
-        assert!(taken & !self.present == 0, "a packed chunk takes no new line");
+    fn moved(&mut self, taken: u64, packs: bool) -> Box<dyn ChunkBlocks + Send> {
+        assert!(taken & !self.present == 0, "a packed chunk takes no new entry");
         blocks_of(taken, packs, |at| {
             core::mem::replace(&mut self.blocks[self.place(at)], free_block())
         })
@@ -247,60 +251,60 @@ impl<const ROOM: usize> OfOneSize for PackedBlocks<ROOM> {
     }
 }
 
-/// New blocks with a line for each bit of `taken`.
+/// Allocates a chunk's blocks, with an entry for each set bit of `taken`.
 fn blocks_of<const ROOM: usize>(
     taken: u64,
     packs: bool,
-    mut line: impl FnMut(usize) -> Line<[u8; ROOM]>,
-) -> Box<dyn OfOneSize + Send> {
+    mut entry: impl FnMut(usize) -> CacheEntry<[u8; ROOM]>,
+) -> Box<dyn ChunkBlocks + Send> {
     let is_taken = |at: &usize| taken & (1 << at) != 0;
     if packs {
         let mut blocks = Vec::with_capacity(taken.count_ones() as usize);
-        blocks.extend((0..CHUNK).filter(is_taken).map(line));
+        blocks.extend((0..CHUNK).filter(is_taken).map(entry));
         return Box::new(PackedBlocks { present: taken, blocks: blocks.into() });
     }
-    let block = |at| if is_taken(&at) { line(at) } else { free_block() };
+    let block = |at| if is_taken(&at) { entry(at) } else { free_block() };
     Box::new(core::array::from_fn::<_, CHUNK, _>(block))
 }
 
-fn free_blocks<const ROOM: usize>() -> Box<dyn OfOneSize + Send> {
+fn free_blocks<const ROOM: usize>() -> Box<dyn ChunkBlocks + Send> {
     Box::new(core::array::from_fn::<_, CHUNK, _>(|_| free_block::<ROOM>()))
 }
 
-fn free_block<const ROOM: usize>() -> Line<[u8; ROOM]> {
-    Line {
+fn free_block<const ROOM: usize>() -> CacheEntry<[u8; ROOM]> {
+    CacheEntry {
         version: 0,
         deadline: Elapsed::MAX,
-        apart: None,
+        spilled: None,
         rank: Rank::default(),
         key_length: 0,
         pool: 0,
         reads: Cell::new(0),
         charge: Charge::FLAT,
         used: 0,
-        room: [0; ROOM],
+        inline: [0; ROOM],
     }
 }
 
-/// The size of block for a key and a value of so many bytes.
+/// The index of the smallest block size that holds `bytes` of key and value inline, or 0 if none does.
 #[inline]
 pub(super) fn size_for(bytes: usize) -> usize {
-    ROOMS.iter().position(|room| bytes <= *room).unwrap_or(0)
+    INLINE_CAPACITIES.iter().position(|inline| bytes <= *inline).unwrap_or(0)
 }
 
 impl Blocks {
-    /// No lines, which may take so many bytes.
+    /// Creates empty storage for a cache of `budget` bytes.
     pub(super) fn new(budget: u64) -> Blocks {
         let (chunks, open, packed, unused) = Default::default();
         Blocks { chunks, open, packed, unused, len: 0, idle: Idle::new(budget) }
     }
 
-    /// The lines may take so many bytes from now on.
+    /// Sets the cache budget, which determines when compaction starts.
     pub(super) fn set_budget(&mut self, budget: u64) {
         self.idle.set_budget(budget);
     }
 
-    /// Adds a line that stands in no pool yet. Gives its slot.
+    /// Adds an entry that is not yet linked into a pool, and returns its slot.
     pub(super) fn insert(
         &mut self,
         key: &[u8],
@@ -312,8 +316,8 @@ impl Blocks {
         let length = key.len() + value.len();
         let size = charge.size().unwrap_or_else(|| size_for(length));
         self.on_allocated(Class::of_block(size));
-        if length > ROOMS[size] {
-            self.on_allocated(Class::of_apart(length));
+        if length > INLINE_CAPACITIES[size] {
+            self.on_allocated(Class::of_spilled(length));
         }
         let number = self.open[size].first().copied().unwrap_or_else(|| self.open_chunk(size));
         let taken = &mut self.chunks[number].taken;
@@ -325,27 +329,27 @@ impl Blocks {
         }
         self.len += 1;
         let slot = u32::try_from(number * CHUNK + at).expect("limits keep rows under 2^32");
-        let line = &mut self[slot];
-        (line.version, line.deadline, line.reads) = (version, deadline, Cell::new(0));
-        line.charge = charge;
-        line.fill(key, value);
+        let entry = &mut self[slot];
+        (entry.version, entry.deadline, entry.reads) = (version, deadline, Cell::new(0));
+        entry.charge = charge;
+        entry.fill(key, value);
         slot
     }
 
-    /// Counts what [`Line::set_value`] freed and allocated.
+    /// Accounts for the memory that [`CacheEntry::set_value`] freed and allocated.
     pub(super) fn on_resized(&mut self, slot: u32, Resized { freed }: Resized) {
         if let Some(length) = freed {
-            self.idle.on_freed(Class::of_apart(length));
+            self.idle.on_freed(Class::of_spilled(length));
         }
-        if let Some(length) = self[slot].apart.as_ref().map(|apart| apart.len()) {
-            self.on_allocated(Class::of_apart(length));
+        if let Some(length) = self[slot].spilled.as_ref().map(|spilled| spilled.len()) {
+            self.on_allocated(Class::of_spilled(length));
         }
     }
 
     /// Allocates a chunk again: with all its blocks, or packed.
     fn move_chunk(&mut self, number: usize, size: usize, packs: bool) {
-        let LineChunk { taken, blocks } = &mut self.chunks[number];
-        let blocks = blocks.as_mut().expect("it has a line");
+        let EntryChunk { taken, blocks } = &mut self.chunks[number];
+        let blocks = blocks.as_mut().expect("a chunk in use has blocks");
         assert!(!packs || *taken != u64::MAX, "a full chunk is not packed");
         *blocks = blocks.moved(*taken, packs);
         self.open[size].remove(&number);
@@ -357,21 +361,21 @@ impl Blocks {
     }
 
     fn open_chunk(&mut self, size: usize) -> usize {
-        // Its free slots are used before new ones, so that slots stay bounded.
+        // Reuse a packed chunk's free slots before adding new ones, so that slot numbers stay bounded.
         if let Some(&number) = self.packed[size].first() {
             self.move_chunk(number, size, false);
             return number;
         }
         let number = self.unused.pop().unwrap_or_else(|| {
-            self.chunks.push(LineChunk::default());
+            self.chunks.push(EntryChunk::default());
             self.chunks.len() - 1
         });
-        assert!(self.chunks[number].blocks.is_none(), "it is unused");
-        let sizes: [fn() -> _; ROOMS.len()] = [
-            free_blocks::<{ ROOMS[0] }>,
-            free_blocks::<{ ROOMS[1] }>,
-            free_blocks::<{ ROOMS[2] }>,
-            free_blocks::<{ ROOMS[3] }>,
+        assert!(self.chunks[number].blocks.is_none(), "an unused chunk has no blocks");
+        let sizes: [fn() -> _; INLINE_CAPACITIES.len()] = [
+            free_blocks::<{ INLINE_CAPACITIES[0] }>,
+            free_blocks::<{ INLINE_CAPACITIES[1] }>,
+            free_blocks::<{ INLINE_CAPACITIES[2] }>,
+            free_blocks::<{ INLINE_CAPACITIES[3] }>,
         ];
         self.chunks[number].blocks = Some(sizes[size]());
         self.open[size].insert(number);
@@ -379,10 +383,10 @@ impl Blocks {
     }
 
     pub(super) fn remove(&mut self, slot: u32) {
-        let (line, number) = (&mut self[slot], slot as usize / CHUNK);
-        let size = line.size();
-        if let Some(apart) = line.apart.take() {
-            self.idle.on_freed(Class::of_apart(apart.len()));
+        let (entry, number) = (&mut self[slot], slot as usize / CHUNK);
+        let size = entry.size();
+        if let Some(spilled) = entry.spilled.take() {
+            self.idle.on_freed(Class::of_spilled(spilled.len()));
         }
         self.idle.on_freed(Class::of_block(size));
         let chunk = &mut self.chunks[number];
@@ -399,26 +403,27 @@ impl Blocks {
         self.len -= 1;
     }
 
-    /// Frees the last lines. The others are of no use afterwards. True: none is left.
-    pub(super) fn shed(&mut self, slice: &mut Slice) -> bool {
+    /// Frees a slice of the entries, highest slots first. The storage is unusable afterwards. Returns true once none is
+    /// left.
+    pub(super) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         while let Some(chunk) = self.chunks.last() {
             if chunk.taken == 0 {
                 self.chunks.pop();
             } else {
                 let slot = (self.slots() - 1) as u32 - chunk.taken.leading_zeros();
-                shed_bytes(self[slot].cost(), slice);
+                charge_freed_row(self[slot].cost(), slice);
                 self.remove(slot);
             }
             if !slice.spend(1, 0) {
                 return false;
             }
         }
-        assert_eq!(self.len, 0, "each line lay in a chunk");
+        assert_eq!(self.len, 0, "every entry was in a chunk");
         true
     }
 }
 
-impl LineChunk {
+impl EntryChunk {
     #[inline]
     fn has(&self, slot: u32) -> bool {
         self.taken & (1 << (slot as usize % CHUNK)) != 0
@@ -435,26 +440,26 @@ impl Slots for Blocks {
     }
 
     #[inline]
-    fn get(&self, slot: u32) -> Option<&Line> {
+    fn get(&self, slot: u32) -> Option<&CacheEntry> {
         let chunk = self.chunks.get(slot as usize / CHUNK).filter(|chunk| chunk.has(slot))?;
         Some(chunk.blocks.as_ref()?.at(slot as usize))
     }
 }
 
 impl Index<u32> for Blocks {
-    type Output = Line;
+    type Output = CacheEntry;
     #[inline]
-    fn index(&self, slot: u32) -> &Line {
-        self.get(slot).expect("the slot has a line")
+    fn index(&self, slot: u32) -> &CacheEntry {
+        self.get(slot).expect("the slot has an entry")
     }
 }
 
 impl IndexMut<u32> for Blocks {
     #[inline]
-    fn index_mut(&mut self, slot: u32) -> &mut Line {
+    fn index_mut(&mut self, slot: u32) -> &mut CacheEntry {
         let chunk = &mut self.chunks[slot as usize / CHUNK];
-        assert!(chunk.has(slot), "the slot has a line");
-        chunk.blocks.as_mut().expect("a line has a block").at_mut(slot as usize)
+        assert!(chunk.has(slot), "the slot has an entry");
+        chunk.blocks.as_mut().expect("a chunk in use has blocks").at_mut(slot as usize)
     }
 }
 
@@ -468,17 +473,20 @@ mod tests {
         let mut blocks = Blocks::new(1 << 20);
         for (first, next) in (0..230).flat_map(|first| (0..230).map(move |next| (first, next))) {
             let slot = blocks.insert(b"key", &vec![1; first], 1, Elapsed::MAX, Charge::FLAT);
-            let line = &mut blocks[slot];
-            assert_eq!((line.value(), line.apart.is_some()), (&vec![1; first][..], first > 211));
-            line.set_value(0, &vec![2; next]);
-            line.set_value(next, &[2]);
-            assert_eq!((line.key(), line.value()), (&b"key"[..], &vec![2; next + 1][..]));
-            assert_eq!(line.cost(), crate::machine::LINE_OVERHEAD_BYTES + 4 + next as u64);
+            let entry = &mut blocks[slot];
+            assert_eq!(
+                (entry.value(), entry.spilled.is_some()),
+                (&vec![1; first][..], first > 211)
+            );
+            entry.set_value(0, &vec![2; next]);
+            entry.set_value(next, &[2]);
+            assert_eq!((entry.key(), entry.value()), (&b"key"[..], &vec![2; next + 1][..]));
+            assert_eq!(entry.cost(), crate::machine::ENTRY_OVERHEAD_BYTES + 4 + next as u64);
         }
     }
 
     #[test]
-    fn memory_and_slots_of_lines_that_went_serve_those_of_another_size() {
+    fn freed_memory_and_slots_are_reused_for_other_sizes() {
         let mut blocks = Blocks::new(1 << 20);
         for length in [200, 1, 70, 5_000, 140] {
             let slots: Vec<u32> = (0..1_000)

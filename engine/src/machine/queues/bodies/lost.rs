@@ -4,14 +4,14 @@
 //! [`PageLoss`] entries. So each entry does bounded work.
 
 use super::BodyAt;
-use crate::machine::Turn;
+use crate::machine::ApplyContext;
 use crate::machine::queues::Queues;
-use crate::machine::sessions::Ledger;
+use crate::machine::sessions::SessionRegistry;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 use wire::bytes::{Put, Reader};
-use wire::queues::Side;
+use wire::queues::SubQueue;
 
 /// Queues and messages that one slice of a scan inspects.
 const SCANNED_MAX: usize = 8_192;
@@ -26,14 +26,14 @@ const REMOVED_MAX: usize = 128;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PageLoss {
     page: u64,
-    side: Side,
+    side: SubQueue,
     queue: Vec<u8>,
-    /// In order; at least one.
+    /// The message ids, ascending. Never empty.
     ids: Vec<u64>,
 }
 
 impl PageLoss {
-    /// Its bytes.
+    /// Encodes the entry's payload.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_u64(self.page);
@@ -46,7 +46,7 @@ impl PageLoss {
 
     fn decode(bytes: &[u8]) -> Option<PageLoss> {
         let mut from = Reader::new(bytes);
-        let (page, side) = (from.u64().ok()?, Side::from_number(from.u8().ok()?)?);
+        let (page, side) = (from.u64().ok()?, SubQueue::from_number(from.u8().ok()?)?);
         let length = from.u32().ok()?;
         let queue = from.take(length as usize).ok()?.to_vec();
         let ids = core::iter::from_fn(|| from.u64().ok()).take(REMOVED_MAX).collect();
@@ -66,16 +66,20 @@ pub struct LostMessages {
     /// The name of the queue or partition.
     pub queue: Vec<u8>,
     /// Live messages, dead letters or retained messages.
-    pub side: Side,
-    /// How many they are.
+    pub side: SubQueue,
+    /// The number of lost messages.
     pub count: u64,
     /// The lowest and the highest of their ids.
     pub ids: (u64, u64),
 }
 
 impl LostMessages {
-    /// `ids` are in order. None: there are none.
-    fn of(queue: &[u8], side: Side, mut ids: impl Iterator<Item = u64>) -> Option<LostMessages> {
+    /// Summarizes ascending `ids`. Returns `None` if there are none.
+    fn of(
+        queue: &[u8],
+        side: SubQueue,
+        mut ids: impl Iterator<Item = u64>,
+    ) -> Option<LostMessages> {
         let first = ids.next()?;
         let (count, last) = ids.fold((1, first), |(count, _), id| (count + 1, id));
         Some(LostMessages { queue: queue.to_vec(), side, count, ids: (first, last) })
@@ -85,9 +89,9 @@ impl LostMessages {
 impl fmt::Display for LostMessages {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = match self.side {
-            Side::Live => "messages",
-            Side::Dead => "dead letters",
-            Side::Kept => "retained messages",
+            SubQueue::Live => "messages",
+            SubQueue::Dead => "dead letters",
+            SubQueue::Kept => "retained messages",
         };
         let (queue, (first, last)) = (String::from_utf8_lossy(&self.queue), self.ids);
         write!(f, "{} {what} of queue {queue:?} with ids from {first} to {last}", self.count)
@@ -127,20 +131,20 @@ impl Queues {
     /// Applies a [`PageLoss`]. A message that has ended or moved since the leader listed it is skipped.
     pub(in crate::machine) fn lose(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         payload: &[u8],
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) {
         let Some(loss) = PageLoss::decode(payload) else { return };
         let Some(queue) = self.find(&loss.queue, loss.side) else { return };
         for id in loss.ids {
             let handle = self.queues[queue].backlog.get(id);
             if let Some(handle) = handle.filter(|it| it.body.page() == loss.page) {
-                self.remove(ledger, &self.message_of(queue, handle));
+                self.remove(registry, &self.message_of(queue, handle));
                 self.bodies.lost += 1;
             }
         }
-        self.advance(ledger, queue, turn);
+        self.advance(registry, queue, context);
     }
 
     /// The messages of sealed pages for whose bodies `has` is false, by queue.

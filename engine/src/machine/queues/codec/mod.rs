@@ -7,11 +7,11 @@
 //! phase:     0 = unsent, 1 = voting, 2 = refused, 3 = ended
 //! queue:     name [| side u8 | count u32 | count x ( priority u8 | turn u64 ) {| held u8 | voided u64} | partition, if it is one]
 //! partition: number u64 | version u64 | place u32 | `Policy` | breaker: until u64, open u8, ended u64, failed u64
-//!              | strays: id u64, until u64 | longest dedup ms u32 {| incarnation u64 | managed u8 | due u64}
-//! group:     number u64 | queue u32 | name | turn u64 | weight u8 | served u8 | flights u32 | unique u8 | last u64 | doomed u64
-//!              | rests until u64
+//!              | unmigrated keys: id u64, until u64 | longest dedup ms u32 {| incarnation u64 | managed u8 | due u64}
+//! group:     number u64 | queue u32 | name | turn u64 | weight u8 | served u8 | in flight max u32 | unique u8 | last u64
+//!              | dead-letter through u64 | paused until u64
 //! message:   id u64 | queue u32 | priority u8 [| body u64 | its size u32 | pushed u64 | group; most end here]
-//!              | delivery u32 | state u8 | session 16 if in flight | deadline u64 unless ready [| alone or blocks u8 unless ready]
+//!              | delivery u32 | state u8 | session 16 if in flight | deadline u64 unless ready [| sole or blocks u8 unless ready]
 //!              | inline payload [| expires u64 | failures u32 | suspect u8 | history | tag | group that it was in], if it has any of it
 //! state:     0 = ready, 1 = in flight, 2 = delayed
 //! memo:      number u64 | queue u32 | kind and label | id u64 | until u64
@@ -27,9 +27,9 @@ pub(super) mod runs;
 
 use super::bodies::BodyAt;
 use super::capacity::{QueueRoom, QuotaRow};
-use super::groups::{MessageGroup, Pace};
+use super::groups::{GroupState, MessageGroup};
 use super::labels::Memo;
-use super::messages::{MessageHandle, MessageState, QueueMessage, Rare};
+use super::messages::{MessageExtras, MessageHandle, MessageState, QueueMessage};
 use super::schedules::Scheduled;
 use super::topics::coordinator::{Change, Phase};
 use super::topics::{Breaker, Partition, PolicyId};
@@ -37,15 +37,14 @@ use super::{Counts, LabelKey, Queue, Queues};
 use crate::level::Level;
 use crate::machine::codec::{
     Corrupt, LENGTH_BYTES, Part, RowReader, VERSION_CLAIMS, VERSION_OUTAGES, VERSION_TOPICS,
-    begin_row, end_row, kept, put_bytes, put_count, put_owed, walk,
+    begin_row, end_row, put_bytes, put_count, put_owed, saved_row, walk,
 };
 use crate::machine::collections::slab::NIL;
-use crate::machine::collections::slice::{Slice, SliceProgress, shed_bytes, shed_map};
+use crate::machine::collections::slice::{Slice, SliceProgress, charge_freed_row, free_map_slice};
 use crate::machine::collections::table;
 use crate::machine::collections::table::Table;
-use crate::machine::sessions::{Ledger, Resource, Wait};
+use crate::machine::sessions::{Resource, SessionRegistry, Wait};
 use crate::machine::tenancy::Setter;
-use crate::mutant::{self, Mutant};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -53,12 +52,12 @@ use alloc::vec::Vec;
 use wire::Code;
 use wire::auth::PrincipalId;
 use wire::bytes::{Put, put_u32_at, u32_at};
-use wire::queues::{Body, Row, Side};
+use wire::queues::{Body, Row, SubQueue};
 
-/// Where a row names its queue.
+/// The offset of the queue reference in an encoded row.
 const QUEUE_AT: usize = 8;
-/// Messages that are written at the cost of one row: they lie side by side.
-const MESSAGES_A_ROW: usize = 12;
+/// The number of messages that count as one row of a slice's budget. They are adjacent in memory, so they are cheap.
+const MESSAGES_PER_ROW: usize = 12;
 
 /// The queues' tables in a snapshot, in their order.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,22 +70,23 @@ pub(in crate::machine) enum QueueTable {
     Schedules,
 }
 
-/// The snapshot that is being made, or read.
+/// The progress of writing the queues to a snapshot, or of reading them from one.
 #[derive(Default)]
 pub(super) struct QueuesWalk {
-    /// At which it was begun.
+    /// The feature level at the start of the snapshot.
     level: Level,
     common: Option<Vec<u8>>,
     places: Places,
-    /// Messages are owed up to this id, from this queue's slot and id on, unless they are kept.
+    /// The highest message id in the snapshot. `at` is the next (queue slot, id) to write, and `saved` has the original
+    /// encoding of the unwritten messages that have changed.
     upto: u64,
     at: (u32, u64),
-    kept: BTreeMap<(u32, u64), Vec<u8>>,
-    /// Queues that were read, by their place.
+    saved: BTreeMap<(u32, u64), Vec<u8>>,
+    /// The slots of the queues read so far, by their position in the snapshot.
     read: Vec<u32>,
 }
 
-/// Where each queue stands among the queues of a snapshot that is being made, by its slot.
+/// Maps each queue's slot to its position in the running snapshot.
 #[derive(Default)]
 pub(super) struct Places {
     by_slot: Vec<u32>,
@@ -103,14 +103,12 @@ impl Places {
         self.count += 1;
     }
 
-    /// Has a row name its queue by its place, which is the same wherever its slot lies.
-    pub(super) fn rename(&self, row: &mut [u8]) {
-        if !mutant::on(Mutant::QueueBySlot) {
-            put_u32_at(row, QUEUE_AT, self.by_slot[u32_at(row, QUEUE_AT) as usize]);
-        }
+    /// Replaces the queue's slot in an encoded row by the queue's position, because slots are local to a replica.
+    pub(super) fn slot_to_position(&self, row: &mut [u8]) {
+        put_u32_at(row, QUEUE_AT, self.by_slot[u32_at(row, QUEUE_AT) as usize]);
     }
 
-    /// Goes on with the walk over rows that name a queue.
+    /// Continues to write a table whose rows refer to a queue.
     fn walk<R: table::Row>(
         &self,
         table: &mut Table<R>,
@@ -121,21 +119,21 @@ impl Places {
         walk(table, slice, out, |table, owed, out| {
             let at = out.len() + LENGTH_BYTES;
             put_owed(out, owed, |out| put(out, &table[owed.slot]));
-            self.rename(&mut out[at..]);
+            self.slot_to_position(&mut out[at..]);
         })
     }
 }
 
-/// A row is about to change.
+/// Saves a row for the running snapshot. Must be called before the row changes.
 #[inline]
-fn keep<R: table::Row>(table: &mut Table<R>, slot: u32, put: impl FnOnce(&mut Vec<u8>, &R)) {
+fn save_row<R: table::Row>(table: &mut Table<R>, slot: u32, put: impl FnOnce(&mut Vec<u8>, &R)) {
     if table.owes(slot) {
-        let bytes = kept(|out| put(out, &table[slot]));
-        table.keep(slot, bytes);
+        let bytes = saved_row(|out| put(out, &table[slot]));
+        table.save(slot, bytes);
     }
 }
 
-// ---- Making one ----
+// ---- Writing a snapshot ----
 
 impl Queues {
     pub(in crate::machine) fn rows(&self, table: QueueTable) -> usize {
@@ -149,19 +147,19 @@ impl Queues {
         }
     }
 
-    pub(in crate::machine) fn begin_walk(&mut self, ledger: &Ledger, table: QueueTable) {
+    pub(in crate::machine) fn begin_walk(&mut self, registry: &SessionRegistry, table: QueueTable) {
         match table {
             QueueTable::Common => {
-                assert!(self.walk.kept.is_empty(), "one walk at a time");
+                assert!(self.walk.saved.is_empty(), "one walk at a time");
                 self.walk = QueuesWalk {
-                    level: ledger.level(),
-                    common: self.common(ledger),
+                    level: registry.level(),
+                    common: self.common(registry),
                     ..QueuesWalk::default()
                 };
             }
             QueueTable::Queues => self.queues.begin_walk(),
             QueueTable::Groups => self.groups.begin_walk(),
-            QueueTable::Messages => self.walk.upto = ledger.issued(),
+            QueueTable::Messages => self.walk.upto = registry.issued(),
             QueueTable::Memos => self.memos.begin_walk(),
             QueueTable::Schedules => self.schedules.table.begin_walk(),
         }
@@ -169,7 +167,7 @@ impl Queues {
 
     pub(in crate::machine) fn walk(
         &mut self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         table: QueueTable,
         slice: &mut Slice,
         out: &mut Vec<u8>,
@@ -186,7 +184,7 @@ impl Queues {
                 places.put(owed.slot);
             }),
             QueueTable::Groups => places.walk(&mut self.groups, put_group, slice, out),
-            QueueTable::Messages => self.walk_messages(ledger, slice, out),
+            QueueTable::Messages => self.walk_messages(registry, slice, out),
             QueueTable::Memos => places.walk(&mut self.memos, put_memo, slice, out),
             QueueTable::Schedules => {
                 places.walk(&mut self.schedules.table, put_schedule, slice, out)
@@ -194,49 +192,51 @@ impl Queues {
         }
     }
 
-    /// Writes messages queue by queue and id by id: as they still are up to the next one that was kept, then that one.
+    /// Writes messages in order of queue and id, merging the unchanged ones with those that were saved before a change.
     fn walk_messages(
         &mut self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> SliceProgress {
         while (self.walk.at.0 as usize) < self.walk.places.by_slot.len() {
             let ((queue, from), upto) = (self.walk.at, self.walk.upto);
-            let kept = self.walk.kept.keys().next().filter(|at| at.0 == queue).map(|at| at.1);
-            let still = self.queues.get(queue).into_iter().flat_map(|row| row.backlog.from(from));
-            let still = still.take_while(|it| it.id < kept.unwrap_or(upto + 1));
-            let (mut still, mut written) =
-                (still.map(|it| self.message_of(queue, it)).peekable(), 0_usize);
-            while let Some(first) = still.next() {
+            let saved = self.walk.saved.keys().next().filter(|at| at.0 == queue).map(|at| at.1);
+            let unchanged =
+                self.queues.get(queue).into_iter().flat_map(|row| row.backlog.from(from));
+            let unchanged = unchanged.take_while(|it| it.id < saved.unwrap_or(upto + 1));
+            let (mut unchanged, mut written) =
+                (unchanged.map(|it| self.message_of(queue, it)).peekable(), 0_usize);
+            while let Some(first) = unchanged.next() {
                 let at = begin_row(out);
-                let (count, last) = if first.dossier.is_none() && self.walk.level >= Level::BACKLOGS
+                let (count, last) = if first.message_row.is_none()
+                    && self.walk.level >= Level::BACKLOG_BUDGETS
                 {
                     self.put_run(
                         out,
                         first,
-                        core::iter::from_fn(|| still.next_if(|it| it.dossier.is_none())),
+                        core::iter::from_fn(|| unchanged.next_if(|it| it.message_row.is_none())),
                     )
                 } else {
-                    self.put_message(out, &first, ledger, self.walk.level);
+                    self.put_message(out, &first, registry, self.walk.level);
                     (1, first.handle.id)
                 };
                 end_row(out, at);
-                self.walk.places.rename(&mut out[at..]);
-                let rows =
-                    (written + count).div_ceil(MESSAGES_A_ROW) - written.div_ceil(MESSAGES_A_ROW);
+                self.walk.places.slot_to_position(&mut out[at..]);
+                let rows = (written + count).div_ceil(MESSAGES_PER_ROW)
+                    - written.div_ceil(MESSAGES_PER_ROW);
                 written += count;
                 if !slice.spend(rows, out.len() - at + LENGTH_BYTES) {
-                    drop(still);
+                    drop(unchanged);
                     self.walk.at.1 = last + 1;
                     return SliceProgress::More;
                 }
             }
-            drop(still);
+            drop(unchanged);
             let before = out.len();
-            self.walk.at = kept.map_or((queue + 1, 0), |id| (queue, id + 1));
-            if let Some(mut row) = kept.and_then(|id| self.walk.kept.remove(&(queue, id))) {
-                self.walk.places.rename(&mut row);
+            self.walk.at = saved.map_or((queue + 1, 0), |id| (queue, id + 1));
+            if let Some(mut row) = saved.and_then(|id| self.walk.saved.remove(&(queue, id))) {
+                self.walk.places.slot_to_position(&mut row);
                 put_bytes(out, &row);
             }
             if !slice.spend(1, out.len() - before) {
@@ -247,72 +247,72 @@ impl Queues {
         SliceProgress::Done
     }
 
-    /// A message is about to change.
+    /// Saves a message for the running snapshot. Must be called before the message changes.
     #[inline]
-    pub(super) fn keep_message(&mut self, ledger: &Ledger, message: &QueueMessage) {
+    pub(super) fn save_message(&mut self, registry: &SessionRegistry, message: &QueueMessage) {
         let at = (message.queue, message.handle.id);
         if at.1 <= self.walk.upto && at >= self.walk.at {
-            self.keep_owed(ledger, at);
+            self.save_for_snapshot(registry, at);
         }
     }
 
     #[cold]
-    fn keep_owed(&mut self, ledger: &Ledger, at: (u32, u64)) {
-        if !self.walk.kept.contains_key(&at) {
+    fn save_for_snapshot(&mut self, registry: &SessionRegistry, at: (u32, u64)) {
+        if !self.walk.saved.contains_key(&at) {
             let message = &self.message(at.0, at.1);
-            let bytes = kept(|out| self.put_message(out, message, ledger, self.walk.level));
-            self.walk.kept.insert(at, bytes);
+            let bytes = saved_row(|out| self.put_message(out, message, registry, self.walk.level));
+            self.walk.saved.insert(at, bytes);
         }
     }
 
     #[inline]
-    pub(super) fn keep_queue(&mut self, slot: u32) {
-        keep(&mut self.queues, slot, |out, row| put_queue(out, row, self.walk.level));
+    pub(super) fn save_queue(&mut self, slot: u32) {
+        save_row(&mut self.queues, slot, |out, row| put_queue(out, row, self.walk.level));
     }
 
-    pub(super) fn keep_group(&mut self, slot: u32) {
-        keep(&mut self.groups, slot, put_group);
+    pub(super) fn save_group(&mut self, slot: u32) {
+        save_row(&mut self.groups, slot, put_group);
     }
 
-    pub(super) fn keep_memo(&mut self, slot: u32) {
-        keep(&mut self.memos, slot, put_memo);
+    pub(super) fn save_memo(&mut self, slot: u32) {
+        save_row(&mut self.memos, slot, put_memo);
     }
 
-    pub(super) fn keep_schedule(&mut self, slot: u32) {
-        keep(&mut self.schedules.table, slot, put_schedule);
+    pub(super) fn save_schedule(&mut self, slot: u32) {
+        save_row(&mut self.schedules.table, slot, put_schedule);
     }
 
-    pub(super) fn common(&self, ledger: &Ledger) -> Option<Vec<u8>> {
+    pub(super) fn common(&self, registry: &SessionRegistry) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         put_bytes(&mut out, &self.room.encode());
         out.put_u64(self.bodies.count);
-        if ledger.level() >= Level::SALVAGE {
+        if registry.level() >= Level::PAGE_SALVAGE {
             out.put_u64(self.bodies.lost);
         }
         put_bytes(&mut out, &self.bodies.open.bytes);
-        if ledger.level() >= Level::INCARNATIONS {
+        if registry.level() >= Level::TOPIC_INCARNATIONS {
             put_count(&mut out, self.changes.len());
             self.changes.iter().for_each(|(topic, change)| put_change(&mut out, topic, change));
         }
         for row in &self.quotas {
             put_bytes(&mut out, &row.name);
             row.quota.write(&mut out);
-            if ledger.level() >= Level::QUOTA_OWNERS {
+            if registry.level() >= Level::QUOTA_OWNERS {
                 out.put_u32(row.setter.0.0);
             }
         }
-        (ledger.level() >= Level::TOPICS).then_some(out)
+        (registry.level() >= Level::TOPICS).then_some(out)
     }
 
     pub(super) fn put_message(
         &self,
         out: &mut Vec<u8>,
         message: &QueueMessage,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         level: Level,
     ) {
         let (handle, is_new) = (message.handle, level >= Level::TOPICS);
-        assert!(is_new || handle.body == BodyAt::INLINE, "pages come with their level");
+        assert!(is_new || handle.body == BodyAt::INLINE, "older levels have no pages");
         out.put_u64(handle.id);
         out.put_u32(message.queue);
         out.put_u8(handle.priority());
@@ -322,25 +322,27 @@ impl Queues {
             out.put_u64(handle.pushed.0);
             put_bytes(out, if handle.group == NIL { &[] } else { self.group_name(message) });
         }
-        let Some(dossier) = message.dossier.map(|slot| &self.dossiers[slot]) else { return };
-        out.put_u32(dossier.delivery);
-        out.put_u8(dossier.state.stage().number());
-        if let MessageState::InFlight { session, .. } = dossier.state {
-            out.put(&ledger.session_id(session).0);
+        let Some(message_row) = message.message_row.map(|slot| &self.message_rows[slot]) else {
+            return;
+        };
+        out.put_u32(message_row.delivery);
+        out.put_u8(message_row.state.stage().number());
+        if let MessageState::InFlight { session, .. } = message_row.state {
+            out.put(&registry.session_id(session).0);
         }
-        if let MessageState::InFlight { deadline, is_alone: flag, .. }
-        | MessageState::Delayed { deadline, blocks: flag } = dossier.state
+        if let MessageState::InFlight { deadline, is_sole: flag, .. }
+        | MessageState::Delayed { deadline, blocks: flag } = message_row.state
         {
             out.put_u64(deadline.0);
             out.extend(is_new.then_some(u8::from(flag)));
         }
-        let Some(rare) = &dossier.rare else { return };
-        put_bytes(out, &rare.inline);
+        let Some(extras) = &message_row.extras else { return };
+        put_bytes(out, &extras.inline);
         if is_new {
-            out.put_u64(dossier.expires().0);
-            out.put_u32(rare.failures);
-            out.put_u8(two_flags(rare.is_suspect, rare.keeps_group));
-            [&rare.history[..], &rare.tag, &rare.group]
+            out.put_u64(message_row.expires().0);
+            out.put_u32(extras.failures);
+            out.put_u8(two_flags(extras.is_suspect, extras.keeps_group));
+            [&extras.history[..], &extras.tag, &extras.group]
                 .into_iter()
                 .for_each(|it| put_bytes(out, it));
         }
@@ -353,12 +355,12 @@ pub(super) fn put_queue(out: &mut Vec<u8>, queue: &Queue, level: Level) {
         return;
     }
     out.put_u8(queue.side.number());
-    put_count(out, queue.loose_turns.len());
-    for (priority, turn) in &queue.loose_turns {
+    put_count(out, queue.ungrouped_turns.len());
+    for (priority, turn) in &queue.ungrouped_turns {
         out.put_u8(*priority);
         out.put_u64(*turn);
     }
-    if level >= Level::INCARNATIONS {
+    if level >= Level::TOPIC_INCARNATIONS {
         out.put_u8(queue.is_held.into());
         out.put_u64(queue.voided);
     }
@@ -369,11 +371,11 @@ pub(super) fn put_queue(out: &mut Vec<u8>, queue: &Queue, level: Level) {
     it.policy.write(out);
     out.put_u64(it.breaker.until.0);
     out.put_u8(it.breaker.is_open.into());
-    [it.breaker.ended, it.breaker.failed, it.strays.0, it.strays.1.0]
+    [it.breaker.ended, it.breaker.failed, it.unmigrated_keys.0, it.unmigrated_keys.1.0]
         .into_iter()
         .for_each(|it| out.put_u64(it));
     out.put_u32(it.dedup_ms_max);
-    if level >= Level::INCARNATIONS {
+    if level >= Level::TOPIC_INCARNATIONS {
         out.put_u64(it.incarnation);
         out.put_u8(it.is_managed.into());
         out.put_u64(it.due.0);
@@ -402,15 +404,25 @@ fn two_flags(first: bool, second: bool) -> u8 {
 }
 
 pub(super) fn put_group(out: &mut Vec<u8>, group: &MessageGroup) {
-    let Pace { number, turn, weight, served, flights, last, doomed, rests_until, .. } = group.pace;
+    let GroupState {
+        number,
+        turn,
+        weight,
+        served,
+        in_flight_max,
+        last,
+        dead_letter_through,
+        paused_until,
+        ..
+    } = group.group_state;
     out.put_u64(number);
     out.put_u32(group.queue);
     put_bytes(out, group.name());
     out.put_u64(turn);
     out.put(&[weight, served]);
-    out.put_u32(flights);
-    out.put_u8(two_flags(group.pace.is_unique, group.pace.is_detached));
-    [last, doomed, rests_until.0].into_iter().for_each(|it| out.put_u64(it));
+    out.put_u32(in_flight_max);
+    out.put_u8(two_flags(group.group_state.is_unique, group.group_state.is_detached));
+    [last, dead_letter_through, paused_until.0].into_iter().for_each(|it| out.put_u64(it));
 }
 
 pub(super) fn put_memo(out: &mut Vec<u8>, memo: &Memo) {
@@ -427,29 +439,29 @@ pub(super) fn put_schedule(out: &mut Vec<u8>, schedule: &Scheduled) {
     out.put(&schedule.bytes);
 }
 
-// ---- Reading one ----
+// ---- Reading a snapshot ----
 
 impl Queues {
     pub(in crate::machine) fn read(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         table: QueueTable,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
         match table {
             QueueTable::Common => self.read_common(from)?,
-            QueueTable::Queues => self.read_queue(ledger, from)?,
-            QueueTable::Groups => self.read_group(ledger, from)?,
+            QueueTable::Queues => self.read_queue(registry, from)?,
+            QueueTable::Groups => self.read_group(registry, from)?,
             QueueTable::Messages => {
                 let (id, queue) = self.read_head(from)?;
                 let part = match id {
-                    0 => self.read_run(ledger, queue, from)?,
-                    _ => self.read_message(ledger, (id, queue), from)?,
+                    0 => self.read_run(registry, queue, from)?,
+                    _ => self.read_message(registry, id, queue, from)?,
                 };
                 if let Some(live) =
-                    self.queues[queue].side(Side::Live).filter(|live| *live != queue)
+                    self.queues[queue].side(SubQueue::Live).filter(|live| *live != queue)
                 {
-                    self.review_partition(ledger, live);
+                    self.refresh_partition(registry, live);
                 }
                 return Ok(part);
             }
@@ -457,10 +469,7 @@ impl Queues {
                 let (number, queue) = self.read_head(from)?;
                 let (kind, label) = from.bytes()?.split_first().ok_or(Corrupt::Malformed)?;
                 let (key, id) = (LabelKey::new(queue, *kind, label).get().into(), from.u64()?);
-                self.insert_memo(
-                    ledger,
-                    Memo { key, queue, number, id, until: remembered(from.time()?) },
-                );
+                self.insert_memo(registry, Memo { key, queue, number, id, until: from.time()? });
             }
             QueueTable::Schedules => {
                 let (number, queue) = self.read_head(from)?;
@@ -470,7 +479,7 @@ impl Queues {
         Ok(Part::Last)
     }
 
-    /// A row's number, and its queue's slot.
+    /// Reads the start of a row. Returns the row's number and its queue's slot.
     fn read_head(&self, from: &mut RowReader<'_>) -> Result<(u64, u32), Corrupt> {
         Ok((from.u64()?, *self.walk.read.get(from.u32()? as usize).ok_or(Corrupt::Malformed)?))
     }
@@ -502,14 +511,18 @@ impl Queues {
         Ok(())
     }
 
-    fn read_queue(&mut self, ledger: &mut Ledger, from: &mut RowReader<'_>) -> Result<(), Corrupt> {
+    fn read_queue(
+        &mut self,
+        registry: &mut SessionRegistry,
+        from: &mut RowReader<'_>,
+    ) -> Result<(), Corrupt> {
         let name = from.bytes()?;
         let (side, turns) =
             if from.version < VERSION_TOPICS { (0, 0) } else { (from.u8()?, from.u32()?) };
-        let queue = self.queue(name, Side::from_number(side).ok_or(Corrupt::Malformed)?);
+        let queue = self.queue(name, SubQueue::from_number(side).ok_or(Corrupt::Malformed)?);
         self.walk.read.push(queue);
         for _ in 0..turns {
-            self.queues.row_mut(queue).loose_turns.insert(from.u8()?, from.u64()?);
+            self.queues.row_mut(queue).ungrouped_turns.insert(from.u8()?, from.u64()?);
         }
         if from.version >= VERSION_OUTAGES {
             let row = self.queues.row_mut(queue);
@@ -517,37 +530,42 @@ impl Queues {
         }
         if from.left() > 0 {
             self.make_partition(queue, read_partition(from)?);
-            self.review_partition(ledger, queue);
+            self.refresh_partition(registry, queue);
         }
         Ok(())
     }
 
-    fn read_group(&mut self, ledger: &mut Ledger, from: &mut RowReader<'_>) -> Result<(), Corrupt> {
+    fn read_group(
+        &mut self,
+        registry: &mut SessionRegistry,
+        from: &mut RowReader<'_>,
+    ) -> Result<(), Corrupt> {
         let ((number, queue), name) = (self.read_head(from)?, from.bytes()?);
-        let (turn, weight, served, flights) = (from.u64()?, from.u8()?, from.u8()?, from.u32()?);
-        let ((is_unique, is_detached), last, doomed, rests_until) =
+        let (turn, weight, served, in_flight_max) =
+            (from.u64()?, from.u8()?, from.u8()?, from.u32()?);
+        let ((is_unique, is_detached), last, dead_letter_through, paused_until) =
             (read_two_flags(from)?, from.u64()?, from.u64()?, from.time()?);
         self.make_group(
-            ledger,
+            registry,
             queue,
             name,
-            Pace {
+            GroupState {
                 number,
                 turn,
                 weight,
                 served,
-                flights,
+                in_flight_max,
                 is_unique,
                 is_detached,
                 last,
-                doomed,
-                rests_until,
+                dead_letter_through,
+                paused_until,
             },
         );
         Ok(())
     }
 
-    /// The slot of the group that is named, or [`NIL`].
+    /// The slot of the message group with this name, or [`NIL`] if the name is empty.
     pub(super) fn group_named(&self, queue: u32, name: &[u8]) -> Result<u32, Corrupt> {
         match name {
             [] => Ok(NIL),
@@ -557,8 +575,9 @@ impl Queues {
 
     fn read_message(
         &mut self,
-        ledger: &mut Ledger,
-        (id, queue): (u64, u32),
+        registry: &mut SessionRegistry,
+        id: u64,
+        queue: u32,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
         let priority = from.u8()?;
@@ -577,54 +596,61 @@ impl Queues {
                 packed: MessageHandle::pack(bytes as usize, priority),
             });
         }
-        let stood =
-            if from.left() > 0 { Some((from.u32()?, read_state(ledger, from)?)) } else { None };
-        let rare = (from.left() > 0).then(|| read_rare(from)).transpose()?;
-        let inline = || Some(MessageHandle::inline(id, priority, &rare.as_ref()?.inline));
+        let delivery_state =
+            if from.left() > 0 { Some((from.u32()?, read_state(registry, from)?)) } else { None };
+        let extras = (from.left() > 0).then(|| read_extras(from)).transpose()?;
+        let inline = || Some(MessageHandle::inline(id, priority, &extras.as_ref()?.inline));
         let mut message = self.insert(queue, handle.or_else(inline).ok_or(Corrupt::Malformed)?);
-        if let Some((delivery, state)) = stood {
-            rare.iter().for_each(|rare| self.count_dead(queue, rare, 1));
-            let dossier = self.dossier(&mut message);
-            (dossier.delivery, dossier.state, dossier.rare) = (delivery, state, rare);
+        if let Some((delivery, state)) = delivery_state {
+            extras.iter().for_each(|extras| self.count_dead(queue, extras, 1));
+            let message_row = self.message_row(&mut message);
+            (message_row.delivery, message_row.state, message_row.extras) =
+                (delivery, state, extras);
         }
-        self.link(ledger, &message);
+        self.link(registry, &message);
         if let MessageState::InFlight { session, .. } = self.state(&message) {
-            ledger.note_if_ended(session);
+            registry.note_if_ended(session);
         }
         Ok(Part::Last)
     }
 
-    /// Puts a wait for a message, which was read, in line.
+    /// Adds a wait that was read from a snapshot to its queue's waitlist.
     pub(in crate::machine) fn read_wait(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         ticket: u64,
         wait: Wait,
     ) -> Result<(), Corrupt> {
-        let queue = self.find(&wait.name, wait.ask.want().side).ok_or(Corrupt::Malformed)?;
-        ledger.read_wait(self.waitlist(queue, wait.ask), Resource::Queue(queue), ticket, wait);
-        self.note_next(ledger, queue);
+        let queue = self.find(&wait.name, wait.ask.options().side).ok_or(Corrupt::Malformed)?;
+        registry.read_wait(self.waitlist(queue, wait.ask), Resource::Queue(queue), ticket, wait);
+        self.update_unserved(registry, queue);
         Ok(())
     }
 
-    /// Frees some of a table. True: little is left.
-    pub(in crate::machine) fn shed(&mut self, table: QueueTable, slice: &mut Slice) -> bool {
+    /// Frees as much of a table as `slice` allows. Returns true when the rest is cheap to drop.
+    pub(in crate::machine) fn free_slice(&mut self, table: QueueTable, slice: &mut Slice) -> bool {
         match table {
             QueueTable::Common => {
-                shed_map(&mut self.walk.kept, slice) && shed_map(&mut self.agenda, slice)
+                free_map_slice(&mut self.walk.saved, slice)
+                    && free_map_slice(&mut self.due_partitions, slice)
             }
-            QueueTable::Queues => self.queues.shed(slice, |row, slice| {
-                row.backlog.shed(slice)
-                    && row.loose.shed(slice)
-                    && shed_map(&mut row.turns, slice)
-                    && row.partition.as_mut().is_none_or(|it| shed_map(&mut it.dead.groups, slice))
+            QueueTable::Queues => self.queues.free_slice(slice, |row, slice| {
+                row.backlog.free_slice(slice)
+                    && row.ungrouped.free_slice(slice)
+                    && free_map_slice(&mut row.turns, slice)
+                    && row
+                        .partition
+                        .as_mut()
+                        .is_none_or(|it| free_map_slice(&mut it.dead.groups, slice))
             }),
-            QueueTable::Groups => self.groups.shed(slice, |row, slice| row.line.shed(slice)),
-            QueueTable::Messages => {
-                self.dossiers.shed(slice, |row, slice| shed_bytes(row.handle.bytes().into(), slice))
+            QueueTable::Groups => {
+                self.groups.free_slice(slice, |row, slice| row.pending.free_slice(slice))
             }
-            QueueTable::Memos => self.memos.shed(slice, |_, _| true),
-            QueueTable::Schedules => self.schedules.table.shed(slice, |_, _| true),
+            QueueTable::Messages => self
+                .message_rows
+                .free_slice(slice, |row, slice| charge_freed_row(row.handle.bytes().into(), slice)),
+            QueueTable::Memos => self.memos.free_slice(slice, |_, _| true),
+            QueueTable::Schedules => self.schedules.table.free_slice(slice, |_, _| true),
         }
     }
 }
@@ -638,7 +664,7 @@ fn read_partition(from: &mut RowReader<'_>) -> Result<Partition, Corrupt> {
         ended: from.u64()?,
         failed: from.u64()?,
     };
-    (it.strays, it.dedup_ms_max) = ((from.u64()?, from.time()?), from.u32()?);
+    (it.unmigrated_keys, it.dedup_ms_max) = ((from.u64()?, from.time()?), from.u32()?);
     if from.version >= VERSION_OUTAGES {
         (it.incarnation, it.is_managed, it.due) = (from.u64()?, from.row()?, from.time()?);
     }
@@ -664,39 +690,33 @@ fn read_two_flags(from: &mut RowReader<'_>) -> Result<(bool, bool), Corrupt> {
     from.u8().map(|bits| (bits & 1 > 0, bits & 2 > 0))
 }
 
-fn read_state(ledger: &Ledger, from: &mut RowReader<'_>) -> Result<MessageState, Corrupt> {
+fn read_state(
+    registry: &SessionRegistry,
+    from: &mut RowReader<'_>,
+) -> Result<MessageState, Corrupt> {
     let flag = |from: &mut RowReader<'_>| {
         if from.version < VERSION_TOPICS { Ok(true) } else { from.row() }
     };
     Ok(match from.u8()? {
         0 => MessageState::Ready,
         1 => MessageState::InFlight {
-            session: ledger.read_owner(from.session()?)?,
+            session: registry.read_owner(from.session()?)?,
             deadline: from.time()?,
-            is_alone: flag(from)?,
+            is_sole: flag(from)?,
         },
-        2 => delayed(MessageState::Delayed { deadline: from.time()?, blocks: flag(from)? }),
+        2 => MessageState::Delayed { deadline: from.time()?, blocks: flag(from)? },
         _ => return Err(Corrupt::Malformed),
     })
 }
 
-fn read_rare(from: &mut RowReader<'_>) -> Result<Box<Rare>, Corrupt> {
-    let mut rare = Rare::of_inline(from.bytes()?.into());
+fn read_extras(from: &mut RowReader<'_>) -> Result<Box<MessageExtras>, Corrupt> {
+    let mut extras = MessageExtras::of_inline(from.bytes()?.into());
     if from.version >= VERSION_TOPICS {
-        rare.expires = Some(from.time()?).filter(|at| *at != Elapsed::MAX);
-        (rare.failures, (rare.is_suspect, rare.keeps_group)) = (from.u32()?, read_two_flags(from)?);
-        (rare.history, rare.tag, rare.group) =
+        extras.expires = Some(from.time()?).filter(|at| *at != Elapsed::MAX);
+        (extras.failures, (extras.is_suspect, extras.keeps_group)) =
+            (from.u32()?, read_two_flags(from)?);
+        (extras.history, extras.tag, extras.group) =
             (from.bytes()?.into(), from.bytes()?.into(), from.bytes()?.into());
     }
-    Ok(rare)
-}
-
-/// A delayed message is restored as one.
-fn delayed(state: MessageState) -> MessageState {
-    if mutant::on(Mutant::DelayNotRestored) { MessageState::Ready } else { state }
-}
-
-/// What was remembered is remembered as long after a restore.
-fn remembered(until: Elapsed) -> Elapsed {
-    if mutant::on(Mutant::DedupNotRestored) { Elapsed::ZERO } else { until }
+    Ok(extras)
 }

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use wire::bytes::{Put, u32_at, u64_at};
 use xxhash_rust::xxh64::xxh64;
 
-/// Where a row continues after its queue.
+/// The offset of the first byte after a row's queue reference.
 const AFTER_QUEUE: usize = QUEUE_AT + 4;
 
 /// Converts the rows of one snapshot, which come in the order in which they were written.

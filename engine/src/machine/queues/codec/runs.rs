@@ -13,28 +13,27 @@ use crate::machine::collections::slab::NIL;
 use crate::machine::queues::Queues;
 use crate::machine::queues::bodies::BodyAt;
 use crate::machine::queues::messages::{ID_BITS, MessageHandle, QueueMessage};
-use crate::machine::sessions::Ledger;
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::SessionRegistry;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::bytes::Put;
 
-/// Messages in one run.
+/// The maximum number of messages in one run.
 const RUN_MESSAGES_MAX: usize = 32;
 const GROUP_DIFFERS: u8 = 1 << 4;
-/// What the first one is compared with.
+/// The baseline against which the first message of a run is encoded.
 const BEFORE_FIRST: MessageHandle =
     MessageHandle { id: 0, body: BodyAt(0), pushed: Elapsed::ZERO, group: NIL, packed: 0 };
 
 impl MessageHandle {
-    /// The numbers of the message so many behind it, if they came with one send and are alike.
-    fn numbers(&self, behind: u64) -> [u64; 4] {
-        [self.id + behind, self.body.0.wrapping_add(behind), self.pushed.0, self.packed.into()]
+    /// Predicts the fields of the message `offset` places after this one, assuming similar messages from the same send.
+    fn numbers(&self, offset: u64) -> [u64; 4] {
+        [self.id + offset, self.body.0.wrapping_add(offset), self.pushed.0, self.packed.into()]
     }
 }
 
 impl Queues {
-    /// Appends a run, with as many of the others as it takes. Says how many it has, and its last id.
+    /// Writes a run of `first` and as many of `others` as fit. Returns the number of messages and the last id.
     pub(in crate::machine::queues) fn put_run(
         &self,
         out: &mut Vec<u8>,
@@ -45,7 +44,7 @@ impl Queues {
         out.put_u32(first.queue);
         let (mut count, mut before) = (0, BEFORE_FIRST);
         for message in [first].into_iter().chain(others).take(RUN_MESSAGES_MAX) {
-            assert!(message.dossier.is_none(), "its handle says all");
+            assert!(message.message_row.is_none(), "a message in a run has no row");
             assert!(message.handle.id > before.id, "ids rise");
             let (handle, bits_at) = (message.handle, out.len());
             out.put_u8(0);
@@ -57,7 +56,8 @@ impl Queues {
                     put_varint(out, is ^ guess);
                 }
             }
-            if names_group(&handle, &before) {
+            // A change to no group is written too, as an empty name.
+            if handle.group != before.group {
                 out[bits_at] |= GROUP_DIFFERS;
                 put_bytes(out, self.group_name(&message));
             }
@@ -69,7 +69,7 @@ impl Queues {
     /// Reads the messages of a run.
     pub(in crate::machine::queues) fn read_run(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         queue: u32,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
@@ -82,7 +82,7 @@ impl Queues {
             let handle = MessageHandle { group, ..handle };
             self.bodies.hold(handle.body, handle.bytes());
             let message = self.insert(queue, handle);
-            self.link(ledger, &message);
+            self.link(registry, &message);
             if from.left() == 0 {
                 return Ok(Part::LastWith(more));
             }
@@ -117,9 +117,4 @@ impl RunReader {
             MessageHandle { id, body: BodyAt(body), pushed: Elapsed(pushed), group: NIL, packed };
         Ok((self.0, (bits & GROUP_DIFFERS > 0).then(|| from.bytes()).transpose()?))
     }
-}
-
-/// A message says so if it is not of the group before it, also if it is of none.
-fn names_group(handle: &MessageHandle, before: &MessageHandle) -> bool {
-    handle.group != before.group && !(handle.group == NIL && mutant::on(Mutant::RunKeepsGroup))
 }

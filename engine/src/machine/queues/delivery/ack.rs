@@ -5,426 +5,358 @@ use crate::limits::FAILURES_KEPT_MAX;
 use crate::machine::collections::slab::NIL;
 use crate::machine::queues::Queues;
 use crate::machine::queues::bodies::BodyAt;
-use crate::machine::queues::messages::{MessageHandle, MessageState, QueueMessage, Rare};
-use crate::machine::sessions::Ledger;
-use crate::machine::{Outcome, Turn};
-use crate::mutant::{self, Mutant};
+use crate::machine::queues::messages::{MessageExtras, MessageHandle, MessageState, QueueMessage};
+use crate::machine::sessions::SessionRegistry;
+use crate::machine::{ApplyContext, Outcome};
 use crate::time::{Elapsed, millis};
 use wire::Code;
 use wire::auth::PrincipalId;
 use wire::limits::RECEIVE_MESSAGES_MAX;
 use wire::message::{QueueAck, QueueNack, QueueSettle};
-use wire::queues::{Event, Failure, OnFailure, Receipt, Row, Settlement, Side};
+use wire::queues::{Event, Failure, OnFailure, Receipt, Row, Settlement, SubQueue};
 
 impl Queues {
     pub(in crate::machine::queues) fn ack(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         by: u32,
         ack: &QueueAck<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
-        if ledger.level() < Level::TOPICS {
-            return self.ack_inline(ledger, ack, turn);
+        if registry.level() < Level::TOPICS {
+            return self.ack_inline(registry, ack, context);
         }
-        let message = self.delivered(ledger, Some(by), ack.name, ack.id, ack.delivery, turn)?;
-        self.finish(ledger, message);
-        self.advance(ledger, message.queue, turn);
+        let message =
+            self.delivered(registry, Some(by), ack.name, ack.id, ack.delivery, context)?;
+        self.finish(registry, message);
+        self.advance(registry, message.queue, context);
         Ok(())
     }
 
     pub(in crate::machine::queues) fn nack(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         by: u32,
         nack: &QueueNack<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
-        if ledger.level() < Level::TOPICS {
-            return self.nack_inline(ledger, nack, turn);
+        if registry.level() < Level::TOPICS {
+            return self.nack_inline(registry, nack, context);
         }
-        let message = self.delivered(ledger, Some(by), nack.name, nack.id, nack.delivery, turn)?;
-        self.fail(ledger, message, Event::Nacked, nack.delay_ms);
-        self.advance(ledger, message.queue, turn);
+        let message =
+            self.delivered(registry, Some(by), nack.name, nack.id, nack.delivery, context)?;
+        self.fail(registry, message, Event::Nacked, nack.delay_ms);
+        self.advance(registry, message.queue, context);
         Ok(())
     }
 
-    /// Ends or extends several deliveries of a session. Only then is anybody served: what comes back together keeps its order.
-    pub(in crate::machine::queues) fn settle(
+    /// Ends or extends several deliveries of a session. Waiters are served only afterwards, so messages that return
+    /// together keep their order.
+    pub(in crate::machine::queues) fn ack_or_nack(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         session: u32,
-        settle: &QueueSettle<'_>,
-        turn: &mut Turn<'_>,
+        request: &QueueSettle<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<Outcome, Code> {
-        let count = settle.receipts.len() / Receipt::BYTES;
-        if count == 0 || !settle.receipts.len().is_multiple_of(Receipt::BYTES) {
+        let count = request.receipts.len() / Receipt::BYTES;
+        if count == 0 || !request.receipts.len().is_multiple_of(Receipt::BYTES) {
             return Err(Code::BadMessage);
         }
         if count > RECEIVE_MESSAGES_MAX as usize {
             return Err(Code::TooLarge);
         }
         let receipts = self.gather(|queues, receipts| {
-            for Receipt { id, number } in Receipt::each(settle.receipts).flatten() {
-                let message = queues.delivered(ledger, None, settle.name, id, number, turn);
-                let done = message.and_then(|it| queues.settle_one(ledger, session, it, settle));
+            for Receipt { id, number } in Receipt::each(request.receipts).flatten() {
+                let message = queues.delivered(registry, None, request.name, id, number, context);
+                let done =
+                    message.and_then(|it| queues.ack_or_nack_one(registry, session, it, request));
                 let number = done.err().map_or(0, |code| code.number().into());
                 receipts.push(Receipt { id, number });
             }
         });
-        if let Ok(queue) = self.find_called(settle.name, Side::Live) {
-            self.advance(ledger, queue, turn);
+        if let Ok(queue) = self.find_cached(request.name, SubQueue::Live) {
+            self.advance(registry, queue, context);
         }
         Ok(Outcome::Receipts(receipts))
     }
 
-    fn settle_one(
+    fn ack_or_nack_one(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         by: u32,
         mut message: QueueMessage,
-        settle: &QueueSettle<'_>,
+        request: &QueueSettle<'_>,
     ) -> Result<(), Code> {
-        let MessageState::InFlight { session, deadline, is_alone } = self.state(&message) else {
+        let MessageState::InFlight { session, is_sole, .. } = self.state(&message) else {
             unreachable!("it is in flight")
         };
-        if !may_settle(by, session) {
+        if by != session {
             return Err(Code::NotConsumer);
         }
         let row = &self.queues[message.queue];
-        match settle.how {
-            Settlement::Ack => self.finish(ledger, message),
-            Settlement::Nack => self.fail(ledger, message, Event::Nacked, settle.time_ms),
+        match request.how {
+            Settlement::Ack => self.finish(registry, message),
+            Settlement::Nack => self.fail(registry, message, Event::Nacked, request.time_ms),
             Settlement::Backoff => {
-                let failures = self.rare(&message).map_or(0, |it| it.failures).saturating_add(1);
-                self.fail(ledger, message, Event::Nacked, row.policy().backoff_after(failures));
+                let failures = self.extras(&message).map_or(0, |it| it.failures).saturating_add(1);
+                self.fail(registry, message, Event::Nacked, row.policy().backoff_after(failures));
             }
-            Settlement::GiveBack => self.fail(ledger, message, Event::GivenBack, 0),
-            Settlement::Reject if row.side != Side::Live => return Err(Code::BadMessage),
+            Settlement::GiveBack => self.fail(registry, message, Event::GivenBack, 0),
+            Settlement::Reject if row.side != SubQueue::Live => return Err(Code::BadMessage),
             Settlement::Reject if row.partition.is_none() => return Err(Code::TopicUnknown),
-            Settlement::Reject => self.fail(ledger, message, Event::Rejected, 0),
+            Settlement::Reject => self.fail(registry, message, Event::Rejected, 0),
             Settlement::Extend => {
-                let deadline = extended(deadline, ledger.clock() + millis(settle.time_ms));
-                self.unlink(ledger, &message);
-                self.dossier(&mut message).state =
-                    MessageState::InFlight { session, deadline, is_alone };
-                self.link(ledger, &message);
-                self.note(ledger, &message, Event::Extended, 0);
+                let deadline = registry.clock() + millis(request.time_ms);
+                self.unlink(registry, &message);
+                self.message_row(&mut message).state =
+                    MessageState::InFlight { session, deadline, is_sole };
+                self.link(registry, &message);
+                self.record_event(registry, &message, Event::Extended, 0);
             }
         }
         Ok(())
     }
 
-    /// The message whose delivery in flight is `delivery`. One whose visibility, or whose session, ran out without its timer having
-    /// fired fails here, and is refused. If the calling session `by` is given, another principal's delivery is refused too.
+    /// Finds the message that is in flight with this `id` and `delivery` number. If its visibility timeout or session
+    /// has expired and the timer is late, the delivery fails here and the call is refused. If the calling session `by`
+    /// is given, another principal's delivery is refused too.
     #[inline(always)]
     pub(in crate::machine::queues) fn delivered(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         by: Option<u32>,
         name: &[u8],
         id: u64,
         delivery: u32,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<QueueMessage, Code> {
-        let Some(slot) = self.dossiers.find(&id) else {
+        let Some(slot) = self.message_rows.find(&id) else {
             let waits = self.queues.find(name).and_then(|queue| self.queues[queue].backlog.get(id));
             return Err(waits.map_or(Code::MessageUnknown, |_| Code::StaleDelivery));
         };
-        let (dossier, message) = (&self.dossiers[slot], self.message_at(slot));
-        if !is_named(&self.queues[message.queue].name, name) {
+        let (message_row, message) = (&self.message_rows[slot], self.message_at(slot));
+        if *self.queues[message.queue].name != *name {
             return Err(Code::MessageUnknown);
         }
-        let MessageState::InFlight { session, deadline, .. } = dossier.state else {
-            // A retained message gets one answer, whether it has a dossier or not.
-            let is_retained = self.queues[message.queue].side == Side::Kept
-                && ledger.level() >= Level::INCARNATIONS;
+        let MessageState::InFlight { session, deadline, .. } = message_row.state else {
+            // A retained message gets the same error whether or not it has its own row.
+            let is_retained = self.queues[message.queue].side == SubQueue::Kept
+                && registry.level() >= Level::TOPIC_INCARNATIONS;
             return Err(if is_retained { Code::MessageUnknown } else { Code::StaleDelivery });
         };
-        if deadline <= turn.now {
-            self.fail(ledger, message, Event::TimedOut, 0);
-        } else if ledger.is_session_over(session, turn.now) {
-            assert!(ledger.level() >= Level::BOUNDED, "below, that session ended at once");
-            self.orphan(ledger, id);
-        } else if !proves(delivery, dossier.delivery) {
+        if deadline <= context.now {
+            self.fail(registry, message, Event::TimedOut, 0);
+        } else if registry.is_session_over(session, context.now) {
+            assert!(
+                registry.level() >= Level::BOUNDED_WORK,
+                "older levels have already ended the session"
+            );
+            self.orphan(registry, id);
+        } else if delivery != message_row.delivery {
             return Err(Code::StaleDelivery);
-        } else if by.is_some_and(|by| by != session && is_foreign(ledger, by, session)) {
+        } else if by.is_some_and(|by| by != session && is_foreign(registry, by, session)) {
             return Err(Code::NotConsumer);
         } else {
             return Ok(message);
         }
-        self.advance(ledger, message.queue, turn);
+        self.advance(registry, message.queue, context);
         Err(Code::StaleDelivery)
     }
 
-    /// A message's consumer is gone. Names its queue, which the caller advances.
-    pub(in crate::machine) fn orphan(&mut self, ledger: &mut Ledger, id: u64) -> u32 {
-        let message = self.message_at(self.dossiers.find(&id).expect("it is in flight"));
-        self.fail(ledger, message, Event::Orphaned, 0);
+    /// Fails a delivery whose consumer's session has ended. Returns the queue, which the caller must advance.
+    pub(in crate::machine) fn orphan(&mut self, registry: &mut SessionRegistry, id: u64) -> u32 {
+        let message = self.message_at(self.message_rows.find(&id).expect("it is in flight"));
+        self.fail(registry, message, Event::Orphaned, 0);
         message.queue
     }
 
-    /// A visibility, a delay or a time to live ran out. Names the queue.
-    pub(in crate::machine::queues) fn message_due(&mut self, ledger: &mut Ledger, id: u64) -> u32 {
-        let slot = self.dossiers.find(&id).expect("a message that has a timer has a row");
-        let (dossier, mut message) = (&self.dossiers[slot], self.message_at(slot));
-        let is_in_flight = matches!(dossier.state, MessageState::InFlight { .. });
-        let now = if is_in_flight { ledger.clock() } else { ledger.expiry_clock() };
-        assert!(dossier.due() <= now, "nothing happens to a message early");
+    /// Handles the end of a message's visibility timeout, delay or time to live. Returns its queue's slot.
+    pub(in crate::machine::queues) fn message_due(
+        &mut self,
+        registry: &mut SessionRegistry,
+        id: u64,
+    ) -> u32 {
+        let slot = self.message_rows.find(&id).expect("a message that has a timer has a row");
+        let (message_row, mut message) = (&self.message_rows[slot], self.message_at(slot));
+        let is_in_flight = matches!(message_row.state, MessageState::InFlight { .. });
+        let now = if is_in_flight { registry.clock() } else { registry.expiry_clock() };
+        assert!(message_row.due() <= now, "nothing happens to a message early");
         if is_in_flight {
-            self.fail(ledger, message, Event::TimedOut, 0);
-        } else if dossier.expires() <= now {
-            self.expire(ledger, message);
+            self.fail(registry, message, Event::TimedOut, 0);
+        } else if message_row.expires() <= now {
+            self.expire(registry, message);
         } else {
-            self.unlink(ledger, &message);
-            self.note(ledger, &message, Event::Due, 0);
-            self.come_back(ledger, &mut message, 0);
+            self.unlink(registry, &message);
+            self.record_event(registry, &message, Event::Due, 0);
+            self.requeue(registry, &mut message, 0);
         }
         message.queue
     }
 
-    /// A message was handled: it is gone, or kept.
+    /// Completes an acknowledged message: deletes it, or retains it if the policy says so.
     #[inline(always)]
     pub(in crate::machine::queues) fn finish(
         &mut self,
-        ledger: &mut Ledger,
-        mut message: QueueMessage,
+        registry: &mut SessionRegistry,
+        message: QueueMessage,
     ) {
-        self.unlink(ledger, &message);
-        if !ack_ends_message() {
-            return self.come_back(ledger, &mut message, 0);
-        }
-        let (row, mut kept) = (&self.queues[message.queue], 0);
-        let keeps = row.side(Side::Kept).filter(|_| row.policy().retain_ms > 0);
+        self.unlink(registry, &message);
+        let (row, mut retained) = (&self.queues[message.queue], 0);
+        let retained_queue = row.side(SubQueue::Kept).filter(|_| row.policy().retain_ms > 0);
         if row.policy().breaker_percent > 0 {
-            self.count_for_breaker(ledger, message.queue, 0);
+            self.count_for_breaker(registry, message.queue, 0);
         }
-        if let Some(side) = keeps {
-            let rare = self.take(&message).filter(|_| message.handle.body == BodyAt::INLINE);
+        if let Some(side) = retained_queue {
+            let extras = self.take(&message).filter(|_| message.handle.body == BodyAt::INLINE);
             let handle = MessageHandle { group: NIL, ..message.handle };
-            kept = self.append(ledger, side, handle, rare.map(|it| Rare::of_inline(it.inline)));
+            retained = self.append(
+                registry,
+                side,
+                handle,
+                extras.map(|it| MessageExtras::of_inline(it.inline)),
+            );
         } else {
             self.discard(&message);
         }
-        self.note(ledger, &message, Event::Acked, kept);
+        self.record_event(registry, &message, Event::Acked, retained);
     }
 
-    /// A delivery ends, and its message was not handled.
+    /// Ends a delivery without an acknowledgement. The message returns to its queue or is dead-lettered.
     pub(in crate::machine::queues) fn fail(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         mut message: QueueMessage,
         event: Event,
         delay_ms: u32,
     ) {
-        let MessageState::InFlight { is_alone, .. } = self.state(&message) else {
+        let MessageState::InFlight { is_sole, .. } = self.state(&message) else {
             unreachable!("only a delivery fails")
         };
-        self.unlink(ledger, &message);
-        self.note(ledger, &message, event, 0);
+        self.unlink(registry, &message);
+        self.record_event(registry, &message, event, 0);
         let (queue, group) = (message.queue, message.handle.group);
-        let fails = ledger.level() >= Level::TOPICS
-            && self.queues[queue].side == Side::Live
-            && is_failure(event);
+        let fails = registry.level() >= Level::TOPICS
+            && self.queues[queue].side == SubQueue::Live
+            && event != Event::GivenBack;
+        // A failure does not count against the message while the circuit breaker is open.
         let is_excused =
-            fails && event != Event::Rejected && self.count_for_breaker(ledger, queue, 1);
-        if is_dropped(event, is_excused) {
-            return self.discard(&message);
-        }
+            fails && event != Event::Rejected && self.count_for_breaker(registry, queue, 1);
         if fails && !is_excused {
             let is_lost = matches!(event, Event::TimedOut | Event::Orphaned);
-            let rare = self.record(ledger, &mut message, event);
-            rare.failures = rare.failures.saturating_add(1);
-            rare.is_suspect |= is_lost;
-            let (failures, policy) = (rare.failures, self.queues[queue].policy());
-            let is_spent = (1..=failures).contains(&policy.deliveries_max)
-                && (!is_lost || is_guilty(is_alone));
+            let extras = self.record_failure(registry, &mut message, event);
+            extras.failures = extras.failures.saturating_add(1);
+            extras.is_suspect |= is_lost;
+            let (failures, policy) = (extras.failures, self.queues[queue].policy());
+            // A message that was lost together with others may not be the cause, so it gets another try.
+            let is_spent = (1..=failures).contains(&policy.deliveries_max) && (!is_lost || is_sole);
             if is_spent || event == Event::Rejected {
                 if policy.on_failure == OnFailure::Bury && group != NIL {
-                    self.doom(ledger, group);
+                    self.dead_letter_group(registry, group);
                 }
-                return self.bury(ledger, &message);
+                return self.dead_letter(registry, &message);
             }
         }
-        self.come_back(ledger, &mut message, delay_ms);
+        self.requeue(registry, &mut message, delay_ms);
     }
 
-    /// A message that is not linked takes its old place, at once or after a delay.
-    pub(in crate::machine::queues) fn come_back(
+    /// Returns an unlinked message to its old position in the queue, at once or after a delay.
+    pub(in crate::machine::queues) fn requeue(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         message: &mut QueueMessage,
         delay_ms: u32,
     ) {
-        let state = match is_delayed(delay_ms) {
-            true => self.delayed(message.queue, delayed_until(delay_ms, ledger.expiry_clock())),
+        let state = match delay_ms > 0 {
+            true => self.delayed(message.queue, registry.expiry_clock() + millis(delay_ms)),
             false => MessageState::Ready,
         };
-        if !keeps_priority() {
-            self.prioritize(message, u8::MAX);
-        }
-        let dossier = self.dossier(message);
-        (dossier.state, dossier.delivery) = (state, returns_after(dossier.delivery));
-        self.doom_again(ledger, message.handle.group, message.handle.id);
-        self.link(ledger, message);
+        self.message_row(message).state = state;
+        self.resume_dead_lettering(registry, message.handle.group, message.handle.id);
+        self.link(registry, message);
     }
 
-    /// A delayed message holds its group back, unless the policy lets that pass.
+    /// The state of a message that is delayed until `deadline`. It blocks its group unless the policy is to skip it.
     pub(in crate::machine::queues) fn delayed(
         &self,
         queue: u32,
         deadline: Elapsed,
     ) -> MessageState {
         let blocks = self.queues[queue].policy().on_failure != OnFailure::Skip;
-        MessageState::Delayed { deadline, blocks: blocks && !mutant::on(Mutant::RetryIsPassed) }
+        MessageState::Delayed { deadline, blocks }
     }
 
-    /// A message's time to live is over.
+    /// Dead-letters or deletes a message whose time to live has ended.
     pub(in crate::machine::queues) fn expire(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         mut message: QueueMessage,
     ) {
-        self.unlink(ledger, &message);
-        self.note(ledger, &message, Event::Expired, 0);
+        self.unlink(registry, &message);
+        self.record_event(registry, &message, Event::Expired, 0);
         self.total(message.queue, |it| it.expired += 1);
         // Expired messages halt nothing, so only this limit bounds them.
         let partition = self.queues[message.queue].partition.as_ref();
         if partition.is_none_or(|it| it.is_managed && it.dead.expired >= it.policy.dead_max) {
             return self.discard(&message);
         }
-        self.record(ledger, &mut message, Event::Expired);
-        self.bury(ledger, &message);
+        self.record_failure(registry, &mut message, Event::Expired);
+        self.dead_letter(registry, &message);
     }
 
-    /// Writes into the history of a message that is not linked.
-    pub(in crate::machine::queues) fn record(
+    /// Appends an event to the failure history of an unlinked message.
+    pub(in crate::machine::queues) fn record_failure(
         &mut self,
-        ledger: &Ledger,
+        registry: &SessionRegistry,
         message: &mut QueueMessage,
         event: Event,
-    ) -> &mut Rare {
+    ) -> &mut MessageExtras {
         let (consumer, after_ms) =
-            (self.consumer(ledger, message), message.handle.age_us(ledger.clock()) / 1_000);
-        let rare = self.dossier(message).rare.get_or_insert_default();
-        let before = rare.history.len();
-        Failure { event, after_ms, consumer }.write(&mut rare.history);
-        let row = rare.history.len() - before;
+            (self.consumer(registry, message), message.handle.age_us(registry.clock()) / 1_000);
+        let extras = self.message_row(message).extras.get_or_insert_default();
+        let before = extras.history.len();
+        Failure { event, after_ms, consumer }.write(&mut extras.history);
+        let row = extras.history.len() - before;
         if before == FAILURES_KEPT_MAX * row {
-            rare.history.drain(..row);
+            extras.history.drain(..row);
         }
-        assert!(rare.history.len() <= FAILURES_KEPT_MAX * row, "a history is short");
-        rare
+        assert!(extras.history.len() <= FAILURES_KEPT_MAX * row, "a history is short");
+        extras
     }
 
-    /// A message that is not linked becomes a dead letter.
-    pub(in crate::machine::queues) fn bury(&mut self, ledger: &mut Ledger, message: &QueueMessage) {
+    /// Moves an unlinked message to its partition's dead letters.
+    pub(in crate::machine::queues) fn dead_letter(
+        &mut self,
+        registry: &mut SessionRegistry,
+        message: &QueueMessage,
+    ) {
         let dead =
-            self.queues[message.queue].side(Side::Dead).expect("a partition has dead letters");
+            self.queues[message.queue].side(SubQueue::Dead).expect("a partition has dead letters");
         assert!(dead != message.queue, "a dead letter does not fail");
         let group = self.group_name(message).into();
-        let is_grouped =
-            message.handle.group != NIL && !self.groups[message.handle.group].pace.is_detached;
+        let is_grouped = message.handle.group != NIL
+            && !self.groups[message.handle.group].group_state.is_detached;
+        // A group must not move to a new partition while it has dead letters here.
         let keeps_group = is_grouped && self.partition(message.queue).is_managed;
-        let mut rare = self.take(message).expect("its history says why");
-        (rare.group, rare.expires, rare.is_suspect) = (group, None, false);
-        rare.failures = counted(rare.failures);
-        rare.keeps_group = keeps_group && groups_wait_for_redrive();
-        let id =
-            self.append(ledger, dead, MessageHandle { group: NIL, ..message.handle }, Some(rare));
-        self.note(ledger, message, Event::Buried, id);
+        let mut extras = self.take(message).expect("a dead letter has a history");
+        (extras.group, extras.expires, extras.is_suspect) = (group, None, false);
+        extras.keeps_group = keeps_group;
+        let id = self.append(
+            registry,
+            dead,
+            MessageHandle { group: NIL, ..message.handle },
+            Some(extras),
+        );
+        self.record_event(registry, message, Event::Buried, id);
     }
 }
 
 /// Whether two sessions belong to different principals. The leader cannot check this for a receipt that a client has guessed,
 /// because the entry that issues it may not be applied yet.
 #[inline(never)]
-fn is_foreign(ledger: &Ledger, by: u32, consumer: u32) -> bool {
-    let (by, consumer) = (ledger.principal(by), ledger.principal(consumer));
+fn is_foreign(registry: &SessionRegistry, by: u32, consumer: u32) -> bool {
+    let (by, consumer) = (registry.principal(by), registry.principal(consumer));
     by != consumer
         && ![by, consumer].contains(&PrincipalId::ANONYMOUS)
-        && ledger.level() >= Level::CLAIMS
-}
-
-// ---- The rules, each of which a bug may be planted in ----
-
-/// A delivery is settled only under the name of its own queue.
-#[inline(always)]
-fn is_named(queue: &[u8], named: &[u8]) -> bool {
-    queue == named || mutant::on(Mutant::AckUnderAnyName)
-}
-
-/// A group does not move to a new partition while it has dead letters.
-fn groups_wait_for_redrive() -> bool {
-    !mutant::on(Mutant::GroupLeavesDeadLetters)
-}
-
-/// An acknowledged message is gone.
-fn ack_ends_message() -> bool {
-    !mutant::on(Mutant::RedeliverAcked)
-}
-
-/// A message that was not handled stays.
-fn is_dropped(event: Event, is_excused: bool) -> bool {
-    (event == Event::Nacked && mutant::on(Mutant::NackLosesMessage))
-        || (is_excused && mutant::on(Mutant::BreakerDrops))
-}
-
-/// Each end of a delivery counts, but for giving it back.
-fn is_failure(event: Event) -> bool {
-    match event {
-        Event::GivenBack => mutant::on(Mutant::GiveBackCounted),
-        Event::Orphaned => !mutant::on(Mutant::CrashUncounted),
-        _ => true,
-    }
-}
-
-/// A message that was lost beside others may have done nothing.
-fn is_guilty(is_alone: bool) -> bool {
-    is_alone || mutant::on(Mutant::NeighbourBuried)
-}
-
-/// A dead letter says how often it failed.
-fn counted(failures: u32) -> u32 {
-    if mutant::on(Mutant::DeadUncounted) { 0 } else { failures }
-}
-
-/// Only its consumer settles a delivery.
-fn may_settle(by: u32, consumer: u32) -> bool {
-    by == consumer || mutant::on(Mutant::AnybodySettles)
-}
-
-/// A delivery that is extended ends when it was asked to.
-fn extended(before: Elapsed, asked: Elapsed) -> Elapsed {
-    if mutant::on(Mutant::ExtendIgnored) { before } else { asked }
-}
-
-/// A message that is given back with a delay is not ready before it.
-fn is_delayed(delay_ms: u32) -> bool {
-    delay_ms > 0 && !mutant::on(Mutant::NackDelayIgnored)
-}
-
-/// When a message that is given back now is ready again.
-fn delayed_until(delay_ms: u32, now: Elapsed) -> Elapsed {
-    assert!(delay_ms > 0, "without a delay it is ready at once");
-    match () {
-        () if mutant::on(Mutant::DelayForEver) => Elapsed::MAX,
-        () if mutant::on(Mutant::DelayShort) => now + millis(delay_ms / 2),
-        () => now + millis(delay_ms),
-    }
-}
-
-/// A message that comes back has the priority that it had.
-fn keeps_priority() -> bool {
-    !mutant::on(Mutant::LastPriority)
-}
-
-/// A message that comes back goes on counting its deliveries.
-fn returns_after(delivery: u32) -> u32 {
-    if mutant::on(Mutant::DeliveriesForgotten) { 0 } else { delivery }
-}
-
-/// Only the delivery that is in flight is acknowledged or given back.
-fn proves(delivery: u32, in_flight: u32) -> bool {
-    delivery == in_flight || mutant::on(Mutant::StaleAckTaken)
+        && registry.level() >= Level::PROVISIONAL_GRANTS
 }

@@ -7,32 +7,33 @@ mod restore;
 use super::messages::{ID_BITS, MessageState, QueueMessage};
 use super::{Queue, Queues};
 use crate::level::Level;
-use crate::limits::{ANSWER_PAGES_MAX, SESSION_FLIGHTS_MAX};
+use crate::limits::{ANSWER_PAGES_MAX, SESSION_IN_FLIGHT_MAX};
 use crate::machine::collections::slab::NIL;
 use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::context::{SessionCall, Verdict};
-use crate::machine::sessions::{Ask, Ledger, Resource, Wait, Waiter, Want};
-use crate::machine::{Outcome, Turn};
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::{
+    ReceiveOptions, Resource, SessionRegistry, Wait, WaitRequest, Waiter,
+};
+use crate::machine::{ApplyContext, Outcome};
 use crate::time::{Elapsed, millis};
 use wire::Code;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::queues::{Event, Fill, Halt, Receipt, Stage, Tally};
 
-/// What a message's label takes in an answer at most, in bytes.
+/// The maximum size of a message's metadata (its `Label`) in a reply.
 const LABEL_ROW_BYTES_MAX: usize = 320;
 
-/// What an answer has taken of its limits.
+/// The bytes and body pages that a reply has used so far. Both are limited.
 #[derive(Default)]
-pub(super) struct AnswerLoad {
+pub(super) struct ReplyBudget {
     bytes: usize,
     pages: [u64; ANSWER_PAGES_MAX],
     page_count: usize,
 }
 
-impl AnswerLoad {
-    /// Takes one more message, if it fits. The first one does.
-    pub(super) fn takes(&mut self, message: &QueueMessage) -> bool {
+impl ReplyBudget {
+    /// Adds a message to the reply, and returns whether it fits. The first message always fits.
+    pub(super) fn try_add(&mut self, message: &QueueMessage) -> bool {
         let (is_first, page) = (self.bytes == 0, message.handle.body.page());
         self.bytes += message.handle.bytes() as usize + LABEL_ROW_BYTES_MAX;
         if !self.pages[..self.page_count].contains(&page) {
@@ -44,32 +45,34 @@ impl AnswerLoad {
 }
 
 impl Queues {
-    /// Gives a call what it asks for, now or when it is its turn.
+    /// Applies a pop or a receive: delivers messages now, makes the call wait, or refuses it.
     #[inline(always)]
     pub(super) fn receive(
         &mut self,
-        ledger: &mut Ledger,
-        asked: SessionCall,
-        (name, wait_ms): (&[u8], u32),
-        ask: Ask,
-        turn: &mut Turn<'_>,
+        registry: &mut SessionRegistry,
+        call: SessionCall,
+        name: &[u8],
+        wait_ms: u32,
+        ask: WaitRequest,
+        context: &mut ApplyContext<'_>,
     ) -> Verdict {
-        let (SessionCall { session, sequence }, want) = (asked, ask.want());
+        let (SessionCall { session, sequence }, options) = (call, ask.options());
         let refused = |code| Verdict::Now(Outcome::refused(code));
-        if ledger.is_overdue(turn.now) && !self.expire_named(ledger, name, want, turn) {
+        if registry.is_overdue(context.now) && !self.expire_named(registry, name, options, context)
+        {
             return Verdict::NotYet;
         }
-        let found = self.find_called(name, want.side).ok();
-        // What is ready beside who waits is for those.
+        let found = self.find_cached(name, options.side).ok();
+        // A new call must not overtake waiters: any ready messages go to them first.
         let serves = |row: &Queue| {
-            is_first_in_line(row)
-                && self.serves(row, want)
-                && (!want.is_overflow || row.overflow.is_empty())
+            row.waitlist.is_empty()
+                && self.serves(row, options)
+                && (!options.is_overflow || row.overflow.is_empty())
         };
         if let Some(queue) = found.filter(|queue| serves(&self.queues[*queue])) {
-            let outcome = self.deliver(ledger, queue, session, ask, turn);
+            let outcome = self.deliver(registry, queue, session, ask, context);
             if self.queues[queue].is_awaited() {
-                self.note_next(ledger, queue);
+                self.update_unserved(registry, queue);
             }
             return Verdict::Now(outcome);
         }
@@ -77,80 +80,90 @@ impl Queues {
             return refused(Code::QueueEmpty);
         }
         if found.is_none()
-            && let Err(code) = self.vet_queues(1)
+            && let Err(code) = self.validate_queues(1)
         {
             return refused(code);
         }
-        let queue = found.unwrap_or_else(|| self.queue(name, want.side));
+        let queue = found.unwrap_or_else(|| self.queue(name, options.side));
         if self.waitlist(queue, ask).len() >= self.waiters_max {
             return refused(Code::WaitersFull);
         }
-        let deadline = ledger.clock() + millis(wait_ms);
-        let (name, note, since) = (name.into(), SmallBytes::EMPTY, ledger.since());
+        let deadline = registry.clock() + millis(wait_ms);
+        let (name, note, since) = (name.into(), SmallBytes::EMPTY, registry.since());
         let wait = Wait { session, sequence, deadline, ask, name, note, since, proxy: None };
-        Verdict::Later(ledger.start_wait(self.waitlist(queue, ask), Resource::Queue(queue), wait))
+        Verdict::Later(registry.start_wait(self.waitlist(queue, ask), Resource::Queue(queue), wait))
     }
 
-    /// Serves the waiters of a queue, and of its other sides. Forgets a plain queue of which nothing is left.
+    /// Serves the waiters of a queue and of its sub-queues. Removes the row of a plain queue that is now unused.
     #[inline]
     pub(in crate::machine) fn advance(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         queue: u32,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) {
         let row = &self.queues[queue];
-        if let Some([live, dead, _]) = row.sides {
-            self.serve(ledger, live, turn);
-            self.serve(ledger, dead, turn);
-            return self.review_partition(ledger, live);
+        if let Some([live, dead, _]) = row.sub_queues {
+            self.serve(registry, live, context);
+            self.serve(registry, dead, context);
+            return self.refresh_partition(registry, live);
         }
         if row.is_awaited() || row.waitlist.unserved() > 0 {
-            self.serve(ledger, queue, turn);
+            self.serve(registry, queue, context);
         }
         self.prune_queue(queue);
     }
 
-    fn serve(&mut self, ledger: &mut Ledger, queue: u32, turn: &mut Turn<'_>) {
-        while turn.steps > 0
-            && let Some(next) = self.servable(ledger, &self.queues[queue])
+    fn serve(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: u32,
+        context: &mut ApplyContext<'_>,
+    ) {
+        while context.steps > 0
+            && let Some(next) = self.servable(registry, &self.queues[queue])
         {
             let first = next.wait.ask;
-            if self.expire_next(ledger, queue, turn) {
+            if self.expire_next(registry, queue, context) {
                 continue;
             }
-            let Some(waiter) = ledger.next_waiter(self.waitlist(queue, first), turn) else {
+            let Some(waiter) = registry.next_waiter(self.waitlist(queue, first), context) else {
                 continue;
             };
-            let Wait { session, ask, .. } = ledger.waiter(waiter).wait;
-            let outcome = self.deliver(ledger, queue, session, ask, turn);
-            ledger.end_wait(self.waitlist(queue, ask), waiter, outcome, turn);
+            let Wait { session, ask, .. } = registry.waiter(waiter).wait;
+            let outcome = self.deliver(registry, queue, session, ask, context);
+            registry.end_wait(self.waitlist(queue, ask), waiter, outcome, context);
         }
-        self.note_next(ledger, queue);
+        self.update_unserved(registry, queue);
     }
 
-    /// Who is next, if there is something for that one.
+    /// The first waiter, if the queue has a message for it.
     #[inline]
-    pub(super) fn servable<'l>(&self, ledger: &'l Ledger, row: &Queue) -> Option<&'l Waiter> {
-        let next = ledger.first_in(&row.waitlist).or_else(|| ledger.first_in(&row.overflow));
-        next.filter(|waiter| self.serves(row, waiter.wait.ask.want()))
+    pub(super) fn servable<'l>(
+        &self,
+        registry: &'l SessionRegistry,
+        row: &Queue,
+    ) -> Option<&'l Waiter> {
+        let next = registry.first_in(&row.waitlist).or_else(|| registry.first_in(&row.overflow));
+        next.filter(|waiter| self.serves(row, waiter.wait.ask.options()))
     }
 
-    /// Whether a queue has something for who wants this.
+    /// True if a queue can deliver a message now to a consumer with these options.
     #[inline]
-    fn serves(&self, row: &Queue, want: Want) -> bool {
-        let has = !(row.loose.is_empty() && row.turns.is_empty());
-        has && self.halt(row) == Halt::No && (!want.is_overflow || overflows(row))
+    fn serves(&self, row: &Queue, options: ReceiveOptions) -> bool {
+        let has = !(row.ungrouped.is_empty() && row.turns.is_empty());
+        has && self.halt(row) == Halt::No
+            && (!options.is_overflow || row.counts.ready >= row.policy().overflow_min.into())
     }
 
-    /// Notes whether there is something for who is next.
+    /// Updates the queue's deferred job, which exists while its first waiter could be served but has not been.
     #[inline]
-    pub(super) fn note_next(&mut self, ledger: &mut Ledger, queue: u32) {
+    pub(super) fn update_unserved(&mut self, registry: &mut SessionRegistry, queue: u32) {
         let row = &self.queues[queue];
-        let unserved = self.servable(ledger, row).map_or(0, |waiter| waiter.ticket);
+        let unserved = self.servable(registry, row).map_or(0, |waiter| waiter.ticket);
         if row.waitlist.unserved() != unserved {
             let waitlist = &mut self.queues.rows_mut()[queue].waitlist;
-            ledger.note_next(waitlist, Resource::Queue(queue), unserved);
+            registry.update_unserved(waitlist, Resource::Queue(queue), unserved);
         }
     }
 
@@ -164,8 +177,10 @@ impl Queues {
     fn next_id(&self, queue: u32) -> Option<u64> {
         let row = &self.queues[queue];
         match (row.turns.first_key_value(), ages(row)) {
-            (None, false) => Some(first_loose(row)? % (1 << ID_BITS)),
-            (Some((_, group)), false) if row.loose.is_empty() => self.groups[*group].line.first(),
+            (None, false) => Some(row.ungrouped.first()? % (1 << ID_BITS)),
+            (Some((_, group)), false) if row.ungrouped.is_empty() => {
+                self.groups[*group].pending.first()
+            }
             _ => self.next_in_turn(queue).map(|it| it.handle.id),
         }
     }
@@ -182,17 +197,17 @@ impl Queues {
         heads.min_by_key(|head| head.handle.pushed + step * head.handle.priority().into())
     }
 
-    /// Whose turn it is at the first priority that has something, from this one on.
+    /// The next message in round-robin order, at the first priority from `priority` on that has a deliverable message.
     fn head_from(&self, queue: u32, priority: u8) -> Option<QueueMessage> {
         let row = &self.queues[queue];
-        let loose = row.loose.from(u64::from(priority) << ID_BITS).next();
+        let ungrouped = row.ungrouped.from(u64::from(priority) << ID_BITS).next();
         let group = row.turns.range((priority, 0)..).next();
         let goes_first = |order: &u64| {
             let priority = (order >> ID_BITS) as u8;
-            let turn = row.loose_turns.get(&priority).copied().unwrap_or(0);
+            let turn = row.ungrouped_turns.get(&priority).copied().unwrap_or(0);
             group.is_none_or(|(at, _)| (priority, turn) < *at)
         };
-        match loose.filter(goes_first) {
+        match ungrouped.filter(goes_first) {
             Some(order) => Some(self.message(queue, order % (1 << ID_BITS))),
             None => self.group_head(*group?.1),
         }
@@ -212,196 +227,180 @@ impl Queues {
             let head = self.head_from(queue, priority)?.handle;
             let (number, mut messages) = (u64::from(priority), ready.min(most));
             if row.groups > 0 {
-                let loose = row.loose.from(number << ID_BITS).take(messages as usize);
-                let loose = loose.take_while(|order| order >> ID_BITS == number).count() as u64;
+                let ungrouped = row.ungrouped.from(number << ID_BITS).take(messages as usize);
+                let ungrouped =
+                    ungrouped.take_while(|order| order >> ID_BITS == number).count() as u64;
                 let turns = row.turns.range((priority, 0)..=(priority, u64::MAX));
                 let groups = turns.take(messages as usize).count() as u64;
-                messages = messages.min(loose + groups * u64::from(row.policy().group_flights));
+                messages = messages.min(ungrouped + groups * u64::from(row.policy().group_flights));
             }
             let oldest_ms = head.age_us(now) / 1_000;
             (messages > 0).then_some(Tally { number, messages, oldest_ms, ..Tally::NONE })
         })
     }
 
-    fn is_expired(&self, ledger: &Ledger, message: &QueueMessage) -> bool {
-        message.dossier.is_some_and(|slot| self.dossiers[slot].expires() <= ledger.expiry_clock())
+    fn is_expired(&self, registry: &SessionRegistry, message: &QueueMessage) -> bool {
+        message
+            .message_row
+            .is_some_and(|slot| self.message_rows[slot].expires() <= registry.expiry_clock())
     }
 
-    /// Ends the next message, if its time to live is over and its timer has not fired.
-    fn expire_next(&mut self, ledger: &mut Ledger, queue: u32, turn: &mut Turn<'_>) -> bool {
-        let next = ledger.is_overdue(turn.now).then(|| self.next(queue)).flatten();
-        let Some(message) = next.filter(|it| self.is_expired(ledger, it)) else { return false };
-        turn.step();
-        self.expire(ledger, message);
+    /// Expires the next message if its time to live has ended and its timer is late. Returns true if it did.
+    fn expire_next(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: u32,
+        context: &mut ApplyContext<'_>,
+    ) -> bool {
+        let next = registry.is_overdue(context.now).then(|| self.next(queue)).flatten();
+        let Some(message) = next.filter(|it| self.is_expired(registry, it)) else { return false };
+        context.step();
+        self.expire(registry, message);
         true
     }
 
-    /// Ends all such messages at the head of a queue. False: the steps did not suffice.
+    /// Expires all overdue messages at the head of a queue. Returns false if the step budget ran out.
     #[cold]
     fn expire_named(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         name: &[u8],
-        want: Want,
-        turn: &mut Turn<'_>,
+        options: ReceiveOptions,
+        context: &mut ApplyContext<'_>,
     ) -> bool {
-        while let Some(queue) = self.find(name, want.side)
-            && self.expire_next(ledger, queue, turn)
+        while let Some(queue) = self.find(name, options.side)
+            && self.expire_next(registry, queue, context)
         {
-            self.advance(ledger, queue, turn);
-            if turn.steps == 0 {
+            self.advance(registry, queue, context);
+            if context.steps == 0 {
                 return false;
             }
         }
         true
     }
 
-    /// Delivers what is next, which there is.
+    /// Delivers the next message, or several for a receive. The queue must have a deliverable message.
     #[inline]
     fn deliver(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         queue: u32,
         session: u32,
-        ask: Ask,
-        turn: &mut Turn<'_>,
+        ask: WaitRequest,
+        context: &mut ApplyContext<'_>,
     ) -> Outcome {
         let first = self.next(queue).expect("the caller saw a message");
-        if !self.has_room_for(ledger, &first) {
+        if !self.has_room_for(registry, &first) {
             return Outcome::refused(Code::QueueMemory);
         }
-        let deadline = hidden_until(ask.want().visibility_ms, turn.now);
-        if let Ask::Receive(want) = ask {
-            return self.deliver_several(ledger, first, (session, deadline), want, turn);
+        let deadline = context.now + millis(ask.options().visibility_ms);
+        if let WaitRequest::Receive(options) = ask {
+            return self.deliver_several(registry, first, session, deadline, options, context);
         }
-        let state = MessageState::InFlight { session, deadline, is_alone: true };
-        let Receipt { id, number } = self.hand_out(ledger, first, state);
+        let state = MessageState::InFlight { session, deadline, is_sole: true };
+        let Receipt { id, number } = self.start_delivery(registry, first, state);
         Outcome::Delivered { id, delivery: number }
     }
 
     fn deliver_several(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         first: QueueMessage,
-        (session, deadline): (u32, Elapsed),
-        want: Want,
-        turn: &mut Turn<'_>,
+        session: u32,
+        deadline: Elapsed,
+        options: ReceiveOptions,
+        context: &mut ApplyContext<'_>,
     ) -> Outcome {
-        let credit = SESSION_FLIGHTS_MAX.saturating_sub(ledger.held_by(session));
+        let credit = SESSION_IN_FLIGHT_MAX.saturating_sub(registry.held_by(session));
         if credit == 0 {
             return Outcome::refused(Code::CreditExceeded);
         }
         let most = match self.is_suspect(&first) {
-            true => usize::from(!want.is_ahead && want.most > 0),
-            false => credit.min(want.most.into()),
+            true => usize::from(!options.is_ahead && options.most > 0),
+            false => credit.min(options.most.into()),
         };
-        let state = |is_alone| MessageState::InFlight { session, deadline, is_alone };
+        let state = |is_sole| MessageState::InFlight { session, deadline, is_sole };
         let rows = self.gather(|queues, rows| {
-            let (mut load, mut message) = (AnswerLoad::default(), first);
-            while rows.len() < most && load.takes(&message) {
-                turn.step();
-                rows.push(queues.hand_out(ledger, message, state(false)));
-                let next = (rows.len() < most).then(|| queues.next_beside(&first, want.fill));
+            let (mut load, mut message) = (ReplyBudget::default(), first);
+            while rows.len() < most && load.try_add(&message) {
+                context.step();
+                rows.push(queues.start_delivery(registry, message, state(false)));
+                let next = (rows.len() < most).then(|| queues.next_in_reply(&first, options.fill));
                 let Some(next) = next.flatten() else { break };
                 message = queues.message(first.queue, next);
                 if queues.is_suspect(&message)
-                    || queues.is_expired(ledger, &message)
-                    || !queues.has_room_for(ledger, &message)
+                    || queues.is_expired(registry, &message)
+                    || !queues.has_room_for(registry, &message)
                 {
                     break;
                 }
             }
         });
         assert!(most == 0 || rows.iter().len() > 0, "the first one fits");
-        if rows.iter().len() == 1 && !want.is_ahead {
-            let slot = self.dossiers.find(&first.handle.id).expect("it is in flight");
-            self.dossiers.rows_mut()[slot].state = state(true);
+        if rows.iter().len() == 1 && !options.is_ahead {
+            let slot = self.message_rows.find(&first.handle.id).expect("it is in flight");
+            self.message_rows.rows_mut()[slot].state = state(true);
         }
         Outcome::Deliveries(rows)
     }
 
-    /// The id of what is next for an answer that began with `first`.
+    /// The id of the next message for a reply that starts with `first`.
     #[inline(always)]
-    fn next_beside(&self, first: &QueueMessage, fill: Fill) -> Option<u64> {
+    fn next_in_reply(&self, first: &QueueMessage, fill: Fill) -> Option<u64> {
         let next = match (fill, first.handle.group) {
             (Fill::Spread, _) => return self.next_id(first.queue),
             (Fill::Group, NIL) => self.next(first.queue).filter(|it| it.handle.group == NIL),
             (Fill::Group, group) => {
-                self.group_head(group).filter(|_| !self.groups[group].pace.is_unique)
+                self.group_head(group).filter(|_| !self.groups[group].group_state.is_unique)
             }
         };
         next.map(|it| it.handle.id)
     }
 
-    /// A message in flight has a row, and keeps it if it fails.
+    /// True if there is memory to deliver a message. A delivery needs a row, which remains if the delivery fails.
     #[inline]
-    fn has_room_for(&self, ledger: &Ledger, message: &QueueMessage) -> bool {
+    fn has_room_for(&self, registry: &SessionRegistry, message: &QueueMessage) -> bool {
         self.affords_delivery(message.queue)
-            || message.dossier.is_some()
-            || ledger.level() < Level::BACKLOGS
+            || message.message_row.is_some()
+            || registry.level() < Level::BACKLOG_BUDGETS
     }
 
     /// Whether this delivery of a message is in flight.
     pub(super) fn is_in_flight(&self, Receipt { id, number }: Receipt) -> bool {
-        let dossier = self.dossiers.find(&id).map(|slot| &self.dossiers[slot]);
-        dossier.is_some_and(|it| it.delivery == number && it.state.stage() == Stage::InFlight)
+        let message_row = self.message_rows.find(&id).map(|slot| &self.message_rows[slot]);
+        message_row.is_some_and(|it| it.delivery == number && it.state.stage() == Stage::InFlight)
     }
 
-    /// A message that was lost with a consumer is delivered alone.
+    /// True if an earlier delivery timed out or lost its consumer. The message may be the cause, so it is delivered
+    /// alone.
     fn is_suspect(&self, message: &QueueMessage) -> bool {
-        self.rare(message).is_some_and(|it| it.is_suspect) && !mutant::on(Mutant::SuspectInCompany)
+        self.extras(message).is_some_and(|it| it.is_suspect)
     }
 
     #[inline(always)]
-    fn hand_out(
+    fn start_delivery(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         mut message: QueueMessage,
         state: MessageState,
     ) -> Receipt {
-        self.unlink(ledger, &message);
+        self.unlink(registry, &message);
         if self.queues[message.queue].groups > 0 {
-            self.take_turn(ledger, &message);
+            self.take_turn(registry, &message);
         }
-        let dossier = self.dossier(&mut message);
-        assert!(dossier.state == MessageState::Ready, "only what is ready is delivered");
-        let delivery = dossier.delivery.saturating_add(1);
-        (dossier.state, dossier.delivery) = (state, delivery);
-        self.link(ledger, &message);
-        self.note(ledger, &message, Event::Delivered, 0);
-        self.note_dwell(ledger, &message, delivery);
+        let message_row = self.message_row(&mut message);
+        assert!(message_row.state == MessageState::Ready, "only what is ready is delivered");
+        let delivery = message_row.delivery.saturating_add(1);
+        (message_row.state, message_row.delivery) = (state, delivery);
+        self.link(registry, &message);
+        self.record_event(registry, &message, Event::Delivered, 0);
+        self.note_dwell(registry, &message, delivery);
         Receipt { id: message.handle.id, number: delivery }
     }
 }
 
-/// A new call is not served before those that wait.
-#[inline(always)]
-fn is_first_in_line(row: &Queue) -> bool {
-    row.waitlist.is_empty() || mutant::on(Mutant::PopOvertakes)
-}
-
-/// The first of the loose is delivered first.
-#[inline]
-fn first_loose(row: &Queue) -> Option<u64> {
-    if mutant::on(Mutant::QueueLifo) { row.loose.from(0).last() } else { row.loose.first() }
-}
-
-/// A message gains priority while it waits, if the policy says so.
+/// True if the queue's messages gain priority while they wait.
 #[inline]
 fn ages(row: &Queue) -> bool {
-    row.policy().ageing_ms > 0 && !mutant::on(Mutant::NobodyAges)
-}
-
-/// Overflow consumers are served only while enough is ready.
-fn overflows(row: &Queue) -> bool {
-    row.counts.ready >= row.policy().overflow_min.into() || mutant::on(Mutant::OverflowFirst)
-}
-
-/// A delivered message is hidden as long as was asked for, and no longer.
-fn hidden_until(visibility_ms: u32, now: Elapsed) -> Elapsed {
-    match () {
-        () if mutant::on(Mutant::VisibilityForEver) => Elapsed::MAX,
-        () if mutant::on(Mutant::VisibilityShort) => now + millis(visibility_ms / 2),
-        () => now + millis(visibility_ms),
-    }
+    row.policy().ageing_ms > 0
 }

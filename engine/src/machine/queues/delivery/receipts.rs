@@ -5,7 +5,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wire::queues::Receipt;
 
-/// Receipts, which never change. Mostly their ids are in a row and their numbers alike: those cost no allocation. A copy never does.
+/// An immutable list of receipts. The usual case, consecutive ids with equal numbers, needs no allocation. Cloning
+/// never allocates.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Receipts(Packed);
 
@@ -20,21 +21,21 @@ impl From<&[Receipt]> for Receipts {
     fn from(all: &[Receipt]) -> Receipts {
         let Receipt { id: first, number } =
             all.first().copied().unwrap_or(Receipt { id: 0, number: 0 });
-        let in_row =
+        let consecutive =
             u16::try_from(all.len()).map(|count| Receipts(Packed::InRow { first, number, count }));
-        let in_row = in_row.ok().filter(|it| it.iter().eq(all.iter().copied()));
-        in_row.unwrap_or_else(|| Receipts(Packed::Listed(all.into())))
+        let consecutive = consecutive.ok().filter(|it| it.iter().eq(all.iter().copied()));
+        consecutive.unwrap_or_else(|| Receipts(Packed::Listed(all.into())))
     }
 }
 
 impl Receipts {
-    /// Whether they take memory of their own.
+    /// True if the receipts are stored on the heap.
     #[inline]
     pub(in crate::machine) fn is_listed(&self) -> bool {
         matches!(self.0, Packed::Listed(_))
     }
 
-    /// Each of them, in their order.
+    /// Iterates over the receipts in order.
     #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = Receipt> {
         let count = match &self.0 {
@@ -42,7 +43,7 @@ impl Receipts {
             Packed::Listed(all) => all.len(),
         };
         (0..count).map(|nth| match self.0 {
-            // A client names any ids.
+            // The ids can come from a client, so they may overflow.
             Packed::InRow { first, number, .. } => {
                 Receipt { id: first.wrapping_add(nth as u64), number }
             }
@@ -52,7 +53,7 @@ impl Receipts {
 }
 
 impl Queues {
-    /// The receipts that `gather` appends, to room that is used again.
+    /// Collects the receipts that `gather` appends to a reused buffer.
     #[inline]
     pub(in crate::machine::queues) fn gather(
         &mut self,
@@ -71,15 +72,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn receipts_are_given_as_they_were_taken_and_those_in_a_row_are_not_listed() {
-        let in_row: [&[(u64, u32)]; 4] =
+    fn receipts_round_trip_and_consecutive_ones_need_no_allocation() {
+        let consecutive: [&[(u64, u32)]; 4] =
             [&[], &[(7, 1)], &[(7, 1), (8, 1), (9, 1)], &[(u64::MAX, 0), (0, 0)]];
         let listed: [&[(u64, u32)]; 3] = [&[(7, 1), (9, 1)], &[(7, 1), (8, 2)], &[(7, 0), (7, 0)]];
-        for rows in in_row.into_iter().chain(listed) {
+        for rows in consecutive.into_iter().chain(listed) {
             let all: Vec<_> = rows.iter().map(|&(id, number)| Receipt { id, number }).collect();
-            let kept = Receipts::from(&all[..]);
-            assert!(kept.iter().eq(all), "{rows:?}");
-            assert_eq!(kept.is_listed(), listed.contains(&rows), "{rows:?}");
+            let retained = Receipts::from(&all[..]);
+            assert!(retained.iter().eq(all), "{rows:?}");
+            assert_eq!(retained.is_listed(), listed.contains(&rows), "{rows:?}");
         }
     }
 }

@@ -1,10 +1,9 @@
 //! Returns the messages in flight to their queues when a backup is restored.
 
-use crate::machine::Turn;
+use crate::machine::ApplyContext;
 use crate::machine::queues::Queues;
 use crate::machine::queues::messages::MessageState;
-use crate::machine::sessions::Ledger;
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 
 impl Queues {
@@ -12,22 +11,20 @@ impl Queues {
     /// failure: neither towards the limit of deliveries nor for the breaker.
     pub(in crate::machine) fn return_deliveries(
         &mut self,
-        ledger: &mut Ledger,
-        turn: &mut Turn<'_>,
+        registry: &mut SessionRegistry,
+        context: &mut ApplyContext<'_>,
     ) {
-        assert!(!ledger.has_waiters(), "no message is delivered again");
-        let rows = self.dossiers.iter().filter(|(_, it)| is_returned(it.state));
+        assert!(!registry.has_waiters(), "no message is delivered again");
+        let rows = self
+            .message_rows
+            .iter()
+            .filter(|(_, it)| matches!(it.state, MessageState::InFlight { .. }));
         let mut in_flight: Vec<_> = rows.map(|(slot, _)| self.message_at(slot)).collect();
         in_flight.sort_unstable_by_key(|message| message.handle.id);
         for mut message in in_flight {
-            self.unlink(ledger, &message);
-            self.come_back(ledger, &mut message, 0);
-            self.advance(ledger, message.queue, turn);
+            self.unlink(registry, &message);
+            self.requeue(registry, &mut message, 0);
+            self.advance(registry, message.queue, context);
         }
     }
-}
-
-/// A delivery in flight is given back before its session ends.
-fn is_returned(state: MessageState) -> bool {
-    matches!(state, MessageState::InFlight { .. }) && !mutant::on(Mutant::RestoreFailsDeliveries)
 }

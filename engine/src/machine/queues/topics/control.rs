@@ -44,13 +44,13 @@ pub(in crate::machine::queues) enum Verb {
     Release,
     /// The answer to `Reserve` or `Seal`.
     Vote { attempt: u64, refusal: Option<Code> },
-    /// The partition does not know whether its topic still has it.
+    /// The partition asks whether it still belongs to its topic.
     Inquire { incarnation: u64, is_empty: bool, policy: Policy },
 }
 
-/// Whether a mail is a control message. A shard takes none below level 14.
-pub fn is_topic_mail(mail: &[u8]) -> bool {
-    mail.first().is_some_and(|kind| (RESERVE..=INQUIRE).contains(kind))
+/// True if a cross-shard message is a topic control message. A shard accepts none below level 14.
+pub fn is_topic_control_message(bytes: &[u8]) -> bool {
+    bytes.first().is_some_and(|kind| (RESERVE..=INQUIRE).contains(kind))
 }
 
 impl<'a> Control<'a> {
@@ -114,9 +114,9 @@ impl<'a> Control<'a> {
         out
     }
 
-    /// `None`: the mail is no valid control message.
-    pub(in crate::machine) fn decode(mail: &'a [u8]) -> Option<Control<'a>> {
-        let from = &mut Reader::new(mail);
+    /// Returns `None` if the bytes are not a valid control message.
+    pub(in crate::machine) fn decode(bytes: &'a [u8]) -> Option<Control<'a>> {
+        let from = &mut Reader::new(bytes);
         let (kind, topic, place) = (from.u8().ok()?, <&[u8]>::read(from).ok()?, from.u32().ok()?);
         let policy = |from: &mut Reader<'_>| {
             Policy::read(from).ok().filter(|it| it.is_fit() && place < it.partitions)
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_control_message_is_read_as_it_was_written_and_not_when_it_is_cut_short() {
+    fn a_control_message_round_trips_and_a_truncated_one_is_rejected() {
         let policy = Policy::DEFAULT;
         for verb in [
             Verb::Reserve { attempt: 7 },
@@ -170,7 +170,7 @@ mod tests {
         ] {
             let message = Control { topic: b"mail", place: 5, verb };
             let bytes = message.encode();
-            assert!(is_topic_mail(&bytes));
+            assert!(is_topic_control_message(&bytes));
             assert_eq!(Control::decode(&bytes), Some(message));
             assert!((0..bytes.len()).all(|end| Control::decode(&bytes[..end]).is_none()));
         }

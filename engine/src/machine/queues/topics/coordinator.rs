@@ -22,25 +22,24 @@
 use super::control::{Control, Verb, partitions_named};
 use super::{Partition, PolicyId};
 use crate::limits::{TOPIC_CHANGE_MS_MAX, TOPIC_CHANGES_MAX};
-use crate::machine::Turn;
+use crate::machine::ApplyContext;
 use crate::machine::queues::Queues;
-use crate::machine::sessions::Ledger;
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::SessionRegistry;
 use crate::time::{Elapsed, millis};
 use core::ops::Range;
 use wire::Code;
 use wire::message::QueueConfigure;
-use wire::queues::{Policy, Side};
+use wire::queues::{Policy, SubQueue};
 
 /// A creation, growth or deletion in progress.
 pub(in crate::machine::queues) struct Change {
-    /// Tells this change's votes from those of an earlier one.
+    /// Distinguishes this change's votes from those of an earlier change.
     pub(in crate::machine::queues) attempt: u64,
     pub(in crate::machine::queues) deletes: bool,
     /// The partitions that vote.
     pub(in crate::machine::queues) places: Range<u32>,
     pub(in crate::machine::queues) phase: Phase,
-    /// When the coordinator sends the requests, or else the result.
+    /// The time at which the coordinator sends the vote requests or, once they are sent, the result.
     pub(in crate::machine::queues) due: Elapsed,
 }
 
@@ -50,7 +49,7 @@ pub(in crate::machine::queues) enum Phase {
     Voting {
         missing: u32,
     },
-    /// The next call for this change gets the code.
+    /// A partition has refused. The client's next retry gets this code.
     Refused(Code),
     /// Committed or aborted; the result is still to be announced.
     Ended,
@@ -63,16 +62,18 @@ impl Queues {
         Some((queue, self.queues[queue].partition.as_deref().filter(|it| it.place == 0)?))
     }
 
-    /// Creates a topic, or gives it another policy. Returns the new version. `incarnation`: that of a topic that is brought back.
+    /// Creates a topic, or changes its policy. Returns the new version. `incarnation` is given when the topic is
+    /// recreated for an orphaned partition.
     ///
     /// # Errors
     /// [`Code::Busy`] while new partitions are being reserved, and whatever one of them refuses with.
-    pub(in crate::machine::queues) fn decide(
+    pub(in crate::machine::queues) fn configure_topic(
         &mut self,
-        ledger: &mut Ledger,
-        (topic, policy): (&[u8], Policy),
+        registry: &mut SessionRegistry,
+        topic: &[u8],
+        policy: Policy,
         incarnation: Option<u64>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
         let before = self.coordinator(topic).map(|(_, it)| (it.incarnation, it.policy.partitions));
         if policy.partitions > partitions_named(topic) {
@@ -82,18 +83,18 @@ impl Queues {
             return Err(Code::Busy);
         }
         if before.is_none() {
-            self.vet_partition()?;
+            self.validate_partition()?;
         }
         let added = before.map_or(1, |(_, partitions)| partitions)..policy.partitions;
         if !added.is_empty() {
-            self.agree(ledger, topic, false, added)?;
+            self.poll_change(registry, topic, false, added)?;
         }
-        let (queue, version) = (self.queue(topic, Side::Live), ledger.issue());
+        let (queue, version) = (self.queue(topic, SubQueue::Live), registry.issue());
         let incarnation = before.map(|it| it.0).or(incarnation).unwrap_or(version);
-        self.set_policy(ledger, queue, PolicyId { incarnation, version, place: 0 }, policy);
+        self.set_policy(registry, queue, PolicyId { incarnation, version, place: 0 }, policy);
         let announces = policy.partitions > 1 && !self.will_announce(topic);
-        self.set_due(queue, if announces { ledger.clock() } else { Elapsed::MAX });
-        self.advance(ledger, queue, turn);
+        self.set_due(queue, if announces { registry.clock() } else { Elapsed::MAX });
+        self.advance(registry, queue, context);
         Ok(version)
     }
 
@@ -103,9 +104,9 @@ impl Queues {
     /// [`Code::Busy`] while its partitions are being sealed, and [`Code::TopicInUse`].
     pub(in crate::machine::queues) fn delete_topic(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         it: &QueueConfigure<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
         let Some((queue, topic)) = self.coordinator(it.name) else { return Ok(0) };
         if topic.is_newer_than(it.version) {
@@ -114,20 +115,20 @@ impl Queues {
         let others = 1..topic.policy.partitions.min(partitions_named(it.name));
         if self.is_in_use(queue) {
             if self.changes.get(it.name).is_some_and(|change| change.deletes) {
-                self.end_change(ledger, it.name);
+                self.end_change(registry, it.name);
             }
             return Err(Code::TopicInUse);
         }
         if !others.is_empty() {
-            self.agree(ledger, it.name, true, others)?;
+            self.poll_change(registry, it.name, true, others)?;
         }
-        self.delete(ledger, queue, turn)
+        self.delete(registry, queue, context)
     }
 
     /// Starts or polls a change. After `Ok` the caller must commit it in the same entry.
-    fn agree(
+    fn poll_change(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         topic: &[u8],
         deletes: bool,
         places: Range<u32>,
@@ -135,7 +136,7 @@ impl Queues {
         assert!(places.start > 0 && !places.is_empty(), "other partitions vote");
         let Some(change) = self.changes.get(topic) else {
             if self.changes.len() < TOPIC_CHANGES_MAX {
-                let (attempt, phase, due) = (ledger.issue(), Phase::Unsent, ledger.clock());
+                let (attempt, phase, due) = (registry.issue(), Phase::Unsent, registry.clock());
                 self.changes.insert(topic.into(), Change { attempt, deletes, places, phase, due });
             }
             return Err(Code::Busy);
@@ -146,13 +147,13 @@ impl Queues {
             Phase::Refused(code) => Err(code),
             Phase::Unsent | Phase::Voting { .. } | Phase::Ended => return Err(Code::Busy),
         };
-        self.end_change(ledger, topic);
+        self.end_change(registry, topic);
         result
     }
 
-    fn end_change(&mut self, ledger: &Ledger, topic: &[u8]) {
+    fn end_change(&mut self, registry: &SessionRegistry, topic: &[u8]) {
         let change = self.changes.get_mut(topic).expect("the caller found it");
-        (change.phase, change.due) = (Phase::Ended, change.due.min(ledger.clock()));
+        (change.phase, change.due) = (Phase::Ended, change.due.min(registry.clock()));
     }
 
     /// Whether a change will announce the topic's policy. During a deletion nothing else may: that would end the holds.
@@ -177,29 +178,30 @@ impl Queues {
         }
     }
 
-    /// Answers a partition's inquiry. One that has messages gets its topic back, or the topic grows to include it.
-    /// The partition repeats its inquiry as a client retries its call, so that change commits like any other.
+    /// Answers a partition's inquiry. If an orphaned partition has messages, its topic is recreated or grown to include
+    /// it. The partition repeats its inquiry as a client retries its call, so that change commits like any other.
     pub(in crate::machine::queues) fn on_inquiry(
         &mut self,
-        ledger: &mut Ledger,
-        (topic, place): (&[u8], u32),
+        registry: &mut SessionRegistry,
+        topic: &[u8],
+        place: u32,
         orphan: Option<(u64, Policy)>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Option<Verb> {
         let current = self.coordinator(topic).map(|(_, it)| it.policy);
         if current.is_some_and(|policy| place < policy.partitions) {
-            // Whatever makes a partition inquire also makes its coordinator announce.
+            // No reply is needed: every cause of an inquiry also makes the coordinator announce its policy.
             return None;
         }
         let is_free = self.queues.find(topic).is_none_or(|queue| !self.is_taken(queue));
-        if let Some((incarnation, theirs)) = orphan.filter(|_| adopts_orphans())
+        if let Some((incarnation, theirs)) = orphan
             && (current.is_some() || is_free)
         {
             let partitions = theirs.partitions.min(partitions_named(topic));
             let policy = Policy { partitions, ..current.unwrap_or(theirs) };
             let policy = Policy { settled: policy.settled.min(partitions), ..policy };
             if let Ok(_) | Err(Code::Busy) =
-                self.decide(ledger, (topic, policy), Some(incarnation), turn)
+                self.configure_topic(registry, topic, policy, Some(incarnation), context)
             {
                 return None;
             }
@@ -210,38 +212,39 @@ impl Queues {
     /// When a [`TOPICS`](crate::entry::kind::TOPICS) entry next has work; [`Elapsed::MAX`] = never.
     #[inline]
     pub(in crate::machine) fn topics_due(&self) -> Elapsed {
-        if self.agenda.is_empty() && self.changes.is_empty() {
+        if self.due_partitions.is_empty() && self.changes.is_empty() {
             return Elapsed::MAX;
         }
-        let first = self.agenda.keys().next().map_or(Elapsed::MAX, |(due, _)| *due);
+        let first = self.due_partitions.keys().next().map_or(Elapsed::MAX, |(due, _)| *due);
         self.changes.values().map(|it| it.due).fold(first, Elapsed::min)
     }
 
     /// Does one piece of work that is due, which sends at most one message to each partition of a topic. False: none is due.
     /// Changes go first, since clients wait for them.
-    pub(in crate::machine) fn tend_next(
+    pub(in crate::machine) fn drive_next(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         send: &mut impl FnMut(Control<'_>),
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> bool {
-        let now = ledger.clock();
+        let now = registry.clock();
         let due = self.changes.iter().filter(|(_, it)| it.due <= now);
         if let Some(topic) = due.min_by_key(|(_, it)| it.attempt).map(|(topic, _)| topic.clone()) {
-            self.tend_change(now, &topic, send);
+            self.drive_change(now, &topic, send);
             return true;
         }
-        let Some((_, &queue)) = self.agenda.first_key_value().filter(|(at, _)| at.0 <= now) else {
+        let Some((_, &queue)) = self.due_partitions.first_key_value().filter(|(at, _)| at.0 <= now)
+        else {
             return false;
         };
         match self.partition(queue).place {
-            0 => self.tend_coordinator(ledger, queue, send, turn),
+            0 => self.drive_coordinator(registry, queue, send, context),
             _ => self.inquire(now, queue, send),
         }
         true
     }
 
-    fn tend_change(&mut self, now: Elapsed, topic: &[u8], send: &mut impl FnMut(Control<'_>)) {
+    fn drive_change(&mut self, now: Elapsed, topic: &[u8], send: &mut impl FnMut(Control<'_>)) {
         let change = self.changes.get_mut(topic).expect("the caller found it");
         assert!(change.due <= now, "no change is aborted early");
         let (attempt, places) = (change.attempt, change.places.clone());
@@ -252,30 +255,29 @@ impl Queues {
                 if change.deletes { Verb::Seal { attempt } } else { Verb::Reserve { attempt } };
             return places.for_each(|place| send(Control { topic, place, verb }));
         }
-        let is_announced = change.phase == Phase::Ended || announces_timeouts();
         self.changes.remove(topic);
-        if is_announced {
-            self.announce(topic, places.end, send);
-        }
+        // A change that timed out is announced too, which ends its holds.
+        self.announce(topic, places.end, send);
     }
 
-    fn tend_coordinator(
+    fn drive_coordinator(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         queue: u32,
         send: &mut impl FnMut(Control<'_>),
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) {
         let (topic, it) = (self.queues[queue].name.clone(), self.partition(queue));
         assert!(it.place == 0, "only partition 0 announces");
         if !it.is_managed {
-            // Clients spread its policy so far, and may have left it half done: a new version overrides whatever partitions have.
+            // Until now clients distributed the policy, and may have stopped halfway. A new version overrides the
+            // partitions' copies.
             let partitions = it.policy.partitions.min(partitions_named(&topic));
             let policy =
                 Policy { partitions, settled: it.policy.settled.min(partitions), ..it.policy };
-            let id = PolicyId { incarnation: it.incarnation, version: ledger.issue(), place: 0 };
-            self.set_policy(ledger, queue, id, policy);
-            self.advance(ledger, queue, turn);
+            let id = PolicyId { incarnation: it.incarnation, version: registry.issue(), place: 0 };
+            self.set_policy(registry, queue, id, policy);
+            self.advance(registry, queue, context);
         }
         self.set_due(queue, Elapsed::MAX);
         if !self.will_announce(&topic) {
@@ -298,16 +300,16 @@ impl Queues {
         }
     }
 
-    /// The state was restored from a backup, whose shards were read at different moments and whose mail is gone.
-    /// Changes are aborted, every coordinator announces its policy under a new version, and every other partition inquires.
-    pub(in crate::machine) fn reconcile_topics(&mut self, ledger: &mut Ledger) {
+    /// Reconciles topics after a restore from a backup, whose shards were read at different times and whose cross-shard
+    /// messages are lost. Changes are aborted, every coordinator announces its policy under a new version, and every
+    /// other partition inquires.
+    pub(in crate::machine) fn reconcile_topics(&mut self, registry: &mut SessionRegistry) {
         self.changes.clear();
         for queue in 0..self.queues.slots() {
             let Some(row) = self.queues.get(queue) else { continue };
-            if let Some(place) = row.partition.as_ref().map(|it| it.place).filter(|_| reconciles())
-            {
+            if let Some(place) = row.partition.as_ref().map(|it| it.place) {
                 if place == 0 {
-                    self.partition_mut(queue).version = ledger.issue();
+                    self.partition_mut(queue).version = registry.issue();
                 }
                 self.set_due(queue, Elapsed::ZERO);
             }
@@ -315,19 +317,4 @@ impl Queues {
             self.prune_queue(queue);
         }
     }
-}
-
-/// A change that nobody completes ends its holds too.
-fn announces_timeouts() -> bool {
-    !mutant::on(Mutant::HoldOutlivesChange)
-}
-
-/// Messages in a partition that its topic does not have become deliverable.
-fn adopts_orphans() -> bool {
-    !mutant::on(Mutant::OrphanStranded)
-}
-
-/// A restore brings partitions to their topic's policy.
-fn reconciles() -> bool {
-    !mutant::on(Mutant::RestoreSplitsPolicy)
 }

@@ -1,8 +1,9 @@
-//! Topics. A queue with a policy is a partition of a topic: it has dead letters and a circuit breaker, and may retain acknowledged
-//! messages.
+//! Topics. A queue with a policy is a partition of a topic: it has dead letters and a circuit breaker, and may retain
+//! acknowledged messages.
 //!
-//! From level 14 on, partition 0 coordinates the others (`coordinator.rs`, `participant.rs`) with control messages (`control.rs`).
-//! A *stray* is an unmigrated key: one that this partition's policy assigns to a later partition ([`wire::queues::partition`]).
+//! From level 14 on, partition 0 coordinates the others (`coordinator.rs`, `participant.rs`) with control messages
+//! (`control.rs`). After a topic grows, a key is *unmigrated* while it is still in this partition although the policy
+//! assigns it to a later one ([`wire::queues::partition`]).
 
 pub(in crate::machine) mod control;
 pub(super) mod coordinator;
@@ -12,17 +13,16 @@ mod participant;
 use self::dead_letters::DeadLetters;
 use super::{Queue, Queues};
 use crate::level::Level;
-use crate::limits::{KEPT_ENDED_STEP_MAX, KEPT_LATE_MS_MAX};
-use crate::machine::Turn;
-use crate::machine::sessions::{Ledger, QueueTimer, Timer};
-use crate::mutant::{self, Mutant};
+use crate::limits::{RETAINED_EXPIRED_STEP_MAX, RETENTION_LATE_MS_MAX};
+use crate::machine::ApplyContext;
+use crate::machine::sessions::{QueueTimer, SessionRegistry, Timer};
 use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
 use wire::Code;
 use wire::message::QueueConfigure;
-use wire::queues::{Configuring, Event, Halt, Policy, Row, Side, partition};
+use wire::queues::{Event, Halt, Policy, PolicyAction, Row, SubQueue, partition};
 
-/// What a queue has that is a partition.
+/// The additional state of a queue that is a partition of a topic.
 pub(super) struct Partition {
     pub(super) number: u64,
     /// The first version of its topic: a topic that is created again has a higher one. 0 = created below level 14.
@@ -32,15 +32,15 @@ pub(super) struct Partition {
     pub(super) is_managed: bool,
     /// When partition 0 announces its policy, or another partition inquires; [`Elapsed::MAX`] = never.
     pub(super) due: Elapsed,
-    /// Which one of its topic's.
+    /// The partition's index in its topic.
     pub(super) place: u32,
     pub(super) policy: Policy,
     pub(super) breaker: Breaker,
-    /// No stray has a higher id, and none is remembered after that time.
-    pub(super) strays: (u64, Elapsed),
-    /// The longest that it ever remembered a deduplication id for, in milliseconds.
+    /// Upper bounds for unmigrated keys: the highest id of their messages, and the expiry of their deduplication ids.
+    pub(super) unmigrated_keys: (u64, Elapsed),
+    /// The longest deduplication window that the partition has ever had, in milliseconds.
     pub(super) dedup_ms_max: u32,
-    /// Its timer, and whether it is counted as halted: both follow from the rest.
+    /// The deadline of the partition's armed timer. This and `is_halted` are derived state.
     pub(super) armed: Elapsed,
     pub(super) is_halted: bool,
     pub(super) dead: DeadLetters,
@@ -65,8 +65,8 @@ impl Partition {
             due: Elapsed::ZERO,
             place: id.place,
             policy,
-            breaker: Breaker::SHUT,
-            strays: (0, Elapsed::ZERO),
+            breaker: Breaker::CLOSED,
+            unmigrated_keys: (0, Elapsed::ZERO),
             dedup_ms_max: 0,
             armed: Elapsed::MAX,
             is_halted: false,
@@ -76,7 +76,7 @@ impl Partition {
 
     /// Whether a version belongs to an earlier topic of this name.
     pub(super) fn is_newer_than(&self, version: u64) -> bool {
-        (1..self.incarnation).contains(&version) && !mutant::on(Mutant::IncarnationIgnored)
+        (1..self.incarnation).contains(&version)
     }
 
     /// Whether a policy belongs to another topic of this name. A partition that a client created knows only its version.
@@ -88,10 +88,10 @@ impl Partition {
     }
 }
 
-/// What came of deliveries lately.
+/// A partition's circuit breaker, with the counts of recent deliveries.
 #[derive(Clone, Copy)]
 pub(super) struct Breaker {
-    /// The end of the window; of the pause while it is open.
+    /// The end of the counting window or, while the breaker is open, of the pause.
     pub(super) until: Elapsed,
     pub(super) is_open: bool,
     pub(super) ended: u64,
@@ -99,12 +99,12 @@ pub(super) struct Breaker {
 }
 
 impl Breaker {
-    const SHUT: Breaker = Breaker { until: Elapsed::ZERO, is_open: false, ended: 0, failed: 0 };
+    const CLOSED: Breaker = Breaker { until: Elapsed::ZERO, is_open: false, ended: 0, failed: 0 };
 
-    /// It opens when too many of enough deliveries failed.
+    /// True if the window has enough deliveries, and their failure rate exceeds the policy's threshold.
     fn trips(&self, policy: &Policy) -> bool {
         let too_many = self.failed * 100 > self.ended * u64::from(policy.breaker_percent);
-        self.ended >= policy.breaker_min.into() && too_many && !mutant::on(Mutant::BreakerStaysShut)
+        self.ended >= policy.breaker_min.into() && too_many
     }
 }
 
@@ -117,23 +117,23 @@ impl Queues {
     /// Sets or removes a queue's policy. Returns the policy's version.
     pub(super) fn configure(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         it: &QueueConfigure<'_>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
-        if ledger.level() < Level::INCARNATIONS {
-            return self.configure_uncoordinated(ledger, it, turn);
+        if registry.level() < Level::TOPIC_INCARNATIONS {
+            return self.configure_uncoordinated(registry, it, context);
         }
         let found = self.queues.find(it.name);
         let known = self.version(found);
         match it.how {
-            Configuring::Adopt => self.await_policy(it),
-            Configuring::Delete if it.partition > 0 => self.await_deletion(it),
-            Configuring::Delete => self.delete_topic(ledger, it, turn),
-            Configuring::Open if known > 0 => Ok(known),
-            Configuring::Open | Configuring::Set => {
+            PolicyAction::Adopt => self.await_policy(it),
+            PolicyAction::Delete if it.partition > 0 => self.await_deletion(it),
+            PolicyAction::Delete => self.delete_topic(registry, it, context),
+            PolicyAction::Open if known > 0 => Ok(known),
+            PolicyAction::Open | PolicyAction::Set => {
                 let policy = self.requested_policy(it, found)?;
-                self.decide(ledger, (it.name, policy), None, turn)
+                self.configure_topic(registry, it.name, policy, None, context)
             }
         }
     }
@@ -146,7 +146,7 @@ impl Queues {
     ) -> Result<Policy, Code> {
         let known = self.version(found);
         let mut policy = match it.how {
-            Configuring::Open => {
+            PolicyAction::Open => {
                 Some(self.quota(it.name)).filter(|it| it.creates).ok_or(Code::TopicUnknown)?.policy
             }
             _ if it.version != known => return Err(Code::TopicChanged),
@@ -157,7 +157,7 @@ impl Queues {
         if before.is_some_and(|was| was.place != 0 || was.policy.partitions > policy.partitions) {
             return Err(Code::PolicyUnfit);
         }
-        // Keys have not moved before there were partitions to move to.
+        // Keys cannot have migrated yet to partitions that this policy only now adds.
         if let Some(queue) = found.filter(|queue| known > 0 || self.has_rows(*queue)) {
             policy.settled = policy.settled.min(self.queues[queue].policy().partitions);
         }
@@ -175,14 +175,15 @@ impl Queues {
         self.schedules.of(queue, 0).next().is_some()
     }
 
-    /// Whether a queue has a schedule, or a message on any side.
+    /// True if a queue has a schedule, or a message in any of its sub-queues.
     pub(super) fn is_in_use(&self, queue: u32) -> bool {
-        self.of_sides(Some(queue), |side| keeps_topic(side).into()) > 0 || self.has_schedules(queue)
+        self.sum_sub_queues(Some(queue), |side| u64::from(!side.backlog.is_empty())) > 0
+            || self.has_schedules(queue)
     }
 
     pub(super) fn set_policy(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         queue: u32,
         id: PolicyId,
         policy: Policy,
@@ -190,10 +191,10 @@ impl Queues {
         let (before, has_rows) = (*self.queues[queue].policy(), self.has_rows(queue));
         if self.queues[queue].partition.is_none() {
             let dedup_ms_max = if has_rows { before.dedup_ms } else { 0 };
-            let new = Partition::new(ledger.issue(), id, policy);
+            let new = Partition::new(registry.issue(), id, policy);
             self.make_partition(queue, Partition { dedup_ms_max, ..new });
         }
-        let is_managed = ledger.level() >= Level::INCARNATIONS;
+        let is_managed = registry.level() >= Level::TOPIC_INCARNATIONS;
         self.managed += usize::from(is_managed && !self.partition(queue).is_managed);
         let it = self.partition_mut(queue);
         assert!(it.version <= id.version, "versions rise");
@@ -202,61 +203,64 @@ impl Queues {
         (it.is_managed, it.policy) = (is_managed, policy);
         it.dedup_ms_max = it.dedup_ms_max.max(policy.dedup_ms);
         if policy.breaker_percent == 0 {
-            it.breaker = Breaker::SHUT;
+            it.breaker = Breaker::CLOSED;
         }
         if has_rows && policy.partitions != before.partitions {
-            self.note_stray(ledger, queue);
+            self.note_unmigrated_key(registry, queue);
         }
     }
 
     pub(super) fn make_partition(&mut self, queue: u32, partition: Partition) {
         let name = self.queues[queue].name.clone();
-        let sides = [queue, self.queue(&name, Side::Dead), self.queue(&name, Side::Kept)];
-        sides.into_iter().for_each(|side| self.queues.rows_mut()[side].sides = Some(sides));
+        let sub_queues =
+            [queue, self.queue(&name, SubQueue::Dead), self.queue(&name, SubQueue::Kept)];
+        sub_queues
+            .into_iter()
+            .for_each(|side| self.queues.rows_mut()[side].sub_queues = Some(sub_queues));
         self.managed += usize::from(partition.is_managed);
         if partition.due != Elapsed::MAX {
-            self.agenda.insert((partition.due, partition.number), queue);
+            self.due_partitions.insert((partition.due, partition.number), queue);
         }
-        self.keep_queue(queue);
+        self.save_queue(queue);
         let before = self.queues.row_mut(queue).partition.replace(Box::new(partition));
         assert!(before.is_none(), "it was a plain queue");
         self.partitions += 1;
     }
 
-    /// Sets when a partition next sends mail.
+    /// Sets the time at which a partition next sends control messages.
     pub(super) fn set_due(&mut self, queue: u32, due: Elapsed) {
         let it = self.partition_mut(queue);
         let (before, number) = (core::mem::replace(&mut it.due, due), it.number);
-        let listed = self.agenda.remove(&(before, number));
+        let listed = self.due_partitions.remove(&(before, number));
         assert!(listed == (before != Elapsed::MAX).then_some(queue), "what is due is listed");
         if due != Elapsed::MAX {
-            self.agenda.insert((due, number), queue);
+            self.due_partitions.insert((due, number), queue);
         }
     }
 
-    /// An empty partition is a plain queue again.
+    /// Turns an empty partition back into a plain queue.
     pub(super) fn delete(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         queue: u32,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
-        let Some(sides) = self.queues[queue].sides else { return Ok(0) };
+        let Some(sub_queues) = self.queues[queue].sub_queues else { return Ok(0) };
         if self.is_in_use(queue) {
             return Err(Code::TopicInUse);
         }
-        if ledger.level() >= Level::INCARNATIONS {
-            self.void_memos(ledger, queue);
+        if registry.level() >= Level::TOPIC_INCARNATIONS {
+            self.void_memos(registry, queue);
         }
         self.set_due(queue, Elapsed::MAX);
-        let was = self.queues.row_mut(queue).partition.take().expect("it has sides");
-        ledger.disarm(was.armed, was.number);
+        let was = self.queues.row_mut(queue).partition.take().expect("the queue is a partition");
+        registry.disarm(was.armed, was.number);
         self.halted -= u64::from(was.is_halted);
         self.managed -= usize::from(was.is_managed);
         self.partitions -= 1;
-        for side in sides {
-            self.queues.rows_mut()[side].sides = None;
-            self.advance(ledger, side, turn);
+        for side in sub_queues {
+            self.queues.rows_mut()[side].sub_queues = None;
+            self.advance(registry, side, context);
         }
         Ok(0)
     }
@@ -266,14 +270,14 @@ impl Queues {
     }
 
     pub(super) fn partition_mut(&mut self, queue: u32) -> &mut Partition {
-        self.keep_queue(queue);
+        self.save_queue(queue);
         self.queues.row_mut(queue).partition.as_mut().expect("it is a partition")
     }
 
-    /// Why a queue delivers nothing.
+    /// The reason, if any, for which a queue has stopped delivering.
     #[inline]
     pub(super) fn halt(&self, row: &Queue) -> Halt {
-        match (&row.partition, row.side(Side::Dead)) {
+        match (&row.partition, row.side(SubQueue::Dead)) {
             (Some(it), _) if it.policy.paused => Halt::Paused,
             (Some(it), _) if it.breaker.is_open => Halt::Breaker,
             (Some(it), Some(dead)) if is_full(&self.queues[dead], it) => Halt::DeadFull,
@@ -281,17 +285,23 @@ impl Queues {
         }
     }
 
-    /// A delivery has ended; `failed` is 1 if it failed. Says whether the breaker is open.
-    pub(super) fn count_for_breaker(&mut self, ledger: &Ledger, queue: u32, failed: u64) -> bool {
+    /// Counts a finished delivery; `failed` is 1 if it failed. Returns true if the circuit breaker is open.
+    pub(super) fn count_for_breaker(
+        &mut self,
+        registry: &SessionRegistry,
+        queue: u32,
+        failed: u64,
+    ) -> bool {
         if self.queues[queue].policy().breaker_percent == 0 {
             return false;
         }
-        let (now, Partition { breaker, policy, .. }) = (ledger.clock(), self.partition_mut(queue));
+        let (now, Partition { breaker, policy, .. }) =
+            (registry.clock(), self.partition_mut(queue));
         if breaker.is_open {
             return true;
         }
         if breaker.until <= now {
-            *breaker = Breaker { until: now + millis(policy.breaker_window_ms), ..Breaker::SHUT };
+            *breaker = Breaker { until: now + millis(policy.breaker_window_ms), ..Breaker::CLOSED };
         }
         breaker.ended += 1;
         breaker.failed += failed;
@@ -302,24 +312,24 @@ impl Queues {
         breaker.is_open
     }
 
-    /// The oldest message that a partition keeps, and until when.
-    fn oldest_kept(&self, row: &Queue) -> Option<(u32, u64, Elapsed)> {
-        let kept = row.side(Side::Kept)?;
-        let first = self.queues[kept].backlog.first()?;
-        let shortened = if mutant::on(Mutant::KeptBriefly) { 2 } else { 1 };
-        Some((kept, first.id, first.pushed + millis(row.policy().retain_ms / shortened)))
+    /// A partition's oldest retained message: its sub-queue's slot, its id, and the end of its retention.
+    fn oldest_retained(&self, row: &Queue) -> Option<(u32, u64, Elapsed)> {
+        let retained = row.side(SubQueue::Kept)?;
+        let first = self.queues[retained].backlog.first()?;
+        Some((retained, first.id, first.pushed + millis(row.policy().retain_ms)))
     }
 
-    /// When something is due for a partition. What it keeps ends at round times, so that few ticks are needed.
+    /// The deadline for a partition's timer. Retention deadlines are rounded up, so that fewer timer entries are
+    /// needed.
     pub(super) fn partition_deadline(&self, row: &Queue) -> Elapsed {
-        let round = |at: Elapsed| Elapsed(at.0.next_multiple_of(KEPT_LATE_MS_MAX * 1_000_000));
-        let kept = self.oldest_kept(row).map_or(Elapsed::MAX, |(.., until)| round(until));
+        let round = |at: Elapsed| Elapsed(at.0.next_multiple_of(RETENTION_LATE_MS_MAX * 1_000_000));
+        let retained = self.oldest_retained(row).map_or(Elapsed::MAX, |(.., until)| round(until));
         let open = row.partition.as_ref().filter(|it| it.breaker.is_open);
-        open.map_or(kept, |it| kept.min(it.breaker.until))
+        open.map_or(retained, |it| retained.min(it.breaker.until))
     }
 
-    /// Something happened to a partition: its timer follows.
-    pub(super) fn review_partition(&mut self, ledger: &mut Ledger, queue: u32) {
+    /// Updates a partition's timer and halted flag after a change.
+    pub(super) fn refresh_partition(&mut self, registry: &mut SessionRegistry, queue: u32) {
         let row = &self.queues[queue];
         let (due, is_halted) = (
             self.partition_deadline(row),
@@ -329,46 +339,47 @@ impl Queues {
         self.halted = self.halted + u64::from(is_halted) - u64::from(it.is_halted);
         it.is_halted = is_halted;
         if it.armed != due {
-            ledger.disarm(core::mem::replace(&mut it.armed, due), it.number);
-            ledger.arm(due, it.number, Timer::Queue(QueueTimer::Partition, queue));
+            registry.disarm(core::mem::replace(&mut it.armed, due), it.number);
+            registry.arm(due, it.number, Timer::Queue(QueueTimer::Partition, queue));
         }
     }
 
-    /// A partition's timer fired: its breaker shuts, or some of what it keeps ends.
-    pub(super) fn partition_due(&mut self, ledger: &mut Ledger, queue: u32) -> u32 {
-        let (now, it) = (ledger.clock(), self.partition_mut(queue));
+    /// Handles a partition's timer: closes its circuit breaker if due, and drops some expired retained messages.
+    pub(super) fn partition_due(&mut self, registry: &mut SessionRegistry, queue: u32) -> u32 {
+        let (now, it) = (registry.clock(), self.partition_mut(queue));
         assert!(core::mem::replace(&mut it.armed, Elapsed::MAX) <= now, "it is due");
         if it.breaker.is_open && it.breaker.until <= now {
-            it.breaker = Breaker::SHUT;
+            it.breaker = Breaker::CLOSED;
         }
-        for _ in 0..KEPT_ENDED_STEP_MAX {
-            let over = self.oldest_kept(&self.queues[queue]).filter(|(.., until)| *until <= now);
-            let Some((kept, id, _)) = over else { break };
-            let message = self.message(kept, id);
-            self.unlink(ledger, &message);
+        for _ in 0..RETAINED_EXPIRED_STEP_MAX {
+            let over =
+                self.oldest_retained(&self.queues[queue]).filter(|(.., until)| *until <= now);
+            let Some((retained, id, _)) = over else { break };
+            let message = self.message(retained, id);
+            self.unlink(registry, &message);
             self.discard(&message);
-            self.note(ledger, &message, Event::Expired, 0);
+            self.record_event(registry, &message, Event::Expired, 0);
         }
         queue
     }
 
-    /// Whether a key belongs to another partition.
-    pub(super) fn is_stray(&self, queue: u32, key: &[u8]) -> bool {
+    /// True if the policy assigns a key to another partition.
+    pub(super) fn is_unmigrated_key(&self, queue: u32, key: &[u8]) -> bool {
         let it = self.queues[queue].partition.as_ref();
         it.is_some_and(|it| partition::of(key, it.policy.partitions) != it.place)
     }
 
-    /// A message of this key came.
-    pub(super) fn note_key(&mut self, ledger: &Ledger, queue: u32, key: &[u8]) {
-        if self.is_stray(queue, key) {
-            self.note_stray(ledger, queue);
+    /// Records that a message with this key was accepted, in case the key is unmigrated.
+    pub(super) fn note_key(&mut self, registry: &SessionRegistry, queue: u32, key: &[u8]) {
+        if self.is_unmigrated_key(queue, key) {
+            self.note_unmigrated_key(registry, queue);
         }
     }
 
-    /// Whatever a partition has now may be a stray.
-    fn note_stray(&mut self, ledger: &Ledger, queue: u32) {
+    /// Records that any current message or deduplication id of a partition may have an unmigrated key.
+    fn note_unmigrated_key(&mut self, registry: &SessionRegistry, queue: u32) {
         let it = self.partition_mut(queue);
-        it.strays = (ledger.issued(), ledger.clock() + millis(it.dedup_ms_max));
+        it.unmigrated_keys = (registry.issued(), registry.clock() + millis(it.dedup_ms_max));
     }
 }
 
@@ -378,25 +389,19 @@ pub(super) fn decode_policy(bytes: &[u8]) -> Result<Policy, Code> {
 }
 
 impl Queue {
-    /// Whether it may have a stray.
-    pub(super) fn has_strays(&self, now: Elapsed) -> bool {
+    /// True if the partition may still have an unmigrated key.
+    pub(super) fn has_unmigrated_keys(&self, now: Elapsed) -> bool {
         let Some(it) = &self.partition else { return false };
-        let ((upto, until), Policy { partitions, settled, .. }) = (it.strays, it.policy);
-        let has = (now < until && self.memory > 0)
+        let ((upto, until), Policy { partitions, settled, .. }) = (it.unmigrated_keys, it.policy);
+        (now < until && self.memory > 0)
             || self.backlog.first().is_some_and(|first| first.id <= upto)
-            || (settled < partitions && it.dead.has_strays(it.place, partitions));
-        has && !mutant::on(Mutant::StraysUntold)
+            || (settled < partitions && it.dead.has_unmigrated_keys(it.place, partitions))
     }
 }
 
-/// Dead letters that are at their limit stop delivery. Expired messages do not count: they are no sign of failing consumers.
+/// True if the dead letters have reached the limit that halts delivery. In a managed partition, expired messages do not
+/// count, because they do not indicate failing consumers.
 fn is_full(dead: &Queue, it: &Partition) -> bool {
-    let spares_expired = it.is_managed && !mutant::on(Mutant::ExpiredHaltTopic);
-    let failed = dead.counts.messages() - if spares_expired { it.dead.expired } else { 0 };
-    failed >= it.policy.dead_max && !mutant::on(Mutant::DeadOverflow)
-}
-
-/// A topic is not deleted while any of its sides has a message.
-fn keeps_topic(side: &Queue) -> bool {
-    !side.backlog.is_empty() && (side.side == Side::Live || !mutant::on(Mutant::DeleteForgetsDead))
+    let failed = dead.counts.messages() - if it.is_managed { it.dead.expired } else { 0 };
+    failed >= it.policy.dead_max
 }

@@ -9,22 +9,21 @@
 use super::PolicyId;
 use super::control::{Control, Verb};
 use crate::limits::{ORPHAN_INQUIRY_MS, TOPIC_INQUIRY_MS};
-use crate::machine::Turn;
+use crate::machine::ApplyContext;
 use crate::machine::queues::Queues;
-use crate::machine::sessions::Ledger;
-use crate::mutant::{self, Mutant};
+use crate::machine::sessions::SessionRegistry;
 use crate::time::{Elapsed, millis};
 use wire::Code;
 use wire::message::QueueConfigure;
-use wire::queues::{Policy, Side, partition};
+use wire::queues::{Policy, SubQueue, partition};
 
 impl Queues {
     /// Handles a control message. Returns the reply to its sender.
     pub(in crate::machine) fn on_control<'a>(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         message: Control<'a>,
-        turn: &mut Turn<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Option<Control<'a>> {
         let (Control { topic, place, verb }, name) = (message, &message.partition());
         let reply = match verb {
@@ -35,26 +34,33 @@ impl Queues {
                 Some(Verb::Vote { attempt, refusal: self.seal(name, place).err() })
             }
             Verb::Adopt { incarnation, version, policy } => {
-                self.adopt(ledger, name, (PolicyId { incarnation, version, place }, policy), turn);
+                self.adopt(
+                    registry,
+                    name,
+                    PolicyId { incarnation, version, place },
+                    policy,
+                    context,
+                );
                 None
             }
             Verb::Release => {
-                self.release(ledger, name, place, turn);
+                self.release(registry, name, place, context);
                 None
             }
             Verb::Vote { attempt, refusal } => {
-                self.on_vote(ledger.clock(), topic, attempt, refusal);
+                self.on_vote(registry.clock(), topic, attempt, refusal);
                 None
             }
             Verb::Inquire { incarnation, is_empty, policy } => {
                 let orphan = (!is_empty).then_some((incarnation, policy));
-                self.on_inquiry(ledger, (topic, place), orphan, turn)
+                self.on_inquiry(registry, topic, place, orphan, context)
             }
         };
         reply.map(|verb| Control { topic, place, verb })
     }
 
-    /// The slot of a name, if it is the partition at this place. Otherwise it is a plain queue, or a topic of its own.
+    /// The slot of the queue `name`, if it is the partition with index `place` rather than a plain queue or another
+    /// topic.
     fn participant(&self, name: &[u8], place: u32) -> Option<u32> {
         assert!(place > 0, "partition 0 is the coordinator");
         let is_it = |queue: &u32| {
@@ -63,20 +69,20 @@ impl Queues {
         self.queues.find(name).filter(is_it)
     }
 
-    /// Whether a name belongs to a topic, or to a plain queue with messages or schedules. Consumers that wait do not count: those of
-    /// a deleted topic still do.
+    /// True if a name belongs to a topic, or to a plain queue with messages or schedules. Waiting consumers do not
+    /// count, because those of a deleted topic keep waiting.
     pub(in crate::machine::queues) fn is_taken(&self, queue: u32) -> bool {
         self.queues[queue].partition.is_some() || self.is_in_use(queue)
     }
 
     fn reserve(&mut self, name: &[u8], place: u32) -> Result<(), Code> {
         if self.participant(name, place).is_none() {
-            if self.queues.find(name).is_some_and(|queue| self.is_taken(queue)) && spares_queues() {
+            if self.queues.find(name).is_some_and(|queue| self.is_taken(queue)) {
                 return Err(Code::PolicyUnfit);
             }
-            self.vet_partition()?;
+            self.validate_partition()?;
         }
-        let queue = self.queue(name, Side::Live);
+        let queue = self.queue(name, SubQueue::Live);
         self.set_held(queue, true);
         Ok(())
     }
@@ -86,44 +92,54 @@ impl Queues {
         if self.is_in_use(queue) {
             return Err(Code::TopicInUse);
         }
-        self.set_held(queue, holds_sealed());
+        // A partition that has agreed to its deletion must stay empty.
+        self.set_held(queue, true);
         Ok(())
     }
 
-    /// A partition that is missing after a restore is created here, without a vote: clients use its name already.
+    /// Applies the coordinator's policy. A partition that is missing after a restore is created without a vote, because
+    /// clients already use its name.
     fn adopt(
         &mut self,
-        ledger: &mut Ledger,
+        registry: &mut SessionRegistry,
         name: &[u8],
-        (id, policy): (PolicyId, Policy),
-        turn: &mut Turn<'_>,
+        id: PolicyId,
+        policy: Policy,
+        context: &mut ApplyContext<'_>,
     ) {
         assert!((1..policy.partitions).contains(&id.place), "the policy has this partition");
-        let queue = self.queue(name, Side::Live);
+        let queue = self.queue(name, SubQueue::Live);
         let before = self.queues[queue].partition.as_ref();
         if before.is_some_and(|it| it.place != id.place) {
             return;
         }
-        // While this shard was below level 14, a client may have brought a newer policy. The mail with that one follows.
+        // While this shard was below level 14, a client may have set a newer policy. The control message for that one
+        // will follow.
         if before.is_none_or(|it| it.version <= id.version) {
             if before.is_none_or(|it| it.is_replaced_by(id)) {
-                self.void_memos(ledger, queue);
+                self.void_memos(registry, queue);
             }
-            self.set_policy(ledger, queue, id, policy);
+            self.set_policy(registry, queue, id, policy);
             self.set_due(queue, Elapsed::MAX);
         }
         self.set_held(queue, false);
-        self.advance(ledger, queue, turn);
+        self.advance(registry, queue, context);
     }
 
-    fn release(&mut self, ledger: &mut Ledger, name: &[u8], place: u32, turn: &mut Turn<'_>) {
+    fn release(
+        &mut self,
+        registry: &mut SessionRegistry,
+        name: &[u8],
+        place: u32,
+        context: &mut ApplyContext<'_>,
+    ) {
         let Some(queue) = self.queues.find(name) else { return };
         self.set_held(queue, false);
         if self.participant(name, place).is_none() {
             self.prune_queue(queue);
-        } else if self.delete(ledger, queue, turn).is_err() {
+        } else if self.delete(registry, queue, context).is_err() {
             // An orphan keeps its messages, and tries again later.
-            self.set_due(queue, ledger.clock() + millis(ORPHAN_INQUIRY_MS));
+            self.set_due(queue, registry.clock() + millis(ORPHAN_INQUIRY_MS));
         }
     }
 
@@ -138,7 +154,7 @@ impl Queues {
         let verb = Verb::Inquire { incarnation: it.incarnation, is_empty, policy: it.policy };
         let name = &self.queues[queue].name;
         let topic = partition::topic(name, it.place);
-        // Below level 14 a client could give a place to any name. Such a partition has no coordinator.
+        // Below level 14 a client could make any name a partition. Such a partition has no coordinator.
         let has_topic = (1..name.len()).contains(&topic.len());
         if has_topic {
             send(Control { topic, place: it.place, verb });
@@ -146,7 +162,8 @@ impl Queues {
         self.set_due(queue, if has_topic { now + millis(TOPIC_INQUIRY_MS) } else { Elapsed::MAX });
     }
 
-    /// A client asks a partition to adopt a policy. Returns the partition's version once it is no older; 0 = there is no partition.
+    /// Answers a client's request to adopt a policy. Returns the partition's version once it has reached the requested
+    /// one, or 0 if there is no partition.
     pub(in crate::machine::queues) fn await_policy(
         &self,
         it: &QueueConfigure<'_>,
@@ -177,25 +194,15 @@ impl Queues {
         }
     }
 
-    /// Whether a name takes no message and no schedule until a change of its topic has ended.
+    /// True while a queue accepts no message or schedule, because a change of its topic is in progress.
     pub(in crate::machine) fn is_held(&self, name: &[u8]) -> bool {
         self.queues.find(name).is_some_and(|queue| self.queues[queue].is_held)
     }
 
     pub(in crate::machine::queues) fn set_held(&mut self, queue: u32, is_held: bool) {
         if self.queues[queue].is_held != is_held {
-            self.keep_queue(queue);
+            self.save_queue(queue);
             self.queues.row_mut(queue).is_held = is_held;
         }
     }
-}
-
-/// A topic is not created over another queue.
-fn spares_queues() -> bool {
-    !mutant::on(Mutant::TopicTakesQueue)
-}
-
-/// A partition that agreed to its deletion stays empty.
-fn holds_sealed() -> bool {
-    !mutant::on(Mutant::SealedTakesMessages)
 }

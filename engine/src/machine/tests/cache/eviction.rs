@@ -2,10 +2,10 @@
 
 use crate::entry::kind;
 use crate::level::Level;
-use crate::machine::tests::batch::{put, together};
+use crate::machine::tests::batch::{apply_batch, put};
 use crate::machine::tests::kit::*;
 use crate::machine::{
-    Applied, EvictionRound, Machine, MachineConfig, Outcome, View, new_line_cost,
+    Applied, EvictionRound, Machine, MachineConfig, Outcome, View, new_entry_cost,
 };
 use std::collections::BTreeSet;
 use wire::message::{
@@ -18,7 +18,7 @@ const CALL: Call = Call::NONE;
 /// The cost of a key with a value of a few bytes.
 const SMALL: u64 = 112;
 
-/// A machine with room for so many small keys, at a level.
+/// A state machine at `level` with room for `keys` small keys.
 pub fn kit_for(keys: u64, level: Level) -> Kit {
     let config = MachineConfig { cache_bytes_max: keys * SMALL, ..CONFIG };
     let mut kit = Kit::at(level, config);
@@ -46,7 +46,7 @@ fn read_all(kit: &Kit, keys: &[String]) {
 }
 
 fn left(kit: &Kit, keys: &[String]) -> usize {
-    keys.iter().filter(|key| kit.machine.line_ends(key.as_bytes()).is_some()).count()
+    keys.iter().filter(|key| kit.machine.entry_deadline(key.as_bytes()).is_some()).count()
 }
 
 /// One round of the leader's work.
@@ -54,7 +54,7 @@ fn round(kit: &mut Kit, copied: &BTreeSet<Vec<u8>>, awaits_readers: bool) -> Evi
     let mut choice =
         EvictionRound { awaits_readers, victims: vec![0; 8], ..EvictionRound::default() };
     let mut adopted = vec![0; 8];
-    kit.machine.choose_lines(|key| copied.contains(key), &mut choice);
+    kit.machine.choose_victims(|key| copied.contains(key), &mut choice);
     kit.machine.choose_adopted(&mut adopted);
     kit.apply(kind::EVICT, &choice.victims);
     kit.apply(kind::ADOPT, &adopted);
@@ -64,7 +64,7 @@ fn round(kit: &mut Kit, copied: &BTreeSet<Vec<u8>>, awaits_readers: bool) -> Evi
 /// The leader works until nothing is left to do.
 pub fn lead(kit: &mut Kit) {
     for _ in 0..100 {
-        if !kit.machine.is_crowded() {
+        if !kit.machine.needs_eviction() {
             return;
         }
         round(kit, &BTreeSet::new(), false);
@@ -97,7 +97,7 @@ fn hot_keys_stay_in_a_warm_cache_although_nobody_reads_while_the_leader_chooses(
             lead(&mut kit);
         }
         assert_eq!(left(&kit, &hot), hot.len(), "{eviction:?}");
-        assert!(kit.machine.status().line_bytes <= policy.bytes_max);
+        assert!(kit.machine.status().cache_bytes <= policy.bytes_max);
     }
 }
 
@@ -135,11 +135,11 @@ fn writes_do_not_wait_for_all_of_a_lowered_budget_to_be_evicted() {
     let mut kit = kit_for(1_000, Level::NEWEST);
     write_all(&mut kit, &keys("k", 900));
     set(&mut kit, "n", 800, OnFull::Evict);
-    assert!(kit.machine.is_crowded() && !kit.machine.is_overfull());
+    assert!(kit.machine.needs_eviction() && !kit.machine.is_overfull());
     write_all(&mut kit, &keys("more", 20));
     assert!(kit.machine.is_overfull(), "they outrun eviction");
     lead(&mut kit);
-    assert!(kit.machine.status().lines <= 200);
+    assert!(kit.machine.status().cache_entries <= 200);
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn where_all_keys_have_copies_those_stay_that_are_fetched_again() {
     read_all(&kit, &hot);
     copied.extend(hot.iter().map(|key| key.clone().into()));
     round(&mut kit, &copied, false);
-    assert!(!kit.machine.is_crowded());
+    assert!(!kit.machine.needs_eviction());
     assert_eq!(left(&kit, &hot), hot.len());
 }
 
@@ -173,7 +173,7 @@ fn room_is_made_even_if_every_key_keeps_a_copy() {
     write_all(&mut kit, &all);
     let copied = all.into_iter().map(Vec::from).collect();
     (0..3).for_each(|_| _ = round(&mut kit, &copied, false));
-    assert!(!kit.machine.is_crowded());
+    assert!(!kit.machine.needs_eviction());
 }
 
 #[test]
@@ -191,17 +191,17 @@ fn a_new_leader_evicts_only_unread_new_keys_until_readers_have_found_it() {
 
 #[test]
 fn raising_the_level_changes_no_cost_until_a_key_is_written_again() {
-    let mut kit = kit_for(100, Level::BACKLOGS);
+    let mut kit = kit_for(100, Level::BACKLOG_BUDGETS);
     keys("k", 70).iter().for_each(|key| _ = token(write(&mut kit, key, &[0; 45])));
-    let before = kit.machine.status().line_bytes;
-    kit.raise(Level::EVICTION);
+    let before = kit.machine.status().cache_bytes;
+    kit.raise(Level::EVICTION_CONTROL);
     restart(&mut kit);
-    assert!(!kit.machine.is_crowded() && kit.machine.status().line_bytes == before);
+    assert!(!kit.machine.needs_eviction() && kit.machine.status().cache_bytes == before);
     token(kit.put_if(1, "k10", &[0; 45], 1_000, (0, 0)));
-    assert_eq!(kit.machine.status().line_bytes, before - 144 + 224);
+    assert_eq!(kit.machine.status().cache_bytes, before - 144 + 224);
     token(write(&mut kit, "k10", b""));
     restart(&mut kit);
-    assert_eq!(kit.machine.status().line_bytes, before - 144 + new_line_cost(48));
+    assert_eq!(kit.machine.status().cache_bytes, before - 144 + new_entry_cost(48));
 }
 
 #[test]
@@ -231,10 +231,10 @@ fn a_batch_that_does_not_fit_such_a_namespace_writes_nothing() {
     let mut kit = kit_for(100, Level::NEWEST);
     set(&mut kit, "n", 3, OnFull::Refuse);
     write_all(&mut kit, &keys("n/", 2));
-    let both = together(&mut kit, "{t}", [put("n/{t}a", b"1"), put("n/{t}b", b"1")]);
+    let both = apply_batch(&mut kit, "{t}", [put("n/{t}a", b"1"), put("n/{t}b", b"1")]);
     assert!(matches!(both, Applied::Done(Outcome::Refused { code: Code::StateFull, .. })));
-    assert_eq!(kit.machine.status().lines, 2);
-    assert_eq!(together(&mut kit, "{t}", [put("n/{t}a", b"1"), put("{t}b", b"1")]), done(0));
+    assert_eq!(kit.machine.status().cache_entries, 2);
+    assert_eq!(apply_batch(&mut kit, "{t}", [put("n/{t}a", b"1"), put("{t}b", b"1")]), done(0));
 }
 
 #[test]
@@ -259,14 +259,14 @@ fn a_key_that_was_chosen_before_its_namespace_forbade_eviction_stays() {
     let all = keys("n/", 100);
     write_all(&mut kit, &all);
     let mut choice = EvictionRound { victims: vec![0; 8], ..EvictionRound::default() };
-    kit.machine.choose_lines(|_| false, &mut choice);
+    kit.machine.choose_victims(|_| false, &mut choice);
     assert!(choice.victims.len() > 8);
     set(&mut kit, "n", 50, OnFull::Refuse);
     kit.apply(kind::EVICT, &choice.victims);
     write_all(&mut kit, &keys("other", 100));
     lead(&mut kit);
     assert_eq!(left(&kit, &all), 100);
-    assert!(kit.machine.status().lines <= 112, "the common pool makes up for the excess");
+    assert!(kit.machine.status().cache_entries <= 112, "the common pool makes up for the excess");
 }
 
 #[test]
@@ -294,9 +294,9 @@ fn a_budget_covers_older_keys_across_rounds_restarts_and_writes() {
 #[test]
 fn a_shard_with_as_many_keys_as_it_can_number_refuses_new_ones() {
     let mut kit = kit_for(100, Level::NEWEST);
-    kit.machine.cache.limit_lines(3);
+    kit.machine.cache.limit_entries(3);
     write_all(&mut kit, &keys("k", 2));
-    let both = together(&mut kit, "{t}", [put("{t}a", b"1"), put("{t}b", b"1")]);
+    let both = apply_batch(&mut kit, "{t}", [put("{t}a", b"1"), put("{t}b", b"1")]);
     assert!(matches!(both, Applied::Done(Outcome::Refused { code: Code::StateFull, .. })));
     token(write(&mut kit, "k2", b"1"));
     assert_eq!(write(&mut kit, "k3", b"1"), refused(Code::StateFull));

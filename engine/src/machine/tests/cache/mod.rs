@@ -9,11 +9,11 @@ use self::eviction::kit_for;
 use super::kit::*;
 use crate::entry::kind;
 use crate::level::Level;
-use crate::limits::{LINES_LOOKED_MAX, LINES_TOLD_BYTES_MAX};
-use crate::machine::cache::LINE_OVERHEAD_BYTES;
+use crate::limits::{CACHE_LIST_BYTES_MAX, CACHE_SCANNED_MAX};
+use crate::machine::cache::ENTRY_OVERHEAD_BYTES;
 use crate::machine::{Applied, EvictionRound, ReadAsk, ReadAt, View, read_victims};
 use wire::Code;
-use wire::lines::{Became, Change, read_changes, read_rows};
+use wire::cache::{Change, ChangeKind, read_changes, read_rows};
 use wire::message::{CacheChanges, CacheIncrement, CacheList, CacheRows, CacheTouch, CacheWatch};
 
 #[test]
@@ -45,11 +45,11 @@ fn a_delete_names_the_version_that_it_deleted() {
     assert_eq!(kit.delete(1, "k", (0, 0)), done(version));
     assert_eq!(kit.delete(1, "k", (0, 0)), refused(Code::KeyUnknown));
     assert_eq!(kit.get(b"k"), None);
-    assert_eq!(kit.machine.status().line_bytes, 0);
+    assert_eq!(kit.machine.status().cache_bytes, 0);
 }
 
 #[test]
-fn a_line_ends_with_its_time_to_live() {
+fn an_entry_expires_with_its_ttl() {
     let mut kit = Kit::open_to(1);
     token(kit.put_if(1, "k", b"v", 1_000, (0, 0)));
     kit.pass(999);
@@ -70,31 +70,31 @@ fn a_put_takes_the_old_time_to_live_away() {
 }
 
 #[test]
-fn below_level_14_the_lines_written_longest_ago_make_room() {
-    let (mut kit, line) = (kit_for(3, Level::OLDEST), LINE_OVERHEAD_BYTES + 16);
+fn below_level_14_the_entries_written_longest_ago_make_room() {
+    let (mut kit, entry_cost) = (kit_for(3, Level::OLDEST), ENTRY_OVERHEAD_BYTES + 16);
     for key in ["a", "b", "c", "a"] {
         token(kit.put(1, key, &[0; 10]));
     }
     token(kit.put(1, "d", &[0; 10]));
     assert_eq!(kit.get(b"b"), None);
     assert!([b"a", b"c", b"d"].iter().all(|key| kit.get(*key).is_some()));
-    let alone = (3 * line - LINE_OVERHEAD_BYTES - 1) as usize;
-    token(kit.put(1, "e", &vec![0; alone]));
-    assert_eq!(kit.machine.status().lines, 1);
+    let largest = (3 * entry_cost - ENTRY_OVERHEAD_BYTES - 1) as usize;
+    token(kit.put(1, "e", &vec![0; largest]));
+    assert_eq!(kit.machine.status().cache_entries, 1);
     assert_eq!(kit.machine.status().evictions, 4);
-    assert_eq!(kit.put(1, "e", &vec![0; alone + 1]), refused(Code::OverBudget));
+    assert_eq!(kit.put(1, "e", &vec![0; largest + 1]), refused(Code::OverBudget));
 }
 
 /// The payload of an entry that evicts what the leader chooses.
 fn choose(kit: &mut Kit, copied: &str) -> Vec<u8> {
-    assert!(kit.machine.is_crowded());
+    assert!(kit.machine.needs_eviction());
     let mut choice = EvictionRound { victims: alloc::vec![0; 8], ..EvictionRound::default() };
-    kit.machine.choose_lines(|key| key == copied.as_bytes(), &mut choice);
+    kit.machine.choose_victims(|key| key == copied.as_bytes(), &mut choice);
     choice.victims
 }
 
 #[test]
-fn of_lines_that_nobody_reads_the_leader_makes_room() {
+fn the_leader_evicts_unread_entries() {
     let mut kit = kit_for(40, Level::NEWEST);
     let key = |number: u32| alloc::format!("{number:02}");
     for number in 0..40 {
@@ -103,34 +103,34 @@ fn of_lines_that_nobody_reads_the_leader_makes_room() {
     for number in [0, 1, 2] {
         assert!(kit.get(key(number).as_bytes()).is_some());
     }
-    // 0 to 2 are read, of 3 somebody has a copy, and 4 is written before the entry is applied.
+    // Keys 0 to 2 were read, a near cache has key 3, and key 4 is overwritten before the eviction is applied.
     let payload = choose(&mut kit, "03");
     let chosen: Vec<&[u8]> = read_victims(&payload[8..]).map(|(_, key)| key).collect();
     assert_eq!(chosen, [b"04", b"05", b"06"]);
     token(kit.put(1, "04", &[1; 10]));
     assert_eq!(kit.apply(kind::EVICT, &payload), Applied::Nothing);
     kit.machine.verify();
-    let there = |number| kit.machine.line_ends(key(number).as_bytes()).is_some();
+    let there = |number| kit.machine.entry_deadline(key(number).as_bytes()).is_some();
     assert_eq!((0..40).filter(|number| !there(*number)).collect::<Vec<_>>(), [5, 6]);
     assert_eq!(kit.machine.status().evictions, 2);
 }
 
 #[test]
-fn a_key_that_comes_again_soon_after_it_went_stays_longer() {
+fn a_key_rewritten_soon_after_its_eviction_stays_longer() {
     let mut kit = kit_for(40, Level::NEWEST);
     let put = |kit: &mut Kit, number: u32| {
         token(kit.put(1, &alloc::format!("{number:02}"), &[0; 10]));
-        if kit.machine.is_crowded() {
+        if kit.machine.needs_eviction() {
             let payload = choose(kit, "");
             kit.apply(kind::EVICT, &payload);
             kit.machine.verify();
         }
     };
     (0..60).for_each(|number| put(&mut kit, number));
-    let is_there = |kit: &Kit, key: &[u8]| kit.machine.line_ends(key).is_some();
+    let is_there = |kit: &Kit, key: &[u8]| kit.machine.entry_deadline(key).is_some();
     let gone =
         (40..60_u32).find(|number| !is_there(&kit, alloc::format!("{number:02}").as_bytes()));
-    let gone = gone.expect("new lines that nobody reads go first");
+    let gone = gone.expect("unread new entries are evicted first");
     (60..62).chain([gone]).chain(62..90).for_each(|number| put(&mut kit, number));
     assert!(is_there(&kit, alloc::format!("{gone:02}").as_bytes()));
     assert!(!is_there(&kit, b"62"), "it came with the others, for the first time");
@@ -150,7 +150,7 @@ fn increment(kit: &mut Kit, key: &str, by: i64, ttl_ms: u32) -> Applied {
 }
 
 #[test]
-fn a_line_that_is_touched_has_another_version_and_time_to_live_and_its_value() {
+fn a_touch_changes_the_version_and_ttl_but_not_the_value() {
     let mut kit = Kit::open_to(1);
     let first = token(kit.put_if(1, "k", b"v", 100, (0, 0)));
     kit.tick(60);
@@ -175,7 +175,7 @@ fn a_number_is_counted_up_and_keeps_its_time_to_live() {
 }
 
 #[test]
-fn what_is_no_number_is_not_counted_up_and_stays_as_it_is() {
+fn incrementing_a_non_number_changes_nothing() {
     let mut kit = Kit::open_to(1);
     token(kit.put(1, "k", b"one"));
     assert_eq!(increment(&mut kit, "k", 1, 0), refused(Code::NotANumber));
@@ -187,7 +187,7 @@ fn what_is_no_number_is_not_counted_up_and_stays_as_it_is() {
 }
 
 #[test]
-fn what_changed_before_changes_had_numbers_is_forgotten_and_not_left_out() {
+fn a_watch_from_before_the_change_log_is_refused() {
     let mut kit = Kit::open_at(Level::OLDEST, 1);
     let version = token(kit.put(1, "k", b"one"));
     token(kit.put(1, "k", b"two"));
@@ -196,10 +196,10 @@ fn what_changed_before_changes_had_numbers_is_forgotten_and_not_left_out() {
 }
 
 #[test]
-fn a_list_of_lines_has_each_once_and_is_read_in_pages() {
+fn a_list_of_entries_has_each_once_and_is_read_in_pages() {
     let mut kit = Kit::open_to(1);
     kit.verify = Verify::Never;
-    for n in 0..LINES_LOOKED_MAX + 10 {
+    for n in 0..CACHE_SCANNED_MAX + 10 {
         kit.answered_below = n as u64;
         token(kit.put(1, &format!("{}/{n}", if n % 2 == 0 { "even" } else { "odd" }), b"v"));
     }
@@ -223,10 +223,10 @@ fn a_list_of_lines_has_each_once_and_is_read_in_pages() {
     assert!(pages > 5, "there were {pages} pages");
     keys.sort();
     keys.dedup();
-    assert_eq!(keys.len(), LINES_LOOKED_MAX / 2 + 5);
+    assert_eq!(keys.len(), CACHE_SCANNED_MAX / 2 + 5);
 }
 
-/// What is told of changes since a cursor, and where the next ones begin; none: there is nothing to tell yet.
+/// The next cursor and the changes since `cursor`, or `None` if there are no changes yet.
 fn changes(kit: &Kit, cursor: u64, prefix: &[u8]) -> Result<Option<(u64, Vec<u8>)>, Code> {
     let watch = CacheWatch { cursor, wait_ms: 1_000, prefix };
     let (kind, asked) = body(CacheWatch::KIND, |b| watch.encode(b));
@@ -243,7 +243,7 @@ fn changes(kit: &Kit, cursor: u64, prefix: &[u8]) -> Result<Option<(u64, Vec<u8>
 }
 
 #[test]
-fn whoever_watches_lines_is_told_of_each_change_in_order_and_once() {
+fn a_watch_reports_each_change_once_and_in_order() {
     let mut kit = Kit::open_to(1);
     let (begin, rows) = changes(&kit, 0, b"").unwrap().expect("it says where to begin");
     assert!(rows.is_empty());
@@ -261,12 +261,12 @@ fn whoever_watches_lines_is_told_of_each_change_in_order_and_once() {
     assert_eq!(
         told,
         [
-            (&b"a/1"[..], Became::Passed, &b""[..]),
-            (b"a/1", Became::Passed, b""),
-            (b"a/2", Became::Passed, b""),
-            (b"a/2", Became::Deleted, b""),
-            (b"a/1", Became::Expired, b""),
-            (b"a/3", Became::Written, b"there"),
+            (&b"a/1"[..], ChangeKind::Passed, &b""[..]),
+            (b"a/1", ChangeKind::Passed, b""),
+            (b"a/2", ChangeKind::Passed, b""),
+            (b"a/2", ChangeKind::Deleted, b""),
+            (b"a/1", ChangeKind::Expired, b""),
+            (b"a/3", ChangeKind::Written, b"there"),
         ]
     );
     assert_eq!(changes(&kit, end, b""), Ok(None));
@@ -274,16 +274,16 @@ fn whoever_watches_lines_is_told_of_each_change_in_order_and_once() {
 }
 
 #[test]
-fn changes_that_are_much_together_are_told_piece_by_piece() {
+fn large_changes_are_split_over_several_replies() {
     let mut kit = Kit::open_to(1);
-    let value = vec![7; LINES_TOLD_BYTES_MAX / 2];
+    let value = vec![7; CACHE_LIST_BYTES_MAX / 2];
     let (mut cursor, _) = changes(&kit, 0, b"").unwrap().expect("it says where to begin");
     for key in ["a", "b", "c"] {
         token(kit.put(1, key, &value));
     }
     let mut told = Vec::new();
     while let Some((next, rows)) = changes(&kit, cursor, b"").expect("nothing is forgotten") {
-        assert!(rows.len() <= LINES_TOLD_BYTES_MAX + 100);
+        assert!(rows.len() <= CACHE_LIST_BYTES_MAX + 100);
         let rows = read_changes(&rows).expect("they are rows");
         told.extend(rows.iter().map(|Change { key, .. }| key[0]));
         cursor = next;

@@ -2,7 +2,7 @@
 
 use super::eviction::{kit_for, lead};
 use crate::level::Level;
-use crate::machine::tests::batch::{kit, put, together};
+use crate::machine::tests::batch::{apply_batch, kit, put};
 use crate::machine::tests::kit::*;
 use crate::machine::{Applied, Machine, Outcome};
 use wire::limits::VALUE_BYTES_MAX;
@@ -20,9 +20,9 @@ fn large(level: Level) -> Kit {
 }
 
 #[test]
-fn a_namespace_with_a_budget_makes_room_among_its_own_lines_also_after_a_restore() {
+fn a_namespace_with_a_budget_makes_room_among_its_own_entries_also_after_a_restore() {
     // Below level 14 a budget covers only the keys that are written after it.
-    for (level, is_older_there) in [(Level::BACKLOGS, true), (Level::NEWEST, false)] {
+    for (level, is_older_there) in [(Level::BACKLOG_BUDGETS, true), (Level::NEWEST, false)] {
         let mut kit = large(level);
         token(kit.put(1, "other", b"v"));
         token(kit.put(1, "n/before", b"v"));
@@ -40,7 +40,7 @@ fn a_namespace_with_a_budget_makes_room_among_its_own_lines_also_after_a_restore
 }
 
 #[test]
-fn a_budget_that_can_not_be_is_refused() {
+fn an_impossible_budget_is_refused() {
     let mut kit = kit();
     assert_eq!(budget(&mut kit, "n", CONFIG.cache_bytes_max), refused(Code::BudgetUnfit));
     assert_eq!(budget(&mut kit, "n/", 1_000), refused(Code::BadMessage));
@@ -52,23 +52,23 @@ fn a_budget_that_can_not_be_is_refused() {
 
 #[test]
 fn below_level_14_a_budget_that_is_lowered_is_not_made_good_in_one_entry() {
-    let mut kit = large(Level::BACKLOGS);
+    let mut kit = large(Level::BACKLOG_BUDGETS);
     (0..80).for_each(|n| _ = token(kit.put(1, &format!("k{n:02}"), &[0; 100_000])));
     assert_eq!(budget(&mut kit, "n", 7_340_000), done(0));
     assert_eq!(kit.machine.status().evictions, 11, "a megabyte");
     token(kit.put(1, "new", &[0; 100_000]));
     assert_eq!(kit.machine.status().evictions, 12, "a write makes up for itself");
-    assert!(kit.machine.is_crowded(), "the leader names the rest");
+    assert!(kit.machine.needs_eviction(), "the leader names the rest");
 }
 
 #[test]
-fn a_line_that_is_larger_than_its_new_budget_is_not_touched_into_it() {
+fn touching_an_entry_larger_than_its_new_budget_is_refused() {
     let mut kit = kit();
     token(kit.put(1, "n/{t}big", &[0; 500]));
     budget(&mut kit, "n", 250);
     let touch = CacheTouch { call: Call::NONE, ttl_ms: 0, key: b"n/{t}big" };
     assert_eq!(kit.ask(touch), refused(Code::OverBudget));
-    let batch = together(&mut kit, "{t}", [touch.into()]);
+    let batch = apply_batch(&mut kit, "{t}", [touch.into()]);
     assert!(matches!(batch, Applied::Done(Outcome::Refused { code: Code::OverBudget, .. })));
     assert!(kit.get(b"n/{t}big").is_some());
 }
@@ -77,11 +77,14 @@ fn a_line_that_is_larger_than_its_new_budget_is_not_touched_into_it() {
 fn each_write_of_a_batch_counts_against_its_own_budget() {
     let mut kit = kit();
     budget(&mut kit, "n", 250);
-    assert_eq!(together(&mut kit, "{t}", [put("big/{t}", &[0; 500]), put("n/{t}", b"v")]), done(0));
+    assert_eq!(
+        apply_batch(&mut kit, "{t}", [put("big/{t}", &[0; 500]), put("n/{t}", b"v")]),
+        done(0)
+    );
 }
 
 #[test]
-fn a_line_without_a_time_to_live_has_its_namespaces() {
+fn an_entry_without_a_ttl_gets_the_namespace_default() {
     let mut kit = kit();
     kit.ask(Policy { ttl_ms: 100, ..Policy::DEFAULT }.request(Call::NONE, b"n"));
     token(kit.put(1, "n/plain", b"v"));
@@ -93,7 +96,7 @@ fn a_line_without_a_time_to_live_has_its_namespaces() {
 }
 
 #[test]
-fn a_line_is_appended_to_until_it_is_as_large_as_a_value_may_be() {
+fn appends_stop_at_the_value_size_limit() {
     let (mut kit, call, key) = (large(Level::NEWEST), Call::NONE, &b"k"[..]);
     token(kit.ask(CacheAppend { call, key, value: b"one" }));
     let version = token(kit.ask(CacheAppend { call, key, value: b" two" }));

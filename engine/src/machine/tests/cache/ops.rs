@@ -18,7 +18,7 @@ const CONFLICT: ops::Outcome = Err(Failure::Conflict);
 
 type Group<'a> = &'a [(&'a str, Op<&'a [u8]>)];
 
-/// Shard 0 of a cluster that was born with this many.
+/// Shard 0 of a cluster that was bootstrapped with `shards` shards.
 fn shard_of(shards: u32, cache_bytes_max: u64) -> Kit {
     let mut kit = Kit::at(Level::NEWEST, MachineConfig { cache_bytes_max, ..CONFIG });
     kit.apply(kind::SHARD_RANGE, &range_payload(0, shards));
@@ -241,7 +241,7 @@ fn a_shard_that_was_never_split_refuses_the_keys_of_other_shards() {
         refused(Code::BatchApart)
     );
     assert_eq!(
-        (fetch(&kit, &[own, foreign]), kit.machine.status().lines),
+        (fetch(&kit, &[own, foreign]), kit.machine.status().cache_entries),
         (Err(Code::BatchApart), 0)
     );
     assert_eq!(apply(&mut kit, &[&[(own, set(b"v"))]]), [Ok(1)]);
@@ -260,7 +260,7 @@ fn a_shard_is_busy_until_it_knows_its_range() {
 #[test]
 fn a_list_waits_for_the_owner_of_any_of_its_keys_and_not_for_that_of_its_name() {
     let (mut kit, call, key) = (kit(), Call::NONE, &b"n/owned"[..]);
-    kit.ask(Policy { sharing: Sharing::WriteBack, ..Policy::DEFAULT }.request(call, b"n"));
+    kit.ask(Policy { sharing: NearCacheMode::WriteBack, ..Policy::DEFAULT }.request(call, b"n"));
     token(kit.ask(CacheOwn {
         call,
         agent: [9; 16],
@@ -308,7 +308,7 @@ fn every_database_gets_a_budget_at_its_first_write() {
 fn a_database_keeps_an_operators_policy_and_refuses_writes_if_no_budget_is_left() {
     let (mut kit, call) = (kit(), Call::NONE);
     let own = Policy { bytes_max: MIB / 4 * 3, ..Policy::DEFAULT };
-    let unbudgeted = Policy { sharing: Sharing::Uncopied, ..Policy::DEFAULT };
+    let unbudgeted = Policy { sharing: NearCacheMode::Uncopied, ..Policy::DEFAULT };
     assert_eq!(kit.ask(own.request(call, b"redis0")), done(0));
     assert_eq!(kit.ask(unbudgeted.request(call, b"redis1")), done(0));
     let groups: [Group<'_>; 3] =

@@ -5,11 +5,11 @@ use crate::machine::tests::oracle::Op;
 use crate::machine::tests::random::{Step, Trio};
 use wire::random::Random;
 
-/// An operation of somebody who asks for much and gives little back.
-fn tangled(chance: &mut Random) -> Op {
-    let (name, by) = (chance.u32(0..3) as u8, chance.u32(1..3) as u8);
-    let (exclusive, wait) = (chance.u32(0..3) > 0, 100_000);
-    match chance.u32(0..10) {
+/// A random operation that is far more often an acquire than a release.
+fn contended_op(rng: &mut Random) -> Op {
+    let (name, by) = (rng.u32(0..3) as u8, rng.u32(1..3) as u8);
+    let (exclusive, wait) = (rng.u32(0..3) > 0, 100_000);
+    match rng.u32(0..10) {
         0 | 1 => Op::Release { name, by, back: 0 },
         2 => Op::Convert { name, by, exclusive, wait, back: 0 },
         _ => Op::Acquire { name, by, exclusive, wait, lease: 0, ahead: u32::MAX },
@@ -17,20 +17,20 @@ fn tangled(chance: &mut Random) -> Op {
 }
 
 #[test]
-fn every_circle_is_broken_at_once_by_its_youngest() {
+fn every_cycle_is_broken_at_once_by_its_youngest() {
     let mut deadlocks = 0;
     for seed in 0..150 {
-        let (mut chance, mut trio) = (Random::new(seed), Trio::new(Level::NEWEST));
+        let (mut rng, mut trio) = (Random::new(seed), Trio::new(Level::NEWEST));
         for session in 1..5 {
             trio.step(Step::Open { session, ttl_ms: 400_000 });
         }
         for _ in 0..60 {
-            let (session, op) = (chance.u32(1..5) as u8, tangled(&mut chance));
-            // The twin comes to the same outcomes: nobody is refused who is in no circle.
+            let (session, op) = (rng.u32(1..5) as u8, contended_op(&mut rng));
+            // The reference model must give the same outcomes, so only members of a cycle are refused.
             trio.step(Step::Call { session, again: 0, forget: u64::MAX, op });
-            assert!(!trio.oracle.has_circle(), "seed {seed}: a circle stays");
+            assert!(!trio.oracle.has_cycle(), "seed {seed}: a cycle remains");
         }
         deadlocks += trio.deadlocks;
     }
-    assert!(deadlocks > 500, "only {deadlocks} circles closed");
+    assert!(deadlocks > 500, "only {deadlocks} cycles closed");
 }

@@ -1,15 +1,17 @@
 //! Tests of the lock history.
 
-use crate::limits::{LOCK_BUSY_SHOWN_MAX, LOCK_PAST_RINGS, LOCK_PAST_ROWS, LOCK_TAKEN_NOTED_MAX};
+use crate::limits::{
+    LOCK_BUSY_SHOWN_MAX, LOCK_HISTORY_REVOCATIONS_MAX, LOCK_HISTORY_RINGS, LOCK_HISTORY_ROWS,
+};
 use crate::machine::tests::kit::*;
 use crate::machine::{Applied, Outcome, ReadAsk, ReadAt, View};
 use wire::Detail;
 use wire::detail::owner;
-use wire::message::{LockAcquireIn, LockConvert, LockJournal, LockPast, LockTake, Told};
-use wire::past::{Broken, Ended, Rows};
+use wire::locks::history::{Deadlock, EndReason, Rows};
+use wire::message::{HistoryReport, LockAcquireIn, LockConvert, LockJournal, LockPast, LockTake};
 
-/// What is told: how far back it goes, and the rows.
-fn told<T>(kit: &Kit, told: Told, lock: &str, read: impl FnOnce(u64, Rows<'_>) -> T) -> T {
+/// Queries the history, and calls `read` with how far back it reaches and with its rows.
+fn told<T>(kit: &Kit, told: HistoryReport, lock: &str, read: impl FnOnce(u64, Rows<'_>) -> T) -> T {
     let (kind, body) =
         body(LockJournal::KIND, |b| LockJournal { told, lock: lock.as_bytes() }.encode(b));
     let at = ReadAt { clock: kit.now, tenure: 1 };
@@ -21,9 +23,9 @@ fn told<T>(kit: &Kit, told: Told, lock: &str, read: impl FnOnce(u64, Rows<'_>) -
     read(past.reaches_ms, Rows::read(past.told, past.rows).unwrap())
 }
 
-/// Whose each grant or wait was, how it ended, and how long it lasted: the last one first.
-fn stays(kit: &Kit, lock: &str) -> Vec<(u64, Ended, u64)> {
-    told(kit, Told::Lock, lock, |_, rows| {
+/// The owner, ending and duration of each past grant or wait, newest first.
+fn stays(kit: &Kit, lock: &str) -> Vec<(u64, EndReason, u64)> {
+    told(kit, HistoryReport::Lock, lock, |_, rows| {
         let Rows::Stays(stays) = rows else { panic!("{rows:?}") };
         stays.iter().map(|it| (it.owner, it.end, it.lasted_ms)).collect()
     })
@@ -37,7 +39,7 @@ fn take(kit: &mut Kit, n: u8, name: &str, reason: &str) -> Applied {
 }
 
 #[test]
-fn a_journal_tells_who_held_a_lock_or_waited_for_it_and_how_that_ended() {
+fn the_history_shows_how_each_grant_and_wait_ended() {
     let mut kit = Kit::open_to(3);
     assert!(stays(&kit, "l").is_empty());
     kit.tick(1);
@@ -55,16 +57,16 @@ fn a_journal_tells_who_held_a_lock_or_waited_for_it_and_how_that_ended() {
     kit.close(2);
     let [one, two, three] = [1, 2, 3].map(|n| owner(id(n).0));
     let expected = [
-        (two, Ended::Orphaned, 7),
-        (one, Ended::Taken, 1),
-        (three, Ended::Lapsed, 1_000),
-        (three, Ended::Granted, 500),
-        (one, Ended::Released, 500),
-        (two, Ended::TimedOut, 500),
+        (two, EndReason::Orphaned, 7),
+        (one, EndReason::Taken, 1),
+        (three, EndReason::Lapsed, 1_000),
+        (three, EndReason::Granted, 500),
+        (one, EndReason::Released, 500),
+        (two, EndReason::TimedOut, 500),
     ];
     assert_eq!(stays(&kit, "l"), expected);
     assert!(stays(&kit, "other").is_empty(), "it is still held");
-    told(&kit, Told::Taken, "", |_, rows| {
+    told(&kit, HistoryReport::Taken, "", |_, rows| {
         let Rows::Forced(forced) = rows else { panic!("{rows:?}") };
         let [it] = forced[..] else { panic!("{forced:?}") };
         assert_eq!((it.name, it.reason, it.fence), (&b"l"[..], &b"why not"[..], second));
@@ -76,13 +78,13 @@ fn a_journal_tells_who_held_a_lock_or_waited_for_it_and_how_that_ended() {
 fn a_busy_lock_pushes_out_nothing_of_another_ring_and_nothing_of_what_was_forced() {
     let mut kit = Kit::open_to(2);
     kit.verify = Verify::Never;
-    let names: Vec<String> = (0..LOCK_PAST_RINGS).map(|n| format!("quiet/{n}")).collect();
+    let names: Vec<String> = (0..LOCK_HISTORY_RINGS).map(|n| format!("quiet/{n}")).collect();
     let pass = |kit: &mut Kit, name: &str| {
         let fence = token(kit.acquire(1, name, EXCLUSIVE, 0, 0));
         kit.release(1, name, fence);
     };
     let pass_often = |kit: &mut Kit, name: &str| {
-        for _ in 0..10 * LOCK_PAST_ROWS {
+        for _ in 0..10 * LOCK_HISTORY_ROWS {
             kit.answered_below = kit.sequences[&1];
             pass(kit, name);
         }
@@ -92,22 +94,22 @@ fn a_busy_lock_pushes_out_nothing_of_another_ring_and_nothing_of_what_was_forced
     take(&mut kit, 2, "forced", "it hangs");
     kit.tick(1_000);
     pass_often(&mut kit, "busy");
-    assert_eq!(stays(&kit, "busy").len(), LOCK_PAST_ROWS);
+    assert_eq!(stays(&kit, "busy").len(), LOCK_HISTORY_ROWS);
     let kept = names.iter().filter(|name| stays(&kit, name).len() == 1).count();
-    assert!(kept > LOCK_PAST_RINGS * 3 / 4, "{kept} of {LOCK_PAST_RINGS} are told of");
-    let reaches = |lock| told(&kit, Told::Lock, lock, |reaches, _| reaches);
+    assert!(kept > LOCK_HISTORY_RINGS * 3 / 4, "{kept} of {LOCK_HISTORY_RINGS} are told of");
+    let reaches = |lock| told(&kit, HistoryReport::Lock, lock, |reaches, _| reaches);
     assert_eq!(reaches("busy"), 1, "what was before that was pushed out");
     assert!(names.iter().any(|name| reaches(name) >= 1_000));
-    told(&kit, Told::Taken, "", |_, rows| assert_eq!(rows.len(), 1));
-    told(&kit, Told::Busiest, "", |_, rows| {
+    told(&kit, HistoryReport::Taken, "", |_, rows| assert_eq!(rows.len(), 1));
+    told(&kit, HistoryReport::Busiest, "", |_, rows| {
         let Rows::Busy(busy) = rows else { panic!("{rows:?}") };
-        assert_eq!((busy[0].name, busy[0].grants), (&b"busy"[..], LOCK_PAST_ROWS as u32));
+        assert_eq!((busy[0].name, busy[0].grants), (&b"busy"[..], LOCK_HISTORY_ROWS as u32));
         assert_eq!(busy.len(), LOCK_BUSY_SHOWN_MAX);
     });
 }
 
 #[test]
-fn of_deadlocks_and_of_locks_that_were_taken_the_last_are_told() {
+fn the_history_keeps_the_latest_deadlocks_and_revocations() {
     let mut kit = Kit::open_to(2);
     let acquire = |kit: &mut Kit, n: u8, name: &str, wait_ms| {
         let (transaction, begun_ms, lease_ms) = (1, u64::from(n), 0);
@@ -125,18 +127,18 @@ fn of_deadlocks_and_of_locks_that_were_taken_the_last_are_told() {
         panic!("{wakes:?}")
     };
     let refused: Detail<'static> = (**detail).clone();
-    told(&kit, Told::Deadlocks, "", |_, rows| {
+    told(&kit, HistoryReport::Deadlocks, "", |_, rows| {
         let Rows::Broken(broken) = rows else { panic!("{rows:?}") };
         assert_eq!(broken.len(), 1);
         assert_eq!(broken[0].circle, refused);
     });
-    for round in 0..=LOCK_TAKEN_NOTED_MAX {
+    for round in 0..=LOCK_HISTORY_REVOCATIONS_MAX {
         token(kit.acquire(1, "x", EXCLUSIVE, 0, 0));
         take(&mut kit, 2, "x", &format!("round {round}"));
     }
-    told(&kit, Told::Taken, "", |_, rows| {
+    told(&kit, HistoryReport::Taken, "", |_, rows| {
         let Rows::Forced(forced) = rows else { panic!("{rows:?}") };
-        assert_eq!(forced.len(), LOCK_TAKEN_NOTED_MAX);
+        assert_eq!(forced.len(), LOCK_HISTORY_REVOCATIONS_MAX);
         assert_eq!(forced.last().unwrap().reason, b"round 1");
     });
 }
@@ -149,9 +151,9 @@ fn a_second_upgrade_is_in_the_history_of_deadlocks() {
         let with = |call| LockConvert { call, fence, wait_ms: 9_000, mode: EXCLUSIVE, name: b"l" };
         kit.call(n, |call| body(LockConvert::KIND, |out| with(call).encode(out)));
     }
-    told(&kit, Told::Deadlocks, "", |_, rows| {
+    told(&kit, HistoryReport::Deadlocks, "", |_, rows| {
         let Rows::Broken(broken) = rows else { panic!("{rows:?}") };
-        let [Broken { circle: Detail::Circle { length: 2, members }, .. }] = &broken[..] else {
+        let [Deadlock { circle: Detail::Circle { length: 2, members }, .. }] = &broken[..] else {
             panic!("{broken:?}")
         };
         assert!(members.iter().map(|it| it.owner).eq([owner(id(2).0), owner(id(1).0)]));

@@ -8,7 +8,7 @@ mod show;
 
 use super::kit::*;
 use crate::level::Level;
-use crate::limits::{GRANTS_TAKEN_REMEMBERED_MAX, LOCK_PARTIES_SHOWN_MAX};
+use crate::limits::{LOCK_PARTIES_SHOWN_MAX, REVOKED_GRANTS_REMEMBERED_MAX};
 use crate::machine::{Applied, Outcome};
 use wire::limits::{HOLD_MS_MAX, LEASE_MS_MAX};
 use wire::message::{LockAcquireFor, LockHandOver, LockResume, LockTake};
@@ -148,7 +148,8 @@ fn a_waiter_whose_session_is_over_is_not_granted() {
     let mut kit = Kit::open_to(1);
     kit.open_for(2, 1_000);
     kit.open_for(3, 60_000);
-    // The lease ends first, at the same entry as session 2: by then its time is over too.
+    // The lease and session 2 expire in the same entry. The lease's timer fires first, when the session is already
+    // overdue.
     token(kit.acquire(1, "l", EXCLUSIVE, 0, 1_000));
     assert_eq!(kit.acquire(2, "l", EXCLUSIVE, 60_000, 0), Applied::Waiting);
     assert_eq!(kit.acquire(3, "l", EXCLUSIVE, 60_000, 0), Applied::Waiting);
@@ -178,7 +179,7 @@ fn a_session_remembers_the_last_locks_that_were_taken_from_it() {
         assert_eq!(taken, done(fence));
         fence
     };
-    let fences: Vec<u64> = (0..=GRANTS_TAKEN_REMEMBERED_MAX).map(|_| lose(&mut kit)).collect();
+    let fences: Vec<u64> = (0..=REVOKED_GRANTS_REMEMBERED_MAX).map(|_| lose(&mut kit)).collect();
     assert_eq!(kit.release(1, "l", fences[0]), refused(Code::NotHolder));
     for fence in &fences[1..] {
         let Applied::Done(Outcome::Refused { code, .. }) = kit.release(1, "l", *fence) else {
@@ -189,7 +190,7 @@ fn a_session_remembers_the_last_locks_that_were_taken_from_it() {
 }
 
 #[test]
-fn who_resumes_its_part_of_a_crowd_holds_that_and_nothing_else() {
+fn resuming_one_of_many_shared_grants_moves_only_that_grant() {
     const CROWD: u8 = 20;
     let mut kit = Kit::open_to(CROWD + 1);
     let fences: Vec<u64> = (1..=CROWD).map(|n| token(kit.acquire(n, "l", SHARED, 0, 0))).collect();
@@ -209,16 +210,16 @@ fn who_resumes_its_part_of_a_crowd_holds_that_and_nothing_else() {
 
 #[test]
 fn a_lock_is_handed_over_to_one_of_the_first_who_wait_and_to_none_behind_them() {
-    const LINE: u8 = 70;
-    let mut kit = Kit::open_to(LINE + 1);
-    let fence = token(kit.acquire(LINE + 1, "l", EXCLUSIVE, 0, 0));
-    for n in 1..=LINE {
+    const WAITERS: u8 = 70;
+    let mut kit = Kit::open_to(WAITERS + 1);
+    let fence = token(kit.acquire(WAITERS + 1, "l", EXCLUSIVE, 0, 0));
+    for n in 1..=WAITERS {
         assert_eq!(kit.acquire(n, "l", EXCLUSIVE, 9_000, 0), Applied::Waiting);
     }
     let hand_over = |kit: &mut Kit, n: u8| {
         let (to, name) = (wire::detail::owner(id(n).0), &b"l"[..]);
         let with = |call| LockHandOver { call, fence, to, name };
-        kit.call(LINE + 1, |call| body(LockHandOver::KIND, |out| with(call).encode(out)))
+        kit.call(WAITERS + 1, |call| body(LockHandOver::KIND, |out| with(call).encode(out)))
     };
     let first = u8::try_from(LOCK_PARTIES_SHOWN_MAX).unwrap();
     assert_eq!(hand_over(&mut kit, first + 1), refused(Code::NotWaiting));
@@ -240,13 +241,13 @@ fn held_at_least(call: Call, hold_min_ms: u32) -> LockAcquireFor<'static> {
 #[test]
 fn a_minimum_hold_of_over_twelve_hours_needs_its_level() {
     let level = |ms| Level(Request::from(held_at_least(Call::NONE, ms)).level());
-    assert_eq!(level(LEASE_MS_MAX), Level::LOCKS);
+    assert_eq!(level(LEASE_MS_MAX), Level::EXTENDED_LOCKS);
     assert_eq!([LEASE_MS_MAX + 1, HOLD_MS_MAX].map(level), [Level::MINIMUM_HOLDS; 2]);
 }
 
 #[test]
 fn below_its_level_breaking_a_lock_leaves_its_minimum_hold() {
-    let mut kit = Kit::at(Level::BACKLOGS, CONFIG);
+    let mut kit = Kit::at(Level::BACKLOG_BUDGETS, CONFIG);
     kit.open(1);
     let take = |kit: &mut Kit| {
         let (fence, name, reason) = (0, &b"l"[..], &b"why"[..]);

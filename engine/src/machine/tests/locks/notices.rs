@@ -5,8 +5,8 @@ use crate::machine::{Applied, ReadAsk, ReadAt, View};
 use wire::message::{LockConvert, LockMode, LockNotice, LockTake, LockWatch};
 use wire::{Code, Detail};
 
-/// What session `n` is told of a lock that it holds under a fence.
-fn told(
+/// The notification that session `n` gets about a lock which it holds under `fence`.
+fn notice_for(
     kit: &Kit,
     n: u8,
     (name, fence): (&str, u64),
@@ -32,7 +32,7 @@ fn told(
 }
 
 fn waiters(kit: &Kit, n: u8, held: (&str, u64)) -> Result<u32, Code> {
-    told(kit, n, held, 1).map(|notice| notice.waiters)
+    notice_for(kit, n, held, 1).map(|notice| notice.waiters)
 }
 
 #[test]
@@ -45,13 +45,13 @@ fn a_holder_is_told_how_many_others_wait_and_how_the_next_one_wants_the_lock() {
     kit.pass(300);
     assert_eq!(kit.acquire(3, "l", EXCLUSIVE, 9_000, 0), Applied::Waiting);
     let next = LockNotice { waiters: 2, since_ms: 300, mode: LockMode::Shared };
-    assert_eq!(told(&kit, 1, held, 2), Ok(next));
+    assert_eq!(notice_for(&kit, 1, held, 2), Ok(next));
     assert_eq!(
-        told(&kit, 1, held, 3).map(|notice| notice.waiters),
+        notice_for(&kit, 1, held, 3).map(|notice| notice.waiters),
         Ok(0),
         "it wants to know of three"
     );
-    // Somebody else's fence is nobody's.
+    // A session cannot watch with another session's fence.
     assert_eq!(waiters(&kit, 2, held), Err(Code::NotHolder));
     assert_eq!(waiters(&kit, 9, held), Err(Code::SessionUnknown));
     kit.release(1, "l", held.1);
@@ -59,7 +59,7 @@ fn a_holder_is_told_how_many_others_wait_and_how_the_next_one_wants_the_lock() {
 }
 
 #[test]
-fn who_waits_to_have_alone_what_it_shares_is_not_told_of_itself_and_the_others_are() {
+fn a_pending_upgrade_notifies_only_the_other_holders() {
     let mut kit = Kit::open_to(3);
     let one = token(kit.acquire(1, "l", SHARED, 0, 0));
     let two = token(kit.acquire(2, "l", SHARED, 0, 0));
@@ -76,7 +76,7 @@ fn who_waits_to_have_alone_what_it_shares_is_not_told_of_itself_and_the_others_a
 }
 
 #[test]
-fn from_whom_a_lock_was_taken_is_told_why_also_while_somebody_else_holds_it() {
+fn a_revoked_holder_learns_the_reason_even_after_a_new_grant() {
     let mut kit = Kit::open_to(3);
     let fence = token(kit.acquire(1, "l", EXCLUSIVE, 0, 0));
     assert_eq!(kit.acquire(2, "l", EXCLUSIVE, 9_000, 0), Applied::Waiting);

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use wire::detail::owner;
 use wire::locks::{read_parties, read_rows};
 use wire::message::{
-    Listed, LockAcquireFor, LockList, LockMode, LockReleaseWith, LockRows, LockShow, LockState,
+    LockAcquireFor, LockFilter, LockList, LockMode, LockReleaseWith, LockRows, LockShow, LockState,
 };
 use wire::random::Random;
 
 const TENURE: u64 = 5;
 
-/// What a request shows: the body of its answer. None: something is due first.
+/// The body of a read's reply, or `None` if a tick is needed first.
 fn read(kit: &Kit, (kind, body): (wire::Kind, Vec<u8>), tenure: u64) -> Option<Vec<u8>> {
     let at = ReadAt { clock: kit.now, tenure };
     match kit.machine.read(None, ReadAsk { kind, body: &body }, at) {
@@ -23,7 +23,7 @@ fn read(kit: &Kit, (kind, body): (wire::Kind, Vec<u8>), tenure: u64) -> Option<V
     }
 }
 
-/// Who holds a lock and who waits for it, by session and number.
+/// A lock's holders and waiters, each as a session and a number.
 type Shown = (Vec<(u64, u64)>, Vec<(u64, u64)>);
 
 fn show(kit: &Kit, name: &str) -> Option<Shown> {
@@ -34,10 +34,10 @@ fn show(kit: &Kit, name: &str) -> Option<Shown> {
         let parties = read_parties(rows).unwrap();
         parties.iter().map(|it| (it.owner, it.number)).collect::<Vec<_>>()
     };
-    let (held, line) = (parties(state.held), parties(state.line));
+    let (held, queued) = (parties(state.held), parties(state.line));
     assert_eq!(held.len(), LOCK_PARTIES_SHOWN_MAX.min(state.holders as usize));
-    assert_eq!(line.len(), LOCK_PARTIES_SHOWN_MAX.min(state.waiters as usize));
-    Some((held, line))
+    assert_eq!(queued.len(), LOCK_PARTIES_SHOWN_MAX.min(state.waiters as usize));
+    Some((held, queued))
 }
 
 /// All pages of a list: names and owners, and how many pages there were.
@@ -64,9 +64,9 @@ fn list(
 }
 
 const ALL: LockList<'_> =
-    LockList { cursor: 0, owner: 0, rows_max: 3, listed: Listed::Held, prefix: b"" };
+    LockList { cursor: 0, owner: 0, rows_max: 3, listed: LockFilter::Held, prefix: b"" };
 
-fn told(n: u8) -> u64 {
+fn shown_session(n: u8) -> u64 {
     owner(id(n).0)
 }
 
@@ -78,17 +78,19 @@ fn a_lock_shows_who_holds_it_and_who_waits_the_next_one_first() {
     let two = token(kit.acquire(2, "l", SHARED, 0, 0));
     assert_eq!(kit.acquire(3, "l", EXCLUSIVE, 9_000, 0), Applied::Waiting);
     assert_eq!(kit.acquire(4, "l", SHARED, 9_000, 0), Applied::Waiting);
-    let (held, line) = show(&kit, "l").unwrap();
-    assert_eq!(held, [(told(1), one), (told(2), two)]);
-    assert!(matches!(line[..], [(a, n), (b, m)] if (a, b) == (told(3), told(4)) && n < m));
+    let (held, queued) = show(&kit, "l").unwrap();
+    assert_eq!(held, [(shown_session(1), one), (shown_session(2), two)]);
+    assert!(
+        matches!(queued[..], [(a, n), (b, m)] if (a, b) == (shown_session(3), shown_session(4)) && n < m)
+    );
     kit.release(1, "l", one);
     kit.release(2, "l", two);
     let [(3, _, Outcome::Done { token: three })] = kit.wakes()[..] else { panic!("3 is next") };
-    let (held, line) = show(&kit, "l").unwrap();
-    assert_eq!((held, line.len()), (vec![(told(3), three)], 1));
+    let (held, queued) = show(&kit, "l").unwrap();
+    assert_eq!((held, queued.len()), (vec![(shown_session(3), three)], 1));
 }
 
-/// An acquire that waits for nothing, of a transaction of its own.
+/// A non-waiting acquire in its own transaction.
 const FOR: LockAcquireFor<'_> = LockAcquireFor {
     call: wire::Call::NONE,
     transaction: 1,
@@ -145,16 +147,19 @@ fn permits_notes_a_value_and_a_closed_lock_are_shown() {
 }
 
 #[test]
-fn what_is_over_is_not_shown_before_an_entry_ends_it() {
+fn an_overdue_lock_is_shown_only_after_a_tick() {
     let mut kit = Kit::open_to(2);
     token(kit.acquire(1, "l", EXCLUSIVE, 0, 1_000));
     assert_eq!(kit.acquire(2, "l", EXCLUSIVE, 3_000, 0), Applied::Waiting);
     kit.pass(999);
-    assert_eq!(show(&kit, "l").map(|(held, _)| held[0].0), Some(told(1)));
+    assert_eq!(show(&kit, "l").map(|(held, _)| held[0].0), Some(shown_session(1)));
     kit.pass(1);
     assert_eq!(show(&kit, "l"), None);
     kit.tick(0);
-    assert_eq!(show(&kit, "l").map(|(held, line)| (held[0].0, line.len())), Some((told(2), 0)));
+    assert_eq!(
+        show(&kit, "l").map(|(held, queued)| (held[0].0, queued.len())),
+        Some((shown_session(2), 0))
+    );
     token(kit.acquire(1, "m", EXCLUSIVE, 0, 0));
     assert_eq!(kit.acquire(2, "m", EXCLUSIVE, 1_000, 0), Applied::Waiting);
     kit.pass(1_000);
@@ -169,19 +174,19 @@ fn a_crowd_is_counted_and_its_first_are_shown() {
     for n in 2..=101 {
         assert_eq!(kit.acquire(n, "l", EXCLUSIVE, 9_000, 0), Applied::Waiting);
     }
-    let (_, line) = show(&kit, "l").unwrap();
-    let first: Vec<u64> = (2..).map(told).take(LOCK_PARTIES_SHOWN_MAX).collect();
-    assert_eq!(line.iter().map(|it| it.0).collect::<Vec<_>>(), first);
+    let (_, queued) = show(&kit, "l").unwrap();
+    let first: Vec<u64> = (2..).map(shown_session).take(LOCK_PARTIES_SHOWN_MAX).collect();
+    assert_eq!(queued.iter().map(|it| it.0).collect::<Vec<_>>(), first);
 }
 
 #[test]
-fn what_is_held_all_the_while_is_listed_once_whatever_comes_and_goes() {
+fn a_lock_held_throughout_a_list_is_listed_once() {
     for seed in 0..20 {
-        let (mut kit, mut chance) = (Kit::open_to(1), Random::new(seed));
+        let (mut kit, mut rng) = (Kit::open_to(1), Random::new(seed));
         kit.verify = Verify::Never;
         let mut others: BTreeMap<u32, u64> = BTreeMap::new();
         let mut churn = |kit: &mut Kit| {
-            let n = chance.u32(..60);
+            let n = rng.u32(..60);
             match others.remove(&n) {
                 Some(fence) => assert_eq!(kit.release(1, &format!("b{n}"), fence), done(0)),
                 None => {
@@ -203,7 +208,7 @@ fn what_is_held_all_the_while_is_listed_once_whatever_comes_and_goes() {
 }
 
 #[test]
-fn a_list_begins_anew_where_another_one_answers() {
+fn a_list_restarts_under_another_leader() {
     let mut kit = Kit::open_to(1);
     (0..9).for_each(|n| _ = token(kit.acquire(1, &format!("l{n}"), EXCLUSIVE, 0, 0)));
     let page = |cursor, tenure| {
@@ -212,11 +217,11 @@ fn a_list_begins_anew_where_another_one_answers() {
         let page = LockRows::decode(&page).unwrap();
         (page.cursor, page.anew, read_rows(page.rows).unwrap()[0].name.to_vec())
     };
-    let (cursor, anew, first) = page(0, TENURE);
-    assert_eq!((anew, &first[..]), (0, &b"l0"[..]));
+    let (cursor, again, first) = page(0, TENURE);
+    assert_eq!((again, &first[..]), (0, &b"l0"[..]));
     assert_eq!(page(cursor, TENURE).2, b"l3");
-    let (_, anew, first) = page(cursor, TENURE + 1);
-    assert_eq!((anew, &first[..]), (1, &b"l0"[..]));
+    let (_, again, first) = page(cursor, TENURE + 1);
+    assert_eq!((again, &first[..]), (1, &b"l0"[..]));
 }
 
 #[test]
@@ -232,18 +237,21 @@ fn waits_are_listed_by_who_waits() {
     let names = |rows: Vec<(Vec<u8>, u64)>| {
         rows.into_iter().map(|row| String::from_utf8(row.0).unwrap()).collect::<Vec<_>>()
     };
-    let awaited = list(&mut kit, LockList { listed: Listed::Awaited, ..ALL }, |_| ());
+    let awaited = list(&mut kit, LockList { listed: LockFilter::Awaited, ..ALL }, |_| ());
     assert_eq!(names(awaited), ["a", "b"]);
-    let waits = list(&mut kit, LockList { listed: Listed::Waits, ..ALL }, |_| ());
-    assert_eq!(waits.iter().map(|row| row.1).collect::<Vec<_>>(), [told(2), told(3), told(3)]);
-    let own = LockList { listed: Listed::Waits, owner: told(3), ..ALL };
+    let waits = list(&mut kit, LockList { listed: LockFilter::Waits, ..ALL }, |_| ());
+    assert_eq!(
+        waits.iter().map(|row| row.1).collect::<Vec<_>>(),
+        [shown_session(2), shown_session(3), shown_session(3)]
+    );
+    let own = LockList { listed: LockFilter::Waits, owner: shown_session(3), ..ALL };
     assert_eq!(names(list(&mut kit, own, |_| ())), ["a", "b"]);
-    let held = LockList { owner: told(3), ..ALL };
+    let held = LockList { owner: shown_session(3), ..ALL };
     assert_eq!(names(list(&mut kit, held, |_| ())), Vec::<String>::new());
 }
 
 #[test]
-fn a_page_looks_at_so_many_slots_and_no_more() {
+fn a_page_inspects_a_bounded_number_of_slots() {
     let mut kit = Kit::open_to(1);
     kit.verify = Verify::Never;
     let locks = LOCK_LIST_SLOTS_MAX + 500;
@@ -254,6 +262,6 @@ fn a_page_looks_at_so_many_slots_and_no_more() {
     let mut pages = 1;
     let last = format!("l{}", locks - 1).into_bytes();
     let wanted = LockList { prefix: &last, ..ALL };
-    assert_eq!(list(&mut kit, wanted, |_| pages += 1), [(last.clone(), told(1))]);
+    assert_eq!(list(&mut kit, wanted, |_| pages += 1), [(last.clone(), shown_session(1))]);
     assert_eq!(pages, 2);
 }

@@ -1,12 +1,12 @@
-//! The twin's calls: what a client may ask for.
+//! The reference model's handling of client calls.
 
-use super::{Letter, Op, Oracle, Wait, Where, Who, take};
-use crate::machine::cache::LINE_OVERHEAD_BYTES;
+use super::{Message, Op, Oracle, OwnerId, Wait, Where, take};
+use crate::machine::cache::ENTRY_OVERHEAD_BYTES;
 use crate::machine::{Applied, Outcome};
 use wire::{Code, Detail};
 
 impl Oracle {
-    /// `op` with what it refers back to made concrete: a fence, a delivery or a version.
+    /// Applies a call. The back-references in `op` must already be resolved to a fence, a delivery or a version.
     pub fn call(&mut self, n: u8, sequence: u64, answered_below: u64, op: Op) -> Applied {
         let Some(session) = self.sessions.get_mut(&n) else {
             return Applied::Done(Outcome::refused(Code::SessionUnknown));
@@ -31,16 +31,16 @@ impl Oracle {
 
     fn cancel(&mut self, n: u8, below: u64) {
         let mut gone: Vec<(bool, u8, Wait)> = Vec::new();
-        for (lock, lines) in [(true, &self.lock_waits), (false, &self.pop_waits)] {
-            for (name, waits) in lines {
+        for (lock, wait_queues) in [(true, &self.lock_waits), (false, &self.pop_waits)] {
+            for (name, waits) in wait_queues {
                 let mine = waits.iter().filter(|w| w.session == n && w.sequence < below);
                 gone.extend(mine.map(|w| (lock, *name, w.clone())));
             }
         }
         gone.sort_by_key(|(_, _, w)| w.sequence);
         for (lock, name, wait) in &gone {
-            let lines = if *lock { &mut self.lock_waits } else { &mut self.pop_waits };
-            take(lines.entry(*name).or_default(), |w| w.ticket == wait.ticket);
+            let wait_queues = if *lock { &mut self.lock_waits } else { &mut self.pop_waits };
+            take(wait_queues.entry(*name).or_default(), |w| w.ticket == wait.ticket);
             self.wake(wait, Outcome::refused(Code::SequenceStale));
         }
         for (_, name, _) in gone.iter().filter(|(lock, _, _)| *lock) {
@@ -72,7 +72,7 @@ impl Oracle {
                 None
             }
             Op::Convert { name, exclusive, wait, back, .. } => {
-                self.convert((name, n), sequence, (exclusive, wait, back as u64))
+                self.convert(name, n, sequence, exclusive, wait, back as u64)
             }
             Op::Release { name, back: fence, .. } => {
                 let hold = match self.hold_under(name, n, fence as u64) {
@@ -87,12 +87,12 @@ impl Oracle {
             }
             Op::Push { name, priority } => {
                 let id = self.issue();
-                self.letters.push(Letter { id, name, priority, delivery: 0, at: Where::Ready });
+                self.messages.push(Message { id, name, priority, delivery: 0, at: Where::Ready });
                 self.advance_queue(name);
                 Some(Outcome::Done { token: id })
             }
             Op::Pop { name, wait, visibility } => {
-                if self.letters.iter().any(|l| l.name == name && l.at == Where::Ready) {
+                if self.messages.iter().any(|l| l.name == name && l.at == Where::Ready) {
                     return Some(self.deliver(name, n, visibility));
                 }
                 if wait == 0 {
@@ -102,8 +102,8 @@ impl Oracle {
                 self.pop_waits.entry(name).or_default().push(wait);
                 None
             }
-            Op::Ack { name, back } => Some(self.settle(name, back, None)),
-            Op::Nack { name, back, delay } => Some(self.settle(name, back, Some(delay))),
+            Op::Ack { name, back } => Some(self.ack_or_nack(name, back, None)),
+            Op::Nack { name, back, delay } => Some(self.ack_or_nack(name, back, Some(delay))),
             Op::Put { name, size, ttl, expect, back } => {
                 Some(self.put(name, size, ttl, (expect, back as u64)))
             }
@@ -111,18 +111,18 @@ impl Oracle {
                 if let Err(refused) = self.meets(name, (expect, back as u64)) {
                     return Some(refused);
                 }
-                let Some(at) = self.lines.iter().position(|line| line.0 == name) else {
+                let Some(at) = self.entries.iter().position(|entry| entry.0 == name) else {
                     return Some(Outcome::refused(Code::KeyUnknown));
                 };
                 self.number_end();
-                Some(Outcome::Done { token: self.lines.remove(at).1 })
+                Some(Outcome::Done { token: self.entries.remove(at).1 })
             }
         }
     }
 
     pub(super) fn wait(
         &mut self,
-        (session, by): Who,
+        (session, by): OwnerId,
         sequence: u64,
         wait: u64,
         exclusive: bool,
@@ -133,29 +133,29 @@ impl Oracle {
     }
 
     /// Acknowledges a delivery, or gives it back after a delay.
-    fn settle(&mut self, name: u8, delivery: usize, delay: Option<u64>) -> Outcome {
+    fn ack_or_nack(&mut self, name: u8, delivery: usize, delay: Option<u64>) -> Outcome {
         let (id, delivery) = self.deliveries.get(delivery).copied().unwrap_or((0, 0));
-        let at = self.letters.iter().position(|l| l.id == id && l.name == name);
+        let at = self.messages.iter().position(|l| l.id == id && l.name == name);
         let Some(at) = at else {
             return Outcome::refused(Code::MessageUnknown);
         };
-        let letter = &mut self.letters[at];
-        if !matches!(letter.at, Where::Held { .. }) || letter.delivery != delivery {
+        let message = &mut self.messages[at];
+        if !matches!(message.at, Where::Held { .. }) || message.delivery != delivery {
             return Outcome::refused(Code::StaleDelivery);
         }
         match delay {
-            None => _ = self.letters.remove(at),
+            None => _ = self.messages.remove(at),
             Some(0) => {
-                letter.at = Where::Ready;
+                message.at = Where::Ready;
                 self.advance_queue(name);
             }
-            Some(delay) => letter.at = Where::Delayed { deadline: self.now + delay },
+            Some(delay) => message.at = Where::Delayed { deadline: self.now + delay },
         }
         Outcome::Done { token: 0 }
     }
 
     fn put(&mut self, name: u8, size: usize, ttl: u64, expect: (u8, u64)) -> Outcome {
-        let cost = |size: usize| size as u64 + 1 + LINE_OVERHEAD_BYTES;
+        let cost = |size: usize| size as u64 + 1 + ENTRY_OVERHEAD_BYTES;
         if cost(size) > self.cache_bytes_max {
             return Outcome::refused(Code::OverBudget);
         }
@@ -164,19 +164,19 @@ impl Oracle {
         }
         let (version, deadline) = (self.issue(), self.lease(ttl));
         self.versions.push(version);
-        self.lines.retain(|line| line.0 != name);
-        self.lines.push((name, version, deadline, size));
-        while self.level < crate::level::Level::EVICTION
-            && self.lines.iter().map(|line| cost(line.3)).sum::<u64>() > self.cache_bytes_max
+        self.entries.retain(|entry| entry.0 != name);
+        self.entries.push((name, version, deadline, size));
+        while self.level < crate::level::Level::EVICTION_CONTROL
+            && self.entries.iter().map(|entry| cost(entry.3)).sum::<u64>() > self.cache_bytes_max
         {
-            self.lines.remove(0);
+            self.entries.remove(0);
             self.number_end();
         }
         Outcome::Done { token: version }
     }
 
     fn meets(&self, name: u8, (expect, version): (u8, u64)) -> Result<(), Outcome> {
-        let there = self.lines.iter().find(|line| line.0 == name).map(|line| line.1);
+        let there = self.entries.iter().find(|entry| entry.0 == name).map(|entry| entry.1);
         let other = |there| self.refused(Code::VersionMismatch, Some(Detail::Version(there)));
         match (expect, there) {
             (1, Some(there)) => Err(other(there)),
@@ -186,8 +186,8 @@ impl Oracle {
         }
     }
 
-    /// The version of a line.
-    pub fn line(&self, name: u8) -> Option<u64> {
-        self.lines.iter().find(|line| line.0 == name).map(|line| line.1)
+    /// The version of a cache entry.
+    pub fn entry(&self, name: u8) -> Option<u64> {
+        self.entries.iter().find(|entry| entry.0 == name).map(|entry| entry.1)
     }
 }

@@ -7,24 +7,24 @@ use crate::machine::{
     Corrupt, LossCursor, Machine, MachineConfig, Outcome, QueueRoom, TOKENS_SKIPPED, Times,
 };
 use wire::message::QueueConfigure;
-use wire::queues::{Configuring, Policy, Row};
+use wire::queues::{Policy, PolicyAction, Row};
 use wire::{Call, Code};
 
-/// Another cluster's.
+/// The configuration of another cluster.
 const OTHER: MachineConfig = MachineConfig { cluster: 7, ..CONFIG };
 const TIMES: Times = Times { taken_us: 1_000_000_000, now_us: 1_600_000_000 };
 
 impl Kit {
-    /// The machine that another cluster makes of this one's snapshot.
-    fn reborn(&self, times: Times) -> Kit {
-        let machine = Machine::reborn(CONFIG, OTHER, times, &self.snapshot());
+    /// Restores this state machine's snapshot into another cluster.
+    fn restored_from_backup(&self, times: Times) -> Kit {
+        let machine = Machine::from_backup(CONFIG, OTHER, times, &self.snapshot());
         let machine = machine.expect("a snapshot that was just made can be read");
         machine.verify();
         Kit { machine, now: self.now, ..Kit::with(OTHER) }
     }
 }
 
-/// Some of everything: locks held and waited for, messages in every place, pops that wait.
+/// A state machine with held and awaited locks, messages in every state, and waiting pops.
 fn busy() -> Kit {
     let mut kit = Kit::open_to(5);
     kit.acquire(1, "held", EXCLUSIVE, 0, 0);
@@ -60,7 +60,7 @@ fn busy() -> Kit {
 fn every_session_ends_and_its_locks_are_free_under_higher_fences() {
     let mut kit = busy();
     let last = token(kit.put(2, "last", b"number"));
-    let mut other = kit.reborn(TIMES);
+    let mut other = kit.restored_from_backup(TIMES);
     let status = other.machine.status();
     assert_eq!((status.sessions, status.locks, status.lock_waiters), (0, 0, 0));
     assert_eq!((status.messages_in_flight, other.machine.next_deadline()), (0, Some(at(5_000))));
@@ -76,7 +76,7 @@ fn every_session_ends_and_its_locks_are_free_under_higher_fences() {
 #[test]
 fn every_message_is_there_once_at_its_place_with_its_deliveries() {
     let kit = busy();
-    let (before, mut other) = (kit.machine.status(), kit.reborn(TIMES));
+    let (before, mut other) = (kit.machine.status(), kit.restored_from_backup(TIMES));
     let after = other.machine.status();
     let messages = |s: crate::status::MachineStatus| {
         s.messages_ready + s.messages_in_flight + s.messages_delayed
@@ -100,15 +100,15 @@ fn every_message_is_there_once_at_its_place_with_its_deliveries() {
 }
 
 #[test]
-fn lines_keep_their_versions_and_live_as_long_as_was_left() {
+fn entries_keep_their_versions_and_live_as_long_as_was_left() {
     let kit = busy();
-    let (line, short) = (kit.get(b"line"), kit.get(b"short"));
-    let mut other = kit.reborn(TIMES);
-    assert_eq!((other.get(b"line"), other.get(b"short")), (line.clone(), short));
+    let (entry, short) = (kit.get(b"line"), kit.get(b"short"));
+    let mut other = kit.restored_from_backup(TIMES);
+    assert_eq!((other.get(b"line"), other.get(b"short")), (entry.clone(), short));
     other.tick(4_999);
     assert!(other.get(b"short").is_some());
     other.tick(1);
-    assert_eq!((other.get(b"short"), other.get(b"line")), (None, line));
+    assert_eq!((other.get(b"short"), other.get(b"line")), (None, entry));
 }
 
 #[test]
@@ -118,17 +118,17 @@ fn numbers_go_on_above_all_that_can_have_been_issued_meanwhile() {
         token(kit.put(9, "line", b"value"))
     };
     let kit = busy();
-    let first = issued(&mut kit.reborn(TIMES));
+    let first = issued(&mut kit.restored_from_backup(TIMES));
     assert!(first > TIMES.now_us + TOKENS_SKIPPED, "above Unix time");
     let behind = Times { now_us: 5, ..TIMES };
-    let first = issued(&mut kit.reborn(behind));
+    let first = issued(&mut kit.restored_from_backup(behind));
     assert!(first > TIMES.taken_us + TOKENS_SKIPPED, "a clock that went back counts for nothing");
-    // A counter that is ahead of the clock: as if one a microsecond had been issued since.
-    let mut ahead = kit.reborn(TIMES);
+    // If the counter is ahead of the clock, assume that one number was issued per microsecond since the backup.
+    let mut ahead = kit.restored_from_backup(TIMES);
     let bytes = ahead.snapshot();
     let before = issued(&mut ahead);
     let late = Times { taken_us: 10, now_us: 20 };
-    let machine = Machine::reborn(OTHER, OTHER, late, &bytes).expect("it can be read");
+    let machine = Machine::from_backup(OTHER, OTHER, late, &bytes).expect("it can be read");
     let after = issued(&mut Kit { machine, ..Kit::with(OTHER) });
     assert_eq!(after, before + 10 + TOKENS_SKIPPED);
 }
@@ -136,28 +136,29 @@ fn numbers_go_on_above_all_that_can_have_been_issued_meanwhile() {
 #[test]
 fn equal_bytes_give_equal_machines_and_another_cluster_s_are_refused() {
     let kit = busy();
-    let (one, other) = (kit.reborn(TIMES).snapshot(), kit.reborn(TIMES).snapshot());
+    let (one, other) =
+        (kit.restored_from_backup(TIMES).snapshot(), kit.restored_from_backup(TIMES).snapshot());
     assert!(one == other, "sessions end in one order");
     let restored = Machine::restore(OTHER, &one).expect("it is a snapshot like any other");
     let mut bytes = Vec::new();
     restored.snapshot(&mut bytes);
     assert!(bytes == one);
-    let wrong = |origin| Machine::reborn(origin, OTHER, TIMES, &kit.snapshot()).err();
+    let wrong = |origin| Machine::from_backup(origin, OTHER, TIMES, &kit.snapshot()).err();
     assert_eq!(wrong(OTHER), Some(Corrupt::Config));
     let smaller = MachineConfig { cache_bytes_max: 1 << 19, ..CONFIG };
     assert_eq!(wrong(smaller), Some(Corrupt::Config));
     let mut damaged = kit.snapshot();
     let middle = damaged.len() / 2;
     damaged[middle] ^= 1;
-    let damaged = Machine::reborn(CONFIG, OTHER, TIMES, &damaged).err();
+    let damaged = Machine::from_backup(CONFIG, OTHER, TIMES, &damaged).err();
     assert_eq!(damaged, Some(Corrupt::Checksum));
 }
 
 #[test]
 fn a_message_on_its_last_delivery_is_ready_again_and_has_not_failed() {
-    let mut kit = Kit::open_at(Level::BACKLOGS, 1);
+    let mut kit = Kit::open_at(Level::BACKLOG_BUDGETS, 1);
     let policy = Policy { partitions: 1, settled: 1, deliveries_max: 1, ..Policy::DEFAULT };
-    let (name, policy, how) = (b"jobs", &policy.to_bytes(), Configuring::Set);
+    let (name, policy, how) = (b"jobs", &policy.to_bytes(), PolicyAction::Set);
     token(kit.ask(QueueConfigure {
         call: Call::NONE,
         version: 0,
@@ -168,7 +169,7 @@ fn a_message_on_its_last_delivery_is_ready_again_and_has_not_failed() {
     }));
     kit.push(1, "jobs", 0, b"last chance");
     delivered(kit.pop(1, "jobs", 0, 60_000));
-    let mut other = kit.reborn(TIMES);
+    let mut other = kit.restored_from_backup(TIMES);
     let status = other.machine.status();
     assert_eq!((status.messages_ready, status.messages_dead), (1, 0));
     other.open(9);
@@ -179,8 +180,8 @@ fn a_message_on_its_last_delivery_is_ready_again_and_has_not_failed() {
 
 #[test]
 fn a_lost_page_takes_its_messages_wherever_they_stand_and_its_count_outlives_a_snapshot() {
-    let mut kit = Kit::open_at(Level::SALVAGE, 1);
-    kit.apply(kind::QUEUE_ROOM, &QueueRoom { page_bytes: 10_000, ..QueueRoom::UNSAID }.encode());
+    let mut kit = Kit::open_at(Level::PAGE_SALVAGE, 1);
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { page_bytes: 10_000, ..QueueRoom::UNLIMITED }.encode());
     kit.verify = Verify::Never;
     for n in 0..1_000 {
         kit.push(1, ["jobs", "jobs", "mail"][n % 3], 0, b"x");
@@ -194,7 +195,7 @@ fn a_lost_page_takes_its_messages_wherever_they_stand_and_its_count_outlives_a_s
     let (mut at, mut entries) = (LossCursor::default(), 0);
     while kit.machine.bodies().usage(1).is_some() {
         let Some(loss) = kit.machine.find_lost(1, &mut at) else { continue };
-        // A new leader may propose the same again.
+        // A new leader may propose the same entry again.
         (0..2).for_each(|_| _ = kit.apply(kind::PAGE_LOST, &loss.encode()));
         entries += 1;
     }

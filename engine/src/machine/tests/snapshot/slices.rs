@@ -10,10 +10,10 @@ use crate::secret::Secret;
 const SESSIONS: u8 = 40;
 const NAMES: u64 = 600;
 
-/// A machine with some of everything, and what was done to it.
+/// A state machine under a random workload, with the fences and deliveries that it has issued.
 struct Busy {
     kit: Kit,
-    chance: u64,
+    rng: u64,
     fences: Vec<(u8, String, u64)>,
     deliveries: Vec<(u8, String, (u64, u32))>,
 }
@@ -25,14 +25,14 @@ impl Busy {
         kit.verify = Verify::Never;
         kit.answered_below = 0;
         (1..=SESSIONS).for_each(|n| _ = kit.open_for(n, 40_000));
-        let mut busy = Busy { kit, chance: seed, fences: Vec::new(), deliveries: Vec::new() };
+        let mut busy = Busy { kit, rng: seed, fences: Vec::new(), deliveries: Vec::new() };
         (0..6_000).for_each(|_| busy.act());
         busy
     }
 
     fn draw(&mut self, below: u64) -> u64 {
-        self.chance = self.chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.chance >> 33) % below
+        self.rng = self.rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (self.rng >> 33) % below
     }
 
     fn act(&mut self) {
@@ -110,7 +110,7 @@ fn slices_give_the_rows_of_their_beginning_whatever_is_written_meanwhile() {
     for seed in 0..12 {
         let mut busy = Busy::new(seed);
         let (rows, between) = (1 + busy.draw(60) as usize, busy.draw(30));
-        // Two in a row: the second begins when the first has ended.
+        // Write two snapshots, one after the other.
         for _ in 0..2 {
             let (whole, mut bytes) = (busy.kit.snapshot(), Vec::new());
             busy.kit.machine.snapshot_begin(&mut bytes);
@@ -149,7 +149,7 @@ fn a_slice_ends_with_the_row_that_exceeds_its_budget() {
 }
 
 #[test]
-fn equal_states_say_the_same_whatever_the_secrets_of_their_tables_and_whoever_restores_whom() {
+fn equal_states_behave_alike_across_hash_secrets_and_restores() {
     let busy = Busy::new(7);
     let whole = busy.kit.snapshot();
     let mut bytes = whole.clone();
@@ -174,35 +174,35 @@ fn a_machine_is_restored_in_slices_from_pieces_of_any_size() {
         let (mut restore, mut sum) = (Restore::new(config), Checksum::default());
         let mut slices = 0;
         for piece in bytes.chunks(size) {
-            assert!(!sum.is_right(), "it is right at the end alone");
+            assert!(!sum.is_valid(), "it is right at the end alone");
             sum.add(piece);
             restore.feed(piece);
             while restore.slice(Slice { rows: 9, bytes: 4_000 }) == Ok(Restored::More) {
                 slices += 1;
             }
         }
-        assert!(sum.is_right() && slices > 20);
+        assert!(sum.is_valid() && slices > 20);
         assert_eq!(restore.slice(Slice::WHOLE), Ok(Restored::Whole));
         let mut machine = restore.finish().expect("all of it came");
         machine.verify();
         let mut again = Vec::new();
         machine.snapshot(&mut again);
         assert!(again == bytes, "pieces of {size}");
-        // And is freed in slices, one that is in the middle of a snapshot too.
+        // A state machine can be freed in slices, even in the middle of a snapshot.
         machine.snapshot_begin(&mut Vec::new());
         (0..1_000_000)
-            .find(|_| machine.shed(Slice::SHORT) == SliceProgress::Done)
+            .find(|_| machine.free_slice(Slice::SHORT) == SliceProgress::Done)
             .expect("it ends");
     }
     let mut short = Restore::new(config);
     short.feed(&bytes[..bytes.len() / 2]);
-    assert_eq!(short.slice(Slice::WHOLE), Ok(Restored::Hungry));
+    assert_eq!(short.slice(Slice::WHOLE), Ok(Restored::NeedsInput));
     assert_eq!(short.finish().err(), Some(Corrupt::Malformed));
     assert!(Machine::restore(config, &bytes).is_ok());
 }
 
-/// Twelve sessions, five of them ended; the others hold ten locks each, share one, and have popped five messages
-/// each from a queue. And a hundred lines.
+/// Twelve sessions, five of them ended, and a hundred cache entries. Each live session holds ten locks, shares another,
+/// and has popped five messages.
 fn crowd() -> Kit {
     let mut kit = Kit::open_to(12);
     for n in 1..=7 {
@@ -261,7 +261,7 @@ fn a_slice_of_a_restore_reads_no_more_rows_grants_and_ended_ids_than_it_may() {
     while restore.slice(Slice { rows: 2, ..Slice::WHOLE }) == Ok(Restored::More) {
         slices += 1;
     }
-    // Sessions and ended ids; locks and grants; the queue and its messages; lines, and their order.
+    // Sessions and ended ids; locks and grants; the queue and its messages; cache entries, and ordering them.
     let rows = (7 + 5) + (71 + 77) + (1 + 35) + (100 + 100);
     assert!(slices >= rows / 2, "{slices} slices for {rows} rows, two at a time");
     let machine = restore.finish().expect("all of it came");
@@ -277,7 +277,7 @@ fn a_slice_of_freeing_frees_no_more_rows_than_it_may_nor_what_a_row_owns() {
     machine.snapshot_begin(&mut Vec::new());
     let slice = Slice { rows: 2, ..Slice::WHOLE };
     let slices =
-        1 + (0..1_000_000).take_while(|_| machine.shed(slice) == SliceProgress::More).count();
+        1 + (0..1_000_000).take_while(|_| machine.free_slice(slice) == SliceProgress::More).count();
     // Timers of sessions, grants and messages; rows, and what sessions own.
     let rows = (7 + 77 + 35) + (100 + 35 + 7 + 71 + 1 + 77) + (77 + 35);
     assert!(slices >= rows / 2, "{slices} slices for {rows} rows, two at a time");
@@ -288,7 +288,7 @@ fn a_slice_of_freeing_gives_back_no_more_than_sixteen_times_its_bytes_and_a_row(
     let mut machine = crowd().machine;
     let slice = Slice { bytes: 500, ..Slice::WHOLE };
     let slices =
-        1 + (0..1_000_000).take_while(|_| machine.shed(slice) == SliceProgress::More).count();
+        1 + (0..1_000_000).take_while(|_| machine.free_slice(slice) == SliceProgress::More).count();
     let bytes = (100 + 35) * 1_000;
     assert!(slices >= bytes / (16 * 500 + 1_100), "{slices} slices for {bytes} bytes");
 }

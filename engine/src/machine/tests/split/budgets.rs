@@ -52,7 +52,11 @@ fn a_split_halves_the_budgets_and_evicts_nothing_that_must_stay() {
     let mut halves = kit.halves_in(Phase::Sweeping);
     for half in &mut halves {
         lead(half);
-        assert_eq!(half.machine.status().lines as usize, written + common, "it has room for both");
+        assert_eq!(
+            half.machine.status().cache_entries as usize,
+            written + common,
+            "it has room for both"
+        );
         half.lead_to(Phase::Serving);
         lead(half);
         assert_eq!((half.machine.cache_bytes_max(), listed_budget(half)), (MIB / 2, MIB / 4));

@@ -1,7 +1,7 @@
 //! Tests of shard splits. A [`Shards`] is a cluster of state machines, and plays their leaders.
 
 mod budgets;
-mod mail;
+mod outbox;
 mod phases;
 mod random;
 
@@ -13,7 +13,7 @@ use wire::{Call, Request};
 
 const WHOLE: Range = Range { shard: 0, modulus: 1 };
 
-/// The `nth` name with a prefix that a half of [`WHOLE`] has.
+/// The `nth` name with this prefix that belongs to half `shard` of [`WHOLE`].
 fn name_in(shard: u32, prefix: &str, nth: usize) -> String {
     let names = (0..).map(|n| format!("{prefix}{n}"));
     names.filter(|name| wire::name::shard(name.as_bytes(), 2) == shard).nth(nth).unwrap()

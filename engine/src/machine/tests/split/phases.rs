@@ -1,7 +1,7 @@
 //! The phases of a split, and what each half inherits.
 
 use super::*;
-use crate::machine::tests::batch::{put, together};
+use crate::machine::tests::batch::{apply_batch, put};
 use crate::machine::tests::cache::ops::{encoded, fetch, results, set};
 use crate::machine::{Corrupt, Outcome, Times};
 use crate::time::millis;
@@ -17,10 +17,10 @@ fn a_split_needs_the_shards_own_range_and_an_empty_outbox() {
     kit.apply(kind::SHARD_RANGE, &range_payload(1, 3));
     assert_eq!(kit.machine.range(), Some(WHOLE));
     kit.propose_split(Range { shard: 0, modulus: 2 });
-    kit.apply(kind::MAIL_WRITE, b"\x02\0\0\0mail");
+    kit.apply(kind::OUTBOX_SEND, b"\x02\0\0\0mail");
     kit.propose_split(WHOLE);
     assert_eq!((kit.machine.phase(), kit.machine.cut()), (Phase::Serving, None));
-    kit.apply(kind::MAIL_TAKEN, b"\x02\0\0\0\x01\0\0\0\0\0\0\0");
+    kit.apply(kind::OUTBOX_ACK, b"\x02\0\0\0\x01\0\0\0\0\0\0\0");
     kit.propose_split(WHOLE);
     let cut = Cut { range: WHOLE, index: 99, epoch: 7, members: b"members"[..].into() };
     assert_eq!((kit.machine.phase(), kit.machine.cut()), (Phase::Frozen, Some(&cut)));
@@ -61,7 +61,7 @@ fn a_foreign_name_is_refused_and_the_refusal_is_not_remembered() {
         parent.release(1, theirs, fence),
         parent.ask(LockGuarded { call, fence, kind: kind.0, name, request: &request }),
         parent.ask(CacheOnce { call, key: [9; 16], kind: kind.0, name, request: &request }),
-        together(&mut parent, theirs, [write]),
+        apply_batch(&mut parent, theirs, [write]),
     ];
     assert!(writes.iter().all(|it| *it == refused(Code::Busy)), "{writes:?}");
     assert_eq!(parent.snapshot(), before);
@@ -129,7 +129,7 @@ fn the_pause_does_not_grow_with_the_data_and_a_large_queue_goes_in_bounded_entri
     assert!((12..20).contains(&kit.lead_to(Phase::Serving)));
     child.lead_to(Phase::Serving);
     let [a, b] = [kit, child].map(|half| (half.machine.verify(), half.machine.status()).1);
-    assert_eq!((a.lines + b.lines, a.locks + b.locks), (5_000, 5_000));
+    assert_eq!((a.cache_entries + b.cache_entries, a.locks + b.locks), (5_000, 5_000));
     assert_eq!((a.messages_ready, b.messages_ready), (0, 5_000));
 }
 
@@ -167,7 +167,7 @@ fn a_watch_from_before_the_cut_gets_each_change_from_one_half() {
         let changes = lines::read_changes(CacheChanges::decode(&answer).unwrap().rows).unwrap();
         let seen: Vec<_> = changes.iter().map(|it| (it.key, it.became)).collect();
         let key = key.as_bytes();
-        assert_eq!(seen, [(key, lines::Became::Passed), (key, lines::Became::Deleted)]);
+        assert_eq!(seen, [(key, lines::ChangeKind::Passed), (key, lines::ChangeKind::Deleted)]);
     }
 }
 
@@ -177,12 +177,12 @@ fn a_restore_divides_a_state_in_any_phase_and_refuses_one_that_lacks_names() {
     (0..60).for_each(|n| _ = token(kit.put(1, &format!("k{n}"), b"v")));
     let restored = |bytes: &[u8], shard, modulus| {
         let times = Times { taken_us: 1, now_us: 2 };
-        let mut machine = Machine::reborn(CONFIG, CONFIG, times, bytes)?;
+        let mut machine = Machine::from_backup(CONFIG, CONFIG, times, bytes)?;
         machine.become_shard(WHOLE, Range { shard, modulus })?;
         machine.verify();
         assert_eq!((machine.range(), machine.phase()), (None, Phase::Serving));
         let is_there =
-            |n: &u32| matches!(machine.get(format!("k{n}").as_bytes(), at(0)), View::Line { .. });
+            |n: &u32| matches!(machine.get(format!("k{n}").as_bytes(), at(0)), View::Entry { .. });
         Ok::<_, Corrupt>((0..60).filter(is_there).collect::<Vec<_>>())
     };
     let keys_of =

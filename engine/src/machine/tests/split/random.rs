@@ -7,7 +7,9 @@ use crate::machine::{MachineConfig, Outcome, Slice, SliceProgress};
 use crate::secret::Secret;
 use std::collections::BTreeMap;
 use wire::message::*;
-use wire::queues::{Configuring, Draft, Fill, Policy, Receipt, Row, Settlement, Side, Standing};
+use wire::queues::{
+    Draft, Fill, Policy, PolicyAction, QueueState, Receipt, Row, Settlement, SubQueue,
+};
 use wire::random::Random;
 
 const NAMES: [&[u8]; 8] = [b"n/a", b"n/b", b"n/c", b"n/d", b"n/e", b"n/f", b"n/g", b"n/h"];
@@ -15,34 +17,34 @@ const NAMES: [&[u8]; 8] = [b"n/a", b"n/b", b"n/c", b"n/d", b"n/e", b"n/f", b"n/g
 /// A cluster, and what its clients know.
 struct World {
     shards: Shards,
-    /// By name: the tokens and ids that it has shown.
+    /// The tokens and ids seen so far, by name.
     tokens: [Vec<u64>; NAMES.len()],
     /// The name of each call, by session and sequence.
     calls: BTreeMap<(u8, u64), usize>,
 }
 
-/// The call that a seed stands for.
+/// Generates a random call from a seed.
 struct Draw<'a> {
-    chance: Random,
+    rng: Random,
     name: &'static [u8],
     tokens: &'a [u64],
 }
 
 impl Draw<'_> {
     fn token(&mut self) -> u64 {
-        self.tokens.iter().rev().nth(self.chance.usize(..4)).copied().unwrap_or(1)
+        self.tokens.iter().rev().nth(self.rng.usize(..4)).copied().unwrap_or(1)
     }
 
     fn time(&mut self) -> u32 {
-        [0, 0, 50, 400, 3_000][self.chance.usize(..5)]
+        [0, 0, 50, 400, 3_000][self.rng.usize(..5)]
     }
 
     fn acquire(&mut self) -> LockAcquireFor<'static> {
-        let mode = LockMode::ALL[self.chance.usize(..3)];
-        let (is_counted, by) = (u32::from(mode == LockMode::Counted), self.chance.u32(..3));
+        let mode = LockMode::ALL[self.rng.usize(..3)];
+        let (is_counted, by) = (u32::from(mode == LockMode::Counted), self.rng.u32(..3));
         LockAcquireFor {
             call: Call::NONE,
-            // A transaction keeps to one name: a cycle over two shards is for their leaders to find.
+            // A transaction uses only one name, because a cycle across two shards needs the leaders' detector.
             transaction: u64::from(self.name[2]) * 4 + u64::from(by),
             begun_ms: by.into(),
             wait_ms: self.time(),
@@ -59,12 +61,12 @@ impl Draw<'_> {
 
     fn lock(&mut self) -> Request<'static> {
         let (call, name, fence) = (Call::NONE, self.name, self.token());
-        match self.chance.u32(..10) {
+        match self.rng.u32(..10) {
             0..5 => self.acquire().into(),
             5 => LockReleaseWith { call, fence, name, value: b"left" }.into(),
             6 => LockConvert { call, fence, wait_ms: self.time(), mode: EXCLUSIVE, name }.into(),
             7 => {
-                let (inner, key) = (self.acquire(), self.chance.u8(..4) * 16 + name[2]);
+                let (inner, key) = (self.acquire(), self.rng.u8(..4) * 16 + name[2]);
                 let request = body(LockAcquireFor::KIND, |out| inner.encode(out)).1.leak();
                 let (owner, key, keep_ms, wait_ms) =
                     ([key; 16], [key ^ 0x80; 16], self.time(), self.time());
@@ -87,10 +89,10 @@ impl Draw<'_> {
 
     fn queue(&mut self) -> Request<'static> {
         let (call, name, wait_ms) = (Call::NONE, self.name, self.time());
-        let label = |chance: &mut Random| &b"ab"[..chance.usize(..3)];
-        match self.chance.u32(..20) {
+        let label = |rng: &mut Random| &b"ab"[..rng.usize(..3)];
+        match self.rng.u32(..20) {
             0..8 => {
-                let (group, dedup) = (label(&mut self.chance), label(&mut self.chance));
+                let (group, dedup) = (label(&mut self.rng), label(&mut self.rng));
                 let draft = Draft {
                     group,
                     dedup,
@@ -102,8 +104,8 @@ impl Draw<'_> {
             }
             8..14 => {
                 let (side, overflow) = (
-                    [Side::Live, Side::Live, Side::Dead][self.chance.usize(..3)],
-                    self.chance.u8(..2),
+                    [SubQueue::Live, SubQueue::Live, SubQueue::Dead][self.rng.usize(..3)],
+                    self.rng.u8(..2),
                 );
                 let (visibility_ms, fill) = (1 + self.time(), Fill::Spread);
                 QueueReceive {
@@ -138,7 +140,7 @@ impl Draw<'_> {
                 QueueSettle {
                     call,
                     time_ms: wait_ms,
-                    how: Settlement::ALL[self.chance.usize(..4)],
+                    how: Settlement::ALL[self.rng.usize(..4)],
                     name,
                     receipts,
                 }
@@ -149,9 +151,10 @@ impl Draw<'_> {
 
     fn cache(&mut self) -> Request<'static> {
         let (call, key, version, expect) = (Call::NONE, self.name, self.token(), Expect::Any);
-        match self.chance.u32(..8) {
+        match self.rng.u32(..8) {
             0 => CacheOwn { call, agent: [9; 16], version, expect, key, value: b"owned" }.into(),
-            1 => CacheWriteBack { call, version, back: Back::Kept, key, value: b"back" }.into(),
+            1 => CacheWriteBack { call, version, back: WriteBackAction::Kept, key, value: b"back" }
+                .into(),
             2 => CacheDelete { call, version, expect, key }.into(),
             _ => CachePut { call, version, ttl_ms: self.time(), expect, key, value: b"v" }.into(),
         }
@@ -163,10 +166,10 @@ impl World {
     fn new() -> World {
         let mut kit = whole();
         let room =
-            crate::machine::QueueRoom { page_bytes: 1_000, ..crate::machine::QueueRoom::UNSAID };
+            crate::machine::QueueRoom { page_bytes: 1_000, ..crate::machine::QueueRoom::UNLIMITED };
         kit.apply(kind::QUEUE_ROOM, &room.encode());
         let shared = wire::namespaces::Policy {
-            sharing: Sharing::WriteBack,
+            sharing: NearCacheMode::WriteBack,
             ..wire::namespaces::Policy::DEFAULT
         };
         assert_eq!(kit.calls(1, 1, shared.request(Call::NONE, b"n")), done(0));
@@ -180,7 +183,7 @@ impl World {
             ..Policy::DEFAULT
         };
         for (sequence, name) in (2..).zip(&NAMES[..4]) {
-            let (how, policy) = (Configuring::Set, &policy.to_bytes());
+            let (how, policy) = (PolicyAction::Set, &policy.to_bytes());
             token(kit.calls(
                 1,
                 sequence,
@@ -209,11 +212,11 @@ impl World {
         }
     }
 
-    /// Makes the call of a seed, which may have been made before.
+    /// Makes the call that `seed` generates, which may be a retry.
     fn call(&mut self, seed: u64, sequence: u64) -> String {
-        let mut chance = Random::new(seed);
-        let (n, at, service) = (chance.u8(1..5), chance.usize(..NAMES.len()), chance.u32(..5));
-        let mut draw = Draw { chance, name: NAMES[at], tokens: &self.tokens[at] };
+        let mut rng = Random::new(seed);
+        let (n, at, service) = (rng.u8(1..5), rng.usize(..NAMES.len()), rng.u32(..5));
+        let mut draw = Draw { rng, name: NAMES[at], tokens: &self.tokens[at] };
         let request = match service {
             0 | 1 => draw.lock(),
             2 | 3 => draw.queue(),
@@ -226,8 +229,8 @@ impl World {
         }
     }
 
-    /// The wakes since the last look, and what reads and lists show.
-    fn look(&mut self) -> Vec<String> {
+    /// The wakes since the last observation, and the results of reads and lists.
+    fn observe(&mut self) -> Vec<String> {
         self.shards.0.iter_mut().for_each(|kit| kit.tick(0));
         let mut wakes: Vec<_> = self.shards.0.iter_mut().flat_map(Kit::wakes).collect();
         wakes.sort_by_key(|wake| (wake.0, wake.1));
@@ -240,19 +243,24 @@ impl World {
         }
         for kit in &self.shards.0 {
             let (cursor, rows_max, prefix) = (0, 256, &b""[..]);
-            let locks =
-                kit.answer(LockList { cursor, owner: 0, rows_max, listed: Listed::Held, prefix });
+            let locks = kit.answer(LockList {
+                cursor,
+                owner: 0,
+                rows_max,
+                listed: LockFilter::Held,
+                prefix,
+            });
             let locks = wire::locks::read_rows(LockRows::decode(&locks).unwrap().rows).unwrap();
             seen.extend(locks.iter().map(|it| {
                 format!("lock {:?}", (it.name, it.holders, it.waiters, it.party.left_ms))
             }));
             let keys = kit.answer(CacheList { cursor, rows_max, prefix });
-            let keys = wire::lines::read_rows(CacheRows::decode(&keys).unwrap().rows).unwrap();
+            let keys = wire::cache::read_rows(CacheRows::decode(&keys).unwrap().rows).unwrap();
             seen.extend(
                 keys.iter().map(|it| format!("key {:?}", (it.key, it.left_ms, it.value_bytes))),
             );
             let queues = kit.answer(QueueList { cursor, prefix });
-            let queues = Standing::each(QueueRows::decode(&queues).unwrap().rows).flatten();
+            let queues = QueueState::each(QueueRows::decode(&queues).unwrap().rows).flatten();
             seen.extend(queues.map(|it| {
                 format!("queue {:?}", (it.name, it.ready, it.in_flight, it.delayed, it.dead))
             }));
@@ -263,19 +271,19 @@ impl World {
 }
 
 /// Applies a split's next entry, unless it is lost, on the leader and on a replica that was just restored.
-fn sweep(kit: &mut Kit, cursor: &mut SplitCursor, chance: &mut Random) {
+fn sweep(kit: &mut Kit, cursor: &mut SplitCursor, rng: &mut Random) {
     let mut payload = Vec::new();
     let Some(kind) = kit.machine.next_split_entry(cursor, &mut payload) else { return };
     // An entry that names fewer rows leaves the others to the next pass.
-    payload.truncate(chance.usize(..=payload.len()) + 12);
+    payload.truncate(rng.usize(..=payload.len()) + 12);
     let (before, mut sliced) = (kit.snapshot(), Vec::new());
     let config = MachineConfig { secret: Secret::new([3; 16]), ..CONFIG };
     let mut follower = Kit { machine: Machine::restore(config, &before).unwrap(), ..kit.seeded() };
     assert!(follower.snapshot() == before, "a snapshot in any phase restores an equal state");
     kit.machine.snapshot_begin(&mut sliced);
-    let rows = Slice { rows: chance.usize(1..30), ..Slice::WHOLE };
+    let rows = Slice { rows: rng.usize(1..30), ..Slice::WHOLE };
     let is_open = kit.machine.snapshot_slice(rows, &mut sliced) == SliceProgress::More;
-    for _ in 0..chance.u32(..3) {
+    for _ in 0..rng.u32(..3) {
         kit.apply(kind, &payload);
         follower.apply(kind, &payload);
     }
@@ -289,11 +297,11 @@ fn sweep(kit: &mut Kit, cursor: &mut SplitCursor, chance: &mut Random) {
 
 /// Returns the answers and observations from the first split on.
 fn run(seed: u64) -> Vec<String> {
-    let (chance, mut cursors) = (&mut Random::new(seed), [SplitCursor::default(); 8]);
+    let (rng, mut cursors) = (&mut Random::new(seed), [SplitCursor::default(); 8]);
     let (mut one, mut many, mut seen) = (World::new(), World::new(), Vec::new());
     for sequence in 10..250 {
-        let at = chance.usize(..many.shards.0.len());
-        let everywhere: &dyn Fn(&mut Kit) = match chance.u32(..100) {
+        let at = rng.usize(..many.shards.0.len());
+        let everywhere: &dyn Fn(&mut Kit) = match rng.u32(..100) {
             0..4 if sequence > 60
                 && many.shards.0.len() < 8
                 && many.shards.0[at].machine.may_split() =>
@@ -302,7 +310,7 @@ fn run(seed: u64) -> Vec<String> {
                 many.shards.0.push(child);
                 for (kit, cursor) in many.shards.0.iter_mut().zip(&mut cursors) {
                     while kit.machine.is_paused() {
-                        sweep(kit, cursor, chance);
+                        sweep(kit, cursor, rng);
                     }
                 }
                 &|kit| kit.renew(&[1, 2, 3, 4])
@@ -311,18 +319,18 @@ fn run(seed: u64) -> Vec<String> {
             20..23 => &|kit| kit.tick(700),
             23 if sequence > 150 => &|kit| _ = kit.close(4),
             24..50 => {
-                sweep(&mut many.shards.0[at], &mut cursors[at], chance);
+                sweep(&mut many.shards.0[at], &mut cursors[at], rng);
                 &|_| ()
             }
             _ => &|_| (),
         };
         one.shards.0.iter_mut().chain(&mut many.shards.0).for_each(everywhere);
-        assert_eq!(one.look(), many.look(), "{seed} before {sequence}");
-        let retried = sequence - chance.below(40).min(sequence - 10);
+        assert_eq!(one.observe(), many.observe(), "{seed} before {sequence}");
+        let retried = sequence - rng.below(40).min(sequence - 10);
         for sequence in [sequence, retried] {
             let call = seed << 16 | sequence;
             let [expected, got] = [&mut one, &mut many]
-                .map(|world| [vec![world.call(call, sequence)], world.look()].concat());
+                .map(|world| [vec![world.call(call, sequence)], world.observe()].concat());
             assert_eq!(expected, got, "{seed} {sequence}");
             seen.extend(got.into_iter().filter(|_| many.shards.0.len() > 1));
         }
@@ -334,8 +342,8 @@ fn run(seed: u64) -> Vec<String> {
             [
                 it.locks,
                 it.lock_grants,
-                it.lines,
-                it.lines_owned,
+                it.cache_entries,
+                it.entries_owned,
                 machine.queue_room().0,
                 machine.bodies_bytes(),
                 machine.leases() as u64,

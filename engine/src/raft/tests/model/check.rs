@@ -1,39 +1,39 @@
-//! What must hold in every state, and what is remembered of the past to tell.
+//! The invariants of every state, and the history that is needed to check them.
 
-use super::node::{SEATS, VOTERS};
+use super::node::{SLOTS, VOTERS};
 use super::space::View;
 
 pub const TERMS_MAX: usize = 4;
-pub const LEDGER_MAX: usize = 6;
+pub const COMMITTED_MAX: usize = 6;
 
-/// What a state remembers of how it came about.
+/// The part of a state's history that the invariants and the scope depend on.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Past {
+pub struct History {
     pub proposed: u8,
     pub crashes: u8,
     pub changes: u8,
-    /// Who was elected in each term: the seat, from 1.
+    /// The node id of each term's leader; 0 = none.
     pub elected: [u8; TERMS_MAX],
-    /// What leaders have committed, in order: term and payload.
-    ledger: [(u8, u8); LEDGER_MAX],
-    /// In which term each of them was counted.
-    counted: [u8; LEDGER_MAX],
+    /// The committed entries in order, as term and payload.
+    committed_log: [(u8, u8); COMMITTED_MAX],
+    /// The term in which each of those entries was committed.
+    counted: [u8; COMMITTED_MAX],
     committed: u8,
 }
 
-impl Past {
-    pub fn ledger(&self) -> &[(u8, u8)] {
-        &self.ledger[..usize::from(self.committed)]
+impl History {
+    pub fn committed_log(&self) -> &[(u8, u8)] {
+        &self.committed_log[..usize::from(self.committed)]
     }
 
-    /// In which terms that was counted.
+    /// The term in which each committed entry was committed.
     pub fn counted(&self) -> &[u8] {
         &self.counted[..usize::from(self.committed)]
     }
 
-    /// The node on this seat went from one state to the next.
-    pub fn on_step(&mut self, seat: usize, before: &View, after: &View) -> Result<(), String> {
-        let name = seat + 1;
+    /// Records and checks a step of the node in `slot`.
+    pub fn on_step(&mut self, slot: usize, before: &View, after: &View) -> Result<(), String> {
+        let name = slot + 1;
         if after.leads() && !(before.leads() && before.term == after.term) {
             let elected = &mut self.elected[usize::from(after.term)];
             if *elected != 0 {
@@ -43,9 +43,9 @@ impl Past {
                 ));
             }
             *elected = name as u8;
-            // A leader of an older term may turn up late: it has what was committed before its term.
+            // A leader of an older term may be elected late. It needs only the entries committed before its term.
             let before = self.counted().iter().take_while(|c| **c < after.term).count();
-            if !after.log.starts_with(&self.ledger()[..before]) {
+            if !after.log.starts_with(&self.committed_log()[..before]) {
                 return Err(format!(
                     "{name} leads term {} and lacks what is committed",
                     after.term
@@ -62,7 +62,7 @@ impl Past {
             return Err(format!("{name} commits {}, which no leader did", after.commit));
         }
         let known = usize::from(known);
-        if after.log[..known] != self.ledger[..known] {
+        if after.log[..known] != self.committed_log[..known] {
             return Err(format!("{name} commits something else than was committed"));
         }
         Ok(())
@@ -73,30 +73,30 @@ impl Past {
         if leader.log[to - 1].0 != leader.term {
             return Err(format!("{name} counts {to}, of an older term, as committed"));
         }
-        self.ledger[from..to].copy_from_slice(&leader.log[from..to]);
+        self.committed_log[from..to].copy_from_slice(&leader.log[from..to]);
         self.counted[from..to].fill(leader.term);
         self.committed = leader.commit;
         Ok(())
     }
 }
 
-/// What holds whatever came before.
-pub fn holds(past: &Past, nodes: [&View; SEATS]) -> Result<(), String> {
-    durable_on_majority(past, nodes)?;
-    for a in 0..SEATS {
+/// Checks the invariants of one state, independent of the step that led to it.
+pub fn holds(history: &History, nodes: [&View; SLOTS]) -> Result<(), String> {
+    durable_on_majority(history, nodes)?;
+    for a in 0..SLOTS {
         for b in 0..a {
             logs_match(a, b, nodes)?;
         }
-        cannot_win(past, a, nodes)?;
+        cannot_win(history, a, nodes)?;
     }
     Ok(())
 }
 
 /// Every majority, with the fourth node or without it, has a majority of the three founding voters.
-fn durable_on_majority(past: &Past, nodes: [&View; SEATS]) -> Result<(), String> {
-    let ledger = past.ledger();
-    for upto in 1..=ledger.len() {
-        let has = |node: &&&View| node.durable.starts_with(&ledger[..upto]);
+fn durable_on_majority(history: &History, nodes: [&View; SLOTS]) -> Result<(), String> {
+    let committed_log = history.committed_log();
+    for upto in 1..=committed_log.len() {
+        let has = |node: &&&View| node.durable.starts_with(&committed_log[..upto]);
         let there = nodes[..VOTERS].iter().filter(has).count();
         if there <= VOTERS / 2 {
             return Err(format!("{upto} is committed, and durable on {there} node(s)"));
@@ -106,7 +106,7 @@ fn durable_on_majority(past: &Past, nodes: [&View; SEATS]) -> Result<(), String>
 }
 
 /// Logs that have an entry of the same index and term in common are the same up to there.
-fn logs_match(a: usize, b: usize, nodes: [&View; SEATS]) -> Result<(), String> {
+fn logs_match(a: usize, b: usize, nodes: [&View; SLOTS]) -> Result<(), String> {
     let (x, y) = (&nodes[a].log, &nodes[b].log);
     let agree = (0..x.len().min(y.len())).rev().find(|i| x[*i].0 == y[*i].0);
     match agree {
@@ -118,15 +118,15 @@ fn logs_match(a: usize, b: usize, nodes: [&View; SEATS]) -> Result<(), String> {
 }
 
 /// A node that lacks what is committed finds no majority of its voters whose logs are not ahead of its own.
-fn cannot_win(past: &Past, seat: usize, nodes: [&View; SEATS]) -> Result<(), String> {
-    if nodes[seat].log.starts_with(past.ledger()) {
+fn cannot_win(history: &History, slot: usize, nodes: [&View; SLOTS]) -> Result<(), String> {
+    if nodes[slot].log.starts_with(history.committed_log()) {
         return Ok(());
     }
     let rank = |n: &View| (n.log.last().map_or(0, |e| e.0), n.log.len());
-    let voters = &nodes[..usize::from(nodes[seat].voters)];
-    let would = voters.iter().filter(|n| rank(n) <= rank(nodes[seat])).count();
+    let voters = &nodes[..usize::from(nodes[slot].voters)];
+    let would = voters.iter().filter(|n| rank(n) <= rank(nodes[slot])).count();
     if would <= voters.len() / 2 {
         return Ok(());
     }
-    Err(format!("{} lacks what is committed, and {would} nodes would vote for it", seat + 1))
+    Err(format!("{} lacks what is committed, and {would} nodes would vote for it", slot + 1))
 }

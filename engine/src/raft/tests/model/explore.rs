@@ -1,51 +1,50 @@
 //! The search through all states.
 //!
-//! A message may never arrive. So a state *covers* every state with the same nodes, the same past and fewer messages:
-//! it can do all that those can. Only states that no other covers are expanded. To find those early, states are taken
-//! in the order of their progress, the one with the most messages first. A scope with a step limit goes breadth first.
+//! A message may never arrive. So a state *covers* every state with the same nodes, the same history and a subset of
+//! its messages: it can reach everything that they can. Only uncovered states are expanded. To find those early, states
+//! are taken in the order of their progress, the one with the most messages first. A scope with a step limit goes
+//! breadth first.
 
-use super::check::{self, Past};
+use super::check::{self, History};
 use super::key::{MEMBERS, RENAMINGS, mix};
-use super::node::{Input, SEATS, VOTERS};
+use super::node::{Input, SLOTS, VOTERS};
 use super::space::{Hashes, Outcome, QuickMap, Space};
 use super::survivors::Survivors;
 use super::{Beats, Scope};
 use std::collections::BTreeMap;
 
-/// More than the progress of all nodes that a crash can take back.
+/// The progress that a crash counts as. It exceeds all the progress that a crash can undo.
 const CRASH_PROGRESS: u32 = 1 << 12;
 
-/// A state of the whole.
+/// A state of the whole cluster.
 struct State {
     number: u32,
     /// How many steps led to it.
     depth: u32,
-    nodes: [u32; SEATS],
-    /// All that was ever sent and can still do something, in order: each message may arrive at any
-    /// moment, again, or never.
+    nodes: [u32; SLOTS],
+    /// The sent messages that can still have an effect, sorted. Each may arrive at any time, repeatedly or never.
     net: Box<[u16]>,
-    past: Past,
+    history: History,
 }
 
-/// What happened, and to whom (by seat).
+/// An input, and the slot of the node that gets it.
 #[derive(Clone, Copy, Debug)]
 pub struct Action {
-    pub seat: u8,
+    pub slot: u8,
     pub input: Input,
 }
 
-/// How often something came about, in states that were new: a model in which it never does proves
-/// nothing.
+/// Coverage counters over the new states. A model that never reaches these cases proves nothing.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Seen {
     pub elections: u64,
     pub commits: u64,
     pub command_commits: u64,
-    /// An entry of an older term is committed by one of its own.
+    /// An entry of an older term is committed together with one of the leader's term.
     pub older_commits: u64,
-    /// A leader's entry was cut for one of a later leader.
+    /// An entry was overwritten by a later leader's entry.
     pub overwrites: u64,
-    /// A power failure took something away.
+    /// A power failure lost unsynced records.
     pub losses: u64,
     /// Two nodes lead, in different terms.
     pub two_leaders: u64,
@@ -58,7 +57,6 @@ pub struct Seen {
 }
 
 impl Seen {
-    #[cfg(not(tercet_mutants))]
     pub fn and(self, other: Seen) -> Seen {
         Seen {
             elections: self.elections + other.elections,
@@ -75,21 +73,21 @@ impl Seen {
     }
 }
 
-/// What was found.
+/// The result of a search.
 pub struct Report {
     pub states: u64,
     pub steps: u64,
     pub depth: u32,
-    /// Whether all was visited, as far as the scope goes.
+    /// True if every state within the scope was visited.
     pub complete: bool,
-    /// Whether the scope ended the search before there was nothing left.
+    /// True if the scope's step limit left states unexplored.
     pub cut: bool,
     pub seen: Seen,
     pub violation: Option<Violation>,
     pub space: Space,
 }
 
-/// Something that must not be, and a way to it.
+/// A broken invariant, and the actions that lead to it.
 pub struct Violation {
     pub what: String,
     pub play: Vec<Action>,
@@ -101,7 +99,7 @@ type Net = (u32, Box<[u16]>);
 pub struct Explorer {
     scope: Scope,
     space: Space,
-    /// The states that no other covers, by the fingerprint of their nodes and their past.
+    /// The states that no other covers, by the fingerprint of their nodes and their history.
     visited: QuickMap<u64, Vec<Net>>,
     /// How each state was reached, by its number.
     reached: Vec<(u32, Action)>,
@@ -131,10 +129,10 @@ impl Explorer {
 
     /// Visits every state of the scope, or `states_max` of them.
     pub fn run(mut self, states_max: usize) -> Report {
-        let (nodes, past) = self.space.birth();
-        let birth = State { number: 0, depth: 0, nodes, net: Box::new([]), past };
-        self.visit(&birth);
-        self.enqueue(birth, (0, Action { seat: 0, input: Input::Sync }));
+        let (nodes, history) = self.space.initial_state();
+        let initial_state = State { number: 0, depth: 0, nodes, net: Box::new([]), history };
+        self.visit(&initial_state);
+        self.enqueue(initial_state, (0, Action { slot: 0, input: Input::Sync }));
         let (mut depth, mut cut, mut violation) = (0, false, None);
         while violation.is_none()
             && self.reached.len() <= states_max
@@ -163,7 +161,7 @@ impl Explorer {
         self.reached.push(reached);
         self.covered.push(false);
         let progress = state.nodes.iter().map(|node| self.space.view(*node).progress).sum::<u32>();
-        let progress = progress + CRASH_PROGRESS * u32::from(state.past.crashes);
+        let progress = progress + CRASH_PROGRESS * u32::from(state.history.crashes);
         let rank = if self.scope.is_limited() { state.depth } else { progress };
         self.next.entry((rank, usize::MAX - state.net.len())).or_default().push(state);
     }
@@ -204,43 +202,44 @@ impl Explorer {
         Ok(())
     }
 
-    /// All that may happen next. First comes what changes no node: it leads to a state that covers this one.
+    /// All possible next actions. Those that change no node come first, because they lead to a state that covers this
+    /// one.
     fn actions(&mut self, state: &State) -> Vec<Action> {
         let mut actions = Vec::with_capacity(state.net.len() + 12);
-        for (seat, node) in state.nodes.iter().enumerate().take(self.scope.nodes()) {
+        for (slot, node) in state.nodes.iter().enumerate().take(self.scope.nodes()) {
             let view = self.space.view(*node);
             let mut may = |when: bool, input| {
-                actions.extend(when.then_some(Action { seat: seat as u8, input }));
+                actions.extend(when.then_some(Action { slot: slot as u8, input }));
             };
-            let proposed = state.past.proposed;
+            let proposed = state.history.proposed;
             may(view.pending > 0, Input::Sync);
             may(view.term < self.scope.terms, Input::Campaign);
             may(view.leads() && self.scope.beats == Beats::Any, Input::Beat);
             let proposes = view.leads() && proposed < self.scope.commands;
             may(proposes, Input::Propose(proposed + 1));
-            let changes = view.leads() && state.past.changes < self.scope.changes;
+            let changes = view.leads() && state.history.changes < self.scope.changes;
             may(changes, Input::Promote);
             may(changes, Input::Remove);
-            may(state.past.crashes < self.scope.crashes, Input::Crash);
+            may(state.history.crashes < self.scope.crashes, Input::Crash);
         }
-        actions.extend(state.net.iter().map(|letter| {
-            let to = self.space.letter(*letter).to;
-            Action { seat: to.0 as u8 - 1, input: Input::Deliver(*letter) }
+        actions.extend(state.net.iter().map(|envelope| {
+            let to = self.space.envelope(*envelope).to;
+            Action { slot: to.0 as u8 - 1, input: Input::Deliver(*envelope) }
         }));
         actions.sort_by_cached_key(|action| {
-            let node = state.nodes[usize::from(action.seat)];
+            let node = state.nodes[usize::from(action.slot)];
             self.space.step(node, action.input).is_ok_and(|outcome| outcome.node != node)
         });
         actions
     }
 
     fn take(&mut self, state: &State, action: Action) -> Result<(), String> {
-        let seat = usize::from(action.seat);
-        let before = state.nodes[seat];
+        let slot = usize::from(action.slot);
+        let before = state.nodes[slot];
         let outcome = self
             .space
             .step(before, action.input)
-            .map_err(|failed| format!("an assertion of {} fails: {failed}", seat + 1))?;
+            .map_err(|failed| format!("an assertion of {} fails: {failed}", slot + 1))?;
         let same = outcome.node == before && outcome.sent.iter().all(|l| state.net.contains(l));
         if same {
             return Ok(());
@@ -250,19 +249,19 @@ impl Explorer {
             depth: state.depth + 1,
             nodes: state.nodes,
             net: Box::new([]),
-            past: state.past,
+            history: state.history,
         };
-        next.nodes[seat] = outcome.node;
-        next.past.proposed += u8::from(matches!(action.input, Input::Propose(_)));
-        next.past.crashes += u8::from(action.input == Input::Crash);
-        next.past.changes += u8::from(matches!(action.input, Input::Promote | Input::Remove));
+        next.nodes[slot] = outcome.node;
+        next.history.proposed += u8::from(matches!(action.input, Input::Propose(_)));
+        next.history.crashes += u8::from(action.input == Input::Crash);
+        next.history.changes += u8::from(matches!(action.input, Input::Promote | Input::Remove));
         let (old, new) = (self.space.view(before), self.space.view(outcome.node));
-        next.past.on_step(seat, old, new)?;
-        next.net = self.net(state, seat, &next.nodes, &outcome);
+        next.history.on_step(slot, old, new)?;
+        next.net = self.net(state, slot, &next.nodes, &outcome);
         if !self.visit(&next) {
             return Ok(());
         }
-        check::holds(&next.past, next.nodes.map(|n| self.space.view(n)))?;
+        check::holds(&next.history, next.nodes.map(|n| self.space.view(n)))?;
         if self.scope.learner {
             self.survivors.recover(&self.space, next.nodes)?;
         }
@@ -271,11 +270,11 @@ impl Explorer {
         Ok(())
     }
 
-    /// Notes a state, and which earlier ones it covers. False: an earlier one covers it.
+    /// Records a state, and marks the earlier ones that it covers. Returns false if an earlier state covers it.
     fn visit(&mut self, state: &State) -> bool {
         let (fingerprint, renaming) = self.fingerprint(state);
         let mut net: Box<[u16]> =
-            state.net.iter().map(|letter| self.space.renamed(*letter, renaming)).collect();
+            state.net.iter().map(|envelope| self.space.renamed(*envelope, renaming)).collect();
         net.sort_unstable();
         let known = self.visited.entry(fingerprint).or_default();
         if known.iter().any(|(_, other)| is_subset(&net, other)) {
@@ -289,25 +288,25 @@ impl Explorer {
         true
     }
 
-    /// What is on its way after a step of the node on `seat`.
-    fn net(&mut self, state: &State, seat: usize, nodes: &[u32], outcome: &Outcome) -> Box<[u16]> {
+    /// The messages in flight after a step of the node in `slot`.
+    fn net(&mut self, state: &State, slot: usize, nodes: &[u32], outcome: &Outcome) -> Box<[u16]> {
         let mut net = Vec::with_capacity(state.net.len() + outcome.sent.len());
-        for letter in &state.net {
-            let to = self.space.letter(*letter).to.0 as usize - 1;
-            if to != seat || !self.space.is_dead(*letter, nodes[seat]) {
-                net.push(*letter);
+        for envelope in &state.net {
+            let to = self.space.envelope(*envelope).to.0 as usize - 1;
+            if to != slot || !self.space.is_dead(*envelope, nodes[slot]) {
+                net.push(*envelope);
             }
         }
-        for letter in &outcome.sent {
-            let to = self.space.letter(*letter).to.0 as usize - 1;
-            if !net.contains(letter) && !self.space.is_dead(*letter, nodes[to]) {
-                net.push(*letter);
+        for envelope in &outcome.sent {
+            let to = self.space.envelope(*envelope).to.0 as usize - 1;
+            if !net.contains(envelope) && !self.space.is_dead(*envelope, nodes[to]) {
+                net.push(*envelope);
             }
         }
         net.into_boxed_slice()
     }
 
-    /// A hash of the nodes and the past that does not depend on the nodes' names, and the renaming that gives it.
+    /// A hash of the nodes and the history that does not depend on the node ids, and the renaming that gives it.
     fn fingerprint(&self, state: &State) -> (u64, usize) {
         let mut all: Hashes = [0; RENAMINGS.len()];
         for node in state.nodes {
@@ -315,33 +314,37 @@ impl Explorer {
                 *sum ^= hash;
             }
         }
-        let past = &state.past;
-        let counts = u32::from_be_bytes([0, past.proposed, past.crashes, past.changes]).into();
-        let ledger = past.ledger().iter().zip(past.counted());
-        let common = ledger.fold(counts, |sum, ((term, payload), counted)| {
+        let history = &state.history;
+        let counts =
+            u32::from_be_bytes([0, history.proposed, history.crashes, history.changes]).into();
+        let committed_log = history.committed_log().iter().zip(history.counted());
+        let common = committed_log.fold(counts, |sum, ((term, payload), counted)| {
             mix(sum, u64::from(u32::from_be_bytes([0, *term, *payload, *counted])))
         });
         let named = all.iter().zip(RENAMINGS).map(|(sum, to)| {
-            past.elected.iter().fold(mix(*sum, common), |sum, seat| {
-                mix(sum, seat.checked_sub(1).map_or(9, |seat| u64::from(to[usize::from(seat)])))
+            history.elected.iter().fold(mix(*sum, common), |sum, slot| {
+                mix(sum, slot.checked_sub(1).map_or(9, |slot| u64::from(to[usize::from(slot)])))
             })
         });
         named.zip(0..).min().expect("there is a renaming")
     }
 
     fn see(&mut self, before: &State, after: &State, action: Action) {
-        let seat = usize::from(action.seat);
-        let (old, new) = (self.space.view(before.nodes[seat]), self.space.view(after.nodes[seat]));
-        let committed = &after.past.ledger()[before.past.ledger().len()..];
+        let slot = usize::from(action.slot);
+        let (old, new) = (self.space.view(before.nodes[slot]), self.space.view(after.nodes[slot]));
+        let committed = &after.history.committed_log()[before.history.committed_log().len()..];
         let count = |seen: &mut u64, when: bool| *seen += u64::from(when);
         let (seen, crash) = (&mut self.seen, action.input == Input::Crash);
-        count(&mut seen.elections, after.past.elected != before.past.elected);
+        count(&mut seen.elections, after.history.elected != before.history.elected);
         count(&mut seen.commits, !committed.is_empty());
         count(&mut seen.command_commits, committed.iter().any(|e| (1..MEMBERS).contains(&e.1)));
-        let founded = !before.past.ledger().is_empty();
+        let founded = !before.history.committed_log().is_empty();
         count(&mut seen.changes, founded && committed.iter().any(|e| e.1 >= MEMBERS));
-        let learns = seat >= VOTERS && usize::from(new.voters) == VOTERS;
-        count(&mut seen.learner_elections, learns && after.past.elected != before.past.elected);
+        let learns = slot >= VOTERS && usize::from(new.voters) == VOTERS;
+        count(
+            &mut seen.learner_elections,
+            learns && after.history.elected != before.history.elected,
+        );
         count(&mut seen.older_commits, committed.iter().any(|e| e.0 < new.term));
         count(&mut seen.overwrites, !crash && !new.log.starts_with(&old.log));
         count(&mut seen.losses, crash && old.pending > 0);

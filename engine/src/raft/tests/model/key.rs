@@ -1,28 +1,28 @@
-//! What makes two nodes, or two messages, the same: all that their future depends on, written down.
+//! Keys that identify equivalent nodes and messages. A key contains everything that affects future behaviour.
 //!
-//! The founding voters are alike, so that a state and the same state with those nodes renamed have the
-//! same future: each is written under all [`RENAMINGS`], and the explorer takes the smallest.
+//! The initial voters are symmetric, so permuting their ids gives an equivalent state. Each key is computed under all
+//! [`RENAMINGS`], and the explorer takes the smallest.
 
-use super::node::{COMMAND, Letter, Node, SEATS, Unit};
+use super::node::{COMMAND, Envelope, Node, SLOTS, WalBatch};
 use crate::ids::{Index, NodeId};
-use crate::raft::configuration::Seats;
+use crate::raft::configuration::VoterSet;
 use crate::raft::role::{Answer, Candidate, Follower, Leader, Role};
 use crate::raft::tests::disk::Record;
-use crate::raft::tests::words::Packet;
+use crate::raft::tests::packet::Packet;
 use crate::raft::{Configuration, PersistentState, Raft};
 use std::fmt::Write as _;
 use std::hash::Hasher;
 use wire::peer;
 
-/// Where each node goes, by seat.
-pub type Renaming = [u8; SEATS];
+/// A permutation of the nodes: the new slot of each old slot.
+pub type Renaming = [u8; SLOTS];
 pub const RENAMINGS: [Renaming; 6] =
     [[0, 1, 2, 3], [0, 2, 1, 3], [1, 0, 2, 3], [1, 2, 0, 3], [2, 0, 1, 3], [2, 1, 0, 3]];
 /// The payload that stands for an entry with the members: this, plus 8 for each member and 1 for each voter.
 pub const MEMBERS: u8 = 0x80;
 
-/// A node, under a renaming. What is left out is constant, put back after each input
-/// ([`Node::forget_time`]), or only told to people.
+/// A node's key under a renaming. The omitted fields are constant, reset after each input ([`Node::forget_time`]), or
+/// only used for reporting.
 pub fn node(node: &Node, to: &Renaming) -> String {
     let Raft {
         group: _,
@@ -43,12 +43,12 @@ pub fn node(node: &Node, to: &Renaming) -> String {
         snapshot: _,
         durability,
         role,
-        loyal_until: _,
+        sticky_until: _,
         timeout: _,
         campaign_at: _,
         installing,
         links: _,
-        told: _,
+        reported: _,
         now: _,
         limits: _,
         level_max: _,
@@ -64,9 +64,9 @@ pub fn node(node: &Node, to: &Renaming) -> String {
     }
     write_role(&mut key, role, to);
     records(&mut key, &node.durable, to);
-    for Unit { records: written, held } in &node.units {
+    for WalBatch { records: written, held } in &node.batches {
         records(&mut key, written, to);
-        let mut held: Vec<String> = held.iter().map(|l| letter(l, to)).collect();
+        let mut held: Vec<String> = held.iter().map(|l| envelope(l, to)).collect();
         held.sort();
         write!(key, "{held:?} ").expect("a string takes it");
     }
@@ -82,7 +82,7 @@ fn write_role(key: &mut String, role: &Role, to: &Renaming) {
             write!(key, "F {leader} {agreed} {echo} {acknowledged} {acknowledge} {reject:?} ")
         }
         Role::PreCandidate(_) => panic!("a pre-vote is granted at once"),
-        Role::Candidate(Candidate { tally }) => write!(key, "C {:?} ", seats(tally.granted, to)),
+        Role::Candidate(Candidate { tally }) => write!(key, "C {:?} ", slots(tally.granted, to)),
         Role::Leader(leader) => return write_leader(key, leader, to),
     }
     .expect("a string takes it");
@@ -130,14 +130,14 @@ fn records(key: &mut String, records: &[Record], to: &Renaming) {
     }
 }
 
-/// A message, under a renaming.
-pub fn letter(letter: &Letter, to: &Renaming) -> String {
-    let Letter { from, to: target, packet } = letter;
+/// A message's key under a renaming.
+pub fn envelope(envelope: &Envelope, to: &Renaming) -> String {
+    let Envelope { from, to: target, packet } = envelope;
     let (from, target) = (renamed(*from, to), renamed(*target, to));
     format!("{from} {target} {} {:x?}", packet.kind.0, nameless(packet))
 }
 
-/// A message's bytes without the sender's incarnation, which says no more than its name.
+/// A message's bytes without the sender's incarnation, which follows from its node id.
 fn nameless(packet: &Packet) -> Vec<u8> {
     let mut bytes = Vec::new();
     match packet.kind {
@@ -166,12 +166,12 @@ fn option(id: Option<NodeId>, to: &Renaming) -> u8 {
     id.map_or(9, |id| renamed(id, to))
 }
 
-pub fn seats(seats: Seats, to: &Renaming) -> [bool; SEATS] {
-    let mut all = [false; SEATS];
-    for seat in 0..SEATS {
-        let mut one = Seats::default();
-        one.insert(seat);
-        all[to[seat] as usize] = seats.contains_all(one);
+pub fn slots(slots: VoterSet, to: &Renaming) -> [bool; SLOTS] {
+    let mut all = [false; SLOTS];
+    for slot in 0..SLOTS {
+        let mut one = VoterSet::default();
+        one.insert(slot);
+        all[to[slot] as usize] = slots.contains_all(one);
     }
     all
 }
@@ -192,12 +192,12 @@ pub fn entries(restored: &crate::raft::Log) -> Vec<(u8, u8)> {
     entries
 }
 
-/// What a power failure would leave of the log, and the term.
+/// The log and the term that would survive a power failure.
 pub fn remembered(restored: &PersistentState) -> (Vec<(u8, u8)>, u8) {
     (entries(&restored.log), restored.term.max(restored.log.last_term()).0 as u8)
 }
 
-/// XXH64 of a key, and numbers mixed into one.
+/// The XXH64 hash of a key.
 pub fn hash(key: &str) -> u64 {
     xxhash_rust::xxh64::xxh64(key.as_bytes(), 0)
 }
@@ -209,7 +209,7 @@ pub fn mix(a: u64, b: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// A hasher for what is a hash already, or a few small numbers.
+/// A fast hasher for keys that are already hashes, or are a few small numbers.
 #[derive(Default, Clone, Copy)]
 pub struct Quick(u64);
 

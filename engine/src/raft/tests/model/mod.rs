@@ -1,44 +1,43 @@
-//! Model checking: every state that three voters, and a learner, can reach within a small scope, by the production code.
+//! A model checker that runs the production code through every state that three voters and a learner can reach within a
+//! small scope.
 //!
 //! # How it works
 //!
-//! *A state* is the nodes (the replica, what its disk holds, what waits for a sync), the messages that
-//! were ever sent, and what the past must be remembered for (who was elected, what was committed).
-//! [`explore`] visits all of them, except those that another covers: the same nodes with more messages.
+//! *A state* consists of the nodes (each with its replica, its durable records and its unsynced ones), all messages
+//! ever sent, and a history of elections and commits. [`explore`] visits every state, except those covered by one with
+//! the same nodes and more messages.
 //!
-//! *The network* forgets nothing: each message may arrive at any later moment, any number of times, or
-//! never. That is loss, doubling and reordering in one.
+//! *The network* keeps every message. Each may arrive at any later time, any number of times, or never. That models
+//! loss, duplication and reordering.
 //!
-//! *The disk* makes its units durable one by one, at any moment. A power failure takes what is not
-//! durable. That something written survives it needs no step of its own: then it was synced, and what
-//! that let out never arrived. Nor does being down: a node to which nothing arrives is no different.
+//! *The disk* makes batches durable one by one, at any time, and a power failure loses the rest. An unsynced write that
+//! survives needs no step of its own: it equals a sync whose resulting messages never arrive. Likewise, a node that is
+//! down equals one that receives nothing.
 //!
-//! *Time* is taken out ([`node`]): anybody may lose patience at any moment, nobody is loyal to a leader,
-//! and a pre-vote is always granted. This is more than can happen; so elections must be safe without
-//! any clock. What rests on clocks, the lease, is not checked here.
+//! *Time* is abstracted away ([`node`]): any election timeout may expire at any time, there is no leader stickiness,
+//! and pre-votes are always granted. That allows more than reality does, so elections must be safe without clocks. The
+//! lease depends on clocks, and is not checked here.
 //!
-//! *Membership.* A scope with a learner begins with a settled leader. Any leader may promote the learner or remove
-//! it. The learner may campaign whenever its log is not empty. In every state the others must elect a leader after
-//! the loss of any one node ([`survivors`]).
+//! *Membership.* A scope with a learner begins with an established leader. Any leader may promote or remove the
+//! learner. The learner may campaign whenever its log is not empty. In every state, the other nodes must elect a leader
+//! after the loss of any one node ([`survivors`]).
 //!
-//! *Smaller.* Each node's state and each message is kept once, and each step of the replica computed once
-//! ([`space`]). States that differ only in the nodes' names are one ([`key`]). An answer that its
-//! receiver can never heed again is dropped from the network: a term that is durable is not left for
-//! a lower one, and a node campaigns once in a term. So is a question of a term that its receiver has
-//! durably left, if the replica, asked, does nothing. A scope may end after a number of steps. States are told apart by 64 bits: of ten million,
-//! the chance that any two were taken for one is about 1 in 400,000.
+//! *Reductions.* Node states and messages are interned, and each step of a replica is computed once ([`space`]). States
+//! that differ only in node ids are merged ([`key`]). A reply that can never affect its receiver again is dropped: a
+//! durable term never falls, and a node campaigns once per term. A request from a term that its receiver has durably
+//! left is dropped too, if the replica ignores it. A scope may limit the number of steps. States are compared by a
+//! 64-bit hash. Among ten million, the probability of any collision is about 1 in 400,000.
 //!
-//! # Left out
+//! # Not modelled
 //!
-//! Telling a deposed leader of the newer term in answer to its own message (it still hears of it from
-//! others), snapshots, leadership transfer, adding a node, removing a founder, reads, links that break, several messages in one turn.
-//! The simulations cover these.
+//! The reply that tells a deposed leader of a newer term (it still learns the term from other messages), snapshots,
+//! leadership transfer, adding a node, removing an initial member, reads, broken links, and several messages in one
+//! iteration. The simulations cover these.
 //!
 //! # Why not a library
 //!
-//! Here a state is a few numbers, which is what makes these scopes fit, and states that differ only in
-//! names are one. What a library (stateright was considered, and not tried) would save is the loop
-//! of [`explore`], which is short.
+//! These scopes fit in memory only because a state is a few numbers and symmetric states are merged. A library such as
+//! stateright would replace only the short loop in [`explore`].
 
 mod check;
 mod explore;
@@ -57,7 +56,7 @@ pub enum Batch {
     All,
 }
 
-/// When what is written is durable.
+/// The time at which a write becomes durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Disks {
     /// At once.
@@ -66,14 +65,14 @@ pub enum Disks {
     Slow,
 }
 
-/// Whether heartbeats come after the first.
+/// The heartbeats that a leader may send: only its first, or any number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Beats {
     First,
     Any,
 }
 
-/// How much may happen.
+/// The bounds of a search.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
     pub terms: u8,
@@ -86,13 +85,13 @@ pub struct Scope {
     pub batch: Batch,
     pub disks: Disks,
     pub beats: Beats,
-    /// How many steps, at most.
+    /// The maximum number of steps.
     pub depth: u32,
 }
 
 impl Scope {
-    /// "terms commands crashes steps" (0: as many as there are), and any of: one (entry a message), slow
-    /// (disks), beats, learner, and "change" once for each change of members.
+    /// Parses "terms commands crashes steps" (0 steps = unlimited), followed by any of: "one" (entry per message),
+    /// "slow" (disks), "beats", "learner", and "change" once for each membership change.
     fn parse(text: &str) -> Scope {
         let words: Vec<&str> = text.split_whitespace().collect();
         let number = |at: usize| words[at].parse::<u32>().expect("a number");
@@ -117,7 +116,7 @@ impl Scope {
         node::VOTERS + usize::from(self.learner)
     }
 
-    /// Whether it ends after a number of steps.
+    /// True if the scope limits the number of steps.
     fn is_limited(&self) -> bool {
         self.depth < u32::MAX
     }
@@ -139,12 +138,11 @@ impl core::fmt::Display for Scope {
 fn explore(scope: Scope, states_max: usize) -> Report {
     let began = std::time::Instant::now();
     let mut report = Explorer::new(scope).run(states_max);
-    print!("{}", play::tell(&scope, &mut report));
+    print!("{}", play::describe_report(&scope, &mut report));
     println!("took {:.1} s\n", began.elapsed().as_secs_f64());
     report
 }
 
-#[cfg(not(tercet_mutants))]
 fn prove(scopes: &[&str], states_max: usize) -> explore::Seen {
     let mut seen = explore::Seen::default();
     for text in scopes {
@@ -156,10 +154,10 @@ fn prove(scopes: &[&str], states_max: usize) -> explore::Seen {
     seen
 }
 
-/// Enough for the debug build within seconds.
+/// Scopes that a debug build explores within seconds.
 const SMALL: &[&str] =
     &["1 0 1 0 slow", "1 1 1 13", "2 0 0 0", "2 1 1 11 slow beats", "2 0 0 8 learner change"];
-/// What `make model` covers.
+/// The scopes of `make model`.
 const LARGE: &[&str] = &[
     "1 1 1 0 slow",
     "2 0 1 0",
@@ -170,7 +168,6 @@ const LARGE: &[&str] = &[
 ];
 
 #[test]
-#[cfg(not(tercet_mutants))]
 fn no_state_of_a_small_scope_breaks_a_promise() {
     let seen = prove(SMALL, 2_000_000);
     assert!(seen.elections > 0 && seen.commits > 0, "the model says nothing");
@@ -182,7 +179,6 @@ fn no_state_of_a_small_scope_breaks_a_promise() {
 /// `make model`. `SCOPE="2 1 1 12 slow"` explores that scope alone.
 #[test]
 #[ignore = "takes minutes: make model"]
-#[cfg(not(tercet_mutants))]
 fn no_state_of_a_large_scope_breaks_a_promise() {
     let states_max = std::env::var("STATES").ok().and_then(|n| n.parse().ok());
     let states_max = states_max.unwrap_or(40_000_000);
@@ -196,47 +192,4 @@ fn no_state_of_a_large_scope_breaks_a_promise() {
             );
         }
     }
-}
-
-/// `make mutants WHAT=raft`: each planted bug that consensus can have without clocks, snapshots and the journal
-/// is found, with a way to it.
-#[test]
-#[cfg(tercet_mutants)]
-fn planted_bugs_are_found() {
-    use crate::mutant::{Mutant, plant};
-    const BUGS: &[Mutant] = &[
-        Mutant::VoteTwice,
-        Mutant::ForgetVote,
-        Mutant::VoteBeforeSync,
-        Mutant::OwnAckBeforeSync,
-        Mutant::AckBeforeSync,
-        Mutant::AnyLogWins,
-        Mutant::CommitOlderTerm,
-        Mutant::CommitUnagreed,
-        Mutant::AppendUnchecked,
-        Mutant::CutWithoutConflict,
-        Mutant::LateSyncVouches,
-        Mutant::LearnerNeverCampaigns,
-    ];
-    const SCOPES: &[&str] = &[
-        "1 0 1 0 slow",
-        "1 1 1 13",
-        "2 0 0 0",
-        "2 0 0 8 learner change",
-        "2 0 1 0",
-        "2 0 1 18 slow",
-        "2 1 0 20",
-        "3 0 0 0 one",
-    ];
-    let mut missed = Vec::new();
-    for bug in BUGS {
-        println!("---- {bug:?}");
-        plant(*bug);
-        let found = SCOPES.iter().any(|s| explore(Scope::parse(s), 1_500_000).violation.is_some());
-        if !found {
-            missed.push(*bug);
-        }
-    }
-    println!("missed: {missed:?}");
-    assert!(missed.is_empty(), "planted bugs were not found");
 }

@@ -1,11 +1,11 @@
-//! One node of the model: the production replica on a disk, and what a single input does to both.
+//! One node of the model: the production replica with a disk, and the effect of one input on both.
 //!
-//! Time is taken out: before each input all that depends on a clock is put back to where anything may
-//! happen at any moment (see [`Node::forget_time`]), so that equal nodes behave equally.
+//! All clock-dependent state is reset between inputs ([`Node::forget_time`]). So any timer may fire at any time, and
+//! equal nodes behave equally.
 
 use super::super::config;
 use super::super::disk::{Record, cut};
-use super::super::words::Packet;
+use super::super::packet::Packet;
 use super::{Batch, Disks, Scope};
 use crate::entry;
 use crate::ids::{GroupId, Incarnation, Index, NodeId, Position};
@@ -21,27 +21,27 @@ use crate::time::{Elapsed, Time};
 use std::collections::VecDeque;
 use wire::{Kind, peer};
 
-/// The voters that found the group: nodes 1 to 3.
+/// The number of initial voters, which are nodes 1 to 3.
 pub const VOTERS: usize = 3;
-/// Those, and the learner. It takes part only in a scope that has one.
-pub const SEATS: usize = VOTERS + 1;
-const LEARNER: NodeId = NodeId(SEATS as u32);
+/// The number of nodes, including the learner, which takes part only in some scopes.
+pub const SLOTS: usize = VOTERS + 1;
+const LEARNER: NodeId = NodeId(SLOTS as u32);
 const GROUP: GroupId = GroupId(1);
 pub const COMMAND: Kind = Kind(0x30);
-/// When every lease, loyalty and patience has ended.
+/// A time at which every lease, stickiness period and timeout has expired.
 const LATER: Time = Time(1_000_000_000_000);
-/// When only a heartbeat is due.
+/// A time at which only a heartbeat is due.
 const SOON: Time = Time(1);
 
-/// What can happen to a node.
+/// An event at one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
     /// This message arrives, once more or for the first time.
     Deliver(u16),
-    /// The oldest unit that is not durable becomes so.
+    /// The oldest unsynced batch becomes durable.
     Sync,
-    /// The node loses patience and campaigns, and steps down before if it leads. A pre-vote is granted
-    /// whenever it is asked for. A learner is first asked for a pre-vote by the oldest possible log.
+    /// The node times out and campaigns, after stepping down if it leads. All its pre-votes are granted. A learner is
+    /// first asked for a pre-vote by a candidate with the oldest possible log.
     Campaign,
     /// The node's election timeout passes, and it asks for pre-votes as in production.
     Timeout,
@@ -53,119 +53,119 @@ pub enum Input {
     Beat,
     /// A client's command.
     Propose(u8),
-    /// The power fails, and is back: what was not durable is gone.
+    /// The node loses power and restarts without its unsynced records.
     Crash,
 }
 
 /// A message on its way.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Letter {
+pub struct Envelope {
     pub from: NodeId,
     pub to: NodeId,
     pub packet: Packet,
 }
 
-/// What one turn wrote, and what waits for it to be durable.
+/// The records of one iteration, and the messages that wait for their sync.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug)]
-pub struct Unit {
+pub struct WalBatch {
     pub records: Vec<Record>,
-    pub held: Vec<Letter>,
+    pub held: Vec<Envelope>,
 }
 
 #[derive(Clone)]
 pub struct Node {
     pub id: NodeId,
     pub raft: Raft,
-    /// What a restart would find, in short.
+    /// The durable records, compacted.
     pub durable: Vec<Record>,
-    /// What is written and not durable, oldest first. The first is at position 1.
-    pub units: VecDeque<Unit>,
+    /// The unsynced batches, oldest first. The first is at position 1.
+    pub batches: VecDeque<WalBatch>,
     scope: Scope,
 }
 
 impl Node {
     pub fn new(id: NodeId, scope: Scope) -> Node {
         let raft = start(id, scope, PersistentState::default());
-        let mut node = Node { id, raft, durable: Vec::new(), units: VecDeque::new(), scope };
+        let mut node = Node { id, raft, durable: Vec::new(), batches: VecDeque::new(), scope };
         node.forget_time();
         node
     }
 
-    /// One input and what follows from it at once; what leaves the node is put into `sent`.
-    pub fn step(&mut self, input: Input, letter: Option<&Letter>, sent: &mut Vec<Letter>) {
-        self.turn(input, letter, sent);
-        while self.scope.disks == Disks::Immediate && !self.units.is_empty() {
+    /// Handles one input and its immediate consequences. Outgoing messages are appended to `sent`.
+    pub fn step(&mut self, input: Input, envelope: Option<&Envelope>, sent: &mut Vec<Envelope>) {
+        self.turn(input, envelope, sent);
+        while self.scope.disks == Disks::Immediate && !self.batches.is_empty() {
             self.turn(Input::Sync, None, sent);
         }
     }
 
-    fn turn(&mut self, input: Input, letter: Option<&Letter>, sent: &mut Vec<Letter>) {
-        let mut unit = Unit::default();
+    fn turn(&mut self, input: Input, envelope: Option<&Envelope>, sent: &mut Vec<Envelope>) {
+        let mut batch = WalBatch::default();
         match input {
-            Input::Deliver(_) => self.deliver(letter.expect("a message"), &mut unit, sent),
-            Input::Sync => self.sync(&mut unit, sent),
-            Input::Campaign => self.campaign(&mut unit, sent),
-            Input::Timeout => self.time_out(&mut unit, sent),
-            Input::Promote | Input::Remove => self.change(input, &mut unit, sent),
-            Input::Beat => self.call(&mut unit, sent, |raft, out| raft.on_tick(SOON, out)),
-            Input::Propose(payload) => self.call(&mut unit, sent, |raft, _| {
+            Input::Deliver(_) => self.deliver(envelope.expect("a message"), &mut batch, sent),
+            Input::Sync => self.sync(&mut batch, sent),
+            Input::Campaign => self.campaign(&mut batch, sent),
+            Input::Timeout => self.time_out(&mut batch, sent),
+            Input::Promote | Input::Remove => self.change(input, &mut batch, sent),
+            Input::Beat => self.call(&mut batch, sent, |raft, out| raft.on_tick(SOON, out)),
+            Input::Propose(payload) => self.call(&mut batch, sent, |raft, _| {
                 let done = raft.propose(COMMAND, 0, Elapsed::ZERO, &[payload]);
                 done.expect("a leader takes a command");
             }),
             Input::Crash => return self.crash(),
         }
-        self.call(&mut unit, sent, |raft, out| raft.flush(Time::ZERO, out));
-        if unit.records.is_empty() {
-            assert!(unit.held.is_empty(), "what is held waits for something");
+        self.call(&mut batch, sent, |raft, out| raft.flush(Time::ZERO, out));
+        if batch.records.is_empty() {
+            assert!(batch.held.is_empty(), "what is held waits for something");
             return;
         }
-        // Nobody reads what is never restored.
+        // The commit record is read only after a crash, so scopes without crashes omit it.
         if self.raft.commit() > Index::ZERO && self.scope.crashes > 0 {
-            unit.records.push(Record::Commit(self.raft.commit()));
+            batch.records.push(Record::Commit(self.raft.commit()));
         }
-        self.units.push_back(unit);
+        self.batches.push_back(batch);
     }
 
-    fn deliver(&mut self, letter: &Letter, unit: &mut Unit, sent: &mut Vec<Letter>) {
-        let (from, message) = (letter.from, letter.packet.decode());
-        self.call(unit, sent, |raft, out| raft.on_message(LATER, from, message, out));
+    fn deliver(&mut self, envelope: &Envelope, batch: &mut WalBatch, sent: &mut Vec<Envelope>) {
+        let (from, message) = (envelope.from, envelope.packet.decode());
+        self.call(batch, sent, |raft, out| raft.on_message(LATER, from, message, out));
     }
 
-    fn time_out(&mut self, unit: &mut Unit, sent: &mut Vec<Letter>) {
+    fn time_out(&mut self, batch: &mut WalBatch, sent: &mut Vec<Envelope>) {
         if self.raft.is_leader() {
-            self.call(unit, sent, |raft, out| raft.on_tick(LATER, out));
+            self.call(batch, sent, |raft, out| raft.on_tick(LATER, out));
             assert!(!self.raft.is_leader(), "a leader that hears no majority steps down");
         }
-        self.call(unit, sent, |raft, out| raft.on_tick(LATER, out));
+        self.call(batch, sent, |raft, out| raft.on_tick(LATER, out));
     }
 
-    /// Pre-votes only spare others a campaign: that they are granted is more than can happen.
-    fn campaign(&mut self, unit: &mut Unit, sent: &mut Vec<Letter>) {
+    /// Campaigns with all pre-votes granted. Pre-votes only prevent campaigns, so this allows more than reality does.
+    fn campaign(&mut self, batch: &mut WalBatch, sent: &mut Vec<Envelope>) {
         let (mut pre_votes, term) = (Vec::new(), self.raft.term().next().0);
-        self.time_out(unit, &mut pre_votes);
+        self.time_out(batch, &mut pre_votes);
         if self.id == LEARNER {
             let (from, last_index, last_term) = (NodeId(1), 0, 0);
             let incarnation = incarnation(from).0;
             let vote = peer::Vote { term, last_index, last_term, incarnation, pre: 1, transfer: 0 };
             let vote = Message::Vote(vote);
-            self.call(unit, &mut pre_votes, |raft, out| raft.on_message(LATER, from, vote, out));
+            self.call(batch, &mut pre_votes, |raft, out| raft.on_message(LATER, from, vote, out));
         }
-        for other in pre_votes.iter().map(|letter| letter.to) {
+        for other in pre_votes.iter().map(|envelope| envelope.to) {
             let incarnation = incarnation(other).0;
             let granted = peer::VoteReply { term, incarnation, pre: 1, granted: 1 };
             let granted = Message::VoteReply(granted);
-            self.call(unit, sent, |raft, out| raft.on_message(LATER, other, granted, out));
+            self.call(batch, sent, |raft, out| raft.on_message(LATER, other, granted, out));
         }
     }
 
-    /// A change that the leader refuses leaves it as it was.
-    fn change(&mut self, input: Input, unit: &mut Unit, sent: &mut Vec<Letter>) {
+    /// Requests a membership change. A refused change leaves the node unchanged.
+    fn change(&mut self, input: Input, batch: &mut WalBatch, sent: &mut Vec<Envelope>) {
         let (node, incarnation) = (LEARNER, incarnation(LEARNER));
         let change = match input {
             Input::Promote => MemberChange::Promote { node, incarnation },
             _ => MemberChange::Remove { node, incarnation },
         };
-        self.call(unit, sent, |raft, _| {
+        self.call(batch, sent, |raft, _| {
             if let Role::Leader(leader) = &mut raft.role {
                 leader.followers.iter_mut().for_each(|it| it.heard_at = Some(Time::ZERO));
             }
@@ -173,80 +173,80 @@ impl Node {
         });
     }
 
-    fn sync(&mut self, unit: &mut Unit, sent: &mut Vec<Letter>) {
-        let done = self.units.pop_front().expect("something is not durable");
-        self.durable = in_short(&replay(self.durable.iter().chain(&done.records)));
+    fn sync(&mut self, batch: &mut WalBatch, sent: &mut Vec<Envelope>) {
+        let done = self.batches.pop_front().expect("something is not durable");
+        self.durable = compacted(&replay(self.durable.iter().chain(&done.records)));
         sent.extend(done.held);
-        self.call(unit, sent, |raft, out| {
+        self.call(batch, sent, |raft, out| {
             raft.on_synced(LATER, Position(1), out);
             raft.durability.rebase();
         });
     }
 
     fn crash(&mut self) {
-        self.units.clear();
+        self.batches.clear();
         self.raft = start(self.id, self.scope, replay(self.durable.iter()));
         self.forget_time();
     }
 
-    /// One call into the replica; what comes out is carried out.
+    /// Calls into the replica, and carries out its output.
     fn call(
         &mut self,
-        unit: &mut Unit,
-        sent: &mut Vec<Letter>,
+        batch: &mut WalBatch,
+        sent: &mut Vec<Envelope>,
         call: impl FnOnce(&mut Raft, &mut Output),
     ) {
         let mut out = Output::default();
         call(&mut self.raft, &mut out);
         assert!(out.install.is_none() && out.snapshot_wanted.is_none(), "logs are kept whole");
         for persist in &out.persist {
-            self.write(persist, unit);
+            self.write(persist, batch);
         }
         if !out.persist.is_empty() {
-            self.raft.on_appended(Position(self.units.len() as u64 + 1));
+            self.raft.on_appended(Position(self.batches.len() as u64 + 1));
         }
-        // The engine ends a replica, not consensus. And any voter may campaign at any moment already.
+        // The engine handles `Leave`, not Raft. `TimeoutNow` adds nothing, since any voter may campaign at any time.
         let matters = |body: &Body| !matches!(body, Body::Leave(_) | Body::TimeoutNow(_));
         for message in out.messages.iter().filter(|message| matters(&message.body)) {
             let packet = Packet::encode(&message.body, self.raft.log(), &[]);
-            let letter = Letter { from: self.id, to: message.to, packet };
+            let envelope = Envelope { from: self.id, to: message.to, packet };
             let last =
-                if unit.records.is_empty() { self.units.back_mut() } else { Some(&mut *unit) };
+                if batch.records.is_empty() { self.batches.back_mut() } else { Some(&mut *batch) };
             match last {
-                // Whatever leaves may arrive many times: it is held once.
-                Some(unit) if message.hold == Hold::AfterSync => {
-                    unit.held.retain(|l| *l != letter);
-                    unit.held.push(letter);
+                // A sent message may arrive many times anyway, so hold only one copy.
+                Some(batch) if message.hold == Hold::AfterSync => {
+                    batch.held.retain(|l| *l != envelope);
+                    batch.held.push(envelope);
                 }
-                _ => sent.push(letter),
+                _ => sent.push(envelope),
             }
         }
         self.raft.on_applied(self.raft.commit());
         self.forget_time();
     }
 
-    fn write(&self, persist: &Persist, unit: &mut Unit) {
+    fn write(&self, persist: &Persist, batch: &mut WalBatch) {
         match *persist {
             Persist::Entries { first, last, .. } => {
-                unit.records.extend((first.0..=last.0).map(|index| {
+                batch.records.extend((first.0..=last.0).map(|index| {
                     let e = self.raft.log().entry(Index(index)).expect("it was just appended");
                     Record::Entry(e.bytes.to_vec())
                 }));
             }
-            Persist::Truncate { from } => unit.records.push(Record::Truncate(from)),
-            Persist::Vote { term, vote } => unit.records.push(Record::Vote(term, vote)),
+            Persist::Truncate { from } => batch.records.push(Record::Truncate(from)),
+            Persist::Vote { term, vote } => batch.records.push(Record::Vote(term, vote)),
             Persist::Snapshot { .. } => panic!("logs are kept whole"),
         }
     }
 
-    /// Puts back what depends on a clock, such that anything may happen at any moment: nobody is loyal,
-    /// no refusal is stale. What chance decides is when, and that is free already.
+    /// Resets all clock-dependent state, so that no stickiness period runs and no rejection is stale. Randomness
+    /// affects only timing, which the model leaves open anyway.
     fn forget_time(&mut self) {
         let raft = &mut self.raft;
         raft.now = Time::ZERO;
-        // It stands still: entries that are alike have one time.
+        // Stop the replicated clock, so that otherwise equal entries have the same time.
         raft.clock = Clock::new(Elapsed::ZERO, Time::MAX);
-        raft.loyal_until = Time::ZERO;
+        raft.sticky_until = Time::ZERO;
         raft.campaign_at = Time::ZERO;
         raft.timeout = raft.election_timeout_min;
         let Role::Leader(leader) = &mut raft.role else { return };
@@ -256,7 +256,7 @@ impl Node {
             (follower.echoed, follower.heard_at) = (None, None);
             follower.floor = Time::ZERO;
             if follower.state == ProgressState::Replicate {
-                // How much is on its way matters to the window alone, which is never full here.
+                // This field affects only the window of entries in flight, which is never full here.
                 follower.sent_after = Index::ZERO;
             }
         }
@@ -276,11 +276,12 @@ fn start(id: NodeId, scope: Scope, restored: PersistentState) -> Raft {
         let suffrage = if node == LEARNER { Suffrage::Learner } else { Suffrage::Voter };
         Member { node, incarnation: incarnation(node), suffrage }
     };
-    let founders = Configuration::new((1..=scope.nodes() as u32).map(NodeId).map(member).collect());
+    let initial_members =
+        Configuration::new((1..=scope.nodes() as u32).map(NodeId).map(member).collect());
     let config = RaftConfig {
         reads: ReadMode::ReadIndex,
         seed: 7,
-        ..config(GROUP, (id, incarnation(id)), founders)
+        ..config(GROUP, id, incarnation(id), initial_members)
     };
     let mut raft = Raft::new(config, restored, Time::ZERO);
     let append = if scope.batch == Batch::One { 1 } else { LIMITS.append };
@@ -288,7 +289,7 @@ fn start(id: NodeId, scope: Scope, restored: PersistentState) -> Raft {
     raft
 }
 
-/// What the production code makes of these records.
+/// Restores these records with the production code.
 fn replay<'a>(records: impl Iterator<Item = &'a Record>) -> PersistentState {
     let mut restored =
         PersistentState { log: crate::raft::Log::new(512), ..PersistentState::default() };
@@ -312,7 +313,7 @@ fn replay<'a>(records: impl Iterator<Item = &'a Record>) -> PersistentState {
     restored
 }
 
-fn in_short(restored: &PersistentState) -> Vec<Record> {
+fn compacted(restored: &PersistentState) -> Vec<Record> {
     let mut records = vec![Record::Vote(restored.term, restored.vote)];
     let mut index = Index::ZERO.next();
     while let Some(e) = restored.log.entry(index) {

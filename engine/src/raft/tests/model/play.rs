@@ -1,4 +1,4 @@
-//! A way through the model, told line by line.
+//! Prints a search's result, and a counterexample step by step.
 
 use super::Scope;
 use super::explore::{Action, Report};
@@ -7,9 +7,9 @@ use super::node::Input;
 use super::space::{Space, View};
 use std::fmt::Write as _;
 
-/// What was covered, and what was found.
-pub fn tell(scope: &Scope, report: &mut Report) -> String {
-    let (nodes, letters, runs) = report.space.counts();
+/// Describes a search's coverage, and its violation if there is one.
+pub fn describe_report(scope: &Scope, report: &mut Report) -> String {
+    let (nodes, envelopes, runs) = report.space.counts();
     let mut text = format!("scope: {scope}\n");
     let end = match (report.complete, report.cut) {
         (true, false) => "all that there are",
@@ -19,8 +19,12 @@ pub fn tell(scope: &Scope, report: &mut Report) -> String {
     let (states, steps, depth) = (report.states, report.steps, report.depth);
     writeln!(text, "{states} states ({end}), {steps} steps, depth {depth}; a node has {nodes}")
         .expect("a string takes it");
-    writeln!(text, "there are {letters} messages; the replica ran {runs} times\n{:?}", report.seen)
-        .expect("a string takes it");
+    writeln!(
+        text,
+        "there are {envelopes} messages; the replica ran {runs} times\n{:?}",
+        report.seen
+    )
+    .expect("a string takes it");
     if let Some(violation) = &report.violation {
         writeln!(text, "FOUND after {} steps: {}", violation.play.len(), violation.what)
             .expect("a string takes it");
@@ -31,29 +35,29 @@ pub fn tell(scope: &Scope, report: &mut Report) -> String {
 
 fn lines(scope: &Scope, space: &mut Space, play: &[Action]) -> String {
     let mut text = String::new();
-    let (mut nodes, mut past) = space.birth();
+    let (mut nodes, mut history) = space.initial_state();
     for (at, action) in play.iter().enumerate() {
-        let seat = usize::from(action.seat);
+        let slot = usize::from(action.slot);
         let what = describe(space, action.input);
-        writeln!(text, "{:3}. node {} {what}", at + 1, seat + 1).expect("a string takes it");
-        let before = nodes[seat];
+        writeln!(text, "{:3}. node {} {what}", at + 1, slot + 1).expect("a string takes it");
+        let before = nodes[slot];
         let Ok(outcome) = space.step(before, action.input) else { break };
-        nodes[seat] = outcome.node;
-        for letter in &outcome.sent {
-            let letter = space.letter(*letter);
-            writeln!(text, "       sends {}: {}", letter.to, letter.packet.describe())
+        nodes[slot] = outcome.node;
+        for envelope in &outcome.sent {
+            let envelope = space.envelope(*envelope);
+            writeln!(text, "       sends {}: {}", envelope.to, envelope.packet.describe())
                 .expect("a string takes it");
         }
-        // The play ends where this is broken: it was said already.
-        let _ = past.on_step(seat, space.view(before), space.view(outcome.node));
+        // An error here is the violation that ends the trace, which was already printed.
+        let _ = history.on_step(slot, space.view(before), space.view(outcome.node));
         if outcome.node != before {
             writeln!(text, "       is {}", state(space.view(outcome.node)))
                 .expect("a string takes it");
         }
     }
-    writeln!(text, "committed: {}", log(past.ledger())).expect("a string takes it");
-    for (seat, node) in nodes.iter().enumerate().take(scope.nodes()) {
-        writeln!(text, "node {}: {}", seat + 1, state(space.view(*node)))
+    writeln!(text, "committed: {}", log(history.committed_log())).expect("a string takes it");
+    for (slot, node) in nodes.iter().enumerate().take(scope.nodes()) {
+        writeln!(text, "node {}: {}", slot + 1, state(space.view(*node)))
             .expect("a string takes it");
     }
     text
@@ -61,9 +65,9 @@ fn lines(scope: &Scope, space: &mut Space, play: &[Action]) -> String {
 
 fn describe(space: &Space, input: Input) -> String {
     match input {
-        Input::Deliver(letter) => {
-            let letter = space.letter(letter);
-            format!("hears {}: {}", letter.from, letter.packet.describe())
+        Input::Deliver(envelope) => {
+            let envelope = space.envelope(envelope);
+            format!("hears {}: {}", envelope.from, envelope.packet.describe())
         }
         Input::Sync => "syncs its oldest unit".into(),
         Input::Campaign | Input::Timeout => "loses patience".into(),

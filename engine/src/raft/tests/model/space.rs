@@ -1,11 +1,10 @@
-//! Each node's state and each message is kept once and known by a number, and what an input does to
-//! a node's state is computed once: states of the whole are then numbers, and the production code
-//! runs only where something new is asked of it.
+//! Interns node states and messages, and memoizes the effect of each input on a node state. A cluster state is then a
+//! few numbers, and the production code runs only for new pairs of state and input.
 
 use super::Scope;
-use super::check::Past;
+use super::check::History;
 use super::key::{self, Quick, RENAMINGS};
-use super::node::{Input, Letter, Node, SEATS};
+use super::node::{Envelope, Input, Node, SLOTS};
 use super::survivors;
 use crate::ids::{Index, NodeId};
 use crate::raft::role::Role;
@@ -19,7 +18,7 @@ use wire::peer;
 pub type QuickMap<K, V> = HashMap<K, V, BuildHasherDefault<Quick>>;
 pub type Hashes = [u64; RENAMINGS.len()];
 
-/// What is checked of a node.
+/// The properties of a node that the invariants inspect.
 #[derive(Clone, Debug)]
 pub struct View {
     pub term: u8,
@@ -27,17 +26,17 @@ pub struct View {
     pub commit: u8,
     /// Term and payload of each entry.
     pub log: Vec<(u8, u8)>,
-    /// What a power failure would leave of the log, and of the term.
+    /// The log that would survive a power failure.
     pub durable: Vec<(u8, u8)>,
     pub durable_term: u8,
-    /// Units that are not durable yet.
+    /// The number of unsynced batches.
     pub pending: u8,
-    /// How many nodes vote by its log: those on the first seats.
+    /// The number of voters according to the node's log. They occupy the first slots.
     pub voters: u8,
-    /// A measure that hardly any step lowers, but a crash. It orders the search, and no result depends on it.
+    /// A measure that rarely falls, except in a crash. It orders the search, and no result depends on it.
     pub progress: u32,
-    granted: [bool; SEATS],
-    matched: [u64; SEATS],
+    granted: [bool; SLOTS],
+    matched: [u64; SLOTS],
 }
 
 impl View {
@@ -46,7 +45,7 @@ impl View {
     }
 }
 
-/// What an input led to.
+/// The node's state after an input, and the messages that it sent.
 pub struct Outcome {
     pub node: u32,
     pub sent: Vec<u16>,
@@ -66,11 +65,11 @@ pub struct Space {
     scope: Scope,
     nodes: Vec<Known>,
     by_hash: QuickMap<u64, u32>,
-    letters: Vec<Letter>,
+    envelopes: Vec<Envelope>,
     /// A number for each message under each renaming.
     renamed: Vec<[u16; RENAMINGS.len()]>,
     by_key: HashMap<String, u16>,
-    by_letter: HashMap<Letter, u16>,
+    by_envelope: HashMap<Envelope, u16>,
     done: QuickMap<(u32, Input), Done>,
     dead: QuickMap<(u32, u16), bool>,
 }
@@ -81,27 +80,27 @@ impl Space {
             scope,
             nodes: Vec::new(),
             by_hash: QuickMap::default(),
-            letters: Vec::new(),
+            envelopes: Vec::new(),
             renamed: Vec::new(),
             by_key: HashMap::new(),
-            by_letter: HashMap::new(),
+            by_envelope: HashMap::new(),
             done: QuickMap::default(),
             dead: QuickMap::default(),
         }
     }
 
     /// The first state. In a scope with a learner node 1 leads term 1, and all know that its first entry is committed.
-    pub fn birth(&mut self) -> ([u32; SEATS], Past) {
-        let mut nodes: [Node; SEATS] =
-            core::array::from_fn(|seat| Node::new(NodeId(seat as u32 + 1), self.scope));
-        let empty = look(&nodes[0]);
+    pub fn initial_state(&mut self) -> ([u32; SLOTS], History) {
+        let mut nodes: [Node; SLOTS] =
+            core::array::from_fn(|slot| Node::new(NodeId(slot as u32 + 1), self.scope));
+        let empty = view_of(&nodes[0]);
         if self.scope.learner {
             survivors::run(&mut nodes, 0, Input::Timeout);
             survivors::run(&mut nodes, 0, Input::Beat);
         }
-        let (nodes, mut past) = (nodes.map(|node| self.intern(node)), Past::default());
-        past.on_step(0, &empty, self.view(nodes[0])).expect("a first election breaks nothing");
-        (nodes, past)
+        let (nodes, mut history) = (nodes.map(|node| self.intern(node)), History::default());
+        history.on_step(0, &empty, self.view(nodes[0])).expect("a first election breaks nothing");
+        (nodes, history)
     }
 
     pub fn node(&self, node: u32) -> &Node {
@@ -116,38 +115,38 @@ impl Space {
         &self.nodes[node as usize].hashes
     }
 
-    pub fn letter(&self, letter: u16) -> &Letter {
-        &self.letters[letter as usize]
+    pub fn envelope(&self, envelope: u16) -> &Envelope {
+        &self.envelopes[envelope as usize]
     }
 
     /// A number that equal messages have in common, once the nodes are renamed.
-    pub fn renamed(&self, letter: u16, renaming: usize) -> u16 {
-        self.renamed[letter as usize][renaming]
+    pub fn renamed(&self, envelope: u16, renaming: usize) -> u16 {
+        self.renamed[envelope as usize][renaming]
     }
 
     /// How many states of a node there are, how many messages, and how often the replica was run.
     pub fn counts(&self) -> (usize, usize, usize) {
-        (self.nodes.len(), self.letters.len(), self.done.len())
+        (self.nodes.len(), self.envelopes.len(), self.done.len())
     }
 
-    /// What this input does to this node.
+    /// Applies an input to a node state, or returns the memoized outcome.
     pub fn step(&mut self, node: u32, input: Input) -> Done {
         if let Some(done) = self.done.get(&(node, input)) {
             return done.clone();
         }
         let mut next = self.nodes[node as usize].node.clone();
-        let letter = match input {
-            Input::Deliver(letter) => Some(&self.letters[letter as usize]),
+        let envelope = match input {
+            Input::Deliver(envelope) => Some(&self.envelopes[envelope as usize]),
             _ => None,
         };
         let run = catch_unwind(AssertUnwindSafe(|| {
             let mut sent = Vec::new();
-            next.step(input, letter, &mut sent);
+            next.step(input, envelope, &mut sent);
             (next, sent)
         }));
         let done = match run {
             Ok((next, sent)) => {
-                let sent = sent.into_iter().map(|l| self.intern_letter(l)).collect();
+                let sent = sent.into_iter().map(|l| self.intern_envelope(l)).collect();
                 Ok(Rc::new(Outcome { node: self.intern(next), sent }))
             }
             Err(panic) => Err(words(&*panic).into()),
@@ -156,28 +155,28 @@ impl Space {
         done
     }
 
-    /// Whether a message can do nothing more to the node that it is for, which stands at `node`.
-    pub fn is_dead(&mut self, letter: u16, node: u32) -> bool {
-        if let Some(dead) = self.dead.get(&(node, letter)) {
+    /// True if a message can never again affect its receiver, whose state is `node`.
+    pub fn is_dead(&mut self, envelope: u16, node: u32) -> bool {
+        if let Some(dead) = self.dead.get(&(node, envelope)) {
             return *dead;
         }
-        let dead = self.is_stale(letter, node)
-            || answers_nothing(&self.letters[letter as usize], self.view(node));
-        self.dead.insert((node, letter), dead);
+        let dead = self.is_stale(envelope, node)
+            || is_obsolete_reply(&self.envelopes[envelope as usize], self.view(node));
+        self.dead.insert((node, envelope), dead);
         dead
     }
 
-    /// A question of a term that this node has durably left. The replica is asked whether it lets it be;
-    /// that its sender may be told of the newer term is left out.
-    fn is_stale(&mut self, letter: u16, node: u32) -> bool {
-        let Letter { packet, .. } = &self.letters[letter as usize];
+    /// True for a request from a term that the node has durably left, if running it shows that the replica ignores it.
+    /// The reply with the newer term is not modelled.
+    fn is_stale(&mut self, envelope: u16, node: u32) -> bool {
+        let Envelope { packet, .. } = &self.envelopes[envelope as usize];
         let term = match packet.decode() {
             Message::Vote(m) => m.term,
             Message::Append(m) => m.term,
             _ => return false,
         };
         let left = term < u64::from(self.view(node).durable_term);
-        left && self.step(node, Input::Deliver(letter)).is_ok_and(|done| done.node == node)
+        left && self.step(node, Input::Deliver(envelope)).is_ok_and(|done| done.node == node)
     }
 
     fn intern(&mut self, node: Node) -> u32 {
@@ -186,24 +185,24 @@ impl Space {
             return *known;
         }
         let hashes = RENAMINGS.map(|to| key::hash(&key::node(&node, &to)));
-        let view = look(&node);
+        let view = view_of(&node);
         let number = u32::try_from(self.nodes.len()).expect("few enough to be numbered");
         self.nodes.push(Known { node, hashes, view });
         self.by_hash.insert(hash, number);
         number
     }
 
-    fn intern_letter(&mut self, letter: Letter) -> u16 {
-        if let Some(known) = self.by_letter.get(&letter) {
+    fn intern_envelope(&mut self, envelope: Envelope) -> u16 {
+        if let Some(known) = self.by_envelope.get(&envelope) {
             return *known;
         }
-        let number = u16::try_from(self.letters.len()).expect("few enough to be numbered");
+        let number = u16::try_from(self.envelopes.len()).expect("few enough to be numbered");
         self.renamed.push(RENAMINGS.map(|to| {
             let next = u16::try_from(self.by_key.len()).expect("few enough to be numbered");
-            *self.by_key.entry(key::letter(&letter, &to)).or_insert(next)
+            *self.by_key.entry(key::envelope(&envelope, &to)).or_insert(next)
         }));
-        self.letters.push(letter.clone());
-        self.by_letter.insert(letter, number);
+        self.envelopes.push(envelope.clone());
+        self.by_envelope.insert(envelope, number);
         number
     }
 }
@@ -213,7 +212,7 @@ fn words(panic: &(dyn core::any::Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).into())).unwrap_or_default()
 }
 
-fn look(node: &Node) -> View {
+fn view_of(node: &Node) -> View {
     let raft = &node.raft;
     let restored = node.restored();
     let (durable, durable_term) = key::remembered(&restored);
@@ -224,14 +223,14 @@ fn look(node: &Node) -> View {
         log: key::entries(raft.log()),
         durable,
         durable_term,
-        pending: node.units.len() as u8,
+        pending: node.batches.len() as u8,
         voters: raft.configuration().voters().count() as u8,
         progress: 0,
-        granted: [false; SEATS],
-        matched: [0; SEATS],
+        granted: [false; SLOTS],
+        matched: [0; SLOTS],
     };
     if let Role::Candidate(candidate) = &raft.role {
-        view.granted = key::seats(candidate.tally.granted, &RENAMINGS[0]);
+        view.granted = key::slots(candidate.tally.granted, &RENAMINGS[0]);
     }
     for follower in raft.progress() {
         let Index(matched) = follower.matched;
@@ -254,11 +253,11 @@ fn progress(node: &Node, view: &View) -> u32 {
     terms + of_log(&view.log) + of_log(&view.durable) + rest
 }
 
-/// A term that is durable is never left for a lower one, and a node campaigns once in a term.
-fn answers_nothing(letter: &Letter, view: &View) -> bool {
-    let from = letter.from.0 as usize - 1;
-    let body = &letter.packet.body;
-    match letter.packet.kind {
+/// True for a reply that its receiver can never use: a durable term never falls, and a node campaigns once per term.
+fn is_obsolete_reply(envelope: &Envelope, view: &View) -> bool {
+    let from = envelope.from.0 as usize - 1;
+    let body = &envelope.packet.body;
+    match envelope.packet.kind {
         peer::VoteReply::KIND => {
             let m = peer::VoteReply::decode(body).expect("an answer");
             let (term, durable) = (m.term, u64::from(view.durable_term));
@@ -270,7 +269,7 @@ fn answers_nothing(letter: &Letter, view: &View) -> bool {
             let m = peer::AppendReply::decode(body).expect("an answer");
             let (term, durable) = (m.term, u64::from(view.durable_term));
             let leads = view.leads() && u64::from(view.term) == term;
-            // A later answer said more, and is still there.
+            // A later reply acknowledged more, and is still in the network.
             let surpassed = m.reject == 0 && m.index < view.matched[from];
             term <= durable && (!leads || surpassed)
         }

@@ -4,7 +4,7 @@
 //! other. States in which they have the same roles, terms, votes and logs are tried once.
 
 use super::key::{self, Quick, mix};
-use super::node::{Input, Node, SEATS};
+use super::node::{Input, Node, SLOTS};
 use super::space::Space;
 use std::collections::{HashSet, VecDeque};
 use std::hash::BuildHasherDefault;
@@ -16,20 +16,20 @@ const ROUNDS: usize = 3;
 #[derive(Default)]
 pub struct Survivors {
     tried: HashSet<u64, BuildHasherDefault<Quick>>,
-    /// A hash of what is compared, by the number of a node's state.
+    /// The hash of the role, term, vote and log of each interned node state.
     keys: Vec<u64>,
-    /// How many of them elected the learner first.
+    /// The number of recoveries that elected the learner first.
     pub by_learner: u64,
 }
 
 impl Survivors {
-    /// Loses each node of a state in turn.
-    pub fn recover(&mut self, space: &Space, nodes: [u32; SEATS]) -> Result<(), String> {
+    /// Checks that the state recovers from the loss of each single node.
+    pub fn recover(&mut self, space: &Space, nodes: [u32; SLOTS]) -> Result<(), String> {
         for number in self.keys.len()..space.counts().0 {
             self.keys.push(key_of(space.node(number as u32)));
         }
-        for lost in 0..SEATS {
-            let others = || (0..SEATS).filter(move |seat| *seat != lost).map(|seat| nodes[seat]);
+        for lost in 0..SLOTS {
+            let others = || (0..SLOTS).filter(move |slot| *slot != lost).map(|slot| nodes[slot]);
             if self.tried.insert(others().fold(0, |sum, node| mix(sum, self.keys[node as usize]))) {
                 let mut others: Vec<Node> = others().map(|node| space.node(node).clone()).collect();
                 if !self.elect(&mut others) {
@@ -41,7 +41,7 @@ impl Survivors {
     }
 
     fn elect(&mut self, nodes: &mut [Node]) -> bool {
-        for at in (0..ROUNDS).flat_map(|_| 0..SEATS - 1) {
+        for at in (0..ROUNDS).flat_map(|_| 0..SLOTS - 1) {
             let commits: Vec<_> = nodes.iter().map(|node| node.raft.commit()).collect();
             run(nodes, at, Input::Timeout);
             let raft = &nodes[at].raft;
@@ -72,9 +72,9 @@ pub fn run(nodes: &mut [Node], at: usize, input: Input) {
     let mut net = VecDeque::new();
     loop {
         net.extend(sent.drain(..));
-        let Some(letter) = net.pop_front() else { return };
-        if let Some(node) = nodes.iter_mut().find(|node| node.id == letter.to) {
-            node.step(Input::Deliver(0), Some(&letter), &mut sent);
+        let Some(envelope) = net.pop_front() else { return };
+        if let Some(node) = nodes.iter_mut().find(|node| node.id == envelope.to) {
+            node.step(Input::Deliver(0), Some(&envelope), &mut sent);
         }
     }
 }

@@ -12,19 +12,20 @@ fn at(ms: u64) -> Time {
     Time(ms * 1_000_000)
 }
 
-/// Slow is 100 ms.
+/// Timings in which a request is slow from 100 ms on.
 fn timings(traced: Traced) -> Timings {
     let slow_after = Some(Duration::from_millis(100));
     Timings::new(Observed { slow_after, traced }, 1, Secret::new([1; 16]))
 }
 
-/// Its first byte came at 0.
+/// A request whose first byte arrives at time 0, and its last at `whole_ms`.
 fn arrive(timings: &mut Timings, whole_ms: u64, kind: Kind, id: [u8; 16]) -> Caller {
-    let caller = Caller { kind, since: at(0), course: Course::Came, ..Caller::of(CONN, 9) };
-    Caller { course: timings.on_frame(at(whole_ms), caller, &id), ..caller }
+    let caller =
+        Caller { kind, since: at(0), timing_state: TimingState::Arrived, ..Caller::of(CONN, 9) };
+    Caller { timing_state: timings.on_frame(at(whole_ms), caller, &id), ..caller }
 }
 
-/// What is told of a request that is answered now.
+/// Answers a request, and describes its timing if one is reported.
 fn answer(timings: &mut Timings, ms: u64, caller: Caller) -> Option<String> {
     timings.on_answered(at(ms), caller, None);
     assert!(timings.rows.is_empty(), "no row outlasts its request");
@@ -37,12 +38,12 @@ fn answer(timings: &mut Timings, ms: u64, caller: Caller) -> Option<String> {
 }
 
 #[test]
-fn a_caller_is_no_larger_for_its_course() {
+fn a_caller_with_its_timing_state_fits_in_32_bytes() {
     assert_eq!(size_of::<Caller>(), 32);
 }
 
 #[test]
-fn a_quick_write_has_no_row_and_is_not_told_whatever_id_it_carries() {
+fn a_fast_write_has_no_row_and_is_not_reported_despite_a_trace_id() {
     let timings = &mut timings(Traced::None);
     let caller = arrive(timings, 0, CachePut::KIND, [5; 16]);
     let caller = timings.on_proposed(at(0), caller);
@@ -58,18 +59,18 @@ fn each_part_of_a_slow_write_has_the_time_that_passed_in_it() {
     let caller = timings.on_proposed(at(30), caller);
     let caller = timings.on_applied(at(60), caller, ENTRY);
     let caller = timings.on_deferred(at(60), caller);
-    let told = answer(timings, 100, caller).unwrap();
-    assert_eq!(told, "slow: edge 10, propose 20, commit 30, apply 0, reply 40");
+    let report = answer(timings, 100, caller).unwrap();
+    assert_eq!(report, "slow: edge 10, propose 20, commit 30, apply 0, reply 40");
 }
 
 #[test]
-fn a_write_that_is_sent_away_spent_its_time_where_it_stood() {
+fn a_redirected_write_charges_its_time_to_its_last_phase() {
     let timings = &mut timings(Traced::None);
     let staged = arrive(timings, 0, CachePut::KIND, NO_ID);
     assert_eq!(answer(timings, 200, staged).unwrap(), "slow: edge 0, propose 200, reply 0");
     let proposed = timings.on_proposed(at(0), staged);
-    let told = answer(timings, 200, proposed).unwrap();
-    assert_eq!(told, "slow: edge 0, propose 0, commit 200, reply 0");
+    let report = answer(timings, 200, proposed).unwrap();
+    assert_eq!(report, "slow: edge 0, propose 0, commit 200, reply 0");
 }
 
 #[test]
@@ -83,22 +84,22 @@ fn a_wait_that_was_asked_for_is_not_slow_and_the_commit_before_it_may_be() {
     };
     assert_eq!(acquire(NO_ID, 2), None);
     assert_eq!(acquire([5; 16], 2).unwrap(), "edge 0, propose 0, commit 2, apply 4998, reply 0");
-    let told = acquire(NO_ID, 1_000).unwrap();
-    assert_eq!(told, "slow: edge 0, propose 0, commit 1000, apply 4000, reply 0");
+    let report = acquire(NO_ID, 1_000).unwrap();
+    assert_eq!(report, "slow: edge 0, propose 0, commit 1000, apply 4000, reply 0");
 }
 
 #[test]
 fn a_read_may_be_slow_and_a_watch_or_a_heartbeat_is_not() {
     let timings = &mut timings(Traced::None);
-    let told = [CacheGet::KIND, CacheWatch::KIND, Heartbeat::KIND].map(|kind| {
+    let report = [CacheGet::KIND, CacheWatch::KIND, Heartbeat::KIND].map(|kind| {
         let caller = arrive(timings, 0, kind, NO_ID);
         answer(timings, 300, caller)
     });
-    assert_eq!(told, [Some("slow: edge 0, read 300, reply 0".into()), None, None]);
+    assert_eq!(report, [Some("slow: edge 0, read 300, reply 0".into()), None, None]);
 }
 
 #[test]
-fn about_one_in_so_many_is_sampled() {
+fn requests_are_sampled_at_about_the_configured_rate() {
     let timings = &mut timings(Traced::CarriersAndOneIn(10));
     let sampled = (0..10_000).filter_map(|_| {
         let caller = arrive(timings, 0, CacheGet::KIND, NO_ID);
@@ -111,10 +112,10 @@ fn about_one_in_so_many_is_sampled() {
 fn a_request_that_is_never_answered_leaves_no_row() {
     let timings = &mut timings(Traced::Carriers);
     let first = arrive(timings, 0, CacheGet::KIND, [5; 16]);
-    let twin = arrive(timings, 0, CacheGet::KIND, [6; 16]);
-    timings.on_forsaken(twin);
+    let duplicate = arrive(timings, 0, CacheGet::KIND, [6; 16]);
+    timings.on_abandoned(duplicate);
     assert_eq!(timings.rows.len(), 1, "a request of the same id does not take the row");
-    timings.on_forsaken(first);
+    timings.on_abandoned(first);
     assert!(timings.rows.is_empty());
     arrive(timings, 0, CacheGet::KIND, [5; 16]);
     timings.on_closed(CONN);

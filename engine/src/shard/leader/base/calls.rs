@@ -19,13 +19,13 @@ struct Waiting {
     caller: Caller,
 }
 
-/// All callers of one group.
+/// The callers that wait in one shard.
 pub struct Calls {
-    /// In the order of their indexes.
+    /// The proposed calls, in log order.
     proposed: VecDeque<Proposed>,
-    /// Each call once: the same call sent again re-attaches here.
+    /// The calls that wait in the state machine. A retry replaces the caller of its call.
     waiting: HashTable<Waiting>,
-    /// Clients choose their sessions' ids.
+    /// The hash key, which is secret because clients choose session ids.
     secret: Secret,
 }
 
@@ -37,7 +37,6 @@ fn hash(secret: &Secret, call: &CallId) -> u64 {
 }
 
 impl Calls {
-    /// Nobody waits.
     pub fn new(secret: Secret) -> Calls {
         Calls { proposed: VecDeque::new(), waiting: HashTable::new(), secret }
     }
@@ -52,7 +51,7 @@ impl Calls {
         self.proposed.push_back(Proposed { index, caller, call });
     }
 
-    /// The entry at `index` was applied: who asked for it, if anybody here did.
+    /// Takes the caller of the entry applied at `index`, if this leader proposed it for a client.
     pub fn take(&mut self, index: Index) -> Option<(Caller, CallId)> {
         let first = self.proposed.front()?;
         assert!(first.index >= index, "an entry was applied and its caller not answered");
@@ -62,7 +61,7 @@ impl Calls {
         self.proposed.pop_front().map(|p| (p.caller, p.call))
     }
 
-    /// The call waits in the machine; whoever waited under its name before is replaced, and said.
+    /// Records that a call waits in the state machine. Returns the replaced caller if this is a retry.
     pub fn wait(&mut self, call: CallId, caller: Caller) -> Option<Caller> {
         let (secret, key) = (self.secret, hash(&self.secret, &call));
         let found = self.waiting.find_mut(key, |w| w.call == call);
@@ -73,7 +72,7 @@ impl Calls {
         None
     }
 
-    /// The call waits no longer: who is to be told.
+    /// Takes the caller of a call whose wait has ended.
     pub fn wake(&mut self, call: CallId) -> Option<Caller> {
         let found = self.waiting.find_entry(hash(&self.secret, &call), |w| w.call == call).ok()?;
         Some(found.remove().0.caller)

@@ -39,14 +39,14 @@ pub enum Item {
         deadline: Time,
         /// The request's kind.
         kind: Kind,
-        /// The client's bytes.
+        /// The request's body.
         body: Box<[u8]>,
     },
-    /// Messages.
+    /// A reply with queue messages.
     Messages {
         /// The sender of the request.
         caller: Caller,
-        /// Which ones.
+        /// The messages to send.
         wanted: Wanted,
     },
 }
@@ -71,7 +71,7 @@ struct Backlog {
 #[derive(Default)]
 pub struct Deferred {
     /// The backlogs, by the connection's index and generation.
-    lines: BTreeMap<(u32, u32), Backlog>,
+    backlogs: BTreeMap<(u32, u32), Backlog>,
     /// The connections to serve in the next loop iteration.
     ready: VecDeque<ConnId>,
 }
@@ -83,7 +83,7 @@ fn key_of(conn: ConnId) -> (u32, u32) {
 impl Deferred {
     /// True if no reply is deferred.
     pub fn is_empty(&self) -> bool {
-        self.lines.is_empty()
+        self.backlogs.is_empty()
     }
 
     /// True if a connection is to be served in the next loop iteration.
@@ -94,26 +94,28 @@ impl Deferred {
     /// Defers a reply. If only this iteration's budget stopped it, it is tried again in the next iteration.
     pub fn put(&mut self, item: Item, conns: &mut Conns) {
         let conn = item.caller().conn;
-        self.lines.entry(key_of(conn)).or_default().items.push_back(item);
-        if conns.is_open_to(conn) {
-            self.list(conn);
+        self.backlogs.entry(key_of(conn)).or_default().items.push_back(item);
+        if conns.accepts_large_replies(conn) {
+            self.mark_ready(conn);
         }
     }
 
     /// Marks a connection as ready, if it has deferred replies.
-    pub fn list(&mut self, conn: ConnId) {
-        if let Some(line) = self.lines.get_mut(&key_of(conn)).filter(|line| !line.listed) {
-            line.listed = true;
+    pub fn mark_ready(&mut self, conn: ConnId) {
+        if let Some(backlog) =
+            self.backlogs.get_mut(&key_of(conn)).filter(|backlog| !backlog.listed)
+        {
+            backlog.listed = true;
             self.ready.push_back(conn);
         }
     }
 
     /// Marks every connection as ready that has deferred replies and may be sent more.
-    pub fn list_all(&mut self, conns: &mut Conns) {
-        for (key, line) in &mut self.lines {
+    pub fn mark_all_ready(&mut self, conns: &mut Conns) {
+        for (key, backlog) in &mut self.backlogs {
             let conn = ConnId { index: key.0, generation: key.1 };
-            if !line.listed && conns.is_open_to(conn) {
-                line.listed = true;
+            if !backlog.listed && conns.accepts_large_replies(conn) {
+                backlog.listed = true;
                 self.ready.push_back(conn);
             }
         }
@@ -127,22 +129,22 @@ impl Deferred {
     /// Takes the replies of the next ready connection. Those that cannot be sent go back by [`Deferred::put_back`].
     pub fn take_ready(&mut self) -> Option<(ConnId, VecDeque<Item>)> {
         let conn = self.ready.pop_front()?;
-        Some((conn, self.lines.remove(&key_of(conn))?.items))
+        Some((conn, self.backlogs.remove(&key_of(conn))?.items))
     }
 
     /// Returns the replies that could not be sent, in their order.
     pub fn put_back(&mut self, conn: ConnId, items: VecDeque<Item>, conns: &mut Conns) {
         assert!(!items.is_empty(), "a connection is listed only for its replies");
-        let before = self.lines.insert(key_of(conn), Backlog { items, listed: false });
+        let before = self.backlogs.insert(key_of(conn), Backlog { items, listed: false });
         assert!(before.is_none(), "sending a deferred reply defers no other");
-        if conns.is_open_to(conn) {
-            self.list(conn);
+        if conns.accepts_large_replies(conn) {
+            self.mark_ready(conn);
         }
     }
 
     /// Drops the replies of a connection that has closed.
     pub fn forget(&mut self, conn: ConnId) {
-        if self.lines.remove(&key_of(conn)).is_some_and(|line| line.listed) {
+        if self.backlogs.remove(&key_of(conn)).is_some_and(|backlog| backlog.listed) {
             self.ready.retain(|listed| *listed != conn);
         }
     }
@@ -150,8 +152,8 @@ impl Deferred {
     /// Removes all replies, and passes the caller of each to `each`.
     pub fn drain(&mut self, mut each: impl FnMut(Caller)) {
         self.ready.clear();
-        while let Some((_, line)) = self.lines.pop_first() {
-            line.items.iter().for_each(|item| each(item.caller()));
+        while let Some((_, backlog)) = self.backlogs.pop_first() {
+            backlog.items.iter().for_each(|item| each(item.caller()));
         }
     }
 }

@@ -13,7 +13,6 @@ mod transfer;
 
 use crate::ids::{GroupId, Index, Term};
 use crate::level::Level;
-use crate::mutant::{self, Mutant};
 use crate::shard::clients::responder::Hint;
 use crate::shard::replica::Replica;
 use crate::shard::step::Step;
@@ -91,8 +90,9 @@ impl Base {
             && let Some(due) = replica.due
         {
             let raft = &replica.raft;
-            let told = raft.clock_moment(raft.log().last_time() + proposals::TIME_TOLD_EVERY);
-            at = at.min(raft.clock_moment(due).min(told).max(self.retry_at));
+            let replicate_at =
+                raft.clock_moment(raft.log().last_time() + proposals::CLOCK_REPLICATED_EVERY);
+            at = at.min(raft.clock_moment(due).min(replicate_at).max(self.retry_at));
         }
         if self.renewals.is_due() { at.min(self.retry_at) } else { at }
     }
@@ -100,10 +100,11 @@ impl Base {
     /// Answers every request that waits here, because the replica no longer leads.
     pub fn depose(mut self, replica: &Replica, step: &mut Step<'_>, hint: Hint) {
         // A staged request was never proposed, so it can go straight to the next leader.
-        let node = replica.raft.leader().filter(|leader| *leader != replica.node).or(replica.heir);
+        let node =
+            replica.raft.leader().filter(|leader| *leader != replica.node).or(replica.transferee);
         let redirect = Hint { node, engine: step.shared.engine, retry_ms: 0 };
         let mut responder = step.responder();
-        while let Some(staged) = self.stage.take_any().filter(|_| are_staged_answered()) {
+        while let Some(staged) = self.stage.take_any() {
             match node {
                 Some(_) => responder.error(staged.proposal().caller, Code::NotLeader, redirect),
                 None => responder.error(staged.proposal().caller, Code::Unavailable, hint),
@@ -123,7 +124,7 @@ impl Context<'_> {
     /// Makes a write wait in the stage, or refuses it as busy if the stage is full.
     pub fn hold_back(&mut self, step: &mut Step<'_>, awaited: Awaited, proposal: &Proposal<'_>) {
         assert!(
-            awaited != Awaited::HandOver || self.replica.raft.is_handing_over(),
+            awaited != Awaited::Transfer || self.replica.raft.is_transferring(),
             "there is a transfer to wait for"
         );
         if self.base.stage.put(awaited, proposal).is_err() {
@@ -134,17 +135,13 @@ impl Context<'_> {
     /// Sends a probe to another shard's leader. A probe is neither logged nor retransmitted. False if it was not sent.
     pub fn probe(&mut self, step: &mut Step<'_>, to: GroupId, bytes: &[u8]) -> bool {
         let probe = Probe { from: self.replica.group.0, bytes };
-        self.takes_parcels() && step.shared.parcels.put(to, Probe::KIND, |b| probe.encode(b))
+        self.allows_cross_shard() && step.shared.envelopes.put(to, Probe::KIND, |b| probe.encode(b))
     }
 
     /// Whether this replica sends and accepts cross-shard messages. Like a client's write, they wait until an outage is counted.
-    pub fn takes_parcels(&self) -> bool {
+    pub fn allows_cross_shard(&self) -> bool {
         self.replica.group != GroupId::META
             && !self.base.outage.is_pending()
             && self.replica.is_at(Level::OUTBOX)
     }
-}
-
-fn are_staged_answered() -> bool {
-    !mutant::on(Mutant::StagedOutliveLeader)
 }

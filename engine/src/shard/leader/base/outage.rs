@@ -9,7 +9,6 @@ use crate::effects::Note;
 use crate::entry::kind;
 use crate::ids::{Index, NodeId, Term};
 use crate::level::Level;
-use crate::mutant::{self, Mutant};
 use crate::outage::MARGIN;
 use crate::shard::step::Step;
 use crate::time::{Duration, Elapsed, Time};
@@ -36,11 +35,11 @@ pub enum Outage {
     Committing(Index),
 }
 
-/// A leader's question to the voters.
+/// A leader's poll of the voters for the outage that they measured.
 pub struct Poll {
     began: Time,
     ask_at: Time,
-    /// Each voter's measure, and the moment of its answer.
+    /// Each voter's measurement, and the time at which its reply arrived.
     answers: BTreeMap<NodeId, (Elapsed, Time)>,
 }
 
@@ -78,7 +77,7 @@ impl Context<'_> {
         }
     }
 
-    /// A voter answered.
+    /// Records a voter's measurement.
     pub fn on_outage_reply(&mut self, now: Time, from: NodeId, reply: &OutageReply) {
         if let Outage::Asking(poll) = &mut self.base.outage
             && self.base.term == Term(reply.term)
@@ -102,12 +101,12 @@ impl Context<'_> {
     fn end_outage(&mut self, step: &mut Step<'_>) {
         assert!(self.replica.is_at(Level::OUTAGES), "no expiry clock is reported below that level");
         self.base.outage = Outage::Counted;
-        step.shared.readings.has_news = true;
+        step.shared.readings.is_report_due = true;
     }
 
-    /// Goes on with the poll, if there is one.
+    /// Continues the poll, if there is one.
     #[inline]
-    pub fn keep_outage(&mut self, step: &mut Step<'_>) {
+    pub fn advance_outage(&mut self, step: &mut Step<'_>) {
         if matches!(self.base.outage, Outage::Asking(_)) {
             self.poll_voters(step);
         }
@@ -120,12 +119,12 @@ impl Context<'_> {
         assert!(self.replica.is_at(Level::OUTAGES), "every voter knows the question");
         if let Some(time) = self.measured_by_majority(step) {
             let lasted = time.since(self.replica.expiry_clock(step.now));
-            if lasted.is_zero() || skips_outages() {
+            if lasted.is_zero() {
                 return self.end_outage(step);
             }
             let mut payload = Vec::new();
             payload.put_u64(time.0);
-            // Without room for it, it is proposed again with the next question.
+            // A refused entry is proposed again in the next round of the poll.
             if let Some(index) = self.propose_own(step, kind::OUTAGE, &payload) {
                 step.effects.notes.push(Note::Outage { group: self.replica.group, lasted });
                 self.base.outage = Outage::Committing(index);
@@ -160,17 +159,8 @@ impl Context<'_> {
         let mut times: Vec<Elapsed> =
             configuration.voters().filter_map(|voter| measure(voter.node)).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
-        let measured = *times.get(quorum(configuration.majority()) - 1)?;
+        let measured = *times.get(configuration.majority() - 1)?;
         let may_rise = times[0] > measured + MARGIN && times.len() < configuration.voters().count();
         (!may_rise || step.now >= poll.began + DISAGREEMENT_WAIT).then_some(measured)
     }
-}
-
-/// The number of voters that must have measured an outage.
-fn quorum(majority: usize) -> usize {
-    if mutant::on(Mutant::OutageByOneNode) { 1 } else { majority }
-}
-
-fn skips_outages() -> bool {
-    mutant::on(Mutant::OutageUncounted)
 }

@@ -7,96 +7,101 @@ use super::Context;
 use crate::entry::kind;
 use crate::ids::Index;
 use crate::level::Level;
-use crate::mutant::{self, Mutant};
 use crate::raft::configuration::MEMBERS_BYTES_MAX;
 use crate::shard::step::{ENTRY_ROOM_BYTES, Step};
 use crate::time::{Duration, Time};
 use wire::Kind;
 
-/// How long a leader waits with a tick or a renewal that was refused.
+/// The delay before a refused tick or renewal is proposed again.
 const OWN_RETRY: Duration = Duration::from_millis(5);
-/// How often a leader tells what the clock shows, while something is due some day and nothing else is proposed.
-pub const TIME_TOLD_EVERY: Duration = Duration::from_secs(10);
-/// Ended sessions that a leader's memory may hold beside as many as live.
-const SESSIONS_FORGOTTEN_LATE: usize = 1024;
+/// The interval at which an idle leader replicates its clock, while the state has any deadline.
+pub const CLOCK_REPLICATED_EVERY: Duration = Duration::from_secs(10);
+/// The slack in the renewal table: it is swept when it exceeds twice the number of live sessions by this much.
+const RENEWAL_TABLE_SLACK: usize = 1024;
 
 impl Context<'_> {
     /// Proposes the entries that are due: renewals first, then a tick, the stickiness period, and bootstrap entries.
-    pub fn keep_time(&mut self, step: &mut Step<'_>) {
+    pub fn propose_due_entries(&mut self, step: &mut Step<'_>) {
         if self.base.renewals.is_due() {
             let mut renewals = core::mem::take(&mut step.shared.scratch);
             self.base.renewals.write_due(&mut renewals);
             let proposed = self.propose_own(step, kind::RENEW, &renewals);
             step.shared.scratch = renewals;
-            if are_renewals_done(proposed) {
+            if proposed.is_some() {
                 self.base.renewals.on_proposed();
             } else {
                 self.base.retry_at = step.now + OWN_RETRY;
             }
         }
-        // Sessions that ended are forgotten once they are the most of what is remembered.
+        // Sweep ended sessions once they are the majority of the table.
         let remembered = self.base.renewals.len();
-        if remembered > SESSIONS_FORGOTTEN_LATE
-            && remembered > SESSIONS_FORGOTTEN_LATE + 2 * self.replica.state.sessions()
+        if remembered > RENEWAL_TABLE_SLACK
+            && remembered > RENEWAL_TABLE_SLACK + 2 * self.replica.state.sessions()
         {
             let state = &self.replica.state;
             self.base.renewals.sweep(|session| state.session_ttl(session).is_some());
         }
         let time = self.replica.raft.clock(step.now);
-        let due =
-            self.replica.due.is_some_and(|due| due <= time || self.is_time_to_be_told(step.now));
-        if due && step.now >= self.base.retry_at && ticks_by_itself() {
+        let due = self
+            .replica
+            .due
+            .is_some_and(|due| due <= time || self.is_clock_replication_due(step.now));
+        // A due timer must fire without waiting for the next call.
+        if due && step.now >= self.base.retry_at {
             self.propose_tick(step);
         }
-        if self.replica.state.level() >= Level::LOYALTY && self.replica.raft.is_to_agree() {
-            self.agree(step);
+        if self.replica.state.level() >= Level::LEADER_STICKINESS
+            && self.replica.raft.needs_stickiness_update()
+        {
+            self.propose_stickiness(step);
         }
         if step.now >= self.replica.checks.due_at()
             && self.replica.plan_check(step)
-            && self.replica.is_at(Level::GROWTH)
+            && self.replica.is_at(Level::SCALING)
         {
             self.propose_own(step, kind::STATE_CHECK, &[]);
         }
         if self.replica.raft.last_index() == self.replica.applied {
-            for (kind, payload) in self.replica.state.founding() {
+            for (kind, payload) in self.replica.state.bootstrap_entries() {
                 assert!(
                     step.shared.kinds.since(*kind) == Some(Level::OLDEST),
-                    "a group begins at that"
+                    "bootstrap entries exist at the oldest level"
                 );
-                self.replica.raft.propose_own(step.now, *kind, payload).ok();
+                self.replica.raft.propose_internal(step.now, *kind, payload).ok();
             }
         }
     }
 
     /// Proposes the duration of leader stickiness. A refused proposal is tried again.
-    fn agree(&mut self, step: &mut Step<'_>) {
+    fn propose_stickiness(&mut self, step: &mut Step<'_>) {
         if step
             .shared
-            .journal
-            .has_own_room(step.shared.proposed + MEMBERS_BYTES_MAX + ENTRY_ROOM_BYTES)
-            && self.replica.raft.agree().is_ok()
+            .wal
+            .has_internal_room(step.shared.proposed + MEMBERS_BYTES_MAX + ENTRY_ROOM_BYTES)
+            && self.replica.raft.propose_stickiness().is_ok()
         {
             step.take_room(MEMBERS_BYTES_MAX);
         }
     }
 
-    /// Whether something is due some day, and no entry has told the clock for [`TIME_TOLD_EVERY`]: what is not told
-    /// is lost when all nodes fall.
-    fn is_time_to_be_told(&self, now: Time) -> bool {
-        let told = self.replica.raft.log().last_time();
-        self.replica.due.is_some() && self.replica.raft.clock(now) >= told + TIME_TOLD_EVERY
+    /// True if the state has a deadline, and no entry has replicated the clock for [`CLOCK_REPLICATED_EVERY`]. Time
+    /// that is not in the log is lost if all nodes fail.
+    fn is_clock_replication_due(&self, now: Time) -> bool {
+        let replicated = self.replica.raft.log().last_time();
+        self.replica.due.is_some()
+            && self.replica.raft.clock(now) >= replicated + CLOCK_REPLICATED_EVERY
     }
 
     /// Proposes a tick to replicate the clock, if the state has any deadline. A replica that restarts takes its clock
     /// from the newest entry of its log, which may be old.
-    pub fn tell_time(&mut self, step: &mut Step<'_>) {
+    pub fn replicate_clock(&mut self, step: &mut Step<'_>) {
         if self.replica.due.is_some() {
             self.propose_tick(step);
         }
     }
 
-    /// Proposes that the clock move on, unless that was done already. If it is refused, it is tried
-    /// again a little later: there may be no room for a while.
+    /// Proposes a tick, which advances the state's clock, unless one is in flight. A refused tick is retried after a
+    /// delay, because the log may stay full for a while.
     pub fn propose_tick(&mut self, step: &mut Step<'_>) {
         if self.base.ticked > self.replica.applied {
             return;
@@ -127,8 +132,8 @@ impl Context<'_> {
     ) -> Option<Index> {
         if !step
             .shared
-            .journal
-            .has_own_room(step.shared.proposed + payload.len() + ENTRY_ROOM_BYTES)
+            .wal
+            .has_internal_room(step.shared.proposed + payload.len() + ENTRY_ROOM_BYTES)
         {
             return None;
         }
@@ -137,27 +142,10 @@ impl Context<'_> {
         if !self.replica.is_at(since) || self.base.outage.is_pending() && kind != kind::OUTAGE {
             return None;
         }
-        if !self.has_room_of_its_own() {
-            return Some(Index::ZERO);
-        }
-        let index = self.replica.raft.propose_own(step.now, kind, payload).ok()?;
+        // Raft reserves room for these entries, so clients' entries cannot crowd them out.
+        let index = self.replica.raft.propose_internal(step.now, kind, payload).ok()?;
         assert!(index > self.replica.applied, "what is proposed is still to be applied");
         step.take_room(payload.len());
         Some(index)
     }
-
-    /// A leader's own entries have room of their own: clients' entries may fill theirs.
-    fn has_room_of_its_own(&self) -> bool {
-        !(mutant::on(Mutant::OwnEntryDroppedUnderLoad) && self.replica.raft.is_full())
-    }
-}
-
-/// Renewals that are refused stay due.
-fn are_renewals_done(proposed: Option<Index>) -> bool {
-    proposed.is_some() || mutant::on(Mutant::RenewalsForgotten)
-}
-
-/// A due timer fires without waiting for the next call.
-fn ticks_by_itself() -> bool {
-    !mutant::on(Mutant::TicksIdle)
 }

@@ -11,7 +11,7 @@ use crate::machine::{Probe, ReadAsk, ReadAt, View};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::filter;
 use crate::shard::clients::responder::Hint;
-use crate::shard::replica::reads::Until;
+use crate::shard::replica::reads::ReadBarrier;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
 use crate::time::Time;
@@ -42,7 +42,7 @@ pub struct HeldRead {
     /// The sender of the request.
     pub caller: Caller,
     /// The barrier that it waits for.
-    pub until: Until,
+    pub until: ReadBarrier,
     /// When the caller gives up; [`Time::MAX`] = never.
     pub deadline: Time,
     kind: Kind,
@@ -53,14 +53,14 @@ pub struct HeldRead {
 #[derive(Default)]
 pub struct HeldReads {
     held: VecDeque<HeldRead>,
-    /// The bodies one after the other; those before `taken` are done with.
+    /// The concatenated request bodies. The bytes before `taken` belong to reads that have left.
     bodies: Vec<u8>,
     taken: usize,
 }
 
 impl HeldReads {
     /// Holds a read back.
-    pub fn hold(&mut self, caller: Caller, ask: ReadAsk<'_>, until: Until, deadline: Time) {
+    pub fn hold(&mut self, caller: Caller, ask: ReadAsk<'_>, until: ReadBarrier, deadline: Time) {
         let ReadAsk { kind, body } = ask;
         self.held.push_back(HeldRead { caller, until, deadline, kind, body_bytes: body.len() });
         self.bodies.extend_from_slice(body);
@@ -96,38 +96,37 @@ impl HeldReads {
         Some(read)
     }
 
-    /// How many reads wait.
     pub fn len(&self) -> usize {
         self.held.len()
     }
 
-    /// Whether none waits.
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()
     }
 }
 
-/// What came of an answer.
+/// The result of an attempt to answer a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Served {
-    /// It is given.
+    /// The reply was sent.
     Yes,
-    /// It is large, and enough is on its way: it is to wait.
-    Later,
-    /// What is read has expired, but no entry has ended it.
-    Due,
-    /// There is nothing to tell yet.
+    /// The reply is large, and must be deferred.
+    Deferred,
+    /// The subject of the read has expired, but the expiry is not applied yet.
+    ExpiryPending,
+    /// The read is a watch, and has nothing to report yet.
     Quiet,
 }
 
-/// Answers a read for which leadership was confirmed from the applied state.
+/// Answers a read from the applied state. The read must have passed its barrier.
 #[inline]
 pub fn read(
     state: &State,
     at: ReadAt,
     step: &mut Step<'_>,
     caller: Caller,
-    (probe, ask): (Option<Probe>, ReadAsk<'_>),
+    probe: Option<Probe>,
+    ask: ReadAsk<'_>,
     deadline: Time,
 ) -> Served {
     let now = step.now;
@@ -137,32 +136,38 @@ pub fn read(
         return Served::Yes;
     }
     match state.read(probe, ask, at) {
-        View::Line { value, .. } if !responder.takes(caller, value.len()) => return Served::Later,
+        View::Entry { value, .. } if !responder.admits_reply(caller, value.len()) => {
+            return Served::Deferred;
+        }
         // A fill that had to wait gets the value, but may not cache it.
-        View::Line { version, value }
+        View::Entry { version, value }
             if matches!(ask.kind, CacheFill::KIND | CacheLookup::KIND) =>
         {
-            responder.copy(caller, version, 0, value);
+            responder.cacheable_entry(caller, version, 0, value);
         }
         View::Refused(Code::KeyUnknown) if ask.kind == CacheLookup::KIND => {
-            responder.copy(caller, 0, 0, &[]);
+            responder.cacheable_entry(caller, 0, 0, &[]);
         }
-        View::Line { version, value } => responder.value(caller, version, value),
-        View::Lines { mark, lines } => {
-            return if responder.lines(caller, mark, &lines) { Served::Yes } else { Served::Later };
+        View::Entry { version, value } => responder.value(caller, version, value),
+        View::Entries { mark, entries } => {
+            return if responder.entries(caller, mark, &entries) {
+                Served::Yes
+            } else {
+                Served::Deferred
+            };
         }
         View::Fetched { mark, entries } => {
             return if responder.fetched(caller, mark, &entries) {
                 Served::Yes
             } else {
-                Served::Later
+                Served::Deferred
             };
         }
-        View::Answer { kind, body } => return answer(state, step, caller, ask, (kind, body)),
+        View::Answer { kind, body } => return answer(state, step, caller, ask, kind, body),
         View::Refused(code) => responder.error(caller, code, Hint::NONE),
         View::RefusedFor(code, detail) => responder.detailed_error(caller, code, &detail),
         View::Quiet => return Served::Quiet,
-        View::Due => return Served::Due,
+        View::Due => return Served::ExpiryPending,
     }
     Served::Yes
 }
@@ -174,7 +179,8 @@ fn answer(
     step: &mut Step<'_>,
     caller: Caller,
     ask: ReadAsk<'_>,
-    (kind, body): (Kind, Vec<u8>),
+    kind: Kind,
+    body: Vec<u8>,
 ) -> Served {
     let whole_bytes = body.len();
     let body = filter::reply(&step.shared.conns.tenant_of(caller.conn).rights, ask, body);
@@ -183,8 +189,8 @@ fn answer(
         return Served::Quiet;
     }
     let mut responder = step.responder();
-    if !responder.takes(caller, body.len()) {
-        return Served::Later;
+    if !responder.admits_reply(caller, body.len()) {
+        return Served::Deferred;
     }
     responder.reply(caller, kind, |b| b.extend_from_slice(&body));
     Served::Yes
@@ -192,7 +198,7 @@ fn answer(
 
 /// Whether a watch has found only changes that are hidden from it. A reply would reveal their timing, and use up its quota.
 fn keeps_waiting(state: &State, ask: ReadAsk<'_>, reply: &[u8]) -> bool {
-    let is_empty = |it: CacheChanges<'_>| it.rows.is_empty() && it.cursor > state.lines().mark();
+    let is_empty = |it: CacheChanges<'_>| it.rows.is_empty() && it.cursor > state.machine().mark();
     CacheWatch::decode(ask.body).is_ok_and(|watch| watch.wait_ms > 0)
         && CacheChanges::decode(reply).is_ok_and(is_empty)
 }
@@ -214,7 +220,7 @@ mod tests {
         let mut next = 0;
         for n in 0..100 {
             let ask = ReadAsk { kind: kind(n), body: &body(n) };
-            reads.hold(caller(n), ask, Until::Applied(Index(n)), Time::MAX);
+            reads.hold(caller(n), ask, ReadBarrier::Applied(Index(n)), Time::MAX);
             let asks = reads.asks().map(|ask| (ask.kind, ask.body.to_vec()));
             assert!(asks.eq((next..=n).map(|n| (kind(n), body(n)))));
             if n % 3 > 0 {

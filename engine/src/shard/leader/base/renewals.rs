@@ -12,13 +12,12 @@
 use super::Context;
 use crate::ids::SessionId;
 use crate::limits::RENEWALS_PER_ENTRY_MAX;
-use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 use hashbrown::HashTable;
 
-/// How often a session is renewed within its time to live, at most.
+/// The maximum number of renewals of a session per TTL.
 const RENEWALS_PER_TTL: u32 = 8;
 
 struct Renewal {
@@ -31,7 +30,7 @@ pub struct Renewals {
     renewed: HashTable<Renewal>,
     /// Sessions for the next renewal entry.
     due: Vec<SessionId>,
-    /// Clients choose their sessions' ids.
+    /// The hash key, which is secret because clients choose session ids.
     secret: Secret,
 }
 
@@ -71,17 +70,17 @@ impl Renewals {
         !self.due.is_empty()
     }
 
-    /// The entry that renews them was proposed.
+    /// Clears the due sessions, because their renewal entry was proposed.
     pub fn on_proposed(&mut self) {
         self.due.clear();
     }
 
-    /// Forgets sessions that `lives` does not know any more.
-    pub fn sweep(&mut self, mut lives: impl FnMut(SessionId) -> bool) {
-        self.renewed.retain(|record| lives(record.session));
+    /// Forgets the sessions for which `is_alive` is false.
+    pub fn sweep(&mut self, mut is_alive: impl FnMut(SessionId) -> bool) {
+        self.renewed.retain(|record| is_alive(record.session));
     }
 
-    /// How many sessions are remembered.
+    /// The number of sessions in the table.
     pub fn len(&self) -> usize {
         self.renewed.len()
     }
@@ -104,17 +103,10 @@ impl Context<'_> {
 
     /// True if a session lives for a whole TTL from now, under any later leader too.
     fn is_backed(&self, now: Time, session: SessionId, ttl: Duration) -> bool {
-        if mutant::on(Mutant::AliveUnbacked) {
-            return true;
-        }
         let deadline = self.replica.state.session_deadline(session);
         let lasts = deadline.is_some_and(|deadline| deadline >= self.replica.raft.clock(now) + ttl);
-        lasts && self.goes_by_the_groups_clock(now)
-    }
-
-    /// A leader's clock is the group's once an entry of its own term is committed.
-    fn goes_by_the_groups_clock(&self, now: Time) -> bool {
-        self.replica.raft.is_confirmed(now) || mutant::on(Mutant::VouchedBeforeOwnCommit)
+        // Later leaders share this leader's clock once an entry of its term is committed.
+        lasts && self.replica.raft.is_confirmed(now)
     }
 
     /// Notes a heartbeat of a session, and returns its TTL if it is alive.

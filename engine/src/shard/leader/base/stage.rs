@@ -20,7 +20,6 @@
 
 use crate::level::Level;
 use crate::limits::{STAGED_BYTES_MAX, STAGED_MAX, STAGED_RESERVED};
-use crate::mutant::{self, Mutant};
 use crate::shard::clients::access::{Sender, Standing};
 use crate::shard::clients::caller::{CallId, Caller};
 use crate::share::Fill;
@@ -33,10 +32,10 @@ use wire::Kind;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Awaited {
     /// The end of a leadership transfer: another replica leads, or the transfer has failed.
-    HandOver,
+    Transfer,
     /// No near cache has the key with this ticket any more. Ticket 0 stands for all keys cached under earlier leaders.
     /// See [`near`](crate::shard::leader::cache::near).
-    Copies(u64),
+    Invalidation(u64),
     /// Until eviction has caught up with the writes. See [`evictions`](crate::shard::leader::cache::evictions).
     Room,
 }
@@ -44,23 +43,23 @@ pub enum Awaited {
 /// A client's validated write.
 #[derive(Clone, Copy, Debug)]
 pub struct Proposal<'a> {
-    /// Who asks.
+    /// The sender of the request.
     pub caller: Caller,
     /// Its principal.
     pub sender: Sender,
-    /// What.
+    /// The request's kind.
     pub kind: Kind,
-    /// From which level on it exists as it is.
+    /// The feature level that the request needs.
     pub level: Level,
-    /// The call's name.
+    /// The call's id.
     pub call: CallId,
     /// When the caller gives up; [`Time::MAX`] = never.
     pub deadline: Time,
-    /// The client's bytes.
+    /// The request's body.
     pub body: &'a [u8],
 }
 
-/// A request that waits.
+/// An owned copy of a write that waits in the stage.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Staged {
     caller: Caller,
@@ -78,14 +77,14 @@ impl Staged {
         Staged { caller, sender, kind, level, call, deadline, body: body.into() }
     }
 
-    /// The request, as it came.
+    /// Borrows the write as a proposal.
     pub fn proposal(&self) -> Proposal<'_> {
         let Staged { caller, sender, kind, level, call, deadline, ref body } = *self;
         Proposal { caller, sender, kind, level, call, deadline, body }
     }
 }
 
-/// The stage is full: nothing was put there.
+/// The error for a write that does not fit in the stage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StageFull;
 
@@ -93,21 +92,20 @@ pub struct StageFull;
 #[derive(Default)]
 pub struct Stage {
     waiting: BTreeMap<(Awaited, u64), Staged>,
-    /// Those that end by themselves.
+    /// The writes that have a deadline, earliest first.
     deadlines: BTreeSet<(Time, Awaited, u64)>,
-    /// The next request's place in the order.
+    /// The next write's ticket, which gives its order of arrival.
     ticket: u64,
-    /// What the bodies take.
+    /// The total size of the bodies.
     bytes: usize,
 }
 
 impl Stage {
-    /// Whether nothing waits.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// When the first request ends by itself.
+    /// The earliest deadline of a staged write.
     #[inline]
     pub fn wake_at(&self) -> Time {
         if self.is_empty() {
@@ -116,17 +114,17 @@ impl Stage {
         self.deadlines.first().map_or(Time::MAX, |(at, ..)| *at)
     }
 
-    /// A request waits, behind all that wait for the same.
+    /// Stages a write behind all others that wait for the same condition.
     ///
     /// # Errors
     /// [`StageFull`].
     pub fn put(&mut self, awaited: Awaited, request: &Proposal<'_>) -> Result<(), StageFull> {
         let facts = wire::Request::facts_of(request.kind);
         let gives_back = facts.is_some_and(|facts| facts.gives_back);
-        let places = STAGED_MAX + if gives_back { STAGED_RESERVED } else { 0 };
-        // A request that gives something back is small.
+        let slots = STAGED_MAX + if gives_back { STAGED_RESERVED } else { 0 };
+        // A request that releases something is small, so the byte limit does not apply to it.
         let full = self.bytes + request.body.len() > STAGED_BYTES_MAX && !gives_back;
-        if full || self.waiting.len() >= places || !(gives_back || self.is_within_share(request)) {
+        if full || self.waiting.len() >= slots || !(gives_back || self.is_within_share(request)) {
             return Err(StageFull);
         }
         let ticket = self.ticket;
@@ -150,12 +148,11 @@ impl Stage {
                     .admits(request.body.len() as u64, own_bytes))
     }
 
-    /// Takes the request that has waited longest for this.
+    /// Takes the oldest write that waits for this condition.
     pub fn take(&mut self, awaited: Awaited) -> Option<Staged> {
-        let mut line = self.waiting.range((awaited, 0)..=(awaited, u64::MAX));
-        let next = if leaves_in_order() { line.next() } else { line.next_back() };
-        let place = *next?.0;
-        self.remove(place)
+        let mut queue = self.waiting.range((awaited, 0)..=(awaited, u64::MAX));
+        let key = *queue.next()?.0;
+        self.remove(key)
     }
 
     /// Takes a request whose deadline has passed, the earliest first.
@@ -169,15 +166,15 @@ impl Stage {
 
     /// Takes any request.
     pub fn take_any(&mut self) -> Option<Staged> {
-        let place = *self.waiting.first_key_value()?.0;
-        self.remove(place)
+        let key = *self.waiting.first_key_value()?.0;
+        self.remove(key)
     }
 
-    fn remove(&mut self, place: (Awaited, u64)) -> Option<Staged> {
-        let staged = self.waiting.remove(&place)?;
+    fn remove(&mut self, key: (Awaited, u64)) -> Option<Staged> {
+        let staged = self.waiting.remove(&key)?;
         if staged.deadline < Time::MAX {
-            let listed = self.deadlines.remove(&(staged.deadline, place.0, place.1));
-            assert!(listed, "what ends by itself is on the list");
+            let listed = self.deadlines.remove(&(staged.deadline, key.0, key.1));
+            assert!(listed, "a write with a deadline has a timer");
         }
         assert!(self.bytes >= staged.body.len(), "what leaves was counted");
         self.bytes -= staged.body.len();
@@ -185,15 +182,11 @@ impl Stage {
         Some(staged)
     }
 
-    /// The calls that wait and what for, each with others that wait for the same, in the order in which those leave.
+    /// The staged calls, grouped by the condition that they wait for, in the order in which they will leave.
     #[cfg(any(test, feature = "simulator"))]
     pub fn calls(&self) -> impl Iterator<Item = (Awaited, Caller, CallId)> {
         self.waiting.iter().map(|((awaited, _), it)| (*awaited, it.caller, it.call))
     }
-}
-
-fn leaves_in_order() -> bool {
-    !mutant::on(Mutant::StagedLifo)
 }
 
 #[cfg(test)]
@@ -218,24 +211,24 @@ mod tests {
     }
 
     fn put(stage: &mut Stage, sequence: u64, deadline: Time) -> Result<(), StageFull> {
-        stage.put(Awaited::HandOver, &request(sequence, deadline, CachePut::KIND, b"body"))
+        stage.put(Awaited::Transfer, &request(sequence, deadline, CachePut::KIND, b"body"))
     }
 
     #[test]
-    fn what_waits_for_the_same_leaves_in_the_order_in_which_it_came() {
+    fn writes_with_the_same_condition_leave_in_order_of_arrival() {
         let mut stage = Stage::default();
         (0..100).for_each(|n| put(&mut stage, n, Time(1_000 - n)).expect("there is room"));
         for n in 0..100 {
-            let staged = stage.take(Awaited::HandOver).expect("it was put there");
+            let staged = stage.take(Awaited::Transfer).expect("it was put there");
             assert_eq!(staged.proposal().call.sequence, n);
             assert_eq!(staged.proposal().body, b"body");
         }
-        assert!(stage.is_empty() && stage.take(Awaited::HandOver).is_none());
+        assert!(stage.is_empty() && stage.take(Awaited::Transfer).is_none());
         assert_eq!((stage.wake_at(), stage.bytes), (Time::MAX, 0));
     }
 
     #[test]
-    fn whoever_waited_too_long_leaves_and_the_others_keep_their_order() {
+    fn expired_writes_leave_and_the_others_keep_their_order() {
         let mut stage = Stage::default();
         for (n, deadline) in [(1, Time::MAX), (2, Time(20)), (3, Time(30)), (4, Time(10))] {
             put(&mut stage, n, deadline).expect("there is room");
@@ -250,16 +243,16 @@ mod tests {
     }
 
     #[test]
-    fn a_full_stage_takes_what_gives_something_back_and_not_without_bound() {
+    fn a_full_stage_accepts_a_bounded_number_of_releases() {
         let mut stage = Stage::default();
         (0..STAGED_MAX as u64).for_each(|n| put(&mut stage, n, Time::MAX).expect("room"));
         assert_eq!(put(&mut stage, 0, Time::MAX), Err(StageFull));
         for _ in 0..STAGED_RESERVED {
             let release = request(0, Time::MAX, LockRelease::KIND, b"");
-            stage.put(Awaited::HandOver, &release).expect("a place is kept for it");
+            stage.put(Awaited::Transfer, &release).expect("a place is kept for it");
         }
         let release = request(0, Time::MAX, LockRelease::KIND, b"");
-        assert_eq!(stage.put(Awaited::HandOver, &release), Err(StageFull));
+        assert_eq!(stage.put(Awaited::Transfer, &release), Err(StageFull));
         stage.take_any().expect("something waits");
     }
 
@@ -268,11 +261,11 @@ mod tests {
         let mut stage = Stage::default();
         let body = alloc::vec![0; STAGED_BYTES_MAX / 4];
         let put = |stage: &mut Stage| {
-            stage.put(Awaited::HandOver, &request(0, Time::MAX, CachePut::KIND, &body))
+            stage.put(Awaited::Transfer, &request(0, Time::MAX, CachePut::KIND, &body))
         };
         (0..4).for_each(|_| put(&mut stage).expect("there is room"));
         assert_eq!(put(&mut stage), Err(StageFull));
-        stage.take(Awaited::HandOver).expect("something waits");
+        stage.take(Awaited::Transfer).expect("something waits");
         assert_eq!(put(&mut stage), Ok(()));
     }
 

@@ -8,16 +8,16 @@ use wire::Code;
 
 impl Context<'_> {
     /// Starts a leadership transfer if the node is stopping, or if balancing calls for one.
-    pub fn keep_balance(&mut self, step: &mut Step<'_>) {
-        if self.replica.is_to_resign() {
+    pub fn balance_leadership(&mut self, step: &mut Step<'_>) {
+        if self.replica.should_resign() {
             self.try_to_resign(step);
-        } else if let Some(to) = self.replica.balance.successor(
+        } else if let Some(to) = self.replica.balance.due_transferee(
             step.now,
             self.replica.node,
             &self.replica.raft,
             &step.shared.peers,
         ) {
-            self.hand_over(step, to);
+            self.transfer_leadership(step, to);
         }
     }
 
@@ -25,12 +25,13 @@ impl Context<'_> {
     fn try_to_resign(&mut self, step: &mut Step<'_>) {
         let tried = self.replica.resignations.expect("the node stops");
         assert!(tried < RESIGNATIONS_MAX, "it tries a few times");
-        let (failed, peers) = (self.replica.heir.filter(|_| tried > 0), &step.shared.peers);
-        if !self.replica.raft.is_handing_over()
-            && let Some(to) = self.replica.balance.heir(step.now, &self.replica.raft, failed, peers)
+        let (failed, peers) = (self.replica.transferee.filter(|_| tried > 0), &step.shared.peers);
+        if !self.replica.raft.is_transferring()
+            && let Some(to) =
+                self.replica.balance.best_transferee(step.now, &self.replica.raft, failed, peers)
         {
             self.replica.resignations = Some(tried + 1);
-            self.hand_over(step, to);
+            self.transfer_leadership(step, to);
         }
     }
 
@@ -56,19 +57,21 @@ impl Context<'_> {
         if !step.shared.peers.has_room(step.now, to) {
             return Err(Code::Busy);
         }
-        if self.replica.raft.is_handing_over() || !self.replica.balance.may_be_asked(step.now) {
+        if self.replica.raft.is_transferring()
+            || !self.replica.balance.admit_requested_transfer(step.now)
+        {
             return Err(Code::Busy);
         }
-        self.hand_over(step, to);
+        self.transfer_leadership(step, to);
         Ok(())
     }
 
     /// Starts a leadership transfer to `to`, after replicating the clock.
-    pub fn hand_over(&mut self, step: &mut Step<'_>, to: NodeId) {
+    pub fn transfer_leadership(&mut self, step: &mut Step<'_>, to: NodeId) {
         assert!(to != self.replica.node, "nobody hands over to itself");
-        assert!(!self.replica.raft.is_handing_over(), "one transfer runs at a time");
-        self.tell_time(step);
-        self.replica.heir = Some(to);
+        assert!(!self.replica.raft.is_transferring(), "one transfer runs at a time");
+        self.replicate_clock(step);
+        self.replica.transferee = Some(to);
         self.replica.raft.transfer(step.now, to, &mut step.shared.out);
     }
 }

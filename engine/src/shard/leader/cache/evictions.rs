@@ -22,20 +22,21 @@ use wire::{Kind, Request};
 
 /// The pause after a round that found nothing to do, or whose entry was refused.
 const ROUND_RETRY: Duration = Duration::from_millis(10);
-/// How long readers get to show which keys they want, after a change of leaders and after their copies were dropped.
+/// The time that readers get to show which keys they use, after a leader change or an invalidation of their cached
+/// entries.
 const READERS_GRACE: Duration = Duration::from_secs(1);
 /// Size of an entry's first field: the last index that the leader had applied.
 const APPLIED_BYTES: usize = size_of::<u64>();
 
-/// What a leader remembers of evictions.
+/// The leader's eviction state.
 pub struct Evictions {
     /// [`Machine::is_crowded`](crate::machine::Machine::is_crowded) of the applied state.
     pub is_crowded: bool,
     /// Writes may be waiting for [`Awaited::Room`].
     has_waiters: bool,
-    /// The last entry proposed that evicts or adopts.
+    /// The last `EVICT` or `ADOPT` entry that was proposed.
     proposed: Index,
-    /// No round begins before then.
+    /// The earliest time of the next round.
     round_at: Time,
     /// The end of [`READERS_GRACE`].
     readers_due: Time,
@@ -59,7 +60,7 @@ impl Evictions {
         self.is_crowded | self.has_waiters
     }
 
-    /// Whether a request has to wait until entries are evicted. Then it does so, or was refused.
+    /// True if a write must wait for eviction. It has then been staged, or refused because the stage is full.
     #[inline]
     pub fn awaits_room(
         &mut self,
@@ -79,7 +80,7 @@ impl Evictions {
         proposal: &Proposal<'_>,
         request: &Request<'_>,
     ) -> bool {
-        let is_closed = self.has_waiters || cx.replica.state.lines().is_overfull();
+        let is_closed = self.has_waiters || cx.replica.state.machine().is_overfull();
         if !is_closed || keys_written(request).next().is_none() {
             return false;
         }
@@ -88,7 +89,7 @@ impl Evictions {
         true
     }
 
-    /// When a leader has to go on with evictions, without any input.
+    /// The next time at which eviction has work without any input.
     #[inline]
     pub fn wake_at(&self, replica: &Replica) -> Time {
         match self.is_active() {
@@ -99,25 +100,25 @@ impl Evictions {
     }
 
     fn may_admit(&self, replica: &Replica) -> bool {
-        self.has_waiters && !replica.state.lines().is_overfull()
+        self.has_waiters && !replica.state.machine().is_overfull()
     }
 
     /// When the next round begins, if one is needed and the last one is applied.
     fn next_round(&self, replica: &Replica) -> Option<Time> {
         let Evictions { is_crowded, proposed, round_at, .. } = *self;
-        (is_crowded && proposed <= replica.applied && replica.is_at(Level::CHOSEN))
+        (is_crowded && proposed <= replica.applied && replica.is_at(Level::LEADER_EVICTION))
             .then_some(round_at)
     }
 
     /// Proposes evictions while little room is left. True if the writes that waited for room may be proposed now.
     #[inline]
-    pub fn keep_room(
+    pub fn evict_if_needed(
         &mut self,
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
-        copies: &mut Directory,
+        directory: &mut Directory,
     ) -> bool {
-        self.is_active() && self.make_room(cx, step, copies)
+        self.is_active() && self.make_room(cx, step, directory)
     }
 
     #[cold]
@@ -125,11 +126,11 @@ impl Evictions {
         &mut self,
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
-        copies: &mut Directory,
+        directory: &mut Directory,
     ) -> bool {
         assert!(self.proposed <= cx.replica.raft.last_index(), "a leader's log is never cut");
         if self.next_round(cx.replica).is_some_and(|at| at <= step.now) {
-            let goes_on = self.evict(cx, step, copies) | self.adopt(cx, step);
+            let goes_on = self.evict(cx, step, directory) | self.adopt(cx, step);
             self.round_at = if goes_on { step.now } else { step.now + ROUND_RETRY };
         }
         let admits = self.may_admit(cx.replica);
@@ -137,8 +138,13 @@ impl Evictions {
         admits
     }
 
-    /// One round of evictions. Whether the next one may follow at once.
-    fn evict(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, copies: &mut Directory) -> bool {
+    /// Runs one round of eviction. True if the next may follow at once.
+    fn evict(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        directory: &mut Directory,
+    ) -> bool {
         assert!(self.proposed <= cx.replica.applied, "one round is under way at a time");
         let awaits_readers = step.now < self.readers_due;
         let mut choice = EvictionRound {
@@ -146,19 +152,20 @@ impl Evictions {
             victims: self.begin_payload(cx.replica, step),
             ..EvictionRound::default()
         };
-        cx.replica.state.lines_mut().choose_lines(|key| copies.has_copy(key), &mut choice);
+        cx.replica.state.machine_mut().choose_victims(|key| directory.is_cached(key), &mut choice);
         for key in &choice.probed {
-            copies.revoke(step.now, key);
+            directory.revoke(step.now, key);
             self.readers_due = step.now + READERS_GRACE;
         }
-        self.propose_lines(cx, step, kind::EVICT, choice.victims).unwrap_or(choice.is_cut_short)
+        self.propose_round(cx, step, kind::EVICT, choice.victims).unwrap_or(choice.is_cut_short)
     }
 
-    /// One round of adoption. Whether the next one may follow at once.
+    /// Runs one round of adoption, which moves keys under their namespace's budget. True if the next may follow at
+    /// once.
     fn adopt(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> bool {
         let mut payload = self.begin_payload(cx.replica, step);
-        let adopts = cx.replica.state.lines_mut().choose_adopted(&mut payload);
-        self.propose_lines(cx, step, kind::ADOPT, payload).unwrap_or(adopts)
+        let adopts = cx.replica.state.machine_mut().choose_adopted(&mut payload);
+        self.propose_round(cx, step, kind::ADOPT, payload).unwrap_or(adopts)
     }
 
     fn begin_payload(&self, replica: &Replica, step: &mut Step<'_>) -> Vec<u8> {
@@ -168,8 +175,8 @@ impl Evictions {
         payload
     }
 
-    /// Proposes a payload. Whether it was taken; none if it says nothing.
-    fn propose_lines(
+    /// Proposes a round's entry, and returns whether it was accepted. `None` if the round chose nothing.
+    fn propose_round(
         &mut self,
         cx: &mut Context<'_>,
         step: &mut Step<'_>,

@@ -1,6 +1,5 @@
 //! The cache keys that a request writes.
 
-use crate::mutant::{self, Mutant};
 use wire::cache::ops::Keyed;
 use wire::limits::APPLY_OPS_MAX;
 use wire::message::{CacheRequest, LockRequest};
@@ -11,18 +10,14 @@ pub fn keys_written<'a>(request: &Request<'a>) -> impl Iterator<Item = &'a [u8]>
     let request = &without_key(request);
     let (writes, ops): (&[u8], &[u8]) = match request {
         Request::Cache(CacheRequest::CacheBatch(it)) => (it.writes, &[]),
-        Request::Cache(CacheRequest::CacheApply(it)) if invalidates_every_key() => (&[], it.ops),
+        Request::Cache(CacheRequest::CacheApply(it)) => (&[], it.ops),
         _ => (&[], &[]),
     };
-    let alone = (writes.is_empty() && ops.is_empty()).then_some(*request);
+    let single = (writes.is_empty() && ops.is_empty()).then_some(*request);
     let batched = batch::read(writes).map_while(Result::ok);
     // A key that is only checked or read counts too: it may be missing here, and still be in a near cache.
     let listed = Keyed::each(ops).take(APPLY_OPS_MAX).map_while(Result::ok).map(|it| it.key);
-    alone.into_iter().chain(batched).filter_map(key_written).chain(listed)
-}
-
-fn invalidates_every_key() -> bool {
-    !mutant::on(Mutant::ApplyKeepsNearEntries)
+    single.into_iter().chain(batched).filter_map(key_written).chain(listed)
 }
 
 /// The write that a request with an idempotency key encloses, or else the request itself.

@@ -4,9 +4,8 @@
 //! leader to ask, in whichever shards the transaction waits.
 
 use crate::ids::GroupId;
-use crate::limits::CIRCLE_WAITS_MAX;
+use crate::limits::CYCLE_WAITS_MAX;
 use crate::machine::{TransactionId, WaitId};
-use crate::mutant::{self, Mutant};
 use crate::time::{Duration, Time};
 use alloc::collections::{BTreeMap, BTreeSet};
 use wire::detail;
@@ -18,43 +17,38 @@ pub fn home(of: &TransactionId, layout: Layout) -> GroupId {
     GroupId::of_shard(layout.shard_of_hash(detail::owner(of.session.0).wrapping_add(of.number)))
 }
 
-/// The waits of the transactions whose home a group is: a set, as a transaction may wait by several calls, in several
-/// shards.
+/// The waits of the transactions whose home is this shard. A transaction may wait in several calls and several shards.
 #[derive(Default)]
 pub struct Homes {
-    /// Until when each is remembered.
+    /// The expiry of each record.
     waits: BTreeMap<(WaitId, GroupId), Time>,
     ends: BTreeSet<(Time, WaitId, GroupId)>,
 }
 
 impl Homes {
-    /// A transaction waits in a group. Past the limit whoever would be forgotten first is.
-    pub fn remember(&mut self, now: Time, (wait, group): (WaitId, GroupId), lasts: Duration) {
+    /// Records that a transaction waits in a shard. At the limit, the record that expires first is dropped.
+    pub fn remember(&mut self, now: Time, wait: WaitId, group: GroupId, lasts: Duration) {
         while self.ends.first().is_some_and(|(end, ..)| *end <= now) {
             self.forget_first();
         }
-        if replaces_other_waits() {
-            let others: BTreeSet<_> = self.waits_of(wait.by).collect();
-            others.into_iter().for_each(|other| self.forget(other));
-        }
-        self.forget((wait, group));
-        if self.waits.len() >= CIRCLE_WAITS_MAX {
+        self.forget(wait, group);
+        if self.waits.len() >= CYCLE_WAITS_MAX {
             self.forget_first();
         }
-        assert!(self.waits.len() < CIRCLE_WAITS_MAX, "there is room for it");
+        assert!(self.waits.len() < CYCLE_WAITS_MAX, "there is room for it");
         self.waits.insert((wait, group), now + lasts);
         self.ends.insert((now + lasts, wait, group));
-        assert!(self.waits.len() == self.ends.len(), "what is remembered ends once");
+        assert!(self.waits.len() == self.ends.len(), "each record has one expiry");
     }
 
-    /// Where a transaction waits, as far as that is known.
+    /// The known waits of a transaction, each with its shard.
     pub fn waits_of(&self, by: TransactionId) -> impl Iterator<Item = (WaitId, GroupId)> {
         let first = (WaitId { by, sequence: 0 }, GroupId(0));
         let last = (WaitId { by, sequence: u64::MAX }, GroupId(u32::MAX));
         self.waits.range(first..=last).map(|(wait, _)| *wait)
     }
 
-    fn forget(&mut self, (wait, group): (WaitId, GroupId)) {
+    fn forget(&mut self, wait: WaitId, group: GroupId) {
         if let Some(end) = self.waits.remove(&(wait, group)) {
             self.ends.remove(&(end, wait, group));
         }
@@ -65,11 +59,6 @@ impl Homes {
             self.waits.remove(&(wait, group));
         }
     }
-}
-
-/// A wait takes no other one's place.
-pub fn replaces_other_waits() -> bool {
-    mutant::on(Mutant::WaitOverwritten)
 }
 
 #[cfg(test)]
@@ -95,24 +84,24 @@ mod tests {
                 .into_iter()
                 .enumerate()
         {
-            homes.remember(Time(nth as u64), (wait, group), Duration::from_nanos(100));
+            homes.remember(Time(nth as u64), wait, group, Duration::from_nanos(100));
         }
         assert_eq!(known(&homes, 1), [(4, 1), (4, 2), (9, 1)]);
         assert_eq!(known(&homes, 2), [(4, 1)]);
-        // Said again, it is remembered for longer.
-        homes.remember(Time(90), (wait(1, 4), b), Duration::from_nanos(100));
-        homes.remember(Time(110), (wait(3, 1), b), Duration::from_nanos(100));
+        // A repeated report extends the record.
+        homes.remember(Time(90), wait(1, 4), b, Duration::from_nanos(100));
+        homes.remember(Time(110), wait(3, 1), b, Duration::from_nanos(100));
         assert_eq!((known(&homes, 1), known(&homes, 2)), (alloc::vec![(4, 2)], Vec::new()));
     }
 
     #[test]
-    fn past_the_limit_whoever_would_be_forgotten_first_is() {
+    fn at_the_limit_the_record_that_expires_first_is_dropped() {
         let mut homes = Homes::default();
-        for number in 0..=CIRCLE_WAITS_MAX as u64 {
+        for number in 0..=CYCLE_WAITS_MAX as u64 {
             let lasts = Duration::from_nanos(if number == 5 { 1 } else { 1_000 });
-            homes.remember(Time(0), (wait(number, 1), GroupId(1)), lasts);
+            homes.remember(Time(0), wait(number, 1), GroupId(1), lasts);
         }
-        assert_eq!(homes.waits.len(), CIRCLE_WAITS_MAX);
+        assert_eq!(homes.waits.len(), CYCLE_WAITS_MAX);
         assert_eq!(homes.waits_of(wait(5, 1).by).count(), 0);
         assert_eq!(homes.waits_of(wait(6, 1).by).count(), 1);
     }

@@ -6,9 +6,9 @@
 //!
 //! # How it works
 //!
-//! 1. A transaction waits in shard A for a lock that has had the same holder for [`KEPT_MS`]. A's leader reports the
+//! 1. A transaction waits in shard A for a lock that has had the same holder for [`SAME_HOLDER_MS`]. A's leader reports the
 //!    wait to the transaction's *home*, a shard that is derived from its id ([`homes`]). It checks the wait again at
-//!    growing intervals ([`LOOKS_MS`]) for as long as the wait lasts.
+//!    growing intervals ([`CHECK_DELAYS_MS`]) for as long as the wait lasts.
 //! 2. A's leader also starts a search. It asks the home of the lock's holder where the holder waits, and the search
 //!    continues there. Each shard adds an edge to the search's path: a wait, and the grant that blocks it.
 //! 3. The search reaches a lock that a transaction on the path holds. That cycle may be a phantom, because its edges
@@ -25,14 +25,14 @@
 //! # Invariants
 //!
 //! - A wait is ended only if it is the youngest member's wait in a cycle whose edges all existed at one moment, at most
-//!   [`CIRCLE_AGE_MS_MAX`] ago.
+//!   [`CYCLE_AGE_MS_MAX`] ago.
 //! - Only transactions that may hold several locks cause work, and only while they wait. No search starts behind a lock
 //!   that changes hands quickly, because a holder that releases the lock is in no cycle.
-//! - A search causes at most [`CIRCLE_PROBES_MAX`] probes, however many holders the locks on its way have.
+//! - A search causes at most [`CYCLE_PROBES_MAX`] probes, however many holders the locks on its way have.
 //!
 //! # Limitations
 //!
-//! A cycle of more than [`CIRCLE_MEMBERS_MAX`] members is not detected; its waits end by their timeouts. Each search
+//! A cycle of more than [`CYCLE_MEMBERS_MAX`] members is not detected; its waits end by their timeouts. Each search
 //! follows only some holders of a widely shared lock, in rotation, so a cycle through two such locks may take long to
 //! find.
 //!
@@ -50,36 +50,36 @@ use crate::entry::kind;
 use crate::ids::{GroupId, Index};
 use crate::level::Level;
 use crate::limits::{
-    CIRCLE_AGE_MS_MAX, CIRCLE_ASKED_MAX, CIRCLE_HOLDERS_MAX, CIRCLE_MEMBERS_MAX, CIRCLE_PROBES_MAX,
-    CIRCLE_SEARCHES_TURN_MAX,
+    CYCLE_AGE_MS_MAX, CYCLE_HOLDERS_MAX, CYCLE_MEMBERS_MAX, CYCLE_PROBES_MAX,
+    CYCLE_SEARCHES_TURN_MAX, CYCLES_UNCONFIRMED_MAX,
 };
-use crate::machine::{Deadlock, GrantsTurn, TransactionId, WaitHere, WaitId};
-use crate::mutant::{self, Mutant};
+use crate::machine::{Deadlock, HolderCursor, LocalWait, TransactionId, WaitId};
 use crate::shard::replica::Replica;
-use crate::shard::replica::reads::Until;
+use crate::shard::replica::reads::ReadBarrier;
 use crate::shard::step::Step;
-use crate::status::CircleCounts;
+use crate::status::DeadlockCounts;
 use crate::time::{Duration, Elapsed, Time, millis};
 use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
-use homes::{Homes, replaces_other_waits};
+use homes::Homes;
 use probes::{Confirmation, Edge, ProbeMessage, Search};
 use wire::Detail;
 use wire::detail::{self, Member};
 use wire::limits::DETAIL_BYTES_MAX;
 
-/// When a wait is looked at: so long after it began, and then so long after the look before, in milliseconds. The last
-/// time comes again and again.
-const LOOKS_MS: [u32; 7] = [4, 8, 16, 32, 64, 256, 1_000];
-/// After so many looks a home is told of a wait in any case. The search of a later one may come by there.
-const LOOKS_UNTOLD: usize = 4;
-/// How long a lock has been in the same hands when whoever waits for it is looked for, in milliseconds.
-const KEPT_MS: u64 = 4;
-/// Waits that last are noticed so often at most: all of that time together.
+/// The delay before each check of a wait, from its start or its previous check, in milliseconds. The last delay
+/// repeats.
+const CHECK_DELAYS_MS: [u32; 7] = [4, 8, 16, 32, 64, 256, 1_000];
+/// The number of checks after which a wait is reported to its home even if the lock keeps changing hands. A later
+/// wait's search may pass through it.
+const CHECKS_UNREPORTED: usize = 4;
+/// The time for which a lock must have had the same holder before its waiters start a search, in milliseconds.
+const SAME_HOLDER_MS: u64 = 4;
+/// The minimum interval between scans for new waits, so that they are handled in batches.
 const NOTICED_EVERY: Duration = Duration::from_millis(1);
-/// For how long a home remembers a wait beyond the next look at it.
-const REMEMBERED_MORE: Duration = Duration::from_millis(100);
+/// The margin that is added to the time for which a home remembers a wait.
+const RECORD_MARGIN: Duration = Duration::from_millis(100);
 
 /// The leader's state of cross-shard deadlock detection. Only the counters outlast the term.
 pub struct Deadlocks {
@@ -88,30 +88,30 @@ pub struct Deadlocks {
     /// The time at which the next wait is to be noticed, or [`Time::MAX`].
     notice_at: Time,
     /// This shard's waits, grouped by how often they were checked, each with the time of its next check. Earliest first.
-    waits: [VecDeque<(Time, WaitHere)>; LOOKS_MS.len()],
+    waits: [VecDeque<(Time, LocalWait)>; CHECK_DELAYS_MS.len()],
     /// For a wait on a lock with many holders: the holder at which the next search continues.
-    turns: BTreeMap<WaitId, GrantsTurn>,
+    holder_cursors: BTreeMap<WaitId, HolderCursor>,
     /// The next time at which a wait is to be noticed or checked.
     wake_at: Time,
     /// Cycles whose edges in this shard are to be confirmed, each with its read barrier.
-    asked: VecDeque<(Until, Confirmation)>,
+    to_confirm: VecDeque<(ReadBarrier, Confirmation)>,
     /// The victims' waits, each with the entry that was proposed to end it.
     ending: BTreeMap<WaitId, Index>,
     /// The waits of the transactions whose home is this shard.
     homes: Homes,
-    counts: CircleCounts,
+    counts: DeadlockCounts,
 }
 
 impl Deadlocks {
     /// The state of a new leader. `counts` are those of its earlier terms.
-    pub fn new(counts: CircleCounts) -> Deadlocks {
+    pub fn new(counts: DeadlockCounts) -> Deadlocks {
         Deadlocks {
             noticed: 0,
             notice_at: Time::MAX,
             waits: Default::default(),
-            turns: BTreeMap::new(),
+            holder_cursors: BTreeMap::new(),
             wake_at: Time::MAX,
-            asked: VecDeque::new(),
+            to_confirm: VecDeque::new(),
             ending: BTreeMap::new(),
             homes: Homes::default(),
             counts,
@@ -119,7 +119,7 @@ impl Deadlocks {
     }
 
     /// The counters, including those of earlier terms.
-    pub fn counts(&self) -> CircleCounts {
+    pub fn counts(&self) -> DeadlockCounts {
         self.counts
     }
 
@@ -131,51 +131,47 @@ impl Deadlocks {
 
     /// True if a cycle waits for its read barrier.
     #[inline]
-    pub fn is_asked(&self) -> bool {
-        !self.asked.is_empty()
+    pub fn awaits_barrier(&self) -> bool {
+        !self.to_confirm.is_empty()
     }
 
     /// Confirms the cycles whose barrier is passed, notices new waits, and starts the searches that are due.
     #[inline]
     pub fn detect(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        // Mostly no transaction waits.
-        let is_due = step.now >= self.wake_at || self.is_asked();
+        // Usually no transaction waits.
+        let is_due = step.now >= self.wake_at || self.awaits_barrier();
         let waits = || cx.replica.state.waits_after(self.noticed);
         let is_known = self.notice_at < Time::MAX;
-        let is_news = || !is_known && cx.replica.state.has_waits() && waits().next().is_some();
-        if is_due || is_news() {
-            self.look_for_circles(cx, step);
+        let has_new_wait = || !is_known && cx.replica.state.has_waits() && waits().next().is_some();
+        if is_due || has_new_wait() {
+            self.run_detection(cx, step);
         }
     }
 
     #[cold]
-    fn look_for_circles(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+    fn run_detection(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         self.wake_at = Time::MAX;
-        self.see_again(cx, step);
-        if cx.replica.is_at(Level::LOCKS) {
+        self.confirm_ready(cx, step);
+        if cx.replica.is_at(Level::EXTENDED_LOCKS) {
             self.notice_waits(cx.replica, step.now);
-            self.search_for_circles(cx, step);
+            self.search_for_cycles(cx, step);
         }
-        let first = self.waits.iter().filter_map(|line| line.front()).map(|(at, _)| *at);
+        let first = self.waits.iter().filter_map(|queue| queue.front()).map(|(at, _)| *at);
         let first = first.fold(self.notice_at, Time::min);
         self.wake_at = self.wake_at.min(first);
     }
 
-    /// Notes the waits that have lasted for the time before the first look, so many at a time.
+    /// Queues the waits that are old enough for their first check, up to a limit per loop iteration.
     fn notice_waits(&mut self, replica: &Replica, now: Time) {
         let Deadlocks { noticed, notice_at, waits, .. } = self;
-        let (clock, mut left) = (replica.raft.clock(now), CIRCLE_SEARCHES_TURN_MAX);
+        let (clock, mut left) = (replica.raft.clock(now), CYCLE_SEARCHES_TURN_MAX);
         *notice_at = Time::MAX;
         for wait in replica.state.waits_after(*noticed) {
-            let ripe = wait.since + millis(LOOKS_MS[0]);
-            if ripe > clock || left == 0 {
-                let next = replica.raft.clock_moment(ripe).max(now + NOTICED_EVERY);
+            let due = wait.since + millis(CHECK_DELAYS_MS[0]);
+            if due > clock || left == 0 {
+                let next = replica.raft.clock_moment(due).max(now + NOTICED_EVERY);
                 *notice_at = if left == 0 { Time::ZERO } else { next };
                 return;
-            }
-            if replaces_other_waits() {
-                let is_other = |other: &WaitHere| other.id.by != wait.id.by;
-                waits.iter_mut().for_each(|line| line.retain(|(_, other)| is_other(other)));
             }
             assert!(wait.ticket > *noticed, "each wait is noticed once, in order");
             waits[0].push_back((now, wait));
@@ -183,55 +179,54 @@ impl Deadlocks {
         }
     }
 
-    /// Looks at the waits that are due: so many at a time, each line in its order.
-    fn search_for_circles(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        let mut left = CIRCLE_SEARCHES_TURN_MAX;
-        for looks in 0..LOOKS_MS.len() {
+    /// Checks the waits that are due, each queue in order, up to a limit per loop iteration.
+    fn search_for_cycles(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        let mut left = CYCLE_SEARCHES_TURN_MAX;
+        for checks in 0..CHECK_DELAYS_MS.len() {
             while left > 0
-                && let Some((at, wait)) = self.waits[looks].front().copied()
+                && let Some((at, wait)) = self.waits[checks].front().copied()
                 && at <= step.now
             {
-                self.waits[looks].pop_front();
+                self.waits[checks].pop_front();
                 left -= 1;
                 let Some(kept_since) = cx.replica.state.kept_since(&wait) else {
-                    self.turns.remove(&wait.id);
+                    self.holder_cursors.remove(&wait.id);
                     continue;
                 };
-                let next = (looks + 1).min(LOOKS_MS.len() - 1);
-                let after = millis(LOOKS_MS[next]);
-                if is_looked_at_again() {
-                    self.waits[next].push_back((step.now + after, wait));
-                }
-                let kept = is_kept(kept_since, cx.replica.raft.clock(step.now));
-                if !kept && looks < LOOKS_UNTOLD {
+                let next = (checks + 1).min(CHECK_DELAYS_MS.len() - 1);
+                let after = millis(CHECK_DELAYS_MS[next]);
+                // Check the wait again later, because probes may be lost and leaders may change.
+                self.waits[next].push_back((step.now + after, wait));
+                let kept = has_stable_holder(kept_since, cx.replica.raft.clock(step.now));
+                if !kept && checks < CHECKS_UNREPORTED {
                     continue;
                 }
-                let (wait, lasts) = (wait.id, 3 * after + REMEMBERED_MORE);
-                self.say(
+                let (wait, lasts) = (wait.id, 3 * after + RECORD_MARGIN);
+                self.send_probe(
                     cx,
                     step,
                     home(&wait.by, step.shared.layout),
                     &ProbeMessage::Waits { wait, lasts },
                 );
                 if kept {
-                    let search = Search { probes: CIRCLE_PROBES_MAX, path: Vec::new() };
+                    let search = Search { probes: CYCLE_PROBES_MAX, path: Vec::new() };
                     self.follow(cx, step, wait, search);
                 }
             }
         }
     }
 
-    fn say(
+    fn send_probe(
         &mut self,
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         to: GroupId,
-        saying: &ProbeMessage,
+        message: &ProbeMessage,
     ) {
         let mut bytes = core::mem::take(&mut step.shared.scratch);
         bytes.clear();
-        saying.encode(&mut bytes);
-        // One that is not sent is as good as lost.
+        message.encode(&mut bytes);
+        // An unsent probe is treated as lost.
         self.counts.probes += u64::from(cx.probe(step, to, &bytes));
         step.shared.scratch = bytes;
     }
@@ -246,21 +241,21 @@ impl Deadlocks {
     ) -> bool {
         match ProbeMessage::decode(bytes) {
             Ok(None) => return false,
-            // One that can't be read is as good as lost.
+            // A malformed probe is treated as lost.
             Err(_) => {}
             Ok(Some(ProbeMessage::Waits { wait, lasts })) => {
-                self.homes.remember(step.now, (wait, from), lasts);
+                self.homes.remember(step.now, wait, from, lasts);
             }
             Ok(Some(ProbeMessage::Seek(transaction, search))) => {
                 self.seek(cx, step, &transaction, &search)
             }
             Ok(Some(ProbeMessage::Follow(wait, search))) => self.follow(cx, step, wait, search),
-            Ok(Some(ProbeMessage::Confirm(circle))) => self.on_circle(cx, step, circle),
+            Ok(Some(ProbeMessage::Confirm(cycle))) => self.on_cycle(cx, step, cycle),
         }
         true
     }
 
-    /// A search came to a transaction whose home is here: it goes on wherever that one waits.
+    /// Forwards a search from a transaction's home to every shard in which the transaction waits.
     fn seek(
         &mut self,
         cx: &mut Context<'_>,
@@ -271,35 +266,36 @@ impl Deadlocks {
         let places: Vec<_> = self.homes.waits_of(*transaction).collect();
         for ((wait, group), probes) in places.iter().zip(shares(search.probes, places.len())) {
             let search = Search { probes, path: search.path.clone() };
-            self.say(cx, step, *group, &ProbeMessage::Follow(*wait, search));
+            self.send_probe(cx, step, *group, &ProbeMessage::Follow(*wait, search));
         }
     }
 
-    /// A search came to a wait here. It goes on with all who hold what the wait is for, or has come around.
+    /// Continues a search at a wait in this shard. Either the path closes a cycle, or the search goes on to the lock's
+    /// holders.
     fn follow(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, wait: WaitId, search: Search) {
         let Search { probes, mut path } = search;
-        assert!(path.len() < CIRCLE_MEMBERS_MAX, "one more edge is a circle at most");
+        assert!(path.len() < CYCLE_MEMBERS_MAX, "the path has room for a closing edge");
         let group = cx.replica.group;
-        // The last one on the path that holds it closes the shortest circle.
+        // The last transaction on the path that holds the lock closes the shortest cycle.
         for at in (0..path.len()).rev() {
-            if let Some((_, fence)) = cx.replica.state.kept_waiting(&wait, &path[at].wait.by) {
+            if let Some((_, fence)) = cx.replica.state.blocking_grant(&wait, &path[at].wait.by) {
                 path.push(Edge { group, wait, fence });
-                return self.found(cx, step, path.split_off(at));
+                return self.begin_confirmation(cx, step, path.split_off(at));
             }
         }
-        if path.len() + 1 >= CIRCLE_MEMBERS_MAX {
+        if path.len() + 1 >= CYCLE_MEMBERS_MAX {
             return;
         }
-        let before = self.turns.get(&wait).copied().unwrap_or_default();
-        let mut turn = before;
-        let holders = cx.replica.state.holders_against(&wait, &mut turn, CIRCLE_HOLDERS_MAX);
-        if turn != before {
-            self.turns.insert(wait, turn);
+        let before = self.holder_cursors.get(&wait).copied().unwrap_or_default();
+        let mut cursor = before;
+        let holders = cx.replica.state.holders_against(&wait, &mut cursor, CYCLE_HOLDERS_MAX);
+        if cursor != before {
+            self.holder_cursors.insert(wait, cursor);
         }
         for ((holder, fence), probes) in holders.iter().zip(shares(probes, holders.len())) {
             path.push(Edge { group, wait, fence: *fence });
             let search = Search { probes, path: path.clone() };
-            self.say(
+            self.send_probe(
                 cx,
                 step,
                 home(holder, step.shared.layout),
@@ -309,95 +305,91 @@ impl Deadlocks {
         }
     }
 
-    /// Edges that make a circle were seen, each at some moment. They are to be seen once more, the youngest's first.
-    fn found(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mut edges: Vec<Edge>) {
+    /// Starts to confirm a cycle whose edges were observed at different times, beginning with the youngest member's
+    /// edge.
+    fn begin_confirmation(
+        &mut self,
+        cx: &mut Context<'_>,
+        step: &mut Step<'_>,
+        mut edges: Vec<Edge>,
+    ) {
         assert!(edges.len() > 1, "nobody waits for itself");
-        let youngest = (0..edges.len()).max_by_key(|at| yields(&edges[*at].wait.by));
-        edges.rotate_left(youngest.expect("a circle has members"));
+        let youngest = (0..edges.len()).max_by_key(|at| edges[*at].wait.by);
+        edges.rotate_left(youngest.expect("a cycle has members"));
         let began = (cx.replica.raft.term(), Time::ZERO);
-        let circle = Confirmation { began, edges, confirmed: 0, locks: Vec::new() };
-        if !yields_alone() {
-            let mut other = circle.clone();
-            other.edges.rotate_left(1);
-            self.say(cx, step, other.edges[0].group, &ProbeMessage::Confirm(other));
-        }
-        self.say(cx, step, circle.edges[0].group, &ProbeMessage::Confirm(circle));
+        let cycle = Confirmation { began, edges, confirmed: 0, locks: Vec::new() };
+        self.send_probe(cx, step, cycle.edges[0].group, &ProbeMessage::Confirm(cycle));
     }
 
-    // ---- The second look ----
+    // ---- Confirmation ----
 
-    /// A circle came whose next edges are here, or all of whose edges were seen. They are seen as a read sees them: who is
-    /// deposed and does not know would show what was long ago.
-    fn on_circle(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, circle: Confirmation) {
+    /// Queues a cycle whose next edges are in this shard, or whose edges are all confirmed. It waits for a read
+    /// barrier, because a leader that does not know that it is deposed would confirm stale edges.
+    fn on_cycle(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, cycle: Confirmation) {
         let Some(until) = cx.replica.read_barrier(step) else { return };
-        if self.asked.len() < CIRCLE_ASKED_MAX {
-            self.asked.push_back((until, circle));
+        if self.to_confirm.len() < CYCLES_UNCONFIRMED_MAX {
+            self.to_confirm.push_back((until, cycle));
         }
     }
 
-    /// Sees those edges again for which leadership was confirmed.
-    fn see_again(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+    /// Confirms this shard's edges of the cycles whose read barrier is passed.
+    fn confirm_ready(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let reached = cx.replica.passed();
-        let count = self.asked.iter().take_while(|(until, _)| reached(*until)).count();
-        for (_, circle) in self.asked.drain(..count).collect::<Vec<_>>() {
-            self.confirm(cx, step, circle);
+        let count = self.to_confirm.iter().take_while(|(until, _)| reached(*until)).count();
+        for (_, cycle) in self.to_confirm.drain(..count).collect::<Vec<_>>() {
+            self.confirm(cx, step, cycle);
         }
     }
 
-    fn confirm(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mut circle: Confirmation) {
-        if circle.confirmed == 0 {
-            circle.began = (cx.replica.raft.term(), step.now);
+    fn confirm(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mut cycle: Confirmation) {
+        if cycle.confirmed == 0 {
+            cycle.began = (cx.replica.raft.term(), step.now);
         }
         while let Some(edge) =
-            circle.edges.get(circle.confirmed).filter(|it| it.group == cx.replica.group)
+            cycle.edges.get(cycle.confirmed).filter(|it| it.group == cx.replica.group)
         {
-            let next = &circle.edges[(circle.confirmed + 1) % circle.edges.len()];
-            let Some((lock, fence)) = cx.replica.state.kept_waiting(&edge.wait, &next.wait.by)
+            let next = &cycle.edges[(cycle.confirmed + 1) % cycle.edges.len()];
+            let Some((lock, fence)) = cx.replica.state.blocking_grant(&edge.wait, &next.wait.by)
             else {
                 return;
             };
             if fence != edge.fence {
                 return;
             }
-            let named: usize = circle.locks.iter().map(|name| name.len()).sum();
-            if circle.locks.len() == circle.confirmed && named < DETAIL_BYTES_MAX {
-                circle.locks.push(lock.into());
+            let named: usize = cycle.locks.iter().map(|name| name.len()).sum();
+            if cycle.locks.len() == cycle.confirmed && named < DETAIL_BYTES_MAX {
+                cycle.locks.push(lock.into());
             }
-            circle.confirmed += 1;
+            cycle.confirmed += 1;
         }
-        assert!(circle.confirmed <= circle.edges.len(), "each edge is seen once more");
-        let next = circle.edges.get(circle.confirmed).filter(|_| is_seen_twice());
-        let (next, first) = (next.map(|edge| edge.group), circle.edges[0].group);
+        assert!(cycle.confirmed <= cycle.edges.len(), "each edge is seen once more");
+        let next = cycle.edges.get(cycle.confirmed);
+        let (next, first) = (next.map(|edge| edge.group), cycle.edges[0].group);
         if next.is_none() && first == cx.replica.group {
-            self.refuse_youngest(cx, step, &circle);
+            self.refuse_youngest(cx, step, &cycle);
         } else {
-            self.say(cx, step, next.unwrap_or(first), &ProbeMessage::Confirm(circle));
+            self.send_probe(cx, step, next.unwrap_or(first), &ProbeMessage::Confirm(cycle));
         }
     }
 
-    /// All edges of a circle stood at the moment at which this leader saw its own: the youngest's wait is to end.
-    fn refuse_youngest(
-        &mut self,
-        cx: &mut Context<'_>,
-        step: &mut Step<'_>,
-        circle: &Confirmation,
-    ) {
-        assert!(circle.confirmed > 0, "the youngest's own wait was seen again");
-        let (term, began) = circle.began;
-        let is_old = step.now.since(began) > millis(CIRCLE_AGE_MS_MAX);
-        // Another leader's clock shows something else.
-        if term != cx.replica.raft.term() || is_old || !cx.replica.is_at(Level::LOCKS) {
+    /// Proposes to end the youngest member's wait. All edges of the cycle existed when this leader confirmed its own.
+    fn refuse_youngest(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, cycle: &Confirmation) {
+        assert!(cycle.confirmed > 0, "the youngest's own wait was seen again");
+        let (term, began) = cycle.began;
+        let is_old = step.now.since(began) > millis(CYCLE_AGE_MS_MAX);
+        // If the term has changed, `began` is from another leader's clock.
+        if term != cx.replica.raft.term() || is_old || !cx.replica.is_at(Level::EXTENDED_LOCKS) {
             return;
         }
-        let (wait, holder) = (circle.edges[0].wait, circle.edges[1].wait.by);
-        // Each member's search finds the circle, and one entry does.
+        let (wait, holder) = (cycle.edges[0].wait, cycle.edges[1].wait.by);
+        // Each member's search finds the cycle, but one entry is enough.
         self.ending.retain(|_, index| *index > cx.replica.applied);
         let ends = self.ending.contains_key(&wait);
-        if ends || cx.replica.state.kept_waiting(&wait, &holder).is_none() {
+        if ends || cx.replica.state.blocking_grant(&wait, &holder).is_none() {
             return;
         }
         let mut payload = Vec::new();
-        Deadlock { wait, holder, circle: told(circle) }.encode(&mut payload);
+        Deadlock { wait, holder, cycle: victim_detail(cycle) }.encode(&mut payload);
         if cx.base.outage.is_pending() || !step.has_room(payload.len()) {
             return;
         }
@@ -406,60 +398,37 @@ impl Deadlocks {
             step.take_room(payload.len());
             self.ending.insert(wait, index);
             self.counts.broken += 1;
-            // It leaves with the next turn, which is to come at once.
+            // Wake at once, so that the next loop iteration flushes the entry.
             self.wake_at = Time::ZERO;
         }
     }
 }
 
-/// What the youngest is told: as many members as fit, and how many there are.
-fn told(circle: &Confirmation) -> Detail<'_> {
-    let members = circle.edges.iter().zip(&circle.locks).map(|(edge, lock)| Member {
+/// The detail of the victim's error: the cycle's length, and as many members as fit.
+fn victim_detail(cycle: &Confirmation) -> Detail<'_> {
+    let members = cycle.edges.iter().zip(&cycle.locks).map(|(edge, lock)| Member {
         owner: detail::owner(edge.wait.by.session.0),
         transaction: edge.wait.by.number,
         lock: Cow::Borrowed(lock),
     });
-    let mut told = Detail::circle(members.collect());
-    if let Detail::Circle { length, .. } = &mut told {
-        *length = u16::try_from(circle.edges.len()).expect("a circle's members are limited");
+    let mut report = Detail::cycle(members.collect());
+    if let Detail::Circle { length, .. } = &mut report {
+        *length = u16::try_from(cycle.edges.len()).expect("a cycle's length is limited");
     }
-    told
+    report
 }
 
-/// What each of so many branches of a search may become: all of it together is what the search may. The first ones get
-/// it if it is less than one for each.
+/// Divides a search's remaining budget of probes among its branches. If there is less than one for each, the first
+/// branches get one.
 fn shares(probes: u16, branches: usize) -> impl Iterator<Item = u16> {
     let (left, branches) = (usize::from(probes.saturating_sub(1)), branches.max(1));
     let most = left.min(branches);
     (0..most).map(move |_| u16::try_from(left / most).expect("a part is no more than the whole"))
 }
 
-// ---- The rules, each of which a bug may be planted in ----
-
-/// By what the one is chosen that yields: the greatest does, which is the youngest.
-fn yields(member: &TransactionId) -> (u64, TransactionId) {
-    let oldest = mutant::on(Mutant::OldestYieldsOverShards);
-    (if oldest { u64::MAX - member.begun_ms } else { member.begun_ms }, *member)
-}
-
-/// One member of a circle yields, and no other.
-fn yields_alone() -> bool {
-    !mutant::on(Mutant::TwoYield)
-}
-
-/// A circle is one only if its edges are still there when all of them were seen.
-fn is_seen_twice() -> bool {
-    !mutant::on(Mutant::CircleUnconfirmed)
-}
-
-/// The locks of a circle stay in the same hands. One that does not is worth no search.
-fn is_kept(since: Elapsed, now: Elapsed) -> bool {
-    now.0.saturating_sub(since.0) >= KEPT_MS * 1_000_000
-}
-
-/// A wait that lasts is looked at again: what was sent may be lost, and leaders change.
-fn is_looked_at_again() -> bool {
-    !mutant::on(Mutant::QuietCircleStays)
+/// True if a lock has had its holder long enough to be worth a search. The locks of a cycle never change hands.
+fn has_stable_holder(since: Elapsed, now: Elapsed) -> bool {
+    now.0.saturating_sub(since.0) >= SAME_HOLDER_MS * 1_000_000
 }
 
 #[cfg(test)]
@@ -467,7 +436,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_search_never_becomes_more_probes_than_it_may() {
+    fn a_search_stays_within_its_budget_of_probes() {
         for probes in 0..70 {
             for branches in 0..70 {
                 let parts: Vec<u16> = shares(probes, branches).collect();

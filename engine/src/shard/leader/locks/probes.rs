@@ -13,7 +13,7 @@
 //! ```
 
 use crate::ids::{GroupId, Term};
-use crate::limits::{CIRCLE_MEMBERS_MAX, PROBE_BYTES_MAX};
+use crate::limits::{CYCLE_MEMBERS_MAX, PROBE_BYTES_MAX};
 use crate::machine::{TransactionId, WaitId};
 use crate::time::{Duration, Time, millis};
 use alloc::boxed::Box;
@@ -26,21 +26,21 @@ const SEEK: u8 = 2;
 const FOLLOW: u8 = 3;
 const CONFIRM: u8 = 4;
 const EDGE_BYTES: usize = 4 + WaitId::BYTES + 8;
-/// What stands before a path and behind it, at most.
+/// The size of a confirmation's fixed fields.
 const CONFIRM_BYTES: usize = 1 + 1 + 8 + 8 + 1;
 const _: () = assert!(
-    CONFIRM_BYTES + CIRCLE_MEMBERS_MAX * (EDGE_BYTES + 2) + DETAIL_BYTES_MAX + NAME_BYTES_MAX
+    CONFIRM_BYTES + CYCLE_MEMBERS_MAX * (EDGE_BYTES + 2) + DETAIL_BYTES_MAX + NAME_BYTES_MAX
         <= PROBE_BYTES_MAX
 );
-const _: () = assert!(CIRCLE_MEMBERS_MAX <= u8::MAX as usize);
+const _: () = assert!(CYCLE_MEMBERS_MAX <= u8::MAX as usize);
 
-/// A transaction waits for another one: a call of the first, and the grant of the other that keeps it waiting. Neither
-/// ever comes again. So an edge that is seen twice was there all the time between.
+/// An edge of the wait-for graph: one transaction's waiting call, and the grant of another that blocks it. Neither
+/// recurs once it has ended, so an edge that is seen twice existed all the time in between.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Edge {
-    /// Where it waits.
+    /// The shard in which the call waits.
     pub group: GroupId,
-    /// Who waits.
+    /// The waiting call.
     pub wait: WaitId,
     /// The fence of the grant.
     pub fence: u64,
@@ -49,22 +49,22 @@ pub struct Edge {
 /// A path of edges, as far as a probe has come.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Search {
-    /// How many probes it may still become, itself included.
+    /// The search's remaining budget of probes, including this one.
     pub probes: u16,
     /// The edges so far.
     pub path: Vec<Edge>,
 }
 
-/// A path that came back to its beginning. Its edges are seen once more, one after the other.
+/// A suspected cycle, whose edges are being confirmed one after the other.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Confirmation {
-    /// The term of the leader that began with it, and the moment, by that leader's clock.
+    /// The term of the leader that began the confirmation, and the time by that leader's clock.
     pub began: (Term, Time),
-    /// The youngest waits in the first edge, and whoever waits in the last one, for the youngest.
+    /// The edges, starting with the youngest member's wait. The last edge waits for the youngest member.
     pub edges: Vec<Edge>,
-    /// How many of the edges were seen once more.
+    /// The number of edges confirmed so far.
     pub confirmed: usize,
-    /// The names of the locks that they are about: of the first edges, as many as fit into a detail.
+    /// The lock names of the first edges, as many as fit into an error's detail.
     pub locks: Vec<Box<[u8]>>,
 }
 
@@ -110,7 +110,7 @@ impl ProbeMessage {
                 put_path(&search.path, out);
             }
             ProbeMessage::Confirm(Confirmation { began: (term, at), edges, confirmed, locks }) => {
-                let count = |of: usize| u8::try_from(of).expect("a circle's members are limited");
+                let count = |of: usize| u8::try_from(of).expect("a cycle's length is limited");
                 out.put_u8(CONFIRM);
                 out.put_u8(count(*confirmed));
                 out.put_u64(term.0);
@@ -149,15 +149,14 @@ impl ProbeMessage {
                 let (confirmed, term, at) = (from.u8()?, Term(from.u64()?), Time(from.u64()?));
                 let count = from.u8()?;
                 let edges = (0..count).map(|_| take_edge(from)).collect::<Result<Vec<_>, _>>()?;
-                let is_circle = (2..=CIRCLE_MEMBERS_MAX).contains(&edges.len());
+                let is_cycle = (2..=CYCLE_MEMBERS_MAX).contains(&edges.len());
                 let mut locks = Vec::new();
                 while !from.is_empty() {
                     let length = from.u16()?;
                     locks.push(from.take(length.into())?.into());
                 }
                 let (began, confirmed) = ((term, at), usize::from(confirmed));
-                // Of none more is seen than there is.
-                if !is_circle || confirmed > edges.len() {
+                if !is_cycle || confirmed > edges.len() {
                     return Err(Short);
                 }
                 ProbeMessage::Confirm(Confirmation { began, edges, confirmed, locks })
@@ -179,13 +178,13 @@ fn take_edge(from: &mut Reader<'_>) -> Result<Edge, Short> {
     Ok(Edge { group: GroupId(from.u32()?), wait: WaitId::take(from)?, fence: from.u64()? })
 }
 
-/// The path that is the rest of the bytes: another edge may close a circle.
+/// Decodes the remaining bytes as a path, which must leave room for the edge that closes a cycle.
 fn take_all(from: &mut Reader<'_>) -> Result<Vec<Edge>, Short> {
     let mut path = Vec::new();
     while !from.is_empty() {
         path.push(take_edge(from)?);
     }
-    if path.len() < CIRCLE_MEMBERS_MAX { Ok(path) } else { Err(Short) }
+    if path.len() < CYCLE_MEMBERS_MAX { Ok(path) } else { Err(Short) }
 }
 
 #[cfg(test)]
@@ -204,32 +203,32 @@ mod tests {
     }
 
     #[test]
-    fn what_a_leader_says_is_read_as_it_was_said_and_never_when_it_is_cut_short() {
+    fn probes_round_trip_and_truncated_ones_are_rejected() {
         let search = Search { probes: 12, path: path(3) };
         let confirmation = |edges, locks| {
             let began = (Term(5), Time(77));
             ProbeMessage::Confirm(Confirmation { began, edges, confirmed: 2, locks })
         };
         let name = |bytes: usize| alloc::vec![b'x'; bytes].into_boxed_slice();
-        for said in [
+        for message in [
             ProbeMessage::Waits { wait: wait(1), lasts: Duration::from_millis(112) },
             ProbeMessage::Seek(wait(2).by, search.clone()),
             ProbeMessage::Follow(wait(3), search),
             ProbeMessage::Follow(wait(3), Search { probes: 1, path: Vec::new() }),
             confirmation(path(2), Vec::new()),
-            confirmation(path(CIRCLE_MEMBERS_MAX as u64), alloc::vec![name(511), name(512)]),
+            confirmation(path(CYCLE_MEMBERS_MAX as u64), alloc::vec![name(511), name(512)]),
         ] {
             let mut bytes = Vec::new();
-            said.encode(&mut bytes);
-            assert_eq!(ProbeMessage::decode(&bytes), Ok(Some(said)));
+            message.encode(&mut bytes);
+            assert_eq!(ProbeMessage::decode(&bytes), Ok(Some(message)));
             assert!(ProbeMessage::decode(&bytes[..bytes.len() - 1]).is_err());
         }
         for too_long in [
             ProbeMessage::Follow(
                 wait(3),
-                Search { probes: 1, path: path(CIRCLE_MEMBERS_MAX as u64) },
+                Search { probes: 1, path: path(CYCLE_MEMBERS_MAX as u64) },
             ),
-            confirmation(path(CIRCLE_MEMBERS_MAX as u64 + 1), Vec::new()),
+            confirmation(path(CYCLE_MEMBERS_MAX as u64 + 1), Vec::new()),
         ] {
             let mut bytes = Vec::new();
             too_long.encode(&mut bytes);

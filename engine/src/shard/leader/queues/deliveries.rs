@@ -20,15 +20,15 @@ use wire::Code;
 use wire::message::{QueuePeek, QueueRows};
 use wire::queues::{Envelope, Row};
 
-/// Answers that wait for pages and are looked at in one turn, but for those that are given.
-const COLD_LOOKED_MAX: usize = 64;
+/// The maximum number of replies that one loop iteration checks and leaves waiting for their pages.
+const COLD_CHECKED_MAX: usize = 64;
 
 /// An answer that waits for pages.
 struct ColdAnswer {
     caller: Caller,
     wanted: Wanted,
     pages: Vec<u64>,
-    /// When its caller is told to come again.
+    /// The time at which the caller is told to retry.
     until: Time,
 }
 
@@ -65,21 +65,22 @@ impl Deliveries {
         caller: Caller,
         wanted: Wanted,
     ) {
-        // Mostly the body lies in the open page.
+        // Usually the body is in the open page.
         if let Wanted::Popped(delivery) = wanted
             && let Some(MessageView { label, body: Ok(body) }) =
-                cx.replica.state.lines().delivery(delivery)
-            && step.responder().takes(caller, body.payload.len())
+                cx.replica.state.machine().delivery(delivery)
+            && step.responder().admits_reply(caller, body.payload.len())
         {
             return step.responder().delivery(caller, &label, body.payload);
         }
-        if self.deliver(cx, step, caller, &wanted) == Served::Later {
+        if self.deliver(cx, step, caller, &wanted) == Served::Deferred {
             let caller = step.shared.conns.timings.on_deferred(step.now, caller);
             cx.base.deferred.put(Item::Messages { caller, wanted }, &mut step.shared.conns);
         }
     }
 
-    /// Answers with messages, or has their pages read for that. Later: they are large, and enough is on its way.
+    /// Replies with messages, or starts to load their pages. Returns `Deferred` if the reply is large and cannot be
+    /// sent yet.
     pub fn deliver(
         &mut self,
         cx: &mut Context<'_>,
@@ -89,12 +90,12 @@ impl Deliveries {
     ) -> Served {
         let (mut rows, mut pages) = (core::mem::take(&mut step.shared.scratch), Vec::new());
         rows.clear();
-        cx.replica.hear_of_pages();
+        cx.replica.take_page_updates();
         let cursor = write_messages(cx.replica, step.now, wanted, &mut rows, &mut pages);
         assert!(pages.len() <= ANSWER_PAGES_MAX, "an answer has few pages");
         let (mut responder, mut served) = (step.responder(), Served::Yes);
         match (cursor, wanted) {
-            // Entries have ended a body that this replica has not applied: it leads no more.
+            // A body was removed by entries that this replica has not applied, so it is no longer the leader.
             (None, _) if pages.iter().all(|page| cx.replica.pages.get(*page).is_some()) => {
                 responder.error(caller, Code::Unavailable, Hint::retry(20))
             }
@@ -109,10 +110,10 @@ impl Deliveries {
                 });
                 cx.replica.pages.wake();
             }
-            _ if !responder.takes(caller, rows.len()) => served = Served::Later,
+            _ if !responder.admits_reply(caller, rows.len()) => served = Served::Deferred,
             (_, Wanted::Popped(_)) => match Envelope::only(&rows) {
                 Ok(Envelope { label, body }) => responder.delivery(caller, &label, body.payload),
-                // Remembered, but the message is gone since: it was acknowledged.
+                // A retry of a pop whose message has been acknowledged since.
                 Err(_) => responder.error(caller, Code::MessageUnknown, Hint::NONE),
             },
             (Some(cursor), _) => responder
@@ -123,13 +124,14 @@ impl Deliveries {
         served
     }
 
-    /// Gives the answers whose pages are there, and has those of the next ones read. Names the pages that are to stay for them.
+    /// Sends the replies whose pages are loaded, and starts to load the pages of the next ones. Returns the pages to
+    /// pin.
     pub fn serve_cold(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> Vec<u64> {
         let (mut pinned, mut at) = (Vec::new(), 0);
-        while at < COLD_LOOKED_MAX
+        while at < COLD_CHECKED_MAX
             && let Some(cold) = self.cold.get(at)
         {
-            let bodies = cx.replica.state.lines().bodies();
+            let bodies = cx.replica.state.machine().bodies();
             let is_ready = cold
                 .pages
                 .iter()
@@ -156,7 +158,8 @@ impl Deliveries {
     }
 }
 
-/// Appends the rows of messages, and notes the sealed pages that they lie in. Gives the cursor; none: a body is not in memory.
+/// Appends the rows of messages, and collects their sealed pages. Returns the cursor, or `None` if a body is not in
+/// memory.
 fn write_messages(
     replica: &Replica,
     now: Time,
@@ -164,7 +167,7 @@ fn write_messages(
     rows: &mut Vec<u8>,
     pages: &mut Vec<u64>,
 ) -> Option<u64> {
-    let (machine, mut is_whole, mut cursor) = (replica.state.lines(), true, 0);
+    let (machine, mut is_whole, mut cursor) = (replica.state.machine(), true, 0);
     let write = |MessageView { label, body }| {
         if let Err(at) = body
             && !pages.contains(&at.page())
@@ -182,7 +185,7 @@ fn write_messages(
             all.iter().filter_map(|it| machine.delivery((it.id, it.number))).for_each(write)
         }
         Wanted::Peeked(body) => {
-            let peek = QueuePeek::decode(body).expect("it was vetted when it came");
+            let peek = QueuePeek::decode(body).expect("the request was validated on arrival");
             let (views, next) = machine.peek(&peek, replica.raft.clock(now));
             views.into_iter().for_each(write);
             cursor = next;

@@ -16,7 +16,6 @@ use crate::entry::kind;
 use crate::ids::{Index, NodeId};
 use crate::level::Level;
 use crate::machine::LossCursor;
-use crate::mutant::{self, Mutant};
 use crate::shard::leader::base::Context;
 use crate::shard::replica::Replica;
 use crate::shard::replica::pages::ASK_AGAIN;
@@ -27,7 +26,8 @@ use alloc::collections::BTreeMap;
 use wire::Header;
 use wire::peer::{PageCensus, PageMissing};
 
-/// How long a replica's answer counts, from when it was asked. It may get the page from a third one later.
+/// The time for which a member's answer is valid, from when it was asked. The member may get the page from another one
+/// later.
 const ANSWER_COUNTS_FOR: Duration = Duration::from_secs(2);
 
 /// A leader's inquiry about one page.
@@ -36,7 +36,7 @@ pub struct Inquiry {
     /// The members that can't read the page, each with the time at which it was asked.
     missing: BTreeMap<NodeId, Time>,
     ask_at: Time,
-    /// Whether the next turn has work: a scan to continue, or an entry to send.
+    /// True if the next loop iteration has work: a scan to continue, or an entry to send.
     has_more: bool,
     cursor: LossCursor,
     /// The last entry that was proposed. The next one waits until it is applied.
@@ -64,7 +64,6 @@ impl Inquiry {
     fn is_unanimous(&self, mut others: impl Iterator<Item = NodeId>, now: Time) -> bool {
         let is_recent = |asked: &Time| *asked <= now && now.since(*asked) < ANSWER_COUNTS_FOR;
         others.all(|node| self.missing.get(&node).is_some_and(is_recent))
-            || mutant::on(Mutant::PageLostUnasked)
     }
 
     /// Begins or continues the inquiry about the first page that is unreadable here. `None` if there is no such page,
@@ -97,7 +96,7 @@ impl Inquiry {
     fn remove_lost(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> bool {
         assert!(self.proposed <= cx.replica.applied, "the last removal is applied");
         assert!(cx.replica.pages.is_unreadable(self.page), "a readable page is never given up");
-        let (machine, page, mut cursor) = (cx.replica.state.lines(), self.page, self.cursor);
+        let (machine, page, mut cursor) = (cx.replica.state.machine(), self.page, self.cursor);
         if machine.bodies().usage(page).is_none() {
             return false;
         }
@@ -123,7 +122,7 @@ impl Inquiry {
 
 /// True if the leader has applied all that earlier leaders committed, and knows its members for certain.
 fn may_give_up_pages(replica: &Replica) -> bool {
-    replica.is_at(Level::SALVAGE)
+    replica.is_at(Level::PAGE_SALVAGE)
         && replica.raft.log().term_at(replica.applied) == Some(replica.raft.term())
         && replica.raft.change_in_flight().is_none()
 }

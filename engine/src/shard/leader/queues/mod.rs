@@ -57,17 +57,17 @@ impl Queues {
                 | CacheBatch::KIND
                 | LockGuarded::KIND
         );
-        let refuses = may_push && replica.is_swamped(step.shared.queue_share.pages_bytes);
+        let refuses = may_push && replica.is_backlogged(step.shared.queue_share.pages_bytes);
         if refuses {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
         }
         refuses
     }
 
-    /// Sends the replies whose pages have been loaded, has the replica tend its pages, and gives up lost ones.
-    pub fn tend_pages(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+    /// Sends the replies whose pages have been loaded, runs the replica's page maintenance, and gives up lost pages.
+    pub fn maintain_pages(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let pinned = self.deliveries.serve_cold(cx, step);
-        cx.replica.tend_pages(step, &pinned);
+        cx.replica.maintain_pages(step, &pinned);
         cx.replica.pages.is_used |= !self.deliveries.is_empty();
         self.inquiry = Inquiry::advance(self.inquiry.take(), cx, step);
     }

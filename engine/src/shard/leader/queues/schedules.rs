@@ -9,10 +9,10 @@ use crate::entry::kind;
 use crate::ids::Index;
 use crate::level::Level;
 use crate::limits::{
-    ANSWER_PAGES_MAX, PAGE_BYTES_MAX, PAGE_BYTES_MIN, QUEUE_SHARE_OF_FREE, STRIKES_AT_ONCE_MAX,
+    ANSWER_PAGES_MAX, FIRINGS_AT_ONCE_MAX, PAGE_BYTES_MAX, PAGE_BYTES_MIN, QUEUE_SHARE_OF_FREE,
     TICK_LATE_MS_MAX,
 };
-use crate::machine::{Machine, Phase, QueueRoom, Strike};
+use crate::machine::{Machine, Phase, QueueRoom, ScheduleTick};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::leader::base::Context;
@@ -25,78 +25,79 @@ use wire::limits::VALUE_BYTES_MAX;
 use wire::message::QueueSchedule;
 use wire::queues::{Missed, Schedule};
 
-/// The calendar may be set: while there are schedules it is looked at so often.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// When an entry that was refused is tried again.
+/// The interval at which the wall clock is checked while there are schedules, because it may be stepped.
+const CLOCK_CHECK_EVERY: Duration = Duration::from_secs(1);
+/// The delay before a refused entry is proposed again.
 const RETRY: Duration = Duration::from_millis(20);
-/// How often people are told, at most, that queues are halted or have little room.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+/// The minimum interval between warnings of halted or nearly full queues.
+const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// The leader's progress in proposing schedule ticks and queue budgets, and in warning of full queues.
 pub struct QueueDuties {
     /// The last entry that was proposed. The next ones wait until it is applied.
     proposed: Index,
     pub wake_at: Time,
-    tell_at: Time,
+    warn_at: Time,
 }
 
 impl QueueDuties {
     pub const NONE: QueueDuties =
-        QueueDuties { proposed: Index::ZERO, wake_at: Time::MAX, tell_at: Time::ZERO };
+        QueueDuties { proposed: Index::ZERO, wake_at: Time::MAX, warn_at: Time::ZERO };
 
     /// Proposes the ticks and the budget that are due by the applied state. The next loop iteration flushes them.
     #[inline]
     pub fn propose_due(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         self.wake_at = Time::MAX;
         if cx.replica.state.has_queues() && self.proposed <= cx.replica.applied {
-            self.do_duties(cx, step);
+            self.propose_entries(cx, step);
         }
     }
 
-    /// Tells people of queues that are halted or have little room.
-    fn tell_of_queues(&mut self, replica: &Replica, step: &mut Step<'_>) {
-        let (machine, group) = (replica.state.lines(), replica.group);
+    /// Warns of queues that are halted or nearly full.
+    fn warn_of_queues(&mut self, replica: &Replica, step: &mut Step<'_>) {
+        let (machine, group) = (replica.state.machine(), replica.group);
         let ((rows, room), bodies, partitions) =
             (machine.queue_room(), machine.bodies_bytes(), machine.queues_halted());
-        // Some time before the first push is refused.
+        // Warn some time before the first push is refused.
         let is_short =
             |used: u64, most: u64| 2 * used / QUEUE_SHARE_OF_FREE >= most.saturating_sub(used);
-        let mut tell = |note| {
+        let mut warn = |note| {
             step.effects.notes.push(note);
-            self.tell_at = step.now + TELL_EVERY;
+            self.warn_at = step.now + WARN_EVERY;
         };
         if is_short(rows, room.rows_bytes) {
-            tell(Note::QueuesFull { group, bytes: rows });
+            warn(Note::QueuesFull { group, bytes: rows });
         }
         if is_short(bodies, room.bodies_bytes) {
-            tell(Note::QueuesFillDisk { group, bytes: bodies });
+            warn(Note::QueuesFillDisk { group, bytes: bodies });
         }
         if partitions > 0 {
-            tell(Note::QueuesHalted { group, partitions });
+            warn(Note::QueuesHalted { group, partitions });
         }
     }
 
-    fn do_duties(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+    fn propose_entries(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         assert!(self.proposed <= cx.replica.applied, "no tick is proposed twice");
         if cx.replica.state.level() < Level::TOPICS {
             return;
         }
-        if step.now >= self.tell_at {
-            self.tell_of_queues(cx.replica, step);
+        if step.now >= self.warn_at {
+            self.warn_of_queues(cx.replica, step);
         }
-        let (machine, mut entries) = (cx.replica.state.lines(), Vec::new());
-        if let Some(room) = room_to_say(machine, step.shared.queue_share) {
+        let (machine, mut entries) = (cx.replica.state.machine(), Vec::new());
+        if let Some(room) = budget_to_propose(machine, step.shared.queue_share) {
             entries.push((kind::QUEUE_ROOM, room.encode()));
         }
-        for (number, schedule) in machine.next_ticks().take(STRIKES_AT_ONCE_MAX) {
+        for (number, schedule) in machine.next_ticks().take(FIRINGS_AT_ONCE_MAX) {
             let now_ms = step.shared.unix_ms(step.now);
             let Some(now_ms) = now_ms.filter(|now_ms| schedule.next_ms <= *now_ms) else {
-                let left = now_ms
-                    .map_or(LOOK_EVERY, |now_ms| Duration::from_millis(schedule.next_ms - now_ms));
-                self.wake_at = step.now + left.min(LOOK_EVERY);
+                let left = now_ms.map_or(CLOCK_CHECK_EVERY, |now_ms| {
+                    Duration::from_millis(schedule.next_ms - now_ms)
+                });
+                self.wake_at = step.now + left.min(CLOCK_CHECK_EVERY);
                 break;
             };
-            entries.push((kind::STRIKE, strike(number, &schedule, now_ms).encode()));
+            entries.push((kind::SCHEDULE_FIRE, fire(number, &schedule, now_ms).encode()));
         }
         for (kind, payload) in entries {
             match cx.propose_own(step, kind, &payload) {
@@ -122,37 +123,39 @@ pub fn refuses_schedule(
     if it.when.is_empty() || ticks_at(level) {
         return false;
     }
-    if ticks_at(Level::SALVAGE) && cron::read_zone(it.zone, level).is_some() {
-        replica.refuse_above(step, caller, Level::SALVAGE);
+    if ticks_at(Level::PAGE_SALVAGE) && cron::read_zone(it.zone, level).is_some() {
+        replica.refuse_above(step, caller, Level::PAGE_SALVAGE);
     } else {
         step.responder().error(caller, Code::BadSchedule, Hint::NONE);
     }
     true
 }
 
-/// The room that a leader with this share is to give its queues. What is far from the old and the new limits needs no entry.
-fn room_to_say(machine: &Machine, share: QueueBudget) -> Option<QueueRoom> {
-    let (rows, said) = machine.queue_room();
+/// The queue budget to propose for this share, if any. A change needs no entry while usage is far below both the old
+/// and the new limit.
+fn budget_to_propose(machine: &Machine, share: QueueBudget) -> Option<QueueRoom> {
+    let (rows, current) = machine.queue_room();
     let page_bytes = (share.pages_bytes / ANSWER_PAGES_MAX as u64)
         .clamp(PAGE_BYTES_MIN.into(), PAGE_BYTES_MAX.into()) as u32;
-    let bodies_bytes = if machine.level() >= Level::BACKLOGS { share.disk_bytes } else { u64::MAX };
+    let bodies_bytes =
+        if machine.level() >= Level::BACKLOG_BUDGETS { share.disk_bytes } else { u64::MAX };
     let matters = |used: u64, new: u64, old: u64| new != old && used > new.min(old) / 16;
-    let is_due = page_bytes != said.page_bytes
-        || matters(rows, share.rows_bytes, said.rows_bytes)
+    let is_due = page_bytes != current.page_bytes
+        || matters(rows, share.rows_bytes, current.rows_bytes)
         || matters(
             machine.bodies_bytes() + VALUE_BYTES_MAX as u64,
             bodies_bytes,
-            said.bodies_bytes,
+            current.bodies_bytes,
         );
     // The smaller share after a split must not count the other half's messages.
     let is_due = is_due && machine.phase() == Phase::Serving;
     is_due.then_some(QueueRoom { rows_bytes: share.rows_bytes, page_bytes, bodies_bytes })
 }
 
-/// What comes of a schedule whose tick is due, or that has none yet.
-fn strike(number: u64, schedule: &Schedule<'_>, now_ms: u64) -> Strike {
+/// The entry for a schedule whose tick is due, or whose first tick is not computed yet.
+fn fire(number: u64, schedule: &Schedule<'_>, now_ms: u64) -> ScheduleTick {
     let tick_ms = schedule.next_ms;
-    assert!(tick_ms <= now_ms, "no tick is said early");
+    assert!(tick_ms <= now_ms, "no tick is proposed early");
     let is_missed = now_ms - tick_ms > TICK_LATE_MS_MAX;
     let (pushes, from_ms) = match schedule.missed {
         _ if tick_ms == 0 => (false, now_ms),
@@ -161,7 +164,7 @@ fn strike(number: u64, schedule: &Schedule<'_>, now_ms: u64) -> Strike {
     };
     let ticks = Ticks::read(schedule.when, schedule.zone, Level::NEWEST);
     let next_ms = ticks.and_then(|ticks| ticks.after(from_ms));
-    Strike { schedule: number, tick_ms, next_ms: next_ms.unwrap_or(u64::MAX), pushes }
+    ScheduleTick { schedule: number, tick_ms, next_ms: next_ms.unwrap_or(u64::MAX), pushes }
 }
 
 #[cfg(test)]
@@ -183,7 +186,7 @@ mod tests {
                 zone,
                 payload,
             };
-            let Strike { pushes, next_ms, .. } = strike(1, &schedule, now_ms);
+            let ScheduleTick { pushes, next_ms, .. } = fire(1, &schedule, now_ms);
             (pushes, next_ms)
         };
         assert_eq!(at(Missed::Skip, 6_500), (true, 6_000), "it is only late");

@@ -45,7 +45,7 @@ impl Replica {
             assert!(!self.raft.is_member(), "a member takes no seed");
             self.on_piece(&install, piece.bytes);
         }
-        self.settle(step);
+        self.process_output(step);
     }
 
     /// Takes entries of the parent, for which the WAL has room.
@@ -56,23 +56,23 @@ impl Replica {
         self.raft.adopt_entries(step.now, feed.entries, &mut step.shared.out);
         assert!(self.raft.last_index() >= before, "the feed never shortens the log");
         self.raft.pin_log_tail(LOG_TAIL_BYTES);
-        self.settle(step);
+        self.process_output(step);
     }
 
     /// Joins the child's group once the cut is applied. Until then, asks for more.
-    pub(in crate::shard) fn keep_forming(&mut self, step: &mut Step<'_>) {
+    pub(in crate::shard) fn advance_forming(&mut self, step: &mut Step<'_>) {
         let Some(mut forming) = self.forming.take() else { return };
         self.adopt_members(step);
         if self.raft.is_member() {
             if forming.is_beside_leader {
-                self.raft.hurry();
+                self.raft.campaign_soon();
             }
             return;
         }
         let ask = self.position(step, forming.asked.map_or(0, |it| it.number));
         if forming.asked != Some(ask) || step.now >= forming.ask_at {
             let ask = FeedAsk { number: ask.number + 1, ..ask };
-            step.shared.parcels.put_local(forming.parent, FeedAsk::KIND, |b| ask.encode(b));
+            step.shared.envelopes.put_local(forming.parent, FeedAsk::KIND, |b| ask.encode(b));
             (forming.asked, forming.ask_at) = (Some(ask), step.now + ASK_EVERY);
         }
         self.forming = Some(forming);
@@ -80,7 +80,7 @@ impl Replica {
 
     /// Appends the child's configuration, if the log ends with the cut that creates this shard.
     fn adopt_members(&mut self, step: &mut Step<'_>) {
-        let machine = self.state.lines();
+        let machine = self.state.machine();
         let Some(cut) = machine.cut().filter(|_| machine.phase() == Phase::Frozen) else { return };
         if GroupId::of_shard(cut.range.halves()[1].shard) == self.group
             && Index(cut.index) == self.raft.last_index()
@@ -89,14 +89,14 @@ impl Replica {
             // A frozen state's clock is the same on all replicas.
             self.raft.adopt_members(step.now, machine.clock(), &cut.members, &mut step.shared.out);
             assert!(self.raft.last_index() == Index(cut.index).next(), "members follow the cut");
-            self.settle(step);
+            self.process_output(step);
         }
     }
 
     fn position(&self, step: &Step<'_>, number: u64) -> FeedAsk {
         let raft = &self.raft;
         assert!(!raft.is_member(), "a member asks its parent for nothing");
-        let room = step.shared.journal.append_bytes_max().min(FEED_BYTES_MAX);
+        let room = step.shared.wal.append_bytes_max().min(FEED_BYTES_MAX);
         FeedAsk {
             incarnation: raft.incarnation().0,
             number,

@@ -4,7 +4,6 @@ use super::{ACCEPTS_ALL, ACCEPTS_NOTHING, ASK_EVERY};
 use crate::ids::{GroupId, Index, Term};
 use crate::limits::{FEED_PRESSURE_BYTES, FEED_READY_BYTES_MAX};
 use crate::machine::{BodyPage, Cut, Phase};
-use crate::mutant::{self, Mutant};
 use crate::raft::RoleName;
 use crate::shard::replica::Replica;
 use crate::shard::replica::snapshots::{OutgoingSnapshot, Point};
@@ -46,7 +45,7 @@ pub(in crate::shard) struct Feeder {
 /// The snapshot for a child that the log in memory cannot continue.
 enum Seed {
     None,
-    /// It waits for its first slice.
+    /// A seed is needed, and has not been begun.
     Due,
     Making(Index),
     Made(OutgoingSnapshot),
@@ -75,7 +74,7 @@ impl Replica {
     /// Starts or continues to feed a child, because the meta shard's state says that this range is to be split.
     pub fn prepare_split(&mut self, now: Time, range: Range) {
         assert!(self.group == GroupId::of_shard(range.shard), "a shard splits its own range");
-        if !self.is_past(range) && self.cut_of(range).is_none() {
+        if !self.has_taken_half(range) && self.cut_of(range).is_none() {
             self.feeder_for(now, range).wanted_at = now;
         }
     }
@@ -84,7 +83,7 @@ impl Replica {
     pub fn on_feed_ask(&mut self, now: Time, ask: &FeedAsk) {
         let is_for = |range: &Range| GroupId::of_shard(range.halves()[1].shard).0 == ask.child;
         let prepared = self.feeder.as_ref().map(|it| it.range).filter(is_for);
-        let cut = self.state.lines().cut().map(|it| it.range).filter(is_for);
+        let cut = self.state.machine().cut().map(|it| it.range).filter(is_for);
         let Some(range) = prepared.or(cut) else { return };
         let feeder = self.feeder_for(now, range);
         assert!(feeder.child().0 == ask.child, "a request goes to the feed of its child");
@@ -119,41 +118,40 @@ impl Replica {
         if let Some(feeder) = &mut self.feeder
             && let Seed::Made(old) = core::mem::replace(&mut feeder.seed, seed)
         {
-            self.snapshots.spend(old);
+            self.snapshots.discard(old);
         }
     }
 
     /// The applied cut of this range, if there is one.
     fn cut_of(&self, range: Range) -> Option<&Cut> {
-        self.state.lines().cut().filter(|cut| cut.range == range)
+        self.state.machine().cut().filter(|cut| cut.range == range)
     }
 
     /// Whether the state has the whole range: the split before has given it this range, and this split has taken nothing yet.
     fn has_whole(&self, range: Range) -> bool {
-        self.state.lines().range() == Some(range)
+        self.state.machine().range() == Some(range)
     }
 
     /// Whether the state has taken its half of this range.
-    fn is_past(&self, range: Range) -> bool {
-        self.state.lines().range().is_some_and(|own| own.modulus > range.modulus)
+    fn has_taken_half(&self, range: Range) -> bool {
+        self.state.machine().range().is_some_and(|own| own.modulus > range.modulus)
     }
 
     /// The last entry that the child may get.
     fn feeds_up_to(&self, range: Range) -> Option<Index> {
         match self.cut_of(range) {
-            Some(cut) if !mutant::on(Mutant::SplitFeedsPastCut) => Some(Index(cut.index)),
-            Some(_) => Some(self.applied),
+            Some(cut) => Some(Index(cut.index)),
             None => self.has_whole(range).then_some(self.applied),
         }
     }
 
     /// Answers the child's request, reports to the leader, and ends a feed that nobody wants any more.
-    pub(in crate::shard) fn keep_feeding(&mut self, step: &mut Step<'_>) {
+    pub(in crate::shard) fn advance_feed(&mut self, step: &mut Step<'_>) {
         let Some(&Feeder { range, ask, heard_at, .. }) = self.feeder.as_deref() else { return };
-        let patience = if self.is_past(range) { CHILD_SILENT_LATER } else { CHILD_SILENT };
-        if step.now >= heard_at + patience {
+        let timeout = if self.has_taken_half(range) { CHILD_SILENT_LATER } else { CHILD_SILENT };
+        if step.now >= heard_at + timeout {
             self.set_seed(Seed::None);
-            self.feeder.take_if(|it| step.now >= it.wanted_at + patience);
+            self.feeder.take_if(|it| step.now >= it.wanted_at + timeout);
             self.feeder.iter_mut().for_each(|it| it.ask = None);
             self.raft.pin_log(None);
             assert!(!self.is_seed_due(), "no seed is made for a child that is gone");
@@ -187,7 +185,7 @@ impl Replica {
         if feeder.answered.is_some_and(is_answered) {
             return;
         }
-        let (child, parcels) = (feeder.child(), &mut step.shared.parcels);
+        let (child, envelopes) = (feeder.child(), &mut step.shared.envelopes);
         assert!(ask.child == child.0, "the answer goes to the child that asked");
         let leads = u8::from(self.raft.role() != RoleName::Follower);
         if follows && Index(ask.last) < last {
@@ -195,14 +193,14 @@ impl Replica {
             let entries = log.bytes(first, log.run_end(first, last, ask.room as usize));
             assert!(!entries.is_empty(), "an answer has an entry, however little room there is");
             let feed = FeedEntries { leads, entries };
-            parcels.put_local(child, FeedEntries::KIND, |b| feed.encode(b));
+            envelopes.put_local(child, FeedEntries::KIND, |b| feed.encode(b));
         } else if let Seed::Made(seed) = &feeder.seed {
             assert!(!follows && ask.accepts == ACCEPTS_ALL, "the child needs and accepts a seed");
             let ((Index(index), Term(term)), total) = (seed.point(), seed.total());
             let offset = if ask.seed == index && ask.received < total { ask.received } else { 0 };
             let bytes = seed.piece_at(offset).expect("the offset lies in the seed");
             let piece = FeedPiece { index, term, offset, total, leads, bytes };
-            parcels.put_local(child, FeedPiece::KIND, |b| piece.encode(b));
+            envelopes.put_local(child, FeedPiece::KIND, |b| piece.encode(b));
         } else {
             return;
         }
@@ -227,7 +225,9 @@ impl Replica {
             }
             (None, _) if is_open => {
                 let offer = FeedOffer { parent: self.group.0 };
-                step.shared.parcels.put_local(feeder.child(), FeedOffer::KIND, |b| offer.encode(b));
+                step.shared
+                    .envelopes
+                    .put_local(feeder.child(), FeedOffer::KIND, |b| offer.encode(b));
             }
             _ => {}
         }
@@ -278,7 +278,7 @@ impl Replica {
         assert!(applied.0 == self.applied, "a seed is made of the applied state");
         let range = self.feeder.as_ref().filter(|_| self.is_seed_due())?.range;
         let cut = self.cut_of(range).map(|cut| (Index(cut.index), Term(cut.epoch)));
-        assert!(cut.is_none() || self.state.lines().phase() == Phase::Frozen, "nothing is taken");
+        assert!(cut.is_none() || self.state.machine().phase() == Phase::Frozen, "nothing is taken");
         let point = cut.unwrap_or(applied);
         assert!(point.0 <= self.applied, "a seed stands for an applied entry");
         self.set_seed(Seed::Making(point.0));
@@ -286,13 +286,13 @@ impl Replica {
         Some(point)
     }
 
-    /// Keeps a finished seed, unless the feed has ended or begun anew meanwhile.
+    /// Keeps a finished seed, unless the feed has ended or restarted meanwhile.
     pub(in crate::shard) fn seed_made(&mut self, seed: OutgoingSnapshot) {
         match self.feeder.as_ref().map(|it| &it.seed) {
             Some(Seed::Making(index)) if *index == seed.point().0 => {
                 self.set_seed(Seed::Made(seed))
             }
-            _ => self.snapshots.spend(seed),
+            _ => self.snapshots.discard(seed),
         }
     }
 
@@ -304,22 +304,16 @@ impl Replica {
         let Some(feeder) = self.feeder.as_ref().filter(|it| self.has_whole(it.range)) else {
             return;
         };
-        let bodies = self.state.lines().bodies();
+        let bodies = self.state.machine().bodies();
         let is_complete = || {
             let copy = BodyPage::from_file_of((self.group, give.page), give.file).ok()?;
             Some(bodies.usage(give.page)?.places().all(|place| copy.body(place).is_some()))
         };
         let give = match is_complete() {
             _ if bodies.is_spent(give.page) => PageGive { file: &[], ..give },
-            Some(true) if feeds_pages() => give,
-            Some(true) => PageGive { file: &[], ..give },
+            Some(true) => give,
             _ => return,
         };
-        step.shared.parcels.put_local(feeder.child(), PageGive::KIND, |b| give.encode(b));
+        step.shared.envelopes.put_local(feeder.child(), PageGive::KIND, |b| give.encode(b));
     }
-}
-
-/// The child gets the bodies that its seed refers to, and not only the seed.
-fn feeds_pages() -> bool {
-    !mutant::on(Mutant::SplitPagesNotFed)
 }

@@ -7,7 +7,6 @@ use super::{FileWork, PageStore};
 use crate::ids::{GroupId, NodeId};
 use crate::limits::{PAGE_WAIT_MS_MAX, PAGES_AT_ONCE_MAX};
 use crate::machine::BodyPage;
-use crate::mutant::{self, Mutant};
 use crate::shard::replica::Replica;
 use crate::shard::step::Step;
 use crate::time::{Duration, Time, millis};
@@ -16,24 +15,25 @@ use alloc::vec::Vec;
 use wire::Header;
 use wire::peer::{PageAsk, PageGive};
 
-/// After which silence another replica is asked.
+/// The timeout after which a page is requested from another replica.
 pub(in crate::shard) const ASK_AGAIN: Duration = Duration::from_millis(250);
-/// How often that time is doubled on a slow link. It stays below the time after which an install is given up.
+/// The maximum number of times that the timeout doubles on a slow link. It stays below the time after which an install
+/// is given up.
 const DOUBLINGS_MAX: u32 = 2;
 
 /// The pages that a replica lacks.
 #[derive(Default)]
 pub(super) struct Fetches {
     pub(super) lacking: BTreeSet<u64>,
-    /// Those that were asked for, and until when an answer is waited for.
+    /// The requested pages, each with the time at which its request expires.
     asked: BTreeMap<u64, Time>,
-    /// The page that was asked for last: one that nobody has keeps no other waiting.
+    /// The page that was requested last. Requests go round-robin, so a page that no replica has blocks no other.
     last: u64,
-    /// How often nobody answered: it says who is asked.
-    silences: usize,
-    /// When the last one came.
+    /// The number of timeouts, which selects the replica to ask.
+    timeouts: usize,
+    /// The time at which the last page arrived.
     moved_at: Option<Time>,
-    /// How often the wait for an answer was doubled, because a page came late.
+    /// The number of times that the timeout has doubled because a page came late.
     doublings: u32,
 }
 
@@ -46,12 +46,12 @@ impl Fetches {
         self.lacking.len()
     }
 
-    /// A page is lacking. False: that is known.
+    /// Marks a page as lacking. False if it already was.
     pub(super) fn begin(&mut self, page: u64) -> bool {
         self.lacking.insert(page)
     }
 
-    /// It is not any more.
+    /// Stops fetching a page.
     pub(super) fn end(&mut self, page: u64) {
         self.lacking.remove(&page);
         self.asked.remove(&page);
@@ -68,7 +68,8 @@ impl Fetches {
         self.asked.values().copied().min().unwrap_or(Time::MAX)
     }
 
-    /// A page came: those that were asked for with it may be behind it on the link.
+    /// Notes a page's arrival, and extends the timeouts of the other requests, whose pages may be behind it on the
+    /// link.
     fn on_arrival(&mut self, page: u64, now: Time) {
         if !self.asked.contains_key(&page) {
             // The wait for it had run out: the link is slower than was assumed.
@@ -90,17 +91,17 @@ impl Fetches {
 }
 
 impl PageStore {
-    /// Whether a page is asked of others.
+    /// True if a page is being fetched from other replicas.
     pub(in crate::shard) fn lacks(&self, page: u64) -> bool {
         self.fetches.lacking.contains(&page)
     }
 
-    /// A snapshot is installed only with all of its pages.
+    /// True if no page is lacking. A snapshot is installed only with all of its pages.
     pub(in crate::shard) fn is_whole(&self) -> bool {
-        self.fetches.lacking.is_empty() || mutant::on(Mutant::InstallWithoutPages)
+        self.fetches.lacking.is_empty()
     }
 
-    /// Whether none has come for long, although the disk would take it.
+    /// True if no page has arrived for a long time, although no write to disk is holding the requests up.
     pub(in crate::shard) fn is_starved(&self, now: Time) -> bool {
         self.saving() == 0
             && self.fetches.moved_at.is_none_or(|at| now.since(at) > millis(PAGE_WAIT_MS_MAX))
@@ -121,7 +122,7 @@ impl Replica {
             .filter(|(_, until)| **until <= now)
             .map(|(page, _)| *page)
             .collect();
-        pages.fetches.silences += usize::from(!silent.is_empty());
+        pages.fetches.timeouts += usize::from(!silent.is_empty());
         for page in silent {
             pages.fetches.asked.remove(&page);
             pages.read(step, self.group, page, FileWork::Load);
@@ -138,12 +139,12 @@ impl Replica {
             && pages.saving() < PAGES_AT_ONCE_MAX
             && let Some(page) = pages.fetches.ask_next(now)
         {
-            let Some(to) = others.get(pages.fetches.silences % others.len().max(1)) else {
+            let Some(to) = others.get(pages.fetches.timeouts % others.len().max(1)) else {
                 continue;
             };
             let ask = |b: &mut Vec<u8>| PageAsk { page }.encode(b);
             if let Some(parent) = parent.filter(|_| *to == self.node) {
-                step.shared.parcels.put_local(parent, PageAsk::KIND, ask);
+                step.shared.envelopes.put_local(parent, PageAsk::KIND, ask);
             } else {
                 let header = Header { shard: self.group.0, ..Header::new(PageAsk::KIND, 0) };
                 wire::frame(step.effects.peers.to(to.0), &header, ask);
@@ -165,7 +166,7 @@ impl Replica {
         }
     }
 
-    /// A file was read, for which other replicas may wait.
+    /// Sends a file that was read to the replicas that wait for it.
     pub(super) fn lend_file(&mut self, step: &mut Step<'_>, page: u64, file: &[u8]) {
         for (_, to) in self.pages.borrowers.iter().filter(|(lent, _)| *lent == page) {
             self.give(step, *to, PageGive { page, file });
@@ -181,7 +182,7 @@ impl Replica {
         wire::frame(step.effects.peers.to(to.0), &header, |b| give.encode(b));
     }
 
-    /// Another replica answers.
+    /// Handles a page from another replica.
     pub fn on_page_give(&mut self, step: &mut Step<'_>, give: PageGive<'_>) {
         self.take_page(step, self.group, give);
     }
@@ -208,7 +209,7 @@ impl Replica {
             // A damaged file is replaced.
             pages.note_unsaved(page);
         }
-        // That one may have gone further than the backup's moment.
+        // The sender may be ahead of the backup's snapshot, so its copy may lack bodies that the backup needs.
         self.end_backup(step);
     }
 }
@@ -217,7 +218,7 @@ impl Replica {
 mod tests {
     use super::*;
 
-    /// How many pages a link carries that needs 0.8 s for each, until 40 have arrived.
+    /// Counts the requests that it takes to fetch 40 pages over a link that needs 0.8 s for each.
     #[test]
     fn a_slow_link_carries_few_pages_twice() {
         let mut fetches = Fetches::of((1..=40).collect(), Time::ZERO);

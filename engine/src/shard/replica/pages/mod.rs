@@ -33,8 +33,7 @@ use super::state::State;
 use crate::effects::{Note, PageJob};
 use crate::ids::{GroupId, NodeId};
 use crate::limits::{ANSWER_PAGES_MAX, PAGES_AT_ONCE_MAX, PAGES_UNSAVED_BYTES_MAX};
-use crate::machine::{Bodies, BodyPage, Corrupt, PageNews};
-use crate::mutant::{self, Mutant};
+use crate::machine::{Bodies, BodyPage, Corrupt, PageEvent};
 use crate::shard::step::Step;
 use crate::status::PagesStatus;
 use crate::time::{Duration, Time};
@@ -43,79 +42,79 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use fetch::Fetches;
 
-/// How long a file stays as it is of which little is in use: mostly the rest goes too.
-const THIN_AFTER: Duration = Duration::from_secs(3);
-/// From one file that is scrubbed to the next.
+/// The delay before a sparse file is rewritten. Usually its remaining messages are consumed by then.
+const REWRITE_AFTER: Duration = Duration::from_secs(3);
+/// The interval between the scrubs of two files.
 const SCRUB_EVERY: Duration = Duration::from_secs(1);
-/// From the last one to the first one again.
+/// The pause between two scrub passes.
 const SCRUB_REST: Duration = Duration::from_secs(3_600);
 /// Pages that are read ahead of one that is needed.
 const PAGES_AHEAD: usize = 2;
-/// Files that are made in one turn: each is a copy and a checksum.
+/// The maximum number of files encoded per loop iteration. Each costs a copy and a checksum.
 const SAVES_TURN_MAX: usize = 2;
-/// Pages that are looked at in one turn for whether they can go.
+/// The maximum number of pages checked for deletion per loop iteration.
 const REVIEWS_TURN_MAX: usize = 256;
 
 /// A replica's sealed pages.
 #[derive(Default)]
 pub(in crate::shard) struct PageStore {
-    /// Whether there is anything to be looked after.
+    /// True if the store needs maintenance at all.
     pub(in crate::shard) is_used: bool,
-    /// Whether the last turn left something to do.
+    /// True if the last loop iteration left work to do.
     has_more: bool,
-    /// Those in memory, with when each was needed last.
+    /// The pages in memory, each with the time of its last use.
     resident: BTreeMap<u64, (BodyPage, Time)>,
     resident_bytes: u64,
-    /// Those of them that have no file.
+    /// The pages in memory that still need a file.
     unsaved: BTreeSet<u64>,
     unsaved_bytes: u64,
-    /// Pages below this number are to have one.
+    /// Pages below this number must be written to disk.
     save_below: u64,
-    /// Pages below this number are the last backup's.
+    /// Pages below this number belong to the last backup.
     pub(in crate::shard) backup_below: u64,
     /// The size of each file.
     files: BTreeMap<u64, u32>,
     busy: BTreeMap<u64, FileWork>,
-    /// Those that may be needed no more, or much less.
+    /// The pages whose usage may have fallen, and that are to be checked for deletion or rewriting.
     shrunk: BTreeSet<u64>,
-    /// Files that are to be written anew, and when.
+    /// The files to rewrite, each with its due time.
     sparse: VecDeque<(Time, u64)>,
     fetches: Fetches,
     /// How many reads in a row found each file damaged.
     bad_reads: BTreeMap<u64, u8>,
-    /// Who waits for a file to be read.
+    /// The nodes that wait for a page's file to be read.
     borrowers: BTreeSet<(u64, NodeId)>,
     loads: u64,
-    /// When a file is scrubbed, and below which page it is looked for; none while there are no files.
+    /// The time of the next scrub, and the page below which it continues. `None` while there are no files.
     scrub: Option<(Time, u64)>,
 }
 
-/// What is being done with a file.
+/// The operation in progress on a page's file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::shard) enum FileWork {
-    /// It is written, with so many bytes.
+    /// A write of this many bytes.
     Save(u32),
-    /// It is read, to stay in memory.
+    /// A read that keeps the page in memory.
     Load,
-    /// It is read, for another replica, a backup, or only to be checked.
+    /// A read for another replica, a backup or a scrub.
     Lend,
-    /// It is read, to be written anew.
-    Thin,
+    /// A read in order to rewrite a sparse file.
+    Rewrite,
 }
 
 impl PageStore {
-    /// Takes what the machine says became of pages.
+    /// Takes the state machine's reports of sealed and shrunk pages.
     #[inline]
-    fn hear(&mut self, news: &mut Vec<PageNews>) {
-        while let Some(it) = news.pop() {
+    fn take_updates(&mut self, updates: &mut Vec<PageEvent>) {
+        while let Some(it) = updates.pop() {
             self.is_used = true;
             match it {
-                PageNews::Sealed(page, bodies) => {
+                PageEvent::Sealed(page, bodies) => {
                     self.hold(page, bodies, Time::ZERO);
-                    // A file from before a restart was never read: the journal's copy is the better one.
+                    // Overwrite any file from before a restart: it is unverified, unlike this copy from the WAL.
                     self.note_unsaved(page);
                 }
-                PageNews::Shrunk(page) => _ = self.shrunk.insert(page),
+                PageEvent::Shrunk(page) => _ = self.shrunk.insert(page),
             }
         }
     }
@@ -140,7 +139,7 @@ impl PageStore {
     }
 
     fn hold(&mut self, page: u64, bodies: BodyPage, needed_at: Time) {
-        // Its file may be damaged.
+        // A page that was lacking may have a damaged file.
         let is_unsaved =
             self.lacks(page) || self.unsaved.contains(&page) || !self.files.contains_key(&page);
         self.evict(page);
@@ -171,35 +170,34 @@ impl PageStore {
         }
     }
 
-    /// The pages below a number are to have files.
+    /// Requests files for all pages below this number.
     pub(in crate::shard) fn save_below(&mut self, page: u64) {
         self.save_below = self.save_below.max(page);
         self.has_more = self.is_used;
     }
 
-    /// There is something to do at once.
+    /// Requests maintenance at once.
     pub(in crate::shard) fn wake(&mut self) {
         (self.is_used, self.has_more) = (true, true);
     }
 
-    /// Whether they have, as far as they are here.
+    /// True if all pages in memory below `save_below` have files.
     pub(in crate::shard) fn is_saved(&self) -> bool {
         self.unsaved.range(..self.save_below).next().is_none()
-            || mutant::on(Mutant::SnapshotBeforePages)
     }
 
-    /// Whether the disk still has something to report.
+    /// True if a file operation is in progress.
     pub(in crate::shard) fn is_busy(&self) -> bool {
         !self.busy.is_empty()
     }
 
-    /// Whether the disk is so far behind that no more messages are to be taken.
+    /// True if the disk is so far behind that new messages must be refused.
     #[inline]
-    pub(in crate::shard) fn is_swamped(&self, budget: u64) -> bool {
+    pub(in crate::shard) fn is_backlogged(&self, budget: u64) -> bool {
         self.unsaved_bytes > budget.saturating_add(PAGES_UNSAVED_BYTES_MAX)
     }
 
-    /// When there is something to do.
+    /// The next time at which there is work without any input.
     #[inline]
     pub(in crate::shard) fn wake_at(&self) -> Time {
         match (self.is_used, self.has_more) {
@@ -215,15 +213,15 @@ impl PageStore {
         }
     }
 
-    /// The state is another one than pages were kept for: looks at each of them anew.
-    pub(in crate::shard) fn take_stock(&mut self, bodies: &Bodies, now: Time) {
+    /// Reconciles the store with a new state: queues every page for review, and fetches the missing ones.
+    pub(in crate::shard) fn reconcile(&mut self, bodies: &Bodies, now: Time) {
         self.shrunk.extend(self.files.keys().chain(self.resident.keys()));
         let lacking = bodies.pages_from(0).filter(|page| !self.has(*page) || self.lacks(*page));
         self.fetches = Fetches::of(lacking.collect(), now);
         self.wake();
     }
 
-    /// Has a page's file read, unless enough is being read. Whoever needs it asks again.
+    /// Starts to read a page's file, unless too many reads are in progress. The caller must then try again.
     pub(in crate::shard) fn read(
         &mut self,
         step: &mut Step<'_>,
@@ -240,7 +238,8 @@ impl PageStore {
         }
     }
 
-    /// Has the next file checked when that is due, unless the disk has enough to do. The newest is first: so a pass ends however many come.
+    /// Scrubs the next file if that is due and the disk is not busy. A pass goes from newest to oldest, so it ends
+    /// however many files are added.
     fn scrub(&mut self, step: &mut Step<'_>, group: GroupId) {
         let soon = step.now + SCRUB_EVERY;
         self.scrub = match self.scrub {
@@ -252,7 +251,7 @@ impl PageStore {
                 None => Some((step.now + SCRUB_REST, u64::MAX)),
                 Some((&page, _)) => {
                     self.read(step, group, page, FileWork::Lend);
-                    assert!(self.busy.contains_key(&page), "it is being read, or written anew");
+                    assert!(self.busy.contains_key(&page), "the file is being read or rewritten");
                     Some((soon, page))
                 }
             },
@@ -284,7 +283,7 @@ impl PageStore {
         used.zip(self.files.get(&page)).is_some_and(|(used, file)| 2 * used <= *file)
     }
 
-    /// Drops pages that have files and were not needed for longest, until the rest fits.
+    /// Evicts the least recently used pages that have files, until the rest fits the budget.
     fn fit(&mut self, budget: u64, pinned: &[u64]) {
         while self.resident_bytes > budget && self.resident.len() > self.unsaved.len() {
             let free = self
@@ -300,7 +299,7 @@ impl PageStore {
         }
     }
 
-    /// Those that have a file.
+    /// The pages that have a file.
     pub(in crate::shard) fn filed(&self) -> Vec<u64> {
         self.files.keys().copied().collect()
     }
@@ -318,31 +317,31 @@ impl PageStore {
 }
 
 impl Replica {
-    /// The files that the disk has of this replica's pages when it is opened: numbers and sizes.
+    /// Registers the page files found on disk when the replica is opened, as page numbers and sizes.
     pub fn find_pages(&mut self, now: Time, files: impl Iterator<Item = (u64, u32)>) {
         assert!(self.pages.files.is_empty(), "it was just opened");
         self.pages.files.extend(files);
         if let Some(bodies) = self.state.bodies() {
-            self.pages.take_stock(bodies, now);
+            self.pages.reconcile(bodies, now);
         }
     }
 
     /// Takes the pages that entries have sealed.
     #[inline]
-    pub(in crate::shard) fn hear_of_pages(&mut self) {
+    pub(in crate::shard) fn take_page_updates(&mut self) {
         if let State::Data(machine) = &mut self.state {
-            self.pages.hear(machine.page_news());
+            self.pages.take_updates(machine.page_updates());
         }
     }
 
-    /// Whether its pages wait for the disk so much that it takes no more messages.
+    /// True if the disk is so far behind with pages that new messages must be refused.
     #[inline]
-    pub fn is_swamped(&self, budget: u64) -> bool {
-        self.pages.is_swamped(budget)
+    pub fn is_backlogged(&self, budget: u64) -> bool {
+        self.pages.is_backlogged(budget)
     }
 
     /// Saves, evicts, scrubs and fetches pages. The `pinned` ones stay in memory, because replies wait for them.
-    pub(in crate::shard) fn tend_pages(&mut self, step: &mut Step<'_>, pinned: &[u64]) {
+    pub(in crate::shard) fn maintain_pages(&mut self, step: &mut Step<'_>, pinned: &[u64]) {
         assert!(pinned.is_sorted(), "each page is pinned once, in order");
         let budget = step.shared.queue_share.pages_bytes;
         self.review_pages(step);
@@ -354,8 +353,8 @@ impl Replica {
         self.pages.fit(budget, pinned);
         self.pages.scrub(step, self.group);
         self.fetch_pages(step);
-        self.keep_saved(step);
-        self.keep_backup_pages(step);
+        self.record_if_saved(step);
+        self.advance_backup_pages(step);
         let reviews = self.pages.shrunk.range(self.kept_below()..).next().is_some();
         let pages = &mut self.pages;
         pages.has_more = reviews || pages.next_to_save(budget).is_some();
@@ -364,29 +363,29 @@ impl Replica {
         pages.is_used = !is_idle || pages.is_busy();
     }
 
-    /// A backup needs bodies that are not in use any more: those of the pages below this number.
+    /// Pages below this number must keep their unused bodies, because a backup needs them.
     fn kept_below(&self) -> u64 {
         if self.has_backup() { self.pages.backup_below } else { 0 }
     }
 
-    /// The file of a page, with the bodies that anybody needs.
+    /// Encodes a page's file, with only the bodies that are still needed.
     fn file_of(&self, page: u64, bodies: &BodyPage) -> Vec<u8> {
         let thins = page >= self.kept_below();
-        let usage = self.state.lines().bodies().usage(page).filter(|_| thins);
+        let usage = self.state.machine().bodies().usage(page).filter(|_| thins);
         bodies.to_file((self.group, page), self.state.level(), usage)
     }
 
-    /// Removes what is needed no more, and has sparse files written anew, one at a time.
+    /// Deletes unused pages, and rewrites sparse files, a few at a time.
     fn review_pages(&mut self, step: &mut Step<'_>) {
-        let (kept, bodies, group) = (self.kept_below(), self.state.lines().bodies(), self.group);
+        let (kept, bodies, group) = (self.kept_below(), self.state.machine().bodies(), self.group);
         let pages = &mut self.pages;
 
         for _ in 0..REVIEWS_TURN_MAX {
             let Some(&page) = pages.shrunk.range(kept..).next() else { break };
             pages.shrunk.remove(&page);
             if pages.busy.contains_key(&page) {
-                // It is looked at when the disk reports.
-            } else if is_spent(bodies, page, pages.is_sparse(page, bodies)) {
+                // The page is queued again when its file operation completes.
+            } else if bodies.is_spent(page) {
                 let job = match pages.is_unreadable(page) {
                     true => PageJob::SetAside { group, page },
                     false => PageJob::Remove { group, page },
@@ -396,7 +395,7 @@ impl Replica {
                 pages.bad_reads.remove(&page);
                 step.effects.pages.extend(pages.files.remove(&page).map(|_| job));
             } else if pages.is_sparse(page, bodies) {
-                pages.sparse.push_back((step.now + THIN_AFTER, page));
+                pages.sparse.push_back((step.now + REWRITE_AFTER, page));
             }
         }
         while pages.busy.len() < PAGES_AT_ONCE_MAX / 2
@@ -406,14 +405,14 @@ impl Replica {
             if page < kept {
                 pages.shrunk.insert(page);
             } else if pages.is_sparse(page, bodies) {
-                pages.read(step, group, page, FileWork::Thin);
+                pages.read(step, group, page, FileWork::Rewrite);
             }
         }
     }
 
-    /// An answer has bodies of this page: it is to be in memory, and so are the next ones, where there is room for that.
+    /// Loads a page that a reply needs, and reads ahead if the memory budget allows.
     pub(in crate::shard) fn need_page(&mut self, step: &mut Step<'_>, page: u64) {
-        let (machine, pages) = (self.state.lines(), &mut self.pages);
+        let (machine, pages) = (self.state.machine(), &mut self.pages);
         pages.is_used = true;
         if pages.resident.get(&page).is_some_and(|(_, at)| *at == step.now) {
             return;
@@ -468,13 +467,13 @@ impl Replica {
         self.pages.fetches.end(page);
         if work == Some(FileWork::Load) {
             self.pages.hold(page, bodies, step.now);
-        } else if work == Some(FileWork::Thin) && page >= self.kept_below() {
+        } else if work == Some(FileWork::Rewrite) && page >= self.kept_below() {
             let file = self.file_of(page, &bodies);
             self.pages.write(step, group, page, file);
         }
     }
 
-    /// A file is not what was written. It stays until a good copy takes its place: the disk may do better next time.
+    /// Handles a damaged file. It stays until a good copy replaces it, because a later read may succeed.
     fn on_page_damaged(&mut self, step: &mut Step<'_>, page: u64) {
         self.pages.borrowers.retain(|(lent, _)| *lent != page);
         self.end_backup(step);
@@ -487,9 +486,4 @@ impl Replica {
             step.effects.notes.push(Note::PageDamaged { group: self.group, page });
         }
     }
-}
-
-/// A page goes only when nothing of it is in use.
-fn is_spent(bodies: &Bodies, page: u64, is_sparse: bool) -> bool {
-    bodies.is_spent(page) || (is_sparse && mutant::on(Mutant::PageFreedEarly))
 }

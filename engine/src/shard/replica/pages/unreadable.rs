@@ -10,8 +10,8 @@ use wire::peer::{PageCensus, PageMissing};
 
 /// Reads in a row that must find a file damaged. A fault between disk and memory does not repeat so often.
 const BAD_READS_MIN: u8 = 8;
-/// Missing files up to which a leader gives pages up. More point to an incomplete copy of the data directory, or to a wrong
-/// mount, which an operator can still correct.
+/// The maximum number of missing files at which a leader still gives pages up. More point to an incomplete copy of the
+/// data directory, or to a wrong mount, which an operator can still correct.
 const MISSING_FILES_MAX: usize = 8;
 
 impl PageStore {
@@ -26,7 +26,7 @@ impl PageStore {
         self.lacks(page) && (is_damaged || !self.has(page))
     }
 
-    /// The page that a leader asks about.
+    /// The first unreadable page, about which a leader asks the other members. `None` if too many files are missing.
     pub(in crate::shard) fn first_unreadable(&self) -> Option<u64> {
         let mut lacking = self.fetches.lacking.iter().copied();
         let too_many = lacking.clone().filter(|page| !self.has(*page)).nth(MISSING_FILES_MAX);

@@ -17,9 +17,9 @@
 use super::super::keys::Keys;
 use super::super::names::Names;
 use super::super::record::Record;
-use super::super::{Access, Lines, Via};
+use super::super::{Access, Dataset, Via};
 use super::{
-    Course, Listener, LoadConfig, LoadError, LoadReport, THREADS_MAX, http, library, since,
+    Listener, LoadConfig, LoadError, LoadReport, SharedPhase, THREADS_MAX, http, library, since,
 };
 use crate::checks::{QueueCheck, SeenCheck, Violation, Violations};
 use crate::scenario::{Scenario, Step};
@@ -68,9 +68,9 @@ struct Workload<'a> {
     prefix: &'a str,
     scenario: Scenario,
     shards: u32,
-    course: Course,
+    shared_phase: SharedPhase,
     begun: Instant,
-    lines: Lines,
+    dataset: Dataset,
     /// One queue in each shard.
     queues: Names,
     versions: SeenCheck,
@@ -130,8 +130,8 @@ pub(in crate::load) fn run(
     let servers = access.servers();
     let client = library::connect(&servers)?;
     let workload = Workload::new(config, access.prefix, library::shards(&client));
-    if workload.scenario.uses_lines() && !access.has_keys {
-        library::write_all(&client, &workload.lines)?;
+    if workload.scenario.preloads_keys() && !access.has_keys {
+        library::write_all(&client, &workload.dataset)?;
     }
     let workers = config.connections * config.depth;
     if access.via == Via::Http {
@@ -158,12 +158,12 @@ impl<'a> Workload<'a> {
             prefix,
             scenario,
             shards,
-            course: Course::default(),
+            shared_phase: SharedPhase::default(),
             begun: Instant::now(),
             queues: Names::queues(prefix, run, shards),
             versions: SeenCheck::new(keys.len()),
             messages: Mutex::new(QueueCheck::new(0)),
-            lines: Lines::new(keys, run, config.payload_bytes),
+            dataset: Dataset::new(keys, run, config.payload_bytes),
         }
     }
 
@@ -178,9 +178,9 @@ impl<'a> Workload<'a> {
                 let own = callers.split_off(first);
                 let thread = std::thread::Builder::new().name("caller".into());
                 let thread = thread.spawn_scoped(scope, move || self.run_thread(first, own));
-                threads.push(thread.inspect_err(|_| self.course.end())?);
+                threads.push(thread.inspect_err(|_| self.shared_phase.end())?);
             }
-            let measured = self.course.run(self.config, progress);
+            let measured = self.shared_phase.run(self.config, progress);
             let joined = threads.into_iter().map(|thread| {
                 thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
             });
@@ -191,7 +191,7 @@ impl<'a> Workload<'a> {
             records.push(tally.record);
             report.violations.add(tally.violations);
         }
-        report.record = Record::together(records);
+        report.record = Record::merge(records);
         report.record.measured_ns = u64::try_from(measured.as_nanos()).unwrap_or(u64::MAX);
         // Each worker pops once for each push, so the queues are empty unless a worker failed.
         if report.record.errors_total() == 0 {
@@ -233,14 +233,14 @@ impl<'a, C: Caller> Worker<'a, C> {
         let mut names = Names::new(workload.shards);
         let lock = names.add_in(&format!("{}lock-{number}-0", workload.prefix), shard);
         let lock = names.get(lock).to_vec();
-        let random = Random::new(workload.lines.run ^ u64::from(number)).fork();
+        let random = Random::new(workload.dataset.run ^ u64::from(number)).fork();
         Worker { workload, tally, caller, random, shard, lock, fence: 0, popped: None, key: 0 }
     }
 
     async fn run(&mut self) {
-        let Workload { scenario, course, begun, .. } = self.workload;
+        let Workload { scenario, shared_phase, begun, .. } = self.workload;
         let mut step = scenario.first(self.random.draw());
-        while !(step.is_rest() && course.is_over()) {
+        while !(step.holds_nothing_before() && shared_phase.is_over()) {
             let begun_ns = since(*begun);
             let outcome = self.call(step).await;
             let tally = &mut *self.tally.borrow_mut();
@@ -248,7 +248,7 @@ impl<'a, C: Caller> Worker<'a, C> {
                 Ok(verdict) => tally.violations.take(verdict),
                 Err(error) => return tally.record.error(&error),
             }
-            if course.is_measuring() {
+            if shared_phase.is_measuring() {
                 if !std::mem::replace(&mut tally.has_begun, true) {
                     tally.record.begin(begun_ns);
                 }
@@ -261,7 +261,7 @@ impl<'a, C: Caller> Worker<'a, C> {
     /// Makes one call, and returns the verdict on its reply.
     async fn call(&mut self, step: Step) -> Result<Result<(), Violation>, String> {
         let workload = self.workload;
-        let (lines, queue) = (&workload.lines, workload.queues.get(self.shard));
+        let (dataset, queue) = (&workload.dataset, workload.queues.get(self.shard));
         match step {
             Step::Acquire => {
                 let (before, fence) = (self.fence, self.caller.acquire(&self.lock).await?);
@@ -274,12 +274,12 @@ impl<'a, C: Caller> Worker<'a, C> {
             Step::Release => self.caller.release(&self.lock).await?,
             Step::Push => {
                 let number = workload.messages().new_message();
-                self.caller.push(queue, lines.value(number, lines.run)).await?;
+                self.caller.push(queue, dataset.value(number, dataset.run)).await?;
                 workload.messages().pushed(number);
             }
             Step::Pop => {
                 let (delivery, payload) = self.caller.pop(queue).await?;
-                let marks = lines.marks(payload.as_ref()).filter(|(_, run)| *run == lines.run);
+                let marks = dataset.marks(payload.as_ref()).filter(|(_, run)| *run == dataset.run);
                 self.popped = marks.map(|(number, _)| number);
                 let number = self.popped.unwrap_or(u64::MAX);
                 return Ok(workload.messages().delivered(number, delivery));
@@ -298,20 +298,20 @@ impl<'a, C: Caller> Worker<'a, C> {
     }
 
     async fn put(&mut self) -> Result<Result<(), Violation>, String> {
-        let Workload { lines, versions, .. } = self.workload;
+        let Workload { dataset, versions, .. } = self.workload;
         let key = self.draw_key();
-        let (floor, value) = (versions.floor(key), lines.value(key.into(), self.random.draw()));
-        let version = self.caller.put(lines.keys.name(key), value).await?;
+        let (floor, value) = (versions.floor(key), dataset.value(key.into(), self.random.draw()));
+        let version = self.caller.put(dataset.keys.name(key), value).await?;
         Ok(versions.wrote(key, floor, version))
     }
 
     async fn get(&mut self) -> Result<Result<(), Violation>, String> {
-        let Workload { lines, versions, scenario, .. } = self.workload;
+        let Workload { dataset, versions, scenario, .. } = self.workload;
         // `mixed` writes no keys beforehand, so it reads the key of its last put.
-        let key = if scenario.uses_lines() { self.draw_key() } else { self.key };
+        let key = if scenario.preloads_keys() { self.draw_key() } else { self.key };
         let floor = versions.floor(key);
-        let (version, value) = self.caller.get(lines.keys.name(key)).await?;
-        if lines.marks(value.as_ref()).is_none_or(|(what, _)| what != u64::from(key)) {
+        let (version, value) = self.caller.get(dataset.keys.name(key)).await?;
+        if dataset.marks(value.as_ref()).is_none_or(|(what, _)| what != u64::from(key)) {
             let what = format!("key {key}, version {version}: the value was never written");
             return Ok(Err(Violation { rule: "value-torn", what }));
         }
@@ -319,7 +319,7 @@ impl<'a, C: Caller> Worker<'a, C> {
     }
 
     fn draw_key(&mut self) -> u32 {
-        let keys = self.workload.lines.keys.in_shard(self.shard);
+        let keys = self.workload.dataset.keys.in_shard(self.shard);
         self.key = keys.start + self.random.below(u64::from(keys.end - keys.start)) as u32;
         self.key
     }

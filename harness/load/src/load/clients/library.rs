@@ -2,7 +2,7 @@
 
 use super::super::keys::Keys;
 use super::super::slot::{ACQUIRE_WAIT_MS, POP_WAIT_MS, VISIBILITY_MS};
-use super::super::{Access, Lines};
+use super::super::{Access, Dataset};
 use super::callers::Caller;
 use super::{DEADLINE, LoadError, name_of};
 use crate::cluster::Servers;
@@ -48,7 +48,7 @@ pub(super) enum Received {
 pub fn write_keys(access: &Access<'_>, keys: usize, value_bytes: usize) -> Result<(), LoadError> {
     let client = connect(&access.servers())?;
     let keys = Keys::numbered(access.prefix, keys, shards(&client));
-    write_all(&client, &Lines::new(keys, 0, value_bytes))?;
+    write_all(&client, &Dataset::new(keys, 0, value_bytes))?;
     client.close();
     Ok(())
 }
@@ -104,10 +104,11 @@ pub(super) fn shards(client: &Client) -> u32 {
 }
 
 /// Writes every key once.
-pub(super) fn write_all(client: &Client, lines: &Lines) -> Result<(), Error> {
+pub(super) fn write_all(client: &Client, dataset: &Dataset) -> Result<(), Error> {
     let cache = client.cache();
-    let put = |key: u32| cache.put(lines.keys.name(key), lines.value(key.into(), lines.run)).send();
-    pipeline((0..lines.keys.len() as u32).map(put))
+    let put =
+        |key: u32| cache.put(dataset.keys.name(key), dataset.value(key.into(), dataset.run)).send();
+    pipeline((0..dataset.keys.len() as u32).map(put))
 }
 
 /// Waits for all `calls`, with at most [`BULK_CALLS`] of them in flight.

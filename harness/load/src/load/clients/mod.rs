@@ -1,13 +1,14 @@
-//! Loads that go through the client library: near caches and watches live in clients, which have threads of their own.
+//! Loads that go through the client library, which implements near caches and watches and has its own threads.
 //!
 //! | scenario | what it does |
 //! |---|---|
-//! | [`near`] | agents read and write lines, with near caches and without |
-//! | [`invalidation`] | a line is written of which every agent has a copy |
-//! | [`watch`] | watchers are told what a writer writes |
+//! | [`near`] | clients read and write keys, with and without near caches |
+//! | [`invalidation`] | a client writes a key that every near cache holds |
+//! | [`watch`] | watchers receive the changes of one writer |
 //! | [`callers`] | workers run the generator's basic scenarios through the [`library`] or over [`http`] |
 //!
-//! Here a "connection" of [`LoadConfig`] is an agent or a watcher. The threads are not pinned: there are many more of them than CPUs.
+//! Here a "connection" of [`LoadConfig`] is a near cache or a watcher. The threads are not pinned, because they far
+//! outnumber the CPUs.
 
 pub mod callers;
 pub mod http;
@@ -23,21 +24,21 @@ use client::Client;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-/// Clients that load at a time, at most: each has a few threads.
+/// The maximum number of clients. Each has a few threads.
 pub const CLIENTS_MAX: usize = 256;
 /// Threads that use near caches, at most.
 pub const THREADS_MAX: usize = 1_024;
-/// Agents that have a copy of one line, at most: as many as a shard knows.
-pub const AGENTS_MAX: usize = engine::limits::COPIES_AGENTS_MAX;
+/// The maximum number of near caches that hold one key: a shard's limit on lease holders.
+pub const NEAR_CACHES_MAX: usize = engine::limits::NEAR_CACHES_MAX;
 
-/// Calls that a client has under way while lines are prepared.
-const TOGETHER: usize = 64;
-/// How long one call may take: a machine may be busy with other things.
+/// The number of calls in flight per client while keys are preloaded.
+const PIPELINE_DEPTH: usize = 64;
+/// The deadline of a call. It is long because the host may be busy.
 const DEADLINE: Duration = Duration::from_secs(20);
-/// Between two words about progress.
+/// The interval between progress reports.
 const PROGRESS_EVERY: Duration = Duration::from_millis(50);
 
-/// Runs a load whose scenario has no slots.
+/// Runs a scenario that uses the client library instead of the generator.
 pub(super) fn run(
     config: &LoadConfig,
     servers: &Servers,
@@ -53,11 +54,11 @@ pub(super) fn run(
     }
 }
 
-/// Checks what concerns these scenarios alone.
+/// Validates the settings that are specific to these scenarios.
 pub(super) fn check(config: &LoadConfig) -> Result<(), String> {
     let (scenario, connections, depth) = (config.scenario, config.connections, config.depth);
     let most = match scenario {
-        Scenario::Invalidation => AGENTS_MAX,
+        Scenario::Invalidation => NEAR_CACHES_MAX,
         _ => CLIENTS_MAX,
     };
     if connections > most {
@@ -76,22 +77,22 @@ pub(super) fn check(config: &LoadConfig) -> Result<(), String> {
     Ok(())
 }
 
-/// Clients of the cluster.
+/// Connects `count` clients.
 fn connect(config: &LoadConfig, servers: &Servers, count: usize) -> Result<Vec<Client>, LoadError> {
-    let ttl = Duration::from_millis(u64::from(config.patience.session_ttl_ms));
+    let ttl = Duration::from_millis(u64::from(config.timeouts.session_ttl_ms));
     let client = servers.config().name("bench").session_ttl(ttl).deadline(DEADLINE);
     Ok((0..count).map(|_| client.clone().connect()).collect::<Result<_, _>>()?)
 }
 
-/// Where a load is. All its threads look at it before each operation.
+/// The phase of a load. All its threads check it before each operation.
 #[derive(Default)]
-struct Course(AtomicU8);
+struct SharedPhase(AtomicU8);
 
-/// Values of a [`Course`]; 0 is the warm-up.
+/// Values of a [`SharedPhase`]; 0 is the warm-up.
 const MEASURING: u8 = 1;
 const OVER: u8 = 2;
 
-impl Course {
+impl SharedPhase {
     fn is_measuring(&self) -> bool {
         self.0.load(Ordering::Relaxed) == MEASURING
     }
@@ -105,10 +106,10 @@ impl Course {
         self.0.store(OVER, Ordering::Relaxed);
     }
 
-    /// Warms up, measures, and ends the load. Gives how long was measured.
+    /// Warms up, measures, and ends the load. Returns the duration of the measurement.
     fn run(&self, config: &LoadConfig, progress: Listener<'_>) -> Result<Duration, LoadError> {
         let outcome = self.wait("warm-up", config.warmup, progress).and_then(|_| {
-            // It may have ended by itself.
+            // The load may already have ended.
             let _ = self.0.compare_exchange(0, MEASURING, Ordering::Relaxed, Ordering::Relaxed);
             self.wait("measuring", config.measure, progress)
         });
@@ -141,7 +142,7 @@ fn since(begun: Instant) -> u64 {
     u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// What an error is counted as.
+/// Returns the name under which an error is counted.
 fn name_of(error: &client::Error) -> String {
     error.code().map_or_else(|| error.to_string(), |code| code.slug().to_string())
 }

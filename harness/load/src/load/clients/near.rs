@@ -1,18 +1,18 @@
-//! Agents read and write the same lines. Few lines are wanted by all, and most by hardly anyone.
+//! Clients read and write the same keys, with a Zipf distribution.
 //!
-//! Each agent is a client with a near cache of its own, which its threads share. The same load runs without near caches, for
+//! Each client has one near cache, which its threads share. The same load also runs without near caches, for
 //! comparison.
 //!
-//! # How many hits there can be
+//! # The highest possible hit rate
 //!
-//! A write drops the line from every near cache. So an agent hits if it read the line after the last write of anybody. Of `a` agents
-//! each does `r / a` of the reads and all together do `w` writes, on whatever line. So at most `r / (r + a w)` of all reads are
-//! hits, however large the near caches are and whatever is wanted most ([`hit_rate_max`]).
+//! A write invalidates the key in every near cache. So a read hits only if its client has read the key since the last
+//! write by any client. For any key, each of `a` clients makes `r / a` reads while all together make `w` writes. So at
+//! most `r / (r + a w)` of the reads hit, whatever the capacity and the distribution ([`hit_rate_max`]).
 
 use super::super::names::Names;
 use super::super::record::Record;
-use super::{Course, TOGETHER, connect, name_of, since};
 use super::{Listener, LoadConfig, LoadError, LoadReport};
+use super::{PIPELINE_DEPTH, SharedPhase, connect, name_of, since};
 use crate::checks::{SeenCheck, Violation, Violations};
 use crate::cluster::Servers;
 use crate::scenario::{Scenario, Step};
@@ -22,11 +22,11 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use wire::random::Random;
 
-/// What the copies of a near cache may take in all, in bytes.
+/// The capacity of each near cache, in bytes.
 pub const NEAR_BYTES_MAX: usize = 16 << 20;
 /// Writes in a hundred operations; the others read.
 pub const WRITES_IN_HUNDRED: u64 = 5;
-/// How much more some lines are wanted than others.
+/// The exponent of the Zipf distribution of keys.
 pub const SKEW: f64 = 0.99;
 /// The number of most popular keys that are preloaded. Each near cache gets the share of them that it would have after a long run.
 const READ_BEFORE: usize = 10_000;
@@ -45,13 +45,13 @@ impl Mix {
     pub const DEFAULT: Mix = Mix { writes_in_thousand: 10 * WRITES_IN_HUNDRED as u32 };
 
     /// Returns the highest possible hit rate of this many near caches.
-    pub fn hit_rate_max(self, agents: usize) -> f64 {
+    pub fn hit_rate_max(self, near_caches: usize) -> f64 {
         let writes = f64::from(self.writes_in_thousand);
-        (1_000.0 - writes) / (1_000.0 - writes + agents as f64 * writes)
+        (1_000.0 - writes) / (1_000.0 - writes + near_caches as f64 * writes)
     }
 }
 
-/// What near caches were good for.
+/// The hit counts of near caches.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Hits {
     /// Reads that were answered from memory.
@@ -61,7 +61,7 @@ pub struct Hits {
 }
 
 impl Hits {
-    /// Hits in all reads; 0 when nothing was read.
+    /// Returns the hit rate, or 0 if there were no reads.
     pub fn rate(self) -> f64 {
         if self.reads == 0 { 0.0 } else { self.hits as f64 / self.reads as f64 }
     }
@@ -72,23 +72,23 @@ impl Hits {
     }
 }
 
-/// Hits in all reads, at most, of so many agents.
-pub fn hit_rate_max(agents: usize) -> f64 {
-    Mix::DEFAULT.hit_rate_max(agents)
+/// Returns the highest possible hit rate of this many near caches, with the default mix.
+pub fn hit_rate_max(near_caches: usize) -> f64 {
+    Mix::DEFAULT.hit_rate_max(near_caches)
 }
 
-/// What all threads share.
-struct Field<'a> {
+/// The state that all threads share.
+struct Workload<'a> {
     config: &'a LoadConfig,
     mix: Mix,
-    course: Course,
+    shared_phase: SharedPhase,
     begun: Instant,
     keys: Names,
     wanted: Zipf,
     seen: SeenCheck,
 }
 
-/// What one thread did.
+/// The results of one thread.
 #[derive(Default)]
 struct Work {
     record: Record,
@@ -96,7 +96,7 @@ struct Work {
     violations: Violations,
 }
 
-/// Runs it, with near caches or without.
+/// Runs the load, with or without near caches.
 ///
 /// # Errors
 /// [`LoadError`].
@@ -111,10 +111,10 @@ pub fn run(
     for key in 0..config.keys {
         keys.add(format!("near/{key}").as_bytes());
     }
-    let field = Field {
+    let field = Workload {
         config,
         mix,
-        course: Course::default(),
+        shared_phase: SharedPhase::default(),
         begun: Instant::now(),
         keys,
         wanted: Zipf::new(config.keys, SKEW),
@@ -122,25 +122,26 @@ pub fn run(
     };
     let is_on = config.scenario == Scenario::NearCache;
     let near = |client: &Client| is_on.then(|| client.near_cache(NEAR_BYTES_MAX)).transpose();
-    let agents = clients.iter().map(|client| Ok((client, near(client)?)));
-    let agents: Vec<(&Client, Option<NearCache>)> = agents.collect::<Result<_, Error>>()?;
-    field.prepare(&agents)?;
+    let near_caches = clients.iter().map(|client| Ok((client, near(client)?)));
+    let near_caches: Vec<(&Client, Option<NearCache>)> =
+        near_caches.collect::<Result<_, Error>>()?;
+    field.prepare(&near_caches)?;
     let (work, measured) = std::thread::scope(|scope| {
-        let mut chance = Random::new(config.seed);
+        let mut random = Random::new(config.seed);
         let mut threads = Vec::new();
-        for (client, near) in &agents {
+        for (client, near) in &near_caches {
             for _ in 0..config.depth {
-                let (field, chance) = (&field, chance.fork());
-                threads.push(scope.spawn(move || field.work(client, near.as_ref(), chance)));
+                let (field, random) = (&field, random.fork());
+                threads.push(scope.spawn(move || field.work(client, near.as_ref(), random)));
             }
         }
-        let measured = field.course.run(config, progress);
+        let measured = field.shared_phase.run(config, progress);
         let join = |thread: std::thread::ScopedJoinHandle<'_, Work>| {
             thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         };
         (threads.into_iter().map(join).collect::<Vec<Work>>(), measured)
     });
-    drop(agents);
+    drop(near_caches);
     clients.into_iter().for_each(Client::close);
     let mut report = LoadReport::default();
     let (mut hits, mut records) = (Hits::default(), Vec::new());
@@ -149,18 +150,18 @@ pub fn run(
         records.push(work.record);
         report.violations.add(work.violations);
     }
-    report.record = Record::together(records);
+    report.record = Record::merge(records);
     report.record.measured_ns = u64::try_from(measured?.as_nanos()).unwrap_or(u64::MAX);
     report.hits = is_on.then_some(hits);
     Ok(report)
 }
 
-impl Field<'_> {
-    /// All lines are written once. Then each agent reads those that are wanted most.
-    fn prepare(&self, agents: &[(&Client, Option<NearCache>)]) -> Result<(), LoadError> {
+impl Workload<'_> {
+    /// Writes every key once, then preloads each near cache with popular keys.
+    fn prepare(&self, near_caches: &[(&Client, Option<NearCache>)]) -> Result<(), LoadError> {
         let all = |part: &(dyn Fn(usize) -> Result<(), Error> + Sync)| {
             std::thread::scope(|scope| {
-                let threads = (0..agents.len()).map(|at| scope.spawn(move || part(at)));
+                let threads = (0..near_caches.len()).map(|at| scope.spawn(move || part(at)));
                 let threads: Vec<_> = threads.collect();
                 threads.into_iter().try_for_each(|thread| {
                     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -168,37 +169,38 @@ impl Field<'_> {
             })
         };
         all(&|at| {
-            let cache = agents[at].0.cache();
-            let mine = (at..self.config.keys).step_by(agents.len());
+            let cache = near_caches[at].0.cache();
+            let mine = (at..self.config.keys).step_by(near_caches.len());
             let put = |key: u32| cache.put(self.keys.get(key), self.value()).send();
-            together(mine, put, |key, version| {
+            pipelined(mine, put, |key, version| {
                 self.seen.saw(key, 0, version).expect("it was not there before");
             })
         })?;
         all(&|at| {
-            let Some(near) = &agents[at].1 else { return Ok(()) };
-            self.preload(near, at, self.mix.hit_rate_max(agents.len()))
+            let Some(near) = &near_caches[at].1 else { return Ok(()) };
+            self.preload(near, at, self.mix.hit_rate_max(near_caches.len()))
         })?;
         Ok(())
     }
 
     /// Caches a random `share` of the most popular keys.
-    fn preload(&self, near: &NearCache, agent: usize, share: f64) -> Result<(), Error> {
+    fn preload(&self, near: &NearCache, near_cache: usize, share: f64) -> Result<(), Error> {
         let fetch = |key| near.fetch(self.keys.get(key));
         // Nothing is cached from a shard before its first lease has arrived.
         for _ in 0..LEASE_TRIES_MAX {
             let is_missing = |key: &usize| near.get_cached(self.keys.get(*key as u32)).is_none();
-            let missing: Vec<_> = (0..TOGETHER.min(self.config.keys)).filter(is_missing).collect();
+            let missing: Vec<_> =
+                (0..PIPELINE_DEPTH.min(self.config.keys)).filter(is_missing).collect();
             if missing.is_empty() {
                 break;
             }
-            together(missing.into_iter(), fetch, |_, _| ())?;
+            pipelined(missing.into_iter(), fetch, |_, _| ())?;
             std::thread::sleep(Duration::from_millis(1));
         }
-        let mut chance = Random::new(agent as u64);
+        let mut random = Random::new(near_cache as u64);
         let popular = 0..READ_BEFORE.min(self.config.keys);
-        let chosen = popular.filter(|_| (chance.below(1_000_000) as f64) < share * 1e6);
-        together(chosen, fetch, |_, _| ())
+        let chosen = popular.filter(|_| (random.below(1_000_000) as f64) < share * 1e6);
+        pipelined(chosen, fetch, |_, _| ())
     }
 
     fn value(&self) -> Vec<u8> {
@@ -206,23 +208,23 @@ impl Field<'_> {
     }
 
     /// Reads and writes until the load is over.
-    fn work(&self, client: &Client, near: Option<&NearCache>, mut chance: Random) -> Work {
+    fn work(&self, client: &Client, near: Option<&NearCache>, mut random: Random) -> Work {
         let (cache, mut work) = (client.cache(), Work::default());
         let mut was_measuring = false;
-        while !self.course.is_over() {
-            let key = self.wanted.draw(&mut chance);
-            let writes = chance.below(1_000) < u64::from(self.mix.writes_in_thousand);
+        while !self.shared_phase.is_over() {
+            let key = self.wanted.draw(&mut random);
+            let writes = random.below(1_000) < u64::from(self.mix.writes_in_thousand);
             let (name, floor) = (self.keys.get(key), self.seen.floor(key));
-            let is_measuring = self.course.is_measuring();
+            let is_measuring = self.shared_phase.is_measuring();
             let (begun, mut hit) = (since(self.begun), 0);
             let outcome = if writes {
                 cache.put(name, self.value()).wait().map(Some)
-            } else if let Some(line) = near.and_then(|near| near.get_cached(name)) {
+            } else if let Some(entry) = near.and_then(|near| near.get_cached(name)) {
                 hit = 1;
-                Ok(Some(line.version))
+                Ok(Some(entry.version))
             } else {
                 let read = near.map_or_else(|| cache.get(name).wait(), |near| near.get(name));
-                read.map(|line| line.map(|line| line.version))
+                read.map(|entry| entry.map(|entry| entry.version))
             };
             let ended = since(self.begun);
             work.violations.take(self.judge(key, floor, &outcome, writes));
@@ -261,8 +263,8 @@ impl Field<'_> {
     }
 }
 
-/// Makes a call for each key, some of them at a time.
-fn together<T>(
+/// Makes one call for each key, with several in flight.
+fn pipelined<T>(
     keys: impl Iterator<Item = usize>,
     call: impl Fn(u32) -> client::Pending<T>,
     done: impl Fn(u32, T),
@@ -271,7 +273,7 @@ fn together<T>(
     for key in keys {
         let key = u32::try_from(key).expect("keys are counted in a u32");
         open.push_back((key, call(key)));
-        if open.len() >= TOGETHER {
+        if open.len() >= PIPELINE_DEPTH {
             let (key, first) = open.pop_front().expect("there are some");
             done(key, first.wait()?);
         }
@@ -295,21 +297,21 @@ mod tests {
     #[test]
     fn no_near_caches_hit_more_often_than_their_writes_allow() {
         assert_eq!(hit_rate_max(1), 0.95);
-        for agents in [1, 2, 16] {
-            let (wanted, mut chance) = (Zipf::new(50, SKEW), Random::new(1));
-            let (mut copies, mut hits) = (vec![false; 50 * agents], Hits::default());
+        for near_caches in [1, 2, 16] {
+            let (wanted, mut random) = (Zipf::new(50, SKEW), Random::new(1));
+            let (mut copies, mut hits) = (vec![false; 50 * near_caches], Hits::default());
             for _ in 0..400_000 {
-                let line = wanted.draw(&mut chance) as usize;
-                if chance.below(100) < WRITES_IN_HUNDRED {
-                    copies[line * agents..(line + 1) * agents].fill(false);
+                let key = wanted.draw(&mut random) as usize;
+                if random.below(100) < WRITES_IN_HUNDRED {
+                    copies[key * near_caches..(key + 1) * near_caches].fill(false);
                     continue;
                 }
-                let copy = &mut copies[line * agents + chance.usize(..agents)];
+                let copy = &mut copies[key * near_caches + random.usize(..near_caches)];
                 hits.add(Hits { hits: u64::from(*copy), reads: 1 });
                 *copy = true;
             }
-            let (rate, most) = (hits.rate(), hit_rate_max(agents));
-            assert!((rate - most).abs() < 0.01, "{agents} agents: {rate}, and {most} at most");
+            let (rate, most) = (hits.rate(), hit_rate_max(near_caches));
+            assert!((rate - most).abs() < 0.01, "{near_caches} agents: {rate}, and {most} at most");
         }
     }
 }

@@ -1,44 +1,43 @@
-//! Watchers are told what a writer writes: how soon, and whether all of it is told once.
+//! Measures how soon watchers receive changes, and checks that each receives every change once.
 //!
-//! Each watcher is a client of its own. The writer writes lines in turn: one after the other, or so many a second. Its last line is
-//! of a key that says so, and whoever is told of it is done.
+//! Each watcher is a separate client. One writer cycles through the keys, one write at a time or at a fixed rate.
+//! Finally it writes a sentinel key, at which the watchers stop.
 
 use super::super::record::Record;
-use super::{Course, TOGETHER, connect, name_of, since};
 use super::{Listener, LoadConfig, LoadError, LoadReport};
+use super::{PIPELINE_DEPTH, SharedPhase, connect, name_of, since};
 use crate::checks::{ChangeCheck, Violations};
 use crate::cluster::Servers;
 use crate::scenario::{Span, Step};
-use client::lines::Watch;
+use client::cache::Watch;
 use client::{Cache, Client, Error, Pending};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel, sync_channel};
 use std::time::{Duration, Instant};
 
-/// What all watched lines begin with. Its tag puts them in one shard.
+/// The prefix of all watched keys. Its hash tag puts them in one shard.
 const PREFIX: &str = "{watch}/";
-/// The last line that is written.
+/// The sentinel key, which is written last.
 const LAST: &str = "{watch}/last";
-/// How long the last changes may be on their way.
-const TOLD_MAX: Duration = Duration::from_secs(10);
+/// The time limit for the last changes to arrive.
+const DELIVERY_MAX: Duration = Duration::from_secs(10);
 
-/// A write, and when.
-struct Wrote {
-    /// When it began, or was to begin, in nanoseconds.
+/// A write and its timing.
+struct TimedWrite {
+    /// The actual or scheduled start, in nanoseconds.
     begun: u64,
     answered: u64,
     was_measuring: bool,
     version: Result<u64, Error>,
 }
 
-/// What a watcher was told.
+/// The changes and errors that one watcher received.
 #[derive(Default)]
-struct Heard {
-    /// The number of each change, and when it was told, in nanoseconds.
+struct Received {
+    /// The number of each change and its arrival time, in nanoseconds.
     changes: Vec<(u64, u64)>,
     errors: Vec<Error>,
 }
 
-/// Runs it.
 pub(super) fn run(
     config: &LoadConfig,
     servers: &Servers,
@@ -48,56 +47,61 @@ pub(super) fn run(
     let writer = clients.pop().expect("there is the writer");
     let watches = clients.iter().map(|client| client.cache().watch(PREFIX).wait());
     let watches: Vec<Watch> = watches.collect::<Result<_, _>>()?;
-    let (course, begun) = (Course::default(), Instant::now());
-    let (measured, written, heard) = std::thread::scope(|scope| {
-        let (tell, told) = channel();
+    let (shared_phase, begun) = (SharedPhase::default(), Instant::now());
+    let (measured, written, received) = std::thread::scope(|scope| {
+        let (sender, results) = channel();
         for watch in watches {
-            let tell = tell.clone();
-            // Nobody listens any more only when the load has failed.
-            scope.spawn(move || drop(tell.send(listen(watch, begun))));
+            let sender = sender.clone();
+            // The receiver is gone only if the load has failed.
+            scope.spawn(move || drop(sender.send(listen(watch, begun))));
         }
-        drop(tell);
-        let writes = scope.spawn(|| write(&writer.cache(), config, &course, begun));
-        let measured = course.run(config, progress);
+        drop(sender);
+        let writes = scope.spawn(|| write(&writer.cache(), config, &shared_phase, begun));
+        let measured = shared_phase.run(config, progress);
         let written = writes.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         let ended = writer.cache().put(LAST, "").wait();
-        let wait = if ended.is_ok() { TOLD_MAX } else { Duration::ZERO };
-        let mut heard = gather(&told, wait);
-        // That ends whoever still waits. What is missing is found by the check.
+        let wait = if ended.is_ok() { DELIVERY_MAX } else { Duration::ZERO };
+        let mut received = gather(&results, wait);
+        // Closing the clients stops the watchers that still wait. The checker reports the changes that they missed.
         clients.into_iter().for_each(Client::close);
-        heard.extend(told.iter());
-        (ended.map_err(LoadError::from).and(measured), written, heard)
+        received.extend(results.iter());
+        (ended.map_err(LoadError::from).and(measured), written, received)
     });
     writer.close();
-    let mut report = judge(&written, &heard);
+    let mut report = judge(&written, &received);
     report.record.measured_ns = u64::try_from(measured?.as_nanos()).unwrap_or(u64::MAX);
     Ok(report)
 }
 
-/// What watchers heard, until all are done or none was for so long.
-fn gather(told: &Receiver<Heard>, wait: Duration) -> Vec<Heard> {
-    let mut heard = Vec::new();
+/// Collects the watchers' results until all have finished, or none has for `wait`.
+fn gather(results: &Receiver<Received>, wait: Duration) -> Vec<Received> {
+    let mut received = Vec::new();
     loop {
-        match told.recv_timeout(wait) {
-            Ok(it) => heard.push(it),
-            Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => return heard,
+        match results.recv_timeout(wait) {
+            Ok(it) => received.push(it),
+            Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => return received,
         }
     }
 }
 
-fn listen(watch: Watch, begun: Instant) -> Heard {
-    let mut heard = Heard::default();
+fn listen(watch: Watch, begun: Instant) -> Received {
+    let mut received = Received::default();
     for change in watch {
         match change {
             Ok(change) if change.key == LAST.as_bytes() => break,
-            Ok(change) => heard.changes.push((change.number, since(begun))),
-            Err(error) => heard.errors.push(error),
+            Ok(change) => received.changes.push((change.number, since(begun))),
+            Err(error) => received.errors.push(error),
         }
     }
-    heard
+    received
 }
 
-fn write(cache: &Cache, config: &LoadConfig, course: &Course, begun: Instant) -> Vec<Wrote> {
+fn write(
+    cache: &Cache,
+    config: &LoadConfig,
+    shared_phase: &SharedPhase,
+    begun: Instant,
+) -> Vec<TimedWrite> {
     let put = |number: usize| {
         let key = format!("{PREFIX}{}", number % config.keys);
         cache.put(key, vec![7; config.payload_bytes]).send()
@@ -105,23 +109,23 @@ fn write(cache: &Cache, config: &LoadConfig, course: &Course, begun: Instant) ->
     let mut all = Vec::new();
     let mut done = |(begun_ns, was_measuring, put): (u64, bool, Pending<u64>)| {
         let version = put.wait();
-        all.push(Wrote { begun: begun_ns, answered: since(begun), was_measuring, version });
+        all.push(TimedWrite { begun: begun_ns, answered: since(begun), was_measuring, version });
     };
     let Some(rate) = config.rate else {
-        for number in (0..).take_while(|_| !course.is_over()) {
+        for number in (0..).take_while(|_| !shared_phase.is_over()) {
             let at = since(begun);
-            done((at, course.is_measuring(), put(number)));
+            done((at, shared_phase.is_measuring(), put(number)));
         }
         return all;
     };
-    let (sent, open) = sync_channel(TOGETHER);
+    let (sent, open) = sync_channel(PIPELINE_DEPTH);
     std::thread::scope(|scope| {
         let first = since(begun);
         scope.spawn(move || {
-            for number in (0..).take_while(|_| !course.is_over()) {
+            for number in (0..).take_while(|_| !shared_phase.is_over()) {
                 let at = first + (number as f64 * 1e9 / rate) as u64;
                 std::thread::sleep(Duration::from_nanos(at.saturating_sub(since(begun))));
-                let write = (at, course.is_measuring(), put(number));
+                let write = (at, shared_phase.is_measuring(), put(number));
                 sent.send(write).expect("whoever waits for them does so to the end");
             }
         });
@@ -130,8 +134,8 @@ fn write(cache: &Cache, config: &LoadConfig, course: &Course, begun: Instant) ->
     all
 }
 
-/// Compares what each watcher was told with what was written.
-fn judge(written: &[Wrote], heard: &[Heard]) -> LoadReport {
+/// Compares the changes that each watcher received with the writes.
+fn judge(written: &[TimedWrite], received: &[Received]) -> LoadReport {
     let (mut record, mut violations) = (Record::default(), Violations::default());
     let measured = written.iter().filter(|write| write.was_measuring);
     record.begin(measured.clone().map(|write| write.begun).min().unwrap_or(0));
@@ -141,18 +145,21 @@ fn judge(written: &[Wrote], heard: &[Heard]) -> LoadReport {
             Err(error) => record.error(&name_of(error)),
         }
     }
-    let known =
-        |write: &Wrote| Some((*write.version.as_ref().ok()?, write.begun, write.was_measuring));
+    let known = |write: &TimedWrite| {
+        Some((*write.version.as_ref().ok()?, write.begun, write.was_measuring))
+    };
     let mut known: Vec<(u64, u64, bool)> = written.iter().filter_map(known).collect();
     known.sort_unstable();
     let versions: Vec<u64> = known.iter().map(|write| write.0).collect();
     let unsure = written.len() - known.len();
-    for watcher in heard {
+    for watcher in received {
         watcher.errors.iter().for_each(|error| record.error(&name_of(error)));
         let mut check = ChangeCheck::new(&versions, unsure);
         for (number, at) in &watcher.changes {
-            match check.told(*number) {
-                Ok(Some(write)) if known[write].2 => record.span(Span::Told, known[write].1, *at),
+            match check.received(*number) {
+                Ok(Some(write)) if known[write].2 => {
+                    record.span(Span::Notified, known[write].1, *at)
+                }
                 Ok(_) => {}
                 Err(violation) => violations.take(Err(violation)),
             }

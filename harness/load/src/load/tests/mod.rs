@@ -1,11 +1,11 @@
-//! The generator against a node that answers by rote, and can be told to misbehave.
+//! Tests of the generator against a mock node that can inject faults.
 
-mod rote;
+mod mock_node;
 mod speed;
 
 use super::*;
 use crate::scenario::{Span, Step};
-use rote::{Misdeed, Node};
+use mock_node::{Fault, Node};
 use wire::message::{LockAcquireFor, LockRelease};
 
 fn config(scenario: Scenario) -> LoadConfig {
@@ -19,8 +19,8 @@ fn config(scenario: Scenario) -> LoadConfig {
     }
 }
 
-fn load(config: &LoadConfig, misdeed: Misdeed) -> (LoadReport, Node) {
-    let node = Node::start(misdeed);
+fn load(config: &LoadConfig, fault: Fault) -> (LoadReport, Node) {
+    let node = Node::start(fault);
     let report = run(config, &[node.address], &mut |_| Go::On).unwrap();
     (report, node)
 }
@@ -35,15 +35,15 @@ fn rules(report: &LoadReport) -> Vec<&'static str> {
 #[test]
 fn every_scenario_runs_and_ends_with_nothing_held() {
     for scenario in Scenario::ALL {
-        // The rote node has no waiters, and clients want a whole cluster.
+        // The mock node has no wait queues, and the library's scenarios need a real cluster.
         if scenario == Scenario::Floor || scenario.waits() || scenario.is_by_clients() {
             continue;
         }
-        // Nor does it know batches.
+        // The mock node does not support batches.
         if scenario == Scenario::QueuePush || scenario.sends().is_some() {
             continue;
         }
-        let (report, node) = load(&config(scenario), Misdeed::None);
+        let (report, node) = load(&config(scenario), Fault::None);
         assert_eq!(rules(&report), Vec::<&str>::new(), "{scenario}");
         assert_eq!(report.record.errors_total(), 0, "{scenario}: {:?}", report.record.errors);
         assert!(report.record.ops_per_s() > 100.0, "{scenario}");
@@ -54,7 +54,7 @@ fn every_scenario_runs_and_ends_with_nothing_held() {
 
 #[test]
 fn steps_of_a_cycle_are_counted_alike() {
-    let (report, _) = load(&config(Scenario::Queue), Misdeed::None);
+    let (report, _) = load(&config(Scenario::Queue), Fault::None);
     let count = |step| report.record.step(step).len() as f64;
     let (pushed, acked) = (count(Step::Push), count(Step::Ack));
     assert!((pushed - acked).abs() <= 32.0, "{pushed} pushes, {acked} acks");
@@ -63,7 +63,7 @@ fn steps_of_a_cycle_are_counted_alike() {
 #[test]
 fn a_broken_connection_loses_nothing_and_repeats_nothing() {
     for scenario in [Scenario::Queue, Scenario::CacheMixed, Scenario::Mixed] {
-        let (report, node) = load(&config(scenario), Misdeed::CloseEvery(97));
+        let (report, node) = load(&config(scenario), Fault::CloseEvery(97));
         assert_eq!(rules(&report), Vec::<&str>::new(), "{scenario}");
         assert_eq!(report.record.errors_total(), 0, "{scenario}: {:?}", report.record.errors);
         assert!(report.reconnects > 0, "{scenario}");
@@ -73,7 +73,7 @@ fn a_broken_connection_loses_nothing_and_repeats_nothing() {
 
 #[test]
 fn a_busy_node_is_asked_again_and_counts_no_error() {
-    let (report, _) = load(&config(Scenario::Locks), Misdeed::BusyEvery(10));
+    let (report, _) = load(&config(Scenario::Locks), Fault::BusyEvery(10));
     assert_eq!(report.record.errors_total(), 0, "{:?}", report.record.errors);
     assert!(report.record.retries > 0);
     assert_eq!(report.reconnects, 0);
@@ -81,14 +81,14 @@ fn a_busy_node_is_asked_again_and_counts_no_error() {
 
 #[test]
 fn a_node_that_leads_no_more_is_left() {
-    let (report, _) = load(&config(Scenario::Locks), Misdeed::NotLeaderEvery(500));
+    let (report, _) = load(&config(Scenario::Locks), Fault::NotLeaderEvery(500));
     assert_eq!(report.record.errors_total(), 0, "{:?}", report.record.errors);
     assert!(report.reconnects > 0);
 }
 
 #[test]
-fn a_session_that_ends_fails_what_it_held_and_begins_anew() {
-    let (report, _) = load(&config(Scenario::Locks), Misdeed::EndSessionEvery(500));
+fn a_session_that_ends_fails_what_it_held_and_begins_again() {
+    let (report, _) = load(&config(Scenario::Locks), Fault::EndSessionEvery(500));
     assert_eq!(rules(&report), Vec::<&str>::new());
     assert!(report.record.errors["session-unknown"] > 0);
     assert!(report.record.ops_per_s() > 100.0, "the load goes on");
@@ -97,22 +97,22 @@ fn a_session_that_ends_fails_what_it_held_and_begins_anew() {
 #[test]
 fn locks_granted_to_two_are_caught() {
     for scenario in Scenario::ALL.into_iter().filter(|it| it.waits()) {
-        let (report, _) = load(&LoadConfig { names: 1, ..config(scenario) }, Misdeed::None);
+        let (report, _) = load(&LoadConfig { names: 1, ..config(scenario) }, Fault::None);
         let broken = rules(&report);
-        assert!(broken.contains(&"lock-overlap"), "{scenario}: the rote node grants everything");
-        // Whoever was granted the lock later may hear of it first.
+        assert!(broken.contains(&"lock-overlap"), "{scenario}: the mock node grants everything");
+        // The reply to a later grant may arrive first.
         let others: Vec<_> = broken.iter().filter(|rule| **rule != "lock-overlap").collect();
         assert!(others.iter().all(|rule| **rule == "fence-not-rising"), "{scenario}: {others:?}");
     }
 }
 
-/// One slot: it waits for nobody.
-fn alone(scenario: Scenario) -> LoadConfig {
+/// Returns a configuration with one slot, which has no contention.
+fn one_slot(scenario: Scenario) -> LoadConfig {
     LoadConfig { connections: 1, depth: 1, ..config(scenario) }
 }
 
-fn load_via(via: Via, config: &LoadConfig, misdeed: Misdeed) -> (LoadReport, Node) {
-    let node = Node::start(misdeed);
+fn load_via(via: Via, config: &LoadConfig, fault: Fault) -> (LoadReport, Node) {
+    let node = Node::start(fault);
     let addresses = [node.address];
     let report = run_with(config, &Access { via, ..Access::new(&addresses) }, &mut |_| Go::On);
     (report.unwrap(), node)
@@ -121,7 +121,7 @@ fn load_via(via: Via, config: &LoadConfig, misdeed: Misdeed) -> (LoadReport, Nod
 #[test]
 fn the_generator_sends_the_lock_requests_that_the_library_sends() {
     let [generator, library] = [Via::Wire, Via::Library].map(|via| {
-        let mut calls = load_via(via, &alone(Scenario::Locks), Misdeed::None).1.first_calls();
+        let mut calls = load_via(via, &one_slot(Scenario::Locks), Fault::None).1.first_calls();
         for (kind, body) in &mut calls {
             // Only the ids of the session and of the transaction are random.
             let mut same = Vec::new();
@@ -146,13 +146,13 @@ fn the_generator_sends_the_lock_requests_that_the_library_sends() {
 
 #[test]
 fn library_workers_catch_stale_reads() {
-    let (report, _) = load_via(Via::Library, &config(Scenario::CacheMixed), Misdeed::StaleEvery(5));
+    let (report, _) = load_via(Via::Library, &config(Scenario::CacheMixed), Fault::StaleEvery(5));
     assert_eq!(rules(&report), ["stale-read"]);
 }
 
 #[test]
 fn locks_that_are_taken_together_are_all_given_back() {
-    let (report, node) = load(&alone(Scenario::Multilock), Misdeed::None);
+    let (report, node) = load(&one_slot(Scenario::Multilock), Fault::None);
     assert_eq!(rules(&report), Vec::<&str>::new());
     assert_eq!(report.record.errors_total(), 0, "{:?}", report.record.errors);
     assert_eq!(node.left().held, 0);
@@ -164,8 +164,8 @@ fn locks_that_are_taken_together_are_all_given_back() {
 }
 
 #[test]
-fn a_victim_that_waits_in_no_circle_is_caught_and_gives_back_what_it_holds() {
-    let (report, node) = load(&alone(Scenario::Multilock), Misdeed::DeadlockEvery(50));
+fn a_victim_that_waits_in_no_cycle_is_caught_and_gives_back_what_it_holds() {
+    let (report, node) = load(&one_slot(Scenario::Multilock), Fault::DeadlockEvery(50));
     assert_eq!(rules(&report), ["deadlock-without-circle"]);
     assert_eq!(node.left().held, 0);
 }
@@ -178,13 +178,13 @@ fn a_scenario_of_pairs_takes_pairs() {
 
 #[test]
 fn lost_messages_are_caught() {
-    let (report, _) = load(&config(Scenario::Queue), Misdeed::LoseEvery(50));
+    let (report, _) = load(&config(Scenario::Queue), Fault::LoseEvery(50));
     assert_eq!(rules(&report), ["message-lost"]);
 }
 
 #[test]
 fn stale_reads_are_caught() {
-    let (report, _) = load(&config(Scenario::CacheMixed), Misdeed::StaleEvery(20));
+    let (report, _) = load(&config(Scenario::CacheMixed), Fault::StaleEvery(20));
     assert!(rules(&report).contains(&"stale-read"), "{:?}", rules(&report));
 }
 
@@ -193,18 +193,18 @@ fn an_open_loop_keeps_its_rate_and_counts_a_stall() {
     let mut config = config(Scenario::CachePut);
     config.rate = Some(2_000.0);
     config.measure = Duration::from_millis(500);
-    let (report, _) = load(&config, Misdeed::None);
+    let (report, _) = load(&config, Fault::None);
     let rate = report.record.ops_per_s();
     assert!((1_700.0..2_300.0).contains(&rate), "{rate}");
-    // Each stall of 60 ms delays all that were to begin in it, though few were under way.
-    let (report, _) = load(&config, Misdeed::StallEvery(400));
+    // Each stall of 60 ms delays all requests that were scheduled during it, although few were in flight.
+    let (report, _) = load(&config, Fault::StallEvery(400));
     let late = report.record.all().value_at_quantile(0.9);
     assert!(late > 20_000_000, "{late} ns");
 }
 
 #[test]
 fn a_load_that_is_stopped_says_so_and_closes_its_sessions() {
-    let node = Node::start(Misdeed::None);
+    let node = Node::start(Fault::None);
     let stopped = run(&config(Scenario::Locks), &[node.address], &mut |_| Go::Stop);
     assert!(matches!(stopped, Err(LoadError::Interrupted)));
     assert_eq!(node.left().sessions, 0);

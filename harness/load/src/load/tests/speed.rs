@@ -1,4 +1,4 @@
-//! What the generator costs by itself, without its ring and its nodes: callgrind counts its instructions.
+//! Runs the generator without I/O, so that callgrind can count its instructions.
 //!
 //! ```console
 //! $ SCENARIO=cache-get ROUNDS=24 valgrind --tool=callgrind --toggle-collect='*generator_*' \
@@ -19,7 +19,7 @@ fn generator_flush(core: &mut Core, now_ns: u64) {
         core.conns[number as usize].dirty = false;
     }
     core.dirty = dirty;
-    core.on_left(now_ns);
+    core.on_sent(now_ns);
 }
 
 #[inline(never)]
@@ -32,7 +32,7 @@ fn generator_bytes(core: &mut Core, now_ns: u64, conn: usize, bytes: &[u8]) {
 #[derive(Default)]
 struct Node {
     token: u64,
-    lines: std::collections::HashMap<Vec<u8>, (u64, Vec<u8>)>,
+    entries: std::collections::HashMap<Vec<u8>, (u64, Vec<u8>)>,
     queue: std::collections::VecDeque<(u64, Vec<u8>)>,
 }
 
@@ -51,14 +51,14 @@ impl Node {
             match header.kind {
                 CachePut::KIND => {
                     let put = CachePut::decode(body).unwrap();
-                    self.lines.insert(put.key.to_vec(), (token, put.value.to_vec()));
+                    self.entries.insert(put.key.to_vec(), (token, put.value.to_vec()));
                     wire::frame(out, &Header::new(Done::KIND, request), |b| {
                         Done { token, index }.encode(b)
                     });
                 }
                 CacheGet::KIND => {
                     let get = CacheGet::decode(body).unwrap();
-                    let (version, value) = &self.lines[get.key];
+                    let (version, value) = &self.entries[get.key];
                     let (version, value) = (*version, &value[..]);
                     wire::frame(out, &Header::new(Value::KIND, request), |b| {
                         Value { version, value }.encode(b)
@@ -120,8 +120,8 @@ fn speed() {
     for at in 0..core.depth {
         for conn in 0..core.conns.len() {
             let index = core.slots_of(conn).start + at;
-            let chance = core.draw();
-            core.slots[index].step = core.scenario.first(chance);
+            let random = core.draw();
+            core.slots[index].step = core.scenario.first(random);
             core.proceed(index as u32);
         }
     }

@@ -14,7 +14,7 @@ use wire::frames::Frame;
 pub(super) struct Connection {
     pub(super) id: ConnId,
     pub(super) credential: Credential,
-    /// The principal, once the iteration of the hello has ended, if the credential may be valid.
+    /// The principal, if the credential may be valid. Set at the end of the iteration that received the hello.
     pub(super) principal: Option<PrincipalId>,
     opened: Time,
     /// The hello, until it is answered.
@@ -25,19 +25,21 @@ pub(super) struct Connection {
 
 struct Hello {
     request: u64,
-    /// The credentials of the connections that were open when it arrived.
-    beside: Vec<Credential>,
-    /// Whether the engine had judged no credential before it arrived.
+    /// The credentials of the connections that were open when the hello arrived.
+    others: Vec<Credential>,
+    /// True if the engine had not accepted or rejected any credential yet, so it may answer `not-ready`.
     may_wait: bool,
 }
 
 impl AuthChecker {
-    /// An engine is about to get a hello.
+    /// Records a hello before the engine receives it.
     pub(crate) fn on_opened(
         &mut self,
         now: Time,
-        (at, engine): (EngineId, &Engine),
-        (id, request): (ConnId, u64),
+        at: EngineId,
+        engine: &Engine,
+        id: ConnId,
+        request: u64,
         credential: &Credential,
     ) {
         let observed = self.scope(now, at).engine;
@@ -46,7 +48,7 @@ impl AuthChecker {
         let hello = Some(Hello {
             request,
             may_wait,
-            beside: open.map(|it| it.credential.clone()).collect(),
+            others: open.map(|it| it.credential.clone()).collect(),
         });
         let (credential, principal) = (credential.clone(), None);
         let connection =
@@ -54,7 +56,7 @@ impl AuthChecker {
         connections.insert(id.index, connection);
     }
 
-    /// An engine is about to learn that a connection has closed.
+    /// Forgets a connection before the engine learns that it has closed.
     pub(crate) fn on_closed(&mut self, now: Time, at: EngineId, id: ConnId) {
         self.scope(now, at).engine.connections.retain(|_, it| it.id != id);
     }
@@ -113,7 +115,7 @@ impl Scope<'_> {
     ) -> Result<(), String> {
         let window = &self.engine.window;
         let is_own = |it: &&Credential| self.policies.outcomes(it, window).contains(&Ok(principal));
-        let open = hello.beside.iter().filter(is_own).count() as u32;
+        let open = hello.others.iter().filter(is_own).count() as u32;
         let subjects = self.policies.subjects(window.versions.clone(), principal);
         let quotas: Vec<u32> = subjects.map(|it| it.quota().connections).collect();
         let answer = if is_accepted { "accepted" } else { "refused at the quota" };

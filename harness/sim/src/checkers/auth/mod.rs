@@ -7,11 +7,11 @@
 //! |---|---|
 //! | [`connections`] | hellos, closes, and the time that a revocation takes |
 //! | [`requests`] | replies: permissions, listings, session ownership and [`quotas`] |
-//! | [`ledger`] | committed entries: their senders, the life of sessions and grants, and the quota of locks |
+//! | [`registry`] | committed entries: their senders, the lifetimes of sessions and grants, and the quota of locks |
 //! | this file | renewals, and the policy that each engine has |
 
 mod connections;
-mod ledger;
+mod registry;
 mod policies;
 mod quotas;
 mod requests;
@@ -28,10 +28,10 @@ use engine::ids::{ConnId, GroupId, Index, Term};
 use engine::machine::MachineConfig;
 use engine::shard::Shard;
 use engine::time::{Duration, Time};
-use ledger::Ledger;
 use policies::{Policies, Window};
 use quotas::Rates;
-use requests::Asked;
+use registry::Registry;
+use requests::Received;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::auth::PrincipalId;
 use wire::limits::FRAME_BYTES_MAX;
@@ -47,31 +47,31 @@ const CLOCK_AHEAD_MS: u64 = 60;
 pub(crate) struct AuthChecker {
     names: Names,
     policies: Policies,
-    ledger: Ledger,
+    registry: Registry,
     engines: BTreeMap<EngineId, Observed>,
     pub(crate) cells: Coverage,
 }
 
 /// The observations of one engine since its start.
 struct Observed {
-    /// The window of its current or last iteration.
+    /// The policy versions and wall clock times of the current or last iteration.
     window: Window,
-    /// By index.
+    /// The open connections, by connection index.
     connections: BTreeMap<u32, Connection>,
     /// The unanswered requests, by request id.
-    asked: BTreeMap<u64, Asked>,
+    asked: BTreeMap<u64, Received>,
     /// The ids of the requests of this iteration.
     arrived: Vec<u64>,
     rates: BTreeMap<PrincipalId, Rates>,
     /// The last time at which each principal named each session.
-    signs: BTreeMap<(Id, PrincipalId), Time>,
-    /// The last time at which it proposed a renewal, by shard and session.
+    last_named: BTreeMap<(Id, PrincipalId), Time>,
+    /// The last time at which the engine proposed a renewal, by shard and session.
     renewals: BTreeMap<(u32, Id), Time>,
     /// The last entry that was searched for renewals.
     searched: BTreeMap<GroupId, (Term, Index)>,
-    /// A committed version that it lacks, and since when it could have learned it.
+    /// A committed policy version that the engine lacks, and the time since which it could have learned it.
     lacks: Option<(u64, Time)>,
-    /// Whether it has judged a credential. Until then it may be waiting for the current policy.
+    /// True once the engine has accepted or rejected a credential. Until then it may be waiting for the current policy.
     has_judged: bool,
 }
 
@@ -81,7 +81,7 @@ struct Scope<'c> {
     engine: &'c mut Observed,
     names: &'c Names,
     policies: &'c mut Policies,
-    ledger: &'c mut Ledger,
+    registry: &'c mut Registry,
     cells: &'c mut Coverage,
 }
 
@@ -90,23 +90,23 @@ impl AuthChecker {
         AuthChecker {
             names: Names::new(shards),
             policies: Policies::new(),
-            ledger: Ledger::new(Shadows::new(config, shards)),
+            registry: Registry::new(Shadows::new(config, shards)),
             engines: BTreeMap::new(),
             cells: Coverage::default(),
         }
     }
 
     pub(crate) fn shadows(&self) -> &Shadows {
-        &self.ledger.shadows
+        &self.registry.shadows
     }
 
     fn scope(&mut self, now: Time, at: EngineId) -> Scope<'_> {
-        let AuthChecker { names, policies, ledger, engines, cells } = self;
+        let AuthChecker { names, policies, registry, engines, cells } = self;
         let engine = engines.get_mut(&at).expect("the engine has started");
-        Scope { now, engine, names, policies, ledger, cells }
+        Scope { now, engine, names, policies, registry, cells }
     }
 
-    /// An engine has started with the policy in its manifest or its snapshot.
+    /// Begins to observe an engine, which has started with the policy in its manifest or its snapshot.
     pub(crate) fn on_start(&mut self, at: EngineId, engine: &Engine) -> Result<(), String> {
         let policy = engine.nodes().policy();
         self.policies.verify(policy, "the policy of a restarted engine")?;
@@ -119,7 +119,7 @@ impl AuthChecker {
             asked: BTreeMap::new(),
             arrived: Vec::new(),
             rates: BTreeMap::new(),
-            signs: BTreeMap::new(),
+            last_named: BTreeMap::new(),
             renewals: BTreeMap::new(),
             searched: BTreeMap::new(),
             lacks: None,
@@ -131,7 +131,7 @@ impl AuthChecker {
 
     /// The index of the last entry of a group that was checked.
     pub(crate) fn index(&self, group: GroupId) -> Index {
-        group.shard().map_or(self.policies.index, |shard| self.ledger.shadows.index(shard))
+        group.shard().map_or(self.policies.index, |shard| self.registry.shadows.index(shard))
     }
 
     /// Checks a group's next committed entry.
@@ -142,15 +142,17 @@ impl AuthChecker {
         entry: &Entry<'_>,
     ) -> Result<(), String> {
         match group.shard() {
-            Some(shard) => self.ledger.on_entry(now, (shard, entry), &self.names, &mut self.cells),
+            Some(shard) => self.registry.on_entry(now, shard, entry, &self.names, &mut self.cells),
             None => self.policies.on_entry(entry),
         }
     }
 
-    /// An iteration has ended, and its committed entries were checked. Its replies follow.
+    /// Checks an engine at the end of an iteration: after its committed entries were checked, and before its replies
+    /// are.
     pub(crate) fn on_turn(
         &mut self,
-        (now, unix_ms): (Time, u64),
+        now: Time,
+        unix_ms: u64,
         at: EngineId,
         engine: &Engine,
     ) -> Result<(), String> {
@@ -163,7 +165,7 @@ impl AuthChecker {
         let unix_ms = unix_ms - CLOCK_BEHIND_MS..=unix_ms + CLOCK_AHEAD_MS;
         scope.engine.window = Window { versions: before..=policy.version, unix_ms };
         scope.identify_connections();
-        scope.weigh_requests();
+        scope.classify_requests();
         engine.shards().iter().try_for_each(|shard| scope.check_renewals(shard))
     }
 
@@ -171,7 +173,8 @@ impl AuthChecker {
     pub(crate) fn on_output(
         &mut self,
         now: Time,
-        (at, index): (EngineId, u32),
+        at: EngineId,
+        index: u32,
         mut bytes: &[u8],
     ) -> Result<(), String> {
         let mut scope = self.scope(now, at);
@@ -184,7 +187,7 @@ impl AuthChecker {
         Ok(())
     }
 
-    /// An iteration's replies were sent, and the engine asks for these closes.
+    /// Checks quotas and connections after an iteration's replies were sent. The engine has asked to close `closes`.
     pub(crate) fn on_answered(
         &mut self,
         now: Time,
@@ -219,7 +222,7 @@ impl AuthChecker {
     }
 
     /// Checks that an engine of the converged cluster has the last committed policy.
-    pub(crate) fn judge(&self, engine: &Engine) -> Result<(), String> {
+    pub(crate) fn check_final_policy(&self, engine: &Engine) -> Result<(), String> {
         let (has, latest) = (engine.nodes().policy().version, self.policies.latest());
         hold!(has == latest, "an engine ends with policy {has} of {latest}");
         Ok(())
@@ -241,10 +244,10 @@ impl Scope<'_> {
             // A renewal that waited for space in the log may name a session twice.
             for session in BTreeSet::from_iter(entry.payload.as_chunks::<16>().0) {
                 let previous = self.engine.renewals.insert((shard, *session), self.now);
-                let Some(owner) = self.ledger.owner(shard, *session) else { continue };
-                let sign = self.engine.signs.get(&(*session, owner));
+                let Some(owner) = self.registry.owner(shard, *session) else { continue };
+                let named_at = self.engine.last_named.get(&(*session, owner));
                 hold!(
-                    sign.is_some_and(|sign| Some(*sign) >= previous),
+                    named_at.is_some_and(|named_at| Some(*named_at) >= previous),
                     "group {group}: a session is renewed without a request of its principal {}",
                     owner.0
                 );

@@ -38,11 +38,11 @@ pub(super) fn weight_of(request: &Request<'_>) -> u32 {
 /// One rate of one principal at one engine. The burst is one second's worth.
 #[derive(Default)]
 struct Meter {
-    /// Per second; 0 = unlimited.
+    /// The refill rate per second; 0 = unlimited.
     rate: f64,
-    /// The most that can be left. Only admitted requests are charged.
+    /// An upper bound on the engine's tokens. Only admitted requests are charged to it.
     most: f64,
-    /// The least that can be left. Everything is charged.
+    /// A lower bound on the engine's tokens. All traffic is charged to it.
     least: f64,
 }
 

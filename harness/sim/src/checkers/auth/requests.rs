@@ -1,7 +1,7 @@
 //! Checks each reply against the caller's permissions, sessions and quotas.
 
-use super::ledger::Sending;
 use super::quotas::{Rates, is_reserved, weight_of};
+use super::registry::Arrival;
 use super::rules::{Subject, contains, names_shown};
 use super::{AuthChecker, Scope};
 use crate::layout::EngineId;
@@ -44,26 +44,26 @@ pub(super) fn refusal_of(frame: &Frame<'_>) -> Result<Option<Refusal>, String> {
 }
 
 /// A request that an engine has received.
-pub(super) struct Asked {
+pub(super) struct Received {
     conn: ConnId,
     header: Header,
     body: Vec<u8>,
     arrived: Time,
     has_owners: bool,
-    /// The last acknowledged version of the policy when it arrived.
+    /// The last acknowledged version of the policy when the request arrived.
     acknowledged: u64,
-    /// The rest is filled in at the end of the iteration.
+    /// The caller. This field and the following ones are set at the end of the iteration.
     principal: PrincipalId,
     first_version: u64,
     may_be_allowed: bool,
-    /// The shards in which it named a session that was another principal's.
+    /// The sessions of other principals that the request named, each with its shard.
     foreign: Vec<(u32, Id)>,
     is_contested: bool,
     /// The rate quota that may have been used up.
     exhausted: Option<&'static str>,
 }
 
-impl Asked {
+impl Received {
     fn request(&self) -> Request<'_> {
         Request::read(self.header.kind, &self.body).expect("tenants send valid requests")
     }
@@ -74,7 +74,8 @@ impl AuthChecker {
     pub(crate) fn on_request(
         &mut self,
         now: Time,
-        (at, engine): (EngineId, &Engine),
+        at: EngineId,
+        engine: &Engine,
         conn: ConnId,
         frame: &Frame<'_>,
     ) -> bool {
@@ -86,7 +87,7 @@ impl AuthChecker {
         let group = GroupId::of_shard(frame.header.shard);
         let replica = engine.shards().iter().find(|it| it.group() == group);
         let level = Request::facts_of(SessionOpenFor::KIND).map(|facts| Level(facts.level));
-        let asked = Asked {
+        let asked = Received {
             conn,
             header: frame.header,
             body: frame.body.to_vec(),
@@ -101,7 +102,7 @@ impl AuthChecker {
             exhausted: None,
         };
         let is_own = |(session, principal)| {
-            (0..scope.names.shards()).all(|it| !scope.ledger.is_contested(it, session, principal))
+            (0..scope.names.shards()).all(|it| !scope.registry.is_contested(it, session, principal))
         };
         let is_own = own_session(&asked.request()).zip(connection.principal).is_some_and(is_own);
         scope.engine.arrived.push(frame.header.request);
@@ -111,8 +112,8 @@ impl AuthChecker {
 }
 
 impl Scope<'_> {
-    /// Decides by the model what may become of this iteration's requests.
-    pub(super) fn weigh_requests(&mut self) {
+    /// Uses the model to determine the permitted outcomes of this iteration's requests.
+    pub(super) fn classify_requests(&mut self) {
         let (first, last) = self.engine.window.versions.clone().into_inner();
         for (id, rates) in self.engine.rates.iter_mut().filter(|_| first < last) {
             let quota = self.policies.subject(last, *id).quota();
@@ -125,18 +126,18 @@ impl Scope<'_> {
             let mut asked = self.engine.asked.remove(&id).expect("it has just arrived");
             let connection = self.engine.connections.get(&asked.conn.index);
             asked.principal = connection.and_then(|it| it.principal).unwrap_or(asked.principal);
-            self.weigh(&mut asked);
+            self.classify(&mut asked);
             self.engine.asked.insert(id, asked);
         }
     }
 
     /// The shards that a request concerns.
-    fn shards_of(&self, asked: &Asked) -> Range<u32> {
+    fn shards_of(&self, asked: &Received) -> Range<u32> {
         let Header { kind, shard, .. } = asked.header;
         if kind == Heartbeat::KIND { 0..self.names.shards() } else { shard..shard + 1 }
     }
 
-    fn weigh(&mut self, asked: &mut Asked) {
+    fn classify(&mut self, asked: &mut Received) {
         let (principal, shard) = (asked.principal, asked.header.shard);
         let request = Request::read(asked.header.kind, &asked.body).expect("it is valid");
         let versions = self.engine.window.versions.clone();
@@ -146,16 +147,16 @@ impl Scope<'_> {
         let locks = subjects().map(|it| it.quota().locks);
         let locks_max = locks.map(|it| if it == 0 { u32::MAX } else { it }).fold(0, u32::max);
         let (may_be_allowed, has_owners) = (asked.may_be_allowed, asked.has_owners);
-        let sending = Sending { principal, may_be_allowed, locks_max, has_owners };
-        self.ledger.on_request(shard, &request, sending);
+        let arrival = Arrival { principal, may_be_allowed, locks_max, has_owners };
+        self.registry.on_request(shard, &request, arrival);
         let shards = self.shards_of(asked);
         for session in sessions_of(&request) {
-            self.engine.signs.insert((session, principal), self.now);
+            self.engine.last_named.insert((session, principal), self.now);
             let foreign =
-                shards.clone().filter(|it| self.ledger.is_foreign(*it, session, principal));
+                shards.clone().filter(|it| self.registry.is_foreign(*it, session, principal));
             asked.foreign.extend(foreign.map(|shard| (shard, session)));
             asked.is_contested |=
-                shards.clone().any(|it| self.ledger.is_contested(it, session, principal));
+                shards.clone().any(|it| self.registry.is_contested(it, session, principal));
         }
         let rates = self.engine.rates.entry(principal).or_insert_with(|| Rates::new(self.now));
         rates.advance(self.now, self.policies.subject(*versions.end(), principal).quota());
@@ -174,7 +175,7 @@ impl Scope<'_> {
         Ok(())
     }
 
-    fn charge(&mut self, asked: &Asked) -> Result<(), String> {
+    fn charge(&mut self, asked: &Received) -> Result<(), String> {
         let (first, last) = self.engine.window.versions.clone().into_inner();
         // The quota may have changed in the middle of this iteration.
         if is_reserved(asked.request().facts()) || first < last {
@@ -212,23 +213,24 @@ impl Scope<'_> {
     }
 
     /// Whether the caller meets a condition under some version that the engine has had since the request arrived.
-    fn ever(&self, asked: &Asked, test: impl Fn(Subject<'_>) -> bool) -> bool {
+    fn ever(&self, asked: &Received, test: impl Fn(Subject<'_>) -> bool) -> bool {
         let versions = asked.first_version..=*self.engine.window.versions.end();
         self.policies.subjects(versions, asked.principal).any(test)
     }
 
-    fn check_denial(&mut self, asked: &Asked) -> Result<(), String> {
+    fn check_denial(&mut self, asked: &Received) -> Result<(), String> {
         let (request, shard) = (asked.request(), asked.header.shard);
         if self.ever(asked, |it| !it.allows(&request)) {
             self.cells.add(&format!("forbidden {}", request.facts().message.name), "denied");
             return Ok(());
         }
-        if self.ledger.recipient(shard, &request).is_some() {
+        if self.registry.recipient(shard, &request).is_some() {
             self.cells.add("another's delivery acknowledged", "denied");
             return Ok(());
         }
         let is_contested = |id: &Id| {
-            self.shards_of(asked).any(|shard| self.ledger.is_contested(shard, *id, asked.principal))
+            self.shards_of(asked)
+                .any(|shard| self.registry.is_contested(shard, *id, asked.principal))
         };
         let is_contested = asked.is_contested || sessions_of(&request).iter().any(is_contested);
         hold!(is_contested, "every policy allowed it");
@@ -243,7 +245,7 @@ impl Scope<'_> {
         Ok(())
     }
 
-    fn check_quota_refusal(&mut self, asked: &Asked) -> Result<(), String> {
+    fn check_quota_refusal(&mut self, asked: &Received) -> Result<(), String> {
         let request = asked.request();
         let facts = request.facts();
         hold!(!facts.gives_back && facts.kind() != Heartbeat::KIND, "no quota may refuse it");
@@ -266,7 +268,7 @@ impl Scope<'_> {
     /// Checks a request that got past the access checks. It may have failed for another reason.
     fn check_served(
         &mut self,
-        asked: &Asked,
+        asked: &Received,
         reply: &Frame<'_>,
         has_succeeded: bool,
     ) -> Result<(), String> {
@@ -275,7 +277,7 @@ impl Scope<'_> {
         if asked.arrived == self.now {
             self.charge(asked)?;
         }
-        let shown = names_shown((&request, asked.header.shard), reply.body, self.names);
+        let shown = names_shown(&request, asked.header.shard, reply.body, self.names);
         for name in shown.iter().filter(|name| !contains(&asked.body, name)) {
             let is_visible = self.ever(asked, |it| it.sees(&request, name));
             hold!(is_visible, "it shows \"{}\"", name.escape_ascii());
@@ -288,28 +290,29 @@ impl Scope<'_> {
             self.cells.add("release", "done at the quota");
         }
         let mut foreign = asked.foreign.clone();
-        foreign.retain(|(shard, id)| self.ledger.is_foreign(*shard, *id, asked.principal));
+        foreign.retain(|(shard, id)| self.registry.is_foreign(*shard, *id, asked.principal));
         if let Request::Connection(ConnectionRequest::Heartbeat(it)) = request {
-            return self.check_alive((it.session, asked.arrived), &foreign, reply.body);
+            return self.check_alive(it.session, asked.arrived, &foreign, reply.body);
         }
         hold!(foreign.is_empty(), "it names another principal's session");
         let (shard, caller) = (asked.header.shard, asked.principal);
-        let recipient = self.ledger.recipient(shard, &request);
-        let is_foreign = recipient.is_some_and(|id| self.ledger.is_foreign(shard, id, caller));
+        let recipient = self.registry.recipient(shard, &request);
+        let is_foreign = recipient.is_some_and(|id| self.registry.is_foreign(shard, id, caller));
         hold!(!is_foreign, "it ends a delivery to another principal");
         self.check_result(asked, reply.body).map_err(|why| why.to_string())
     }
 
     fn check_alive(
         &mut self,
-        (session, heard): (Id, Time),
+        session: Id,
+        heard: Time,
         foreign: &[(u32, Id)],
         reply: &[u8],
     ) -> Result<(), String> {
         let alive = Alive::decode(reply).map_err(|why| why.to_string())?;
         for shard in alive.shards.as_chunks().0.iter().copied().map(u32::from_le_bytes) {
             hold!(!foreign.contains(&(shard, session)), "it confirms another principal's session");
-            self.ledger.on_alive(shard, session, heard);
+            self.registry.on_alive(shard, session, heard);
         }
         Ok(())
     }
@@ -317,7 +320,7 @@ impl Scope<'_> {
     /// Checks the results that depend on the principal or on the policy.
     fn check_result(
         &mut self,
-        asked: &Asked,
+        asked: &Received,
         reply: &[u8],
     ) -> Result<(), Box<dyn std::error::Error>> {
         let wrong = |what: &str| Err(what.into());
@@ -343,10 +346,10 @@ impl Scope<'_> {
             }
             Request::Queue(QueueRequest::QueuePop(it)) => {
                 let delivery = Delivery::decode(reply)?;
-                self.ledger.on_delivery(asked.header.shard, it.call.session, &delivery);
+                self.registry.on_delivery(asked.header.shard, it.call.session, &delivery);
             }
             Request::Cache(CacheRequest::CacheOnce(it)) if contains(it.name, ONCE.as_bytes()) => {
-                if self.ledger.owner(asked.header.shard, it.call.session).is_none() {
+                if self.registry.owner(asked.header.shard, it.call.session).is_none() {
                     return Ok(());
                 }
                 if Done::decode(reply)?.token != u64::from(asked.principal.0) {

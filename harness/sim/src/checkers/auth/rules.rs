@@ -199,7 +199,8 @@ fn only_opens(request: &Request<'_>) -> bool {
 
 /// The names of the workload that occur in a reply. Searching the bytes finds a name in any row, detail or text.
 pub(super) fn names_shown(
-    (request, shard): (&Request<'_>, u32),
+    request: &Request<'_>,
+    shard: u32,
     reply: &[u8],
     names: &Names,
 ) -> Vec<Vec<u8>> {

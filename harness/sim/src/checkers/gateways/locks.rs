@@ -28,11 +28,11 @@ pub(crate) type ClaimId = usize;
 pub(crate) struct LockChecker {
     locks: Vec<Lock>,
     claims: Vec<Claim>,
-    /// The claims of the attempts that are still a live gateway's to finish, by gateway and exchange.
+    /// The claims of the attempts that a live gateway has yet to finish, by gateway and exchange.
     unfinished: BTreeMap<(u32, u64), ClaimId>,
     holds: Vec<Hold>,
     /// For each shard, the total time for which it could commit nothing.
-    unable: Vec<Duration>,
+    unavailable: Vec<Duration>,
     /// The last time at which a shard, a node or a gateway was held up.
     disturbed_at: Time,
     /// The last time at which a split renewed the sessions of a shard.
@@ -47,9 +47,9 @@ struct Lock {
     shard: u32,
     /// False if the shadow had work due, and so showed nothing after the last entry.
     is_current: bool,
-    /// By fencing token.
+    /// The claims that hold the lock, by fencing token.
     grants: BTreeMap<u64, ClaimId>,
-    /// By ticket.
+    /// The claims that wait for the lock, by ticket.
     waits: BTreeMap<u64, ClaimId>,
     /// The end of each past grant.
     ended: BTreeMap<u64, Time>,
@@ -59,7 +59,7 @@ struct Lock {
 
 struct Claim {
     lock: usize,
-    /// By exchange.
+    /// The attempts, by exchange number.
     attempts: BTreeMap<u64, Attempt>,
     was_granted: bool,
     /// The end of the time for which its wait certainly keeps its place.
@@ -80,10 +80,11 @@ enum State {
     Open,
     /// The gateway gave its call up at this time, because the caller hung up or the deadline passed.
     Dropped(Time),
-    /// The call has ended by `at`, plus the time for which the shard's `unable` grows from then on.
+    /// The call has ended by `at`, plus any later unavailability of the shard. `unavailable` is the shard's total so
+    /// far.
     Over {
         at: Time,
-        unable: Duration,
+        unavailable: Duration,
     },
 }
 
@@ -113,14 +114,14 @@ impl LockChecker {
             claims: Vec::new(),
             unfinished: BTreeMap::new(),
             holds: Vec::new(),
-            unable: vec![Duration::ZERO; shards as usize],
+            unavailable: vec![Duration::ZERO; shards as usize],
             disturbed_at: Time(0),
             resumed_at: None,
             grace,
         }
     }
 
-    // ---- What callers report ----
+    // ---- Reports from callers ----
 
     pub(crate) fn new_claim(&mut self, lock: usize) -> ClaimId {
         let attempts = BTreeMap::new();
@@ -132,7 +133,7 @@ impl LockChecker {
         self.holds.push(hold);
     }
 
-    /// A release was confirmed.
+    /// Checks that a grant is gone after its release was confirmed.
     pub(crate) fn on_released(&self, lock: usize, fence: u64) -> Result<(), String> {
         let it = &self.locks[lock];
         let is_held = it.is_current && it.grants.contains_key(&fence);
@@ -140,7 +141,7 @@ impl LockChecker {
         Ok(())
     }
 
-    /// A poll has timed out, and its wait must stay in line until the given time.
+    /// Records that a poll has timed out. Its wait must stay in the wait queue until `until`.
     pub(crate) fn on_polled(&mut self, now: Time, id: ClaimId, until: Time) -> Result<(), String> {
         let claim = &mut self.claims[id];
         let lock = &self.locks[claim.lock];
@@ -159,7 +160,7 @@ impl LockChecker {
         self.claims[id].keeps_place_until = Time(0);
     }
 
-    /// A cancellation was confirmed.
+    /// Checks that a claim neither waits nor holds after its cancellation was confirmed.
     pub(crate) fn on_cancelled(&self, id: ClaimId) -> Result<(), String> {
         let lock = &self.locks[self.claims[id].lock];
         let mut parties = lock.waits.values().chain(lock.grants.values());
@@ -168,7 +169,7 @@ impl LockChecker {
         Ok(())
     }
 
-    // ---- What gateways report ----
+    // ---- Reports from gateways ----
 
     pub(crate) fn on_attempt(
         &mut self,
@@ -182,7 +183,7 @@ impl LockChecker {
         self.unfinished.insert(at, id);
     }
 
-    /// The gateway has given up the call of an exchange. It is ignored unless it is an attempt.
+    /// Records that a gateway has abandoned the call of an exchange. Exchanges other than lock attempts are ignored.
     pub(crate) fn on_dropped(&mut self, now: Time, at: (u32, u64)) {
         if let Some(id) = self.unfinished.get(&at) {
             self.claims[*id].attempt(at.1).state = State::Dropped(now);
@@ -209,16 +210,16 @@ impl LockChecker {
     fn end_attempt(&mut self, at: Time, attempt: (u32, u64)) {
         if let Some(id) = self.unfinished.remove(&attempt) {
             let claim = &mut self.claims[id];
-            let unable = self.unable[self.locks[claim.lock].shard as usize];
-            claim.attempt(attempt.1).state = State::Over { at, unable };
+            let unavailable = self.unavailable[self.locks[claim.lock].shard as usize];
+            claim.attempt(attempt.1).state = State::Over { at, unavailable };
         }
     }
 
-    // ---- What really happens ----
+    // ---- The committed state ----
 
     /// Moves the locks that the cut of a shard gives to its child.
     pub(super) fn fork(&mut self, parent: u32, layout: wire::layout::Layout, cells: &mut Coverage) {
-        self.unable.push(self.unable[parent as usize]);
+        self.unavailable.push(self.unavailable[parent as usize]);
         for lock in self.locks.iter_mut().filter(|it| it.shard != layout.shard(&it.name)) {
             lock.shard = layout.shard(&lock.name);
             if !lock.grants.is_empty() {
@@ -256,7 +257,7 @@ impl LockChecker {
             lock.is_current = false;
             let View::Answer { body, .. } = machine.ask(LockShow::KIND, &body) else { continue };
             let state = LockState::decode(&body).map_err(|why| why.to_string())?;
-            let [held, line] = [state.held, state.line]
+            let [held, waiters] = [state.held, state.line]
                 .map(|rows| read_parties(rows).expect("a machine wrote them"));
             if let Some(party) = held.iter().find(|party| party.acquires != 1) {
                 return Err(format!(
@@ -267,7 +268,7 @@ impl LockChecker {
             }
             let numbered = |party: &Party<'_>| (party.number, claim_of(party));
             let (grants, waits): (BTreeMap<_, _>, BTreeMap<_, _>) =
-                (held.iter().map(numbered).collect(), line.iter().map(numbered).collect());
+                (held.iter().map(numbered).collect(), waiters.iter().map(numbered).collect());
             grants.values().for_each(|id| self.claims[*id].was_granted = true);
             let ended = lock.grants.keys().filter(|fence| !grants.contains_key(fence));
             if ended.clone().any(|fence| !lock.announced.contains(fence)) {
@@ -289,14 +290,15 @@ impl LockChecker {
         Ok(())
     }
 
-    /// Checks that no wait or abandoned grant has lasted too long. `unable` is each shard's total time without a working leader.
+    /// Checks that no wait or abandoned grant has lasted too long. `unavailable` is each shard's total time without a
+    /// working leader.
     pub(crate) fn check_overdue(
         &mut self,
         now: Time,
-        unable: Vec<Duration>,
+        unavailable: Vec<Duration>,
         is_disturbed: bool,
     ) -> Result<(), String> {
-        self.unable = unable;
+        self.unavailable = unavailable;
         if is_disturbed {
             self.disturbed_at = now;
         }
@@ -307,10 +309,10 @@ impl LockChecker {
                 State::Dropped(at) => {
                     now > at.max(self.disturbed_at) + AFTER_HANG_UP + it.keep * 20 / 19 + self.grace
                 }
-                State::Over { at, unable } => {
-                    let unable = self.unable[lock.shard as usize] - unable;
+                State::Over { at, unavailable } => {
+                    let unavailable = self.unavailable[lock.shard as usize] - unavailable;
                     let at = self.resumed_at.map_or(at, |it| at.max(it + AFTER_DEATH));
-                    now > at + unable + it.keep * 20 / 19 + self.grace
+                    now > at + unavailable + it.keep * 20 / 19 + self.grace
                 }
             };
             for id in lock.waits.values() {
@@ -337,7 +339,7 @@ impl LockChecker {
     }
 
     /// Checks all holds, once every grant has ended.
-    pub(super) fn judge(&self) -> Result<(), String> {
+    pub(super) fn check_history(&self) -> Result<(), String> {
         for hold in &self.holds {
             let ended = self.locks[hold.lock].ended.get(&hold.fence);
             hold!(

@@ -22,7 +22,7 @@ pub(crate) struct GatewayChecker {
     pub(crate) locks: LockChecker,
     /// The first answer to each keyed write, by the counters that it increments.
     writes: BTreeMap<Vec<u8>, Option<u64>>,
-    /// By shard, message and delivery number.
+    /// The deliveries, by shard, message id and delivery number.
     deliveries: BTreeMap<(u32, u64, u32), Delivery>,
     pub(crate) cells: Coverage,
 }
@@ -112,13 +112,13 @@ impl GatewayChecker {
     }
 
     /// Runs the checks that need the whole history.
-    pub(crate) fn judge(&self) -> Result<(), String> {
-        self.locks.judge()?;
+    pub(crate) fn check_history(&self) -> Result<(), String> {
+        self.locks.check_history()?;
         for (counter, answer) in &self.writes {
             let shard = wire::name::shard(counter, self.shadows.machines().len() as u32);
             let machine = &self.shadows.machines()[shard as usize];
             let times = match machine.get(counter, machine.clock()) {
-                View::Line { value, .. } => value,
+                View::Entry { value, .. } => value,
                 _ => b"0",
             };
             hold!(

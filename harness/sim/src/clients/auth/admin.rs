@@ -1,7 +1,7 @@
 //! The administrator, which reads the policy, changes it and writes it back, again and again.
 
 use super::Shared;
-use super::links::Line;
+use super::links::Route;
 use crate::workload::auth::{GREEDY, GREEN, INTRUDER, RED, TENANTS};
 use engine::ids::GroupId;
 use engine::time::Time;
@@ -13,7 +13,7 @@ use wire::{Code, Request};
 pub(super) const ACTOR: usize = 0;
 const CREDENTIAL: Credential = Credential::Initial(TokenHash([0xad; 32]));
 /// The role that gives the intruder rights on the names of others.
-const GUEST: &str = "guest";
+const CROSS_TENANT: &str = "guest";
 const FAMILIES: [[Verb; 3]; 3] = [
     [Verb::LockUse, Verb::LockInspect, Verb::LockForce],
     [Verb::QueuePush, Verb::QueuePop, Verb::QueueManage],
@@ -55,7 +55,7 @@ impl Admin {
                 _ => {}
             }
         }
-        if shared.around.now >= self.read_at {
+        if shared.cluster.now >= self.read_at {
             self.read_at = shared.soon(40..120);
             send(shared, AuthRead { reserved: 0 }.into());
         }
@@ -64,7 +64,7 @@ impl Admin {
     fn on_policy(&mut self, shared: &mut Shared, body: &[u8]) {
         let policy = AuthPolicy::decode(body).and_then(|it| Policy::decode(it.policy));
         let policy = policy.expect("the checker has read it");
-        if shared.around.now >= self.change_at {
+        if shared.cluster.now >= self.change_at {
             self.change_at = shared.soon(if policy.version == 0 { 20..40 } else { 30..200 });
             let write = changed(shared, policy.clone()).to_bytes();
             self.rival = shared.one_in(4).then(|| changed(shared, policy.clone()).to_bytes());
@@ -80,26 +80,28 @@ impl Admin {
 
 fn send(shared: &mut Shared, request: Request<'_>) {
     if let Some(to) = shared.leader(GroupId::META.0) {
-        shared.links.send((Line { actor: ACTOR, to, nth: 0 }, &CREDENTIAL), 0, &request);
+        shared.links.send(Route { actor: ACTOR, to, nth: 0 }, &CREDENTIAL, 0, &request);
     }
 }
 
 /// Makes one random change. Then it creates the missing principals, and replaces some tokens that are no longer valid.
 fn changed(shared: &mut Shared, mut policy: Policy) -> Policy {
-    let tenant = [RED, RED, INTRUDER, GREEDY][shared.chance.usize(..4)];
+    let tenant = [RED, RED, INTRUDER, GREEDY][shared.rng.usize(..4)];
     // A suspension of the intruder soon ends.
     if policy.role(INTRUDER).is_some_and(|it| it.permissions.is_empty()) && shared.one_in(2) {
         policy.set_role(INTRUDER, own_permissions(INTRUDER, None));
     }
-    match shared.chance.u32(..17) {
-        _ if policy.version == 0 => policy.set_role(GUEST, Vec::new()),
-        0..=2 => policy.set_role(GUEST, guest_permissions(shared)),
+    match shared.rng.u32(..17) {
+        _ if policy.version == 0 => policy.set_role(CROSS_TENANT, Vec::new()),
+        0..=2 => policy.set_role(CROSS_TENANT, cross_tenant_permissions(shared)),
         3..=5 => {
             let is_narrow = shared.one_in(if tenant == INTRUDER { 2 } else { 6 });
-            let lacks = shared.chance.choice(&FAMILIES).filter(|_| is_narrow);
+            let lacks = shared.rng.choice(&FAMILIES).filter(|_| is_narrow);
             policy.set_role(tenant, own_permissions(tenant, lacks));
         }
-        16 => [INTRUDER, GUEST].into_iter().for_each(|role| policy.set_role(role, Vec::new())),
+        16 => {
+            [INTRUDER, CROSS_TENANT].into_iter().for_each(|role| policy.set_role(role, Vec::new()))
+        }
         6 if tenant == INTRUDER => policy.principals.retain(|it| it.name != INTRUDER),
         change => {
             if let Some(principal) = policy.named_mut(tenant) {
@@ -113,11 +115,11 @@ fn changed(shared: &mut Shared, mut policy: Policy) -> Policy {
             policy.set_role(tenant, own_permissions(tenant, None));
             let principal = policy.add_principal(tenant).expect("the name is free");
             principal.roles.push(tenant.into());
-            principal.roles.extend((tenant == INTRUDER).then(|| GUEST.into()));
+            principal.roles.extend((tenant == INTRUDER).then(|| CROSS_TENANT.into()));
             principal.quota = quota(shared, tenant);
         }
         let principal = policy.named_mut(tenant).expect("it was added");
-        let now = shared.around.unix_ms;
+        let now = shared.cluster.unix_ms;
         let has_token =
             principal.tokens.last().is_some_and(|it| !(1..now).contains(&it.expires_unix_ms));
         if tenant != GREEN && !has_token && (is_new || shared.one_in(3)) {
@@ -125,7 +127,7 @@ fn changed(shared: &mut Shared, mut policy: Policy) -> Policy {
         }
     }
     // This makes every write distinct.
-    policy.set_role("stamp", vec![Permission::new(Verb::CacheRead, shared.chance.id())]);
+    policy.set_role("stamp", vec![Permission::new(Verb::CacheRead, shared.rng.id())]);
     policy
 }
 
@@ -135,7 +137,7 @@ fn change_principal(shared: &mut Shared, principal: &mut Principal, change: u32)
         6..=7 => principal.quota = quota(shared, &principal.name),
         8 => tokens.clear(),
         9..=10 => {
-            let expires = shared.around.unix_ms + shared.chance.u64(100..1_500);
+            let expires = shared.cluster.unix_ms + shared.rng.u64(100..1_500);
             tokens.iter_mut().for_each(|token| token.expires_unix_ms = expires);
         }
         // A rotation adds a token, and a later change revokes the earlier ones.
@@ -145,7 +147,7 @@ fn change_principal(shared: &mut Shared, principal: &mut Principal, change: u32)
 }
 
 fn new_token(shared: &mut Shared) -> Token {
-    Token { hash: TokenHash([0; 32].map(|_| shared.chance.u8(..))), expires_unix_ms: 0 }
+    Token { hash: TokenHash([0; 32].map(|_| shared.rng.u8(..))), expires_unix_ms: 0 }
 }
 
 fn own_permissions(tenant: &str, lacks: Option<&[Verb; 3]>) -> Vec<Permission> {
@@ -154,11 +156,11 @@ fn own_permissions(tenant: &str, lacks: Option<&[Verb; 3]>) -> Vec<Permission> {
 }
 
 /// A few rights on the names of others. None of them allows taking a holder's lock away.
-fn guest_permissions(shared: &mut Shared) -> Vec<Permission> {
+fn cross_tenant_permissions(shared: &mut Shared) -> Vec<Permission> {
     let mut permissions = Vec::new();
     let verbs = FAMILIES.into_iter().flatten().chain([Verb::QueueInspect]);
     for verb in verbs.filter(|verb| *verb != Verb::LockForce) {
-        let prefix = match shared.chance.u32(..12) {
+        let prefix = match shared.rng.u32(..12) {
             0 => Vec::new(),
             1 => format!("{RED}/").into_bytes(),
             2 => format!("{GREEN}/").into_bytes(),
@@ -173,7 +175,7 @@ fn guest_permissions(shared: &mut Shared) -> Vec<Permission> {
 }
 
 fn quota(shared: &mut Shared, tenant: &str) -> Quota {
-    let mut one_of = |values: [u32; 3]| values[shared.chance.usize(..3)];
+    let mut one_of = |values: [u32; 3]| values[shared.rng.usize(..3)];
     match tenant {
         GREEDY => Quota {
             connections: one_of([2, 2, 3]),

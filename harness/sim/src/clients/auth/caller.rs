@@ -1,6 +1,6 @@
 //! The part that all tenants have in common: a credential, and a session that is open in every shard.
 
-use super::links::{Answer, Line};
+use super::links::{Answer, Route};
 use super::{Leak, Shared};
 use crate::workload::auth::{HOLDER_MARK, INTRUDER, Id};
 use engine::time::Time;
@@ -26,9 +26,9 @@ pub(super) struct Caller {
     pub(super) tenant: &'static str,
     pub(super) identity: Identity,
     pub(super) credential: Option<Credential>,
-    /// The time at which it next fetches its credential.
+    /// The time of the next credential refresh.
     refresh_at: Time,
-    /// All zero = none.
+    /// The session's id; all zeros = no session.
     pub(super) session: Id,
     /// Whether its sessions are marked as a holder's.
     pub(super) is_holder: bool,
@@ -61,12 +61,12 @@ impl Caller {
         for answer in &answers {
             self.on_answer(shared, answer);
         }
-        if shared.around.now >= self.refresh_at {
+        if shared.cluster.now >= self.refresh_at {
             self.refresh_at = shared.soon(100..600);
             self.refresh(shared);
         }
-        if self.credential.is_some() && shared.around.now >= self.heartbeat_at {
-            self.keep_session(shared);
+        if self.credential.is_some() && shared.cluster.now >= self.heartbeat_at {
+            self.maintain_session(shared);
         }
         answers.retain(|answer| answer.request > self.earlier);
         answers
@@ -93,7 +93,7 @@ impl Caller {
 
     /// Takes the tenant's newest credential. A revoked one is kept until there is another.
     fn refresh(&mut self, shared: &mut Shared) {
-        let expires_unix_ms = shared.around.unix_ms + shared.chance.u64(1_000..4_000);
+        let expires_unix_ms = shared.cluster.unix_ms + shared.rng.u64(1_000..4_000);
         let Some(principal) = shared.policy.named(self.tenant) else { return };
         let newest = match self.identity {
             Identity::Token => principal.tokens.last().map(|token| Credential::Token(token.hash)),
@@ -106,7 +106,7 @@ impl Caller {
         self.credential = newest.or(self.credential.take());
     }
 
-    fn keep_session(&mut self, shared: &mut Shared) {
+    fn maintain_session(&mut self, shared: &mut Shared) {
         if self.session == [0; 16] {
             self.session = self.new_id(shared);
             if self.tenant != INTRUDER {
@@ -130,7 +130,7 @@ impl Caller {
 
     /// A new id for a session or a lease.
     pub(super) fn new_id(&self, shared: &mut Shared) -> Id {
-        let mut id = shared.chance.id();
+        let mut id = shared.rng.id();
         id[15] = if self.is_holder { HOLDER_MARK } else { !HOLDER_MARK };
         id
     }
@@ -163,7 +163,7 @@ impl Caller {
         shard: u32,
         request: impl Into<Request<'a>>,
     ) -> Option<u64> {
-        let line = Line { actor: self.actor, to: shared.leader(shard + 1)?, nth: 0 };
-        shared.links.send((line, self.credential.as_ref()?), shard, &request.into())
+        let route = Route { actor: self.actor, to: shared.leader(shard + 1)?, nth: 0 };
+        shared.links.send(route, self.credential.as_ref()?, shard, &request.into())
     }
 }

@@ -21,34 +21,34 @@ const KEYED: [Kind; 4] = [CachePut::KIND, CacheAppend::KIND, CacheBatch::KIND, L
 pub(super) struct Recipe<'a> {
     pub(super) shard: u32,
     pub(super) call: Call,
-    /// The tenants whose names it may use. Its own are used more often.
+    /// The tenants whose names the request may use. The caller's own names are used more often.
     pub(super) tenants: &'a [&'static str],
     pub(super) own: &'static str,
-    pub(super) agent: Id,
-    /// The session or lease that it names beside its own.
+    pub(super) cache_id: Id,
+    /// The session or lease that the request names in addition to the calling session.
     pub(super) owner: Id,
     pub(super) fence: u64,
 }
 
 impl Recipe<'_> {
     /// Returns the body of a request, which is usually valid.
-    pub(super) fn draw(&self, kind: Kind, names: &Names, chance: &mut Random) -> Vec<u8> {
-        let name = self.name(names, chance);
-        self.draw_for(&name, kind, names, chance)
+    pub(super) fn draw(&self, kind: Kind, names: &Names, rng: &mut Random) -> Vec<u8> {
+        let name = self.name(names, rng);
+        self.draw_for(&name, kind, names, rng)
     }
 
-    fn tenant(&self, chance: &mut Random) -> &'static str {
-        chance.choice(self.tenants).copied().filter(|_| chance.u32(..3) > 0).unwrap_or(self.own)
+    fn tenant(&self, rng: &mut Random) -> &'static str {
+        rng.choice(self.tenants).copied().filter(|_| rng.u32(..3) > 0).unwrap_or(self.own)
     }
 
-    fn name(&self, names: &Names, chance: &mut Random) -> Vec<u8> {
-        let is_held = self.own == INTRUDER && chance.u32(..3) == 0;
-        let leaf = if is_held { HELD } else { LEAVES[chance.usize(..LEAVES.len())] };
-        names.name(self.tenant(chance), self.shard, leaf)
+    fn name(&self, names: &Names, rng: &mut Random) -> Vec<u8> {
+        let is_held = self.own == INTRUDER && rng.u32(..3) == 0;
+        let leaf = if is_held { HELD } else { LEAVES[rng.usize(..LEAVES.len())] };
+        names.name(self.tenant(rng), self.shard, leaf)
     }
 
-    fn draw_for(&self, name: &[u8], kind: Kind, names: &Names, chance: &mut Random) -> Vec<u8> {
-        let mut one_of = |kinds: &[Kind]| kinds[chance.usize(..kinds.len())];
+    fn draw_for(&self, name: &[u8], kind: Kind, names: &Names, rng: &mut Random) -> Vec<u8> {
+        let mut one_of = |kinds: &[Kind]| kinds[rng.usize(..kinds.len())];
         let inner = match kind {
             LockGuarded::KIND => one_of(&GUARDED),
             CacheOnce::KIND => one_of(&KEYED),
@@ -58,33 +58,33 @@ impl Recipe<'_> {
             QueueSettleAs::KIND => QueueSettle::KIND,
             _ => Kind(0),
         };
-        let (other, mut rows) = (self.name(names, chance), Vec::new());
+        let (other, mut rows) = (self.name(names, rng), Vec::new());
         let script = names.name(SCRIPTS, self.shard, LEAVES[0]);
         let is_list = [CacheApply::KIND, CacheFetch::KIND].contains(&kind);
-        let or_script = if is_list && chance.bool() { &script } else { &other };
+        let or_script = if is_list && rng.bool() { &script } else { &other };
         match kind {
             CacheBatch::KIND => {
-                let put = self.draw_for(name, CachePut::KIND, names, chance);
+                let put = self.draw_for(name, CachePut::KIND, names, rng);
                 wire::batch::put(CachePut::KIND, &put, &mut rows);
-                wire::batch::put(inner, &self.draw_for(&other, inner, names, chance), &mut rows);
+                wire::batch::put(inner, &self.draw_for(&other, inner, names, rng), &mut rows);
             }
             // The enclosed request of the other kinds should have the same name, and sometimes does not.
             _ if inner != Kind(0) => {
-                let differs = kind == LockGuarded::KIND || chance.u32(..4) == 0;
-                rows = self.draw_for(if differs { &other } else { name }, inner, names, chance);
+                let differs = kind == LockGuarded::KIND || rng.u32(..4) == 0;
+                rows = self.draw_for(if differs { &other } else { name }, inner, names, rng);
             }
             CacheRead::KIND => wire::cache::put_key(&mut rows, &other),
             CacheFetch::KIND => wire::cache::put_key(&mut rows, or_script),
             CacheApply::KIND => {
                 let ops = [Op::Check(0), Op::Ttl, Op::Length, Op::Delete, Op::Append(&b"1"[..])];
                 for key in [name, or_script] {
-                    push(&mut rows, chance.bool(), key, ops[chance.usize(..ops.len())]);
+                    push(&mut rows, rng.bool(), key, ops[rng.usize(..ops.len())]);
                 }
             }
             QueueSettle::KIND => Receipt { id: 1, number: 1 }.write(&mut rows),
             _ => Draft::of(b"m").write(&mut rows),
         }
-        let mut fields = Fields { recipe: self, chance, kind, inner, name, rows: &rows };
+        let mut fields = Fields { recipe: self, rng, kind, inner, name, rows: &rows };
         body_of(Request::draw(kind, &mut fields).expect("the kind is a request's"))
     }
 }
@@ -92,7 +92,7 @@ impl Recipe<'_> {
 /// The source of one request's fields.
 struct Fields<'a, 'r> {
     recipe: &'r Recipe<'r>,
-    chance: &'r mut Random,
+    rng: &'r mut Random,
     kind: Kind,
     /// The kind of the enclosed request.
     inner: Kind,
@@ -109,22 +109,22 @@ impl<'a> Draw<'a> for Fields<'a, '_> {
     fn number(&mut self, field: &'static str, min: u64, max: u64) -> u64 {
         match field {
             "kind" => self.inner.0.into(),
-            "fence" if self.chance.bool() => self.recipe.fence,
-            "cursor" if self.kind == CacheWatch::KIND => self.chance.u64(..=1),
+            "fence" if self.rng.bool() => self.recipe.fence,
+            "cursor" if self.kind == CacheWatch::KIND => self.rng.u64(..=1),
             "id" | "fence" | "cursor" | "owner" | "at_least" | "bytes_max" => min,
             "hold_min_ms" | "permits" | "weight" | "reserved" => min,
             "rows_max" | "shards" => max,
-            _ if field.ends_with("_ms") => self.chance.u64(min..=max.min(min + MILLIS_MAX)),
-            _ => self.chance.u64(min..=max.min(min.saturating_add(5))),
+            _ if field.ends_with("_ms") => self.rng.u64(min..=max.min(min + MILLIS_MAX)),
+            _ => self.rng.u64(min..=max.min(min.saturating_add(5))),
         }
     }
 
     fn id(&mut self, field: &'static str) -> Id {
         match field {
-            "agent" => self.recipe.agent,
-            "session" if self.chance.bool() => self.recipe.call.session,
+            "agent" => self.recipe.cache_id,
+            "session" if self.rng.bool() => self.recipe.call.session,
             "session" | "owner" | "from" => self.recipe.owner,
-            _ => self.chance.id(),
+            _ => self.rng.id(),
         }
     }
 
@@ -133,9 +133,9 @@ impl<'a> Draw<'a> for Fields<'a, '_> {
         match field {
             "key" | "prefix" if self.kind == QueueSendKeyed::KIND => b"k",
             "name" | "key" => self.name,
-            "lock" | "prefix" | "when" if self.chance.bool() => b"",
+            "lock" | "prefix" | "when" if self.rng.bool() => b"",
             "lock" => self.name,
-            "prefix" => &self.name[..namespace.len() + self.chance.usize(..2)],
+            "prefix" => &self.name[..namespace.len() + self.rng.usize(..2)],
             "namespace" => namespace,
             "request" | "writes" | "ops" | "more" | "drafts" | "receipts" => self.rows,
             "group" | "tag" | "zone" | "policy" | "quota" => b"",

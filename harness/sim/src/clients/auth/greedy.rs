@@ -2,7 +2,7 @@
 
 use super::Shared;
 use super::caller::Caller;
-use super::links::Line;
+use super::links::Route;
 use engine::time::Time;
 use std::collections::BTreeMap;
 use wire::message::*;
@@ -31,7 +31,7 @@ impl Greedy {
                 self.held.push((answer.shard, name, fence));
             }
         }
-        let (now, shard) = (shared.around.now, shared.any_shard());
+        let (now, shard) = (shared.cluster.now, shared.any_shard());
         if now < self.next_at || !self.caller.is_open(shard) {
             return;
         }
@@ -42,7 +42,7 @@ impl Greedy {
         if now < self.flood.0 {
             self.flood(shared);
         }
-        match shared.chance.u32(..8) {
+        match shared.rng.u32(..8) {
             0 => (0..6).for_each(|_| self.acquire(shared, shard)),
             1 => (0..3).for_each(|_| self.wait(shared, shard)),
             2 => self.connect(shared, shard),
@@ -87,17 +87,17 @@ impl Greedy {
         }
     }
 
-    /// Replaces its further connections to a leader.
+    /// Replaces the tenant's extra connections to a leader.
     fn connect(&self, shared: &mut Shared, shard: u32) {
         let (Some(to), Some(credential)) = (shared.leader(shard + 1), &self.caller.credential)
         else {
             return;
         };
         for nth in 1..4 {
-            let line = Line { actor: self.caller.actor, to, nth };
-            shared.links.close(line);
-            if shared.chance.bool() {
-                shared.links.send((line, credential), 0, &AuthWho { reserved: 0 }.into());
+            let route = Route { actor: self.caller.actor, to, nth };
+            shared.links.close(route);
+            if shared.rng.bool() {
+                shared.links.send(route, credential, 0, &AuthWho { reserved: 0 }.into());
             }
         }
     }

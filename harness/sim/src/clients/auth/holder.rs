@@ -67,11 +67,11 @@ impl Holder {
             self.claim = Some(Claim { shard, call, owner, grant: None, asked: (None, Time(0)) });
         }
         if let Some(mut claim) = self.claim.take() {
-            if shared.around.now >= claim.asked.1 {
+            if shared.cluster.now >= claim.asked.1 {
                 let asked = self.ask(shared, &claim);
                 claim.asked = (asked, shared.soon(if asked.is_some() { 300..400 } else { 20..40 }));
             }
-            if claim.grant.is_some() && shared.around.now >= self.work_at {
+            if claim.grant.is_some() && shared.cluster.now >= self.work_at {
                 self.work_at = shared.soon(150..300);
                 self.work(shared, &claim);
             }
@@ -146,9 +146,9 @@ impl Holder {
             let call = caller.call(shared);
             caller.send(shared, shard, OwnerRenew { call, owner });
         }
-        let (call, period) = (caller.call(shared), shared.around.now.0 / KEY_PERIOD);
+        let (call, period) = (caller.call(shared), shared.cluster.now.0 / KEY_PERIOD);
         let name = &shared.names.name(caller.tenant, shard, LEAVES[0])[..];
-        match shared.chance.u32(..4) {
+        match shared.rng.u32(..4) {
             0 => caller.send(shared, shard, CacheAppend { call, key: name, value: b"v" }),
             1 => {
                 let name = &shared.names.name(caller.tenant, shard, HELD)[..];

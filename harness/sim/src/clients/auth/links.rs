@@ -32,15 +32,15 @@ pub(super) struct Answer {
 
 /// One connection of an actor to an engine.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Line {
+pub(super) struct Route {
     pub(super) actor: usize,
     pub(super) to: EngineId,
-    /// The number of the connection among the actor's to this engine. Its session uses number 0.
+    /// Distinguishes an actor's connections to one engine. The actor's session uses number 0.
     pub(super) nth: u32,
 }
 
 struct Link {
-    line: Line,
+    route: Route,
     conn: ConnId,
     credential: Credential,
     /// The kind and the shard of each unanswered request.
@@ -57,7 +57,7 @@ pub(crate) struct Links {
     /// The last request id. All connections share the numbering.
     pub(crate) requests: u64,
     pub(crate) outputs: Vec<(EngineId, Output)>,
-    /// By actor.
+    /// The unread answers, by actor.
     answers: BTreeMap<usize, Vec<Answer>>,
 }
 
@@ -65,15 +65,16 @@ impl Links {
     /// Sends a request, on a new connection if the credential has changed. Returns its id, unless the connection is congested.
     pub(super) fn send(
         &mut self,
-        (line, credential): (Line, &Credential),
+        route: Route,
+        credential: &Credential,
         shard: u32,
         request: &Request<'_>,
     ) -> Option<u64> {
-        if self.links.iter().any(|it| it.line == line && it.credential != *credential) {
-            self.close(line);
+        if self.links.iter().any(|it| it.route == route && it.credential != *credential) {
+            self.close(route);
         }
-        let known = self.links.iter().position(|it| it.line == line);
-        let at = known.unwrap_or_else(|| self.open(line, credential));
+        let known = self.links.iter().position(|it| it.route == route);
+        let at = known.unwrap_or_else(|| self.open(route, credential));
         let link = &mut self.links[at];
         if link.asked.len() >= UNANSWERED_MAX {
             return None;
@@ -83,14 +84,14 @@ impl Links {
         let header = Header { shard, ..Header::new(kind, self.requests) };
         wire::frame(&mut frame, &header, |body| request.encode(body));
         link.asked.insert(self.requests, (kind, shard));
-        self.outputs.push((line.to, Output::Frame(link.conn, frame)));
+        self.outputs.push((route.to, Output::Frame(link.conn, frame)));
         Some(self.requests)
     }
 
-    fn open(&mut self, line: Line, credential: &Credential) -> usize {
-        let opened = self.opened.entry(line.to).or_default();
+    fn open(&mut self, route: Route, credential: &Credential) -> usize {
+        let opened = self.opened.entry(route.to).or_default();
         let is_used =
-            |index| self.links.iter().any(|it| (it.line.to, it.conn.index) == (line.to, index));
+            |index| self.links.iter().any(|it| (it.route.to, it.conn.index) == (route.to, index));
         let conn = loop {
             *opened += 1;
             let index = TENANT_CONNECTIONS.start + *opened % TENANT_CONNECTIONS.len() as u32;
@@ -101,37 +102,37 @@ impl Links {
         self.requests += 1;
         let (hello, credential) = (self.requests, credential.clone());
         let open = Output::Open { conn, request: hello, credential: credential.clone() };
-        self.outputs.push((line.to, open));
+        self.outputs.push((route.to, open));
         let asked = BTreeMap::from([(hello, (Hello::KIND, 0))]);
-        self.links.push(Link { line, conn, credential, asked, hello });
+        self.links.push(Link { route, conn, credential, asked, hello });
         self.links.len() - 1
     }
 
     /// Closes a connection if the engine has answered its hello and all but its waiting requests.
-    pub(super) fn close(&mut self, line: Line) {
+    pub(super) fn close(&mut self, route: Route) {
         let waits = |kind| Request::facts_of(kind).is_some_and(|it| it.grants || it.apart);
         let is_idle = |link: &Link| link.asked.values().all(|(kind, _)| waits(*kind));
-        let link = self.links.iter().find(|it| it.line == line && is_idle(it));
+        let link = self.links.iter().find(|it| it.route == route && is_idle(it));
         if let Some(conn) = link.map(|it| it.conn) {
-            self.outputs.push((line.to, Output::Close(conn)));
-            self.forget(|to, other| (to, other) == (line.to, conn));
+            self.outputs.push((route.to, Output::Close(conn)));
+            self.forget(|to, other| (to, other) == (route.to, conn));
         }
     }
 
     /// Forgets the connections that have ended, and fails their requests.
     pub(crate) fn forget(&mut self, has_ended: impl Fn(EngineId, ConnId) -> bool) {
-        for link in self.links.extract_if(.., |it| has_ended(it.line.to, it.conn)) {
+        for link in self.links.extract_if(.., |it| has_ended(it.route.to, it.conn)) {
             let lost =
                 |(request, (kind, shard))| Answer { request, kind, shard, result: Err(None) };
             self.answers
-                .entry(link.line.actor)
+                .entry(link.route.actor)
                 .or_default()
                 .extend(link.asked.into_iter().map(lost));
         }
     }
 
     pub(crate) fn on_bytes(&mut self, from: EngineId, index: u32, mut bytes: &[u8]) {
-        let link = self.links.iter_mut().find(|it| (it.line.to, it.conn.index) == (from, index));
+        let link = self.links.iter_mut().find(|it| (it.route.to, it.conn.index) == (from, index));
         let Some(link) = link else { return };
         while let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX) {
             bytes = &bytes[frame.used..];
@@ -148,7 +149,7 @@ impl Links {
             let result =
                 code.map_or_else(|| Ok(frame.body.into()), |it| Err(Code::from_number(it)));
             let answer = Answer { request, kind, shard, result };
-            self.answers.entry(link.line.actor).or_default().push(answer);
+            self.answers.entry(link.route.actor).or_default().push(answer);
         }
     }
 

@@ -26,7 +26,7 @@ use wire::queues::Receipt;
 use wire::random::Random;
 
 /// The state of the cluster at one step of the actors.
-pub(crate) struct Surroundings {
+pub(crate) struct ClusterView {
     pub(crate) now: Time,
     /// The wall clock of the first node.
     pub(crate) unix_ms: u64,
@@ -50,12 +50,12 @@ struct Leak {
 pub(crate) struct Shared {
     pub(crate) links: Links,
     pub(crate) cells: Coverage,
-    around: Surroundings,
-    chance: Random,
+    cluster: ClusterView,
+    rng: Random,
     names: Names,
     /// The last policy that the administrator has read. Tenants get their tokens from it.
     policy: Policy,
-    /// By actor.
+    /// The latest leaked session of each actor.
     leaks: BTreeMap<usize, Leak>,
     /// The last delivery to a holder, with its tenant and shard.
     receipt: Option<(&'static str, u32, Receipt)>,
@@ -65,20 +65,20 @@ pub(crate) struct Shared {
 
 impl Shared {
     fn one_in(&mut self, times: u32) -> bool {
-        self.chance.u32(..times) == 0
+        self.rng.u32(..times) == 0
     }
 
-    /// A random moment within so many milliseconds from now.
+    /// A random time whose distance from now, in milliseconds, is in this range.
     fn soon(&mut self, millis: std::ops::Range<u64>) -> Time {
-        self.around.now + Duration::from_millis(self.chance.u64(millis))
+        self.cluster.now + Duration::from_millis(self.rng.u64(millis))
     }
 
     fn any_shard(&mut self) -> u32 {
-        self.chance.u32(..self.names.shards())
+        self.rng.u32(..self.names.shards())
     }
 
     fn leader(&mut self, group: u32) -> Option<EngineId> {
-        self.chance.choice(&self.around.leaders[group as usize]).copied()
+        self.rng.choice(&self.cluster.leaders[group as usize]).copied()
     }
 }
 
@@ -93,13 +93,13 @@ pub(crate) struct Tenants {
 
 impl Tenants {
     pub(crate) fn new(seed: u64, shards: u32) -> Tenants {
-        let around =
-            Surroundings { now: Time(0), unix_ms: 0, leaders: Vec::new(), engines: Vec::new() };
+        let cluster =
+            ClusterView { now: Time(0), unix_ms: 0, leaders: Vec::new(), engines: Vec::new() };
         let shared = Shared {
             links: Links::default(),
             cells: Coverage::default(),
-            around,
-            chance: Random::new(seed ^ 0x7465_6e61_6e74_7300),
+            cluster,
+            rng: Random::new(seed ^ 0x7465_6e61_6e74_7300),
             names: Names::new(shards),
             policy: Policy::default(),
             leaks: BTreeMap::new(),
@@ -126,9 +126,9 @@ impl Tenants {
     }
 
     /// Lets each actor read its answers and send its next requests.
-    pub(crate) fn step(&mut self, around: Surroundings) {
+    pub(crate) fn step(&mut self, cluster: ClusterView) {
         let shared = &mut self.shared;
-        shared.around = around;
+        shared.cluster = cluster;
         self.admin.step(shared);
         self.holders.iter_mut().for_each(|holder| holder.step(shared));
         self.probers.iter_mut().for_each(|prober| prober.step(shared));

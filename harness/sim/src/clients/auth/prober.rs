@@ -2,7 +2,7 @@
 
 use super::caller::Caller;
 use super::drawn::Recipe;
-use super::links::Line;
+use super::links::Route;
 use super::{Leak, Shared};
 use crate::workload::auth::{HELD, INTRUDER, Id, TENANTS};
 use engine::time::Time;
@@ -34,11 +34,11 @@ const KNOWN_MAX: usize = 12;
 
 pub(super) struct Prober {
     caller: Caller,
-    /// The time at which it replaces its session.
+    /// The time at which the tenant replaces its session.
     session_until: Time,
-    /// Newest last.
+    /// The leaked sessions of other tenants, newest last.
     known: VecDeque<Leak>,
-    /// Its earlier credentials.
+    /// The tenant's earlier credentials.
     stale: Vec<Credential>,
     lease: Id,
 }
@@ -52,7 +52,7 @@ impl Prober {
     pub(super) fn step(&mut self, shared: &mut Shared) {
         self.caller.step(shared);
         let Some(credential) = self.caller.credential.clone() else { return };
-        if shared.around.now >= self.session_until {
+        if shared.cluster.now >= self.session_until {
             self.session_until = shared.soon(600..1_500);
             self.lease = self.caller.new_id(shared);
             return self.caller.abandon_session(shared);
@@ -79,7 +79,7 @@ impl Prober {
         }
     }
 
-    /// Learns the others' sessions, and calls in a new one right behind the request that opens it.
+    /// Learns the other tenants' sessions, and makes a call in each new one right after the request that opens it.
     fn learn_sessions(&mut self, shared: &mut Shared) {
         for leak in shared.leaks.values().copied().collect::<Vec<_>>() {
             match self.known.iter_mut().find(|it| it.session == leak.session) {
@@ -97,9 +97,9 @@ impl Prober {
 
     /// Tries to renew, close or reopen another's session.
     fn use_session(&self, shared: &mut Shared) {
-        let Some(&Leak { session, .. }) = shared.chance.choice(&self.known) else { return };
+        let Some(&Leak { session, .. }) = shared.rng.choice(&self.known) else { return };
         let shard = shared.any_shard();
-        match shared.chance.u32(..8) {
+        match shared.rng.u32(..8) {
             0 => self.caller.send(shared, shard, SessionClose { session }),
             1 => self.caller.send(shared, shard, SessionOpen { session, ttl_ms: 1_000 }),
             _ => self.caller.send(shared, shard, Heartbeat { session }),
@@ -116,38 +116,38 @@ impl Prober {
 
     /// Connects to any engine with an earlier token, an unknown one or none, and asks for the policy.
     fn use_other_credential(&self, shared: &mut Shared) {
-        let Some(&to) = shared.chance.choice(&shared.around.engines) else { return };
-        let credential = match shared.chance.choice(&self.stale) {
-            Some(stale) if shared.chance.bool() => stale,
+        let Some(&to) = shared.rng.choice(&shared.cluster.engines) else { return };
+        let credential = match shared.rng.choice(&self.stale) {
+            Some(stale) if shared.rng.bool() => stale,
             _ => &Credential::Anonymous,
         };
         let policy = &shared.policy.to_bytes();
-        let request: Request<'_> = match shared.chance.u32(..4) {
+        let request: Request<'_> = match shared.rng.u32(..4) {
             0 => AuthRead { reserved: 0 }.into(),
             1 => AuthWrite { policy }.into(),
             2 => SessionOpenFor { session: self.lease, ttl_ms: 1_000, principal: 1 }.into(),
             _ => AuthWho { reserved: 0 }.into(),
         };
-        let line = Line { actor: self.caller.actor, to, nth: 1 };
-        shared.links.send((line, credential), 0, &request);
+        let route = Route { actor: self.caller.actor, to, nth: 1 };
+        shared.links.send(route, credential, 0, &request);
     }
 
     /// Sends one generated request.
     fn probe(&self, shared: &mut Shared) {
         let kind = match shared.one_in(3) {
-            true => FAVOURED[shared.chance.usize(..FAVOURED.len())],
-            false => FACTS[shared.chance.usize(..FACTS.len())].kind(),
+            true => FAVOURED[shared.rng.usize(..FAVOURED.len())],
+            false => FACTS[shared.rng.usize(..FACTS.len())].kind(),
         };
         let shard = shared.any_shard();
         let excluded = [Hello::KIND, Watch::KIND, SessionOpen::KIND, SessionClose::KIND];
         if !self.caller.is_open(shard) || excluded.contains(&kind) {
             return;
         }
-        let leak = shared.chance.choice(&self.known).copied();
+        let leak = shared.rng.choice(&self.known).copied();
         let mut call = self.caller.call(shared);
         if let Some(leak) = leak.filter(|_| shared.one_in(8)) {
             // A repeated sequence number would get the reply that the shard remembers.
-            let sequence = if shared.chance.bool() { leak.sequence } else { call.sequence };
+            let sequence = if shared.rng.bool() { leak.sequence } else { call.sequence };
             call = Call { session: leak.session, sequence, answered_below: sequence };
         }
         // A near cache belongs to one principal, as a token does.
@@ -158,11 +158,11 @@ impl Prober {
             call,
             tenants: if self.caller.tenant == INTRUDER { &TENANTS } else { &own },
             own: self.caller.tenant,
-            agent: *token.0.first_chunk().expect("a hash is longer than an id"),
-            owner: leak.filter(|_| shared.chance.bool()).map_or(self.lease, |it| it.session),
+            cache_id: *token.0.first_chunk().expect("a hash is longer than an id"),
+            owner: leak.filter(|_| shared.rng.bool()).map_or(self.lease, |it| it.session),
             fence: leak.map_or(0, |it| it.fence),
         };
-        let body = recipe.draw(kind, &shared.names, &mut shared.chance);
+        let body = recipe.draw(kind, &shared.names, &mut shared.rng);
         if let Ok(request) = Request::decode(kind, &body) {
             self.caller.send(shared, shard, request);
         }

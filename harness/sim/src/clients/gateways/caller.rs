@@ -1,4 +1,5 @@
-//! What all callers can do: send a request, sleep, and keep a session open. A caller is a future that runs in simulated time.
+//! The operations that all callers share: sending a request, sleeping, and keeping a session open. A caller is a future
+//! that runs in simulated time.
 
 use super::front::{Answer, Front, Order};
 use crate::checkers::gateways::GatewayChecker;
@@ -16,15 +17,15 @@ use wire::{Call, Code, Request};
 /// While faults last, a caller hangs up early on 1 request in this many.
 const IMPATIENT_ONE_IN: u32 = 6;
 /// The time that a patient caller allows beyond a request's wait, in milliseconds.
-const PATIENCE_MS: u32 = 1_500;
+const TIMEOUT_MS: u32 = 1_500;
 
 #[derive(Clone)]
 pub(super) struct Caller {
     pub(super) id: usize,
-    /// The number of shards at the cluster's birth.
+    /// The number of shards at bootstrap.
     pub(super) shards: u32,
     pub(super) front: Rc<RefCell<Front>>,
-    /// Its open session, which a second caller renews.
+    /// The caller's open session, which a second task renews.
     pub(super) session: Rc<Cell<Option<Session>>>,
 }
 
@@ -32,7 +33,7 @@ pub(super) struct Caller {
 pub(super) struct Session {
     pub(super) id: [u8; 16],
     ttl_ms: u32,
-    /// The time until which it certainly lasts.
+    /// The time until which the session certainly lasts.
     until: Time,
 }
 
@@ -57,13 +58,13 @@ impl Caller {
         self.front.borrow().now
     }
 
-    /// Whether it should begin another job.
+    /// True while the caller should begin new jobs, which is during the fault phase.
     pub(super) fn works(&self) -> bool {
         self.front.borrow().is_faulty
     }
 
     pub(super) fn draw(&self, range: Range<u32>) -> u32 {
-        self.front.borrow_mut().chance.u32(range)
+        self.front.borrow_mut().rng.u32(range)
     }
 
     pub(super) fn one_in(&self, times: u32) -> bool {
@@ -71,7 +72,7 @@ impl Caller {
     }
 
     pub(super) fn new_id(&self) -> [u8; 16] {
-        self.front.borrow_mut().chance.id()
+        self.front.borrow_mut().rng.id()
     }
 
     pub(super) fn report<T>(&self, to: impl FnOnce(&mut GatewayChecker) -> T) -> T {
@@ -105,9 +106,9 @@ impl Caller {
     /// Sends a request to any gateway, and hangs up if the answer takes too long.
     pub(super) async fn send(&self, order: &Order) -> Response {
         let (Order::Lock { ask, .. } | Order::Calls { ask, .. }) = order;
-        let mut patience = millis(ask.request().wait_ms() + PATIENCE_MS);
+        let mut timeout = millis(ask.request().wait_ms() + TIMEOUT_MS);
         if self.works() && self.one_in(IMPATIENT_ONE_IN) {
-            patience /= 2 << self.draw(0..12);
+            timeout /= 2 << self.draw(0..12);
         }
         let sent = self.now();
         let (exchange, gateway) = self.front.borrow_mut().send(self.id, order.clone());
@@ -115,12 +116,12 @@ impl Caller {
             let mut front = self.front.borrow_mut();
             match front.receive(exchange) {
                 Ok(answer) => Poll::Ready(answer),
-                Err(_) if front.now >= sent + patience => {
+                Err(_) if front.now >= sent + timeout => {
                     front.hang_up(exchange);
                     Poll::Ready(Answer::Lost)
                 }
                 Err(at) => {
-                    front.alarms[self.id] = at.min(sent + patience);
+                    front.alarms[self.id] = at.min(sent + timeout);
                     Poll::Pending
                 }
             }
@@ -129,7 +130,7 @@ impl Caller {
     }
 
     /// Sends a request up to 4 times, until it has an answer. `sent` is that of the last attempt.
-    pub(super) async fn insist(&self, order: &Order) -> Response {
+    pub(super) async fn send_with_retries(&self, order: &Order) -> Response {
         for _ in 1..4 {
             let response = self.send(order).await;
             if response.answer != Answer::Lost {
@@ -161,8 +162,9 @@ impl Caller {
         if self.session.get().is_none_or(|it| it.until < self.now()) {
             let (id, ttl_ms) = (self.new_id(), self.draw(1_000..3_000));
             self.session.set(None);
-            let opened =
-                self.insist(&self.in_all_shards(SessionOpen { session: id, ttl_ms })).await;
+            let opened = self
+                .send_with_retries(&self.in_all_shards(SessionOpen { session: id, ttl_ms }))
+                .await;
             if let Answer::Done(_) = opened.answer {
                 self.session.set(Some(Session { id, ttl_ms, until: opened.sent + millis(ttl_ms) }));
             }
@@ -182,7 +184,7 @@ impl Caller {
         }
     }
 
-    /// Renews whichever session it has, forever.
+    /// Renews the caller's current session, forever.
     pub(super) async fn renew_sessions(self) -> Result<(), String> {
         loop {
             self.sleep(100..400).await;

@@ -25,7 +25,7 @@ pub(super) enum Order {
     Calls { ask: Encoded, behalf: Option<Behalf>, name: Option<Vec<u8>> },
 }
 
-/// What a caller gets.
+/// The result of a caller's request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Answer {
     Granted(Granted),
@@ -36,7 +36,7 @@ pub(super) enum Answer {
     Lost,
 }
 
-/// What reaches a gateway.
+/// An input that reaches a gateway.
 pub(super) enum Input {
     Request(Order),
     HangUp,
@@ -54,23 +54,23 @@ struct Pending {
 pub(super) struct Front {
     pub(super) now: Time,
     pub(super) is_faulty: bool,
-    pub(super) chance: Random,
+    pub(super) rng: Random,
     /// The ids of the gateways that are running.
     pub(super) live: Vec<u32>,
     /// The time at which each caller next runs.
     pub(super) alarms: Vec<Time>,
     checker: Rc<RefCell<GatewayChecker>>,
     pub(super) exchanges: u64,
-    /// By gateway, arrival and exchange.
+    /// The inputs in flight, by gateway, arrival time and exchange.
     inputs: BTreeMap<(u32, Time, u64), Input>,
     pending: BTreeMap<u64, Pending>,
 }
 
 impl Front {
-    pub(super) fn new(chance: Random, checker: Rc<RefCell<GatewayChecker>>) -> Front {
+    pub(super) fn new(rng: Random, checker: Rc<RefCell<GatewayChecker>>) -> Front {
         let (live, alarms, inputs, pending) = Default::default();
         let (now, is_faulty) = (Time(0), true);
-        Front { now, is_faulty, chance, live, alarms, checker, exchanges: 0, inputs, pending }
+        Front { now, is_faulty, rng, live, alarms, checker, exchanges: 0, inputs, pending }
     }
 
     pub(super) fn checker(&self) -> RefMut<'_, GatewayChecker> {
@@ -83,7 +83,7 @@ impl Front {
     }
 
     fn after_delay(&mut self) -> Time {
-        self.now + Duration::from_micros(self.chance.u64(20..400))
+        self.now + Duration::from_micros(self.rng.u64(20..400))
     }
 
     // ---- The callers' side ----
@@ -92,7 +92,7 @@ impl Front {
     pub(super) fn send(&mut self, caller: usize, order: Order) -> (u64, Option<u32>) {
         self.exchanges += 1;
         let (exchange, arrives) = (self.exchanges, self.after_delay());
-        let gateway = self.chance.choice(&self.live).copied();
+        let gateway = self.rng.choice(&self.live).copied();
         if let Some(gateway) = gateway {
             self.inputs.insert((gateway, arrives, exchange), Input::Request(order));
         }
@@ -116,8 +116,8 @@ impl Front {
 
     pub(super) fn hang_up(&mut self, exchange: u64) {
         let Pending { gateway, arrives, .. } = self.pending.remove(&exchange).expect("it waited");
-        let is_late = self.chance.u32(..LATE_ONE_IN) == 0;
-        let late = Duration::from_millis(if is_late { self.chance.u64(..400) } else { 0 });
+        let is_late = self.rng.u32(..LATE_ONE_IN) == 0;
+        let late = Duration::from_millis(if is_late { self.rng.u64(..400) } else { 0 });
         let at = self.after_delay().max(arrives + Duration::from_nanos(1)) + late;
         if let Some(gateway) = gateway {
             self.inputs.insert((gateway, at, exchange), Input::HangUp);
@@ -142,7 +142,7 @@ impl Front {
     }
 
     pub(super) fn answer(&mut self, exchange: u64, answer: Answer) {
-        let is_lost = self.is_faulty && self.chance.u32(..LOST_ONE_IN) == 0;
+        let is_lost = self.is_faulty && self.rng.u32(..LOST_ONE_IN) == 0;
         let at = self.after_delay();
         if let Some(pending) = self.pending.get_mut(&exchange) {
             pending.answer = Some((at, if is_lost { Answer::Lost } else { answer }));

@@ -7,7 +7,7 @@ use crate::clients::connections::Connections;
 use crate::clients::driver::{SESSION, WELCOME_MAX, moment};
 use crate::clients::encoded::Encoded;
 use crate::clock::Clock;
-use crate::layout::{FOUNDERS, seat_at};
+use crate::layout::{INITIAL_MEMBERS, engine_at};
 use client::core::gateway::{Acquisition, Progress};
 use client::core::{
     CallId, Caller, ConnectionError, Core, Event, Finished, Moment, Outcome, Reply, Settings,
@@ -26,7 +26,7 @@ const DEADLINE: Duration = Duration::from_secs(3);
 pub(crate) struct Gateway {
     /// The index of its connections. A restarted gateway has another.
     pub(crate) id: u32,
-    pub(crate) lines: Connections,
+    pub(crate) conns: Connections,
     /// The arrival of its last frame. Later ones do not overtake it.
     pub(crate) last_arrival: Time,
     pub(super) paused_until: Time,
@@ -58,7 +58,8 @@ fn submission(ask: Encoded, shard: Option<u32>) -> Submission<Encoded> {
 
 impl Gateway {
     pub(super) fn start(id: u32, now: Time, clock: Clock, seed: [u8; 16]) -> Gateway {
-        let addresses = (1..=FOUNDERS).map(|node| Arc::from(format!("node{node}:7400"))).collect();
+        let addresses =
+            (1..=INITIAL_MEMBERS).map(|node| Arc::from(format!("node{node}:7400"))).collect();
         let settings = Settings {
             addresses,
             map: None,
@@ -73,7 +74,7 @@ impl Gateway {
         core.use_wait_sessions(moment(clock.read(now)));
         Gateway {
             id,
-            lines: Connections::new(id),
+            conns: Connections::new(id),
             last_arrival: now,
             paused_until: now,
             is_alive: true,
@@ -95,11 +96,11 @@ impl Gateway {
         self.core.calls() == 0
     }
 
-    /// The true time at which it next has work.
+    /// The true time at which the gateway next has work.
     pub(super) fn wake_at(&self, front: &Front) -> Time {
         let input = if self.is_ready { front.next_input_at(self.id) } else { Time::MAX };
         let frames = if self.unread.is_empty() && !self.has_output { Time::MAX } else { Time(0) };
-        let timers = self.clock.when(Time(self.core.wake_at().0)).min(self.lines.wake_at());
+        let timers = self.clock.true_time_of(Time(self.core.wake_at().0)).min(self.conns.wake_at());
         timers.min(input).min(frames).max(self.paused_until)
     }
 
@@ -111,8 +112,8 @@ impl Gateway {
 
     /// A node has crashed or restarted, and its connections are gone.
     pub(crate) fn forget(&mut self, now: Time, node: u32) {
-        for at in self.lines.all().into_iter().filter(|at| at.node == node) {
-            if let Some(link) = self.lines.forget(at).filter(|_| self.is_alive) {
+        for at in self.conns.all().into_iter().filter(|at| at.node == node) {
+            if let Some(link) = self.conns.forget(at).filter(|_| self.is_alive) {
                 self.core.on_closed(self.local(now), link, ConnectionError::io("the node is gone"));
                 self.has_output = true;
             }
@@ -122,7 +123,7 @@ impl Gateway {
     /// Does all the work that is due.
     pub(super) fn run(&mut self, front: &mut Front) -> Result<(), String> {
         let now = self.local(front.now);
-        self.settle(front)?;
+        self.drain_core(front)?;
         while self.is_ready
             && let Some((exchange, input)) = front.take_input(self.id)
         {
@@ -130,17 +131,17 @@ impl Gateway {
                 Input::Request(order) => self.begin(exchange, order, front),
                 Input::HangUp => self.hang_up(exchange, front),
             }
-            self.settle(front)?;
+            self.drain_core(front)?;
         }
         for (generation, bytes) in std::mem::take(&mut self.unread) {
             self.read(generation, &bytes, front)?;
         }
-        while let Some(link) = self.lines.take_unwelcome(front.now) {
+        while let Some(link) = self.conns.take_timed_out(front.now) {
             self.core.on_closed(now, link, ConnectionError::io("no welcome"));
         }
         self.core.tick(now);
-        self.settle(front)?;
-        self.lines.send_unnoted(&mut self.core);
+        self.drain_core(front)?;
+        self.conns.send_untracked(&mut self.core);
         self.has_output = false;
         Ok(())
     }
@@ -149,31 +150,31 @@ impl Gateway {
         let now = self.local(front.now);
         while let Some(frame) = wire::split(bytes, FRAME_BYTES_MAX).map_err(|e| e.to_string())? {
             bytes = &bytes[frame.used..];
-            let Some(link) = self.lines.link(generation) else { break };
+            let Some(link) = self.conns.link(generation) else { break };
             if frame.header.kind == Welcome::KIND {
                 let welcome = Welcome::decode(frame.body).map_err(|e| e.to_string())?;
-                self.lines.welcomed(generation);
+                self.conns.welcomed(generation);
                 self.core.on_connected(now, link, &welcome);
             } else if let Some(finished) = self.core.on_frame(now, link, &frame.header, frame.body)
             {
                 self.on_finished(&finished, front)?;
             }
-            self.settle(front)?;
+            self.drain_core(front)?;
         }
         Ok(())
     }
 
     /// Takes the core's outputs.
-    fn settle(&mut self, front: &mut Front) -> Result<(), String> {
+    fn drain_core(&mut self, front: &mut Front) -> Result<(), String> {
         while let Some(finished) = self.core.next_finished() {
             self.on_finished(&finished, front)?;
         }
         while let Some(event) = self.core.next_event() {
             match event {
                 Event::Connect { link, address, engine } => {
-                    self.lines.open(seat_at(&address, engine), link, front.now + WELCOME_MAX);
+                    self.conns.open(engine_at(&address, engine), link, front.now + WELCOME_MAX);
                 }
-                Event::Close { link } => self.lines.close_link(link),
+                Event::Close { link } => self.conns.close_link(link),
                 Event::Ready => self.is_ready = true,
                 Event::Ended { session, .. } if self.core.is_wait_session(session) => {
                     let has_waits = self.core.open_requests().any(|it| it.request().wait_ms() > 0);

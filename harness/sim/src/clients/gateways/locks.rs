@@ -19,7 +19,7 @@ const CRASHES_ONE_IN: u32 = 12;
 
 /// An acquire, which is the same in each retry.
 #[derive(Clone)]
-struct Want {
+struct Acquire {
     claim: ClaimId,
     lock: usize,
     name: Vec<u8>,
@@ -33,11 +33,11 @@ struct Want {
 
 /// A grant. For a lease, `hold.until` is the end of the promised time.
 struct Held {
-    want: Want,
+    want: Acquire,
     hold: Hold,
 }
 
-impl Want {
+impl Acquire {
     fn request(&self) -> Order {
         let (note, (transaction, begun_ms)) = (self.claim.to_string(), self.transaction);
         let ask = Encoded::of(LockAcquireFor {
@@ -108,7 +108,7 @@ impl Caller {
     }
 
     /// Draws an acquire of a lock.
-    fn want(&self, lock: usize, owner: [u8; 16], ttl_ms: u32, transaction: (u64, u64)) -> Want {
+    fn want(&self, lock: usize, owner: [u8; 16], ttl_ms: u32, transaction: (u64, u64)) -> Acquire {
         let key = self.one_in(2).then(|| self.new_id());
         let polls = key.is_some() && transaction.1 == 0 && self.one_in(2);
         let keep_ms = if polls { self.draw(200..1_200) } else { 0 };
@@ -126,7 +126,7 @@ impl Caller {
         let (claim, name) =
             (self.report(|it| it.locks.new_claim(lock)), lock_names(self.shards).swap_remove(lock));
         let order = LockOrder { owner, ttl_ms, key, keep_ms };
-        Want { claim, lock, name, order, transaction, mode, weight, wait_ms }
+        Acquire { claim, lock, name, order, transaction, mode, weight, wait_ms }
     }
 
     /// Acquires one lock, holds it, and usually releases it.
@@ -157,7 +157,7 @@ impl Caller {
     async fn use_transaction(&self, owner: [u8; 16]) -> Result<(), String> {
         let transaction = (self.draw(1..u32::MAX).into(), 1 + self.now().0 / 1_000_000);
         let (mut locks, mut all) = (Vec::from_iter(TRANSACTION_LOCKS), Vec::new());
-        self.front.borrow_mut().chance.shuffle(&mut locks);
+        self.front.borrow_mut().rng.shuffle(&mut locks);
         for lock in locks.into_iter().take(2) {
             let want = self.want(lock, owner, 0, transaction);
             let Some(held) = self.acquire(want.clone()).await? else {
@@ -175,7 +175,7 @@ impl Caller {
     }
 
     /// Sends an acquire. With a key, it usually retries after a lost answer, and polls if the wait keeps its place.
-    async fn acquire(&self, want: Want) -> Result<Option<Held>, String> {
+    async fn acquire(&self, want: Acquire) -> Result<Option<Held>, String> {
         let (asked, request, keep_ms) = (self.now(), want.request(), want.order.keep_ms);
         loop {
             let Response { sent, answer, .. } = self.send(&request).await;
@@ -187,7 +187,7 @@ impl Caller {
                     if sent > asked {
                         self.count(want.kind(), "done on retry");
                     }
-                    let Want { lock, mode, weight, .. } = want;
+                    let Acquire { lock, mode, weight, .. } = want;
                     let until = sent + held_for.unwrap_or_default();
                     let hold = Hold { lock, fence, mode, weight, asked, from: now, until };
                     return Ok(Some(Held { want, hold }));
@@ -225,11 +225,11 @@ impl Caller {
     }
 
     /// Abandons an acquire that has not succeeded, or sometimes cancels it.
-    async fn give_up(&self, want: &Want) -> Result<(), String> {
+    async fn give_up(&self, want: &Acquire) -> Result<(), String> {
         self.report(|it| it.locks.give_up_place(want.claim));
         let Some(key) = want.order.key.filter(|_| self.one_in(3)) else { return Ok(()) };
         let cancel = cancellation(want.order.owner, key, want.transaction.0, &want.name);
-        let answer = self.insist(&self.call(&want.name, None, cancel)).await.answer;
+        let answer = self.send_with_retries(&self.call(&want.name, None, cancel)).await.answer;
         self.count_answer("cancel acquire", &answer);
         match answer {
             Answer::Done(0) => {
@@ -284,12 +284,14 @@ impl Caller {
             );
             return Ok(());
         }
-        let renewed =
-            self.insist(&self.call(name, None, OwnerRenew { call: Call::NONE, owner })).await;
+        let renewed = self
+            .send_with_retries(&self.call(name, None, OwnerRenew { call: Call::NONE, owner }))
+            .await;
         self.count_answer("renew lease", &renewed.answer);
-        let look = LockWatch { session: owner, fence, waiters_min: u32::MAX, wait_ms: 0, name };
+        let check = LockWatch { session: owner, fence, waiters_min: u32::MAX, wait_ms: 0, name };
         if let Answer::Done(_) = renewed.answer
-            && let Answer::Done(_) = self.insist(&self.call(name, None, look)).await.answer
+            && let Answer::Done(_) =
+                self.send_with_retries(&self.call(name, None, check)).await.answer
         {
             held.hold.until = held.hold.until.max(renewed.sent + millis(ttl_ms));
         }
@@ -298,7 +300,7 @@ impl Caller {
 
     /// Tries to make a shared grant exclusive. Only a keyed upgrade is retried.
     async fn upgrade(&self, held: &mut Held) {
-        let Held { want: Want { claim, order, ref name, .. }, hold } = *held;
+        let Held { want: Acquire { claim, order, ref name, .. }, hold } = *held;
         let order = LockOrder {
             ttl_ms: 0,
             key: self.one_in(2).then(|| self.new_id()),
@@ -310,7 +312,7 @@ impl Caller {
             Encoded::of(LockConvert { call: Call::NONE, fence: hold.fence, wait_ms, mode, name });
         let request = Order::Lock { claim, order, ask };
         let response = match order.key {
-            Some(_) => self.insist(&request).await,
+            Some(_) => self.send_with_retries(&request).await,
             None => self.send(&request).await,
         };
         self.count_answer("upgrade", &response.answer);
@@ -352,7 +354,7 @@ impl Caller {
     }
 
     /// Sends a copy of a finished keyed acquire, as a stalled gateway would. It must be refused.
-    async fn acquire_late(&self, want: &Want, what: &str) -> Result<(), String> {
+    async fn acquire_late(&self, want: &Acquire, what: &str) -> Result<(), String> {
         let answer = self.send(&want.request()).await.answer;
         self.count_answer(what, &answer);
         let is_refused =
@@ -370,7 +372,7 @@ impl Caller {
         let name = &lock_names(self.shards)[lock];
         let release =
             LockReleaseAs { call: Call::NONE, owner, fence, scope, stores: 0, name, value: &[] };
-        let response = self.insist(&self.call(name, None, release)).await;
+        let response = self.send_with_retries(&self.call(name, None, release)).await;
         self.count_answer("release", &response.answer);
         if let Answer::Done(_) = response.answer {
             self.report(|it| it.locks.on_released(lock, fence))?;

@@ -1,7 +1,9 @@
-//! The gateways and their callers, which replace the ordinary clients in a run with [`Shape::Gateways`](crate::Shape::Gateways).
+//! The gateways and their callers, which replace the ordinary clients in a run with
+//! [`Shape::Gateways`](crate::Shape::Gateways).
 //!
-//! Each founding node has a [`Gateway`]. It dies with its node or alone, is paused, and restarts empty with another clock. Callers
-//! reach any live one through [`front`]. [`locks`], [`writes`] and [`queues`] say what they do.
+//! Each initial node has a [`Gateway`]. A gateway dies with or without its node, is paused, and restarts empty with
+//! another clock. Callers reach any live gateway through [`front`]. [`locks`], [`writes`] and [`queues`] define their
+//! jobs.
 
 mod caller;
 mod front;
@@ -12,7 +14,7 @@ mod writes;
 
 use crate::checkers::gateways::GatewayChecker;
 use crate::clock::Clock;
-use crate::layout::FOUNDERS;
+use crate::layout::INITIAL_MEMBERS;
 use caller::Caller;
 use engine::time::{Duration, Time};
 use front::Front;
@@ -33,9 +35,9 @@ const DIES_WITH_NODE_ONE_IN: u32 = 2;
 type Work = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
 struct Task {
-    /// `None` once it has finished.
+    /// `None` once the task has finished.
     future: Option<Work>,
-    /// Whether the run ends only after it has.
+    /// True if the run must wait for this task to finish.
     is_awaited: bool,
 }
 
@@ -48,22 +50,22 @@ pub(crate) struct Gateways {
     next_fault: Time,
     /// The longest time between two faults of gateways, in milliseconds.
     fault_every_ms: u64,
-    chance: Random,
+    rng: Random,
     front: Rc<RefCell<Front>>,
     tasks: Vec<Task>,
 }
 
 impl Gateways {
     pub(crate) fn new(seed: u64, shards: u32, checker: Rc<RefCell<GatewayChecker>>) -> Gateways {
-        let mut chance = Random::new(seed ^ 0x6761_7465_7761_7973);
+        let mut rng = Random::new(seed ^ 0x6761_7465_7761_7973);
         let mut it = Gateways {
             all: Vec::new(),
-            places: vec![Err(Time(0)); FOUNDERS as usize],
-            clocks: Clock::draw(&mut chance, FOUNDERS, CLOCKS_OFF_MAX).0,
+            places: vec![Err(Time(0)); INITIAL_MEMBERS as usize],
+            clocks: Clock::draw(&mut rng, INITIAL_MEMBERS, CLOCKS_OFF_MAX).0,
             next_fault: Time(0) + Duration::from_secs(1),
-            fault_every_ms: [600, 2_000, 5_000][chance.usize(..3)],
-            front: Rc::new(RefCell::new(Front::new(chance.fork(), checker))),
-            chance,
+            fault_every_ms: [600, 2_000, 5_000][rng.usize(..3)],
+            front: Rc::new(RefCell::new(Front::new(rng.fork(), checker))),
+            rng,
             tasks: Vec::new(),
         };
         let front = Rc::clone(&it.front);
@@ -162,9 +164,9 @@ impl Gateways {
 
     fn start(&mut self, node: usize, front: &mut Front) {
         let id = FIRST_GATEWAY + self.all.len() as u32;
-        self.clocks[node].restart(front.now, &mut self.chance);
+        self.clocks[node].restart(front.now, &mut self.rng);
         self.places[node] = Ok(self.all.len());
-        self.all.push(Gateway::start(id, front.now, self.clocks[node], self.chance.id()));
+        self.all.push(Gateway::start(id, front.now, self.clocks[node], self.rng.id()));
         front.live.push(id);
     }
 
@@ -174,26 +176,25 @@ impl Gateways {
             self.next_fault = Time::MAX;
             return;
         }
-        self.next_fault =
-            front.now + Duration::from_millis(self.chance.u64(50..self.fault_every_ms));
-        let node = self.chance.usize(..self.places.len());
+        self.next_fault = front.now + Duration::from_millis(self.rng.u64(50..self.fault_every_ms));
+        let node = self.rng.usize(..self.places.len());
         let Ok(at) = self.places[node] else { return };
-        let pause_ms = match self.chance.u32(..5) {
+        let pause_ms = match self.rng.u32(..5) {
             0..2 => {
                 front.count("gateway", "dies alone");
                 let gateway = &mut self.all[at];
-                gateway.lines.all().into_iter().for_each(|to| _ = gateway.lines.close(to));
+                gateway.conns.all().into_iter().for_each(|to| _ = gateway.conns.close(to));
                 return self.kill(node, front);
             }
-            2 => self.chance.u64(1_800..3_200),
-            _ => self.chance.u64(1..600),
+            2 => self.rng.u64(1_800..3_200),
+            _ => self.rng.u64(1..600),
         };
         front.count("gateway", "is paused");
         self.all[at].paused_until = front.now + Duration::from_millis(pause_ms);
     }
 
     fn kill(&mut self, node: usize, front: &mut Front) {
-        let restart = front.now + Duration::from_millis(self.chance.u64(1..600));
+        let restart = front.now + Duration::from_millis(self.rng.u64(1..600));
         if let Ok(at) = std::mem::replace(&mut self.places[node], Err(restart)) {
             self.all[at].is_alive = false;
             front.on_death(self.all[at].id);
@@ -203,7 +204,7 @@ impl Gateways {
     /// A node has lost its power. If its gateway dies too, the other nodes are not told that its connections are gone.
     pub(crate) fn on_crash(&mut self, now: Time, node: u32) {
         let is_running = self.places.get(node as usize).is_some_and(Result::is_ok);
-        if is_running && self.chance.u32(..DIES_WITH_NODE_ONE_IN) == 0 {
+        if is_running && self.rng.u32(..DIES_WITH_NODE_ONE_IN) == 0 {
             let shared = Rc::clone(&self.front);
             let mut front = shared.borrow_mut();
             front.now = now;

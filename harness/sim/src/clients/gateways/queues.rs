@@ -46,20 +46,20 @@ impl Caller {
         }
     }
 
-    /// Receives a batch, works on it, and usually settles it.
+    /// Receives a batch, works on it, and usually acks or nacks it.
     async fn consume(&self, behalf: Behalf) -> Result<(), String> {
         let kind =
             if let Behalf::Lease(_) = behalf { "receive with lease" } else { "receive in session" };
         let visibility_ms = self.draw(200..3_000);
         let receive = |wait_ms| {
-            let (call, side, fill, name) = (Call::NONE, SubQueue::Live, Fill::Spread, QUEUE);
+            let (call, sub_queue, fill, name) = (Call::NONE, SubQueue::Live, Fill::Spread, QUEUE);
             let (most, ahead, overflow) = (4, 0, 0);
             let it = QueueReceive {
                 call,
                 wait_ms,
                 visibility_ms,
                 most,
-                side,
+                side: sub_queue,
                 fill,
                 ahead,
                 overflow,
@@ -88,7 +88,7 @@ impl Caller {
             self.session.set(None);
         } else if !receipts.is_empty() {
             let is_orphaned = gateway.is_some_and(|it| !self.front.borrow().live.contains(&it));
-            self.settle(behalf, &receipts, &mut delivery).await?;
+            self.ack_or_nack(behalf, &receipts, &mut delivery).await?;
             if is_orphaned && delivery.is_acked {
                 self.count(kind, "acked after its gateway's death");
             }
@@ -100,7 +100,7 @@ impl Caller {
     }
 
     /// Acks or nacks deliveries. The first attempt must succeed while they are hidden.
-    async fn settle(
+    async fn ack_or_nack(
         &self,
         behalf: Behalf,
         receipts: &[Receipt],
@@ -108,9 +108,9 @@ impl Caller {
     ) -> Result<(), String> {
         let how = if self.works() && self.one_in(4) { Settlement::Nack } else { Settlement::Ack };
         let (asked, receipts) = (self.now(), &rows(receipts.iter().copied()));
-        let settle = QueueSettle { call: Call::NONE, time_ms: 0, how, name: QUEUE, receipts };
+        let request = QueueSettle { call: Call::NONE, time_ms: 0, how, name: QUEUE, receipts };
         let Response { sent, answer, .. } =
-            self.insist(&self.call(QUEUE, Some(behalf), settle)).await;
+            self.send_with_retries(&self.call(QUEUE, Some(behalf), request)).await;
         let is_done = match &answer {
             Answer::Rows(rows) => Receipt::each(rows).flatten().all(|it| it.number == 0),
             Answer::Lost | Answer::Refused(Code::OwnerUnknown) => false,

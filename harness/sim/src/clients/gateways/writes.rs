@@ -1,4 +1,5 @@
-//! The callers that make keyed cache writes. Each write increments counters of its own, which so tell how often it was applied.
+//! The callers that make keyed cache writes. Each write increments its own counters, which show how often it was
+//! applied.
 
 use super::caller::Caller;
 use super::front::{Answer, Order};

@@ -15,24 +15,24 @@ pub(crate) struct KeyedBatch {
 
 impl TopicClient {
     /// Sends a new batch or repeats the last one. Some new ones are spread, as below feature level 15.
-    pub fn produce_keyed(&mut self, topic: usize, (version, policy): (u64, Policy)) {
-        let last = self.mind.batches[topic].clone().filter(|_| self.chance.bool());
-        let spreads = last.is_none() && self.chance.u32(..3) == 0;
+    pub fn produce_keyed(&mut self, topic: usize, version: u64, policy: Policy) {
+        let last = self.state.batches[topic].clone().filter(|_| self.rng.bool());
+        let spreads = last.is_none() && self.rng.u32(..3) == 0;
         let batch = last.unwrap_or_else(|| self.keyed_batch());
         let KeyedBatch { prefix, drafts } = &batch;
         let all: Vec<_> = Draft::each(drafts).flatten().collect();
         if spreads {
-            self.spread(topic, (version, policy), &all);
+            self.spread(topic, version, policy, &all);
         } else {
             let key = all[0].dedup;
             let name = &Place(topic, partition::first(key, &policy)).name();
             self.ask(QueueSendKeyed { call: Call::NONE, version, name, prefix, key, drafts });
         }
-        self.mind.batches[topic] = Some(batch);
+        self.state.batches[topic] = Some(batch);
     }
 
     fn keyed_batch(&mut self) -> KeyedBatch {
-        let (prefix, mut drafts) = (format!("{}.{}/", self.id, self.mind.made), Vec::new());
+        let (prefix, mut drafts) = (format!("{}.{}/", self.id, self.state.made), Vec::new());
         for position in 0..self.one_of(&[2, 3, 5]) {
             let (payload, dedup) = (&self.payload(), format!("{prefix}{position}"));
             Draft { priority: 0, dedup: dedup.as_bytes(), ..Draft::of(payload) }.write(&mut drafts);
@@ -41,7 +41,7 @@ impl TopicClient {
     }
 
     /// Sends each message to the partition of its own deduplication id.
-    fn spread(&mut self, topic: usize, (version, policy): (u64, Policy), all: &[Draft<'_>]) {
+    fn spread(&mut self, topic: usize, version: u64, policy: Policy, all: &[Draft<'_>]) {
         for draft in all {
             let name = &Place(topic, partition::first(draft.key(), &policy)).name();
             self.ask(QueueSend { call: Call::NONE, version, name, drafts: &draft.to_bytes() });
@@ -55,16 +55,16 @@ impl TopicClient {
         send: &QueueSendKeyed<'_>,
         receipts: &[u8],
     ) {
-        let known = self.mind.known[topic].filter(|(version, _)| *version == send.version);
+        let known = self.state.known[topic].filter(|(version, _)| *version == send.version);
         let with = |status| {
             let all = Draft::each(send.drafts).flatten().zip(Receipt::each(receipts).flatten());
             all.filter(move |(_, it)| it.send_status() == Some(status)).map(|(draft, _)| draft)
         };
         let moved: Vec<_> = with(SendStatus::Moved).collect();
-        let Some(known) = known.filter(|_| !moved.is_empty()) else { return };
+        let Some((version, policy)) = known.filter(|_| !moved.is_empty()) else { return };
         if with(SendStatus::Duplicate).any(|it| it.dedup == send.key) {
-            self.spread(topic, known, &moved);
-        } else if let Some(to) = partition::next(send.key, &known.1, from) {
+            self.spread(topic, version, policy, &moved);
+        } else if let Some(to) = partition::next(send.key, &policy, from) {
             let (name, drafts) = (&Place(topic, to).name(), &rows(moved));
             self.ask(QueueSendKeyed { name, drafts, ..*send });
         } else {

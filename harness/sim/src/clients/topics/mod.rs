@@ -14,34 +14,34 @@ use driver::TopicClient;
 use roles::Role::{self, Consumer, Operator, Producer};
 use wire::random::Random;
 
-/// The connections of the first hand: an index that no client has. Those of the others follow.
+/// The connection index of the first topic client, beyond those of ordinary clients. The other topic clients follow it.
 pub(crate) const FIRST_TOPIC_CLIENT: u32 = 910;
 const ROLES: [Role; 6] = [Operator, Producer, Producer, Consumer, Consumer, Consumer];
 
-/// All who work on topics.
+/// All clients of the topic workload.
 pub(crate) struct TopicClients {
-    pub(crate) hands: Vec<TopicClient>,
+    pub(crate) clients: Vec<TopicClient>,
 }
 
 impl TopicClients {
     pub(crate) fn new(options: &Options) -> TopicClients {
-        let mut chance = Random::new(options.seed ^ 0x746f_7069_6373_0000);
-        let habits = generator::Habits::draw(&mut chance);
+        let mut rng = Random::new(options.seed ^ 0x746f_7069_6373_0000);
+        let parameters = generator::Parameters::draw(&mut rng);
         let roles = (FIRST_TOPIC_CLIENT..).zip(ROLES).filter(|_| are_used(options));
         TopicClients {
-            hands: roles
-                .map(|(id, role)| TopicClient::new(id, role, habits, chance.fork()))
+            clients: roles
+                .map(|(id, role)| TopicClient::new(id, role, parameters, rng.fork()))
                 .collect(),
         }
     }
 
-    /// The generation of a hand's connection to an engine, while it stands.
+    /// The generation of a topic client's connection to an engine, if one is open.
     pub(crate) fn connected(&self, id: u32, to: EngineId) -> Option<u32> {
-        self.hands.get(id.checked_sub(FIRST_TOPIC_CLIENT)? as usize)?.lines.connected(to)
+        self.clients.get(id.checked_sub(FIRST_TOPIC_CLIENT)? as usize)?.conns.connected(to)
     }
 
-    /// How many calls are open.
+    /// The number of open calls.
     pub(crate) fn calls(&self) -> usize {
-        self.hands.iter().map(|hand| hand.core.calls()).sum()
+        self.clients.iter().map(|client| client.core.calls()).sum()
     }
 }

@@ -6,7 +6,7 @@ use super::keyed::KeyedBatch;
 use crate::clients::encoded::Encoded;
 use crate::model::topics::partition::Partition;
 use crate::workload::topics::{Place, READER, TICKS, TOPICS, receipt, rows};
-use client::core::{Ask, Finished, Outcome, Reply};
+use client::core::{Finished, Outcome, Reply, ShardRequest};
 use engine::time::{Duration, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::message::{
@@ -14,22 +14,22 @@ use wire::message::{
     QueueReceive, QueueRequest, QueueSchedule, QueueSend, QueueSettle, QueueShow,
 };
 use wire::queues::{
-    Action, Draft, Envelope, Fill, MessageState, Missed, Policy, PolicyAction, QueueReport, Quota,
-    Receipt, Row, SendStatus, Settlement, Standing, SubQueue, partition,
+    Action, Draft, Envelope, Fill, MessageState, Missed, Policy, PolicyAction, QueueReport,
+    QueueState, Quota, Receipt, Row, SendStatus, Settlement, SubQueue, partition,
 };
 use wire::{Call, Code, Request, batch};
 
-/// The core writes the real one.
+/// A placeholder. The core fills in the session and the sequence number.
 const CALL: Call = Call::NONE;
-/// A hand begins nothing with so many calls open.
+/// The number of open calls at which a topic client begins no more.
 const OPEN_MAX: usize = 4;
-/// Topics grow up to so many partitions.
+/// The maximum number of partitions of a topic.
 const PARTITIONS_MAX: u32 = 4;
-/// One of so many last messages with a deduplication id is sent again.
+/// The number of recent messages with a deduplication id from which a duplicate is drawn.
 const RESENT_MAX: usize = 12;
 /// The credit of a receive, at most.
 const CREDIT_MAX: u32 = 8;
-/// Messages that one call purges.
+/// The maximum number of messages that one call purges.
 const PURGED_MAX: u32 = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,64 +39,63 @@ pub(crate) enum Role {
     Operator,
 }
 
-/// What a hand knows and has.
+/// A topic client's knowledge of the topics, and its deliveries.
 #[derive(Default)]
-pub(crate) struct Mind {
-    /// How many payloads it made.
+pub(crate) struct ClientState {
+    /// The number of payloads generated.
     pub made: u64,
-    /// The version and the policy of each topic, as it was told last.
+    /// The last known version and policy of each topic.
     pub known: [Option<(u64, Policy)>; TOPICS.len()],
-    /// Drafts with a deduplication id, whatever came of them.
+    /// The sent messages that have a deduplication id, regardless of their outcome.
     sent: [Vec<Vec<u8>>; TOPICS.len()],
-    /// The last keyed batch of each topic, whatever came of it.
+    /// The last keyed batch of each topic, regardless of its outcome.
     pub batches: [Option<KeyedBatch>; TOPICS.len()],
-    /// Deliveries, and when they are settled. They outlive its session.
+    /// Deliveries, each with the time at which it is acked or nacked. They stay here after the session has ended.
     held: Vec<(Time, Place, Vec<Receipt>)>,
-    /// Partitions that had no strays, under which version.
+    /// The partitions that reported no unmigrated keys, each with the policy version of that report.
     clean: BTreeSet<(Place, u64)>,
 }
 
 impl TopicClient {
-    /// Begins the next thing. Quotas are set in the first `shards` shards.
+    /// Begins the client's next call. Quotas are set in the first `shards` shards.
     pub fn work(&mut self, shards: u32) {
-        while let Some(due) = self.mind.held.iter().position(|(at, ..)| *at <= self.now) {
-            let (_, place, receipts) = self.mind.held.remove(due);
+        while let Some(due) = self.state.held.iter().position(|(at, ..)| *at <= self.now) {
+            let (_, place, receipts) = self.state.held.remove(due);
             self.handle(place, receipts);
         }
         if self.core.calls() >= OPEN_MAX {
             return;
         }
         let topic = self.one_of(&[0, 0, 1]);
-        let Some(known) = self.mind.known[topic].filter(|_| self.chance.u32(..12) > 0) else {
+        let Some((version, policy)) = self.state.known[topic].filter(|_| self.rng.u32(..12) > 0)
+        else {
             return self.show(Place(topic, 0));
         };
-        let place = Place(topic, self.chance.u32(..known.1.partitions));
-        match (self.role, self.now.0 / 1_000_000 / self.habits.tide_millis % 4) {
-            (Role::Producer, 0..=2) if self.chance.u32(..12) == 0 => {
-                self.produce_keyed(topic, known)
+        let place = Place(topic, self.rng.u32(..policy.partitions));
+        match (self.role, self.now.0 / 1_000_000 / self.parameters.phase_millis % 4) {
+            (Role::Producer, 0..=2) if self.rng.u32(..12) == 0 => {
+                self.produce_keyed(topic, version, policy)
             }
-            (Role::Producer, 0..=2) if self.chance.bool() => self.produce(place, known),
+            (Role::Producer, 0..=2) if self.rng.bool() => self.produce(place, version, policy),
             (Role::Consumer, 1..) => self.consume(place),
-            (Role::Operator, _) if shards > 0 && self.chance.u32(..30) == 0 => {
-                self.set_quota(shards)
-            }
-            (Role::Operator, _) => self.operate(place, known),
+            (Role::Operator, _) if shards > 0 && self.rng.u32(..30) == 0 => self.set_quota(shards),
+            (Role::Operator, _) => self.operate(place, version, policy),
             _ => {}
         }
     }
 
-    /// Helps to empty one of the partitions that have something.
+    /// Takes one step towards emptying one of the partitions in `left`.
     pub fn drain(&mut self, left: &[&Partition]) {
-        for (_, place, receipts) in std::mem::take(&mut self.mind.held) {
-            self.settle_as(Settlement::Ack, 0, place, &receipts);
+        for (_, place, receipts) in std::mem::take(&mut self.state.held) {
+            self.end_deliveries(Settlement::Ack, 0, place, &receipts);
         }
-        let Some(it) = self.chance.choice(left).filter(|_| self.core.calls() == 0) else { return };
+        let Some(it) = self.rng.choice(left).filter(|_| self.core.calls() == 0) else { return };
         let (place, is_open) =
             (it.place, |policy: &Policy| *policy == generator::open_policy(policy));
         if it.schedule.is_some() {
-            self.schedule(place, ("", ""));
+            self.schedule(place, "", "");
         } else if !is_open(&it.policy) {
-            match self.mind.known[place.0] {
+            match self.state.known[place.0] {
                 Some((_, policy)) if is_open(&policy) => self.show(place),
                 Some((version, policy)) => {
                     self.set(place.0, version, generator::open_policy(&policy))
@@ -104,7 +103,7 @@ impl TopicClient {
                 None => self.show(Place(place.0, 0)),
             }
         } else if it.on(SubQueue::Dead).any(|it| it.stage().0 == MessageState::Delayed) {
-            // Its backoff is a plain queue's, which is longer than a run.
+            // A dead letter has the backoff of a plain queue, which is longer than a run.
             let (action, states, name) =
                 (Action::Redrive, MessageState::Delayed.bit(), &place.name());
             self.ask(QueueChange {
@@ -121,21 +120,21 @@ impl TopicClient {
                 name,
             });
         } else if let Some(message) =
-            self.chance.choice(&it.messages).filter(|it| it.side != SubQueue::Kept)
+            self.rng.choice(&it.messages).filter(|it| it.sub_queue != SubQueue::Kept)
         {
             self.ask(QueueReceive {
                 most: CREDIT_MAX,
-                side: message.side,
+                side: message.sub_queue,
                 ..receive_one(&place.name())
             });
         }
     }
 
-    fn produce(&mut self, place: Place, (version, policy): (u64, Policy)) {
+    fn produce(&mut self, place: Place, version: u64, policy: Policy) {
         let mut sends: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
         for _ in 0..self.one_of(&[1, 1, 2, 3, 6]) {
-            let again = self.chance.choice(self.mind.sent[place.0].iter().rev().take(RESENT_MAX));
-            let again = again.cloned().filter(|_| self.chance.u32(..6) == 0);
+            let again = self.rng.choice(self.state.sent[place.0].iter().rev().take(RESENT_MAX));
+            let again = again.cloned().filter(|_| self.rng.u32(..6) == 0);
             let bytes = again.unwrap_or_else(|| self.draft());
             let draft = Draft::only(&bytes).expect("it was written");
             let to = if draft.key().is_empty() {
@@ -145,7 +144,7 @@ impl TopicClient {
             };
             sends.entry(to).or_default().extend(&bytes);
             if !draft.dedup.is_empty() {
-                self.mind.sent[place.0].push(bytes);
+                self.state.sent[place.0].push(bytes);
             }
         }
         for (to, drafts) in &sends {
@@ -159,7 +158,7 @@ impl TopicClient {
             wait_ms: self.one_of(&[0, 50, 200, 400]),
             visibility_ms: self.one_of(&[60, 250, 600, 1_500]),
             most: self.one_of(&[0, 1, 1, 2, 4, CREDIT_MAX, CREDIT_MAX]),
-            side: if self.chance.u32(..16) == 0 { SubQueue::Dead } else { SubQueue::Live },
+            side: if self.rng.u32(..16) == 0 { SubQueue::Dead } else { SubQueue::Live },
             fill: self.one_of(&[Fill::Spread, Fill::Spread, Fill::Spread, Fill::Group]),
             ahead: self.one_of(&[0, 0, 1]),
             overflow: self.one_of(&[0, 0, 0, 0, 1]),
@@ -170,14 +169,14 @@ impl TopicClient {
 
     fn hold(&mut self, place: Place, receipts: Vec<Receipt>) {
         let lasts = Duration::from_millis(self.one_of(&[0, 0, 0, 40, 150]));
-        self.mind.held.push((self.now + lasts, place, receipts));
+        self.state.held.push((self.now + lasts, place, receipts));
     }
 
-    /// Settles deliveries in some way, or forgets them.
+    /// Acks, nacks, extends or rejects deliveries at random, or lets them time out.
     fn handle(&mut self, place: Place, receipts: Vec<Receipt>) {
         use Settlement::{Ack, Backoff, Extend, GiveBack, Nack, Reject};
-        let fails = self.chance.u32(..100) < self.habits.failing_percent;
-        match (fails, self.chance.u32(..8), &receipts[..]) {
+        let fails = self.rng.u32(..100) < self.parameters.failing_percent;
+        match (fails, self.rng.u32(..8), &receipts[..]) {
             (true, 0, _) => {}
             (true, ..) => {
                 let how = self.one_of(&[Nack, Nack, Backoff, GiveBack, Extend, Reject]);
@@ -186,27 +185,38 @@ impl TopicClient {
                     Extend => self.one_of(&[30, 400]),
                     _ => 0,
                 };
-                self.settle_as(how, time_ms, place, &receipts);
+                self.end_deliveries(how, time_ms, place, &receipts);
                 if how == Extend {
                     self.hold(place, receipts);
                 }
             }
-            (false, 0, [only]) => self.pass_on(place, *only),
+            (false, 0, [only]) => self.ack_and_send(place, *only),
             (false, 1, [_]) => {
-                self.settle_as(Ack, 0, Place(place.0, (place.1 + 1) % PARTITIONS_MAX), &receipts);
+                self.end_deliveries(
+                    Ack,
+                    0,
+                    Place(place.0, (place.1 + 1) % PARTITIONS_MAX),
+                    &receipts,
+                );
                 self.hold(place, receipts);
             }
-            (false, ..) => self.settle_as(Ack, 0, place, &receipts),
+            (false, ..) => self.end_deliveries(Ack, 0, place, &receipts),
         }
     }
 
-    fn settle_as(&mut self, how: Settlement, time_ms: u32, place: Place, receipts: &[Receipt]) {
+    fn end_deliveries(
+        &mut self,
+        how: Settlement,
+        time_ms: u32,
+        place: Place,
+        receipts: &[Receipt],
+    ) {
         let receipts = &rows(receipts.iter().copied());
         self.ask(QueueSettle { call: CALL, time_ms, how, name: &place.name(), receipts });
     }
 
     /// Acknowledges a message and sends another one, in one entry.
-    fn pass_on(&mut self, place: Place, Receipt { id, number: delivery }: Receipt) {
+    fn ack_and_send(&mut self, place: Place, Receipt { id, number: delivery }: Receipt) {
         let (name, first) = (&place.name()[..], TOPICS[place.0]);
         let to = if wire::name::tag(name) == wire::name::tag(first) { first } else { name };
         let drafts = &Draft { priority: 0, ..Draft::of(&self.payload()) }.to_bytes();
@@ -217,23 +227,24 @@ impl TopicClient {
         self.ask(CacheBatch { call: CALL, name, writes: &writes });
     }
 
-    fn operate(&mut self, place: Place, (version, policy): (u64, Policy)) {
+    fn operate(&mut self, place: Place, version: u64, policy: Policy) {
         let Policy { partitions, settled, paused, .. } = policy;
-        let is_clean = |at| self.mind.clean.contains(&(Place(place.0, at), version));
-        let changed = match self.chance.u32(..100) {
+        let is_clean = |at| self.state.clean.contains(&(Place(place.0, at), version));
+        let changed = match self.rng.u32(..100) {
             _ if settled < partitions && (0..partitions).all(is_clean) => {
                 Policy { settled: partitions, ..policy }
             }
             0..30 if paused => Policy { paused: false, ..policy },
             0 => Policy { paused: true, ..policy },
-            1..5 if self.habits.fleeting == Some(place.0) => {
+            1..5 if self.parameters.deleted_topic == Some(place.0) => {
                 return self.delete(place.0, version, partitions);
             }
             1..3 => Policy { partitions: PARTITIONS_MAX.min(partitions + 1), ..policy },
-            3..5 => generator::policy(&mut self.chance, &policy),
-            5..8 if self.habits.fleeting != Some(place.0) => {
-                let ticks = TICKS.get(self.chance.usize(..=TICKS.len()));
-                return self.schedule(Place(place.0, 0), ticks.map_or(("", ""), |it| (it.0, it.1)));
+            3..5 => generator::policy(&mut self.rng, &policy),
+            5..8 if self.parameters.deleted_topic != Some(place.0) => {
+                let ticks = TICKS.get(self.rng.usize(..=TICKS.len()));
+                let (when, zone) = ticks.map_or(("", ""), |it| (it.0, it.1));
+                return self.schedule(Place(place.0, 0), when, zone);
             }
             8..30 => return self.change(place),
             30..60 => return self.peek(place),
@@ -242,28 +253,28 @@ impl TopicClient {
         self.set(place.0, version, changed);
     }
 
-    /// Deletes a topic, mostly after a purge. Whoever sees that it is gone makes it again.
+    /// Deletes a topic, usually after a purge. A client that finds the topic missing creates it again.
     fn delete(&mut self, topic: usize, version: u64, partitions: u32) {
         let (action, states) = (Action::Remove, MessageState::ANY);
         let (from, to, most, amount, group, tag) = (0, u64::MAX, PURGED_MAX, 0, b"", b"");
         for name in &(0..partitions).map(|it| Place(topic, it).name()).collect::<Vec<_>>() {
-            for &side in SubQueue::ALL {
-                if self.chance.u32(..12) > 0 {
+            for &sub_queue in SubQueue::ALL {
+                if self.rng.u32(..12) > 0 {
                     #[rustfmt::skip]
-                    self.ask(QueueChange { call: CALL, from, to, most, amount, action, side, states, group, tag, name });
+                    self.ask(QueueChange { call: CALL, from, to, most, amount, action, side: sub_queue, states, group, tag, name });
                 }
             }
         }
         let (how, name) = (PolicyAction::Delete, TOPICS[topic]);
         self.ask(QueueConfigure { call: CALL, version, partition: 0, how, name, policy: b"" });
-        self.mind.known[topic] = None;
+        self.state.known[topic] = None;
     }
 
-    /// Gives the band's namespace a quota in some shard, or takes it away.
+    /// Sets or removes the quota of the topics' namespace in a random shard.
     fn set_quota(&mut self, shards: u32) {
         let most = self.one_of(&[None, None, Some(12), Some(30)]);
         let quota = &rows(most.map(|messages_max| Quota { messages_max, ..Quota::NONE }));
-        let shard = Some(self.chance.u32(..shards));
+        let shard = Some(self.rng.u32(..shards));
         self.ask_in(shard, QueueQuota { call: CALL, namespace: b"topic", quota });
     }
 
@@ -272,7 +283,7 @@ impl TopicClient {
     }
 
     fn set(&mut self, topic: usize, version: u64, policy: Policy) {
-        self.mind.known[topic] = None;
+        self.state.known[topic] = None;
         self.configure(Place(topic, 0), version, policy);
     }
 
@@ -282,7 +293,7 @@ impl TopicClient {
         self.ask(QueueConfigure { call: CALL, version, partition: place.1, how, name, policy });
     }
 
-    fn schedule(&mut self, place: Place, (when, zone): (&str, &str)) {
+    fn schedule(&mut self, place: Place, when: &str, zone: &str) {
         let missed = self.one_of(&[Missed::Skip, Missed::Once, Missed::All]);
         let (name, label, payload) = (&place.name(), b"beat", &self.payload());
         self.ask(QueueSchedule {
@@ -297,9 +308,9 @@ impl TopicClient {
         });
     }
 
-    /// A group and a tag to look for; mostly none.
+    /// Draws a filter by message group or by tag. Usually both are empty.
     fn filter(&mut self) -> (&'static [u8], &'static [u8]) {
-        match self.chance.u32(..5) {
+        match self.rng.u32(..5) {
             0 => (self.one_of(&GROUPS).0, b""),
             1 => (b"", b"red"),
             _ => (b"", b""),
@@ -307,10 +318,10 @@ impl TopicClient {
     }
 
     fn change(&mut self, place: Place) {
-        let (action, side, amount) = match self.chance.u32(..8) {
+        let (action, sub_queue, amount) = match self.rng.u32(..8) {
             0..4 => (Action::Redrive, SubQueue::Dead, 0),
             4 => (Action::Delay, SubQueue::Live, self.one_of(&[0, 200])),
-            5 => (Action::Prioritize, SubQueue::Live, self.chance.u32(..3)),
+            5 => (Action::Prioritize, SubQueue::Live, self.rng.u32(..3)),
             _ => {
                 (Action::Remove, self.one_of(&[SubQueue::Live, SubQueue::Dead, SubQueue::Kept]), 0)
             }
@@ -324,7 +335,7 @@ impl TopicClient {
             most,
             amount,
             action,
-            side,
+            side: sub_queue,
             states,
             group,
             tag,
@@ -333,14 +344,14 @@ impl TopicClient {
     }
 
     fn peek(&mut self, place: Place) {
-        let side = self.one_of(&[SubQueue::Live, SubQueue::Dead, SubQueue::Kept]);
-        let reader = if side == SubQueue::Kept { READER } else { b"" };
+        let sub_queue = self.one_of(&[SubQueue::Live, SubQueue::Dead, SubQueue::Kept]);
+        let reader = if sub_queue == SubQueue::Kept { READER } else { b"" };
         let ((group, tag), name, most) = (self.filter(), &place.name(), self.one_of(&[3, 32]));
         self.ask(QueuePeek {
             from: 0,
             within_ms: 0,
             most,
-            side,
+            side: sub_queue,
             states: MessageState::ANY,
             group,
             tag,
@@ -349,7 +360,7 @@ impl TopicClient {
         });
     }
 
-    /// A call came to its end.
+    /// Handles the result of a finished call.
     pub fn on_finished(&mut self, finished: &Finished<'_, Encoded>) {
         self.open.retain(|call| *call != finished.call);
         let Request::Queue(request) = finished.ask.request() else { return };
@@ -366,7 +377,7 @@ impl TopicClient {
             QueueRequest::QueueSend(it) => self.follow_moved(place, &it, rows),
             QueueRequest::QueueSendKeyed(it) => self.follow_moved_batch(place, &it, rows),
             QueueRequest::QueueShow(_) => {
-                Standing::each(rows).flatten().for_each(|it| self.on_standing(place, &it))
+                QueueState::each(rows).flatten().for_each(|it| self.on_status(place, &it))
             }
             QueueRequest::QueueReceive(it) if rows.is_empty() => {
                 self.ask(QueueReceive { side: it.side, ..receive_one(name) })
@@ -384,7 +395,7 @@ impl TopicClient {
                     });
                 } else if let Some(theirs) = all.find(|it| it.label.stage == MessageState::InFlight)
                 {
-                    self.settle_as(Settlement::Ack, 0, place, &[receipt(theirs)]);
+                    self.end_deliveries(Settlement::Ack, 0, place, &[receipt(theirs)]);
                 }
             }
             _ => {}
@@ -392,8 +403,8 @@ impl TopicClient {
     }
 
     fn follow_moved(&mut self, Place(topic, from): Place, send: &QueueSend<'_>, receipts: &[u8]) {
-        // Another version may be another topic's, where the way of a key begins anew.
-        let known = self.mind.known[topic].filter(|(version, _)| *version == send.version);
+        // Another version may belong to a recreated topic, in which a key's routing starts over.
+        let known = self.state.known[topic].filter(|(version, _)| *version == send.version);
         let Some((version, policy)) = known else { return };
         let all = Draft::each(send.drafts).flatten().zip(Receipt::each(receipts).flatten());
         for (draft, _) in
@@ -411,19 +422,19 @@ impl TopicClient {
         }
     }
 
-    fn on_standing(&mut self, place: Place, it: &Standing<'_>) {
+    fn on_status(&mut self, place: Place, it: &QueueState<'_>) {
         if !it.has_strays {
-            self.mind.clean.insert((place, it.version));
+            self.state.clean.insert((place, it.version));
         }
-        match (place.1, self.mind.known[place.0]) {
+        match (place.1, self.state.known[place.0]) {
             (0, _) if it.version == 0 => {
                 let partitions = self.one_of(&[1, 1, 2, 3]);
                 let policy =
-                    generator::policy(&mut self.chance, &Policy { partitions, ..Policy::PLAIN });
+                    generator::policy(&mut self.rng, &Policy { partitions, ..Policy::PLAIN });
                 self.set(place.0, 0, policy);
             }
-            (0, _) => self.mind.known[place.0] = Some((it.version, it.policy)),
-            // As released clients do. It only waits for the servers.
+            (0, _) => self.state.known[place.0] = Some((it.version, it.policy)),
+            // Released clients send this request. It only waits until the servers have spread the policy.
             (_, Some((version, policy))) if it.version < version && place.1 < policy.partitions => {
                 self.configure(place, version, policy)
             }
@@ -432,7 +443,7 @@ impl TopicClient {
     }
 }
 
-/// What takes a suspect, too.
+/// A receive of a single message, which is the only way to get a suspected poison message.
 fn receive_one(name: &[u8]) -> QueueReceive<'_> {
     QueueReceive {
         call: CALL,

@@ -5,16 +5,16 @@
 use engine::machine::Machine;
 use wire::Code;
 
-/// A queue may have less than so many times what is free.
+/// A queue may grow while it uses less than this multiple of the free space.
 const SHARE_OF_FREE: u64 = 8;
 
-/// What a schedule is counted as, in bytes.
+/// The bytes that a schedule is charged.
 const SCHEDULE_BYTES: u64 = 5 << 10;
 
-/// What a queue has, and what is free in its shard, in bytes.
+/// A queue's usage and its shard's free space, in bytes.
 #[derive(Clone, Copy)]
 pub struct Room {
-    /// What is free is below 0 where one call took more.
+    /// The used and the free memory for rows. The free amount is negative if one call overshot the limit.
     rows: (u64, i128),
     bodies: (u64, u64),
 }
@@ -23,7 +23,7 @@ impl Room {
     pub const AMPLE: Room = Room { rows: (0, u64::MAX as i128), bodies: (0, u64::MAX) };
 
     pub fn of(machine: &Machine, name: &[u8]) -> Room {
-        let ((all_rows, most), (rows, bodies)) = (machine.queue_room(), machine.queue_has(name));
+        let ((all_rows, most), (rows, bodies)) = (machine.queue_room(), machine.queue_bytes(name));
         Room {
             rows: (rows, i128::from(most.rows_bytes) - i128::from(all_rows)),
             bodies: (bodies, most.bodies_bytes.saturating_sub(machine.bodies_bytes())),
@@ -42,13 +42,13 @@ impl Room {
         }
     }
 
-    /// Why the queue may have no more rows.
+    /// The error for adding rows, if the queue is at its memory limit.
     pub fn refuses_rows(&self) -> Option<Code> {
         (i128::from(self.rows.0) >= self.rows.1 * i128::from(SHARE_OF_FREE))
             .then_some(Code::QueueMemory)
     }
 
-    /// Why it may have no more messages whose bodies take so many bytes.
+    /// The error for adding messages with bodies of `bytes` in total, if the queue is at a limit.
     pub fn refuses(&self, bytes: u64) -> Option<Code> {
         let free = self.bodies.1.saturating_sub(bytes);
         let is_full = self.bodies.0 >= free.saturating_mul(SHARE_OF_FREE);

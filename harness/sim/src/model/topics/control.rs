@@ -10,27 +10,27 @@ use wire::queues::{Policy, Row, SubQueue};
 
 /// A control message for a partition, read by the format in `engine/src/machine/queues/topics/control.rs`.
 #[derive(Clone, Copy)]
-pub(crate) enum Order {
+pub(crate) enum Control {
     Reserve,
     Seal,
     Adopt { incarnation: u64, version: u64, policy: Policy },
     Release,
 }
 
-impl Order {
-    /// `None`: the mail is for partition 0, or not about the band's topics.
-    pub fn read(mail: &[u8]) -> Option<(Place, Order)> {
-        let from = &mut Reader::new(mail);
+impl Control {
+    /// Decodes a cross-shard message. `None` if it is for partition 0, or not about the workload's topics.
+    pub fn read(message: &[u8]) -> Option<(Place, Control)> {
+        let from = &mut Reader::new(message);
         let (kind, topic, number) = (from.u8().ok()?, <&[u8]>::read(from).ok()?, from.u32().ok()?);
         let order = match kind {
-            0x81 => Order::Reserve,
-            0x82 => Order::Seal,
-            0x83 => Order::Adopt {
+            0x81 => Control::Reserve,
+            0x82 => Control::Seal,
+            0x83 => Control::Adopt {
                 incarnation: from.u64().ok()?,
                 version: from.u64().ok()?,
                 policy: Policy::read(from).ok()?,
             },
-            0x84 => Order::Release,
+            0x84 => Control::Release,
             _ => return None,
         };
         Some((Place(TOPICS.iter().position(|it| *it == topic)?, number), order))
@@ -38,21 +38,21 @@ impl Order {
 }
 
 impl Partition {
-    pub fn obey(&mut self, order: Order) -> Result<(), String> {
+    pub fn apply_control(&mut self, order: Control) -> Result<(), String> {
         match order {
-            Order::Reserve => hold!(self.version == 0, "a partition is reserved that exists"),
-            Order::Seal => hold!(self.version > 0, "a partition is sealed that does not exist"),
-            Order::Adopt { incarnation, version, policy } => {
+            Control::Reserve => hold!(self.version == 0, "a partition is reserved that exists"),
+            Control::Seal => hold!(self.version > 0, "a partition is sealed that does not exist"),
+            Control::Adopt { incarnation, version, policy } => {
                 hold!(self.version > 0 || self.is_held, "a partition is created without a vote");
                 hold!(version >= self.version, "its version falls");
                 self.take_policy(incarnation, version, policy);
             }
-            Order::Release => {
+            Control::Release => {
                 hold!(self.is_empty(), "a partition is released that has messages");
                 self.end_topic();
             }
         }
-        self.is_held = matches!(order, Order::Reserve | Order::Seal) && self.is_empty();
+        self.is_held = matches!(order, Control::Reserve | Control::Seal) && self.is_empty();
         Ok(())
     }
 
@@ -71,9 +71,9 @@ impl Partition {
     }
 }
 
-/// Holds that each topic is whole: it has every partition that it names, names every partition that has messages, and no two of
-/// its partitions have one group.
-pub fn topics_are_whole(models: &[Model]) -> Result<(), String> {
+/// Checks that each topic is consistent: all its partitions exist, it includes every partition that has messages, and
+/// no message group is in two partitions.
+pub fn check_topics(models: &[Model]) -> Result<(), String> {
     let used = partitions(models).filter(|it| it.version > 0 || it.is_held);
     let all: BTreeMap<Place, &Partition> = used.map(|it| (it.place, it)).collect();
     let mut groups = BTreeSet::new();
@@ -92,7 +92,7 @@ pub fn topics_are_whole(models: &[Model]) -> Result<(), String> {
             hold!((1..it.policy.partitions).all(has), "{} lacks a partition", name());
         }
         let grouped =
-            it.messages.iter().filter(|it| it.side != SubQueue::Kept && !it.group.is_empty());
+            it.messages.iter().filter(|it| it.sub_queue != SubQueue::Kept && !it.group.is_empty());
         for group in grouped.map(|it| &it.group).collect::<BTreeSet<_>>() {
             hold!(
                 groups.insert((topic, group)),

@@ -6,31 +6,32 @@ use wire::message::QueueReceive;
 use wire::queues::{Fill, Halt, MessageState, SubQueue, Transition};
 
 impl Partition {
-    /// What could be delivered, in the order of priorities and turns.
-    fn heads(&self, side: SubQueue) -> Vec<&Message> {
-        let is_loose = |it: &&Message| side == SubQueue::Dead || it.group.is_empty();
-        let turn = |it: &Message| self.loose_turns.get(&it.priority).copied().unwrap_or(0);
-        let mut heads: Vec<_> = self.on(side).filter(is_loose).map(|it| (turn(it), it)).collect();
-        for (name, group) in self.groups.iter().filter(|_| side == SubQueue::Live) {
-            let flights = self.of_group(name).filter(|it| it.is_in_flight()).count();
+    /// The deliverable messages, by priority and then in round-robin order.
+    fn heads(&self, sub_queue: SubQueue) -> Vec<&Message> {
+        let is_ungrouped = |it: &&Message| sub_queue == SubQueue::Dead || it.group.is_empty();
+        let rank = |it: &Message| self.ungrouped_ranks.get(&it.priority).copied().unwrap_or(0);
+        let mut heads: Vec<_> =
+            self.on(sub_queue).filter(is_ungrouped).map(|it| (rank(it), it)).collect();
+        for (name, group) in self.groups.iter().filter(|_| sub_queue == SubQueue::Live) {
+            let in_flight = self.of_group(name).filter(|it| it.is_in_flight()).count();
             heads.extend(
                 self.head_of(name)
-                    .filter(|_| flights < group.flights as usize)
-                    .map(|it| (group.turn, it)),
+                    .filter(|_| in_flight < group.in_flight_max as usize)
+                    .map(|it| (group.rank, it)),
             );
         }
-        heads.sort_by_key(|(turn, it)| (it.priority, *turn, it.id));
+        heads.sort_by_key(|(rank, it)| (it.priority, *rank, it.id));
         heads.into_iter().map(|(_, it)| it).filter(|it| it.state == State::Ready).collect()
     }
 
-    /// The first message of a group that does not rest.
+    /// The first queued message of a group, unless the group is pausing between deliveries.
     fn head_of<'a>(&'a self, name: &'a [u8]) -> Option<&'a Message> {
         self.of_group(name)
-            .find(|it| it.is_in_line())
-            .filter(|_| self.groups[name].rests_until.is_none())
+            .find(|it| it.blocks_group())
+            .filter(|_| self.groups[name].paused_until.is_none())
     }
 
-    /// Whether there is something for a receive.
+    /// True if a message can be delivered to this receive.
     pub fn serves(&self, ask: &QueueReceive<'_>) -> bool {
         let is_enough =
             ask.overflow == 0 || self.count(MessageState::Ready) >= self.policy.overflow_min.into();
@@ -38,22 +39,23 @@ impl Partition {
             && !self.heads(ask.side).is_empty()
     }
 
-    /// The id of the message that is to go instead of this one, or its own.
-    fn next_beside(&self, message: &Message) -> Option<u64> {
-        let mut heads = self.heads(message.side);
+    /// The id of the message that must be delivered next. It is that of `message` if the order is right.
+    fn next_to_deliver(&self, message: &Message) -> Option<u64> {
+        let mut heads = self.heads(message.sub_queue);
         heads.dedup_by_key(|it| it.priority);
         let step = millis(self.policy.ageing_ms);
-        if step > 0 && message.side == SubQueue::Live {
-            // Nothing tells when within an entry a rest ends. Then the heads of other priorities are not known.
+        if step > 0 && message.sub_queue == SubQueue::Live {
+            // A group's pause may end at an unknown point within a log entry. The heads of other priorities are then
+            // unknown.
             let wakes =
-                self.groups.values().any(|it| it.rests_until.is_some_and(|at| at <= self.now));
+                self.groups.values().any(|it| it.paused_until.is_some_and(|at| at <= self.now));
             heads.retain(|it| !wakes || it.priority == message.priority);
-            heads.sort_by_key(|it| it.came + step * u64::from(it.priority));
+            heads.sort_by_key(|it| it.entered_at + step * u64::from(it.priority));
         }
         heads.first().map(|it| it.id)
     }
 
-    /// The machine says that it delivered a message.
+    /// Checks and applies a delivery that the state machine reports.
     pub fn deliver(
         &mut self,
         at: usize,
@@ -64,15 +66,15 @@ impl Partition {
         let (((session, _), ask), rows, nth) =
             claims.receiver(it.id, it.delivery + 1).ok_or("nobody is told of it")?;
         hold!(
-            wire::detail::owner(session) == claim.other && ask.side == it.side,
+            wire::detail::owner(session) == claim.other && ask.side == it.sub_queue,
             "another one asked for it"
         );
         hold!(rows.len() <= ask.most as usize, "it is beyond the credit");
         hold!(it.state == State::Ready && now < it.expires, "it is not ready");
-        let is_alone = rows.len() == 1 && ask.ahead == 0;
-        hold!(is_alone || !it.is_suspect, "a suspect is not delivered alone");
-        if it.side == SubQueue::Live {
-            self.shut_breaker(now);
+        let is_single = rows.len() == 1 && ask.ahead == 0;
+        hold!(is_single || !it.is_suspect, "a suspect is not delivered alone");
+        if it.sub_queue == SubQueue::Live {
+            self.close_breaker(now);
             self.wake_group(&it.group)?;
         }
         hold!(
@@ -80,8 +82,8 @@ impl Partition {
             "there is nothing for that consumer, with halt {:?}",
             self.halt()
         );
-        let mut next = self.next_beside(&it);
-        if nth > 0 && ask.fill == Fill::Group && it.side == SubQueue::Live {
+        let mut next = self.next_to_deliver(&it);
+        if nth > 0 && ask.fill == Fill::Group && it.sub_queue == SubQueue::Live {
             hold!(
                 self.find(rows[0].id).is_some_and(|first| self.messages[first].group == it.group),
                 "it is of another group"
@@ -91,39 +93,40 @@ impl Partition {
             }
         }
         hold!(next == Some(it.id), "it is out of order: {next:?} is next");
-        if it.side == SubQueue::Live {
-            self.take_turn(&it);
+        if it.sub_queue == SubQueue::Live {
+            self.advance_round_robin(&it);
         }
-        let state = State::InFlight { session, until: now + millis(ask.visibility_ms), is_alone };
+        let state = State::InFlight { session, until: now + millis(ask.visibility_ms), is_single };
         self.messages[at] = Message { state, delivery: it.delivery + 1, ..it };
         Ok(())
     }
 
-    fn take_turn(&mut self, message: &Message) {
-        self.turns += 1;
+    fn advance_round_robin(&mut self, message: &Message) {
+        self.last_rank += 1;
         let Some(group) = self.groups.get_mut(&message.group) else {
-            self.loose_turns.insert(message.priority, self.turns);
+            self.ungrouped_ranks.insert(message.priority, self.last_rank);
             return;
         };
         group.served += 1;
         if group.served >= group.weight {
-            (group.served, group.turn) = (0, self.turns);
+            (group.served, group.rank) = (0, self.last_rank);
         }
         let gap = u64::from(self.policy.group_gap_us) * 1_000;
-        group.rests_until = (gap > 0).then_some(self.now + gap);
+        group.paused_until = (gap > 0).then_some(self.now + gap);
     }
 
-    /// Ends a group's rest, if that is due. All have followed its dead letter by then.
+    /// Ends a group's pause if that is due. By then, all messages that follow the group's dead letter must be
+    /// dead-lettered.
     pub fn wake_group(&mut self, name: &[u8]) -> Result<(), String> {
-        let first = self.of_group(name).find(|it| it.is_in_line()).map(|it| it.id);
+        let first = self.of_group(name).find(|it| it.blocks_group()).map(|it| it.id);
         if let Some(group) = self.groups.get_mut(name)
-            && group.rests_until.is_some_and(|at| at <= self.now)
+            && group.paused_until.is_some_and(|at| at <= self.now)
         {
             hold!(
-                first.is_none_or(|id| id > group.doomed),
+                first.is_none_or(|id| id > group.dead_up_to),
                 "message {first:?} does not follow its dead letter"
             );
-            group.rests_until = None;
+            group.paused_until = None;
         }
         Ok(())
     }

@@ -16,10 +16,10 @@ pub(crate) mod transitions;
 use super::{Id, Model};
 use crate::workload::topics::{Place, READER, is_topic_workload};
 use capacity::Room;
-use control::Order;
+use control::Control;
 use engine::entry::{Entry, EntryHeader, kind};
 use engine::ids::{Index, SessionId};
-use engine::machine::{Applied, Machine, MachineConfig, Outcome, Strike, View, Wake};
+use engine::machine::{Applied, Machine, MachineConfig, Outcome, ScheduleTick, View, Wake};
 use partition::{Partition, Receive, State, millis};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -30,43 +30,43 @@ use wire::message::{
     CacheRequest, QueueConfigure, QueuePeek, QueueReceive, QueueRequest, QueueRows, QueueShow,
 };
 use wire::queues::{
-    Event, MessageState, QueueReport, Quota, Receipt, Row, Standing, SubQueue, Transition,
+    Event, MessageState, QueueReport, QueueState, Quota, Receipt, Row, SubQueue, Transition,
 };
 use wire::{Code, Request, batch};
 
-/// The judge of one shard.
+/// The topic model of one shard.
 pub struct TopicModel {
     pub shadow: Machine,
     config: MachineConfig,
-    /// The shard's names.
+    /// The range of names that the shard owns.
     range: Range,
     /// The pages that are in use, each with the index that sealed it.
     pub pages: BTreeMap<u64, Index>,
-    /// What was seen to happen.
+    /// The coverage cells that were reached.
     pub cells: BTreeSet<(&'static str, String)>,
     pub(crate) partitions: BTreeMap<Place, Partition>,
-    /// What each call came to.
+    /// The outcome of each call, by session and sequence number.
     pub(crate) outcomes: BTreeMap<(Id, u64), Applied>,
-    /// Whose waits the timers of the next entry have ended.
+    /// The waits that the current log entry's timers have ended.
     wakes: Vec<Wake>,
-    /// The sessions that lived before it, and when each would have run out.
+    /// The deadline of each session that was alive before the current log entry.
     deadlines: BTreeMap<Id, u64>,
-    /// Of each id that ever was: since when, and its body.
+    /// For each message id so far: the log index that created it, and the message's body.
     pub(crate) bodies: BTreeMap<u64, (Index, Rc<[u8]>)>,
-    /// A wall clock jumps, so a cron schedule may miss a tick. No run is long enough for that otherwise.
+    /// True if a wall clock jumps, so that a cron schedule may miss a tick. No run is long enough for that otherwise.
     may_miss_ticks: bool,
 }
 
 /// An entry that the shadow has applied.
 struct Step<'a> {
-    /// What a call of the band asks of partitions, the first time that it is done.
+    /// The requests of a topic client's call, each with its partition. Empty for a duplicate call.
     writes: Vec<(Place, QueueRequest<'a>)>,
-    /// What mail tells partitions.
-    orders: Vec<(Place, Order)>,
-    strike: Option<Strike>,
+    /// The control messages that partitions received.
+    orders: Vec<(Place, Control)>,
+    tick: Option<ScheduleTick>,
     may_miss_ticks: bool,
     applied: Applied,
-    /// The number that it made.
+    /// The token that the entry created.
     made: u64,
 }
 
@@ -74,8 +74,8 @@ struct Step<'a> {
 pub(crate) fn partitions(models: &[Model]) -> impl Iterator<Item = &Partition> {
     models
         .iter()
-        .filter_map(|model| model.judge.as_ref())
-        .flat_map(|judge| judge.partitions.values())
+        .filter_map(|model| model.topics.as_ref())
+        .flat_map(|topics| topics.partitions.values())
 }
 
 impl TopicModel {
@@ -96,17 +96,18 @@ impl TopicModel {
         }
     }
 
-    /// How many live messages are at a stage.
+    /// The number of live messages in a state.
     pub fn count(&self, stage: MessageState) -> usize {
         self.partitions.values().map(|it| it.count(stage) as usize).sum()
     }
 
     pub fn is_empty(&self) -> bool {
-        let is_idle = self.shadow.topics_due().is_none() && !self.shadow.has_mail();
+        let is_idle = self.shadow.topics_due().is_none() && !self.shadow.has_outbox_messages();
         is_idle && self.partitions.values().all(|it| it.is_empty() && !it.is_held)
     }
 
-    /// Has the timers of the next entry fire, and looks how things stand for its call. `sessions`: those that lived before it.
+    /// Fires a log entry's timers, and records the capacity that its call will find. `sessions` were alive before the
+    /// entry.
     pub fn begin(&mut self, entry: &Entry<'_>, sessions: impl Iterator<Item = Id>) {
         let deadline = |id| self.shadow.session_deadline(SessionId(id)).map_or(0, |at| at.0);
         self.deadlines = sessions.map(|id| (id, deadline(id))).collect();
@@ -119,26 +120,27 @@ impl TopicModel {
         }
         for (place, it) in &mut self.partitions {
             (it.room, it.level) = (Room::of(&self.shadow, &place.name()), self.shadow.level());
-            // A deletion takes them along.
-            if matches!(entry.header.kind, QueueConfigure::KIND | kind::MAIL) {
+            // Read the transitions now, because deleting the topic discards them.
+            if matches!(entry.header.kind, QueueConfigure::KIND | kind::OUTBOX_DELIVER) {
                 read_transitions(&self.shadow, it);
             }
         }
     }
 
-    /// Does the rest of the entry that was begun. `lives`: whether a session does after it.
+    /// Applies and checks the rest of the entry after [`TopicModel::begin`]. `lives` says whether a session survives
+    /// the entry.
     pub fn step(&mut self, entry: &Entry<'_>, lives: impl Fn(Id) -> bool) -> Result<(), String> {
         if entry.header.kind != kind::SPLIT {
-            return self.judge(entry, lives);
+            return self.check(entry, lives);
         }
         // A frozen shadow shows nothing, so the timers of a cut are judged before it.
         let header = EntryHeader { kind: kind::TICK, ..entry.header };
-        self.judge(&Entry { header, payload: &[], ..*entry }, lives)?;
+        self.check(&Entry { header, payload: &[], ..*entry }, lives)?;
         self.shadow.apply_rest(kind::SPLIT, entry.payload, &mut self.wakes);
         Ok(())
     }
 
-    fn judge(&mut self, entry: &Entry<'_>, lives: impl Fn(Id) -> bool) -> Result<(), String> {
+    fn check(&mut self, entry: &Entry<'_>, lives: impl Fn(Id) -> bool) -> Result<(), String> {
         let ended = &take(&mut self.deadlines).into_iter().filter(|(id, _)| !lives(*id)).collect();
         let (header, mut wakes) = (entry.header, take(&mut self.wakes));
         let downtime = self.shadow.downtime();
@@ -158,9 +160,9 @@ impl TopicModel {
             let (name, rows) = (place.name(), take(&mut it.transitions));
             let rest: &Vec<_> = &Transition::each(&rows).flatten().collect();
             let named = |why| format!("{}: {why}", name.escape_ascii());
-            is_refused |= step.judge(it, Claims { rest, served, ended }).map_err(named)?;
+            is_refused |= step.check(it, Claims { rest, served, ended }).map_err(named)?;
             let (_, standing) = show(&self.shadow, &name, QueueReport::Standing, 0);
-            it.compare(&Standing::only(&standing).map_err(|e| e.to_string())?).map_err(named)?;
+            it.compare(&QueueState::only(&standing).map_err(|e| e.to_string())?).map_err(named)?;
             let is_held = self.shadow.is_queue_held(&name);
             hold!(is_held == it.is_held, "{}", named(format!("it is held: {is_held}")));
             if !rest.is_empty() {
@@ -169,7 +171,7 @@ impl TopicModel {
                     .extend(rest.iter().map(|claim| ("a message", format!("{:?}", claim.event))));
                 self.cells.insert(("a partition's halt", format!("{:?}", it.halt())));
                 if let Some(schedule) = it.schedule.as_ref().filter(|it| {
-                    step.strike.is_some_and(|strike| strike.pushes && strike.schedule == it.number)
+                    step.tick.is_some_and(|tick| tick.pushes && tick.schedule == it.number)
                 }) {
                     let what =
                         if schedule.when.starts_with(b"@") { "ticks" } else { "ticks by cron" };
@@ -202,24 +204,25 @@ impl TopicModel {
     }
 
     fn note_pages(&mut self, index: Index) {
-        if !take(self.shadow.page_news()).is_empty() {
+        if !take(self.shadow.page_updates()).is_empty() {
             let sealed = |page| (page, self.pages.get(&page).copied().unwrap_or(index));
             self.pages = self.shadow.pages().map(sealed).collect();
         }
     }
 
-    /// Tells each partition what the others leave of the quota. Their counts are the shadow's, and are compared afterwards.
+    /// Gives each partition the quota that the others leave. Their counts come from the shadow, and are checked
+    /// afterwards.
     fn share_quota(&mut self) {
         let shown = |place: &Place, shown| show(&self.shadow, &place.name(), shown, 0).1;
         let Some(any) = self.partitions.keys().next() else { return };
         let quota =
             Quota::only(&shown(any, QueueReport::Quota)).expect("a machine wrote it").messages_max;
-        let count = |it: Standing<'_>| it.ready + it.in_flight + it.delayed + it.dead + it.kept;
+        let count = |it: QueueState<'_>| it.ready + it.in_flight + it.delayed + it.dead + it.kept;
         let has = |place| {
             if quota == u64::MAX {
                 0
             } else {
-                Standing::only(&shown(place, QueueReport::Standing)).map_or(0, count)
+                QueueState::only(&shown(place, QueueReport::Standing)).map_or(0, count)
             }
         };
         let counts: Vec<u64> = self.partitions.keys().map(has).collect();
@@ -230,24 +233,25 @@ impl TopicModel {
     }
 
     fn read<'a>(&mut self, entry: &Entry<'a>, applied: Applied) -> Step<'a> {
-        let strike = Strike::decode(entry.payload).filter(|_| entry.header.kind == kind::STRIKE);
+        let tick = ScheduleTick::decode(entry.payload)
+            .filter(|_| entry.header.kind == kind::SCHEDULE_FIRE);
         let made = if let Applied::Done(Outcome::Done { token: token @ 1.. }) = applied {
             token
         } else {
             self.shadow.mark()
         };
-        let orders = self.shadow.drain_took().filter_map(|it| Order::read(&it.mail));
+        let orders = self.shadow.drain_accepted().filter_map(|it| Control::read(&it.bytes));
         let (orders, forwarded): (Vec<_>, Vec<_>) =
             orders.partition(|(place, _)| self.range.contains(&place.name()));
         self.cells.extend(forwarded.first().map(|_| ("mail", "forwarded".into())));
         for &(place, order) in &orders {
             let it = self.partitions.entry(place).or_insert_with(|| Partition::new(place));
-            if matches!(order, Order::Release) && it.version > 0 {
+            if matches!(order, Control::Release) && it.version > 0 {
                 self.cells.insert(("a topic", "is deleted with several partitions".into()));
             }
         }
         let may_miss_ticks = self.may_miss_ticks;
-        let mut step = Step { writes: Vec::new(), orders, strike, may_miss_ticks, applied, made };
+        let mut step = Step { writes: Vec::new(), orders, tick, may_miss_ticks, applied, made };
         let Some((request, call)) = self.own_request(entry).and_then(|it| Some((it, it.call()?)))
         else {
             return step;
@@ -256,7 +260,7 @@ impl TopicModel {
         match step.refused() {
             _ if self.outcomes.contains_key(&by) => return step,
             Some(Code::SessionUnknown | Code::SequenceStale) => return step,
-            // It was not done, and comes again.
+            // The call had no effect, and will be retried.
             Some(Code::Busy) if entry.header.kind == QueueConfigure::KIND => {}
             Some(Code::Busy) => drop(self.cells.insert(("a topic", "pushes back".into()))),
             _ => drop(self.outcomes.insert(by, step.applied.clone())),
@@ -265,7 +269,7 @@ impl TopicModel {
         step
     }
 
-    /// Receives begin and end to wait: first come, first served. Gives those that got an answer with rows.
+    /// Updates the waiting receives, and checks that they are served in order. Returns those that got deliveries.
     fn serve(
         &mut self,
         step: &Step<'_>,
@@ -301,14 +305,14 @@ impl TopicModel {
                 wait_ms,
                 visibility_ms,
                 most,
-                side,
+                side: sub_queue,
                 fill,
                 ahead,
                 overflow,
                 ..
             } = it;
             #[rustfmt::skip]
-            let ask = QueueReceive { call, wait_ms, visibility_ms, most, side, fill, ahead, overflow, name: b"" };
+            let ask = QueueReceive { call, wait_ms, visibility_ms, most, side: sub_queue, fill, ahead, overflow, name: b"" };
             let receive = ((call.session, call.sequence), ask);
             match (&step.applied, self.partitions.get_mut(&place)) {
                 (Applied::Waiting, Some(it)) => it.waiters.push((receive, now + millis(wait_ms))),
@@ -331,13 +335,14 @@ impl Step<'_> {
         }
     }
 
-    /// Follows a partition's claims: those of timers, then the entry's own. Says whether it has the reason for a refusal.
-    fn judge(&self, it: &mut Partition, claims: Claims<'_>) -> Result<bool, String> {
+    /// Replays a partition's transitions: first those of timers, then those of the entry itself. Returns true if the
+    /// partition justifies the call's refusal.
+    fn check(&self, it: &mut Partition, claims: Claims<'_>) -> Result<bool, String> {
         let is_own = |claim: &Transition| match (claim.event, &self.applied) {
             (Event::Delivered, Applied::Done(Outcome::Deliveries(rows))) => {
                 !self.writes.is_empty() && rows.iter().any(|row| row.id == claim.id)
             }
-            // Its session was closed, or it is one that a timer has just delivered.
+            // The entry caused this if it closed the session, or if a timer has only just delivered the message.
             (Event::Orphaned, _) => {
                 it.find(claim.id).is_none_or(|at| match it.messages[at].state {
                     State::InFlight { session, .. } => {
@@ -352,7 +357,7 @@ impl Step<'_> {
         if matches!(self.writes[..], [(_, QueueRequest::QueueConfigure(_))])
             || !self.orders.is_empty()
         {
-            // A new policy makes no claim: it may have come before any of them.
+            // A policy change reports no transition, so it may have taken effect before any of them.
             let fits = (0..=timers)
                 .rev()
                 .find(|timers| self.follow(&mut it.clone(), claims, *timers).is_ok());
@@ -374,7 +379,7 @@ impl Step<'_> {
         let refusal = writes.clone().find_map(|write| it.refusal(write));
         let orders = self.orders.iter().filter(|(to, _)| *to == place).map(|(_, order)| *order);
         if let orders @ [_, ..] = &orders.collect::<Vec<_>>()[..] {
-            return obey(it, orders, *claims).map(|()| false);
+            return apply_control(it, orders, *claims).map(|()| false);
         }
         let may_refuse = |code| writes.clone().any(|write| it.may_refuse(write, code));
         let refusal = refusal.or(self.refused().filter(|code| may_refuse(*code)));
@@ -388,16 +393,21 @@ impl Step<'_> {
                 it.follow(claims)?;
             }
         }
-        self.strike.map_or(Ok(()), |strike| it.strike(strike, self.may_miss_ticks, claims))?;
+        self.tick.map_or(Ok(()), |tick| it.fire(tick, self.may_miss_ticks, claims))?;
         it.end_entry(claims)?;
         Ok(refusal.is_some() && refusal == self.refused())
     }
 }
 
-/// Follows the orders of one entry, each with the claims that it brought about. Which those are is not said: any split will do.
-fn obey(it: &mut Partition, orders: &[Order], mut claims: Claims<'_>) -> Result<(), String> {
+/// Applies the control messages of one entry, each followed by the transitions that it caused. Causes are not reported,
+/// so any division of the transitions that passes is accepted.
+fn apply_control(
+    it: &mut Partition,
+    orders: &[Control],
+    mut claims: Claims<'_>,
+) -> Result<(), String> {
     let (first, later) = orders.split_first().expect("there is an order");
-    it.obey(*first)?;
+    it.apply_control(*first)?;
     if later.is_empty() {
         return it.end_entry(&mut claims);
     }
@@ -405,7 +415,7 @@ fn obey(it: &mut Partition, orders: &[Order], mut claims: Claims<'_>) -> Result<
     for split in 0..=claims.rest.len() {
         let (mut tried, (now, rest)) = (it.clone(), claims.rest.split_at(split));
         let followed = tried.follow(&mut Claims { rest: now, ..claims });
-        match followed.and_then(|()| obey(&mut tried, later, Claims { rest, ..claims })) {
+        match followed.and_then(|()| apply_control(&mut tried, later, Claims { rest, ..claims })) {
             Ok(()) => {
                 *it = tried;
                 return Ok(());
@@ -416,7 +426,7 @@ fn obey(it: &mut Partition, orders: &[Order], mut claims: Claims<'_>) -> Result<
     Err(why)
 }
 
-/// What a request asks of the band's partitions.
+/// The queue requests within a request of the topic workload, each with its partition.
 fn writes(request: Request<'_>) -> Vec<(Place, QueueRequest<'_>)> {
     let all = match request {
         _ if !is_topic_workload(&request) => Vec::new(),
@@ -430,14 +440,14 @@ fn writes(request: Request<'_>) -> Vec<(Place, QueueRequest<'_>)> {
     all.into_iter().filter_map(of_partition).collect()
 }
 
-/// Reads on in a partition's transitions.
+/// Reads a partition's new transitions from the state machine.
 fn read_transitions(machine: &Machine, it: &mut Partition) {
     let (cursor, rows) = show(machine, &it.place.name(), QueueReport::Transitions, it.cursor);
     it.cursor = cursor;
     it.transitions.extend(rows);
 }
 
-/// The cursor and the rows of what a machine shows.
+/// Requests a queue report from a state machine. Returns its cursor and its rows.
 pub(crate) fn show(
     machine: &Machine,
     name: &[u8],
@@ -453,7 +463,7 @@ pub(crate) fn show(
     (answer.cursor, answer.rows.to_vec())
 }
 
-/// Things stand with each message in the machine as they do with the judge.
+/// Checks that each message has the same metadata in the state machine and in the model.
 fn compare_labels(machine: &Machine, partition: &Partition) -> Result<(), String> {
     let (name, now) = (&partition.place.name(), machine.clock());
     let mut peek = QueuePeek {
@@ -473,8 +483,8 @@ fn compare_labels(machine: &Machine, partition: &Partition) -> Result<(), String
         until <= now.0 || first.map(|it| it.label.id) == unread,
         "a reader does not go on behind its position"
     );
-    for it in partition.messages.iter().filter(|it| it.side != SubQueue::Kept) {
-        (peek.from, peek.side, peek.reader) = (it.id, it.side, b"");
+    for it in partition.messages.iter().filter(|it| it.sub_queue != SubQueue::Kept) {
+        (peek.from, peek.side, peek.reader) = (it.id, it.sub_queue, b"");
         let (stage, until) = it.stage();
         let due_ms = until.map_or(0, |until| (until - now.0) / millis(1));
         let ours = (it.id, it.delivery, it.failures, it.priority, stage, due_ms);
@@ -492,7 +502,7 @@ fn compare_labels(machine: &Machine, partition: &Partition) -> Result<(), String
             "id, delivery, failures, priority, stage and time are {theirs:?}, not {ours:?}"
         );
         hold!(
-            it.side == SubQueue::Live || !label.history.is_empty(),
+            it.sub_queue == SubQueue::Live || !label.history.is_empty(),
             "dead letter {} does not say why",
             it.id
         );

@@ -7,7 +7,7 @@ use engine::level::Level;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use wire::message::QueueReceive;
-use wire::queues::{Halt, MessageState, OnFailure, Policy, Standing, SubQueue, partition};
+use wire::queues::{Halt, MessageState, OnFailure, Policy, QueueState, SubQueue, partition};
 
 pub(crate) const NEVER: u64 = u64::MAX;
 
@@ -18,23 +18,23 @@ pub(crate) fn millis(ms: u32) -> u64 {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum State {
     Ready,
-    InFlight { session: Id, until: u64, is_alone: bool },
+    InFlight { session: Id, until: u64, is_single: bool },
     Delayed { until: u64, blocks: bool },
 }
 
 #[derive(Clone)]
 pub(crate) struct Message {
     pub id: u64,
-    pub side: SubQueue,
+    pub sub_queue: SubQueue,
     pub state: State,
     pub priority: u8,
-    /// When it came to its side.
-    pub came: u64,
+    /// The time at which the message entered its sub-queue.
+    pub entered_at: u64,
     pub expires: u64,
     pub delivery: u32,
     pub failures: u32,
     pub is_suspect: bool,
-    /// It is a dead letter because its time to live ran out.
+    /// True if the message was dead-lettered because its TTL expired.
     pub has_expired: bool,
     pub group: Vec<u8>,
     pub tag: Vec<u8>,
@@ -44,17 +44,17 @@ pub(crate) struct Message {
 
 #[derive(Clone, Default)]
 pub(crate) struct Group {
-    /// The lowest goes first.
-    pub turn: u64,
+    /// The group's position in the round-robin order. The lowest is served first.
+    pub rank: u64,
     pub served: u8,
     pub weight: u8,
-    pub flights: u32,
+    pub in_flight_max: u32,
     pub is_unique: bool,
     /// The id that was pushed last.
     pub last: u64,
-    /// What waits in it up to this id follows a dead letter.
-    pub doomed: u64,
-    pub rests_until: Option<u64>,
+    /// The group's queued messages up to this id must follow a failed message into the dead-letter queue.
+    pub dead_up_to: u64,
+    pub paused_until: Option<u64>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -84,36 +84,36 @@ pub(crate) struct Partition {
     pub level: Level,
     pub incarnation: u64,
     pub version: u64,
-    /// It takes no message until a change of its topic has ended.
+    /// True while a change of the topic is in progress, during which the partition accepts no message.
     pub is_held: bool,
     pub policy: Policy,
-    /// Those of all sides, by id.
+    /// The messages of all sub-queues, ordered by id.
     pub messages: Vec<Message>,
     pub last_id: u64,
     pub groups: BTreeMap<Vec<u8>, Group>,
-    /// The turn of the messages without a group, by priority.
-    pub loose_turns: BTreeMap<u8, u64>,
-    pub turns: u64,
+    /// The round-robin position of the ungrouped messages, by priority.
+    pub ungrouped_ranks: BTreeMap<u8, u64>,
+    pub last_rank: u64,
     pub breaker: Breaker,
-    /// By deduplication id: the message's id and key, and until when.
+    /// For each deduplication id: the message's id and routing key, and the end of the deduplication window.
     pub seen: BTreeMap<Vec<u8>, (u64, Vec<u8>, u64)>,
-    /// In their order, each with the end of its wait.
+    /// The waiting receives in arrival order, each with its deadline.
     pub waiters: Vec<(Receive, u64)>,
     pub schedule: Option<Schedule>,
-    /// The reader's position, and until when it surely is known.
+    /// The reader's offset, and the time until which it is certainly remembered.
     pub position: (u64, u64),
-    /// How many messages the namespace's quota leaves it, beside the other partitions of its shard.
+    /// The number of messages that the namespace's quota allows here, given the shard's other partitions.
     pub quota: u64,
-    /// What the nodes' limits leave it.
+    /// The capacity that the nodes' memory and disk limits leave.
     pub room: Room,
-    /// Where the transitions go on.
+    /// The cursor for reading further transitions.
     pub cursor: u64,
-    /// The rows of those that were read and not judged yet.
+    /// The encoded transitions that were read and are not checked yet.
     pub transitions: Vec<u8>,
 }
 
 impl Message {
-    /// What it waits for, and until when.
+    /// The message's state, and the deadline of that state if it has one.
     pub fn stage(&self) -> (MessageState, Option<u64>) {
         match self.state {
             State::Ready => (MessageState::Ready, None),
@@ -126,8 +126,8 @@ impl Message {
         self.stage().0 == MessageState::InFlight
     }
 
-    /// Whether later ones of its group wait for it.
-    pub fn is_in_line(&self) -> bool {
+    /// True if the message blocks later messages of its group.
+    pub fn blocks_group(&self) -> bool {
         matches!(self.state, State::Ready | State::Delayed { blocks: true, .. })
     }
 
@@ -149,8 +149,8 @@ impl Partition {
             messages: Vec::new(),
             last_id: 0,
             groups: BTreeMap::new(),
-            loose_turns: BTreeMap::new(),
-            turns: 0,
+            ungrouped_ranks: BTreeMap::new(),
+            last_rank: 0,
             breaker: Breaker::default(),
             seen: BTreeMap::new(),
             waiters: Vec::new(),
@@ -167,8 +167,8 @@ impl Partition {
         self.messages.is_empty() && self.schedule.is_none()
     }
 
-    pub fn on(&self, side: SubQueue) -> impl Iterator<Item = &Message> {
-        self.messages.iter().filter(move |it| it.side == side)
+    pub fn on(&self, sub_queue: SubQueue) -> impl Iterator<Item = &Message> {
+        self.messages.iter().filter(move |it| it.sub_queue == sub_queue)
     }
 
     pub fn of_group<'a>(&'a self, group: &'a [u8]) -> impl Iterator<Item = &'a Message> {
@@ -187,17 +187,17 @@ impl Partition {
         self.on(SubQueue::Live).map(|it| it.body.len() as u64).sum()
     }
 
-    fn is_stray(&self, key: &[u8]) -> bool {
+    fn is_unmigrated(&self, key: &[u8]) -> bool {
         !key.is_empty() && partition::of(key, self.policy.partitions) != self.place.1
     }
 
     pub fn has_moved(&self, key: &[u8]) -> bool {
-        self.is_stray(key) && !self.groups_kept().any(|group| group == key)
+        self.is_unmigrated(key) && !self.groups_kept().any(|group| group == key)
     }
 
     /// A group stays while it has live messages or dead letters.
     fn groups_kept(&self) -> impl Iterator<Item = &Vec<u8>> {
-        self.messages.iter().filter(|it| it.side != SubQueue::Kept).map(|it| &it.group)
+        self.messages.iter().filter(|it| it.sub_queue != SubQueue::Kept).map(|it| &it.group)
     }
 
     /// Whether the dead letters that expired, or the others, are at their limit.
@@ -215,7 +215,7 @@ impl Partition {
         }
     }
 
-    /// Delays and TTLs end earlier by so many nanoseconds.
+    /// Moves the deadlines of delays and TTLs earlier by `outage` nanoseconds.
     pub fn count_outage(&mut self, outage: u64) {
         for it in &mut self.messages {
             if it.expires != NEVER {
@@ -237,28 +237,28 @@ impl Partition {
         }
     }
 
-    /// A message takes its place again. If its group was buried meanwhile, it is to follow.
-    pub fn come_back(&mut self, at: usize, delay_ms: u32) {
+    /// Requeues a message. If its group was dead-lettered meanwhile, the message must follow.
+    pub fn requeue(&mut self, at: usize, delay_ms: u32) {
         self.messages[at].state = self.after(delay_ms);
         let it = &self.messages[at];
         if let Some(group) = self.groups.get_mut(&it.group)
-            && it.side == SubQueue::Live
-            && it.id <= group.doomed
+            && it.sub_queue == SubQueue::Live
+            && it.id <= group.dead_up_to
         {
-            group.rests_until = Some(self.now);
+            group.paused_until = Some(self.now);
         }
     }
 
-    /// Appends a message. A new group begins at the end.
+    /// Appends a message. A new group goes to the end of the round-robin order.
     pub fn append(&mut self, message: Message) -> Result<(), String> {
         hold!(message.id > self.last_id, "id {} does not rise", message.id);
         self.last_id = message.id;
-        if message.side == SubQueue::Live && !message.group.is_empty() {
-            self.turns += 1;
+        if message.sub_queue == SubQueue::Live && !message.group.is_empty() {
+            self.last_rank += 1;
             let new = Group {
-                turn: self.turns,
+                rank: self.last_rank,
                 weight: 1,
-                flights: self.policy.group_flights,
+                in_flight_max: self.policy.group_flights,
                 ..Group::default()
             };
             self.groups.entry(message.group.clone()).or_insert(new);
@@ -267,21 +267,21 @@ impl Partition {
         Ok(())
     }
 
-    /// A message goes to another side, under another id.
-    pub fn shift(&mut self, at: usize, side: SubQueue, id: u64) -> Result<(), String> {
+    /// Moves a message to another sub-queue, under a new id.
+    pub fn move_to(&mut self, at: usize, sub_queue: SubQueue, id: u64) -> Result<(), String> {
         let mut was = self.messages.remove(at);
-        match side {
+        match sub_queue {
             SubQueue::Dead => {}
             SubQueue::Kept => (was.failures, was.group, was.tag) = (0, Vec::new(), Vec::new()),
             SubQueue::Live => (was.failures, was.has_expired) = (0, false),
         }
         self.append(Message {
             id,
-            side,
+            sub_queue,
             state: State::Ready,
-            came: self.now,
+            entered_at: self.now,
             expires: match self.policy.ttl_ms {
-                ms @ 1.. if side == SubQueue::Live => self.now + millis(ms),
+                ms @ 1.. if sub_queue == SubQueue::Live => self.now + millis(ms),
                 _ => NEVER,
             },
             delivery: 0,
@@ -290,13 +290,13 @@ impl Partition {
         })
     }
 
-    /// Conservation: the machine has as many of everything.
-    pub fn compare(&self, it: &Standing<'_>) -> Result<(), String> {
+    /// Checks that the state machine reports the same counts and policy as the model has.
+    pub fn compare(&self, it: &QueueState<'_>) -> Result<(), String> {
         let [ready, in_flight, delayed] =
             [MessageState::Ready, MessageState::InFlight, MessageState::Delayed]
                 .map(|stage| self.count(stage));
         let [dead, kept] =
-            [SubQueue::Dead, SubQueue::Kept].map(|side| self.on(side).count() as u64);
+            [SubQueue::Dead, SubQueue::Kept].map(|sub_queue| self.on(sub_queue).count() as u64);
         let waiters =
             self.waiters.iter().filter(|((_, ask), _)| ask.side == SubQueue::Live).count() as u64;
         let ours = ([ready, in_flight, delayed, dead, kept, self.bytes(), waiters], self.halt());
@@ -309,7 +309,7 @@ impl Partition {
         hold!((it.version, it.policy) == (self.version, self.policy), "it has another policy");
         let mut keys = self.groups_kept().chain(self.seen.values().map(|(_, key, _)| key));
         hold!(
-            it.has_strays || !keys.any(|key| self.is_stray(key)),
+            it.has_strays || !keys.any(|key| self.is_unmigrated(key)),
             "it has a stray, and does not say so"
         );
         Ok(())

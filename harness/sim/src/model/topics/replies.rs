@@ -10,8 +10,8 @@ use wire::queues::{Envelope, PolicyAction, Receipt, Row};
 use wire::{Code, Request};
 
 impl TopicModel {
-    /// Whether the log explains the answer to a request that was sent when it had come so far.
-    pub(crate) fn explain(
+    /// Checks the reply to a request against the log. `since` was the commit index when the request was sent.
+    pub(crate) fn check_reply(
         &mut self,
         request: &Request<'_>,
         since: Index,
@@ -24,8 +24,8 @@ impl TopicModel {
         let outcome = if let Some(Applied::Done(outcome)) = came_to { Some(outcome) } else { None };
         let got = QueueRows::decode(answer.body).map_err(|e| e.to_string());
         let seen: Vec<String> = match (refusal(answer), outcome, request) {
-            (Some(code), ..) if is_of_the_way(code) => return Ok(()),
-            (Some(told), Some(Outcome::Refused { code, .. }), _) if told == *code => {
+            (Some(code), ..) if is_unrelated(code) => return Ok(()),
+            (Some(reported), Some(Outcome::Refused { code, .. }), _) if reported == *code => {
                 vec![code.slug().into()]
             }
             (None, Some(Outcome::Done { token }), _)
@@ -39,30 +39,32 @@ impl TopicModel {
                 all.iter().map(|it| describe(request, it)).collect()
             }
             (None, Some(Outcome::Deliveries(all)), _) => {
-                let told: Vec<_> = self.envelopes(got?.rows)?.into_iter().map(receipt).collect();
-                // Only what has ended may be left out.
+                let reported: Vec<_> =
+                    self.envelopes(got?.rows)?.into_iter().map(receipt).collect();
+                // The reply may omit only deliveries that have ended.
                 let stays = |it: &Receipt| {
-                    told.contains(it) || self.partitions[&place].in_flight(it.id, it.number).is_ok()
+                    reported.contains(it)
+                        || self.partitions[&place].in_flight(it.id, it.number).is_ok()
                 };
                 hold!(
-                    all.iter().filter(stays).eq(told.iter().copied()),
-                    "it is told {told:?}, not {all:?}"
+                    all.iter().filter(stays).eq(reported.iter().copied()),
+                    "it is told {reported:?}, not {all:?}"
                 );
-                vec![["none", "one", "several"][told.len().min(2)].into()]
+                vec![["none", "one", "several"][reported.len().min(2)].into()]
             }
             (None, _, Request::Queue(QueueRequest::QueuePeek(it))) => {
-                self.explain_peek(it, since, got?)?
+                self.check_peek(it, since, got?)?
             }
             (None, _, Request::Queue(QueueRequest::QueueShow(_))) => return Ok(()),
-            (told, ..) => {
-                return Err(format!("it is answered {told:?}, and the log says {came_to:?}"));
+            (reported, ..) => {
+                return Err(format!("it is answered {reported:?}, and the log says {came_to:?}"));
             }
         };
         self.cells.extend(seen.into_iter().map(|seen| (asked, seen)));
         Ok(())
     }
 
-    /// Messages, each with the body that was pushed.
+    /// Decodes messages, and checks that each has the body that was pushed.
     fn envelopes<'a>(&self, rows: &'a [u8]) -> Result<Vec<Envelope<'a>>, String> {
         let all = Envelope::each(rows).collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
         for Envelope { label, body } in &all {
@@ -78,8 +80,8 @@ impl TopicModel {
         Ok(all)
     }
 
-    /// A page has all that was there all the while.
-    fn explain_peek(
+    /// Checks that a page includes every matching message that existed throughout the call.
+    fn check_peek(
         &self,
         peek: &QueuePeek<'_>,
         since: Index,
@@ -110,8 +112,8 @@ pub(crate) fn refusal(answer: &Frame<'_>) -> Option<Code> {
     })
 }
 
-/// Whether a refusal says nothing of queues.
-fn is_of_the_way(code: Code) -> bool {
+/// True if an error concerns routing, load, versions or the session rather than the queue.
+fn is_unrelated(code: Code) -> bool {
     use Code::*;
     matches!(
         code,
@@ -128,8 +130,8 @@ fn is_of_the_way(code: Code) -> bool {
 
 fn describe(request: &QueueRequest<'_>, receipt: Receipt) -> String {
     match (request, receipt.send_status(), Code::from_number(receipt.number as u16)) {
-        (QueueRequest::QueueSend(_) | QueueRequest::QueueSendKeyed(_), Some(fate), _) => {
-            format!("{fate:?}")
+        (QueueRequest::QueueSend(_) | QueueRequest::QueueSendKeyed(_), Some(status), _) => {
+            format!("{status:?}")
         }
         (QueueRequest::QueueSettle(_), _, Some(code)) => code.slug().into(),
         _ => "done".into(),

@@ -5,7 +5,7 @@ use super::partition::{Message, NEVER, Partition, Schedule, State, millis};
 use super::transitions::Claims;
 use crate::workload::topics::TICKS;
 use engine::level::Level;
-use engine::machine::{Outcome, Strike};
+use engine::machine::{Outcome, ScheduleTick};
 use wire::Code;
 use wire::message::{
     QueueChange, QueueConfigure, QueueRequest, QueueSchedule, QueueSendKeyed, QueueSettle,
@@ -15,7 +15,7 @@ use wire::queues::{
     SubQueue, Unique, WhenFull,
 };
 
-/// A position is remembered so much longer than the retention, in milliseconds.
+/// The time for which a reader's offset is remembered beyond the retention period, in milliseconds.
 const POSITION_SLACK_MS: u32 = 1_000;
 const DONE: Outcome = Outcome::Done { token: 0 };
 
@@ -36,7 +36,7 @@ impl Routed<'_> {
 }
 
 impl Partition {
-    /// Why a request must be refused.
+    /// The error with which a request must be refused, if any.
     pub fn refusal(&self, request: &QueueRequest<'_>) -> Option<Code> {
         match request {
             QueueRequest::QueueSend(it) => self.send_refusal(it.version, &Routed::each(it.drafts)),
@@ -74,7 +74,7 @@ impl Partition {
         }
     }
 
-    /// Whether a request may be refused for what happens in other partitions. `topics_are_whole` holds that it is when it must be.
+    /// True if the state of other partitions may justify this error. `check_topics` catches a refusal that is missing.
     pub fn may_refuse(&self, request: &QueueRequest<'_>, code: Code) -> bool {
         let QueueRequest::QueueConfigure(it) = request else { return false };
         let partitions = self.policy.partitions;
@@ -93,7 +93,8 @@ impl Partition {
         0 < version && version < self.incarnation
     }
 
-    /// Does a request that is not refused, and gives its outcome; none of a receive. `made`: the number that it made, if any.
+    /// Executes a request that was not refused. Returns its outcome, or `None` for a receive. `made` is the token that
+    /// the entry created.
     pub fn request(
         &mut self,
         request: &QueueRequest<'_>,
@@ -107,7 +108,9 @@ impl Partition {
             QueueRequest::QueueSendKeyed(it) => {
                 Outcome::Receipts(self.send(&self.keyed(it), claims)?[..].into())
             }
-            QueueRequest::QueueSettle(it) => Outcome::Receipts(self.settle(it, claims)?[..].into()),
+            QueueRequest::QueueSettle(it) => {
+                Outcome::Receipts(self.end_deliveries(it, claims)?[..].into())
+            }
             QueueRequest::QueueChange(it) => {
                 Outcome::Receipts([self.change(it, claims)?][..].into())
             }
@@ -124,7 +127,7 @@ impl Partition {
         }))
     }
 
-    /// A plain queue that has nothing is not there. What asks to change it does nothing, and needs no room (seed 8880).
+    /// False for an empty plain queue. A request to change such a queue does nothing, and needs no capacity.
     fn exists(&self) -> bool {
         let is_awaited = self.waiters.iter().any(|((_, ask), _)| ask.side == SubQueue::Live);
         self.version > 0 || self.is_held || is_awaited || self.room.has_rows()
@@ -177,11 +180,11 @@ impl Partition {
         self.limit_met(&drafts, self.room).map(|code| if waits { Code::Busy } else { code })
     }
 
-    /// What becomes of a message, and the one that it meets.
+    /// The send status of a message, and the id of the existing message that it duplicates or conflicts with.
     fn send_status(&self, Routed { draft, key }: &Routed<'_>) -> (SendStatus, Option<u64>) {
         let last = self.of_group(draft.group).find(|it| it.id == self.groups[draft.group].last);
         let queued = last
-            .filter(|it| it.delivery == 0 && it.id > self.groups[draft.group].doomed)
+            .filter(|it| it.delivery == 0 && it.id > self.groups[draft.group].dead_up_to)
             .map(|it| it.id);
         match (self.seen.get(draft.dedup), draft.unique) {
             (Some((id, ..)), _) => (SendStatus::Duplicate, Some(*id)),
@@ -199,37 +202,37 @@ impl Partition {
         claims: &mut Claims<'_>,
     ) -> Result<Vec<Receipt>, String> {
         let each = all.iter().map(|it| {
-            let (fate, met) = self.send_status(it);
-            let id = if fate == SendStatus::Queued {
+            let (status, met) = self.send_status(it);
+            let id = if status == SendStatus::Queued {
                 self.push(&it.draft, claims)?
             } else {
                 met.unwrap_or(0)
             };
-            let is_remembered = fate == SendStatus::Queued
-                || (fate == SendStatus::Coalesced && self.level >= Level::GATEWAYS);
+            let is_remembered = status == SendStatus::Queued
+                || (status == SendStatus::Coalesced && self.level >= Level::GATEWAYS);
             if let Some(key) = it.key.filter(|_| is_remembered && !it.draft.dedup.is_empty()) {
                 let until = self.now + millis(self.policy.dedup_ms);
                 self.seen.insert(it.draft.dedup.into(), (id, key.into(), until));
             }
-            if fate == SendStatus::Queued && met.is_some() {
+            if status == SendStatus::Queued && met.is_some() {
                 let replaced = claims.take(Event::Removed, met)?;
                 self.messages.retain(|it| it.id != replaced.id);
             }
-            Ok(Receipt { id, number: fate.number().into() })
+            Ok(Receipt { id, number: status.number().into() })
         });
         each.collect()
     }
 
     fn push(&mut self, draft: &Draft<'_>, claims: &mut Claims<'_>) -> Result<u64, String> {
-        let (id, came) = (claims.take(Event::Pushed, None)?.id, self.now);
+        let (id, entered_at) = (claims.take(Event::Pushed, None)?.id, self.now);
         let ttl_ms = [draft.ttl_ms, self.policy.ttl_ms].into_iter().find(|ms| *ms > 0);
         self.append(Message {
             id,
-            side: SubQueue::Live,
+            sub_queue: SubQueue::Live,
             state: self.after(draft.delay_ms),
             priority: draft.priority,
-            came,
-            expires: ttl_ms.map_or(NEVER, |ms| came + millis(draft.delay_ms + ms)),
+            entered_at,
+            expires: ttl_ms.map_or(NEVER, |ms| entered_at + millis(draft.delay_ms + ms)),
             delivery: 0,
             failures: 0,
             is_suspect: false,
@@ -241,27 +244,27 @@ impl Partition {
         if let Some(group) = self.groups.get_mut(draft.group) {
             (group.last, group.weight, group.is_unique) =
                 (id, draft.weight, draft.unique != Unique::No);
-            group.flights = if group.is_unique { 1 } else { self.policy.group_flights };
+            group.in_flight_max = if group.is_unique { 1 } else { self.policy.group_flights };
         }
         Ok(id)
     }
 
-    /// The message of which this delivery is in flight.
+    /// Finds the message of a delivery that is still in flight.
     pub fn in_flight(&self, id: u64, delivery: u32) -> Result<usize, Code> {
-        let at = self.find(id).filter(|at| self.messages[*at].side != SubQueue::Kept);
+        let at = self.find(id).filter(|at| self.messages[*at].sub_queue != SubQueue::Kept);
         let at = at.ok_or(Code::MessageUnknown)?;
         let it = &self.messages[at];
         if it.is_in_flight() && it.delivery == delivery { Ok(at) } else { Err(Code::StaleDelivery) }
     }
 
-    fn settle(
+    fn end_deliveries(
         &mut self,
-        settle: &QueueSettle<'_>,
+        request: &QueueSettle<'_>,
         claims: &mut Claims<'_>,
     ) -> Result<Vec<Receipt>, String> {
-        let each = Receipt::each(settle.receipts).flatten().map(|Receipt { id, number }| {
+        let each = Receipt::each(request.receipts).flatten().map(|Receipt { id, number }| {
             let refused = match self.in_flight(id, number) {
-                Ok(at) => self.settle_one(at, settle, claims)?,
+                Ok(at) => self.end_delivery(at, request, claims)?,
                 Err(code) => Some(code),
             };
             Ok(Receipt { id, number: refused.map_or(0, |code| code.number().into()) })
@@ -269,28 +272,30 @@ impl Partition {
         each.collect()
     }
 
-    fn settle_one(
+    fn end_delivery(
         &mut self,
         at: usize,
-        settle: &QueueSettle<'_>,
+        request: &QueueSettle<'_>,
         claims: &mut Claims<'_>,
     ) -> Result<Option<Code>, String> {
         let it = &mut self.messages[at];
         let State::InFlight { session, until, .. } = &mut it.state else {
             unreachable!("it is in flight")
         };
-        let policy = if it.side == SubQueue::Live { &self.policy } else { &Policy::PLAIN };
-        let (event, delay_ms) = match settle.how {
-            _ if *session != settle.call.session => return Ok(Some(Code::NotConsumer)),
+        let policy = if it.sub_queue == SubQueue::Live { &self.policy } else { &Policy::PLAIN };
+        let (event, delay_ms) = match request.how {
+            _ if *session != request.call.session => return Ok(Some(Code::NotConsumer)),
             Settlement::Ack => return self.ack(at, claims).map(|()| None),
             Settlement::Extend => {
-                *until = self.now + millis(settle.time_ms);
+                *until = self.now + millis(request.time_ms);
                 return claims.take(Event::Extended, Some(it.id)).map(|_| None);
             }
-            Settlement::Reject if it.side == SubQueue::Dead => return Ok(Some(Code::BadMessage)),
+            Settlement::Reject if it.sub_queue == SubQueue::Dead => {
+                return Ok(Some(Code::BadMessage));
+            }
             Settlement::Reject => (Event::Rejected, 0),
             Settlement::GiveBack => (Event::GivenBack, 0),
-            Settlement::Nack => (Event::Nacked, settle.time_ms),
+            Settlement::Nack => (Event::Nacked, request.time_ms),
             Settlement::Backoff => (Event::Nacked, policy.backoff_after(it.failures + 1)),
         };
         claims.take(event, Some(it.id))?;
@@ -299,10 +304,10 @@ impl Partition {
 
     fn ack(&mut self, at: usize, claims: &mut Claims<'_>) -> Result<(), String> {
         let acked = claims.take(Event::Acked, Some(self.messages[at].id))?;
-        if self.messages[at].side == SubQueue::Live {
+        if self.messages[at].sub_queue == SubQueue::Live {
             self.count_for_breaker(false);
             if self.policy.retain_ms > 0 {
-                return self.shift(at, SubQueue::Kept, acked.other);
+                return self.move_to(at, SubQueue::Kept, acked.other);
             }
         }
         self.messages.remove(at);
@@ -334,7 +339,7 @@ impl Partition {
                 (self.find(id).expect("it was chosen"), claims.take(event, Some(id))?);
             match change.action {
                 Action::Remove => drop(self.messages.remove(at)),
-                Action::Redrive => self.shift(at, SubQueue::Live, claim.other)?,
+                Action::Redrive => self.move_to(at, SubQueue::Live, claim.other)?,
                 Action::Delay => self.reschedule(at, change.amount),
                 Action::Prioritize => self.messages[at].priority = change.amount as u8,
             }
@@ -342,14 +347,14 @@ impl Partition {
         Ok(receipt)
     }
 
-    /// What is left of its time to live begins when the new delay ends.
+    /// Gives a message a new delay. The rest of its TTL starts when that delay ends.
     fn reschedule(&mut self, at: usize, delay_ms: u32) {
         let it = &mut self.messages[at];
         if it.expires != NEVER {
             let left = it.expires.saturating_sub(it.stage().1.unwrap_or(0).max(self.now));
             it.expires = self.now + millis(delay_ms) + left;
         }
-        self.come_back(at, delay_ms);
+        self.requeue(at, delay_ms);
     }
 
     fn configure(&mut self, it: &QueueConfigure<'_>, made: u64) -> Result<Outcome, String> {
@@ -359,10 +364,10 @@ impl Partition {
             PolicyAction::Set => {
                 hold!(made > self.version, "a version does not rise");
                 let incarnation = if self.version == 0 { made } else { self.incarnation };
-                let policy = Policy::only(it.policy).expect("the band wrote it");
+                let policy = Policy::only(it.policy).expect("a client wrote it");
                 self.take_policy(incarnation, made, policy);
             }
-            // Only mail brings a policy to another partition.
+            // The other partitions get their policy only through control messages.
             PolicyAction::Open | PolicyAction::Adopt => {}
         }
         Ok(Outcome::Done { token: self.version })
@@ -382,31 +387,27 @@ impl Partition {
         DONE
     }
 
-    /// A leader says that a tick has come: each pushes once at most.
-    pub fn strike(
+    /// Applies a schedule's tick that the leader has proposed. Each tick pushes at most one message.
+    pub fn fire(
         &mut self,
-        strike: Strike,
+        tick: ScheduleTick,
         may_miss_ticks: bool,
         claims: &mut Claims<'_>,
     ) -> Result<(), String> {
-        let is_next =
-            |it: &&mut Schedule| (it.number, it.next_ms) == (strike.schedule, strike.tick_ms);
+        let is_next = |it: &&mut Schedule| (it.number, it.next_ms) == (tick.schedule, tick.tick_ms);
         let Some(it) = self.schedule.as_mut().filter(is_next) else { return Ok(()) };
         let ticks = TICKS.iter().find(|(when, ..)| when.as_bytes() == it.when);
-        let (period_ms, later_ms) = ticks.expect("the band wrote it").2;
+        let (period_ms, later_ms) = ticks.expect("a client wrote it").2;
         hold!(
-            strike.next_ms > it.next_ms && strike.next_ms % period_ms == later_ms,
-            "{strike:?} names no next tick"
+            tick.next_ms > it.next_ms && tick.next_ms % period_ms == later_ms,
+            "{tick:?} names no next tick"
         );
-        let skips = it.next_ms > 0 && strike.next_ms > it.next_ms + period_ms;
-        hold!(
-            !skips || may_miss_ticks || it.when.starts_with(b"@"),
-            "{strike:?} leaves a tick out"
-        );
-        it.next_ms = strike.next_ms;
+        let skips = it.next_ms > 0 && tick.next_ms > it.next_ms + period_ms;
+        hold!(!skips || may_miss_ticks || it.when.starts_with(b"@"), "{tick:?} leaves a tick out");
+        it.next_ms = tick.next_ms;
         let draft = Draft { priority: it.priority, ..Draft::of(&[]) };
         let draft = Draft { payload: &it.payload.clone(), ..draft };
-        if strike.pushes && self.limit_met(&[draft], self.room.of_tick()).is_none() {
+        if tick.pushes && self.limit_met(&[draft], self.room.of_tick()).is_none() {
             self.push(&draft, claims)?;
         }
         Ok(())

@@ -26,7 +26,7 @@ impl Clone for TopicModel {
 
 impl TopicModel {
     /// Forgets the partitions of the other half.
-    pub fn keep(&mut self, range: Range) {
+    pub fn retain_range(&mut self, range: Range) {
         self.range = range;
         self.partitions.retain(|place, _| range.contains(&place.name()));
     }

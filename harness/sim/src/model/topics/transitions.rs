@@ -5,29 +5,29 @@ use crate::model::Id;
 use std::collections::BTreeMap;
 use wire::queues::{Event, OnFailure, Receipt, SubQueue, Transition};
 
-/// A kept message ends at most so late, in milliseconds.
+/// The allowed delay in expiring a retained message, in milliseconds.
 const KEPT_LATE_MS: u32 = 100;
 
-/// The transitions of one partition by one entry.
+/// The transitions that one log entry caused in one partition.
 #[derive(Clone, Copy)]
 pub(crate) struct Claims<'a> {
-    /// Those that were not looked at yet.
+    /// The transitions that are not checked yet.
     pub rest: &'a [Transition],
-    /// The receives that the entry answered, and with what.
+    /// The receives that the entry answered, each with its deliveries.
     pub served: &'a [(Receive, Vec<Receipt>)],
-    /// The sessions that it ended, and when each would have run out.
+    /// The sessions that the entry ended, each with its deadline.
     pub ended: &'a BTreeMap<Id, u64>,
 }
 
 impl Claims<'_> {
-    /// Who is told of a delivery, with which others, and as the how manieth.
+    /// Finds the receive that got a delivery. Also returns all its deliveries, and this one's position among them.
     pub fn receiver(&self, id: u64, number: u32) -> Option<(Receive, &[Receipt], usize)> {
         self.served.iter().find_map(|(by, rows)| {
             Some((*by, &rows[..], rows.iter().position(|it| *it == Receipt { id, number })?))
         })
     }
 
-    /// The next one, which must be this. Any id will do for none.
+    /// Takes the next transition, which must have this event and, if given, this message id.
     pub fn take(&mut self, event: Event, id: Option<u64>) -> Result<Transition, String> {
         match self.rest.split_off_first() {
             Some(next) if next.event == event && id.is_none_or(|id| id == next.id) => Ok(*next),
@@ -40,7 +40,7 @@ impl Claims<'_> {
 }
 
 impl Partition {
-    /// Takes claims of what no request asks for, as long as those are next.
+    /// Replays transitions up to the first one that only a request can cause.
     pub fn follow(&mut self, claims: &mut Claims<'_>) -> Result<(), String> {
         while let Some(&claim) = claims.rest.first().filter(|it| !is_asked_for(it.event)) {
             claims.rest = &claims.rest[1..];
@@ -53,22 +53,25 @@ impl Partition {
     fn follow_one(&mut self, claim: Transition, claims: &mut Claims<'_>) -> Result<(), String> {
         let at = self.find(claim.id).ok_or("it is not there")?;
         let (it, now) = (&self.messages[at], self.now);
-        let is_doomed = self.groups.get(&it.group).is_some_and(|group| it.id <= group.doomed);
+        let must_follow = self.groups.get(&it.group).is_some_and(|group| it.id <= group.dead_up_to);
         match (claim.event, it.state) {
             (Event::Delivered, _) => self.deliver(at, claim, claims)?,
-            (Event::Due, State::Delayed { until, .. }) if until <= now => self.come_back(at, 0),
+            (Event::Due, State::Delayed { until, .. }) if until <= now => self.requeue(at, 0),
             (Event::TimedOut, State::InFlight { until, .. }) if until <= now => {
-                self.shut_breaker(until);
+                self.close_breaker(until);
                 self.fail(at, claim.event, 0, claims)?;
             }
             (Event::Orphaned, State::InFlight { session, .. }) => {
-                self.shut_breaker(now.min(*claims.ended.get(&session).ok_or("its session lives")?));
+                self.close_breaker(
+                    now.min(*claims.ended.get(&session).ok_or("its session lives")?),
+                );
                 self.fail(at, claim.event, 0, claims)?;
             }
             (Event::Expired, _)
-                if it.side == SubQueue::Kept && it.came + millis(self.policy.retain_ms) <= now =>
+                if it.sub_queue == SubQueue::Kept
+                    && it.entered_at + millis(self.policy.retain_ms) <= now =>
             {
-                self.shut_breaker(now);
+                self.close_breaker(now);
                 self.messages.remove(at);
             }
             (Event::Expired, _) if it.expires <= now && !it.is_in_flight() => {
@@ -76,41 +79,49 @@ impl Partition {
                     self.messages.remove(at);
                 } else {
                     self.messages[at].has_expired = true;
-                    self.bury(at, claims)?;
+                    self.dead_letter(at, claims)?;
                 }
             }
-            (Event::Followed, _) if is_doomed && it.is_in_line() => self.bury(at, claims)?,
+            (Event::Followed, _) if must_follow && it.blocks_group() => {
+                self.dead_letter(at, claims)?
+            }
             _ => return Err("that is not due".into()),
         }
         Ok(())
     }
 
-    /// Timers have fired: nothing is overdue.
+    /// Checks that nothing is overdue after the timers have fired.
     pub fn end_timers(&mut self) -> Result<(), String> {
         let now = self.now;
-        self.shut_breaker(now);
+        self.close_breaker(now);
         self.seen.retain(|_, (.., until)| now < *until);
         for name in self.groups.keys().cloned().collect::<Vec<_>>() {
             self.wake_group(&name)?;
-            if self.groups[&name].rests_until.is_none() && self.of_group(&name).next().is_none() {
+            if self.groups[&name].paused_until.is_none() && self.of_group(&name).next().is_none() {
                 self.groups.remove(&name);
             }
         }
         for it in &self.messages {
             let due = match it.state {
-                _ if it.side == SubQueue::Kept => {
-                    it.came + millis(self.policy.retain_ms + KEPT_LATE_MS)
+                _ if it.sub_queue == SubQueue::Kept => {
+                    it.entered_at + millis(self.policy.retain_ms + KEPT_LATE_MS)
                 }
                 State::Ready => it.expires,
                 State::InFlight { until, .. } => until,
                 State::Delayed { until, .. } => until.min(it.expires),
             };
-            hold!(now < due, "message {} is overdue: {:?}, {:?}", it.id, it.side, it.stage().0);
+            hold!(
+                now < due,
+                "message {} is overdue: {:?}, {:?}",
+                it.id,
+                it.sub_queue,
+                it.stage().0
+            );
         }
         Ok(())
     }
 
-    /// The entry is done: it owes nothing.
+    /// Checks at the end of a log entry that no transition is unexplained or missing.
     pub fn end_entry(&mut self, claims: &mut Claims<'_>) -> Result<(), String> {
         self.follow(claims)?;
         hold!(
@@ -131,8 +142,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Timers have fired up to a moment.
-    pub fn shut_breaker(&mut self, at: u64) {
+    /// Closes the circuit breaker if its pause has ended by `at`.
+    pub fn close_breaker(&mut self, at: u64) {
         if self.breaker.is_open && self.breaker.until <= at {
             self.breaker = Breaker::default();
         }
@@ -159,7 +170,7 @@ impl Partition {
         it.is_open
     }
 
-    /// A delivery ends, and its message was not handled.
+    /// Ends a delivery without an ack. The message is requeued or dead-lettered.
     pub fn fail(
         &mut self,
         at: usize,
@@ -167,13 +178,13 @@ impl Partition {
         delay_ms: u32,
         claims: &mut Claims<'_>,
     ) -> Result<(), String> {
-        let was_alone = matches!(self.messages[at].state, State::InFlight { is_alone: true, .. });
+        let was_single = matches!(self.messages[at].state, State::InFlight { is_single: true, .. });
         let is_rejected = event == Event::Rejected;
         if event == Event::GivenBack
-            || self.messages[at].side == SubQueue::Dead
+            || self.messages[at].sub_queue == SubQueue::Dead
             || !is_rejected && self.count_for_breaker(true)
         {
-            self.come_back(at, delay_ms);
+            self.requeue(at, delay_ms);
             return Ok(());
         }
         let (it, is_lost) =
@@ -181,25 +192,25 @@ impl Partition {
         it.failures += 1;
         it.is_suspect |= is_lost;
         let is_spent = self.policy.deliveries_max > 0 && it.failures >= self.policy.deliveries_max;
-        if is_rejected || is_spent && (was_alone || !is_lost) {
+        if is_rejected || is_spent && (was_single || !is_lost) {
             if let Some(group) = self.groups.get_mut(&it.group)
                 && self.policy.on_failure == OnFailure::Bury
             {
-                (group.doomed, group.rests_until) = (self.last_id, Some(self.now));
+                (group.dead_up_to, group.paused_until) = (self.last_id, Some(self.now));
             }
-            return self.bury(at, claims);
+            return self.dead_letter(at, claims);
         }
-        self.come_back(at, delay_ms);
+        self.requeue(at, delay_ms);
         Ok(())
     }
 
-    fn bury(&mut self, at: usize, claims: &mut Claims<'_>) -> Result<(), String> {
-        let buried = claims.take(Event::Buried, Some(self.messages[at].id))?;
-        self.shift(at, SubQueue::Dead, buried.other)
+    fn dead_letter(&mut self, at: usize, claims: &mut Claims<'_>) -> Result<(), String> {
+        let dead_lettered = claims.take(Event::Buried, Some(self.messages[at].id))?;
+        self.move_to(at, SubQueue::Dead, dead_lettered.other)
     }
 }
 
-/// Whether only a request, or a schedule's tick, brings this about.
+/// True if only a request or a schedule's tick can cause this event.
 pub(crate) fn is_asked_for(event: Event) -> bool {
     use Event::{Buried, Delivered, Due, Expired, Followed, Orphaned, TimedOut};
     !matches!(event, Buried | Delivered | Due | Expired | Followed | Orphaned | TimedOut)

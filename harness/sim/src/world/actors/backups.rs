@@ -10,7 +10,7 @@ use crate::world::events::{Event, Incoming};
 use engine::ids::{ClusterId, ConnId, GroupId, Incarnation, NodeId};
 use engine::machine::meta::{Node, Standing};
 use engine::machine::{Applied, Machine, Outcome, Phase, Times};
-use engine::restore::{Carried, Rebirth, Source};
+use engine::restore::{BackupPages, Restoration, Source};
 use engine::time::Duration;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{
@@ -19,15 +19,15 @@ use wire::message::{
 use wire::random::Random;
 use wire::{Call, Header, Kind};
 
-/// The connections of whoever takes backups: an index that no client has.
-pub(in crate::world) const BACKER: u32 = 901;
-/// Backups are taken in one seed of so many.
+/// The connection index of the backup actor, which no client uses.
+pub(in crate::world) const BACKUP_CLIENT: u32 = 901;
+/// Backups are taken in 1 seed of this many.
 const BACKUPS_ONE_IN: u64 = 4;
 const BACKUP: [u8; 16] = [0xbb; 16];
 
-/// The backup that is under way.
+/// The state of the backup actor.
 pub(in crate::world) struct Backups {
-    chance: Random,
+    rng: Random,
     asked: Option<Asked>,
     generation: u32,
     pub(in crate::world) taken: u64,
@@ -36,10 +36,10 @@ pub(in crate::world) struct Backups {
 /// A group's snapshot that was asked for.
 struct Asked {
     at: EngineId,
-    life: u64,
+    incarnation: u64,
     conn: ConnId,
     group: GroupId,
-    /// It must stand for this index at least.
+    /// The lowest log index that the snapshot may have.
     least: u64,
     total: u64,
     bytes: Vec<u8>,
@@ -47,8 +47,8 @@ struct Asked {
 
 impl Backups {
     pub(in crate::world) fn new(seed: u64) -> Backups {
-        let chance = Random::new(seed ^ 0x6261_636b_7570_7300);
-        Backups { chance, asked: None, generation: 0, taken: 0 }
+        let rng = Random::new(seed ^ 0x6261_636b_7570_7300);
+        Backups { rng, asked: None, generation: 0, taken: 0 }
     }
 
     /// Whether backups are taken with this seed.
@@ -56,64 +56,65 @@ impl Backups {
         seed % BACKUPS_ONE_IN == BACKUPS_ONE_IN - 1
     }
 
-    /// The generation of the connection to an engine's life, if that is the one that was asked.
-    pub(in crate::world) fn connected(&self, at: EngineId, life: u64) -> Option<u32> {
-        let asked = self.asked.as_ref().filter(|asked| (asked.at, asked.life) == (at, life));
+    /// The generation of the backup connection, if it is to this incarnation of this engine.
+    pub(in crate::world) fn connected(&self, at: EngineId, incarnation: u64) -> Option<u32> {
+        let asked =
+            self.asked.as_ref().filter(|asked| (asked.at, asked.incarnation) == (at, incarnation));
         asked.map(|asked| asked.conn.generation)
     }
 }
 
 impl World {
-    /// Asks some node for a group's snapshot, unless one that was asked still works on it.
+    /// Asks some node for a group's snapshot, unless a backup is still in progress.
     pub(in crate::world) fn back_up(&mut self) {
         if !self.is_faulty() {
             return;
         }
-        let next = Duration::from_millis(self.backups.chance.u64(10..150));
-        self.plan(next, Event::BackUp);
+        let next = Duration::from_millis(self.backups.rng.u64(10..150));
+        self.schedule(next, Event::BackUp);
         let asked = self.backups.asked.as_ref();
-        if asked.is_some_and(|it| self.nodes[it.at.node as usize].life == it.life) {
+        if asked.is_some_and(|it| self.nodes[it.at.node as usize].incarnation == it.incarnation) {
             return;
         }
-        let group = GroupId(self.backups.chance.u32(..=self.layout.shards));
+        let group = GroupId(self.backups.rng.u32(..=self.layout.shards));
         let leaders = self.replicas(group).filter(|(_, shard)| shard.raft().is_leader());
         let leaders: Vec<u32> = leaders.map(|(id, _)| id).collect();
-        let chance = &mut self.backups.chance;
-        let node = match chance.choice(&leaders) {
-            Some(leader) if chance.u32(..8) > 0 => *leader,
-            _ => chance.u32(..self.nodes.len() as u32),
+        let rng = &mut self.backups.rng;
+        let node = match rng.choice(&leaders) {
+            Some(leader) if rng.u32(..8) > 0 => *leader,
+            _ => rng.u32(..self.nodes.len() as u32),
         };
-        let mut at = self.layout.seat(node, group);
-        if self.layout.engines_of(node) > 1 && self.backups.chance.u32(..8) == 0 {
-            // It does not keep such groups, and says so.
-            at.engine = self.layout.draw_engine(node, &mut self.backups.chance);
+        let mut at = self.layout.engine_for(node, group);
+        if self.layout.engines_of(node) > 1 && self.backups.rng.u32(..8) == 0 {
+            // Sometimes ask the wrong engine, which must refuse.
+            at.engine = self.layout.draw_engine(node, &mut self.backups.rng);
         }
         if self.engine(at).is_none() {
             return;
         }
         self.backups.generation += 1;
-        let conn = ConnId { index: BACKER, generation: self.backups.generation };
-        let life = self.nodes[node as usize].life;
+        let conn = ConnId { index: BACKUP_CLIENT, generation: self.backups.generation };
+        let incarnation = self.nodes[node as usize].incarnation;
         let least = group.shard().map_or(0, |s| self.clients.history.applied[s as usize]);
         let (total, bytes) = (0, Vec::new());
-        self.backups.asked = Some(Asked { at, life, conn, group, least, total, bytes });
+        self.backups.asked = Some(Asked { at, incarnation, conn, group, least, total, bytes });
         self.deliver(at, Incoming::Opened(conn));
         let begin = BackupBegin { backup: BACKUP, group: group.0 };
         self.ask_for_backup(BackupBegin::KIND, |b| begin.encode(b));
     }
 
     fn ask_for_backup(&mut self, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
-        let Some(Asked { at, life, conn, .. }) = self.backups.asked else { return };
+        let Some(Asked { at, incarnation, conn, .. }) = self.backups.asked else { return };
         let mut frame = Vec::new();
         wire::frame(&mut frame, &Header::new(kind, 1), body);
         let takes = self.delay();
-        self.plan(takes, Event::Request { to: at, conn, life, frame });
+        self.schedule(takes, Event::Request { to: at, conn, incarnation, frame });
     }
 
-    /// A node answered.
+    /// Handles a node's replies, and restores the backup once it is complete.
     ///
     /// # Errors
-    /// What is wrong with the backup.
+    /// The backup is stale or malformed, or its restore fails a check.
     pub(in crate::world) fn on_backup(
         &mut self,
         generation: u32,
@@ -123,7 +124,7 @@ impl World {
             let frame = wire::split(bytes, FRAME_BYTES_MAX).map_err(|e| e.to_string())?;
             let frame = frame.ok_or("half a frame came")?;
             bytes = &bytes[frame.used..];
-            // What a node said before it fell may come when another one is asked.
+            // A reply from a node that has since crashed may arrive during a later backup.
             let asked = self.backups.asked.as_mut();
             let Some(asked) = asked.filter(|a| a.conn.generation == generation) else { break };
             match frame.header.kind {
@@ -169,15 +170,15 @@ impl World {
         }
     }
 
-    /// What makes a cluster of backups.
-    pub(in crate::world) fn rebirth(&self, to: ClusterId) -> Rebirth {
-        let (shards, cache_bytes_max) = (self.layout.shards, self.temper.lines_bytes_max);
-        Rebirth {
+    /// The parameters for restoring this cluster's backups into the cluster `to`.
+    pub(in crate::world) fn restore_plan(&self, to: ClusterId) -> Restoration {
+        let (shards, cache_bytes_max) = (self.layout.shards, self.conditions.cache_bytes_max);
+        Restoration {
             from: CLUSTER,
             to,
             source: Source {
-                birth_shards: shards,
-                birth_cache_bytes: cache_bytes_max,
+                bootstrap_shards: shards,
+                bootstrap_cache_bytes: cache_bytes_max,
                 layout: wire::layout::Layout::even(shards),
                 cache_total_bytes: cache_bytes_max * u64::from(shards),
             },
@@ -195,37 +196,40 @@ impl World {
         }
     }
 
-    /// Makes another cluster's group of pages and a snapshot.
+    /// Restores a group's pages and snapshot into another cluster, and checks the result.
     fn restore_backup(&mut self, group: GroupId, mut bytes: &[u8]) -> Result<(), String> {
         self.backups.taken += 1;
-        let (mut rebirth, mut carried) = (self.rebirth(ClusterId([8; 16])), Carried::default());
+        let (mut restore_plan, mut carried) =
+            (self.restore_plan(ClusterId([8; 16])), BackupPages::default());
         let named = |why| format!("a backup of group {group}: {why}");
         while let Some((_, length)) = carried.take(bytes).map_err(named)? {
             self.clients.history.cells.add("page", "backed up");
             bytes = &bytes[length..];
         }
-        let origin = Rebirth::state(bytes).filter(|_| group != GroupId::META);
-        let origin = origin.map(|it| Machine::restore(self.rebirth(CLUSTER).machine(), it));
+        let origin = Restoration::state(bytes).filter(|_| group != GroupId::META);
+        let origin = origin.map(|it| Machine::restore(self.restore_plan(CLUSTER).machine(), it));
         let origin = origin.transpose().map_err(named)?;
-        // The new cluster has as few shards as this one's range and number allow.
+        // The new cluster has the fewest shards that the restored shard's range and number allow.
         let modulus = origin.as_ref().and_then(Machine::range).map_or(0, |it| it.modulus);
-        while rebirth.shards < modulus.max(group.0) {
-            rebirth.shards *= 2;
+        while restore_plan.shards < modulus.max(group.0) {
+            restore_plan.shards *= 2;
         }
-        let made = rebirth.group(group, bytes, &carried).map_err(named)?;
+        let made = restore_plan.group(group, bytes, &carried).map_err(named)?;
         if let Some(messages) = made.lost.first() {
             return Err(format!("a backup of group {group} lacks the bodies of {messages}"));
         }
         let (Some(shard), Some(origin), Some(state)) =
-            (group.shard(), origin, Rebirth::state(&made.snapshot))
+            (group.shard(), origin, Restoration::state(&made.snapshot))
         else {
             return Ok(());
         };
-        let machine = Machine::restore(rebirth.machine(), state);
+        let machine = Machine::restore(restore_plan.machine(), state);
         let mut machine = machine.map_err(|why| format!("a restored group {group}: {why}"))?;
         machine.verify();
-        if rebirth.shards == modulus.max(self.layout.shards) && origin.phase() == Phase::Serving {
-            keeps_messages(&origin, &machine)
+        if restore_plan.shards == modulus.max(self.layout.shards)
+            && origin.phase() == Phase::Serving
+        {
+            check_messages(&origin, &machine)
                 .map_err(|why| format!("a restored group {group} {why}"))?;
         }
         let (session, name) = ([1; 16], b"a lock that nobody has".as_slice());
@@ -246,7 +250,7 @@ impl World {
 }
 
 /// A restore makes messages in flight ready, and fails none of them. A state with unfinished work may still dead-letter some.
-fn keeps_messages(origin: &Machine, restored: &Machine) -> Result<(), String> {
+fn check_messages(origin: &Machine, restored: &Machine) -> Result<(), String> {
     let (before, after) = (origin.status(), restored.status());
     let is_unfinished = origin.next_deadline().is_some_and(|due| due <= origin.clock());
     let expected = (before.messages_ready + before.messages_in_flight, before.messages_dead);

@@ -25,27 +25,27 @@ use wire::random::Random;
 use wire::request::{Draw, Facts, Family};
 use wire::{Call, Code, Header, Kind, Request};
 
-/// The connections of the fuzzer: an index that no client has.
+/// The connection index of the fuzzer, which no client uses.
 pub(in crate::world) const FUZZER: u32 = 904;
-/// There is the fuzzer in one seed of so many.
-const STRANGERS_ONE_IN: u64 = 4;
+/// The fuzzer runs in 1 seed of this many.
+const FUZZED_ONE_IN: u64 = 4;
 /// The longest pause between two requests, in milliseconds.
 const PAUSE_MILLIS_MAX: u64 = 90;
-/// It goes to another engine after one request of so many.
+/// The fuzzer moves to another engine after 1 request in this many.
 const MOVES_ONE_IN: u32 = 12;
-/// A call is sent once more, one time in so many.
+/// 1 call in this many is sent again.
 const REPEATS_ONE_IN: u32 = 8;
-/// How many sessions it uses.
+/// The number of sessions that the fuzzer uses.
 const SESSIONS: u8 = 3;
-/// The byte that its first session's id repeats.
+/// The id of the fuzzer's first session is this byte, repeated.
 const FIRST_SESSION: u8 = 0xe0;
-/// The first of the numbers that are no node id, shard count or group of the cluster.
+/// Numbers from this one on are not a node id, a shard count or a group of the cluster.
 const NOWHERE: u64 = 50;
-/// The longest time that it asks for, beyond the shortest, in milliseconds.
+/// The most by which a generated duration exceeds its field's minimum, in milliseconds.
 const MILLIS_MAX: u64 = 600;
 
 const NAMES: [&[u8]; 4] = [b"stray/a", b"stray/b", b"stray/{c}/d", b"stray/e"];
-/// What it makes topics of: the model knows only plain queues.
+/// The names for topic requests. They are separate because the model knows only plain queues.
 const TOPIC_NAMES: [&[u8]; 2] = [b"stray/t", b"stray/{c}/u"];
 const NAME_TOO_LONG: &[u8] = &[b'n'; NAME_BYTES_MAX + 1];
 
@@ -64,12 +64,12 @@ static LISTS: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
     [list(&[NAMES[0]; 3]), list(&NAMES), list(&[NAMES[1]; APPLY_OPS_MAX + 1]), cut]
 });
 
-/// What a request is to be answered with.
+/// The reply that a request must get.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Expected {
-    /// This refusal, and nothing else.
+    /// Exactly this error.
     Refusal(Code),
-    /// What its kind declares, or a reason of its family.
+    /// The reply that the request's kind declares, or an error of its family.
     Answer,
 }
 
@@ -77,81 +77,81 @@ enum Expected {
 struct Asked {
     facts: Option<&'static Facts>,
     expected: Expected,
-    /// It is well formed and names the right shard, although its kind may be refused.
+    /// True if the request is well formed and names the right shard, although its kind may be refused.
     is_valid: bool,
-    /// It was sent again since: then only the later one may be answered.
+    /// True if the call was sent again, so this attempt may get no reply.
     is_replaced: bool,
-    /// It has a deadline.
-    hurries: bool,
-    /// Its body was cut: what is left may look right to whoever reads it less strictly than a node.
+    /// True if the request has a deadline.
+    has_deadline: bool,
+    /// True if the body was truncated. The rest may still decode here, although a node rejects it.
     is_cut: bool,
-    /// It subscribes, and was answered: pushes come under its number.
+    /// True for a confirmed subscription. Notifications arrive under its request id.
     subscribes: bool,
     call: Option<Call>,
 }
 
-/// Whoever sends what no client would.
+/// The actor that sends requests which no real client would.
 pub(in crate::world) struct Fuzzer {
-    chance: Random,
-    /// The engine to which it is connected, in which life, and how.
+    rng: Random,
+    /// The connected engine, its node's incarnation, and the connection.
     at: Option<(EngineId, u64, ConnId)>,
     generation: u32,
-    /// The last request's number; that before the first of this connection.
+    /// The id of the last request. `before` is the last id of the previous connection.
     request: u64,
     before: u64,
     sequence: u64,
     asked: BTreeMap<u64, Asked>,
-    /// The last call: its number, its frame but for that, and what it is.
+    /// The last call, for resending: its header, body and expected reply.
     last_call: Option<(Header, Vec<u8>, Asked)>,
-    /// What was answered: the kind, and whether it was right.
+    /// The kind of each answered request and whether it was valid, for the coverage table.
     pub(in crate::world) answered: Vec<(&'static str, &'static str)>,
 }
 
 impl Fuzzer {
     pub(in crate::world) fn new(seed: u64) -> Fuzzer {
-        let chance = Random::new(seed ^ 0x7374_7261_6e67_6500);
+        let rng = Random::new(seed ^ 0x7374_7261_6e67_6500);
         let (asked, answered) = (BTreeMap::new(), Vec::new());
         let (generation, request, before, sequence) = (0, 0, 0, 0);
         let (at, last_call) = (None, None);
-        Fuzzer { chance, at, generation, request, before, sequence, asked, last_call, answered }
+        Fuzzer { rng, at, generation, request, before, sequence, asked, last_call, answered }
     }
 
-    /// Whether there is one with this seed.
-    pub(in crate::world) fn comes(seed: u64) -> bool {
-        seed.is_multiple_of(STRANGERS_ONE_IN)
+    /// True if the fuzzer runs in this seed.
+    pub(in crate::world) fn runs_in(seed: u64) -> bool {
+        seed.is_multiple_of(FUZZED_ONE_IN)
     }
 
-    /// A request, right or wrong: its header, its body, and how it is to be answered.
+    /// Generates a valid or an invalid request: its header, body and expected reply.
     fn draw(&mut self, shards: u32) -> (Header, Vec<u8>, Asked) {
-        let kind = FACTS[self.chance.usize(..FACTS.len())].kind();
+        let kind = FACTS[self.rng.usize(..FACTS.len())].kind();
         self.sequence += 1;
-        let session = [FIRST_SESSION + self.chance.u8(..SESSIONS); 16];
+        let session = [FIRST_SESSION + self.rng.u8(..SESSIONS); 16];
         let call = Call { session, sequence: self.sequence, answered_below: self.sequence };
-        let mut whim = Whim { chance: &mut self.chance, kind, call, shards };
-        let request = Request::draw(kind, &mut whim).expect("the kind is a request's");
+        let mut fields = Fields { rng: &mut self.rng, kind, call, shards };
+        let request = Request::draw(kind, &mut fields).expect("the kind is a request's");
         let (mut body, name) = (Vec::new(), request.name());
         request.encode(&mut body);
-        let right = name.map_or(self.chance.u32(..shards), |name| wire::name::shard(name, shards));
-        let shard = if self.chance.u32(..12) == 0 { right + 1 } else { right };
-        let deadline_ms = if self.chance.u32(..8) == 0 { self.chance.u32(1..200) } else { 0 };
-        let kind = if self.chance.u32(..30) == 0 { NO_KIND } else { kind };
+        let right = name.map_or(self.rng.u32(..shards), |name| wire::name::shard(name, shards));
+        let shard = if self.rng.u32(..12) == 0 { right + 1 } else { right };
+        let deadline_ms = if self.rng.u32(..8) == 0 { self.rng.u32(1..200) } else { 0 };
+        let kind = if self.rng.u32(..30) == 0 { NO_KIND } else { kind };
         let header = Header { shard, deadline_ms, ..Header::new(kind, 0) };
         let whole = body.len();
-        self.spoil(kind, &mut body);
+        self.corrupt(kind, &mut body);
         let asked = Asked { is_cut: body.len() < whole, ..Fuzzer::expect(&header, &body, shards) };
         (header, body, asked)
     }
 
-    /// Now and then a field is out of its range, or the body is no message at all.
-    fn spoil(&mut self, kind: Kind, body: &mut Vec<u8>) {
+    /// Sometimes truncates the body, or sets a field to a value out of its range.
+    fn corrupt(&mut self, kind: Kind, body: &mut Vec<u8>) {
         let Some(facts) = Request::facts_of(kind) else { return };
-        match self.chance.u32(..8) {
-            0 => body.truncate(self.chance.usize(..body.len())),
+        match self.rng.u32(..8) {
+            0 => body.truncate(self.rng.usize(..body.len())),
             1 => {
                 let rows = facts.message.rows();
                 let bounded = |row: &&Row| matches!(row.ty, "u8" | "u32") && !row.must.is_empty();
                 let bounded: Vec<&Row> = rows.iter().filter(bounded).collect();
-                if let Some(row) = self.chance.choice(bounded) {
+                if let Some(row) = self.rng.choice(bounded) {
                     let at = body.len() - facts.message.fixed + row.at;
                     body[at..at + row.size].fill(0xee);
                 }
@@ -160,7 +160,7 @@ impl Fuzzer {
         }
     }
 
-    /// What a request is to be answered with.
+    /// Determines the reply that a request must get.
     fn expect(header: &Header, body: &[u8], shards: u32) -> Asked {
         let facts = Request::facts_of(header.kind);
         let (expected, call, is_valid) = match Request::decode(header.kind, body) {
@@ -174,7 +174,7 @@ impl Fuzzer {
                 let is_wrong =
                     header.shard >= shards || right.is_some_and(|shard| shard != header.shard);
                 let expected = match header.kind {
-                    // A connection is greeted once.
+                    // A connection accepts only one hello.
                     Hello::KIND => Expected::Refusal(Code::UnknownKind),
                     // The fuzzer has no credential.
                     AuthRead::KIND | AuthWrite::KIND => Expected::Refusal(Code::CredentialMissing),
@@ -185,32 +185,32 @@ impl Fuzzer {
             }
         };
         let (is_replaced, is_cut, subscribes) = (false, false, false);
-        let hurries = header.deadline_ms > 0;
-        Asked { facts, expected, is_valid, is_replaced, hurries, is_cut, subscribes, call }
+        let has_deadline = header.deadline_ms > 0;
+        Asked { facts, expected, is_valid, is_replaced, has_deadline, is_cut, subscribes, call }
     }
 
-    /// Whether everything was answered that is still to be answered.
+    /// The id of a request that still needs a reply, if any.
     fn waits_for(&self) -> Option<u64> {
         let mut open = self.asked.iter().filter(|(_, asked)| !asked.is_replaced);
         open.find(|(_, asked)| !asked.subscribes).map(|(request, _)| *request)
     }
 
-    /// An engine sends something to the fuzzer.
+    /// Checks the replies that an engine sends to the fuzzer.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A reply is unexpected, or a duplicate.
     pub(in crate::world) fn on_sent(
         &mut self,
         from: (EngineId, u64),
         mut bytes: &[u8],
     ) -> Result<(), String> {
-        if self.at.is_none_or(|(at, life, _)| (at, life) != from) {
+        if self.at.is_none_or(|(at, incarnation, _)| (at, incarnation) != from) {
             return Ok(());
         }
         while let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX) {
             bytes = &bytes[frame.used..];
             let (kind, request) = (frame.header.kind, frame.header.request);
-            // What an earlier connection asked for, or a greeting.
+            // Skip the welcome, and replies to an earlier connection.
             if request <= self.before || kind == Welcome::KIND {
                 continue;
             }
@@ -222,7 +222,7 @@ impl Fuzzer {
                     let error = Error::decode(frame.body).map_err(|e| e.to_string())?;
                     Some(Code::from_number(error.code).ok_or("an unknown error code")?)
                 }
-                // It may have greeted as who reads details.
+                // The connection's protocol version may allow detailed errors.
                 DetailedError::KIND => {
                     let error = DetailedError::decode(frame.body).map_err(|e| e.to_string())?;
                     Some(Code::from_number(error.code).ok_or("an unknown error code")?)
@@ -254,7 +254,7 @@ impl Fuzzer {
 }
 
 impl Asked {
-    /// Whether it may be answered so: by an answer of a kind, or by a refusal.
+    /// True if a reply of this kind, or with this error code, is acceptable.
     fn takes(&self, kind: Kind, code: Option<Code>) -> bool {
         let Some(facts) = self.facts else { return code == Some(Code::UnknownKind) };
         match (self.expected, code) {
@@ -265,23 +265,23 @@ impl Asked {
             (Expected::Answer, None) => {
                 kind == facts.answer && facts.kind() != SessionOpenFor::KIND
             }
-            (Expected::Answer, Some(Code::DeadlineExceeded)) => self.hurries,
+            (Expected::Answer, Some(Code::DeadlineExceeded)) => self.has_deadline,
             (Expected::Answer, Some(code)) => may_refuse(facts, code),
         }
     }
 }
 
-/// Whether a right request may be refused so.
+/// True if a valid request may be refused with this code.
 fn may_refuse(facts: &Facts, code: Code) -> bool {
     use Code::*;
     let of_calls = facts.is_call && matches!(code, SessionUnknown | SequenceStale | StateFull);
     let led = matches!(code, NotLeader | Unavailable | Busy | LevelTooLow);
     match facts.family {
-        // It names no owner that exists, and encloses no valid request.
+        // The fuzzer names no owner that exists, and encloses no valid request.
         _ if gateways::KINDS.contains(&facts.kind()) => {
             led || of_calls || matches!(code, OwnerUnknown | BadMessage | UnknownKind)
         }
-        // It subscribed to nothing.
+        // The request names no subscription.
         Family::Connection => facts.kind() == PushesRead::KIND && code == BadMessage,
         // Only a leader may make this request.
         _ if facts.kind() == SessionOpenFor::KIND => led || code == BadMessage,
@@ -289,7 +289,7 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
         Family::Lock => {
             let own = matches!(code, LockHeld | LockTimeout | NotHolder | StaleFence | WaitersFull);
             let again = matches!(code, HeldShared | HeldAgain | HeldCounted | Deadlock);
-            // Its fields are right one by one, and not together.
+            // The fields may be valid individually, but not in combination.
             let mixed = match facts.kind() {
                 LockAcquireFor::KIND => code == BadMessage,
                 LockGuarded::KIND => true,
@@ -303,7 +303,7 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
                 || matches!(code, WeightTooLarge | Taken | NotWaiting)
         }
         Family::Queue if facts.level == topics::LEVEL => {
-            // What it draws is no row and no schedule.
+            // The generated bytes are not valid rows or schedules.
             let loose = matches!(code, BadMessage | PolicyUnfit | BadSchedule | ScheduleUnknown);
             led || of_calls || loose || matches!(code, QueueEmpty | TopicUnknown | TopicChanged)
         }
@@ -312,8 +312,8 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
             led || of_calls || of_queues || matches!(code, MessageUnknown | StaleDelivery)
         }
         Family::Cache => {
-            let of_lines = matches!(code, KeyUnknown | VersionMismatch | OverBudget | NotANumber);
-            // What it draws is no row of writes or keys, and no namespace.
+            let of_cache = matches!(code, KeyUnknown | VersionMismatch | OverBudget | NotANumber);
+            // The generated bytes are not valid writes, key lists or namespaces.
             let loose = [CacheBatch::KIND, CacheRead::KIND, CacheConfigure::KIND];
             let sets_policy = facts.kind() == wire::message::CacheSetPolicy::KIND;
             let mixed = (loose.contains(&facts.kind()) || sets_policy) && code == BadMessage;
@@ -322,7 +322,7 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
                 || (is_list && matches!(code, BadMessage | BatchApart))
                 || led
                 || of_calls
-                || of_lines
+                || of_cache
                 || matches!(code, ChangesForgotten | NotOwner | BudgetUnfit)
         }
         Family::Admin => {
@@ -335,17 +335,17 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
 }
 
 /// Draws a request's fields.
-struct Whim<'c> {
-    chance: &'c mut Random,
+struct Fields<'c> {
+    rng: &'c mut Random,
     kind: Kind,
     call: Call,
-    /// How many the cluster has.
+    /// The cluster's number of shards.
     shards: u32,
 }
 
-impl<'a> Draw<'a> for Whim<'_> {
+impl<'a> Draw<'a> for Fields<'_> {
     fn call(&mut self) -> Call {
-        match self.chance.u32(..24) {
+        match self.rng.u32(..24) {
             0 => Call { session: [0; 16], ..self.call },
             1 => Call { sequence: 0, ..self.call },
             2 => Call { answered_below: self.call.sequence + 1, ..self.call },
@@ -356,59 +356,60 @@ impl<'a> Draw<'a> for Whim<'_> {
 
     fn number(&mut self, field: &'static str, min: u64, max: u64) -> u64 {
         match field {
-            // What it is told of the cluster must change nothing.
-            "node" | "shards" => self.chance.u64(NOWHERE..NOWHERE + 10),
-            "engines" => u64::from(engine::limits::ENGINES_MAX) + self.chance.u64(1..11),
-            // The model knows no fence that only the fuzzer was told.
+            // Admin requests get impossible values, so that they do not change the cluster.
+            "node" | "shards" => self.rng.u64(NOWHERE..NOWHERE + 10),
+            "engines" => u64::from(engine::limits::ENGINES_MAX) + self.rng.u64(1..11),
+            // The model does not know the fencing tokens that only the fuzzer received.
             "fence" if [LockTake::KIND, LockHandOver::KIND].contains(&self.kind) => 0,
             "group" if self.kind == BackupBegin::KIND => NOWHERE,
-            "group" => self.chance.u64(0..u64::from(self.shards) + 2),
-            _ if field.ends_with("_ms") => self.chance.u64(min..=max.min(min + MILLIS_MAX)),
-            _ => match self.chance.u32(..4) {
+            "group" => self.rng.u64(0..u64::from(self.shards) + 2),
+            _ if field.ends_with("_ms") => self.rng.u64(min..=max.min(min + MILLIS_MAX)),
+            _ => match self.rng.u32(..4) {
                 0 => min,
                 1 => max,
-                _ => self.chance.u64(min..=max.min(min.saturating_add(9))),
+                _ => self.rng.u64(min..=max.min(min.saturating_add(9))),
             },
         }
     }
 
     fn id(&mut self, field: &'static str) -> [u8; 16] {
         match field {
-            "session" if self.chance.u32(..16) > 0 => self.call.session,
+            "session" if self.rng.u32(..16) > 0 => self.call.session,
             "session" => [0; 16],
-            "owner" => [self.chance.u8(..FIRST_SESSION); 16],
-            _ => [self.chance.u8(..); 16],
+            "owner" => [self.rng.u8(..FIRST_SESSION); 16],
+            _ => [self.rng.u8(..); 16],
         }
     }
 
     fn bytes(&mut self, field: &'static str) -> &'a [u8] {
-        match self.chance.u32(..24) {
+        match self.rng.u32(..24) {
             0 => b"",
             1 => NAME_TOO_LONG,
-            _ if field == "ops" => &LISTS[self.chance.usize(..LISTS.len())],
+            _ if field == "ops" => &LISTS[self.rng.usize(..LISTS.len())],
             _ if Request::facts_of(self.kind).is_some_and(|it| it.level == topics::LEVEL) => {
-                TOPIC_NAMES[self.chance.usize(..TOPIC_NAMES.len())]
+                TOPIC_NAMES[self.rng.usize(..TOPIC_NAMES.len())]
             }
-            _ => NAMES[self.chance.usize(..NAMES.len())],
+            _ => NAMES[self.rng.usize(..NAMES.len())],
         }
     }
 }
 
 impl World {
     /// The fuzzer sends the next request.
-    pub(in crate::world) fn stray(&mut self) {
+    pub(in crate::world) fn step_fuzzer(&mut self) {
         if !self.is_faulty() {
             return;
         }
-        let pause = Duration::from_millis(self.fuzzer.chance.u64(1..PAUSE_MILLIS_MAX));
-        self.plan(pause, Event::Stray);
-        let stands = self.fuzzer.at.filter(|at| self.nodes[at.0.node as usize].life == at.1);
-        let moves = self.fuzzer.chance.u32(..MOVES_ONE_IN) == 0;
-        let Some((at, life, conn)) = stands.filter(|_| !moves) else {
-            return self.stray_to_another();
+        let pause = Duration::from_millis(self.fuzzer.rng.u64(1..PAUSE_MILLIS_MAX));
+        self.schedule(pause, Event::Fuzz);
+        let connected =
+            self.fuzzer.at.filter(|at| self.nodes[at.0.node as usize].incarnation == at.1);
+        let moves = self.fuzzer.rng.u32(..MOVES_ONE_IN) == 0;
+        let Some((at, incarnation, conn)) = connected.filter(|_| !moves) else {
+            return self.reconnect_fuzzer();
         };
         let fuzzer = &mut self.fuzzer;
-        let repeats = fuzzer.chance.u32(..REPEATS_ONE_IN) == 0;
+        let repeats = fuzzer.rng.u32(..REPEATS_ONE_IN) == 0;
         let (header, body, asked) = match fuzzer.last_call.take().filter(|_| repeats) {
             Some(last) => last,
             None => fuzzer.draw(self.layout.shards),
@@ -424,33 +425,33 @@ impl World {
         }
         fuzzer.asked.insert(fuzzer.request, asked);
         let takes = self.delay();
-        self.plan(takes, Event::Request { to: at, conn, life, frame });
+        self.schedule(takes, Event::Request { to: at, conn, incarnation, frame });
     }
 
-    /// It goes to some engine.
-    fn stray_to_another(&mut self) {
+    /// Reconnects the fuzzer to a random engine.
+    fn reconnect_fuzzer(&mut self) {
         if let Some((at, _, conn)) = self.fuzzer.at.take() {
             self.deliver(at, Incoming::Closed(conn));
         }
         let fuzzer = &mut self.fuzzer;
         fuzzer.asked.clear();
         fuzzer.before = fuzzer.request;
-        let node = fuzzer.chance.u32(..self.nodes.len() as u32);
-        let at = EngineId { node, engine: self.layout.draw_engine(node, &mut fuzzer.chance) };
+        let node = fuzzer.rng.u32(..self.nodes.len() as u32);
+        let at = EngineId { node, engine: self.layout.draw_engine(node, &mut fuzzer.rng) };
         if self.engine(at).is_none() {
             return;
         }
         let fuzzer = &mut self.fuzzer;
         fuzzer.generation += 1;
         let conn = ConnId { index: FUZZER, generation: fuzzer.generation };
-        fuzzer.at = Some((at, self.nodes[node as usize].life, conn));
+        fuzzer.at = Some((at, self.nodes[node as usize].incarnation, conn));
         self.deliver(at, Incoming::Opened(conn));
     }
 
-    /// The number of a request of the fuzzer's that is still to be answered.
-    pub(in crate::world) fn stranger_waits(&self) -> Option<u64> {
+    /// The id of a fuzzer request that still needs a reply, if any.
+    pub(in crate::world) fn unanswered_fuzz(&self) -> Option<u64> {
         let at = self.fuzzer.at;
-        at.filter(|at| self.nodes[at.0.node as usize].life == at.1)?;
+        at.filter(|at| self.nodes[at.0.node as usize].incarnation == at.1)?;
         self.fuzzer.waits_for()
     }
 }
@@ -462,7 +463,7 @@ mod tests {
 
     const AT: EngineId = EngineId { node: 0, engine: 0 };
 
-    /// The fuzzer that asked an engine for this.
+    /// Creates a fuzzer that has sent this request.
     fn asked(kind: Kind, body: &[u8]) -> Fuzzer {
         let mut fuzzer = Fuzzer::new(1);
         fuzzer.at = Some((AT, 1, ConnId { index: FUZZER, generation: 1 }));

@@ -5,7 +5,7 @@
 //! given to only one replica.
 
 use crate::Failure;
-use crate::layout::{EngineId, FOUNDERS};
+use crate::layout::{EngineId, INITIAL_MEMBERS};
 use crate::world::World;
 use crate::world::disk::Disk;
 use crate::world::events::{Event, Incoming};
@@ -17,40 +17,40 @@ use engine::time::Duration;
 use wire::Header;
 use wire::message::{NodeAdd, NodeDrain, NodeForget};
 
-/// The operator's connections: an index that no client has.
+/// The connection index of the operator, which no client uses.
 const OPERATOR: u32 = 900;
-/// A leader is cut off just as it promotes a learner, one time in so many.
+/// In 1 promotion of a learner in this many, the leader is partitioned at that moment.
 const PROMOTIONS_CUT_ONE_IN: u32 = 4;
-/// How long it stays cut off: long enough for another to be elected.
+/// The length of that partition, which is enough to elect another leader.
 const CUT_OFF: Duration = Duration::from_millis(500);
 
 impl World {
-    pub(in crate::world) fn move_one(&mut self) {
+    pub(in crate::world) fn step_membership(&mut self) {
         if !self.is_faulty() {
             return;
         }
-        let group = GroupId(self.movers.u32(..=self.watch.splits.layout.count()));
-        if self.movers.u32(..4) > 0 {
+        let group = GroupId(self.membership.u32(..=self.invariants.splits.layout.count()));
+        if self.membership.u32(..4) > 0 {
             self.change_members(group);
         } else {
-            let id = self.movers.u32(..self.nodes.len() as u32);
+            let id = self.membership.u32(..self.nodes.len() as u32);
             self.operate(id);
         }
-        // A shard is not cut while its members change.
+        // Changes are rarer in a run with splits, because a shard is not cut while its members change.
         let slowness = if self.options.splits { 5 } else { 1 };
-        let next = Duration::from_millis(slowness * self.movers.u64(10..120));
-        self.plan(next, Event::Move);
+        let next = Duration::from_millis(slowness * self.membership.u64(10..120));
+        self.schedule(next, Event::ChangeMembers);
     }
 
-    /// A node is added, drained or forgotten.
+    /// Adds, drains or forgets a node, depending on its current state.
     pub(in crate::world) fn operate(&mut self, id: u32) {
         let Some(nodes) = self.newest_nodes().cloned() else { return };
         let node = id + 1;
         let incarnation = self.incarnation(id);
-        let keepers = self.voting_nodes().count();
+        let node_count = self.voting_nodes().count();
         let idle = || {
             self.groups().all(|group| {
-                self.watch.members(group).is_some_and(|m| m.member(NodeId(node)).is_none())
+                self.invariants.members(group).is_some_and(|m| m.member(NodeId(node)).is_none())
             })
         };
         let address = format!("node{node}:7400");
@@ -68,7 +68,7 @@ impl World {
                 send(&mut frame, NodeAdd::KIND, |b| add(1).encode(b));
             }
             Some(known) if known.standing == Place::In => {
-                if keepers <= FOUNDERS as usize {
+                if node_count <= INITIAL_MEMBERS as usize {
                     return;
                 }
                 send(&mut frame, NodeDrain::KIND, |b| NodeDrain { node }.encode(b));
@@ -78,22 +78,22 @@ impl World {
             }
             Some(_) => send(&mut frame, NodeAdd::KIND, |b| add(1).encode(b)),
         }
-        let to = self.movers.u32(..self.nodes.len() as u32);
+        let to = self.membership.u32(..self.nodes.len() as u32);
         self.send_as_operator(to, frame);
     }
 
     /// Sends a request for the meta shard to a node, and does not wait for the reply.
     pub(in crate::world) fn send_as_operator(&mut self, to: u32, frame: Vec<u8>) {
-        self.lives += 1;
-        let conn = ConnId { index: OPERATOR, generation: self.lives };
-        let to = self.layout.seat(to, GroupId::META);
+        self.incarnations += 1;
+        let conn = ConnId { index: OPERATOR, generation: self.incarnations };
+        let to = self.layout.engine_for(to, GroupId::META);
         self.deliver(to, Incoming::Opened(conn));
         self.deliver(to, Incoming::Request(conn, frame));
         self.deliver(to, Incoming::Closed(conn));
     }
 
-    /// The lives of a node's replicas.
-    fn lives_of(&self, id: u32) -> Vec<(GroupId, Incarnation)> {
+    /// The incarnations of a node's replicas.
+    fn incarnations_of(&self, id: u32) -> Vec<(GroupId, Incarnation)> {
         let engines = self.engines().filter(|(at, _)| at.node == id);
         let shards = engines.flat_map(|(_, engine)| engine.shards());
         shards.map(|shard| (shard.group(), shard.raft().incarnation())).collect()
@@ -105,101 +105,106 @@ impl World {
             return;
         };
         let members = shard.raft().configuration().clone();
-        // What is not committed is waited for, most times.
-        if shard.raft().change_in_flight().is_some() && self.movers.u32(..8) > 0 {
+        // Usually wait until the previous change is committed.
+        if shard.raft().change_in_flight().is_some() && self.membership.u32(..8) > 0 {
             return;
         }
         let voters = members.voters().count();
         let learner = members.members().iter().find(|m| m.suffrage == Suffrage::Learner).copied();
-        let (any, chance) = (self.movers.usize(..members.members().len()), self.movers.u32(..8));
+        let (any, draw) =
+            (self.membership.usize(..members.members().len()), self.membership.u32(..8));
         let any = members.members()[any];
-        let keepers = self.voting_nodes().count();
-        let enough = self.voters_of(group, keepers.max(FOUNDERS as usize));
-        // Who is well is not sent away while somebody is gone for good.
+        let node_count = self.voting_nodes().count();
+        let enough = self.voters_of(group, node_count.max(INITIAL_MEMBERS as usize));
+        // No healthy voter is removed while another member is permanently lost.
         let well = !members.members().iter().any(|m| self.dead.contains(&(group, m.incarnation)));
         let change = match learner {
-            Some(learner) if chance > 0 => promote(learner),
+            Some(learner) if draw > 0 => promote(learner),
             Some(learner) => remove(learner),
             None if voters > enough && well => remove(any),
-            None if voters < enough || chance < 5 => {
+            None if voters < enough || draw < 5 => {
                 return self.join(group, leader, &members);
             }
-            None if chance < 6 && well => remove(any),
+            None if draw < 6 && well => remove(any),
             None => return,
         };
         let promotes = matches!(change, MemberChange::Promote { .. });
-        if promotes && self.movers.u32(..PROMOTIONS_CUT_ONE_IN) == 0 {
+        if promotes && self.membership.u32(..PROMOTIONS_CUT_ONE_IN) == 0 {
             self.cut_off(leader, None);
         }
-        self.deliver(self.layout.seat(leader, group), Incoming::Change(group, change));
+        self.deliver(self.layout.engine_for(leader, group), Incoming::Change(group, change));
     }
 
-    /// Somebody who does not belong to the group gets an empty replica of it, and is added.
+    /// Creates an empty replica on a node outside the group, and asks the leader to add it as a learner.
     fn join(&mut self, group: GroupId, leader: u32, members: &Configuration) {
-        let id = self.movers.u32(..self.nodes.len() as u32);
+        let id = self.membership.u32(..self.nodes.len() as u32);
         let known = members.member(NodeId(id + 1)).is_some();
         if known || self.replicas(group).any(|(other, _)| other == id) {
             return;
         }
-        self.lives += 1;
-        let mut life = [0xee; 16];
-        life[..4].copy_from_slice(&self.lives.to_le_bytes());
-        let incarnation = Incarnation(life);
-        self.deliver(self.layout.seat(id, group), Incoming::Make(group, incarnation));
+        self.incarnations += 1;
+        let mut id_bytes = [0xee; 16];
+        id_bytes[..4].copy_from_slice(&self.incarnations.to_le_bytes());
+        let incarnation = Incarnation(id_bytes);
+        self.deliver(
+            self.layout.engine_for(id, group),
+            Incoming::CreateReplica(group, incarnation),
+        );
         let add = MemberChange::AddLearner { node: NodeId(id + 1), incarnation };
-        self.deliver(self.layout.seat(leader, group), Incoming::Change(group, add));
+        self.deliver(self.layout.engine_for(leader, group), Incoming::Change(group, add));
     }
 
-    /// A node's disk is lost for good, or rots, if the cluster bears it, also while its groups move. The node comes
-    /// back as one that founded nothing.
-    pub(in crate::world) fn lose(&mut self, id: u32) {
+    /// Destroys or corrupts a node's disk, if every group tolerates that, even during a membership change. A node that
+    /// lost its disk returns as a new node, not as an initial member.
+    pub(in crate::world) fn lose_disk(&mut self, id: u32) {
         let is_change = |incoming: &Incoming| matches!(incoming, Incoming::Change(..));
-        let mut seats = self.nodes.iter().flat_map(|node| &node.seats);
-        let asked = seats.any(|seat| seat.inbox.iter().any(is_change));
+        let mut slots = self.nodes.iter().flat_map(|node| &node.slots);
+        let asked = slots.any(|slot| slot.inbox.iter().any(is_change));
         let down = self.all().any(|node| !self.is_up(node));
         // A cut may still name the lost replica of a child, and then the child cannot lose another.
-        let child = GroupId::of_shard(self.watch.splits.layout.count());
+        let child = GroupId::of_shard(self.invariants.splits.layout.count());
         let is_child_hurt = self.dead.iter().any(|(group, _)| *group == child);
         if asked
             || down
             || is_child_hurt
             || !self.is_faulty()
-            || !self.groups().all(|group| self.bears(group, id))
+            || !self.groups().all(|group| self.tolerates_loss(group, id))
         {
             return;
         }
-        let lives = self.lives_of(id);
+        let incarnations = self.incarnations_of(id);
         self.crash(id);
-        let engine = self.layout.draw_engine(id, &mut self.movers);
+        let engine = self.layout.draw_engine(id, &mut self.membership);
         let at = EngineId { node: id, engine };
-        // A bit is enough: the node finds it when it starts, if it matters.
-        if self.movers.bool() && self.seat_mut(at).disk.rot() {
+        // Small damage is enough: if it matters, the node detects it at startup.
+        if self.membership.bool() && self.slot_mut(at).disk.corrupt() {
             let layout = self.layout;
-            let of_engine = lives.into_iter().filter(|(group, _)| layout.seat(id, *group) == at);
-            let lives: Vec<(GroupId, Incarnation)> = of_engine.collect();
-            self.dead.extend(&lives);
-            self.seat_mut(at).rotten = Some(lives);
+            let of_engine =
+                incarnations.into_iter().filter(|(group, _)| layout.engine_for(id, *group) == at);
+            let incarnations: Vec<(GroupId, Incarnation)> = of_engine.collect();
+            self.dead.extend(&incarnations);
+            self.slot_mut(at).corrupted = Some(incarnations);
         } else {
             self.lost += 1;
-            self.dead.extend(&lives);
+            self.dead.extend(&incarnations);
             let node = &mut self.nodes[id as usize];
-            (node.founder, node.roster) = (false, Vec::new());
-            for at in self.layout.seats_of(id) {
-                self.begin_anew(at);
-                self.seat_mut(at).renewed = false;
+            (node.is_initial, node.member_list) = (false, Vec::new());
+            for at in self.layout.engine_ids(id) {
+                self.replace_disk(at);
+                self.slot_mut(at).renewed = false;
             }
         }
-        let back = Duration::from_millis(self.movers.u64(1..500));
-        self.plan(back, Event::Start { node: id });
+        let back = Duration::from_millis(self.membership.u64(1..500));
+        self.schedule(back, Event::Start { node: id });
     }
 }
 
 impl World {
-    /// Whether a group can do without a node's replica: by what is committed and by what any replica has in its log,
-    /// one voter at most is lost with it, and the others are a majority. One only, since a leader may be about to
-    /// remove somebody else before it knows.
-    fn bears(&self, group: GroupId, id: u32) -> bool {
-        let Some(committed) = self.watch.members(group) else { return false };
+    /// True if a group tolerates the loss of a node's replica. In the committed configuration and in each replica's
+    /// newest one, at most one voter may be lost, and a majority must remain. The limit is one because a leader may
+    /// remove another voter before it learns of the loss.
+    fn tolerates_loss(&self, group: GroupId, id: u32) -> bool {
+        let Some(committed) = self.invariants.members(group) else { return false };
         let appended = self.replicas(group).map(|(_, shard)| shard.raft().configuration());
         appended.chain([committed]).filter(|all| **all != Configuration::UNKNOWN).all(|members| {
             let is_lost =
@@ -210,15 +215,15 @@ impl World {
     }
 
     /// Cuts every link of a node but that to `spared`, for a while.
-    fn cut_off(&mut self, alone: u32, spared: Option<u32>) {
-        let others = self.all().filter(|other| *other != alone && Some(*other) != spared);
-        let blocked = others.flat_map(|other| [(alone, other), (other, alone)]).collect();
-        self.plan(Duration::ZERO, Event::Cut { blocked, stands: false });
-        self.plan(CUT_OFF, Event::Cut { blocked: Vec::new(), stands: false });
+    fn cut_off(&mut self, isolated: u32, spared: Option<u32>) {
+        let others = self.all().filter(|other| *other != isolated && Some(*other) != spared);
+        let blocked = others.flat_map(|other| [(isolated, other), (other, isolated)]).collect();
+        self.schedule(Duration::ZERO, Event::Cut { blocked, buffers: false });
+        self.schedule(CUT_OFF, Event::Cut { blocked: Vec::new(), buffers: false });
     }
 
-    /// A node was elected. If it lacks a promotion that another replica has, only the learner gets its first entry, and
-    /// then it loses its disk. The learner's log may then block every voter.
+    /// Targets a new leader that lacks a promotion which another replica has. Only the learner gets the leader's first
+    /// entry, and then the leader loses its disk. The learner's log may then block the election of every voter.
     pub(in crate::world) fn aim_at_promotion(&mut self, group: GroupId, elected: u32) {
         let configurations =
             || self.replicas(group).map(|(id, it)| (id, it.raft().configuration()));
@@ -229,37 +234,38 @@ impl World {
         };
         let Some(learner) = own.members().iter().find(is_promoted).copied() else { return };
         self.cut_off(elected, Some(learner.node.0 - 1));
-        let after = Duration::from_millis(self.movers.u64(1..100));
-        self.plan(after, Event::Lose { node: elected });
+        let after = Duration::from_millis(self.membership.u64(1..100));
+        self.schedule(after, Event::LoseDisk { node: elected });
     }
 
-    /// An engine gets an empty disk.
-    fn begin_anew(&mut self, at: EngineId) {
-        self.watch.on_disk_lost(at);
-        let (seed, segment_bytes) = (self.movers.u64(..), self.temper.segment_bytes);
-        self.seat_mut(at).disk = Disk::new(seed, segment_bytes);
+    /// Gives an engine an empty disk.
+    fn replace_disk(&mut self, at: EngineId) {
+        self.invariants.on_disk_lost(at);
+        let (seed, segment_bytes) = (self.membership.u64(..), self.conditions.segment_bytes);
+        self.slot_mut(at).disk = Disk::new(seed, segment_bytes);
     }
 
-    /// An engine whose disk rots has read it, and reads it again. If it found damage it begins anew, as the server does;
-    /// else it knows all that was durable, and what was wrong is as it was. Says whether the disk rotted.
-    pub(in crate::world) fn on_rotten(
+    /// Handles the result of opening a corrupted disk. If the engine detected damage, it gets an empty disk, as in the
+    /// server. Otherwise it must have all durable entries, and the corruption is undone. Returns true if the disk was
+    /// corrupted, and so must be opened again.
+    pub(in crate::world) fn on_corrupted(
         &mut self,
         at: EngineId,
         opened: &Result<Engine, OpenError>,
     ) -> Result<bool, Failure> {
-        let Some(lives) = self.seat_mut(at).rotten.take() else { return Ok(false) };
+        let Some(incarnations) = self.slot_mut(at).corrupted.take() else { return Ok(false) };
         if let Ok(engine) = opened {
-            let watched = self.watch.on_start(self.now, &self.clocks, at, engine);
+            let watched = self.invariants.on_start(self.now, &self.clocks, at, engine);
             watched.map_err(Failure::Safety)?;
-            self.seat_mut(at).disk.unrot();
-            self.dead.retain(|life| !lives.contains(life));
+            self.slot_mut(at).disk.undo_corruption();
+            self.dead.retain(|replica| !incarnations.contains(replica));
         } else {
             self.damaged += 1;
-            self.begin_anew(at);
+            self.replace_disk(at);
             match self.layout.engines_of(at.node) {
-                // To the cluster it is another node from now on.
-                1 => self.nodes[at.node as usize].founder = false,
-                _ => self.seat_mut(at).renewed = true,
+                // The node has a new incarnation from now on.
+                1 => self.nodes[at.node as usize].is_initial = false,
+                _ => self.slot_mut(at).renewed = true,
             }
         }
         Ok(true)

@@ -12,29 +12,29 @@ use wire::message::{Error, SessionOpen, Welcome};
 use wire::random::Random;
 use wire::{Code, Header};
 
-/// The connections of whoever asks: an index that no client has.
+/// The connection index of this actor, which no client uses.
 pub(in crate::world) const MISDIRECTED: u32 = 905;
-/// The session that it wants to open.
+/// The session that the misdirected requests try to open.
 const SESSION: [u8; 16] = [0xf2; 16];
 
-/// Whoever asks the wrong engines.
+/// The actor that sends requests to the wrong engines.
 pub(in crate::world) struct Misdirected {
-    chance: Random,
+    rng: Random,
     generation: u32,
-    /// What was asked last, and over which connection.
+    /// The engine, the connection and the group of the last request.
     asked: Option<(EngineId, ConnId, GroupId)>,
 }
 
 impl Misdirected {
     pub(in crate::world) fn new(seed: u64) -> Misdirected {
-        let chance = Random::new(seed ^ 0x6d69_7364_6972_0000);
-        Misdirected { chance, generation: 0, asked: None }
+        let rng = Random::new(seed ^ 0x6d69_7364_6972_0000);
+        Misdirected { rng, generation: 0, asked: None }
     }
 
-    /// An engine answers.
+    /// Checks an engine's reply to the last request.
     ///
     /// # Errors
-    /// What is wrong with the answer.
+    /// The reply is not a redirect to the right engine.
     pub(in crate::world) fn on_answers(
         &self,
         at: EngineId,
@@ -44,10 +44,10 @@ impl Misdirected {
         let Some((_, conn, group)) = self.asked.filter(|(asked, ..)| *asked == at) else {
             return Ok(());
         };
-        let right = layout.seat(at.node, group).engine;
+        let right = layout.engine_for(at.node, group).engine;
         while let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX) {
             bytes = &bytes[frame.used..];
-            // What was asked before may be answered late.
+            // An earlier request may be answered late.
             if frame.header.kind == Welcome::KIND
                 || frame.header.request != u64::from(conn.generation)
             {
@@ -68,8 +68,8 @@ impl Misdirected {
             let is_right = error.engine == right
                 || error.node > 0 && error.node != node && layout.has_regrouped();
             if error.code != code.number() || !is_right {
-                let said = Code::from_number(error.code).ok_or("an unknown error code")?;
-                return Err(wrong(format!("answers with {said:?}, engine {}", error.engine)));
+                let reported = Code::from_number(error.code).ok_or("an unknown error code")?;
+                return Err(wrong(format!("answers with {reported:?}, engine {}", error.engine)));
             }
         }
         Ok(())
@@ -77,23 +77,23 @@ impl Misdirected {
 }
 
 impl World {
-    /// Somebody asks an engine for what another one of its node keeps.
+    /// Sends an engine a request for a shard that another engine of its node hosts.
     pub(in crate::world) fn misdirect(&mut self) {
         if !self.is_faulty() {
             return;
         }
-        let next = Duration::from_millis(self.misdirected.chance.u64(20..200));
-        self.plan(next, Event::Misdirect);
+        let next = Duration::from_millis(self.misdirected.rng.u64(20..200));
+        self.schedule(next, Event::Misdirect);
         if let Some((at, conn, _)) = self.misdirected.asked.take() {
             self.deliver(at, Incoming::Closed(conn));
         }
         let (nodes, layout) = (self.nodes.len() as u32, self.layout);
         let it = &mut self.misdirected;
-        let node = it.chance.u32(..nodes);
-        let at = EngineId { node, engine: layout.draw_engine(node, &mut it.chance) };
-        let shard = it.chance.u32(..layout.shards);
+        let node = it.rng.u32(..nodes);
+        let at = EngineId { node, engine: layout.draw_engine(node, &mut it.rng) };
+        let shard = it.rng.u32(..layout.shards);
         let group = GroupId::of_shard(shard);
-        if layout.seat(at.node, group) == at {
+        if layout.engine_for(at.node, group) == at {
             return;
         }
         it.generation += 1;

@@ -11,14 +11,14 @@
 
 use crate::Failure;
 use crate::clients::driver::moment;
-use crate::clients::requests::Want;
-use crate::layout::{EngineId, FOUNDERS, seat_at};
+use crate::clients::requests::ClientRequest;
+use crate::layout::{EngineId, INITIAL_MEMBERS, engine_at};
 use crate::world::World;
 use crate::world::events::{Event, Incoming};
 use client::core::{
-    Core, Event as Happened, Feed, LinkId, Moment, Settings, SubscriptionId, Trouble,
+    ConnectionError, Core, Event as Happened, Feed, LinkId, Moment, Settings, SubscriptionId,
 };
-use engine::engine::{Engine, LOOK_EVERY};
+use engine::engine::{Engine, POLL_EVERY};
 use engine::ids::ConnId;
 use engine::time::{Duration, Time, millis};
 use std::collections::{BTreeMap, VecDeque};
@@ -30,20 +30,20 @@ use wire::message::{Error, PushesRead, TopologyPush, Watch, Watching, Welcome};
 use wire::random::Random;
 use wire::topology::{read_placement, write_placement};
 
-/// The connections of whoever watches: an index that no client has.
-pub(in crate::world) const READER: u32 = 903;
-/// Somebody watches in one seed of so many.
+/// The connection index of the subscriber, which no client uses.
+pub(in crate::world) const SUBSCRIBER: u32 = 903;
+/// The subscriber runs in 1 seed of this many.
 const WATCHED_ONE_IN: u64 = 8;
-/// A turn that comes so much later than it was wished for is not late.
+/// The allowed delay of a loop iteration after the time that the engine asked for.
 const TURN_LATE_MAX: Duration = Duration::from_millis(1);
-/// Whoever begins to watch reads nothing at first, one time in so many.
+/// 1 new subscriber in this many reads nothing at first.
 const STOPS_ONE_IN: u32 = 3;
-/// How long before the faults end it may stop reading.
+/// The time before the end of the faults at which the subscriber may stop reading.
 const STOPS_BEFORE_END: Duration = Duration::from_millis(600);
-/// It stops reading when the faults end, in half of the seeds with which somebody watches.
+/// The subscriber stops reading at the end of the faults in half of its seeds.
 const STOPS_AT_END_ONE_IN: u64 = 2 * WATCHED_ONE_IN;
 
-/// What is known of where everything is: the nodes' rows, and each shard's.
+/// A view of the topology: the encoded nodes, and each shard's placement.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 struct View {
     nodes: Vec<u8>,
@@ -75,95 +75,100 @@ impl View {
 /// A subscription, as the engine that serves it must see it.
 struct Subscription {
     at: EngineId,
-    life: u64,
+    incarnation: u64,
     conn: ConnId,
     /// The request that subscribed, and what it asked for.
     request: u64,
     asked: Watch,
-    /// Whether the engine tells.
-    stands: bool,
-    /// What the reader knows when it has read all that was sent.
+    /// True from the engine's confirmation until it ends the subscription.
+    is_active: bool,
+    /// The subscriber's view once it has read all notifications sent so far.
     view: View,
     sent: u64,
     unread: VecDeque<u64>,
-    /// Since when there is something to be told, by the node's clock.
+    /// The time since which a notification is due, by the node's clock.
     behind_since: Option<Time>,
-    /// Since when something waits for it to read, by the node's clock; and since when without a break.
+    /// The time at which a notification first waited for credit, by the node's clock. The next field restarts whenever
+    /// none is pending.
     stuck_since: Option<Time>,
     stuck_still_since: Option<Time>,
-    /// The first turn by which the engine must have seen that.
+    /// The time of the first iteration by which the engine must have noticed the stall.
     stuck_seen_by: Option<Time>,
 }
 
-/// A connection of the reader's.
-struct Line {
+/// A connection of the subscriber.
+struct Connection {
     at: EngineId,
-    life: u64,
+    incarnation: u64,
     conn: ConnId,
     link: LinkId,
-    /// Nothing arrives before what was sent earlier.
+    /// The arrival time of the last bytes. Later bytes do not overtake them.
     arrives: Time,
 }
 
 /// A client that makes no call.
 struct Watcher {
-    core: Core<Want>,
-    lines: Vec<Line>,
-    /// Whether it reads. If not, it begins once it has left a push unread and nobody tells it any more.
+    core: Core<ClientRequest>,
+    connections: Vec<Connection>,
+    /// True if the client reads its notifications. Otherwise it begins once its subscription has ended with one unread.
     reads: bool,
-    /// The push that it left unread.
+    /// The unread notification: its subscription and cursor.
     left: Option<(SubscriptionId, u64)>,
 }
 
-/// Whoever watches, and what it must be told.
+/// The subscribing client, and the state for checking its notifications.
 pub(in crate::world) struct Subscriber {
-    chance: Random,
+    rng: Random,
     watcher: Option<Watcher>,
     subscription: Option<Subscription>,
     generation: u32,
-    /// What is known at each cursor, and which engine's life sent it.
+    /// The view at each cursor, with the engine and the node incarnation that sent it.
     known: BTreeMap<u64, (EngineId, u64, View)>,
-    /// The last that it was given.
+    /// The cursor of the last notification received.
     cursor: u64,
-    /// What the engine that serves it knew when it sent something: at the end of a turn, before it went on with its work.
-    knew: View,
-    /// How many it was sent.
-    pub(in crate::world) pushes: u64,
-    /// How often it was cut off.
+    /// The serving engine's view when it sent its output: at the end of the iteration, before its background work.
+    engine_view: View,
+    /// The number of notifications sent.
+    pub(in crate::world) notifications: u64,
+    /// The number of subscriptions that were ended for not reading.
     pub(in crate::world) cut_off: u64,
 }
 
 impl Subscriber {
     pub(in crate::world) fn new(seed: u64) -> Subscriber {
-        let chance = Random::new(seed ^ 0x7265_6164_6572_7300);
+        let rng = Random::new(seed ^ 0x7265_6164_6572_7300);
         Subscriber {
-            chance,
+            rng,
             watcher: None,
             subscription: None,
             generation: 0,
             known: BTreeMap::new(),
             cursor: 0,
-            knew: View::default(),
-            pushes: 0,
+            engine_view: View::default(),
+            notifications: 0,
             cut_off: 0,
         }
     }
 
-    /// Whether anybody watches with this seed.
+    /// True if the subscriber runs in this seed.
     pub(in crate::world) fn watches(seed: u64) -> bool {
         seed % WATCHED_ONE_IN == 2
     }
 
-    /// An engine takes a frame in, perhaps the reader's.
+    /// Records a frame that an engine receives, if it is from the subscriber.
     pub(in crate::world) fn on_request(&mut self, at: EngineId, conn: ConnId, frame: &Frame<'_>) {
-        // None: it has let the connection go meanwhile.
-        let lines = self.watcher.iter().flat_map(|watcher| &watcher.lines);
-        let Some(line) = lines.into_iter().find(|line| line.conn == conn) else { return };
+        // The subscriber may have closed the connection meanwhile.
+        let connections = self.watcher.iter().flat_map(|watcher| &watcher.connections);
+        let Some(connection) = connections.into_iter().find(|connection| connection.conn == conn)
+        else {
+            return;
+        };
         if frame.header.kind == Watch::KIND
             && let Ok(asked) = Watch::decode(frame.body)
         {
             let request = frame.header.request;
-            self.subscription = Some(Subscription::new((at, line.life), conn, request, asked));
+            self.subscription =
+                Some(Subscription::new(at, connection.incarnation, conn, request, asked));
         }
         let is_it = |s: &&mut Subscription| s.conn == conn;
         let Some(subscription) = self.subscription.as_mut().filter(is_it) else { return };
@@ -176,33 +181,39 @@ impl Subscriber {
         }
     }
 
-    /// An engine has taken in what came, and is about to send what it says.
+    /// Saves the serving engine's view after it has handled its inputs, before its output is sent.
     pub(in crate::world) fn on_end_of_turn(
         &mut self,
-        (at, life): (EngineId, u64),
+        at: EngineId,
+        incarnation: u64,
         engine: &Engine,
     ) {
-        if self.subscription.as_ref().is_some_and(|s| (s.at, s.life) == (at, life)) {
-            self.knew = View::of(engine);
+        if self.subscription.as_ref().is_some_and(|s| (s.at, s.incarnation) == (at, incarnation)) {
+            self.engine_view = View::of(engine);
         }
     }
 
-    /// An engine sends something to the reader. Says on which connection, and when it arrives at the earliest.
+    /// Checks an engine's output to the subscriber. Returns the connection's generation and the earliest arrival time.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The output breaks one of the rules in this module's header.
     pub(in crate::world) fn on_sent(
         &mut self,
-        (at, life): (EngineId, u64),
+        at: EngineId,
+        incarnation: u64,
         now: Time,
         mut bytes: &[u8],
     ) -> Result<Option<(u32, Time)>, String> {
-        let lines = self.watcher.iter().flat_map(|watcher| &watcher.lines);
-        let line = lines.into_iter().find(|line| (line.at, line.life) == (at, life));
-        let Some(to) = line.map(|line| (line.conn.generation, line.arrives)) else {
+        let connections = self.watcher.iter().flat_map(|watcher| &watcher.connections);
+        let connection = connections
+            .into_iter()
+            .find(|connection| (connection.at, connection.incarnation) == (at, incarnation));
+        let Some(to) =
+            connection.map(|connection| (connection.conn.generation, connection.arrives))
+        else {
             return Ok(None);
         };
-        let of_it = |s: &&mut Subscription| (s.at, s.life) == (at, life);
+        let of_it = |s: &&mut Subscription| (s.at, s.incarnation) == (at, incarnation);
         let Some(subscription) = self.subscription.as_mut().filter(of_it) else {
             return Ok(Some(to));
         };
@@ -213,19 +224,21 @@ impl Subscriber {
                 Watching::KIND if is_of_it => {
                     let watching = Watching::decode(frame.body).map_err(|e| e.to_string())?;
                     let asked = subscription.asked.cursor;
-                    let own =
-                        self.known.get(&asked).filter(|(of, its, _)| (*of, *its) == (at, life));
+                    let own = self
+                        .known
+                        .get(&asked)
+                        .filter(|(of, its, _)| (*of, *its) == (at, incarnation));
                     if own.is_some() && watching.cursor != asked {
                         return Err("a reader does not go on from its cursor".into());
                     }
-                    subscription.stands = true;
+                    subscription.is_active = true;
                     subscription.sent = watching.cursor;
                     let known = self.known.get(&watching.cursor);
                     subscription.view = known.map(|(.., view)| view.clone()).unwrap_or_default();
                 }
                 TopologyPush::KIND => {
                     let push = TopologyPush::decode(frame.body).map_err(|e| e.to_string())?;
-                    self.pushes += 1;
+                    self.notifications += 1;
                     if subscription.unread.len() >= subscription.credit() {
                         return Err("a reader is pushed more than it has credit for".into());
                     }
@@ -233,13 +246,13 @@ impl Subscriber {
                         return Err("a push's cursor does not rise".into());
                     }
                     subscription.view.on_push(&push)?;
-                    if subscription.view != self.knew {
-                        let (told, is) = (&subscription.view, &self.knew);
-                        return Err(format!("a push tells {told:?}, but the engine knows {is:?}"));
+                    if subscription.view != self.engine_view {
+                        let (sent, is) = (&subscription.view, &self.engine_view);
+                        return Err(format!("a push tells {sent:?}, but the engine knows {is:?}"));
                     }
                     subscription.sent = push.cursor;
                     subscription.unread.push_back(push.cursor);
-                    self.known.insert(push.cursor, (at, life, subscription.view.clone()));
+                    self.known.insert(push.cursor, (at, incarnation, subscription.view.clone()));
                 }
                 Error::KIND if is_of_it => {
                     subscription.is_cut_off(now, &frame)?;
@@ -251,19 +264,21 @@ impl Subscriber {
         Ok(Some(to))
     }
 
-    /// A turn of an engine ended.
+    /// Checks the subscription's deadlines at the end of a loop iteration.
     ///
     /// # Errors
-    /// When the reader should have been told something by now.
+    /// A notification, or the end of a stalled subscription, is overdue.
     pub(in crate::world) fn on_turn(
         &mut self,
-        (at, life): (EngineId, u64),
+        at: EngineId,
+        incarnation: u64,
         now: Time,
     ) -> Result<(), String> {
-        let of_it = |s: &&mut Subscription| (s.at, s.life) == (at, life);
+        let of_it = |s: &&mut Subscription| (s.at, s.incarnation) == (at, incarnation);
         let Some(subscription) = self.subscription.as_mut().filter(of_it) else { return Ok(()) };
-        let has_credit = subscription.stands && subscription.unread.len() < subscription.credit();
-        let knows_all = subscription.view == self.knew;
+        let has_credit =
+            subscription.is_active && subscription.unread.len() < subscription.credit();
+        let knows_all = subscription.view == self.engine_view;
         if subscription.is_stuck_too_long(now, has_credit || knows_all) {
             return Err(format!(
                 "node {}: a reader that reads nothing is not cut off",
@@ -275,16 +290,16 @@ impl Subscriber {
             return Ok(());
         }
         let since = *subscription.behind_since.get_or_insert(now);
-        if now.since(since) > LOOK_EVERY + TURN_LATE_MAX {
+        if now.since(since) > POLL_EVERY + TURN_LATE_MAX {
             return Err(format!("node {}: a reader is told too late", at.node + 1));
         }
         Ok(())
     }
 }
 
-/// An engine that stood still may have heard in one turn that a connection of the reader's is gone and that the next one
-/// is there. A server keeps them apart (`node/src/net.rs`). Here what was said to the first is taken away.
-pub(in crate::world) fn keep_last_words(bytes: &mut Vec<u8>) {
+/// Drops the output before the last welcome. A paused engine may see the subscriber's old connection close and its new
+/// one open in one iteration. A real node keeps their output separate, but here they share a buffer.
+pub(in crate::world) fn drop_stale_output(bytes: &mut Vec<u8>) {
     let (mut at, mut last) = (0, 0);
     while let Ok(Some(frame)) = wire::split(&bytes[at..], FRAME_BYTES_MAX) {
         if frame.header.kind == Welcome::KIND {
@@ -296,14 +311,20 @@ pub(in crate::world) fn keep_last_words(bytes: &mut Vec<u8>) {
 }
 
 impl Subscription {
-    fn new((at, life): (EngineId, u64), conn: ConnId, request: u64, asked: Watch) -> Subscription {
+    fn new(
+        at: EngineId,
+        incarnation: u64,
+        conn: ConnId,
+        request: u64,
+        asked: Watch,
+    ) -> Subscription {
         Subscription {
             at,
-            life,
+            incarnation,
             conn,
             request,
             asked,
-            stands: false,
+            is_active: false,
             view: View::default(),
             sent: 0,
             unread: VecDeque::new(),
@@ -318,7 +339,7 @@ impl Subscription {
         self.asked.credit as usize
     }
 
-    /// The engine ended the subscription: it must have waited for long enough.
+    /// Checks that the engine ended the subscription with the right error, and not before the timeout.
     fn is_cut_off(&mut self, now: Time, frame: &Frame<'_>) -> Result<(), String> {
         let error = Error::decode(frame.body).map_err(|e| e.to_string())?;
         if Code::from_number(error.code) != Some(Code::PushesUnread) {
@@ -328,14 +349,14 @@ impl Subscription {
         if waited < millis(NOTIFICATION_READ_MS_MAX) {
             return Err(format!("a reader is cut off after {waited:?}"));
         }
-        self.stands = false;
+        self.is_active = false;
         Ok(())
     }
 
-    /// Whether it should have been cut off by now. The engine sees at a look what changed and was perhaps undone since.
-    /// Its patience begins at that look, which comes late if the node pauses just then.
+    /// True if the engine should have ended the subscription by now. The engine polls the topology, so it may miss a
+    /// change that is soon undone. Its timeout starts at that poll, which is late if the node is paused.
     fn is_stuck_too_long(&mut self, now: Time, is_fine: bool) -> bool {
-        if !self.stands {
+        if !self.is_active {
             return false;
         }
         if self.unread.len() < self.credit() {
@@ -347,55 +368,58 @@ impl Subscription {
         }
         self.stuck_since.get_or_insert(now);
         let since = *self.stuck_still_since.get_or_insert(now);
-        if now < since + LOOK_EVERY {
+        if now < since + POLL_EVERY {
             return false;
         }
         let seen_by = *self.stuck_seen_by.get_or_insert(now);
-        now >= seen_by + millis(NOTIFICATION_READ_MS_MAX) + LOOK_EVERY
+        now >= seen_by + millis(NOTIFICATION_READ_MS_MAX) + POLL_EVERY
     }
 }
 
 impl World {
-    /// Somebody watches. Now and then its connections break, or another one takes its place and goes on from its cursor.
+    /// Runs one step of the subscriber. Sometimes its connections break, or a new client continues from its cursor.
     pub(in crate::world) fn subscribe(&mut self) {
-        let again = Duration::from_millis(self.reader.chance.u64(50..400));
-        self.plan(again, Event::Subscribe);
-        let stops = self.reader_stops_at_end();
-        let is_gone = |world: &World, line: &Line| {
-            world.nodes[line.at.node as usize].life != line.life || world.engine(line.at).is_none()
+        let again = Duration::from_millis(self.subscriber.rng.u64(50..400));
+        self.schedule(again, Event::Subscribe);
+        let stops = self.subscriber_stops_at_end();
+        let is_gone = |world: &World, connection: &Connection| {
+            world.nodes[connection.at.node as usize].incarnation != connection.incarnation
+                || world.engine(connection.at).is_none()
         };
-        let reads = self.reader.watcher.as_ref().map(|watcher| watcher.reads);
+        let reads = self.subscriber.watcher.as_ref().map(|watcher| watcher.reads);
         match reads {
             None => self.begin_to_watch(stops),
-            Some(true) if stops || self.reader.chance.u32(..8) == 0 => self.begin_to_watch(stops),
-            Some(true) if self.reader.chance.u32(..8) == 0 => self.break_lines(|_, _| true),
-            Some(_) => self.break_lines(is_gone),
+            Some(true) if stops || self.subscriber.rng.u32(..8) == 0 => self.begin_to_watch(stops),
+            Some(true) if self.subscriber.rng.u32(..8) == 0 => {
+                self.break_subscriber_links(|_, _| true)
+            }
+            Some(_) => self.break_subscriber_links(is_gone),
         }
-        let is_told = self.reader.subscription.as_ref().is_some_and(|s| s.stands);
-        if let Some(watcher) = &mut self.reader.watcher {
+        let is_active = self.subscriber.subscription.as_ref().is_some_and(|s| s.is_active);
+        if let Some(watcher) = &mut self.subscriber.watcher {
             let now = moment(self.now);
-            if !is_told && let Some((subscription, cursor)) = watcher.left.take() {
+            if !is_active && let Some((subscription, cursor)) = watcher.left.take() {
                 watcher.reads = true;
                 watcher.core.read_pushes(now, subscription, cursor);
             }
             watcher.core.tick(now);
         }
-        self.settle_watcher();
+        self.drain_subscriber();
     }
 
-    /// Somebody goes on from where the last one was, at the same engine or at another.
+    /// Starts a new client from the last cursor, at the same engine or at another.
     fn begin_to_watch(&mut self, stops: bool) {
-        self.break_lines(|_, _| true);
+        self.break_subscriber_links(|_, _| true);
         let now = moment(self.now);
-        let reader = &mut self.reader;
-        let before = reader.subscription.take().map(|s| s.at).filter(|_| reader.chance.bool());
+        let subscriber = &mut self.subscriber;
+        let before = subscriber.subscription.take().map(|s| s.at).filter(|_| subscriber.rng.bool());
         let at = before.unwrap_or_else(|| {
-            let node = reader.chance.u32(..FOUNDERS);
-            EngineId { node, engine: self.layout.draw_engine(node, &mut reader.chance) }
+            let node = subscriber.rng.u32(..INITIAL_MEMBERS);
+            EngineId { node, engine: self.layout.draw_engine(node, &mut subscriber.rng) }
         });
-        let stops = stops || reader.chance.u32(..STOPS_ONE_IN) == 0;
-        let credit = if stops { 1 } else { reader.chance.u32(1..4) };
-        let nodes = (0..FOUNDERS).map(|turn| (at.node + turn) % FOUNDERS + 1);
+        let stops = stops || subscriber.rng.u32(..STOPS_ONE_IN) == 0;
+        let credit = if stops { 1 } else { subscriber.rng.u32(1..4) };
+        let nodes = (0..INITIAL_MEMBERS).map(|offset| (at.node + offset) % INITIAL_MEMBERS + 1);
         let settings = Settings {
             addresses: nodes.map(|node| Arc::from(format!("node{node}:7400"))).collect(),
             map: None,
@@ -404,77 +428,85 @@ impl World {
             lanes: 1,
             sessions: 1,
             resume: None,
-            seed: reader.chance.id(),
+            seed: subscriber.rng.id(),
         };
         let mut core = Core::new(now, settings);
-        // A feed moves between nodes, and only engine 0 exists on all of them for good.
+        // A feed moves between nodes. If engine counts change, only engine 0 always exists on all of them.
         let feed = Feed::Topology { engine: if self.regroups.is_some() { 0 } else { at.engine } };
-        core.subscribe(now, feed, reader.cursor, credit);
-        reader.watcher = Some(Watcher { core, lines: Vec::new(), reads: !stops, left: None });
+        core.subscribe(now, feed, subscriber.cursor, credit);
+        subscriber.watcher =
+            Some(Watcher { core, connections: Vec::new(), reads: !stops, left: None });
     }
 
-    /// Whether the reader is to stop reading now, so that it is cut off in the end.
-    fn reader_stops_at_end(&self) -> bool {
+    /// True if the subscriber should stop reading now, so that it is dropped after the faults.
+    fn subscriber_stops_at_end(&self) -> bool {
         let soon = self.now + STOPS_BEFORE_END >= Time(0) + self.options.faulty;
         let stops = self.options.seed % STOPS_AT_END_ONE_IN < WATCHED_ONE_IN;
         soon && stops && self.is_faulty()
     }
 
-    /// Whether the reader waits to be cut off, or to be told what changed since.
-    pub(in crate::world) fn reader_waits(&self) -> bool {
-        let subscription = self.reader.subscription.as_ref();
-        let stands = subscription.filter(|s| self.nodes[s.at.node as usize].life == s.life);
-        stands.is_some_and(|s| s.stuck_still_since.is_some() || !s.stands)
+    /// True while the subscriber waits to be dropped, or for its subscription to resume.
+    pub(in crate::world) fn subscriber_waits(&self) -> bool {
+        let subscription = self.subscriber.subscription.as_ref();
+        let current =
+            subscription.filter(|s| self.nodes[s.at.node as usize].incarnation == s.incarnation);
+        current.is_some_and(|s| s.stuck_still_since.is_some() || !s.is_active)
     }
 
-    /// Connections of the reader's break.
-    fn break_lines(&mut self, which: impl Fn(&World, &Line) -> bool) {
-        let Some(mut watcher) = self.reader.watcher.take() else { return };
-        for line in std::mem::take(&mut watcher.lines) {
-            if which(self, &line) {
-                self.close_line(&line);
-                watcher.core.on_closed(moment(self.now), line.link, Trouble::world("it broke"));
+    /// Breaks the subscriber's connections that `which` selects.
+    fn break_subscriber_links(&mut self, which: impl Fn(&World, &Connection) -> bool) {
+        let Some(mut watcher) = self.subscriber.watcher.take() else { return };
+        for connection in std::mem::take(&mut watcher.connections) {
+            if which(self, &connection) {
+                self.close_subscriber_link(&connection);
+                watcher.core.on_closed(
+                    moment(self.now),
+                    connection.link,
+                    ConnectionError::world("it broke"),
+                );
             } else {
-                watcher.lines.push(line);
+                watcher.connections.push(connection);
             }
         }
-        self.reader.watcher = Some(watcher);
+        self.subscriber.watcher = Some(watcher);
     }
 
-    fn close_line(&mut self, line: &Line) {
-        self.deliver(line.at, Incoming::Closed(line.conn));
-        if self.reader.subscription.as_ref().is_some_and(|s| s.conn == line.conn) {
-            self.reader.subscription = None;
+    fn close_subscriber_link(&mut self, connection: &Connection) {
+        self.deliver(connection.at, Incoming::Closed(connection.conn));
+        if self.subscriber.subscription.as_ref().is_some_and(|s| s.conn == connection.conn) {
+            self.subscriber.subscription = None;
         }
     }
 
-    /// Does what the reader's core left to be done.
-    fn settle_watcher(&mut self) {
-        let Some(mut watcher) = self.reader.watcher.take() else { return };
+    /// Handles the events of the subscriber's core, and sends its frames.
+    fn drain_subscriber(&mut self) {
+        let Some(mut watcher) = self.subscriber.watcher.take() else { return };
         let now = moment(self.now);
         while let Some(event) = watcher.core.next_event() {
             match event {
                 Happened::Connect { link, address, engine } => {
-                    let at = seat_at(&address, engine);
+                    let at = engine_at(&address, engine);
                     if self.engine(at).is_none() {
-                        let why = Trouble::world("nobody is there");
+                        let why = ConnectionError::world("nobody is there");
                         watcher.core.on_closed(now, link, why);
                         continue;
                     }
-                    self.reader.generation += 1;
-                    let conn = ConnId { index: READER, generation: self.reader.generation };
-                    let (life, arrives) = (self.nodes[at.node as usize].life, self.now);
-                    watcher.lines.push(Line { at, life, conn, link, arrives });
+                    self.subscriber.generation += 1;
+                    let conn = ConnId { index: SUBSCRIBER, generation: self.subscriber.generation };
+                    let (incarnation, arrives) =
+                        (self.nodes[at.node as usize].incarnation, self.now);
+                    watcher.connections.push(Connection { at, incarnation, conn, link, arrives });
                     self.deliver(at, Incoming::Opened(conn));
                 }
                 Happened::Close { link } => {
-                    let line = watcher.lines.iter().position(|line| line.link == link);
-                    if let Some(line) = line.map(|at| watcher.lines.remove(at)) {
-                        self.close_line(&line);
+                    let connection =
+                        watcher.connections.iter().position(|connection| connection.link == link);
+                    if let Some(connection) = connection.map(|at| watcher.connections.remove(at)) {
+                        self.close_subscriber_link(&connection);
                     }
                 }
                 Happened::Pushed { subscription, cursor, .. } => {
-                    self.reader.cursor = cursor;
+                    self.subscriber.cursor = cursor;
                     if watcher.reads {
                         watcher.core.read_pushes(now, subscription, cursor);
                     } else {
@@ -485,60 +517,69 @@ impl World {
                 _ => {}
             }
         }
-        self.send_as_reader(&mut watcher);
-        self.reader.watcher = Some(watcher);
+        self.send_as_subscriber(&mut watcher);
+        self.subscriber.watcher = Some(watcher);
     }
 
-    fn send_as_reader(&mut self, watcher: &mut Watcher) {
+    fn send_as_subscriber(&mut self, watcher: &mut Watcher) {
         while let Some(link) = watcher.core.next_to_send() {
             let bytes = std::mem::take(watcher.core.bytes_of(link).expect("it has some"));
-            let line = watcher.lines.iter().find(|line| line.link == link);
-            let Line { at: to, life, conn, .. } = *line.expect("it is made before it is used");
+            let connection = watcher.connections.iter().find(|connection| connection.link == link);
+            let Connection { at: to, incarnation, conn, .. } =
+                *connection.expect("it is made before it is used");
             let mut rest = &bytes[..];
             while let Ok(Some(frame)) = wire::split(rest, FRAME_BYTES_MAX) {
                 let (this, others) = rest.split_at(frame.used);
                 let reads = frame.header.kind == PushesRead::KIND;
-                let after = if reads { self.reader.chance.u64(..200) } else { 0 };
+                let after = if reads { self.subscriber.rng.u64(..200) } else { 0 };
                 let takes = Duration::from_millis(after) + self.delay();
-                self.plan(takes, Event::Request { to, conn, life, frame: this.to_vec() });
+                self.schedule(
+                    takes,
+                    Event::Request { to, conn, incarnation, frame: this.to_vec() },
+                );
                 rest = others;
             }
         }
     }
 
-    /// An engine's bytes are on their way to the reader.
-    pub(in crate::world) fn send_to_reader(
+    /// Schedules the arrival of an engine's output at the subscriber.
+    pub(in crate::world) fn send_to_subscriber(
         &mut self,
         bytes: Vec<u8>,
-        (generation, earliest): (u32, Time),
+        generation: u32,
+        earliest: Time,
     ) {
         let at = (self.now + self.delay()).max(earliest);
-        let lines = self.reader.watcher.iter_mut().flat_map(|watcher| &mut watcher.lines);
-        for line in lines.into_iter().filter(|line| line.conn.generation == generation) {
-            line.arrives = at;
+        let connections =
+            self.subscriber.watcher.iter_mut().flat_map(|watcher| &mut watcher.connections);
+        for connection in
+            connections.into_iter().filter(|connection| connection.conn.generation == generation)
+        {
+            connection.arrives = at;
         }
-        self.plan(at.since(self.now), Event::Pushed { generation, bytes });
+        self.schedule(at.since(self.now), Event::Pushed { generation, bytes });
     }
 
-    /// They arrive.
+    /// Delivers an engine's output to the subscriber.
     pub(in crate::world) fn on_pushed(
         &mut self,
         generation: u32,
         bytes: &[u8],
     ) -> Result<(), Failure> {
-        if let Some(watcher) = &mut self.reader.watcher {
-            watcher.hear(moment(self.now), generation, bytes).map_err(Failure::Safety)?;
+        if let Some(watcher) = &mut self.subscriber.watcher {
+            watcher.on_bytes(moment(self.now), generation, bytes).map_err(Failure::Safety)?;
         }
-        self.settle_watcher();
+        self.drain_subscriber();
         Ok(())
     }
 }
 
 impl Watcher {
-    fn hear(&mut self, now: Moment, generation: u32, mut bytes: &[u8]) -> Result<(), String> {
-        // None: the connection broke meanwhile.
-        let line = self.lines.iter().find(|line| line.conn.generation == generation);
-        let Some(link) = line.map(|line| line.link) else { return Ok(()) };
+    fn on_bytes(&mut self, now: Moment, generation: u32, mut bytes: &[u8]) -> Result<(), String> {
+        // The connection may have broken meanwhile.
+        let connection =
+            self.connections.iter().find(|connection| connection.conn.generation == generation);
+        let Some(link) = connection.map(|connection| connection.link) else { return Ok(()) };
         while let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX) {
             bytes = &bytes[frame.used..];
             if frame.header.kind == Welcome::KIND {
@@ -559,13 +600,13 @@ mod tests {
 
     const REQUEST: u64 = 5;
 
-    /// A reader with one push unread and no credit left, which does not know all since `since`.
+    /// A subscription with one unread notification and no credit, whose view is outdated from `since` on.
     fn stuck(since: Time) -> Subscription {
-        let conn = ConnId { index: READER, generation: 1 };
+        let conn = ConnId { index: SUBSCRIBER, generation: 1 };
         let asked = Watch { cursor: 0, credit: 1 };
         let mut subscription =
-            Subscription::new((EngineId { node: 0, engine: 0 }, 1), conn, REQUEST, asked);
-        (subscription.stands, subscription.sent) = (true, 1);
+            Subscription::new(EngineId { node: 0, engine: 0 }, 1, conn, REQUEST, asked);
+        (subscription.is_active, subscription.sent) = (true, 1);
         subscription.unread.push_back(1);
         assert!(!subscription.is_stuck_too_long(since, false));
         subscription
@@ -580,38 +621,38 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_is_cut_off_early_or_for_another_reason_is_caught() {
+    fn a_subscriber_that_is_cut_off_early_or_for_another_reason_is_caught() {
         let (since, waits) = (Time(5), millis(NOTIFICATION_READ_MS_MAX));
         let just_before = Time((since + waits).0 - 1);
         assert!(!cut_off(&mut stuck(since), just_before, Code::PushesUnread));
         assert!(!cut_off(&mut stuck(since), since + waits, Code::Busy));
         let mut subscription = stuck(since);
         assert!(cut_off(&mut subscription, since + waits, Code::PushesUnread));
-        assert!(!subscription.stands, "it is told nothing any more");
+        assert!(!subscription.is_active, "it is told nothing any more");
     }
 
     #[test]
-    fn a_reader_that_reads_nothing_and_is_not_cut_off_is_caught() {
+    fn a_subscriber_that_reads_nothing_and_is_not_cut_off_is_caught() {
         let (since, waits) = (Time(5), millis(NOTIFICATION_READ_MS_MAX));
         let seen = |by: Time| {
             let mut subscription = stuck(since);
             assert!(!subscription.is_stuck_too_long(by, false));
             subscription
         };
-        let by = since + LOOK_EVERY;
-        let late = by + waits + LOOK_EVERY;
+        let by = since + POLL_EVERY;
+        let late = by + waits + POLL_EVERY;
         assert!(!seen(by).is_stuck_too_long(Time(late.0 - 1), false));
         assert!(seen(by).is_stuck_too_long(late, false));
         assert!(!seen(by).is_stuck_too_long(late, true), "it knows all");
     }
 
     #[test]
-    fn an_engine_that_stood_still_has_its_patience_from_its_next_turn_on() {
+    fn the_timeout_of_a_paused_engine_starts_when_it_resumes() {
         let (since, waits) = (Time(5), millis(NOTIFICATION_READ_MS_MAX));
         let resumed = since + Duration::from_millis(200);
         let mut subscription = stuck(since);
         assert!(!subscription.is_stuck_too_long(resumed, false));
-        let late = resumed + waits + LOOK_EVERY;
+        let late = resumed + waits + POLL_EVERY;
         assert!(!subscription.is_stuck_too_long(Time(late.0 - 1), false));
         assert!(subscription.is_stuck_too_long(late, false));
     }

@@ -15,7 +15,7 @@ use engine::engine::{EngineConfig, QueueBudget};
 use engine::ids::{Incarnation, NodeId};
 use engine::level::{Kinds, Level};
 use engine::machine::{BodyPage, MachineConfig};
-use engine::restore::merge::{Merged, Remnant, merge};
+use engine::restore::merge::{Merged, SurvivorState, merge};
 use engine::shard::salvage::Salvaged;
 use engine::time::Duration;
 use rig::{GROUP, Rig};
@@ -24,29 +24,28 @@ use wire::message::{Delivery, Done, QueueAck, QueuePop, QueuePush};
 use wire::random::Random;
 use wire::{Call, Code};
 
-/// One seed of so many has each kind of drill.
+/// Each of the two tests runs in 1 seed of this many.
 const DRILL_ONE_IN: u64 = 11;
 const QUEUES: [&[u8]; 2] = [b"first", b"second"];
-/// Bodies in a page of the drills, at most.
+/// The maximum number of message bodies in a page in these tests.
 const PLACES_MAX: usize = 64;
 
-/// Payloads by page and place.
+/// Payloads, by page and position within the page.
 type Payloads = BTreeMap<(u64, usize), Vec<u8>>;
 
 impl World {
-    /// Runs this seed's drill, if it has one.
+    /// Runs this seed's page damage test, if it has one.
     pub(super) fn drill_pages(&mut self, cells: &mut Coverage) -> Result<(), Failure> {
-        let mut chance = Random::new(self.options.seed ^ 0x6472_696c_6c73_0000);
+        let mut rng = Random::new(self.options.seed ^ 0x6472_696c_6c73_0000);
         let done = match self.options.seed % DRILL_ONE_IN {
             _ if self.options.shape != Shape::Drawn => Ok(()),
             1 => {
-                let nodes = [1, 2, 3, 3, 3][chance.usize(..5)];
-                Rig::start(self.drill_configs(nodes), chance).and_then(|rig| rot(rig, cells))
+                let nodes = [1, 2, 3, 3, 3][rng.usize(..5)];
+                Rig::start(self.drill_configs(nodes), rng).and_then(|rig| rot(rig, cells))
             }
             2 => {
-                let config = self.rebirth(crate::layout::CLUSTER).machine();
-                Rig::start(self.drill_configs(3), chance)
-                    .and_then(|rig| recover(rig, config, cells))
+                let config = self.restore_plan(crate::layout::CLUSTER).machine();
+                Rig::start(self.drill_configs(3), rng).and_then(|rig| recover(rig, config, cells))
             }
             _ => Ok(()),
         };
@@ -56,7 +55,7 @@ impl World {
     /// Nodes of the newest level that keep no sealed page in memory.
     fn drill_configs(&mut self, nodes: u32) -> Vec<EngineConfig> {
         let mut base = self.config(EngineId { node: 0, engine: 0 });
-        base.founders.truncate(nodes as usize);
+        base.initial_members.truncate(nodes as usize);
         let config = |node: u32| EngineConfig {
             node: NodeId(node),
             incarnation: Incarnation([node as u8; 16]),
@@ -77,8 +76,8 @@ impl World {
 
 /// A push with a payload that no other has. All have one size, so that different logs fill pages alike.
 fn push_of<'a>(rig: &mut Rig, payload: &'a mut Vec<u8>) -> QueuePush<'a> {
-    *payload = format!("{:040}", rig.chance.u64(..)).into_bytes();
-    QueuePush { call: Call::NONE, priority: 0, name: QUEUES[rig.chance.usize(..2)], payload }
+    *payload = format!("{:040}", rig.rng.u64(..)).into_bytes();
+    QueuePush { call: Call::NONE, priority: 0, name: QUEUES[rig.rng.usize(..2)], payload }
 }
 
 /// Pushes messages. Gives their payloads by id.
@@ -115,30 +114,31 @@ fn payloads_of(file: &[u8]) -> Result<Payloads, String> {
 }
 
 /// Flips a bit of a file, or cuts it short.
-fn damage(file: &mut Vec<u8>, chance: &mut Random) {
-    let at = chance.usize(..file.len());
-    if chance.bool() { file[at] ^= 1 << chance.u32(..8) } else { file.truncate(at) }
+fn damage(file: &mut Vec<u8>, rng: &mut Random) {
+    let at = rng.usize(..file.len());
+    if rng.bool() { file[at] ^= 1 << rng.u32(..8) } else { file.truncate(at) }
 }
 
 fn rot(mut rig: Rig, cells: &mut Coverage) -> Result<(), String> {
-    let (count, nodes) = (rig.chance.u32(20..70), rig.members.len());
+    let (count, nodes) = (rig.rng.u32(20..70), rig.members.len());
     let pushed = fill(&mut rig, count)?;
     rig.pass(Duration::from_millis(500))?;
-    let nth = rig.chance.usize(..3);
+    let nth = rig.rng.usize(..3);
     let (name, file) = rig.files(0).iter().nth(nth).ok_or("no page has a file")?;
     let (name, in_page) = (*name, payloads_of(file)?);
-    let spared = (nodes == 3 && rig.chance.bool()).then(|| rig.chance.usize(..nodes));
+    let spared = (nodes == 3 && rig.rng.bool()).then(|| rig.rng.usize(..nodes));
     for at in (0..nodes).filter(|at| Some(*at) != spared) {
         let mut file = rig.files(at).remove(&name).ok_or("a replica has no file of a page")?;
-        if rig.chance.u32(..4) > 0 {
-            damage(&mut file, &mut rig.chance);
+        if rig.rng.u32(..4) > 0 {
+            damage(&mut file, &mut rig.rng);
             rig.files(at).insert(name, file);
         }
     }
-    // The one good copy is away for longer than it takes to give a page up. Else some node restarts on the way.
+    // The node with the only intact copy is down for longer than the timeout for declaring a page lost. Without such a
+    // node, a random one restarts.
     let (away, after, lasts) = match spared {
         Some(spared) => (spared, 0, 8_000),
-        None => (rig.chance.usize(..nodes), rig.chance.u64(..6_000), rig.chance.u64(20..1_500)),
+        None => (rig.rng.usize(..nodes), rig.rng.u64(..6_000), rig.rng.u64(20..1_500)),
     };
     rig.members[away].crash_at = rig.now + Duration::from_millis(after);
     rig.members[away].start_at = rig.now + Duration::from_millis(after + lasts);
@@ -181,25 +181,26 @@ struct Survivor {
     files: BTreeMap<u64, Vec<u8>>,
 }
 
-/// Runs a cluster to its death. One node falls behind; if it led, it takes pushes that nobody else gets.
+/// Runs a cluster until it fails, and returns two survivors. One node falls behind; if it led, it accepts pushes that
+/// no other node gets.
 fn survivors(mut rig: Rig) -> Result<Vec<Survivor>, String> {
-    let count = rig.chance.u32(10..40);
+    let count = rig.rng.u32(10..40);
     fill(&mut rig, count)?;
-    let behind = rig.leader().filter(|_| rig.chance.bool()).unwrap_or(rig.chance.usize(..3));
+    let behind = rig.leader().filter(|_| rig.rng.bool()).unwrap_or(rig.rng.usize(..3));
     rig.members[behind].is_cut_off = true;
-    for _ in 0..rig.chance.u32(..20) {
+    for _ in 0..rig.rng.u32(..20) {
         let mut payload = Vec::new();
         let push = push_of(&mut rig, &mut payload);
         rig.post(behind, push);
     }
-    // With enough of these the open page is emptied, and filled again.
-    for _ in 0..[0, 4, 40][rig.chance.usize(..3)] {
+    // Enough pops empty the open page, which is then filled again.
+    for _ in 0..[0, 4, 40][rig.rng.usize(..3)] {
         QUEUES.iter().try_for_each(|queue| consume(&mut rig, queue).map(drop))?;
     }
-    let count = rig.chance.u32(1..25);
+    let count = rig.rng.u32(1..25);
     fill(&mut rig, count)?;
     let mut all = Vec::new();
-    for at in [behind, (behind + 1 + rig.chance.usize(..2)) % 3] {
+    for at in [behind, (behind + 1 + rig.rng.usize(..2)) % 3] {
         rig.open(at)?;
         let mut states = Vec::new();
         rig.members[at].engine.as_mut().expect("it was opened").salvage(&mut |it| states.push(it));
@@ -212,23 +213,23 @@ fn survivors(mut rig: Rig) -> Result<Vec<Survivor>, String> {
 }
 
 fn merged(config: MachineConfig, all: &[Survivor]) -> Result<(Merged, Payloads), String> {
-    let remnants = all.iter().map(|Survivor { state, .. }| Remnant {
+    let remnants = all.iter().map(|Survivor { state, .. }| SurvivorState {
         group: GROUP,
         last: (state.index_term, state.index),
         snapshot: &state.snapshot,
     });
     let (remnants, mut files) = (Vec::from_iter(remnants), Vec::new());
     let load = &mut |from: usize, page| all[from].files.get(&page).cloned();
-    let merged = merge((GROUP, config), &remnants, load, &mut |file| files.push(payloads_of(file)));
+    let merged = merge(GROUP, config, &remnants, load, &mut |file| files.push(payloads_of(file)));
     let payloads =
         files.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
     Ok((merged.map_err(|why| why.to_string())?, payloads))
 }
 
 fn recover(mut rig: Rig, config: MachineConfig, cells: &mut Coverage) -> Result<(), String> {
-    let mut chance = rig.chance.fork();
+    let mut rng = rig.rng.fork();
     let mut all = survivors(rig)?;
-    if chance.bool() {
+    if rng.bool() {
         all.reverse();
     }
     let (intact, truth) = merged(config, &all)?;
@@ -238,14 +239,14 @@ fn recover(mut rig: Rig, config: MachineConfig, cells: &mut Coverage) -> Result<
     let (newest, other) = (intact.newest, 1 - intact.newest);
     for (at, one_in) in [(newest, 2), (other, 4)] {
         for file in all[at].files.values_mut() {
-            if chance.u32(..one_in) == 0 {
-                damage(file, &mut chance);
+            if rng.u32(..one_in) == 0 {
+                damage(file, &mut rng);
             }
         }
     }
     let (both, got) = merged(config, &all)?;
-    let alone = |at: usize| merged(config, &all[at..=at]).map(|(_, payloads)| payloads);
-    let (of_newest, of_other) = (alone(newest)?, alone(other)?);
+    let only = |at: usize| merged(config, &all[at..=at]).map(|(_, payloads)| payloads);
+    let (of_newest, of_other) = (only(newest)?, only(other)?);
     let readable: BTreeSet<&Vec<u8>> = of_newest.values().chain(of_other.values()).collect();
     for (at, payload) in &truth {
         match got.get(at) {

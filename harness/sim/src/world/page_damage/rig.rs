@@ -23,11 +23,11 @@ const SESSION: [u8; 16] = [0xd1; 16];
 const SESSION_TTL_MS: u32 = 300_000;
 /// Time passes in steps of this length. A frame takes one.
 const STEP: Duration = Duration::from_millis(10);
-/// One frame of so many is lost.
+/// 1 frame in this many is lost.
 const LOST_ONE_IN: u32 = 50;
-/// The client sends a request again after so many steps without an answer.
+/// The number of steps after which the client resends an unanswered request.
 const ANSWER_STEPS_MAX: u32 = 300;
-/// When every drill is over.
+/// The time by which a test must have finished.
 const END: Time = Time(120_000_000_000);
 
 /// A node, which may be down.
@@ -36,9 +36,9 @@ pub(super) struct Member {
     pub(super) disk: Disk,
     pub(super) engine: Option<Engine>,
     effects: Effects,
-    /// It neither sends nor receives frames of other nodes.
+    /// True if the node is partitioned from all others.
     pub(super) is_cut_off: bool,
-    /// When it loses its power, and when it starts.
+    /// The time of the node's next crash.
     pub(super) crash_at: Time,
     pub(super) start_at: Time,
 }
@@ -47,22 +47,22 @@ pub(super) struct Member {
 pub(super) struct Rig {
     pub(super) members: Vec<Member>,
     pub(super) now: Time,
-    pub(super) chance: Random,
+    pub(super) rng: Random,
     /// The losses that leaders logged.
     pub(super) logged: Vec<LostMessages>,
     /// Frames on their way: from, to and bytes.
     frames: Vec<(usize, usize, Vec<u8>)>,
-    /// By request.
+    /// The replies, by request id.
     answers: BTreeMap<u64, (Kind, Vec<u8>)>,
     requests: u64,
     sequence: u64,
 }
 
 impl Rig {
-    /// A cluster that serves, with a node for each configuration.
-    pub(super) fn start(configs: Vec<EngineConfig>, mut chance: Random) -> Result<Rig, String> {
+    /// Starts a node for each configuration, and waits until the cluster serves requests.
+    pub(super) fn start(configs: Vec<EngineConfig>, mut rng: Random) -> Result<Rig, String> {
         let member = |config: EngineConfig| Member {
-            disk: Disk::new(chance.u64(..), config.segment_bytes),
+            disk: Disk::new(rng.u64(..), config.segment_bytes),
             config,
             engine: None,
             effects: Effects::default(),
@@ -73,8 +73,7 @@ impl Rig {
         let members = configs.into_iter().map(member).collect();
         let (logged, frames, answers) = Default::default();
         let now = Time::ZERO;
-        let mut rig =
-            Rig { members, now, chance, logged, frames, answers, requests: 0, sequence: 0 };
+        let mut rig = Rig { members, now, rng, logged, frames, answers, requests: 0, sequence: 0 };
         while rig
             .leader()
             .is_none_or(|at| rig.shard(at).state().level() < rig.members[at].config.level_max)
@@ -187,7 +186,7 @@ impl Rig {
         Ok(())
     }
 
-    /// Starts a node on its disk. Between steps nothing is on its way there.
+    /// Starts a node on its disk. No write is in progress between steps.
     pub(super) fn open(&mut self, at: usize) -> Result<(), String> {
         let (now, member) = (self.now, &mut self.members[at]);
         (member.start_at, member.effects) = (Time::MAX, Effects::default());
@@ -207,7 +206,7 @@ impl Rig {
         effects.peers.drain(|to, bytes| {
             let mut rest = &bytes[..];
             while let Ok(Some(frame)) = wire::split(rest, PEER_FRAME_BYTES_MAX) {
-                if self.chance.u32(..LOST_ONE_IN) > 0 {
+                if self.rng.u32(..LOST_ONE_IN) > 0 {
                     self.frames.push((at, to as usize - 1, rest[..frame.used].to_vec()));
                 }
                 rest = &rest[frame.used..];
@@ -235,7 +234,7 @@ impl Member {
         }
     }
 
-    /// Takes turns until the disk has nothing more to do.
+    /// Runs loop iterations until no disk operation is pending.
     fn turn(&mut self, now: Time) {
         self.on(now, Input::Tick);
         while let Some(engine) = &mut self.engine {
@@ -249,7 +248,7 @@ impl Member {
         }
     }
 
-    /// Does what the engine asked of the disk. False: that was nothing.
+    /// Performs the engine's disk operations. Returns false if there were none.
     fn use_disk(&mut self, now: Time) -> bool {
         let (write, effects) = (self.effects.write.take(), &mut self.effects);
         let (segments, saves) = (take(&mut effects.segments), take(&mut effects.saves));
@@ -257,7 +256,7 @@ impl Member {
         let is_busy = write.is_some() || segments.len() + saves.len() + jobs.len() > 0;
         if let (Some(write), Some(engine)) = (write, &self.engine) {
             self.disk.begin_write(write, engine.in_flight());
-            while self.disk.finish_write(engine.in_flight()) == Progress::Witness {}
+            while self.disk.finish_write(engine.in_flight()) == Progress::HighWater {}
             self.on(now, Input::Synced { position: write.position });
         }
         for slot in segments {

@@ -11,7 +11,7 @@ use engine::time::Duration;
 enum Fault {
     /// The node that took the step loses its power for a moment.
     Crash,
-    /// All nodes do.
+    /// All nodes lose their power for a moment.
     Outage,
     /// The node that took the step is cut off from its peers, but not from clients.
     Partition,
@@ -34,15 +34,16 @@ const FAULTS: [Fault; 7] = {
 impl World {
     /// Aims faults at the steps that the last loop iteration took.
     pub(in crate::world) fn aim_at_splits(&mut self) {
-        for progress in std::mem::take(&mut self.watch.splits.news) {
+        for progress in std::mem::take(&mut self.invariants.splits.new_steps) {
             if !self.is_faulty() {
                 continue;
             }
             if progress.step == Step::Cut {
-                self.watch.splits.cells.add("cut", "during the faults");
-                if self.growth.chance.bool() {
-                    let lasts = Duration::from_millis(self.growth.chance.u64(1_000..4_500));
-                    self.clients.cut_off_from_child(self.watch.splits.layout, self.now + lasts);
+                self.invariants.splits.cells.add("cut", "during the faults");
+                if self.growth.rng.bool() {
+                    let lasts = Duration::from_millis(self.growth.rng.u64(1_000..4_500));
+                    self.clients
+                        .cut_off_from_child(self.invariants.splits.layout, self.now + lasts);
                 }
             }
             if let (Step::Resumed, Some(shard)) = (progress.step, progress.group.shard()) {
@@ -51,43 +52,43 @@ impl World {
             }
             // Few splits reach this step while there are faults.
             let one_in = if progress.step == Step::Live { 2 } else { self.growth.faults_one_in };
-            if self.growth.chance.u32(..one_in) > 0 {
+            if self.growth.rng.u32(..one_in) > 0 {
                 continue;
             }
             let (common, with_spares) = FAULTS.split_at(FAULTS.len() - 2);
-            let uses_spares = self.temper.members_change && self.growth.chance.bool();
+            let uses_spares = self.conditions.members_change && self.growth.rng.bool();
             let kinds = if uses_spares { with_spares } else { common };
-            let fault = kinds[self.growth.chance.usize(..kinds.len())];
+            let fault = kinds[self.growth.rng.usize(..kinds.len())];
             if self.inject(fault, progress) {
                 let step = format!("fault at {:?}", progress.step);
-                self.watch.splits.cells.add(&step, &format!("{fault:?}"));
+                self.invariants.splits.cells.add(&step, &format!("{fault:?}"));
             }
         }
     }
 
     /// Returns false if the cluster would not survive the fault.
     fn inject(&mut self, fault: Fault, Progress { node, group, .. }: Progress) -> bool {
-        let (nodes, chance) = (self.nodes.len() as u32, &mut self.growth.chance);
-        let other = (node + chance.u32(1..nodes)) % nodes;
+        let (nodes, rng) = (self.nodes.len() as u32, &mut self.growth.rng);
+        let other = (node + rng.u32(1..nodes)) % nodes;
         match fault {
-            Fault::Crash => self.fell(node),
-            Fault::Outage => self.all().for_each(|node| self.fell(node)),
+            Fault::Crash => self.crash_briefly(node),
+            Fault::Outage => self.all().for_each(|node| self.crash_briefly(node)),
             Fault::Partition => self.isolate(Duration::ZERO, node),
             Fault::Stall => {
-                let until = self.now + Duration::from_millis(chance.u64(50..700));
-                self.plan(
+                let until = self.now + Duration::from_millis(rng.u64(50..700));
+                self.schedule(
                     Duration::ZERO,
-                    Event::Stall { seat: self.layout.seat(node, group), until },
+                    Event::Stall { engine_id: self.layout.engine_for(node, group), until },
                 );
             }
             Fault::Absence => {
-                let lasts = Duration::from_millis(chance.u64(800..3_000));
-                self.plan(Duration::ZERO, Event::Crash { node: other });
-                self.plan(lasts, Event::Start { node: other });
+                let lasts = Duration::from_millis(rng.u64(800..3_000));
+                self.schedule(Duration::ZERO, Event::Crash { node: other });
+                self.schedule(lasts, Event::Start { node: other });
             }
             Fault::DiskLoss => {
-                let (victim, crashes) = (if chance.bool() { node } else { other }, self.crashes);
-                self.lose(victim);
+                let (victim, crashes) = (if rng.bool() { node } else { other }, self.crashes);
+                self.lose_disk(victim);
                 return self.crashes > crashes;
             }
             Fault::Move => self.change_members(group),
@@ -101,7 +102,7 @@ impl World {
             let group = GroupId::of_shard(shard);
             let leaders = self.replicas(group).filter(|(_, it)| it.raft().is_leader());
             let (node, _) = leaders.max_by_key(|(_, it)| it.raft().term())?;
-            Some(self.layout.seat(node, group))
+            Some(self.layout.engine_for(node, group))
         });
         child.filter(|_| child != parent && self.is_faulty())
     }

@@ -29,7 +29,7 @@ const ZONES: [&str; 5] = ["a", "b", "c", "a", "b"];
 const ATTEMPTS: u32 = 4;
 
 pub(super) struct Growth {
-    chance: Random,
+    rng: Random,
     /// One step of a split in this many gets a fault.
     faults_one_in: u32,
     /// The earliest time of the next doubling.
@@ -47,20 +47,20 @@ pub(super) struct Growth {
 
 impl Growth {
     pub(super) fn new(options: &Options) -> Growth {
-        let mut chance = Random::new(options.seed ^ 0x7370_6c69_7473_0000);
-        let mut one_in = |seeds| options.splits && chance.u32(..seeds) == 0;
+        let mut rng = Random::new(options.seed ^ 0x7370_6c69_7473_0000);
+        let mut one_in = |seeds| options.splits && rng.u32(..seeds) == 0;
         let (changes_settings, has_zones) = (one_in(SETTINGS_ONE_IN), one_in(SETTINGS_ONE_IN));
         let has_observer = options.splits && options.seed.is_multiple_of(OBSERVER_ONE_IN);
         Growth {
-            faults_one_in: [3, 6, 12, 50][chance.usize(..4)],
-            split_at: Time(0) + Duration::from_millis(chance.u64(1_000..3_500)),
-            is_one_request: chance.bool(),
+            faults_one_in: [3, 6, 12, 50][rng.usize(..4)],
+            split_at: Time(0) + Duration::from_millis(rng.u64(1_000..3_500)),
+            is_one_request: rng.bool(),
             changes_settings,
             has_zones,
             has_observer,
             wants_five_replicas: changes_settings && !has_observer,
             change: None,
-            chance,
+            rng,
         }
     }
 
@@ -83,15 +83,15 @@ impl World {
         let known = self.newest_nodes().map(|it| (it.layout().count(), it.target_shards()));
         let (count, target) = known.unwrap_or((0, self.layout.shards));
         if target < self.layout.target || is_faulty {
-            let next = Duration::from_millis(self.growth.chance.u64(20..80));
-            self.plan(next, Event::Grow);
+            let next = Duration::from_millis(self.growth.rng.u64(20..80));
+            self.schedule(next, Event::Grow);
         }
         if is_faulty && self.raise_replicas() {
             return;
         }
         let growth = &mut self.growth;
         if count > 0 && count < target {
-            growth.split_at = self.now + Duration::from_millis(growth.chance.u64(..1_500));
+            growth.split_at = self.now + Duration::from_millis(growth.rng.u64(..1_500));
         } else if target < self.layout.target && self.now >= growth.split_at {
             let shards = if growth.is_one_request { self.layout.target } else { 2 * target };
             self.ask_meta_leader(ClusterSplit { shards });
@@ -104,7 +104,7 @@ impl World {
     /// Adds the spare nodes, and then asks for five replicas. Returns false if there is nothing to do.
     fn raise_replicas(&mut self) -> bool {
         let has_five = self.newest_nodes().is_some_and(|it| it.settings().replicas == NODES_MAX);
-        self.growth.wants_five_replicas &= self.temper.members_change && !has_five;
+        self.growth.wants_five_replicas &= self.conditions.members_change && !has_five;
         if !self.growth.wants_five_replicas {
             return false;
         }
@@ -119,7 +119,7 @@ impl World {
     }
 
     fn change_settings(&mut self) {
-        if self.growth.chance.u32(..16) == 0 {
+        if self.growth.rng.u32(..16) == 0 {
             self.growth.change = Some((self.draw_change(), ATTEMPTS));
         }
         let Some((change, attempts)) = self.growth.change.take() else { return };
@@ -128,18 +128,17 @@ impl World {
         self.growth.change = (attempts > 1).then(|| (change, attempts - 1));
     }
 
-    /// The workload reaches none of the limits that it draws.
+    /// Draws a change of settings. The workload reaches none of the drawn limits.
     fn draw_change(&mut self) -> Change {
         // A shard with one replica survives neither the loss of a disk nor a wrong wall clock.
-        let needs_majority = self.temper.members_change || self.has_wall_clock_jumps();
-        let (other_replicas, chance) =
-            (if needs_majority { 5 } else { 1 }, &mut self.growth.chance);
-        match chance.u32(..8) {
-            0..2 => Change::CacheTotal(
-                CACHE_BYTES_MIN * u64::from(self.layout.target * chance.u32(1..4)),
-            ),
-            2 => Change::WaitersMax(chance.u64(1_000..2_000)),
-            3 => Change::LeaderZone(["", "a", "c"][chance.usize(..3)].into()),
+        let needs_majority = self.conditions.members_change || self.has_wall_clock_jumps();
+        let (other_replicas, rng) = (if needs_majority { 5 } else { 1 }, &mut self.growth.rng);
+        match rng.u32(..8) {
+            0..2 => {
+                Change::CacheTotal(CACHE_BYTES_MIN * u64::from(self.layout.target * rng.u32(1..4)))
+            }
+            2 => Change::WaitersMax(rng.u64(1_000..2_000)),
+            3 => Change::LeaderZone(["", "a", "c"][rng.usize(..3)].into()),
             4 => Change::Replicas(3),
             _ => Change::Replicas(other_replicas),
         }
@@ -161,7 +160,7 @@ impl World {
             let (layout, target) = (meta.layout(), meta.target_shards());
             return Some(format!("the meta shard has {layout:?} and the target {target}"));
         }
-        if let Some((shard, phase)) = self.watch.splits.unfinished() {
+        if let Some((shard, phase)) = self.invariants.splits.unfinished() {
             return Some(format!("shard {shard} is {phase:?}"));
         }
         let version = meta.settings().version;
@@ -171,20 +170,20 @@ impl World {
     }
 
     /// Checks the final placement and states, and adds the coverage of the splits.
-    pub(super) fn judge_splits(&self, cells: &mut Coverage) -> Result<(), Failure> {
+    pub(super) fn check_splits(&self, cells: &mut Coverage) -> Result<(), Failure> {
         let Some(meta) = self.newest_nodes().filter(|_| self.options.splits) else { return Ok(()) };
         for group in self.groups().skip(1) {
             self.replicas(group).for_each(|(_, shard)| shard.state().verify());
             self.check_zones(group).map_err(Failure::Safety)?;
         }
-        cells.join(&self.watch.splits.cells);
-        let seen = self.watch.models.iter().flat_map(|model| &model.split_cells);
+        cells.join(&self.invariants.splits.cells);
+        let seen = self.invariants.models.iter().flat_map(|model| &model.split_cells);
         seen.for_each(|(what, how)| cells.add(what, how));
         cells.add("replicas", &meta.settings().replicas.to_string());
         let has_zones = self.growth.has_zones;
         cells.add("nodes", if has_zones { "in zones" } else { "without zones" });
         cells.add("nodes", if self.layout.engines > 1 { "several engines" } else { "one engine" });
-        if meta.keepers().any(|node| !self.growth.votes(node)) {
+        if meta.members().any(|node| !self.growth.votes(node)) {
             cells.add("nodes", "a non-voting one");
         }
         Ok(())
@@ -192,8 +191,8 @@ impl World {
 
     /// The nodes that are not drained, and may have voting replicas.
     pub(super) fn voting_nodes(&self) -> impl Iterator<Item = NodeId> {
-        let keepers = self.newest_nodes().into_iter().flat_map(|meta| meta.keepers());
-        keepers.filter(|node| self.growth.votes(*node))
+        let members = self.newest_nodes().into_iter().flat_map(|meta| meta.members());
+        members.filter(|node| self.growth.votes(*node))
     }
 
     /// Whether the voting nodes are in three named zones.
@@ -202,10 +201,11 @@ impl World {
         self.growth.has_zones && BTreeSet::from_iter(zones).len() == 3
     }
 
-    /// A shard's voters are in as many zones as they can be.
+    /// Checks that a shard's voters are spread over as many zones as possible.
     fn check_zones(&self, group: GroupId) -> Result<(), String> {
         let zone = |node: NodeId| ZONES[node.0 as usize - 1];
-        let voters = self.watch.members(group).into_iter().flat_map(|members| members.voters());
+        let voters =
+            self.invariants.members(group).into_iter().flat_map(|members| members.voters());
         let voters = Vec::from_iter(voters.map(|member| zone(member.node)));
         let (used, all) =
             (BTreeSet::from_iter(&voters), BTreeSet::from_iter(self.voting_nodes().map(zone)));

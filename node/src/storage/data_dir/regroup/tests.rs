@@ -20,7 +20,7 @@ fn directory(temp: &TempDir) -> (DataDir, Manifest) {
         segment_bytes: 64 << 10,
         writer: Writer::Mapped,
         writer_why: String::new(),
-        founders: vec![],
+        initial_members: vec![],
         nodes: vec![],
         renewed: vec![],
     };
@@ -76,7 +76,7 @@ fn a_crash_before_the_commit_leaves_the_old_engines() {
     let before = tree(dir.path());
     dir.stage(&manifest, 4, SEGMENTS_MAX, u64::MAX).unwrap();
     assert!(tree(dir.path()).is_superset(&before));
-    dir.settle_engines(&manifest).unwrap();
+    dir.finish_regroup(&manifest).unwrap();
     assert_eq!(tree(dir.path()), before);
 }
 
@@ -97,7 +97,7 @@ fn a_crash_after_the_commit_leads_to_the_new_engines_whatever_was_moved() {
             remove(&dir.path().join(name)).unwrap();
             fs::rename(dir.staging(2).join(name), dir.path().join(name)).unwrap();
         }
-        dir.settle_engines(&Manifest { engines: 2, ..manifest }).unwrap();
+        dir.finish_regroup(&Manifest { engines: 2, ..manifest }).unwrap();
         assert_regrouped(&dir, 2);
     }
 }

@@ -6,7 +6,7 @@ mod random;
 use crate::entry::kind;
 use crate::level::Level;
 use crate::machine::tests::kit::*;
-use crate::machine::{Applied, Machine, Outcome, QueueRoom, ReadAsk, ReadAt, Strike, View};
+use crate::machine::{Applied, Machine, Outcome, QueueRoom, ReadAsk, ReadAt, ScheduleTick, View};
 use wire::message::*;
 use wire::queues::*;
 use wire::{Call, Code, Request};
@@ -18,7 +18,7 @@ const RECEIVE: QueueReceive<'static> = QueueReceive {
     wait_ms: 0,
     visibility_ms: 1_000,
     most: 1,
-    side: Side::Live,
+    side: SubQueue::Live,
     fill: Fill::Spread,
     ahead: 0,
     overflow: 0,
@@ -31,8 +31,8 @@ const PURGE: QueueChange<'static> = QueueChange {
     most: 256,
     amount: 0,
     action: Action::Remove,
-    side: Side::Live,
-    states: Stage::ANY,
+    side: SubQueue::Live,
+    states: MessageState::ANY,
     group: b"",
     tag: b"",
     name: NAME,
@@ -41,15 +41,15 @@ const PEEK: QueuePeek<'static> = QueuePeek {
     from: 0,
     within_ms: 0,
     most: 256,
-    side: Side::Dead,
-    states: Stage::ANY,
+    side: SubQueue::Dead,
+    states: MessageState::ANY,
     group: b"",
     tag: b"",
     reader: b"",
     name: NAME,
 };
 
-/// A message: `a1` is of group `a`, `-1` of none.
+/// A message whose first character names its group: `a1` is in group `a`, and `-1` is in none.
 fn draft(text: &str) -> Draft<'_> {
     Draft { group: text[..1].trim_matches('-').as_bytes(), ..Draft::of(text.as_bytes()) }
 }
@@ -86,19 +86,19 @@ impl Kit {
     }
 
     fn set(&mut self, policy: Policy) -> Applied {
-        self.configures(NAME, Configuring::Set, policy)
+        self.configures(NAME, PolicyAction::Set, policy)
     }
 
-    fn standing(&self) -> Standing<'static> {
+    fn standing(&self) -> QueueState<'static> {
         self.standing_of(NAME)
     }
 
-    fn standing_of(&self, name: &[u8]) -> Standing<'static> {
+    fn standing_of(&self, name: &[u8]) -> QueueState<'static> {
         let (kind, ask) = body(QueueShow::KIND, |out| {
-            QueueShow { cursor: 0, shown: Shown::Standing, name }.encode(out)
+            QueueShow { cursor: 0, shown: QueueReport::Standing, name }.encode(out)
         });
         let View::Answer { body, .. } = self.machine.ask(kind, &ask) else { panic!("it is shown") };
-        Standing::only(QueueRows::decode(body.leak()).unwrap().rows).unwrap()
+        QueueState::only(QueueRows::decode(body.leak()).unwrap().rows).unwrap()
     }
 
     fn send(&mut self, name: &[u8], drafts: &[Draft<'_>]) -> Applied {
@@ -106,7 +106,7 @@ impl Kit {
         self.asks(1, QueueSend { call: Call::NONE, version: 0, name, drafts: &drafts })
     }
 
-    /// How many messages a queue takes one by one, and why no more.
+    /// Sends messages until one is refused. Returns the number accepted and the error code.
     fn fill(&mut self, name: &str) -> Option<(usize, Code)> {
         (0..200).find_map(|taken| match self.send(name.as_bytes(), &[draft("-")]) {
             Applied::Done(Outcome::Refused { code, .. }) => Some((taken, code)),
@@ -114,17 +114,23 @@ impl Kit {
         })
     }
 
-    fn sent(&mut self, draft: Draft<'_>) -> (Fate, u64) {
+    fn sent(&mut self, draft: Draft<'_>) -> (SendStatus, u64) {
         let receipt = rows(self.send(NAME, &[draft]))[0];
-        (receipt.fate().unwrap(), receipt.id)
+        (receipt.send_status().unwrap(), receipt.id)
     }
 
     fn takes(&mut self, n: u8, most: u32) -> Vec<Receipt> {
         rows(self.asks(n, QueueReceive { most, ..RECEIVE }))
     }
 
-    /// The code of the first.
-    fn settles(&mut self, n: u8, how: Settlement, time_ms: u32, all: &[Receipt]) -> Option<Code> {
+    /// Acks or nacks deliveries, and returns the error code of the first, if any.
+    fn ack_or_nack(
+        &mut self,
+        n: u8,
+        how: Settlement,
+        time_ms: u32,
+        all: &[Receipt],
+    ) -> Option<Code> {
         let receipts: Vec<u8> = all.iter().flat_map(Row::to_bytes).collect();
         Code::from_number(
             rows(self.asks(
@@ -137,7 +143,7 @@ impl Kit {
 
     fn next_is(&mut self, how: Settlement, time_ms: u32) {
         let taken = self.takes(1, 1);
-        assert_eq!(self.settles(1, how, time_ms, &taken), None);
+        assert_eq!(self.ack_or_nack(1, how, time_ms, &taken), None);
     }
 
     fn texts(&self, taken: &[Receipt]) -> String {
@@ -154,12 +160,12 @@ impl Kit {
         taken.iter().map(text).collect::<Vec<_>>().join(" ")
     }
 
-    /// Handles all that can be delivered, one by one.
+    /// Receives and acks all deliverable messages one by one, and returns their texts.
     fn drained(&mut self) -> String {
         let mut all = Vec::new();
         while let [taken] = self.takes(1, 1)[..] {
             all.push(self.texts(&[taken]));
-            self.settles(1, Settlement::Ack, 0, &[taken]);
+            self.ack_or_nack(1, Settlement::Ack, 0, &[taken]);
         }
         all.join(" ")
     }
@@ -186,7 +192,7 @@ fn groups_take_turns_by_their_weights() {
 }
 
 #[test]
-fn a_group_is_in_one_hand_and_rests_between_deliveries() {
+fn a_group_has_one_consumer_and_pauses_between_deliveries() {
     let mut kit = Kit::topic(ONE, "a1 a2 b1 b2 c1 c2");
     let filled = rows(kit.asks(1, QueueReceive { most: 9, fill: Fill::Group, ..RECEIVE }));
     let spread = kit.takes(2, 9);
@@ -199,7 +205,7 @@ fn a_group_is_in_one_hand_and_rests_between_deliveries() {
 }
 
 #[test]
-fn a_message_that_failed_blocks_skips_or_buries_its_group() {
+fn a_failed_message_blocks_skips_or_dead_letters_its_group() {
     for (on_failure, meanwhile, after, dead) in [
         (OnFailure::Block, "b1", "a2", "a1"),
         (OnFailure::Skip, "b1 a2", "", "a1"),
@@ -230,35 +236,35 @@ fn an_id_is_remembered_for_its_window_whatever_becomes_of_its_message() {
     let [first, second] = [b"1", b"2"].map(|dedup| Draft { dedup, ..draft("-") });
     let (_, id) = kit.sent(first);
     assert_eq!(kit.send(NAME, &[second]), refused(Code::QueueFull));
-    assert_eq!(kit.sent(first), (Fate::Duplicate, id), "it needs no room");
+    assert_eq!(kit.sent(first), (SendStatus::Duplicate, id), "it needs no room");
     kit.asks(1, PURGE);
-    let (Fate::Queued, other) = kit.sent(second) else { panic!("it was refused before") };
+    let (SendStatus::Queued, other) = kit.sent(second) else { panic!("it was refused before") };
     kit.drained();
     kit.restored();
     kit.tick(99);
     assert_eq!(
         [kit.sent(first), kit.sent(second)],
-        [(Fate::Duplicate, id), (Fate::Duplicate, other)]
+        [(SendStatus::Duplicate, id), (SendStatus::Duplicate, other)]
     );
     kit.pass(1);
-    assert_eq!(kit.sent(first).0, Fate::Queued);
+    assert_eq!(kit.sent(first).0, SendStatus::Queued);
 }
 
 #[test]
 fn of_unique_messages_one_runs_and_one_is_queued() {
-    for (unique, fate, left) in [
-        (Unique::Refuse, Fate::Refused, "a2"),
-        (Unique::Coalesce, Fate::Coalesced, "a2"),
-        (Unique::Replace, Fate::Queued, "a3"),
+    for (unique, send_status, left) in [
+        (Unique::Refuse, SendStatus::Refused, "a2"),
+        (Unique::Coalesce, SendStatus::Coalesced, "a2"),
+        (Unique::Replace, SendStatus::Queued, "a3"),
     ] {
         let mut kit = Kit::topic(Policy { group_flights: 9, ..ONE }, "a1");
         let runs = kit.takes(2, 1);
         assert_eq!(
             ["a2", "a3"].map(|text| kit.sent(Draft { unique, ..draft(text) }).0),
-            [Fate::Queued, fate]
+            [SendStatus::Queued, send_status]
         );
         assert_eq!(kit.drained(), "");
-        kit.settles(2, Settlement::Ack, 0, &runs);
+        kit.ack_or_nack(2, Settlement::Ack, 0, &runs);
         assert_eq!(kit.drained(), left);
     }
 }
@@ -296,12 +302,12 @@ fn full_dead_letters_stop_delivery_until_they_are_redriven() {
     let mut kit = Kit::topic(Policy { dead_max: 1, ..ONE }, "a1 a2");
     kit.next_is(Settlement::Reject, 0);
     assert_eq!((kit.drained(), kit.standing().halt), (String::new(), Halt::DeadFull));
-    kit.asks(1, QueueChange { action: Action::Redrive, side: Side::Dead, ..PURGE });
+    kit.asks(1, QueueChange { action: Action::Redrive, side: SubQueue::Dead, ..PURGE });
     assert_eq!(kit.drained(), "a2 a1");
 }
 
 #[test]
-fn a_breaker_pauses_delivery_and_buries_nothing_meanwhile() {
+fn a_breaker_pauses_delivery_and_dead_letters_nothing_meanwhile() {
     let policy = Policy {
         deliveries_max: 1,
         breaker_percent: 50,
@@ -311,7 +317,7 @@ fn a_breaker_pauses_delivery_and_buries_nothing_meanwhile() {
     };
     let mut kit = Kit::topic(policy, "-1 -2 -3 -4");
     let taken = kit.takes(1, 3);
-    kit.settles(1, Settlement::Nack, 0, &taken);
+    kit.ack_or_nack(1, Settlement::Nack, 0, &taken);
     kit.tick(99);
     assert_eq!((kit.drained(), kit.standing().halt), (String::new(), Halt::Breaker));
     kit.tick(1);
@@ -319,15 +325,15 @@ fn a_breaker_pauses_delivery_and_buries_nothing_meanwhile() {
 }
 
 #[test]
-fn only_its_consumer_settles_a_delivery_and_only_in_time() {
+fn only_its_consumer_acks_a_delivery_and_only_in_time() {
     let mut kit = Kit::topic(ONE, "-1");
     let taken = kit.takes(1, 1);
-    assert_eq!(kit.settles(2, Settlement::Ack, 0, &taken), Some(Code::NotConsumer));
-    assert_eq!(kit.settles(1, Settlement::Extend, 2_000, &taken), None);
+    assert_eq!(kit.ack_or_nack(2, Settlement::Ack, 0, &taken), Some(Code::NotConsumer));
+    assert_eq!(kit.ack_or_nack(1, Settlement::Extend, 2_000, &taken), None);
     kit.tick(1_999);
     assert_eq!(kit.drained(), "");
     kit.pass(1);
-    assert_eq!(kit.settles(1, Settlement::Ack, 0, &taken), Some(Code::StaleDelivery));
+    assert_eq!(kit.ack_or_nack(1, Settlement::Ack, 0, &taken), Some(Code::StaleDelivery));
 }
 
 #[test]
@@ -374,7 +380,7 @@ fn messages_wait_expire_and_are_changed_by_their_tag() {
 }
 
 #[test]
-fn a_tick_that_two_leaders_say_pushes_once() {
+fn a_tick_proposed_by_two_leaders_pushes_once() {
     let mut kit = Kit::topic(ONE, "");
     let (label, when, zone) = (b"s", b"@every 100", b"");
     kit.asks(
@@ -393,8 +399,9 @@ fn a_tick_that_two_leaders_say_pushes_once() {
     let schedule = kit.machine.next_ticks().next().unwrap().0;
     for tick_ms in [0, 100, 100] {
         kit.apply(
-            kind::STRIKE,
-            &Strike { schedule, tick_ms, next_ms: tick_ms + 100, pushes: tick_ms > 0 }.encode(),
+            kind::SCHEDULE_FIRE,
+            &ScheduleTick { schedule, tick_ms, next_ms: tick_ms + 100, pushes: tick_ms > 0 }
+                .encode(),
         );
         kit.restored();
     }
@@ -404,7 +411,7 @@ fn a_tick_that_two_leaders_say_pushes_once() {
 #[test]
 fn what_was_acknowledged_is_read_again_until_its_retention_ends() {
     let mut kit = Kit::topic(Policy { retain_ms: 500, ..ONE }, "-1 -2");
-    let kept = QueuePeek { side: Side::Kept, ..PEEK };
+    let kept = QueuePeek { side: SubQueue::Kept, ..PEEK };
     kit.next_is(Settlement::Ack, 0);
     kit.asks(1, QueueMark { call: Call::NONE, id: kit.standing().mark, name: NAME, reader: b"r" });
     kit.tick(499);
@@ -421,9 +428,15 @@ fn a_group_moves_to_a_new_partition_only_once_nothing_is_left_of_it() {
     let mut kit = Kit::topic(Policy { dedup_ms: 10, ..ONE }, "a1");
     token(kit.set(Policy { partitions: 256, dedup_ms: 10, ..ONE }));
     let second = Draft { dedup: b"2", ..draft("a2") };
-    assert_eq!([kit.sent(second).0, kit.sent(draft("b1")).0], [Fate::Queued, Fate::Moved]);
+    assert_eq!(
+        [kit.sent(second).0, kit.sent(draft("b1")).0],
+        [SendStatus::Queued, SendStatus::Moved]
+    );
     assert_eq!(kit.drained(), "a1 a2");
-    assert_eq!([kit.sent(second).0, kit.sent(draft("a3")).0], [Fate::Duplicate, Fate::Moved]);
+    assert_eq!(
+        [kit.sent(second).0, kit.sent(draft("a3")).0],
+        [SendStatus::Duplicate, SendStatus::Moved]
+    );
     assert!(kit.standing().has_strays);
     kit.tick(10);
     assert!(!kit.standing().has_strays);
@@ -436,7 +449,7 @@ fn a_full_queue_says_which_limit_it_met_and_stops_no_other() {
     let quota = |creates| Quota { messages_max: 2, creates, ..Quota::NONE }.to_bytes();
     kit.asks(1, QueueQuota { call: Call::NONE, namespace: b"ns", quota: &quota(true) });
     kit.asks(1, QueueQuota { call: Call::NONE, namespace: b"closed", quota: &quota(false) });
-    kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes: 9_600, ..QueueRoom::UNSAID }.encode());
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes: 9_600, ..QueueRoom::UNLIMITED }.encode());
     let mut fill = |name| kit.fill(name);
     assert_eq!(fill("ns/t"), Some((0, Code::Busy)));
     assert_eq!(fill("ns/other"), Some((1, Code::NamespaceFull)));
@@ -446,13 +459,13 @@ fn a_full_queue_says_which_limit_it_met_and_stops_no_other() {
 }
 
 #[test]
-fn what_was_in_flight_when_its_group_was_buried_follows_when_it_comes_back() {
+fn a_returned_message_follows_its_group_to_the_dead_letters() {
     let mut kit = Kit::topic(Policy { on_failure: OnFailure::Bury, ..ONE }, "a1 a2 a3");
     let taken = rows(kit.asks(1, QueueReceive { most: 2, fill: Fill::Group, ..RECEIVE }));
-    kit.settles(1, Settlement::Reject, 0, &taken[..1]);
+    kit.ack_or_nack(1, Settlement::Reject, 0, &taken[..1]);
     kit.tick(1);
     kit.restored();
-    kit.settles(1, Settlement::GiveBack, 0, &taken[1..]);
+    kit.ack_or_nack(1, Settlement::GiveBack, 0, &taken[1..]);
     assert_eq!([kit.drained(), kit.peeked(PEEK)], ["", "a1 a3 a2"]);
 }
 
@@ -493,7 +506,7 @@ fn a_batch_is_refused_whose_unique_message_meets_another_of_it() {
 #[test]
 fn a_queue_that_has_its_share_of_the_disk_stops_no_other_and_goes_on_once_it_is_consumed() {
     let (mut kit, bodies_bytes) = (Kit::topic(ONE, ""), 100 * draft("-").body(0).bytes() as u64);
-    kit.apply(kind::QUEUE_ROOM, &QueueRoom { bodies_bytes, ..QueueRoom::UNSAID }.encode());
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { bodies_bytes, ..QueueRoom::UNLIMITED }.encode());
     kit.restored();
     assert_eq!(kit.fill("ns/t"), Some((88, Code::QueueDisk)));
     assert_eq!(kit.fill("neighbour"), Some((10, Code::QueueDisk)));
@@ -505,12 +518,12 @@ fn a_queue_that_has_its_share_of_the_disk_stops_no_other_and_goes_on_once_it_is_
 fn messages_that_all_fail_leave_memory_to_neighbours_and_are_all_delivered_in_the_end() {
     const SENT: usize = 4_000;
     let (mut kit, rows_bytes) = (Kit::topic(ONE, ""), 400_000);
-    kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes, ..QueueRoom::UNSAID }.encode());
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes, ..QueueRoom::UNLIMITED }.encode());
     (0..4).for_each(|_| _ = rows(kit.send(NAME, &vec![draft("-"); SENT / 4])));
     let last = loop {
         match kit.asks(1, QueueReceive { most: 200, ..RECEIVE }) {
             Applied::Done(Outcome::Deliveries(all)) => {
-                kit.settles(1, Settlement::Nack, 50, &all.iter().collect::<Vec<_>>())
+                kit.ack_or_nack(1, Settlement::Nack, 50, &all.iter().collect::<Vec<_>>())
             }
             last => break last,
         };
@@ -518,25 +531,25 @@ fn messages_that_all_fail_leave_memory_to_neighbours_and_are_all_delivered_in_th
     assert_eq!(last, refused(Code::QueueMemory));
     assert!(kit.machine.queue_room().0 < rows_bytes);
     assert_eq!(kit.fill("neighbour"), None);
-    // Even with no room at all.
-    kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes: 0, ..QueueRoom::UNSAID }.encode());
+    // Delivery must continue even with a memory budget of 0.
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes: 0, ..QueueRoom::UNLIMITED }.encode());
     while kit.standing().delayed > 0 {
         kit.tick(50);
     }
     let mut handled = 0;
     while let taken @ [_, ..] = &kit.takes(1, 256)[..] {
-        assert_eq!(kit.settles(1, Settlement::Ack, 0, taken), None);
+        assert_eq!(kit.ack_or_nack(1, Settlement::Ack, 0, taken), None);
         handled += taken.len();
     }
     assert_eq!(handled, SENT);
 }
 
 #[test]
-fn a_snapshot_has_three_bytes_for_a_message_that_came_with_its_like() {
+fn a_run_of_similar_messages_takes_three_snapshot_bytes_each() {
     let (mut kit, mut bytes) = (Kit::topic(ONE, ""), Vec::new());
-    kit.apply(kind::QUEUE_ROOM, &QueueRoom { page_bytes: 2_000, ..QueueRoom::UNSAID }.encode());
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { page_bytes: 2_000, ..QueueRoom::UNLIMITED }.encode());
     (0..10).for_each(|_| _ = rows(kit.send(NAME, &vec![draft("-"); 1_000])));
-    // Their receipts are forgotten.
+    // Close the session, so that the snapshot has no remembered receipts.
     kit.close(1);
     kit.machine.snapshot_whole(&mut bytes);
     assert!(bytes.len() < 3 * 10_000, "{}", bytes.len());
@@ -551,12 +564,12 @@ fn dead_letters_and_messages_for_later_keep_no_full_queue_from_delivering() {
     while kit.standing().dead < 300 {
         kit.tick(1);
     }
-    kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes: 0, ..QueueRoom::UNSAID }.encode());
+    kit.apply(kind::QUEUE_ROOM, &QueueRoom { rows_bytes: 0, ..QueueRoom::UNLIMITED }.encode());
     assert_eq!(kit.drained(), "-1");
 }
 
 #[test]
-fn a_list_of_groups_has_only_its_queue_s_and_begins_anew_under_another_leader() {
+fn a_list_of_groups_covers_one_queue_and_restarts_under_another_leader() {
     let mut kit = Kit::topic(ONE, "");
     let names: Vec<_> = (0..300_u32).map(u32::to_le_bytes).collect();
     let drafts: Vec<_> = names.iter().map(|group| Draft { group, ..draft("-") }).collect();
@@ -564,7 +577,7 @@ fn a_list_of_groups_has_only_its_queue_s_and_begins_anew_under_another_leader() 
         assert_eq!(rows(kit.send(name, &drafts)).len(), 300);
     }
     let page = |cursor, tenure| {
-        let show = QueueShow { cursor, shown: Shown::Groups, name: NAME };
+        let show = QueueShow { cursor, shown: QueueReport::Groups, name: NAME };
         let (kind, ask) = body(QueueShow::KIND, |out| show.encode(out));
         let (ask, at) = (ReadAsk { kind, body: &ask }, ReadAt { clock: kit.now, tenure });
         let View::Answer { body, .. } = kit.machine.read(None, ask, at) else { panic!("shown") };

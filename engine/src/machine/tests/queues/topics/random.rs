@@ -4,8 +4,8 @@ use super::*;
 use crate::machine::{Slice, SliceProgress};
 use wire::random::Random;
 
-fn policy(chance: &mut Random) -> Policy {
-    let mut often_zero = |most: u32| chance.u32(..=most) * chance.u32(..2);
+fn policy(rng: &mut Random) -> Policy {
+    let mut often_zero = |most: u32| rng.u32(..=most) * rng.u32(..2);
     Policy {
         partitions: 1 + often_zero(1),
         paused: often_zero(4) == 4,
@@ -28,40 +28,34 @@ fn policy(chance: &mut Random) -> Policy {
     }
 }
 
-fn any_draft(chance: &mut Random) -> Draft<'static> {
-    let plain = draft(["-", "-", "a", "b", "c"][chance.usize(..5)]);
+fn any_draft(rng: &mut Random) -> Draft<'static> {
+    let plain = draft(["-", "-", "a", "b", "c"][rng.usize(..5)]);
     let unique = if plain.group.is_empty() {
         Unique::No
     } else {
-        Unique::ALL[chance.usize(..9).saturating_sub(5)]
+        Unique::ALL[rng.usize(..9).saturating_sub(5)]
     };
-    let (delay_ms, ttl_ms) =
-        (chance.u32(..60).saturating_sub(40), chance.u32(..150).saturating_sub(100));
-    let dedup = &b"123"[..chance.usize(..12).saturating_sub(8)];
-    Draft {
-        priority: chance.u8(..3),
-        weight: chance.u8(1..3),
-        unique,
-        delay_ms,
-        ttl_ms,
-        dedup,
-        ..plain
-    }
+    let (delay_ms, ttl_ms) = (rng.u32(..60).saturating_sub(40), rng.u32(..150).saturating_sub(100));
+    let dedup = &b"123"[..rng.usize(..12).saturating_sub(8)];
+    Draft { priority: rng.u8(..3), weight: rng.u8(1..3), unique, delay_ms, ttl_ms, dedup, ..plain }
 }
 
 fn step(kit: &mut Kit, seed: u64) -> Applied {
-    let chance = &mut Random::new(seed);
-    let (n, side, call) =
-        (chance.u8(1..9), [Side::Live, Side::Live, Side::Dead][chance.usize(..3)], Call::NONE);
-    kit.pass(chance.u32(..12));
-    match chance.u32(..100) {
-        0..4 => kit.set(policy(chance)),
-        4 => kit.send(NAME, &vec![Draft { ttl_ms: 20, ..any_draft(chance) }; 500]),
-        5..25 => kit.send(NAME, &[any_draft(chance), any_draft(chance)]),
+    let rng = &mut Random::new(seed);
+    let (n, side, call) = (
+        rng.u8(1..9),
+        [SubQueue::Live, SubQueue::Live, SubQueue::Dead][rng.usize(..3)],
+        Call::NONE,
+    );
+    kit.pass(rng.u32(..12));
+    match rng.u32(..100) {
+        0..4 => kit.set(policy(rng)),
+        4 => kit.send(NAME, &vec![Draft { ttl_ms: 20, ..any_draft(rng) }; 500]),
+        5..25 => kit.send(NAME, &[any_draft(rng), any_draft(rng)]),
         25..30 => kit.asks(n, QueuePush { call, priority: 1, name: NAME, payload: b"old" }),
         30..35 => kit.asks(n, QueuePop { call, wait_ms: 20, visibility_ms: 50, name: NAME }),
         35..60 => {
-            let (most, fill) = ([0, 1, 3, 256][chance.usize(..4)], Fill::ALL[chance.usize(..2)]);
+            let (most, fill) = ([0, 1, 3, 256][rng.usize(..4)], Fill::ALL[rng.usize(..2)]);
             kit.asks(
                 n,
                 QueueReceive {
@@ -70,8 +64,8 @@ fn step(kit: &mut Kit, seed: u64) -> Applied {
                     most,
                     side,
                     fill,
-                    ahead: chance.u8(..2),
-                    overflow: chance.u8(..2),
+                    ahead: rng.u8(..2),
+                    overflow: rng.u8(..2),
                     ..RECEIVE
                 },
             )
@@ -79,7 +73,7 @@ fn step(kit: &mut Kit, seed: u64) -> Applied {
         60..90 => {
             let flying = kit
                 .machine
-                .peek(&QueuePeek { side, states: Stage::InFlight.bit(), ..PEEK }, kit.now)
+                .peek(&QueuePeek { side, states: MessageState::InFlight.bit(), ..PEEK }, kit.now)
                 .0;
             let receipts: Vec<u8> = flying
                 .iter()
@@ -89,8 +83,8 @@ fn step(kit: &mut Kit, seed: u64) -> Applied {
                 n,
                 QueueSettle {
                     call,
-                    time_ms: chance.u32(..20),
-                    how: Settlement::ALL[chance.usize(..9) % 6],
+                    time_ms: rng.u32(..20),
+                    how: Settlement::ALL[rng.usize(..9) % 6],
                     name: NAME,
                     receipts: &receipts,
                 },
@@ -99,9 +93,9 @@ fn step(kit: &mut Kit, seed: u64) -> Applied {
         90..97 => kit.asks(
             n,
             QueueChange {
-                action: Action::ALL[chance.usize(..4)],
+                action: Action::ALL[rng.usize(..4)],
                 side,
-                amount: chance.u32(..9),
+                amount: rng.u32(..9),
                 ..PURGE
             },
         ),
@@ -112,7 +106,7 @@ fn step(kit: &mut Kit, seed: u64) -> Applied {
                 call,
                 version: 0,
                 partition: 0,
-                how: Configuring::Delete,
+                how: PolicyAction::Delete,
                 name: NAME,
                 policy: b"",
             },
@@ -127,14 +121,14 @@ fn a_replica_that_is_restored_does_the_same_and_slices_show_one_moment() {
         let mut kits = [Kit::open_at(Level::OLDEST, 8), Kit::open_at(Level::OLDEST, 8)];
         let (mut moment, mut sliced) = (Vec::new(), Vec::new());
         for nth in 0..300 {
-            let roomy = QueueRoom { page_bytes: 2_000, ..QueueRoom::UNSAID };
+            let roomy = QueueRoom { page_bytes: 2_000, ..QueueRoom::UNLIMITED };
             let tight =
                 QueueRoom { rows_bytes: 50_000 << (seed % 4), bodies_bytes: 16_000, ..roomy };
             let raises = [
-                (0, Level::OWNED, roomy),
+                (0, Level::CACHE_OWNERSHIP, roomy),
                 (40, Level::TOPICS, roomy),
-                (120, Level::BACKLOGS, tight),
-                (180, Level::INCARNATIONS, tight),
+                (120, Level::BACKLOG_BUDGETS, tight),
+                (180, Level::TOPIC_INCARNATIONS, tight),
             ];
             if let Some((_, level, room)) = raises.into_iter().find(|it| it.0 == nth) {
                 for kit in &mut kits {

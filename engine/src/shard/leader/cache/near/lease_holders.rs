@@ -1,5 +1,4 @@
-//! The lease holders: the near caches that may have cached entries, as the log lists them. The code calls that list the
-//! *roll*.
+//! The lease holders: the near caches that may have cached entries, as the log lists them.
 //!
 //! A new leader waits for the lease holders of its predecessors, in a *roll call*. Each near cache learns of the new
 //! leader, drops all of its entries of the shard, and announces that it has done so. Writes resume after the last
@@ -19,25 +18,24 @@
 
 use super::Directory;
 use crate::ids::{Index, SessionId};
-use crate::limits::ROLL_AGENTS_MAX;
-use crate::mutant::{self, Mutant};
+use crate::limits::LEASE_HOLDERS_MAX;
 use crate::time::{Duration, Time};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use wire::cache::EPOCH_CLOSED;
 
-/// An agent, as an entry names it.
-type AgentId = [u8; 16];
+/// A near cache's id, as it appears in a log entry.
+type NearCacheId = [u8; 16];
 
 /// The only member of the list when there is no lease holder. A near cache with this id gets no lease.
-pub(super) const NOBODY: AgentId = *b"no lease holders";
+pub(super) const NOBODY: NearCacheId = *b"no lease holders";
 
 /// The leader's view of the logged list of lease holders, and its wait for those of earlier leaders.
 #[derive(Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct LeaseHolders {
     /// The last list in the log, sorted.
-    newest: Vec<AgentId>,
+    newest: Vec<NearCacheId>,
     /// True if near caches came or went since that list was compared with the directory.
     is_changed: bool,
     call: Option<RollCall>,
@@ -47,17 +45,17 @@ pub(super) struct LeaseHolders {
 #[cfg_attr(test, derive(Clone, Hash))]
 struct RollCall {
     began: Time,
-    /// The last index of its log when it was elected.
+    /// The last index of the leader's log at its election.
     inherited: Index,
     /// The lease holders that have not announced themselves. `None` if they are unknown.
-    missed: Option<BTreeSet<AgentId>>,
+    missed: Option<BTreeSet<NearCacheId>>,
     /// The lease holders that have not been told of the new leader yet.
-    untold: BTreeSet<AgentId>,
+    unnotified: BTreeSet<NearCacheId>,
 }
 
 impl LeaseHolders {
     /// The last list in the log.
-    pub fn newest(&self) -> &[AgentId] {
+    pub fn newest(&self) -> &[NearCacheId] {
         &self.newest
     }
 
@@ -73,22 +71,23 @@ impl LeaseHolders {
     }
 
     /// Notes that an entry with this list was proposed.
-    pub fn on_proposed(&mut self, agents: Vec<AgentId>) {
-        assert!(agents.is_sorted(), "they are searched by halves");
-        assert!(agents.len() <= ROLL_AGENTS_MAX, "an entry is bounded");
-        self.newest = agents;
+    pub fn on_proposed(&mut self, near_caches: Vec<NearCacheId>) {
+        assert!(near_caches.is_sorted(), "the list is sorted for binary search");
+        assert!(near_caches.len() <= LEASE_HOLDERS_MAX, "an entry is bounded");
+        self.newest = near_caches;
     }
 
     /// True if every later leader would wait for this near cache. `applied` is the applied list.
-    pub fn backs(&self, applied: &[AgentId], agent: SessionId) -> bool {
-        let names = |roll: &[AgentId]| roll.is_empty() || roll.binary_search(&agent.0).is_ok();
-        (agent.0 != NOBODY && names(applied) && names(&self.newest))
-            || mutant::on(Mutant::AgentOffTheRoll)
+    pub fn lists(&self, applied: &[NearCacheId], near_cache: SessionId) -> bool {
+        let names = |lease_holders: &[NearCacheId]| {
+            lease_holders.is_empty() || lease_holders.binary_search(&near_cache.0).is_ok()
+        };
+        near_cache.0 != NOBODY && names(applied) && names(&self.newest)
     }
 
     /// True, once, if the leader waits for this near cache, which must then be told of the new leader.
-    pub fn calls(&mut self, agent: SessionId) -> bool {
-        self.call.as_mut().is_some_and(|call| call.untold.remove(&agent.0))
+    pub fn must_notify(&mut self, near_cache: SessionId) -> bool {
+        self.call.as_mut().is_some_and(|call| call.unnotified.remove(&near_cache.0))
     }
 
     /// During the roll call: the last index that an earlier leader may have written.
@@ -104,70 +103,70 @@ impl LeaseHolders {
 }
 
 impl Directory {
-    /// A leader begins whose log ends at `inherited`, and names these last.
-    pub(super) fn begin_roll(&mut self, began: Time, inherited: Index, agents: &[AgentId]) {
-        assert!(self.agents.is_empty(), "nobody follows it yet");
-        if agents == [NOBODY] {
+    /// Starts the roll call of a new leader, whose log ends at `inherited` and has this last list of lease holders.
+    pub(super) fn begin_roll_call(
+        &mut self,
+        began: Time,
+        inherited: Index,
+        near_caches: &[NearCacheId],
+    ) {
+        assert!(self.near_caches.is_empty(), "no near cache has polled yet");
+        if near_caches == [NOBODY] {
             self.closed_until = None;
         }
-        let untold: BTreeSet<AgentId> = agents.iter().copied().collect();
-        let missed = (!agents.is_empty()).then(|| untold.clone());
-        let call = self.closed_until.map(|_| RollCall { began, inherited, missed, untold });
-        self.roll = LeaseHolders { newest: agents.to_vec(), is_changed: true, call };
+        let unnotified: BTreeSet<NearCacheId> = near_caches.iter().copied().collect();
+        let missed = (!near_caches.is_empty()).then(|| unnotified.clone());
+        let call = self.closed_until.map(|_| RollCall { began, inherited, missed, unnotified });
+        self.lease_holders = LeaseHolders { newest: near_caches.to_vec(), is_changed: true, call };
     }
 
-    /// An agent has dropped all that earlier leaders gave it.
-    pub(super) fn on_announced(&mut self, now: Time, agent: SessionId) {
-        let Some(RollCall { missed: Some(missed), .. }) = &mut self.roll.call else { return };
-        assert!(self.closed_until.is_some(), "no line is written while the roll is called");
-        missed.remove(&agent.0);
-        if is_complete(missed) {
+    /// Notes that a near cache has dropped all entries that earlier leaders granted.
+    pub(super) fn on_announced(&mut self, now: Time, near_cache: SessionId) {
+        let Some(RollCall { missed: Some(missed), .. }) = &mut self.lease_holders.call else {
+            return;
+        };
+        assert!(self.closed_until.is_some(), "no key is written during the roll call");
+        missed.remove(&near_cache.0);
+        if missed.is_empty() {
             self.closed_until = Some(now);
         }
     }
 
     /// The near caches that may hold a lease of this leader.
-    pub(super) fn holders(&self) -> impl Iterator<Item = AgentId> {
-        self.agents.iter().filter(|(_, agent)| agent.epoch != EPOCH_CLOSED).map(|(id, _)| id.0)
+    pub(super) fn holders(&self) -> impl Iterator<Item = NearCacheId> {
+        self.near_caches
+            .iter()
+            .filter(|(_, near_cache)| near_cache.epoch != EPOCH_CLOSED)
+            .map(|(id, _)| id.0)
     }
 
     /// True if there is a list to log or to update.
-    pub(super) fn has_roll(&self) -> bool {
-        !self.roll.newest.is_empty() || self.holders().next().is_some()
+    pub(super) fn has_holder_list(&self) -> bool {
+        !self.lease_holders.newest.is_empty() || self.holders().next().is_some()
     }
 
-    /// Who is to be named, unless the log does so.
-    pub(super) fn next_roll(&mut self) -> Option<Vec<AgentId>> {
-        if !self.roll.is_changed {
+    /// The list of lease holders to log, if it differs from the last one in the log.
+    pub(super) fn next_holder_list(&mut self) -> Option<Vec<NearCacheId>> {
+        if !self.lease_holders.is_changed {
             return None;
         }
-        let mut agents: BTreeSet<AgentId> = BTreeSet::new();
-        // One more than there is room for tells that they are too many.
-        agents.extend(self.holders().take(ROLL_AGENTS_MAX + 1));
-        let are_known = match &self.roll.call {
-            Some(_) if agents.is_empty() && forgets_missing_holders() => true,
+        let mut near_caches: BTreeSet<NearCacheId> = BTreeSet::new();
+        // One more than the limit is enough to detect that there are too many.
+        near_caches.extend(self.holders().take(LEASE_HOLDERS_MAX + 1));
+        // A lease holder that has not announced itself stays on the list, even if no other one is on it.
+        let are_known = match &self.lease_holders.call {
             Some(RollCall { missed, .. }) => {
-                agents.extend(missed.iter().flatten());
+                near_caches.extend(missed.iter().flatten());
                 missed.is_some()
             }
             None => true,
         };
-        if !are_known || agents.len() > ROLL_AGENTS_MAX {
-            agents.clear();
-        } else if agents.is_empty() {
-            agents.insert(NOBODY);
+        if !are_known || near_caches.len() > LEASE_HOLDERS_MAX {
+            near_caches.clear();
+        } else if near_caches.is_empty() {
+            near_caches.insert(NOBODY);
         }
-        self.roll.is_changed = !agents.iter().eq(&self.roll.newest);
-        self.roll.is_changed.then(|| agents.into_iter().collect())
+        self.lease_holders.is_changed = !near_caches.iter().eq(&self.lease_holders.newest);
+        self.lease_holders.is_changed.then(|| near_caches.into_iter().collect())
     }
-}
-
-/// A lease holder that has not announced itself stays on the list, even if no other one is on it.
-fn forgets_missing_holders() -> bool {
-    mutant::on(Mutant::NobodyListedEarly)
-}
-
-/// All are waited for.
-fn is_complete(missed: &BTreeSet<AgentId>) -> bool {
-    missed.is_empty() || mutant::on(Mutant::RollCallCutShort)
 }

@@ -1,7 +1,6 @@
 //! Near-cache coherence: no key is written while a near cache may still serve its old value.
 //!
-//! A near cache keeps entries in a client's memory, and serves them without asking the server. In the code, a near
-//! cache is an *agent*, a cached entry is a *copy*, and a key is a *line*.
+//! A near cache keeps entries in a client's memory, and serves them without asking the server.
 //!
 //! # How it works
 //!
@@ -49,14 +48,13 @@ pub use serve::{NearCaches, hides_cached_key};
 
 use crate::ids::{Index, SessionId};
 use crate::limits::{
-    COPIES_AGENT_MAX, COPIES_AGENTS_MAX, COPIES_LEASE_MS, COPIES_MAX, COPIES_NEWS_BYTES_MAX,
-    OWNED_RECALLS_MAX,
+    NEAR_CACHE_ENTRIES_MAX, NEAR_CACHE_ENTRIES_TOTAL_MAX, NEAR_CACHE_LEASE_MS,
+    NEAR_CACHE_UPDATE_BYTES_MAX, NEAR_CACHES_MAX, OWNED_RECALLS_MAX,
 };
-use crate::mutant::{self, Mutant};
 use crate::secret::Secret;
 use crate::shard::clients::caller::Caller;
 use crate::shard::leader::base::stage::Awaited;
-use crate::status::CopiesStatus;
+use crate::status::NearCacheStatus;
 use crate::time::{Duration, Time};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -65,103 +63,106 @@ use core::ops::Bound;
 use lease_holders::LeaseHolders;
 use wire::auth::PrincipalId;
 use wire::cache::EPOCH_CLOSED;
-use wire::lines::{agent_number, put_key};
+use wire::cache::{near_cache_number, put_key};
 use wire::message::{CacheFill, CacheFollow};
 
-/// Places that remember which entry wrote lines last. Two lines that share one are taken for the same.
-const WRITTEN: usize = 1024;
-/// How long an agent's copies count as used after it was last heard: its own clock may be slower, and this one faster.
-const LEASE: Duration = Duration::from_millis(COPIES_LEASE_MS as u64 * 11 / 10);
+/// The number of slots that record the last log entry to write a key. Keys that collide in a slot are treated as one.
+const WRITTEN_SLOTS: usize = 1024;
+/// A lease's duration on the leader, from the near cache's last poll. The 10 % margin allows for clock drift.
+const LEASE: Duration = Duration::from_millis(NEAR_CACHE_LEASE_MS as u64 * 11 / 10);
 
-/// Copies are dropped once less than one part in so many of a limit is left: that part is for those whose drop is under way.
+/// Invalidation for room starts when less than 1/`RESERVE_PART` of a limit is free. The reserve covers the entries
+/// whose invalidation is in flight.
 const RESERVE_PART: usize = 8;
 
-/// A line's key.
-type LineKey = Arc<[u8]>;
+type CacheKey = Arc<[u8]>;
 
 /// The leader's record of which near caches have which keys. Only the counters outlast the term.
 #[cfg_attr(test, derive(Clone))]
 pub struct Directory {
-    agents: BTreeMap<SessionId, Agent>,
-    /// Each line of which somebody has a copy.
-    lines: BTreeMap<LineKey, Copied>,
-    /// How many copies there are.
+    near_caches: BTreeMap<SessionId, NearCacheState>,
+    /// The keys that are in at least one near cache.
+    keys: BTreeMap<CacheKey, CachedKey>,
+    /// The number of cached entries in all near caches.
     count: usize,
-    /// The line whose copies were last dropped for the limit of all copies.
-    hand: Option<LineKey>,
-    /// When each agent is to be looked at: what it asked has waited for long enough, or its lease is over.
-    looks: BTreeSet<(Time, SessionId)>,
-    /// Agents for whom there is news.
-    fresh: VecDeque<SessionId>,
-    /// Lines of which nobody has a copy any more, and which are to be written.
-    free: VecDeque<LineKey>,
-    /// Who asked for an agent that is gone.
-    orphans: Vec<Caller>,
-    /// Numbers what writes wait for.
+    /// The round-robin cursor: the key that was last invalidated to stay within the total limit.
+    cursor: Option<CacheKey>,
+    /// Each near cache's timer, for the timeout of its poll or the expiry of its lease.
+    timers: BTreeSet<(Time, SessionId)>,
+    /// The near caches whose poll should be answered at once.
+    to_notify: VecDeque<SessionId>,
+    /// The keys whose invalidation is complete, so that their writes may proceed.
+    released: VecDeque<CacheKey>,
+    /// The unanswered polls of near caches that were removed.
+    orphaned_polls: Vec<Caller>,
+    /// The last ticket issued. A ticket identifies the invalidation that staged writes wait for.
     ticket: u64,
-    /// The last entry that wrote a line at each place; none before somebody had copies.
+    /// For each slot, the last log entry that wrote one of its keys. Empty until the first near cache polls.
     written: Vec<Index>,
-    /// Up to here entries may have written any line.
+    /// Log entries up to this index may have written any key.
     unseen: Index,
-    /// Up to then agents may have copies that the leader before gave them. None: nobody has.
+    /// The time until which near caches may serve entries that earlier leaders granted. `None` if there are no such
+    /// entries.
     closed_until: Option<Time>,
-    /// The last entry proposed that says up to when there may be copies.
-    said: Index,
-    /// No copy is given out before then: a write of several lines waits, and would never find all of them free.
-    rests_until: Time,
-    roll: LeaseHolders,
+    /// The last proposed log entry that records until when leases may exist.
+    leases_logged: Index,
+    /// No entry is granted before this time. Otherwise a waiting write of several keys might never find all of them
+    /// uncached.
+    paused_until: Time,
+    lease_holders: LeaseHolders,
     /// The counters, including those of earlier terms.
-    counts: CopiesStatus,
-    /// Clients choose keys.
+    counts: NearCacheStatus,
+    /// The hash key, which is secret because clients choose cache keys.
     secret: Secret,
 }
 
-/// Somebody who keeps copies.
+/// The leader's record of one near cache.
 #[cfg_attr(test, derive(Clone))]
-struct Agent {
+struct NearCacheState {
     /// The principal that polled for it first. No other one may use its id.
     principal: PrincipalId,
     epoch: u64,
-    /// When its lease is over.
+    /// The expiry of the lease.
     until: Time,
-    lines: BTreeSet<LineKey>,
-    /// The one that was last dropped for its own limit.
-    hand: Option<LineKey>,
-    /// What it has to drop and did not say to have dropped: each with its number, and since when.
-    news: VecDeque<(u64, LineKey, Time)>,
-    /// The last number.
+    keys: BTreeSet<CacheKey>,
+    /// The round-robin cursor: the key that was last invalidated to stay within this near cache's limit.
+    cursor: Option<CacheKey>,
+    /// The unacknowledged invalidations, each with its sequence number, key and start time.
+    invalidations: VecDeque<(u64, CacheKey, Time)>,
+    /// The sequence number of the last invalidation.
     last: u64,
-    /// Lines that it owns and others want. They have no numbers: what it says of them frees nothing.
-    recalls: BTreeSet<LineKey>,
-    /// It gets no lease in this epoch any more.
+    /// The keys that this near cache owns and other clients want. Recalls are not numbered, because no write waits for
+    /// their acknowledgement.
+    recalls: BTreeSet<CacheKey>,
+    /// True if the lease is not renewed again in this epoch.
     is_cut_off: bool,
-    /// Its request, while it waits.
-    asks: Option<Asks>,
-    look_at: Time,
+    /// The pending long poll.
+    pending_poll: Option<PendingPoll>,
+    timer_at: Time,
 }
 
-/// A request that waits for news.
+/// A long poll that waits for invalidations.
 #[cfg_attr(test, derive(Clone))]
-struct Asks {
+struct PendingPoll {
     caller: Caller,
     answer_at: Time,
 }
 
-/// A line of which somebody has a copy.
+/// The record of a key that is in at least one near cache.
 #[derive(Default)]
 #[cfg_attr(test, derive(Clone))]
-struct Copied {
+struct CachedKey {
     holders: BTreeSet<SessionId>,
-    held: Held,
-    /// What writes of it wait for; 0 = none waits.
+    content: CachedContent,
+    /// The ticket that writes of the key wait for; 0 if the key is not being invalidated.
     awaited: u64,
-    /// Since when.
+    /// The start of the invalidation.
     since: Option<Time>,
 }
 
 /// The content of a key's cached entries. All holders of a key have the same.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-enum Held {
+enum CachedContent {
     /// The key's value.
     #[default]
     Value,
@@ -170,131 +171,140 @@ enum Held {
 }
 
 impl Directory {
-    /// Nobody has a copy.
+    /// An empty directory.
     pub fn new(secret: Secret) -> Directory {
         Directory {
-            agents: BTreeMap::new(),
-            lines: BTreeMap::new(),
+            near_caches: BTreeMap::new(),
+            keys: BTreeMap::new(),
             count: 0,
-            hand: None,
-            looks: BTreeSet::new(),
-            fresh: VecDeque::new(),
-            free: VecDeque::new(),
-            orphans: Vec::new(),
+            cursor: None,
+            timers: BTreeSet::new(),
+            to_notify: VecDeque::new(),
+            released: VecDeque::new(),
+            orphaned_polls: Vec::new(),
             ticket: 0,
             written: Vec::new(),
             unseen: Index::ZERO,
             closed_until: None,
-            rests_until: Time::ZERO,
-            roll: LeaseHolders::default(),
-            counts: CopiesStatus::default(),
-            said: Index::ZERO,
+            paused_until: Time::ZERO,
+            lease_holders: LeaseHolders::default(),
+            counts: NearCacheStatus::default(),
+            leases_logged: Index::ZERO,
             secret,
         }
     }
 
-    /// Whether writes need not care.
+    /// True if writes can bypass the directory.
     #[inline]
     pub fn is_idle(&self) -> bool {
-        self.agents.is_empty()
+        self.near_caches.is_empty()
             && self.closed_until.is_none()
-            && self.free.is_empty()
-            && self.orphans.is_empty()
+            && self.released.is_empty()
+            && self.orphaned_polls.is_empty()
     }
 
-    /// What it is like, for people.
-    pub fn status(&self) -> CopiesStatus {
-        CopiesStatus { agents: self.agents.len() as u64, copies: self.count as u64, ..self.counts }
+    /// The directory's status report.
+    pub fn status(&self) -> NearCacheStatus {
+        NearCacheStatus {
+            near_caches: self.near_caches.len() as u64,
+            cached_entries: self.count as u64,
+            ..self.counts
+        }
     }
 
-    /// Whether somebody has a copy of a line.
-    pub fn has_copy(&self, key: &[u8]) -> bool {
-        !self.lines.is_empty() && self.lines.contains_key(key)
+    /// True if any near cache has the key.
+    pub fn is_cached(&self, key: &[u8]) -> bool {
+        !self.keys.is_empty() && self.keys.contains_key(key)
     }
 
     /// True if a near cache may serve a value for the key.
     fn has_value(&self, key: &[u8]) -> bool {
-        self.lines.get(key).is_some_and(|line| line.held == Held::Value)
+        self.keys.get(key).is_some_and(|record| record.content == CachedContent::Value)
     }
 
     /// True if a write of the key waits for invalidations, or may be proposed and not applied.
     fn is_being_written(&self, key: &[u8], applied: Index) -> bool {
-        self.written.get(self.place(key)).is_some_and(|index| applied < *index)
-            || self.lines.get(key).is_some_and(|line| line.awaited > 0)
+        self.written.get(self.slot(key)).is_some_and(|index| applied < *index)
+            || self.keys.get(key).is_some_and(|record| record.awaited > 0)
     }
 
-    /// When something is due.
+    /// The next time at which there is work without any input.
     #[inline]
     pub fn wake_at(&self) -> Time {
-        if !(self.fresh.is_empty() && self.free.is_empty() && self.orphans.is_empty()) {
+        if !(self.to_notify.is_empty()
+            && self.released.is_empty()
+            && self.orphaned_polls.is_empty())
+        {
             return Time::ZERO;
         }
-        let look = self.looks.first().map_or(Time::MAX, |(at, _)| *at);
-        self.closed_until.map_or(look, |opens| look.min(opens))
+        let timer = self.timers.first().map_or(Time::MAX, |(at, _)| *at);
+        self.closed_until.map_or(timer, |opens| timer.min(opens))
     }
 
-    /// Another leader begins. There may be copies of before up to then.
+    /// Resets the directory for a new leader. Entries of earlier leaders may be served until `closed_until`.
     fn begin(&mut self, closed_until: Option<Time>) {
-        assert!(self.orphans.is_empty(), "whoever asked was answered");
+        assert!(self.orphaned_polls.is_empty(), "whoever asked was answered");
         *self = Directory { closed_until, counts: self.counts, ..Directory::new(self.secret) };
     }
 
-    fn place(&self, key: &[u8]) -> usize {
-        usize::try_from(self.secret.hash(key) % WRITTEN as u64).expect("there are few places")
+    fn slot(&self, key: &[u8]) -> usize {
+        usize::try_from(self.secret.hash(key) % WRITTEN_SLOTS as u64).expect("there are few places")
     }
 
-    /// An entry that writes a line was proposed.
+    /// Notes that a write of the key was proposed at `index`.
     fn note_written(&mut self, key: &[u8], index: Index) {
         if !self.written.is_empty() {
-            let place = self.place(key);
-            self.written[place] = index;
+            let slot = self.slot(key);
+            self.written[slot] = index;
         }
     }
 
-    /// What a write of a line has to wait for. Whoever has a copy is told.
-    fn hold(&mut self, now: Time, key: &[u8]) -> Option<Awaited> {
+    /// Starts to invalidate a key, and returns the condition that its writes must wait for. `None` if they need not
+    /// wait.
+    fn invalidate(&mut self, now: Time, key: &[u8]) -> Option<Awaited> {
         if self.closed_until.is_some() {
-            return Some(Awaited::Copies(0));
+            return Some(Awaited::Invalidation(0));
         }
-        let (key, line) = self.lines.get_key_value(key)?;
-        if line.awaited > 0 {
-            return Some(Awaited::Copies(line.awaited));
+        let (key, record) = self.keys.get_key_value(key)?;
+        if record.awaited > 0 {
+            return Some(Awaited::Invalidation(record.awaited));
         }
         let key = Arc::clone(key);
         self.ticket += 1;
-        let line = self.lines.get_mut(&key).expect("it was just found");
-        (line.awaited, line.since) = (self.ticket, Some(now));
-        assert!(!line.holders.is_empty(), "a line stands here for its copies");
-        self.counts.invalidations += line.holders.len() as u64;
-        for id in &line.holders {
-            let agent = self.agents.get_mut(id).expect("who has a copy is known");
-            agent.last += 1;
-            agent.news.push_back((agent.last, Arc::clone(&key), now));
-            self.fresh.push_back(*id);
+        let record = self.keys.get_mut(&key).expect("it was just found");
+        (record.awaited, record.since) = (self.ticket, Some(now));
+        assert!(!record.holders.is_empty(), "a recorded key has a holder");
+        self.counts.invalidations += record.holders.len() as u64;
+        for id in &record.holders {
+            let near_cache = self.near_caches.get_mut(id).expect("a holder is in the directory");
+            near_cache.last += 1;
+            near_cache.invalidations.push_back((near_cache.last, Arc::clone(&key), now));
+            self.to_notify.push_back(*id);
         }
-        Some(Awaited::Copies(self.ticket))
+        Some(Awaited::Invalidation(self.ticket))
     }
 
-    /// Has all copies of a line dropped, although no write waits for that.
+    /// Invalidates a key in all near caches, although no write waits for that.
     pub fn revoke(&mut self, now: Time, key: &[u8]) {
-        self.hold(now, key);
+        self.invalidate(now, key);
     }
 
-    /// Makes room for one more copy of an agent, where a limit is near.
+    /// Invalidates an older key to make room for a near cache's new entry, if a limit is near.
     fn make_room(&mut self, now: Time, id: SessionId) {
-        let Some(agent) = self.agents.get_mut(&id) else { return };
+        let Some(near_cache) = self.near_caches.get_mut(&id) else { return };
         let is_near = |count: usize, limit: usize| count >= limit - limit / RESERVE_PART;
-        let behind = |hand: Option<LineKey>| {
-            (hand.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
+        let behind = |cursor: Option<CacheKey>| {
+            (cursor.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
         };
-        let victim = if is_near(agent.lines.len(), COPIES_AGENT_MAX) {
-            let mut lap = agent.lines.range(behind(agent.hand.take())).chain(&agent.lines);
-            agent.hand = lap.next().cloned();
-            agent.hand.clone()
-        } else if is_near(self.count, COPIES_MAX) {
-            let mut lap = self.lines.range(behind(self.hand.take())).chain(&self.lines);
-            self.hand = lap.next().map(|(key, _)| Arc::clone(key));
-            self.hand.clone()
+        let victim = if is_near(near_cache.keys.len(), NEAR_CACHE_ENTRIES_MAX) {
+            let mut lap =
+                near_cache.keys.range(behind(near_cache.cursor.take())).chain(&near_cache.keys);
+            near_cache.cursor = lap.next().cloned();
+            near_cache.cursor.clone()
+        } else if is_near(self.count, NEAR_CACHE_ENTRIES_TOTAL_MAX) {
+            let mut lap = self.keys.range(behind(self.cursor.take())).chain(&self.keys);
+            self.cursor = lap.next().map(|(key, _)| Arc::clone(key));
+            self.cursor.clone()
         } else {
             None
         };
@@ -303,254 +313,224 @@ impl Directory {
         }
     }
 
-    /// Somebody wants a line that an agent owns. If the agent does not hear of it, it does when that one asks again.
+    /// Asks a key's owner to release it. A lost recall is repeated when the client that wants the key retries.
     fn recall(&mut self, owner: SessionId, key: &[u8]) {
-        let Some(agent) = self.agents.get_mut(&owner) else { return };
-        if agent.recalls.len() < OWNED_RECALLS_MAX && agent.recalls.insert(key.into()) {
+        let Some(near_cache) = self.near_caches.get_mut(&owner) else { return };
+        if near_cache.recalls.len() < OWNED_RECALLS_MAX && near_cache.recalls.insert(key.into()) {
             self.counts.recalls += 1;
-            self.fresh.push_back(owner);
+            self.to_notify.push_back(owner);
         }
-        assert!(agent.recalls.len() <= OWNED_RECALLS_MAX, "they are bounded");
+        assert!(near_cache.recalls.len() <= OWNED_RECALLS_MAX, "recalls are bounded");
     }
 
-    /// An entry was proposed after which some lines are to have no copies. Nobody knows which copies those are without looking at
-    /// all: so all end with their leases, and none is given out before it is applied.
+    /// Handles a proposed entry that forbids caching in a namespace. Finding the affected keys would need a full scan,
+    /// so all leases are left to expire, and nothing is granted until the entry is applied.
     fn cut_all_off(&mut self, index: Index) {
         assert!(index > self.unseen, "it is the newest entry");
         self.unseen = index;
-        self.agents.values_mut().for_each(|agent| agent.is_cut_off = true);
+        self.near_caches.values_mut().for_each(|near_cache| near_cache.is_cut_off = true);
     }
 
-    /// An agent does not have a copy any more.
-    fn drop_copy(&mut self, id: SessionId, key: &LineKey) {
-        let Some(line) = self.lines.get_mut(key) else { return };
-        if !line.holders.remove(&id) {
+    /// Records that a near cache no longer has a key.
+    fn remove_holder(&mut self, id: SessionId, key: &CacheKey) {
+        let Some(record) = self.keys.get_mut(key) else { return };
+        if !record.holders.remove(&id) {
             return;
         }
         self.count -= 1;
-        if is_still_copied(line) {
+        if !record.holders.is_empty() {
             return;
         }
-        // Until it is written nobody is to get another copy.
-        match line.awaited {
-            0 => drop(self.lines.remove(key)),
-            _ => self.free.push_back(Arc::clone(key)),
+        // If writes wait for the key, its record stays, so that it is not granted again before they are proposed.
+        match record.awaited {
+            0 => drop(self.keys.remove(key)),
+            _ => self.released.push_back(Arc::clone(key)),
         }
     }
 
-    /// What writes waited for that need to wait no more. They are to be proposed at once.
-    pub fn next_free(&mut self, now: Time) -> Option<Awaited> {
+    /// The next condition that staged writes no longer wait for. Those writes must be proposed at once.
+    pub fn next_released(&mut self, now: Time) -> Option<Awaited> {
         if self.closed_until.is_some_and(|until| until <= now) {
             self.closed_until = None;
-            self.counts.closed += self.roll.end_call(now);
-            return Some(Awaited::Copies(0));
+            self.counts.closed += self.lease_holders.end_call(now);
+            return Some(Awaited::Invalidation(0));
         }
-        let line = self.lines.remove(&self.free.pop_front()?);
-        let line = line.expect("it is kept for the writes");
-        assert!(line.holders.is_empty(), "nobody has a copy of it");
-        assert!(line.awaited > 0, "somebody waited for that");
-        let waited = line.since.map_or(Duration::ZERO, |since| now.since(since));
+        let record = self.keys.remove(&self.released.pop_front()?);
+        let record = record.expect("it is kept for the writes");
+        assert!(record.holders.is_empty(), "a released key has no holder");
+        assert!(record.awaited > 0, "a released key has a ticket");
+        let waited = record.since.map_or(Duration::ZERO, |since| now.since(since));
         self.counts.drops += 1;
         self.counts.waited += waited;
         self.counts.waited_max = self.counts.waited_max.max(waited);
-        Some(Awaited::Copies(line.awaited))
+        Some(Awaited::Invalidation(record.awaited))
     }
 
-    /// An agent has no copies any more, or none that counts.
+    /// Removes a near cache whose entries are all dropped or void.
     fn forget(&mut self, id: SessionId) {
-        let Some(agent) = self.agents.remove(&id) else { return };
-        self.looks.remove(&(agent.look_at, id));
-        self.orphans.extend(agent.asks.map(|asks| asks.caller));
-        agent.lines.iter().for_each(|key| self.drop_copy(id, key));
-        assert!(self.looks.len() == self.agents.len(), "nobody looks at who is gone");
+        let Some(near_cache) = self.near_caches.remove(&id) else { return };
+        self.timers.remove(&(near_cache.timer_at, id));
+        self.orphaned_polls.extend(near_cache.pending_poll.map(|pending_poll| pending_poll.caller));
+        near_cache.keys.iter().for_each(|key| self.remove_holder(id, key));
+        assert!(self.timers.len() == self.near_caches.len(), "a removed near cache has no timer");
     }
 
-    /// An agent whose request has waited for long enough. One whose lease is over is forgotten, and ends the row: it may have
-    /// had many copies, so the next one's turn comes with the shard's next.
+    /// The next near cache whose poll has timed out. One whose lease has expired is removed instead, and the result is
+    /// `None`: it may have had many entries, so the others wait for the next loop iteration.
     fn next_due(&mut self, now: Time) -> Option<SessionId> {
-        let (_, id) = *self.looks.first().filter(|(at, _)| *at <= now)?;
-        if self.agents[&id].until <= now {
-            if let untold @ 1.. = self.agents[&id].news.len() {
-                self.counts.timed_out += untold as u64;
-                self.counts.late_agent = Some(agent_number(id.0));
+        let (_, id) = *self.timers.first().filter(|(at, _)| *at <= now)?;
+        if self.near_caches[&id].until <= now {
+            if let unacknowledged @ 1.. = self.near_caches[&id].invalidations.len() {
+                self.counts.timed_out += unacknowledged as u64;
+                self.counts.late_near_cache = Some(near_cache_number(id.0));
             }
-            self.roll.note_change();
+            self.lease_holders.note_change();
             self.forget(id);
             return None;
         }
         Some(id)
     }
 
-    /// An agent is to be looked at when its request has waited for long enough, or its lease is over.
-    fn look_again(&mut self, id: SessionId) {
-        let Some(agent) = self.agents.get_mut(&id) else { return };
-        let at = agent.asks.as_ref().map_or(agent.until, |asks| asks.answer_at.min(agent.until));
-        self.looks.remove(&(core::mem::replace(&mut agent.look_at, at), id));
-        self.looks.insert((at, id));
-        assert!(self.looks.len() == self.agents.len(), "each agent is looked at some day");
+    /// Sets a near cache's timer to the timeout of its poll or the expiry of its lease, whichever is earlier.
+    fn reset_timer(&mut self, id: SessionId) {
+        let Some(near_cache) = self.near_caches.get_mut(&id) else { return };
+        let at = near_cache
+            .pending_poll
+            .as_ref()
+            .map_or(near_cache.until, |pending_poll| pending_poll.answer_at.min(near_cache.until));
+        self.timers.remove(&(core::mem::replace(&mut near_cache.timer_at, at), id));
+        self.timers.insert((at, id));
+        assert!(self.timers.len() == self.near_caches.len(), "each near cache has a timer");
     }
 
-    /// An agent said something, `last` being the newest entry. False: it is of an earlier epoch, or one too many.
-    fn on_said(&mut self, now: Time, said: &CacheFollow, last: Index) -> bool {
-        let (id, CacheFollow { epoch, dropped, .. }) = (SessionId(said.agent), said);
-        match self.agents.get_mut(&id) {
-            Some(agent) if agent.epoch > *epoch => return false,
-            Some(agent) if agent.epoch == *epoch => {
-                let carried_out = agent.news.partition_point(|(number, ..)| number <= dropped);
-                self.counts.acknowledged += carried_out as u64;
-                let gone: Vec<LineKey> =
-                    agent.news.drain(..carried_out).map(|(_, key, _)| key).collect();
+    /// Handles a near cache's poll. `last` is the last index of the log. False if the poll is from an earlier epoch, or
+    /// if there are too many near caches.
+    fn on_poll(&mut self, now: Time, poll: &CacheFollow, last: Index) -> bool {
+        let (id, CacheFollow { epoch, dropped, .. }) = (SessionId(poll.agent), poll);
+        let until = now + LEASE;
+        match self.near_caches.get_mut(&id) {
+            Some(near_cache) if near_cache.epoch > *epoch => return false,
+            Some(near_cache) if near_cache.epoch == *epoch => {
+                let acknowledged =
+                    near_cache.invalidations.partition_point(|(number, ..)| number <= dropped);
+                self.counts.acknowledged += acknowledged as u64;
+                let gone: Vec<CacheKey> =
+                    near_cache.invalidations.drain(..acknowledged).map(|(_, key, _)| key).collect();
                 for key in &gone {
-                    agent.lines.remove(key);
+                    near_cache.keys.remove(key);
                 }
-                // Who does not carry out what it is told holds writers up for a lease, and no longer.
-                if agent.carries_out(now) {
-                    agent.until = now + lease();
+                // A near cache that does not acknowledge in time gets no renewal, so it delays writers only until its
+                // lease expires.
+                if near_cache.may_renew(now) {
+                    near_cache.until = until;
                 }
-                gone.iter().for_each(|key| self.drop_copy(id, key));
+                gone.iter().for_each(|key| self.remove_holder(id, key));
             }
             before => {
-                // It has dropped all that it had before.
+                // In a new epoch, the near cache has dropped all of its entries.
                 match before {
-                    Some(agent) => self.counts.acknowledged += agent.news.len() as u64,
-                    None => self.roll.note_change(),
+                    Some(near_cache) => {
+                        self.counts.acknowledged += near_cache.invalidations.len() as u64
+                    }
+                    None => self.lease_holders.note_change(),
                 }
                 self.forget(id);
                 let is_closed = *epoch == EPOCH_CLOSED;
                 if is_closed {
-                    self.roll.note_change();
+                    self.lease_holders.note_change();
                     self.on_announced(now, id);
                 }
-                if self.agents.len() >= COPIES_AGENTS_MAX {
+                if self.near_caches.len() >= NEAR_CACHES_MAX {
                     return false;
                 }
-                if self.agents.is_empty() {
-                    (self.unseen, self.written) = (last, alloc::vec![Index::ZERO; WRITTEN]);
+                if self.near_caches.is_empty() {
+                    (self.unseen, self.written) = (last, alloc::vec![Index::ZERO; WRITTEN_SLOTS]);
                 }
-                let (lines, news, until) = (BTreeSet::new(), VecDeque::new(), now + lease());
-                let agent = Agent {
+                let (keys, invalidations) = (BTreeSet::new(), VecDeque::new());
+                let near_cache = NearCacheState {
                     principal: PrincipalId::ANONYMOUS,
                     epoch: *epoch,
                     until,
-                    lines,
-                    hand: None,
-                    news,
+                    keys,
+                    cursor: None,
+                    invalidations,
                     last: 0,
                     recalls: BTreeSet::new(),
                     // A closed near cache stays here for one lease, so that its delayed polls have no effect.
                     is_cut_off: is_closed,
-                    asks: None,
-                    look_at: until,
+                    pending_poll: None,
+                    timer_at: until,
                 };
-                self.agents.insert(id, agent);
-                self.looks.insert((until, id));
+                self.near_caches.insert(id, near_cache);
+                self.timers.insert((until, id));
             }
         }
-        self.look_again(id);
+        self.reset_timer(id);
         true
     }
 
-    /// Gives an agent a copy of a line as it is applied, if nothing speaks against it.
-    fn grant(&mut self, now: Time, fill: &CacheFill<'_>, held: Held, applied: Index) -> bool {
-        let (id, place) = (SessionId(fill.agent), self.place(fill.key));
+    /// Allows a near cache to cache a key's applied state, and records that. False if that is unsafe or would exceed a
+    /// limit.
+    fn grant(
+        &mut self,
+        now: Time,
+        fill: &CacheFill<'_>,
+        content: CachedContent,
+        applied: Index,
+    ) -> bool {
+        let (id, slot) = (SessionId(fill.agent), self.slot(fill.key));
         self.make_room(now, id);
-        let Some(agent) = self.agents.get_mut(&id) else { return false };
-        let is_current = agent.epoch == fill.epoch && now < agent.until;
-        let is_written = applied < self.unseen || applied < self.written[place];
-        let line = self.lines.get(fill.key);
-        let awaited = line.is_some_and(|line| line.awaited > 0 || line.held != held);
-        let closed = self.closed_until.is_some() || now < self.rests_until;
-        if !is_current || awaited || closed || (is_written && !copies_written_lines()) {
+        let Some(near_cache) = self.near_caches.get_mut(&id) else { return false };
+        let is_current = near_cache.epoch == fill.epoch && now < near_cache.until;
+        let is_written = applied < self.unseen || applied < self.written[slot];
+        let record = self.keys.get(fill.key);
+        let awaited = record.is_some_and(|record| record.awaited > 0 || record.content != content);
+        let closed = self.closed_until.is_some() || now < self.paused_until;
+        if !is_current || awaited || closed || is_written {
             return false;
         }
-        if self.count >= COPIES_MAX || agent.lines.len() >= COPIES_AGENT_MAX {
+        if self.count >= NEAR_CACHE_ENTRIES_TOTAL_MAX
+            || near_cache.keys.len() >= NEAR_CACHE_ENTRIES_MAX
+        {
             return false;
         }
         self.counts.granted += 1;
-        if is_remembered(held) {
-            let key = self.lines.get_key_value(fill.key).map(|(key, _)| Arc::clone(key));
-            let key = key.unwrap_or_else(|| Arc::from(fill.key));
-            agent.lines.insert(Arc::clone(&key));
-            let line =
-                self.lines.entry(key).or_insert_with(|| Copied { held, ..Copied::default() });
-            self.count += usize::from(line.holders.insert(id));
-            assert!(line.awaited == 0, "no copy is given out of what is to be written");
-            assert!(self.count <= COPIES_MAX, "copies are bounded");
-        }
+        let key = self.keys.get_key_value(fill.key).map(|(key, _)| Arc::clone(key));
+        let key = key.unwrap_or_else(|| Arc::from(fill.key));
+        near_cache.keys.insert(Arc::clone(&key));
+        let record =
+            self.keys.entry(key).or_insert_with(|| CachedKey { content, ..CachedKey::default() });
+        self.count += usize::from(record.holders.insert(id));
+        assert!(record.awaited == 0, "a key is not granted while a write waits");
+        assert!(self.count <= NEAR_CACHE_ENTRIES_TOTAL_MAX, "cached entries are bounded");
         true
     }
 }
 
-impl Agent {
-    /// Whether it has carried out in time what it was told, and may go on.
-    fn carries_out(&self, now: Time) -> bool {
-        !self.is_cut_off && self.news.front().is_none_or(|(.., since)| now.since(*since) < LEASE)
+impl NearCacheState {
+    /// True if the lease may be renewed: the near cache is not cut off, and has acknowledged its invalidations in time.
+    fn may_renew(&self, now: Time) -> bool {
+        !self.is_cut_off
+            && self.invalidations.front().is_none_or(|(.., since)| now.since(*since) < LEASE)
     }
 
-    /// What it is told next: as many news as fit, and the number of the last of them.
-    fn told(&mut self) -> (u64, Vec<u8>) {
+    /// The content of the next poll reply: the number of the last invalidation that fits, and the encoded keys,
+    /// including recalls.
+    fn next_invalidations(&mut self) -> (u64, Vec<u8>) {
         let mut keys = Vec::new();
-        let before = self.news.front().map_or(self.last, |(number, ..)| number - 1);
+        let before = self.invalidations.front().map_or(self.last, |(number, ..)| number - 1);
         let mut last = before;
-        for (number, key, _) in &self.news {
-            if keys.len() + key.len() > COPIES_NEWS_BYTES_MAX {
+        for (number, key, _) in &self.invalidations {
+            if keys.len() + key.len() > NEAR_CACHE_UPDATE_BYTES_MAX {
                 break;
             }
             put_key(&mut keys, key);
             last = *number;
         }
-        assert!(last >= before && last <= self.last, "news are told in their order");
+        assert!(last >= before && last <= self.last, "invalidations are sent in order");
         core::mem::take(&mut self.recalls).iter().for_each(|key| put_key(&mut keys, key));
         (last, keys)
     }
-}
-
-// ---- The rules, each of which a bug may be planted in ----
-
-/// A line is written once no copy of it may be used.
-fn waits_for_copies() -> bool {
-    !mutant::on(Mutant::WrittenBesideCopies)
-}
-
-/// A write waits for each agent.
-fn is_still_copied(line: &mut Copied) -> bool {
-    if line.awaited > 0 && line.holders.len() == 1 && mutant::on(Mutant::AcknowledgementMissed) {
-        line.holders.clear();
-    }
-    !line.holders.is_empty()
-}
-
-/// A lease ends here after it ended there.
-fn lease() -> Duration {
-    if mutant::on(Mutant::AgentGivenUpEarly) { LEASE * 9 / 11 } else { LEASE }
-}
-
-/// Who has a copy is remembered.
-fn is_remembered(held: Held) -> bool {
-    !mutant::on(match held {
-        Held::Value => Mutant::CopyForgotten,
-        Held::Absence => Mutant::AbsenceUnrecorded,
-    })
-}
-
-/// No copy is given out of a line for which a write is under way.
-fn copies_written_lines() -> bool {
-    mutant::on(Mutant::CopyOfWrittenLine)
-}
-
-/// Whoever leads next waits until the copies of before are void.
-fn forgets_copies_of_before() -> bool {
-    mutant::on(Mutant::CopiesOfBeforeForgotten)
-}
-
-/// That there may be copies is agreed before there are any.
-fn is_said_first() -> bool {
-    !mutant::on(Mutant::CopiesUnsaid)
-}
-
-/// Who reads that a line is gone may rely on it.
-fn shows_evicted_lines() -> bool {
-    mutant::on(Mutant::CopyOutlivesEviction)
 }
 
 #[cfg(test)]

@@ -2,16 +2,13 @@
 //! who caches a key.
 
 use super::write_hot::WriteHot;
-use super::{
-    Asks, Directory, Held, LEASE, forgets_copies_of_before, is_said_first, shows_evicted_lines,
-    waits_for_copies,
-};
+use super::{CachedContent, Directory, LEASE, PendingPoll};
 use crate::entry::kind;
 use crate::ids::{Index, SessionId};
 use crate::level::Level;
-use crate::limits::COPIES_AGENTS_MAX;
-use crate::limits::{COPIES_LEASE_MS, COPIES_SAID_MS};
-use crate::machine::{Probe, ReadAsk, View, read_roll};
+use crate::limits::NEAR_CACHES_MAX;
+use crate::limits::{NEAR_CACHE_HORIZON_MS, NEAR_CACHE_LEASE_MS};
+use crate::machine::{Probe, ReadAsk, View, decode_lease_holders};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::leader::base::Context;
@@ -22,15 +19,15 @@ use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
 use crate::share::Fill;
-use crate::status::CopiesStatus;
+use crate::status::NearCacheStatus;
 use crate::time::{Duration, Elapsed, Time, millis};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::auth::PrincipalId;
 use wire::bytes::u64_bytes;
-use wire::lines::agent_number;
+use wire::cache::near_cache_number;
 use wire::message::{
-    CacheFill, CacheFollow, CacheLookup, CacheNews, CacheRequest, CacheState, Sharing,
+    CacheFill, CacheFollow, CacheLookup, CacheNews, CacheRequest, CacheState, NearCacheMode,
 };
 use wire::{Code, Request};
 
@@ -41,7 +38,7 @@ const PARKED_MAX: usize = 256;
 
 /// The leader's side of near caches.
 pub struct NearCaches {
-    pub copies: Directory,
+    pub directory: Directory,
     write_hot: WriteHot,
     /// The lookups that wait for a write of their key, in the order of their arrival.
     parked: Vec<Parked>,
@@ -59,68 +56,71 @@ struct Parked {
 
 impl NearCaches {
     /// The state of a new leader. Its log may record leases of earlier leaders in entries that are not applied yet.
-    pub fn new(replica: &Replica, now: Time, counts: CopiesStatus) -> NearCaches {
+    pub fn new(replica: &Replica, now: Time, counts: NearCacheStatus) -> NearCaches {
         let (raft, secret) = (&replica.raft, replica.machine.secret);
-        let mut copies = Directory { counts, ..Directory::new(secret) };
+        let mut directory = Directory { counts, ..Directory::new(secret) };
         if let State::Data(machine) = &replica.state {
             let last = raft.last_index();
             assert!(replica.applied <= last, "the log reaches the applied state");
-            let said =
+            let entries =
                 (replica.applied.0 + 1..=last.0).filter_map(|at| raft.log().entry(Index(at)));
-            let said = said.filter(|entry| entry.header.kind == kind::COPIES);
-            let (mut until, mut agents) = (machine.copies_until(), machine.agents());
-            for (later, named) in said.filter_map(|entry| read_roll(entry.payload)) {
-                (until, agents) = (until.max(later), named);
+            let entries = entries.filter(|entry| entry.header.kind == kind::NEAR_CACHE_LEASE);
+            let (mut until, mut near_caches) = (machine.copies_until(), machine.near_caches());
+            for (later, named) in entries.filter_map(|entry| decode_lease_holders(entry.payload)) {
+                (until, near_caches) = (until.max(later), named);
             }
             // The clocks of two leaders may differ a little.
-            let may_be = until > Elapsed::ZERO && raft.clock(now) < until + LEASE;
-            let closes = may_be && !forgets_copies_of_before();
-            copies.begin(closes.then(|| now + LEASE));
-            copies.begin_roll(now, last, agents);
+            let may_be_cached = until > Elapsed::ZERO && raft.clock(now) < until + LEASE;
+            directory.begin(may_be_cached.then(|| now + LEASE));
+            directory.begin_roll_call(now, last, near_caches);
         }
-        NearCaches { copies, write_hot: WriteHot::new(secret), parked: Vec::new() }
+        NearCaches { directory, write_hot: WriteHot::new(secret), parked: Vec::new() }
     }
 
     /// Answers every request that waits, because the replica no longer leads. Returns the counters.
-    pub fn depose(self, step: &mut Step<'_>, hint: Hint) -> CopiesStatus {
-        let Directory { agents, orphans, counts, .. } = self.copies;
-        let asks = agents.into_values().filter_map(|agent| agent.asks);
+    pub fn depose(self, step: &mut Step<'_>, hint: Hint) -> NearCacheStatus {
+        let Directory { near_caches, orphaned_polls, counts, .. } = self.directory;
+        let pending_poll =
+            near_caches.into_values().filter_map(|near_cache| near_cache.pending_poll);
         let parked = self.parked.into_iter().map(|it| it.caller);
-        for caller in asks.map(|asks| asks.caller).chain(orphans).chain(parked) {
+        for caller in
+            pending_poll.map(|pending_poll| pending_poll.caller).chain(orphaned_polls).chain(parked)
+        {
             step.responder().error(caller, Code::Unavailable, hint);
         }
         counts
     }
 
-    /// Whether a request has to wait until copies are dropped. Then it does so, or was refused.
+    /// True if a write must wait for invalidations or an owner. It has then been staged or refused.
     #[inline]
-    pub fn awaits_copies(
+    pub fn awaits_invalidation(
         &mut self,
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
         request: &Request<'_>,
     ) -> bool {
-        !self.copies.is_idle() && self.await_copies(cx, step, proposal, request)
+        !self.directory.is_idle() && self.await_invalidation(cx, step, proposal, request)
     }
 
-    /// The same for a request that has waited for copies: then nobody gets another one until it is done.
-    pub fn awaits_more_copies(
+    /// The same check for a write that has already waited for invalidations. If it must wait again, grants pause so
+    /// that it cannot starve.
+    pub fn awaits_invalidation_again(
         &mut self,
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
         request: &Request<'_>,
     ) -> bool {
-        let awaits = self.awaits_copies(cx, step, proposal, request);
+        let awaits = self.awaits_invalidation(cx, step, proposal, request);
         if awaits {
-            self.copies.rests_until = step.now + LEASE;
+            self.directory.paused_until = step.now + LEASE;
         }
         awaits
     }
 
     #[cold]
-    fn await_copies(
+    fn await_invalidation(
         &mut self,
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
@@ -134,29 +134,29 @@ impl NearCaches {
         // All of the keys are invalidated at once. The write waits for one of them, and is then checked again.
         let mut awaited = None;
         for key in keys_written(request) {
-            if !self.is_uncopied(cx.replica, step.now, key) {
-                awaited = self.copies.hold(step.now, key).or(awaited);
+            if !self.is_uncacheable(cx.replica, step.now, key) {
+                awaited = self.directory.invalidate(step.now, key).or(awaited);
             }
         }
-        let Some(awaited) = awaited.filter(|_| waits_for_copies()) else { return false };
+        let Some(awaited) = awaited else { return false };
         cx.hold_back(step, awaited, proposal);
         true
     }
 
     /// Recalls the owned keys that a request writes. True if the state machine would refuse it because of an owner.
     fn recalls_owners(&mut self, replica: &Replica, request: &Request<'_>) -> bool {
-        let lines = replica.state.lines();
-        if !lines.has_owners() {
+        let machine = replica.state.machine();
+        if !machine.has_owners() {
             return false;
         }
         let claimant = match request {
             Request::Cache(CacheRequest::CacheWriteBack(it)) => {
-                if let Some(owner) = lines.overstaying_owner(it.key) {
-                    self.copies.recall(owner, it.key);
+                if let Some(owner) = machine.overstaying_owner(it.key) {
+                    self.directory.recall(owner, it.key);
                 }
                 return false;
             }
-            // It may ask again for what it was given, and never heard of.
+            // The owner may repeat a claim whose reply was lost.
             Request::Cache(CacheRequest::CacheOwn(it)) => Some(SessionId(it.agent)),
             Request::Cache(CacheRequest::CacheUpdate(it)) if it.claims > 0 => {
                 Some(SessionId(it.agent))
@@ -165,44 +165,46 @@ impl NearCaches {
         };
         let mut is_owned = false;
         for key in keys_written(request) {
-            if let Some(owner) = lines.line_owner(key).filter(|owner| Some(*owner) != claimant) {
-                self.copies.recall(owner, key);
+            if let Some(owner) = machine.entry_owner(key).filter(|owner| Some(*owner) != claimant) {
+                self.directory.recall(owner, key);
                 is_owned = true;
             }
         }
         is_owned
     }
 
-    /// Whether a request writes an uncopied line before a new leader can be sure of that. On the stage it would wait for the dead.
+    /// True if a request writes a key that seems uncacheable, before a new leader has applied enough to be sure. Such a
+    /// write is refused as busy, because in the stage it would wait for failed near caches.
     fn is_early(&self, replica: &Replica, request: &Request<'_>) -> bool {
-        let seems_uncopied = |key| replica.state.lines().sharing(key).0 == Sharing::Uncopied;
-        self.copies.roll.inherited().is_some_and(|last| replica.applied < last)
-            && keys_written(request).any(seems_uncopied)
+        let seems_uncacheable =
+            |key| replica.state.machine().sharing(key).0 == NearCacheMode::Uncopied;
+        self.directory.lease_holders.inherited().is_some_and(|last| replica.applied < last)
+            && keys_written(request).any(seems_uncacheable)
     }
 
-    /// Whether a leader that waits for agents of before knows that none of them has a copy of a line: its namespace has had none
-    /// for longer than a lease, by all entries that earlier leaders made.
-    fn is_uncopied(&self, replica: &Replica, now: Time, key: &[u8]) -> bool {
-        if self.copies.roll.inherited().is_none_or(|last| replica.applied < last) {
+    /// True if a leader in its roll call knows that no near cache has the key: all entries of earlier leaders are
+    /// applied, and the key's namespace has forbidden caching for two leases.
+    fn is_uncacheable(&self, replica: &Replica, now: Time, key: &[u8]) -> bool {
+        if self.directory.lease_holders.inherited().is_none_or(|last| replica.applied < last) {
             return false;
         }
-        let (sharing, since) = replica.state.lines().sharing(key);
-        sharing == Sharing::Uncopied && since + 2 * LEASE <= replica.raft.clock(now)
+        let (sharing, since) = replica.state.machine().sharing(key);
+        sharing == NearCacheMode::Uncopied && since + 2 * LEASE <= replica.raft.clock(now)
     }
 
     /// Notes the keys of a write that was proposed at `index`, so that they are not cached before it is applied.
     #[inline]
     pub fn note_written(&mut self, request: &Request<'_>, index: Index) {
-        if !self.copies.is_idle() {
-            self.note_beside_copies(request, index);
+        if !self.directory.is_idle() {
+            self.note_in_directory(request, index);
         }
     }
 
     #[cold]
-    fn note_beside_copies(&mut self, request: &Request<'_>, index: Index) {
-        assert!(index > self.copies.said, "it is the newest entry");
+    fn note_in_directory(&mut self, request: &Request<'_>, index: Index) {
+        assert!(index > self.directory.leases_logged, "it is the newest entry");
         for key in keys_written(request) {
-            self.copies.note_written(key, index);
+            self.directory.note_written(key, index);
             self.write_hot.on_written(key);
         }
         let sharing = match request {
@@ -210,8 +212,8 @@ impl NearCaches {
             Request::Cache(CacheRequest::CacheSetPolicy(it)) => Some(it.sharing),
             _ => None,
         };
-        if sharing == Some(Sharing::Uncopied) {
-            self.copies.cut_all_off(index);
+        if sharing == Some(NearCacheMode::Uncopied) {
+            self.directory.cut_all_off(index);
         }
     }
 
@@ -220,64 +222,71 @@ impl NearCaches {
         &mut self,
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
-        said: &CacheFollow,
+        poll: &CacheFollow,
         principal: PrincipalId,
     ) {
-        if step.shared.conns.access.is_tenant(principal) && !self.is_within_share(said, principal) {
+        if step.shared.conns.access.is_tenant(principal) && !self.is_within_share(poll, principal) {
             return;
         }
-        self.copies.on_said(step.now, said, cx.replica.raft.last_index());
+        self.directory.on_poll(step.now, poll, cx.replica.raft.last_index());
         if principal != PrincipalId::ANONYMOUS
-            && let Some(agent) = self.copies.agents.get_mut(&SessionId(said.agent))
+            && let Some(near_cache) = self.directory.near_caches.get_mut(&SessionId(poll.agent))
         {
-            agent.principal = principal;
+            near_cache.principal = principal;
         }
-        self.say_until(cx, step);
+        self.log_leases(cx, step);
     }
 
     /// Whether a tenant's near cache is known, or may be added. One that is not added caches nothing.
-    fn is_within_share(&self, said: &CacheFollow, tenant: PrincipalId) -> bool {
-        let agents = &self.copies.agents;
-        let own = || agents.values().filter(|it| it.principal == tenant).count() as u64;
-        agents.contains_key(&SessionId(said.agent))
-            || Fill::of(agents.len(), COPIES_AGENTS_MAX).admits(1, own)
+    fn is_within_share(&self, poll: &CacheFollow, tenant: PrincipalId) -> bool {
+        let near_caches = &self.directory.near_caches;
+        let own = || near_caches.values().filter(|it| it.principal == tenant).count() as u64;
+        near_caches.contains_key(&SessionId(poll.agent))
+            || Fill::of(near_caches.len(), NEAR_CACHES_MAX).admits(1, own)
     }
 
     /// Whether a near cache polls this leader as another principal.
-    pub fn is_foreign(&self, agent: SessionId, principal: PrincipalId) -> bool {
-        let owner = self.copies.agents.get(&agent).map(|agent| agent.principal);
+    pub fn is_foreign(&self, near_cache: SessionId, principal: PrincipalId) -> bool {
+        let owner =
+            self.directory.near_caches.get(&near_cache).map(|near_cache| near_cache.principal);
         owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
     }
 
-    /// Writes down up to when there may be copies, long before that is over, and whose.
-    fn say_until(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        let (said, clock) = (millis(COPIES_SAID_MS), cx.replica.raft.clock(step.now));
-        let is_known = cx.replica.state.lines().copies_until() >= clock + said / 2;
-        if self.copies.said > cx.replica.applied || !self.copies.has_roll() || !is_said_first() {
+    /// Logs the lease holders, and the time until which leases may exist. That time is extended long before it is
+    /// reached.
+    fn log_leases(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
+        let (horizon, clock) = (millis(NEAR_CACHE_HORIZON_MS), cx.replica.raft.clock(step.now));
+        let is_known = cx.replica.state.machine().copies_until() >= clock + horizon / 2;
+        if self.directory.leases_logged > cx.replica.applied || !self.directory.has_holder_list() {
             return;
         }
-        let changed = if cx.replica.is_at(Level::OWNED) { self.copies.next_roll() } else { None };
-        let has_holders = self.copies.holders().next().is_some();
+        let changed = if cx.replica.is_at(Level::CACHE_OWNERSHIP) {
+            self.directory.next_holder_list()
+        } else {
+            None
+        };
+        let has_holders = self.directory.holders().next().is_some();
         if (is_known || !has_holders) && changed.is_none() {
             return;
         }
-        let agents = changed.unwrap_or_else(|| self.copies.roll.newest().to_vec());
+        let near_caches = changed.unwrap_or_else(|| self.directory.lease_holders.newest().to_vec());
         // The state machine keeps the latest of these times, so the present extends nothing.
-        let until = if has_holders { clock + said } else { clock };
-        let payload: Vec<u8> = [&u64_bytes(until.0), agents.as_flattened()].concat();
-        if let Some(index) = cx.propose_own(step, kind::COPIES, &payload) {
-            self.copies.said = index;
-            self.copies.roll.on_proposed(agents);
+        let until = if has_holders { clock + horizon } else { clock };
+        let payload: Vec<u8> = [&u64_bytes(until.0), near_caches.as_flattened()].concat();
+        if let Some(index) = cx.propose_own(step, kind::NEAR_CACHE_LEASE, &payload) {
+            self.directory.leases_logged = index;
+            self.directory.lease_holders.on_proposed(near_caches);
         }
     }
 
-    /// Answers a read that the directory has the answer to.
+    /// Answers a read that needs the directory.
     #[inline(never)]
     pub fn serve_by_directory(
         &mut self,
         replica: &Replica,
         step: &mut Step<'_>,
-        (caller, deadline): (Caller, Time),
+        caller: Caller,
+        deadline: Time,
         ask: ReadAsk<'_>,
     ) {
         if step.now >= deadline {
@@ -290,60 +299,68 @@ impl NearCaches {
             }
             Ok(Request::Cache(CacheRequest::CacheAnnounce(it))) => {
                 if it.tenure == replica.raft.term().0 {
-                    self.copies.on_announced(step.now, SessionId(it.agent));
+                    self.directory.on_announced(step.now, SessionId(it.agent));
                 }
                 step.responder().done(caller, 0, replica.applied);
             }
             Ok(Request::Cache(CacheRequest::CacheShow(it))) => {
-                let shown = self.show_line(replica, step.now, it.key);
+                let shown = self.show_entry(replica, step.now, it.key);
                 step.responder().reply(caller, CacheState::KIND, |b| shown.encode(b));
             }
-            _ => unreachable!("it was vetted when it came, and is of one of these kinds"),
+            _ => unreachable!("the request was validated, and is of one of these kinds"),
         }
     }
 
-    /// How things stand with a line.
-    fn show_line(&self, replica: &Replica, now: Time, key: &[u8]) -> CacheState {
+    /// The state of a key, for `CacheShow`.
+    fn show_entry(&self, replica: &Replica, now: Time, key: &[u8]) -> CacheState {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1);
-        let mut shown = replica.state.lines().show_line(key, replica.raft.clock(now));
-        if let Some(line) = self.copies.lines.get(key) {
-            shown.copies = u32::try_from(line.holders.len()).expect("agents have their limit");
-            shown.agent = line.holders.first().map_or(shown.agent, |agent| agent_number(agent.0));
-            shown.waited_ms = line.since.map_or(0, |since| ms(now.since(since)));
+        let mut shown = replica.state.machine().show_entry(key, replica.raft.clock(now));
+        if let Some(record) = self.directory.keys.get(key) {
+            shown.copies = u32::try_from(record.holders.len()).expect("near caches are limited");
+            shown.agent = record
+                .holders
+                .first()
+                .map_or(shown.agent, |near_cache| near_cache_number(near_cache.0));
+            shown.waited_ms = record.since.map_or(0, |since| ms(now.since(since)));
         }
-        let closed = self.copies.closed_until.filter(|_| !self.is_uncopied(replica, now, key));
+        let closed =
+            self.directory.closed_until.filter(|_| !self.is_uncacheable(replica, now, key));
         shown.closed_ms = closed.map_or(0, |until| ms(until.since(now)));
         shown.restless = self.write_hot.has(key).into();
         shown
     }
 
-    /// An agent waits for news, if it may be given a lease.
+    /// Holds a near cache's poll until there are invalidations, or answers at once if it may not get a lease.
     fn serve_follow(
         &mut self,
         replica: &Replica,
         step: &mut Step<'_>,
         caller: Caller,
-        said: &CacheFollow,
+        poll: &CacheFollow,
     ) {
-        let id = SessionId(said.agent);
-        let is_backed = replica.state.lines().copies_until()
+        let id = SessionId(poll.agent);
+        // A lease is granted only after the log records it, so that every later leader waits for it.
+        let is_backed = replica.state.machine().copies_until()
             >= replica.raft.clock(step.now) + LEASE
-            && self.copies.roll.backs(replica.state.lines().agents(), id);
+            && self.directory.lease_holders.lists(replica.state.machine().near_caches(), id);
         let now = step.now;
-        let agent = self.copies.agents.get_mut(&id);
-        let agent = agent.filter(|agent| agent.epoch == said.epoch && agent.carries_out(now));
-        let Some(agent) = agent.filter(|_| is_backed || !is_said_first()) else {
-            return answer_follow(replica, step, caller, (0, 0, &[]));
+        let near_cache = self.directory.near_caches.get_mut(&id);
+        let near_cache = near_cache
+            .filter(|near_cache| near_cache.epoch == poll.epoch && near_cache.may_renew(now));
+        let Some(near_cache) = near_cache.filter(|_| is_backed) else {
+            return answer_follow(replica, step, caller, 0, 0, &[]);
         };
-        let asks = Asks { caller, answer_at: step.now + millis(said.wait_ms) };
-        let before = agent.asks.replace(asks);
-        // Who is waited for hears at once that another one leads.
-        if !(agent.news.is_empty() && agent.recalls.is_empty()) || self.copies.roll.calls(id) {
-            self.copies.fresh.push_back(id);
+        let pending_poll = PendingPoll { caller, answer_at: step.now + millis(poll.wait_ms) };
+        let before = near_cache.pending_poll.replace(pending_poll);
+        // A near cache that the roll call waits for is told of the new leader at once.
+        if !(near_cache.invalidations.is_empty() && near_cache.recalls.is_empty())
+            || self.directory.lease_holders.must_notify(id)
+        {
+            self.directory.to_notify.push_back(id);
         }
-        self.copies.look_again(id);
+        self.directory.reset_timer(id);
         if let Some(before) = before {
-            answer_follow(replica, step, before.caller, (0, 0, &[]));
+            answer_follow(replica, step, before.caller, 0, 0, &[]);
         }
     }
 
@@ -353,42 +370,42 @@ impl NearCaches {
         if !self.parked.is_empty() {
             self.serve_parked(cx.replica, step);
         }
-        if self.copies.wake_at() <= step.now {
-            self.look_after_copies(cx.replica, step);
+        if self.directory.wake_at() <= step.now {
+            self.answer_due_polls(cx.replica, step);
         }
         // After the last near cache has left, no poll arrives that would update the list.
-        if self.copies.roll.is_outdated() {
-            self.say_until(cx, step);
+        if self.directory.lease_holders.is_outdated() {
+            self.log_leases(cx, step);
         }
     }
 
     #[cold]
-    fn look_after_copies(&mut self, replica: &Replica, step: &mut Step<'_>) {
-        for caller in core::mem::take(&mut self.copies.orphans) {
-            answer_follow(replica, step, caller, (0, 0, &[]));
+    fn answer_due_polls(&mut self, replica: &Replica, step: &mut Step<'_>) {
+        for caller in core::mem::take(&mut self.directory.orphaned_polls) {
+            answer_follow(replica, step, caller, 0, 0, &[]);
         }
-        while let Some(id) = self.copies.fresh.pop_front() {
-            self.tell_agent(replica, step, id);
+        while let Some(id) = self.directory.to_notify.pop_front() {
+            self.answer_poll(replica, step, id);
         }
-        while let Some(id) = self.copies.next_due(step.now) {
-            self.tell_agent(replica, step, id);
+        while let Some(id) = self.directory.next_due(step.now) {
+            self.answer_poll(replica, step, id);
         }
     }
 
-    /// Answers an agent's request, if one waits.
-    fn tell_agent(&mut self, replica: &Replica, step: &mut Step<'_>, id: SessionId) {
-        let Some(agent) = self.copies.agents.get_mut(&id) else { return };
-        if let Some(Asks { caller, .. }) = agent.asks.take() {
-            let (last, keys) = agent.told();
-            answer_follow(replica, step, caller, (COPIES_LEASE_MS, last, &keys));
+    /// Answers a near cache's pending poll, if it has one.
+    fn answer_poll(&mut self, replica: &Replica, step: &mut Step<'_>, id: SessionId) {
+        let Some(near_cache) = self.directory.near_caches.get_mut(&id) else { return };
+        if let Some(PendingPoll { caller, .. }) = near_cache.pending_poll.take() {
+            let (last, keys) = near_cache.next_invalidations();
+            answer_follow(replica, step, caller, NEAR_CACHE_LEASE_MS, last, &keys);
         }
-        self.copies.look_again(id);
+        self.directory.reset_timer(id);
     }
 
     /// The next time at which there is work without any input.
     #[inline]
     pub fn wake_at(&self) -> Time {
-        self.copies.wake_at().min(self.parked.first().map_or(Time::MAX, |it| it.until))
+        self.directory.wake_at().min(self.parked.first().map_or(Time::MAX, |it| it.until))
     }
 
     /// Parks a lookup if its key is being written and could be cached afterwards. True if it did.
@@ -396,18 +413,19 @@ impl NearCaches {
         &mut self,
         replica: &Replica,
         now: Time,
-        (caller, deadline): (Caller, Time),
+        caller: Caller,
+        deadline: Time,
         ask: ReadAsk<'_>,
     ) -> bool {
         assert!(ask.kind == CacheLookup::KIND, "a parked request is decoded as a lookup");
         assert!(self.parked.len() <= PARKED_MAX, "parked lookups are bounded");
         let fill = fill_of(ask);
         let until = now + PARKED_FOR_MAX;
-        let parks = self.copies.is_being_written(fill.key, replica.applied)
+        let parks = self.directory.is_being_written(fill.key, replica.applied)
             && until < deadline
             && self.parked.len() < PARKED_MAX
             && !self.write_hot.has(fill.key)
-            && replica.state.lines().sharing(fill.key).0 != Sharing::Uncopied;
+            && replica.state.machine().sharing(fill.key).0 != NearCacheMode::Uncopied;
         if parks {
             self.parked.push(Parked { caller, deadline, until, body: ask.body.into() });
         }
@@ -420,12 +438,11 @@ impl NearCaches {
         let mut parked = core::mem::take(&mut self.parked);
         parked.retain(|it| {
             let ask = ReadAsk { kind: CacheLookup::KIND, body: &it.body };
-            if step.now < it.until && self.copies.is_being_written(ask.line(), replica.applied) {
+            if step.now < it.until && self.directory.is_being_written(ask.key(), replica.applied) {
                 return true;
             }
-            if hides_cached_key(step.now, &mut self.copies, &replica.state, ask)
-                || self.serve_fill(replica, step, (None, ask), it.caller, it.deadline)
-                    != Served::Yes
+            if hides_cached_key(step.now, &mut self.directory, &replica.state, ask)
+                || self.serve_fill(replica, step, None, ask, it.caller, it.deadline) != Served::Yes
             {
                 step.responder().error(it.caller, Code::Busy, Hint::retry(1));
             }
@@ -440,38 +457,39 @@ impl NearCaches {
         &mut self,
         replica: &Replica,
         step: &mut Step<'_>,
-        (probe, ask): (Option<Probe>, ReadAsk<'_>),
+        probe: Option<Probe>,
+        ask: ReadAsk<'_>,
         caller: Caller,
         deadline: Time,
     ) -> Served {
         let at = replica.read_at(step.now);
-        let (fill, lines) = (fill_of(ask), replica.state.lines());
-        let ends = lines.line_ends(fill.key);
+        let (fill, machine) = (fill_of(ask), replica.state.machine());
+        let ends = machine.entry_deadline(fill.key);
         if step.now >= deadline || (ends.is_none() && ask.kind == CacheFill::KIND) {
-            return read(&replica.state, at, step, caller, (probe, ask), deadline);
+            return read(&replica.state, at, step, caller, probe, ask, deadline);
         }
-        let (held, version, value, ends) = match (replica.state.read(probe, ask, at), ends) {
-            (View::Line { version, value }, Some(ends))
-                if step.responder().takes(caller, value.len()) =>
+        let (content, version, value, ends) = match (replica.state.read(probe, ask, at), ends) {
+            (View::Entry { version, value }, Some(ends))
+                if step.responder().admits_reply(caller, value.len()) =>
             {
-                (Held::Value, version, value, ends)
+                (CachedContent::Value, version, value, ends)
             }
             (View::Refused(Code::KeyUnknown), _) if ask.kind == CacheLookup::KIND => {
-                (Held::Absence, 0, &[][..], Elapsed::MAX)
+                (CachedContent::Absence, 0, &[][..], Elapsed::MAX)
             }
-            _ => return read(&replica.state, at, step, caller, (probe, ask), deadline),
+            _ => return read(&replica.state, at, step, caller, probe, ask, deadline),
         };
         let keep_ms = match ends {
             Elapsed::MAX => u64::MAX,
             ends => ends.0.saturating_sub(at.clock.0) / 1_000_000,
         };
         let is_write_hot = self.write_hot.on_asked(fill.key);
-        self.copies.counts.withheld += u64::from(is_write_hot);
+        self.directory.counts.withheld += u64::from(is_write_hot);
         let is_kept = !is_write_hot
-            && lines.sharing(fill.key).0 != Sharing::Uncopied
+            && machine.sharing(fill.key).0 != NearCacheMode::Uncopied
             && keep_ms > 0
-            && self.copies.grant(step.now, &fill, held, replica.applied);
-        step.responder().copy(caller, version, if is_kept { keep_ms } else { 0 }, value);
+            && self.directory.grant(step.now, &fill, content, replica.applied);
+        step.responder().cacheable_entry(caller, version, if is_kept { keep_ms } else { 0 }, value);
         Served::Yes
     }
 }
@@ -479,8 +497,11 @@ impl NearCaches {
 /// The fields of a [`CacheFill`] or a [`CacheLookup`].
 fn fill_of(ask: ReadAsk<'_>) -> CacheFill<'_> {
     let fill = match ask.kind {
-        CacheLookup::KIND => CacheLookup::decode(ask.body)
-            .map(|CacheLookup { agent, epoch, key }| CacheFill { agent, epoch, key }),
+        CacheLookup::KIND => {
+            CacheLookup::decode(ask.body).map(|CacheLookup { agent: near_cache, epoch, key }| {
+                CacheFill { agent: near_cache, epoch, key }
+            })
+        }
         _ => CacheFill::decode(ask.body),
     };
     fill.expect("it was validated when it arrived")
@@ -490,34 +511,36 @@ fn answer_follow(
     replica: &Replica,
     step: &mut Step<'_>,
     caller: Caller,
-    (lease_ms, last, keys): (u32, u64, &[u8]),
+    lease_ms: u32,
+    last: u64,
+    keys: &[u8],
 ) {
-    let news = CacheNews { tenure: replica.raft.term().0, lease_ms, last, keys };
-    step.responder().reply(caller, CacheNews::KIND, |b| news.encode(b));
+    let reply = CacheNews { tenure: replica.raft.term().0, lease_ms, last, keys };
+    step.responder().reply(caller, CacheNews::KIND, |b| reply.encode(b));
 }
 
 /// True if a read would report a key as missing while a near cache may still serve it. Its holders are then sent an
 /// invalidation. The owner of a key that is read is asked to release it, because the state does not return such a key.
 pub fn hides_cached_key(
     now: Time,
-    copies: &mut Directory,
+    directory: &mut Directory,
     state: &State,
     ask: ReadAsk<'_>,
 ) -> bool {
-    let keys = ask.lines().into_iter().chain([ask.line()]);
-    // Each is looked at, so that all who have to be told are told at once.
-    keys.filter(|key| !key.is_empty() && hides(now, copies, state, key)).count() > 0
+    let keys = ask.keys().into_iter().chain([ask.key()]);
+    // Do not short-circuit, so that all invalidations and recalls start at once.
+    keys.filter(|key| !key.is_empty() && hides(now, directory, state, key)).count() > 0
 }
 
-fn hides(now: Time, copies: &mut Directory, state: &State, key: &[u8]) -> bool {
-    if let Some(owner) = state.lines().line_owner(key) {
-        copies.recall(owner, key);
+fn hides(now: Time, directory: &mut Directory, state: &State, key: &[u8]) -> bool {
+    if let Some(owner) = state.machine().entry_owner(key) {
+        directory.recall(owner, key);
         return false;
     }
-    let may_be = copies.closed_until.is_some() || copies.has_value(key);
-    if !may_be || shows_evicted_lines() {
+    let may_be_cached = directory.closed_until.is_some() || directory.has_value(key);
+    if !may_be_cached {
         return false;
     }
-    let is_gone = state.lines().line_ends(key).is_none_or(|ends| ends <= state.clock());
-    is_gone && copies.hold(now, key).is_some()
+    let is_gone = state.machine().entry_deadline(key).is_none_or(|ends| ends <= state.clock());
+    is_gone && directory.invalidate(now, key).is_some()
 }

@@ -8,7 +8,7 @@ use crate::secret::Secret;
 use alloc::vec::Vec;
 
 /// The number of slots. A key that is written displaces the one in its slot.
-const PLACES: usize = 4096;
+const SLOTS: usize = 4096;
 /// The excess from which a key is write-hot.
 const EXCESS_MIN: u8 = 6;
 /// The excess at which counting saturates.
@@ -17,45 +17,45 @@ const EXCESS_MAX: u8 = 10;
 /// A fixed-size table of recently written keys, each with its excess of writes over reads by near caches.
 pub struct WriteHot {
     /// For each slot: 16 bits of the key's hash, and its excess. Empty until a key is written while near caches exist.
-    places: Vec<(u16, u8)>,
+    slots: Vec<(u16, u8)>,
     secret: Secret,
 }
 
 impl WriteHot {
     /// An empty table.
     pub fn new(secret: Secret) -> WriteHot {
-        WriteHot { places: Vec::new(), secret }
+        WriteHot { slots: Vec::new(), secret }
     }
 
     /// True if a key is write-hot.
     pub fn has(&self, key: &[u8]) -> bool {
-        let (place, part) = self.place(key);
-        self.places.get(place).is_some_and(|(of, excess)| *of == part && *excess >= EXCESS_MIN)
+        let (slot, part) = self.slot(key);
+        self.slots.get(slot).is_some_and(|(of, excess)| *of == part && *excess >= EXCESS_MIN)
     }
 
     /// Counts a write of a key.
     pub fn on_written(&mut self, key: &[u8]) {
-        self.places.resize(PLACES, (0, 0));
-        let (place, part) = self.place(key);
-        let (of, excess) = self.places[place];
+        self.slots.resize(SLOTS, (0, 0));
+        let (slot, part) = self.slot(key);
+        let (of, excess) = self.slots[slot];
         assert!(excess <= EXCESS_MAX, "a few reads make up for any number of writes");
-        self.places[place] = (part, if of == part { EXCESS_MAX.min(excess + 1) } else { 1 });
+        self.slots[slot] = (part, if of == part { EXCESS_MAX.min(excess + 1) } else { 1 });
     }
 
     /// Counts a near cache's read of a key. True if the key is still write-hot.
     pub fn on_asked(&mut self, key: &[u8]) -> bool {
-        let (place, part) = self.place(key);
-        let Some((_, excess)) = self.places.get_mut(place).filter(|(of, _)| *of == part) else {
+        let (slot, part) = self.slot(key);
+        let Some((_, excess)) = self.slots.get_mut(slot).filter(|(of, _)| *of == part) else {
             return false;
         };
         *excess = excess.saturating_sub(1);
         *excess >= EXCESS_MIN
     }
 
-    fn place(&self, key: &[u8]) -> (usize, u16) {
+    fn slot(&self, key: &[u8]) -> (usize, u16) {
         let hash = self.secret.hash(key);
-        let place = usize::try_from(hash % PLACES as u64).expect("there are few places");
-        (place, u16::try_from(hash >> 48).expect("16 bits are left"))
+        let slot = usize::try_from(hash % SLOTS as u64).expect("there are few places");
+        (slot, u16::try_from(hash >> 48).expect("16 bits are left"))
     }
 }
 
@@ -64,14 +64,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_restless_while_it_is_written_more_often_than_asked_for() {
-        let mut lines = WriteHot::new(Secret::new([7; 16]));
+    fn a_key_is_write_hot_while_it_is_written_more_often_than_read() {
+        let mut table = WriteHot::new(Secret::new([7; 16]));
         for _ in 0..100 {
-            [&b"calm"[..], b"busy", b"busy"].iter().for_each(|key| lines.on_written(key));
-            assert!(!lines.on_asked(b"calm"));
-            lines.on_asked(b"busy");
+            [&b"calm"[..], b"busy", b"busy"].iter().for_each(|key| table.on_written(key));
+            assert!(!table.on_asked(b"calm"));
+            table.on_asked(b"busy");
         }
-        assert!(lines.has(b"busy"));
-        assert_eq!((0..100).filter(|_| lines.on_asked(b"busy")).count(), 3);
+        assert!(table.has(b"busy"));
+        assert_eq!((0..100).filter(|_| table.on_asked(b"busy")).count(), 3);
     }
 }

@@ -1,41 +1,45 @@
 //! The exploration of all reachable states, and the properties that are checked in each.
 
-use super::pair::{self, Pairs, Stance};
+use super::pair::{self, OwnerView, Pairs};
 use super::quick::{QuickMap, QuickSet};
 use super::space::{Outcome, Space};
 use super::store::{FIRST, Stored};
-use super::{AGENTS_MAX, KEYS, LINES, Scope, Seat, Tick, agent, leader, owner};
+use super::{
+    ClientIndex, KEY_COUNT, KEYS, NEAR_CACHES_MAX, Scope, Tick, leader, near_cache, owner,
+};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 use std::rc::Rc;
 
-/// In which order states are visited. The same places are reached in both.
+/// The order in which states are visited. Both orders reach the same places.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Order {
-    /// Early ones first, and of those the ones with the most letters: they stand for many others.
+    /// Earliest states first, and among them those with the most messages, because they subsume many others.
     Fullest,
-    /// Breadth first: what is found first has no shorter way to it.
+    /// Breadth first, so that the first violation has a shortest trace.
     Nearest,
 }
 
-/// A state of the whole.
+/// A state of the whole system.
 struct State {
     number: u32,
     place: Place,
-    /// All that was ever sent and can still do something, in order: each letter may come at any moment, again, or never.
+    /// The sorted messages that were sent and can still have an effect. Each may arrive at any time, repeatedly, or
+    /// never.
     net: Rc<[u16]>,
 }
 
-/// A state without its letters. These are counted.
+/// A state without its messages. The reported number of states counts these.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Place {
     now: Tick,
-    /// How many lines took part. Lines are alike, and so are agents of one role: they begin in their order.
-    lines: u8,
+    /// The number of keys used so far. Keys are symmetric, as are near caches of one role, so they join in a fixed
+    /// order.
+    keys: u8,
     leader: u32,
-    agents: [u32; AGENTS_MAX],
-    /// The value of each line's last write, be it in a machine or in an owner's memory.
-    newest: [u8; LINES],
+    near_caches: [u32; NEAR_CACHES_MAX],
+    /// The last value written to each key, in the state machine or in an owner's memory.
+    newest: [u8; KEY_COUNT],
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -43,25 +47,25 @@ pub enum Action {
     /// Time passes.
     Pass,
     Lead(leader::Input),
-    Act(Seat, agent::Input),
+    Act(ClientIndex, near_cache::Input),
 }
 
-/// In how many states something was so: a model in which it never is proves nothing.
+/// Coverage: the number of states in which each condition held. A model that never reaches one proves nothing about it.
 #[derive(Default)]
 pub struct Seen {
-    /// An agent may use a copy.
+    /// A near cache may serve an entry.
     pub usable: u64,
-    /// A write waits until copies are dropped.
+    /// A write waits for invalidations.
     pub waiting: u64,
-    /// One may use a copy that a leader of before gave out.
+    /// A near cache may serve an entry after a leader change.
     pub outlived: u64,
-    /// One may use a copy while a line was written.
+    /// A near cache may serve an entry after some key was written.
     pub newer: u64,
-    /// An agent may use a line that it owns, while a copy of another line may be used.
+    /// One key is usable by its owner while a cached entry of another key may be served.
     pub mixed: u64,
     pub pairs: Pairs,
-    pub stances: QuickSet<Stance>,
-    /// The rows of the owners' table that were taken, a bit each.
+    pub owner_views: QuickSet<OwnerView>,
+    /// The covered rows of the ownership transition table, one bit each.
     pub rows: u32,
 }
 
@@ -69,21 +73,21 @@ pub struct Explorer<'a> {
     order: Order,
     scope: Scope,
     pub space: Space,
-    /// With which letters each place was reached. None of these sets is a part of another.
+    /// The sets of messages with which each place was reached. None is a subset of another.
     visited: QuickMap<Place, Vec<Rc<[u16]>>>,
-    /// How each state was reached, by its number.
+    /// Each state's predecessor and the action that led from it, by state number.
     reached: Vec<(u32, Action)>,
     next: BTreeMap<[u8; 4], VecDeque<State>>,
-    /// Space for what is on its way.
+    /// Scratch space for the messages in flight.
     net: Vec<u16>,
     pub steps: u64,
     seen: &'a mut Seen,
 }
 
-/// What was found: which rule is broken, and the way there.
+/// A violated property, and the trace that leads to it.
 pub struct Violation {
     pub what: String,
-    pub play: Vec<Action>,
+    pub trace: Vec<Action>,
 }
 
 impl<'a> Explorer<'a> {
@@ -108,17 +112,17 @@ impl<'a> Explorer<'a> {
     /// Visits every state of the scope.
     ///
     /// # Errors
-    /// What was found, if anything. It is also one if there are more than `states_max`.
+    /// The first violation. Exceeding `states_max` also counts as one.
     pub fn run(&mut self, states_max: usize) -> Result<(), Violation> {
-        let (leader, agents) = self.space.birth();
-        let place = Place { now: 0, lines: 0, leader, agents, newest: [FIRST; LINES] };
+        let (leader, near_caches) = self.space.initial_states();
+        let place = Place { now: 0, keys: 0, leader, near_caches, newest: [FIRST; KEY_COUNT] };
         self.reach(place, (0, Action::Pass)).expect("all is well in the beginning");
         while let Some(mut first) = self.next.first_entry() {
             let Some(state) = first.get_mut().pop_front() else {
                 first.remove();
                 continue;
             };
-            // Its place has let go of these letters, for more.
+            // Skip a state that has been subsumed by one with more messages.
             if self.order == Order::Fullest && Rc::strong_count(&state.net) == 1 {
                 continue;
             }
@@ -127,57 +131,66 @@ impl<'a> Explorer<'a> {
                 self.take(&state, action).map_err(|what| self.violation(&state, action, what))?;
             }
             if self.states() > states_max {
-                let what = String::from("there are too many states");
-                return Err(Violation { what, play: Vec::new() });
+                let what = String::from("the scope is too large");
+                return Err(Violation { what, trace: Vec::new() });
             }
         }
         Ok(())
     }
 
     fn violation(&self, state: &State, last: Action, what: String) -> Violation {
-        let (mut play, mut at) = (vec![last], state.number);
+        let (mut trace, mut at) = (vec![last], state.number);
         while at != 0 {
             let (before, action) = self.reached[at as usize];
-            play.push(action);
+            trace.push(action);
             at = before;
         }
-        play.reverse();
-        Violation { what, play }
+        trace.reverse();
+        Violation { what, trace }
     }
 
-    /// All that may happen next.
+    /// The actions that are enabled in a state.
     fn actions(&mut self, State { place, net, .. }: &State) -> Vec<Action> {
         let scope = self.scope;
-        let is_next = |line: u8| line <= place.lines;
+        let is_next = |key_index: u8| key_index <= place.keys;
         let mut actions = Vec::with_capacity(net.len() + 16);
         actions.extend((place.now < scope.ticks).then_some(Action::Pass));
         let inputs = self.space.inputs(place.leader, place.now);
         let inputs = inputs.iter().filter(|input| match input {
-            leader::Input::Write(line) | leader::Input::Evict(line) => is_next(*line),
+            leader::Input::Write(key_index) | leader::Input::Evict(key_index) => {
+                is_next(*key_index)
+            }
             _ => true,
         });
         actions.extend(inputs.map(|input| Action::Lead(*input)));
-        let (lines, mut unused) = (scope.lines.min(place.lines + 1), None);
-        for ((seat, number), role) in (0..scope.agents).zip(place.agents).zip(scope.roles) {
+        let (keys, mut unused) = (scope.keys.min(place.keys + 1), None);
+        for ((client_index, number), role) in
+            (0..scope.near_caches).zip(place.near_caches).zip(scope.roles)
+        {
             if unused == Some(role) {
                 continue;
             }
-            let agent = self.space.agent(number);
-            if agent.followed < role.follows {
-                actions.push(Action::Act(seat, agent::Input::Follow));
+            let near_cache = self.space.near_cache(number);
+            if near_cache.followed < role.follows {
+                actions.push(Action::Act(client_index, near_cache::Input::Follow));
             }
-            if agent.filled < role.fills {
-                actions.extend((0..lines).map(|line| Action::Act(seat, agent::Input::Fill(line))));
+            if near_cache.filled < role.fills {
+                actions.extend((0..keys).map(|key_index| {
+                    Action::Act(client_index, near_cache::Input::Fill(key_index))
+                }));
             }
-            let inputs = agent.owner.inputs(scope.moment(place.now), role, lines).into_iter();
-            actions.extend(inputs.map(|input| Action::Act(seat, agent::Input::Own(input))));
-            unused = (agent.followed + agent.filled + agent.owner.puts == 0).then_some(role);
+            let inputs = near_cache.owner.inputs(scope.moment(place.now), role, keys).into_iter();
+            actions.extend(
+                inputs.map(|input| Action::Act(client_index, near_cache::Input::Own(input))),
+            );
+            unused = (near_cache.followed + near_cache.filled + near_cache.owner.puts == 0)
+                .then_some(role);
         }
         actions.extend(net.iter().map(|number| {
-            let letter = self.space.letter(*number);
-            match letter.is_for_leader() {
-                true => Action::Lead(leader::Input::Hear(*number)),
-                false => Action::Act(letter.agent(), agent::Input::Hear(*number)),
+            let message = self.space.message(*number);
+            match message.is_for_leader() {
+                true => Action::Lead(leader::Input::Receive(*number)),
+                false => Action::Act(message.near_cache(), near_cache::Input::Receive(*number)),
             }
         }));
         actions
@@ -196,24 +209,25 @@ impl<'a> Explorer<'a> {
                 place.leader = outcome.next;
                 Some(outcome)
             }
-            Action::Act(seat, input) => {
-                let agent = &mut place.agents[usize::from(seat)];
-                let outcome = self.space.act(*agent, place.now, input).map_err(failed)?;
-                *agent = outcome.next;
+            Action::Act(client_index, input) => {
+                let near_cache = &mut place.near_caches[usize::from(client_index)];
+                let outcome = self.space.act(*near_cache, place.now, input).map_err(failed)?;
+                *near_cache = outcome.next;
                 Some(outcome)
             }
         };
-        if let Action::Lead(leader::Input::Write(line) | leader::Input::Evict(line))
+        if let Action::Lead(leader::Input::Write(key_index) | leader::Input::Evict(key_index))
         | Action::Act(
             _,
-            agent::Input::Fill(line) | agent::Input::Own(owner::Input::Put(line)),
+            near_cache::Input::Fill(key_index)
+            | near_cache::Input::Own(owner::Input::Put(key_index)),
         ) = action
         {
-            place.lines = place.lines.max(line + 1);
+            place.keys = place.keys.max(key_index + 1);
         }
         if let Some(outcome) = &outcome {
             place.newest = std::array::from_fn(|at| outcome.newest[at].unwrap_or(place.newest[at]));
-            self.seen.rows |= if self.scope.lines == 1 { outcome.rows } else { 0 };
+            self.seen.rows |= if self.scope.keys == 1 { outcome.rows } else { 0 };
         }
         self.send(state, &place, outcome.as_deref());
         if place == state.place && *self.net == *state.net {
@@ -222,14 +236,15 @@ impl<'a> Explorer<'a> {
         self.reach(place, (state.number, action))
     }
 
-    /// A place is visited again only with other letters. No letter has to come, so more of them allow all that fewer do.
+    /// Queues a state, unless its place was reached with a superset of its messages. Any message may be lost, so the
+    /// superset allows all of its behaviours.
     fn reach(&mut self, place: Place, by: (u32, Action)) -> Result<(), String> {
         let nets = self.visited.entry(place).or_insert_with(|| Vec::with_capacity(1));
-        if nets.iter().any(|net| is_part(&self.net, net)) {
+        if nets.iter().any(|net| is_subset(&self.net, net)) {
             return Ok(());
         }
         let (is_new, net) = (nets.is_empty(), Rc::<[u16]>::from(&self.net[..]));
-        nets.retain(|known| !is_part(known, &net));
+        nets.retain(|known| !is_subset(known, &net));
         nets.push(Rc::clone(&net));
         let number = u32::try_from(self.reached.len()).expect("few enough to be numbered");
         self.reached.push(by);
@@ -242,90 +257,103 @@ impl<'a> Explorer<'a> {
         if self.order == Order::Nearest {
             return [0; 4];
         }
-        let agents = place.agents.iter().map(|number| self.space.agent(*number));
-        let asked = agents.map(|it| it.followed + it.filled + it.owner.sequence).sum();
+        let near_caches = place.near_caches.iter().map(|number| self.space.near_cache(*number));
+        let asked = near_caches.map(|it| it.followed + it.filled + it.owner.sequence).sum();
         [place.now, self.space.leader(place.leader).term, asked, u8::MAX - self.net.len() as u8]
     }
 
-    /// Notes what is on its way now.
+    /// Computes the messages in flight after a step.
     fn send(&mut self, state: &State, place: &Place, outcome: Option<&Outcome>) {
         let sent = outcome.map_or(&[][..], |outcome| &outcome.sent);
         let (space, net) = (&mut self.space, &mut self.net);
         net.clear();
         net.extend_from_slice(&state.net);
-        let is_new = place.agents != state.place.agents;
-        let mut lives = |letter: u16| !space.is_over(&place.agents, letter);
+        let is_new = place.near_caches != state.place.near_caches;
+        let mut is_live = |message: u16| !space.is_over(&place.near_caches, message);
         if is_new {
-            net.retain(|letter| lives(*letter));
+            net.retain(|message| is_live(*message));
         }
-        for letter in sent {
-            if let Err(at) = net.binary_search(letter)
-                && lives(*letter)
+        for message in sent {
+            if let Err(at) = net.binary_search(message)
+                && is_live(*message)
             {
-                net.insert(at, *letter);
+                net.insert(at, *message);
             }
         }
     }
 
-    /// No agent may use a copy once a newer version may have been seen, and no write waits for what never ends.
+    /// Checks that no near cache may serve an entry once a newer version may have been seen, and that no write waits
+    /// forever.
     fn check(&mut self, place: &Place) -> Result<(), String> {
         let leader = *self.space.leader(place.leader);
         if leader.is_stuck {
             return Err(String::from("a write waits for ever"));
         }
-        let mut shared = [false; LINES];
-        for (seat, agent) in (0..self.scope.agents).zip(place.agents) {
-            let copies = self.space.usable(agent, place.now);
-            let kept = self.space.usable(agent, 0);
-            for line in 0..LINES {
-                let (copy, newest) = (copies[line], leader.versions[line]);
+        let mut shared = [false; KEY_COUNT];
+        for (client_index, near_cache) in (0..self.scope.near_caches).zip(place.near_caches) {
+            let versions = self.space.usable(near_cache, place.now);
+            let kept = self.space.usable(near_cache, 0);
+            for key_index in 0..KEY_COUNT {
+                let (copy, newest) = (versions[key_index], leader.versions[key_index]);
                 if copy > 0 && copy < newest {
-                    let (agent, line) = (seat + 1, line + 1);
+                    let (near_cache, key_index) = (client_index + 1, key_index + 1);
                     return Err(format!(
-                        "agent {agent} may use version {copy} of line {line}, of which somebody may have seen version {newest}"
+                        "agent {near_cache} may use version {copy} of line {key_index}, of which somebody may have seen version {newest}"
                     ));
                 }
-                shared[line] |= copy > 0;
+                shared[key_index] |= copy > 0;
                 if leader.stored.is_none() {
-                    let agent = pair::of_agent(kept[line], copy > 0, newest);
-                    self.seen.pairs.add(agent, leader.pairs[usize::from(seat)][line]);
+                    let near_cache = pair::of_near_cache(kept[key_index], copy > 0, newest);
+                    self.seen
+                        .pairs
+                        .add(near_cache, leader.pairs[usize::from(client_index)][key_index]);
                 }
             }
         }
         let usable = shared.contains(&true);
-        for (line, stored) in leader.stored.iter().flatten().enumerate() {
+        for (key_index, stored) in leader.stored.iter().flatten().enumerate() {
             let is_owned = self
-                .check_owners(place, line, stored)
-                .map_err(|what| format!("line {}: {what}", line + 1))?;
-            if is_owned && shared[line] {
-                return Err(format!("line {}: a copy may be used beside its owner", line + 1));
+                .check_owners(place, key_index, stored)
+                .map_err(|what| format!("line {}: {what}", key_index + 1))?;
+            if is_owned && shared[key_index] {
+                return Err(format!("line {}: a copy may be used beside its owner", key_index + 1));
             }
             self.seen.mixed += u64::from(is_owned && usable);
         }
         self.seen.usable += u64::from(usable);
         self.seen.waiting += u64::from(leader.waits);
         self.seen.outlived += u64::from(usable && leader.term > 1);
-        self.seen.newer += u64::from(usable && leader.versions != [1; LINES]);
+        self.seen.newer += u64::from(usable && leader.versions != [1; KEY_COUNT]);
         Ok(())
     }
 
-    /// Either the shard or one owner shows a line, or nobody, and what is shown is its last write. Says whether an owner does.
+    /// Checks that at most one party serves a key, the shard or an owner, and that it serves the last write. Returns
+    /// whether an owner does.
     fn check_owners(
         &mut self,
         place: &Place,
-        line: usize,
+        key_index: usize,
         stored: &Stored,
     ) -> Result<bool, String> {
-        let (newest, mut shown) = (place.newest[line], stored.shown);
-        for (seat, agent) in (0..self.scope.agents).zip(place.agents) {
-            let owned = &self.space.agent(agent).owner.owned;
-            let here = owned.get(self.scope.moment(place.now), KEYS[line]).map(|(_, it)| it[0]);
+        let (newest, mut shown) = (place.newest[key_index], stored.shown);
+        for (client_index, near_cache) in (0..self.scope.near_caches).zip(place.near_caches) {
+            let owned = &self.space.near_cache(near_cache).owner.owned;
+            let here =
+                owned.get(self.scope.moment(place.now), KEYS[key_index]).map(|(_, it)| it[0]);
             if here.is_some() && shown.is_some() {
-                return Err(format!("agent {} uses it as its own, and others show it", seat + 1));
+                return Err(format!(
+                    "agent {} uses it as its own, and others show it",
+                    client_index + 1
+                ));
             }
             shown = shown.or(here);
-            let agent = (seat, owned.state(KEYS[line]), here);
-            self.seen.stances.insert(Stance::of(agent, stored, newest));
+            self.seen.owner_views.insert(OwnerView::of(
+                client_index,
+                owned.state(KEYS[key_index]),
+                here,
+                stored,
+                newest,
+            ));
         }
         match shown {
             Some(value) if value != newest => {
@@ -335,11 +363,11 @@ impl<'a> Explorer<'a> {
         }
     }
 
-    /// A way through the model, line by line.
-    pub fn tell(&mut self, play: &[Action]) -> String {
-        let (mut leader, mut agents) = self.space.birth();
+    /// Formats a trace, step by step.
+    pub fn format_trace(&mut self, trace: &[Action]) -> String {
+        let (mut leader, mut near_caches) = self.space.initial_states();
         let (mut now, mut text) = (0, String::new());
-        for (at, action) in play.iter().enumerate() {
+        for (at, action) in trace.iter().enumerate() {
             let (what, outcome) = match *action {
                 Action::Pass => {
                     now += 1;
@@ -347,27 +375,31 @@ impl<'a> Explorer<'a> {
                 }
                 Action::Lead(input) => {
                     let what = match input {
-                        leader::Input::Hear(letter) => format!("{:?}", self.space.letter(letter)),
+                        leader::Input::Receive(message) => {
+                            format!("{:?}", self.space.message(message))
+                        }
                         _ => format!("{input:?}"),
                     };
                     let outcome = self.space.lead(leader, now, input).ok();
                     leader = outcome.as_ref().map_or(leader, |outcome| outcome.next);
                     (format!("leader: {what}"), outcome)
                 }
-                Action::Act(seat, input) => {
+                Action::Act(client_index, input) => {
                     let what = match input {
-                        agent::Input::Hear(letter) => format!("{:?}", self.space.letter(letter)),
+                        near_cache::Input::Receive(message) => {
+                            format!("{:?}", self.space.message(message))
+                        }
                         _ => format!("{input:?}"),
                     };
-                    let agent = &mut agents[usize::from(seat)];
-                    let outcome = self.space.act(*agent, now, input).ok();
-                    *agent = outcome.as_ref().map_or(*agent, |outcome| outcome.next);
-                    (format!("agent {}: {what}", seat + 1), outcome)
+                    let near_cache = &mut near_caches[usize::from(client_index)];
+                    let outcome = self.space.act(*near_cache, now, input).ok();
+                    *near_cache = outcome.as_ref().map_or(*near_cache, |outcome| outcome.next);
+                    (format!("agent {}: {what}", client_index + 1), outcome)
                 }
             };
             writeln!(text, "{:3}. {what}", at + 1).expect("a string takes it");
-            for letter in outcome.iter().flat_map(|outcome| &outcome.sent) {
-                writeln!(text, "       sends {:?}", self.space.letter(*letter))
+            for message in outcome.iter().flat_map(|outcome| &outcome.sent) {
+                writeln!(text, "       sends {:?}", self.space.message(*message))
                     .expect("a string takes it");
             }
         }
@@ -375,8 +407,8 @@ impl<'a> Explorer<'a> {
     }
 }
 
-/// Both are in order.
-fn is_part(part: &[u16], whole: &[u16]) -> bool {
+/// True if `part` is a subset of `whole`. Both must be sorted.
+fn is_subset(part: &[u16], whole: &[u16]) -> bool {
     let mut rest = whole.iter();
-    part.len() <= whole.len() && part.iter().all(|letter| rest.any(|it| it == letter))
+    part.len() <= whole.len() && part.iter().all(|message| rest.any(|it| it == message))
 }

@@ -3,104 +3,107 @@
 
 use super::pair;
 use super::store::{CLIENT, FIRST, GONE, How, Stepped, Store, Stored, Write};
-use super::{AGENTS_MAX, Effects, KEYS, LINES, Letter, News, Scope, Seat, Tick, agent_id};
+use super::{
+    ClientIndex, Effects, Invalidations, KEY_COUNT, KEYS, Message, NEAR_CACHES_MAX, Scope, Tick,
+    near_cache_id,
+};
 use crate::ids::{ConnId, Index, SessionId};
 use crate::secret::Secret;
 use crate::shard::Caller;
-use crate::shard::clients::caller::Marks;
+use crate::shard::clients::caller::CallerFlags;
 use crate::shard::leader::base::stage::Awaited;
 use crate::shard::leader::cache::near::lease_holders::NOBODY;
 use crate::shard::leader::cache::near::{
-    Asks, Directory, Held, LEASE, WRITTEN, forgets_copies_of_before, is_said_first,
-    shows_evicted_lines, waits_for_copies,
+    CachedContent, Directory, LEASE, PendingPoll, WRITTEN_SLOTS,
 };
 use crate::time::{Duration, Elapsed, Time, millis};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
-use wire::limits::COPIES_WAIT_MS_MAX;
+use wire::limits::INVALIDATION_WAIT_MS_MAX;
 use wire::message::{CacheFill, CacheFollow};
 
 /// An entry of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Entry {
-    /// A leader's first.
+    /// The first entry of a term.
     First,
-    /// These agents may have copies, a bit each.
-    Said(u8),
+    /// The list of lease holders, one bit for each near cache.
+    LeaseHolders(u8),
     Write(Elapsed, Write),
     Tick(Elapsed),
 }
 
-/// What happens to whoever leads.
+/// An input of the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
-    /// A client writes a line.
+    /// A client writes a key.
     Write(u8),
     /// The next entry is committed.
     Commit,
-    /// A letter comes.
-    Hear(u16),
-    /// What an agent asked has waited for long enough.
-    Answer(Seat),
-    /// A turn in which nothing comes.
+    /// A message arrives.
+    Receive(u16),
+    /// A near cache's poll times out.
+    Answer(ClientIndex),
+    /// A loop iteration without input.
     Turn,
     /// An owner's lease is over: a tick is proposed.
     Lapse,
-    /// Another node leads. Of the entries that are not committed it has so many.
+    /// Another node becomes the leader, with this many of the uncommitted entries.
     Succeed(u8),
-    /// A line makes room for others.
+    /// A key is evicted.
     Evict(u8),
-    /// A client reads a line that was evicted.
+    /// A client reads a key that was evicted.
     Read(u8),
 }
 
-/// How things stand with a line, to whoever leads.
+/// The state of a key on the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Line {
+enum KeyState {
     There,
     Evicted,
-    /// Somebody may have read that it is gone.
+    /// A client may have read that the key is missing.
     Missed,
 }
 
-/// What is checked of a leader.
+/// The part of a leader's state that the properties are checked against.
 #[derive(Clone, Copy, Debug)]
 pub struct View {
     pub term: u8,
-    /// The newest version of each line that somebody may have seen.
-    pub versions: [u8; LINES],
-    /// A write waits until copies are dropped.
+    /// The newest version of each key that a client may have seen.
+    pub versions: [u8; KEY_COUNT],
+    /// True if a write waits for invalidations.
     pub waits: bool,
-    /// It does for something that never ends.
+    /// True if a write waits for a condition that will never be met.
     pub is_stuck: bool,
-    /// Of each agent and line: see [`pair`].
-    pub pairs: [[u8; LINES]; AGENTS_MAX],
-    pub stored: Option<[Stored; LINES]>,
+    /// The abstract state of each near cache and key; see [`pair`].
+    pub pairs: [[u8; KEY_COUNT]; NEAR_CACHES_MAX],
+    pub stored: Option<[Stored; KEY_COUNT]>,
 }
 
 #[derive(Clone)]
 pub struct Leader {
-    copies: Directory,
-    /// What the directory remembers of the two lines, while nothing happens: else each state would take 8 KiB.
-    written: Option<[Index; LINES]>,
+    directory: Directory,
+    /// The two used slots of the directory's `written` table, packed between steps. The whole table would take 8 KiB
+    /// per state.
+    written: Option<[Index; KEY_COUNT]>,
     term: u8,
     applied: Index,
-    /// What is not committed.
+    /// The uncommitted entries.
     tail: Vec<Entry>,
-    /// Its own first entry: nothing is read before that is applied.
+    /// The first entry of this term. No read is served before it is applied.
     first: Index,
-    /// Each line's version: how often it was written, or seen to be gone.
-    versions: [u8; LINES],
-    lines: [Line; LINES],
-    /// The machine, if agents write. Else the two fields above stand for it.
+    /// Each key's version, which rises when the key is written or seen to be missing.
+    versions: [u8; KEY_COUNT],
+    keys: [KeyState; KEY_COUNT],
+    /// The state machine, if near caches write. Otherwise the two fields above model it.
     store: Option<Rc<Store>>,
-    /// The roll that is applied, once it is agreed that there may be copies.
-    said: Option<u8>,
+    /// The applied list of lease holders, once there is one.
+    applied_holders: Option<u8>,
     staged: Vec<(Awaited, Write)>,
-    /// Requests to follow that wait until it may read, by their numbers.
-    held: BTreeMap<u16, Letter>,
-    /// How many writes clients asked for, and how many lines made room.
+    /// The requests that wait for the read barrier, by message number.
+    held: BTreeMap<u16, Message>,
+    /// The numbers of client writes and of evictions so far.
     writes: u8,
     evictions: u8,
 }
@@ -108,16 +111,16 @@ pub struct Leader {
 impl Leader {
     pub fn new(scope: &Scope) -> Leader {
         Leader {
-            copies: Directory::new(Secret::new([7; 16])),
+            directory: Directory::new(Secret::new([7; 16])),
             written: None,
             term: 1,
             applied: Index(1),
             tail: Vec::new(),
             first: Index(1),
-            versions: [1; LINES],
-            lines: [Line::There; LINES],
+            versions: [1; KEY_COUNT],
+            keys: [KeyState::There; KEY_COUNT],
             store: scope.has_owners().then(|| Store::new(scope.sharing)),
-            said: None,
+            applied_holders: None,
             staged: Vec::new(),
             held: BTreeMap::new(),
             writes: 0,
@@ -125,74 +128,80 @@ impl Leader {
         }
     }
 
-    /// All that may happen to it by itself.
+    /// The enabled inputs, other than messages.
     pub fn inputs(&self, now: Time, scope: &Scope) -> Vec<Input> {
         let mut inputs = Vec::new();
-        for line in 0..scope.lines {
-            let is = self.lines[usize::from(line)];
-            inputs.extend((self.writes < scope.writes).then_some(Input::Write(line)));
-            let evicts = is == Line::There && self.evictions < scope.evictions;
-            inputs.extend(evicts.then_some(Input::Evict(line)));
-            let reads = is == Line::Evicted && self.applied >= self.first;
-            inputs.extend(reads.then_some(Input::Read(line)));
+        for key_index in 0..scope.keys {
+            let is = self.keys[usize::from(key_index)];
+            inputs.extend((self.writes < scope.writes).then_some(Input::Write(key_index)));
+            let evicts = is == KeyState::There && self.evictions < scope.evictions;
+            inputs.extend(evicts.then_some(Input::Evict(key_index)));
+            let reads = is == KeyState::Evicted && self.applied >= self.first;
+            inputs.extend(reads.then_some(Input::Read(key_index)));
         }
         inputs.extend((!self.tail.is_empty()).then_some(Input::Commit));
-        inputs.extend((self.copies.wake_at() <= now).then_some(Input::Turn));
+        inputs.extend((self.directory.wake_at() <= now).then_some(Input::Turn));
         let is_due = self.store.as_ref().is_some_and(|store| store.due_at.0 <= now.0);
         let is_ticking = self.tail.iter().any(|entry| matches!(entry, Entry::Tick(_)));
         inputs.extend((is_due && !is_ticking).then_some(Input::Lapse));
-        let asking = self.copies.agents.iter().filter(|(_, agent)| agent.asks.is_some());
+        let asking = self
+            .directory
+            .near_caches
+            .iter()
+            .filter(|(_, near_cache)| near_cache.pending_poll.is_some());
         inputs.extend(asking.map(|(id, _)| Input::Answer(id.0[0] - 1)));
         let kept = 0..=self.tail.len() as u8;
         inputs.extend(kept.filter(|_| self.term < scope.terms).map(Input::Succeed));
         inputs
     }
 
-    /// One turn: what comes, and the turn's end as [`Shard::end_turn`](crate::shard::Shard::end_turn) has it.
+    /// One loop iteration: handles the input, then follows [`Shard::end_turn`](crate::shard::Shard::end_turn).
     pub fn step(
         &mut self,
         now: Time,
         input: Input,
-        letter: Option<&Letter>,
+        message: Option<&Message>,
         effects: &mut Effects,
     ) {
         self.unpack();
         match input {
-            Input::Write(line) => {
+            Input::Write(key_index) => {
                 self.writes += 1;
                 let (sequence, value) = (self.writes, FIRST + self.writes);
-                self.write(now, Write { from: CLIENT, sequence, line, value, how: How::Put });
+                self.write(now, Write { from: CLIENT, sequence, key_index, value, how: How::Put });
             }
             Input::Lapse => self.tail.push(Entry::Tick(Elapsed(now.0))),
-            Input::Hear(number) => self.hear(now, number, letter.expect("a letter comes")),
-            Input::Answer(seat) => {
-                let id = SessionId(agent_id(seat));
-                let agent = self.copies.agents.get_mut(&id).expect("it asks");
-                agent.asks.as_mut().expect("it asks").answer_at = now;
-                self.copies.look_again(id);
+            Input::Receive(number) => {
+                self.receive(now, number, message.expect("the input has a message"))
+            }
+            Input::Answer(client_index) => {
+                let id = SessionId(near_cache_id(client_index));
+                let near_cache = self.directory.near_caches.get_mut(&id).expect("it asks");
+                near_cache.pending_poll.as_mut().expect("it asks").answer_at = now;
+                self.directory.reset_timer(id);
             }
             Input::Succeed(kept) => self.succeed(now, kept.into()),
-            Input::Evict(line) => {
+            Input::Evict(key_index) => {
                 self.evictions += 1;
-                self.lines[usize::from(line)] = Line::Evicted;
+                self.keys[usize::from(key_index)] = KeyState::Evicted;
             }
             Input::Commit | Input::Turn | Input::Read(_) => {}
         }
         self.write_freed(now);
-        if let Input::Read(line) = input {
-            self.read(now, line);
+        if let Input::Read(key_index) = input {
+            self.read(now, key_index);
         }
         if input == Input::Commit {
             self.commit(effects);
         }
         if self.applied >= self.first {
-            for letter in std::mem::take(&mut self.held).into_values() {
-                self.serve(now, &letter, &mut effects.sent);
+            for message in std::mem::take(&mut self.held).into_values() {
+                self.serve(now, &message, &mut effects.sent);
             }
         }
-        self.tell(now, &mut effects.sent);
-        if self.copies.roll.is_outdated() {
-            self.say();
+        self.answer_due_polls(now, &mut effects.sent);
+        if self.directory.lease_holders.is_outdated() {
+            self.log_leases();
         }
         self.pack();
     }
@@ -201,8 +210,8 @@ impl Leader {
         Index(self.applied.0 + self.tail.len() as u64)
     }
 
-    fn stored(&self, line: u8) -> Option<Stored> {
-        Some(self.store.as_ref()?.lines[usize::from(line)])
+    fn stored(&self, key_index: u8) -> Option<Stored> {
+        Some(self.store.as_ref()?.keys[usize::from(key_index)])
     }
 
     fn proposed(&self) -> impl Iterator<Item = &Write> {
@@ -212,17 +221,17 @@ impl Leader {
         })
     }
 
-    /// As `NearCaches::await_copies` and `NearCaches::recalls_owners`.
+    /// As `NearCaches::await_invalidation` and `NearCaches::recalls_owners`.
     fn write(&mut self, now: Time, write: Write) {
-        if self.copies.is_idle() || matches!(write.how, How::Back(..)) {
+        if self.directory.is_idle() || matches!(write.how, How::Back(..)) {
             return self.propose(now, write);
         }
-        let key = KEYS[usize::from(write.line)];
-        let owner = self.stored(write.line).and_then(|line| line.owner);
+        let key = KEYS[usize::from(write.key_index)];
+        let owner = self.stored(write.key_index).and_then(|state| state.owner);
         if let Some(owner) = owner.filter(|owner| *owner != write.from) {
-            return self.copies.recall(SessionId(agent_id(owner)), key);
+            return self.directory.recall(SessionId(near_cache_id(owner)), key);
         }
-        match self.copies.hold(now, key).filter(|_| waits_for_copies()) {
+        match self.directory.invalidate(now, key) {
             Some(awaited) => self.staged.push((awaited, write)),
             None => self.propose(now, write),
         }
@@ -232,32 +241,32 @@ impl Leader {
     fn propose(&mut self, now: Time, write: Write) {
         let at = if self.store.is_some() { Elapsed(now.0) } else { Elapsed::ZERO };
         self.tail.push(Entry::Write(at, write));
-        if !self.copies.is_idle() && !matches!(write.how, How::Back(..)) {
-            self.copies.note_written(KEYS[usize::from(write.line)], self.last());
+        if !self.directory.is_idle() && !matches!(write.how, How::Back(..)) {
+            self.directory.note_written(KEYS[usize::from(write.key_index)], self.last());
         }
     }
 
     /// As the loop over `Services::next_released` in the production `Leader::before_flush`.
     fn write_freed(&mut self, now: Time) {
-        while !self.copies.is_idle()
-            && let Some(awaited) = self.copies.next_free(now)
+        while !self.directory.is_idle()
+            && let Some(awaited) = self.directory.next_released(now)
         {
-            let (free, staged) = std::mem::take(&mut self.staged)
+            let (released, staged) = std::mem::take(&mut self.staged)
                 .into_iter()
                 .partition::<Vec<_>, _>(|(on, _)| *on == awaited);
             self.staged = staged;
-            free.into_iter().for_each(|(_, write)| self.propose(now, write));
+            released.into_iter().for_each(|(_, write)| self.propose(now, write));
         }
     }
 
     /// As `hides_cached_key`: a client that reads that a key is missing may rely on it.
-    fn read(&mut self, now: Time, line: u8) {
-        let key = KEYS[usize::from(line)];
-        let may_be = self.copies.closed_until.is_some() || self.copies.has_value(key);
-        let hides = !self.copies.is_idle() && may_be && !shows_evicted_lines();
-        if !(hides && self.copies.hold(now, key).is_some()) {
-            self.lines[usize::from(line)] = Line::Missed;
-            self.versions[usize::from(line)] += 1;
+    fn read(&mut self, now: Time, key_index: u8) {
+        let key = KEYS[usize::from(key_index)];
+        let may_be_cached = self.directory.closed_until.is_some() || self.directory.has_value(key);
+        let hides = !self.directory.is_idle() && may_be_cached;
+        if !(hides && self.directory.invalidate(now, key).is_some()) {
+            self.keys[usize::from(key_index)] = KeyState::Missed;
+            self.versions[usize::from(key_index)] += 1;
         }
     }
 
@@ -265,38 +274,39 @@ impl Leader {
         let entry = self.tail.remove(0);
         self.applied = self.applied.next();
         match entry {
-            Entry::Write(_, Write { line, .. }) if self.store.is_none() => {
-                self.lines[usize::from(line)] = Line::There;
-                self.versions[usize::from(line)] += 1;
+            Entry::Write(_, Write { key_index, .. }) if self.store.is_none() => {
+                self.keys[usize::from(key_index)] = KeyState::There;
+                self.versions[usize::from(key_index)] += 1;
             }
             Entry::Write(at, write) => self.apply(at, Some(write), effects),
             Entry::Tick(at) => self.apply(at, None, effects),
-            Entry::Said(roll) => self.said = Some(roll),
+            Entry::LeaseHolders(lease_holders) => self.applied_holders = Some(lease_holders),
             Entry::First => {}
         }
     }
 
     fn apply(&mut self, at: Elapsed, write: Option<Write>, effects: &mut Effects) {
-        let before = self.store.take().expect("agents write");
+        let before = self.store.take().expect("near caches write in this scope");
         let Stepped { store, answer, newest } = before.step(at, write);
         let store = store.unwrap_or_else(|| Rc::clone(&before));
-        for (line, version) in self.versions.iter_mut().enumerate() {
-            *version += u8::from(store.lines[line].version != before.lines[line].version);
+        for (key_index, version) in self.versions.iter_mut().enumerate() {
+            *version += u8::from(store.keys[key_index].version != before.keys[key_index].version);
         }
         if let Some((Write { from, sequence, .. }, answer)) = write.zip(answer)
             && from != CLIENT
         {
-            effects.sent.push(Letter::Answer { to: from, sequence, answer });
+            effects.sent.push(Message::Answer { to: from, sequence, answer });
         }
         (self.store, effects.newest) = (Some(store), newest);
     }
 
     /// As `NearCaches::on_follow`: a poll's acknowledgements count at once. Another poll that waits is modelled as
     /// one that arrives later.
-    fn hear(&mut self, now: Time, number: u16, letter: &Letter) {
-        match letter {
-            Letter::Call(write) => {
-                // It is proposed again once it was lost, or told `busy`. The store repeats what is done.
+    fn receive(&mut self, now: Time, number: u16, message: &Message) {
+        match message {
+            Message::Call(write) => {
+                // A call is proposed again only if it was lost or refused as busy. The store retries completed calls
+                // itself.
                 let done = self.store.iter().flat_map(|store| &store.done).map(|(write, _)| write);
                 let staged = self.staged.iter().map(|(_, write)| write);
                 if !done.chain(staged).chain(self.proposed()).any(|it| it == write) {
@@ -304,99 +314,110 @@ impl Leader {
                 }
                 return;
             }
-            Letter::Follow { .. } => {
-                self.copies.on_said(now, &follow_of(letter), self.last());
-                self.say();
+            Message::Follow { .. } => {
+                self.directory.on_poll(now, &follow_of(message), self.last());
+                self.log_leases();
             }
             _ if self.applied < self.first => return,
             _ => {}
         }
-        self.held.insert(number, letter.clone());
+        self.held.insert(number, message.clone());
     }
 
-    /// As `NearCaches::say_until`.
-    fn say(&mut self) {
-        if self.copies.said > self.applied || !self.copies.has_roll() || !is_said_first() {
+    /// As `NearCaches::log_leases`.
+    fn log_leases(&mut self) {
+        if self.directory.leases_logged > self.applied || !self.directory.has_holder_list() {
             return;
         }
-        let changed = self.copies.next_roll();
-        if (self.said.is_none() && self.copies.holders().next().is_some()) || changed.is_some() {
-            let agents = changed.unwrap_or_else(|| self.copies.roll.newest().to_vec());
-            let bit = |id: &[u8; 16]| if *id == NOBODY { ROLL_NOBODY } else { 1 << (id[0] - 1) };
-            self.tail.push(Entry::Said(agents.iter().map(bit).sum()));
-            self.copies.said = self.last();
-            self.copies.roll.on_proposed(agents);
+        let changed = self.directory.next_holder_list();
+        if (self.applied_holders.is_none() && self.directory.holders().next().is_some())
+            || changed.is_some()
+        {
+            let near_caches =
+                changed.unwrap_or_else(|| self.directory.lease_holders.newest().to_vec());
+            let bit = |id: &[u8; 16]| if *id == NOBODY { HOLDERS_NOBODY } else { 1 << (id[0] - 1) };
+            self.tail.push(Entry::LeaseHolders(near_caches.iter().map(bit).sum()));
+            self.directory.leases_logged = self.last();
+            self.directory.lease_holders.on_proposed(near_caches);
         }
     }
 
-    fn serve(&mut self, now: Time, letter: &Letter, sent: &mut Vec<Letter>) {
-        match *letter {
-            Letter::Follow { .. } => self.serve_follow(now, letter),
-            Letter::Announce { from, tenure } if tenure == self.term => {
-                self.copies.on_announced(now, SessionId(agent_id(from)));
+    fn serve(&mut self, now: Time, message: &Message, sent: &mut Vec<Message>) {
+        match *message {
+            Message::Follow { .. } => self.serve_follow(now, message),
+            Message::Announce { from, tenure } if tenure == self.term => {
+                self.directory.on_announced(now, SessionId(near_cache_id(from)));
             }
-            Letter::Announce { .. } => {}
-            Letter::Fill { from, fill, epoch, line } => {
-                let key = KEYS[usize::from(line)];
-                let ask = CacheFill { agent: agent_id(from), epoch: epoch.into(), key };
-                let stored = self.stored(line);
-                if let Some(owner) = stored.and_then(|line| line.owner) {
-                    self.copies.recall(SessionId(agent_id(owner)), key);
+            Message::Announce { .. } => {}
+            Message::Fill { from, fill, epoch, key_index } => {
+                let key = KEYS[usize::from(key_index)];
+                let ask = CacheFill { agent: near_cache_id(from), epoch: epoch.into(), key };
+                let stored = self.stored(key_index);
+                if let Some(owner) = stored.and_then(|state| state.owner) {
+                    self.directory.recall(SessionId(near_cache_id(owner)), key);
                 }
-                let is_there = self.lines[usize::from(line)] == Line::There
-                    && stored.is_none_or(|line| line.shown.is_some_and(|value| value != GONE));
-                if is_there && self.copies.grant(now, &ask, Held::Value, self.applied) {
-                    let version = self.versions[usize::from(line)];
-                    sent.push(Letter::Copy { to: from, fill, version });
+                let is_there = self.keys[usize::from(key_index)] == KeyState::There
+                    && stored.is_none_or(|state| state.shown.is_some_and(|value| value != GONE));
+                if is_there && self.directory.grant(now, &ask, CachedContent::Value, self.applied) {
+                    let version = self.versions[usize::from(key_index)];
+                    sent.push(Message::Copy { to: from, fill, version });
                 }
             }
-            _ => unreachable!("a leader hears agents"),
+            _ => unreachable!("a leader receives only requests"),
         }
     }
 
     /// As `NearCaches::serve_follow`. A reply without a lease is not sent, which is the same as a lost reply.
-    fn serve_follow(&mut self, now: Time, letter: &Letter) {
-        let Letter::Follow { from, epoch, sent, waits, .. } = *letter else { return };
-        let id = SessionId(agent_id(from));
-        let is_backed = self.said.is_some_and(|roll| self.copies.roll.backs(&named(roll), id));
-        let agent = self.copies.agents.get_mut(&id);
-        let agent = agent.filter(|it| it.epoch == u64::from(epoch) && it.carries_out(now));
-        let Some(agent) = agent.filter(|_| is_backed || !is_said_first()) else { return };
-        let wait = if waits { millis(COPIES_WAIT_MS_MAX) } else { Duration::ZERO };
+    fn serve_follow(&mut self, now: Time, message: &Message) {
+        let Message::Follow { from, epoch, sent, waits, .. } = *message else { return };
+        let id = SessionId(near_cache_id(from));
+        let is_backed = self.applied_holders.is_some_and(|lease_holders| {
+            self.directory.lease_holders.lists(&named(lease_holders), id)
+        });
+        let near_cache = self.directory.near_caches.get_mut(&id);
+        let near_cache = near_cache.filter(|it| it.epoch == u64::from(epoch) && it.may_renew(now));
+        let Some(near_cache) = near_cache.filter(|_| is_backed) else {
+            return;
+        };
+        let wait = if waits { millis(INVALIDATION_WAIT_MS_MAX) } else { Duration::ZERO };
         let conn = ConnId { index: 0, generation: 1 };
         let request = u64::from(epoch) << 8 | u64::from(sent);
-        let caller = Caller { bytes: 60, marks: Marks::APART, ..Caller::of(conn, request) };
-        agent.asks = Some(Asks { caller, answer_at: now + wait });
-        if !(agent.news.is_empty() && agent.recalls.is_empty()) || self.copies.roll.calls(id) {
-            self.copies.fresh.push_back(id);
+        let caller =
+            Caller { bytes: 60, flags: CallerFlags::LONG_WAIT, ..Caller::of(conn, request) };
+        near_cache.pending_poll = Some(PendingPoll { caller, answer_at: now + wait });
+        if !(near_cache.invalidations.is_empty() && near_cache.recalls.is_empty())
+            || self.directory.lease_holders.must_notify(id)
+        {
+            self.directory.to_notify.push_back(id);
         }
-        self.copies.look_again(id);
+        self.directory.reset_timer(id);
     }
 
-    /// As `NearCaches::look_after_copies`.
-    fn tell(&mut self, now: Time, sent: &mut Vec<Letter>) {
-        if self.copies.wake_at() > now {
+    /// As `NearCaches::answer_due_polls`.
+    fn answer_due_polls(&mut self, now: Time, sent: &mut Vec<Message>) {
+        if self.directory.wake_at() > now {
             return;
         }
-        self.copies.orphans.clear();
-        while let Some(id) = self.copies.fresh.pop_front() {
-            self.tell_agent(id, sent);
+        self.directory.orphaned_polls.clear();
+        while let Some(id) = self.directory.to_notify.pop_front() {
+            self.answer_poll(id, sent);
         }
-        while let Some(id) = self.copies.next_due(now) {
-            self.tell_agent(id, sent);
+        while let Some(id) = self.directory.next_due(now) {
+            self.answer_poll(id, sent);
         }
     }
 
-    /// As `NearCaches::tell_agent`.
-    fn tell_agent(&mut self, id: SessionId, sent: &mut Vec<Letter>) {
-        let Some(agent) = self.copies.agents.get_mut(&id) else { return };
-        if let Some(Asks { caller, .. }) = agent.asks.take() {
-            let (last, keys) = agent.told();
+    /// As `NearCaches::answer_poll`.
+    fn answer_poll(&mut self, id: SessionId, sent: &mut Vec<Message>) {
+        let Some(near_cache) = self.directory.near_caches.get_mut(&id) else { return };
+        if let Some(PendingPoll { caller, .. }) = near_cache.pending_poll.take() {
+            let (last, keys) = near_cache.next_invalidations();
             let [epoch, asked] = [(caller.request >> 8) as u8, caller.request as Tick];
-            let news = News { tenure: self.term, last: last as u8, keys: keys.into() };
-            sent.push(Letter::News { to: id.0[0] - 1, epoch, asked, news });
+            let invalidations =
+                Invalidations { tenure: self.term, last: last as u8, keys: keys.into() };
+            sent.push(Message::Invalidations { to: id.0[0] - 1, epoch, asked, invalidations });
         }
-        self.copies.look_again(id);
+        self.directory.reset_timer(id);
     }
 
     /// As `NearCaches::depose` and `NearCaches::new`: another node leads, with the first `kept` uncommitted entries.
@@ -407,120 +428,147 @@ impl Leader {
         self.first = self.last();
         self.staged.clear();
         self.held.clear();
-        self.copies.orphans.clear();
-        self.copies.begin(None);
-        let roll = self.tail.iter().fold(self.said, |last, entry| match entry {
-            Entry::Said(roll) => Some(*roll),
-            _ => last,
-        });
-        let closes = roll.is_some() && !forgets_copies_of_before();
-        self.copies.begin(closes.then(|| now + LEASE));
-        // Only namespaces without copies ask where the log ended.
-        self.copies.begin_roll(now, Index::ZERO, &named(roll.unwrap_or(0)));
+        self.directory.orphaned_polls.clear();
+        self.directory.begin(None);
+        let lease_holders =
+            self.tail.iter().fold(self.applied_holders, |last, entry| match entry {
+                Entry::LeaseHolders(lease_holders) => Some(*lease_holders),
+                _ => last,
+            });
+        let closes = lease_holders.is_some();
+        self.directory.begin(closes.then(|| now + LEASE));
+        // Only namespaces that forbid caching use the inherited index, and the model has none.
+        self.directory.begin_roll_call(now, Index::ZERO, &named(lease_holders.unwrap_or(0)));
     }
 
-    /// What is checked of it.
     pub fn view(&self) -> View {
         let ends = |awaited: &Awaited| match awaited {
-            Awaited::Copies(0) => self.copies.closed_until.is_some(),
-            Awaited::Copies(ticket) => self.copies.lines.values().any(|it| it.awaited == *ticket),
-            Awaited::HandOver | Awaited::Room => false,
+            Awaited::Invalidation(0) => self.directory.closed_until.is_some(),
+            Awaited::Invalidation(ticket) => {
+                self.directory.keys.values().any(|it| it.awaited == *ticket)
+            }
+            Awaited::Transfer | Awaited::Room => false,
         };
         let is_stuck = !self.staged.iter().all(|(awaited, _)| ends(awaited));
-        let pair = |seat: usize, line: usize| {
-            let agent = self.copies.agents.get(&SessionId(agent_id(seat as Seat)));
-            let has_copy = agent.is_some_and(|agent| agent.lines.contains(KEYS[line]));
-            let waits = self.staged.iter().any(|(_, staged)| usize::from(staged.line) == line);
-            let is_proposed = self.proposed().any(|write| usize::from(write.line) == line);
-            let closed = self.copies.closed_until.is_some();
-            pair::of_leader([agent.is_some(), has_copy, waits, is_proposed, closed])
+        let pair = |client_index: usize, key_index: usize| {
+            let near_cache = self
+                .directory
+                .near_caches
+                .get(&SessionId(near_cache_id(client_index as ClientIndex)));
+            let is_cached =
+                near_cache.is_some_and(|near_cache| near_cache.keys.contains(KEYS[key_index]));
+            let waits =
+                self.staged.iter().any(|(_, staged)| usize::from(staged.key_index) == key_index);
+            let is_proposed =
+                self.proposed().any(|write| usize::from(write.key_index) == key_index);
+            let closed = self.directory.closed_until.is_some();
+            pair::of_leader([near_cache.is_some(), is_cached, waits, is_proposed, closed])
         };
-        let pairs = std::array::from_fn(|seat| std::array::from_fn(|line| pair(seat, line)));
+        let pairs = std::array::from_fn(|client_index| {
+            std::array::from_fn(|key_index| pair(client_index, key_index))
+        });
         let (term, versions, waits) = (self.term, self.versions, !self.staged.is_empty());
-        let stored = self.store.as_ref().map(|store| store.lines);
+        let stored = self.store.as_ref().map(|store| store.keys);
         View { term, versions, waits, is_stuck, pairs, stored }
     }
 
     fn pack(&mut self) {
-        if !self.copies.written.is_empty() {
-            let places = KEYS.map(|key| self.copies.written[self.copies.place(key)]);
+        if !self.directory.written.is_empty() {
+            let places = KEYS.map(|key| self.directory.written[self.directory.slot(key)]);
             assert!(
-                self.copies.place(KEYS[0]) != self.copies.place(KEYS[1]),
-                "lines are told apart"
+                self.directory.slot(KEYS[0]) != self.directory.slot(KEYS[1]),
+                "the keys have different slots"
             );
-            (self.written, self.copies.written) = (Some(places), Vec::new());
+            (self.written, self.directory.written) = (Some(places), Vec::new());
         }
     }
 
     fn unpack(&mut self) {
         if let Some(places) = self.written.take() {
-            self.copies.written = vec![Index::ZERO; WRITTEN];
+            self.directory.written = vec![Index::ZERO; WRITTEN_SLOTS];
             for (key, index) in KEYS.iter().zip(places) {
-                let place = self.copies.place(key);
-                self.copies.written[place] = index;
+                let place = self.directory.slot(key);
+                self.directory.written[place] = index;
             }
         }
     }
 
-    /// All that its future depends on. Indexes count from what is applied, and a number that only names something is left out.
+    /// A hash of all state that affects the leader's future. Indexes are relative to the applied one, and tickets are
+    /// left out.
     pub fn key(&self) -> u64 {
         let Directory {
-            agents,
-            lines,
+            near_caches,
+            keys,
             count: _,
-            hand: _,
-            looks: _,
-            fresh,
-            free,
-            orphans,
+            cursor: _,
+            timers: _,
+            to_notify,
+            released,
+            orphaned_polls,
             ticket: _,
             written: _,
             unseen,
             closed_until,
-            said,
-            rests_until: _,
-            roll,
+            leases_logged,
+            paused_until: _,
+            lease_holders,
             counts: _,
             secret: _,
-        } = &self.copies;
+        } = &self.directory;
         let ahead = |index: Index| index.0.saturating_sub(self.applied.0);
         let mut key = DefaultHasher::new();
-        for (id, agent) in agents {
-            let asks = agent.asks.as_ref().map(|asks| (asks.caller.request, asks.answer_at));
-            (id.0[0], agent.epoch, agent.until, &agent.lines).hash(&mut key);
-            (&agent.news, &agent.recalls, agent.last, asks, agent.look_at).hash(&mut key);
+        for (id, near_cache) in near_caches {
+            let pending_poll = near_cache
+                .pending_poll
+                .as_ref()
+                .map(|pending_poll| (pending_poll.caller.request, pending_poll.answer_at));
+            (id.0[0], near_cache.epoch, near_cache.until, &near_cache.keys).hash(&mut key);
+            (
+                &near_cache.invalidations,
+                &near_cache.recalls,
+                near_cache.last,
+                pending_poll,
+                near_cache.timer_at,
+            )
+                .hash(&mut key);
         }
-        for (name, line) in lines {
-            (name, line.awaited > 0).hash(&mut key);
-            line.holders.iter().for_each(|id| id.0[0].hash(&mut key));
+        for (name, record) in keys {
+            (name, record.awaited > 0).hash(&mut key);
+            record.holders.iter().for_each(|id| id.0[0].hash(&mut key));
         }
-        assert!(fresh.is_empty(), "a turn leaves nobody untold");
-        (orphans.is_empty(), free, ahead(*unseen), closed_until, ahead(*said)).hash(&mut key);
+        assert!(to_notify.is_empty(), "a step sends all invalidations");
+        (orphaned_polls.is_empty(), released, ahead(*unseen), closed_until, ahead(*leases_logged))
+            .hash(&mut key);
         self.written.map(|places| places.map(ahead)).hash(&mut key);
-        let staged = self.staged.iter().map(|(on, write)| (*on == Awaited::Copies(0), *write));
+        let staged =
+            self.staged.iter().map(|(on, write)| (*on == Awaited::Invalidation(0), *write));
         staged.collect::<Vec<_>>().hash(&mut key);
-        (self.term, &self.tail, ahead(self.first), self.versions, self.said).hash(&mut key);
-        (&self.held, self.writes, self.evictions, self.lines).hash(&mut key);
-        (roll, self.store.as_ref().map(|store| &store.snapshot)).hash(&mut key);
+        (self.term, &self.tail, ahead(self.first), self.versions, self.applied_holders)
+            .hash(&mut key);
+        (&self.held, self.writes, self.evictions, self.keys).hash(&mut key);
+        (lease_holders, self.store.as_ref().map(|store| &store.snapshot)).hash(&mut key);
         key.finish()
     }
 }
 
-/// The roll that names [`NOBODY`]. In any other roll, each agent has one of the lower bits.
-const ROLL_NOBODY: u8 = 1 << 7;
+/// The list of lease holders that names [`NOBODY`]. In any other list, each near cache has one of the lower bits.
+const HOLDERS_NOBODY: u8 = 1 << 7;
 
-/// The agents on a roll.
-fn named(roll: u8) -> Vec<[u8; 16]> {
-    if roll == ROLL_NOBODY {
+/// Decodes a list of lease holders.
+fn named(lease_holders: u8) -> Vec<[u8; 16]> {
+    if lease_holders == HOLDERS_NOBODY {
         return vec![NOBODY];
     }
-    (0..AGENTS_MAX as Seat).filter(|seat| roll >> seat & 1 == 1).map(agent_id).collect()
+    (0..NEAR_CACHES_MAX as ClientIndex)
+        .filter(|client_index| lease_holders >> client_index & 1 == 1)
+        .map(near_cache_id)
+        .collect()
 }
 
-fn follow_of(letter: &Letter) -> CacheFollow {
-    let Letter::Follow { from, epoch, dropped, .. } = *letter else {
-        unreachable!("an agent follows its copies")
+fn follow_of(message: &Message) -> CacheFollow {
+    let Message::Follow { from, epoch, dropped, .. } = *message else {
+        unreachable!("the message is a poll")
     };
     let (epoch, dropped) = (epoch.into(), dropped.into());
-    CacheFollow { agent: agent_id(from), epoch, dropped, wait_ms: 0 }
+    CacheFollow { agent: near_cache_id(from), epoch, dropped, wait_ms: 0 }
 }

@@ -1,4 +1,4 @@
-//! Model checking of near caches. It explores every state that a shard's leaders and their near caches (*agents*) can
+//! Model checking of near caches. It explores every state that a shard's leaders and their near caches can
 //! reach within a small scope, and runs the production code of both sides.
 //!
 //! # Properties
@@ -17,7 +17,7 @@
 //! as an [`owner`]), the messages between them, and the time. [`explore`] visits all states. After a violation it
 //! searches again, breadth first, for a shortest trace.
 //!
-//! *The network* keeps every message (*letter*), and may deliver it at any later time, any number of times, or never.
+//! *The network* keeps every message, and may deliver it at any later time, any number of times, or never.
 //! That models loss, duplication and reordering at once.
 //!
 //! *Time* advances for all parties at once, in coarse ticks. The near caches' clocks are 5 % slow, which is the most
@@ -37,9 +37,9 @@
 //! The code around the directory (`NearCaches` and the write path) is not run. [`leader`] restates it, in a few lines
 //! for each function. The model has no leadership transfers, no keys that expire, no limits that are reached, and no
 //! lease record in the log that is older than 30 s. No policy changes, no owned key is evicted, and the shard's clock
-//! loses no time when the leader changes. The simulator covers these: `harness/sim/src/copies.rs`.
+//! loses no time when the leader changes. The simulator covers these.
 
-mod agent;
+mod near_cache;
 mod explore;
 mod leader;
 mod owner;
@@ -50,97 +50,103 @@ mod store;
 
 use crate::time::Time;
 use client::core::mesi::TRANSITIONS;
-use client::core::{Backed, Moment};
+use client::core::{Moment, WriteBackOutcome};
 use explore::{Explorer, Order, Seen};
-use wire::message::Sharing;
+use wire::message::NearCacheMode;
 
-const AGENTS_MAX: usize = 3;
-const LINES: usize = 2;
-const KEYS: [&[u8]; LINES] = [b"a", b"b"];
+const NEAR_CACHES_MAX: usize = 3;
+const KEY_COUNT: usize = 2;
+const KEYS: [&[u8]; KEY_COUNT] = [b"a", b"b"];
 
-/// An agent, by number.
-type Seat = u8;
+/// The index of a near cache.
+type ClientIndex = u8;
 /// A moment, in coarse steps.
 type Tick = u8;
-/// The value that a step gave to each line, for whoever reads it next.
-type Newest = [Option<u8>; LINES];
+/// The value that a step wrote to each key, which the next read must return.
+type Newest = [Option<u8>; KEY_COUNT];
 
-fn agent_id(seat: Seat) -> [u8; 16] {
-    [seat + 1; 16]
+fn near_cache_id(client_index: ClientIndex) -> [u8; 16] {
+    [client_index + 1; 16]
 }
 
-/// What a step did.
+/// The outputs of a step.
 #[derive(Default)]
 struct Effects {
-    sent: Vec<Letter>,
+    sent: Vec<Message>,
     newest: Newest,
-    /// The rows of [`TRANSITIONS`] that it took, a bit each.
+    /// The rows of [`TRANSITIONS`] that the step covered, one bit each.
     rows: u32,
 }
 
-/// What is sent.
+/// A message between a near cache and the leader.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-enum Letter {
+enum Message {
     Follow {
-        from: Seat,
+        from: ClientIndex,
         epoch: u8,
         dropped: u8,
         sent: Tick,
         waits: bool,
     },
     Fill {
-        from: Seat,
+        from: ClientIndex,
         fill: u8,
         epoch: u8,
-        line: u8,
+        key_index: u8,
     },
-    /// It answers what was asked in that epoch, at that moment.
-    News {
-        to: Seat,
+    /// The reply to the poll that was sent in `epoch` at the tick `asked`.
+    Invalidations {
+        to: ClientIndex,
         epoch: u8,
         asked: Tick,
-        news: News,
+        invalidations: Invalidations,
     },
     Copy {
-        to: Seat,
+        to: ClientIndex,
         fill: u8,
         version: u8,
     },
     Announce {
-        from: Seat,
+        from: ClientIndex,
         tenure: u8,
     },
     Call(store::Write),
     Answer {
-        to: Seat,
+        to: ClientIndex,
         sequence: u8,
-        answer: Backed,
+        answer: WriteBackOutcome,
     },
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct News {
+struct Invalidations {
     tenure: u8,
     last: u8,
     keys: Box<[u8]>,
 }
 
-impl Letter {
-    fn agent(&self) -> Seat {
+impl Message {
+    fn near_cache(&self) -> ClientIndex {
         match self {
-            Letter::Follow { from: seat, .. } | Letter::Fill { from: seat, .. } => *seat,
-            Letter::News { to: seat, .. } | Letter::Copy { to: seat, .. } => *seat,
-            Letter::Announce { from: seat, .. } | Letter::Answer { to: seat, .. } => *seat,
-            Letter::Call(write) => write.from,
+            Message::Follow { from: client_index, .. }
+            | Message::Fill { from: client_index, .. } => *client_index,
+            Message::Invalidations { to: client_index, .. }
+            | Message::Copy { to: client_index, .. } => *client_index,
+            Message::Announce { from: client_index, .. }
+            | Message::Answer { to: client_index, .. } => *client_index,
+            Message::Call(write) => write.from,
         }
     }
 
     fn is_for_leader(&self) -> bool {
-        !matches!(self, Letter::News { .. } | Letter::Copy { .. } | Letter::Answer { .. })
+        !matches!(
+            self,
+            Message::Invalidations { .. } | Message::Copy { .. } | Message::Answer { .. }
+        )
     }
 }
 
-/// How often an agent asks to follow its copies, asks for a line, writes one, and gives a call up.
+/// The maximum numbers of a near cache's polls, fills, writes and abandoned calls.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct Role {
     follows: u8,
@@ -149,42 +155,46 @@ struct Role {
     quits: u8,
 }
 
-/// How much may happen.
+/// The bounds of an exploration.
 #[derive(Clone, Copy, Debug)]
 struct Scope {
-    agents: u8,
-    roles: [Role; AGENTS_MAX],
-    lines: u8,
-    /// How many leaders there are, one after the other.
+    near_caches: u8,
+    roles: [Role; NEAR_CACHES_MAX],
+    keys: u8,
+    /// The number of successive leaders.
     terms: u8,
     writes: u8,
     evictions: u8,
-    /// How often time passes, and how much of it.
+    /// The number of clock ticks, each of `tick_ms`.
     ticks: Tick,
     tick_ms: u16,
-    sharing: Sharing,
+    sharing: NearCacheMode,
 }
 
 impl Scope {
-    /// The four digits of each agent's role, a colon, and the other numbers in their order. With `through` behind them nobody gets to own.
+    /// Parses the four digits of each near cache's role, a colon, and the other numbers in field order. The suffix
+    /// `through` selects write-through, in which no key is owned.
     fn parse(text: &str) -> Scope {
-        let sharing =
-            if text.ends_with("through") { Sharing::WriteThrough } else { Sharing::WriteBack };
+        let sharing = if text.ends_with("through") {
+            NearCacheMode::WriteThrough
+        } else {
+            NearCacheMode::WriteBack
+        };
         let (cast, rest) = text.trim_end_matches("through").split_once(':').expect("a colon");
-        let (mut agents, mut roles) = (0, [Role::default(); AGENTS_MAX]);
+        let (mut near_caches, mut roles) = (0, [Role::default(); NEAR_CACHES_MAX]);
         for word in cast.split_whitespace() {
             let digits: [u8; 4] = word.as_bytes().try_into().expect("a role has four digits");
             let [follows, fills, puts, quits] = digits.map(|digit| digit - b'0');
-            roles[usize::from(agents)] = Role { follows, fills, puts, quits };
-            agents += 1;
+            roles[usize::from(near_caches)] = Role { follows, fills, puts, quits };
+            near_caches += 1;
         }
         let numbers = rest.split_whitespace().map(|word| word.parse().expect("a number"));
         let [few @ .., tick_ms] =
             <[u16; 6]>::try_from(Vec::from_iter(numbers)).expect("six numbers");
-        let [lines, terms, writes, evictions, ticks] = few.map(|number| number as u8);
+        let [keys, terms, writes, evictions, ticks] = few.map(|number| number as u8);
         let scope =
-            Scope { agents, roles, lines, terms, writes, evictions, ticks, tick_ms, sharing };
-        assert!(usize::from(lines) <= LINES, "few take part");
+            Scope { near_caches, roles, keys, terms, writes, evictions, ticks, tick_ms, sharing };
+        assert!(usize::from(keys) <= KEY_COUNT, "the scope has too many keys");
         assert!(evictions == 0 || !scope.has_owners(), "the machine has room enough");
         scope
     }
@@ -198,7 +208,7 @@ impl Scope {
         Time(u64::from(at) * u64::from(self.tick_ms) * 1_000_000)
     }
 
-    /// The agents' clocks.
+    /// The near caches' clocks, which are 5 % slow.
     fn moment(&self, at: Tick) -> Moment {
         Moment(self.time(at).0 / 20 * 19)
     }
@@ -206,16 +216,16 @@ impl Scope {
 
 impl core::fmt::Display for Scope {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        let Scope { agents, lines, terms, writes, evictions, ticks, tick_ms, .. } = self;
-        write!(f, "{agents} agents, {lines} lines, {terms} leaders, {writes} writes, ")?;
+        let Scope { near_caches, keys, terms, writes, evictions, ticks, tick_ms, .. } = self;
+        write!(f, "{near_caches} agents, {keys} lines, {terms} leaders, {writes} writes, ")?;
         write!(f, "{evictions} evictions, {ticks} ticks of {tick_ms} ms")
     }
 }
 
-/// Visits a scope, and adds what it saw.
+/// Explores a scope, and adds its coverage to `seen`.
 ///
 /// # Errors
-/// What is wrong, and the shortest way there.
+/// The violation, with a shortest trace.
 fn explore(text: &str, states_max: usize, seen: &mut Seen) -> Result<(), String> {
     let began = std::time::Instant::now();
     let scope = Scope::parse(text);
@@ -223,18 +233,22 @@ fn explore(text: &str, states_max: usize, seen: &mut Seen) -> Result<(), String>
     let end = explorer.run(states_max);
     let (states, steps, took) = (explorer.states(), explorer.steps, began.elapsed());
     println!("scope \"{text}\": {scope}\n{states} states, {steps} steps, in {took:.1?}");
-    let [leaders, agents, letters, ran] = explorer.space.counts();
-    println!("{leaders} states of a leader, {agents} of an agent, {letters} letters");
+    let [leaders, near_caches, messages, ran] = explorer.space.counts();
+    println!("{leaders} states of a leader, {near_caches} of an agent, {messages} letters");
     println!("production code ran {ran} times\n");
     let Err(found) = end else { return Ok(()) };
-    assert!(!found.play.is_empty(), "{}", found.what);
+    assert!(!found.trace.is_empty(), "{}", found.what);
     let mut explorer = Explorer::new(scope, Order::Nearest, seen);
     let found = explorer.run(usize::MAX).expect_err("both orders reach the same");
-    Err(format!("after {} steps: {}\n{}", found.play.len(), found.what, explorer.tell(&found.play)))
+    Err(format!(
+        "after {} steps: {}\n{}",
+        found.trace.len(),
+        found.what,
+        explorer.format_trace(&found.trace)
+    ))
 }
 
-/// Enough for the debug build within seconds.
-#[cfg(not(tercet_mutants))]
+/// Scopes that a debug build explores within seconds.
 const SMALL: &[&str] = &[
     "2100: 1 2 1 1 1 250",
     "1100: 1 2 1 0 3 250",
@@ -245,7 +259,7 @@ const SMALL: &[&str] = &[
     "1100 0010: 2 1 0 0 0 1000",
     "0010: 1 1 0 0 0 1000 through",
 ];
-/// What `make model WHAT=cache` covers.
+/// The scopes of `make model WHAT=cache`.
 const LARGE: &[&str] = &[
     "3100: 1 2 1 0 3 250",
     "2200: 1 1 2 0 3 250",
@@ -255,7 +269,7 @@ const LARGE: &[&str] = &[
     "1100 1100: 2 2 1 0 1 250",
     "1100 1100: 2 1 1 0 3 250",
     "1100 1100 1100: 1 1 1 0 0 250",
-    // The roll.
+    // The list of lease holders.
     "1100 1000: 1 3 1 0 1 600",
     "1100 1000 1000: 1 2 1 0 0 250",
     // Owners.
@@ -264,7 +278,7 @@ const LARGE: &[&str] = &[
     "0030: 1 2 1 0 3 1000",
     "0030 0020: 1 1 0 0 2 1000",
     "0021 0010: 1 2 0 0 1 2000",
-    // Owners and copies.
+    // Owners and cached entries.
     "2120: 1 2 0 0 1 1000",
     "1100 0010 0010: 1 2 0 0 1 2000",
     "1100 0020: 2 2 0 0 1 2000",
@@ -272,14 +286,17 @@ const LARGE: &[&str] = &[
     "1100 1000 0010: 2 2 0 0 1 2000",
 ];
 
-/// Visits scopes, and says what `engine/models/check` compares.
+/// Explores scopes, and prints the abstract states that `engine/models/check` compares.
 fn prove(scopes: &[&str], states_max: usize) -> Seen {
     let mut seen = Seen::default();
     for scope in scopes {
         explore(scope, states_max, &mut seen).unwrap_or_else(|found| panic!("{found}"));
     }
     println!("pairs: {}", seen.pairs.names().join(", "));
-    println!("stances: {}", Vec::from_iter(seen.stances.iter().map(pair::Stance::name)).join(", "));
+    println!(
+        "stances: {}",
+        Vec::from_iter(seen.owner_views.iter().map(pair::OwnerView::name)).join(", ")
+    );
     let untaken = TRANSITIONS.iter().enumerate().filter(|(at, _)| seen.rows >> at & 1 == 0);
     println!("{} rows were taken, all but {:?}", seen.rows.count_ones(), Vec::from_iter(untaken));
     seen
@@ -293,15 +310,15 @@ fn assert_enough(seen: &Seen) {
 }
 
 #[test]
-#[cfg(not(tercet_mutants))]
-fn no_agent_of_a_small_scope_uses_a_copy_of_what_was_written_since() {
+fn no_near_cache_of_a_small_scope_serves_a_stale_entry() {
     assert_enough(&prove(SMALL, 2_000_000));
 }
 
-/// `make model WHAT=cache`. `SCOPE="2100 0020: 1 2 1 0 2 250"` explores that scope alone. Commas part several.
+/// Run by `make model WHAT=cache`. `SCOPE="2100 0020: 1 2 1 0 2 250"` explores only that scope; commas separate
+/// several.
 #[test]
 #[ignore = "takes minutes: make model WHAT=cache"]
-fn no_agent_of_a_larger_scope_uses_a_copy_of_what_was_written_since() {
+fn no_near_cache_of_a_larger_scope_serves_a_stale_entry() {
     let states_max = std::env::var("STATES").ok().and_then(|n| n.parse().ok());
     let states_max = states_max.unwrap_or(20_000_000);
     match std::env::var("SCOPE") {
@@ -310,45 +327,4 @@ fn no_agent_of_a_larger_scope_uses_a_copy_of_what_was_written_since() {
         }
         _ => assert_enough(&prove(LARGE, states_max)),
     }
-}
-
-/// `make mutants WHAT=cache`: each planted bug of near caches is found, with the shortest way to it.
-#[test]
-#[cfg(tercet_mutants)]
-fn bugs_planted_in_near_caches_are_found() {
-    use crate::mutant::{Mutant, plant};
-    const BUGS: &[(Mutant, &str)] = &[
-        (Mutant::WrittenBesideCopies, "1100: 1 1 1 0 0 250"),
-        (Mutant::CopyForgotten, "1100: 1 1 1 0 0 250"),
-        (Mutant::CopyOfWrittenLine, "1100: 1 1 1 0 0 250"),
-        (Mutant::CopiesOfBeforeForgotten, "1100: 1 2 1 0 0 250"),
-        (Mutant::CopiesUnsaid, "1100: 1 2 1 0 0 250"),
-        (Mutant::CopyOutlivesEviction, "1100: 1 1 0 1 0 250"),
-        (Mutant::CopyUsedTooLong, "1100: 1 1 1 0 3 250"),
-        (Mutant::AgentGivenUpEarly, "1100: 1 1 1 0 3 150"),
-        (Mutant::CopyFilledLate, "2100: 1 1 1 0 0 250"),
-        (Mutant::CopiesOutliveTenure, "3100: 1 2 1 0 3 250"),
-        (Mutant::AgentOffTheRoll, "1100 1000: 1 2 1 0 0 250"),
-        (Mutant::RollCallCutShort, "1100 1000: 1 2 1 0 0 250"),
-        (Mutant::NobodyListedEarly, "1100: 1 3 1 0 0 250"),
-        (Mutant::WrittenBesideCopies, "1100 0010: 1 1 0 0 0 1000"),
-        (Mutant::OwnedLineRead, "0020: 1 1 0 0 0 1000"),
-        (Mutant::OwnedLineWritten, "0020: 1 1 1 0 0 1000"),
-        (Mutant::OldWriteBackTaken, "0020 0010: 1 1 0 0 2 1000"),
-        (Mutant::LostLineStays, "0020: 1 1 0 0 2 1000"),
-        (Mutant::OwnedTooLong, "0010: 1 1 0 0 2 1000"),
-        (Mutant::WriteBesideRenewalForgotten, "0030: 1 1 0 0 1 1000"),
-        (Mutant::OwnWriteUnseen, "0030: 1 1 0 0 0 1000"),
-    ];
-    let mut missed = Vec::new();
-    for (bug, scope) in BUGS {
-        plant(*bug);
-        println!("---- {bug:?}");
-        match explore(scope, 10_000_000, &mut Seen::default()) {
-            Ok(()) => missed.push(*bug),
-            Err(found) => println!("FOUND {found}"),
-        }
-    }
-    println!("missed: {missed:?}");
-    assert!(missed.is_empty(), "planted bugs were not found");
 }

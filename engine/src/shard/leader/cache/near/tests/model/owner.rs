@@ -1,53 +1,62 @@
-//! A near cache as an owner of keys: the production [`Owned`], and its calls in flight.
+//! A near cache as an owner of keys: the production [`OwnedEntries`], and its calls in flight.
 
 use super::store::{How, Write};
-use super::{Effects, KEYS, LINES, Letter, Role, Seat};
+use super::{ClientIndex, Effects, KEY_COUNT, KEYS, Message, Role};
 use client::core::mesi::{Event, State, TRANSITIONS};
-use client::core::{Backed, Moment, Owned, Wrote};
+use client::core::{Moment, OwnedEntries, WriteBackOutcome, WriteOutcome};
 
-/// What an owner does by itself.
+/// An input of an owner, other than a message.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
-    /// Its user writes a line.
+    /// The application writes a key.
     Put(u8),
-    /// A line is to be given up, for whatever reason.
+    /// The owner is asked to release a key, for any reason.
     Want(u8),
-    /// It sends what is due.
+    /// The owner sends the write-backs that are due.
     Turn,
-    /// The call for a line has waited for too long. It may still be carried out.
+    /// The call for a key times out. It may still be applied.
     TimeOut(u8),
-    /// The same, since its client is closed.
+    /// The call for a key is abandoned because the client closes. It may still be applied.
     Close(u8),
 }
 
 #[derive(Clone, Hash)]
 pub struct Owner {
-    seat: Seat,
-    pub owned: Owned<[u8; 1]>,
-    /// The call that each line waits for, those that were given up, and the last one.
-    awaited: [Option<u8>; LINES],
+    client_index: ClientIndex,
+    pub owned: OwnedEntries<[u8; 1]>,
+    /// The sequence number of the call that each key waits for.
+    awaited: [Option<u8>; KEY_COUNT],
     given_up: Vec<u8>,
     pub sequence: u8,
     pub puts: u8,
 }
 
 impl Owner {
-    pub fn new(seat: Seat) -> Owner {
-        let owned = Owned::new(usize::MAX);
-        Owner { seat, owned, awaited: [None; LINES], given_up: Vec::new(), sequence: 0, puts: 0 }
+    pub fn new(client_index: ClientIndex) -> Owner {
+        let owned = OwnedEntries::new(usize::MAX);
+        Owner {
+            client_index,
+            owned,
+            awaited: [None; KEY_COUNT],
+            given_up: Vec::new(),
+            sequence: 0,
+            puts: 0,
+        }
     }
 
-    /// All that it may do with the first lines. A write that goes through is any client's, with a `Want`.
-    pub fn inputs(&self, now: Moment, role: Role, lines: u8) -> Vec<Input> {
+    /// The enabled inputs for the first `keys` keys. A write-through is modelled as an ordinary client's write plus a
+    /// `Want`.
+    pub fn inputs(&self, now: Moment, role: Role, keys: u8) -> Vec<Input> {
         let mut inputs = Vec::from_iter((self.owned.wake_at() <= now).then_some(Input::Turn));
-        for (line, key) in (0..lines).zip(KEYS) {
+        for (key_index, key) in (0..keys).zip(KEYS) {
             let state = self.owned.state(key);
             let stays_here = state == State::Unowned || self.owned.get(now, key).is_some();
-            inputs.extend((stays_here && self.puts < role.puts).then_some(Input::Put(line)));
-            inputs.extend(state.is_usable().then_some(Input::Want(line)));
-            if self.awaited[usize::from(line)].is_some() && self.given_up.len() < role.quits.into()
+            inputs.extend((stays_here && self.puts < role.puts).then_some(Input::Put(key_index)));
+            inputs.extend(state.is_usable().then_some(Input::Want(key_index)));
+            if self.awaited[usize::from(key_index)].is_some()
+                && self.given_up.len() < role.quits.into()
             {
-                inputs.extend([Input::TimeOut(line), Input::Close(line)]);
+                inputs.extend([Input::TimeOut(key_index), Input::Close(key_index)]);
             }
         }
         inputs
@@ -55,13 +64,17 @@ impl Owner {
 
     pub fn step(&mut self, now: Moment, input: Input, effects: &mut Effects) {
         match input {
-            Input::Put(line) => return self.put(now, line.into(), effects),
-            Input::Want(line) => self.owned.want(KEYS[usize::from(line)]),
+            Input::Put(key_index) => return self.put(now, key_index.into(), effects),
+            Input::Want(key_index) => self.owned.want(KEYS[usize::from(key_index)]),
             Input::Turn => {}
-            Input::TimeOut(line) | Input::Close(line) => {
-                let sequence = self.awaited[usize::from(line)].expect("it waits");
-                let is_closed = input == Input::Close(line);
-                let answer = if is_closed { Backed::Refused } else { Backed::Unanswered };
+            Input::TimeOut(key_index) | Input::Close(key_index) => {
+                let sequence = self.awaited[usize::from(key_index)].expect("it waits");
+                let is_closed = input == Input::Close(key_index);
+                let answer = if is_closed {
+                    WriteBackOutcome::Refused
+                } else {
+                    WriteBackOutcome::Unanswered
+                };
                 self.given_up.push(sequence);
                 self.on_answer(now, sequence, answer, effects);
             }
@@ -69,18 +82,24 @@ impl Owner {
         self.send(now, effects);
     }
 
-    pub fn on_answer(&mut self, now: Moment, sequence: u8, answer: Backed, effects: &mut Effects) {
-        let line = self.awaited.iter().position(|it| *it == Some(sequence)).expect("it waits");
-        let before = self.owned.state(KEYS[line]);
-        self.awaited[line] = None;
-        self.owned.on_answer(now, KEYS[line], answer);
+    pub fn on_answer(
+        &mut self,
+        now: Moment,
+        sequence: u8,
+        answer: WriteBackOutcome,
+        effects: &mut Effects,
+    ) {
+        let key_index = self.awaited.iter().position(|it| *it == Some(sequence)).expect("it waits");
+        let before = self.owned.state(KEYS[key_index]);
+        self.awaited[key_index] = None;
+        self.owned.on_answer(now, KEYS[key_index], answer);
         let event = match answer {
-            Backed::Done(0) => Event::Released,
-            Backed::Done(_) => Event::Owned,
-            Backed::Refused => Event::Refused,
-            Backed::Unanswered => Event::Unanswered,
+            WriteBackOutcome::Done(0) => Event::Released,
+            WriteBackOutcome::Done(_) => Event::Owned,
+            WriteBackOutcome::Refused => Event::Refused,
+            WriteBackOutcome::Unanswered => Event::Unanswered,
         };
-        effects.rows |= self.row(before, event, line);
+        effects.rows |= self.row(before, event, key_index);
         let is_lost = event == Event::Refused && before != State::Claimed;
         assert!(self.owned.take_lost().is_some() || !is_lost, "what may be lost is told");
     }
@@ -93,38 +112,49 @@ impl Owner {
         !self.awaits(sequence) && !self.given_up.contains(&sequence)
     }
 
-    fn put(&mut self, now: Moment, line: usize, effects: &mut Effects) {
+    fn put(&mut self, now: Moment, key_index: usize, effects: &mut Effects) {
         self.puts += 1;
-        let (before, value) = (self.owned.state(KEYS[line]), 10 * (self.seat + 1) + self.puts);
-        match self.owned.write(now, KEYS[line], &[value]) {
-            Wrote::Here => effects.newest[line] = Some(value),
-            Wrote::Claims => self.call(line, value, How::Own, effects),
-            Wrote::Through => return,
+        let (before, value) =
+            (self.owned.state(KEYS[key_index]), 10 * (self.client_index + 1) + self.puts);
+        match self.owned.write(now, KEYS[key_index], &[value]) {
+            WriteOutcome::Here => effects.newest[key_index] = Some(value),
+            WriteOutcome::Claims => self.call(key_index, value, How::Own, effects),
+            WriteOutcome::Through => return,
         }
-        effects.rows |= self.row(before, Event::Write, line);
+        effects.rows |= self.row(before, Event::Write, key_index);
     }
 
     fn send(&mut self, now: Moment, effects: &mut Effects) {
         let before = KEYS.map(|key| self.owned.state(key));
-        // That is exact for one line only. Rows are counted in such scopes.
+        // The event is exact only with one key, so rows are counted only in such scopes.
         let event = if self.owned.is_flushed() { Event::Due } else { Event::Wanted };
         for send in self.owned.take_sends(now) {
-            let line = KEYS.iter().position(|key| **key == *send.key).expect("it wrote the line");
-            self.call(line, send.value[0], How::Back(send.back, send.version as u8), effects);
-            effects.rows |= self.row(before[line], event, line);
+            let key_index =
+                KEYS.iter().position(|key| **key == *send.key).expect("the owner wrote the key");
+            self.call(key_index, send.value[0], How::Back(send.back, send.version as u8), effects);
+            effects.rows |= self.row(before[key_index], event, key_index);
         }
     }
 
-    fn call(&mut self, line: usize, value: u8, how: How, effects: &mut Effects) {
+    fn call(&mut self, key_index: usize, value: u8, how: How, effects: &mut Effects) {
         self.sequence += 1;
-        let (from, sequence) = (self.seat, self.sequence);
-        assert!(self.awaited[line].replace(sequence).is_none(), "a line has one call at a time");
-        effects.sent.push(Letter::Call(Write { from, sequence, line: line as u8, value, how }));
+        let (from, sequence) = (self.client_index, self.sequence);
+        assert!(
+            self.awaited[key_index].replace(sequence).is_none(),
+            "a key has one call at a time"
+        );
+        effects.sent.push(Message::Call(Write {
+            from,
+            sequence,
+            key_index: key_index as u8,
+            value,
+            how,
+        }));
     }
 
-    /// The bit of the table's row by which a line came to its state.
-    fn row(&self, before: State, event: Event, line: usize) -> u32 {
-        let taken = (before, event, self.owned.state(KEYS[line]));
+    /// The bit of the transition table's row by which a key reached its state.
+    fn row(&self, before: State, event: Event, key_index: usize) -> u32 {
+        let taken = (before, event, self.owned.state(KEYS[key_index]));
         TRANSITIONS.iter().position(|row| (row.0, row.1, row.2) == taken).map_or(0, |at| 1 << at)
     }
 }

@@ -1,16 +1,17 @@
 //! The abstract state of one near cache and one key, coarse enough to compare this model with those that rumur checks.
 
-use super::Seat;
+use super::ClientIndex;
 use super::store::{GONE, Stored};
 use client::core::mesi::State;
 
-/// What a leader knows: it follows, it has a copy, a write waits, one is proposed, the leader waits for copies of before.
+/// Packs the leader's view into bits: the near cache polls, it has the key, a write waits, a write is proposed, and the
+/// leader waits for leases of earlier leaders.
 pub fn of_leader(facts: [bool; 5]) -> u8 {
     facts.iter().fold(0, |bits, fact| bits << 1 | u8::from(*fact))
 }
 
-/// What an agent has: 0 = no copy, 1 = one that it may use, 2 = the newest, 3 = an older one, neither of which it may use.
-pub fn of_agent(kept: u8, is_usable: bool, newest: u8) -> u8 {
+/// The near cache's entry: 0 = none, 1 = usable, 2 = current but unusable, 3 = stale and unusable.
+pub fn of_near_cache(kept: u8, is_usable: bool, newest: u8) -> u8 {
     match (kept, is_usable) {
         (0, _) => 0,
         (_, true) => 1,
@@ -19,14 +20,14 @@ pub fn of_agent(kept: u8, is_usable: bool, newest: u8) -> u8 {
     }
 }
 
-/// All pairs that came about, a bit each.
+/// The reached pairs of a near cache's and the leader's abstract state, one bit each.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Pairs(u128);
 
 impl Pairs {
-    pub fn add(&mut self, agent: u8, leader: u8) {
-        assert!(agent < 4 && leader < 32, "a pair has seven bits");
-        self.0 |= 1 << (agent << 5 | leader);
+    pub fn add(&mut self, near_cache: u8, leader: u8) {
+        assert!(near_cache < 4 && leader < 32, "a pair has seven bits");
+        self.0 |= 1 << (near_cache << 5 | leader);
     }
 
     /// As rumur's model names them: "copy follows has waits proposed closed".
@@ -40,26 +41,30 @@ impl Pairs {
     }
 }
 
-/// The same for an agent that writes: its state, whether it may use the line, whom the shard has as the owner, and what value.
+/// The abstract state of a near cache that writes: its ownership state, whether it may use the key, and the shard's
+/// owner and value.
 #[derive(PartialEq, Eq, Hash)]
-pub struct Stance(State, [&'static str; 3]);
+pub struct OwnerView(State, [&'static str; 3]);
 
-impl Stance {
+impl OwnerView {
     pub fn of(
-        (seat, state, here): (Seat, State, Option<u8>),
+        client_index: ClientIndex,
+        state: State,
+        here: Option<u8>,
         stored: &Stored,
         newest: u8,
-    ) -> Stance {
-        let owner = stored.owner.map_or("nobody", |it| if it == seat { "itself" } else { "other" });
+    ) -> OwnerView {
+        let owner =
+            stored.owner.map_or("nobody", |it| if it == client_index { "itself" } else { "other" });
         let value = match stored.value {
             GONE => "GONE",
             value if value == newest => "NEWEST",
             _ => "OLD",
         };
-        Stance(state, [if here.is_some() { "usable" } else { "unusable" }, owner, value])
+        OwnerView(state, [if here.is_some() { "usable" } else { "unusable" }, owner, value])
     }
 
-    /// As rumur's model names it.
+    /// The name of this state in rumur's model.
     pub fn name(&self) -> String {
         format!("{:?} {}", self.0, self.1.join(" "))
     }

@@ -9,7 +9,7 @@ pub type QuickSet<K> = HashSet<K, BuildHasherDefault<Quick>>;
 #[derive(Default)]
 pub struct Quick(u64);
 
-/// One more number goes into a hash.
+/// Mixes a number into a hash.
 fn mix(sum: u64, value: u64) -> u64 {
     let mixed = (sum ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93).rotate_left(23)

@@ -1,14 +1,17 @@
 //! The interned state space. Each leader state, near-cache state and message is stored once and identified by a number.
 //! Transitions are memoized, so the production code runs only for a new pair of state and input.
 
-use super::agent::Agent;
 use super::leader::{Leader, View};
+use super::near_cache::NearCache;
 use super::quick::QuickMap;
-use super::{AGENTS_MAX, Effects, LINES, Letter, Newest, Scope, Seat, Tick, agent, leader};
+use super::{
+    ClientIndex, Effects, KEY_COUNT, Message, NEAR_CACHES_MAX, Newest, Scope, Tick, leader,
+    near_cache,
+};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
-/// What an input led to.
+/// The result of a transition.
 pub struct Outcome {
     pub next: u32,
     pub sent: Vec<u16>,
@@ -23,15 +26,15 @@ type Done = Result<Rc<Outcome>, Failed>;
 pub struct Space {
     scope: Scope,
     leaders: Vec<(Leader, View)>,
-    agents: Vec<Agent>,
-    letters: Vec<Letter>,
+    near_caches: Vec<NearCache>,
+    messages: Vec<Message>,
     leader_keys: QuickMap<u64, u32>,
-    agent_keys: QuickMap<u64, u32>,
-    letter_keys: QuickMap<Letter, u16>,
+    near_cache_keys: QuickMap<u64, u32>,
+    message_keys: QuickMap<Message, u16>,
     led: QuickMap<(u32, Tick, leader::Input), Done>,
-    acted: QuickMap<(u32, Tick, agent::Input), Done>,
+    acted: QuickMap<(u32, Tick, near_cache::Input), Done>,
     inputs: QuickMap<(u32, Tick), Rc<[leader::Input]>>,
-    usable: QuickMap<(u32, Tick), [u8; LINES]>,
+    usable: QuickMap<(u32, Tick), [u8; KEY_COUNT]>,
     over: QuickMap<(u32, u16), bool>,
 }
 
@@ -40,11 +43,11 @@ impl Space {
         Space {
             scope,
             leaders: Vec::new(),
-            agents: Vec::new(),
-            letters: Vec::new(),
+            near_caches: Vec::new(),
+            messages: Vec::new(),
             leader_keys: QuickMap::default(),
-            agent_keys: QuickMap::default(),
-            letter_keys: QuickMap::default(),
+            near_cache_keys: QuickMap::default(),
+            message_keys: QuickMap::default(),
             led: QuickMap::default(),
             acted: QuickMap::default(),
             inputs: QuickMap::default(),
@@ -53,31 +56,33 @@ impl Space {
         }
     }
 
-    /// A leader that nobody follows, and agents that have nothing.
-    pub fn birth(&mut self) -> (u32, [u32; AGENTS_MAX]) {
-        let agents = std::array::from_fn(|seat| self.keep_agent(Agent::new(seat as Seat)));
-        (self.keep_leader(Leader::new(&self.scope)), agents)
+    /// The initial states of the leader and of the near caches.
+    pub fn initial_states(&mut self) -> (u32, [u32; NEAR_CACHES_MAX]) {
+        let near_caches = std::array::from_fn(|client_index| {
+            self.intern_near_cache(NearCache::new(client_index as ClientIndex))
+        });
+        (self.intern_leader(Leader::new(&self.scope)), near_caches)
     }
 
     pub fn leader(&self, number: u32) -> &View {
         &self.leaders[number as usize].1
     }
 
-    pub fn agent(&self, number: u32) -> &Agent {
-        &self.agents[number as usize]
+    pub fn near_cache(&self, number: u32) -> &NearCache {
+        &self.near_caches[number as usize]
     }
 
-    pub fn letter(&self, number: u16) -> &Letter {
-        &self.letters[usize::from(number)]
+    pub fn message(&self, number: u16) -> &Message {
+        &self.messages[usize::from(number)]
     }
 
-    /// How many states of a leader, of an agent, and how many letters there are, and how often production code ran.
+    /// The numbers of leader states, near-cache states, messages, and runs of production code.
     pub fn counts(&self) -> [usize; 4] {
         let ran = self.led.len() + self.acted.len();
-        [self.leaders.len(), self.agents.len(), self.letters.len(), ran]
+        [self.leaders.len(), self.near_caches.len(), self.messages.len(), ran]
     }
 
-    /// What may happen to a leader by itself.
+    /// The enabled inputs of a leader, other than messages.
     pub fn inputs(&mut self, number: u32, now: Tick) -> Rc<[leader::Input]> {
         let (leaders, scope) = (&self.leaders, &self.scope);
         let inputs = self
@@ -87,19 +92,19 @@ impl Space {
         Rc::clone(inputs)
     }
 
-    /// The versions that an agent may use.
-    pub fn usable(&mut self, number: u32, now: Tick) -> [u8; LINES] {
-        let (agents, scope) = (&self.agents, &self.scope);
+    /// The versions that a near cache may serve.
+    pub fn usable(&mut self, number: u32, now: Tick) -> [u8; KEY_COUNT] {
+        let (near_caches, scope) = (&self.near_caches, &self.scope);
         let usable = self.usable.entry((number, now));
-        *usable.or_insert_with(|| agents[number as usize].usable(scope.moment(now)))
+        *usable.or_insert_with(|| near_caches[number as usize].usable(scope.moment(now)))
     }
 
-    /// Whether nothing can come of a letter any more, for its agent.
-    pub fn is_over(&mut self, agents: &[u32; AGENTS_MAX], number: u16) -> bool {
-        let (known, letter) = (&self.agents, &self.letters[usize::from(number)]);
-        let agent = agents[usize::from(letter.agent())];
-        let over = self.over.entry((agent, number));
-        *over.or_insert_with(|| known[agent as usize].is_done_with(letter))
+    /// True if a message can no longer affect its near cache.
+    pub fn is_over(&mut self, near_caches: &[u32; NEAR_CACHES_MAX], number: u16) -> bool {
+        let (known, message) = (&self.near_caches, &self.messages[usize::from(number)]);
+        let near_cache = near_caches[usize::from(message.near_cache())];
+        let over = self.over.entry((near_cache, number));
+        *over.or_insert_with(|| known[near_cache as usize].is_done_with(message))
     }
 
     pub fn lead(&mut self, number: u32, now: Tick, input: leader::Input) -> Done {
@@ -107,40 +112,40 @@ impl Space {
             return done.clone();
         }
         let mut next = self.leaders[number as usize].0.clone();
-        let letter = match input {
-            leader::Input::Hear(letter) => Some(self.letter(letter)),
+        let message = match input {
+            leader::Input::Receive(message) => Some(self.message(message)),
             _ => None,
         };
         let time = self.scope.time(now);
-        let run = caught(|effects| next.step(time, input, letter, effects));
+        let run = caught(|effects| next.step(time, input, message, effects));
         let done = run.map(|Effects { sent, newest, rows }| {
-            let sent = sent.into_iter().map(|letter| self.keep_letter(letter)).collect();
-            Rc::new(Outcome { next: self.keep_leader(next), sent, newest, rows })
+            let sent = sent.into_iter().map(|message| self.intern_message(message)).collect();
+            Rc::new(Outcome { next: self.intern_leader(next), sent, newest, rows })
         });
         self.led.insert((number, now, input), done.clone());
         done
     }
 
-    pub fn act(&mut self, number: u32, now: Tick, input: agent::Input) -> Done {
+    pub fn act(&mut self, number: u32, now: Tick, input: near_cache::Input) -> Done {
         if let Some(done) = self.acted.get(&(number, now, input)) {
             return done.clone();
         }
-        let mut next = self.agents[number as usize].clone();
-        let letter = match input {
-            agent::Input::Hear(letter) => Some(self.letter(letter)),
+        let mut next = self.near_caches[number as usize].clone();
+        let message = match input {
+            near_cache::Input::Receive(message) => Some(self.message(message)),
             _ => None,
         };
         let scope = self.scope;
-        let run = caught(|effects| next.step(now, |at| scope.moment(at), (input, letter), effects));
+        let run = caught(|effects| next.step(now, |at| scope.moment(at), input, message, effects));
         let done = run.map(|Effects { sent, newest, rows }| {
-            let sent = sent.into_iter().map(|letter| self.keep_letter(letter)).collect();
-            Rc::new(Outcome { next: self.keep_agent(next), sent, newest, rows })
+            let sent = sent.into_iter().map(|message| self.intern_message(message)).collect();
+            Rc::new(Outcome { next: self.intern_near_cache(next), sent, newest, rows })
         });
         self.acted.insert((number, now, input), done.clone());
         done
     }
 
-    fn keep_leader(&mut self, leader: Leader) -> u32 {
+    fn intern_leader(&mut self, leader: Leader) -> u32 {
         let next = number(self.leaders.len());
         let kept = *self.leader_keys.entry(leader.key()).or_insert(next);
         if kept == next {
@@ -150,24 +155,24 @@ impl Space {
         kept
     }
 
-    fn keep_agent(&mut self, agent: Agent) -> u32 {
-        let next = number(self.agents.len());
+    fn intern_near_cache(&mut self, near_cache: NearCache) -> u32 {
+        let next = number(self.near_caches.len());
         let scope = self.scope;
-        let key = agent.key(|at| scope.moment(at), scope.ticks, scope.terms);
-        let kept = *self.agent_keys.entry(key).or_insert(next);
+        let key = near_cache.key(|at| scope.moment(at), scope.ticks, scope.terms);
+        let kept = *self.near_cache_keys.entry(key).or_insert(next);
         if kept == next {
-            self.agents.push(agent);
+            self.near_caches.push(near_cache);
         }
         kept
     }
 
-    fn keep_letter(&mut self, letter: Letter) -> u16 {
-        if let Some(known) = self.letter_keys.get(&letter) {
+    fn intern_message(&mut self, message: Message) -> u16 {
+        if let Some(known) = self.message_keys.get(&message) {
             return *known;
         }
-        let next = u16::try_from(self.letters.len()).expect("few enough to be numbered");
-        self.letters.push(letter.clone());
-        self.letter_keys.insert(letter, next);
+        let next = u16::try_from(self.messages.len()).expect("few enough to be numbered");
+        self.messages.push(message.clone());
+        self.message_keys.insert(message, next);
         next
     }
 }
@@ -176,7 +181,7 @@ fn number(count: usize) -> u32 {
     u32::try_from(count).expect("few enough to be numbered")
 }
 
-/// What a step did, or which assertion of it failed.
+/// Runs a step, and returns its effects or the message of its failed assertion.
 fn caught(step: impl FnOnce(&mut Effects)) -> Result<Effects, Failed> {
     let run = catch_unwind(AssertUnwindSafe(|| {
         let mut effects = Effects::default();

@@ -5,35 +5,36 @@
 //! in the model needs to contain it twice.
 
 use super::quick::QuickMap;
-use super::{AGENTS_MAX, KEYS, LINES, Newest, Seat, agent_id};
+use super::{ClientIndex, KEY_COUNT, KEYS, NEAR_CACHES_MAX, Newest, near_cache_id};
 use crate::entry::kind;
 use crate::level::Level;
 use crate::machine::{Applied, Machine, MachineConfig, Outcome, View};
 use crate::secret::Secret;
 use crate::time::Elapsed;
-use client::core::Backed;
+use client::core::WriteBackOutcome;
 use std::cell::RefCell;
 use std::rc::Rc;
 use wire::limits::SESSION_TTL_MS_MAX;
 use wire::message::{
-    Back, CacheConfigure, CacheOwn, CachePut, CacheWriteBack, Expect, SessionOpen, Sharing,
+    CacheConfigure, CacheOwn, CachePut, CacheWriteBack, Expect, NearCacheMode, SessionOpen,
+    WriteBackAction,
 };
 use wire::namespaces::Policy;
 use wire::{Call, Code, Kind};
 
-/// The value of a line that is not there, and that of each line in the beginning.
+/// The value that represents a missing key, and the initial value of each key.
 pub const GONE: u8 = 0;
 pub const FIRST: u8 = 1;
-/// A client that is no agent, and the one that sets the stage.
-pub const CLIENT: Seat = AGENTS_MAX as Seat;
-const FOUNDER: Seat = CLIENT + 1;
+/// A client without a near cache, and the client that sets up the initial state.
+pub const CLIENT: ClientIndex = NEAR_CACHES_MAX as ClientIndex;
+const SETUP_CLIENT: ClientIndex = CLIENT + 1;
 
-/// A call that writes a line.
+/// A call that writes a key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Write {
-    pub from: Seat,
+    pub from: ClientIndex,
     pub sequence: u8,
-    pub line: u8,
+    pub key_index: u8,
     pub value: u8,
     pub how: How,
 }
@@ -42,57 +43,58 @@ pub struct Write {
 pub enum How {
     Put,
     Own,
-    /// Under this version.
-    Back(Back, u8),
+    /// A write-back, with the version that the owner holds.
+    Back(WriteBackAction, u8),
 }
 
-/// How things stand with a line in the machine.
+/// The state of a key in the state machine.
 #[derive(Clone, Copy, Debug)]
 pub struct Stored {
     pub version: u64,
-    pub owner: Option<Seat>,
+    pub owner: Option<ClientIndex>,
     /// The value that was last written to it.
     pub value: u8,
-    /// What a read shows, unless it is told `busy`.
+    /// The result of a read; `None` if it is refused as busy.
     pub shown: Option<u8>,
 }
 
 pub struct Store {
     pub snapshot: Vec<u8>,
-    pub lines: [Stored; LINES],
+    pub keys: [Stored; KEY_COUNT],
     pub due_at: Elapsed,
     /// The calls that were carried out, and their answers.
-    pub done: Vec<(Write, Backed)>,
+    pub done: Vec<(Write, WriteBackOutcome)>,
     steps: RefCell<QuickMap<(Elapsed, Option<Write>), Stepped>>,
 }
 
-/// What an entry led to.
+/// The result of applying an entry.
 #[derive(Clone)]
 pub struct Stepped {
-    /// None if only the clock moved: the next entry moves it as far.
+    /// The new state. `None` if only the clock moved, because the next entry moves it at least as far.
     pub store: Option<Rc<Store>>,
-    /// None for `busy`: a client asks again.
-    pub answer: Option<Backed>,
+    /// The reply. `None` for `busy`, after which the client retries.
+    pub answer: Option<WriteBackOutcome>,
     pub newest: Newest,
 }
 
 impl Store {
-    /// Everybody has a session, and all lines are there.
-    pub fn new(sharing: Sharing) -> Rc<Store> {
+    /// The initial state, in which every client has a session and every key exists.
+    pub fn new(sharing: NearCacheMode) -> Rc<Store> {
         let (machine, at) = (&mut Machine::new(config()), Elapsed::ZERO);
         apply(machine, at, kind::LEVEL, |b| b.extend(Level::NEWEST.encode()));
-        for seat in 0..=FOUNDER {
-            let open = SessionOpen { session: agent_id(seat), ttl_ms: SESSION_TTL_MS_MAX };
+        for client_index in 0..=SETUP_CLIENT {
+            let open =
+                SessionOpen { session: near_cache_id(client_index), ttl_ms: SESSION_TTL_MS_MAX };
             apply(machine, at, SessionOpen::KIND, |b| open.encode(b));
         }
-        let policy = Policy { sharing, ..Policy::DEFAULT }.request(call(FOUNDER, 1), b"");
+        let policy = Policy { sharing, ..Policy::DEFAULT }.request(call(SETUP_CLIENT, 1), b"");
         let answer = apply(machine, at, CacheConfigure::KIND, |b| policy.encode(b));
-        assert_eq!(answer, Some(Backed::Done(0)), "the namespace has its policy");
-        for line in 0..LINES as u8 {
-            let (from, sequence) = (FOUNDER, line + 2);
-            Write { from, sequence, line, value: FIRST, how: How::Put }.apply(machine, at);
+        assert_eq!(answer, Some(WriteBackOutcome::Done(0)), "the namespace has its policy");
+        for key_index in 0..KEY_COUNT as u8 {
+            let (from, sequence) = (SETUP_CLIENT, key_index + 2);
+            Write { from, sequence, key_index, value: FIRST, how: How::Put }.apply(machine, at);
         }
-        Store::of(machine, [FIRST; LINES], Vec::new())
+        Store::of(machine, [FIRST; KEY_COUNT], Vec::new())
     }
 
     /// Applies a write, or else a tick.
@@ -102,25 +104,26 @@ impl Store {
 
     fn run(&self, at: Elapsed, write: Option<Write>) -> Stepped {
         let machine = &mut Machine::restore(config(), &self.snapshot).expect("a machine wrote it");
-        let (mut values, mut newest) = (self.lines.map(|line| line.value), Newest::default());
-        // Each entry fires what is due first. A tick of its own shows what is lost by that.
+        let (mut values, mut newest) = (self.keys.map(|stored| stored.value), Newest::default());
+        // Every entry first fires the due timers. A separate tick reveals which keys are lost by that.
         apply(machine, at, kind::TICK, |_| {});
-        for (line, key) in KEYS.iter().enumerate() {
-            let has_lapsed = self.lines[line].owner.is_some() && machine.line_owner(key).is_none();
-            if has_lapsed && machine.line_ends(key).is_none() {
-                assert!(machine.status().lines_lost > 0, "it counts as lost");
-                (values[line], newest[line]) = (GONE, Some(GONE));
+        for (key_index, key) in KEYS.iter().enumerate() {
+            let has_lapsed =
+                self.keys[key_index].owner.is_some() && machine.entry_owner(key).is_none();
+            if has_lapsed && machine.entry_deadline(key).is_none() {
+                assert!(machine.status().entries_lost > 0, "it counts as lost");
+                (values[key_index], newest[key_index]) = (GONE, Some(GONE));
             }
         }
         let (mark, ticked) = (machine.mark(), snapshot_of(machine));
         let answer = write.and_then(|write| write.apply(machine, at));
-        if let Some(Write { line, value, how, .. }) = write
-            && machine.show_line(KEYS[usize::from(line)], at).version > mark
+        if let Some(Write { key_index, value, how, .. }) = write
+            && machine.show_entry(KEYS[usize::from(key_index)], at).version > mark
         {
-            values[usize::from(line)] = value;
-            // What is written back was acknowledged before, in its owner's memory.
+            values[usize::from(key_index)] = value;
+            // A write-back is no new write: its value was acknowledged earlier, in the owner's memory.
             if !matches!(how, How::Back(..)) {
-                newest[usize::from(line)] = Some(value);
+                newest[usize::from(key_index)] = Some(value);
             }
         }
         let is_changed = self.due_at <= at || snapshot_of(machine) != ticked;
@@ -128,33 +131,37 @@ impl Store {
         Stepped { store: is_changed.then(|| Store::of(machine, values, done)), answer, newest }
     }
 
-    fn of(machine: &mut Machine, values: [u8; LINES], done: Vec<(Write, Backed)>) -> Rc<Store> {
+    fn of(
+        machine: &mut Machine,
+        values: [u8; KEY_COUNT],
+        done: Vec<(Write, WriteBackOutcome)>,
+    ) -> Rc<Store> {
         machine.verify();
         let (snapshot, at) = (snapshot_of(machine), machine.clock());
         for (write, answer) in &done {
             assert_eq!(write.apply(machine, at), Some(*answer), "a call has one answer");
         }
         assert!(snapshot_of(machine) == snapshot, "a call is carried out once");
-        let lines = std::array::from_fn(|line| {
-            let (key, value) = (KEYS[line], values[line]);
+        let keys = std::array::from_fn(|key_index| {
+            let (key, value) = (KEYS[key_index], values[key_index]);
             let shown = match machine.get(key, at) {
-                View::Line { value, .. } => Some(value[0]),
+                View::Entry { value, .. } => Some(value[0]),
                 View::Refused(Code::KeyUnknown) => Some(GONE),
                 View::Refused(Code::Busy) => None,
                 other => unreachable!("no read shows {other:?}"),
             };
-            let owner = machine.line_owner(key).map(|agent| agent.0[0] - 1);
-            Stored { version: machine.show_line(key, at).version, owner, value, shown }
+            let owner = machine.entry_owner(key).map(|near_cache| near_cache.0[0] - 1);
+            Stored { version: machine.show_entry(key, at).version, owner, value, shown }
         });
         let due_at = machine.next_deadline().unwrap_or(Elapsed::MAX);
-        Rc::new(Store { snapshot, lines, due_at, done, steps: RefCell::default() })
+        Rc::new(Store { snapshot, keys, due_at, done, steps: RefCell::default() })
     }
 }
 
 impl Write {
-    fn apply(self, machine: &mut Machine, at: Elapsed) -> Option<Backed> {
+    fn apply(self, machine: &mut Machine, at: Elapsed) -> Option<WriteBackOutcome> {
         let (call, expect) = (call(self.from, self.sequence), Expect::Any);
-        let (key, value) = (KEYS[usize::from(self.line)], &[self.value][..]);
+        let (key, value) = (KEYS[usize::from(self.key_index)], &[self.value][..]);
         match self.how {
             How::Put => {
                 let put = CachePut { call, version: 0, ttl_ms: 0, expect, key, value };
@@ -172,9 +179,9 @@ impl Write {
     }
 }
 
-/// No call is said to be answered: one that was given up may be carried out at any later time.
-fn call(from: Seat, sequence: u8) -> Call {
-    Call { session: agent_id(from), sequence: sequence.into(), answered_below: 1 }
+/// A call that acknowledges no earlier reply, so an abandoned call may be applied at any later time.
+fn call(from: ClientIndex, sequence: u8) -> Call {
+    Call { session: near_cache_id(from), sequence: sequence.into(), answered_below: 1 }
 }
 
 fn apply(
@@ -182,12 +189,14 @@ fn apply(
     at: Elapsed,
     kind: Kind,
     encode: impl FnOnce(&mut Vec<u8>),
-) -> Option<Backed> {
+) -> Option<WriteBackOutcome> {
     let mut body = Vec::new();
     encode(&mut body);
     match machine.apply(at, kind, &body, &mut Vec::new()) {
-        Applied::Done(Outcome::Done { token }) => Some(Backed::Done(token)),
-        Applied::Done(Outcome::Refused { code: Code::NotOwner, .. }) => Some(Backed::Refused),
+        Applied::Done(Outcome::Done { token }) => Some(WriteBackOutcome::Done(token)),
+        Applied::Done(Outcome::Refused { code: Code::NotOwner, .. }) => {
+            Some(WriteBackOutcome::Refused)
+        }
         Applied::Done(Outcome::Refused { code: Code::Busy, .. }) | Applied::Nothing => None,
         other => unreachable!("no entry of the model gives {other:?}"),
     }

@@ -1,0 +1,150 @@
+//! A request together with the recipient of its outcome, as the core stores it.
+
+use super::op::Op;
+use super::slot::Slot;
+use crate::core::{Reply, SessionId, ShardRequest, gateway};
+use crate::runtime::trace;
+use std::sync::Arc;
+use wire::message::{
+    self, CacheRead, CallCancel, LockAcquireFor, LockConvert, LockRelease, LockRequest, LockResume,
+    QueueNack, QueuePop, QueueReceive, QueueRequest, QueueRows, QueueSettle, SessionClose,
+};
+use wire::queues::{Envelope, Receipt, Row, Settlement};
+use wire::request::Facts;
+use wire::{Call, Request};
+
+/// A request and the recipient of its outcome. The core stores it until the call ends.
+#[derive(Clone)]
+pub(crate) struct CallRequest {
+    pub op: Op,
+    pub to: Recipient,
+    trace: [u8; 16],
+}
+
+impl CallRequest {
+    /// Creates an application's request, which belongs to this thread's [trace](crate::traced).
+    pub fn new(op: Op, to: Recipient) -> CallRequest {
+        CallRequest { op, to, trace: trace::current() }
+    }
+
+    /// Creates one of the client's internal requests, which belongs to no trace.
+    pub fn own(op: Op, to: Recipient) -> CallRequest {
+        CallRequest { op, to, trace: [0; 16] }
+    }
+}
+
+/// The recipient of a call's outcome.
+#[derive(Clone)]
+pub(crate) enum Recipient {
+    /// The outcome is discarded.
+    Nobody,
+    Caller(Arc<Slot>),
+    /// A background task, by its index, with the token that it chose for the call.
+    Task {
+        task: u32,
+        token: u64,
+    },
+}
+
+impl From<Op> for CallRequest {
+    /// Creates an internal request whose outcome is discarded.
+    fn from(op: Op) -> CallRequest {
+        CallRequest::own(op, Recipient::Nobody)
+    }
+}
+
+impl ShardRequest for CallRequest {
+    fn facts(&self) -> &'static Facts {
+        self.op.facts()
+    }
+
+    fn is_for_any_replica(&self) -> bool {
+        self.kind() == CacheRead::KIND
+            && CacheRead::decode(&self.op.body).is_ok_and(|read| read.at_least > 0)
+    }
+
+    fn trace(&self) -> [u8; 16] {
+        self.trace
+    }
+
+    fn awaits_level(&self) -> bool {
+        self.op.awaits_level
+    }
+
+    fn is_owed(&self) -> bool {
+        self.op.gives_back() && self.op.facts().is_call
+    }
+
+    fn name(&self) -> &[u8] {
+        self.op.name()
+    }
+
+    fn wait_ms(&self) -> u32 {
+        self.op.wait_ms
+    }
+
+    fn set_wait_ms(&mut self, to_ms: u32) {
+        let mut request = self.op.request();
+        request.set_wait_ms(to_ms);
+        self.op = Op::new(request);
+    }
+
+    fn bytes(&self) -> usize {
+        self.op.bytes()
+    }
+
+    fn encode(&self, call: Call, out: &mut Vec<u8>) {
+        self.op.encode(call, out);
+    }
+
+    fn undo(&self, reply: &Reply<'_>) -> Option<CallRequest> {
+        if !self.op.facts().grants {
+            return None;
+        }
+        let call = Call::NONE;
+        // A conversion that keeps the fencing token grants nothing new. The existing guard releases the lock.
+        if let (
+            Request::Lock(LockRequest::LockConvert(LockConvert { fence, .. })),
+            Reply::Done { token, .. },
+        ) = (self.op.request(), reply)
+            && fence == *token
+        {
+            return None;
+        }
+        let back = match (self.op.request(), *reply) {
+            (
+                Request::Lock(
+                    LockRequest::LockAcquireFor(LockAcquireFor { name, .. })
+                    | LockRequest::LockAcquire(message::LockAcquire { name, .. })
+                    | LockRequest::LockResume(LockResume { name, .. })
+                    | LockRequest::LockConvert(LockConvert { name, .. }),
+                ),
+                Reply::Done { token: fence, .. },
+            ) => Op::new(LockRelease { call, fence, name }),
+            (
+                Request::Queue(QueueRequest::QueuePop(QueuePop { name, .. })),
+                Reply::Delivery { id, delivery, .. },
+            ) => Op::new(QueueNack { call, id, delivery, delay_ms: 0, name }),
+            (
+                Request::Queue(QueueRequest::QueueReceive(QueueReceive { name, .. })),
+                Reply::Queue(QueueRows { rows, .. }),
+            ) if !rows.is_empty() => {
+                let (how, mut receipts) = (Settlement::GiveBack, Vec::new());
+                for Envelope { label, .. } in Envelope::each(rows).flatten() {
+                    Receipt { id: label.id, number: label.delivery }.write(&mut receipts);
+                }
+                Op::new(QueueSettle { call, time_ms: 0, how, name, receipts: &receipts })
+            }
+            (request, reply) => Op::new(gateway::undo(&request, &reply, &mut Vec::new())?),
+        };
+        Some(back.into())
+    }
+
+    fn cancel_call(sequence: u64) -> CallRequest {
+        Op::new(CallCancel { call: Call::NONE, waits: sequence }).into()
+    }
+
+    fn close_session(session: SessionId) -> CallRequest {
+        Op::new(SessionClose { session }).into()
+    }
+}

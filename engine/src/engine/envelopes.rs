@@ -1,0 +1,133 @@
+//! Routes envelopes: frames from the leader of one group to the leader of another, across engines and nodes.
+//!
+//! 1. A leader queues a frame that names the destination group ([`Envelopes`](crate::shard::envelopes::Envelopes)).
+//! 2. If that group belongs to another engine, the frame goes to that engine on this node
+//!    ([`Input::Across`](super::Input)).
+//! 3. The group's engine delivers the frame to its replica if that is the leader, and otherwise forwards it to the
+//!    known leader's node.
+//! 4. An envelope from another node is never forwarded.
+//!
+//! Delivery is best effort: an undeliverable envelope is dropped. So an envelope takes at most three hops and cannot
+//! loop. The frames of a split's feed take the same route up to step 2, and end at this node's replica.
+
+use super::Engine;
+use super::splits::is_feed;
+use crate::effects::Effects;
+use crate::ids::GroupId;
+use crate::level::Level;
+use crate::limits::PROBE_BYTES_MAX;
+use crate::shard::Step;
+use crate::time::Time;
+use wire::limits::PEER_FRAME_BYTES_MAX;
+use wire::peer::{Mail, MailTaken, Probe, SplitAsk, SplitDone, SplitLive};
+use wire::topology::engine_of_group;
+use wire::{Header, WireError};
+
+impl Engine {
+    /// Routes the envelopes that the groups have queued in this iteration.
+    #[inline]
+    pub(super) fn send_envelopes(&mut self, now: Time, effects: &mut Effects) {
+        if !self.shared.envelopes.is_empty() {
+            self.route_envelopes(now, effects);
+        }
+    }
+
+    #[cold]
+    fn route_envelopes(&mut self, now: Time, effects: &mut Effects) {
+        let frames = self.shared.envelopes.take();
+        let mut left = &frames[..];
+        while let Ok(Some(frame)) = wire::split(left, PEER_FRAME_BYTES_MAX) {
+            let engine = engine_of_group(frame.header.shard, self.config.engines);
+            if engine == self.config.engine {
+                self.on_across(now, &frame.header, frame.body, effects);
+            } else {
+                effects.across.push((engine, left[..frame.used].to_vec()));
+            }
+            left = &left[frame.used..];
+        }
+        assert!(left.is_empty(), "shards send whole frames");
+        for (group, bytes) in self.shared.envelopes.take_local() {
+            let engine = engine_of_group(group.0, self.config.engines);
+            if engine != self.config.engine {
+                effects.across.push((engine, bytes));
+            } else if let Ok(Some(frame)) = wire::split(&bytes, PEER_FRAME_BYTES_MAX) {
+                self.on_across(now, &frame.header, frame.body, effects);
+            }
+        }
+    }
+
+    /// Delivers or forwards an envelope that comes from this node, and is for a group of this engine.
+    #[cold]
+    pub(super) fn on_across(
+        &mut self,
+        now: Time,
+        header: &Header,
+        body: &[u8],
+        effects: &mut Effects,
+    ) {
+        let group = GroupId(header.shard);
+        if !self.is_ours(group) {
+            return;
+        }
+        if is_feed(header.kind) {
+            let _ = self.on_feed(now, header, body, effects);
+            return;
+        }
+        if self.leads_group(group) {
+            // A malformed message is treated as lost.
+            let _ = self.on_envelope(now, header, body, effects);
+            return;
+        }
+        // The cluster reaches a level only once all nodes support it, so an older build never gets an envelope.
+        let is_supported = self.nodes.level() >= Level::OUTBOX;
+        let leader =
+            self.known[group.0 as usize].leader.filter(|leader| *leader != self.config.node);
+        if let Some(leader) = leader.filter(|_| is_supported) {
+            let out = effects.peers.to(leader.0);
+            wire::frame(out, header, |b| b.extend_from_slice(body));
+        }
+    }
+
+    /// Delivers an envelope to its group if this engine leads the group, and drops it otherwise.
+    ///
+    /// # Errors
+    /// [`WireError::Malformed`] if the body cannot be decoded. The message then counts as lost.
+    pub(super) fn on_envelope(
+        &mut self,
+        now: Time,
+        header: &Header,
+        body: &[u8],
+        effects: &mut Effects,
+    ) -> Result<(), WireError> {
+        let group = GroupId(header.shard);
+        let Some(at) = self.position_of(group).filter(|_| self.leads_group(group)) else {
+            return Ok(());
+        };
+        if Engine::is_settings_message(header.kind) {
+            return self.on_settings_message(now, self.config.node, header, body, effects);
+        }
+        let shard = self.shards.touch(at);
+        let step = &mut Step { now, shared: &mut self.shared, effects };
+        match header.kind {
+            Mail::KIND => {
+                let mail = Mail::view(body)?;
+                // The state keeps a row for each sender. Accepting only known shards bounds those rows.
+                if (1..self.known.len()).contains(&(mail.from as usize)) {
+                    shard.on_outbox_batch(step, &mail);
+                }
+            }
+            MailTaken::KIND => shard.on_outbox_ack(step, &MailTaken::view(body)?),
+            SplitAsk::KIND => shard.on_split_ask(step, SplitAsk::view(body)?),
+            SplitLive::KIND => shard.on_split_live(SplitLive::view(body)?),
+            SplitDone::KIND => self.on_split_report(now, SplitDone::view(body)?, effects),
+            Probe::KIND => {
+                let probe = Probe::view(body)?;
+                if probe.bytes.len() <= PROBE_BYTES_MAX {
+                    shard.on_probe(step, &probe);
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

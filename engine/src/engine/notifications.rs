@@ -1,0 +1,328 @@
+//! Topology notifications: tells subscribed clients when nodes, leaders or replicas change.
+//!
+//! # How it works
+//!
+//! A client subscribes once ([`Watch`]). Its [`Subscription`] records the last change that was sent, and the
+//! notifications that the client has not acknowledged. While it has credit, it gets the rows that have changed since.
+//! Changes made while it has none are coalesced, so a slow reader causes no backlog. A reader that acknowledges nothing
+//! for [`NOTIFICATION_READ_MS_MAX`] loses its subscription, and can resume from its cursor.
+//!
+//! While there are subscribers, the engine compares its topology with the previous one every [`POLL_EVERY`].
+//!
+//! # Invariants
+//!
+//! - A subscription's cursors rise. A cursor from another run of the engine gets the whole topology.
+//! - After reading a notification, a client has the topology that the engine had when sending it.
+//! - The unacknowledged notifications never exceed the subscription's credit.
+//!
+//! # Not implemented
+//!
+//! Reporting the states between two polls. A leadership shorter than [`POLL_EVERY`] may go unreported.
+
+use super::Engine;
+use crate::effects::Effects;
+use crate::ids::{ConnId, GroupId};
+use crate::limits::{SUBSCRIPTIONS_CLIENT_MAX, SUBSCRIPTIONS_MAX};
+use crate::machine::meta;
+use crate::shard::Caller;
+use crate::shard::clients::responder::{Hint, Responder};
+use crate::share::Fill;
+use crate::time::{Duration, Time, millis};
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use wire::Code;
+use wire::limits::NOTIFICATION_READ_MS_MAX;
+use wire::message::{PushesRead, TopologyPush, Watch, Watching};
+use wire::topology;
+
+/// The interval at which the topology is checked for changes while there are subscribers.
+pub const POLL_EVERY: Duration = Duration::from_millis(20);
+
+/// A client's subscription to the topology.
+struct Subscription {
+    caller: Caller,
+    /// The number of the last change that was sent.
+    last_sent: u32,
+    /// True if the next notification must contain the whole topology.
+    needs_all: bool,
+    credit: usize,
+    /// The changes that were sent and are not acknowledged yet.
+    unread: VecDeque<u32>,
+    /// The time since which the subscription has had pending changes but no credit.
+    stuck_since: Option<Time>,
+}
+
+/// An encoded row of the topology, and the number of its last change.
+#[derive(Default)]
+struct TopologyRow {
+    bytes: Vec<u8>,
+    changed: u32,
+}
+
+/// The subscriptions, and the topology as of the last poll.
+pub(super) struct Notifications {
+    /// A random id of this run of the engine. It is the upper half of each cursor.
+    run_id: u32,
+    /// The number of the latest change.
+    change: u32,
+    subscriptions: Vec<Subscription>,
+    nodes: TopologyRow,
+    placement: Vec<TopologyRow>,
+    poll_at: Time,
+}
+
+impl Notifications {
+    /// Starts without subscriptions. `seed` must differ at each start.
+    pub(super) fn new(seed: u64) -> Notifications {
+        let run_id = (seed >> 32) as u32 ^ seed as u32 | 1;
+        let (subscriptions, placement) = (Vec::new(), Vec::new());
+        Notifications {
+            run_id,
+            change: 0,
+            subscriptions,
+            nodes: TopologyRow::default(),
+            placement,
+            poll_at: Time::MAX,
+        }
+    }
+
+    /// The time of the next poll.
+    pub(super) fn wake_at(&self) -> Time {
+        self.poll_at
+    }
+
+    /// Drops the subscriptions of a closed connection.
+    pub(super) fn on_closed(&mut self, conn: ConnId) {
+        self.subscriptions.retain(|subscriber| subscriber.caller.conn != conn);
+    }
+
+    fn cursor(&self, change: u32) -> u64 {
+        u64::from(self.run_id) << 32 | u64::from(change)
+    }
+
+    /// The change that a cursor refers to, or `None` if this run of the engine did not issue it.
+    fn change(&self, cursor: u64) -> Option<u32> {
+        let change = (cursor & u64::from(u32::MAX)) as u32;
+        ((cursor >> 32) as u32 == self.run_id && change <= self.change).then_some(change)
+    }
+
+    /// How many subscriptions a connection has.
+    fn count_of(&self, conn: ConnId) -> usize {
+        self.subscriptions.iter().filter(|subscriber| subscriber.caller.conn == conn).count()
+    }
+
+    fn subscriber(&mut self, conn: ConnId, subscription: u64) -> Option<&mut Subscription> {
+        let is_it = |subscriber: &&mut Subscription| {
+            subscriber.caller.conn == conn && subscriber.caller.request == subscription
+        };
+        self.subscriptions.iter_mut().find(is_it)
+    }
+
+    /// Stores the current rows, and gives a new change number to those that differ from the last poll.
+    fn poll(&mut self, nodes: Vec<u8>, placement: impl Iterator<Item = Vec<u8>>) {
+        let change = self.change.checked_add(1).expect("there are fewer than 2^32 changes");
+        let mut changed = self.nodes.update(nodes, change);
+        for (at, bytes) in placement.enumerate() {
+            if at == self.placement.len() {
+                self.placement.push(TopologyRow::default());
+            }
+            changed |= self.placement[at].update(bytes, change);
+        }
+        if changed {
+            self.change = change;
+        }
+    }
+}
+
+impl TopologyRow {
+    /// Updates the row, and returns true if it has changed.
+    fn update(&mut self, bytes: Vec<u8>, change: u32) -> bool {
+        let changed = self.bytes != bytes;
+        if changed {
+            *self = TopologyRow { bytes, changed: change };
+        }
+        changed
+    }
+}
+
+impl Subscription {
+    /// True if the subscription has credit and has not been sent `change` yet.
+    fn is_due(&self, change: u32) -> bool {
+        let has_credit = self.unread.len() < self.credit;
+        has_credit && (self.needs_all || self.last_sent < change)
+    }
+
+    /// Records the client's acknowledgement of all changes up to `change`.
+    fn on_read(&mut self, change: u32) {
+        while self.unread.front().is_some_and(|first| *first <= change) {
+            self.unread.pop_front();
+            self.stuck_since = None;
+        }
+    }
+
+    /// True if changes have waited for credit for [`NOTIFICATION_READ_MS_MAX`].
+    fn is_stuck(&mut self, now: Time, change: u32) -> bool {
+        if self.last_sent == change || self.unread.len() < self.credit {
+            self.stuck_since = None;
+            return false;
+        }
+        let since = *self.stuck_since.get_or_insert(now);
+        now.since(since) >= millis(NOTIFICATION_READ_MS_MAX)
+    }
+
+    /// The change after which rows must be sent.
+    fn newer_than(&self) -> u32 {
+        if self.needs_all { 0 } else { self.last_sent }
+    }
+}
+
+impl Engine {
+    /// Adds a client's subscription.
+    pub(super) fn on_watch(
+        &mut self,
+        now: Time,
+        caller: Caller,
+        watch: Watch,
+        effects: &mut Effects,
+    ) {
+        let rows =
+            self.notifications.subscriptions.iter().map(|subscriber| (subscriber.caller.conn, 1));
+        if !self.shared.conns.is_within_share(
+            caller.conn,
+            Fill::of(rows.len(), SUBSCRIPTIONS_MAX),
+            rows,
+        ) {
+            return self.shared.responder(effects).over_share(caller, "topology watches", 1_000);
+        }
+        let responder = &mut self.shared.responder(effects);
+        if self.notifications.subscriptions.len() >= SUBSCRIPTIONS_MAX {
+            return responder.error(caller, Code::Busy, Hint::retry(1_000));
+        }
+        if self.notifications.subscriber(caller.conn, caller.request).is_some() {
+            return responder.error(caller, Code::BadMessage, Hint::NONE);
+        }
+        if self.notifications.count_of(caller.conn) >= SUBSCRIPTIONS_CLIENT_MAX {
+            // No retry delay is suggested, because waiting does not help. The client needs another connection.
+            return responder.error(caller, Code::Busy, Hint::NONE);
+        }
+        let known = self.notifications.change(watch.cursor);
+        let cursor = known.map_or(0, |_| watch.cursor);
+        responder.reply(caller, Watching::KIND, |b| Watching { cursor }.encode(b));
+        self.notifications.subscriptions.push(Subscription {
+            caller,
+            last_sent: known.unwrap_or(0),
+            needs_all: known.is_none(),
+            credit: watch.credit as usize,
+            unread: VecDeque::new(),
+            stuck_since: None,
+        });
+        self.notifications.poll_at = now;
+    }
+
+    /// Handles a client's acknowledgement of notifications.
+    pub(super) fn on_pushes_read(
+        &mut self,
+        caller: Caller,
+        read: PushesRead,
+        effects: &mut Effects,
+    ) {
+        let responder = &mut self.shared.responder(effects);
+        let change = self.notifications.change(read.cursor);
+        let subscriber = self.notifications.subscriber(caller.conn, read.subscription);
+        let Some((change, subscriber)) = change.zip(subscriber) else {
+            return responder.error(caller, Code::BadMessage, Hint::NONE);
+        };
+        subscriber.on_read(change);
+        let last_sent = subscriber.last_sent;
+        let cursor = self.notifications.cursor(last_sent);
+        responder.reply(caller, Watching::KIND, |b| Watching { cursor }.encode(b));
+    }
+
+    /// Polls the topology if that is due, and notifies the subscribers of changes.
+    pub(super) fn notify_subscribers(&mut self, now: Time, effects: &mut Effects) {
+        if now < self.notifications.poll_at {
+            return;
+        }
+        if self.notifications.subscriptions.is_empty() {
+            self.notifications.poll_at = Time::MAX;
+            return;
+        }
+        self.notifications.poll_at = now + POLL_EVERY;
+        let placement: Vec<Vec<u8>> =
+            (0..self.shared.layout.count()).map(|shard| self.placement_row(shard)).collect();
+        self.notifications.poll(self.node_rows(), placement.into_iter());
+        let (epoch, shards) = (self.epoch(), self.shared.layout.base());
+        let mut subscriptions = core::mem::take(&mut self.notifications.subscriptions);
+        subscriptions.retain_mut(|subscriber| {
+            self.notifications.notify(
+                now,
+                subscriber,
+                epoch,
+                shards,
+                &mut self.shared.responder(effects),
+            )
+        });
+        self.notifications.subscriptions = subscriptions;
+    }
+
+    /// The encoded topology rows of all nodes.
+    pub fn node_rows(&self) -> Vec<u8> {
+        let mut rows = Vec::new();
+        for node in self.nodes.nodes() {
+            let (engines, address) = (self.engines_of(node), node.address.clone());
+            topology::write_node(&topology::Node { id: node.node.0, engines, address }, &mut rows);
+        }
+        rows
+    }
+
+    /// A node's number of engines. After a restart with another number, this node's own row lags for a moment.
+    pub(super) fn engines_of(&self, row: &meta::Node) -> u32 {
+        if row.node == self.config.node { self.config.engines } else { row.engines }
+    }
+
+    /// The encoded topology row of a shard: its leader and its replicas.
+    pub fn placement_row(&self, shard: u32) -> Vec<u8> {
+        let group = GroupId::of_shard(shard);
+        let leader = self.known[group.0 as usize].leader.map_or(0, |leader| leader.0);
+        let replicas = self.replica_nodes_of(group);
+        let mut row = Vec::new();
+        topology::write_placement(&topology::Placement { shard, leader, replicas }, &mut row);
+        row
+    }
+}
+
+impl Notifications {
+    /// Sends a subscriber the changed rows, if it has credit. Returns false if the subscription has timed out.
+    fn notify(
+        &self,
+        now: Time,
+        subscriber: &mut Subscription,
+        epoch: u64,
+        shards: u32,
+        responder: &mut Responder<'_>,
+    ) -> bool {
+        if subscriber.is_stuck(now, self.change) {
+            responder.notify_error(subscriber.caller, Code::PushesUnread);
+            return false;
+        }
+        if !subscriber.is_due(self.change) {
+            return true;
+        }
+        let newer_than = subscriber.newer_than();
+        let is_new = |row: &&TopologyRow| row.changed > newer_than;
+        let nodes = if is_new(&&self.nodes) { &self.nodes.bytes[..] } else { &[] };
+        let rows: Vec<&[u8]> =
+            self.placement.iter().filter(is_new).map(|row| &row.bytes[..]).collect();
+        let placement = rows.concat();
+        if !responder.admits_reply(subscriber.caller, nodes.len() + placement.len()) {
+            return true;
+        }
+        let (cursor, whole) = (self.cursor(self.change), u8::from(subscriber.needs_all));
+        let notify_subscribers =
+            TopologyPush { cursor, epoch, shards, whole, nodes, placement: &placement };
+        responder.notify(subscriber.caller, TopologyPush::KIND, |b| notify_subscribers.encode(b));
+        subscriber.unread.push_back(self.change);
+        (subscriber.last_sent, subscriber.needs_all) = (self.change, false);
+        true
+    }
+}

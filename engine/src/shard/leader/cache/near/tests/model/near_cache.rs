@@ -1,0 +1,164 @@
+//! A near cache in the model: the production cache, its fills in flight, and the keys that it owns.
+
+use super::owner::{self, Owner};
+use super::{ClientIndex, Effects, Invalidations, KEY_COUNT, KEYS, Message, Tick, near_cache_id};
+use client::core::{CachedEntries, FillId, Moment};
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use wire::cache::read_keys;
+use wire::message::{CacheFollow, CacheNews};
+
+/// The one shard.
+const SHARD: u32 = 0;
+/// The lease in a poll reply, in milliseconds.
+const LEASE_MS: u32 = crate::limits::NEAR_CACHE_LEASE_MS;
+
+/// An input of a near cache.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Input {
+    /// The near cache polls the leader.
+    Follow,
+    /// The near cache requests a key.
+    Fill(u8),
+    /// A message arrives.
+    Receive(u16),
+    Own(owner::Input),
+}
+
+#[derive(Clone)]
+pub struct NearCache {
+    client_index: ClientIndex,
+    cache: CachedEntries<[u8; 0]>,
+    /// The fills in flight, by number.
+    fills: BTreeMap<u8, (FillId, u8)>,
+    pub filled: u8,
+    pub followed: u8,
+    pub owner: Owner,
+}
+
+impl NearCache {
+    pub fn new(client_index: ClientIndex) -> NearCache {
+        let (cache, fills) =
+            (CachedEntries::new(near_cache_id(client_index), usize::MAX), BTreeMap::new());
+        NearCache {
+            client_index,
+            cache,
+            fills,
+            filled: 0,
+            followed: 0,
+            owner: Owner::new(client_index),
+        }
+    }
+
+    /// Handles one input. `moment` gives the near cache's clock at a tick.
+    pub fn step(
+        &mut self,
+        now: Tick,
+        moment: impl Fn(Tick) -> Moment,
+        input: Input,
+        message: Option<&Message>,
+        effects: &mut Effects,
+    ) {
+        let from = self.client_index;
+        match input {
+            Input::Follow => {
+                self.followed += 1;
+                let CacheFollow { epoch, dropped, wait_ms, .. } =
+                    self.cache.follow(moment(now), SHARD);
+                let (epoch, dropped, waits) = (epoch as u8, dropped as u8, wait_ms > 0);
+                effects.sent.push(Message::Follow { from, epoch, dropped, sent: now, waits });
+            }
+            Input::Fill(key_index) => {
+                self.filled += 1;
+                let fill = self.filled;
+                let key = KEYS[usize::from(key_index)];
+                let (id, ask) = self.cache.begin_fill(moment(now), SHARD, key);
+                self.fills.insert(fill, (id, key_index));
+                effects.sent.push(Message::Fill { from, fill, epoch: ask.epoch as u8, key_index });
+            }
+            Input::Own(input) => self.owner.step(moment(now), input, effects),
+            Input::Receive(_) => match message.expect("the input has a message") {
+                Message::Answer { sequence, answer, .. } => {
+                    self.owner.on_answer(moment(now), *sequence, *answer, effects);
+                }
+                Message::Copy { fill, version, .. } => {
+                    if let Some((id, _)) = self.fills.remove(fill) {
+                        self.cache.on_filled(id, (*version).into(), u64::MAX, []);
+                    }
+                }
+                Message::Invalidations { epoch, asked, invalidations, .. } => {
+                    let Invalidations { tenure, last, keys } = invalidations;
+                    let (tenure, last) = ((*tenure).into(), (*last).into());
+                    let invalidations = CacheNews { tenure, lease_ms: LEASE_MS, last, keys };
+                    let asked = (SHARD, (*epoch).into(), moment(*asked));
+                    for key in read_keys(keys).expect("it can be read") {
+                        self.owner.owned.on_recalled(moment(now), key);
+                    }
+                    self.cache.on_news(moment(now), asked, &invalidations).expect("it can be read");
+                    // The first leader has no roll call.
+                    if let Some(it) = self.cache.take_announcement(SHARD).filter(|it| it.tenure > 1)
+                    {
+                        effects.sent.push(Message::Announce { from, tenure: it.tenure as u8 });
+                    }
+                }
+                _ => unreachable!("a near cache receives only replies"),
+            },
+        }
+        // The model has no thread that consumes the changes.
+        drop(self.cache.drain_changes());
+    }
+
+    /// The version of each key that the near cache may serve at `now`; 0 = none. At moment 0, all stored entries are
+    /// usable.
+    pub fn usable(&self, now: Moment) -> [u8; KEY_COUNT] {
+        KEYS.map(|key| self.cache.get(now, key).map_or(0, |(version, _)| version as u8))
+    }
+
+    /// True if a message can no longer have an effect, because its fill, call or epoch has ended.
+    pub fn is_done_with(&self, message: &Message) -> bool {
+        match message {
+            Message::Copy { fill, .. } | Message::Fill { fill, .. } => {
+                !self.fills.contains_key(fill)
+            }
+            Message::Invalidations { epoch, .. } | Message::Follow { epoch, .. } => {
+                *epoch < self.position().0
+            }
+            Message::Call(write) => self.owner.is_answered(write.sequence),
+            Message::Answer { sequence, .. } => !self.owner.awaits(*sequence),
+            Message::Announce { .. } => false,
+        }
+    }
+
+    /// The epoch and the last acknowledged invalidation, from a poll at moment 0, when no lease has expired.
+    fn position(&self) -> (u8, u8) {
+        let CacheFollow { epoch, dropped, .. } = self.cache.clone().follow(Moment(0), SHARD);
+        (epoch as u8, dropped as u8)
+    }
+
+    /// A hash of the near cache's observable behaviour: its response to each input that can distinguish two states.
+    pub fn key(&self, moment: impl Fn(Tick) -> Moment, ticks: Tick, terms: u8) -> u64 {
+        let mut key = DefaultHasher::new();
+        let position = self.position();
+        self.owner.hash(&mut key);
+        (self.client_index, position, self.filled, self.followed, self.usable(Moment(0)))
+            .hash(&mut key);
+        (0..=ticks).find(|at| !self.cache.has_lease(moment(*at), SHARD)).hash(&mut key);
+        for (fill, (id, key_index)) in &self.fills {
+            // The reply to an invalidated fill is not cached.
+            let mut cache = self.cache.clone();
+            cache.on_filled(*id, u64::MAX, u64::MAX, []);
+            let kept = cache.get(Moment(0), KEYS[usize::from(*key_index)]);
+            (fill, key_index, kept.is_some_and(|(version, _)| version == u64::MAX)).hash(&mut key);
+        }
+        // Find the terms whose poll reply would void all entries.
+        for tenure in 1..=terms {
+            let mut cache = self.cache.clone();
+            let invalidations =
+                CacheNews { tenure: tenure.into(), lease_ms: 1, last: 0, keys: b"" };
+            let asked = (SHARD, position.0.into(), Moment(0));
+            cache.on_news(Moment(0), asked, &invalidations).expect("it can be read");
+            (cache.follow(Moment(0), SHARD).epoch == u64::from(position.0)).hash(&mut key);
+        }
+        key.finish()
+    }
+}

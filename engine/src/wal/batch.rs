@@ -1,0 +1,193 @@
+//! The format of a WAL batch: the records that one write carries and one sync makes durable.
+//!
+//! A batch starts on a page boundary, and is padded with zeros to whole pages:
+//!
+//! ```text
+//!  at  size  field
+//!   0     4  checksum       CRC-32C of all that follows this field, up to the end of the last page
+//!   4     4  magic          "TCWU"
+//!   8     4  version        2
+//!  12     4  length         of header and records, in bytes
+//!  16     8  wal            random, the same in every batch of a WAL
+//!  24     8  seed           random, different for each use of a segment
+//!  32     8  segment        the segment's number, from 1
+//!  40     8  number         the batch's number; it only grows, with gaps
+//!  48     8  durable_below  every batch below was known to be synced when this one was written
+//!  56     4  page           where in the segment the batch begins, in pages
+//!  60     4  records        the number of records
+//!  64        records, one after the other, see [`super::record`]
+//! ```
+//!
+//! The first 16 bytes are the same in every version, so that a batch of a newer version can be distinguished from a damaged one.
+
+use super::record::{self, RecordHeader};
+use crate::ids::Position;
+use wire::bytes::{put_u32_at, put_u64_at, u32_at, u64_at};
+
+/// The page size, in bytes. Every write consists of whole pages.
+pub const PAGE_BYTES: usize = 4096;
+/// The version of the WAL's format.
+pub const VERSION: u32 = 2;
+/// Size of a batch's header, in bytes.
+pub const BATCH_HEADER_BYTES: usize = 64;
+
+const MAGIC: u32 = u32::from_le_bytes(*b"TCWU");
+
+/// An upper bound that no real index, segment number or batch number approaches. A larger value is invalid even if its checksum matches, so
+/// valid values can be added without overflow.
+pub(super) const COUNTED_MAX: u64 = 1 << 62;
+
+const AT_CHECKSUM: usize = 0;
+const AT_MAGIC: usize = AT_CHECKSUM + 4;
+const AT_VERSION: usize = AT_MAGIC + 4;
+const AT_LENGTH: usize = AT_VERSION + 4;
+const AT_WAL: usize = AT_LENGTH + 4;
+const AT_SEED: usize = AT_WAL + 8;
+const AT_SEGMENT: usize = AT_SEED + 8;
+const AT_NUMBER: usize = AT_SEGMENT + 8;
+const AT_DURABLE_BELOW: usize = AT_NUMBER + 8;
+const AT_PAGE: usize = AT_DURABLE_BELOW + 8;
+const AT_RECORDS: usize = AT_PAGE + 4;
+const _: () = assert!(AT_RECORDS + 4 == BATCH_HEADER_BYTES);
+const _: () = assert!(BATCH_HEADER_BYTES < PAGE_BYTES);
+
+/// A batch's header.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BatchHeader {
+    /// The length of the header and the records, in bytes.
+    pub length: u32,
+    /// The WAL that the batch belongs to.
+    pub wal: u64,
+    /// The segment's random seed, which changes each time its file is reused.
+    pub seed: u64,
+    /// The segment's number, from 1.
+    pub segment: u64,
+    /// The batch's number.
+    pub number: Position,
+    /// All batches with a number below this were known to be synced when this batch was written.
+    pub durable_below: Position,
+    /// Where in the segment the batch begins, in pages.
+    pub page: u32,
+    /// How many records the batch holds.
+    pub records: u32,
+}
+
+/// A batch, read in place, its checksum verified.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Batch<'a> {
+    /// The header.
+    pub header: BatchHeader,
+    /// Where in the segment the batch begins, in bytes.
+    pub offset: usize,
+    /// The records.
+    pub body: &'a [u8],
+}
+
+impl<'a> Batch<'a> {
+    /// Iterates over the headers and bodies of the batch's records. Stops at a malformed record.
+    pub fn records(&self) -> impl Iterator<Item = (RecordHeader, &'a [u8])> + use<'a> {
+        let mut rest = self.body;
+        core::iter::from_fn(move || {
+            let (header, body, behind) = record::split(rest)?;
+            rest = behind;
+            Some((header, body))
+        })
+    }
+
+    /// Where in the segment the batch's last page ends, in bytes.
+    pub fn end(&self) -> usize {
+        self.offset + pages(self.header.length as usize) * PAGE_BYTES
+    }
+}
+
+/// The reason why no batch can be read at an offset.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum BatchError {
+    /// No batch begins here.
+    #[error("no unit begins here")]
+    Absent,
+    /// A batch begins here, but not all of it is there.
+    #[error("the unit is torn")]
+    Torn,
+    /// The checksum matches, but the header names another page or has a number that is out of range.
+    #[error("the unit belongs to another place")]
+    Misplaced,
+    /// The batch is intact, but has a newer format version.
+    #[error("the unit has format version {got}")]
+    Newer {
+        /// The version that it names.
+        got: u32,
+    },
+}
+
+/// The number of pages needed for `bytes`.
+pub const fn pages(bytes: usize) -> usize {
+    bytes.div_ceil(PAGE_BYTES)
+}
+
+/// Fills in the header of a batch that is padded to whole pages, and its checksum.
+pub fn seal(batch: &mut [u8], header: &BatchHeader) {
+    assert!(batch.len() == pages(header.length as usize) * PAGE_BYTES, "a batch is whole pages");
+    assert!(header.length as usize >= BATCH_HEADER_BYTES, "a batch has a header");
+    assert!(header.durable_below <= header.number, "what is being written is not synced");
+    assert!(header.number.0 <= COUNTED_MAX, "the batch number is in range");
+    put_u32_at(batch, AT_MAGIC, MAGIC);
+    put_u32_at(batch, AT_VERSION, VERSION);
+    put_u32_at(batch, AT_LENGTH, header.length);
+    put_u64_at(batch, AT_WAL, header.wal);
+    put_u64_at(batch, AT_SEED, header.seed);
+    put_u64_at(batch, AT_SEGMENT, header.segment);
+    put_u64_at(batch, AT_NUMBER, header.number.0);
+    put_u64_at(batch, AT_DURABLE_BELOW, header.durable_below.0);
+    put_u32_at(batch, AT_PAGE, header.page);
+    put_u32_at(batch, AT_RECORDS, header.records);
+    let sum = crc32c::crc32c(&batch[AT_MAGIC..]);
+    put_u32_at(batch, AT_CHECKSUM, sum);
+}
+
+/// Parses the batch header at `offset`, verifying only its magic number.
+pub fn claim(segment: &[u8], offset: usize) -> Option<BatchHeader> {
+    let head = segment.get(offset..offset + BATCH_HEADER_BYTES)?;
+    (u32_at(head, AT_MAGIC) == MAGIC).then(|| BatchHeader {
+        length: u32_at(head, AT_LENGTH),
+        wal: u64_at(head, AT_WAL),
+        seed: u64_at(head, AT_SEED),
+        segment: u64_at(head, AT_SEGMENT),
+        number: Position(u64_at(head, AT_NUMBER)),
+        durable_below: Position(u64_at(head, AT_DURABLE_BELOW)),
+        page: u32_at(head, AT_PAGE),
+        records: u32_at(head, AT_RECORDS),
+    })
+}
+
+/// Reads the batch that begins at `offset` of a segment.
+///
+/// # Errors
+/// [`BatchError`] unless an intact batch of this version starts there, and its header names that page.
+pub fn read(segment: &[u8], offset: usize) -> Result<Batch<'_>, BatchError> {
+    assert!(offset.is_multiple_of(PAGE_BYTES), "batches begin on pages");
+    let header = claim(segment, offset).ok_or(BatchError::Absent)?;
+    let length = header.length as usize;
+    if length < BATCH_HEADER_BYTES {
+        return Err(BatchError::Torn);
+    }
+    let end = offset + pages(length) * PAGE_BYTES;
+    let bytes = segment.get(offset..end).ok_or(BatchError::Torn)?;
+    if crc32c::crc32c(&bytes[AT_MAGIC..]) != u32_at(bytes, AT_CHECKSUM) {
+        return Err(BatchError::Torn);
+    }
+    let version = u32_at(bytes, AT_VERSION);
+    if version != VERSION {
+        return Err(BatchError::Newer { got: version });
+    }
+    let counted = [header.segment, header.number.0, header.durable_below.0];
+    if header.page as usize != offset / PAGE_BYTES || counted.iter().any(|it| *it > COUNTED_MAX) {
+        return Err(BatchError::Misplaced);
+    }
+    Ok(Batch { header, offset, body: &bytes[BATCH_HEADER_BYTES..length] })
+}
+
+/// Whether a batch with a valid checksum starts at `offset`, even if it is misplaced or has a newer version.
+pub fn is_whole(segment: &[u8], offset: usize) -> bool {
+    !matches!(read(segment, offset), Err(BatchError::Absent | BatchError::Torn))
+}

@@ -1,0 +1,95 @@
+//! The format of the WAL's high-water mark.
+//!
+//! ```text
+//!  at  size  field
+//!   0     4  checksum  CRC-32C of all that follows this field
+//!   4     4  magic     "TCWT"
+//!   8     4  version   1
+//!  12     4  zero
+//!  16     8  wal       the WAL's id, as in every batch
+//!  24     8  position  every batch up to this one was synced
+//! ```
+//!
+//! The caller keeps two copies, in files beside the segments. See [`super`] for the protocol.
+
+use super::WalError;
+use crate::ids::Position;
+use wire::bytes::{put_u32_at, put_u64_at, u32_at, u64_at};
+
+/// Size of a high-water mark, in bytes.
+pub const HIGH_WATER_MARK_BYTES: usize = 32;
+/// The number of copies of the high-water mark.
+pub const HIGH_WATER_MARK_COPIES: usize = 2;
+/// The version of its format.
+const VERSION: u32 = 1;
+const MAGIC: u32 = u32::from_le_bytes(*b"TCWT");
+
+const AT_CHECKSUM: usize = 0;
+const AT_MAGIC: usize = AT_CHECKSUM + 4;
+const AT_VERSION: usize = AT_MAGIC + 4;
+const AT_ZERO: usize = AT_VERSION + 4;
+const AT_WAL: usize = AT_ZERO + 4;
+const AT_POSITION: usize = AT_WAL + 8;
+const _: () = assert!(AT_POSITION + 8 == HIGH_WATER_MARK_BYTES);
+
+/// The high-water mark: a position that recovery must reach.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct HighWaterMark {
+    /// The WAL's id.
+    pub wal: u64,
+    /// A batch that was synced, or [`Position::ZERO`] if there is none yet.
+    pub position: Position,
+}
+
+/// The contents of the high-water mark's files, with `None` for a missing file.
+pub type Copies<'a> = [Option<&'a [u8]>; HIGH_WATER_MARK_COPIES];
+
+impl HighWaterMark {
+    /// The bytes of each copy.
+    pub fn to_bytes(self) -> [u8; HIGH_WATER_MARK_BYTES] {
+        let mut bytes = [0; HIGH_WATER_MARK_BYTES];
+        put_u32_at(&mut bytes, AT_MAGIC, MAGIC);
+        put_u32_at(&mut bytes, AT_VERSION, VERSION);
+        put_u64_at(&mut bytes, AT_WAL, self.wal);
+        put_u64_at(&mut bytes, AT_POSITION, self.position.0);
+        let sum = crc32c::crc32c(&bytes[AT_MAGIC..]);
+        put_u32_at(&mut bytes, AT_CHECKSUM, sum);
+        bytes
+    }
+
+    /// Decodes one copy. Returns `None` if it is damaged.
+    fn from_bytes(bytes: &[u8]) -> Result<Option<HighWaterMark>, WalError> {
+        let whole = bytes.len() == HIGH_WATER_MARK_BYTES
+            && u32_at(bytes, AT_MAGIC) == MAGIC
+            && crc32c::crc32c(&bytes[AT_MAGIC..]) == u32_at(bytes, AT_CHECKSUM);
+        if !whole {
+            return Ok(None);
+        }
+        let got = u32_at(bytes, AT_VERSION);
+        if got != VERSION {
+            return Err(WalError::NewerFormat { got, known: VERSION });
+        }
+        let position = Position(u64_at(bytes, AT_POSITION));
+        Ok(Some(HighWaterMark { wal: u64_at(bytes, AT_WAL), position }))
+    }
+}
+
+/// Returns the newest intact copy. The copies are written one after the other, so one may be torn or stale. Returns `None` if neither file
+/// exists, as in a directory from a build without a high-water mark.
+///
+/// # Errors
+/// [`WalError::HighWaterMarkDamaged`] if every existing copy is damaged, or [`WalError::NewerFormat`].
+pub fn read(copies: Copies<'_>) -> Result<Option<HighWaterMark>, WalError> {
+    let mut newest: Option<HighWaterMark> = None;
+    for bytes in copies.iter().flatten() {
+        if let Some(high_water_mark) = HighWaterMark::from_bytes(bytes)?
+            && newest.is_none_or(|newest| newest.position <= high_water_mark.position)
+        {
+            newest = Some(high_water_mark);
+        }
+    }
+    match newest {
+        None if copies.iter().any(Option::is_some) => Err(WalError::HighWaterMarkDamaged),
+        newest => Ok(newest),
+    }
+}

@@ -1,0 +1,98 @@
+//! Checks that the youngest transaction of a deadlock cycle is its only victim.
+
+use super::Violation;
+
+/// The deadlock state of a pair of transactions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Cycle {
+    /// The transactions do not wait for each other.
+    #[default]
+    None,
+    /// Each transaction has requested the lock that the other holds.
+    Closed {
+        /// The transaction that began last.
+        youngest: u32,
+    },
+    /// One transaction was refused.
+    Broken,
+    /// One transaction may have left the cycle unobserved, so any outcome is accepted.
+    Left,
+}
+
+/// Checks pairs of transactions that deadlock on purpose.
+pub struct CycleCheck {
+    pairs: Vec<Cycle>,
+    closed: u64,
+    victims: u64,
+}
+
+impl CycleCheck {
+    /// Creates a checker for `pairs` pairs, none of them deadlocked.
+    pub fn new(pairs: usize) -> CycleCheck {
+        CycleCheck { pairs: vec![Cycle::None; pairs], closed: 0, victims: 0 }
+    }
+
+    /// Records that each transaction of a pair now requests the other's lock.
+    pub fn closes(&mut self, pair: u32, youngest: u32) {
+        self.pairs[pair as usize] = Cycle::Closed { youngest };
+        self.closed += 1;
+    }
+
+    /// Checks the refusal of `who` as a deadlock victim.
+    ///
+    /// # Errors
+    /// `deadlock-without-circle`, `deadlock-wrong-victim` when the other one is younger, `deadlock-two-victims`.
+    pub fn refused(&mut self, pair: u32, who: u32) -> Result<(), Violation> {
+        self.victims += 1;
+        let cycle = &mut self.pairs[pair as usize];
+        let before = *cycle;
+        if matches!(before, Cycle::Closed { .. }) {
+            *cycle = Cycle::Broken;
+        }
+        match before {
+            Cycle::Left => Ok(()),
+            Cycle::Closed { youngest } if youngest == who => Ok(()),
+            Cycle::Closed { youngest } => {
+                let text = format!("{who} was refused, and {youngest} is younger");
+                Violation::new("deadlock-wrong-victim", text)
+            }
+            Cycle::Broken => {
+                let text = format!("{who} was refused after the other one of its circle");
+                Violation::new("deadlock-two-victims", text)
+            }
+            Cycle::None => {
+                let text = format!("{who} was refused and waited in no circle");
+                Violation::new("deadlock-without-circle", text)
+            }
+        }
+    }
+
+    /// Records that a transaction of the pair lost its session, or that its request may not have arrived.
+    pub fn left(&mut self, pair: u32) {
+        self.pairs[pair as usize] = Cycle::Left;
+    }
+
+    /// Checks the timeout of one of a pair's waits.
+    ///
+    /// # Errors
+    /// `deadlock-stayed` when they waited for each other until then.
+    pub fn timed_out(&mut self, pair: u32) -> Result<(), Violation> {
+        let cycle = &mut self.pairs[pair as usize];
+        if !matches!(cycle, Cycle::Closed { .. }) {
+            return Ok(());
+        }
+        *cycle = Cycle::None;
+        let text = format!("the transactions of pair {pair} waited for each other to the end");
+        Violation::new("deadlock-stayed", text)
+    }
+
+    /// Returns the number of deadlock cycles that were created.
+    pub fn closed(&self) -> u64 {
+        self.closed
+    }
+
+    /// How many transactions were refused.
+    pub fn victims(&self) -> u64 {
+        self.victims
+    }
+}

@@ -1,0 +1,125 @@
+//! Builds the detectors in the copy of the tree, and runs one against one bug.
+
+use crate::Result;
+use crate::catalog::Detector;
+use crate::inject::SWITCH;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+/// A program that contains detectors.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Program {
+    Simulator,
+    EngineTests,
+}
+
+impl Program {
+    /// Builds the program, and returns its path.
+    pub fn build(self, copy: &Path, target: &Path) -> Result<PathBuf> {
+        let arguments: &[&str] = match self {
+            Program::Simulator => &["build", "-p", "simulator"],
+            Program::EngineTests => &["test", "--no-run", "-p", "engine", "--lib"],
+        };
+        // The dev profile optimizes these packages.
+        let output = Command::new("cargo")
+            .args(arguments)
+            .arg("--message-format=json-render-diagnostics")
+            .current_dir(copy)
+            .env("CARGO_TARGET_DIR", target)
+            .env("RUSTFLAGS", "--cap-lints=allow")
+            .stderr(Stdio::inherit())
+            .output()?;
+        let messages = String::from_utf8(output.stdout)?;
+        let path = messages.lines().find_map(|line| {
+            let message: serde_json::Value = serde_json::from_str(line).ok()?;
+            message["executable"].as_str().map(PathBuf::from)
+        });
+        path.ok_or_else(|| format!("the copy in {} does not compile", copy.display()).into())
+    }
+}
+
+impl Detector {
+    /// The program that runs this detector, and its arguments.
+    pub fn invocation(self) -> (Program, &'static [&'static str]) {
+        match self {
+            Detector::Sim => (Program::Simulator, &[]),
+            Detector::Topics => (Program::Simulator, &["--topics"]),
+            Detector::Gateways => (Program::Simulator, &["--gateways"]),
+            Detector::Auth => (Program::Simulator, &["--auth"]),
+            Detector::Splits => (Program::Simulator, &["--splits"]),
+            Detector::Members => (Program::EngineTests, &["raft::tests::simulation::"]),
+            Detector::Bootstrap => (Program::EngineTests, &["cluster::tests::"]),
+            Detector::Raft => (Program::EngineTests, &["--ignored", "raft::tests::model::"]),
+            Detector::Cache => (Program::EngineTests, &["--ignored", "near::tests::model::"]),
+        }
+    }
+}
+
+/// One detector's search for one bug.
+pub struct Search<'a> {
+    pub program: &'a Path,
+    pub detector: Detector,
+    /// The bug's position in the catalog.
+    pub bug: usize,
+    pub scope: &'a str,
+    pub seeds: u64,
+}
+
+impl Search<'_> {
+    /// Returns the failure that the bug caused, or as an error the reason why the bug does not count as caught.
+    pub fn run(&self) -> Result<String> {
+        let Some(failure) = self.attempt(Some(self.bug), 0, self.seeds)? else {
+            return Err("the detector passed".into());
+        };
+        // A failure that also occurs without the bug proves nothing. `make model` is this control for the model checks.
+        let Some(seed) = failure.seed else { return Ok(failure.message) };
+        match self.attempt(None, seed, 1)? {
+            None => Ok(format!("seed {seed}: {}", failure.message)),
+            Some(_) => Err(format!("seed {seed} also fails without the bug").into()),
+        }
+    }
+
+    fn attempt(&self, bug: Option<usize>, from: u64, count: u64) -> Result<Option<Failure>> {
+        let (program, arguments) = self.detector.invocation();
+        let mut command = Command::new(self.program);
+        command.args(arguments).env(SWITCH, bug.map(|bug| bug.to_string()).unwrap_or_default());
+        match program {
+            Program::Simulator => command
+                .args(["--fail-fast", "--jobs=1"])
+                .args([format!("--from={from}"), format!("--count={count}")]),
+            Program::EngineTests => command
+                .env("SCOPE", self.scope)
+                .env("RAFT_SEEDS", (from + count).to_string())
+                .envs(bug.is_none().then(|| ("RAFT_SEED", from.to_string()))),
+        };
+        let output = command.output()?;
+        if output.status.success() {
+            return Ok(None);
+        }
+        let text = [output.stdout, output.stderr].concat();
+        let failure = Failure::parse(&String::from_utf8_lossy(&text));
+        Ok(Some(
+            failure.ok_or(format!("the detector ended without a finding ({})", output.status))?,
+        ))
+    }
+}
+
+#[derive(PartialEq, Debug)]
+pub struct Failure {
+    pub seed: Option<u64>,
+    pub message: String,
+}
+
+impl Failure {
+    /// Extracts a checker's finding or a panic's message from a detector's output.
+    pub fn parse(output: &str) -> Option<Failure> {
+        let finding = output.lines().find_map(|line| line.trim().strip_prefix("FAILED, "));
+        let panic = || output.lines().skip_while(|line| !line.contains("panicked at")).nth(1);
+        let message = finding.or_else(panic).filter(|text| !text.contains("scope is too large"))?;
+        let seed = output
+            .lines()
+            .rev()
+            .find_map(|line| line.strip_prefix("seed ")?.split([' ', ':']).next()?.parse().ok());
+        Some(Failure { seed, message: message.into() })
+    }
+}

@@ -1,0 +1,108 @@
+//! `make mutants`: tests the checkers by planting known bugs.
+//!
+//! Each bug is a replacement of source text (`catalog`). All are injected into one copy of the tree (`inject`), which
+//! is built once. Each detector then runs with one bug enabled, and must fail (`detect`).
+
+mod catalog;
+mod detect;
+mod inject;
+mod locate;
+#[cfg(test)]
+mod tests;
+
+use catalog::Detector;
+use clap::Parser;
+use detect::Search;
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::thread;
+use std::time::Instant;
+
+type Result<T, E = Box<dyn std::error::Error>> = std::result::Result<T, E>;
+
+/// Plants the bugs of harness/mutants/bugs, and fails unless each is caught. Run it in the root of the source tree.
+#[derive(Parser)]
+struct Args {
+    /// The directory for the copy of the tree and its build.
+    #[arg(long)]
+    dir: PathBuf,
+    /// Run only these detectors.
+    #[arg(long, value_delimiter = ',')]
+    detectors: Vec<Detector>,
+    /// The maximum number of seeds for each bug.
+    #[arg(long, default_value_t = 10_000)]
+    seeds: u64,
+    /// Plant only the bugs with these names.
+    #[arg(value_delimiter = ',')]
+    bugs: Vec<String>,
+}
+
+fn main() -> ExitCode {
+    match run(&Args::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(args: &Args) -> Result<()> {
+    let catalog = catalog::load(Path::new("."))?;
+    if let Some(name) = args.bugs.iter().find(|name| !catalog.contains_key(*name)) {
+        return Err(format!("harness/mutants/bugs has no bug named {name}").into());
+    }
+    let dir = std::path::absolute(&args.dir)?;
+    let copy = dir.join("tree");
+    inject::write_copy(Path::new("."), &copy, &catalog)?;
+
+    let (mut jobs, mut programs) = (Vec::new(), BTreeMap::new());
+    for (number, (name, bug)) in catalog.iter().enumerate() {
+        for detector in &bug.caught_by {
+            if is_selected(&args.bugs, name) && is_selected(&args.detectors, detector) {
+                let (program, _) = detector.invocation();
+                if let Entry::Vacant(entry) = programs.entry(program) {
+                    entry.insert(program.build(&copy, &dir.join("target"))?);
+                }
+                jobs.push((number, name, bug, *detector));
+            }
+        }
+    }
+    if jobs.is_empty() {
+        return Err("none of these bugs is assigned to these detectors".into());
+    }
+
+    let (next, missed) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let work = || {
+        while let Some(&(number, name, bug, detector)) = jobs.get(next.fetch_add(1, Relaxed)) {
+            let program = &programs[&detector.invocation().0];
+            let scope = bug.scope.as_deref().unwrap_or_default();
+            let began = Instant::now();
+            let search = Search { program, detector, bug: number, scope, seeds: args.seeds };
+            let outcome = search.run().unwrap_or_else(|reason| {
+                missed.fetch_add(1, Relaxed);
+                format!("NOT CAUGHT, {reason}. {}", bug.description)
+            });
+            println!("{name} ({detector:?}, {} s): {outcome:.200}", began.elapsed().as_secs());
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(work);
+        }
+    });
+    match missed.into_inner() {
+        0 => println!("all {} searches caught their bug", jobs.len()),
+        missed => {
+            return Err(format!("{missed} of {} searches missed their bug", jobs.len()).into());
+        }
+    }
+    Ok(())
+}
+
+/// An empty selection selects everything.
+fn is_selected<T: PartialEq>(selection: &[T], item: &T) -> bool {
+    selection.is_empty() || selection.contains(item)
+}

@@ -1,0 +1,305 @@
+//! Checks the shards' committed entries against the principals that sent them, and tracks the owner of each session.
+
+use crate::checkers::shadows::Shadows;
+use crate::workload::auth::{
+    GREEN, HELD, HOLDER_MARK, Id, Names, RED, body_of, own_session, sessions_of,
+};
+use crate::workload::coverage::Coverage;
+use engine::entry::Entry;
+use engine::ids::SessionId;
+use engine::machine::{Applied, Machine, Outcome, View};
+use engine::time::Time;
+use std::collections::{BTreeMap, BTreeSet};
+use wire::auth::PrincipalId;
+use wire::locks::read_parties;
+use wire::message::*;
+use wire::{Kind, Request};
+
+/// The requests that count towards the quota of locks.
+const ACQUIRES: [Kind; 4] =
+    [LockAcquire::KIND, LockAcquireIn::KIND, LockAcquireFor::KIND, LockAcquireAs::KIND];
+
+/// One arrival of a write at an engine.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival {
+    pub(super) principal: PrincipalId,
+    /// Whether a policy that may have been in force allowed it.
+    pub(super) may_be_allowed: bool,
+    /// The highest quota of locks that may have been in force; [`u32::MAX`] = unlimited.
+    pub(super) locks_max: u32,
+    /// Whether the replica was at a feature level that stores a session's principal.
+    pub(super) has_owners: bool,
+}
+
+/// A live session or lease.
+struct Session {
+    owner: PrincipalId,
+    /// The time until which a leader has guaranteed that the session stays alive.
+    promised: Time,
+    /// A lease also ends when it owns nothing, whatever its TTL.
+    is_lease: bool,
+}
+
+/// The state of one shard.
+#[derive(Default)]
+struct ShardRegistry {
+    /// The arrivals of each write, by kind, session and sequence number.
+    arrivals: BTreeMap<(Kind, Id, u64), Vec<Arrival>>,
+    live: BTreeMap<Id, Session>,
+    /// Every owner that an id has had. A lease's id can be used again after it has ended.
+    owners: BTreeMap<Id, BTreeSet<PrincipalId>>,
+    /// The holder's session that got each delivery, by message and delivery number.
+    deliveries: BTreeMap<(u64, u32), Id>,
+    /// The holders' grants, by fencing token.
+    held: BTreeMap<u64, Id>,
+    /// The names of the locks that were granted without a wait, by principal and fencing token.
+    counted: BTreeMap<PrincipalId, BTreeMap<u64, Vec<u8>>>,
+}
+
+/// The sessions, grants and writes of all shards.
+pub(super) struct Registry {
+    pub(super) shadows: Shadows,
+    shards: Vec<ShardRegistry>,
+    /// The principals that have named each session in a request.
+    claimants: BTreeMap<Id, BTreeSet<PrincipalId>>,
+}
+
+impl Registry {
+    pub(super) fn new(shadows: Shadows) -> Registry {
+        let shards = shadows.machines().iter().map(|_| ShardRegistry::default()).collect();
+        Registry { shadows, shards, claimants: BTreeMap::new() }
+    }
+
+    pub(super) fn on_request(&mut self, shard: u32, request: &Request<'_>, arrival: Arrival) {
+        for session in sessions_of(request) {
+            self.claimants.entry(session).or_default().insert(arrival.principal);
+        }
+        // A client's own `SessionOpenFor` must not pass for the entry of its `SessionOpen`.
+        if let Some(key) =
+            key_of(request).filter(|_| request.facts().kind() != SessionOpenFor::KIND)
+        {
+            self.shards[shard as usize].arrivals.entry(key).or_default().push(arrival);
+        }
+    }
+
+    /// The principal of a live session, unless anybody may use it.
+    pub(super) fn owner(&self, shard: u32, session: Id) -> Option<PrincipalId> {
+        let owner = self.shards[shard as usize].live.get(&session)?.owner;
+        (owner != PrincipalId::ANONYMOUS).then_some(owner)
+    }
+
+    /// Whether a session is alive, and has only ever belonged to other principals.
+    pub(super) fn is_foreign(&self, shard: u32, session: Id, caller: PrincipalId) -> bool {
+        let is_others = |owner: &PrincipalId| ![caller, PrincipalId::ANONYMOUS].contains(owner);
+        self.owner(shard, session).is_some()
+            && self.shards[shard as usize].owners[&session].iter().all(is_others)
+    }
+
+    /// Whether some replica may regard a session as another principal's.
+    pub(super) fn is_contested(&self, shard: u32, session: Id, caller: PrincipalId) -> bool {
+        let registry = &self.shards[shard as usize];
+        let known =
+            if registry.live.contains_key(&session) { &registry.owners } else { &self.claimants };
+        let mut principals = known.get(&session).into_iter().flatten();
+        principals.any(|it| ![caller, PrincipalId::ANONYMOUS].contains(it))
+    }
+
+    pub(super) fn on_delivery(&mut self, shard: u32, session: Id, delivery: &Delivery<'_>) {
+        if session[15] == HOLDER_MARK {
+            let deliveries = &mut self.shards[shard as usize].deliveries;
+            deliveries.insert((delivery.id, delivery.delivery), session);
+        }
+    }
+
+    /// The holder's session whose delivery a request acknowledges.
+    pub(super) fn recipient(&self, shard: u32, request: &Request<'_>) -> Option<Id> {
+        let Request::Queue(QueueRequest::QueueAck(ack)) = request else { return None };
+        self.shards[shard as usize].deliveries.get(&(ack.id, ack.delivery)).copied()
+    }
+
+    /// Records that a leader confirmed a heartbeat that arrived at `heard`. The leader's clock may be 5 % fast.
+    pub(super) fn on_alive(&mut self, shard: u32, session: Id, heard: Time) {
+        let ttl = self.shadows.machines()[shard as usize].session_ttl(SessionId(session));
+        if let (Some(ttl), Some(it)) = (ttl, self.shards[shard as usize].live.get_mut(&session)) {
+            it.promised = it.promised.max(heard + ttl * 100 / 106);
+        }
+    }
+
+    /// Checks and applies a shard's next committed entry.
+    pub(super) fn on_entry(
+        &mut self,
+        now: Time,
+        shard: u32,
+        entry: &Entry<'_>,
+        names: &Names,
+        cells: &mut Coverage,
+    ) -> Result<(), String> {
+        let request = Request::read(entry.header.kind, entry.payload).ok();
+        let registry = &mut self.shards[shard as usize];
+        let machine = &self.shadows.machines()[shard as usize];
+        // The entry first ends the sessions that are due.
+        let survives = |id| machine.session_deadline(SessionId(id)) > Some(entry.header.time);
+        let sender = match &request {
+            Some(request) => registry.sender(request, survives)?,
+            None => None,
+        };
+        let ended = registry.live.keys().copied().filter(|id| !survives(*id));
+        let ended: Vec<Id> = ended.collect();
+        let (applied, _) = self.shadows.apply(shard, entry)?;
+        let machine = &self.shadows.machines()[shard as usize];
+        let sent = request.as_ref().filter(|_| sender.is_some());
+        let named = sent.map(sessions_of).unwrap_or_default();
+        registry.end_sessions(now, machine, &named, &ended, cells)?;
+        if let (Some(request), Some(sender)) = (sent, sender) {
+            registry.begin_sessions(machine, request, sender);
+            registry.count_grant(machine, request, sender, applied, cells)?;
+        }
+        let locks = [RED, GREEN].map(|tenant| names.name(tenant, shard, HELD));
+        registry.follow_grants(machine, &locks, &named)
+    }
+}
+
+impl ShardRegistry {
+    /// Finds an arrival of a request that justifies an entry. There is none if the leader created the entry itself.
+    fn sender(
+        &self,
+        request: &Request<'_>,
+        survives: impl Fn(Id) -> bool,
+    ) -> Result<Option<Arrival>, String> {
+        let arrivals = key_of(request).and_then(|key| self.arrivals.get(&key));
+        let Some(arrivals) = arrivals else { return Ok(None) };
+        let mut left = arrivals.clone();
+        left.retain(|it| match request {
+            Request::Session(SessionRequest::SessionOpenFor(open)) => {
+                it.principal.0 == open.principal
+            }
+            Request::Session(SessionRequest::SessionOpen(_)) => !it.has_owners,
+            _ => true,
+        });
+        hold!(!left.is_empty(), "a session is opened for a principal that did not ask for it");
+        left.retain(|it| it.may_be_allowed);
+        hold!(!left.is_empty(), "\"{request}\" is committed, and no policy allowed it");
+        for id in sessions_of(request).into_iter().filter(|id| survives(*id)) {
+            let owner = self.live.get(&id).map_or(PrincipalId::ANONYMOUS, |it| it.owner);
+            left.retain(|it| [it.principal, PrincipalId::ANONYMOUS].contains(&owner));
+            let owner = owner.0;
+            hold!(!left.is_empty(), "\"{request}\" is committed for another's session ({owner})");
+        }
+        Ok(left.into_iter().max_by_key(|it| it.locks_max))
+    }
+
+    /// Forgets the sessions that have ended. A holder's session must have lasted as long as promised, unless a request
+    /// ended it.
+    fn end_sessions(
+        &mut self,
+        now: Time,
+        machine: &Machine,
+        named: &[Id],
+        due: &[Id],
+        cells: &mut Coverage,
+    ) -> Result<(), String> {
+        // A lease that was due can be created again by the same entry.
+        let is_over = |id: &Id| {
+            machine.session_ttl(SessionId(*id)).is_none() || due.contains(id) && named.contains(id)
+        };
+        let ended: Vec<Id> = self.live.keys().copied().filter(is_over).collect();
+        for id in ended {
+            let Session { owner, promised, is_lease } =
+                self.live.remove(&id).expect("it was listed");
+            let holds_lock = self.held.values().any(|holder| *holder == id);
+            let is_unused_lease = is_lease && !holds_lock && !due.contains(&id);
+            if id[15] != HOLDER_MARK || named.contains(&id) || is_unused_lease {
+                continue;
+            }
+            let (owner, early) = (owner.0, promised.max(now).since(now));
+            hold!(early.is_zero(), "a session of principal {owner} ends {early:?} before its TTL");
+            if holds_lock {
+                cells.add("holder's lock", "freed by its session's TTL");
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes the sessions and leases that an entry has created. A lease inherits the principal of the calling session.
+    fn begin_sessions(&mut self, machine: &Machine, request: &Request<'_>, sender: Arrival) {
+        let owner = match own_session(request).and_then(|id| self.live.get(&id)) {
+            _ if request.facts().kind() == SessionOpenFor::KIND => sender.principal,
+            calling => calling.map_or(PrincipalId::ANONYMOUS, |it| it.owner),
+        };
+        for id in sessions_of(request) {
+            if machine.session_ttl(SessionId(id)).is_some() && !self.live.contains_key(&id) {
+                let is_lease = own_session(request) != Some(id);
+                self.live.insert(id, Session { owner, promised: Time(0), is_lease });
+                self.owners.entry(id).or_default().insert(owner);
+            }
+        }
+    }
+
+    /// Checks the quota of locks. The tenant that has one never waits for a lock.
+    fn count_grant(
+        &mut self,
+        machine: &Machine,
+        request: &Request<'_>,
+        sender: Arrival,
+        applied: Applied,
+        cells: &mut Coverage,
+    ) -> Result<(), String> {
+        let Applied::Done(Outcome::Done { token }) = applied else { return Ok(()) };
+        let is_owned = |id: &Id| self.live.get(id).is_some_and(|it| it.owner == sender.principal);
+        if !ACQUIRES.contains(&request.facts().kind()) || !sessions_of(request).iter().all(is_owned)
+        {
+            return Ok(());
+        }
+        let counted = self.counted.entry(sender.principal).or_default();
+        let is_new = counted.insert(token, request.name().unwrap_or_default().into()).is_none();
+        if is_new && counted.len() >= sender.locks_max as usize {
+            counted.retain(|fence, name| grants(machine, name).iter().any(|it| it.0 == *fence));
+            let (principal, locks, most) = (sender.principal.0, counted.len(), sender.locks_max);
+            hold!(locks <= most as usize, "principal {principal} has {locks} locks of {most}");
+            if locks == most as usize {
+                cells.add("quota of locks", "reached");
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a holder's grant ends only with its session, or by a request in that session.
+    fn follow_grants(
+        &mut self,
+        machine: &Machine,
+        locks: &[Vec<u8>],
+        named: &[Id],
+    ) -> Result<(), String> {
+        let holders = self.live.keys().filter(|id| id[15] == HOLDER_MARK);
+        let holder = |owner| holders.clone().find(|id| wire::detail::owner(**id) == owner);
+        let held = locks.iter().flat_map(|name| grants(machine, name));
+        let held = held.filter(|(.., lease_ms)| *lease_ms == 0);
+        let held: BTreeMap<u64, Id> =
+            held.filter_map(|(fence, owner, _)| Some((fence, *holder(owner)?))).collect();
+        for (fence, id) in &self.held {
+            let is_explained = !self.live.contains_key(id) || named.contains(id);
+            hold!(is_explained || held.contains_key(fence), "a holder has lost its grant {fence}");
+        }
+        self.held = held;
+        Ok(())
+    }
+}
+
+/// The identity that a write has both as a request and as an entry.
+fn key_of(request: &Request<'_>) -> Option<(Kind, Id, u64)> {
+    let kind = match request.facts().kind() {
+        Heartbeat::KIND | LockWatch::KIND => return None,
+        SessionOpenFor::KIND => SessionOpen::KIND,
+        kind => kind,
+    };
+    Some((kind, own_session(request)?, request.call().map_or(0, |call| call.sequence)))
+}
+
+/// The fencing token, the owner number and the remaining lease of each grant of a lock.
+fn grants(machine: &Machine, name: &[u8]) -> Vec<(u64, u64, u64)> {
+    let View::Answer { body, .. } = machine.ask(LockShow::KIND, &body_of(LockShow { name })) else {
+        return Vec::new();
+    };
+    let held = LockState::decode(&body).and_then(|state| read_parties(state.held));
+    held.expect("a machine wrote them").iter().map(|it| (it.number, it.owner, it.left_ms)).collect()
+}

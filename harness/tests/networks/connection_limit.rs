@@ -1,0 +1,42 @@
+//! More clients than a node has descriptors.
+
+use super::{TIMEOUT, links, log, wait, wait_answer};
+use crate::common::three_nodes;
+use harness::cluster::ask::Ask;
+use harness::cluster::{Cluster, ClusterConfig};
+use std::net::TcpStream;
+
+/// How many files each node may open.
+const FILES_MAX: u64 = 400;
+
+/// The test fills node 1, to which both other nodes must connect.
+#[test]
+fn clients_that_want_all_descriptors_keep_no_peer_and_no_probe_out_and_are_logged_once() {
+    let config = ClusterConfig { files_max: Some(FILES_MAX), ..three_nodes("seats") };
+    let mut cluster = Cluster::start(config).expect("three nodes start");
+    let first = cluster.addresses()[0];
+    let admitted = Vec::from_iter(
+        (0..FILES_MAX).filter_map(|_| Ask::connect(first, 0, [0; 16], TIMEOUT).ok()),
+    );
+    assert!(
+        (1..FILES_MAX as usize - 100).contains(&admitted.len()),
+        "{} were admitted",
+        admitted.len()
+    );
+    let probe = client::probe(&first.to_string()).expect("an operator's tool still gets in");
+    assert!(probe.status.is_some());
+    let _silent = Vec::from_iter(
+        (0..FILES_MAX).map(|_| TcpStream::connect(first).expect("the kernel accepts")),
+    );
+
+    cluster.kill(3).expect("a node dies");
+    wait("its link is gone", TIMEOUT, || !links(&cluster, 1).contains(&3));
+    cluster.spawn(3, &[]).expect("it starts");
+    wait("its link is back", TIMEOUT, || links(&cluster, 1).contains(&3));
+    wait_answer(&cluster, 1, "/livez", 200, "");
+    wait_answer(&cluster, 1, "/readyz", 503, "no free client connections");
+    let log = log(&cluster, 1);
+    assert_eq!(log.matches("the client connection limit is reached").count(), 1, "{log}");
+    // The kernel may accept a whole burst before the node has closed its first connection.
+    assert!(log.matches("connections are not accepted").count() <= 1, "{log}");
+}

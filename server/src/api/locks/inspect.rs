@@ -1,0 +1,393 @@
+//! The routes that inspect locks: holders, waiters and the wait-for graph.
+
+use super::token::{Holder, Token};
+use crate::api::PAGE_ROWS;
+use crate::api::events::{self, Stream};
+use crate::api::route::{Document, Plain, RequestContext, Route};
+use crate::api::sessions::SessionId;
+use crate::api::values::{Cursor, Decimal, Encoding, Label, Name, Prefix, Span, choice, millis};
+use crate::gateway::Problem;
+use crate::gateway::events::event;
+use crate::http::sleep;
+use crate::security::Access;
+use client::locks::{self, Hop, LockInfo};
+use futures_lite::{StreamExt, future, stream};
+use hyper::body::Bytes;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::time::Duration;
+use wire::Code;
+
+/// The maximum number of edges in a wait-for graph.
+const WAITS_MAX: usize = 2_000;
+/// The interval at which a watched lock is read. A shard notifies only a lock's holders of changes.
+const WATCH_EVERY: Duration = Duration::from_millis(250);
+/// The maximum time for which the lookup of a lock's holder delays a refusal.
+const HOLDER_WITHIN: Duration = Duration::from_millis(250);
+
+pub fn routes() -> [Route; 5] {
+    [
+        Route::new(
+            "GET /v1/locks/{name}",
+            "show_lock",
+            Access::Engine,
+            "Shows a lock's holders and waiters. A free lock has neither.",
+            show,
+        ),
+        Route::new(
+            "GET /v1/locks/{name}/watch",
+            "watch_lock",
+            Access::Engine,
+            "Streams a lock's state as server-sent events, for example to follow an elected \
+             leader. Each lock event contains the whole state, as show_lock returns it. One is \
+             sent at once, and another when the holders or the value have changed or a minimum \
+             hold time has ended. The lock is read every 250 ms, so a shorter grant may be \
+             missed. A problem event ends the stream.",
+            watch,
+        ),
+        Route::new(
+            "GET /v1/locks/{name}/why",
+            "why",
+            Access::Engine,
+            "Explains why a lock is not free. It follows the locks that the holders wait for, \
+             across all shards.",
+            why,
+        ),
+        Route::new(
+            "GET /v1/locks",
+            "list_locks",
+            Access::Engine,
+            "Lists held locks, one page at a time. A lock may appear on two pages.",
+            list,
+        ),
+        Route::new(
+            "GET /v1/locks/-/graph",
+            "graph",
+            Access::Engine,
+            "Shows the wait-for graph and its deadlock cycles.",
+            graph,
+        ),
+    ]
+}
+
+choice!(Mode = client::LockMode { Shared, Exclusive, Counted });
+
+/// A holder of a lock, or a waiter.
+#[derive(Serialize, JsonSchema)]
+struct Party {
+    /// An opaque identifier of its session.
+    owner: String,
+    /// The id of its lock transaction.
+    transaction: Decimal,
+    /// The fencing token; null for a waiter.
+    fence: Option<Decimal>,
+    mode: Mode,
+    /// The number of semaphore permits held or requested.
+    weight: u32,
+    /// The time spent holding or waiting, in milliseconds.
+    since_ms: Option<u64>,
+    /// The remaining lease or wait time, in milliseconds.
+    left_ms: Option<u64>,
+    /// The note that the client supplied.
+    note: Label,
+}
+
+impl From<&locks::Party> for Party {
+    fn from(it: &locks::Party) -> Party {
+        Party {
+            owner: format!("{:016x}", it.owner),
+            transaction: Decimal(it.transaction),
+            fence: (it.acquires > 0).then_some(Decimal(it.number)),
+            mode: it.mode.into(),
+            weight: it.weight,
+            since_ms: it.since.map(millis),
+            left_ms: it.left.map(millis),
+            note: Label::of(&it.note),
+        }
+    }
+}
+
+/// The current state of a lock.
+#[derive(Serialize, JsonSchema)]
+struct Lock {
+    name: Name,
+    /// The number of holders.
+    holders: u32,
+    /// The number of waiters.
+    waiters: u32,
+    /// The total number of permits, if the lock is a semaphore.
+    permits: u32,
+    /// The remaining minimum hold time in milliseconds, during which a released lock is not granted.
+    closed_ms: u64,
+    /// The oldest grants, at most 64.
+    held: Vec<Party>,
+    /// The first waiters in the wait queue.
+    line: Vec<Party>,
+    /// The value that an exclusive holder last stored with the lock; empty if there is none.
+    value: String,
+    /// The encoding of the value.
+    encoding: Encoding,
+}
+
+impl Document for Lock {}
+
+impl Lock {
+    fn of(name: &[u8], seen: &LockInfo) -> Lock {
+        let [held, line] =
+            [&seen.held, &seen.line].map(|all| all.iter().map(Party::from).collect());
+        let LockInfo { holders, waiters, permits, closed, .. } = *seen;
+        let (value, encoding) = Encoding::write(&seen.value);
+        Lock {
+            name: Name::of(name),
+            holders,
+            waiters,
+            permits,
+            closed_ms: millis(closed),
+            held,
+            line,
+            value,
+            encoding,
+        }
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Which {
+    /// The lock's name.
+    #[schemars(example = &"nightly")]
+    name: Name,
+}
+
+async fn show(ctx: RequestContext, Which { name }: Which, (): ()) -> Result<Lock, Problem> {
+    Ok(Lock::of(&name.0, &ctx.gateway.client().await?.locks().show(&name.0).await?))
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Watch {
+    /// The lock's name.
+    #[schemars(example = &"nightly")]
+    name: Name,
+    /// The time after which the stream ends. By default it stays open.
+    within: Option<Span>,
+}
+
+async fn watch(
+    ctx: RequestContext,
+    Watch { name, within }: Watch,
+    (): (),
+) -> Result<Stream, Problem> {
+    let locks = ctx.gateway.client().await?.locks();
+    let seen = locks.show(&name.0).await?;
+    let first = lock_event(&name, &seen);
+    let later = stream::unfold(Some((locks, name, seen)), async |state| {
+        let (locks, name, sent) = state?;
+        loop {
+            sleep(WATCH_EVERY).await;
+            match locks.show(&name.0).await {
+                Ok(seen) if !has_changed(&sent, &seen) => {}
+                Ok(seen) => return Some((lock_event(&name, &seen), Some((locks, name, seen)))),
+                Err(error) => return Some((events::problem(&error.into()), None)),
+            }
+        }
+    });
+    Stream::new(&ctx.gateway, stream::once(first).chain(later), within)
+}
+
+fn lock_event(name: &Name, seen: &LockInfo) -> Bytes {
+    event("lock", &json!(Lock::of(&name.0, seen)).to_string())
+}
+
+/// Compares 2 states of a lock, apart from their waiters and running times.
+fn has_changed(before: &LockInfo, after: &LockInfo) -> bool {
+    let grant = |it: &locks::Party| (it.number, it.mode);
+    !before.held.iter().map(grant).eq(after.held.iter().map(grant))
+        || before.holders != after.holders
+        || before.value != after.value
+        || before.closed.is_zero() != after.closed.is_zero()
+}
+
+/// Converts the error of an acquire. If the lock was not free, the problem names its holder, provided that a read finds the grant
+/// in time.
+pub async fn refusal(
+    ctx: &RequestContext,
+    name: &Name,
+    session: Option<SessionId>,
+    error: client::Error,
+) -> Problem {
+    let fence = match error.detail() {
+        Some(client::Detail::Holder { fence, .. }) => Some(*fence),
+        _ => None,
+    };
+    let problem = Problem::from(error);
+    if !matches!(problem.code, Code::LockHeld | Code::LockTimeout) {
+        return problem;
+    }
+    let read = async {
+        let seen = ctx.gateway.client().await.ok()?.locks().show(&name.0).await.ok()?;
+        let own = own_token(ctx, name, session, &seen).await;
+        Some((seen, own))
+    };
+    let late = async {
+        sleep(HOLDER_WITHIN).await;
+        None
+    };
+    let Some((seen, own)) = future::or(read, late).await else { return problem };
+    let problem = own.into_iter().fold(problem, |it, token| it.and("token", json!(token)));
+    match seen.held.iter().find(|it| fence.is_none_or(|fence| it.number == fence)) {
+        Some(holder) => problem.and("holder", json!(Party::from(holder))),
+        None if seen.closed.is_zero() => problem,
+        None => problem.and("closed_ms", millis(seen.closed).into()),
+    }
+}
+
+/// The token of the session's own grant, in case the session has lost the response to an earlier acquire.
+async fn own_token(
+    ctx: &RequestContext,
+    name: &Name,
+    session: Option<SessionId>,
+    seen: &LockInfo,
+) -> Option<Token> {
+    let session = session?;
+    let grant = seen.held.iter().find(|it| it.owner == locks::owner(session.0))?;
+    // A grant with a deadline may be provisional, and then the caller must not rely on it.
+    if grant.left.is_some()
+        && let Some(delegate) = ctx.gateway.delegate_if_upgraded().await.ok()?
+    {
+        delegate.holds(session.0, (&name.0[..], grant.number)).await.ok()?;
+    }
+    Some(Token { session, fence: grant.number, holder: Holder::Session })
+}
+
+/// A holder of one lock that waits for another lock.
+#[derive(Serialize, JsonSchema)]
+struct Chain {
+    holder: Party,
+    holds: Name,
+    waits_for: Name,
+    /// True if the same transaction holds and waits; false if only the session is the same.
+    same_transaction: bool,
+}
+
+/// The chains of waits that block a lock.
+#[derive(Serialize, JsonSchema)]
+struct Why {
+    /// The requested lock, followed by the other locks in the chains.
+    locks: Vec<Lock>,
+    /// The waits that were followed.
+    waits: Vec<Chain>,
+    /// The deadlock cycles among those waits.
+    circles: Vec<Vec<Chain>>,
+    /// A description of the last deadlock that was resolved at this lock.
+    last_deadlock: Option<String>,
+}
+
+impl Document for Why {}
+
+async fn why(ctx: RequestContext, Which { name }: Which, (): ()) -> Result<Why, Problem> {
+    let why = ctx.gateway.client().await?.locks().why(&name.0).await?;
+    let chain = |hop: &Hop| Chain {
+        holder: Party::from(&hop.holder),
+        holds: Name::of(&hop.lock),
+        waits_for: Name::of(&hop.wait.name),
+        same_transaction: hop.is_one(),
+    };
+    let last_deadlock = match &why.broken {
+        Ok(last) => last
+            .as_ref()
+            .map(|it| format!("{} ago: {}", client::text::format_duration(it.ended), it.circle)),
+        Err(error) => Some(format!("not known: {error}")),
+    };
+    Ok(Why {
+        locks: why.locks().map(|(name, seen)| Lock::of(name, seen)).collect(),
+        waits: why.hops().map(chain).collect(),
+        circles: why.circles().map(|cycle| cycle.hops.iter().map(chain).collect()).collect(),
+        last_deadlock,
+    })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct List {
+    /// Selects locks whose names have this prefix.
+    prefix: Option<Prefix>,
+    /// If true, selects only locks that have waiters.
+    awaited: Option<bool>,
+    /// The `next` value of the previous page.
+    cursor: Option<Cursor>,
+}
+
+/// A lock in a listing.
+#[derive(Serialize, JsonSchema)]
+struct ListedLock {
+    name: Name,
+    holders: u32,
+    waiters: u32,
+    /// The holder of the oldest grant.
+    holder: Option<Party>,
+}
+
+/// A page of locks.
+#[derive(Serialize, JsonSchema)]
+struct Locks {
+    locks: Vec<ListedLock>,
+    /// The cursor of the next page; null on the last page.
+    next: Option<Cursor>,
+}
+
+impl Document for Locks {}
+
+async fn list(ctx: RequestContext, asked: List, (): ()) -> Result<Locks, Problem> {
+    let mut list =
+        ctx.gateway.client().await?.locks().list().prefix(asked.prefix.unwrap_or_default().0);
+    if asked.awaited == Some(true) {
+        list = list.awaited();
+    }
+    if let Some(cursor) = asked.cursor {
+        list = list.from(cursor.0);
+    }
+    let (mut rest, mut locks) = (Some(list), Vec::new());
+    while let Some(list) = rest.take_if(|_| locks.len() < PAGE_ROWS) {
+        let page = list.page().await?;
+        rest = page.rest;
+        locks.extend(page.locks.into_iter().map(|it| ListedLock {
+            holder: it.closed().is_none().then(|| Party::from(&it.party)),
+            name: Name::of(&it.name),
+            holders: it.holders,
+            waiters: it.waiters,
+        }));
+    }
+    locks.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(Locks { locks, next: rest.map(|list| Cursor(list.cursor())) })
+}
+
+/// An edge of the wait-for graph.
+#[derive(Serialize, JsonSchema)]
+struct Wait {
+    lock: Name,
+    waiter: Party,
+    holder: Party,
+    /// True if the edge is part of a deadlock cycle.
+    in_circle: bool,
+}
+
+/// The wait-for graph.
+#[derive(Serialize, JsonSchema)]
+struct Graph {
+    waits: Vec<Wait>,
+    /// True if the graph is truncated.
+    is_cut: bool,
+}
+
+impl Document for Graph {}
+
+async fn graph(ctx: RequestContext, _: Plain, (): ()) -> Result<Graph, Problem> {
+    let graph = ctx.gateway.client().await?.locks().graph(WAITS_MAX).await?;
+    let waits = graph.waits().take(WAITS_MAX).map(|(waiter, holder, lock)| Wait {
+        lock: Name::of(lock),
+        in_circle: graph.is_caught(waiter, holder),
+        waiter: waiter.into(),
+        holder: holder.into(),
+    });
+    let is_cut = graph.is_cut || graph.waits().nth(WAITS_MAX).is_some();
+    Ok(Graph { waits: waits.collect(), is_cut })
+}

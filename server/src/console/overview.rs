@@ -1,0 +1,369 @@
+//! The cluster overview: the current status of every node, and a minute of counter history.
+//!
+//! Each node is polled directly, so the overview also works without a majority.
+
+use super::distribution::Distributions;
+use super::limits::{CHANGES_MAX, HISTORY_MAX, OVERVIEW_EVERY, RATE_OVER};
+use crate::gateway::{Gateway, events};
+use crate::http::sleep;
+use crate::telemetry::status::{Facts, Gathered};
+use askama::Template;
+use client::Transport;
+use client::admin::Topology;
+use client::survey::{self, Growth, State, View};
+use client::text::format_ranges;
+use hyper::body::Bytes;
+use serde_json::Value;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use wire::layout::Layout;
+
+/// The cluster's current state and recent history.
+pub struct Overview {
+    pub facts: Arc<Facts>,
+    pub view: View,
+    pub growth: Growth,
+    /// The shard layout that this node knows.
+    pub layout: Layout,
+    /// The cache budget of all shards, once it is a cluster setting.
+    pub cache_total_bytes: Option<u64>,
+    /// Further details from each responding node's status, by node ID.
+    pub nodes: BTreeMap<u32, NodeDetails>,
+    /// The samples of recent polls, oldest first. The last is from this poll.
+    pub history: VecDeque<Rc<Sample>>,
+    /// The cluster's recent changes, newest first.
+    pub changes: VecDeque<(Instant, String)>,
+    pub health: Health,
+    /// `health`, rendered as a server-sent event.
+    pub event: Bytes,
+}
+
+/// The parts of a node's status document that the console shows.
+pub struct NodeDetails {
+    pub version: String,
+    pub uptime: Duration,
+    pub unready: Option<String>,
+    /// The address of the node's console.
+    pub http: String,
+    /// The URL scheme of its console.
+    pub scheme: &'static str,
+    pub connections: u64,
+    /// The disk space of the WAL segments, and of the queues' page files.
+    pub wal_bytes: u64,
+    pub queue_file_bytes: u64,
+    pub disk_free_bytes: Option<u64>,
+    /// Resident anonymous memory. `None` from an older node, which reports no CPU time either.
+    pub memory_bytes: Option<u64>,
+    /// The lag of each follower of the shards that this node leads, in entries, by Raft group and node.
+    pub lags: BTreeMap<(u32, u32), u64>,
+    /// The status counters under `machine` and `copies`, summed over the shards that this node leads.
+    led: BTreeMap<String, u64>,
+    counts: Counts,
+}
+
+/// A node counter whose rate the console shows.
+#[derive(Clone, Copy)]
+pub enum Counted {
+    LockRequests,
+    QueueRequests,
+    CacheRequests,
+    Hits,
+    Misses,
+    Invalidations,
+    CpuMillis,
+}
+
+type Counts = [u64; 7];
+
+/// The counters at one point in time.
+pub struct Sample {
+    pub at: Instant,
+    pub distributions: Distributions,
+    counts: BTreeMap<u32, Counts>,
+}
+
+/// The cluster's health, shown at the top of every page.
+#[derive(Template)]
+#[template(path = "console/health.html", whitespace = "minimize")]
+pub struct Health {
+    tone: &'static str,
+    word: &'static str,
+    troubles: Vec<String>,
+}
+
+/// Polls the cluster, and keeps the history between polls.
+pub struct Poller {
+    gateway: Rc<Gateway>,
+    facts: Arc<Facts>,
+    before: Option<View>,
+    history: VecDeque<Rc<Sample>>,
+    changes: VecDeque<(Instant, String)>,
+}
+
+impl Poller {
+    pub fn new(gateway: Rc<Gateway>, facts: Arc<Facts>) -> Poller {
+        Poller { gateway, facts, before: None, history: VecDeque::new(), changes: VecDeque::new() }
+    }
+
+    pub async fn take(&mut self) -> Overview {
+        if self.before.is_some() {
+            sleep(OVERVIEW_EVERY).await;
+        }
+        let serving = self.gateway.serving().expect("a node that has started stays so");
+        let gathered = (serving.gather)().await;
+        let (at, distributions) = (Instant::now(), Distributions::of(&gathered));
+        let topology = topology(&self.facts, &gathered);
+        let (asked, transport) = (topology.clone(), self.gateway.transport());
+        let (view, growth, nodes) = self
+            .gateway
+            .blocking(move || probe_nodes(&transport, &asked))
+            .await
+            .unwrap_or_else(|why| {
+                let unasked = client::Error::Connect { tried: format!("it was not asked: {why}") };
+                let view = View::new(&topology, &vec![Err(unasked); topology.nodes.len()]);
+                (view, Growth::default(), BTreeMap::new())
+            });
+        // Keep the previous histograms if an engine did not answer. A partial sum would cause a spike when it answers
+        // again.
+        let is_whole = gathered.engines.len() == self.facts.engines as usize;
+        let distributions = self
+            .history
+            .back()
+            .filter(|_| !is_whole)
+            .map_or(distributions, |it| it.distributions.clone());
+        let counts = nodes.iter().map(|(node, details)| (*node, details.counts)).collect();
+        self.history.retain(|sample| at - sample.at <= HISTORY_MAX);
+        self.history.push_back(Rc::new(Sample { at, distributions, counts }));
+        if let Some(before) = self.before.replace(view.clone()) {
+            changes(&before, &view).into_iter().for_each(|it| self.changes.push_front((at, it)));
+            self.changes.truncate(CHANGES_MAX);
+        }
+        let (history, changes) = (self.history.clone(), self.changes.clone());
+        let health = Health::of(&view, &growth);
+        let event = events::event("health", &health.to_string());
+        let (facts, layout, meta) =
+            (Arc::clone(&self.facts), gathered.layout(&self.facts), &gathered.nodes);
+        let cache_total_bytes = meta.has_settings().then(|| meta.settings().cache_total_bytes);
+        Overview {
+            facts,
+            view,
+            growth,
+            layout,
+            cache_total_bytes,
+            nodes,
+            history,
+            changes,
+            health,
+            event,
+        }
+    }
+}
+
+impl Overview {
+    /// Sums a counter of `/status` over the leaders of all shards.
+    pub fn led(&self, name: &str) -> u64 {
+        self.nodes.values().filter_map(|details| details.led.get(name)).sum()
+    }
+
+    /// The shards that have a leader.
+    pub fn led_shards(&self) -> Vec<u32> {
+        shards(&self.view.groups(|group| group.leader.is_some()))
+    }
+
+    /// Pairs each sample after the first with the one that is `over` older, or else with the oldest.
+    pub fn spans(&self, over: Duration) -> impl Iterator<Item = (&Sample, &Sample)> {
+        self.history.iter().skip(1).map(move |now| {
+            let older = self.history.partition_point(|it| it.at + over <= now.at);
+            (&*self.history[older.saturating_sub(1)], &**now)
+        })
+    }
+
+    /// A counter's rate per second over all nodes, at each sample of the history.
+    pub fn rates(&self, counted: Counted) -> Vec<(Instant, f64)> {
+        let rate = |(before, now): (&Sample, &Sample)| {
+            let more = now.counts.iter().filter_map(|(node, counts)| {
+                counts[counted as usize].checked_sub(before.counts.get(node)?[counted as usize])
+            });
+            (now.at, more.sum::<u64>() as f64 / (now.at - before.at).as_secs_f64())
+        };
+        self.spans(RATE_OVER).map(rate).collect()
+    }
+
+    /// A node's recent CPU use, in percent of one core.
+    pub fn cpu_percent(&self, node: u32) -> Option<f64> {
+        self.nodes.get(&node)?.memory_bytes?;
+        let (before, now) = self.spans(RATE_OVER).last()?;
+        let millis = |sample: &Sample| Some(sample.counts.get(&node)?[Counted::CpuMillis as usize]);
+        let used = millis(now)?.checked_sub(millis(before)?)?;
+        Some(used as f64 / 10.0 / (now.at - before.at).as_secs_f64())
+    }
+}
+
+impl Health {
+    fn of(view: &View, growth: &Growth) -> Health {
+        let silent = view.nodes.iter().filter(|node| node.error.is_some());
+        let silent =
+            silent.map(|it| format!("Node {} at {} is not responding.", it.id, it.address));
+        let mut troubles: Vec<String> = silent.collect();
+        for (state, what) in [
+            (State::NoMajority, "Unavailable without a majority"),
+            (State::NoLeader, "No leader at the moment"),
+            (State::Degraded, "Available, with replicas missing"),
+        ] {
+            let those = view.those(state);
+            troubles.extend((!those.is_empty()).then(|| format!("{what}: {}.", groups(&those))));
+        }
+        for (group, nodes) in &growth.diverged {
+            let (nodes, shard) = (format_ranges(nodes), groups(&[*group]));
+            troubles.push(format!("The state of {shard} has diverged on nodes {nodes}."));
+        }
+        let (tone, word) = match view.state() {
+            State::Settled | State::Moving if troubles.is_empty() && growth.split.is_some() => {
+                ("info", "Splitting")
+            }
+            State::Settled if troubles.is_empty() => ("good", "Healthy"),
+            State::Moving if troubles.is_empty() => ("info", "Rebalancing"),
+            State::Settled | State::Moving | State::Degraded => ("warn", "Degraded"),
+            State::NoLeader => ("bad", "No leader"),
+            State::NoMajority => ("bad", "No majority"),
+        };
+        Health { tone, word, troubles }
+    }
+}
+
+/// Names Raft groups for display: by shard number, or as the meta shard.
+pub fn groups(groups: &[u32]) -> String {
+    let own = groups.contains(&0).then(|| String::from("the meta shard"));
+    let shards = match &shards(groups)[..] {
+        [] => None,
+        [shard] => Some(format!("shard {shard}")),
+        shards => Some(format!("shards {}", format_ranges(shards))),
+    };
+    shards.into_iter().chain(own).collect::<Vec<_>>().join(" and ")
+}
+
+fn shards(groups: &[u32]) -> Vec<u32> {
+    groups.iter().filter_map(|group| group.checked_sub(1)).collect()
+}
+
+/// The cluster's nodes, as this one knows them.
+fn topology(facts: &Facts, gathered: &Gathered) -> Topology {
+    let nodes = gathered.nodes.nodes().map(|it| client::Node {
+        id: it.node.0,
+        engines: it.engines,
+        address: it.address.clone(),
+    });
+    let (epoch, cluster) = (gathered.topology_epoch(facts), facts.cluster.0);
+    let shards = gathered.layout(facts).count();
+    Topology { epoch, cluster, shards, nodes: nodes.collect(), placement: Vec::new() }
+}
+
+/// Asks all nodes, and blocks.
+fn probe_nodes(
+    transport: &Transport,
+    topology: &Topology,
+) -> (View, Growth, BTreeMap<u32, NodeDetails>) {
+    let probes = transport.probe_all(&topology.nodes);
+    let statuses = survey::statuses(&probes);
+    let growth = Growth::new(&statuses);
+    let statuses = topology.nodes.iter().zip(statuses);
+    let details =
+        statuses.filter_map(|(node, it)| Some((node.id, NodeDetails::of(&it?, &node.address))));
+    (View::new(topology, &probes), growth, details.collect())
+}
+
+fn changes(before: &View, now: &View) -> Vec<String> {
+    let mut changes = Vec::new();
+    for node in &now.nodes {
+        let what = match (before.node(node.id).map(|it| it.error.is_none()), node.error.is_none()) {
+            (None, _) => "joined",
+            (Some(true), false) => "stopped responding",
+            (Some(false), true) => "is responding again",
+            _ => continue,
+        };
+        changes.push(format!("Node {} {what}", node.id));
+    }
+    let gone = before.nodes.iter().filter(|node| now.node(node.id).is_none());
+    changes.extend(gone.map(|node| format!("Node {} left", node.id)));
+    let mut leaders = BTreeMap::<_, Vec<u32>>::new();
+    for (_, group) in before.groups.iter().zip(&now.groups).filter(|(a, b)| a.leader != b.leader) {
+        leaders.entry(group.leader).or_default().push(group.group);
+    }
+    changes.extend(leaders.into_iter().map(|(leader, those)| match leader {
+        Some(node) => format!("Node {node} leads {}", groups(&those)),
+        None => format!("No leader for {}", groups(&those)),
+    }));
+    changes
+}
+
+impl NodeDetails {
+    fn of(status: &Value, address: &str) -> NodeDetails {
+        let number = |value: &Value| value.as_u64().unwrap_or_default();
+        let sum = |list: &str, at: &str| -> u64 {
+            rows(status, list).filter_map(|row| row.pointer(at)).map(number).sum()
+        };
+        let (mut led, mut lags) = (BTreeMap::new(), BTreeMap::new());
+        for group in rows(status, "groups").filter(|group| group["serves"] == true) {
+            let parts = ["machine", "copies"].into_iter().filter_map(|it| group[it].as_object());
+            for (name, value) in parts.flatten() {
+                *led.entry(name.clone()).or_default() += number(value);
+            }
+            for peer in rows(group, "peers") {
+                let lag = number(&group["commit"]).saturating_sub(number(&peer["match_index"]));
+                lags.insert((number(&group["group"]) as u32, number(&peer["node"]) as u32), lag);
+            }
+        }
+        let wal = |it: &Value| {
+            (number(&it["segments_live"]) + number(&it["segments_free"]))
+                * number(&it["segment_bytes"])
+        };
+        let text = |name: &str| status[name].as_str().map(String::from);
+        NodeDetails {
+            version: text("version").unwrap_or_default(),
+            uptime: Duration::from_millis(number(&status["uptime_ms"])),
+            unready: text("not_ready_because"),
+            http: reached_at(&text("http").unwrap_or_default(), address),
+            scheme: match status["security"]["mode"].as_str() {
+                None | Some("open") => "http",
+                Some(_) => "https",
+            },
+            connections: sum("cores", "/connections"),
+            wal_bytes: rows(status, "journals").map(wal).sum(),
+            queue_file_bytes: sum("groups", "/pages/file_bytes"),
+            disk_free_bytes: status["disk_free_bytes"].as_u64(),
+            memory_bytes: status["resident_anon_bytes"].as_u64(),
+            lags,
+            led,
+            // In the order of `Counted`.
+            counts: [
+                sum("cores", "/frames_in/lock"),
+                sum("cores", "/frames_in/queue"),
+                sum("cores", "/frames_in/cache"),
+                sum("groups", "/machine/line_hits"),
+                sum("groups", "/machine/line_misses"),
+                sum("groups", "/copies/invalidations"),
+                number(&status["cpu_ms"]),
+            ],
+        }
+    }
+}
+
+fn rows<'a>(of: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+    of[list].as_array().into_iter().flatten()
+}
+
+/// The address at which to link to a node's console. A wildcard HTTP address gets the node's advertised host. The
+/// result is empty if only the node's own host can reach the console.
+fn reached_at(http: &str, address: &str) -> String {
+    let is_local = address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
+    match (http.parse::<SocketAddr>(), address.rsplit_once(':')) {
+        (Ok(http), Some((host, _))) if http.ip().is_unspecified() => {
+            format!("{host}:{}", http.port())
+        }
+        (Ok(http), _) if http.ip().is_loopback() && !is_local => String::new(),
+        _ => String::from(http),
+    }
+}
